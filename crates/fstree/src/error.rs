@@ -1,12 +1,15 @@
 //! Errors of single entries and of whole trees. Their messages name the path, the cause and the fix.
-use super::volume_index::VolumeIndex;
-use crate::hints::hint;
+use std::fmt::Debug;
 
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::ErrorCode;
-pub(crate) use dwcp_outcome::shortened;
 use dwcp_outcome::{Cause, CauseKind};
 use nix::errno::Errno;
+
+use crate::hints::hint;
+use crate::volume_index::VolumeIndex;
+
+pub(crate) use dwcp_outcome::shortened;
 
 /// An entry that was not transferred. The job continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -183,6 +186,11 @@ fn code(errno: Errno) -> ErrorCode {
         Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM => ErrorCode::Busy,
         _ => ErrorCode::Io,
     }
+}
+
+/// The error of a job that cannot start.
+pub(crate) fn refused(kind: impl Into<CauseKind>, subject: &[u8], text: &str) -> TreeError {
+    TreeError::Destination(EntryError::new(kind, subject, text).of(b"", None))
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! A job's [`SyncOptions`] in owned and validated form, for the scanner and the receiver.
+//! A job's [`SyncOptions`] in owned and validated form, from which its [plan](crate::plan) is made.
+use std::fmt::Debug;
 use std::ops::RangeInclusive;
 
 use dwcp_abi::ipc::strings;
@@ -88,18 +89,6 @@ impl SyncSpec {
         ])
     }
 
-    /// The option that [`SyncSpec::link_dest`] stands for.
-    #[must_use]
-    pub fn basis_option(&self) -> &'static str {
-        if self.has(SyncFlag::CompareDest) {
-            "--compare-dest"
-        } else if self.has(SyncFlag::CopyDest) {
-            "--copy-dest"
-        } else {
-            "--link-dest"
-        }
-    }
-
     /// The directory of `--temp-dir`, as the job names it.
     #[must_use]
     pub fn temp_dir(&self) -> Option<&[u8]> {
@@ -116,10 +105,5 @@ impl SyncSpec {
     /// The records of the lists. Parsing the filters reports a damaged record.
     pub(crate) fn records(&self) -> impl Iterator<Item = ListRecord<'_>> {
         list_records(&self.lists).map_while(Result::ok)
-    }
-
-    /// Whether two times, in seconds and nanoseconds, count as equal.
-    pub(crate) fn is_same_time(&self, one: (i64, i64), other: (i64, i64)) -> bool {
-        self.modify_window_s.map_or(one == other, |window| one.0.abs_diff(other.0) <= window)
     }
 }

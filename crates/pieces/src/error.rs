@@ -78,6 +78,12 @@ impl Error {
     }
 }
 
+impl From<Cause> for Error {
+    fn from(cause: Cause) -> Self {
+        Self::Failed(cause)
+    }
+}
+
 impl From<TreeError> for Error {
     fn from(error: TreeError) -> Self {
         Self::Failed(error.into())

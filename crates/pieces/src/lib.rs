@@ -12,7 +12,6 @@ mod error;
 mod holder;
 mod listing;
 mod manifest;
-mod options;
 mod pool;
 mod receiver;
 mod release;

@@ -1,7 +1,9 @@
 //! The steps that rsync's options add to a job's threads: obtaining the lists before the job starts, and passing the
 //! receiver's report to the sender at its end.
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,8 +22,7 @@ use crate::runtime_config::Refusal;
 pub struct SyncJob {
     /// The options; the default if the job has none.
     pub spec: SyncSpec,
-    /// The job has such options.
-    pub is_enabled: bool,
+
     /// Set if the job is a batch of a watch.
     pub watch: Option<WatchJob>,
     /// The size and digest of the lists, if they are attached.
@@ -41,7 +42,7 @@ impl SyncJob {
         let spec = SyncSpec::parse(options).map_err(|text| Refusal::new(ErrorCode::Protocol, text))?;
         let attached =
             (options.attached_bytes > 0).then_some((options.attached_bytes, options.attached_digest));
-        Ok(Self { spec, is_enabled: true, watch: None, attached, lists: None, report: None })
+        Ok(Self { spec, watch: None, attached, lists: None, report: None })
     }
 
     /// Whether the sender needs the report: to remove its files, or because it owns the job.
@@ -120,6 +121,18 @@ impl ReportFile {
             .with_errno(error.raw_os_error())
         })?;
         Ok((Self { path, is_kept, mailbox }, file))
+    }
+
+    /// Records this report as the latest one of a temporary node, and returns the previous one if that was not delivered.
+    /// A job that runs out of space ends before its sender has all items, so the job that makes room repeats them.
+    pub(super) fn succeed_previous(&self, state: &Path) -> Option<Vec<u8>> {
+        if self.is_kept {
+            return None;
+        }
+        let pointer = state.join("latest-report");
+        let previous = state_files::read(&pointer).ok().map(|path| PathBuf::from(OsString::from_vec(path)));
+        state_files::write(&pointer, self.path.as_os_str().as_encoded_bytes()).ok()?;
+        state_files::read(&previous.filter(|previous| *previous != self.path)?).ok()
     }
 
     /// Sends the complete report to the sender if it needs it.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::thread;
 
 use crossbeam_channel::{Receiver as Orders, Select, TryRecvError, unbounded};
-use dwcp_abi::wire::{BaselineRef, ErrorCode, JobSavings, ObjectEnd};
+use dwcp_abi::wire::{BaselineRef, ErrorCode, JobSavings, ObjectEnd, TreeOptions};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
 use dwcp_hde::id_of_digest;
 use dwcp_outcome::{Cause, Side, list};
@@ -29,7 +29,7 @@ use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use crate::temporary::PartialTag;
 use comparison::Comparisons;
-use dwcp_fstree::{DigestKind, Failure, FetchSources, Offered, Options, Receiver, Unpacked};
+use dwcp_fstree::{DigestKind, Failure, FetchSources, Offered, Receiver, Request, Unpacked};
 use flushing::Unflushed;
 use objects::PendingRead;
 use opening::{Opened, open};
@@ -54,12 +54,10 @@ pub struct ReceiveTree {
     pub destination: Destination,
     /// The sources, if this node fetches them. They limit what the sender may send.
     pub fetched: Option<FetchSources>,
-    /// The job's filter rules, as in [`dwcp_abi::wire::filter_rules`].
-    pub rules: Vec<u8>,
-    /// The value of `--backup-dir`; empty = none.
-    pub backup_dir: Vec<u8>,
-    /// The receiver's options.
-    pub options: Options,
+    /// The job's options. The thread adds those of `sync` once it has their lists.
+    pub request: Request,
+    /// The path and the configuration allow deltas.
+    pub uses_deltas: bool,
     /// The job's further options.
     pub sync: SyncJob,
 }
@@ -70,9 +68,10 @@ pub struct ReceiveTree {
 /// Fails if the thread cannot be spawned.
 pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -> std::io::Result<()> {
     let (commands, received) = unbounded();
-    let (job, attempt, reports_changes) =
-        (tree.job, tree.attempt, tree.options.delete || tree.options.dry_run);
-    let (serial, digest_kind) = (node.next_serial(), tree.options.digest_kind);
+    let ReceiveTree { job, attempt, request: Request { tree: options, .. }, .. } = tree;
+    let reports_changes = options.has(TreeOptions::DELETE) || options.has(TreeOptions::DRY_RUN);
+    let digest_kind = DigestKind::of(options);
+    let serial = node.next_serial();
     let previous_thread = node.receive_trees.take_ending(job);
     let shared = Arc::clone(node);
     let hold = node.holds.take(job);

@@ -5,6 +5,7 @@ mod objects;
 mod prefetch;
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::mem::take;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread;
@@ -12,9 +13,7 @@ use std::thread;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::hello::{FEATURE_REUSE, FEATURE_SYNC_2};
-use dwcp_abi::wire::{
-    BaselineRef, CHUNK_BYTES, ErrorCode, ObjectEnd, Signature, SyncFlag, SyncFlags, TreeOptions,
-};
+use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ErrorCode, ObjectEnd, Signature, SyncFlag, TreeOptions};
 use dwcp_engine::{FileId, FoundObject, Hash, JobKey, Offers, Owner};
 use dwcp_hde::{id_of_digest, parts_of};
 use dwcp_outcome::list;
@@ -28,7 +27,7 @@ use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use copies::Copies;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
-use dwcp_fstree::{DigestKind, Filled, Filters, Limits, Scanner, Side, SparseDigests};
+use dwcp_fstree::{DigestKind, Filled, Limits, Request, ScanPlan, ScanPolicies, Scanner, SparseDigests};
 use objects::{Check, Inspected, SourceFile};
 use prefetch::Prefetcher;
 
@@ -70,24 +69,26 @@ fn open(
     node: &SharedState,
     scan: &mut ScanTree,
     watch: &ThreadWatch,
-) -> Result<(Scanner, SourcePins), Refusal> {
+) -> Result<(Scanner, SourcePins, ScanPolicies), Refusal> {
     let (job, tree, state) = (scan.job, scan.tree, node.streams.state());
     watch.idle(|| scan.sync.exchange_lists(state, job))?;
-    let (spec, invalid) = (&scan.sync.spec, |text| Refusal::new(ErrorCode::Protocol, text));
-    let filters = Filters::for_side(Side::Sender, spec, &scan.rules).map_err(invalid)?;
-    let filters = if job.owner == Owner::Remote { filters.for_fetch(spec) } else { filters };
+    let request =
+        Request { tree, sync: take(&mut scan.sync.spec), rules: take(&mut scan.rules), ..Request::default() };
+    let spec = &request.sync;
     let (sources, exports) = match spec.has(SyncFlag::ListExports) {
         true => (Vec::new(), node.config().exports_of(&node.peer_name(job.peer))),
         false => (scan.sources.open(node, job, spec.has(SyncFlag::RemoveSourceFiles))?, Vec::new()),
     };
+    let plan = ScanPlan::resolve(&request, sources.len(), scan.attempt)?;
+    let plan = if job.owner == Owner::Remote { plan.for_fetch(&request) } else { plan };
+    let policies = plan.policies;
     let pinning = Attempt { job, number: scan.attempt, deletes: tree.has(TreeOptions::DELETE) };
     let pins = SourcePins::take(node, pinning, &sources, tree)?;
     let mut limits = Limits::default();
     limits.objects_per_pack_max = descriptors_within(limits.objects_per_pack_max, open_files(node));
-    let scanner = Scanner::new(sources, filters, limits).with_options(tree).at_attempt(scan.attempt);
-    let mut scanner = scanner.with_sync(spec).map_err(invalid)?.inventing(exports).spilling_to(state);
+    let mut scanner = Scanner::new(sources, plan, limits).inventing(exports).spilling_to(state);
     pins.verify(&mut scanner)?;
-    Ok((scanner, pins))
+    Ok((scanner, pins, policies))
 }
 
 /// The limit on open files that a job must respect. Only a temporary node knows that of its peer.
@@ -104,20 +105,20 @@ fn open_files(node: &SharedState) -> u64 {
 pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -> std::io::Result<SendTree> {
     let (commands, received) = unbounded();
     let (serial, node) = (node.next_serial(), Arc::clone(node));
-    let (job, tree, attempt) = (scan.job, scan.tree, scan.attempt);
+    let ScanTree { job, attempt, .. } = scan;
     let hold = node.holds.take(job);
     thread::Builder::new().name(format!("scan-{}", job.id)).spawn(move || {
         let _hold = hold;
         dwcp_sys::topology::unpin_current_thread();
         let watch = node.stalls.watch_thread(job);
-        let (scanner, pins) = match open(&node, &mut scan, &watch) {
+        let (scanner, pins, policies) = match open(&node, &mut scan, &watch) {
             Ok(opened) => opened,
             Err(refusal) => {
                 let reply = TreeReply::ScannerOpened { job, result: Err(refusal) };
                 return node.post(worker, Inbox::Tree { serial, reply });
             }
         };
-        let SyncJob { spec, report, .. } = scan.sync;
+
         let mut thread = Scan {
             current_file: node.current_files.track(job, attempt),
             objects_max: descriptors_within(OBJECTS_MAX as usize, open_files(&node)),
@@ -135,15 +136,9 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
             compared: HashMap::new(),
             signature_requests: HashMap::new(),
             queued_requests: VecDeque::new(),
-            digest_kind: DigestKind::of(tree),
-            is_speculative: attempt == 1
-                && !tree.has(TreeOptions::SKIP_UNCHANGED)
-                && !tree.has(TreeOptions::CHECKSUM)
-                && !spec.may_decline()
-                && spec.link_dest.is_empty()
-                && !spec.flags.has_any(&[SyncFlag::WholeFile, SyncFlag::Inplace]),
-            sync: spec.flags,
-            report,
+            digest_kind: policies.content.digest_kind,
+            policies,
+            report: scan.sync.report,
             scanner,
             pins,
             buffer: None,
@@ -162,7 +157,7 @@ struct Scan {
     scanner: Scanner,
     pins: SourcePins,
     current_file: Option<FileTracker>,
-    sync: SyncFlags,
+    policies: ScanPolicies,
     /// The channel on which the receiver's report will arrive.
     report: Option<Mailbox>,
     /// The scan pauses at this number of `sources`.
@@ -170,8 +165,7 @@ struct Scan {
     /// The buffer of a pack that waits for an offer reply, or for an object to end.
     buffer: Option<Vec<u8>>,
     digest_kind: DigestKind,
-    /// Every file is sent regardless of the receiver's reply, so chunks may be sent speculatively.
-    is_speculative: bool,
+
     /// Objects that were found and have not ended.
     sources: HashMap<u64, SourceFile>,
     /// The final checks that have been requested. They run together once no command is waiting.
@@ -227,7 +221,7 @@ impl Scan {
                 self.scanner.compare_with(peer.and_then(|peer| self.node.sender_cache.sent_to(peer)));
                 self.scanner.set_fast_path(!compare);
                 self.copies.is_enabled = compare
-                    && !self.sync.has(SyncFlag::WholeFile)
+                    && self.policies.content.uses_deltas
                     && !self.node.lacks(self.job.peer, FEATURE_REUSE);
                 self.buffer = Some(buffer);
             }
@@ -326,8 +320,7 @@ impl Scan {
         let file = found.file;
         self.sources
             .insert(found.object, SourceFile { file: Arc::clone(&file), version, pages: found.pages });
-        // Shared blocks would neither become holes, nor be written in place.
-        let may_share = !self.sync.has(SyncFlag::Sparse) && !self.sync.has(SyncFlag::Inplace);
+        let may_share = self.policies.content.may_share_blocks;
         if let Some(sources) = self.node.config().local_sources().filter(|_| may_share) {
             sources.lend(found.object, &file);
         }
@@ -348,7 +341,7 @@ impl Scan {
             }
         };
         let mut expected_baseline =
-            found.old_version.filter(|expected| self.is_speculative && may_take(expected));
+            found.old_version.filter(|expected| self.policies.content.is_speculative && may_take(expected));
         let mut whole = false;
         if let Some(expected) = expected_baseline.filter(|expected| expected.length > 0) {
             match self.node.sender_cache.find_expected(expected) {

@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 
 use dwcp_abi::ipc::swarm::{PathQuery, Scan};
 use dwcp_abi::wire::{ErrorCode, Safeguards, TreeOptions};
-use dwcp_fstree::{BackupDir, Options, Receiver, Root};
+use dwcp_fstree::{BackupDir, Root};
 use dwcp_pieces::{DryRun, Release};
 
 use super::context::Context;
@@ -112,8 +112,7 @@ fn backup_root(location: &Location, given: &Path, replaces_file: bool) -> Result
 
 /// Whether the destination exists and is not a directory.
 fn is_file(location: &Location) -> Result<bool, Refusal> {
-    let receiver = Receiver::open(location.root()?, [0; 8], Options { dry_run: true, ..Options::default() });
-    receiver.map(|receiver| receiver.replaces_file()).map_err(Refusal::from)
+    Ok(location.root()?.is_file()?)
 }
 
 fn canonical(root: &Root) -> Result<PathBuf, Refusal> {

@@ -1,11 +1,13 @@
 //! `--keep-dirlinks` and `--no-implied-dirs`: opens the directories that symbolic links in the destination refer to.
+use std::fmt::Debug;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::paths::beneath::{self, Links};
+use crate::paths::beneath;
+use crate::paths::beneath::Links;
 use crate::paths::export::{Cursor, ExportDirectory};
-use crate::source::selection::Selection;
+use crate::paths::selection::Selection;
 use crate::spill::{SpillMap, path_key};
 
 /// Follows links below a destination. In an export, they are followed only inside it.

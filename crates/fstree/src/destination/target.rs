@@ -1,23 +1,27 @@
 //! Resolves where a job's entries go: inside the destination, or under the destination's own name.
-use super::dir_cache::{Directories, Directory};
-use super::kept_links::KeptLinks;
-use crate::error::{EntryError, Failure, TreeError, shortened};
-use crate::filters::{DirectoryRules, Filters};
-use crate::metadata::{change_mode, kind_of, mode, open_up};
-use crate::paths::beneath::{self, Links};
-use crate::paths::export::{Cursor, ExportDirectory};
-use crate::paths::temp_name::is_temporary;
-use crate::tree_reader::TreeReader;
-use dwcp_abi::wire::{EntryKind, ErrorCode};
-use nix::dir::Type;
-use nix::errno::Errno;
-use nix::fcntl::{AtFlags, readlinkat};
-use nix::sys::stat::{FileStat, Mode, fstat, fstatat, mkdirat};
+use std::fmt::Debug;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 use std::time::SystemTime;
+
+use dwcp_abi::wire::{EntryKind, ErrorCode};
+use nix::dir::Type;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, readlinkat};
+use nix::sys::stat::{FileStat, Mode, fstat, fstatat, mkdirat};
+
+use super::dir_cache::{Directories, Directory};
+use super::kept_links::KeptLinks;
+use crate::error::{EntryError, Failure, TreeError, shortened};
+use crate::filters::{DirectoryRules, Filters};
+use crate::metadata::{change_mode, kind_of, mode, open_up};
+use crate::paths::beneath;
+use crate::paths::beneath::Links;
+use crate::paths::export::{Cursor, ExportDirectory};
+use crate::paths::temp_name::is_temporary;
+use crate::tree_reader::TreeReader;
 
 /// What a destination is relative to.
 #[derive(Debug)]
@@ -37,6 +41,16 @@ pub enum Root {
 }
 
 impl Root {
+    /// Whether the destination exists and is not a directory.
+    ///
+    /// # Errors
+    /// [`TreeError::Destination`] if it cannot be used.
+    pub fn is_file(self) -> Result<bool, TreeError> {
+        let mut directories = Directories::new(1);
+        directories.volumes.is_dry_run = true;
+        Ok(Destination::find(self, &mut directories)?.is_file())
+    }
+
     /// Creates a reader for the files that a receiver with this tag writes here.
     ///
     /// # Errors

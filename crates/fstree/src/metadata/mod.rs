@@ -11,8 +11,10 @@ pub(crate) mod owners;
 pub(crate) mod refused;
 pub(crate) mod xattr;
 
-use crate::metadata::refused::UnappliedMetadata;
-use dwcp_abi::wire::{EntryHeader, EntryKind, SyncFlag, SyncFlags};
+use std::fmt::Debug;
+use std::os::fd::{AsFd, OwnedFd};
+
+use dwcp_abi::wire::{EntryHeader, EntryKind};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -22,7 +24,9 @@ use nix::sys::stat::{
 };
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchownat, getegid, getgroups};
-use std::os::fd::{AsFd, OwnedFd};
+
+use crate::policies::MetadataRules;
+use refused::UnappliedMetadata;
 
 /// Which of the sender's metadata a receiver preserves.
 #[derive(Debug, Clone, Copy)]
@@ -37,8 +41,7 @@ pub(crate) struct Policy {
     any_group: bool,
     /// The umask of this process.
     umask: u32,
-    /// The job's options that concern modes and times.
-    flags: SyncFlags,
+    rules: MetadataRules,
 }
 
 impl Policy {
@@ -56,7 +59,7 @@ impl Policy {
             group,
             any_group: owner || group && may_chown(),
             umask: dwcp_sys::process::umask(),
-            flags: SyncFlags::NONE,
+            rules: MetadataRules::default(),
         }
     }
 
@@ -65,14 +68,14 @@ impl Policy {
         Self { any_group: true, ..self }
     }
 
-    /// The same policy, with the exceptions that `flags` ask for.
-    pub(crate) const fn with_flags(self, flags: SyncFlags) -> Self {
-        Self { flags, ..self }
+    /// The same policy, with these exceptions.
+    pub(crate) const fn with_rules(self, rules: MetadataRules) -> Self {
+        Self { rules, ..self }
     }
 
     /// The same policy, with the exceptions and the set-ID bits of another one.
     pub(crate) const fn with_exceptions_of(self, other: Self) -> Self {
-        self.with_flags(other.flags).with_set_id_bits(other.mode_mask)
+        self.with_rules(other.rules).with_set_id_bits(other.mode_mask)
     }
 
     /// The same policy, which also sets these set-ID bits.
@@ -82,7 +85,7 @@ impl Policy {
 
     /// The policy for an existing file whose content stays. As in rsync, it may keep the set-ID bits that it has.
     pub(crate) fn for_kept(self, stat: &FileStat) -> Self {
-        let keeps_bits = self.flags.has_any(&[SyncFlag::Rsync, SyncFlag::NoPerms]);
+        let keeps_bits = self.rules.keeps_set_id_bits;
         Self { mode_mask: self.mode_mask | if keeps_bits { stat.st_mode & 0o6000 } else { 0 }, ..self }
     }
 
@@ -93,18 +96,18 @@ impl Policy {
     /// Whether an entry gets the sender's mtime.
     pub(crate) fn sets_time(self, header: &EntryHeader) -> bool {
         let is_omitted = match header.kind {
-            EntryKind::Directory | EntryKind::DirectoryFinal => self.flags.has(SyncFlag::OmitDirTimes),
-            EntryKind::Symlink => self.flags.has(SyncFlag::OmitLinkTimes),
+            EntryKind::Directory | EntryKind::DirectoryFinal => self.rules.omits_directory_times,
+            EntryKind::Symlink => self.rules.omits_link_times,
             _ => false,
         };
-        !is_omitted && !self.flags.has(SyncFlag::NoTimes)
+        !is_omitted && !self.rules.omits_times
     }
 
     /// The mode bits that an entry preserves. A directory's set-ID bits grant no privilege, so rsync's `--perms`
     /// preserves them.
     fn mask(self, header: &EntryHeader) -> u32 {
         let is_directory = matches!(header.kind, EntryKind::Directory | EntryKind::DirectoryFinal);
-        let has_all = is_directory && self.flags.has(SyncFlag::Rsync) && !self.flags.has(SyncFlag::NoPerms);
+        let has_all = is_directory && self.rules.sets_all_directory_bits;
         if has_all { 0o7777 } else { self.mode_mask }
     }
 
@@ -192,7 +195,7 @@ impl Policy {
 
     /// The set-group-ID bit of a directory's current mode, unless the sender's mode decides about it.
     fn inherited(self, header: &EntryHeader, current: u32) -> u32 {
-        let is_decided = self.mask(header) & 0o2000 != 0 && !self.flags.has(SyncFlag::NoPerms);
+        let is_decided = self.mask(header) & 0o2000 != 0 && !self.rules.keeps_modes;
         if is_decided { 0 } else { current & 0o2000 }
     }
 

@@ -1,17 +1,20 @@
 //! Maps owners, and the users and groups in ACLs, by name: the sender attaches the names, and the receiver looks up its
 //! own IDs. Root is always 0.
-use super::acl::{self, Account, IdKind};
-use super::entry_extensions::ExtraList;
-use super::owner_map::OwnerMap;
-use super::xattr::{ACL_NAMES, attributes_in};
-use dwcp_abi::wire::{
-    Attribute, Entry, EntryExtension, EntryHeader, OwnerName, TreeOptions, extension_records,
-};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt::Debug;
+use std::hash::Hash;
+
+use dwcp_abi::wire::{Attribute, Entry, EntryExtension, EntryHeader, OwnerName, extension_records};
 use dwcp_outcome::{CauseKind, Notes};
 use nix::sys::stat::FileStat;
 use nix::unistd::{Gid, Group, Uid, User};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::hash::Hash;
+
+use super::acl;
+use super::acl::{Account, IdKind};
+use super::entry_extensions::ExtraList;
+use super::owner_map::OwnerMap;
+use super::xattr::{ACL_NAMES, attributes_in};
+use crate::policies::RecordPolicy;
 
 /// The sender's cache of user and group names.
 #[derive(Debug, Default)]
@@ -23,17 +26,14 @@ pub(crate) struct OwnerNames {
 
 impl OwnerNames {
     /// Appends a file's user and group names to its records, if the job preserves them and they exist.
-    pub(crate) fn push(&mut self, stat: &FileStat, tree: TreeOptions, list: &mut ExtraList) {
-        if tree.has(TreeOptions::NUMERIC_IDS) {
-            return;
-        }
-        if tree.has(TreeOptions::OWNER)
+    pub(crate) fn push(&mut self, stat: &FileStat, records: RecordPolicy, list: &mut ExtraList) {
+        if records.user_names
             && stat.st_uid != 0
             && let Some(name) = self.name(Account { kind: IdKind::User, id: stat.st_uid })
         {
             list.push(&EntryExtension::User(OwnerName { name }));
         }
-        if tree.has(TreeOptions::GROUP)
+        if records.group_names
             && stat.st_gid != 0
             && let Some(name) = self.name(Account { kind: IdKind::Group, id: stat.st_gid })
         {

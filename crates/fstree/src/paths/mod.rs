@@ -3,5 +3,6 @@ pub(crate) mod beneath;
 pub(crate) mod export;
 pub(crate) mod inode_search;
 pub(crate) mod regular;
+pub(crate) mod selection;
 pub(crate) mod temp_name;
 pub(crate) mod unsafe_link;

@@ -9,32 +9,29 @@
 //! - it is on SMB, whose server may report the mtime of an open file late, or not until it is closed.
 //!
 //! A writer that is paused in the middle of an update during both reads cannot be detected.
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fmt::Debug;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::fd::AsRawFd as _;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use dwcp_abi::wire::{PART_BYTES, StreamPart};
+use dwcp_engine::{FinalCheck, Hash};
+use dwcp_sys::lease;
+use nix::sys::stat::{FileStat, fstat};
+use nix::sys::uio::pread;
+
 use super::source_file::{FileStamp, stat_file};
 use crate::digest::DigestKind;
 use crate::paths::regular::is_regular;
 use crate::storage::caches::{drop_pages, has_server, refreshed};
 use crate::storage::drop_behind::DropBehind;
 use crate::storage::file_system::FileSystem;
-use dwcp_abi::wire::{PART_BYTES, StreamPart, SyncFlag, SyncFlags};
-use dwcp_engine::{FinalCheck, Hash};
-use dwcp_sys::lease;
-use nix::sys::stat::{FileStat, fstat};
-use nix::sys::uio::pread;
-use std::cmp::Ordering;
-use std::collections::BTreeMap;
-use std::ffi::OsStr;
-use std::fs;
-use std::io::ErrorKind;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
-use std::time::{SystemTime, UNIX_EPOCH};
-
-/// Whether a job delivers files that change while they are read. `--append` never does, because a source that is
-/// rewritten meanwhile would overwrite the collected data. It accepts growth, as every job does.
-#[must_use]
-pub fn allows_changing_files(flags: SyncFlags) -> bool {
-    flags.has(SyncFlag::AllowChangingFiles) && !flags.has(SyncFlag::Append)
-}
 
 /// The state of a source file before its first byte was read.
 #[derive(Debug, Clone, Copy)]

@@ -1,5 +1,6 @@
 //! Finds the small files of a job whose content it has sent already. The receiver copies them.
 use std::collections::HashMap;
+use std::fmt::Debug;
 use std::hash::{BuildHasher as _, RandomState};
 
 use dwcp_hde::quick_hash;
@@ -9,8 +10,7 @@ use dwcp_hde::quick_hash;
 pub(super) struct Duplicates {
     /// The receiver and the path are suitable.
     pub(super) is_enabled: bool,
-    /// A receiver of 0.4.0 ends an attempt if a copy fails.
-    pub(super) is_retry: bool,
+
     /// Paths by the hash of their content.
     sent: HashMap<u64, Box<[u8]>>,
     seed: RandomState,
@@ -21,7 +21,7 @@ pub(super) struct Duplicates {
 impl Duplicates {
     /// Returns the path of the file that should be copied, or records that this one is sent.
     pub(super) fn original(&mut self, path: &[u8], content: &[u8]) -> Option<&[u8]> {
-        if !self.is_enabled || self.is_retry || content.len() < COPIED_BYTES_MIN {
+        if !self.is_enabled || content.len() < COPIED_BYTES_MIN {
             return None;
         }
         let hash = quick_hash(content, self.seed.hash_one(content.len()));

@@ -3,15 +3,13 @@
 mod file;
 mod volume;
 
+use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use dwcp_abi::wire::{
-    EntryExtension, EntryKind, ErrorCode, Node, NodeKind, SkipReason, SyncFlag, SyncFlags, TEXT_BYTES_MAX,
-    TreeOptions,
-};
+use dwcp_abi::wire::{EntryExtension, EntryKind, ErrorCode, Node, NodeKind, SkipReason, TEXT_BYTES_MAX};
 use dwcp_outcome::CauseKind;
 use nix::dir::Type;
 use nix::errno::Errno;
@@ -29,12 +27,13 @@ use crate::metadata::owners::{OwnerNames, acl_accounts};
 use crate::metadata::xattr::AttributeReader;
 use crate::metadata::{fake_super, kind_of};
 use crate::paths::temp_name::split;
+use crate::plan::ScanPlan;
+use crate::policies::{RecordPolicy, ScanPolicies};
 
 /// The settings of a job. Each batch has a copy, so a change applies only to later batches.
 #[derive(Debug, Clone)]
 pub(super) struct Examiner {
-    pub(super) tree: TreeOptions,
-    pub(super) flags: SyncFlags,
+    pub(super) plan: ScanPolicies,
     /// The sizes of the files that are sent.
     pub(super) sizes: RangeInclusive<u64>,
     pub(super) inline_bytes_max: u64,
@@ -66,11 +65,10 @@ impl std::fmt::Debug for Settle {
 }
 
 impl Examiner {
-    pub(super) fn new(attributes: AttributeReader, inline_bytes_max: u64) -> Self {
+    pub(super) fn new(plan: &ScanPlan, attributes: AttributeReader, inline_bytes_max: u64) -> Self {
         Self {
-            tree: TreeOptions::NONE,
-            flags: SyncFlags::NONE,
-            sizes: 0..=u64::MAX,
+            plan: plan.policies,
+            sizes: plan.sizes.clone(),
             inline_bytes_max,
             defers_opening: false,
             may_read_volumes: false,
@@ -103,28 +101,24 @@ impl Examiner {
         Examination { examiner: self, name, path, parent, leaf }.run()
     }
 
-    /// Whether a listing needs only the status of entries, so that it also shows what the dataplane may not read.
-    pub(super) fn only_shows(&self) -> bool {
-        self.flags.has(SyncFlag::List)
-            && !self.flags.has(SyncFlag::FakeSuperSender)
-            && self.tree.has(TreeOptions::DRY_RUN)
-    }
-
     /// Whether a name need not be opened if it is a small file: its content is not sent yet, and no option adds to its
     /// entry.
     pub(super) fn needs_only_status(&self, name: &Name) -> bool {
-        let is_deferred = if self.tree.has(TreeOptions::DRY_RUN) {
+        let is_deferred = if self.plan.content.only_announces {
             self.defers_opening
         } else {
             self.offers(name, self.inline_bytes_max)
         };
-        let adding =
-            [SyncFlag::Atimes, SyncFlag::Sparse, SyncFlag::FakeSuperSender, SyncFlag::RemoveSourceFiles];
+        let ScanPolicies { records, content, .. } = self.plan;
+        let needs_file = records.access_times
+            || records.reads_fake_status
+            || content.makes_holes
+            || content.removes_sources;
         is_deferred
             && matches!(name.origin, Origin::Walk)
             && !self.attributes.any()
-            && !self.tree.has(TreeOptions::CHECKSUM)
-            && !self.flags.has_any(&adding)
+            && !self.plan.content.attaches_digests
+            && !needs_file
     }
 
     /// Whether a file of this size is offered instead of sent.
@@ -134,7 +128,7 @@ impl Examiner {
 
     /// Whether the job preserves the further names of this file.
     pub(super) fn is_linked(&self, stat: &FileStat) -> bool {
-        stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS)
+        stat.st_nlink > 1 && self.plan.records.hard_links
     }
 
     /// The owner names and extended attributes of an open file or directory.
@@ -155,7 +149,7 @@ impl Examiner {
         self.push_owners(stat, &mut list);
         let length = list.len();
         let mut error = read_attributes(&mut list).err();
-        let maps_acls = self.tree.has(TreeOptions::ACLS) && !self.tree.has(TreeOptions::NUMERIC_IDS);
+        let maps_acls = self.plan.records.acl_names;
         if maps_acls
             && acl_accounts(list.as_bytes()).next().is_some()
             && !self.owners().push_for_acls(&mut list)
@@ -174,7 +168,7 @@ impl Examiner {
     fn push_owners(&self, stat: &FileStat, list: &mut ExtraList) {
         // Root's name is never sent, so its files need no lock.
         if stat.st_uid != 0 || stat.st_gid != 0 {
-            self.owners().push(stat, self.tree, list);
+            self.owners().push(stat, self.plan.records, list);
         }
     }
 
@@ -199,7 +193,7 @@ impl Examination<'_> {
     fn run(&self) -> Result<Examined, EntryError> {
         match self.name.kind {
             Some(Type::Symlink | Type::BlockDevice) if self.is_volume() => self.volume(),
-            Some(Type::File | Type::Directory) if self.examiner.only_shows() => {
+            Some(Type::File | Type::Directory) if self.examiner.plan.walk.only_shows => {
                 Ok(without_records(self.stat()?, Body::Shown))
             }
             Some(Type::Symlink) => self.link(self.stat()?),
@@ -224,7 +218,7 @@ impl Examination<'_> {
             Some(Type::Directory) => return Err(self.changed()),
             _ => return Err(self.unsent_type()),
         }
-        let stat = original_status(self.examiner.flags, &file, real, self.path)?;
+        let stat = original_status(self.examiner.plan.records, &file, real, self.path)?;
         match kind_of(&stat) {
             Some(Type::File) => self.file(file, stat),
             Some(Type::Symlink) => self.link(stat),
@@ -233,7 +227,7 @@ impl Examination<'_> {
     }
 
     fn link(&self, stat: FileStat) -> Result<Examined, EntryError> {
-        if self.examiner.flags.has(SyncFlag::NoLinks) {
+        if self.examiner.plan.walk.skips_links {
             return Ok(without_records(stat, Body::Skipped(SkipReason::NotRegular)));
         }
         let target = fake_super::link_target(self.parent, self.leaf).map_err(|errno| self.error(errno))?;
@@ -254,16 +248,16 @@ impl Examination<'_> {
             Some(Type::Directory | Type::File | Type::Symlink) | None => return Err(self.unsent_type()),
         };
         let (wanted, major, minor) = match kind {
-            NodeKind::Fifo | NodeKind::Socket => (TreeOptions::SPECIALS, 0, 0),
+            NodeKind::Fifo | NodeKind::Socket => (self.examiner.plan.records.specials, 0, 0),
             NodeKind::Character | NodeKind::Block => {
                 // Linux device numbers have 12 and 20 bits (makedev(3)).
-                (TreeOptions::DEVICES, major(stat.st_rdev) as u32, minor(stat.st_rdev) as u32)
+                (self.examiner.plan.records.devices, major(stat.st_rdev) as u32, minor(stat.st_rdev) as u32)
             }
         };
-        if !self.examiner.tree.has(wanted) && self.examiner.flags.has(SyncFlag::Rsync) {
+        if !wanted && self.examiner.plan.walk.skips_silently {
             return Ok(without_records(stat, Body::Skipped(SkipReason::NotRegular)));
         }
-        if !self.examiner.tree.has(wanted) {
+        if !wanted {
             return Err(self.unsent_type());
         }
         let mut list = ExtraList::default();
@@ -304,12 +298,12 @@ impl Examination<'_> {
 
 /// The status that a file or directory stands for with `--fake-super`, and otherwise its real one.
 pub(super) fn original_status(
-    flags: SyncFlags,
+    records: RecordPolicy,
     file: impl AsFd,
     real: FileStat,
     path: &[u8],
 ) -> Result<FileStat, EntryError> {
-    if !flags.has(SyncFlag::FakeSuperSender) {
+    if !records.reads_fake_status {
         return Ok(real);
     }
     fake_super::status_of(file, real).map_err(|errno| match errno {

@@ -11,7 +11,6 @@ mod read_ahead;
 pub(crate) mod roots;
 pub(crate) mod scanner;
 pub(crate) mod seen_files;
-pub(crate) mod selection;
 pub(crate) mod sent_files;
 pub(crate) mod similar;
 pub(crate) mod source_file;

@@ -5,29 +5,33 @@
 //! If the reply has the signature of a file's old version, the file is sent as a delta. A file is offered a second time
 //! - with its digest, if its signature did not fit into the reply or the receiver may have it under another name;
 //! - after the walk, if it is missing and has hard links, because the receiver may have one of the other names.
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
+use std::sync::{Arc, Weak};
+
+use dwcp_abi::wire::OLD_VERSION_SIGNATURE_BYTES;
+use dwcp_engine::Offers;
+use dwcp_hde::block_sums_bytes;
+use nix::dir::Type;
+
 use super::directory::{Directory, Holder, Reopened};
 use super::entry::{Entry, Name, Origin, Subject};
 use super::old_version::{OldVersion, SIGNATURE_BYTES_NEARLY_FULL, parse_signatures};
 use super::seen_files::Linked;
 use crate::paths::temp_name::split;
-use dwcp_abi::wire::{OLD_VERSION_SIGNATURE_BYTES, TreeOptions};
-use dwcp_engine::Offers;
-use dwcp_hde::block_sums_bytes;
-use nix::dir::Type;
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Weak};
+use crate::policies::{ContentPolicy, ScanPolicies, Sorting};
 
 /// The state of a job's offers.
 #[derive(Debug, Default)]
 pub(crate) struct OfferState {
     /// Whether the receiver may already have files.
-    pub(crate) is_wanted: bool,
+    is_wanted: bool,
     /// Sending whole files is faster than computing deltas, so signatures are ignored.
     pub(crate) is_fast: bool,
     /// The number of requested copies, less the number of those that the receiver has made.
     refused_copies: i64,
     /// A hard-linked file is offered again without waiting for the end of the walk, because later names wait for it.
-    pub(crate) keeps_order: bool,
+    keeps_order: bool,
     /// The top directory of the source that is being packed.
     root: Option<Arc<Root>>,
     /// The number of names that the walk has yielded.
@@ -100,15 +104,23 @@ const REOFFERS_IN_FLIGHT_MAX: usize = 16;
 const LATE_MAX: usize = 1 << 14;
 
 impl OfferState {
+    pub(super) fn new(plan: &ScanPolicies) -> Self {
+        Self {
+            is_wanted: plan.content.offers,
+            keeps_order: plan.walk.sorting == Sorting::Complete,
+            ..Self::default()
+        }
+    }
+
     /// Decides from which size on an entry of the walk is offered.
-    pub(super) fn admit(&mut self, mut entry: Entry, tree: TreeOptions) -> Entry {
+    pub(super) fn admit(&mut self, mut entry: Entry, content: ContentPolicy) -> Entry {
         if self.is_wanted
             && let Subject::Name(name) = &mut entry.subject
             && matches!(name.origin, Origin::Walk)
         {
             self.walked += 1;
             // The offer of a tiny file saves only its reading, at both ends, and only if the receiver has the file.
-            let saves_reading = !self.is_mostly_missing && !tree.has(TreeOptions::CHECKSUM);
+            let saves_reading = !self.is_mostly_missing && !content.attaches_digests;
             // A file server would get several requests for each file that is read, even in a run without changes.
             let has_server = name.holder.open().is_ok_and(|directory| directory.system.has_server());
             let is_worth_an_rtt = has_server || self.walked > FIRST_NAMES;

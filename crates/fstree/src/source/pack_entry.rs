@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use dwcp_abi::wire::{
-    ContentDigest, EntryExtension, EntryHeader, EntryKind, PackWriter, SkipReason, SyncFlag, TreeOptions,
-    check_name,
+    ContentDigest, EntryExtension, EntryHeader, EntryKind, PackWriter, SkipReason, check_name,
 };
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
@@ -216,7 +215,7 @@ impl Scanner {
             Content::Inline { kind: EntryKind::InlineFile, flags: 0, length, bytes }
                 if item.name.offer().is_none() && self.examiner.offers(item.name, *length) =>
             {
-                if self.examiner.tree.has(TreeOptions::CHECKSUM) {
+                if self.examiner.plan.content.attaches_digests {
                     let digest = *blake3::hash(bytes).as_bytes();
                     item.list.push(&EntryExtension::Digest(ContentDigest { digest }));
                 }
@@ -356,7 +355,7 @@ impl Scanner {
     fn announce(&mut self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> bool {
         let mut header =
             EntryHeader { size: item.size(), object: self.objects + 1, ..item.header(EntryKind::Object) };
-        if self.examiner.flags.has(SyncFlag::CopyDevices) && kind_of(item.stat) == Some(Type::BlockDevice) {
+        if self.examiner.plan.content.reads_all_volumes && kind_of(item.stat) == Some(Type::BlockDevice) {
             // As in rsync: the mtime of the node is not that of the content.
             let now = UNIX_EPOCH.elapsed().unwrap_or_default();
             header.mtime_s = now.as_secs().cast_signed();
@@ -394,10 +393,8 @@ impl Scanner {
 
     /// Only the first directory whose contents are sent gets an entry.
     fn sends_root(&self, root: &Entered) -> bool {
-        let is_named = self.sends_implied_root
-            && self.examiner.flags.has(SyncFlag::Rsync)
-            && !self.examiner.flags.has(SyncFlag::NoImpliedDirs)
-            && root.is_named_by_dot;
+        let is_named =
+            self.sends_implied_root && self.examiner.plan.walk.sends_named_root && root.is_named_by_dot;
         self.root_header.is_none() && (!root.is_implied || is_named)
     }
 }

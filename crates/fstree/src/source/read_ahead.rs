@@ -1,10 +1,9 @@
 //! A queue of entries that are examined concurrently and leave in their original order. It works in batches: the window
 //! examines one batch while the scanner's thread packs the previous one and collects the next.
 use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-
-use dwcp_abi::wire::TreeOptions;
 
 use super::directory::spare_descriptors;
 use super::entry::{Body, Content, Entry, Subject};
@@ -148,7 +147,7 @@ impl Budget {
             files: AtomicU64::new(0),
             files_max: (spare_descriptors() as u64 / (2 * OVERDRAFT_FACTOR)).clamp(1, FILES_MAX),
             deadline: Instant::now() + TIME_MAX,
-            is_hashing: examiner.tree.has(TreeOptions::CHECKSUM),
+            is_hashing: examiner.plan.content.attaches_digests,
         }
     }
 

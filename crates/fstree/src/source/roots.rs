@@ -1,21 +1,26 @@
 //! The sources of a scan: the paths that the operator or a peer specified.
-use super::source_file::{self, FileStamp, SIZELESS};
-use crate::error::EntryError;
-use crate::metadata::{header, kind_of};
-use crate::paths::beneath::{self, Links};
-use crate::paths::export::{Cursor, ExportDirectory};
-use crate::paths::regular::regular_file;
-use crate::paths::temp_name::{Escaped, split};
-use crate::sync_spec::SyncSpec;
-use crate::tree_reader::TreeReader;
-use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, ListRecord, SyncFlag, list_records};
+use std::fmt::Debug;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode};
 use dwcp_outcome::Cause;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::sys::stat::fstat;
 use nix::sys::uio::pread;
-use std::os::fd::OwnedFd;
-use std::sync::Arc;
+
+use super::source_file;
+use super::source_file::{FileStamp, SIZELESS};
+use crate::error::EntryError;
+use crate::metadata::{header, kind_of};
+use crate::paths::beneath;
+use crate::paths::beneath::Links;
+use crate::paths::export::{Cursor, ExportDirectory};
+use crate::paths::regular::regular_file;
+use crate::paths::temp_name::{Escaped, split};
+use crate::plan::ScanPlan;
+use crate::tree_reader::TreeReader;
 
 /// What a source's path is relative to.
 #[derive(Debug, Clone)]
@@ -55,16 +60,16 @@ impl Source {
         }
     }
 
-    /// Creates a reader for the files that a scan of this source lists with these options.
+    /// Creates a reader for the files that a scan of this source lists with this plan.
     ///
     /// # Errors
     /// The code and message for the requester.
-    pub fn reader(&self, sync: &SyncSpec) -> Result<TreeReader, Cause> {
+    pub fn reader(&self, plan: &ScanPlan) -> Result<TreeReader, Cause> {
         let (OpenedSource::Contents(directory) | OpenedSource::Entry(directory, _)) =
             self.open().map_err(|entry_error| entry_error.cause)?;
         // The scan also follows the symlinks on the way to a listed path.
-        let has_list = list_records(&sync.lists).any(|record| matches!(record, Ok(ListRecord::Selection(_))));
-        if !has_list && !sync.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]) {
+        let has_list = plan.selections.iter().any(Option::is_some);
+        if !has_list && !plan.policies.walk.follows_directory_links {
             return Ok(TreeReader::of_source(directory));
         }
         let export = match &self.base {
@@ -72,7 +77,7 @@ impl Source {
             Base::Export(export) | Base::PrivilegedExport(export) => Some(Arc::clone(export)),
         };
         let path = if self.arrives_as().is_empty() { &self.path[..] } else { split(&self.path).0 };
-        let last = if sync.has(SyncFlag::CopyLinks) { Links::Follow } else { Links::Refuse };
+        let last = if plan.policies.walk.follows_all_links { Links::Follow } else { Links::Refuse };
         Ok(TreeReader::of_linked_source(export, path.to_vec(), last))
     }
 

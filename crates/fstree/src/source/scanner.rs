@@ -10,6 +10,17 @@
 //!   rest spills to a file;
 //! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;
 //! - the paths of up to 16384 hard-linked files that are offered again after the walk.
+use std::fmt::Debug;
+use std::path::Path;
+use std::sync::Arc;
+
+use dwcp_abi::wire::{
+    Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, ErrorCode, FLAG_MOUNTED, NAME_BYTES_MAX,
+    PackWriter, WARNING_NAME, check_name,
+};
+use dwcp_engine::Offers;
+use dwcp_outcome::{Cause, CauseKind};
+
 use super::duplicates::Duplicates;
 use super::entry::{Entry, Subject};
 use super::examine::Examiner;
@@ -18,26 +29,15 @@ use super::pack_entry::Visited;
 use super::read_ahead::ReadAhead;
 use super::roots::{Base, Source};
 use super::seen_files::SeenFiles;
-use super::selection::Selection;
 use super::sent_files::SentFiles;
 use super::similar::SimilarityIndex;
 use super::source_file::FoundObject;
 use super::walk::Walk;
-use crate::digest::DigestKind;
 use crate::error::{EntryError, Failure, shortened};
-use crate::filters::{Filters, Side};
 use crate::metadata::dir_metadata::DirMetadata;
 use crate::metadata::xattr::AttributeReader;
 use crate::paths::temp_name::split;
-use crate::sync_spec::SyncSpec;
-use dwcp_abi::wire::{
-    Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, ErrorCode, FLAG_MOUNTED, NAME_BYTES_MAX,
-    PackWriter, SyncFlag, TreeOptions, WARNING_NAME, check_name,
-};
-use dwcp_engine::Offers;
-use dwcp_outcome::{Cause, CauseKind};
-use std::path::Path;
-use std::sync::Arc;
+use crate::plan::ScanPlan;
 
 /// The limits of a scan.
 #[derive(Debug, Clone, Copy)]
@@ -144,15 +144,23 @@ const SEEN_FILES_MAX: usize = 1 << 18;
 const SEEN_MEMORY_MAX: usize = 16 << 20;
 
 impl Scanner {
-    /// Creates a scanner that walks `sources` in order and skips what `filters` exclude. It opens nothing yet.
+    /// Creates a scanner that walks `sources` as planned. It opens nothing yet.
     #[must_use]
-    pub fn new(sources: Vec<Source>, filters: Filters, limits: Limits) -> Self {
-        let attributes =
-            AttributeReader::new(sources.iter().all(Source::is_privileged), filters.attributes());
-        let mut examiner = Examiner::new(attributes, limits.inline_bytes_max);
+    pub fn new(sources: Vec<Source>, plan: ScanPlan, mut limits: Limits) -> Self {
+        let policies = plan.policies;
+        if policies.content.attaches_digests {
+            // Each file is hashed before it is announced, so packs are kept small, or the first file would wait until
+            // the others are hashed. The receiver then hashes its files while the sender hashes the next ones.
+            limits.offered_bytes_max = 16 << 20;
+        }
+        let mut attributes =
+            AttributeReader::new(sources.iter().all(Source::is_privileged), plan.filters.attributes());
+        attributes.select(policies.records);
+        let sent_files = policies.content.removes_sources.then(|| SentFiles::new(sources.clone()));
+        let mut examiner = Examiner::new(&plan, attributes, limits.inline_bytes_max);
         examiner.may_read_volumes = sources.iter().all(|source| matches!(source.base, Base::Local));
         Self {
-            walk: Walk::new(sources, filters, limits.depth_max),
+            walk: Walk::new(sources, plan, limits.depth_max),
             limits,
             examiner,
             walked: ReadAhead::default(),
@@ -163,10 +171,10 @@ impl Scanner {
             seen: SeenFiles::new(SEEN_FILES_MAX, SEEN_MEMORY_MAX),
             links_nodes: false,
             sends_implied_root: false,
-            offering: OfferState::default(),
+            offering: OfferState::new(&policies),
             duplicates: Duplicates::default(),
             root_header: None,
-            sent_files: None,
+            sent_files,
             ctime_sum: 0,
             is_walked: false,
 
@@ -180,60 +188,6 @@ impl Scanner {
     #[must_use]
     pub fn ctime_sum(&self) -> i64 {
         self.ctime_sum
-    }
-
-    /// Applies a job's options.
-    #[must_use]
-    pub fn with_options(mut self, tree: TreeOptions) -> Self {
-        self.examiner.tree = tree;
-        self.examiner.attributes.select(tree);
-        self.walk.stays_on_file_systems(tree.has(TreeOptions::ONE_FILE_SYSTEM));
-        if tree.has(TreeOptions::CHECKSUM) {
-            // Each file is hashed before it is announced, so packs are kept small, or the first file would wait until
-            // the others are hashed. The receiver then hashes its files while the sender hashes the next ones.
-            self.limits.offered_bytes_max = 16 << 20;
-        }
-        self
-    }
-
-    /// Enables offers if the receiver may already have files, because it skips unchanged ones or this is a retry. A dry
-    /// run sends no content and needs no offers.
-    #[must_use]
-    pub fn at_attempt(mut self, attempt: u32) -> Self {
-        self.duplicates.is_retry = attempt > 1;
-        let may_have_files = attempt > 1
-            || self.examiner.tree.has(TreeOptions::SKIP_UNCHANGED)
-            || self.examiner.tree.has(TreeOptions::CHECKSUM);
-        self.offering.is_wanted |= may_have_files && !self.examiner.tree.has(TreeOptions::DRY_RUN);
-        self
-    }
-
-    /// Applies rsync's options. Call this after [`Scanner::with_options`] and before [`Scanner::spilling_to`].
-    ///
-    /// # Errors
-    /// A message that names the invalid listed path.
-    pub fn with_sync(mut self, sync: &SyncSpec) -> Result<Self, String> {
-        let (sources, is_dry_run) = (&mut self.walk.sources, self.examiner.tree.has(TreeOptions::DRY_RUN));
-        let selections = Selection::parse(&sync.lists, sources.all.len())?;
-        sources.selections = selections.into_iter().map(|selection| selection.map(Arc::new)).collect();
-        if sync.has(SyncFlag::RemoveSourceFiles) && !is_dry_run {
-            self.sent_files = Some(SentFiles::new(sources.all.clone()));
-        }
-        self.walk.flags = sync.flags;
-        if self.examiner.tree.has(TreeOptions::IN_ORDER) {
-            sources.sort_as_rsync();
-            self.offering.keeps_order = true;
-            self.walk.flags = sync.flags.with(SyncFlag::InOrder);
-        }
-        self.examiner.flags = sync.flags;
-        self.examiner.sizes = sync.sizes.clone();
-        self.walk.only_shows = self.examiner.only_shows();
-        if sync.has(SyncFlag::PruneEmptyDirs) {
-            self.walk.unpruned = Filters::for_side(Side::Receiver, sync, &[])?;
-        }
-        self.examiner.attributes.widen(sync.flags);
-        self.offering.is_wanted |= sync.may_decline() && !is_dry_run;
-        Ok(self)
     }
 
     /// Sends these names as empty directories with these modes, before the sources.
@@ -263,7 +217,7 @@ impl Scanner {
     /// Keeps the receiver from deleting anything below these mount points, whose file systems have gone. Each is also a
     /// failure, unless the job would not have read it. Call this before [`Scanner::fill_dir_metadata`].
     pub fn protect_unmounted(&mut self, points: Vec<Vec<u8>>) {
-        if !self.examiner.tree.has(TreeOptions::ONE_FILE_SYSTEM) {
+        if !self.examiner.plan.walk.stays_on_file_systems {
             self.unreported_mounts.clone_from(&points);
         }
         self.unmounted = points;
@@ -285,9 +239,8 @@ impl Scanner {
 
     /// Sets whether a small file is offered as a copy if the job has sent its content.
     pub fn may_offer_copies(&mut self, is_enabled: bool) {
-        // The receiver cannot copy an original that it has written to a volume.
-        let writes_devices = self.examiner.tree.has(TreeOptions::WRITE_DEVICES);
-        self.duplicates.is_enabled = is_enabled && !writes_devices && !self.offering.refuses_copies();
+        self.duplicates.is_enabled =
+            is_enabled && self.examiner.plan.content.offers_copies && !self.offering.refuses_copies();
     }
 
     /// Lets a dry run list small files without opening them, for a caller that opens them later.
@@ -370,7 +323,7 @@ impl Scanner {
             }
         }
         filled.entries = pack.entries() - repeated;
-        filled.length = pack.finish(|entries| DigestKind::of(self.examiner.tree).of_pack(entries));
+        filled.length = pack.finish(|entries| self.examiner.plan.content.digest_kind.of_pack(entries));
         filled.offers = self.offering.close();
         if filled.offers != Offers::default() {
             filled.offers.pack_bytes = filled.length as u64;
@@ -403,7 +356,7 @@ impl Scanner {
             self.dir_metadata_list.pop();
         };
         filled.entries = pack.entries() - repeated;
-        filled.length = pack.finish(|entries| DigestKind::of(self.examiner.tree).of_pack(entries));
+        filled.length = pack.finish(|entries| self.examiner.plan.content.digest_kind.of_pack(entries));
         filled
     }
 
@@ -482,8 +435,7 @@ impl Scanner {
     /// creates nothing and omits the entry.
     fn begin<'a>(&self, out: &'a mut [u8]) -> (PackWriter<'a>, u32) {
         let mut pack = PackWriter::new(out);
-        if let Some(root_header) = self.root_header.filter(|_| !self.examiner.tree.has(TreeOptions::DRY_RUN))
-        {
+        if let Some(root_header) = self.root_header.filter(|_| !self.examiner.plan.content.only_announces) {
             // The pack is empty, so this cannot fail.
             let _appended = pack.append(root_header, b"", &[]);
         }
@@ -496,8 +448,9 @@ impl Scanner {
     fn next_entry(&mut self) -> Option<Entry> {
         let Self { walk, examiner, offering, .. } = self;
         if !offering.has_wanted() && !offering.has_repeated(self.is_walked) {
-            let walked =
-                self.walked.next(examiner, || Some(offering.admit(walk.next_entry()?, examiner.tree)));
+            let walked = self
+                .walked
+                .next(examiner, || Some(offering.admit(walk.next_entry()?, examiner.plan.content)));
             if walked.is_some() {
                 return walked;
             }

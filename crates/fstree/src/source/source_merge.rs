@@ -1,19 +1,23 @@
 //! Finds out whether other sources of a job contain the same path. As in rsync, directories merge, a directory takes
 //! precedence over any other type, and otherwise the first source takes precedence. The walk queries every name; the
 //! answer is looked up in the other sources' directories, so no names are stored.
-use super::roots::{OpenedSource, Source};
-use super::selection::Selection;
-use crate::metadata::kind_of;
-use crate::paths::beneath::{self, Links};
-use crate::paths::regular::is_same;
-use crate::paths::temp_name::split;
+use std::collections::VecDeque;
+use std::fmt::Debug;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstat, fstatat};
-use std::collections::VecDeque;
-use std::os::fd::OwnedFd;
-use std::sync::Arc;
+
+use super::roots::{OpenedSource, Source};
+use crate::metadata::kind_of;
+use crate::paths::beneath;
+use crate::paths::beneath::Links;
+use crate::paths::regular::is_same;
+use crate::paths::selection::Selection;
+use crate::paths::temp_name::split;
 
 /// The sources of a job.
 #[derive(Debug, Default)]
@@ -104,7 +108,8 @@ impl Sources {
     /// Whether a source's list has this path, or a path below it.
     pub(crate) fn lists(&self, source: usize, path: &[u8]) -> bool {
         let selection = self.selections.get(source).and_then(Option::as_ref);
-        selection.is_some_and(|selection| selection.place(path).naming != super::selection::Naming::Found)
+        selection
+            .is_some_and(|selection| selection.place(path).naming != crate::paths::selection::Naming::Found)
     }
 
     /// Finds a sent path in the first source that has it, as [`Source::locate`] does.

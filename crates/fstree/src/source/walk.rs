@@ -7,37 +7,42 @@ mod names;
 mod rules;
 mod selecting;
 
+use std::fmt::Debug;
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::{ErrorCode, SkipReason};
+use dwcp_outcome::CauseKind;
+use nix::dir::Type;
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FileStat, fstatat};
+
 use super::directory::Directory;
 use super::entry::read_error;
 use super::roots::{OpenedSource, Source};
-use super::selection::{Naming, Place};
 use super::source_merge::Sources;
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, Filters};
 use crate::metadata::kind_of;
 use crate::paths::regular::is_same;
+use crate::paths::selection::{Naming, Place};
 use crate::paths::temp_name::{is_temporary, split};
-use dwcp_abi::wire::{ErrorCode, SkipReason, SyncFlag, SyncFlags};
-use dwcp_outcome::CauseKind;
+use crate::plan::ScanPlan;
+use crate::policies::{RecordPolicy, Sorting, WalkPolicy};
 use names::{Frame, Settings};
-use nix::dir::Type;
-use nix::errno::Errno;
-use nix::fcntl::AtFlags;
-use nix::sys::stat::{FileStat, fstatat};
-use std::ops::Range;
-use std::os::fd::OwnedFd;
-use std::sync::Arc;
 
 /// The current position in the sources.
 #[derive(Debug)]
 pub(crate) struct Walk {
     pub(crate) sources: Sources,
-    pub(crate) flags: SyncFlags,
+    plan: WalkPolicy,
+    records: RecordPolicy,
     pub(crate) filters: Arc<Filters>,
     /// The receiver's rules. As in rsync, `--prune-empty-dirs` spares the directories that they protect.
     pub(crate) unpruned: Filters,
-    /// The job only shows entries, so a directory is opened only if its contents are shown too.
-    pub(crate) only_shows: bool,
+
     depth_max: usize,
     /// Those of the current source.
     settings: Arc<Settings>,
@@ -87,13 +92,19 @@ enum Item {
 }
 
 impl Walk {
-    /// Creates a walk over `sources`, in order, that skips what `filters` exclude. It opens nothing yet.
-    pub(crate) fn new(sources: Vec<Source>, filters: Filters, depth_max: usize) -> Self {
+    /// Creates a walk over `sources`. It opens nothing yet.
+    pub(crate) fn new(sources: Vec<Source>, plan: ScanPlan, depth_max: usize) -> Self {
+        let ScanPlan { policies, filters, unpruned, selections, .. } = plan;
+        let mut sources = Sources::new(sources);
+        sources.selections = selections.into_iter().map(|selection| selection.map(Arc::new)).collect();
+        sources.stays_on_file_systems = policies.walk.stays_on_file_systems;
+        if policies.walk.sorting == Sorting::Complete {
+            sources.sort_as_rsync();
+        }
         Self {
-            sources: Sources::new(sources),
+            sources,
             filters: Arc::new(filters),
-            unpruned: Filters::default(),
-            only_shows: false,
+            unpruned,
             depth_max,
             settings: Arc::default(),
             top: None,
@@ -107,18 +118,13 @@ impl Walk {
             first_blank_rule: None,
             unreachable: 0..0,
             known_stat: None,
-            flags: SyncFlags::NONE,
+            plan: policies.walk,
+            records: policies.records,
             place: Place::default(),
             followed: None,
             has_followed: false,
             invented: Vec::new().into_iter(),
         }
-    }
-
-    /// Sets whether file systems mounted inside a source are skipped. Their names then do not conflict with later
-    /// sources.
-    pub(crate) fn stays_on_file_systems(&mut self, stays: bool) {
-        self.sources.stays_on_file_systems = stays;
     }
 
     /// Advances to the next name that is not excluded.
@@ -166,7 +172,7 @@ impl Walk {
         // The visit reports a name that cannot be inspected.
         let Ok(stat) = self.stat() else { return Some(item) };
         let omitted = |text| {
-            if self.flags.has(SyncFlag::Rsync) {
+            if self.plan.skips_silently {
                 return Some(Item::Skipped(SkipReason::Unselected));
             }
             Some(Item::Broken(EntryError::new(CauseKind::LeftOut, &self.path, text)))
@@ -197,7 +203,7 @@ impl Walk {
             Item::Name(_) if self.is_implied() => self.leads_only_to_excluded(),
             // rsync reports a missing source even if a rule matches its name.
             Item::Name(_)
-                if self.flags.has(SyncFlag::Rsync) && self.stack.is_empty() && self.stat().is_err() =>
+                if self.plan.checks_named_paths && self.stack.is_empty() && self.stat().is_err() =>
             {
                 false
             }
@@ -247,7 +253,7 @@ impl Walk {
         self.settings = Arc::new(Settings {
             filters: Arc::clone(&self.filters),
             selection: self.sources.selections.get(self.sources.index()).cloned().flatten(),
-            flags: self.flags,
+            plan: self.plan,
             stays_on_file_systems: self.sources.stays_on_file_systems,
             depth_max: self.depth_max,
         });

@@ -3,7 +3,7 @@ use std::path::Path;
 
 use dwcp_abi::wire::{ErrorCode, PACK_DIGEST_BYTES, Pack, PackWriter, TreeOptions};
 use dwcp_fstree::{BackupDir, Changes, Root, TreeError};
-use dwcp_outcome::CauseKind;
+use dwcp_outcome::{CauseKind, Notes};
 
 use super::opening::{DIGEST, Mode, Rules, open_receiver};
 use crate::error::Error;
@@ -37,6 +37,7 @@ pub fn dry_run(spec: DryRun<'_>, mut listing: &[u8]) -> Result<Changes, Error> {
     let DryRun { root, options, filters, may_read, privileged, backup_dir, spill } = spec;
     let rules = Rules { options, filters, source_path: None, may_read, privileged, backup_dir };
     let mut receiver = open_receiver(root, rules, Mode::DryRun, spill)?;
+    let mut notes = Notes::default();
     while !listing.is_empty() {
         let malformed = || Error::new(ErrorCode::Protocol, "the source's listing is malformed");
         let entries = take_run(&mut listing).ok_or_else(malformed)?;
@@ -51,8 +52,10 @@ pub fn dry_run(spec: DryRun<'_>, mut listing: &[u8]) -> Result<Changes, Error> {
         let unpacked = receiver.unpack(&bytes[..length])?;
         // A failure prevents the deletion, so the user needs its cause.
         if let Some(failure) = unpacked.failures.iter().find(|failure| !failure.omitted) {
-            receiver.note(CauseKind::Note, &failure.text());
+            notes.add(CauseKind::Note, &failure.text());
         }
     }
-    Ok(receiver.finish()?.changes)
+    let mut changes = receiver.finish()?.changes;
+    notes.iter().cloned().for_each(|note| changes.notes.push(note));
+    Ok(changes)
 }

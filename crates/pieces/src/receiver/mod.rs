@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
-use dwcp_fstree::{BackupDir, Escaped, FetchScope, Operation, Root, Window};
+use dwcp_fstree::{BackupDir, Escaped, FetchScope, Operation, Request, Root, Window};
 
 pub use accept::{Accepted, Block};
 pub use dry_run::{DryRun, dry_run};
@@ -40,7 +40,7 @@ use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
 use crate::lock;
 use crate::manifest::{Manifest, Piece, Segment, remove_state};
-use crate::options::ParsedOptions;
+
 use crate::pool::{IncomingCopy, Pool};
 use crate::release::{Release, has_name};
 use crate::runs;
@@ -151,7 +151,7 @@ impl Sink {
         };
         let mut reader =
             root.reader(state.tag).map_err(|errno| Error::system(errno, "open it", b"the destination"))?;
-        let parsed = ParsedOptions::parse(options, &spec.filters)?;
+        let parsed = Request::of_order(options, &spec.filters)?;
         if parsed.sync.has(SyncFlag::KeepDirlinks) {
             reader = reader.keeping_dirlinks();
         }

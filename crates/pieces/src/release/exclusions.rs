@@ -2,14 +2,13 @@
 //! earlier release has excluded and a switch has carried over.
 use dwcp_abi::disk::ReleaseRules;
 use dwcp_abi::wire::TreeOptions;
-use dwcp_fstree::{Filters, Side};
+use dwcp_fstree::{Filters, Request, Side};
 
 use super::Release;
 use super::layout::Tag;
 use super::records::{Paths, read_paths};
 use super::walk::{Visited, ancestors};
 use crate::error::Error;
-use crate::options::ParsedOptions;
 
 /// The exclusions of one release.
 #[derive(Default)]
@@ -35,7 +34,7 @@ impl Release {
     /// The rules of the order `tag` for one side.
     pub(super) fn rules(&self, tag: Tag, side: Side) -> Result<Exclusions, Error> {
         let Some((header, field)) = self.records.read_rules(tag)? else { return Ok(Exclusions::default()) };
-        let filters = ParsedOptions::parse(header.options, &field)?.filters(side)?;
+        let filters = Request::of_order(header.options, &field)?.filters(side)?;
         let prefix = if header.is_named { [&self.layout.name[..], b"/"].concat() } else { Vec::new() };
         Ok(Exclusions { filters, prefix, carried: Paths::new() })
     }

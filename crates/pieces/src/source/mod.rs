@@ -25,7 +25,7 @@ use std::time::Instant;
 use dwcp_abi::wire::SyncFlag;
 use dwcp_abi::wire::manifest::{MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN};
 use dwcp_baselines::orders::{Deltas, Lineage, evict};
-use dwcp_fstree::{TreeReader, Window, without_caching};
+use dwcp_fstree::{Request, TreeReader, Window, without_caching};
 use dwcp_hde::content_id;
 use dwcp_sys::identity::Identity;
 use nix::errno::Errno;
@@ -48,7 +48,7 @@ use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
 use crate::manifest::{Extent, Manifest, open_state_file, remove_state, sign};
-use crate::options::ParsedOptions;
+
 use crate::{content, lock, runs};
 
 /// The parameters of an [`Origin`].
@@ -102,7 +102,7 @@ impl Origin {
     /// The source's directory or the part's directory cannot be opened.
     pub fn open(mut spec: OriginSpec) -> Result<Self, Error> {
         let reader = spec.tree.reader()?;
-        if ParsedOptions::parse(spec.tree.options, &spec.tree.filters)?.sync.has(SyncFlag::WholeFile) {
+        if Request::of_order(spec.tree.options, &spec.tree.filters)?.sync.has(SyncFlag::WholeFile) {
             spec.deltas = None;
         }
         let id = ManifestId::Signed { order: spec.order, source: spec.identity.fingerprint() };

@@ -8,12 +8,11 @@ use dwcp_abi::wire::{
     Entry, EntryExtension, EntryHeader, EntryKind, ErrorCode, FLAG_OMITTED, Pack, SkipReason, TEXT_BYTES_MAX,
     TreeOptions, WARNING_NAME, extension_records, open_pack,
 };
-use dwcp_fstree::{Failure, Limits, Scanner, Side, Source, TreeReader};
+use dwcp_fstree::{Failure, Limits, Request, ScanPlan, Scanner, Source, TreeReader};
 
 use crate::codec::append_record;
 use crate::error::Error;
 use crate::listing::PACK_BYTES;
-use crate::options::{ParsedOptions, invalid};
 
 /// The source of an order.
 #[derive(Debug, Clone)]
@@ -29,8 +28,13 @@ pub struct Tree {
 impl Tree {
     /// Creates a reader for the files that a scan lists.
     pub(super) fn reader(&self) -> Result<TreeReader, Error> {
-        let parsed = ParsedOptions::parse(self.options, &self.filters)?;
-        self.source.reader(&parsed.sync).map_err(Error::Failed)
+        Ok(self.source.reader(&self.plan()?)?)
+    }
+
+    fn plan(&self) -> Result<ScanPlan, Error> {
+        // In a dry run, the scanner announces every file as an object and reads none.
+        let options = self.options.with(TreeOptions::DRY_RUN, true).without(TreeOptions::CHECKSUM);
+        Ok(ScanPlan::resolve(&Request::of_order(options, &self.filters)?, 1, 1)?)
     }
 }
 
@@ -70,13 +74,8 @@ impl Scan {
     /// Starts a scan. Records that exceed their memory limit spill to a file in `spill`. Without that
     /// directory, the scan omits the final metadata of directories.
     pub(super) fn new(tree: &Tree, spill: Option<&Path>) -> Result<Self, Error> {
-        let parsed = ParsedOptions::parse(tree.options, &tree.filters)?;
-        let filters = parsed.filters(Side::Sender)?;
-        // In a dry run, the scanner announces every file as an object and reads none.
-        let options = tree.options.with(TreeOptions::DRY_RUN, true).without(TreeOptions::CHECKSUM);
         let limits = Limits { dir_metadata_memory_max: DIRECTORY_MEMORY_MAX, ..Limits::default() };
-        let scanner = Scanner::new(vec![tree.source.clone()], filters, limits).with_options(options);
-        let scanner = scanner.with_sync(&parsed.sync).map_err(invalid)?;
+        let scanner = Scanner::new(vec![tree.source.clone()], tree.plan()?, limits);
         let (scanner, after_walk) = match spill {
             Some(spill) => (scanner.spilling_to(spill), Phase::DirectoryMetadata),
             None => (scanner, Phase::Done),

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, CHUNK_HEAD_BYTES, FRAME_HEADER_BYTES};
 use dwcp_baselines::{BaselineIndex, Chunk, FileBaseline, PreparedBaseline, SearchCursor, SenderCache};
-use dwcp_fstree::{Filters, Limits, Options, Receiver, Scanner};
+use dwcp_fstree::{
+    Capabilities, Job, Limits, Plan, Receiver, Resources, Rights, ScanPlan, Scanner, Transfer,
+};
 use dwcp_hde::{VersionRules, WINDOW_BYTES, content_id};
 
 use super::*;
@@ -62,11 +64,18 @@ fn sent_as_chunks(world: &World, old: &[u8], new: &[u8]) -> usize {
 /// Updates a tree of small files as `dwcp send --skip-unchanged` does, and returns the bytes of its compressed packs.
 fn sent_as_packs(world: &World, source: &str, node: &str) -> usize {
     let (tree, mut pack, mut bytes) = (TreeOptions::SKIP_UNCHANGED, vec![0; CHUNK_BYTES as usize], 0);
-    let scanner = Scanner::new(vec![world.tree(source).source], Filters::default(), Limits::default());
-    let mut scanner = scanner.with_options(tree).at_attempt(1);
+    let request = dwcp_fstree::Request { tree, ..Default::default() };
+    let mut scanner = Scanner::new(
+        vec![world.tree(source).source],
+        ScanPlan::resolve(&request, 1, 1).unwrap(),
+        Limits::default(),
+    );
+
     scanner.may_offer(true);
     let root = Root::Export { directory: world.export(node), destination: Vec::new() };
-    let mut receiver = Receiver::open(root, [1; 8], Options { patches: true, ..Options::of(tree) }).unwrap();
+    let job = Job::Transfer(Transfer { uses_deltas: true, takes_patches: true, ..Transfer::default() });
+    let plan = Plan::resolve(&request, &job, Rights::Operator, Capabilities::of_process()).unwrap();
+    let mut receiver = Receiver::open(root, plan, Resources::default()).unwrap();
     loop {
         let filled = scanner.fill(&mut pack);
         bytes += block::plain(&pack[..filled.length], Choice::ZSTD_3).len();

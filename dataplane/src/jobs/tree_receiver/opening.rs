@@ -1,19 +1,24 @@
-//! Opens a job's receiver: checks the peer's rights, pins the destination, and applies the job's options.
+//! Opens a job's receiver: looks up the peer's rights, has the plan resolved, pins the destination, and finds the
+//! directories and files that the plan needs.
 use std::ffi::OsStr;
 use std::fs;
+use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
+use std::time::SystemTime;
 
-use dwcp_abi::wire::{ErrorCode, SyncFlag};
-use dwcp_fstree::{FetchScope, Filters, Options, Receiver, Root, Side};
-use dwcp_outcome::CauseKind;
+use dwcp_abi::wire::{SyncFlag, TreeOptions};
+use dwcp_fstree::{
+    Capabilities, Job, Plan, Receiver, ReportFormat, Request, Resources, Rights, Root, Transfer,
+};
+use dwcp_sys::roots::JobRoot;
 
 use super::{Destination, ReceiveTree};
 use crate::files::clock_guard::abandoned_before_by_wall_clock;
 use crate::files::stalls::ThreadWatch;
 use crate::jobs::backup_dir::BackupRequest;
 use crate::jobs::pins::{Attempt, destination_root};
-use crate::jobs::sync_job::{ReportFile, SyncJob};
+use crate::jobs::sync_job::ReportFile;
 use crate::jobs::watch_pin::WatchPin;
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
@@ -35,150 +40,143 @@ pub(super) fn open(
     mut tree: ReceiveTree,
     watch: &ThreadWatch,
 ) -> Result<Opened, Refusal> {
-    // A fetch gets file capabilities only if it also preserves owners. The same rule applies to set-user-ID bits.
-    let wants_privileged = tree.options.owner || matches!(tree.destination, Destination::Exported(_));
-    let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
-    let name = name.clone();
-    let (root, may_read, privileged) = match tree.destination {
-        Destination::Exported(path) => {
-            let (config, peer) = (node.config(), node.peer_name(tree.job.peer));
-            let (root, privileged) = config.destination(&peer, &path)?;
-            (root, config.source(&peer, &path).is_ok(), privileged)
-        }
-        // The local operator requested this transfer.
-        Destination::Local(destination) => (Root::Local { destination }, true, true),
-    };
-    watch.idle(|| tree.sync.exchange_lists(node.streams.state(), tree.job))?;
-    let SyncJob { spec, is_enabled, watch: watch_job, report: mailbox, .. } = tree.sync;
-    let invalid = |text| Refusal::new(ErrorCode::Protocol, text);
-    let filters_of = |side| Filters::for_side(side, &spec, &tree.rules).map_err(invalid);
-    let filters = filters_of(Side::Receiver)?;
-    let filters = if tree.fetched.is_some() { filters.for_fetch(&spec) } else { filters };
+    let job = tree.job;
+    let (root, rights) = root_and_rights(node, &tree)?;
+    let may_read = rights.may_read();
+    watch.idle(|| tree.sync.exchange_lists(node.streams.state(), job))?;
+    tree.request.sync = std::mem::take(&mut tree.sync.spec);
+    let plan = Plan::resolve(&tree.request, &describe(node, &tree), rights, Capabilities::of_process())?;
 
-    // The peer chooses the name of the merge file, and could infer that file's lines from what is deleted.
-    if !may_read && filters.has_merges() && (tree.options.delete || spec.has(SyncFlag::Force)) {
-        let text =
-            "a write-only export does not accept --delete or --force together with dir-merge rules, -F or -C";
-        return Err(Refusal::new(ErrorCode::Forbidden, text));
-    }
-    // A write-only peer could test whether any name matches its patterns by checking whether the limit is exceeded, and
-    // the test would change nothing at the destination.
-    if !may_read
-        && tree.options.max_delete.is_some()
-        && (!filters.is_empty() || spec.has(SyncFlag::DeleteMissing))
-    {
-        let text = "a write-only export does not accept --max-delete together with --include or --exclude";
-        return Err(Refusal::new(ErrorCode::Forbidden, text));
-    }
-    let attempt = Attempt { job: tree.job, number: tree.attempt, deletes: tree.options.delete };
-    let destination = destination_root(&name, &root)?;
+    let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
+    let attempt = Attempt { job, number: tree.attempt, deletes: tree.request.tree.has(TreeOptions::DELETE) };
+    let destination = destination_root(name, &root)?;
     let mut watch_pin =
-        watch_job.map(|job| WatchPin::new(node, tree.job.peer, job, destination.clone(), may_read));
+        tree.sync.watch.map(|batch| WatchPin::new(node, job.peer, batch, destination.clone(), may_read));
     let missing_mounts = match &mut watch_pin {
         Some(pin) => pin.verify()?,
         None => attempt.verify_destination(node, &destination)?,
     };
-    tree.options.assumes_privilege = spec.has(SyncFlag::Super);
-    tree.options.fakes_privilege = spec.has(SyncFlag::FakeSuperReceiver);
-    let wants_labels = spec.has(SyncFlag::AllXattrs);
-    let refused = !privileged && tree.options.needs_privilege();
-    let options = if privileged { tree.options } else { tree.options.unprivileged() };
-    let tag = node.job_tag(tree.job);
-    // The first pass of --delete-before writes no file, and would delete the partial files that have its tag.
-    let writes_files = !(spec.has(SyncFlag::Existing) && spec.has(SyncFlag::IgnoreExisting));
-    let (partial_tag, abandoned_before) = if writes_files && node.config().temporary.is_some() {
-        (
-            destination.canonical().ok().and_then(|path| PartialTag::claim(&path)),
-            abandoned_before_by_wall_clock(),
-        )
-    } else {
-        (None, node.clock.abandoned_before())
+
+    let files = attempt.files(node);
+    let tag = node.job_tag(job);
+    let mut resources = Resources {
+        tag,
+        state: Some(node.streams.state().to_owned()),
+        abandoned_before: node.clock.abandoned_before(),
+        missing_mounts,
+        backup_journal: files.journal(),
+        report_format: report_format(node, &tree),
+        counts: node.first_seen.changes_path(tag),
+        ..Resources::default()
     };
-    let name_tag = partial_tag.as_ref().map_or(tag, |claimed| claimed.tag);
-    if let Some(time) = abandoned_before {
+    // A job that writes no file would delete the partial files that have its tag.
+    let shares_tag = plan.writes_files() && node.config().temporary.is_some();
+    let partial_tag = shares_tag.then(|| claim_tag(&destination, &mut resources)).flatten();
+    if let Some(time) = resources.abandoned_before {
         node.first_seen.forget_before(time);
     }
-    let placed_since = node.first_seen.attempt(tag, tree.attempt);
-    let new_scope = || {
-        tree.fetched.as_ref().map_or_else(
-            || Ok(FetchScope::default()),
-            |sources| FetchScope::new(sources, &spec, &tree.rules).map_err(invalid),
-        )
-    };
-    let mut scope = new_scope()?;
-    if tree.fetched.is_some() && placed_since.is_some_and(|since| is_link_since(&name, since)) {
-        scope.note_destination_link();
+    resources.placed_since = node.first_seen.attempt(tag, tree.attempt);
+    resources.is_destination_link =
+        tree.fetched.is_some() && resources.placed_since.is_some_and(|since| is_link_since(name, since));
+    find_directories(node, &tree, &plan, &destination, &mut resources)?;
+    let report = tree
+        .request
+        .sync
+        .has_report()
+        .then(|| ReportFile::open(node.streams.state(), job, &files, tree.sync.report));
+    let report = report.transpose()?;
+    if let Some((report, file)) = &report
+        && node.config().temporary.is_some()
+    {
+        repeat_undelivered_items(node, &tree.request, report, file);
     }
-    let patches = options.baselines
-        && node.first_seen.takes_patches(tag, tree.attempt)
-        && node.accepts_patches(tree.job.peer);
-    let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
-    // Otherwise the sender may send chunks without waiting for the object to be opened.
-    let postpones_objects = options.skip_unchanged || options.checksum || tree.attempt > 1;
-    let started = partial_tag.as_ref().map(|_| std::time::SystemTime::now());
-    let options =
-        Options { postpones_objects, superseded_before: started.filter(|_| options.delete), ..options };
-    let mut receiver = Receiver::open(root, name_tag, options)?;
-    if options.baselines {
-        receiver = receiver.searching(new_scope()?, [filters_of(Side::Sender)?, filters_of(Side::Receiver)?]);
+    let (report, report_file) = report.unzip();
+    let receiver = Receiver::open(root, plan, Resources { report: report_file, ..resources })?;
+    watch_pin.iter().try_for_each(WatchPin::confirm)?;
+    Ok(Opened { receiver, may_read, report, watch_pin, partial_tag })
+}
+
+fn root_and_rights(node: &SharedState, tree: &ReceiveTree) -> Result<(Root, Rights), Refusal> {
+    match &tree.destination {
+        Destination::Exported(path) => {
+            let config = node.config();
+            let peer = node.peer_name(tree.job.peer);
+            let (root, is_privileged) = config.destination(&peer, path)?;
+            Ok((root, Rights::Export { may_read: config.source(&peer, path).is_ok(), is_privileged }))
+        }
+        Destination::Local(path) => Ok((Root::Local { destination: path.clone() }, Rights::Operator)),
     }
-    if let Some(pin) = &watch_pin {
-        pin.confirm()?;
-        receiver.keep_destination();
+}
+
+fn describe(node: &SharedState, tree: &ReceiveTree) -> Job {
+    Job::Transfer(Transfer {
+        attempt: tree.attempt,
+        fetched: tree.fetched.clone(),
+        uses_deltas: tree.uses_deltas,
+        takes_patches: node.first_seen.takes_patches(node.job_tag(tree.job), tree.attempt)
+            && node.accepts_patches(tree.job.peer),
+        is_temporary: node.config().temporary.is_some(),
+        is_watch: tree.sync.watch.is_some(),
+    })
+}
+
+/// An older sender would stop reading the report at the first record that it does not know.
+fn report_format(node: &SharedState, tree: &ReceiveTree) -> ReportFormat {
+    let is_sent = tree.sync.report.is_some();
+    ReportFormat {
+        detailed_attempt: (!is_sent || node.reads_detailed_reports(tree.job.peer)).then_some(tree.attempt),
+        has_text_failures: is_sent && !node.reads_causes(tree.job.peer),
     }
-    let (job, replaces_file, files) = (tree.job, receiver.replaces_file(), attempt.files(node));
+}
+
+fn repeat_undelivered_items(node: &SharedState, request: &Request, report: &ReportFile, mut file: &fs::File) {
+    if request.sync.has(SyncFlag::Itemize)
+        && let Some(records) = report.succeed_previous(node.streams.state())
+        && request.tree.has(TreeOptions::MAKE_ROOM)
+        && let Err(error) = file.write_all(&records)
+    {
+        tracing::warn!(%error, "cannot repeat the report of the job that ran out of space");
+    }
+}
+
+/// Lets a temporary node continue the partial files of its earlier runs.
+fn claim_tag(destination: &JobRoot, resources: &mut Resources) -> Option<PartialTag> {
+    resources.abandoned_before = abandoned_before_by_wall_clock();
+    let claimed = PartialTag::claim(&destination.canonical().ok()?)?;
+    resources.tag = claimed.tag;
+    resources.superseded_before = Some(SystemTime::now());
+    Some(claimed)
+}
+
+/// Resolves the directories that the options name, within the peer's rights.
+fn find_directories(
+    node: &SharedState,
+    tree: &ReceiveTree,
+    plan: &Plan,
+    destination: &JobRoot,
+    resources: &mut Resources,
+) -> Result<(), Refusal> {
+    let sync = &tree.request.sync;
+    let backup_dir = Some(&tree.request.backup_dir[..]).filter(|path| !path.is_empty());
+    let temp_dir = sync.temp_dir();
+    if backup_dir.is_none() && temp_dir.is_none() && sync.link_dest.is_empty() {
+        return Ok(());
+    }
+    let replaces_file = !plan.is_blind() && root_and_rights(node, tree)?.0.is_file()?;
     let request = |path| BackupRequest {
-        job,
-        destination: &destination,
+        job: tree.job,
+        destination,
         replaces_file,
         path,
-        journal: files.journal(),
+        journal: resources.backup_journal.clone(),
     };
-    let has_backup_dir = !tree.backup_dir.is_empty();
-    if has_backup_dir {
-        receiver = receiver.backing_up(request(&tree.backup_dir).resolve(node)?)?;
+    resources.backup_dir = backup_dir.map(|path| request(path).resolve(node)).transpose()?;
+    for path in &sync.link_dest {
+        resources.bases.push(request(path).resolve_link_dest(node, plan.basis_option())?);
     }
-    if spec.has(SyncFlag::Backup) {
-        receiver = receiver.with_backup_suffix(&spec, has_backup_dir, &files.journal())?;
-    }
-    let resolve = |option: &str, path| request(path).resolve_link_dest(node, option);
-    let link_dest =
-        spec.link_dest.iter().map(|path| resolve(spec.basis_option(), path)).collect::<Result<_, _>>()?;
-    if let Some(path) = spec.temp_dir() {
-        receiver = receiver.with_temp_dir(resolve("--temp-dir", path)?)?;
-    }
-    // An older sender would stop reading the report at the first record that it does not know.
-    if mailbox.is_none() || node.reads_detailed_reports(job.peer) {
-        receiver.report_details(tree.attempt);
-    }
-    if mailbox.is_some() && !node.reads_causes(job.peer) {
-        receiver.report_failures_as_text();
-    }
-    let report = spec.has_report().then(|| ReportFile::open(node.streams.state(), job, &files, mailbox));
-    let (report, report_file) = report.transpose()?.unzip();
-    if is_enabled {
-        receiver = receiver.with_sync(spec, link_dest, report_file)?;
-    } else {
-        receiver.note_resent_files();
-    }
-    receiver = receiver.avoiding(missing_mounts);
-    if node.config().temporary.is_some() {
-        receiver.free_space_if_full();
-    }
-    if refused {
-        receiver.note(CauseKind::ExportUnprivileged, UNPRIVILEGED);
-    }
-    if privileged && wants_labels {
-        receiver.allow_security_labels();
-    }
-    if privileged && wants_privileged {
-        receiver.allow_privileged_attributes();
-    }
-    if options.delete {
-        receiver.count_changes(node.first_seen.changes_path(tag));
-    }
-    let receiver = receiver.with_scope(scope).with_filters(filters).spilling_to(node.streams.state());
-    Ok(Opened { receiver, may_read, report, watch_pin, partial_tag })
+    resources.temp_dir =
+        temp_dir.map(|path| request(path).resolve_link_dest(node, "--temp-dir")).transpose()?;
+    Ok(())
 }
 
 /// Whether a local path is a symbolic link that was created at or after `since` (seconds and nanoseconds).
@@ -186,6 +184,3 @@ fn is_link_since(path: &[u8], since: (i64, i64)) -> bool {
     let found = fs::symlink_metadata(OsStr::from_bytes(path));
     found.is_ok_and(|found| found.is_symlink() && (found.ctime(), found.ctime_nsec()) >= since)
 }
-
-const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not preserved: the export is not `privileged` (see \
-    `exports` at the receiver)";

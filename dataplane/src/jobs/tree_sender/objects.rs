@@ -3,12 +3,9 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use dwcp_abi::wire::{CHUNK_BYTES, SyncFlag};
+use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_engine::{FinalCheck, Hash};
-use dwcp_fstree::{
-    DigestKind, DropBehind, FoundObject, OpenedVersion, Operation, Window, Zeros, allows_changing_files,
-    holes,
-};
+use dwcp_fstree::{DigestKind, DropBehind, FoundObject, OpenedVersion, Operation, Window, Zeros, holes};
 
 use super::Scan;
 use crate::files::open_file::OpenFile;
@@ -39,10 +36,10 @@ pub(super) struct Check {
 
 impl Scan {
     pub(super) fn inspect(&self, objects: Vec<FoundObject>) -> Vec<Inspected> {
-        let Self { job, sync, digest_kind, is_speculative, .. } = *self;
+        let Self { job, policies, digest_kind, .. } = *self;
         let holds = &self.node.holds;
         let inspect = |found: FoundObject| {
-            let extents = if sync.has(SyncFlag::Inplace) && found.size > 0 {
+            let extents = if policies.content.sends_holes_as_data && found.size > 0 {
                 // The receiver's old content may have data at the offsets of the source's holes.
                 vec![(0, found.size)]
             } else {
@@ -50,7 +47,7 @@ impl Scan {
                 parts.map(|part| (part.offset, part.offset + part.length)).collect()
             };
             // The file is certain to be read, and its first chunk then needs no I/O thread.
-            if is_speculative {
+            if policies.content.is_speculative {
                 found.pages.prepare(0, 1);
             }
             let mut source = OpenFile::new(Arc::clone(&found.file), digest_kind, Zeros::Written, None)
@@ -80,7 +77,7 @@ impl Scan {
                 }
             }
         }
-        let allows_change = allows_changing_files(self.sync);
+        let allows_change = self.policies.content.allows_change;
         let run = |(source, Check { object, kind, digest }): (&SourceFile, Check)| {
             let check = if allows_change {
                 source.version.check_allowing_change(&source.file, kind, digest)

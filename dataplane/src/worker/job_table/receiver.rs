@@ -1,6 +1,6 @@
 //! Starts the thread of a receiving job, and passes packs and the engine's requests to it.
 use dwcp_abi::ipc::Access;
-use dwcp_abi::wire::{ErrorCode, Safeguards, SyncFlag, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, Safeguards, TreeOptions};
 use dwcp_engine::{Input, JobKey, PartialFilePolicy, SendSpec, TaskId};
 use dwcp_sys::proactor::Span;
 
@@ -10,7 +10,7 @@ use crate::jobs::{
     nothing_unpacked, start_receiver, start_stream_receiver,
 };
 use crate::shared::Inbox;
-use crate::tree::{FetchSources, Options, Side};
+use crate::tree::{FetchSources, Request, Side};
 use crate::worker::context::Context;
 
 /// A pack in its receive buffer.
@@ -34,12 +34,12 @@ impl JobTable {
         wants_baselines: bool,
     ) {
         let baselines = wants_baselines && cx.node.config().transport.deltas;
-        let (job, options) = (id.job, Options { baselines, ..Options::of(tree) });
+        let job = id.job;
         if let Some(send) = &send {
             self.grants.record(cx, job, Access::Write, vec![send.destination.clone()]);
         }
-        self.record_location(cx, job, Access::Write, options.stream);
-        if let Err(refusal) = self.start_receiver(cx, id, send.as_ref(), tree, options) {
+        self.record_location(cx, job, Access::Write, tree.has(TreeOptions::STREAM));
+        if let Err(refusal) = self.start_receiver(cx, id, send.as_ref(), tree, baselines) {
             cx.input(Input::ReceiverOpened { job, result: Err(refusal) });
         }
     }
@@ -50,7 +50,7 @@ impl JobTable {
         id: AttemptId,
         send: Option<&SendSpec>,
         tree: TreeOptions,
-        options: Options,
+        uses_deltas: bool,
     ) -> Result<(), Refusal> {
         let AttemptId { job, attempt } = id;
         let (destination, fetched, safeguards, filters) = match (send, self.local.get(&job)) {
@@ -72,17 +72,21 @@ impl JobTable {
             (None, None) => return Err(Refusal::new(ErrorCode::NotFound, "the job's destination is gone")),
         };
         let (sync, rules) = self.attachments.prepare(cx, job, Side::Receiver, tree, filters)?;
-        if options.stream && safeguards != Safeguards::NONE {
+        if tree.has(TreeOptions::STREAM) && safeguards != Safeguards::NONE {
             return Err(Refusal::new(ErrorCode::Protocol, "safeguards do not apply to a stream"));
         }
-        if options.stream {
-            return start_stream_receiver(&cx.node, cx.worker, job, attempt, destination, options.baselines)
+        if tree.has(TreeOptions::STREAM) {
+            return start_stream_receiver(&cx.node, cx.worker, job, attempt, destination, uses_deltas)
                 .map_err(no_thread);
         }
-        let baselines = options.baselines && !sync.spec.has(SyncFlag::WholeFile);
-        let options = Options { max_delete: safeguards.limit(), baselines, ..options };
-        let (backup_dir, rules) = (safeguards.backup_dir.to_vec(), rules.to_vec());
-        let tree = ReceiveTree { job, attempt, destination, fetched, rules, backup_dir, options, sync };
+        let request = Request {
+            tree,
+            rules: rules.to_vec(),
+            max_delete: safeguards.limit(),
+            backup_dir: safeguards.backup_dir.to_vec(),
+            ..Request::default()
+        };
+        let tree = ReceiveTree { job, attempt, destination, fetched, request, uses_deltas, sync };
         start_receiver(&cx.node, cx.worker, tree).map_err(no_thread)
     }
 

@@ -5,7 +5,7 @@ use super::local::Host;
 const PRELUDE: &str = r#"set -x; ln -s "$(command -v dwcp)" rsync; mkdir s d
     fill() { head -c $1 /dev/urandom > $2; }
     in_order() { (cd d; stat -c %.9Z "$@") > times; sort -c -n times; }
-    await() { until eval "$1"; do kill -0 $!; sleep 0.02; done; }
+    await() { until eval "$1"; do kill -0 $! || eval "$1"; sleep 0.02; done; }
 "#;
 
 fn run(script: &str) {
@@ -25,8 +25,9 @@ fn names_appear_in_the_order_of_rsync() {
         run(&format!(
             "mkdir s/a s/a.1; fill 900K s/b; ln s/b s/b.link; fill 50K s/c; fill 200K s/m; touch s/z.done
             fill 700K s/a.1/data; echo new > s/a/index; fill 40K d/c; cp -p s/m d/moved; ls -r s > list
-            ./rsync -a --bwlimit=6000 {operands}
-            rm -f d/moved; diff -r s d; in_order b b.link c m z.done a.1/data a/index"
+            ./rsync -a --bwlimit=6000 {operands} &
+            await 'test -e d/z.done'; test -e d/m; wait $!
+            rm -f d/moved; diff -r s d; in_order b b.link c z.done a.1/data a/index"
         ));
     }
 }

@@ -1,10 +1,11 @@
 //! The sender's side of extended attributes and ACLs.
+use std::fmt::Debug;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dwcp_abi::codec::SHORT_BYTES_MAX;
-use dwcp_abi::wire::{Attribute, EntryExtension, ErrorCode, SyncFlag, SyncFlags, TreeOptions};
+use dwcp_abi::wire::{Attribute, EntryExtension, ErrorCode};
 use dwcp_sys::xattr;
 use nix::errno::Errno;
 
@@ -15,6 +16,7 @@ use crate::metadata::capabilities::Capability;
 use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::fake_super;
 use crate::paths::regular::open_node;
+use crate::policies::RecordPolicy;
 
 /// Reads the attributes of a job's source files.
 #[derive(Debug, Clone)]
@@ -41,18 +43,12 @@ impl AttributeReader {
         Self { kinds: Kinds::default(), filter, may_send_trusted, findings: Arc::default(), is_fake: false }
     }
 
-    /// Selects the attributes that the job's options request.
-    pub(crate) fn select(&mut self, tree: TreeOptions) {
-        let (users, lists) = (tree.has(TreeOptions::XATTRS), tree.has(TreeOptions::ACLS));
-        let trusted = users && self.may_send_trusted && Capability::SysAdmin.is_held();
-        self.kinds = Kinds { users, acls: lists, capability: users, trusted, ..Kinds::default() };
-    }
-
-    /// Applies rsync's options, after [`AttributeReader::select`].
-    pub(crate) fn widen(&mut self, flags: SyncFlags) {
-        self.is_fake = flags.has(SyncFlag::FakeSuperSender);
-        self.kinds.labels = self.kinds.users && flags.has(SyncFlag::AllXattrs);
-        self.kinds.trusted |= self.kinds.users && self.is_fake;
+    /// Selects the attributes that the job sends.
+    pub(crate) fn select(&mut self, records: RecordPolicy) {
+        let RecordPolicy { xattrs: users, acls, labels, .. } = records;
+        self.is_fake = records.reads_fake_status;
+        let trusted = users && (self.is_fake || self.may_send_trusted && Capability::SysAdmin.is_held());
+        self.kinds = Kinds { users, acls, labels, capability: users, trusted, ..Kinds::default() };
     }
 
     /// As [`AttributeReader::read`], for a symbolic link or a special file.

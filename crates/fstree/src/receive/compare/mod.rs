@@ -1,7 +1,6 @@
 //! Compares entries with existing files, to decide what need not be sent or written.
 pub(crate) mod examine;
 pub(crate) mod identical;
-pub(crate) mod name_collision;
 pub(crate) mod offer_reply;
 pub(crate) mod quick_check;
 pub(crate) mod resent;

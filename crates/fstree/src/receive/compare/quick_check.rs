@@ -1,25 +1,30 @@
 //! The quick check: whether the file that already has an entry's name matches the entry.
-use super::shared_inodes::SharedInodes;
-use crate::destination::dir_cache::Directory;
-use crate::digest::DigestKind;
-use crate::metadata::refused::UnappliedMetadata;
-use crate::metadata::xattr::Attributes;
-use crate::metadata::{self, Policy};
-use crate::options::Options;
-use crate::paths::regular::{is_regular, number, open_leaf, open_regular};
-use crate::paths::temp_name::Escaped;
-use crate::receive::preview::forecast::Existing;
-use crate::receive::write::special;
-use crate::source::source_file::{self, read_from_start};
-use crate::storage::extents::sparse_record;
+use std::fmt::Debug;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, EntryKind, PATCHED_BYTES_MAX, extension_records};
 use dwcp_sys::xattr;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FchmodatFlags, FileStat, fchmodat, fstat, fstatat};
-use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::shared_inodes::SharedInodes;
+use crate::destination::dir_cache::Directory;
+use crate::digest::DigestKind;
+use crate::metadata;
+use crate::metadata::Policy;
+use crate::metadata::refused::UnappliedMetadata;
+use crate::metadata::xattr::Attributes;
+use crate::paths::regular::{is_regular, number, open_leaf, open_regular};
+use crate::paths::temp_name::Escaped;
+use crate::policies::Policies;
+use crate::receive::tree::Existing;
+use crate::receive::write::special;
+use crate::source::source_file;
+use crate::source::source_file::read_from_start;
+use crate::storage::extents::sparse_record;
 
 /// What another thread has found under an entry's name, shortly before the entry is processed.
 #[derive(Debug)]
@@ -64,52 +69,52 @@ pub(crate) fn is_recent(stat: &FileStat) -> bool {
 /// Finds a regular file that matches the entry by size and mtime or by content, as the options demand. The caller must
 /// claim it with [`SharedInodes::claim`] before it keeps the file.
 pub(crate) fn find_unchanged(
-    options: &Options,
+    plan: &Policies,
     inodes: &mut SharedInodes,
     parent: &Directory,
     leaf: &[u8],
     entry: &Entry<'_>,
 ) -> Option<Same> {
-    find_examined(options, inodes, None, parent, leaf, entry)
+    find_examined(plan, inodes, None, parent, leaf, entry)
 }
 
 /// As [`find_unchanged`], but uses what is known about the name.
 pub(crate) fn find_examined(
-    options: &Options,
+    plan: &Policies,
     inodes: &mut SharedInodes,
     examined: Option<&Examined>,
     parent: &Directory,
     leaf: &[u8],
     entry: &Entry<'_>,
 ) -> Option<Same> {
-    let may_keep = if options.caller_verifies {
+    let may_keep = if plan.quick_check.is_by_caller() {
         entry.header.kind == EntryKind::Offered
     } else {
-        options.skip_unchanged || options.checksum || options.placed_since.is_some()
+        plan.quick_check.may_keep_files()
     };
     // The size and the mtime of a device say nothing about its content.
     let is_device = entry.header.kind == EntryKind::Object && special::node(entry.extra).is_some();
-    if !may_keep || is_device && !options.checksum {
+    if !may_keep || is_device && !plan.quick_check.reads_content() {
         return None;
     }
     let stat = status(examined, parent, leaf).ok().filter(is_regular)?;
     let known = examined.map(|examined| examined.known).unwrap_or_default();
     // A rename sets the ctime, and no process can set it back. `--checksum` trusts no timestamp, even in a retry.
-    let placed = !options.checksum
-        && options.placed_since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since);
-    if (options.skip_unchanged || options.caller_verifies || placed)
+    let placed = !plan.quick_check.reads_content()
+        && plan.quick_check.placed_since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since);
+    if (plan.quick_check.uses_status() || plan.quick_check.is_by_caller() || placed)
         && metadata::is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
     {
         return Some(Same { stat, known, is_by_time: true });
     }
-    let is_size_enough = options.skip_unchanged && options.size_only;
-    if !options.checksum && !is_size_enough {
+    let is_size_enough = plan.quick_check.ignores_times();
+    if !plan.quick_check.reads_content() && !is_size_enough {
         return None;
     }
     // Setting the mtime in place would also change it for the file's other names, which may belong to a snapshot.
     let changes_others =
         inodes.is_shared(&stat) && stat.st_mtime != parent.as_stored(&entry.header, &stat).mtime_s;
-    if changes_others && options.sets_times && !options.sets_shared_times && !is_size_enough
+    if changes_others && plan.quick_check.spares_shared_times && !is_size_enough
         || u64::try_from(stat.st_size) != Ok(entry.header.size)
     {
         return None;
@@ -181,7 +186,7 @@ impl Same {
 
 /// Whether [`Same::finish`] would change the metadata of a regular file.
 pub(crate) fn needs_metadata(
-    options: &Options,
+    plan: &Policies,
     policy: Policy,
     attributes: &Attributes,
     existing: &Existing,
@@ -190,7 +195,7 @@ pub(crate) fn needs_metadata(
     let (parent, leaf) = (&*existing.parent, existing.leaf());
     let policy = policy.for_kept(&existing.stat);
     let mut mode = policy.wanted(&entry.header);
-    if !options.checksum && !policy.owns() && !attributes.any() {
+    if !plan.quick_check.reads_content() && !policy.owns() && !attributes.any() {
         mode = limited_mode(parent, leaf, existing.stat.st_mode & 0o7777, mode);
     }
     let header = parent.as_stored(&EntryHeader { mode, ..entry.header }, &existing.stat);

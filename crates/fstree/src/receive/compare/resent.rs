@@ -1,12 +1,14 @@
 //! Notices that a job without a quick check sends files which the destination already has, so that its result can
 //! mention `--skip-unchanged`. It checks a sample, because each check costs a system call.
+use std::fmt::Debug;
+
+use dwcp_abi::wire::{Entry, EntryKind};
+use nix::time::{ClockId, clock_gettime};
+
 use super::quick_check::{Examined, status};
 use crate::destination::dir_cache::Directory;
 use crate::metadata;
 use crate::paths::regular::is_regular;
-use crate::receive::receiver::Receiver;
-use dwcp_abi::wire::{Entry, EntryKind};
-use nix::time::{ClockId, clock_gettime};
 
 /// The search for the first such file.
 #[derive(Debug)]
@@ -16,19 +18,13 @@ pub(crate) struct ResentFiles {
     files: u64,
 }
 
-impl Receiver {
-    /// Adds a note to the job's result if it resends files that `--skip-unchanged` would have skipped.
-    pub fn note_resent_files(&mut self) {
-        let options = &self.options;
-        let compares = options.skip_unchanged || options.checksum || options.placed_since.is_some();
-        // A write-only peer must not learn which files exist. File timestamps come from the coarse clock.
-        let now =
-            clock_gettime(ClockId::CLOCK_REALTIME_COARSE).ok().filter(|_| !compares && !options.write_only);
-        self.resent = now.map(|now| ResentFiles { started: (now.tv_sec(), now.tv_nsec()), files: 0 });
-    }
-}
-
 impl ResentFiles {
+    pub(crate) fn start() -> Option<Self> {
+        // File timestamps come from the coarse clock.
+        let now = clock_gettime(ClockId::CLOCK_REALTIME_COARSE).ok()?;
+        Some(Self { started: (now.tv_sec(), now.tv_nsec()), files: 0 })
+    }
+
     /// Whether the entry is in the sample and equals the existing file by size and mtime.
     pub(crate) fn is_resent(
         &mut self,

@@ -9,11 +9,12 @@
 //! suffix once more instead. If the entry arrives later, it replaces the backup, which is then backed up itself.
 pub(crate) mod copy;
 
+use std::fmt::Debug;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use dwcp_abi::wire::{ErrorCode, SyncFlag};
+use dwcp_abi::wire::ErrorCode;
 use dwcp_outcome::{Cause, CauseKind};
 use dwcp_sys::directory_path::directory_path;
 use nix::dir::Type;
@@ -28,14 +29,15 @@ use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::destination::folding::{fold, ignores_case, is_exact};
 use crate::destination::target::{Destination, Root};
-use crate::error::{EntryError, Failure, TreeError};
+use crate::error::{EntryError, TreeError, refused};
 use crate::metadata::{kind_of, mode};
 use crate::paths::beneath::{Links, open_directory, open_inside};
 use crate::paths::regular::{open_leaf, open_node};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::paths::unsafe_link::is_unsafe_at;
-use crate::receive::receiver::Receiver;
-use crate::sync_spec::SyncSpec;
+use crate::plan::BackupPlan;
+use crate::receive::context::Context;
+use crate::receive::resources::Resources;
 
 /// The resolved backup directory of a job.
 #[derive(Debug)]
@@ -59,7 +61,7 @@ pub(crate) struct Backups {
     /// Backups of earlier jobs beside their originals are not deleted.
     keeps_old: bool,
     /// With `--safe-links`, links that may lead out of the tree get no backup.
-    pub(crate) drops_unsafe_links: bool,
+    drops_unsafe_links: bool,
     /// Absent in a dry run, too.
     tree: Option<BackupTree>,
     /// Why [`Backups::before_directory`] last returned false.
@@ -125,90 +127,34 @@ impl Taken {
     }
 }
 
-impl Receiver {
-    /// Keeps what the job replaces or deletes in this directory.
-    ///
-    /// # Errors
-    /// [`TreeError::Destination`] if the directory or the journal cannot be used.
-    pub fn backing_up(mut self, backups: BackupDir) -> Result<Self, TreeError> {
-        let BackupDir { root, canonical, inside, journal } = backups;
+impl Backups {
+    pub(crate) fn open(
+        cx: &mut Context,
+        plan: BackupPlan,
+        resources: &mut Resources,
+    ) -> Result<Self, TreeError> {
+        let inside = resources.backup_dir.as_mut().and_then(|directory| directory.inside.take());
         if let Some(path) = &inside {
             // The file system may list each of these directories in another spelling.
             for end in (1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/'))) {
-                self.sent.spellings.insert(&path[..end], Usage::Protected);
+                cx.sent.spellings.insert(&path[..end], Usage::Protected);
             }
         }
-        self.backups.inside = inside;
-        self.start_backups(Some((root, canonical)), &journal)
+        Ok(Self {
+            inside,
+            beside: plan.is_beside_originals.then(|| plan.suffix.clone()),
+            keeps_old: plan.keeps_old,
+            drops_unsafe_links: cx.plan.update.skips_unsafe_links,
+            tree: cx
+                .plan
+                .naming
+                .backs_up
+                .then(|| BackupTree::open(cx, plan.suffix, resources))
+                .transpose()?,
+            failed: None,
+        })
     }
 
-    /// Appends the job's suffix to the names of backups. Without [`Receiver::backing_up`], they are kept beside their
-    /// originals, and `journal` is as in [`BackupDir`].
-    ///
-    /// # Errors
-    /// As [`Receiver::backing_up`], or there is neither a directory nor a suffix.
-    pub fn with_backup_suffix(
-        mut self,
-        sync: &SyncSpec,
-        has_directory: bool,
-        journal: &Path,
-    ) -> Result<Self, TreeError> {
-        if !has_directory {
-            if sync.suffix.is_empty() {
-                let text = "it needs a --suffix or a --backup-dir";
-                return Err(TreeError::Destination(
-                    EntryError::new(ErrorCode::Protocol, b"--backup", text).of(b"", None),
-                ));
-            }
-            self.backups.beside = Some(sync.suffix.clone());
-            self.backups.keeps_old = !sync.has(SyncFlag::DeleteExcluded);
-            self = self.start_backups(None, journal)?;
-        }
-        self.backups.tree.iter_mut().for_each(|tree| tree.suffix.clone_from(&sync.suffix));
-        Ok(self)
-    }
-
-    fn start_backups(
-        mut self,
-        directory: Option<(Root, PathBuf)>,
-        journal: &Path,
-    ) -> Result<Self, TreeError> {
-        if self.options.dry_run {
-            return Ok(self);
-        }
-        let unusable =
-            |cause: Cause| TreeError::Destination(Failure::new(cause.prefixed("--backup-dir: "), b"", None));
-        let mut directories = Directories::new(self.options.directories_max);
-        let (root, expected_path) = directory.unzip();
-        let place = root.map(|root| Destination::find(root, &mut directories)).transpose();
-        let place = place.map_err(|error| unusable(error.into()))?;
-        let journal = Journal::open(journal).map_err(|error| {
-            let text = format!("cannot open its journal in the receiver's state directory: {error}");
-            unusable(Cause::new(ErrorCode::Io, text).with_errno(error.raw_os_error()))
-        })?;
-        let (temporary, compares) = (temporary_name(&self.names), !self.options.write_only);
-        self.backups.tree = Some(BackupTree {
-            place,
-            suffix: Vec::new(),
-            expected_path,
-            directories,
-            journal,
-            temporary,
-            compares,
-            is_dirty: false,
-            broken: None,
-        });
-        self.options.backs_up = true;
-        Ok(self)
-    }
-
-    /// Whether the destination exists and is not a directory.
-    pub fn replaces_file(&self) -> bool {
-        self.destination.is_file()
-    }
-}
-
-impl Backups {
     pub(crate) fn are_beside_originals(&self) -> bool {
         self.beside.is_some()
     }
@@ -344,6 +290,31 @@ impl Backups {
 }
 
 impl BackupTree {
+    fn open(cx: &Context, suffix: Vec<u8>, resources: &mut Resources) -> Result<Self, TreeError> {
+        let directory = resources.backup_dir.take();
+        let journal =
+            directory.as_ref().map_or(&resources.backup_journal, |directory| &directory.journal).clone();
+        let (root, expected_path) = directory.map(|directory| (directory.root, directory.canonical)).unzip();
+        let mut directories = Directories::new(resources.limits.directories_max);
+        let place = root.map(|root| Destination::find(root, &mut directories)).transpose();
+        let place = place.map_err(|error| refused(error.code(), b"--backup-dir", &error.to_string()))?;
+        let journal = Journal::open(&journal).map_err(|error| {
+            let text = format!("cannot open its journal in the receiver's state directory: {error}");
+            refused(ErrorCode::Io, b"--backup-dir", &text)
+        })?;
+        Ok(Self {
+            place,
+            suffix,
+            expected_path,
+            directories,
+            journal,
+            temporary: temporary_name(&cx.names),
+            compares: !cx.plan.hides_destination,
+            is_dirty: false,
+            broken: None,
+        })
+    }
+
     /// The suffix that gives the backup of `path` a name that is not [`Taken`].
     fn free_suffix(&self, to: &Directory, path: &[u8]) -> Result<Vec<u8>, EntryError> {
         let is_taken = |suffix: &[u8]| {

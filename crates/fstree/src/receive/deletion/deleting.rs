@@ -4,171 +4,197 @@
 //! that a file is to replace. Then the entries are counted for `--max-delete`. After any failure nothing is deleted, as
 //! in rsync: an entry that could not be read or stored would look like one that the source has removed.
 //! `--ignore-errors` lifts this rule for the failures of entries, but not for those of the checks that limit deletion.
-use super::boundary::Boundary;
+use std::collections::{BTreeSet, HashSet};
+use std::fmt::Debug;
+
+use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, FLAG_MOUNTED};
+use dwcp_outcome::CauseKind;
+use nix::dir::Type;
+
 use super::delete::{DeleteMode, Deleter};
 use super::extraneous::Search;
 use super::protection::RuleCache;
+use super::seen_names::SeenAs;
 use crate::changes::Changes;
-use crate::destination::orphans::Orphans;
+use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failure, Failures, TreeError};
 use crate::filters::DirectoryRules;
+use crate::metadata::kind_of;
+use crate::paths::temp_name::split;
+use crate::plan::Boundary;
+use crate::receive::context::Context;
 use crate::receive::finalize::Pass;
-use crate::receive::receiver::Receiver;
-use dwcp_abi::wire::{ErrorCode, FLAG_MOUNTED};
-use dwcp_outcome::CauseKind;
+use crate::receive::finalize::directories::finish_directories;
+use crate::receive::placer::Placer;
+use crate::receive::sync::itemize::is_file;
+use crate::receive::tree::Existing;
+use crate::receive::write::write_entry::EntryOutcome;
 
-impl Receiver {
+/// The last stage, which removes what the source does not have.
+#[derive(Debug, Default)]
+pub(crate) struct Deletion {
+    boundary: Option<Boundary>,
+    /// Listed paths that the source does not have, and that are to be deleted.
+    pub(crate) missing: Vec<Vec<u8>>,
+    /// Directories whose names belong to other types at the source, if they are emptied to make room.
+    replaced: BTreeSet<Vec<u8>>,
+    /// The memory of these two lists.
+    missing_bytes: usize,
+}
+
+impl Deletion {
+    pub(crate) fn new(boundary: Option<Boundary>) -> Self {
+        Self { boundary, ..Self::default() }
+    }
+
     /// Runs the checks that precede any deletion. Each failure counts in `errors`, which forbids deletions. Returns
     /// whether the directories have been through [`Pass::Trial`].
-    pub(crate) fn check_deletion(&mut self, failures: &mut Failures) -> Result<bool, TreeError> {
-        let may_delete = self.options.delete || self.options.force && !self.waiting.is_empty();
-        if !may_delete || self.has_failed() {
+    pub(crate) fn check_deletion(
+        &mut self,
+        cx: &mut Context,
+        placer: &mut Placer,
+        failures: &mut Failures,
+    ) -> Result<bool, TreeError> {
+        let may_delete =
+            cx.plan.deletion.extraneous || cx.plan.deletion.obstacles && !placer.waiting.is_empty();
+        if !may_delete || has_failed(cx, placer) {
             return Ok(false);
         }
         let before = failures.count;
-        self.flush()?;
-        let is_tried = !self.options.dry_run;
+        cx.tree.flush()?;
+        let is_tried = !cx.plan.is_dry_run();
         if is_tried {
-            self.finish_directories(Pass::Trial, failures);
-            self.attributes.report_failures(failures);
+            finish_directories(cx, placer, self, Pass::Trial, failures);
+            cx.attributes.report_failures(failures);
         }
-        self.errors += failures.count - before;
-        self.run_check(failures, |receiver, failures| {
-            if !receiver.sent.close() {
-                failures.push(lost_names("nothing is deleted"));
-            }
-            if let Err(error) = receiver.planned.begin() {
-                failures.push(unrecorded(&error));
-            }
-        });
-        let mut replaced = 0;
-        if !self.has_failed() {
-            let before = failures.count;
-            replaced = self.replacing().check_deferred(failures);
-            self.errors += failures.count - before;
-        }
-        if !self.has_failed() {
-            self.run_check(failures, |receiver, failures| receiver.check_limit(replaced, failures));
-        }
-        self.planned.end();
-        Ok(is_tried)
-    }
-
-    /// Runs a check whose failure forbids deletions even with `--ignore-errors`.
-    fn run_check(&mut self, failures: &mut Failures, check: impl FnOnce(&mut Self, &mut Failures)) {
+        cx.ledger.errors += failures.count - before;
         let before = failures.count;
-        check(self, failures);
-        self.errors += failures.count - before;
-        self.is_deletion_barred |= failures.count > before;
+        if !cx.sent.close() {
+            failures.push(lost_names("nothing is deleted"));
+        }
+        if let Err(error) = placer.planned.begin() {
+            failures.push(unrecorded(&error));
+        }
+        cx.ledger.bar_deletion(failures.count - before);
+        let mut replaced = 0;
+        if !has_failed(cx, placer) {
+            let before = failures.count;
+            replaced = placer.replacing(cx).check_deferred(failures);
+            cx.ledger.errors += failures.count - before;
+        }
+        if !has_failed(cx, placer) {
+            let before = failures.count;
+            self.check_limit(cx, placer, replaced, failures);
+            cx.ledger.bar_deletion(failures.count - before);
+        }
+        placer.planned.end();
+        Ok(is_tried)
     }
 
     /// Fails if the number of deletions exceeds `--max-delete`. This includes `replaced`, the number of entries in
     /// directories that files replace, and the deletions of earlier attempts.
-    fn check_limit(&mut self, replaced: u64, failures: &mut Failures) {
-        let Some(limit) = self.options.max_delete else { return };
-        let mut changes = self.totals.changes.clone();
-        changes.records_deletions &= self.options.dry_run;
+    fn check_limit(&mut self, cx: &mut Context, placer: &mut Placer, replaced: u64, failures: &mut Failures) {
+        let Some(limit) = cx.plan.deletion.limit else { return };
+        let mut changes = cx.ledger.totals.changes.clone();
+        changes.records_deletions &= cx.plan.is_dry_run();
         // The real deletion reports what it cannot delete.
-        self.delete_all(Some(DeleteMode::DryRun), Purpose::Count, &mut changes, &mut Failures::default());
+        self.delete_all(
+            cx,
+            placer,
+            Some(DeleteMode::DryRun),
+            Purpose::Count,
+            &mut changes,
+            &mut Failures::default(),
+        );
         // The counts lack the deletions of a killed attempt, and a job may have no journal, so the larger number
         // applies.
-        let count = self.planned.count().max(changes.deleted + replaced);
+        let count = placer.planned.count().max(changes.deleted + replaced);
         if count <= limit {
-            if let Err(error) = self.planned.commit() {
+            if let Err(error) = placer.planned.commit() {
                 failures.push(unrecorded(&error));
             }
             return;
         }
-        self.sync.report.summary.is_over_max_delete = true;
+        cx.ledger.report.summary.is_over_max_delete = true;
         let what = match count {
-            _ if self.options.write_only => "the entries to delete exceed".to_owned(),
+            _ if cx.plan.hides_destination => "the entries to delete exceed".to_owned(),
             1 => "1 entry would be deleted, which exceeds".to_owned(),
             _ => format!("{count} entries would be deleted, which exceeds"),
         };
         let text = format!("{what} --max-delete={limit}, so none is; check the source, or raise the limit");
         failures.push(EntryError::new(CauseKind::MaxDelete, b"destination", &text).of(b"", None));
-        if self.options.dry_run {
+        if cx.plan.is_dry_run() {
             // The user needs the names to decide.
-            self.totals.changes = changes;
+            cx.ledger.totals.changes = changes;
         }
     }
 
     /// Deletes what the source does not have if nothing has failed. In any case it removes the temporary files of
     /// earlier attempts.
-    pub(crate) fn delete_extraneous(&mut self, failures: &mut Failures) {
-        if self.options.delete && self.has_failed() {
-            self.note(CauseKind::NothingDeleted, "nothing is deleted, because the transfer has failures");
+    pub(crate) fn delete_extraneous(
+        &mut self,
+        cx: &mut Context,
+        placer: &mut Placer,
+        failures: &mut Failures,
+    ) {
+        if cx.plan.deletion.extraneous && has_failed(cx, placer) {
+            cx.ledger
+                .note(CauseKind::NothingDeleted, "nothing is deleted, because the transfer has failures");
         }
-        let delete_mode = if self.options.dry_run { DeleteMode::DryRun } else { DeleteMode::Delete };
-        let delete_mode = (self.options.delete && !self.has_failed()).then_some(delete_mode);
-        let may_have_orphans = self.options.placed_since.is_some() || self.sent.may_have_orphans;
-        if delete_mode.is_none() && (!may_have_orphans || self.options.dry_run) {
+        let delete_mode = if cx.plan.is_dry_run() { DeleteMode::DryRun } else { DeleteMode::Delete };
+        let delete_mode = (cx.plan.deletion.extraneous && !has_failed(cx, placer)).then_some(delete_mode);
+        let may_have_orphans = cx.plan.quick_check.placed_since.is_some() || cx.sent.may_have_orphans;
+        if delete_mode.is_none() && (!may_have_orphans || cx.plan.is_dry_run()) {
             return;
         }
-        let mut changes = std::mem::take(&mut self.totals.changes);
-        self.delete_all(delete_mode, Purpose::Report, &mut changes, failures);
-        if delete_mode.is_some() && !self.sent.is_complete() {
+        let mut changes = std::mem::take(&mut cx.ledger.totals.changes);
+        self.delete_all(cx, placer, delete_mode, Purpose::Report, &mut changes, failures);
+        if delete_mode.is_some() && !cx.sent.is_complete() {
             failures.push(lost_names("the deletion is incomplete"));
         }
-        self.totals.changes = changes;
-        if let Err(entry_error) = self.backups.commit(b"destination") {
+        cx.ledger.totals.changes = changes;
+        if let Err(entry_error) = placer.backups.commit(b"destination") {
             failures.push(entry_error.of(b"", None));
         }
-    }
-
-    fn has_failed(&self) -> bool {
-        self.errors_against_deletion(0) > 0 || self.dir_metadata_list.dropped > 0
-    }
-
-    /// The number of failures that forbid deletions. `pending` is the number that are not yet in `errors`.
-    pub(crate) fn errors_against_deletion(&self, pending: u64) -> u64 {
-        if self.options.ignores_errors { self.is_deletion_barred.into() } else { self.errors + pending }
     }
 
     /// Cleans every directory that was sent. Without `delete_mode` only temporary files are removed.
     fn delete_all(
         &mut self,
+        cx: &mut Context,
+        placer: &mut Placer,
         delete_mode: Option<DeleteMode>,
         purpose: Purpose,
         changes: &mut Changes,
         failures: &mut Failures,
     ) {
-        let boundary = Boundary::of(self).filter(|_| delete_mode.is_some());
-        let is_root_listed = self.applies_root_metadata();
-        let Self {
-            destination: place,
-            directories,
-            options,
-            dir_metadata_list,
-            sent,
-            protection,
-            names,
-            backups,
-            planned,
-            sync,
-            ..
-        } = self;
-        let Some(root) = place.opened() else { return };
+        let boundary = self.boundary.as_ref().filter(|_| delete_mode.is_some());
+        let is_root_listed = cx.tree.applies_root_metadata();
+        let sent = &cx.sent;
+        let protection = &placer.protection;
+        let plan = cx.plan;
+        let dir_metadata_list = &mut placer.dir_metadata_list;
+        let Some(root) = cx.tree.destination.opened() else { return };
         let deleter = Deleter {
             sent,
             filters: &protection.filters,
             rules: DirectoryRules::default(),
-            names,
-            orphans: &Orphans::new(options.abandoned_before).superseding(options.superseded_before),
+            names: &cx.names,
+            orphans: &placer.orphans,
             delete_mode: delete_mode.unwrap_or(DeleteMode::Delete),
             only_empty: delete_mode.is_none(),
-            max_delete: options.max_delete,
-            one_file_system: options.one_file_system,
-            backups,
-            planned,
+            max_delete: plan.deletion.limit,
+            one_file_system: plan.deletion.stays_on_file_systems,
+            backups: &mut placer.backups,
+            planned: &mut placer.planned,
             changes,
             failures,
         };
-        let report = (purpose == Purpose::Report).then_some(&mut sync.report);
+        let report = (purpose == Purpose::Report).then_some(&mut cx.ledger.report);
         let mut search = Search {
             deleter,
             root,
-            directories,
+            directories: &mut cx.tree.directories,
             protection,
             boundary,
             report,
@@ -183,20 +209,90 @@ impl Receiver {
                 .map(|record| &record.path[..]);
             // The names of a directory that the sender could not read completely would look removed.
             search.directories(
-                paths.filter(|path| !(options.ignores_errors && sent.has_failure(path))).collect(),
+                paths.filter(|path| !(plan.deletion.ignores_errors && sent.has_failure(path))).collect(),
             );
         }
         dir_metadata_list.rewind(start);
-        for path in sync.replaced.iter().filter(|_| delete_mode.is_some()) {
+        for path in self.replaced.iter().filter(|_| delete_mode.is_some()) {
             search.replaced(path);
         }
-        for path in sync.missing.iter().filter(|_| delete_mode.is_some()) {
+        for path in self.missing.iter().filter(|_| delete_mode.is_some()) {
             search.missing(path);
         }
         if !is_root_listed && (delete_mode.is_none() || sent.root) {
             search.directories(vec![b""]);
         }
     }
+
+    pub(crate) fn delete_later(&mut self, cx: &mut Context, path: &[u8]) -> Result<EntryOutcome, EntryError> {
+        self.missing_bytes += path.len() + size_of::<Vec<u8>>();
+        if !cx.plan.deletion.missing_paths || self.missing_bytes > MISSING_BYTES_MAX {
+            return Err(EntryError::new(ErrorCode::Protocol, path, "unexpected request to delete a path"));
+        }
+        self.missing.push(path.to_vec());
+        Ok(EntryOutcome::Skipped)
+    }
+
+    /// Lets a job that makes room empty a directory that the next job will replace with this entry.
+    pub(crate) fn note_replaced(
+        &mut self,
+        cx: &mut Context,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+        existing: Option<&Existing>,
+    ) {
+        let is_replaced = cx.plan.deletion.declined_obstacles
+            && sole == IsOnlyEntry::No
+            && (is_file(entry)
+                || entry.header.kind == EntryKind::Symlink && !cx.plan.update.skips_unsafe_links)
+            && existing.is_some_and(|existing| kind_of(&existing.stat) == Some(Type::Directory))
+            && self.missing_bytes < MISSING_BYTES_MAX;
+        if is_replaced {
+            self.missing_bytes += entry.name.len() + size_of::<Vec<u8>>();
+            self.replaced.insert(entry.name.to_vec());
+        }
+    }
+
+    /// Whether `--delete` is going to remove a path that no rule protects. Its nearest received ancestor decides.
+    pub(crate) fn will_delete(
+        &self,
+        cx: &Context,
+        placer: &Placer,
+        mut path: &[u8],
+        uncleaned: &HashSet<Vec<u8>>,
+    ) -> bool {
+        if cx.ledger.errors_against_deletion(0) > 0 || cx.sent.contains(path) {
+            return false;
+        }
+        while !path.is_empty() && !cx.sent.contains(path) {
+            if self.missing.binary_search_by(|missing| missing[..].cmp(path)).is_ok() {
+                return true;
+            }
+            path = split(path).0;
+        }
+        if path.is_empty() {
+            cx.sent.root
+        } else if matches!(placer.waiting.name_of(path), Ok(Some(_))) {
+            // A file or a link replaces the whole directory.
+            true
+        } else {
+            cx.sent.may_have(path, SeenAs::Directory) && !uncleaned.contains(path)
+        }
+    }
+}
+
+fn has_failed(cx: &Context, placer: &Placer) -> bool {
+    cx.ledger.errors_against_deletion(0) > 0 || placer.dir_metadata_list.dropped > 0
+}
+
+/// The received directories in which nothing is deleted: mount points, and those that only lead to listed paths.
+pub(crate) fn uncleaned_directories(placer: &mut Placer) -> HashSet<Vec<u8>> {
+    let start = placer.dir_metadata_list.position();
+    let records = std::iter::from_fn(|| placer.dir_metadata_list.next_batch()).flatten();
+    let paths =
+        records.filter(|record| record.header.flags & FLAG_MOUNTED != 0).map(|record| record.path).collect();
+    placer.dir_metadata_list.rewind(start);
+    paths
 }
 
 /// What the entries that a search finds are used for.
@@ -221,3 +317,5 @@ fn unrecorded(error: &std::io::Error) -> Failure {
         format!("cannot record the deletions for --max-delete in the receiver's state directory: {error}");
     EntryError::new(ErrorCode::Io, b"destination", &text).with_errno(error.raw_os_error()).of(b"", None)
 }
+
+const MISSING_BYTES_MAX: usize = 2 * dwcp_abi::wire::LISTS_BYTES_MAX;

@@ -3,7 +3,6 @@ use std::sync::Arc;
 
 use nix::fcntl::OFlag;
 
-use super::boundary::Boundary;
 use super::delete::{DeleteMode, Deleter};
 use super::protection::{Protection, RuleCache};
 use super::sweep::{GROUP_MAX, Level, Sweep};
@@ -13,6 +12,7 @@ use crate::destination::listing::directory_status;
 use crate::error::EntryError;
 use crate::filters::DirectoryRules;
 use crate::paths::temp_name::split;
+use crate::plan::Boundary;
 use crate::receive::by_path::{Allowance, Opened, open_all, open_beneath};
 use crate::report::Report;
 use crate::window::Operation;
@@ -24,7 +24,7 @@ pub(super) struct Search<'a> {
     pub(super) directories: &'a mut Directories,
     pub(super) protection: &'a Protection,
     pub(super) cache: RuleCache,
-    pub(super) boundary: Option<Boundary>,
+    pub(super) boundary: Option<&'a Boundary>,
     pub(super) report: Option<&'a mut Report>,
     /// The destination gets its final mode after the deletion, like the directories inside it.
     pub(super) restores_root_mode: bool,
@@ -165,9 +165,9 @@ impl Search<'_> {
     }
 
     fn is_outside(&mut self, directory: &Directory, path: &[u8]) -> bool {
-        self.boundary
-            .as_ref()
-            .is_some_and(|boundary| boundary.excludes(self.root, self.directories, directory, path))
+        self.boundary.as_ref().is_some_and(|boundary| {
+            boundary.excludes(self.deleter.sent.root, self.root, self.directories, directory, path)
+        })
     }
 
     fn rules_at(&mut self, path: &[u8]) -> Result<DirectoryRules, EntryError> {

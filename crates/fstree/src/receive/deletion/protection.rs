@@ -1,4 +1,5 @@
 //! The filter rules that protect entries from deletion, including those of the destination's per-directory merge files.
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
@@ -22,21 +23,10 @@ pub(crate) struct Protection {
 #[derive(Debug, Default)]
 pub(crate) struct RuleCache(Vec<(Vec<u8>, DirectoryRules)>);
 
-impl Default for Protection {
-    fn default() -> Self {
-        Self {
-            filters: Filters::default(),
-            above: Ok(DirectoryRules::default()),
-            root_files: MergeFiles::OfParents,
-            arriving: RuleCache::default(),
-        }
-    }
-}
-
 impl Protection {
-    pub(crate) fn set_filters(&mut self, filters: Filters, destination: &Destination) {
-        self.above = destination.rules_above(&filters).map(DirectoryRules::remembering);
-        self.filters = filters;
+    pub(crate) fn new(filters: Filters, root_files: MergeFiles, destination: &Destination) -> Self {
+        let above = destination.rules_above(&filters).map(DirectoryRules::remembering);
+        Self { filters, above, root_files, arriving: RuleCache::default() }
     }
 
     /// Reads the merge files of a directory before an entry can replace one of them. The job then deletes no more than

@@ -1,5 +1,6 @@
 //! Gives directories their final metadata. The directories of one depth are processed concurrently, and the deepest come
 //! first, because a final mode may deny access. A directory that has its metadata already is only examined.
+use std::fmt::Debug;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -17,9 +18,11 @@ use crate::metadata::dir_metadata::DirRecord;
 use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::xattr::Attributes;
 use crate::metadata::{Policy, may_finish};
-use crate::options::Options;
+use crate::policies::Policies;
 use crate::receive::by_path::{Allowance, open_all, open_beneath};
-use crate::receive::receiver::Receiver;
+use crate::receive::context::Context;
+use crate::receive::deletion::deleting::Deletion;
+use crate::receive::placer::Placer;
 use crate::window::{Operation, Window};
 
 /// A pass over the directories of a job.
@@ -33,102 +36,116 @@ pub(crate) enum Pass {
     AfterTrial,
 }
 
-impl Receiver {
-    /// Applies the metadata of all directories.
-    pub(crate) fn finish_directories(&mut self, pass: Pass, failures: &mut Failures) {
-        let Some(root) = self.destination.opened().filter(|_| !self.options.dry_run).cloned() else { return };
-        let allowance = Allowance::take();
-        let start = self.dir_metadata_list.position();
-        while let Some(batch) = self.dir_metadata_list.next_batch() {
-            for group in self.without_current(&root, batch, pass).chunks(allowance.group()) {
-                self.finish_group(&root, group, pass, failures);
-            }
-        }
-        self.dir_metadata_list.rewind(start);
-    }
-
-    /// Removes the records of the directories that need nothing in this pass.
-    fn without_current(&mut self, root: &Directory, batch: Vec<DirRecord>, pass: Pass) -> Vec<DirRecord> {
-        // With any of these, the deletion can change a directory that has no entry to delete.
-        let has_side_effects = self.options.backs_up
-            || !self.waiting.is_empty()
-            || !self.sync.missing.is_empty()
-            || self.directories.kept_links.is_some();
-        let finisher = self.finisher(pass);
-        let access = if finisher.sets_attributes() { OFlag::O_RDONLY } else { OFlag::O_PATH };
-        let sent = &self.sent;
-        let examined = root.window.map(Operation::Examine, batch.iter().collect(), |record| {
-            let directory = open_beneath(root, &record.path, access)?;
-            let now = directory_status(&directory).ok()?;
-            let is_current = !finisher.needs_status(&directory, &record.header, &now)
-                && !finisher.needs_attributes(&directory, record)
-                && !finisher.needs_flush(&now);
-            is_current
-                .then(|| pass == Pass::Trial && !has_side_effects && sent.has_all_entries(&record.path, &now))
-        });
-        let mut left = Vec::new();
-        for (record, is_finished) in batch.into_iter().zip(examined) {
-            match is_finished {
-                Some(true) => self.dir_metadata_list.finish(&record),
-                // The directory is current, but a deletion may still change it.
-                Some(false) => {}
-                None => left.push(record),
-            }
-        }
-        left
-    }
-
-    fn finish_group(
-        &mut self,
-        root: &Arc<Directory>,
-        group: &[DirRecord],
-        pass: Pass,
-        failures: &mut Failures,
-    ) {
-        let paths: Vec<_> = group.iter().map(|record| &record.path[..]).collect();
-        let opened = open_all(root, &mut self.directories, &paths);
-        let finisher = self.finisher(pass);
-        let items = group.iter().zip(opened).map(|(record, opened)| {
-            (opened.as_ref().map_or(&root.window, |opened| &opened.directory.window).clone(), record, opened)
-        });
-        let results = Window::map_each(
-            Operation::Write,
-            items.collect(),
-            |item| &item.0,
-            |(_, record, opened)| {
-                let directory = opened?.directory;
-                let failed =
-                    |errno| EntryError::system(errno, "set the directory's mode and time", shown(record));
-                finisher.finish(&directory, record).map(|outcome| (directory, outcome)).map_err(failed)
-            },
-        );
-        for (record, result) in group.iter().zip(results) {
-            match result {
-                Ok((_, Outcome::Current)) => {}
-                Ok((_, Outcome::Foreign)) => self.note(CauseKind::MetadataRefused, KEPT),
-                Ok((directory, Outcome::Changed(unapplied))) => {
-                    self.directories.volumes.mark_directory(&directory);
-                    self.directories.volumes.refused.add(unapplied, shown(record));
-                }
-                // The trial pass has reported this failure.
-                Err(_)
-                    if pass == Pass::AfterTrial
-                        && failures.kept.iter().any(|failure| failure.path == record.path) => {}
-                Err(entry_error) => failures.push(entry_error.of(&record.path, None)),
-            }
+/// Applies the metadata of all directories.
+pub(crate) fn finish_directories(
+    cx: &mut Context,
+    placer: &mut Placer,
+    deletion: &mut Deletion,
+    pass: Pass,
+    failures: &mut Failures,
+) {
+    let Some(root) = cx.tree.destination.opened().filter(|_| !cx.plan.is_dry_run()).cloned() else {
+        return;
+    };
+    let allowance = Allowance::take();
+    let start = placer.dir_metadata_list.position();
+    while let Some(batch) = placer.dir_metadata_list.next_batch() {
+        for group in without_current(cx, placer, deletion, &root, batch, pass).chunks(allowance.group()) {
+            finish_group(cx, deletion, &root, group, pass, failures);
         }
     }
+    placer.dir_metadata_list.rewind(start);
+}
 
-    fn finisher(&self, pass: Pass) -> Finisher<'_> {
-        let moves_listed_paths = self.options.backs_up && !self.sync.missing.is_empty();
-        Finisher {
-            pass,
-            policy: self.policy,
-            attributes: &self.attributes,
-            options: &self.options,
-            is_root_new: self.destination.is_created(),
-            needed_mode: if moves_listed_paths { 0o700 } else { 0o500 },
+/// Removes the records of the directories that need nothing in this pass.
+fn without_current(
+    cx: &mut Context,
+    placer: &mut Placer,
+    deletion: &mut Deletion,
+    root: &Directory,
+    batch: Vec<DirRecord>,
+    pass: Pass,
+) -> Vec<DirRecord> {
+    // With any of these, the deletion can change a directory that has no entry to delete.
+    let has_side_effects = cx.plan.naming.backs_up
+        || !placer.waiting.is_empty()
+        || !deletion.missing.is_empty()
+        || cx.tree.directories.kept_links.is_some();
+    let finisher = finisher(cx, deletion, pass);
+    let access = if finisher.sets_attributes() { OFlag::O_RDONLY } else { OFlag::O_PATH };
+    let sent = &cx.sent;
+    let examined = root.window.map(Operation::Examine, batch.iter().collect(), |record| {
+        let directory = open_beneath(root, &record.path, access)?;
+        let now = directory_status(&directory).ok()?;
+        let is_current = !finisher.needs_status(&directory, &record.header, &now)
+            && !finisher.needs_attributes(&directory, record)
+            && !finisher.needs_flush(&now);
+        is_current
+            .then(|| pass == Pass::Trial && !has_side_effects && sent.has_all_entries(&record.path, &now))
+    });
+    let mut left = Vec::new();
+    for (record, is_finished) in batch.into_iter().zip(examined) {
+        match is_finished {
+            Some(true) => placer.dir_metadata_list.finish(&record),
+            // The directory is current, but a deletion may still change it.
+            Some(false) => {}
+            None => left.push(record),
         }
+    }
+    left
+}
+
+fn finish_group(
+    cx: &mut Context,
+    deletion: &mut Deletion,
+    root: &Arc<Directory>,
+    group: &[DirRecord],
+    pass: Pass,
+    failures: &mut Failures,
+) {
+    let paths: Vec<_> = group.iter().map(|record| &record.path[..]).collect();
+    let opened = open_all(root, &mut cx.tree.directories, &paths);
+    let finisher = finisher(cx, deletion, pass);
+    let items = group.iter().zip(opened).map(|(record, opened)| {
+        (opened.as_ref().map_or(&root.window, |opened| &opened.directory.window).clone(), record, opened)
+    });
+    let results = Window::map_each(
+        Operation::Write,
+        items.collect(),
+        |item| &item.0,
+        |(_, record, opened)| {
+            let directory = opened?.directory;
+            let failed =
+                |errno| EntryError::system(errno, "set the directory's mode and time", shown(record));
+            finisher.finish(&directory, record).map(|outcome| (directory, outcome)).map_err(failed)
+        },
+    );
+    for (record, result) in group.iter().zip(results) {
+        match result {
+            Ok((_, Outcome::Current)) => {}
+            Ok((_, Outcome::Foreign)) => cx.ledger.note(CauseKind::MetadataRefused, KEPT),
+            Ok((directory, Outcome::Changed(unapplied))) => {
+                cx.tree.directories.volumes.mark_directory(&directory);
+                cx.tree.directories.volumes.refused.add(unapplied, shown(record));
+            }
+            // The trial pass has reported this failure.
+            Err(_)
+                if pass == Pass::AfterTrial
+                    && failures.kept.iter().any(|failure| failure.path == record.path) => {}
+            Err(entry_error) => failures.push(entry_error.of(&record.path, None)),
+        }
+    }
+}
+
+fn finisher<'a>(cx: &'a Context, deletion: &Deletion, pass: Pass) -> Finisher<'a> {
+    let moves_listed_paths = cx.plan.naming.backs_up && !deletion.missing.is_empty();
+    Finisher {
+        pass,
+        policy: cx.policy,
+        attributes: &cx.attributes,
+        plan: &cx.plan,
+        is_root_new: cx.tree.destination.is_created(),
+        needed_mode: if moves_listed_paths { 0o700 } else { 0o500 },
     }
 }
 
@@ -137,7 +154,7 @@ struct Finisher<'a> {
     pass: Pass,
     policy: Policy,
     attributes: &'a Attributes,
-    options: &'a Options,
+    plan: &'a Policies,
     is_root_new: bool,
     /// The owner's permissions that the deletion needs and does not add itself.
     needed_mode: u32,
@@ -177,7 +194,8 @@ impl Finisher<'_> {
             // An ACL includes the mode.
             now = directory_status(descriptor)?;
         }
-        let apply = if self.options.write_only { Policy::finish_directory } else { Policy::update_directory };
+        let apply =
+            if self.plan.hides_destination { Policy::finish_directory } else { Policy::update_directory };
         if self.pass != Pass::Trial {
             return apply(self.policy, descriptor, &header, &now).map(Outcome::Changed);
         }
@@ -194,7 +212,7 @@ impl Finisher<'_> {
         let blocks_deletion = self.pass == Pass::Trial
             && now.st_mode & self.needed_mode != self.needed_mode
             && faccessat(directory, c".", access, AtFlags::AT_EACCESS).is_err();
-        self.options.write_only || blocks_deletion || self.policy.would_change(header, now)
+        self.plan.hides_destination || blocks_deletion || self.policy.would_change(header, now)
     }
 
     fn sets_attributes(&self) -> bool {
@@ -203,13 +221,13 @@ impl Finisher<'_> {
 
     fn needs_attributes(&self, directory: &OwnedFd, record: &DirRecord) -> bool {
         self.sets_attributes()
-            && (self.options.write_only || self.attributes.differ(directory, &record.extra))
+            && (self.plan.hides_destination || self.attributes.differ(directory, &record.extra))
     }
 
     /// An earlier attempt may have changed the directory and been killed before its flush.
     fn needs_flush(&self, now: &FileStat) -> bool {
         self.pass != Pass::AfterTrial
-            && self.options.placed_since.is_some_and(|(since_s, _)| now.st_ctime >= since_s)
+            && self.plan.quick_check.placed_since.is_some_and(|(since_s, _)| now.st_ctime >= since_s)
     }
 }
 

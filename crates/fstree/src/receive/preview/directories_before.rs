@@ -1,5 +1,6 @@
 //! The state of each directory before the job wrote into it. Writing changes a directory's mtime, and a child can arrive
 //! before its directory's entry, so the state is recorded when the path is first seen.
+use std::fmt::Debug;
 use std::path::Path;
 
 use dwcp_abi::wire::Change;
@@ -16,7 +17,7 @@ pub(crate) struct DirectoriesBefore {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum DirectoryBefore {
+pub(crate) enum DirectoryBefore {
     /// There was no directory. The change is taken from here when it is counted, so that it counts once.
     Absent(Option<Change>),
     Present {
@@ -33,7 +34,7 @@ impl DirectoriesBefore {
         self.states.spill_to(state);
     }
 
-    pub(super) fn get(&mut self, path: &[u8]) -> Option<DirectoryBefore> {
+    pub(crate) fn get(&mut self, path: &[u8]) -> Option<DirectoryBefore> {
         if self.last.as_ref().is_none_or(|(last, _)| last != path) {
             self.last =
                 Some((path.to_vec(), DirectoryBefore::decode(self.states.get(path_key(path)).ok()??)));
@@ -41,7 +42,7 @@ impl DirectoriesBefore {
         self.last.as_ref().map(|(_, state)| *state)
     }
 
-    pub(super) fn set(&mut self, path: &[u8], state: DirectoryBefore) {
+    pub(crate) fn set(&mut self, path: &[u8], state: DirectoryBefore) {
         self.states.insert(path_key(path), state.encode());
         self.last = Some((path.to_vec(), state));
     }

@@ -1,4 +1,5 @@
 //! Decides which existing files a search may see, and opens them without following a symlink.
+use std::fmt::Debug;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -7,10 +8,11 @@ use nix::sys::stat::{FileStat, fstat};
 use crate::destination::dir_cache::Directory;
 use crate::destination::target::Destination;
 use crate::filters::{DirectoryRules, Filters, MergeFiles, Parent};
-use crate::paths::beneath::{self, Links};
+use crate::paths::beneath;
+use crate::paths::beneath::Links;
 use crate::paths::regular::open_regular;
 use crate::paths::temp_name::split;
-use crate::receive::fetch_scope::FetchScope;
+use crate::plan::fetch_scope::FetchScope;
 
 /// The limits of one job's search.
 #[derive(Debug)]

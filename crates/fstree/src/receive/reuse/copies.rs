@@ -12,17 +12,18 @@ use super::lookup::{read_verified, with_content};
 use super::pending::PendingFile;
 use crate::destination::dir_cache::Directory;
 use crate::destination::target::IsOnlyEntry;
-
 use crate::error::{EntryError, Failures, TreeError};
-use crate::options::Options;
 use crate::paths::beneath::open_inside;
 use crate::paths::regular::open_regular;
 use crate::paths::temp_name::{has_temporary, split};
 use crate::receive::compare::quick_check::digest;
+use crate::receive::context::Context;
+use crate::receive::deletion::deleting::Deletion;
 use crate::receive::deletion::seen_names::SeenAs;
-use crate::receive::receiver::{Receiver, error, stop};
+use crate::receive::receiver::{error, stop};
 use crate::receive::write::large_files::{OpenedObject, Opening};
 use crate::receive::write::write_entry::{EntryOutcome, Store};
+use crate::receive::write::writer::Writer;
 use crate::source::COPIED_BYTES_MIN;
 use crate::storage::copy::copy_data;
 
@@ -80,48 +81,35 @@ impl Store<'_> {
     }
 }
 
-impl Receiver {
-    /// Whether a file may count as received although it is written only at the end. These options need each file sooner, or
-    /// put the file that it comes from under another path.
-    pub(crate) fn may_defer_files(&self) -> bool {
-        use dwcp_abi::wire::SyncFlag::{Atimes, RemoveSourceFiles};
-        let options = &self.options;
-        options.baselines
-            && !options.write_only
-            && !options.overwrites
-            && options.renames_plainly()
-            && self.fake_super.is_none()
-            && self.directories.kept_links.is_none()
-            && !self.sync.spec.flags.has_any(&[RemoveSourceFiles, Atimes])
-    }
-
+impl Writer {
     /// Gives the moved files their new names.
-    pub(crate) fn place_reused(&mut self, failures: &mut Failures) -> Result<(), TreeError> {
+    pub(crate) fn place_reused(
+        &mut self,
+        cx: &mut Context,
+        deletion: &mut Deletion,
+        failures: &mut Failures,
+    ) -> Result<(), TreeError> {
         self.reuse.end_search();
-        self.place_moves(failures)?;
-        self.publish_into(failures)
-    }
-
-    pub(super) fn publish_into(&mut self, failures: &mut Failures) -> Result<(), TreeError> {
-        self.publish()?.into_iter().for_each(|failure| failures.push(failure));
-        Ok(())
+        self.place_moves(cx, deletion, failures)?;
+        self.publish_into(cx, failures)
     }
 
     /// Writes a verified copy of `from`. A small file is only staged.
     pub(super) fn write_copy(
         &mut self,
+        cx: &mut Context,
         file: &PendingFile<'_>,
         from: &OwnedFd,
         failures: &mut Failures,
     ) -> Result<(), TreeError> {
         let PendingFile { entry, digest_kind, digest, .. } = *file;
         if entry.header.kind == EntryKind::Offered {
-            return self.write_small(file, read_verified(from, &entry, digest), failures);
+            return self.write_small(cx, file, read_verified(from, &entry, digest), failures);
         }
         let EntryHeader { object, size, .. } = entry.header;
         self.objects.forget_settled();
         let Some(EntryOutcome::Opened(OpenedObject { opening: Opening::Write(partial), .. })) =
-            self.write_again(&entry, failures)?
+            self.write_again(cx, &entry, failures)?
         else {
             return Ok(());
         };
@@ -129,15 +117,15 @@ impl Receiver {
             copy_data(from, &partial.file, size).and_then(|()| digest_kind.of_file(&partial.file, size));
         drop(partial);
         if copied != Ok(Some(digest)) {
-            self.remove_object(object);
+            self.remove_object(cx, object);
             let Err(errno) = copied else { return Err(source_changed(entry.name)) };
-            return self.fail_late(
+            return cx.ledger.fail_late(
                 EntryError::system(errno, "copy it from its old name", entry.name),
                 entry.name,
                 failures,
             );
         }
-        match self.commit(object) {
+        match self.commit(cx, object) {
             Err(TreeError::Entry(failure)) => failures.push(failure),
             committed => committed?,
         }
@@ -146,50 +134,32 @@ impl Receiver {
 
     fn write_small(
         &mut self,
+        cx: &mut Context,
         file: &PendingFile<'_>,
         content: Option<Vec<u8>>,
         failures: &mut Failures,
     ) -> Result<(), TreeError> {
         let content = content.ok_or_else(|| source_changed(file.entry.name))?;
-        self.write_again(&with_content(&file.entry, &content), failures)?;
-        if self.staged.is_full() { self.publish_into(failures) } else { Ok(()) }
+        self.write_again(cx, &with_content(&file.entry, &content), failures)?;
+        if self.staged.is_full() { self.publish_into(cx, failures) } else { Ok(()) }
     }
 
     /// Stores an entry that was checked and counted on arrival, whatever has its name. Returns `None` if it fails.
     fn write_again(
         &mut self,
+        cx: &mut Context,
         entry: &Entry<'_>,
         failures: &mut Failures,
     ) -> Result<Option<EntryOutcome>, TreeError> {
-        let options = self.options;
-        self.options = Options {
-            skip_unchanged: false,
-            checksum: false,
-            placed_since: None,
-            baselines: false,
-            ..options
-        };
-        let applied = self.apply(entry, IsOnlyEntry::No);
-        self.options = options;
+        let plan = cx.plan;
+        cx.plan = plan.without_comparison();
+        cx.plan.reuse.baselines = false;
+        cx.plan.space.postpones_objects = false;
+        let applied = self.write(cx, entry, IsOnlyEntry::No);
+        cx.plan = plan;
         applied?
             .map(Some)
-            .or_else(|entry_error| self.fail_late(entry_error, entry.name, failures).map(|()| None))
-    }
-
-    /// Records the failure of a file that the sender takes for received.
-    pub(super) fn fail_late(
-        &mut self,
-        entry_error: EntryError,
-        path: &[u8],
-        failures: &mut Failures,
-    ) -> Result<(), TreeError> {
-        if entry_error.stops_job {
-            return Err(error(entry_error, path, None));
-        }
-        failures.push(entry_error.of(path, None));
-        self.errors += 1;
-        self.totals.failed += 1;
-        Ok(())
+            .or_else(|entry_error| cx.ledger.fail_late(entry_error, entry.name, failures).map(|()| None))
     }
 }
 

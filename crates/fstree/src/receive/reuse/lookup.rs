@@ -1,4 +1,5 @@
 //! Looks for the content of an offered file, an announced object or a file of an order under other names.
+use std::fmt::Debug;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -14,8 +15,9 @@ use crate::digest::DigestKind;
 use crate::error::EntryError;
 use crate::paths::temp_name::split;
 use crate::receive::compare::quick_check::{digest, status};
-use crate::receive::receiver::Receiver;
+use crate::receive::context::Context;
 use crate::receive::write::write_entry::{EntryOutcome, Store};
+use crate::receive::write::writer::Writer;
 use crate::source::source_file::read_from_start;
 use crate::storage::file_system::is_smb;
 
@@ -43,11 +45,11 @@ impl<'a> Store<'a> {
             return Some(outcome);
         }
         let digest = digest(entry);
-        let is_repeated = digest.is_some() && !self.options.checksum;
+        let is_repeated = digest.is_some() && !self.plan.quick_check.reads_content();
         // A hard link must be restored from its other names. They are known at a second offer, which `--checksum` omits.
-        let may_be_link = self.options.hard_links && self.options.checksum;
+        let may_be_link = self.plan.metadata.hard_links && self.plan.quick_check.reads_content();
         let has_budget = is_repeated || self.reuse.search.has_budget();
-        if !self.options.takes_patches()
+        if !self.plan.reuse.patches
             || may_be_link
             || !has_budget
             || Version::of_header(&entry.header).is_large()
@@ -92,13 +94,13 @@ impl<'a> Store<'a> {
 
     /// Opens the candidates of an object, for [`Receiver::take_other_files`]. Returns whether one of them may be moved.
     pub(crate) fn reuse_large(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
-        let is_searched = self.options.baselines && !self.options.write_only;
+        let is_searched = self.plan.reuse.baselines && !self.plan.hides_destination;
         let Some(wanted) = is_searched.then(|| self.wanted(parent, leaf, entry)).flatten() else {
             return false;
         };
         // See `Reuse::check_replaceable`. A name that has arrived may be about to be replaced.
         let is_on_smb = is_smb(wanted.root.capabilities.kind);
-        if is_on_smb && (wanted.is_taken || self.options.placed_since.is_some()) {
+        if is_on_smb && (wanted.is_taken || self.plan.quick_check.placed_since.is_some()) {
             return false;
         }
         let is_usable = |found: &Candidate| !is_on_smb || !self.sent.contains(&found.path);
@@ -146,7 +148,7 @@ impl<'a> Store<'a> {
         }
         let is_taken = match status(self.examined, parent, leaf) {
             // A copy of another file would replace the file that must be overwritten.
-            Ok(_) if self.options.overwrites => return None,
+            Ok(_) if self.plan.update.overwrites() => return None,
             // A single file that replaces another is no rotation.
             Ok(_) if entry.header.flags & FLAG_ONLY_ENTRY != 0 => return None,
             Ok(_) => true,
@@ -157,29 +159,25 @@ impl<'a> Store<'a> {
     }
 }
 
-impl Receiver {
-    /// The tree in which files are looked for: the first basis if the job has one, or else an existing destination.
-    pub(crate) fn searched_tree(&self) -> Option<Arc<Directory>> {
-        let basis = self.sync.link_dest.trees.first().map(|tree| &tree.root);
-        basis.or(self.destination.opened().filter(|_| !self.destination.is_created())).cloned()
-    }
-
+impl Writer {
     /// Notes the size of an object that is about to be looked for. In a mirror, a move is likely enough to widen the search.
-    pub(crate) fn expect_missing(&mut self, size: u64) {
-        if self.options.delete {
+    pub(crate) fn expect_missing(&mut self, cx: &mut Context, size: u64) {
+        if cx.plan.deletion.extraneous {
             self.reuse.search.scan.raise_stake(size);
         }
     }
 
-    /// Takes the candidates for the baseline of an object that has just been opened.
-    pub fn take_other_files(&mut self, object: u64) -> Option<OtherFiles> {
+    pub(crate) fn take_other_files(&mut self, object: u64) -> Option<OtherFiles> {
         self.reuse.found.remove(&object)
     }
 
-    /// Opens the best candidate for an entry, for a caller that verifies the content itself. `is_taken` says whether
-    /// another version has the entry's name.
-    pub fn open_other_file(&mut self, entry: &Entry<'_>, is_taken: bool) -> Option<OwnedFd> {
-        let root = self.searched_tree().filter(|_| !self.options.write_only)?;
+    pub(crate) fn open_other_file(
+        &mut self,
+        cx: &mut Context,
+        entry: &Entry<'_>,
+        is_taken: bool,
+    ) -> Option<OwnedFd> {
+        let root = cx.searched_tree().filter(|_| !cx.plan.hides_destination)?;
         let wanted = Wanted { root: &root, entry, is_taken };
         let is_large = Version::of_header(&entry.header).is_large();
         let search = Some(&mut self.reuse.search).filter(|search| is_large || search.has_budget())?;
@@ -188,8 +186,7 @@ impl Receiver {
         equal.or_else(|| is_large.then(|| search.find_similar(wanted))?).map(|found| found.file)
     }
 
-    /// Records that a file of [`Receiver::open_other_file`] was useful, which extends the search.
-    pub const fn confirm_other_file(&mut self) {
+    pub(crate) const fn confirm_other_file(&mut self) {
         self.reuse.search.reward();
     }
 }

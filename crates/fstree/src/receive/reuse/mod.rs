@@ -14,15 +14,18 @@ mod search;
 mod similar;
 
 use std::collections::HashMap;
+use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
 
 use dwcp_abi::wire::{ErrorCode, JobSavings};
 
-use super::fetch_scope::FetchScope;
-use super::receiver::{Receiver, stop};
+use super::context::Context;
+use super::receiver::stop;
+use super::write::writer::Writer;
+use crate::destination::target::Destination;
 use crate::error::EntryError;
-use crate::filters::Filters;
+use crate::plan::SearchPlan;
 use bounds::Bounds;
 use lookup::OtherFiles;
 use moves::Moves;
@@ -49,10 +52,12 @@ pub(crate) struct Reuse {
 }
 
 impl Reuse {
-    /// `may_read` says whether the peer may learn about all files of the destination.
-    pub(crate) fn new(may_read: bool) -> Self {
+    pub(crate) fn new(plan: Option<SearchPlan>, destination: &Destination) -> Self {
+        let (readable, filters) = plan.map(|plan| (plan.readable, plan.filters)).unzip();
+        let mut bounds = Bounds::new(readable);
+        filters.into_iter().flatten().for_each(|filters| bounds.exclude(filters, destination));
         Self {
-            search: Search::new(Bounds::new(may_read.then(FetchScope::default))),
+            search: Search::new(bounds),
             found: HashMap::new(),
             open_on_smb: HashMap::new(),
             moves: Moves::default(),
@@ -99,23 +104,10 @@ impl Reuse {
     }
 }
 
-impl Receiver {
-    /// Limits the search for moved and similar files. It ignores what any of `filters` excludes. A file outside `readable`
-    /// is used only if the peer knows its size and its mtime to the nanosecond, which shows that it has had that file.
-    #[must_use]
-    pub fn searching(mut self, readable: FetchScope, filters: [Filters; 2]) -> Self {
-        let mut bounds = Bounds::new(Some(readable));
-        for filters in filters {
-            bounds.exclude(filters, &self.destination);
-        }
-        self.reuse.search = Search::new(bounds);
-        self
-    }
-
-    /// Counts the bytes that an object has taken from its baseline.
-    pub fn count_savings(&mut self, savings: JobSavings) {
-        self.totals.changes.savings.add(savings);
-        self.report_matched(savings.reused.saturating_add(savings.matched));
+impl Writer {
+    pub(crate) fn count_savings(&mut self, cx: &mut Context, savings: JobSavings) {
+        cx.ledger.totals.changes.savings.add(savings);
+        cx.ledger.report_matched(savings.reused.saturating_add(savings.matched));
         if savings.reused > 0 {
             self.reuse.search.reward();
         }

@@ -3,11 +3,12 @@
 //! Whether the old name goes is known only at the end. Until then, a hard link under a temporary name holds the content.
 //! The link gets the new name before anything is deleted. If the old name stays, the new name gets a copy instead, so that
 //! a later write to one does not change the other.
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::fmt::Debug;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
-use dwcp_abi::wire::{Entry, FLAG_MOUNTED};
+use dwcp_abi::wire::Entry;
 use dwcp_sys::xattr;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -30,9 +31,10 @@ use crate::paths::beneath::open_inside;
 use crate::paths::regular::{is_same, open_regular};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::receive::compare::quick_check::is_recent;
-use crate::receive::deletion::seen_names::SeenAs;
-use crate::receive::receiver::{Receiver, error, stop};
+use crate::receive::context::Context;
+use crate::receive::deletion::deleting::{Deletion, uncleaned_directories};
 use crate::receive::write::write_entry::Store;
+use crate::receive::write::writer::Writer;
 use crate::report::identity;
 use crate::source::source_file::FileStamp;
 use crate::storage::caches::fresh_stat;
@@ -100,7 +102,7 @@ impl Store<'_> {
         candidate: &mut Candidate,
     ) -> bool {
         let may_be_deleted = self.may_defer
-            && self.options.delete
+            && self.plan.deletion.extraneous
             && !wanted.is_taken
             && wanted.root.inode == self.root.inode
             && parent.inode.0 == candidate.stat.st_dev
@@ -120,109 +122,131 @@ impl Store<'_> {
     /// What the job does not preserve must be as for a new file.
     fn has_metadata(&self, entry: &Entry<'_>, parent: &Directory, candidate: &Candidate) -> bool {
         let Candidate { file, stat, .. } = candidate;
-        let options = self.options;
+        let plan = self.plan;
         let has_default_group = |parent: FileStat| {
             stat.st_gid == if parent.st_mode & S_ISGID == 0 { getegid().as_raw() } else { parent.st_gid }
         };
-        options.sets_times
+        !plan.metadata.rules.omits_times
             && !self.policy.would_change(&entry.header, stat)
-            && (options.owner || parent.is_own(stat))
-            && (options.group || fstat(parent).is_ok_and(has_default_group))
-            && (options.acls || default_acl::permissions(parent).is_none())
+            && (plan.metadata.owner || parent.is_own(stat))
+            && (plan.metadata.group || fstat(parent).is_ok_and(has_default_group))
+            && (plan.metadata.acls || default_acl::permissions(parent).is_none())
             && (!parent.capabilities.is_local() || inherited_flags(file) == inherited_flags(parent))
-            && (options.xattrs && options.acls || lacks_attributes(file))
+            && (plan.metadata.xattrs && plan.metadata.acls || lacks_attributes(file))
             && !(self.attributes.any() && self.attributes.differ(file, entry.extra))
     }
 }
 
-impl Receiver {
-    /// Whether [`Receiver::begin_move`] is likely to succeed if the first of an object's other files is equal to it.
-    #[must_use]
-    pub fn may_move(&self, object: u64) -> bool {
+impl Writer {
+    pub(crate) fn may_move(&self, object: u64) -> bool {
         self.reuse.moves.candidates.contains_key(&object)
     }
 
-    /// Links the first other file of an object, which has been found to have the object's digest. Returns false if the object
-    /// must be written and committed after all. Otherwise [`Receiver::commit_move`] must follow.
-    pub fn begin_move(&mut self, object: u64, digest_kind: DigestKind, digest: [u8; 32]) -> bool {
-        self.link_object(object, digest_kind, digest).is_some()
+    pub(crate) fn begin_move(
+        &mut self,
+        cx: &mut Context,
+        object: u64,
+        digest_kind: DigestKind,
+        digest: [u8; 32],
+    ) -> bool {
+        self.link_object(cx, object, digest_kind, digest).is_some()
     }
 
-    /// Completes such an object, and removes its partial file, which the caller must have closed.
-    pub fn commit_move(&mut self, object: u64) {
+    pub(crate) fn commit_move(&mut self, cx: &mut Context, object: u64) {
         let Some(open) = self.objects.take(object) else { return };
-        self.report_completed(&open.path);
-        open.close_and_discard(&self.names);
+        cx.ledger.report_completed(&open.path);
+        open.close_and_discard(&cx.names);
         self.objects.settle(object);
-        if let Some(pending) = self.tally.take_object(object) {
-            self.count(pending);
+        if let Some(pending) = self.placer.tally.take_object(object) {
+            self.placer.count(cx, pending);
         }
     }
 
-    fn link_object(&mut self, object: u64, digest_kind: DigestKind, digest: [u8; 32]) -> Option<()> {
+    fn link_object(
+        &mut self,
+        cx: &mut Context,
+        object: u64,
+        digest_kind: DigestKind,
+        digest: [u8; 32],
+    ) -> Option<()> {
         let (path, stat) = self.reuse.moves.candidates.remove(&object)?;
-        let root = self.destination.opened()?;
+        let root = cx.tree.destination.opened()?;
         let (entry, parent) = self.objects.entry(object)?;
         let (file, _) = self.reuse.search.bounds.open_file(root, &path)?;
         let candidate = Candidate { file, stat, path };
         let moved = PendingFile { entry, from: &candidate.path, digest_kind, digest, ctime_ns: 0 };
         self.reuse
             .moves
-            .link(root, &self.names, parent, &candidate, &mut self.directories.volumes, moved)
+            .link(root, &cx.names, parent, &candidate, &mut cx.tree.directories.volumes, moved)
             .then_some(())
     }
 
     /// Gives each moved file its new name, as a link if its old name is about to be deleted, and otherwise as a copy.
-    pub(super) fn place_moves(&mut self, failures: &mut Failures) -> Result<(), TreeError> {
+    pub(super) fn place_moves(
+        &mut self,
+        cx: &mut Context,
+        deletion: &mut Deletion,
+        failures: &mut Failures,
+    ) -> Result<(), TreeError> {
         if self.reuse.moves.pending.is_empty() {
             return Ok(());
         }
-        self.flush()?;
-        let uncleaned = self.uncleaned_directories();
-        self.sync.missing.sort_unstable();
-        self.for_each_move(|receiver, file, parent| {
+        cx.tree.flush()?;
+        let uncleaned = uncleaned_directories(&mut self.placer);
+        deletion.missing.sort_unstable();
+        let pending = std::mem::take(&mut self.reuse.moves.pending);
+        let result = pending.try_for_each(|file| {
             let name = file.entry.name;
-            let parent = parent.ok_or_else(|| source_changed(name))?;
+            let parent = &new_parent(cx, file).ok_or_else(|| source_changed(name))?;
             let mut space = NameBuffer::new();
-            let temporary = receiver.names.moved(name, &mut space);
+            let temporary = cx.names.moved(name, &mut space);
             let is_untouched =
                 fresh_stat(parent, temporary).is_ok_and(|now| identity(&now).ctime_ns == file.ctime_ns);
-            let placed = if is_untouched && receiver.will_delete(file.from, &uncleaned) {
-                receiver.directories.volumes.mark_directory(parent);
-                let renamed = receiver.replacing().rename(parent, temporary, split(name).1, name);
+            let placed = if is_untouched && deletion.will_delete(cx, &self.placer, file.from, &uncleaned) {
+                cx.tree.directories.volumes.mark_directory(parent);
+                let renamed = self.placer.replacing(cx).rename(parent, temporary, split(name).1, name);
                 let Err(entry_error) = renamed else { return Ok(()) };
-                receiver.fail_late(entry_error, name, failures)
+                cx.ledger.fail_late(entry_error, name, failures)
             } else {
                 let (linked, _) = open_regular(parent, temporary).ok_or_else(|| source_changed(name))?;
-                receiver.write_copy(file, &linked, failures)
+                self.write_copy(cx, file, &linked, failures)
             };
             remove(parent, temporary);
             placed
-        })
+        });
+        self.reuse.moves.pending = pending;
+        result
     }
 
     /// Copies the moved files whose old names the deletion has left after all, for example because of `--max-delete`.
-    pub(crate) fn separate_moves(&mut self, failures: &mut Failures) -> Result<(), TreeError> {
+    pub(crate) fn separate_moves(
+        &mut self,
+        cx: &mut Context,
+        failures: &mut Failures,
+    ) -> Result<(), TreeError> {
         let before = failures.count;
-        self.for_each_move(|receiver, file, parent| {
-            let shared = parent.filter(|parent| receiver.has_both_names(file, parent));
+        let pending = std::mem::take(&mut self.reuse.moves.pending);
+        let result = pending.try_for_each(|file| {
+            let shared = new_parent(cx, file).filter(|parent| has_both_names(cx, file, parent));
             let opened = shared.and_then(|parent| open_regular(parent, split(file.entry.name).1));
-            opened.map_or(Ok(()), |(shared, _)| receiver.write_copy(file, &shared, failures))
-        })?;
-        self.publish_into(failures)?;
+            opened.map_or(Ok(()), |(shared, _)| self.write_copy(cx, file, &shared, failures))
+        });
+        self.reuse.moves.pending = pending;
+        result?;
+        self.publish_into(cx, failures)?;
         if failures.count > before {
-            self.undo_moves();
+            self.undo_moves(cx);
         }
         self.reuse.moves = Moves::default();
         Ok(())
     }
 
     /// Removes the links of a job that has failed. Each file keeps its old name, unless that has been deleted.
-    pub(crate) fn undo_moves(&mut self) {
-        let undone = self.for_each_move(|receiver, file, parent| {
-            if let Some(parent) = parent {
-                remove(parent, receiver.names.moved(file.entry.name, &mut NameBuffer::new()));
-                if receiver.has_both_names(file, parent) {
+    pub(crate) fn undo_moves(&mut self, cx: &mut Context) {
+        let undone = self.reuse.moves.pending.try_for_each(|file| {
+            if let Some(parent) = &new_parent(cx, file) {
+                remove(parent, cx.names.moved(file.entry.name, &mut NameBuffer::new()));
+                if has_both_names(cx, file, parent) {
                     remove(parent, split(file.entry.name).1);
                 }
             }
@@ -232,71 +256,25 @@ impl Receiver {
             tracing::warn!(%error, "the links of moved files stay until the next run");
         }
     }
+}
 
-    /// Calls `visit` with each move and its new directory, until it fails.
-    fn for_each_move(
-        &mut self,
-        mut visit: impl FnMut(&mut Self, &PendingFile<'_>, Option<&Arc<Directory>>) -> Result<(), TreeError>,
-    ) -> Result<(), TreeError> {
-        let Some(root) = self.destination.opened().cloned() else { return Ok(()) };
-        let pending = std::mem::take(&mut self.reuse.moves.pending);
-        let mut result = Ok(());
-        let listed = pending.for_each_batch(|files| {
-            if result.is_ok() {
-                result = files.iter().try_for_each(|file| {
-                    let parent =
-                        self.directories.open(&root, split(file.entry.name).0, MkdirPolicy::Refuse).ok();
-                    visit(self, file, parent.as_ref())
-                });
-            }
-        });
-        self.reuse.moves.pending = pending;
-        result.and(listed.map_err(|entry_error| error(stop(entry_error), b"", None)))
-    }
+/// Opens the new directory of a moved file.
+fn new_parent(cx: &mut Context, file: &PendingFile<'_>) -> Option<Arc<Directory>> {
+    cx.tree
+        .directories
+        .open(cx.tree.destination.opened()?, split(file.entry.name).0, MkdirPolicy::Refuse)
+        .ok()
+}
 
-    /// Whether a move has left its old and its new name on one inode. If the source has the old name, `--hard-links` may
-    /// have joined the two on purpose.
-    fn has_both_names(&mut self, file: &PendingFile<'_>, parent: &Directory) -> bool {
-        let new = fstatat(parent, split(file.entry.name).1, AtFlags::AT_SYMLINK_NOFOLLOW);
-        new.is_ok_and(|new| {
-            new.st_nlink > 1
-                && !self.sent.contains(file.from)
-                && self.stat_of(file.from).is_some_and(|old| is_same(&old, &new))
-        })
-    }
-
-    /// Whether `--delete` is going to remove a path that no rule protects. Its nearest received ancestor decides.
-    fn will_delete(&self, mut path: &[u8], uncleaned: &HashSet<Vec<u8>>) -> bool {
-        if self.errors_against_deletion(0) > 0 || self.sent.contains(path) {
-            return false;
-        }
-        while !path.is_empty() && !self.sent.contains(path) {
-            if self.sync.missing.binary_search_by(|missing| missing[..].cmp(path)).is_ok() {
-                return true;
-            }
-            path = split(path).0;
-        }
-        if path.is_empty() {
-            self.sent.root
-        } else if matches!(self.waiting.name_of(path), Ok(Some(_))) {
-            // A file or a link replaces the whole directory.
-            true
-        } else {
-            self.sent.may_have(path, SeenAs::Directory) && !uncleaned.contains(path)
-        }
-    }
-
-    /// The received directories in which nothing is deleted: mount points, and those that only lead to listed paths.
-    fn uncleaned_directories(&mut self) -> HashSet<Vec<u8>> {
-        let start = self.dir_metadata_list.position();
-        let records = std::iter::from_fn(|| self.dir_metadata_list.next_batch()).flatten();
-        let paths = records
-            .filter(|record| record.header.flags & FLAG_MOUNTED != 0)
-            .map(|record| record.path)
-            .collect();
-        self.dir_metadata_list.rewind(start);
-        paths
-    }
+/// Whether a move has left its old and its new name on one inode. If the source has the old name, `--hard-links` may
+/// have joined the two on purpose.
+fn has_both_names(cx: &mut Context, file: &PendingFile<'_>, parent: &Directory) -> bool {
+    let new = fstatat(parent, split(file.entry.name).1, AtFlags::AT_SYMLINK_NOFOLLOW);
+    new.is_ok_and(|new| {
+        new.st_nlink > 1
+            && !cx.sent.contains(file.from)
+            && cx.tree.stat_of(file.from).is_some_and(|old| is_same(&old, &new))
+    })
 }
 
 /// The flags of chattr(1) that a file gets from its directory, and that decide how its data is stored.

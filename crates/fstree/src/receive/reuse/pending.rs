@@ -1,11 +1,12 @@
 //! A list of files that get their content from other names at the end of the job. It spills to disk.
+use std::fmt::Debug;
 use std::path::Path;
 
 use dwcp_abi::codec::{CodecError, Encoded, Reader, Writer};
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode, FLAG_EXTENSIONS};
 
 use crate::digest::DigestKind;
-use crate::error::EntryError;
+use crate::error::{EntryError, TreeError};
 use crate::spill::{Spill, SpillMap, path_key};
 
 /// The files in their order of arrival.
@@ -60,19 +61,19 @@ impl PendingFiles {
         is_stored
     }
 
-    /// Calls `visit` with consecutive groups of files.
-    pub(super) fn for_each_batch(&self, mut visit: impl FnMut(&[PendingFile<'_>])) -> Result<(), EntryError> {
-        let unreadable = || EntryError::new(ErrorCode::Io, b"destination", UNREADABLE);
+    /// Calls `visit` with each file, until it fails.
+    pub(super) fn try_for_each(
+        &self,
+        mut visit: impl FnMut(&PendingFile<'_>) -> Result<(), TreeError>,
+    ) -> Result<(), TreeError> {
+        let unreadable = || {
+            TreeError::Destination(EntryError::new(ErrorCode::Io, b"destination", UNREADABLE).of(b"", None))
+        };
+        let mut record = Vec::new();
         let mut next = 0;
         while next < self.records.length() {
-            let mut records = Vec::new();
-            while next < self.records.length() && records.len() < BATCH_FILES {
-                let mut record = Vec::new();
-                next = self.records.read(next, &mut record).map_err(|_| unreadable())?;
-                records.push(record);
-            }
-            let files: Result<Vec<_>, _> = records.iter().map(|record| PendingFile::decode(record)).collect();
-            visit(&files.map_err(|_| unreadable())?);
+            next = self.records.read(next, &mut record).map_err(|_| unreadable())?;
+            visit(&PendingFile::decode(&record).map_err(|_| unreadable())?)?;
         }
         Ok(())
     }
@@ -100,8 +101,6 @@ impl<'a> Encoded<'a> for PendingFile<'a> {
 }
 
 const MEMORY_MAX: usize = 8 << 20;
-/// The content of a batch of small files is in memory, and takes at most 16 MiB.
-const BATCH_FILES: usize = 128;
 const FIXED_BYTES_MAX: usize = 128;
 const UNREADABLE: &str =
-    "the list of moved and copied files cannot be read back from the state directory; run the transfer again";
+    "the list of moved files cannot be read back from the state directory; run the transfer again";

@@ -1,5 +1,6 @@
 //! Lets a file with a similar name stand in for the old version of a new small file.
 use std::collections::HashMap;
+use std::fmt::Debug;
 
 use dwcp_abi::wire::Entry;
 
@@ -26,7 +27,8 @@ impl Store<'_> {
         entry: &Entry<'_>,
     ) -> Option<SmallFile> {
         // A signature would keep the sender from offering a hard link again when its other names are known.
-        if !self.options.takes_patches() || self.options.hard_links || entry.header.size < SIMILAR_BYTES_MIN {
+        if !self.plan.reuse.patches || self.plan.metadata.hard_links || entry.header.size < SIMILAR_BYTES_MIN
+        {
             return None;
         }
         let wanted = self.wanted(parent, leaf, entry).filter(|wanted| !wanted.is_taken)?;

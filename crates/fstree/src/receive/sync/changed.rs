@@ -1,26 +1,28 @@
 //! `--allow-changing-files`: the receiver's part for a file whose source changed while it was read. The copy gets an
 //! earlier mtime than its source, so that the next run sends it again. The source's own mtime does not ensure that: the
 //! change may fall into the same second, or come through a mapping, which updates no timestamp.
-use dwcp_abi::wire::{Entry, EntryHeader, FLAG_CHANGED, RemarkKind, ReportRecord, SyncFlag};
+use dwcp_abi::wire::{Entry, EntryHeader, FLAG_CHANGED, RemarkKind, ReportRecord};
 use dwcp_outcome::{Cause, CauseKind, Side, released};
 
-use crate::receive::receiver::Receiver;
-use crate::source::consistency::allows_changing_files;
+use crate::receive::context::Context;
+use crate::receive::ledger::Ledger;
+use crate::receive::write::writer::Writer;
 
-impl Receiver {
-    /// Prepares the commit of an open object whose source has changed. Returns false if the job does not allow that.
-    pub fn accept_changed(&mut self, object: u64) -> bool {
-        let is_allowed = allows_changing_files(self.sync.spec.flags);
+impl Writer {
+    pub(crate) fn accept_changed(&mut self, cx: &mut Context, object: u64) -> bool {
+        let is_allowed = cx.plan.update.accepts_changed;
         let Some(path) = self.path(object).filter(|_| is_allowed).map(<[u8]>::to_vec) else { return false };
-        self.report_changed_source(&path);
-        let backdating_s = self.backdating_s();
-        let in_place = self.sync.in_place.0.get_mut(&object).map(|open| &mut open.header);
+        cx.ledger.report_changed_source(&path);
+        let backdating_s = cx.ledger.backdating_s();
+        let in_place = self.in_place.0.get_mut(&object).map(|open| &mut open.header);
         if let Some(header) = in_place.or_else(|| self.objects.header_mut(object)) {
             header.mtime_s = header.mtime_s.saturating_sub(backdating_s);
         }
         true
     }
+}
 
+impl Ledger {
     /// Reports a small file if its source has changed, and returns the header for its copy.
     pub(super) fn backdate_if_changed(&mut self, entry: &Entry<'_>) -> EntryHeader {
         if entry.header.flags & FLAG_CHANGED == 0 {
@@ -32,16 +34,16 @@ impl Receiver {
 
     /// How much earlier the mtime of such a copy is. It is 0 while the job has none.
     pub(crate) fn backdating_s(&self) -> i64 {
-        let window_s = self.sync.spec.modify_window_s.unwrap_or(0);
-        if self.sync.changed_sources == 0 { 0 } else { BACKDATING_S.saturating_add_unsigned(window_s) }
+        let window_s = self.plan.quick_check.window_s.unwrap_or(0);
+        if self.changed_sources == 0 { 0 } else { BACKDATING_S.saturating_add_unsigned(window_s) }
     }
 
     fn report_changed_source(&mut self, path: &[u8]) {
-        self.sync.changed_sources += 1;
-        if self.sync.spec.has(SyncFlag::RemoveSourceFiles) {
-            self.sync.report.push(&ReportRecord::NotStored(path));
+        self.changed_sources += 1;
+        if self.plan.update.is_only_copy {
+            self.report.push(&ReportRecord::NotStored(path));
         }
-        self.sync.report.push_remark(RemarkKind::Changed, path);
+        self.report.push_remark(RemarkKind::Changed, path);
         let note = Cause::new(CauseKind::MixedVersions, released::MIXED_VERSIONS);
         self.totals.changes.notes.push(note.with_entry(path).at(Side::Sender));
     }

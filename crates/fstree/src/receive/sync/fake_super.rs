@@ -1,6 +1,7 @@
 //! `--fake-super` at the receiver. An entry is compared with what the destination's files stand for, which is their
 //! *apparent* status. It is then converted into a regular file or directory with attributes in
 //! [rsync's format](crate::metadata::fake_super), and takes the ordinary path.
+use std::fmt::Debug;
 use std::os::fd::AsFd;
 
 use dwcp_abi::wire::{
@@ -11,17 +12,20 @@ use nix::libc::{S_IFDIR, S_IFLNK, S_IFREG};
 use nix::sys::stat::FileStat;
 use nix::unistd::{getegid, geteuid};
 
+use super::Decider;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, TreeError};
-use crate::metadata::Policy;
 use crate::metadata::entry_extensions::ExtraList;
-use crate::metadata::fake_super::{self, STATUS_NAME, Status};
+use crate::metadata::fake_super::{STATUS_NAME, Status};
 use crate::metadata::xattr::attributes_in;
-use crate::options::Options;
-use crate::receive::preview::forecast::Existing;
-use crate::receive::receiver::Receiver;
+use crate::metadata::{Policy, fake_super};
+use crate::policies::MetadataPolicy;
+use crate::receive::context::Context;
+use crate::receive::deletion::deleting::Deletion;
+use crate::receive::tree::Existing;
 use crate::receive::write::special;
 use crate::receive::write::write_entry::EntryOutcome;
+use crate::receive::write::writer::Writer;
 
 /// The metadata that the attributes preserve.
 #[derive(Debug, Clone, Copy)]
@@ -38,15 +42,14 @@ pub(super) struct StoredEntry {
 }
 
 impl FakeSuper {
-    /// Takes over the privileged options if the job fakes them, so that they never apply to a real file.
-    pub(crate) fn take_from(options: &mut Options) -> Option<Self> {
-        if !options.fakes_privilege {
-            return None;
-        }
-        let owner = std::mem::take(&mut options.owner);
-        let group = std::mem::take(&mut options.group);
-        let special_bits = std::mem::take(&mut options.special_bits);
-        Some(Self { policy: Policy::new(special_bits, owner, group).with_any_group(), owner, group })
+    /// Returns `None` unless the job fakes its privileged metadata.
+    pub(crate) fn new(metadata: MetadataPolicy) -> Option<Self> {
+        let MetadataPolicy { owner, group, set_id_bits, is_faked, .. } = metadata;
+        is_faked.then(|| Self {
+            policy: Policy::new(set_id_bits, owner, group).with_any_group(),
+            owner,
+            group,
+        })
     }
 }
 
@@ -56,7 +59,7 @@ impl StoredEntry {
     }
 }
 
-impl Receiver {
+impl Context {
     /// The policy by which an entry is compared with an apparent status.
     pub(crate) fn apparent_policy(&self) -> Policy {
         self.fake_super.map_or(self.policy, |fake| fake.policy.with_exceptions_of(self.policy))
@@ -77,84 +80,91 @@ impl Receiver {
         let status = self.fake_super.and(attribute).and_then(|attribute| Status::parse(attribute.value));
         EntryHeader { mode: status.map_or(header.mode, |status| status.mode & 0o7777), ..header }
     }
+}
 
+impl Decider {
     /// Handles an entry with its attributes under the names that they have at the destination.
     pub(crate) fn fake_super_entry(
         &mut self,
+        cx: &mut Context,
+        writer: &mut Writer,
+        deletion: &mut Deletion,
         entry: &Entry<'_>,
         sole: IsOnlyEntry,
     ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
-        self.attributes.use_fake_super();
+        cx.attributes.use_fake_super();
         match stored_attributes(entry.extra) {
-            Ok(extra) => self.sync_entry(&Entry { extra: extra.as_bytes(), ..*entry }, sole),
+            Ok(extra) => {
+                self.sync_entry(cx, writer, deletion, &Entry { extra: extra.as_bytes(), ..*entry }, sole)
+            }
             Err(errno) => {
                 Ok(Err(EntryError::system(errno, "convert its attributes for --fake-super", entry.name)))
             }
         }
     }
+}
 
-    /// Moves an entry's type, owner and mode into an attribute. Returns `None` if the entry is written as it is.
-    pub(super) fn stored_entry(
-        &self,
-        entry: &Entry<'_>,
-        existing: Option<&Existing>,
-    ) -> Result<Option<StoredEntry>, EntryError> {
-        let Some(fake) = self.fake_super else { return Ok(None) };
-        let mut header = entry.header;
-        let current = existing.map(|existing| &existing.stat);
-        let mut status = Status {
-            mode: self.apparent_policy().wanted(&header),
-            major: 0,
-            minor: 0,
-            uid: if fake.owner {
-                header.uid
-            } else {
-                current.map_or_else(|| geteuid().as_raw(), |stat| stat.st_uid)
-            },
-            gid: if fake.group {
-                header.gid
-            } else {
-                current.map_or_else(|| getegid().as_raw(), |stat| stat.st_gid)
-            },
-        };
-        status.mode |= match header.kind {
-            EntryKind::HardLink | EntryKind::Failed | EntryKind::StreamEnd => return Ok(None),
-            EntryKind::Directory | EntryKind::DirectoryFinal => S_IFDIR,
-            EntryKind::InlineFile | EntryKind::Patched | EntryKind::Offered | EntryKind::Object => S_IFREG,
-            EntryKind::Symlink => S_IFLNK,
-            EntryKind::Special => {
-                let node = special::admit(&self.options, entry)?;
-                status.major = node.major;
-                status.minor = node.minor;
-                special::kind(node).bits()
-            }
-        };
-        header.mode = status.real_mode() & 0o777;
-        if header.kind == EntryKind::Symlink {
-            // With the mode of a link, any user could change the target that is restored.
-            header.mode &= 0o755;
+/// Moves an entry's type, owner and mode into an attribute. Returns `None` if the entry is written as it is.
+pub(super) fn stored_entry(
+    cx: &Context,
+    entry: &Entry<'_>,
+    existing: Option<&Existing>,
+) -> Result<Option<StoredEntry>, EntryError> {
+    let Some(fake) = cx.fake_super else { return Ok(None) };
+    let mut header = entry.header;
+    let current = existing.map(|existing| &existing.stat);
+    let mut status = Status {
+        mode: cx.apparent_policy().wanted(&header),
+        major: 0,
+        minor: 0,
+        uid: if fake.owner {
+            header.uid
+        } else {
+            current.map_or_else(|| geteuid().as_raw(), |stat| stat.st_uid)
+        },
+        gid: if fake.group {
+            header.gid
+        } else {
+            current.map_or_else(|| getegid().as_raw(), |stat| stat.st_gid)
+        },
+    };
+    status.mode |= match header.kind {
+        EntryKind::HardLink | EntryKind::Failed | EntryKind::StreamEnd => return Ok(None),
+        EntryKind::Directory | EntryKind::DirectoryFinal => S_IFDIR,
+        EntryKind::InlineFile | EntryKind::Patched | EntryKind::Offered | EntryKind::Object => S_IFREG,
+        EntryKind::Symlink => S_IFLNK,
+        EntryKind::Special => {
+            let node = special::admit(&cx.plan, entry)?;
+            status.major = node.major;
+            status.minor = node.minor;
+            special::kind(node).bits()
         }
-        if matches!(header.kind, EntryKind::Symlink | EntryKind::Special) {
-            header.kind = EntryKind::InlineFile;
-            header.size = entry.content.len() as u64;
-        }
-        let text = status.text();
-        let attribute =
-            EntryExtension::Attribute(Attribute { name: STATUS_NAME.to_bytes(), value: text.as_bytes() });
-        let mut extra = ExtraList::default();
-        if !extension_records(entry.extra)
-            .map_while(Result::ok)
-            .chain([attribute])
-            .all(|record| extra.push(&record))
-        {
-            return Err(EntryError::new(
-                ErrorCode::Io,
-                entry.name,
-                "with --fake-super, its extended attributes exceed 64 KiB",
-            ));
-        }
-        Ok(Some(StoredEntry { header, extra }))
+    };
+    header.mode = status.real_mode() & 0o777;
+    if header.kind == EntryKind::Symlink {
+        // With the mode of a link, any user could change the target that is restored.
+        header.mode &= 0o755;
     }
+    if matches!(header.kind, EntryKind::Symlink | EntryKind::Special) {
+        header.kind = EntryKind::InlineFile;
+        header.size = entry.content.len() as u64;
+    }
+    let text = status.text();
+    let attribute =
+        EntryExtension::Attribute(Attribute { name: STATUS_NAME.to_bytes(), value: text.as_bytes() });
+    let mut extra = ExtraList::default();
+    if !extension_records(entry.extra)
+        .map_while(Result::ok)
+        .chain([attribute])
+        .all(|record| extra.push(&record))
+    {
+        return Err(EntryError::new(
+            ErrorCode::Io,
+            entry.name,
+            "with --fake-super, its extended attributes exceed 64 KiB",
+        ));
+    }
+    Ok(Some(StoredEntry { header, extra }))
 }
 
 fn stored_attributes(extra: &[u8]) -> Result<ExtraList, Errno> {

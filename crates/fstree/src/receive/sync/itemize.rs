@@ -1,18 +1,19 @@
 //! `--itemize-changes`: finds how an entry differs from what the destination had, and reports it.
+use std::fmt::Debug;
+use std::os::unix::ffi::OsStrExt as _;
+
 use dwcp_abi::wire::{
     Entry, EntryHeader, EntryKind, ItemAction, ItemChange, ItemKind, NodeKind, ReportItem, ReportRecord,
-    SyncFlag,
 };
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
-use std::os::unix::ffi::OsStrExt as _;
 
-use super::link_dest::Basis;
+use super::link_dest::{Basis, find_basis};
 use crate::metadata::fake_super::link_target;
 use crate::metadata::kind_of;
 use crate::paths::regular::open_leaf;
-use crate::receive::preview::forecast::Existing;
-use crate::receive::receiver::Receiver;
+use crate::receive::context::Context;
+use crate::receive::tree::Existing;
 use crate::receive::write::large_files::Opening;
 use crate::receive::write::linked_nodes::first_name;
 use crate::receive::write::special;
@@ -35,172 +36,162 @@ impl Comparison {
     }
 }
 
-impl Receiver {
-    pub(super) fn compare_for_report(
-        &self,
-        entry: &Entry<'_>,
-        existing: Option<&Existing>,
-        basis: Option<&Basis>,
-    ) -> Comparison {
-        let (kind, is_node) =
-            (item_kind(entry), matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special));
-        if !is_node && !self.sync.spec.has(SyncFlag::Itemize) {
-            return Comparison::default();
-        }
-        if let Some(existing) =
-            existing.filter(|existing| !existing.is_new && kind_of_stat(&existing.stat) == kind)
-        {
-            let changes = self.differences(entry, existing);
-            let has_node = is_node && changes & ItemChange::Content.bit() == 0;
-            return Comparison { changes, is_from_basis: false, has_node };
-        }
-        // As in rsync, a link or special file that replaces another kind of entry is new.
-        let basis = basis.filter(|_| !is_node || existing.is_none());
-        let changes = basis.map_or(ItemChange::New.bit(), |basis| self.differences(entry, &basis.entry));
-        Comparison { changes, is_from_basis: basis.is_some_and(|basis| basis.has_content), has_node: false }
+pub(super) fn compare_for_report(
+    cx: &Context,
+    entry: &Entry<'_>,
+    existing: Option<&Existing>,
+    basis: Option<&Basis>,
+) -> Comparison {
+    let (kind, is_node) =
+        (item_kind(entry), matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special));
+    if !is_node && !cx.plan.report.changes {
+        return Comparison::default();
     }
-
-    /// The differences between an entry and an existing one of its kind, except the content of a regular file.
-    pub(super) fn differences(&self, entry: &Entry<'_>, existing: &Existing) -> u16 {
-        let (parent, leaf, stat) = (&*existing.parent, existing.leaf(), &existing.stat);
-        let (header, spec, kind) = (parent.as_stored(&entry.header, stat), &self.sync.spec, item_kind(entry));
-        let policy = self.apparent_policy();
-        let has_other_content = match header.kind {
-            _ if existing.known.content == Some(true) => false,
-            EntryKind::Symlink => {
-                !link_target(parent, leaf).is_ok_and(|target| target.as_bytes() == entry.content)
-            }
-            EntryKind::Special => {
-                !special::node(entry.extra).is_some_and(|node| special::matches_node(stat, node))
-            }
-            _ => false,
-        };
-        let is_same_time =
-            spec.is_same_time((header.mtime_s, header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
-        let has_other_mode = if spec.has(SyncFlag::NoPerms) {
-            let differs = (header.mode & 0o111 == 0) != (stat.st_mode & 0o111 == 0);
-            differs && kind == ItemKind::File && spec.has(SyncFlag::Executability)
-        } else {
-            kind != ItemKind::Symlink && policy.for_kept(stat).has_other_mode(&header, stat)
-        };
-        let file = match kind {
-            _ if existing.known.attributes => None,
-            ItemKind::File | ItemKind::Directory => {
-                self.attributes.any().then(|| open_leaf(parent, leaf).ok()).flatten()
-            }
-            ItemKind::Symlink | ItemKind::Device | ItemKind::Special => {
-                self.attributes.open_node(parent, leaf, entry.extra)
-            }
-        };
-        let (acl, xattr) = file.map_or((false, false), |file| self.attributes.differences(file, entry.extra));
-        let has_other_size = header.kind == EntryKind::Patched
-            && patched_size(entry) != u64::try_from(stat.st_size).ok()
-            || header.kind != EntryKind::Patched
-                && is_file(entry)
-                && u64::try_from(stat.st_size) != Ok(header.size);
-        let differences = [
-            (ItemChange::Content, has_other_content),
-            (ItemChange::Size, has_other_size),
-            (ItemChange::Time, self.policy.sets_time(&header) && !is_same_time),
-            (ItemChange::Mode, has_other_mode),
-            (ItemChange::Owner, policy.has_other_owner(&header, stat)),
-            (ItemChange::Group, policy.has_other_group(&header, stat)),
-            (ItemChange::Acl, acl),
-            (ItemChange::Xattr, xattr),
-        ];
-        differences.iter().filter(|(_, differs)| *differs).fold(0, |bits, (change, _)| bits | change.bit())
+    if let Some(existing) =
+        existing.filter(|existing| !existing.is_new && kind_of_stat(&existing.stat) == kind)
+    {
+        let changes = differences(cx, entry, existing);
+        let has_node = is_node && changes & ItemChange::Content.bit() == 0;
+        return Comparison { changes, is_from_basis: false, has_node };
     }
+    // As in rsync, a link or special file that replaces another kind of entry is new.
+    let basis = basis.filter(|_| !is_node || existing.is_none());
+    let changes = basis.map_or(ItemChange::New.bit(), |basis| differences(cx, entry, &basis.entry));
+    Comparison { changes, is_from_basis: basis.is_some_and(|basis| basis.has_content), has_node: false }
+}
 
-    /// Reports an entry that was processed without an error, unless nothing has changed.
-    pub(super) fn report_change(
-        &mut self,
-        entry: &Entry<'_>,
-        comparison: &Comparison,
-        outcome: &EntryOutcome,
-    ) {
-        let is_written = match outcome {
-            EntryOutcome::Stored(_) | EntryOutcome::Copied => true,
-            EntryOutcome::Skipped => false,
-            EntryOutcome::Opened(opened) if matches!(opened.opening, Opening::Committed) => return,
-            EntryOutcome::Opened(opened) => matches!(opened.opening, Opening::Write(_)),
-            EntryOutcome::Wanted(_)
-            | EntryOutcome::NeedsDigest
-            | EntryOutcome::Postponed
-            | EntryOutcome::Duplicate
-            | EntryOutcome::SenderFailure(_) => {
-                return;
-            }
-        };
-        if is_written && is_file(entry) && !comparison.is_from_basis {
-            self.report_content(entry, outcome);
+/// The differences between an entry and an existing one of its kind, except the content of a regular file.
+pub(super) fn differences(cx: &Context, entry: &Entry<'_>, existing: &Existing) -> u16 {
+    let (parent, leaf, stat) = (&*existing.parent, existing.leaf(), &existing.stat);
+    let header = parent.as_stored(&entry.header, stat);
+    let kind = item_kind(entry);
+    let policy = cx.apparent_policy();
+    let has_other_content = match header.kind {
+        _ if existing.known.content == Some(true) => false,
+        EntryKind::Symlink => {
+            !link_target(parent, leaf).is_ok_and(|target| target.as_bytes() == entry.content)
         }
-        if self.options.hard_links {
-            self.sync.link_changes.insert(entry, comparison.changes);
+        EntryKind::Special => {
+            !special::node(entry.extra).is_some_and(|node| special::matches_node(stat, node))
         }
-        // A directory is reported with its closing entry, and a hard link when it is made.
-        if !matches!(entry.header.kind, EntryKind::Directory | EntryKind::HardLink) {
-            self.report_item(entry, comparison, is_written);
+        _ => false,
+    };
+    let is_same_time = cx
+        .plan
+        .quick_check
+        .is_same_time((header.mtime_s, header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
+    let has_other_mode = if cx.plan.metadata.rules.keeps_modes {
+        let differs = (header.mode & 0o111 == 0) != (stat.st_mode & 0o111 == 0);
+        differs && kind == ItemKind::File && cx.plan.metadata.executability
+    } else {
+        kind != ItemKind::Symlink && policy.for_kept(stat).has_other_mode(&header, stat)
+    };
+    let file = match kind {
+        _ if existing.known.attributes => None,
+        ItemKind::File | ItemKind::Directory => {
+            cx.attributes.any().then(|| open_leaf(parent, leaf).ok()).flatten()
         }
+        ItemKind::Symlink | ItemKind::Device | ItemKind::Special => {
+            cx.attributes.open_node(parent, leaf, entry.extra)
+        }
+    };
+    let (acl, xattr) = file.map_or((false, false), |file| cx.attributes.differences(file, entry.extra));
+    let has_other_size = header.kind == EntryKind::Patched
+        && patched_size(entry) != u64::try_from(stat.st_size).ok()
+        || header.kind != EntryKind::Patched
+            && is_file(entry)
+            && u64::try_from(stat.st_size) != Ok(header.size);
+    let differences = [
+        (ItemChange::Content, has_other_content),
+        (ItemChange::Size, has_other_size),
+        (ItemChange::Time, cx.policy.sets_time(&header) && !is_same_time),
+        (ItemChange::Mode, has_other_mode),
+        (ItemChange::Owner, policy.has_other_owner(&header, stat)),
+        (ItemChange::Group, policy.has_other_group(&header, stat)),
+        (ItemChange::Acl, acl),
+        (ItemChange::Xattr, xattr),
+    ];
+    differences.iter().filter(|(_, differs)| *differs).fold(0, |bits, (change, _)| bits | change.bit())
+}
+
+/// Reports an entry that was processed without an error, unless nothing has changed.
+pub(super) fn report_change(
+    cx: &mut Context,
+    entry: &Entry<'_>,
+    comparison: &Comparison,
+    outcome: &EntryOutcome,
+) {
+    let is_written = match outcome {
+        EntryOutcome::Stored(_) | EntryOutcome::Copied => true,
+        EntryOutcome::Skipped => false,
+        EntryOutcome::Opened(opened) if matches!(opened.opening, Opening::Committed) => return,
+        EntryOutcome::Opened(opened) => matches!(opened.opening, Opening::Write(_)),
+        EntryOutcome::Wanted(_)
+        | EntryOutcome::NeedsDigest
+        | EntryOutcome::Postponed
+        | EntryOutcome::Duplicate
+        | EntryOutcome::SenderFailure(_) => {
+            return;
+        }
+    };
+    if is_written && is_file(entry) && !comparison.is_from_basis {
+        cx.ledger.report_content(entry, outcome);
     }
-
-    fn report_item(&mut self, entry: &Entry<'_>, comparison: &Comparison, is_written: bool) {
-        let Comparison { mut changes, is_from_basis, .. } = *comparison;
-        let is_new = changes & ItemChange::New.bit() != 0;
-        let action = match is_file(entry) {
-            true if is_written && !is_from_basis => ItemAction::Transferred,
-            _ if changes == 0 && is_from_basis => return self.report_unchanged(entry, ItemAction::Created),
-            _ if changes == 0 => return self.report_unchanged(entry, ItemAction::Updated),
-            _ if is_new || is_from_basis || changes & ItemChange::Content.bit() != 0 => ItemAction::Created,
-            _ => ItemAction::Updated,
-        };
-        if !is_new && action == ItemAction::Transferred && self.options.checksum {
-            changes |= ItemChange::Content.bit();
-        }
-        if !is_new && action != ItemAction::Updated && !is_from_basis && !self.policy.sets_time(&entry.header)
-        {
-            // rsync shows a link's new time as `t` even with --omit-link-times.
-            let is_plain = entry.header.kind == EntryKind::Symlink && !self.sync.spec.has(SyncFlag::NoTimes);
-            changes |= if is_plain { ItemChange::Time } else { ItemChange::CurrentTime }.bit();
-        }
-        if self.sync.spec.has(SyncFlag::Itemize) {
-            let mut item = ReportItem { changes, ..item(action, entry) };
-            // A later name of a symbolic link or special file becomes a hard link at the end of the job.
-            if let Some(first) =
-                first_name(entry).filter(|_| action == ItemAction::Created && self.sync.report.is_detailed())
-            {
-                item.action = ItemAction::Linked;
-                item.target = first;
-            }
-            self.sync.report.push(&ReportRecord::Item(item));
-        }
+    if cx.plan.metadata.hard_links {
+        cx.ledger.link_changes.insert(entry, comparison.changes);
     }
-
-    /// For `-ii`: reports an entry that the destination or a basis had already.
-    pub(super) fn report_unchanged(&mut self, entry: &Entry<'_>, action: ItemAction) {
-        // The command announces a new destination even if a basis has the same directory.
-        let is_new_root =
-            entry.name.is_empty() && action == ItemAction::Created && self.sync.report.is_detailed();
-        if is_new_root || self.sync.spec.has(SyncFlag::ItemizeUnchanged) {
-            self.sync.report.push(&ReportRecord::Item(item(action, entry)));
-        }
-    }
-
-    /// Reports the destination directory, which has no closing entry. Call this before it gets its metadata.
-    pub(crate) fn report_root(&mut self) {
-        let is_changed = self.applies_root_metadata() || self.destination.opened().is_none();
-        let is_reported = is_changed && self.sync.spec.has(SyncFlag::Itemize) && !self.options.write_only;
-        let Some((header, extra)) = self.root_entry.clone().filter(|_| is_reported) else { return };
-        let header = EntryHeader { kind: EntryKind::DirectoryFinal, ..self.apparent_header(header, &extra) };
-        let entry = Entry { header, name: b"", extra: &extra, content: &[] };
-        let existing = self.existing_directory(b"").map(|existing| self.apparent(existing));
-        let basis = self.find_basis(&entry);
-        let comparison = self.compare_for_report(&entry, existing.as_ref(), basis.as_ref());
-        self.report_item(&entry, &comparison, true);
+    // A directory is reported with its closing entry, and a hard link when it is made.
+    if !matches!(entry.header.kind, EntryKind::Directory | EntryKind::HardLink) {
+        report_item(cx, entry, comparison, is_written);
     }
 }
 
+fn report_item(cx: &mut Context, entry: &Entry<'_>, comparison: &Comparison, is_written: bool) {
+    let Comparison { mut changes, is_from_basis, .. } = *comparison;
+    let is_new = changes & ItemChange::New.bit() != 0;
+    let action = match is_file(entry) {
+        true if is_written && !is_from_basis => ItemAction::Transferred,
+        _ if changes == 0 && is_from_basis => return cx.ledger.report_unchanged(entry, ItemAction::Created),
+        _ if changes == 0 => return cx.ledger.report_unchanged(entry, ItemAction::Updated),
+        _ if is_new || is_from_basis || changes & ItemChange::Content.bit() != 0 => ItemAction::Created,
+        _ => ItemAction::Updated,
+    };
+    if !is_new && action == ItemAction::Transferred && cx.plan.quick_check.reads_content() {
+        changes |= ItemChange::Content.bit();
+    }
+    if !is_new && action != ItemAction::Updated && !is_from_basis && !cx.policy.sets_time(&entry.header) {
+        // rsync shows a link's new time as `t` even with --omit-link-times.
+        let is_plain = entry.header.kind == EntryKind::Symlink && !cx.plan.metadata.rules.omits_times;
+        changes |= if is_plain { ItemChange::Time } else { ItemChange::CurrentTime }.bit();
+    }
+    if cx.plan.report.changes {
+        let mut item = ReportItem { changes, ..item(action, entry) };
+        // A later name of a symbolic link or special file becomes a hard link at the end of the job.
+        if let Some(first) =
+            first_name(entry).filter(|_| action == ItemAction::Created && cx.ledger.report.is_detailed())
+        {
+            item.action = ItemAction::Linked;
+            item.target = first;
+        }
+        cx.ledger.report.push(&ReportRecord::Item(item));
+    }
+}
+
+/// Reports the destination directory, which has no closing entry. Call this before it gets its metadata.
+pub(crate) fn report_root(cx: &mut Context) {
+    let is_changed = cx.tree.applies_root_metadata() || cx.tree.destination.opened().is_none();
+    let is_reported = is_changed && cx.plan.report.changes && !cx.plan.hides_destination;
+    let Some((header, extra)) = cx.tree.root_entry.clone().filter(|_| is_reported) else { return };
+    let header = EntryHeader { kind: EntryKind::DirectoryFinal, ..cx.apparent_header(header, &extra) };
+    let entry = Entry { header, name: b"", extra: &extra, content: &[] };
+    let existing = cx.tree.existing_directory(b"").map(|existing| cx.apparent(existing));
+    let basis = find_basis(cx, &entry);
+    let comparison = compare_for_report(cx, &entry, existing.as_ref(), basis.as_ref());
+    report_item(cx, &entry, &comparison, true);
+}
+
 /// The item of an entry, without changes.
-pub(super) fn item<'a>(action: ItemAction, entry: &Entry<'a>) -> ReportItem<'a> {
+pub(crate) fn item<'a>(action: ItemAction, entry: &Entry<'a>) -> ReportItem<'a> {
     let EntryHeader { kind, mode, size, mtime_s, .. } = entry.header;
     ReportItem {
         action,
@@ -221,14 +212,14 @@ fn patched_size(entry: &Entry<'_>) -> Option<u64> {
 }
 
 /// Whether the entry is a regular file under its first name.
-pub(super) fn is_file(entry: &Entry<'_>) -> bool {
+pub(crate) fn is_file(entry: &Entry<'_>) -> bool {
     matches!(
         entry.header.kind,
         EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object | EntryKind::Offered
     )
 }
 
-pub(super) fn item_kind(entry: &Entry<'_>) -> ItemKind {
+pub(crate) fn item_kind(entry: &Entry<'_>) -> ItemKind {
     match entry.header.kind {
         EntryKind::Directory | EntryKind::DirectoryFinal => ItemKind::Directory,
         EntryKind::Symlink => ItemKind::Symlink,

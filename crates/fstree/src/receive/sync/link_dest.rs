@@ -1,5 +1,6 @@
 //! `--link-dest`, `--compare-dest` and `--copy-dest`: finds an entry's *basis*, which is the entry of the same name in
 //! another directory at the receiver. [`super::from_basis`] decides what is done with it.
+use std::fmt::Debug;
 use std::sync::{Arc, LazyLock};
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemChange, ItemKind};
@@ -7,21 +8,21 @@ use dwcp_outcome::{CauseKind, Notes};
 use nix::fcntl::AtFlags;
 use nix::unistd::{geteuid, linkat};
 
-use super::itemize::{is_file, item_kind, kind_of_stat};
+use super::itemize::{differences, is_file, item_kind, kind_of_stat};
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::destination::target::{Destination, IsOnlyEntry, Root};
 use crate::error::TreeError;
 use crate::metadata::mode;
-use crate::options::Options;
 use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::{NameBuffer, split};
 use crate::receive::compare::quick_check::{Examined, find_examined};
 use crate::receive::compare::shared_inodes::SharedInodes;
-use crate::receive::preview::forecast::Existing;
-use crate::receive::receiver::Receiver;
+use crate::receive::context::Context;
+use crate::receive::tree::Existing;
 use crate::receive::write::staged::{JobSettings, NewEntry};
 use crate::receive::write::unwritten::NewKind;
+use crate::receive::write::writer::Writer;
 use crate::volume_index::VolumeIndex;
 
 /// The directories of the option.
@@ -52,7 +53,7 @@ pub(super) struct Basis {
 
 impl LinkDest {
     /// A missing directory is not an error, because the first of a series of snapshots has no predecessor.
-    pub(super) fn open(roots: Vec<Root>, option: &str, notes: &mut Notes) -> Result<Self, TreeError> {
+    pub(crate) fn open(roots: Vec<Root>, option: &str, notes: &mut Notes) -> Result<Self, TreeError> {
         let mut trees = Vec::new();
         for root in roots {
             let mut directories = Directories::new(DIRECTORIES_MAX);
@@ -87,114 +88,117 @@ impl BasisTree {
     }
 }
 
-impl Receiver {
-    /// The best match for an entry: the first identical one, else the first with its content, else the first.
-    pub(super) fn find_basis(&mut self, entry: &Entry<'_>) -> Option<Basis> {
-        let is_node = matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special);
-        let mut best: Option<Basis> = None;
-        for tree in 0..self.sync.link_dest.trees.len() {
-            let tree = &mut self.sync.link_dest.trees[tree];
-            let examined = tree.examined.take();
-            let found = tree.look_up(entry.name, examined.as_ref()).map(|found| self.apparent(found));
-            let Some(found) = found.filter(|found| kind_of_stat(&found.stat) == item_kind(entry)) else {
-                continue;
-            };
-            let differences = self.differences(entry, &found);
-            let has_content = match is_file(entry) {
-                true => self.has_content(entry, &found),
-                false => differences & ItemChange::Content.bit() == 0,
-            };
-            let basis = Basis {
-                entry: found,
-                has_content,
-                is_identical: (is_file(entry) || is_node) && has_content && differences == 0,
-            };
-            if basis.is_identical {
-                return Some(basis);
-            }
-            if best.as_ref().is_none_or(|best| has_content && !best.has_content) {
-                best = Some(basis);
-            }
-        }
-        best
-    }
-
-    fn has_content(&self, entry: &Entry<'_>, found: &Existing) -> bool {
-        let (sent, stored) = (
-            (entry.header.mtime_s, entry.header.mtime_ns.into()),
-            (found.stat.st_mtime, found.stat.st_mtime_nsec),
-        );
-        let (mtime_s, mtime_ns) = if self.sync.spec.is_same_time(sent, stored) { stored } else { sent };
-        let entry =
-            Entry { header: EntryHeader { mtime_s, mtime_ns: mtime_ns as u32, ..entry.header }, ..*entry };
-        let options = Options { placed_since: None, ..self.options };
-        entry.header.kind != EntryKind::Patched
-            && find_examined(
-                &options,
-                &mut SharedInodes::new(false),
-                Some(&found.as_examined()),
-                &found.parent,
-                found.leaf(),
-                &entry,
-            )
-            .is_some()
-    }
-
-    /// Makes the entry a link to its basis. Returns false if that fails, so that the file is transferred instead.
-    pub(super) fn link_to_basis(
-        &mut self,
-        entry: &Entry<'_>,
-        sole: IsOnlyEntry,
-        basis: &Basis,
-        existing: Option<&Existing>,
-    ) -> Result<bool, TreeError> {
-        if self.is_open(entry) {
-            return Ok(false);
-        }
-        if let Some(old) =
-            existing.filter(|old| self.options.dry_run && kind_of_stat(&old.stat) == ItemKind::Directory)
-        {
-            // This lists what a real run deletes to make room for the link.
-            return Ok(self.replacing().dry_run(&old.parent, old.leaf(), &old.path).is_ok());
-        }
-        if self.options.dry_run || existing.is_some_and(|existing| is_same(&existing.stat, &basis.entry.stat))
-        {
-            return Ok(true);
-        }
-        let target = self.destination.target(&mut self.directories, entry.name, sole)?;
-        let path = target.path.to_vec();
-        let (parent, leaf) = split(&path);
-        let Ok(parent) = self.directories.open(&target.root, parent, MkdirPolicy::Create(mode(0o700))) else {
-            return Ok(false);
+/// The best match for an entry: the first identical one, else the first with its content, else the first.
+pub(super) fn find_basis(cx: &mut Context, entry: &Entry<'_>) -> Option<Basis> {
+    let is_node = matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special);
+    let mut best: Option<Basis> = None;
+    for tree in 0..cx.bases.trees.len() {
+        let tree = &mut cx.bases.trees[tree];
+        let examined = tree.examined.take();
+        let found = tree.look_up(entry.name, examined.as_ref()).map(|found| cx.apparent(found));
+        let Some(found) = found.filter(|found| kind_of_stat(&found.stat) == item_kind(entry)) else {
+            continue;
         };
-        let stat = &basis.entry.stat;
-        let devices = Some((stat.st_dev, parent.volume));
-        // A link that is very likely to succeed is made in the background. Any other may need the sender's content.
-        let is_likely = self.sync.link_dest.linkable == devices
-            && is_regular(stat)
-            && stat.st_nlink < LINKS_OF_ANY_FILE_SYSTEM
-            && (stat.st_uid == *USER || *USER == 0);
-        if is_likely && existing.is_none() && sole == IsOnlyEntry::No {
-            let kind = NewKind::Link(Arc::clone(&basis.entry.parent), Box::new(*stat));
-            let Self { names, options, policy, attributes, directories, .. } = self;
-            let job =
-                JobSettings { names, options, policy: *policy, attributes, volumes: &directories.volumes };
-            return Ok(self.staged.push(NewEntry { directory: parent, leaf, entry, kind }, job).is_ok());
+        let differences = differences(cx, entry, &found);
+        let has_content = match is_file(entry) {
+            true => has_content(cx, entry, &found),
+            false => differences & ItemChange::Content.bit() == 0,
+        };
+        let basis = Basis {
+            entry: found,
+            has_content,
+            is_identical: (is_file(entry) || is_node) && has_content && differences == 0,
+        };
+        if basis.is_identical {
+            return Some(basis);
         }
-        let (number, mut space) = (self.names.take_number(), NameBuffer::new());
-        let temporary = self.names.inline(number, &mut space);
-        remove(&parent, temporary);
-        let is_linked =
-            linkat(&*basis.entry.parent, basis.entry.leaf(), &*parent, temporary, AtFlags::empty()).is_ok()
-                && self.replacing().rename(&parent, temporary, leaf, entry.name).is_ok();
-        if is_linked {
-            self.sync.link_dest.linkable = devices;
-        } else {
-            remove(&parent, temporary);
+        if best.as_ref().is_none_or(|best| has_content && !best.has_content) {
+            best = Some(basis);
         }
-        self.directories.volumes.mark(&parent);
-        Ok(is_linked)
     }
+    best
+}
+
+fn has_content(cx: &Context, entry: &Entry<'_>, found: &Existing) -> bool {
+    let (sent, stored) = (
+        (entry.header.mtime_s, entry.header.mtime_ns.into()),
+        (found.stat.st_mtime, found.stat.st_mtime_nsec),
+    );
+    let (mtime_s, mtime_ns) = if cx.plan.quick_check.is_same_time(sent, stored) { stored } else { sent };
+    let entry =
+        Entry { header: EntryHeader { mtime_s, mtime_ns: mtime_ns as u32, ..entry.header }, ..*entry };
+    let mut plan = cx.plan;
+    plan.quick_check.placed_since = None;
+    entry.header.kind != EntryKind::Patched
+        && find_examined(
+            &plan,
+            &mut SharedInodes::new(false),
+            Some(&found.as_examined()),
+            &found.parent,
+            found.leaf(),
+            &entry,
+        )
+        .is_some()
+}
+
+/// Makes the entry a link to its basis. Returns false if that fails, so that the file is transferred instead.
+pub(super) fn link_to_basis(
+    cx: &mut Context,
+    writer: &mut Writer,
+    entry: &Entry<'_>,
+    sole: IsOnlyEntry,
+    basis: &Basis,
+    existing: Option<&Existing>,
+) -> Result<bool, TreeError> {
+    if writer.is_open(entry) {
+        return Ok(false);
+    }
+    if let Some(old) =
+        existing.filter(|old| cx.plan.is_dry_run() && kind_of_stat(&old.stat) == ItemKind::Directory)
+    {
+        // This lists what a real run deletes to make room for the link.
+        return Ok(writer.placer.replacing(cx).dry_run(&old.parent, old.leaf(), &old.path).is_ok());
+    }
+    if cx.plan.is_dry_run() || existing.is_some_and(|existing| is_same(&existing.stat, &basis.entry.stat)) {
+        return Ok(true);
+    }
+    let target = cx.tree.destination.target(&mut cx.tree.directories, entry.name, sole)?;
+    let path = target.path.to_vec();
+    let (parent, leaf) = split(&path);
+    let Ok(parent) = cx.tree.directories.open(&target.root, parent, MkdirPolicy::Create(mode(0o700))) else {
+        return Ok(false);
+    };
+    let stat = &basis.entry.stat;
+    let devices = Some((stat.st_dev, parent.volume));
+    // A link that is very likely to succeed is made in the background. Any other may need the sender's content.
+    let is_likely = cx.bases.linkable == devices
+        && is_regular(stat)
+        && stat.st_nlink < LINKS_OF_ANY_FILE_SYSTEM
+        && (stat.st_uid == *USER || *USER == 0);
+    if is_likely && existing.is_none() && sole == IsOnlyEntry::No {
+        let kind = NewKind::Link(Arc::clone(&basis.entry.parent), Box::new(*stat));
+        let job = JobSettings {
+            names: &mut cx.names,
+            plan: &cx.plan,
+            policy: cx.policy,
+            attributes: &cx.attributes,
+            volumes: &cx.tree.directories.volumes,
+        };
+        return Ok(writer.staged.push(NewEntry { directory: parent, leaf, entry, kind }, job).is_ok());
+    }
+    let (number, mut space) = (cx.names.take_number(), NameBuffer::new());
+    let temporary = cx.names.inline(number, &mut space);
+    remove(&parent, temporary);
+    let is_linked = linkat(&*basis.entry.parent, basis.entry.leaf(), &*parent, temporary, AtFlags::empty())
+        .is_ok()
+        && writer.placer.replacing(cx).rename(&parent, temporary, leaf, entry.name).is_ok();
+    if is_linked {
+        cx.bases.linkable = devices;
+    } else {
+        remove(&parent, temporary);
+    }
+    cx.tree.directories.volumes.mark(&parent);
+    Ok(is_linked)
 }
 
 /// With `fs.protected_hardlinks`, only root may link the files of other users.

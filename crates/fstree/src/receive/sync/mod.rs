@@ -1,277 +1,176 @@
 //! The receiver's part of rsync's options. Before an entry takes the ordinary path, it is compared with what the
 //! destination has. That decides whether it is skipped, linked or written in place, and which metadata it asks for.
 mod changed;
-mod details;
-mod fake_super;
-mod from_basis;
-mod implied;
-mod in_place;
-mod itemize;
-mod itemize_links;
-mod link_dest;
+pub(super) mod details;
+pub(super) mod fake_super;
+pub(super) mod from_basis;
+pub(super) mod implied;
+pub(super) mod itemize;
+pub(super) mod itemize_links;
+pub(super) mod link_dest;
 mod moving;
 mod requested;
-mod volumes;
+pub(super) mod volumes;
 
-use std::collections::HashSet;
-use std::fs::File;
-use std::hash::{BuildHasher as _, RandomState};
-use std::sync::Arc;
+use std::fmt::Debug;
 
 use dwcp_abi::wire::{
-    Change, Entry, EntryKind, ErrorCode, ItemAction, ItemKind, ListRecord, ReportRecord, SkipReason, SyncFlag,
+    Change, Entry, EntryKind, ErrorCode, ItemAction, ItemKind, ModeChange, Pack, ReportRecord, SkipReason,
 };
-use dwcp_outcome::CauseKind;
 use nix::dir::Type;
 
-use super::preview::forecast::{Existing, Forecast};
-use super::receiver::Receiver;
-use super::write::large_files::{OpenedObject, Opening};
+use super::admission::protect_name;
+use super::context::Context;
+use super::deletion::deleting::Deletion;
+use super::placer::Placer;
+use super::preview::forecast::Forecast;
+use super::resources::Resources;
+use super::tree::Existing;
+use super::write::in_place::{is_incomplete, may_overwrite, would_shorten};
 use super::write::special;
 use super::write::write_entry::EntryOutcome;
-use crate::destination::target::{Destination, IsOnlyEntry, Root};
-use crate::error::{EntryError, TreeError};
-use crate::filters::MergeFiles;
-use crate::metadata::capabilities::Capability;
+use super::write::writer::Writer;
+use crate::destination::target::IsOnlyEntry;
+use crate::error::{EntryError, TreeError, refused};
+use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::kind_of;
-use crate::options::Options;
+use crate::metadata::owners::OwnerIds;
+use crate::paths::temp_name::split;
 use crate::paths::unsafe_link::is_unsafe;
-use crate::report::Report;
+use crate::plan::OwnerChoices;
+use crate::policies::{BasisUse, OnExisting, Run};
 use crate::same_file::Backings;
 use crate::spill::SpillMap;
-use crate::sync_spec::SyncSpec;
+use details::report_declined;
+use fake_super::stored_entry;
+use from_basis::{use_identical_basis, write_from_basis};
+use itemize::{compare_for_report, is_file, item, item_kind, report_change};
+use link_dest::find_basis;
+use requested::DefaultAclCache;
+
 pub(crate) use details::copied_bytes;
 pub(crate) use fake_super::FakeSuper;
-use implied::ImpliedDirectories;
-use in_place::{InPlaceFiles, is_incomplete};
-use itemize::{is_file, item, item_kind};
-use itemize_links::LinkChanges;
-use link_dest::LinkDest;
-use requested::DefaultAclCache;
 pub(crate) use volumes::is_device;
 
-/// The state of a receiver that has such options.
+/// The stage that decides what an admitted entry asks of the [`Writer`].
 #[derive(Debug, Default)]
-pub(crate) struct SyncState {
-    pub(crate) spec: SyncSpec,
-    /// The job has the options.
-    pub(crate) is_enabled: bool,
-    pub(crate) link_dest: LinkDest,
-    pub(crate) implied: ImpliedDirectories,
-    /// The destination only leads to listed paths, so its other entries must not be deleted.
-    pub(crate) is_root_implied: bool,
-    backings: Backings,
+pub(crate) struct Decider {
+    owner_ids: OwnerIds,
+    chmod: Vec<ModeChange>,
     default_acl: DefaultAclCache,
-    pub(crate) in_place: InPlaceFiles,
+    backings: Backings,
     /// With `--write-devices`: the paths of the symbolic links and special files that have arrived.
-    pub(crate) received_nodes: SpillMap<0>,
-    pub(crate) report: Report,
-    /// Listed paths that the source does not have, and that are to be deleted.
-    pub(crate) missing: Vec<Vec<u8>>,
-    missing_bytes: usize,
-    /// Directories whose names belong to other types at the source, if they are emptied to make room.
-    pub(crate) replaced: std::collections::BTreeSet<Vec<u8>>,
-    /// The number of files whose source changed while it was read.
-    changed_sources: u64,
-    /// Hashes of recently counted names, because a pack can arrive twice.
-    counted: HashSet<u64>,
-    hasher: RandomState,
-    pub(crate) link_changes: LinkChanges,
+    received_nodes: SpillMap<0>,
 }
 
-impl Receiver {
-    /// Applies rsync's options. `link_dest` has the resolved directories of [`SyncSpec::link_dest`], and the report is
-    /// appended to `report`.
-    ///
-    /// # Errors
-    /// [`TreeError::Destination`] if an option cannot be honoured here.
-    pub fn with_sync(
-        mut self,
-        spec: SyncSpec,
-        link_dest: Vec<Root>,
-        report: Option<File>,
+impl Decider {
+    pub(super) fn open(
+        cx: &Context,
+        owners: &OwnerChoices,
+        chmod: Vec<ModeChange>,
+        resources: &Resources,
     ) -> Result<Self, TreeError> {
-        let refused = |code, text: &str| {
-            TreeError::Destination(EntryError::new(code, b"destination", text).of(b"", None))
-        };
-        let mut flags = spec.flags;
-        if self.options.write_only
-            && (spec.may_decline() || flags.has_any(&NEED_READ_ACCESS) || !link_dest.is_empty())
-        {
-            return Err(refused(ErrorCode::Forbidden, WRITE_ONLY));
-        }
-        if flags.has(SyncFlag::List) && !self.options.dry_run
-            || flags.has(SyncFlag::Inplace) && flags.has(SyncFlag::DelayUpdates)
-        {
-            return Err(refused(ErrorCode::Protocol, "the job's options contradict each other"));
-        }
-        if flags.has(SyncFlag::NoMkpath) && !self.options.write_only && !self.destination.has_parent() {
-            let text = "its parent directory does not exist; create it, or add --mkpath";
-            let missing = EntryError::new(CauseKind::MissingParent, b"destination", text);
-            return Err(TreeError::Destination(missing.of(b"", None)));
-        }
-        if flags.has(SyncFlag::KeepDirlinks) {
-            self.directories.kept_links = Some(self.destination.kept_links()?);
-        }
-        if flags.has(SyncFlag::NoImpliedDirs) {
-            self.keep_implied_directories(&spec.lists).map_err(|text| refused(ErrorCode::Protocol, &text))?;
-        }
-        if spec.records().any(|record| matches!(record, ListRecord::Selection(_) | ListRecord::Path(_))) {
-            self.sync.is_root_implied = !spec.lists_root();
-            self.protection.root_files = MergeFiles::All;
-        }
-        if self.backups.are_beside_originals() {
-            // As in rsync: renaming a deleted file would otherwise not show in its directory's time.
-            flags = flags.with(SyncFlag::OmitDirTimes);
-        }
-        self.policy = self.policy.with_flags(flags);
-        if self.options.assumes_privilege {
-            self.policy = self.policy.with_any_group();
-        }
-        self.allow_chmod_bits(&spec);
-        self.map_owners(&spec).map_err(|text| refused(ErrorCode::NotFound, &text))?;
-        self.backups.drops_unsafe_links = flags.has(SyncFlag::SafeLinks);
-        self.options.force = flags.has(SyncFlag::Force);
-        self.options.ignores_errors = flags.has(SyncFlag::IgnoreErrors);
-        self.options.delays_updates = flags.has(SyncFlag::DelayUpdates);
-        self.waiting.order = self.options.keeps_order.then(Default::default);
-        self.options.overwrites = flags.has(SyncFlag::Inplace);
-        self.options.size_only = flags.has(SyncFlag::SizeOnly);
-        self.options.sets_shared_times = flags.has(SyncFlag::Rsync);
-        self.options.sets_times = !flags.has(SyncFlag::NoTimes);
-        self.options.replaces_other_types = !flags.has(SyncFlag::IgnoreExisting);
-        self.options.preserves_root_metadata |= flags.has(SyncFlag::Rsync);
-        self.totals.changes.records_deletions = flags.has(SyncFlag::Itemize);
-        self.sync.link_dest = LinkDest::open(link_dest, spec.basis_option(), &mut self.totals.changes.notes)?;
-        report.into_iter().for_each(|file| self.sync.report.write_to(file));
-        (self.sync.spec, self.sync.is_enabled) = (spec, true);
-        Ok(self)
+        let owner_ids = requested::owner_ids(owners, cx.plan.metadata)
+            .map_err(|text| refused(ErrorCode::NotFound, b"destination", &text))?;
+        let mut decider = Self { owner_ids, chmod, ..Self::default() };
+        resources.state.iter().for_each(|state| decider.received_nodes.spill_to(state));
+        Ok(decider)
     }
 
-    /// Assembles large files in the directory of `--temp-dir`.
-    ///
-    /// # Errors
-    /// [`TreeError::Destination`] if the directory cannot be used.
-    pub fn with_temp_dir(mut self, root: Root) -> Result<Self, TreeError> {
-        let found = Destination::find(root, &mut self.directories)?;
-        let Some(directory) = found.opened() else {
-            let missing = EntryError::new(
-                ErrorCode::NotFound,
-                b"--temp-dir",
-                "the directory does not exist; create it",
-            );
-            return Err(TreeError::Destination(missing.of(b"", None)));
-        };
-        self.objects.spool.set_temp_dir(Arc::clone(directory));
-        Ok(self)
-    }
-
-    /// Handles an entry that the sender has skipped.
-    pub(crate) fn skipped_by_sender(
+    /// Processes an admitted entry. The outer error stops the job; the inner one fails only this entry.
+    pub(crate) fn decide(
         &mut self,
+        cx: &mut Context,
+        writer: &mut Writer,
+        deletion: &mut Deletion,
         entry: &Entry<'_>,
-        reason: SkipReason,
-    ) -> Result<EntryOutcome, EntryError> {
-        if reason != SkipReason::Missing {
-            self.protect_name(entry.name);
-        }
-        let kind = match reason {
-            SkipReason::Unselected => return Ok(EntryOutcome::Skipped),
-            SkipReason::Missing => return self.delete_later(entry.name),
-            SkipReason::NotRegular => ItemKind::Special,
-            SkipReason::Directory => ItemKind::Directory,
+        sole: IsOnlyEntry,
+    ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
+        let entry = &if cx.apparent_policy().owns() {
+            Entry { header: self.owner_ids.header(entry), ..*entry }
+        } else {
+            *entry
         };
-        let spec = &self.sync.spec;
-        let (needs_existing, needs_missing) =
-            (spec.has(SyncFlag::Existing), spec.has(SyncFlag::IgnoreExisting));
-        if (needs_existing || needs_missing) && kind == ItemKind::Special {
-            // The entry would have been skipped silently anyway.
-            let exists = self.stat_of(entry.name).is_some();
-            if exists && needs_missing || !exists && needs_existing {
-                return Ok(EntryOutcome::Skipped);
-            }
+        if cx.plan.deletion.obstacles {
+            writer.placer.protection.remember_rules(
+                &cx.tree.destination,
+                &mut cx.tree.directories,
+                split(entry.name).0,
+            );
         }
-        // A source whose contents are sent has no name.
-        let name = if entry.content == b"." { b"." } else { entry.name };
-        self.report_skipped(&Entry { name, content: &[], ..*entry }, kind);
-        Ok(EntryOutcome::Skipped)
+        cx.attributes.note_omissions(entry, &mut cx.ledger.totals.changes.notes);
+        let outcome = if cx.fake_super.is_some() {
+            self.fake_super_entry(cx, writer, deletion, entry, sole)
+        } else if cx.plan.inspects_entries {
+            self.sync_entry(cx, writer, deletion, entry, sole)
+        } else {
+            writer.write_and_count(cx, entry, sole)
+        }?;
+        Ok(outcome.and_then(|outcome| writer.links.defer_node_link(cx, entry).map(|()| outcome)))
     }
 
-    fn delete_later(&mut self, path: &[u8]) -> Result<EntryOutcome, EntryError> {
-        self.sync.missing_bytes += path.len() + size_of::<Vec<u8>>();
-        if !self.sync.spec.has(SyncFlag::DeleteMissing) || self.sync.missing_bytes > MISSING_BYTES_MAX {
-            return Err(EntryError::new(ErrorCode::Protocol, path, "unexpected request to delete a path"));
+    /// The records of a pack's entries with local IDs in their ACLs, by index. Every comparison must use these. As in
+    /// rsync, `--numeric-ids` also exempts ACLs from `--usermap` and `--chown`.
+    pub(crate) fn map_acls(&mut self, cx: &mut Context, entries: &[u8]) -> Vec<Option<ExtraList>> {
+        if !cx.plan.metadata.acls || cx.plan.metadata.numeric_ids {
+            return Vec::new();
         }
-        self.sync.missing.push(path.to_vec());
-        Ok(EntryOutcome::Skipped)
-    }
-
-    /// Lets a job that makes room empty a directory that the next job will replace with this entry.
-    fn note_replaced(&mut self, entry: &Entry<'_>, sole: IsOnlyEntry, existing: Option<&Existing>) {
-        let is_replaced = self.options.makes_room
-            && sole == IsOnlyEntry::No
-            && (is_file(entry)
-                || entry.header.kind == EntryKind::Symlink && !self.sync.spec.has(SyncFlag::SafeLinks))
-            && existing.is_some_and(|existing| kind_of(&existing.stat) == Some(Type::Directory))
-            && self.sync.missing_bytes < MISSING_BYTES_MAX;
-        if is_replaced {
-            self.sync.missing_bytes += entry.name.len() + size_of::<Vec<u8>>();
-            self.sync.replaced.insert(entry.name.to_vec());
-        }
-    }
-
-    fn report_skipped(&mut self, entry: &Entry<'_>, kind: ItemKind) {
-        let skipped = dwcp_abi::wire::ReportItem { kind, ..item(ItemAction::Skipped, entry) };
-        self.sync.report.push(&ReportRecord::Item(skipped));
+        let entries = Pack::new(entries).map_while(Result::ok);
+        entries
+            .map(|entry| self.owner_ids.records(entry.extra, &mut cx.ledger.totals.changes.notes))
+            .collect()
     }
 
     /// Handles an entry that has passed all checks.
     pub(crate) fn sync_entry(
         &mut self,
+        cx: &mut Context,
+        writer: &mut Writer,
+        deletion: &mut Deletion,
         entry: &Entry<'_>,
         sole: IsOnlyEntry,
     ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
-        self.sync.count(entry);
-        if self.sync.spec.has(SyncFlag::List) {
+        cx.ledger.add_to_summary(entry);
+        if cx.plan.run == Run::List {
             if entry.header.kind != EntryKind::DirectoryFinal {
-                self.sync.report.push(&ReportRecord::Item(item(ItemAction::Listed, entry)));
-                self.report_node_kind(entry);
+                cx.ledger.report.push(&ReportRecord::Item(item(ItemAction::Listed, entry)));
+                cx.ledger.report_node_kind(entry);
             }
             return Ok(Ok(EntryOutcome::Skipped));
         }
-        if let Some(outcome) = self.volume_entry(entry, sole).transpose() {
+        if let Some(outcome) = self.volume_entry(cx, writer, entry, sole).transpose() {
             return Ok(outcome);
         }
         // The result must not reveal anything about the destination of a write-only peer.
-        let existing = if self.options.write_only { None } else { self.existing(entry, sole)? };
-        let existing = existing.map(|existing| self.apparent(existing));
-        if self.is_declined(entry, existing.as_ref()) {
-            self.report_declined(entry, existing.as_ref());
-            self.note_replaced(entry, sole, existing.as_ref());
-            if self.sync.spec.has(SyncFlag::RemoveSourceFiles) {
-                self.sync.report.push(&ReportRecord::NotStored(entry.name));
+        let existing = if cx.plan.hides_destination { None } else { cx.tree.existing(entry, sole)? };
+        let existing = existing.map(|existing| cx.apparent(existing));
+        if is_declined(cx, writer, entry, existing.as_ref()) {
+            report_declined(cx, entry, existing.as_ref());
+            deletion.note_replaced(cx, entry, sole, existing.as_ref());
+            if cx.plan.update.is_only_copy {
+                cx.ledger.report.push(&ReportRecord::NotStored(entry.name));
             }
-            return Ok(Ok(self.keep(entry)));
+            return Ok(Ok(writer.keep(cx, entry)));
         }
-        if item_kind(entry) == ItemKind::Directory && self.sync.implied.contains(entry.name) {
-            return self.implied_directory(entry, existing.as_ref());
+        if item_kind(entry) == ItemKind::Directory && cx.tree.implied.contains(entry.name) {
+            return self.implied_directory(cx, writer, entry, existing.as_ref());
         }
-        let must_replace = self.sync.spec.has(SyncFlag::RemoveSourceFiles)
-            && existing.as_ref().is_some_and(|existing| self.report_existing(entry, existing));
-        let overwritable = existing.as_ref().filter(|existing| self.may_overwrite(existing, &entry.header));
-        let entry = &Entry { header: self.requested_header(entry, existing.as_ref()), ..*entry };
-        let entry = &Entry { header: self.backdate_if_changed(entry), ..*entry };
-        let basis = self.find_basis(entry);
+        let must_replace = cx.plan.update.is_only_copy
+            && existing.as_ref().is_some_and(|existing| self.report_existing(cx, entry, existing));
+        let overwritable = existing.as_ref().filter(|existing| may_overwrite(cx, existing, &entry.header));
+        let entry = &Entry { header: self.requested_header(cx, entry, existing.as_ref()), ..*entry };
+        let entry = &Entry { header: cx.ledger.backdate_if_changed(entry), ..*entry };
+        let basis = find_basis(cx, entry);
         if let Some(basis) = basis.as_ref().filter(|_| !must_replace)
-            && let Some(outcome) = self.use_identical_basis(entry, sole, basis, existing.as_ref())?
+            && let Some(outcome) = use_identical_basis(cx, writer, entry, sole, basis, existing.as_ref())?
         {
-            let is_linked = existing.is_none() && !self.sync.spec.has(SyncFlag::CompareDest);
+            let is_linked = existing.is_none() && cx.plan.update.basis != BasisUse::Omit;
             let action = if is_linked { ItemAction::Linked } else { ItemAction::Updated };
-            return Ok(outcome.inspect(|_| self.report_unchanged(entry, action)));
+            return Ok(outcome.inspect(|_| cx.ledger.report_unchanged(entry, action)));
         }
-        let comparison = self.compare_for_report(entry, existing.as_ref(), basis.as_ref());
+        let comparison = compare_for_report(cx, entry, existing.as_ref(), basis.as_ref());
         let kept_node = existing.as_ref().filter(|_| comparison.has_node);
-        let stored = match self.stored_entry(entry, existing.as_ref()) {
+        let stored = match stored_entry(cx, entry, existing.as_ref()) {
             Ok(stored) => stored,
             Err(entry_error) => return Ok(Err(entry_error)),
         };
@@ -282,158 +181,128 @@ impl Receiver {
             && (!is_file(entry)
                 || existing.as_ref().is_some_and(|old| kind_of(&old.stat) != Some(Type::File)));
         let result = if must_replace {
-            self.replace(written, sole)?
-        } else if kept_node.is_some_and(|node| comparison.is_unchanged() || self.update_node(written, node)) {
+            writer.write_without_comparison(cx, written, sole)?
+        } else if kept_node.is_some_and(|node| {
+            comparison.is_unchanged() || update_node(cx, &mut writer.placer, written, node)
+        }) {
             Ok(EntryOutcome::Skipped)
         } else if has_placeholder {
-            self.replace(written, sole)?
-        } else if let Some(outcome) = self.write_in_place(written, overwritable) {
+            writer.write_without_comparison(cx, written, sole)?
+        } else if let Some(outcome) = writer.write_in_place(cx, written, overwritable) {
             outcome
         } else if let Some(basis) = basis.as_ref().filter(|_| existing.is_none()) {
-            self.write_from_basis(written, sole, basis)?
+            write_from_basis(cx, writer, written, sole, basis)?
         } else {
-            self.process(written, sole)?
+            writer.write_and_count(cx, written, sole)?
         };
-        Ok(result.inspect(|outcome| self.report_change(entry, &comparison, outcome)))
-    }
-
-    /// Gives an existing symbolic link or special file the entry's metadata. Returns false if it must be replaced.
-    fn update_node(&mut self, entry: &Entry<'_>, node: &Existing) -> bool {
-        let is_admitted =
-            entry.header.kind == EntryKind::Symlink || special::admit(&self.options, entry).is_ok();
-        if self.options.dry_run || !is_admitted || self.fake_super.is_some() {
-            return false;
-        }
-        let unapplied = self.policy.finish_named(&*node.parent, node.leaf(), &entry.header);
-        if !unapplied.is_ok_and(|unapplied| !(unapplied.owner || unapplied.mode || unapplied.time)) {
-            return false;
-        }
-        self.attributes.apply_to_node(&*node.parent, node.leaf(), entry);
-        self.directories.volumes.mark(&node.parent);
-        if self.counts_changes() {
-            self.count_entry(entry, &Forecast::certain(Some(Change::Metadata)), &EntryOutcome::Skipped);
-        }
-        true
-    }
-
-    /// Whether `--existing`, `--ignore-existing`, `--update`, `--append` or `--safe-links` skips an entry, or the
-    /// receiver cannot create its kind.
-    fn is_declined(&mut self, entry: &Entry<'_>, existing: Option<&Existing>) -> bool {
-        let (spec, kind) = (&self.sync.spec, item_kind(entry));
-        if entry.name.is_empty() {
-            // A job that only deletes does not create its destination.
-            let only_deletes =
-                self.options.delete && spec.has(SyncFlag::Existing) && spec.has(SyncFlag::IgnoreExisting);
-            return only_deletes && existing.is_none();
-        }
-        if self.is_open(entry) {
-            return false;
-        }
-        if existing.is_none() && spec.has(SyncFlag::Existing) {
-            return true;
-        }
-        if kind == ItemKind::Device && spec.has(SyncFlag::Rsync) && !self.may_create_devices() {
-            self.report_skipped(entry, kind);
-            return true;
-        }
-        if kind == ItemKind::Symlink && spec.has(SyncFlag::SafeLinks) && is_unsafe(entry.name, entry.content)
-        {
-            self.report_skipped(entry, kind);
-            return true;
-        }
-        let Some(existing) = existing else { return false };
-        let stat = &existing.stat;
-        let (theirs, ours) =
-            ((entry.header.mtime_s, entry.header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
-        match (kind, kind_of(stat)) {
-            (ItemKind::Directory, Some(Type::Directory)) => false,
-            _ if spec.has(SyncFlag::IgnoreExisting) => true,
-            (ItemKind::File, Some(Type::File)) => {
-                // The offer that preceded a patch has passed the checks of its size.
-                let appends =
-                    spec.has(SyncFlag::Append) && is_file(entry) && entry.header.kind != EntryKind::Patched;
-                // An earlier attempt that was killed while it appended has left the time of its last write.
-                let is_own_time = appends && self.options.placed_since.is_some_and(|since| ours >= since);
-                let is_newer = spec.has(SyncFlag::Update)
-                    && ours > theirs
-                    && !spec.is_same_time(ours, theirs)
-                    && !is_own_time;
-                // An unchanged file still gets its metadata.
-                let is_complete = appends
-                    && stat.st_size.unsigned_abs() == entry.header.size
-                    && !spec.is_same_time(ours, theirs);
-                let is_longer = appends && self.would_shorten(existing, &entry.header);
-                // The time and an equal size prove nothing after an interrupted write, and nothing does after a write to
-                // another name.
-                (is_longer || (is_newer || is_complete) && !is_incomplete(existing))
-                    && !self.shared_inodes.is_overwritten_by_other(stat, entry)
-            }
-            _ => false,
-        }
-    }
-
-    fn may_create_devices(&self) -> bool {
-        let Options { devices, assumes_privilege, fakes_privilege, .. } = self.options;
-        devices && (assumes_privilege || fakes_privilege || Capability::Mknod.is_held())
-    }
-
-    /// Whether the entry announces a large file that is being written.
-    fn is_open(&self, entry: &Entry<'_>) -> bool {
-        entry.header.kind == EntryKind::Object && self.path(entry.header.object).is_some()
-    }
-
-    /// The outcome of an entry that needs no data.
-    fn keep(&mut self, entry: &Entry<'_>) -> EntryOutcome {
-        let (object, size) = (entry.header.object, entry.header.size);
-        match entry.header.kind {
-            EntryKind::Object if !self.options.dry_run => {
-                self.objects.settle(object);
-                EntryOutcome::Opened(OpenedObject { object, size, opening: Opening::Unchanged })
-            }
-            EntryKind::DirectoryFinal => EntryOutcome::Duplicate,
-            _ => EntryOutcome::Skipped,
-        }
-    }
-
-    /// Completes the report. `errors` is the number of failures, including the one for exceeding `--max-delete`.
-    pub(crate) fn close_report(&mut self, errors: u64) {
-        let (report, changes) = (&mut self.sync.report, &mut self.totals.changes);
-        report.extend(&std::mem::take(&mut changes.deletion_records));
-        report.summary.is_truncated |= changes.lacks_deletion_records;
-        report.summary.errors = errors.saturating_sub(report.summary.is_over_max_delete.into());
-        report.close();
+        Ok(result.inspect(|outcome| report_change(cx, entry, &comparison, outcome)))
     }
 }
 
-impl SyncState {
-    /// Adds an entry to the summary, once.
-    fn count(&mut self, entry: &Entry<'_>) {
-        if self.counted.len() >= COUNTED_MAX {
-            self.counted.clear();
-        }
-        let is_counted = self.spec.has(SyncFlag::Report) && entry.header.kind != EntryKind::DirectoryFinal;
-        if !is_counted || !self.counted.insert(self.hasher.hash_one(entry.name)) {
-            return;
-        }
-        let summary = &mut self.report.summary;
-        *match item_kind(entry) {
-            ItemKind::File => &mut summary.files,
-            ItemKind::Directory => &mut summary.directories,
-            ItemKind::Symlink => &mut summary.symlinks,
-            ItemKind::Device | ItemKind::Special => &mut summary.specials,
-        } += 1;
-        if is_file(entry) || entry.header.kind == EntryKind::Symlink {
-            summary.total_bytes = summary.total_bytes.saturating_add(entry.header.size);
+/// Handles an entry that the sender has skipped.
+pub(crate) fn skipped_by_sender(
+    cx: &mut Context,
+    deletion: &mut Deletion,
+    entry: &Entry<'_>,
+    reason: SkipReason,
+) -> Result<EntryOutcome, EntryError> {
+    if reason != SkipReason::Missing {
+        protect_name(cx, entry.name);
+    }
+    let kind = match reason {
+        SkipReason::Unselected => return Ok(EntryOutcome::Skipped),
+        SkipReason::Missing => return deletion.delete_later(cx, entry.name),
+        SkipReason::NotRegular => ItemKind::Special,
+        SkipReason::Directory => ItemKind::Directory,
+    };
+    let needs_existing = !cx.plan.update.creates;
+    let needs_missing = cx.plan.update.keeps_existing();
+    if (needs_existing || needs_missing) && kind == ItemKind::Special {
+        // The entry would have been skipped silently anyway.
+        let exists = cx.tree.stat_of(entry.name).is_some();
+        if exists && needs_missing || !exists && needs_existing {
+            return Ok(EntryOutcome::Skipped);
         }
     }
+    // A source whose contents are sent has no name.
+    let name = if entry.content == b"." { b"." } else { entry.name };
+    cx.ledger.report_skipped(&Entry { name, content: &[], ..*entry }, kind);
+    Ok(EntryOutcome::Skipped)
 }
 
-/// These options reveal what the destination has, or change files that belong to other peers without replacing them.
-const NEED_READ_ACCESS: [SyncFlag; 4] =
-    [SyncFlag::SizeOnly, SyncFlag::KeepDirlinks, SyncFlag::NoImpliedDirs, SyncFlag::Inplace];
-const WRITE_ONLY: &str = "a write-only export does not accept options that depend on its files: --update, --existing, \
-    --ignore-existing, --size-only, --keep-dirlinks, --no-implied-dirs, --link-dest, --compare-dest, --copy-dest, \
-    --append and --inplace";
-/// The capacity of a hash table with 2²⁰ buckets, which takes 9 MB.
-const COUNTED_MAX: usize = 7 << 17;
-const MISSING_BYTES_MAX: usize = 2 * dwcp_abi::wire::LISTS_BYTES_MAX;
+/// Gives an existing symbolic link or special file the entry's metadata. Returns false if it must be replaced.
+fn update_node(cx: &mut Context, placer: &mut Placer, entry: &Entry<'_>, node: &Existing) -> bool {
+    let is_admitted = entry.header.kind == EntryKind::Symlink || special::admit(&cx.plan, entry).is_ok();
+    if cx.plan.is_dry_run() || !is_admitted || cx.fake_super.is_some() {
+        return false;
+    }
+    let unapplied = cx.policy.finish_named(&*node.parent, node.leaf(), &entry.header);
+    if !unapplied.is_ok_and(|unapplied| !(unapplied.owner || unapplied.mode || unapplied.time)) {
+        return false;
+    }
+    cx.attributes.apply_to_node(&*node.parent, node.leaf(), entry);
+    cx.tree.directories.volumes.mark(&node.parent);
+    if cx.plan.report.counts {
+        placer.count_entry(cx, entry, &Forecast::certain(Some(Change::Metadata)), &EntryOutcome::Skipped);
+    }
+    true
+}
+
+/// Whether `--existing`, `--ignore-existing`, `--update`, `--append` or `--safe-links` skips an entry, or the
+/// receiver cannot create its kind.
+fn is_declined(
+    cx: &mut Context,
+    writer: &mut Writer,
+    entry: &Entry<'_>,
+    existing: Option<&Existing>,
+) -> bool {
+    let kind = item_kind(entry);
+    if entry.name.is_empty() {
+        // A job that only deletes does not create its destination.
+        let only_deletes = cx.plan.deletion.extraneous && !cx.plan.update.writes_files();
+        return only_deletes && existing.is_none();
+    }
+    if writer.is_open(entry) {
+        return false;
+    }
+    if existing.is_none() && !cx.plan.update.creates {
+        return true;
+    }
+    if kind == ItemKind::Device && cx.plan.update.skips_devices {
+        cx.ledger.report_skipped(entry, kind);
+        return true;
+    }
+    if kind == ItemKind::Symlink && cx.plan.update.skips_unsafe_links && is_unsafe(entry.name, entry.content)
+    {
+        cx.ledger.report_skipped(entry, kind);
+        return true;
+    }
+    let Some(existing) = existing else { return false };
+    let stat = &existing.stat;
+    let (theirs, ours) =
+        ((entry.header.mtime_s, entry.header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
+    match (kind, kind_of(stat)) {
+        (ItemKind::Directory, Some(Type::Directory)) => false,
+        _ if cx.plan.update.keeps_existing() => true,
+        (ItemKind::File, Some(Type::File)) => {
+            // The offer that preceded a patch has passed the checks of its size.
+            let appends = cx.plan.update.appends && is_file(entry) && entry.header.kind != EntryKind::Patched;
+            // An earlier attempt that was killed while it appended has left the time of its last write.
+            let is_own_time = appends && cx.plan.quick_check.placed_since.is_some_and(|since| ours >= since);
+            let is_newer = cx.plan.update.on_existing == OnExisting::ReplaceUnlessNewer
+                && ours > theirs
+                && !cx.plan.quick_check.is_same_time(ours, theirs)
+                && !is_own_time;
+            // An unchanged file still gets its metadata.
+            let is_complete = appends
+                && stat.st_size.unsigned_abs() == entry.header.size
+                && !cx.plan.quick_check.is_same_time(ours, theirs);
+            let is_longer = appends && would_shorten(cx, existing, &entry.header);
+            // The time and an equal size prove nothing after an interrupted write, and nothing does after a write to
+            // another name.
+            (is_longer || (is_newer || is_complete) && !is_incomplete(existing))
+                && !cx.shared_inodes.is_overwritten_by_other(stat, entry)
+        }
+        _ => false,
+    }
+}

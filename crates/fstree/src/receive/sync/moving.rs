@@ -4,23 +4,25 @@ use dwcp_abi::wire::{Entry, EntryKind, ReportRecord};
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
-use crate::destination::target::IsOnlyEntry;
-use crate::error::{EntryError, TreeError};
+use super::Decider;
 use crate::metadata::kind_of;
-use crate::options::Options;
-use crate::receive::preview::forecast::Existing;
-use crate::receive::receiver::Receiver;
-use crate::receive::write::write_entry::EntryOutcome;
+use crate::receive::context::Context;
+use crate::receive::tree::Existing;
 use crate::report::identity;
 use crate::same_file::{Backing, Evidence};
 use crate::storage::caches::fresh_stat;
 
-impl Receiver {
+impl Decider {
     /// Reports the file that has an entry's name. Returns whether it must be replaced even if it looks unchanged.
-    pub(super) fn report_existing(&mut self, entry: &Entry<'_>, existing: &Existing) -> bool {
-        let report = &mut self.sync.report;
+    pub(super) fn report_existing(
+        &mut self,
+        cx: &mut Context,
+        entry: &Entry<'_>,
+        existing: &Existing,
+    ) -> bool {
+        let report = &mut cx.ledger.report;
         report.push(&ReportRecord::Found(identity(&existing.stat)));
-        if self.options.dry_run || kind_of(&existing.stat) == Some(Type::Directory) {
+        if cx.plan.is_dry_run() || kind_of(&existing.stat) == Some(Type::Directory) {
             return false;
         }
         let stat = fresh_stat(&*existing.parent, existing.leaf()).unwrap_or(existing.stat);
@@ -30,7 +32,7 @@ impl Receiver {
         let ctime_ns = identity(&stat).ctime_ns;
         let mut add =
             |evidence: Evidence, value| report.push(&ReportRecord::Found(evidence.encode(entry.name, value)));
-        let backing = self.sync.backings.of(&*existing.parent);
+        let backing = self.backings.of(&*existing.parent);
         match backing {
             Backing::Native => add(Evidence::Stored, ctime_ns),
             Backing::FuseDevice(device) => {
@@ -41,19 +43,6 @@ impl Receiver {
             Backing::OpaqueView => add(Evidence::Replaced, 0),
         }
         backing == Backing::OpaqueView
-    }
-
-    /// Writes an entry as a new file, without comparing it with the existing one.
-    pub(super) fn replace(
-        &mut self,
-        entry: &Entry<'_>,
-        sole: IsOnlyEntry,
-    ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
-        let options = self.options;
-        self.options = Options { skip_unchanged: false, checksum: false, placed_since: None, ..options };
-        let outcome = self.process(entry, sole);
-        self.options = options;
-        outcome
     }
 }
 

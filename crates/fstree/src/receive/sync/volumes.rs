@@ -3,30 +3,33 @@
 //! `dwcp diff`, make the same decisions.
 //!
 //! `--write-devices` applies this to all entries, and `--inplace` only to a file that is its job's only entry.
+use std::fmt::Debug;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 
-use dwcp_abi::wire::{Change, Entry, EntryKind, ErrorCode, ItemAction, ItemKind, SyncFlag};
+use dwcp_abi::wire::{Change, Entry, EntryKind, ErrorCode, ItemAction, ItemKind};
 use dwcp_sys::directory_path::directory_path;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
 use nix::sys::stat::{Mode, fstatat};
 
-use super::in_place::InPlaceFile;
-use super::itemize::{is_file, item_kind};
+use super::Decider;
+use super::itemize::{compare_for_report, is_file, item_kind, report_change};
 use crate::destination::dir_cache::MkdirPolicy;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::EntryError;
 use crate::metadata::kind_of;
 use crate::paths::temp_name::split;
 use crate::receive::compare::quick_check::starts_with_content;
+use crate::receive::context::Context;
 use crate::receive::preview::forecast::Forecast;
-use crate::receive::receiver::Receiver;
+use crate::receive::write::in_place::InPlaceFile;
 use crate::receive::write::large_files::{OpenedObject, Opening};
 use crate::receive::write::special;
 use crate::receive::write::write_entry::EntryOutcome;
+use crate::receive::write::writer::Writer;
 use crate::source::source_file::stat_file;
 use crate::spill::path_key;
 use crate::storage::caches::drop_pages;
@@ -45,28 +48,26 @@ enum Occupant {
     Other,
 }
 
-impl Receiver {
-    /// Whether the job's only entry is meant for the volume that is its destination.
-    pub(crate) fn is_destination_volume(&mut self, entry: &Entry<'_>, sole: IsOnlyEntry) -> bool {
-        self.destination.is_name_of(sole) && self.occupant(entry, sole) == Occupant::Volume
-    }
-
+impl Decider {
     /// Handles an entry whose name stands for a volume. Returns `None` if the entry takes the ordinary path.
     pub(super) fn volume_entry(
         &mut self,
+        cx: &mut Context,
+        writer: &mut Writer,
         entry: &Entry<'_>,
         sole: IsOnlyEntry,
     ) -> Result<Option<EntryOutcome>, EntryError> {
         let refuse = |code, text| Err(EntryError::new(code, entry.name, text));
-        let writes_devices = self.options.writes_devices;
+        let writes_devices = cx.plan.update.writes_all_volumes;
         let is_node = matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special);
-        if writes_devices && is_node && !self.sync.received_nodes.insert(path_key(entry.name), []) {
+        if writes_devices && is_node && !self.received_nodes.insert(path_key(entry.name), []) {
             return refuse(ErrorCode::Busy, "cannot record it, because the state directory is full");
         }
-        let occupant = self.occupant(entry, sole);
-        let declining =
-            if occupant == Occupant::MissingDevice { SyncFlag::Existing } else { SyncFlag::IgnoreExisting };
-        if self.sync.spec.has(declining) {
+        let occupant = occupant(cx, entry, sole);
+        let update = cx.plan.update;
+        let is_declined =
+            if occupant == Occupant::MissingDevice { !update.creates } else { update.keeps_existing() };
+        if is_declined {
             return Ok(None);
         }
         let has_content = item_kind(entry) == ItemKind::File;
@@ -78,9 +79,13 @@ impl Receiver {
                 Ok(Some(EntryOutcome::Duplicate))
             }
             Occupant::Volume if !is_file(entry) => refuse(ErrorCode::Forbidden, NO_CONTENT),
-            Occupant::Volume if !self.options.may_write_volumes => refuse(ErrorCode::Forbidden, UNPRIVILEGED),
-            Occupant::Volume if self.destination.is_name_of(sole) => self.update_volume(entry, b"").map(Some),
-            Occupant::Volume if writes_devices => self.update_volume(entry, entry.name).map(Some),
+            Occupant::Volume if !cx.plan.update.may_write_volumes => {
+                refuse(ErrorCode::Forbidden, UNPRIVILEGED)
+            }
+            Occupant::Volume if cx.tree.destination.is_name_of(sole) => {
+                self.update_volume(cx, writer, entry, b"").map(Some)
+            }
+            Occupant::Volume if writes_devices => self.update_volume(cx, writer, entry, entry.name).map(Some),
             Occupant::Volume => refuse(ErrorCode::Forbidden, NOT_NAMED),
             Occupant::CharacterDevice if writes_devices => refuse(ErrorCode::Forbidden, CHARACTER_DEVICE),
             Occupant::DanglingLink if writes_devices && has_content => refuse(ErrorCode::Io, DANGLING_LINK),
@@ -96,38 +101,21 @@ impl Receiver {
         }
     }
 
-    /// Inspects an entry's name without creating anything.
-    fn occupant(&mut self, entry: &Entry<'_>, sole: IsOnlyEntry) -> Occupant {
-        let is_candidate = self.options.writes_devices || sole == IsOnlyEntry::Yes && is_file(entry);
-        if !self.options.overwrites || !is_candidate || entry.name.is_empty() {
-            return Occupant::Other;
-        }
-        let found = if self.destination.is_name_of(sole) {
-            self.destination.last_component().ok().map(|(parent, leaf)| Occupant::of(parent, leaf))
-        } else {
-            let (path, leaf) = split(entry.name);
-            let root = self.destination.opened();
-            let parent = root.and_then(|root| self.directories.open(root, path, MkdirPolicy::Refuse).ok());
-            parent.map(|parent| {
-                // A tree may repeat a node or link that the destination has. The only entry of a job must have content.
-                let is_repeated = sole == IsOnlyEntry::No && is_equal_node(&*parent, leaf, entry);
-                if is_repeated { Occupant::Other } else { Occupant::of(&*parent, leaf) }
-            })
-        };
-        // The directory of an inactive volume group is missing too.
-        let is_among_devices = || self.destination.nearest_directory().is_some_and(is_in_dev);
-        found.unwrap_or_else(|| if is_among_devices() { Occupant::MissingDevice } else { Occupant::Other })
-    }
-
     /// Compares or writes the volume at `path` below the destination, and reports the change.
-    fn update_volume(&mut self, entry: &Entry<'_>, path: &[u8]) -> Result<EntryOutcome, EntryError> {
+    fn update_volume(
+        &mut self,
+        cx: &mut Context,
+        writer: &mut Writer,
+        entry: &Entry<'_>,
+        path: &[u8],
+    ) -> Result<EntryOutcome, EntryError> {
         let header = entry.header;
         // A pack can arrive twice.
-        if header.kind == EntryKind::Object && !self.options.dry_run {
-            if let Some(open) = self.sync.in_place.0.get(&header.object) {
+        if header.kind == EntryKind::Object && !cx.plan.is_dry_run() {
+            if let Some(open) = writer.in_place.0.get(&header.object) {
                 return Ok(open.opened());
             }
-            if self.objects.is_settled(header.object) {
+            if writer.objects.is_settled(header.object) {
                 let opening = Opening::Committed;
                 return Ok(EntryOutcome::Opened(OpenedObject {
                     object: header.object,
@@ -137,62 +125,101 @@ impl Receiver {
             }
         }
         // With a node or link of its own, the sender could choose any device.
-        let is_planted = !matches!(self.sync.received_nodes.get(path_key(entry.name)), Ok(None));
-        if is_planted || header.kind == EntryKind::Patched || self.is_open(entry) {
+        let is_planted = !matches!(self.received_nodes.get(path_key(entry.name)), Ok(None));
+        if is_planted || header.kind == EntryKind::Patched || writer.is_open(entry) {
             return Err(EntryError::new(ErrorCode::Forbidden, entry.name, APPEARED));
         }
-        if self.options.backs_up {
+        if cx.plan.naming.backs_up {
             return Err(EntryError::new(ErrorCode::Forbidden, entry.name, NO_BACKUP));
         }
-        if self.options.checksum {
-            let volume = self.open_volume(entry, path, OFlag::O_RDONLY)?;
+        if cx.plan.quick_check.reads_content() {
+            let volume = open_volume(cx, entry, path, OFlag::O_RDONLY)?;
             if volume.size == header.size && starts_with_content(&volume.device, entry) {
-                self.report_unchanged(entry, ItemAction::Updated);
-                return Ok(self.keep(entry));
+                cx.ledger.report_unchanged(entry, ItemAction::Updated);
+                return Ok(writer.keep(cx, entry));
             }
         }
-        let outcome = if self.options.dry_run {
-            self.count_entry(entry, &Forecast::certain(Some(Change::Replaced)), &EntryOutcome::Stored(0));
+        let outcome = if cx.plan.is_dry_run() {
+            writer.placer.count_entry(
+                cx,
+                entry,
+                &Forecast::certain(Some(Change::Replaced)),
+                &EntryOutcome::Stored(0),
+            );
             EntryOutcome::Stored(0)
         } else if header.kind == EntryKind::Offered {
             EntryOutcome::Wanted(None)
         } else {
-            let entry = &Entry { header: self.backdate_if_changed(entry), ..*entry };
-            self.overwrite(entry, |receiver| receiver.open_to_write(entry, path))?
+            let entry = &Entry { header: cx.ledger.backdate_if_changed(entry), ..*entry };
+            writer.check_open_files(entry)?;
+            let open = open_to_write(cx, entry, path)?;
+            writer.overwrite(cx, entry, open)?
         };
-        self.report_change(entry, &self.compare_for_report(entry, None, None), &outcome);
+        report_change(cx, entry, &compare_for_report(cx, entry, None, None), &outcome);
         Ok(outcome)
     }
+}
 
-    fn open_to_write(&self, entry: &Entry<'_>, path: &[u8]) -> Result<InPlaceFile, EntryError> {
-        // With `O_EXCL`, the kernel refuses a device that is mounted.
-        let OpenVolume { device, size } = self.open_volume(entry, path, OFlag::O_RDWR | OFlag::O_EXCL)?;
-        if size < entry.header.size {
-            let text = format!("its {} bytes do not fit the device, which has {size}", entry.header.size);
-            return Err(EntryError::new(ErrorCode::Io, entry.name, &text));
-        }
-        Ok(InPlaceFile::new(device, entry, None))
+/// Whether the job's only entry is meant for the volume that is its destination.
+pub(crate) fn is_destination_volume(cx: &mut Context, entry: &Entry<'_>, sole: IsOnlyEntry) -> bool {
+    cx.tree.destination.is_name_of(sole) && occupant(cx, entry, sole) == Occupant::Volume
+}
+
+/// Inspects an entry's name without creating anything.
+fn occupant(cx: &mut Context, entry: &Entry<'_>, sole: IsOnlyEntry) -> Occupant {
+    let is_candidate = cx.plan.update.writes_all_volumes || sole == IsOnlyEntry::Yes && is_file(entry);
+    if !cx.plan.update.overwrites() || !is_candidate || entry.name.is_empty() {
+        return Occupant::Other;
     }
-
-    fn open_volume(&self, entry: &Entry<'_>, path: &[u8], access: OFlag) -> Result<OpenVolume, EntryError> {
-        let open = || {
-            let (parent, leaf) = self.destination.follow(path)?;
-            let device =
-                openat(parent, &leaf[..], access | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?;
-            let stat = stat_file(&device)?;
-            if kind_of(&stat) != Some(Type::BlockDevice) {
-                return Err(Errno::ENOTBLK);
-            }
-            // Another host may have changed the content that is about to be compared.
-            drop_pages(&device);
-            Ok(OpenVolume { device, size: stat.st_size.unsigned_abs() })
-        };
-        open().map_err(|errno| match errno {
-            Errno::EBUSY => EntryError::new(ErrorCode::Io, entry.name, IN_USE),
-            Errno::EXDEV => EntryError::new(ErrorCode::Forbidden, entry.name, OUTSIDE_EXPORT),
-            errno => EntryError::system(errno, "open the destination device", entry.name),
+    let found = if cx.tree.destination.is_name_of(sole) {
+        cx.tree.destination.last_component().ok().map(|(parent, leaf)| Occupant::of(parent, leaf))
+    } else {
+        let (path, leaf) = split(entry.name);
+        let root = cx.tree.destination.opened();
+        let parent = root.and_then(|root| cx.tree.directories.open(root, path, MkdirPolicy::Refuse).ok());
+        parent.map(|parent| {
+            // A tree may repeat a node or link that the destination has. The only entry of a job must have content.
+            let is_repeated = sole == IsOnlyEntry::No && is_equal_node(&*parent, leaf, entry);
+            if is_repeated { Occupant::Other } else { Occupant::of(&*parent, leaf) }
         })
+    };
+    // The directory of an inactive volume group is missing too.
+    let is_among_devices = || cx.tree.destination.nearest_directory().is_some_and(is_in_dev);
+    found.unwrap_or_else(|| if is_among_devices() { Occupant::MissingDevice } else { Occupant::Other })
+}
+
+fn open_to_write(cx: &Context, entry: &Entry<'_>, path: &[u8]) -> Result<InPlaceFile, EntryError> {
+    // With `O_EXCL`, the kernel refuses a device that is mounted.
+    let OpenVolume { device, size } = open_volume(cx, entry, path, OFlag::O_RDWR | OFlag::O_EXCL)?;
+    if size < entry.header.size {
+        let text = format!("its {} bytes do not fit the device, which has {size}", entry.header.size);
+        return Err(EntryError::new(ErrorCode::Io, entry.name, &text));
     }
+    Ok(InPlaceFile::new(device, entry, None))
+}
+
+fn open_volume(
+    cx: &Context,
+    entry: &Entry<'_>,
+    path: &[u8],
+    access: OFlag,
+) -> Result<OpenVolume, EntryError> {
+    let open = || {
+        let (parent, leaf) = cx.tree.destination.follow(path)?;
+        let device = openat(parent, &leaf[..], access | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?;
+        let stat = stat_file(&device)?;
+        if kind_of(&stat) != Some(Type::BlockDevice) {
+            return Err(Errno::ENOTBLK);
+        }
+        // Another host may have changed the content that is about to be compared.
+        drop_pages(&device);
+        Ok(OpenVolume { device, size: stat.st_size.unsigned_abs() })
+    };
+    open().map_err(|errno| match errno {
+        Errno::EBUSY => EntryError::new(ErrorCode::Io, entry.name, IN_USE),
+        Errno::EXDEV => EntryError::new(ErrorCode::Forbidden, entry.name, OUTSIDE_EXPORT),
+        errno => EntryError::system(errno, "open the destination device", entry.name),
+    })
 }
 
 struct OpenVolume {

@@ -1,5 +1,14 @@
 //! Small files and links that are flushed together and then get their names. [`Batch::run`] needs nothing else from
 //! the receiver, so it can run on another thread. It leaves every entry that needs a decision to [`Batch::conclude`].
+use std::collections::HashMap;
+use std::fmt::Debug;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use dwcp_engine::Files;
+use nix::errno::Errno;
+use nix::unistd::close;
+
 use super::rename_into_place::RenameContext;
 use super::replace::{ReplaceError, replace};
 use super::unwritten::{Flush, NewKind, State, Unwritten};
@@ -15,12 +24,6 @@ use crate::receive::deletion::backups::Existing;
 use crate::storage::durable::sync_and_close;
 use crate::volume_index::VolumeIndex;
 use crate::window::{Operation, Window};
-use dwcp_engine::Files;
-use nix::errno::Errno;
-use nix::unistd::close;
-use std::collections::HashMap;
-use std::os::fd::AsFd;
-use std::sync::Arc;
 
 /// Entries that wait for one common flush, in the order of their arrival.
 #[derive(Debug, Default)]
@@ -78,7 +81,7 @@ impl Batch {
     pub(super) fn push(&mut self, new: &Unwritten, volumes: &Volumes) {
         let directory = Arc::clone(&new.directory);
         let path = new.entry().name;
-        let bytes = match &new.plan.kind {
+        let bytes = match &new.steps.kind {
             NewKind::File { .. } => Some(new.entry().header.size),
             NewKind::Symlink | NewKind::Special(_) => Some(0),
             NewKind::Kept(_) => None,
@@ -93,9 +96,9 @@ impl Batch {
             self.count_descriptor();
         }
         let volume = directory.volume;
-        if new.plan.flush == Flush::Undecided {
+        if new.steps.flush == Flush::Undecided {
             self.count_descriptor();
-        } else if new.plan.flush == Flush::Shared && !self.has_syncfs(volume) {
+        } else if new.steps.flush == Flush::Shared && !self.has_syncfs(volume) {
             self.file_systems.extend(volumes.file_system(volume).map(|found| (volume, found)));
         }
         self.usage.files += 1;
@@ -196,7 +199,8 @@ impl Batch {
             self.discard(replacing.names);
             return Err(errno);
         }
-        if replacing.options.backs_up && !replacing.options.delays_updates && !replacing.options.keeps_order {
+        if replacing.plan.naming.backs_up && !replacing.waiting.is_delaying && !replacing.plan.naming.in_order
+        {
             self.back_up(replacing);
         }
         let (mut result, mut space) = (Ok(()), NameBuffer::new());
@@ -218,7 +222,7 @@ impl Batch {
                     continue;
                 }
                 State::Unplaced(error) => Err(replacing.failure(error, directory, path)),
-                State::Named if file.is_renamed_link && !replacing.options.delays_updates => {
+                State::Named if file.is_renamed_link && !replacing.waiting.is_delaying => {
                     replacing.rename_now(directory, temporary, leaf, path)
                 }
                 State::Named => replacing.rename(directory, temporary, leaf, path),
@@ -236,7 +240,7 @@ impl Batch {
             };
             replacing.waiting.settle(path, placed.as_ref().err());
             // If a pack has arrived twice, both names of a link are one file, and rename(2) leaves both.
-            if placed.is_err() || file.is_renamed_link && !replacing.options.delays_updates {
+            if placed.is_err() || file.is_renamed_link && !replacing.waiting.is_delaying {
                 remove(directory, temporary);
             }
             if let Err(entry_error) = placed {

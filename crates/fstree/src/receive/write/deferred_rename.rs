@@ -1,17 +1,21 @@
 //! Complete files, links and special files that keep temporary names until the job ends. With `--delay-updates`, these
 //! are all of them. Otherwise they are those whose names are taken by non-empty directories, so that nothing in those
 //! directories is deleted before everything else has arrived. With `--in-order`, entries also wait here for their turn.
+use std::fmt::Debug;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use dwcp_abi::wire::ErrorCode;
+use nix::fcntl::renameat;
+
 use super::name_order::NameOrder;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::error::EntryError;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
+use crate::policies::NamingPolicy;
 use crate::spill::{Spill, SpillMap, path_key};
-use dwcp_abi::wire::ErrorCode;
-use nix::fcntl::renameat;
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
 
 /// The deferred renames of one job.
 #[derive(Debug)]
@@ -24,15 +28,31 @@ pub(crate) struct DeferredRenames {
     renamed: u64,
     /// Present while entries take turns.
     pub(crate) order: Option<NameOrder>,
+    /// Every entry waits for the end of the job, which has not begun.
+    pub(crate) is_delaying: bool,
 }
 
 impl Default for DeferredRenames {
     fn default() -> Self {
-        Self { records: Spill::new(MEMORY_MAX), newest: SpillMap::default(), renamed: 0, order: None }
+        Self {
+            records: Spill::new(MEMORY_MAX),
+            newest: SpillMap::default(),
+            renamed: 0,
+            order: None,
+            is_delaying: false,
+        }
     }
 }
 
 impl DeferredRenames {
+    pub(crate) fn new(naming: NamingPolicy) -> Self {
+        Self {
+            order: naming.in_order.then(NameOrder::default),
+            is_delaying: naming.at_end,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn spill_to(&mut self, state: &Path) {
         self.records.spill_to(state);
         self.newest.spill_to(state);

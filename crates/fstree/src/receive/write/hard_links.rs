@@ -5,7 +5,20 @@
 //! All names get the content that was sent, even if the source is modified meanwhile. Each link entry carries the mtime
 //! of its target. If the file's mtime changes between the offer and the send, the sender announces the new mtime with a
 //! link from the first name to itself.
+use std::fmt::Debug;
+use std::ops::ControlFlow;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use dwcp_abi::wire::{Change, Entry, ErrorCode, PATCHED_BYTES_MAX};
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FileStat, fstatat};
+use nix::unistd::linkat;
+
 use super::link_batch::Placed;
+use super::linked_nodes::are_equal_nodes;
 use super::rename_into_place::RenameContext;
 use super::replace::replace;
 use super::write_entry::EntryOutcome;
@@ -16,20 +29,17 @@ use crate::error::{EntryError, Failures};
 use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::{NameBuffer, split};
 use crate::receive::compare::quick_check::find_unchanged;
-use crate::receive::deletion::backups::{Existing, copy::copy};
+use crate::receive::context::Context;
+use crate::receive::deletion::backups::Existing;
+use crate::receive::deletion::backups::copy::copy;
 use crate::receive::deletion::seen_names::SeenAs;
+use crate::receive::placer::Placer;
+use crate::receive::preview::dry_run::dry_run_link;
+use crate::receive::preview::forecast::link_change;
 use crate::receive::preview::tally::Pending;
-use crate::receive::receiver::Receiver;
+use crate::receive::sync::from_basis::is_link_in_basis;
+use crate::receive::sync::itemize_links::{report_kept_link, report_link, report_omitted_link};
 use crate::spill::{Key, Spill, SpillMap, name_hash, path_key};
-use dwcp_abi::wire::{Change, Entry, ErrorCode, PATCHED_BYTES_MAX, SyncFlag};
-use nix::errno::Errno;
-use nix::fcntl::AtFlags;
-use nix::sys::stat::{FileStat, fstatat};
-use nix::unistd::linkat;
-use std::ops::ControlFlow;
-use std::os::fd::AsFd as _;
-use std::path::Path;
-use std::sync::Arc;
 
 /// Links that are created at the end of the job, as consecutive records of kind, mtime, name and target.
 #[derive(Debug)]
@@ -193,47 +203,43 @@ const NAMES_MAX: usize = 64;
 /// ext4 and btrfs allow no more links to a file.
 const RELINKED_NAMES_MAX: usize = 1 << 16;
 
-impl Receiver {
+impl Links {
     /// Stores a hard link entry until the job ends.
     pub(crate) fn defer_link(
         &mut self,
+        cx: &mut Context,
+        placer: &mut Placer,
         entry: &Entry<'_>,
         sole: IsOnlyEntry,
     ) -> Result<EntryOutcome, EntryError> {
-        if !self.options.hard_links || sole == IsOnlyEntry::Yes {
+        if !cx.plan.metadata.hard_links || sole == IsOnlyEntry::Yes {
             return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected hard link entry"));
         }
-        let offset = self.links.records.length();
-        if !self.links.push(LinkKind::File, entry.name, entry.content, entry.header.mtime_s) {
+        let offset = self.records.length();
+        if !self.push(LinkKind::File, entry.name, entry.content, entry.header.mtime_s) {
             return Err(EntryError::new(ErrorCode::Busy, entry.name, TOO_MANY_LINKS));
         }
-        self.waiting.order.iter_mut().for_each(|order| order.push_link(offset));
+        placer.waiting.order.iter_mut().for_each(|order| order.push_link(offset));
         Ok(EntryOutcome::Stored(0))
     }
 
     /// Creates the link at this offset before the job ends. After a failure, the end tries again and reports it.
-    pub(super) fn make_link_early(&mut self, offset: u64) {
+    pub(super) fn make_link_early(&mut self, cx: &mut Context, placer: &mut Placer, offset: u64) {
         let mut record = Vec::new();
-        if self.links.records.read(offset, &mut record).is_ok()
+        if self.records.read(offset, &mut record).is_ok()
             && let Some(link) = read(&record).filter(|link| link.name != link.target)
-            && self.make_link(&link).is_ok()
+            && self.make_link(cx, placer, &link).is_ok()
         {
-            self.links.made.insert(path_key(link.name), []);
+            self.made.insert(path_key(link.name), []);
         }
     }
 
-    /// What decides whether a file is the intended target of a link.
-    pub(super) fn target_times(&self) -> TargetTimes {
-        let is_free = self.sync.spec.has(SyncFlag::NoTimes) || self.sync.spec.modify_window_s > Some(0);
-        TargetTimes { is_free, backdating_s: self.backdating_s() }
-    }
-
     /// Creates and counts all stored links; a dry run only counts them.
-    pub(crate) fn make_links(&mut self, failures: &mut Failures) {
+    pub(crate) fn make_links(&mut self, cx: &mut Context, placer: &mut Placer, failures: &mut Failures) {
         let before = failures.count;
         let mut next = 0;
-        while next < self.links.records.length() {
-            let records = match self.links.next_batch(&mut next) {
+        while next < self.records.length() {
+            let records = match self.next_batch(&mut next) {
                 Ok(records) => records,
                 Err(error) => {
                     let text = format!("hard links are missing: their names cannot be read back: {error}");
@@ -245,131 +251,178 @@ impl Receiver {
                     break;
                 }
             };
-            let is_due = |link: &Link<'_>| !has(&self.links.made, path_key(link.name));
+            let is_due = |link: &Link<'_>| !has(&self.made, path_key(link.name));
             let batch: Vec<_> = records.iter().filter_map(|record| read(record)).filter(is_due).collect();
-            for (link, placed) in batch.iter().zip(self.link_concurrently(&batch)) {
+            for (link, placed) in batch.iter().zip(self.link_concurrently(cx, placer, &batch)) {
                 if let Some(placed) = placed {
-                    self.count_placed_link(link, &placed);
-                } else if let Err(entry_error) = self.make_link(link) {
+                    count_placed_link(cx, placer, link, &placed);
+                } else if let Err(entry_error) = self.make_link(cx, placer, link) {
                     failures.push(entry_error.of(link.name, None));
                 }
             }
         }
-        self.links = Links::new(0);
-        self.totals.failed += failures.count - before;
-        self.errors += failures.count - before;
+        *self = Self::new(0);
+        cx.ledger.totals.failed += failures.count - before;
+        cx.ledger.errors += failures.count - before;
     }
 
     /// Creates and counts one link on this thread.
-    fn make_link(&mut self, link: &Link<'_>) -> Result<(), EntryError> {
+    fn make_link(
+        &mut self,
+        cx: &mut Context,
+        placer: &mut Placer,
+        link: &Link<'_>,
+    ) -> Result<(), EntryError> {
         let Link { kind, name, target, .. } = *link;
         if kind == LinkKind::Node {
-            return if self.are_equal_nodes(name, target) {
+            return if are_equal_nodes(cx, name, target) {
                 // At the limit on links, the name keeps its own, equal node.
-                self.link(kind, name, target).map(drop)
+                create_link(cx, placer, kind, name, target).map(drop)
             } else {
                 Ok(())
             };
         }
-        if self.is_link_in_basis(name, target) {
-            self.report_omitted_link(name);
+        if is_link_in_basis(cx, placer, name, target) {
+            report_omitted_link(cx, name);
             return Ok(());
         }
-        let is_counted = self.counts_links() && name != target;
-        let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
-        match self.options.dry_run {
-            true => self.dry_run_link(name, target, &forecast)?,
-            false => self.link_file(link)?,
+        let is_counted = counts_links(cx) && name != target;
+        let forecast = if is_counted { link_change(cx, name, target) } else { Default::default() };
+        match cx.plan.is_dry_run() {
+            true => dry_run_link(cx, placer, name, target, &forecast)?,
+            false => self.link_file(cx, placer, link)?,
         }
-        self.note_link(link, forecast.if_written, None);
+        note_link(cx, placer, link, forecast.if_written, None);
         Ok(())
-    }
-
-    fn counts_links(&self) -> bool {
-        self.counts_changes() || self.sync.spec.has(SyncFlag::Itemize)
-    }
-
-    /// As in [`Receiver::link_change`], an existing link counts as replaced if its first name was written.
-    fn count_placed_link(&mut self, link: &Link<'_>, placed: &Placed) {
-        let of_target = || self.sent.may_have(link.target, SeenAs::Replacement).then_some(Change::Replaced);
-        let change = if self.counts_links() { placed.change.or_else(of_target) } else { None };
-        self.note_link(link, change, Some(&placed.file));
-    }
-
-    /// Reports and counts a link. `file` is its status, if that is known.
-    fn note_link(&mut self, link: &Link<'_>, change: Option<Change>, file: Option<&FileStat>) {
-        let Some(change) = change else { return self.report_kept_link(link.name, file) };
-        self.report_link(link.name, link.target, change, file);
-        self.count(Pending { change, name: link.name.to_vec(), file_bytes: None });
     }
 
     /// Links an offered file that is missing to one of its other names, if the destination has that name with the same
     /// content. Returns whether it did.
-    pub(crate) fn take_other_name(&mut self, entry: &Entry<'_>) -> bool {
+    pub(crate) fn take_other_name(
+        &mut self,
+        cx: &mut Context,
+        placer: &mut Placer,
+        entry: &Entry<'_>,
+    ) -> bool {
         if entry.header.size > PATCHED_BYTES_MAX as u64 {
             // Only small files are offered, and this one may have to be read under many names.
             return false;
         }
-        let Self { destination: place, directories, options, shared_inodes, .. } = self;
-        let (links, policy, attributes) = (&self.links, self.policy, &self.attributes);
-        let Some(to) = place.opened() else { return false };
+        let directories = &mut cx.tree.directories;
+        let shared_inodes = &mut cx.shared_inodes;
+        let plan = &cx.plan;
+        let policy = cx.policy;
+        let attributes = &cx.attributes;
+        let Some(to) = cx.tree.destination.opened() else { return false };
         let is_it = |name: &Vec<u8>| {
             let (parent, leaf) = split(name);
             let Ok(parent) = directories.open(to, parent, MkdirPolicy::Refuse) else { return false };
-            find_unchanged(options, shared_inodes, &parent, leaf, entry).is_some_and(|same| {
+            find_unchanged(plan, shared_inodes, &parent, leaf, entry).is_some_and(|same| {
                 shared_inodes.claim(&same.stat, entry, policy, attributes)
                     && same.finish(policy, attributes, &parent, leaf, entry).is_some()
             })
         };
-        let Some(found) = links.names_of(entry.name, NAMES_MAX).find(is_it) else { return false };
+        let Some(found) = self.names_of(entry.name, NAMES_MAX).find(is_it) else { return false };
         // The file was compared and given the entry's mtime a moment ago.
-        matches!(self.link(LinkKind::File, entry.name, &found), Ok(Linking::Done))
+        matches!(create_link(cx, placer, LinkKind::File, entry.name, &found), Ok(Linking::Done))
     }
 
-    fn link_file(&mut self, link: &Link<'_>) -> Result<(), EntryError> {
+    fn link_file(
+        &mut self,
+        cx: &mut Context,
+        placer: &mut Placer,
+        link: &Link<'_>,
+    ) -> Result<(), EntryError> {
         let Link { kind, name, target, .. } = *link;
-        let (.., found) = self.link_context(kind, name)?.find_target(name, target)?;
+        let (.., found) = link_context(cx, placer, kind, name)?.find_target(name, target)?;
         if name == target {
             return Ok(());
         }
         // The target may be an old version, or another file that took its name at the sender.
-        if !self.links.is_meant(link, found.st_mtime, self.target_times()) {
+        if !self.is_meant(link, found.st_mtime, target_times(cx)) {
             return Err(EntryError::new(ErrorCode::Changed, name, TARGET_CHANGED));
         }
-        while self.link(kind, name, target)? == Linking::AtLimit {
+        while create_link(cx, placer, kind, name, target)? == Linking::AtLimit {
             // A second copy would not help, because the job's own names exceed the limit.
-            if has(&self.links.copied, path_key(target)) || !self.links.copied.insert(path_key(target), []) {
+            if has(&self.copied, path_key(target)) || !self.copied.insert(path_key(target), []) {
                 return Err(link_error(Errno::EMLINK, name));
             }
-            self.move_names_to_copy(target, &found)?;
+            self.move_names_to_copy(cx, placer, target, &found)?;
         }
         Ok(())
     }
 
     /// Copies a file that has too many names outside the job, as in earlier snapshots, and gives the job's names to
     /// the copy.
-    fn move_names_to_copy(&mut self, target: &[u8], old: &FileStat) -> Result<(), EntryError> {
-        self.link_context(LinkKind::File, target)?.copy(target)?;
-        for name in Vec::from_iter(self.links.names_of(target, RELINKED_NAMES_MAX)) {
-            if self.stat_of(&name).is_some_and(|stat| is_same(&stat, old)) {
-                self.link(LinkKind::File, &name, target)?;
+    fn move_names_to_copy(
+        &mut self,
+        cx: &mut Context,
+        placer: &mut Placer,
+        target: &[u8],
+        old: &FileStat,
+    ) -> Result<(), EntryError> {
+        link_context(cx, placer, LinkKind::File, target)?.copy(target)?;
+        for name in Vec::from_iter(self.names_of(target, RELINKED_NAMES_MAX)) {
+            if cx.tree.stat_of(&name).is_some_and(|stat| is_same(&stat, old)) {
+                create_link(cx, placer, LinkKind::File, &name, target)?;
             }
         }
         Ok(())
     }
+}
 
-    fn link(&mut self, kind: LinkKind, name: &[u8], target: &[u8]) -> Result<Linking, EntryError> {
-        self.link_context(kind, name)?.make(name, target)
-    }
+/// What decides whether a file is the intended target of a link.
+pub(super) fn target_times(cx: &Context) -> TargetTimes {
+    let is_free = cx.plan.metadata.rules.omits_times || cx.plan.quick_check.window_s > Some(0);
+    TargetTimes { is_free, backdating_s: cx.ledger.backdating_s() }
+}
 
-    fn link_context(&mut self, kind: LinkKind, name: &[u8]) -> Result<LinkContext<'_>, EntryError> {
-        // The placeholders of `--fake-super` are regular files.
-        let kind = if self.fake_super.is_some() { LinkKind::File } else { kind };
-        let number = self.names.take_number();
-        let replacing = self.replacing();
-        let root = replacing.root.ok_or_else(|| EntryError::new(ErrorCode::Changed, name, TARGET_CHANGED))?;
-        Ok(LinkContext { kind, root, number, replacing })
-    }
+fn counts_links(cx: &Context) -> bool {
+    cx.plan.report.counts || cx.plan.report.changes
+}
+
+/// As in [`Receiver::link_change`], an existing link counts as replaced if its first name was written.
+fn count_placed_link(cx: &mut Context, placer: &mut Placer, link: &Link<'_>, placed: &Placed) {
+    let of_target = || cx.sent.may_have(link.target, SeenAs::Replacement).then_some(Change::Replaced);
+    let change = if counts_links(cx) { placed.change.or_else(of_target) } else { None };
+    note_link(cx, placer, link, change, Some(&placed.file));
+}
+
+/// Reports and counts a link. `file` is its status, if that is known.
+fn note_link(
+    cx: &mut Context,
+    placer: &mut Placer,
+    link: &Link<'_>,
+    change: Option<Change>,
+    file: Option<&FileStat>,
+) {
+    let Some(change) = change else { return report_kept_link(cx, link.name, file) };
+    report_link(cx, link.name, link.target, change, file);
+    placer.count(cx, Pending { change, name: link.name.to_vec(), file_bytes: None });
+}
+
+fn create_link(
+    cx: &mut Context,
+    placer: &mut Placer,
+    kind: LinkKind,
+    name: &[u8],
+    target: &[u8],
+) -> Result<Linking, EntryError> {
+    link_context(cx, placer, kind, name)?.make(name, target)
+}
+
+fn link_context<'a>(
+    cx: &'a mut Context,
+    placer: &'a mut Placer,
+    kind: LinkKind,
+    name: &[u8],
+) -> Result<LinkContext<'a>, EntryError> {
+    // The placeholders of `--fake-super` are regular files.
+    let kind = if cx.fake_super.is_some() { LinkKind::File } else { kind };
+    let number = cx.names.take_number();
+    let replacing = placer.replacing(cx);
+    let root = replacing.root.ok_or_else(|| EntryError::new(ErrorCode::Changed, name, TARGET_CHANGED))?;
+    Ok(LinkContext { kind, root, number, replacing })
 }
 
 impl LinkContext<'_> {
@@ -440,36 +493,4 @@ const TARGET_CHANGED: &str = "the target of this hard link is missing or has cha
 
 fn stat_entry(directory: &Directory, leaf: &[u8]) -> Result<FileStat, Errno> {
     fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::destination::target::Root;
-    use crate::options::Options;
-
-    #[test]
-    fn links_beyond_the_memory_limit_are_created() {
-        let space = tempfile::tempdir().unwrap();
-        let to = space.path().join("to");
-        std::fs::create_dir(&to).unwrap();
-        std::fs::write(to.join("first"), "x").unwrap();
-        let destination = to.clone().into_os_string().into_encoded_bytes();
-        let options = Options { hard_links: true, ..Options::default() };
-        let mut receiver = Receiver::open(Root::Local { destination }, [1; 8], options).unwrap();
-        receiver.links = Links::new(30);
-        let modified = nix::sys::stat::stat(&to.join("first")).unwrap().st_mtime;
-        assert!(receiver.links.push(LinkKind::File, b"second", b"first", modified));
-        assert!(!receiver.links.push(LinkKind::File, b"third", b"first", modified));
-        let mut receiver = receiver.spilling_to(space.path());
-        assert!(receiver.links.push(LinkKind::File, b"third", b"first", modified));
-        // No file system can store this time.
-        assert!(receiver.links.push(LinkKind::File, b"fourth", b"first", i64::MAX));
-        assert_eq!(
-            receiver.links.names_of(b"first").collect::<Vec<_>>(),
-            [&b"second"[..], b"third", b"fourth"]
-        );
-        assert_eq!(receiver.finish().unwrap().failures, []);
-        assert_eq!(nix::sys::stat::stat(&to.join("first")).unwrap().st_nlink, 4);
-    }
 }

@@ -1,6 +1,14 @@
 //! Large files at the receiver. They stay open under temporary names until all their data has arrived.
+use std::collections::{HashMap, HashSet};
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
+use nix::errno::Errno;
+use nix::sys::stat::{Mode, fstat};
+
 use super::open_object::OpenObject;
-pub use super::partial_file::OpenPartial;
 use super::partial_file::{Request, Temporary};
 use crate::destination::assembly::SpoolDirectory;
 use crate::destination::dir_cache::Directory;
@@ -10,17 +18,15 @@ use crate::destination::orphans::{Orphans, lock};
 use crate::error::EntryError;
 use crate::metadata::Policy;
 use crate::metadata::xattr::Attributes;
-use crate::options::Options;
 use crate::paths::regular::regular_file;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, object_key};
+use crate::policies::Policies;
 use crate::receive::number_set::NumberSet;
-use crate::storage::free_space::{self, FreeSpaceCheck};
+use crate::storage::free_space;
+use crate::storage::free_space::FreeSpaceCheck;
 use crate::window::{Operation, Window};
-use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
-use nix::errno::Errno;
-use nix::sys::stat::{Mode, fstat};
-use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+
+pub use super::partial_file::OpenPartial;
 
 /// The metadata of an announced file.
 #[derive(Debug, Clone, Copy)]
@@ -75,13 +81,15 @@ pub(crate) struct Objects {
     ahead: HashMap<u128, OpenedAhead>,
     orphans: Orphans,
     settled: NumberSet,
+    /// The limit on open objects; further ones are refused.
+    pub(crate) count_max: usize,
     pub(crate) free_space: FreeSpaceCheck,
     pub(crate) spool: SpoolDirectory,
     /// The bytes that are known to fit, as long as the job may [reclaim](super::reclaim) space.
     pub(crate) headroom: Option<u64>,
     /// The number of partial files that could not be resumed because their source has changed.
     pub(crate) changed: u64,
-    /// See [`crate::Options::caller_verifies`].
+    /// See [`crate::policies::Comparison::ByCaller`].
     caller_verifies: bool,
 }
 
@@ -118,10 +126,12 @@ pub(crate) struct Announced<'a> {
 
 impl Objects {
     /// Creates an empty table for a job with these options.
-    pub(crate) fn new(options: &Options) -> Self {
+    pub(crate) fn new(plan: &Policies, count_max: usize, abandoned_before: Option<SystemTime>) -> Self {
         Self {
-            orphans: Orphans::new(options.abandoned_before),
-            caller_verifies: options.caller_verifies,
+            orphans: Orphans::new(abandoned_before),
+            count_max,
+            headroom: plan.space.gives_up_partial_files.then_some(0),
+            caller_verifies: plan.quick_check.is_by_caller(),
             ..Self::default()
         }
     }

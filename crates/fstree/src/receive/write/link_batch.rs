@@ -1,19 +1,22 @@
 //! Creates ordinary hard links concurrently. A link that needs more, such as a backup, a change of permissions or an error
 //! message, is left to [`super::hard_links`].
 use std::collections::HashSet;
+use std::fmt::Debug;
 use std::os::fd::OwnedFd;
 
-use dwcp_abi::wire::{Change, SyncFlag};
+use dwcp_abi::wire::Change;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, renameat};
 use nix::sys::stat::{FileStat, fstatat};
 use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 
-use super::hard_links::{Link, LinkKind};
+use super::hard_links::{Link, LinkKind, Links, target_times};
 use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::{NameBuffer, split};
+use crate::policies::BasisUse;
 use crate::receive::by_path::{Allowance, open_all, open_beneath};
-use crate::receive::receiver::Receiver;
+use crate::receive::context::Context;
+use crate::receive::placer::Placer;
 use crate::window::Operation;
 
 /// A link that is in place.
@@ -24,26 +27,31 @@ pub(super) struct Placed {
     pub(super) change: Option<Change>,
 }
 
-impl Receiver {
+impl Links {
     /// Returns one result for each link.
-    pub(super) fn link_concurrently(&mut self, batch: &[Link<'_>]) -> Vec<Option<Placed>> {
-        let is_ordinary = !self.options.dry_run
-            && !self.options.write_only
-            && !self.sync.spec.has(SyncFlag::CompareDest)
-            && self.waiting.is_empty()
+    pub(super) fn link_concurrently(
+        &mut self,
+        cx: &mut Context,
+        placer: &mut Placer,
+        batch: &[Link<'_>],
+    ) -> Vec<Option<Placed>> {
+        let is_ordinary = !cx.plan.is_dry_run()
+            && !cx.plan.hides_destination
+            && cx.plan.update.basis != BasisUse::Omit
+            && placer.waiting.is_empty()
             && are_independent(batch);
-        let Some(root) = self.destination.opened().filter(|_| is_ordinary).cloned() else {
+        let Some(root) = cx.tree.destination.opened().filter(|_| is_ordinary).cloned() else {
             return vec![None; batch.len()];
         };
         let parents = |link: &Link<'_>, other: &Link<'_>| {
             split(link.name).0 == split(other.name).0 && split(link.target).0 == split(other.target).0
         };
         let runs = batch.chunk_by(parents).flat_map(|run| run.chunks(RUN_MAX));
-        let numbered: Vec<_> = runs.map(|run| (run, self.names.take_number())).collect();
-        let times = self.target_times();
-        let Self { names, links, .. } = &*self;
-        let is_meant = |link: &Link<'_>, found_s| links.is_meant(link, found_s, times);
-        let may_write = self.options.renames_plainly();
+        let numbered: Vec<_> = runs.map(|run| (run, cx.names.take_number())).collect();
+        let times = target_times(cx);
+        let names = &cx.names;
+        let is_meant = |link: &Link<'_>, found_s| self.is_meant(link, found_s, times);
+        let may_write = !cx.plan.naming.backs_up;
         let results = root.window.map(Operation::Name, numbered, |(run, number)| {
             let open = |path| open_beneath(&root, split(path).0, OFlag::O_PATH);
             let Some((at, to)) = open(run[0].name).zip(open(run[0].target)) else {
@@ -62,11 +70,11 @@ impl Receiver {
         directories.dedup();
         let allowance = Allowance::take();
         for group in directories.chunks(allowance.group()) {
-            for opened in open_all(&root, &mut self.directories, group) {
+            for opened in open_all(&root, &mut cx.tree.directories, group) {
                 match opened {
-                    Ok(opened) => self.directories.volumes.mark_directory(&opened.directory),
+                    Ok(opened) => cx.tree.directories.volumes.mark_directory(&opened.directory),
                     // A directory that cannot be opened is flushed with its file system, if that is possible.
-                    Err(_) => self.directories.volumes.mark(&root),
+                    Err(_) => cx.tree.directories.volumes.mark(&root),
                 }
             }
         }

@@ -1,19 +1,20 @@
 //! Hard links between symbolic links or special files. Each name arrives as a complete entry and is created on its own.
 //! At the end of the job, a later name is replaced by a link to the first one if both are equal. A link therefore
 //! cannot give a name anything that its own entry was not allowed to have.
+use std::ffi::OsString;
+
 use dwcp_abi::wire::{Entry, EntryExtension, EntryKind, ErrorCode, check_name, extension_records};
+use nix::dir::Type;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstatat};
 
-use super::hard_links::{LinkKind, TOO_MANY_LINKS};
+use super::hard_links::{LinkKind, Links, TOO_MANY_LINKS};
 use crate::destination::dir_cache::MkdirPolicy;
 use crate::error::EntryError;
 use crate::metadata::fake_super::link_target;
 use crate::metadata::kind_of;
 use crate::paths::temp_name::{has_temporary, split};
-use crate::receive::receiver::Receiver;
-use nix::dir::Type;
-use std::ffi::OsString;
+use crate::receive::context::Context;
 
 /// The first name of a symbolic link or special file, if the entry is a later one.
 pub(crate) fn first_name<'a>(entry: &Entry<'a>) -> Option<&'a [u8]> {
@@ -26,37 +27,37 @@ pub(crate) fn first_name<'a>(entry: &Entry<'a>) -> Option<&'a [u8]> {
     })
 }
 
-impl Receiver {
+impl Links {
     /// Stores the link of an entry until the job ends, if it has one.
-    pub(crate) fn defer_node_link(&mut self, entry: &Entry<'_>) -> Result<(), EntryError> {
-        let Some(first) = first_name(entry).filter(|_| !self.options.dry_run) else { return Ok(()) };
-        if !self.options.hard_links || check_name(first).is_err() || has_temporary(first) {
+    pub(crate) fn defer_node_link(&mut self, cx: &mut Context, entry: &Entry<'_>) -> Result<(), EntryError> {
+        let Some(first) = first_name(entry).filter(|_| !cx.plan.is_dry_run()) else { return Ok(()) };
+        if !cx.plan.metadata.hard_links || check_name(first).is_err() || has_temporary(first) {
             return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected hard link entry"));
         }
-        if !self.links.push(LinkKind::Node, entry.name, first, entry.header.mtime_s) {
+        if !self.push(LinkKind::Node, entry.name, first, entry.header.mtime_s) {
             return Err(EntryError::new(ErrorCode::Busy, entry.name, TOO_MANY_LINKS));
         }
         Ok(())
     }
+}
 
-    /// Whether two paths are symbolic links or special files that differ at most in their inodes and times. They are
-    /// not if an option has skipped one of them.
-    pub(super) fn are_equal_nodes(&mut self, one: &[u8], other: &[u8]) -> bool {
-        let (Some(one), Some(other)) = (self.node_at(one), self.node_at(other)) else { return false };
-        let properties = |stat: &FileStat| (stat.st_mode, stat.st_rdev, stat.st_uid, stat.st_gid);
-        properties(&one.0) == properties(&other.0) && one.1 == other.1
-    }
+/// Whether two paths are symbolic links or special files that differ at most in their inodes and times. They are
+/// not if an option has skipped one of them.
+pub(super) fn are_equal_nodes(cx: &mut Context, one: &[u8], other: &[u8]) -> bool {
+    let (Some(one), Some(other)) = (node_at(cx, one), node_at(cx, other)) else { return false };
+    let properties = |stat: &FileStat| (stat.st_mode, stat.st_rdev, stat.st_uid, stat.st_gid);
+    properties(&one.0) == properties(&other.0) && one.1 == other.1
+}
 
-    /// The status of a symbolic link or special file, and the target of a link.
-    fn node_at(&mut self, path: &[u8]) -> Option<(FileStat, Option<OsString>)> {
-        let (parent, leaf) = split(path);
-        let parent = self.directories.open(self.destination.opened()?, parent, MkdirPolicy::Refuse).ok()?;
-        let stat = fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
-        let stat = self.apparent_status(&*parent, leaf, stat);
-        match kind_of(&stat)? {
-            Type::File | Type::Directory => None,
-            Type::Symlink => Some((stat, Some(link_target(&*parent, leaf).ok()?))),
-            Type::Fifo | Type::Socket | Type::CharacterDevice | Type::BlockDevice => Some((stat, None)),
-        }
+/// The status of a symbolic link or special file, and the target of a link.
+fn node_at(cx: &mut Context, path: &[u8]) -> Option<(FileStat, Option<OsString>)> {
+    let (parent, leaf) = split(path);
+    let parent = cx.tree.directories.open(cx.tree.destination.opened()?, parent, MkdirPolicy::Refuse).ok()?;
+    let stat = fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
+    let stat = cx.apparent_status(&*parent, leaf, stat);
+    match kind_of(&stat)? {
+        Type::File | Type::Directory => None,
+        Type::Symlink => Some((stat, Some(link_target(&*parent, leaf).ok()?))),
+        Type::Fifo | Type::Socket | Type::CharacterDevice | Type::BlockDevice => Some((stat, None)),
     }
 }

@@ -1,14 +1,17 @@
 //! Writes entries under temporary names, and renames them once they are complete.
 mod batch;
+mod committing;
 pub(crate) mod deferred_rename;
 mod delayed;
 pub(crate) mod hard_links;
+pub(super) mod in_place;
 pub(crate) mod large_files;
 mod link_batch;
 pub(crate) mod linked_nodes;
 pub(crate) mod name_order;
 mod open_object;
 pub(crate) mod partial_file;
+mod publishing;
 mod reclaim;
 pub(crate) mod rename_into_place;
 pub(crate) mod replace;
@@ -20,3 +23,4 @@ pub(crate) mod stream_file;
 pub(crate) mod unwritten;
 pub(crate) mod write_entry;
 mod write_queue;
+pub(super) mod writer;

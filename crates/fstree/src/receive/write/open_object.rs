@@ -1,4 +1,14 @@
 //! One large file that is being written: its completion, its flush and its rename, or its removal.
+use std::fmt::Debug;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::EntryHeader;
+use nix::errno::Errno;
+use nix::fcntl::renameat;
+use nix::sys::stat::{Mode, fstat};
+use nix::unistd::dup;
+
 use super::partial_file::{OpenPartial, Temporary};
 use super::rename_into_place::RenameContext;
 use super::replace::{ReplaceError, replace};
@@ -13,13 +23,6 @@ use crate::metadata::{Policy, atime};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use crate::storage::durable::sync_and_close;
 use crate::storage::resume_map;
-use dwcp_abi::wire::EntryHeader;
-use nix::errno::Errno;
-use nix::fcntl::renameat;
-use nix::sys::stat::{Mode, fstat};
-use nix::unistd::dup;
-use std::os::fd::OwnedFd;
-use std::sync::Arc;
 
 /// An object that is being written.
 #[derive(Debug)]
@@ -68,12 +71,8 @@ impl OpenObject {
     }
 
     /// Sets the file's metadata, makes it durable and gives it its final name. Returns its size.
-    pub(crate) fn commit(
-        &self,
-        policy: Policy,
-        attributes: &Attributes,
-        replacing: &mut RenameContext<'_>,
-    ) -> Result<u64, EntryError> {
+    pub(crate) fn commit(&self, replacing: &mut RenameContext<'_>) -> Result<u64, EntryError> {
+        let RenameContext { policy, attributes, .. } = *replacing;
         let mut space = NameBuffer::new();
         let temporary = self.temporary.name(replacing.names, &mut space);
         let (file, size) = (&self.open_partial.file, self.header.size);

@@ -1,5 +1,16 @@
 //! Creates the partial file of a large file, or reopens the one that an earlier attempt left. This needs no state of the
 //! receiver, so many can be opened at the same time.
+use std::fmt::Debug;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::disk::PartialLayout;
+use dwcp_abi::wire::{Entry, EntryHeader};
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{Mode, fstat};
+use nix::unistd::ftruncate;
+
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::{Access, create_exclusive, remove};
 use crate::metadata::Policy;
@@ -7,15 +18,8 @@ use crate::paths::regular::is_regular;
 use crate::paths::temp_name::{Escaped, NameBuffer, TemporaryNames, object_key};
 use crate::storage::extents::{Zeros, clear_outside};
 use crate::storage::file_system::is_smb;
-use crate::storage::resume_map::{self, MapFile, Partial, ResumeRejected, Resumed};
-use dwcp_abi::disk::PartialLayout;
-use dwcp_abi::wire::{Entry, EntryHeader};
-use nix::errno::Errno;
-use nix::fcntl::{OFlag, openat};
-use nix::sys::stat::{Mode, fstat};
-use nix::unistd::ftruncate;
-use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use crate::storage::resume_map;
+use crate::storage::resume_map::{MapFile, Partial, ResumeRejected, Resumed};
 
 /// An open partial file.
 #[derive(Debug, Clone)]
@@ -23,7 +27,7 @@ pub struct OpenPartial {
     /// The file. Everything outside `held` is a hole.
     pub file: Arc<OwnedFd>,
     /// The ordered ranges of whole chunks that an earlier attempt has written. With
-    /// [`crate::Options::caller_verifies`], this is the whole file if the file already existed.
+    /// a caller that verifies the content, this is the whole file if the file already existed.
     pub held: Vec<(u64, u64)>,
     /// The resume map in which writes are recorded. `None` if the file cannot be resumed.
     pub partial: Option<Arc<Partial>>,

@@ -3,6 +3,16 @@
 //!
 //! Such a directory is deleted entirely or not at all: it stays intact if it contains excluded names, incomplete files
 //! or a mount point. An entry of this job is never replaced by one of another type.
+use std::fmt::Debug;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::ErrorCode;
+use nix::dir::Type;
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{fstat, fstatat};
+
 use super::deferred_rename::DeferredRenames;
 use super::replace::{ReplaceError, replace};
 use crate::changes::Changes;
@@ -11,22 +21,16 @@ use crate::destination::files::remove;
 use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failures};
 use crate::filters::{DirectoryRules, Parent};
-use crate::metadata::kind_of;
-use crate::options::Options;
+use crate::metadata::xattr::Attributes;
+use crate::metadata::{Policy, kind_of};
 use crate::paths::regular::is_same;
 use crate::paths::temp_name::{TemporaryNames, split};
+use crate::policies::Policies;
 use crate::receive::deletion::backups::{Backups, Existing};
 use crate::receive::deletion::delete::{DeleteMode, Deleter};
 use crate::receive::deletion::limit::PlannedDeletions;
 use crate::receive::deletion::protection::{Protection, RuleCache};
 use crate::receive::deletion::seen_names::{SeenAs, SeenNames};
-use dwcp_abi::wire::ErrorCode;
-use nix::dir::Type;
-use nix::errno::Errno;
-use nix::fcntl::AtFlags;
-use nix::sys::stat::{fstat, fstatat};
-use std::os::fd::AsFd;
-use std::sync::Arc;
 
 /// The parts of a receiver that a rename needs.
 pub(crate) struct RenameContext<'a> {
@@ -35,8 +39,11 @@ pub(crate) struct RenameContext<'a> {
     pub(crate) directories: &'a mut Directories,
     pub(crate) sent: &'a mut SeenNames,
     pub(crate) protection: &'a Protection,
+    pub(crate) orphans: &'a Orphans,
     pub(crate) names: &'a TemporaryNames,
-    pub(crate) options: &'a Options,
+    pub(crate) plan: &'a Policies,
+    pub(crate) policy: Policy,
+    pub(crate) attributes: &'a Attributes,
     /// The number of failures so far. After any failure, nothing is deleted.
     pub(crate) errors: u64,
     pub(crate) changes: &'a mut Changes,
@@ -61,7 +68,7 @@ impl RenameContext<'_> {
         if self.root.is_some() && self.waiting.await_turn(directory, temporary, path)? {
             return Ok(());
         }
-        if self.options.delays_updates && self.root.is_some() {
+        if self.waiting.is_delaying && self.root.is_some() {
             return self.waiting.push(self.names, directory, temporary, path);
         }
         self.rename_now(directory, temporary, leaf, path)
@@ -200,7 +207,7 @@ impl RenameContext<'_> {
     }
 
     fn replaces_directories(&self) -> bool {
-        self.options.delete || self.options.force
+        self.plan.deletion.obstacles
     }
 
     fn in_the_way(&self, path: &[u8]) -> EntryError {
@@ -238,11 +245,11 @@ impl RenameContext<'_> {
             filters,
             rules,
             names: self.names,
-            orphans: &Orphans::new(self.options.abandoned_before),
+            orphans: self.orphans,
             delete_mode,
             only_empty: removable == Removable::Empty,
-            max_delete: self.options.max_delete,
-            one_file_system: self.options.one_file_system,
+            max_delete: self.plan.deletion.limit,
+            one_file_system: self.plan.deletion.stays_on_file_systems,
             backups: self.backups,
             planned: self.planned,
             changes: self.changes,

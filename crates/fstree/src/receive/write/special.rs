@@ -1,12 +1,14 @@
 //! Creates named pipes, sockets and device nodes at the receiver. They are never opened.
-use crate::destination::dir_cache::Directory;
-use crate::error::EntryError;
-use crate::metadata::refused::UnappliedMetadata;
-use crate::metadata::{self, Policy};
-use crate::options::Options;
 use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, ErrorCode, Node, NodeKind, extension_records};
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, SFlag, makedev, mknodat};
+
+use crate::destination::dir_cache::Directory;
+use crate::error::EntryError;
+use crate::metadata;
+use crate::metadata::Policy;
+use crate::metadata::refused::UnappliedMetadata;
+use crate::policies::Policies;
 
 /// The node type and device number in an entry's records.
 pub(crate) fn node(extra: &[u8]) -> Option<Node> {
@@ -27,7 +29,7 @@ pub(crate) fn node(extra: &[u8]) -> Option<Node> {
 }
 
 /// Returns the node of an entry if the job may create it.
-pub(crate) fn admit(options: &Options, entry: &Entry<'_>) -> Result<Node, EntryError> {
+pub(crate) fn admit(plan: &Policies, entry: &Entry<'_>) -> Result<Node, EntryError> {
     let Some(node) = node(entry.extra) else {
         return Err(EntryError::new(
             ErrorCode::Protocol,
@@ -35,7 +37,7 @@ pub(crate) fn admit(options: &Options, entry: &Entry<'_>) -> Result<Node, EntryE
             "the entry does not specify the type of the special file",
         ));
     };
-    let is_allowed = if is_device(node) { options.devices } else { options.specials };
+    let is_allowed = if is_device(node) { plan.metadata.devices } else { plan.metadata.specials };
     if is_allowed { Ok(node) } else { Err(EntryError::new(ErrorCode::Forbidden, entry.name, NOT_CREATED)) }
 }
 

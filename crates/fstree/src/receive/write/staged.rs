@@ -1,25 +1,28 @@
 //! The small files and links that do not have their final names yet. The job's thread fills one
 //! [`Batch`] while another thread flushes the previous one and renames its entries.
+use std::collections::HashSet;
+use std::fmt::Debug;
+use std::mem::take;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+
+use dwcp_abi::wire::{Entry, FLAG_ONLY_ENTRY, checksum};
+use dwcp_sys::{limits, threads};
+use nix::errno::Errno;
+
 use super::batch::{Batch, Losses, Usage};
 use super::rename_into_place::RenameContext;
 use super::room::Room;
-use super::unwritten::{Flush, NewKind, Plan, State, Unwritten, Writer};
+use super::unwritten::{EntryWriter, Flush, NewKind, State, Steps, Unwritten};
 use crate::destination::dir_cache::Directory;
 use crate::destination::filesystems::Volumes;
 use crate::error::{EntryError, Failure};
 use crate::metadata::Policy;
 use crate::metadata::xattr::Attributes;
-use crate::options::Options;
 use crate::paths::temp_name::TemporaryNames;
+use crate::policies::Policies;
 use crate::receive::compare::identical::IdenticalFiles;
 use crate::volume_index::VolumeIndex;
-use dwcp_abi::wire::{Entry, FLAG_ONLY_ENTRY, checksum};
-use dwcp_sys::{limits, threads};
-use nix::errno::Errno;
-use std::collections::HashSet;
-use std::mem::take;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 
 /// The batches of one receiver.
 #[derive(Debug, Default)]
@@ -52,7 +55,7 @@ pub(crate) struct NewEntry<'a> {
 /// The parts of a receiver that decide how an entry is written.
 pub(crate) struct JobSettings<'a> {
     pub(crate) names: &'a mut TemporaryNames,
-    pub(crate) options: &'a Options,
+    pub(crate) plan: &'a Policies,
     pub(crate) policy: Policy,
     pub(crate) attributes: &'a Attributes,
     pub(crate) volumes: &'a Volumes,
@@ -72,13 +75,13 @@ impl Staged {
     /// job's only entry.
     pub(crate) fn push(&mut self, new: NewEntry<'_>, job: JobSettings<'_>) -> Result<(), EntryError> {
         let NewEntry { directory, leaf, entry, kind } = new;
-        let JobSettings { names, options, policy, attributes, volumes } = job;
+        let JobSettings { names, plan, policy, attributes, volumes } = job;
         let path = checksum(entry.name);
         let is_first = self.paths.insert(path)
             && self.running.as_ref().is_none_or(|running| !running.paths.contains(&path));
         // As in rsync, a link to a basis does not wait for the files that are transferred.
-        let has_turn = !options.keeps_order || matches!(kind, NewKind::Link(..));
-        let may_skip_rename = is_first && options.renames_plainly() && has_turn;
+        let has_turn = !plan.naming.in_order || matches!(kind, NewKind::Link(..));
+        let may_skip_rename = is_first && plan.naming.is_plain() && has_turn;
         if matches!(kind, NewKind::File { was_missing: false }) {
             let usage = &self.filling.usage;
             let budget = self.room.budget(&directory, entry.header.size + BLOCK_BYTES);
@@ -87,7 +90,7 @@ impl Staged {
         let flush = self.flush_for(&kind, directory.volume, volumes);
         // A write-only peer could tell from the time that this saves which files exist.
         let may_keep = may_skip_rename
-            && !options.write_only
+            && !plan.hides_destination
             && self.count >= UNDECIDED_MAX
             && volumes.uses_syncfs(directory.volume);
         let new = Unwritten::new(
@@ -95,9 +98,9 @@ impl Staged {
             leaf,
             entry,
             names.take_number(),
-            Plan { kind, flush, may_skip_rename, may_keep },
+            Steps { kind, flush, may_skip_rename, may_keep },
         );
-        let writer = || Writer {
+        let writer = || EntryWriter {
             names: names.clone(),
             policy,
             attributes: attributes.clone(),
@@ -219,7 +222,7 @@ impl Running {
 
 /// The temporary names, if a rename that succeeds needs no other step.
 fn plain_renames<'a>(replacing: &RenameContext<'a>) -> Option<&'a TemporaryNames> {
-    (replacing.options.renames_plainly() && !replacing.options.keeps_order).then_some(replacing.names)
+    (replacing.plan.naming.is_plain() && !replacing.plan.naming.in_order).then_some(replacing.names)
 }
 
 /// Measured on ext4: for 5000 files of 400 bytes, one syncfs takes a fifteenth of the time of one fdatasync each. But

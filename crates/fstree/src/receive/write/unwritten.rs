@@ -1,5 +1,6 @@
 //! Writes one small file, link or special file. The job's thread has made all decisions, and the entry is a copy, so
 //! this can run on any thread after the pack has been answered.
+use std::fmt::Debug;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::{Arc, LazyLock};
 
@@ -24,7 +25,8 @@ use crate::paths::regular::open_leaf;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use crate::receive::compare::identical::IdenticalFiles;
 use crate::receive::compare::quick_check::Same;
-use crate::receive::deletion::backups::{Existing, copy::copy};
+use crate::receive::deletion::backups::Existing;
+use crate::receive::deletion::backups::copy::copy;
 use crate::source::source_file::FileStamp;
 use crate::storage::durable::{Times, sync_and_close, sync_directory};
 use crate::storage::extents::Zeros;
@@ -36,7 +38,7 @@ pub(super) struct Unwritten {
     pub(super) directory: Arc<Directory>,
     /// The number in its temporary name.
     pub(super) number: u64,
-    pub(super) plan: Plan,
+    pub(super) steps: Steps,
     header: EntryHeader,
     /// Its final name in `directory`, its path, its records and its content, concatenated.
     bytes: Vec<u8>,
@@ -45,7 +47,7 @@ pub(super) struct Unwritten {
 
 /// How an entry is written.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct Steps {
     pub(super) kind: NewKind,
     pub(super) flush: Flush,
     /// The entry needs no backup and no delay, and no earlier entry waits for the same name.
@@ -108,7 +110,7 @@ pub(super) type Written = (State, UnappliedMetadata);
 
 /// The settings of a job that writing needs.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(super) struct EntryWriter {
     pub(super) names: TemporaryNames,
     pub(super) policy: Policy,
     pub(super) attributes: Attributes,
@@ -128,11 +130,11 @@ impl Unwritten {
         leaf: &[u8],
         entry: &Entry<'_>,
         number: u64,
-        plan: Plan,
+        steps: Steps,
     ) -> Self {
         let bytes = [leaf, entry.name, entry.extra, entry.content].concat();
         let lengths = [leaf.len(), entry.name.len(), entry.extra.len()];
-        Self { directory, number, plan, header: entry.header, bytes, lengths }
+        Self { directory, number, steps, header: entry.header, bytes, lengths }
     }
 
     pub(super) fn leaf(&self) -> &[u8] {
@@ -150,13 +152,13 @@ impl Unwritten {
     }
 }
 
-impl Writer {
+impl EntryWriter {
     pub(super) fn write(&mut self, new: &Unwritten) -> Written {
         let mut space = NameBuffer::new();
         let temporary = self.names.inline(new.number, &mut space);
         let directory = &*new.directory;
         let named = |unapplied| self.finish_node(new, temporary, unapplied);
-        let (action, written) = match &new.plan.kind {
+        let (action, written) = match &new.steps.kind {
             NewKind::File { .. } => ("write it", self.file(new, temporary)),
             NewKind::Kept(same) => {
                 let entry = new.entry();
@@ -191,13 +193,13 @@ impl Writer {
     }
 
     fn file(&mut self, new: &Unwritten, temporary: &[u8]) -> Result<Written, Errno> {
-        let Unwritten { directory, plan, .. } = new;
+        let Unwritten { directory, steps, .. } = new;
         let entry = &new.entry();
         let mode = self.policy.creation_mode(&entry.header);
-        let may_link = plan.may_skip_rename && (!self.policy.owns() || *LINKS_ANY_FILE);
+        let may_link = steps.may_skip_rename && (!self.policy.owns() || *LINKS_ANY_FILE);
         // On tmpfs, linking a complete file is 10% cheaper than a rename.
         if may_link
-            && plan.flush == Flush::Needless
+            && steps.flush == Flush::Needless
             && let Some(file) = UnnamedFile::create(directory, mode, temporary)
         {
             let unapplied = self.fill(directory, &file.descriptor, entry)?;
@@ -206,10 +208,10 @@ impl Writer {
             }
             return file.link_temporary(directory, temporary).map(|()| (State::Named, unapplied));
         }
-        let may_be_unnamed = may_link && plan.flush == Flush::Shared;
-        if plan.may_keep || may_be_unnamed {
+        let may_be_unnamed = may_link && steps.flush == Flush::Shared;
+        if steps.may_keep || may_be_unnamed {
             // If the name has appeared since, the link fails and a rename follows.
-            let existing = if matches!(plan.kind, NewKind::File { was_missing: true }) {
+            let existing = if matches!(steps.kind, NewKind::File { was_missing: true }) {
                 Err(Errno::ENOENT)
             } else {
                 fstatat(&**directory, new.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW)
@@ -230,7 +232,7 @@ impl Writer {
         let file = create_exclusive(directory, temporary, mode, Access::Write)?;
         let unapplied = self.fill(directory, &file, entry)?;
         let times = times_of(self.policy, &entry.header, entry.extra);
-        let state = match plan.flush {
+        let state = match steps.flush {
             Flush::Needless | Flush::Shared => State::after(close(file)),
             Flush::Immediate => State::after(sync_and_close(file, times, directory.capabilities.kind)),
             Flush::Undecided => State::Open(file, times),
@@ -243,11 +245,11 @@ impl Writer {
         let entry = &new.entry();
         let directory = &*new.directory;
         let sync = |file| sync_and_close(file, None, directory.capabilities.kind);
-        new.plan.may_keep
+        new.steps.may_keep
             && self.attributes.wanted(entry.extra).next().is_none()
             && atime::of(entry.extra).is_none()
             && self.identical.matches(directory, new.leaf(), stat, entry, self.policy)
-            && (new.plan.flush == Flush::Shared || open_leaf(directory, new.leaf()).and_then(sync).is_ok())
+            && (new.steps.flush == Flush::Shared || open_leaf(directory, new.leaf()).and_then(sync).is_ok())
     }
 
     /// Writes the content and the metadata of a new small file.
@@ -285,7 +287,7 @@ impl Writer {
     fn finish_node(&self, new: &Unwritten, temporary: &[u8], unapplied: UnappliedMetadata) -> Written {
         self.attributes.apply_to_node(&*new.directory, temporary, &new.entry());
         // A node cannot be opened for `fsync`. The journal commits it together with its directory.
-        let synced = if new.plan.flush == Flush::Immediate {
+        let synced = if new.steps.flush == Flush::Immediate {
             sync_directory(&new.directory.descriptor)
         } else {
             Ok(())
@@ -318,7 +320,7 @@ fn link_or_copy(
     let directory = &*new.directory;
     let leaf = new.leaf();
     let link = |name: &[u8]| linkat(basis, leaf, directory, name, AtFlags::empty());
-    if new.plan.may_skip_rename && link(leaf).is_ok() {
+    if new.steps.may_skip_rename && link(leaf).is_ok() {
         return Ok(State::Placed);
     }
     if create_name(directory, temporary, || link(temporary)).is_err() {

@@ -1,18 +1,23 @@
 //! Decides whether one file, link or object of a pack is kept, requested, staged or opened.
+use std::sync::Arc;
+
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, JobSavings};
+use dwcp_hde::apply_patch;
+use nix::sys::stat::FileStat;
+
 use super::deferred_rename::DeferredRenames;
 use super::large_files::{Announced, Objects, OpenedObject, Opening};
-use super::partial_file;
-use super::special;
 use super::staged::{JobSettings, NewEntry, Staged};
 use super::unwritten::NewKind;
+use super::{partial_file, special};
 use crate::destination::assembly::{SPOOL_FULL, spool_has_space};
 use crate::destination::dir_cache::Directory;
 use crate::destination::filesystems::Volumes;
 use crate::error::{EntryError, Failure};
 use crate::metadata::xattr::Attributes;
 use crate::metadata::{Policy, atime};
-use crate::options::Options;
 use crate::paths::temp_name::TemporaryNames;
+use crate::policies::Policies;
 use crate::receive::compare::quick_check::{
     Examined, Known, PATCHED_BYTES_MIN, SmallFile, find_examined, is_recent,
 };
@@ -20,11 +25,8 @@ use crate::receive::compare::shared_inodes::SharedInodes;
 use crate::receive::deletion::seen_names::SeenNames;
 use crate::receive::postponed::Postponed;
 use crate::receive::reuse::Reuse;
-use crate::storage::free_space::{self, CHECKED_BYTES_MIN};
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, JobSavings};
-use dwcp_hde::apply_patch;
-use nix::sys::stat::FileStat;
-use std::sync::Arc;
+use crate::storage::free_space;
+use crate::storage::free_space::CHECKED_BYTES_MIN;
 
 /// The result of processing one entry.
 pub(crate) enum EntryOutcome {
@@ -60,7 +62,7 @@ pub(crate) struct Store<'a> {
     pub(crate) sent: &'a SeenNames,
     pub(crate) savings: &'a mut JobSavings,
     pub(crate) names: &'a mut TemporaryNames,
-    pub(crate) options: &'a Options,
+    pub(crate) plan: &'a Policies,
     pub(crate) policy: Policy,
     pub(crate) attributes: &'a Attributes,
     pub(crate) volumes: &'a mut Volumes,
@@ -96,7 +98,7 @@ impl Store<'_> {
             }
             EntryKind::Object => self.object(parent, leaf, entry),
             EntryKind::Special => {
-                let kind = NewKind::Special(special::admit(self.options, entry)?);
+                let kind = NewKind::Special(special::admit(self.plan, entry)?);
                 self.node(NewEntry { directory: parent, leaf, entry, kind })
             }
             EntryKind::Directory
@@ -127,7 +129,9 @@ impl Store<'_> {
             .and_then(|examined| examined.status.ok());
         let is_current =
             |stat: &FileStat| stat.st_nlink == 1 && !self.policy.would_change(&new.entry.header, stat);
-        let compares = self.options.skip_unchanged || self.options.checksum || self.options.caller_verifies;
+        let compares = self.plan.quick_check.uses_status()
+            || self.plan.quick_check.reads_content()
+            || self.plan.quick_check.is_by_caller();
         match equal.filter(|stat| compares && is_current(stat)) {
             Some(stat) if is_recent(&stat) => self.volumes.mark_directory(&new.directory),
             Some(_) => {}
@@ -138,8 +142,8 @@ impl Store<'_> {
 
     fn stage(&mut self, new: NewEntry<'_>) -> Result<(), EntryError> {
         self.reuse.check_replaceable(new.entry.name)?;
-        let Self { names, options, policy, attributes, volumes, .. } = self;
-        self.staged.push(new, JobSettings { names, options, policy: *policy, attributes, volumes })
+        let Self { names, plan, policy, attributes, volumes, .. } = self;
+        self.staged.push(new, JobSettings { names, plan, policy: *policy, attributes, volumes })
     }
 
     /// Handles an offered file that is missing or differs: copies it from another name, or requests it.
@@ -160,10 +164,10 @@ impl Store<'_> {
     /// The old version to send a signature of. A file that has changed since the job began may keep changing, as a log
     /// does, so later attempts request it whole.
     fn old_version(&self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<SmallFile> {
-        if !self.options.takes_patches() || entry.header.size < PATCHED_BYTES_MIN as u64 {
+        if !self.plan.reuse.patches || entry.header.size < PATCHED_BYTES_MIN as u64 {
             return None;
         }
-        let since = self.options.placed_since;
+        let since = self.plan.quick_check.placed_since;
         SmallFile::examined(self.examined, parent, leaf)
             .filter(|old| old.size >= PATCHED_BYTES_MIN)
             .filter(|old| since.is_none_or(|since| !old.has_changed_since(since)))
@@ -176,7 +180,7 @@ impl Store<'_> {
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
         let old = self.patched_file(&parent, leaf, entry);
-        let content = patched_content(self.options, self.reuse.signed.get(entry.name), old, entry)?;
+        let content = patched_content(self.plan, self.reuse.signed.get(entry.name), old, entry)?;
         let header = EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
         let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
         self.inline(parent, leaf, &whole)
@@ -197,9 +201,9 @@ impl Store<'_> {
             self.objects.settle(object);
             return opened(Opening::Unchanged);
         }
-        if self.objects.count() + self.postponed.object_count() >= self.options.objects_max {
+        if self.objects.count() + self.postponed.object_count() >= self.objects.count_max {
             let text =
-                format!("the limit of {} open large files per transfer is reached", self.options.objects_max);
+                format!("the limit of {} open large files per transfer is reached", self.objects.count_max);
             return Err(EntryError::new(ErrorCode::Busy, entry.name, &text));
         }
         if self.must_wait_for_room(&parent, &entry.header) {
@@ -219,7 +223,7 @@ impl Store<'_> {
             directory: Arc::clone(&parent),
             spool,
             mode: partial_file::creation_mode(&parent, self.policy, &entry.header),
-            wants_baseline: self.options.baselines,
+            wants_baseline: self.plan.reuse.baselines,
         };
         let created = self.objects.create(self.names, announced);
         let opening = created.map_err(|errno| EntryError::storage(errno, "create it", entry.name, volume))?;
@@ -241,7 +245,9 @@ impl Store<'_> {
                 self.reuse.forget(object);
                 match self.objects.take(object) {
                     // A file without a map would count as held when it is reopened, and would not be checked again.
-                    Some(open) if self.options.caller_verifies && held == 0 => open.discard(self.names),
+                    Some(open) if self.plan.quick_check.is_by_caller() && held == 0 => {
+                        open.discard(self.names)
+                    }
                     Some(open) => open.leave(self.names),
                     None => {}
                 }
@@ -257,7 +263,9 @@ impl Store<'_> {
 
     /// Whether an object is opened only when others are complete. The first one never waits.
     fn must_wait_for_room(&mut self, parent: &Directory, header: &EntryHeader) -> bool {
-        if !self.options.postpones_objects || self.objects.count() == 0 || header.flags & FLAG_ONLY_ENTRY != 0
+        if !self.plan.space.postpones_objects
+            || self.objects.count() == 0
+            || header.flags & FLAG_ONLY_ENTRY != 0
         {
             return false;
         }
@@ -268,7 +276,7 @@ impl Store<'_> {
 
     /// Keeps the existing file if it matches the entry, and updates its metadata. Returns whether it was kept.
     fn keep_existing(&mut self, parent: &Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> bool {
-        let Some(same) = find_examined(self.options, self.shared_inodes, self.examined, parent, leaf, entry)
+        let Some(same) = find_examined(self.plan, self.shared_inodes, self.examined, parent, leaf, entry)
         else {
             return false;
         };
@@ -310,12 +318,12 @@ impl Store<'_> {
 /// Applies a delta to the content that was `signed`, or else to the existing file. If that content is no longer in memory
 /// and the file has changed, the job must be retried.
 pub(crate) fn patched_content(
-    options: &Options,
+    plan: &Policies,
     signed: Option<&[u8]>,
     old: Option<SmallFile>,
     entry: &Entry<'_>,
 ) -> Result<Vec<u8>, EntryError> {
-    if !options.takes_patches() {
+    if !plan.reuse.patches {
         return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected delta entry"));
     }
     if let Some(Ok(Some(made))) = signed.map(|signed| apply_patch(entry.content, signed)) {

@@ -1,8 +1,9 @@
 //! Hands the entries of a batch to their file system's window in small groups, and collects the results in order.
 use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::mem::take;
 
-use super::unwritten::{State, Unwritten, Writer, Written};
+use super::unwritten::{EntryWriter, State, Unwritten, Written};
 use crate::metadata::refused::UnappliedMetadata;
 use crate::window::{Operation, Task};
 
@@ -18,7 +19,7 @@ pub(super) struct WriteQueue {
 /// Entries on one file system that one thread will write.
 #[derive(Debug)]
 struct Group {
-    writer: Writer,
+    writer: EntryWriter,
     entries: Vec<Unwritten>,
     entries_max: usize,
     bytes: usize,
@@ -33,7 +34,7 @@ struct Started {
 
 impl WriteQueue {
     /// Adds an entry of a job that has staged `count` entries before it. Waits if the storage has fallen behind.
-    pub(super) fn push(&mut self, new: Unwritten, count: u64, writer: impl FnOnce() -> Writer) {
+    pub(super) fn push(&mut self, new: Unwritten, count: u64, writer: impl FnOnce() -> EntryWriter) {
         if self.group.as_ref().is_some_and(|group| group.entries[0].directory.volume != new.directory.volume)
         {
             self.start_group();

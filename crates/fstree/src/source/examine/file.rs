@@ -3,9 +3,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
-use dwcp_abi::wire::{
-    ContentDigest, EntryExtension, EntryKind, ErrorCode, SkipReason, SyncFlag, TreeOptions,
-};
+use dwcp_abi::wire::{ContentDigest, EntryExtension, EntryKind, ErrorCode, SkipReason};
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
@@ -14,12 +12,13 @@ use crate::digest::DigestKind;
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::{atime, kind_of};
-use crate::source::consistency::{Timestamps, allows_changing_files, compare_with_status};
+use crate::source::consistency::{Timestamps, compare_with_status};
 use crate::source::directory::CountedDescriptor;
 use crate::source::entry::{Body, Content, Demand, Examined, Object};
 use crate::source::offers::Offer;
 use crate::source::scanner::SparseDigests;
-use crate::source::source_file::{self, Read, ReadOptions, SIZELESS};
+use crate::source::source_file;
+use crate::source::source_file::{Read, ReadOptions, SIZELESS};
 use crate::storage::cold_pages::ColdPages;
 use crate::storage::drop_behind::DropBehind;
 use crate::storage::extents::{allocated, has_large_holes};
@@ -41,7 +40,7 @@ impl Examination<'_> {
         if kind_of(&stat) != Some(Type::File) || !examiner.sizes.contains(&size) || !is_dense {
             return None;
         }
-        let content = if examiner.tree.has(TreeOptions::DRY_RUN) {
+        let content = if examiner.plan.content.only_announces {
             (size <= examiner.inline_bytes_max && !examiner.is_linked(&stat)).then_some(Content::Unopened)
         } else {
             examiner.offers(self.name, size).then_some(Content::Offered)
@@ -63,10 +62,10 @@ impl Examination<'_> {
         }
         let mut records = examiner.records(&file, self.path, &stat);
         records.error = records.error.filter(|_| is_new);
-        if examiner.flags.has(SyncFlag::Atimes) {
+        if examiner.plan.records.access_times {
             records.list.push(&atime::record(&stat));
         }
-        let is_announced = examiner.tree.has(TreeOptions::DRY_RUN) || self.name.demand == Demand::Object;
+        let is_announced = examiner.plan.content.only_announces || self.name.demand == Demand::Object;
         let small = if is_announced { None } else { self.small(&file, &mut stat, &mut records.list)? };
         let content = small.map_or_else(|| self.announce(file, &stat, &mut records.list), Ok)?;
         Ok(Examined { stat, records, body: Body::File(content) })
@@ -85,8 +84,8 @@ impl Examination<'_> {
         }
         let options = ReadOptions {
             bytes_max: examiner.inline_bytes_max,
-            has_fake_status: examiner.flags.has(SyncFlag::FakeSuperSender),
-            allows_change: allows_changing_files(examiner.flags),
+            has_fake_status: examiner.plan.records.reads_fake_status,
+            allows_change: examiner.plan.content.allows_change,
         };
         let cold = self.cold_pages(file, stat);
         let read = source_file::read_whole(file, stat, options, &|| examiner.settle());
@@ -108,8 +107,7 @@ impl Examination<'_> {
     /// Adds the records of an offer. Returns false if the offer needs a digest and the file changes or cannot be read;
     /// the caller then tries to send the file.
     fn offer(&self, file: &OwnedFd, stat: &FileStat, list: &mut ExtraList) -> bool {
-        if self.examiner.tree.has(TreeOptions::CHECKSUM) || self.name.offer().is_some_and(Offer::needs_digest)
-        {
+        if self.examiner.plan.content.attaches_digests || self.name.offer().is_some_and(Offer::needs_digest) {
             let Ok(digest) = self.digest(file, stat, DigestKind::Blake3) else { return false };
             // If the digest does not fit next to the other records, the receiver requests the file.
             list.push(&EntryExtension::Digest(ContentDigest { digest }));
@@ -127,13 +125,13 @@ impl Examination<'_> {
     ) -> Result<Content, EntryError> {
         let examiner = self.examiner;
         let size = stat.st_size.unsigned_abs();
-        let is_hashed = examiner.tree.has(TreeOptions::CHECKSUM);
+        let is_hashed = examiner.plan.content.attaches_digests;
         if is_hashed && size > HASHED_AHEAD_BYTES_MAX && self.name.demand < Demand::Complete {
             return Ok(Content::Unread(Demand::Complete));
         }
         let file = Arc::new(file);
         // This precedes the hashing, so that a cold file is read from its storage only once.
-        let pages = (!examiner.tree.has(TreeOptions::DRY_RUN)).then(|| DropBehind::new(Arc::clone(&file)));
+        let pages = (!examiner.plan.content.only_announces).then(|| DropBehind::new(Arc::clone(&file)));
         let is_sparse = examiner.sparse_digests != SparseDigests::Off
             && allocated(&file, stat).is_some()
             && has_large_holes(&file, size);
@@ -168,7 +166,7 @@ impl Examination<'_> {
     ) -> Result<Option<[u8; 32]>, EntryError> {
         match self.digest(file, stat, kind) {
             Err(error)
-                if error.cause.code() == ErrorCode::Changed && allows_changing_files(self.examiner.flags) =>
+                if error.cause.code() == ErrorCode::Changed && self.examiner.plan.content.allows_change =>
             {
                 Ok(None)
             }
@@ -210,7 +208,7 @@ impl Examination<'_> {
     /// every file claims to have a hole, which makes the receiver skip its pages of zeros.
     fn push_allocated(&self, file: &OwnedFd, stat: &FileStat, list: &mut ExtraList) {
         let mut bytes = allocated(file, stat);
-        if self.examiner.flags.has(SyncFlag::Sparse) {
+        if self.examiner.plan.content.makes_holes {
             bytes = stat.st_size.unsigned_abs().checked_sub(1).map(|most| bytes.unwrap_or(most).min(most));
         }
         if let Some(bytes) = bytes {

@@ -1,5 +1,5 @@
 //! Decides whether a name at the source stands for a volume: a block device whose content is sent or compared.
-use dwcp_abi::wire::{EntryExtension, ErrorCode, Node, NodeKind, SyncFlag, TreeOptions};
+use dwcp_abi::wire::{EntryExtension, ErrorCode, Node, NodeKind};
 use nix::dir::Type;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::fstatat;
@@ -14,21 +14,19 @@ use crate::source::source_file;
 impl Examiner {
     /// The note for a receiver that takes `--write-devices` for `--inplace`.
     pub(in crate::source) fn volume_note_for_old_receiver(&self) -> Option<&'static str> {
-        self.tree.has(TreeOptions::WRITE_DEVICES).then_some(OLD_RECEIVER)
+        self.plan.content.writes_volumes.then_some(OLD_RECEIVER)
     }
 }
 
 impl Examination<'_> {
     /// Whether a block device or a symbolic link stands for a volume's content, and not for itself.
     pub(super) fn is_volume(&self) -> bool {
-        let Examiner { flags, tree, may_read_volumes, .. } = *self.examiner;
-        let copies = flags.has(SyncFlag::CopyDevices);
-        let writes = tree.has(TreeOptions::WRITE_DEVICES);
+        let Examiner { plan, may_read_volumes, .. } = *self.examiner;
+        let copies = plan.content.reads_all_volumes;
+        let writes = plan.content.writes_volumes;
         let is_source = self.name.source().is_some();
         let is_candidate = if is_source {
-            // rsync sends the node, unless the user asks to write in place.
-            let is_default = !flags.has(SyncFlag::Rsync) || flags.has(SyncFlag::Inplace);
-            copies || writes || may_read_volumes && is_default
+            copies || writes || may_read_volumes && plan.content.reads_named_volumes
         } else if self.name.kind == Some(Type::BlockDevice) {
             copies
         } else {
@@ -48,9 +46,8 @@ impl Examination<'_> {
         if !self.examiner.may_read_volumes {
             return Err(EntryError::new(ErrorCode::Forbidden, self.path, IN_EXPORT));
         }
-        let copies_devices = self.examiner.flags.has(SyncFlag::CopyDevices);
-        let tree = self.examiner.tree;
-        if tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM) && !copies_devices {
+        let copies_devices = self.examiner.plan.content.reads_all_volumes;
+        if self.examiner.plan.content.is_skipped_by_time && !copies_devices {
             let text = "the modification time of a device does not show whether its content has changed: use \
                 --copy-devices, or --checksum instead of --skip-unchanged";
             return Err(EntryError::new(ErrorCode::Io, self.path, text));

@@ -2,7 +2,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use dwcp_abi::wire::{ErrorCode, FLAG_MOUNTED, SkipReason, SyncFlag};
+use dwcp_abi::wire::{ErrorCode, FLAG_MOUNTED, SkipReason};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::sys::stat::fstat;
@@ -11,11 +11,11 @@ use super::names::{Frame, Scope};
 use super::{Item, Walk, list_ahead};
 use crate::error::EntryError;
 use crate::paths::beneath::Links;
+use crate::paths::selection::Naming;
 use crate::source::directory::{Directory, Holder};
 use crate::source::entry::{Entered, Entry, Name, Origin, Subject, check_path};
 use crate::source::examine::original_status;
 use crate::source::roots::Source;
-use crate::source::selection::Naming;
 use crate::source::source_file;
 
 impl Walk {
@@ -37,7 +37,7 @@ impl Walk {
 
     /// Finds an offered file again if the walk may have reached it through a symlink.
     pub(in crate::source) fn relocate(&self, mut entry: Entry) -> Entry {
-        let copies_links = self.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyUnsafeLinks]);
+        let copies_links = self.plan.follows_all_links || self.plan.follows_unsafe_links;
         let last = if copies_links { Links::Follow } else { Links::Refuse };
         if self.has_followed
             && let Subject::Name(name) = &mut entry.subject
@@ -61,7 +61,7 @@ impl Walk {
         if !self.sends_directory() {
             return Ok(Subject::Skipped(SkipReason::Directory));
         }
-        if self.only_shows && !self.sends_all_entries() && !self.is_implied() {
+        if self.plan.only_shows && !self.sends_all_entries() && !self.is_implied() {
             return Ok(self.name(kind));
         }
         let is_whole = self.sends_all_entries();
@@ -89,7 +89,7 @@ impl Walk {
         });
         let mut name = Box::new(Name::new(Holder::Open(Arc::clone(self.parent())), kind, origin));
         name.source_index = self.sources.index();
-        name.is_listed = self.place.naming == Naming::Listed && !self.flags.has(SyncFlag::NoImpliedLinks);
+        name.is_listed = self.place.naming == Naming::Listed && self.plan.names_listed_paths();
         name.followed = self.followed.take().map(|(_, leaf)| leaf);
         name.stat = self.known_stat.take().and_then(Result::ok).filter(|_| name.followed.is_none());
         Subject::Name(name)
@@ -120,7 +120,7 @@ impl Walk {
 
     fn enter(&mut self, frame: Frame) -> Result<Subject, EntryError> {
         let scope = &frame.scope;
-        let stat = original_status(self.flags, &scope.directory, scope.stat, &self.path)?;
+        let stat = original_status(self.records, &scope.directory, scope.stat, &self.path)?;
         if scope.rules.has_trailing_blank {
             self.first_blank_rule.get_or_insert_with(|| self.path.clone());
         }

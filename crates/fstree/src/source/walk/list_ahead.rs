@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use dwcp_abi::wire::{SyncFlag, check_name};
+use dwcp_abi::wire::check_name;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{fstat, fstatat};
 
 use super::names::{Frame, Scope, Subdirectory};
 use super::selecting::sends_all_entries_of;
 use crate::filters::MergeFiles;
+use crate::paths::selection::Naming;
 use crate::paths::temp_name::split;
 use crate::source::directory::{Directory, spare_descriptors};
-use crate::source::selection::Naming;
 use crate::source::source_file;
 use crate::window::{Operation, Window};
 
@@ -94,7 +94,7 @@ fn open(parent: &Scope, path: Vec<u8>) -> Option<Scope> {
     // Inside a directory that is sent whole, a name is sent for its own sake even if it also leads to listed paths.
     let naming =
         if place.naming == Naming::Implied && parent.is_whole { Naming::Found } else { place.naming };
-    let is_whole = sends_all_entries_of(settings.flags, naming);
+    let is_whole = sends_all_entries_of(settings.plan, naming);
     let depth = parent.depth + 1;
     if !is_whole && place.below.is_empty() || depth >= settings.depth_max || check_name(&path).is_err() {
         return None;
@@ -102,7 +102,7 @@ fn open(parent: &Scope, path: Vec<u8>) -> Option<Scope> {
     let leaf = split(&path).1;
     let is_beyond = |device| settings.stays_on_file_systems && device != parent.stat.st_dev;
     // `-xx` does not even open a mount point.
-    if settings.flags.has(SyncFlag::OmitMountPoints)
+    if settings.plan.omits_mount_points
         && is_beyond(fstatat(&parent.directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?.st_dev)
     {
         return None;

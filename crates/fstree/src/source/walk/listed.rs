@@ -1,6 +1,5 @@
 //! The part of a walk that concerns listed paths. Each is sent as if it stood alone, even if it lies inside another
 //! listed directory, below an excluded one, or on another file system.
-use dwcp_abi::wire::SyncFlag;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -9,8 +8,9 @@ use nix::sys::stat::fstatat;
 use super::{Item, Walk};
 use crate::metadata::kind_of;
 use crate::paths::beneath::Links;
+use crate::paths::selection::Naming;
 use crate::paths::temp_name::split;
-use crate::source::selection::Naming;
+use crate::policies::{Depth, OnMissing};
 
 impl Walk {
     /// Resolves the current name, and decides whether it is sent for its own sake or only leads to listed paths.
@@ -45,10 +45,8 @@ impl Walk {
     /// sent, because it could replace a file at the destination.
     pub(super) fn leads_only_to_excluded(&self) -> bool {
         let Some(selection) = self.sources.selection() else { return false };
-        let prunes = self.flags.has(SyncFlag::PruneEmptyDirs);
-        // The directories above the changed paths of a watch are part of its source.
-        !self.flags.has(SyncFlag::NoImpliedLinks)
-            && self.flags.has(SyncFlag::Rsync)
+        let prunes = self.plan.prunes_empty_directories;
+        self.plan.omits_unused_parents
             && self.place.below.clone().all(|index| self.omits_listed(selection.path(index), prunes))
     }
 
@@ -72,8 +70,7 @@ impl Walk {
             return false;
         }
         let naming = selection.place(path).naming;
-        let follows =
-            naming == Naming::Contents || self.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]);
+        let follows = naming == Naming::Contents || self.plan.follows_directory_links;
         let last = if follows { Links::Follow } else { Links::Refuse };
         // A missing path counts as included, so that it is reported.
         let Ok((parent, leaf)) = source.locate(path, last) else { return false };
@@ -85,7 +82,7 @@ impl Walk {
 
     /// The failure of the next listed path whose parent is not a directory.
     pub(super) fn next_unreachable(&mut self) -> Option<Item> {
-        if self.flags.has_any(&[SyncFlag::IgnoreMissing, SyncFlag::DeleteMissing]) {
+        if self.plan.on_missing != OnMissing::Fail {
             return None;
         }
         let index = self.unreachable.next()?;
@@ -102,8 +99,7 @@ impl Walk {
     }
 
     pub(super) fn is_unnamed_mount_point(&self, device: u64) -> bool {
-        // A watch, which always has this flag, lists the paths that have changed. The user has not named them.
-        let is_named = self.place.naming != Naming::Found && !self.flags.has(SyncFlag::NoImpliedLinks);
+        let is_named = self.place.naming != Naming::Found && self.plan.names_listed_paths();
         self.sources.stays_on_file_systems
             && !is_named
             && self.stack.last().is_some_and(|parent| parent.scope.stat.st_dev != device)
@@ -119,8 +115,9 @@ impl Walk {
         let Some(top) = selection.listed_ancestor(&self.path) else { return false };
         let ends = (top.len()..self.path.len()).filter(|end| self.path[*end] == b'/');
         let mut directories = ends.map(|end| &self.path[..end]);
-        let has_one_level = self.flags.has(SyncFlag::Dirs) && selection.place(top).naming == Naming::Contents;
-        let descends = !self.flags.has(SyncFlag::NoRecursive) || has_one_level && split(&self.path).0 == top;
+        let has_one_level =
+            self.plan.depth == Depth::OneLevel && selection.place(top).naming == Naming::Contents;
+        let descends = self.plan.is_recursive() || has_one_level && split(&self.path).0 == top;
         descends && !directories.any(|directory| self.filters.exclude(directory, || true))
     }
 }

@@ -1,10 +1,10 @@
 //! Reads the names of one directory in batches: first those that the directory shows, and then the listed ones. Their
 //! order decides which name of a file with hard links is transferred, and which ones are linked.
 use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
 
-use dwcp_abi::wire::{SyncFlag, SyncFlags};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -13,9 +13,10 @@ use rustix::fs::{FileType, RawDir};
 
 use crate::filters::{DirectoryRules, Filters, Parent};
 use crate::metadata::kind_of;
+use crate::paths::selection::{Naming, Place, Selection};
 use crate::paths::temp_name::{is_temporary, split};
+use crate::policies::{Sorting, WalkPolicy};
 use crate::source::directory::Directory;
-use crate::source::selection::{Naming, Place, Selection};
 use crate::window::{Operation, Task};
 
 /// The settings for all directories of one source.
@@ -23,7 +24,7 @@ use crate::window::{Operation, Task};
 pub(super) struct Settings {
     pub(super) filters: Arc<Filters>,
     pub(super) selection: Option<Arc<Selection>>,
-    pub(super) flags: SyncFlags,
+    pub(super) plan: WalkPolicy,
     pub(super) stays_on_file_systems: bool,
     pub(super) depth_max: usize,
 }
@@ -150,7 +151,7 @@ impl Batch {
             Position::Directory => batch.read_directory(scope),
             Position::Listed(listed) => batch.read_list(scope, listed),
         }
-        if scope.settings.flags.has(SyncFlag::InOrder) {
+        if scope.settings.plan.sorting == Sorting::Complete {
             // The order must hold for the whole directory, so all of its names form one batch.
             let listed = batch.rest.take_if(|rest| matches!(rest, Position::Listed(_)));
             if let Some(Position::Listed(listed)) = listed {
@@ -204,7 +205,7 @@ impl Batch {
             }
         }
         self.stat_names(scope, |_, name| name.kind.is_none());
-        if scope.settings.flags.has(SyncFlag::Rsync) {
+        if scope.settings.plan.sorting == Sorting::InBatches {
             self.sort_as_rsync();
         }
     }
@@ -286,7 +287,7 @@ impl Scope {
     }
 
     fn batch_names(&self) -> usize {
-        if self.settings.flags.has(SyncFlag::InOrder) { ORDERED_BATCH_NAMES } else { BATCH_NAMES }
+        if self.settings.plan.sorting == Sorting::Complete { ORDERED_BATCH_NAMES } else { BATCH_NAMES }
     }
 
     fn path_of(&self, leaf: &[u8]) -> Vec<u8> {

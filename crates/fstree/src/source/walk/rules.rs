@@ -1,10 +1,11 @@
 //! Applies the filter rules during a walk, including those of per-directory merge files.
-use dwcp_abi::wire::SyncFlag;
+use std::fmt::Debug;
 
 use super::{Item, Walk};
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, MergeFiles, Parent};
-use crate::paths::beneath::{self, Links};
+use crate::paths::beneath;
+use crate::paths::beneath::Links;
 use crate::paths::temp_name::split;
 use crate::source::roots::{Base, OpenedSource, Source};
 
@@ -45,7 +46,7 @@ impl Walk {
     /// listed paths counts as their parent, and not as a part of the transfer.
     pub(super) fn merge_files(&self, source: usize, directory: &[u8]) -> MergeFiles {
         // A watch, which always has this flag, lists the changed paths of a source that is sent whole.
-        if !directory.is_empty() || self.flags.has(SyncFlag::NoImpliedLinks) {
+        if !directory.is_empty() || !self.plan.names_listed_paths() {
             return MergeFiles::All;
         }
         let selection = self.sources.selections.get(source).and_then(Option::as_ref);

@@ -1,8 +1,9 @@
 //! The decisions of a walk that depend on rsync's options: which symlinks it follows, which directories it prunes, and
 //! how far it descends.
+use std::fmt::Debug;
 use std::os::fd::AsFd;
 
-use dwcp_abi::wire::{COMPONENTS_MAX, ErrorCode, SkipReason, SyncFlag, SyncFlags};
+use dwcp_abi::wire::{COMPONENTS_MAX, ErrorCode, SkipReason};
 use nix::dir::{Dir, Entry, Type};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -14,9 +15,10 @@ use crate::filters::{DirectoryRules, Filters, MergeFiles, Parent};
 use crate::metadata::kind_of;
 use crate::paths::beneath::{Links, open_directory};
 use crate::paths::regular::is_same;
+use crate::paths::selection::Naming;
 use crate::paths::unsafe_link::is_unsafe_at;
+use crate::policies::{Depth, OnMissing, WalkPolicy};
 use crate::source::directory::Directory;
-use crate::source::selection::Naming;
 
 /// The targets for which a symlink is followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,9 +33,9 @@ impl Walk {
         let Item::Name(kind) = item else { return item };
         let is_listed = self.place.naming != Naming::Found;
         let follows_directories = self.place.naming == Naming::Contents
-            || self.is_implied() && !self.flags.has(SyncFlag::NoImpliedLinks)
-            || self.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]);
-        let copies_unsafe = self.flags.has(SyncFlag::CopyUnsafeLinks);
+            || self.is_implied() && self.plan.names_listed_paths()
+            || self.plan.follows_directory_links;
+        let copies_unsafe = self.plan.follows_unsafe_links;
         let may_be_missing = is_listed || self.stack.is_empty() && self.ignores_missing_source();
         if !may_be_missing && !follows_directories && !copies_unsafe {
             return item;
@@ -41,7 +43,7 @@ impl Walk {
         let kind = kind.map_or_else(|| self.stat().map(|stat| kind_of(&stat)), |kind| Ok(Some(kind)));
         let item = match kind {
             Ok(Some(Type::Symlink))
-                if self.flags.has(SyncFlag::CopyLinks)
+                if self.plan.follows_all_links
                     || copies_unsafe && is_unsafe_at(self.parent(), self.leaf(), &self.path) =>
             {
                 self.follow(Followed::Everything)
@@ -62,16 +64,14 @@ impl Walk {
 
     /// Whether `--ignore-missing-args` applies to the current source. With a list, it applies to the listed paths.
     pub(super) fn ignores_missing_source(&self) -> bool {
-        self.flags.has(SyncFlag::IgnoreMissing)
-            && !self.flags.has(SyncFlag::DeleteMissing)
-            && self.sources.selection().is_none()
+        self.plan.on_missing == OnMissing::Skip && self.sources.selection().is_none()
     }
 
     pub(super) fn missing(&self, errno: Errno) -> Item {
-        let deletes = self.flags.has(SyncFlag::DeleteMissing);
+        let deletes = self.plan.on_missing == OnMissing::Delete;
         if deletes && self.place.naming != Naming::Implied {
             Item::Skipped(SkipReason::Missing)
-        } else if deletes || self.flags.has(SyncFlag::IgnoreMissing) {
+        } else if deletes || self.plan.on_missing == OnMissing::Skip {
             Item::Skipped(SkipReason::Unselected)
         } else {
             // The user has typed a path below an implied directory, and not the directory itself.
@@ -88,8 +88,8 @@ impl Walk {
             let stat = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW)?;
             Ok((parent, leaf, stat))
         });
-        let is_named = self.flags.has(SyncFlag::Rsync)
-            && self.flags.has(SyncFlag::CopyLinks)
+        let is_named = self.plan.checks_named_paths
+            && self.plan.follows_all_links
             && (self.place.naming != Naming::Found || self.stack.is_empty());
         let follows_all = followed == Followed::Everything;
         match found {
@@ -121,14 +121,12 @@ impl Walk {
 
     /// Whether the current directory is sent at all.
     pub(crate) fn sends_directory(&self) -> bool {
-        !self.flags.has(SyncFlag::NoRecursive)
-            || self.flags.has(SyncFlag::Dirs)
-            || !self.place.below.is_empty()
+        self.plan.depth != Depth::Nothing || !self.place.below.is_empty()
     }
 
     /// Whether all entries of the current directory are sent. Otherwise only the listed ones are.
     pub(crate) fn sends_all_entries(&self) -> bool {
-        sends_all_entries_of(self.flags, self.place.naming)
+        sends_all_entries_of(self.plan, self.place.naming)
     }
 
     /// Whether the current directory is only on the way to listed paths.
@@ -138,14 +136,14 @@ impl Walk {
 
     /// Whether the item is a directory that `--prune-empty-dirs` or `-xx` leaves out.
     pub(super) fn is_pruned(&mut self, item: &Item) -> bool {
-        let may_be_mount_point = self.flags.has(SyncFlag::OmitMountPoints)
-            && !self.flags.has(SyncFlag::NoRecursive)
+        let may_be_mount_point = self.plan.omits_mount_points
+            && self.plan.is_recursive()
             && self.place.below.is_empty()
             && self.is_directory(item);
         if may_be_mount_point && self.stat().is_ok_and(|stat| self.is_unnamed_mount_point(stat.st_dev)) {
             return true;
         }
-        self.flags.has(SyncFlag::PruneEmptyDirs)
+        self.plan.prunes_empty_directories
             && self.place.below.is_empty()
             && self.sends_directory()
             && self.is_directory(item)
@@ -166,11 +164,11 @@ impl Walk {
                 .map(|stat| stat.st_dev),
         };
         // A merge file on the way could include what the other rules exclude.
-        if !self.flags.has(SyncFlag::PruneEmptyDirs) || self.filters.has_merges() {
+        if !self.plan.prunes_empty_directories || self.filters.has_merges() {
             return false;
         }
         let is_sent = self.unpruned.protects_directory(path)
-            || sends_all_entries_of(self.flags, naming)
+            || sends_all_entries_of(self.plan, naming)
                 && has_files(parent, leaf, &mut path.to_vec(), search, self.rules(), self.depth());
         !is_sent
     }
@@ -191,11 +189,11 @@ impl Walk {
 }
 
 /// As [`Walk::sends_all_entries`], for any directory.
-pub(super) fn sends_all_entries_of(flags: SyncFlags, naming: Naming) -> bool {
+pub(super) fn sends_all_entries_of(plan: WalkPolicy, naming: Naming) -> bool {
     match naming {
         Naming::Implied => false,
-        Naming::Contents if flags.has(SyncFlag::Dirs) => true,
-        Naming::Contents | Naming::Found | Naming::Listed => !flags.has(SyncFlag::NoRecursive),
+        Naming::Contents if plan.depth == Depth::OneLevel => true,
+        Naming::Contents | Naming::Found | Naming::Listed => plan.is_recursive(),
     }
 }
 

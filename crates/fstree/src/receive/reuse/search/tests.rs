@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::destination::dir_cache::Directories;
-use crate::receive::fetch_scope::FetchScope;
+use crate::plan::fetch_scope::FetchScope;
 use crate::receive::reuse::index::FILES_PER_KEY;
 
 const TIME: Duration = Duration::new(1_000_000_000, 5);

@@ -1,21 +1,26 @@
 //! The entries that a fetch has requested. The peer applies the sources, the listed paths and the filter rules, but it is
 //! not trusted, so the receiver applies them again to every entry (compare CVE-2019-6111 in scp and CVE-2022-29154 in
 //! rsync). The scope must admit everything that the walk in `crate::source::walk` can send.
-use dwcp_abi::wire::{Entry, EntryKind, FLAG_MOUNTED, FLAG_ONLY_ENTRY, SkipReason, SyncFlag, SyncFlags};
+use std::fmt::Debug;
 
+use dwcp_abi::wire::{Entry, EntryKind, FLAG_MOUNTED, FLAG_ONLY_ENTRY, SkipReason, SyncFlag};
+use dwcp_outcome::Cause;
+
+use super::request::{Request, invalid};
+use super::scan;
 use crate::filters::{Filters, Side};
 use crate::paths::beneath::names_directory;
+use crate::paths::selection::{Naming, Selection};
 use crate::paths::temp_name::split;
+use crate::policies::{Depth, WalkPolicy};
 use crate::receive::write::linked_nodes::first_name;
-use crate::source::selection::{Naming, Selection};
-use crate::sync_spec::SyncSpec;
 
 /// The entries that may arrive in the destination. The default admits every entry.
 #[derive(Debug, Default)]
-pub struct FetchScope(Option<Request>);
+pub struct FetchScope(Option<Requested>);
 
 /// The source paths of a fetch.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum FetchSources {
     /// Paths at a configured peer. A path that names an export arrives as the export's contents.
     Exported(Vec<Vec<u8>>),
@@ -40,12 +45,12 @@ pub(crate) enum Rejection {
 }
 
 #[derive(Debug)]
-struct Request {
+struct Requested {
     /// The requested paths of all sources, relative to the destination.
     paths: Selection,
     /// The rules that the sender must apply.
     filters: Filters,
-    flags: SyncFlags,
+    walk: WalkPolicy,
     /// A source is an absolute path that may name an export. Only the peer knows whether it does.
     may_be_export: bool,
     /// A listed path asks for the metadata of the source directory.
@@ -69,25 +74,23 @@ enum Extent {
 }
 
 impl FetchScope {
-    /// The scope of a fetch. `rules` has the format of [`dwcp_abi::wire::filter_rules`].
-    ///
-    /// # Errors
-    /// A message that names the invalid pattern or listed path.
-    pub fn new(sources: &FetchSources, sync: &SyncSpec, rules: &[u8]) -> Result<Self, String> {
+    /// The scope of a fetch.
+    pub(super) fn new(sources: &FetchSources, request: &Request) -> Result<Self, Cause> {
+        let sync = &request.sync;
         // A listing does not touch its destination.
         if sync.has(SyncFlag::List) {
             return Ok(Self::default());
         }
-        let filters = Filters::for_side(Side::Sender, sync, rules)?.for_fetch(sync);
-        let lists = Selection::parse(&sync.lists, sources.paths().len())?;
-        Ok(Self(Some(Request { filters, flags: sync.flags, ..Request::new(sources, lists) })))
+        let filters = request.filters(Side::Sender)?.for_fetch(sync);
+        let lists = Selection::parse(&sync.lists, sources.paths().len()).map_err(invalid)?;
+        Ok(Self(Some(Requested { filters, walk: scan::walk(request), ..Requested::new(sources, lists) })))
     }
 
     /// The scope of these paths in a peer's exports, without rules or lists.
     #[must_use]
     pub fn of(sources: &[Vec<u8>]) -> Self {
         let lists = sources.iter().map(|_| None).collect();
-        Self(Some(Request::new(&FetchSources::Exported(sources.to_vec()), lists)))
+        Self(Some(Requested::new(&FetchSources::Exported(sources.to_vec()), lists)))
     }
 
     /// Records that an earlier attempt has put a symbolic link in the destination's place.
@@ -138,7 +141,7 @@ impl FetchSources {
     }
 }
 
-impl Request {
+impl Requested {
     /// `lists` has the listed paths of each source that has any.
     fn new(sources: &FetchSources, lists: Vec<Option<Selection>>) -> Self {
         let paths = sources.paths();
@@ -151,7 +154,7 @@ impl Request {
             has_root_metadata: requested.names_root(),
             paths: requested,
             filters: Filters::default(),
-            flags: SyncFlags::NONE,
+            walk: WalkPolicy::default(),
             may_be_export: has_absolute_name && matches!(sources, FetchSources::Exported(_)),
             has_one_name: matches!(paths, [path] if is_name(path)),
             is_destination_link: false,
@@ -191,7 +194,7 @@ impl Request {
             }
             // A link to a file outside the scope would let the peer read or change that file under the new name.
             EntryKind::HardLink => self.admits_file(entry.name, age) && self.admits_file(entry.content, age),
-            EntryKind::Symlink => !self.flags.has(SyncFlag::NoLinks) && self.admits_file(entry.name, age),
+            EntryKind::Symlink => !self.walk.skips_links && self.admits_file(entry.name, age),
             EntryKind::InlineFile
             | EntryKind::Patched
             | EntryKind::Offered
@@ -259,8 +262,8 @@ impl Request {
 
     /// The extent of a requested directory, which depends on `--recursive` and `--dirs`.
     fn requested_extent(&self, naming: Naming) -> Extent {
-        let is_recursive = !self.flags.has(SyncFlag::NoRecursive);
-        let has_one_level = naming == Naming::Contents && self.flags.has(SyncFlag::Dirs);
+        let is_recursive = self.walk.is_recursive();
+        let has_one_level = naming == Naming::Contents && self.walk.depth == Depth::OneLevel;
         if is_recursive || has_one_level { Extent::Contents } else { Extent::Entry }
     }
 }

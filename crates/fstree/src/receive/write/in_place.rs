@@ -8,10 +8,11 @@
 //! The file is its own baseline. A delta that refers to bytes which were already overwritten fails the checksum of its
 //! chunk, and the sender then sends the rest of the file without deltas.
 use std::collections::HashMap;
+use std::fmt::Debug;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, SyncFlag};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, futimens};
@@ -19,16 +20,19 @@ use nix::sys::time::TimeSpec;
 use nix::sys::uio::{pread, pwrite};
 use nix::unistd::{fdatasync, ftruncate};
 
+use super::large_files::{OpenPartial, OpenedObject, Opening};
+use super::write_entry::{EntryOutcome, patched_content};
+use super::writer::Writer;
 use crate::destination::unnamed::scratch_file;
 use crate::error::{EntryError, TreeError};
 use crate::metadata::{atime, change_mode, is_unchanged};
 use crate::paths::regular::{is_regular, is_same, open_leaf};
 use crate::receive::compare::quick_check::{SmallFile, find_unchanged};
+use crate::receive::context::Context;
 use crate::receive::deletion::backups;
-use crate::receive::preview::forecast::Existing;
-use crate::receive::receiver::{Receiver, error};
-use crate::receive::write::large_files::{OpenPartial, OpenedObject, Opening};
-use crate::receive::write::write_entry::{EntryOutcome, patched_content};
+use crate::receive::receiver::error;
+use crate::receive::sync::copied_bytes;
+use crate::receive::tree::Existing;
 use crate::source::source_file::stat_file;
 use crate::storage::appender::Appender;
 use crate::storage::caches::is_on_smb;
@@ -49,7 +53,7 @@ pub(crate) struct InPlaceFile {
     is_device: bool,
     /// The length of the old content that is compared with the new one.
     compared_bytes: u64,
-    pub(super) header: EntryHeader,
+    pub(crate) header: EntryHeader,
     pub(crate) path: Vec<u8>,
     extra: Vec<u8>,
     /// Set for a large file with `--append`.
@@ -66,7 +70,7 @@ impl Drop for InPlaceFile {
 
 impl InPlaceFile {
     /// `stat` is the status of a regular file, and `None` for a device.
-    pub(super) fn new(file: OwnedFd, entry: &Entry<'_>, stat: Option<&FileStat>) -> Self {
+    pub(crate) fn new(file: OwnedFd, entry: &Entry<'_>, stat: Option<&FileStat>) -> Self {
         Self {
             file: Arc::new(file),
             is_device: stat.is_none(),
@@ -78,7 +82,7 @@ impl InPlaceFile {
         }
     }
 
-    pub(super) fn opened(&self) -> EntryOutcome {
+    pub(crate) fn opened(&self) -> EntryOutcome {
         let partial = OpenPartial {
             file: Arc::clone(&self.file),
             held: Vec::new(),
@@ -93,25 +97,19 @@ impl InPlaceFile {
     }
 }
 
-impl Receiver {
-    /// Whether `--inplace` may write into an existing file. A file with the size and mtime in the sender's `header` may
-    /// be the source itself, through a hard link or another mount, so the entry is written to a new file instead.
-    pub(super) fn may_overwrite(&self, existing: &Existing, header: &EntryHeader) -> bool {
-        self.sync.spec.has(SyncFlag::Inplace)
-            && !is_unchanged(&existing.stat, &existing.parent.as_stored(header, &existing.stat))
-    }
-
+impl Writer {
     /// Writes or opens a file in place. Returns `None` if the entry takes the ordinary path, because there is nothing
     /// to overwrite or the file is unchanged.
-    pub(super) fn write_in_place(
+    pub(crate) fn write_in_place(
         &mut self,
+        cx: &mut Context,
         entry: &Entry<'_>,
         existing: Option<&Existing>,
     ) -> Option<Result<EntryOutcome, EntryError>> {
         if let Some(old) = existing.filter(|_| entry.header.kind == EntryKind::Patched) {
-            self.totals.changes.savings.matched += super::copied_bytes(entry.content);
+            cx.ledger.totals.changes.savings.matched += copied_bytes(entry.content);
             let content = match patched_content(
-                &self.options,
+                &cx.plan,
                 self.reuse.signed.get(entry.name),
                 SmallFile::open(&*old.parent, old.leaf()),
                 entry,
@@ -123,13 +121,13 @@ impl Receiver {
                 EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
             let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
             // The size of a patch says nothing about the file's, so the caller could not make this check.
-            return self.write_in_place(&whole, existing.filter(|old| self.may_overwrite(old, &header)));
+            return self.write_in_place(cx, &whole, existing.filter(|old| may_overwrite(cx, old, &header)));
         }
         let (header, is_object) = (entry.header, entry.header.kind == EntryKind::Object);
-        if !self.sync.spec.has(SyncFlag::Inplace) || !is_object && header.kind != EntryKind::InlineFile {
+        if !cx.plan.update.overwrites() || !is_object && header.kind != EntryKind::InlineFile {
             return None;
         }
-        if let Some(open) = self.sync.in_place.0.get(&header.object).filter(|_| is_object) {
+        if let Some(open) = self.in_place.0.get(&header.object).filter(|_| is_object) {
             return Some(Ok(open.opened()));
         }
         if is_object && (self.objects.is_settled(header.object) || self.is_open(entry)) {
@@ -137,7 +135,7 @@ impl Receiver {
         }
         // The source may have shrunk between its offer and its patch.
         let is_longer = |old: &Existing| {
-            self.would_shorten(old, &header) && !self.shared_inodes.is_overwritten_by_other(&old.stat, entry)
+            would_shorten(cx, old, &header) && !cx.shared_inodes.is_overwritten_by_other(&old.stat, entry)
         };
         if !is_object && existing.is_some_and(is_longer) {
             return Some(Ok(EntryOutcome::Skipped));
@@ -145,163 +143,165 @@ impl Receiver {
         let existing = existing.filter(|existing| {
             // If another entry has kept or written this inode, this entry needs a separate file.
             is_regular(&existing.stat)
-                && !self.shared_inodes.is_claimed_by_other(&existing.stat, entry)
-                && find_unchanged(
-                    &self.options,
-                    &mut self.shared_inodes,
-                    &existing.parent,
-                    existing.leaf(),
-                    entry,
-                )
-                .is_none()
+                && !cx.shared_inodes.is_claimed_by_other(&existing.stat, entry)
+                && find_unchanged(&cx.plan, &mut cx.shared_inodes, &existing.parent, existing.leaf(), entry)
+                    .is_none()
         })?;
-        self.shared_inodes.claim_to_overwrite(&existing.stat, entry, self.policy, &self.attributes);
-        if self.options.dry_run {
+        cx.shared_inodes.claim_to_overwrite(&existing.stat, entry, cx.policy, &cx.attributes);
+        if cx.plan.is_dry_run() {
             return None;
         }
-        Some(self.overwrite(entry, |receiver| {
-            let backed_up = backups::Existing {
-                directory: existing.parent.as_fd(),
-                leaf: existing.leaf(),
-                path: entry.name,
-            };
-            receiver.backups.before_overwrite(backed_up, &existing.stat)?;
-            receiver
-                .open_existing_file(existing, entry)
-                .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
-        }))
+        Some(self.overwrite_file(cx, entry, existing))
     }
 
-    /// Opens a file or device, and writes a small entry into it or leaves it open for the chunks of an object.
-    pub(super) fn overwrite(
+    fn overwrite_file(
         &mut self,
+        cx: &mut Context,
         entry: &Entry<'_>,
-        open: impl FnOnce(&mut Self) -> Result<InPlaceFile, EntryError>,
+        existing: &Existing,
     ) -> Result<EntryOutcome, EntryError> {
-        if self.sync.in_place.0.len() >= self.options.objects_max {
+        self.check_open_files(entry)?;
+        let old =
+            backups::Existing { directory: existing.parent.as_fd(), leaf: existing.leaf(), path: entry.name };
+        self.placer.backups.before_overwrite(old, &existing.stat)?;
+        let open = open_existing_file(cx, existing, entry);
+        self.overwrite(cx, entry, open.map_err(|errno| EntryError::system(errno, WRITE, entry.name))?)
+    }
+
+    /// Fails if no further file may be opened for writing in place.
+    pub(crate) fn check_open_files(&self, entry: &Entry<'_>) -> Result<(), EntryError> {
+        if self.in_place.0.len() >= self.objects.count_max {
             return Err(EntryError::new(ErrorCode::Busy, entry.name, "too many large files are open"));
         }
-        let mut open = open(self)?;
-        if self.sync.spec.has(SyncFlag::WholeFile) {
+        Ok(())
+    }
+
+    /// Writes a small entry into a file or device, or leaves that open for the chunks of an object.
+    pub(crate) fn overwrite(
+        &mut self,
+        cx: &mut Context,
+        entry: &Entry<'_>,
+        mut open: InPlaceFile,
+    ) -> Result<EntryOutcome, EntryError> {
+        if cx.plan.update.rewrites_equal_pages {
             open.compared_bytes = 0;
         }
         if entry.header.kind == EntryKind::Object {
-            return Ok(self.sync.in_place.0.entry(entry.header.object).or_insert(open).opened());
+            return Ok(self.in_place.0.entry(entry.header.object).or_insert(open).opened());
         }
         changed_pages(&open.file, open.compared_bytes, entry.content, 0)
             .try_for_each(|range| write_all(&*open.file, &entry.content[range.clone()], range.start as u64))
-            .and_then(|()| self.complete(&open))
+            .and_then(|()| complete(cx, &open))
             .map(|()| EntryOutcome::Stored(entry.header.size))
             .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
     }
 
-    /// Whether the job has `--append`, and the existing file has more content than its source.
-    pub(super) fn would_shorten(&self, existing: &Existing, header: &EntryHeader) -> bool {
-        let excess = existing.stat.st_size.unsigned_abs().saturating_sub(header.size);
-        self.sync.spec.has(SyncFlag::Append)
-            && is_regular(&existing.stat)
-            && excess > 0
-            && (excess > INCOMPLETE.len() as u64 || !is_incomplete(existing))
+    pub(crate) fn overwritten_bytes(&self, object: u64) -> u64 {
+        self.in_place.0.get(&object).map_or(0, |open| open.compared_bytes)
     }
 
-    fn open_existing_file(&mut self, existing: &Existing, entry: &Entry<'_>) -> Result<InPlaceFile, Errno> {
-        let (file, stat) = open_file(existing)?;
-        let mut open = InPlaceFile::new(file, entry, Some(&stat));
-        // A file that an interrupted `--inplace` has marked is no prefix, so it stays marked until it is complete.
-        if !self.sync.spec.has(SyncFlag::Append) || is_incomplete(existing) {
-            mark_incomplete(&open.file, &stat, existing, &entry.header)?;
-        } else if stat.st_size.unsigned_abs() > entry.header.size {
-            // The file has grown since it was compared, or that comparison used a cached size.
-            return Err(Errno::ESTALE);
-        } else if entry.header.kind == EntryKind::Object {
-            let scratch = scratch_file(&existing.parent, &mut self.names)?;
-            open.appender =
-                Some(Arc::new(Appender::new(Arc::clone(&open.file), stat, entry.header.size, scratch)));
-        }
-        if stat.st_mode & 0o6000 != 0 {
-            // A privileged process would keep the set-ID bits while it writes a peer's content.
-            change_mode(&*open.file, stat.st_mode & 0o1777)?;
-        }
-        Ok(open)
+    pub(crate) fn compares_only_in_place(&self, cx: &Context, object: u64) -> bool {
+        self.in_place.0.get(&object).is_some_and(|open| open.is_device || !cx.plan.reuse.baselines)
     }
 
-    /// The length of the old content that an object overwrites, and with which its pages are compared.
-    #[must_use]
-    pub fn overwritten_bytes(&self, object: u64) -> u64 {
-        self.sync.in_place.0.get(&object).map_or(0, |open| open.compared_bytes)
+    pub(crate) fn appender(&self, object: u64) -> Option<Arc<Appender>> {
+        self.in_place.0.get(&object)?.appender.clone()
     }
 
-    /// Whether an object is compared with its old content only at equal offsets. Data does not move in a volume, and
-    /// a search for it does not pay on a fast path.
-    #[must_use]
-    pub fn compares_only_in_place(&self, object: u64) -> bool {
-        self.sync.in_place.0.get(&object).is_some_and(|open| open.is_device || !self.options.baselines)
-    }
-
-    /// The appender of an open object, if it has one. All writes to the object must then go through it.
-    #[must_use]
-    pub fn appender(&self, object: u64) -> Option<Arc<Appender>> {
-        self.sync.in_place.0.get(&object)?.appender.clone()
-    }
-
-    /// Writes what the appender of an object has held back. Call this when all chunks have arrived.
-    ///
-    /// # Errors
-    /// [`TreeError::Entry`] if the write fails.
-    pub fn complete_append(&self, object: u64) -> Result<(), TreeError> {
-        let Some(InPlaceFile { appender: Some(appender), path, .. }) = self.sync.in_place.0.get(&object)
-        else {
+    pub(crate) fn complete_append(&self, object: u64) -> Result<(), TreeError> {
+        let Some(InPlaceFile { appender: Some(appender), path, .. }) = self.in_place.0.get(&object) else {
             return Ok(());
         };
         appender.complete().map_err(|errno| error(EntryError::system(errno, WRITE, path), path, Some(object)))
     }
 
-    /// Sets the metadata of a file whose content is complete, and makes it durable.
-    fn complete(&mut self, open: &InPlaceFile) -> Result<(), Errno> {
-        if !open.is_device {
-            if open.header.kind == EntryKind::Object {
-                // A large file is written in any order, so its mark must outlast all writes on the disk.
-                sync_shared(&open.file, None)?;
-            }
-            if self.sync.spec.has(SyncFlag::Sparse) {
-                match punch_zero_pages(&open.file, open.header.size) {
-                    // The file system has no holes.
-                    Ok(()) | Err(Errno::EOPNOTSUPP) => {}
-                    Err(errno) => return Err(errno),
-                }
-            }
-            ftruncate(&open.file, open.header.size as i64)?;
-        }
-        // The new time must not reach the disk before the content, or a crash would leave a file that looks unchanged.
-        sync_shared(&open.file, None)?;
-        if !open.is_device {
-            self.attributes.apply(&*open.file, &open.extra, &open.path);
-            let unset = self.policy.finish_private(&open.file, &open.header)?;
-            self.attributes.restore_capability(&*open.file, &open.extra);
-            atime::set(&*open.file, &open.extra);
-            self.directories.volumes.refused.add(unset, &open.path);
-        }
-        Ok(())
-    }
-
     /// Completes an object. Returns `None` if it is not written in place.
-    pub(crate) fn commit_in_place(&mut self, object: u64) -> Option<Result<(), TreeError>> {
-        let open = self.sync.in_place.0.remove(&object)?;
-        if let Err(errno) = self.complete(&open) {
-            self.totals.failed += 1;
-            self.errors += 1;
+    pub(crate) fn commit_in_place(&mut self, cx: &mut Context, object: u64) -> Option<Result<(), TreeError>> {
+        let open = self.in_place.0.remove(&object)?;
+        if let Err(errno) = complete(cx, &open) {
+            cx.ledger.totals.failed += 1;
+            cx.ledger.errors += 1;
             return Some(Err(error(EntryError::system(errno, WRITE, &open.path), &open.path, Some(object))));
         }
         self.objects.settle(object);
-        self.waiting.settle(&open.path, None);
-        self.totals.objects += 1;
-        self.totals.bytes += open.header.size;
+        self.placer.waiting.settle(&open.path, None);
+        cx.ledger.totals.objects += 1;
+        cx.ledger.totals.bytes += open.header.size;
         Some(Ok(()))
     }
 }
 
+/// Whether `--inplace` may write into an existing file. A file with the size and mtime in the sender's `header` may
+/// be the source itself, through a hard link or another mount, so the entry is written to a new file instead.
+pub(crate) fn may_overwrite(cx: &Context, existing: &Existing, header: &EntryHeader) -> bool {
+    cx.plan.update.overwrites()
+        && !is_unchanged(&existing.stat, &existing.parent.as_stored(header, &existing.stat))
+}
+
+/// Whether the job has `--append`, and the existing file has more content than its source.
+pub(crate) fn would_shorten(cx: &Context, existing: &Existing, header: &EntryHeader) -> bool {
+    let excess = existing.stat.st_size.unsigned_abs().saturating_sub(header.size);
+    cx.plan.update.appends
+        && is_regular(&existing.stat)
+        && excess > 0
+        && (excess > INCOMPLETE.len() as u64 || !is_incomplete(existing))
+}
+
+fn open_existing_file(
+    cx: &mut Context,
+    existing: &Existing,
+    entry: &Entry<'_>,
+) -> Result<InPlaceFile, Errno> {
+    let (file, stat) = open_file(existing)?;
+    let mut open = InPlaceFile::new(file, entry, Some(&stat));
+    // A file that an interrupted `--inplace` has marked is no prefix, so it stays marked until it is complete.
+    if !cx.plan.update.appends || is_incomplete(existing) {
+        mark_incomplete(&open.file, &stat, existing, &entry.header)?;
+    } else if stat.st_size.unsigned_abs() > entry.header.size {
+        // The file has grown since it was compared, or that comparison used a cached size.
+        return Err(Errno::ESTALE);
+    } else if entry.header.kind == EntryKind::Object {
+        let scratch = scratch_file(&existing.parent, &mut cx.names)?;
+        open.appender =
+            Some(Arc::new(Appender::new(Arc::clone(&open.file), stat, entry.header.size, scratch)));
+    }
+    if stat.st_mode & 0o6000 != 0 {
+        // A privileged process would keep the set-ID bits while it writes a peer's content.
+        change_mode(&*open.file, stat.st_mode & 0o1777)?;
+    }
+    Ok(open)
+}
+
+/// Sets the metadata of a file whose content is complete, and makes it durable.
+fn complete(cx: &mut Context, open: &InPlaceFile) -> Result<(), Errno> {
+    if !open.is_device {
+        if open.header.kind == EntryKind::Object {
+            // A large file is written in any order, so its mark must outlast all writes on the disk.
+            sync_shared(&open.file, None)?;
+        }
+        if cx.plan.update.punches_holes {
+            match punch_zero_pages(&open.file, open.header.size) {
+                // The file system has no holes.
+                Ok(()) | Err(Errno::EOPNOTSUPP) => {}
+                Err(errno) => return Err(errno),
+            }
+        }
+        ftruncate(&open.file, open.header.size as i64)?;
+    }
+    // The new time must not reach the disk before the content, or a crash would leave a file that looks unchanged.
+    sync_shared(&open.file, None)?;
+    if !open.is_device {
+        cx.attributes.apply(&*open.file, &open.extra, &open.path);
+        let unset = cx.policy.finish_private(&open.file, &open.header)?;
+        cx.attributes.restore_capability(&*open.file, &open.extra);
+        atime::set(&*open.file, &open.extra);
+        cx.tree.directories.volumes.refused.add(unset, &open.path);
+    }
+    Ok(())
+}
+
 /// Whether an interrupted job has left a regular file partly overwritten.
-pub(super) fn is_incomplete(existing: &Existing) -> bool {
+pub(crate) fn is_incomplete(existing: &Existing) -> bool {
     let mut tail = [0; INCOMPLETE.len()];
     let offset = existing.stat.st_size - INCOMPLETE.len() as i64;
     offset >= 0

@@ -1,12 +1,14 @@
 //! The listed paths of one source, from `--files-from` or `--relative`. They are sorted so that the paths below each
 //! directory form a range, which lets the walk treat the list as a tree.
 use std::cmp::Ordering;
+use std::fmt::Debug;
 use std::ops::Range;
 
 use dwcp_abi::wire::{ListRecord, list_records};
 
-use crate::paths::beneath::{self, Links};
-use crate::paths::temp_name::Escaped;
+use super::beneath;
+use super::beneath::Links;
+use super::temp_name::Escaped;
 
 /// The sorted paths.
 #[derive(Debug, Default)]

@@ -1,0 +1,305 @@
+//! The receiver's policies.
+use std::fmt::Debug;
+
+use crate::digest::DigestKind;
+
+/// The policies of one receiver.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Policies {
+    pub(crate) run: Run,
+    /// The digest that verifies packs and objects.
+    pub(crate) digest_kind: DigestKind,
+    /// The peer may write but not read, so it must learn nothing about existing files.
+    pub(crate) hides_destination: bool,
+    /// Each entry is compared with the destination before it is written, and may be declined.
+    pub(crate) inspects_entries: bool,
+    pub(crate) quick_check: QuickCheck,
+    pub(crate) update: UpdatePolicy,
+    pub(crate) naming: NamingPolicy,
+    pub(crate) metadata: MetadataPolicy,
+    pub(crate) reuse: ReusePolicy,
+    pub(crate) space: SpacePolicy,
+    pub(crate) deletion: DeletionPolicy,
+    pub(crate) report: ReportPolicy,
+}
+
+/// What the receiver does with the entries.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Run {
+    #[default]
+    Write,
+    /// It changes nothing, and only counts and lists the changes.
+    Simulate,
+    /// It reports them without looking at the destination.
+    List,
+}
+
+/// Decides whether an existing file already is the entry.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct QuickCheck {
+    pub(crate) method: Comparison,
+    /// Times are equal if their seconds differ by at most this much. `None` compares nanoseconds.
+    pub(crate) window_s: Option<u64>,
+    /// The start of the first attempt. A later file with the entry's size and mtime comes from this job.
+    pub(crate) placed_since: Option<(i64, i64)>,
+    /// A matching file with other names is replaced if it needs another mtime, because those may be a snapshot.
+    pub(crate) spares_shared_times: bool,
+}
+
+/// What must be equal.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Comparison {
+    /// No file is kept.
+    #[default]
+    Off,
+    SizeAndTime,
+    Size,
+    Content,
+    /// The caller verifies content and tracks the written ranges, so partial files have no resume map. It offers
+    /// the files that stay.
+    ByCaller,
+}
+
+/// Which entries are written, and how.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct UpdatePolicy {
+    /// Missing entries are created.
+    pub(crate) creates: bool,
+    pub(crate) on_existing: OnExisting,
+    pub(crate) writing: Writing,
+    /// An existing file is written only if it is shorter, and then in order.
+    pub(crate) appends: bool,
+    /// A write in place does not compare the old content first.
+    pub(crate) rewrites_equal_pages: bool,
+    /// A write in place turns pages of zeros into holes.
+    pub(crate) punches_holes: bool,
+    /// A file whose source has changed while it was read is committed.
+    pub(crate) accepts_changed: bool,
+    pub(crate) skips_unsafe_links: bool,
+    /// A device is skipped with a notice, because it cannot be created.
+    pub(crate) skips_devices: bool,
+    /// The peer has the right to write into a block device.
+    pub(crate) may_write_volumes: bool,
+    /// Any entry is written to the block device that has its name, and no device is replaced.
+    pub(crate) writes_all_volumes: bool,
+    pub(crate) basis: BasisUse,
+    /// The sender removes its files when the job has succeeded.
+    pub(crate) is_only_copy: bool,
+}
+
+/// What happens to an existing entry that differs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum OnExisting {
+    #[default]
+    Replace,
+    ReplaceUnlessNewer,
+    Keep,
+}
+
+/// How an existing file gets its new content.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Writing {
+    /// A complete file replaces it.
+    #[default]
+    NewFile,
+    InPlace,
+}
+
+/// What happens to an entry that another directory of the receiver has unchanged.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum BasisUse {
+    #[default]
+    Link,
+    Omit,
+    Copy,
+}
+
+/// When a complete entry gets its final name.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct NamingPolicy {
+    /// The entry that has the name is backed up first.
+    pub(crate) backs_up: bool,
+    pub(crate) at_end: bool,
+    /// Entries take turns in the order in which the sender has listed them.
+    pub(crate) in_order: bool,
+}
+
+/// The types and the metadata that are preserved.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct MetadataPolicy {
+    pub(crate) owner: bool,
+    pub(crate) group: bool,
+    /// Under another owner, these bits would run a program as an unintended user.
+    pub(crate) set_id_bits: bool,
+    /// The set-ID bits that `--chmod` may add.
+    pub(crate) granted_set_id_bits: u32,
+    /// Any group is tried, whatever the capabilities.
+    pub(crate) assumes_privilege: bool,
+    /// The owner, the group, these bits and the type go into the attributes of `--fake-super`.
+    pub(crate) is_faked: bool,
+    /// The sender attaches no names of users and groups.
+    pub(crate) numeric_ids: bool,
+    pub(crate) hard_links: bool,
+    pub(crate) xattrs: bool,
+    pub(crate) acls: bool,
+    /// Extended attributes include `security.capability` and `trusted.*`.
+    pub(crate) file_capabilities: bool,
+    /// They include `trusted.*` and labels such as `security.selinux`.
+    pub(crate) labels: bool,
+    pub(crate) devices: bool,
+    pub(crate) specials: bool,
+    /// A file that keeps its mode still follows the source in being executable.
+    pub(crate) executability: bool,
+    /// An existing destination gets the metadata of the directory whose contents are sent.
+    pub(crate) of_destination: bool,
+    pub(crate) rules: MetadataRules,
+}
+
+/// The exceptions to preserving modes and times.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct MetadataRules {
+    pub(crate) omits_times: bool,
+    pub(crate) omits_directory_times: bool,
+    pub(crate) omits_link_times: bool,
+    /// Existing entries keep their mode, and new ones get the source's mode less the umask.
+    pub(crate) keeps_modes: bool,
+    /// A file whose content stays may keep the set-ID bits that it has.
+    pub(crate) keeps_set_id_bits: bool,
+    /// A directory gets its set-ID bits, which grant no privilege.
+    pub(crate) sets_all_directory_bits: bool,
+}
+
+/// The use of data that the receiver has.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ReusePolicy {
+    /// Large files get baselines for deltas.
+    pub(crate) baselines: bool,
+    /// The sender gets the signatures of old small files, and may send deltas.
+    pub(crate) patches: bool,
+    /// A file may be moved, or copied from another entry of the job.
+    pub(crate) moves_and_copies: bool,
+}
+
+/// The reaction to a disk that fills up.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SpacePolicy {
+    /// An object may wait until others are complete.
+    pub(crate) postpones_objects: bool,
+    /// The job does not wait for space, so its partial files and those of earlier runs give way.
+    pub(crate) gives_up_partial_files: bool,
+}
+
+/// What is deleted.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DeletionPolicy {
+    /// Entries that the source does not have, after everything else has arrived.
+    pub(crate) extraneous: bool,
+    /// A non-empty directory whose name an entry needs.
+    pub(crate) obstacles: bool,
+    /// The contents of such a directory, even if the entry is declined.
+    pub(crate) declined_obstacles: bool,
+    /// Listed paths that the source does not have.
+    pub(crate) missing_paths: bool,
+    /// Mount points inside the named directories stay, and that is no failure.
+    pub(crate) stays_on_file_systems: bool,
+    pub(crate) ignores_errors: bool,
+    /// If more entries than this would be deleted, none is.
+    pub(crate) limit: Option<u64>,
+}
+
+/// What the job's owner learns.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ReportPolicy {
+    pub(crate) summary: bool,
+    /// An item for each change.
+    pub(crate) changes: bool,
+    /// An item or a remark for each entry that stays.
+    pub(crate) unchanged: bool,
+    /// The numbers of created, replaced and updated entries. Other jobs do not pay for the comparison.
+    pub(crate) counts: bool,
+    /// A note if the job writes files again that look unchanged.
+    pub(crate) resent_files: bool,
+}
+
+impl Policies {
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.run != Run::Write
+    }
+
+    /// Whether a dry run must not look at the destination.
+    pub(crate) fn is_blind(&self) -> bool {
+        self.is_dry_run() && self.hides_destination
+    }
+
+    /// The same policies for an entry that is written whatever has its name.
+    pub(crate) fn without_comparison(self) -> Self {
+        let quick_check = QuickCheck { method: Comparison::Off, placed_since: None, ..self.quick_check };
+        Self { quick_check, reuse: ReusePolicy { patches: false, ..self.reuse }, ..self }
+    }
+}
+
+impl QuickCheck {
+    /// Whether the status of a file decides.
+    pub(crate) fn uses_status(&self) -> bool {
+        matches!(self.method, Comparison::SizeAndTime | Comparison::Size)
+    }
+
+    pub(crate) fn ignores_times(&self) -> bool {
+        self.method == Comparison::Size
+    }
+
+    pub(crate) fn reads_content(&self) -> bool {
+        self.method == Comparison::Content
+    }
+
+    pub(crate) fn is_by_caller(&self) -> bool {
+        self.method == Comparison::ByCaller
+    }
+
+    /// Whether an existing file may make an entry unnecessary.
+    pub(crate) fn may_keep_files(&self) -> bool {
+        self.uses_status() || self.reads_content() || self.placed_since.is_some()
+    }
+
+    /// Whether two times, in seconds and nanoseconds, count as equal.
+    pub(crate) fn is_same_time(&self, one: (i64, i64), other: (i64, i64)) -> bool {
+        self.window_s.map_or(one == other, |window| one.0.abs_diff(other.0) <= window)
+    }
+}
+
+impl UpdatePolicy {
+    pub(crate) fn keeps_existing(&self) -> bool {
+        self.on_existing == OnExisting::Keep
+    }
+
+    pub(crate) fn overwrites(&self) -> bool {
+        self.writing != Writing::NewFile
+    }
+
+    pub(crate) fn writes_files(&self) -> bool {
+        self.creates || !self.keeps_existing()
+    }
+
+    /// Whether a file that differs may still be left alone.
+    pub(crate) fn may_decline(&self) -> bool {
+        !self.creates || self.on_existing != OnExisting::Replace || self.appends
+    }
+}
+
+impl BasisUse {
+    /// The option, for messages.
+    pub(crate) const fn option(self) -> &'static str {
+        match self {
+            Self::Link => "--link-dest",
+            Self::Omit => "--compare-dest",
+            Self::Copy => "--copy-dest",
+        }
+    }
+}
+
+impl NamingPolicy {
+    /// Whether an entry may get its final name at its turn without a further step.
+    pub(crate) fn is_plain(self) -> bool {
+        !self.backs_up && !self.at_end
+    }
+}

@@ -1,0 +1,178 @@
+//! The receiver's accounts: the totals, the failures that forbid deletions, and the report.
+use std::collections::HashSet;
+use std::fmt::Debug;
+use std::hash::{BuildHasher as _, RandomState};
+
+use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, ItemAction, ItemKind, NodeKind, RemarkKind, ReportRecord};
+use dwcp_outcome::{Cause, CauseKind, Notes};
+
+use super::receiver::{Totals, error};
+use super::resources::Resources;
+use super::sync::details::copied_bytes;
+use super::sync::itemize::{is_file, item, item_kind};
+use super::sync::itemize_links::LinkChanges;
+use super::write::special;
+use super::write::write_entry::EntryOutcome;
+use crate::error::{EntryError, Failure, Failures, TreeError};
+use crate::policies::Policies;
+use crate::report::Report;
+
+/// The accounts of one attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    pub(super) plan: Policies,
+    pub(super) totals: Totals,
+    /// The number of failures that forbid deletion, because the source may have entries that did not arrive.
+    pub(super) errors: u64,
+    /// One of those failures forbids deletion even with `--ignore-errors`.
+    pub(super) is_deletion_barred: bool,
+    /// The first entry that failed for lack of space.
+    pub(super) no_space: Option<Failure>,
+    /// Failures that the end of the job reports.
+    pub(super) late_failures: Failures,
+    pub(super) report: Report,
+    pub(super) link_changes: LinkChanges,
+    /// The number of files whose source changed while it was read.
+    pub(super) changed_sources: u64,
+    /// Hashes of recently counted names, because a pack can arrive twice.
+    counted: HashSet<u64>,
+    hasher: RandomState,
+}
+
+impl Ledger {
+    pub(super) fn new(plan: Policies, notes: Notes, resources: &mut Resources) -> Self {
+        let mut ledger = Self { plan, ..Self::default() };
+        ledger.totals.changes.notes = notes;
+        ledger.totals.changes.hides_names = plan.hides_destination;
+        ledger.totals.changes.records_deletions = plan.report.changes;
+        ledger.report.detailed_attempt = resources.report_format.detailed_attempt;
+        ledger.report.has_text_failures = resources.report_format.has_text_failures;
+        resources.report.take().into_iter().for_each(|file| ledger.report.write_to(file));
+        resources.state.iter().for_each(|state| ledger.link_changes.spill_to(state));
+        ledger
+    }
+
+    /// Adds a note to the job's result.
+    pub(crate) fn note(&mut self, kind: CauseKind, reason: &str) {
+        self.totals.changes.notes.add(kind, reason);
+    }
+
+    pub(crate) fn note_no_space(&mut self, failures: &[Failure]) {
+        if self.no_space.is_none() {
+            self.no_space = failures.iter().find(|failure| failure.code == ErrorCode::NoSpace).cloned();
+        }
+    }
+
+    /// Counts the failures of a check that forbids deletions even with `--ignore-errors`.
+    pub(crate) fn bar_deletion(&mut self, failures: u64) {
+        self.errors += failures;
+        self.is_deletion_barred |= failures > 0;
+    }
+
+    /// The number of failures that forbid deletions. `pending` is the number that are not yet in `errors`.
+    pub(crate) fn errors_against_deletion(&self, pending: u64) -> u64 {
+        if self.plan.deletion.ignores_errors { self.is_deletion_barred.into() } else { self.errors + pending }
+    }
+
+    /// Records the failure of a file that the sender takes for received.
+    pub(crate) fn fail_late(
+        &mut self,
+        entry_error: EntryError,
+        path: &[u8],
+        failures: &mut Failures,
+    ) -> Result<(), TreeError> {
+        if entry_error.stops_job {
+            return Err(error(entry_error, path, None));
+        }
+        failures.push(entry_error.of(path, None));
+        self.errors += 1;
+        self.totals.failed += 1;
+        Ok(())
+    }
+
+    /// Adds an entry to the summary, once.
+    pub(crate) fn add_to_summary(&mut self, entry: &Entry<'_>) {
+        if self.counted.len() >= COUNTED_MAX {
+            self.counted.clear();
+        }
+        let is_counted = self.plan.report.summary && entry.header.kind != EntryKind::DirectoryFinal;
+        if !is_counted || !self.counted.insert(self.hasher.hash_one(entry.name)) {
+            return;
+        }
+        let summary = &mut self.report.summary;
+        *match item_kind(entry) {
+            ItemKind::File => &mut summary.files,
+            ItemKind::Directory => &mut summary.directories,
+            ItemKind::Symlink => &mut summary.symlinks,
+            ItemKind::Device | ItemKind::Special => &mut summary.specials,
+        } += 1;
+        if is_file(entry) || entry.header.kind == EntryKind::Symlink {
+            summary.total_bytes = summary.total_bytes.saturating_add(entry.header.size);
+        }
+    }
+
+    /// Completes the report. `errors` is the number of failures, including the one for exceeding `--max-delete`.
+    pub(crate) fn close_report(&mut self, errors: u64) {
+        let (report, changes) = (&mut self.report, &mut self.totals.changes);
+        report.extend(&std::mem::take(&mut changes.deletion_records));
+        report.summary.is_truncated |= changes.lacks_deletion_records;
+        report.summary.errors = errors.saturating_sub(report.summary.is_over_max_delete.into());
+        report.close();
+    }
+
+    pub(crate) fn report_skipped(&mut self, entry: &Entry<'_>, kind: ItemKind) {
+        let skipped = dwcp_abi::wire::ReportItem { kind, ..item(ItemAction::Skipped, entry) };
+        self.report.push(&ReportRecord::Item(skipped));
+    }
+
+    pub(crate) fn report_failure(&mut self, cause: &Cause) {
+        self.report.push_failure(cause);
+    }
+
+    pub(crate) fn report_matched(&mut self, bytes: u64) {
+        self.report.matched_bytes = self.report.matched_bytes.saturating_add(bytes);
+    }
+
+    pub(crate) fn report_completed(&mut self, path: &[u8]) {
+        if self.plan.report.changes {
+            self.report.push_remark(RemarkKind::Completed, path);
+            // No further pack may arrive to flush the report.
+            self.report.flush();
+        }
+    }
+
+    /// Reports the exact type of a listed device or special file.
+    pub(crate) fn report_node_kind(&mut self, entry: &Entry<'_>) {
+        let remark = match special::node(entry.extra).map(|node| node.kind) {
+            Some(NodeKind::Fifo) => RemarkKind::Fifo,
+            Some(NodeKind::Socket) => RemarkKind::Socket,
+            Some(NodeKind::Character) => RemarkKind::CharacterDevice,
+            Some(NodeKind::Block) => RemarkKind::BlockDevice,
+            None => return,
+        };
+        self.report.push_remark(remark, entry.name);
+    }
+
+    /// Reports where the content of a transferred file comes from.
+    pub(crate) fn report_content(&mut self, entry: &Entry<'_>, outcome: &EntryOutcome) {
+        if matches!(outcome, EntryOutcome::Opened(_)) && self.plan.report.changes {
+            self.report.push_remark(RemarkKind::Started, entry.name);
+        } else if matches!(outcome, EntryOutcome::Copied) {
+            self.report_matched(entry.header.size);
+        } else if entry.header.kind == EntryKind::Patched {
+            self.report_matched(copied_bytes(entry.content));
+        }
+    }
+
+    /// For `-ii`: reports an entry that the destination or a basis had already.
+    pub(crate) fn report_unchanged(&mut self, entry: &Entry<'_>, action: ItemAction) {
+        // The command announces a new destination even if a basis has the same directory.
+        let is_new_root = entry.name.is_empty() && action == ItemAction::Created && self.report.is_detailed();
+        if is_new_root || self.plan.report.unchanged {
+            self.report.push(&ReportRecord::Item(item(action, entry)));
+        }
+    }
+}
+
+/// The capacity of a hash table with 2²⁰ buckets, which takes 9 MB.
+const COUNTED_MAX: usize = 7 << 17;

@@ -1,0 +1,82 @@
+//! What a driver provides for one attempt besides its plan: directories, files and times.
+use std::fmt::Debug;
+use std::fs::File;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use super::deletion::backups::BackupDir;
+use crate::destination::target::Root;
+use crate::metadata::capabilities::Capability;
+use crate::metadata::may_chown;
+use crate::plan::Capabilities;
+
+/// The default suits a first attempt that keeps no state.
+#[derive(Debug, Default)]
+pub struct Resources {
+    /// Distinguishes this job's temporary files from those of other jobs, and is the same in every attempt.
+    pub tag: [u8; 8],
+    /// Takes the records that exceed their memory limit, and large files for a destination that needs a spool.
+    pub state: Option<PathBuf>,
+    /// The start of the first attempt, in seconds and nanoseconds since 1970, if there was an earlier one.
+    pub placed_since: Option<(i64, i64)>,
+    /// Partial files of other jobs that were last changed before this time are removed when they are found.
+    pub abandoned_before: Option<SystemTime>,
+    /// A deletion also removes this user's temporary files of ended jobs if they are older than this.
+    pub superseded_before: Option<SystemTime>,
+    /// An entry for one of these mount points, which are relative to the destination, stops the job.
+    pub missing_mounts: Vec<Vec<u8>>,
+    /// An earlier attempt of a fetch has put a symbolic link in the destination's place.
+    pub is_destination_link: bool,
+    /// The directory of `--backup-dir`.
+    pub backup_dir: Option<BackupDir>,
+    /// As in [`BackupDir`], for backups beside their originals.
+    pub backup_journal: PathBuf,
+    /// The directories of [`crate::SyncSpec::link_dest`].
+    pub bases: Vec<Root>,
+    /// The directory of `--temp-dir`.
+    pub temp_dir: Option<Root>,
+    /// The report is appended to this file.
+    pub report: Option<File>,
+    /// What the report's reader understands.
+    pub report_format: ReportFormat,
+    /// Carries the change counts to the next attempt. `--max-delete` adds a file with [`crate::DELETIONS_EXTENSION`].
+    pub counts: Option<PathBuf>,
+    /// The limits on memory and open files.
+    pub limits: ReceiverLimits,
+}
+
+/// The optional records of a report.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ReportFormat {
+    /// The number of this attempt, if the reader understands failures, matched bytes and remarks.
+    pub detailed_attempt: Option<u32>,
+    /// The reader needs failures as text.
+    pub has_text_failures: bool,
+}
+
+/// The limits of a receiver.
+#[derive(Debug, Clone, Copy)]
+pub struct ReceiverLimits {
+    /// The limit on open objects; further ones are refused.
+    pub objects_max: usize,
+    /// The number of directories that are kept open.
+    pub directories_max: usize,
+    /// Bytes of memory for directories' final metadata. The rest spills to a file.
+    pub dir_metadata_memory_max: u32,
+    /// The number of received names that are held in memory. The others spill to a file.
+    pub names_max: usize,
+}
+
+impl Default for ReceiverLimits {
+    fn default() -> Self {
+        Self { objects_max: 256, directories_max: 32, dir_metadata_memory_max: 16 << 20, names_max: 1 << 19 }
+    }
+}
+
+impl Capabilities {
+    /// Those of this process.
+    #[must_use]
+    pub fn of_process() -> Self {
+        Self { changes_owners: may_chown(), creates_devices: Capability::Mknod.is_held() }
+    }
+}
