@@ -16,7 +16,7 @@ pub(crate) fn deduct(context: &Context, request: &mut SafeguardedRequest, first:
     let rest = limit.saturating_sub(deleted);
     if rest < limit {
         context.note(&format!(
-            "dwcp: --delete-before has left {rest} of --max-delete={limit} for the main transfer"
+            "dwcp: the early deletion has left {rest} of --max-delete={limit} for the main transfer"
         ));
     }
     request.safeguards.max_delete = Some(rest);

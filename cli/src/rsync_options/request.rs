@@ -278,7 +278,12 @@ fn plain_filters(rules: &[SyncRule]) -> Option<Vec<Filter>> {
 
 /// The first transfer of `--delete-before`, which deletes and changes nothing else. A dry run needs none.
 pub(crate) fn deletion_pass(settings: &Settings, request: &SafeguardedRequest) -> Option<SafeguardedRequest> {
-    if !settings.has(Opt::DeleteBefore) || !request.options.delete || request.options.dry_run {
+    settings.has(Opt::DeleteBefore).then(|| only_deleting(request))?
+}
+
+/// A transfer that makes only the deletions of `request`, if that makes any.
+pub(crate) fn only_deleting(request: &SafeguardedRequest) -> Option<SafeguardedRequest> {
+    if !request.options.delete || request.options.dry_run {
         return None;
     }
     let mut pass = request.clone();

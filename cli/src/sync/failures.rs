@@ -193,6 +193,15 @@ fn errno_of(cause: &Cause) -> Option<Errno> {
     errno.or((cause.kind == CauseKind::NoSpace).then_some(Errno::ENOSPC))
 }
 
+/// Whether a transfer has failed for lack of space, and for no other reason that it has reported.
+pub(super) fn only_lacks_space(transfer: &Transfer) -> bool {
+    let failures = of(transfer);
+    // The line that counts the unnamed failures has no path.
+    let is_other =
+        |failure: &Failure| failure.path.is_some() && !failure.is_left_out && !failure.is_lack_of_space();
+    failures.iter().any(Failure::is_lack_of_space) && !failures.iter().any(is_other)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

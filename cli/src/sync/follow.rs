@@ -2,7 +2,10 @@
 use std::time::Duration;
 
 use dwcp_api::client::{Client, TransferEvent};
-use dwcp_api::{DetailedReport, SafeguardedRequest, SyncFlag, Transfer, TransferId, TransferState};
+use dwcp_api::{
+    CauseKind, DetailedReport, ItemAction, ReportItem, SafeguardedRequest, SyncFlag, Transfer, TransferId,
+    TransferState,
+};
 use tokio::time::Instant;
 
 use super::causes;
@@ -26,6 +29,15 @@ pub(super) struct Following<'a> {
     pub(super) keeps_partial: bool,
     /// The transfer is stopped at this time, as by an interrupt.
     pub(super) stop_at: Option<Instant>,
+    /// This transfer runs once if the followed one waits for space.
+    pub(super) when_full: Option<&'a SafeguardedRequest>,
+}
+
+impl Following<'_> {
+    /// How a transfer is followed that only prepares this one.
+    pub(super) fn silently(self) -> Self {
+        Self { stop_at: self.stop_at, ..Self::default() }
+    }
 }
 
 /// A transfer that has ended.
@@ -44,6 +56,20 @@ impl Ended {
     ) -> Result<Self, CliError> {
         let id = transfer.id;
         Self::with_report(transfer, request, async { Ok(client.detailed_report(id).await?) }).await
+    }
+
+    /// Adds the changes that a transfer has reported which made room for this one.
+    pub(super) fn add_deletions(&mut self, deletion: Self) {
+        if let Some((changes, mut early)) = self.transfer.changes.as_mut().zip(deletion.transfer.changes) {
+            changes.deleted = changes.deleted.saturating_add(early.deleted);
+            changes.names.append(&mut early.names);
+        }
+        if let Some((report, early)) = self.report.as_mut().zip(deletion.report) {
+            // That transfer leaves the other entries alone, so its items about them say nothing.
+            let is_change =
+                |item: &ReportItem| item.action != ItemAction::Updated || !item.changes.is_empty();
+            report.items.splice(..0, early.items.into_iter().filter(is_change));
+        }
     }
 
     async fn with_report(
@@ -81,6 +107,7 @@ pub(super) async fn run(
         (tokio::time::interval(TICK), Some(Instant::now()), None);
     let mut tail = Tail::default();
     let mut latest = None;
+    let mut deletion = None;
     let mut loss_check = LossCheck::default();
     let started = Instant::now();
     let failure = loop {
@@ -88,7 +115,9 @@ pub(super) async fn run(
             report = reports.recv() => match report {
                 Some(Ok(Some(TransferEvent::Finished(transfer)))) => {
                     display.clear();
-                    return Ended::with_report(*transfer, request, route.report(id)).await;
+                    let mut ended = Ended::with_report(*transfer, request, route.report(id)).await?;
+                    deletion.into_iter().for_each(|deletion| ended.add_deletions(deletion));
+                    return Ok(ended);
                 }
                 Some(Ok(Some(TransferEvent::Progress(transfer)))) => {
                     let is_moving = matches!(transfer.state, TransferState::Running | TransferState::Finishing);
@@ -102,6 +131,13 @@ pub(super) async fn run(
                     // A temporary node prints this note itself.
                     if !matches!(route, Route::Temporary(_)) {
                         loss_check.handle_progress(context, &display, &transfer).await;
+                    }
+                    let is_full = transfer.cause.as_ref().is_some_and(|cause| cause.kind == CauseKind::NoSpace);
+                    if let Some(pass) = following.when_full.filter(|_| is_full && deletion.is_none()) {
+                        match Box::pin(run(route, pass, following.silently())).await {
+                            Ok(ended) => deletion = Some(ended),
+                            Err(failure) => break failure,
+                        }
                     }
                     latest = Some(transfer);
                 }

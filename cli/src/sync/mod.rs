@@ -25,6 +25,7 @@ mod old_args;
 mod outcome;
 mod places;
 mod remote_list;
+mod room;
 mod route;
 mod stats;
 mod stop_time;
@@ -107,7 +108,8 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
         )));
     }
     let destination = operands.destination.clone();
-    let local_destination = operands.host.is_none().then(|| OsString::from_vec(operands.destination.clone()));
+    let is_local = operands.host.is_none();
+    let local_destination = is_local.then(|| OsString::from_vec(operands.destination.clone()));
     let peer = configured_peer(context, operands.host.as_ref()).await?;
     if arguments.detach && (peer.is_none() || settings.has(Opt::DeleteBefore)) {
         return Err(CliError::usage(
@@ -134,7 +136,7 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
             Ok(()) if arguments.detach => watch::store(route.context(), &request).await,
             Ok(()) => {
                 watch::run(&route, request, async |request| {
-                    run_once(&route, request, settings, &printer, stop_at).await
+                    run_once(&route, request, settings, &printer, stop_at, is_local).await
                 })
                 .await
             }
@@ -142,7 +144,7 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
     } else if arguments.detach {
         detach(route.context(), request).await
     } else {
-        run_once(&route, request, settings, &printer, stop_at).await
+        run_once(&route, request, settings, &printer, stop_at, is_local).await
     };
     route.close().await;
     result
@@ -172,6 +174,7 @@ async fn run_once(
     settings: &Settings,
     printer: &Printer,
     stop_at: Option<Instant>,
+    is_local: bool,
 ) -> Result<Code, CliError> {
     let context = route.context();
     let following = Following {
@@ -180,13 +183,13 @@ async fn run_once(
         shows_progress: printer.shows_progress(),
         keeps_partial: settings.has(Opt::Partial),
         stop_at,
+        when_full: None,
     };
     let mut deleted = Vec::new();
     let mut own_failures = Vec::new();
     if let Some(pass) = deletion_pass(settings, &request) {
         // The main transfer meets the same failures, and reports them.
-        let Ended { transfer, report } =
-            many_sources::run(route, &pass, Following { stop_at, ..Following::default() }).await?;
+        let Ended { transfer, report } = many_sources::run(route, &pass, following.silently()).await?;
         deletion_limit::deduct(context, &mut request, &transfer);
         deleted.extend(
             report
@@ -199,7 +202,7 @@ async fn run_once(
         }
         printer.print_without_progress(context, &transfer, deleted.clone())?;
     }
-    let mut ended = many_sources::run(route, &request, following).await?;
+    let mut ended = room::run(route, request.clone(), settings, is_local, following).await?;
     watch::check_destination(&ended.transfer)?;
     ended.report.iter_mut().for_each(|report| report.items.append(&mut deleted));
     printer.print_report(context, &mut ended)?;

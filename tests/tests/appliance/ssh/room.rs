@@ -62,3 +62,38 @@ fn a_snapshot_gets_a_new_copy_at_the_limit_on_links() {
         done",
     );
 }
+
+#[test]
+fn a_nearly_full_mirror_follows_a_rename() {
+    run(
+        &[],
+        "for size in 1M 64K; do for command in './rsync s/ d' 'dwcp sync -W s/ host:d' './rsync host:s/ d'; do
+            fill s/old $size; cp -a s/old d; mv s/old s/new
+            $command -ai --delete > listed; diff -r s d
+            test $(grep -c 'f+++' listed) = $(ls s/new | wc -l); grep deleting listed
+            mv s/new s/newer; ln -s newer s/new
+            $command -a --delete; diff -r --no-dereference s d; rm -r s/* d/*
+        done; done",
+    );
+}
+
+#[test]
+fn room_is_not_made_against_a_safeguard() {
+    run(
+        &[],
+        "fill s/old 1M; cp -a s/old d; mv s/old s/new
+        for option in --max-delete=3 --delete-after --delay-updates --exclude=old missing; do
+            ./rsync -a --delete $option s/ d && exit 1
+            diff -r s/new d/old; rm -rf d/new
+        done",
+    );
+}
+
+#[test]
+fn files_move_within_a_nearly_full_disk() {
+    run(
+        &[],
+        "fill s 1M; cp -a s d/from
+        dwcp sync -a --remove-source-files d/from/ d/to; diff -r s d/to; rmdir d/from",
+    );
+}
