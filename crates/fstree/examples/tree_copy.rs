@@ -1,6 +1,9 @@
 //! Copies a tree through scanner and receiver in one thread, without a network, to compare its cost with `cp -r`:
 //! `cargo run --release -p dwcp-fstree --example tree_copy -- SOURCE DESTINATION`.
-use dwcp_fstree::{Base, Filters, Limits, Opening, Options, Receiver, Root, Scanner, Source};
+use dwcp_fstree::{
+    Base, Capabilities, Job, Limits, Opening, Plan, Receiver, Request, Resources, Rights, Root, ScanPlan,
+    Scanner, Source, Transfer,
+};
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -11,9 +14,14 @@ fn main() -> anyhow::Result<()> {
         anyhow::bail!("usage: tree_copy SOURCE DESTINATION");
     };
     let source = Source { base: Base::Local, path: source.as_bytes().to_vec() };
-    let mut scanner = Scanner::new(vec![source], Filters::default(), Limits::default());
+    let request = Request::default();
+    let scan_plan = ScanPlan::resolve(&request, 1, 1).map_err(anyhow::Error::msg)?;
+    let mut scanner = Scanner::new(vec![source], scan_plan, Limits::default());
     let root = Root::Local { destination: destination.as_bytes().to_vec() };
-    let mut receiver = Receiver::open(root, *b"treecopy", Options::default())?;
+    let job = Job::Transfer(Transfer { attempt: 1, ..Transfer::default() });
+    let plan = Plan::resolve(&request, &job, Rights::Operator, Capabilities::of_process())
+        .map_err(anyhow::Error::msg)?;
+    let mut receiver = Receiver::open(root, plan, Resources { tag: *b"treecopy", ..Resources::default() })?;
     let mut pack = vec![0; 512 << 10];
     let (mut packs, mut dir_metadata_list) = (0, false);
     loop {

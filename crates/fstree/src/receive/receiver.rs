@@ -72,7 +72,7 @@ pub struct Totals {
     pub failed_at_end: u64,
     /// The first 100 failures of [`Receiver::finish`].
     pub failures: Vec<Failure>,
-    /// Notes and deletions; other changes only in a dry run or after [`Receiver::count_changes`].
+    /// Notes and deletions; other changes only in a dry run or with `--delete`.
     pub changes: Changes,
 }
 
@@ -216,3 +216,37 @@ pub(crate) fn error(entry_error: EntryError, path: &[u8], object: Option<u64>) -
 
 const GONE: &str =
     "the destination was removed while the job ran, with the files received until then; send them again";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dwcp_abi::codec::Encoded as _;
+    use dwcp_abi::wire::{Entry, EntryHeader, TreeOptions};
+
+    fn file(name: &[u8]) -> Vec<u8> {
+        let header = EntryHeader {
+            name_length: name.len() as u16,
+            mode: 0o644,
+            size: name.len() as u64,
+            ..EntryHeader::bare(EntryKind::InlineFile)
+        };
+        let mut bytes = vec![0; 200];
+        let length = Entry { header, name, extra: b"", content: name }.encode(&mut bytes).unwrap();
+        bytes.truncate(length);
+        bytes
+    }
+
+    /// An earlier attempt may have renamed the file and been killed before it flushed the directory.
+    #[test]
+    fn skipped_recent_file_is_flushed_before_the_job_ends() {
+        let space = tempfile::tempdir().unwrap();
+        std::fs::write(space.path().join("there"), "there").unwrap();
+        let mut receiver = Receiver::at(space.path(), TreeOptions::CHECKSUM);
+        receiver.cx.tree.directories.volumes.keep_all();
+        let mut unpacked = Unpacked::default();
+        receiver.stage_entries(&file(b"there"), &mut unpacked).unwrap();
+        assert_eq!((unpacked.entries, unpacked.skipped), (0, 1));
+        assert!(!receiver.cx.tree.directories.volumes.is_flushed());
+        receiver.finish().unwrap();
+    }
+}

@@ -212,16 +212,18 @@ mod tests {
         let export = tempfile::tempdir().unwrap();
         let directory = OwnedFd::from(std::fs::File::open(export.path()).unwrap());
         let source = Source { base: Base::Export(Arc::new(directory.into())), path: Vec::new() };
-        let (code, text) = source.open_file().unwrap_err();
-        assert_eq!(code, ErrorCode::Forbidden);
+        let cause = source.open_file().unwrap_err();
+        let text = cause.to_string();
+        assert_eq!(cause.code(), ErrorCode::Forbidden);
         assert!(text.starts_with("the export: is not a regular file"), "{text}");
     }
 
     #[test]
     fn file_with_a_false_size_is_not_streamed_as_empty() {
         let open = |path: &[u8]| Source { base: Base::Local, path: path.to_vec() }.open_file();
-        let (code, text) = open(b"/proc/version").unwrap_err();
-        assert_eq!(code, ErrorCode::Io);
+        let cause = open(b"/proc/version").unwrap_err();
+        let text = cause.to_string();
+        assert_eq!(cause.code(), ErrorCode::Io);
         assert!(text.starts_with("/proc/version: its reported size does not match its content"), "{text}");
         let directory = tempfile::tempdir().unwrap();
         for content in ["", "x"] {

@@ -486,14 +486,19 @@ fn fail(path: &[u8], entry_error: &EntryError, pack: &mut PackWriter<'_>, filled
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::Request;
     use crate::source::examine::Settle;
     use crate::source::roots::Base;
-    use dwcp_abi::wire::{Pack, open_pack};
+    use dwcp_abi::wire::{EntryKind, Pack, TreeOptions, open_pack};
     use std::fs::{self, File};
     use std::os::unix::ffi::OsStrExt;
     use std::os::unix::fs::FileExt;
     use std::sync::atomic::{AtomicU32, Ordering};
     use std::time::{Duration, SystemTime};
+
+    fn plan(tree: TreeOptions) -> ScanPlan {
+        ScanPlan::resolve(&Request { tree, ..Request::default() }, 1, 1).unwrap()
+    }
 
     /// Scans one file of 1000 bytes, and calls `act` each time between the stat and the read.
     fn scan_while(act: impl Fn(u32, &File) + Send + Sync + 'static) -> (Filled, Vec<u8>) {
@@ -506,8 +511,7 @@ mod tests {
         fs::write(&path, [1; 1000]).unwrap();
         let writer = File::options().write(true).open(&path).unwrap();
         let source = Source { base: Base::Local, path: path.as_os_str().as_bytes().to_vec() };
-        let mut scanner =
-            Scanner::new(vec![source], Filters::default(), Limits::default()).with_options(tree);
+        let mut scanner = Scanner::new(vec![source], plan(tree), Limits::default());
         let calls = AtomicU32::new(0);
         scanner.examiner.settle =
             Some(Settle(Arc::new(move || act(calls.fetch_add(1, Ordering::Relaxed), &writer))));
@@ -564,8 +568,7 @@ mod tests {
         let writer = File::options().write(true).open(&path).unwrap();
         let contents = [space.path().as_os_str().as_bytes(), b"/"].concat();
         let sources = vec![Source { base: Base::Local, path: contents }];
-        let scanner = Scanner::new(sources, Filters::default(), Limits::default());
-        let mut scanner = scanner.with_options(TreeOptions::HARD_LINKS);
+        let mut scanner = Scanner::new(sources, plan(TreeOptions::HARD_LINKS), Limits::default());
         let calls = AtomicU32::new(0);
         scanner.examiner.settle = Some(Settle(Arc::new(move || {
             if calls.fetch_add(1, Ordering::Relaxed) == 0 {

@@ -1,10 +1,10 @@
 //! Hostile packs. Next to each root is a canary directory that must not change.
 use crate::support::{
-    Random, exported, header, inline, link, names, object, pack, receiver_with, seal, state,
+    Random, Setup, exported, header, inline, link, names, object, pack, receiver_with, seal, state,
 };
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY};
-use dwcp_fstree::{Base, Filters, Limits, Opening, Options, Receiver, Scanner, Source, TreeError};
+use dwcp_fstree::{Base, Opening, Receiver, Source, TreeError};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -161,8 +161,7 @@ fn destinations_and_sources_stay_below_the_export() {
     let directory = Arc::new(fs::File::open(&arena.export).unwrap().into());
     for path in [&b"../canary"[..], b"in/../../canary/bird", b"in/planted/bird", b"in/planted/"] {
         let base = Base::Export(Arc::clone(&directory));
-        let mut scanner =
-            Scanner::new(vec![Source { base, path: path.to_vec() }], Filters::default(), Limits::default());
+        let mut scanner = Setup::default().scanner(vec![Source { base, path: path.to_vec() }]);
         let filled = scanner.fill(&mut vec![0; 96 << 10]);
         assert_eq!((filled.entries, filled.failures.len(), filled.objects.len()), (1, 1, 0), "{path:?}");
     }
@@ -201,8 +200,8 @@ fn an_export_is_never_replaced_by_a_file() {
 #[test]
 fn open_objects_are_limited_and_their_numbers_unique() {
     let arena = Arena::new();
-    let options = Options { objects_max: 2, ..Options::default() };
-    let mut receiver = receiver_with(arena.export.join("in"), options).unwrap();
+    let setup = Setup::default().with(|resources| resources.limits.objects_max = 2);
+    let mut receiver = receiver_with(arena.export.join("in"), setup).unwrap();
     let many = pack(&[object(1, b"a", 1), object(2, b"b", 1), object(3, b"c", 1), object(1, b"other", 1)]);
     let unpacked = receiver.unpack(&many).unwrap();
     assert_eq!(unpacked.opened.len(), 2);

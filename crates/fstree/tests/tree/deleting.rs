@@ -2,12 +2,12 @@
 mod finishing;
 
 use crate::filtering::list;
-use crate::support::{TAG, deliver, header, inline, names, pack, receiver_with, send_with, source, state};
+use crate::support::{Setup, deliver, header, inline, names, pack, receiver_with, send_with, source, state};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    EntryHeader, EntryKind, FLAG_MOUNTED, FLAG_OMITTED, JobChanges, TreeOptions, changed_names,
+    Change, EntryHeader, EntryKind, FLAG_MOUNTED, FLAG_OMITTED, JobChanges, TreeOptions, changed_names,
 };
-use dwcp_fstree::{Changes, Filters, Limits, Options, Receiver, Root, Scanner, Source};
+use dwcp_fstree::{Changes, Root, Source};
 use dwcp_testkit::{Need, require};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
@@ -26,11 +26,13 @@ fn fill(root: &Path, names: &[&str]) {
     }
 }
 
+/// The names that are listed as deleted.
 fn listed(changes: &Changes) -> Vec<String> {
     let bytes = changes.to_bytes();
     let names = JobChanges::decode(&bytes).unwrap().names;
     let name = |name: &[u8]| String::from_utf8(name.to_vec()).unwrap();
-    let mut names: Vec<_> = changed_names(names).map(|named| name(named.unwrap().name)).collect();
+    let deleted = changed_names(names).map(Result::unwrap).filter(|named| named.change == Change::Deleted);
+    let mut names: Vec<_> = deleted.map(|named| name(named.name)).collect();
     names.sort();
     names
 }
@@ -62,7 +64,7 @@ fn nothing_is_deleted_below_a_source_mount_point() {
     let space = tempfile::tempdir().unwrap();
     let to = space.path().join("to");
     fill(&to, &["mounted/x", "old"]);
-    let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
+    let mut receiver = receiver_with(&to, Setup::of(DELETE)).unwrap();
     let directory = |kind, flags| EntryHeader { mode: 0o755, flags, ..header(kind) };
     let sent = pack(&[
         (directory(EntryKind::Directory, 0), b"", b""),
@@ -96,8 +98,8 @@ fn two_sources_may_fill_one_directory() {
     fill(&two, &["b", "sub/y"]);
     fill(&to, &["old", "sub/old"]);
     let sources: Vec<Source> = [one.join(""), two.join("")].into_iter().flat_map(source).collect();
-    let receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
-    let report = deliver(Scanner::new(sources, Filters::default(), Limits::default()), receiver);
+    let receiver = receiver_with(&to, Setup::of(DELETE)).unwrap();
+    let report = deliver(Setup::default().scanner(sources), receiver);
     assert_eq!(report.totals.changes.deleted, 2);
     assert_eq!(names(&to), ["a", "b", "sub", "sub/x", "sub/y"]);
 }
@@ -133,24 +135,27 @@ fn excluded_and_incomplete_files_are_kept() {
 #[test]
 fn orphans_are_removed_and_do_not_keep_their_directory() {
     let (own, other) = (".dwcp.000000000000002a.7.part", ".dwcp.0000000000000007.7.part");
-    let left = |tree: TreeOptions, options: Options| {
+    let left = |tree: TreeOptions, setup: Setup| {
         let space = tempfile::tempdir().unwrap();
         let (from, to) = (space.path().join("from"), space.path().join("to"));
         fill(&from, &["sub/a"]);
         let [gone, others] = [own, other].map(|name| format!("gone/{name}"));
         fill(&to, &[own, &format!("sub/{own}"), &gone, &others]);
-        let scanner = Scanner::new(source(from.join("")), Filters::default(), Limits::default());
-        let report = deliver(scanner.with_options(tree), receiver_with(&to, options).unwrap());
+        let scanner = Setup::of(tree).scanner(source(from.join("")));
+        let report = deliver(scanner, receiver_with(&to, setup).unwrap());
         assert_eq!((report.failures.len(), report.totals.failed), (0, 0), "{:?}", report.totals);
         let names = names(&to).into_iter().filter(|name| !name.starts_with("sub"));
         assert_eq!(fs::read_dir(to.join("sub")).unwrap().count(), 1, "{tree:?}");
         names.map(|name| name.replace(own, "own").replace(other, "other")).collect::<Vec<String>>()
     };
-    let delete = Options::of(DELETE);
-    assert_eq!(left(DELETE, delete), ["gone", "gone/other"]);
+
+    assert_eq!(left(DELETE, Setup::of(DELETE)), ["gone", "gone/other"]);
     let abandoned_before = Some(SystemTime::now() + Duration::from_secs(3600));
-    assert_eq!(left(DELETE, Options { abandoned_before, ..delete }), [""; 0]);
-    let again = Options { placed_since: Some((0, 0)), ..Options::default() };
+    assert_eq!(
+        left(DELETE, Setup::of(DELETE).with(|resources| resources.abandoned_before = abandoned_before)),
+        [""; 0]
+    );
+    let again = Setup::default().placed_since(Some((0, 0)));
     assert_eq!(left(TreeOptions::NONE, again), ["gone", "gone/other", "gone/own"]);
 }
 
@@ -162,7 +167,7 @@ fn nothing_is_deleted_after_any_failure() {
     fill(&to, &["old"]);
     let failed = [(header(EntryKind::Failed), &b"x"[..], &b"it broke"[..])];
     let root = (header(EntryKind::Directory), &b""[..], &b""[..]);
-    let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
+    let mut receiver = receiver_with(&to, Setup::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[root, failed[0]])).unwrap();
     let totals = receiver.finish().unwrap();
     assert!(totals.changes.notes.to_string().contains("nothing is deleted"), "{:?}", totals.changes);
@@ -171,25 +176,26 @@ fn nothing_is_deleted_after_any_failure() {
 
     // A skipped socket is reported, but is not an error.
     let omitted = dwcp_abi::wire::EntryHeader { flags: FLAG_OMITTED, ..header(EntryKind::Failed) };
-    let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
+    let mut receiver = receiver_with(&to, Setup::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[root, (omitted, b"old", b"a socket")])).unwrap();
     assert_eq!(receiver.finish().unwrap().changes.deleted, 0);
-    let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
+    let mut receiver = receiver_with(&to, Setup::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[root, (omitted, b"other", b"a socket")])).unwrap();
     assert_eq!(receiver.finish().unwrap().changes.deleted, 1);
 
     // The set of names overflows; then an object never arrives.
     fill(&to, &["old"]);
-    let mut receiver = receiver_with(&to, Options { names_max: 1, ..Options::of(DELETE) }).unwrap();
+    let mut receiver =
+        receiver_with(&to, Setup::of(DELETE).with(|resources| resources.limits.names_max = 1)).unwrap();
     receiver.unpack(&pack(&[root, inline(b"a", b"1")])).unwrap();
     assert!(receiver.finish().unwrap().failures[0].text().contains("too many names"));
-    let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
+    let mut receiver = receiver_with(&to, Setup::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[root, crate::support::object(1, b"large", 1 << 20)])).unwrap();
     assert_eq!(receiver.finish().unwrap().changes.deleted, 0);
     assert_eq!(names(&to), ["a", "old"]);
 
     // An object that was removed at the source.
-    let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
+    let mut receiver = receiver_with(&to, Setup::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[root, crate::support::object(1, b"old", 1 << 20)])).unwrap();
     assert!(receiver.leave_out(1).is_some());
     assert_eq!(receiver.finish().unwrap().changes.deleted, 1);
@@ -206,7 +212,7 @@ fn a_hostile_sender_deletes_nothing_outside_of_the_export() {
     symlink(&canary, export.join("planted")).unwrap();
     let directory = File::open(&export).unwrap().into();
     let root = Root::Export { directory, destination: b"in".to_vec() };
-    let mut receiver = Receiver::open(root, TAG, Options::of(DELETE)).unwrap();
+    let mut receiver = Setup::of(DELETE).open(root).unwrap();
     let directory = |name: &'static [u8]| (header(EntryKind::Directory), name, &b""[..]);
     let last = |name: &'static [u8]| (header(EntryKind::DirectoryFinal), name, &b""[..]);
     // The sender uses a symlink's name for a directory. The symlink is replaced, and its target is untouched.
@@ -214,7 +220,7 @@ fn a_hostile_sender_deletes_nothing_outside_of_the_export() {
     let totals = receiver.finish().unwrap();
     assert_eq!((totals.changes.deleted, names(&canary)), (1, vec!["bird".to_owned()]));
     let root = Root::Export { directory: File::open(&export).unwrap().into(), destination: b"in".to_vec() };
-    let mut receiver = Receiver::open(root, TAG, Options::of(DELETE)).unwrap();
+    let mut receiver = Setup::of(DELETE).open(root).unwrap();
     receiver.unpack(&pack(&[directory(b"")])).unwrap();
     assert_eq!(receiver.finish().unwrap().changes.deleted, 1);
     assert_eq!(names(&export), ["in", "planted"]);

@@ -1,10 +1,10 @@
 //! A destination that the job creates gets the source directory's metadata. An existing one keeps its own, except with
 //! `--archive`.
 use crate::support::{
-    TAG, exported, inline, names, pack, receiver, receiver_with, scan, send_with, source, transfer,
+    Setup, exported, inline, names, pack, receiver, receiver_with, scan, send_with, source, transfer,
 };
 use dwcp_abi::wire::{EntryHeader, ErrorCode, FLAG_ONLY_ENTRY, TreeOptions};
-use dwcp_fstree::{Limits, Options, Receiver, Root};
+use dwcp_fstree::{Limits, Receiver, Root};
 use dwcp_testkit::{Need, require};
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
@@ -127,7 +127,7 @@ fn export_directory_keeps_its_metadata() {
     fs::create_dir(&to).unwrap();
     fs::set_permissions(&to, Permissions::from_mode(0o750)).unwrap();
     let root = Root::Export { directory: File::open(&to).unwrap().into(), destination: Vec::new() };
-    let receiver = Receiver::open(root, TAG, Options::of(ARCHIVE)).unwrap();
+    let receiver = Setup::of(ARCHIVE).open(root).unwrap();
     transfer(source(from.join("")), Limits::default(), receiver);
     assert_eq!(mode(&to), 0o750);
     assert_ne!(fs::metadata(&to).unwrap().modified().unwrap(), time);
@@ -185,8 +185,8 @@ fn symlink_can_be_sent_repeatedly_whatever_its_target() {
         symlink(target, &from).unwrap();
         let (packs, _) = scan(source(&from), Limits::default());
         for placed_since in [None, Some((0, 0))] {
-            let options = Options { placed_since, ..Options::default() };
-            receive(receiver_with(&to, options).unwrap(), &packs[0].0);
+            let setup = Setup::default().placed_since(placed_since);
+            receive(receiver_with(&to, setup).unwrap(), &packs[0].0);
             assert_eq!(fs::read_link(&to).unwrap(), target);
         }
         receive(exported(space.path(), b"to").unwrap(), &packs[0].0);
@@ -250,8 +250,8 @@ fn destination_created_by_an_earlier_attempt_gets_its_metadata() {
     for (since, expected) in [(i64::MAX, 0o755), (before, 0o710)] {
         fs::create_dir(&to).unwrap();
         fs::set_permissions(&to, Permissions::from_mode(0o755)).unwrap();
-        let options = Options { placed_since: Some((since, 0)), ..Options::default() };
-        transfer(source(from.join("")), Limits::default(), receiver_with(&to, options).unwrap());
+        let setup = Setup::default().placed_since(Some((since, 0)));
+        transfer(source(from.join("")), Limits::default(), receiver_with(&to, setup).unwrap());
         assert_eq!(mode(&to), expected);
         assert_eq!(fs::metadata(&to).unwrap().modified().unwrap() == time, expected == 0o710);
         fs::remove_dir_all(&to).unwrap();

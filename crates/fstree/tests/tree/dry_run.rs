@@ -2,10 +2,10 @@
 mod counting;
 
 use crate::filtering::list;
-use crate::support::{deliver, names, receiver_with, send_with, source, state};
+use crate::support::{Setup, deliver, names, receiver_with, send_with, source, state};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
-use dwcp_fstree::{Changes, Filters, Limits, Options, Scanner};
+use dwcp_fstree::Changes;
 use dwcp_testkit::{Need, require};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
@@ -167,10 +167,9 @@ fn name_limit_is_the_same_as_in_a_real_run() {
     }
     let tree = TreeOptions::DELETE.with(TreeOptions::HARD_LINKS, true);
     for tree in [tree.with(TreeOptions::DRY_RUN, true), tree] {
-        let options = Options { names_max: 5, ..Options::of(tree) };
-        let scanner =
-            Scanner::new(source(from.join("")), Filters::default(), Limits::default()).with_options(tree);
-        let totals = deliver(scanner, receiver_with(&to, options).unwrap()).totals;
+        let setup = Setup::of(tree).with(|resources| resources.limits.names_max = 5);
+        let scanner = Setup::of(tree).scanner(source(from.join("")));
+        let totals = deliver(scanner, receiver_with(&to, setup).unwrap()).totals;
         assert!(totals.failures.is_empty(), "{:?}", totals.failures);
     }
 }

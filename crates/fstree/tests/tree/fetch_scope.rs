@@ -8,12 +8,10 @@ use dwcp_abi::wire::{
     EntryHeader, EntryKind, FLAG_MOUNTED, FLAG_ONLY_ENTRY, ListRecord, ListedPath, SkipReason, SyncFlag,
     TreeOptions,
 };
-use dwcp_fstree::{
-    Base, FetchScope, FetchSources, Filters, Limits, Options, Receiver, Scanner, Source, SyncSpec,
-};
+use dwcp_fstree::{Base, FetchSources, Receiver, Source, SyncSpec};
 
 use crate::filtering::list;
-use crate::support::{deliver, header, inline, link, names, pack, receiver_with};
+use crate::support::{Setup, deliver, header, inline, link, names, pack, receiver_with};
 
 type Packed<'a> = (EntryHeader, &'a [u8], &'a [u8]);
 
@@ -43,10 +41,10 @@ impl Fetch<'_> {
     fn receiver(&self, destination: &Path) -> Receiver {
         let sources =
             FetchSources::Exported(self.sources.iter().map(|path| path.as_bytes().to_vec()).collect());
-        let scope = FetchScope::new(&sources, &self.spec(), &list(self.rules)).unwrap();
-        let options = Options { delete: true, hard_links: true, ..Options::default() };
-        let receiver = receiver_with(destination, options).unwrap();
-        receiver.with_sync(self.spec(), Vec::new(), None).unwrap().with_scope(scope)
+        let tree = TreeOptions::DELETE.with(TreeOptions::HARD_LINKS, true);
+        let mut setup = Setup::of(tree).sync(&self.spec()).rules(&list(self.rules));
+        setup.transfer.fetched = Some(sources);
+        receiver_with(destination, setup).unwrap()
     }
 
     /// Requires that each entry is rejected, and that the destination keeps all its names.
@@ -193,9 +191,8 @@ fn everything_that_an_honest_scanner_sends_is_admitted() {
         for flags in flag_sets {
             let fetch = Fetch { sources: &["data/"], listed, rules, flags };
             let path = source.as_os_str().as_encoded_bytes().to_vec();
-            let filters = Filters::parse(&list(rules)).unwrap();
-            let scanner = Scanner::new(vec![Source { base: Base::Local, path }], filters, Limits::default());
-            let scanner = scanner.with_options(TreeOptions::HARD_LINKS).with_sync(&fetch.spec()).unwrap();
+            let setup = Setup::of(TreeOptions::HARD_LINKS).sync(&fetch.spec()).rules(&list(rules));
+            let scanner = setup.scanner(vec![Source { base: Base::Local, path }]);
             let destination = tempfile::tempdir().unwrap();
             let report = deliver(scanner, fetch.receiver(destination.path()));
             assert_eq!(report.failures, [], "{listed:?} {rules:?} {flags:?}");

@@ -1,8 +1,8 @@
 //! Include and exclude rules in the scanner.
-use crate::support::{drain, entries, source};
+use crate::support::{Setup, drain, entries, source};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{EntryKind, FILTERS_MAX, FilterAction, FilterRule};
-use dwcp_fstree::{Filters, Limits, Scanner};
+use dwcp_fstree::Filters;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
@@ -22,8 +22,8 @@ pub(crate) fn list(rules: &[&str]) -> Vec<u8> {
 
 /// The sorted names that are sent. Asserts that each directory has a closing entry.
 fn sent(path: impl AsRef<Path>, rules: &[&str]) -> Vec<String> {
-    let filters = Filters::parse(&list(rules)).unwrap();
-    let (packs, dir_metadata_list) = drain(Scanner::new(source(path), filters, Limits::default()));
+    let setup = Setup::default().rules(&list(rules));
+    let (packs, dir_metadata_list) = drain(setup.scanner(source(path)));
     assert!(packs.iter().all(|(_, filled)| filled.failures.is_empty()));
     let entries: Vec<_> = packs.iter().flat_map(|(pack, _)| entries(pack)).collect();
     let name = |name: &[u8]| String::from_utf8(name.to_vec()).unwrap();

@@ -1,8 +1,8 @@
 //! Jobs with many files: batches that are published in the background, files without a temporary name, identical files
 //! that stay, and objects that are flushed together.
-use crate::support::{handle, inline, link, names, object, pack, receiver, receiver_with};
+use crate::support::{Setup, handle, inline, link, names, object, pack, receiver, receiver_with};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fstree::{Opening, Options, Receiver};
+use dwcp_fstree::{Opening, Receiver};
 use dwcp_testkit::fuse::{Mock, Quirks};
 use nix::errno::Errno;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
@@ -77,10 +77,10 @@ fn only_a_file_that_is_identical_in_every_respect_stays() {
     let files = ["same", "content", "time", "mode", "linked", "attribute"];
     let at = |name: &str| space.path().join(name);
     let entries = files.map(|name| inline(name.as_bytes(), b"content"));
-    let send = |options| {
+    let send = |setup| {
         // Open files keep their inode numbers from being reused.
         let before = files.map(|name| File::open(at(name)).ok());
-        let mut receiver = in_bulk(receiver_with(space.path(), options).unwrap());
+        let mut receiver = in_bulk(receiver_with(space.path(), setup).unwrap());
         assert_eq!(receiver.unpack(&pack(&entries)).unwrap().entries, 6);
         assert_eq!(receiver.finish().unwrap().failed, 0);
         assert!(files.iter().all(|name| fs::read(at(name)).unwrap() == b"content"));
@@ -90,7 +90,7 @@ fn only_a_file_that_is_identical_in_every_respect_stays() {
         };
         files.into_iter().zip(before).filter(stays).map(|(name, _)| name).collect::<Vec<_>>()
     };
-    send(Options::default());
+    send(Setup::default());
     let damaged = File::options().write(true).open(at("content")).unwrap();
     let modified = damaged.metadata().unwrap().modified().unwrap();
     damaged.write_all_at(b"!", 6).unwrap();
@@ -99,8 +99,8 @@ fn only_a_file_that_is_identical_in_every_respect_stays() {
     fs::set_permissions(at("mode"), Permissions::from_mode(0o600)).unwrap();
     fs::hard_link(at("linked"), at("snapshot")).unwrap();
     dwcp_sys::xattr::set(File::open(at("attribute")).unwrap(), c"user.old", b"1").unwrap();
-    assert_eq!(send(Options::default()), ["same"][..usize::from(uses_syncfs)]);
-    assert_eq!(send(Options { write_only: true, ..Options::default() }), [""; 0]);
+    assert_eq!(send(Setup::default()), ["same"][..usize::from(uses_syncfs)]);
+    assert_eq!(send(Setup::default().write_only()), [""; 0]);
 }
 
 #[test]

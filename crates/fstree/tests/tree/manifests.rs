@@ -1,7 +1,7 @@
 //! Manifests that a well-behaved sender would not write, and trees with a million names.
-use crate::support::{header, inline, link, names, object, pack, receiver_with};
+use crate::support::{Setup, header, inline, link, names, object, pack, receiver_with};
 use dwcp_abi::wire::{EntryKind, TreeOptions, check_name};
-use dwcp_fstree::{Opening, Options};
+use dwcp_fstree::Opening;
 use std::fs;
 
 /// A million names in a thousand directories. The receiver's memory is bounded by their hashes and the directory
@@ -19,7 +19,7 @@ fn a_million_entries_cost_a_receiver_little() {
     }
     let space = tempfile::tempdir().unwrap();
     let tree = TreeOptions::DRY_RUN.with(TreeOptions::DELETE, true);
-    let mut receiver = receiver_with(space.path().join("to"), Options::of(tree)).unwrap();
+    let mut receiver = receiver_with(space.path().join("to"), Setup::of(tree)).unwrap();
     let before = dwcp_sys::process::resident_bytes().unwrap();
     for directory in 0..1000 {
         let parent = format!("directory-{directory}");
@@ -41,7 +41,7 @@ fn a_million_entries_cost_a_receiver_little() {
 fn a_name_may_be_sent_twice() {
     let space = tempfile::tempdir().unwrap();
     let to = space.path().join("to");
-    let mut receiver = receiver_with(&to, Options::default()).unwrap();
+    let mut receiver = receiver_with(&to, Setup::default()).unwrap();
     let entries = [inline(b"a", b"first"), link(b"a", b"target"), inline(b"a", b"last"), inline(b"b", b"x")];
     assert!(receiver.unpack(&pack(&entries)).unwrap().failures.is_empty());
     let twice = receiver.unpack(&pack(&[object(1, b"c", 1 << 20), object(2, b"c", 1 << 20)])).unwrap();
@@ -75,7 +75,7 @@ fn link_cycles_are_created_or_refused_individually() {
     let space = tempfile::tempdir().unwrap();
     let to = space.path().join("to");
     let hard = |name: &'static [u8], target: &'static [u8]| (header(EntryKind::HardLink), name, target);
-    let mut receiver = receiver_with(&to, Options::of(TreeOptions::HARD_LINKS)).unwrap();
+    let mut receiver = receiver_with(&to, Setup::of(TreeOptions::HARD_LINKS)).unwrap();
     let entries = [
         hard(b"a", b"b"),
         hard(b"b", b"c"),

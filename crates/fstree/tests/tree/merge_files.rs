@@ -1,8 +1,8 @@
 //! Per-directory merge files decide what is sent and what is deleted, and those of a peer cannot widen a fetch.
 use dwcp_abi::wire::{ListRecord, SyncFlag};
-use dwcp_fstree::{FetchScope, FetchSources, Filters, Limits, Options, Scanner, Side};
+use dwcp_fstree::{FetchSources, Side};
 
-use crate::support::{deliver, receiver_with, source};
+use crate::support::{Setup, deliver, receiver_with, source};
 use crate::sync_support::{MIRROR, Space, assert_clean, assert_fails, spec_with};
 
 /// A job with `--delete` into the directory `to`.
@@ -18,20 +18,15 @@ impl Job<'_> {
     fn run(&self, space: &Space, sources: &[&str]) -> Vec<String> {
         let records: Vec<_> = self.rules.iter().map(|text| ListRecord::RuleText(text.as_bytes())).collect();
         let spec = spec_with(self.flags, &records);
-        let filters = |side| {
-            let filters = Filters::for_side(side, &spec, &[]).unwrap();
-            if self.fetching.contains(&side) { filters.for_fetch(&spec) } else { filters }
+        let setup = |side| {
+            let mut setup = Setup::of(MIRROR).sync(&spec);
+            setup.transfer.fetched =
+                self.fetching.contains(&side).then(|| FetchSources::Plain(vec![b"/from/".to_vec()]));
+            setup
         };
         let sources = sources.iter().flat_map(|path| source(space.path(path))).collect();
-        let scanner = Scanner::new(sources, filters(Side::Sender), Limits::default()).with_options(MIRROR);
-        let mut receiver = receiver_with(space.path("to"), Options::of(MIRROR)).unwrap();
-        receiver =
-            receiver.with_sync(spec.clone(), Vec::new(), None).unwrap().with_filters(filters(Side::Receiver));
-        if self.fetching.contains(&Side::Receiver) {
-            let requested = FetchSources::Plain(vec![b"/from/".to_vec()]);
-            receiver = receiver.with_scope(FetchScope::new(&requested, &spec, &[]).unwrap());
-        }
-        let report = deliver(scanner.with_sync(&spec).unwrap(), receiver);
+        let receiver = receiver_with(space.path("to"), setup(Side::Receiver)).unwrap();
+        let report = deliver(setup(Side::Sender).scanner(sources), receiver);
         report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text()).collect()
     }
 }

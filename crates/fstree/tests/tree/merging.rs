@@ -1,15 +1,14 @@
 //! Sources with the same names merge as in rsync, and every entry that is left out is reported.
 use crate::filtering::list;
-use crate::support::{Report, deliver, names, receiver, source};
-use dwcp_fstree::{Filters, Limits, Scanner};
+use crate::support::{Report, Setup, deliver, names, receiver, source};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 fn send(sources: &[PathBuf], rules: &[&str], to: &Path) -> Report {
     let sources = sources.iter().flat_map(source).collect();
-    let filters = Filters::parse(&list(rules)).unwrap();
-    deliver(Scanner::new(sources, filters, Limits::default()), receiver(to))
+    let setup = Setup::default().rules(&list(rules));
+    deliver(setup.scanner(sources), receiver(to))
 }
 
 /// Names that were left out, sorted.

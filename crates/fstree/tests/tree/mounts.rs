@@ -1,10 +1,11 @@
 //! Destinations on mounts that report write errors late, refuse metadata, decide the owner, store coarse times or
 //! accept only sequential writes. All tests need root.
 use crate::support::{
-    TAG, handle, header, inline, names, object, pack, receiver, receiver_with, send_with, source, transfer,
+    Setup, TAG, handle, header, inline, names, object, pack, receiver, receiver_with, send_with, source,
+    transfer,
 };
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind, ErrorCode, TreeOptions};
-use dwcp_fstree::{Limits, OpenPartial, Opening, Options, Receiver, Root, StreamFile, StreamOptions};
+use dwcp_fstree::{Limits, OpenPartial, Opening, Receiver, Root, StreamFile, StreamOptions};
 use dwcp_testkit::fuse::{Mock, Quirks};
 use dwcp_testkit::{Need, require};
 use nix::errno::Errno;
@@ -57,13 +58,13 @@ impl Site {
     }
 
     fn receiver(&self) -> Receiver {
-        receiver(&self.to).spilling_to(self.space.path())
+        receiver_with(&self.to, Setup::default().spilling_to(self.space.path())).unwrap()
     }
 
     fn stream(&self, attempt: u32) -> StreamFile {
         let destination = self.to.join("stream").into_os_string().into_encoded_bytes();
         let state = self.space.path();
-        let options = StreamOptions {
+        let setup = StreamOptions {
             tag: TAG,
             attempt,
             is_privileged: false,
@@ -71,7 +72,7 @@ impl Site {
             abandoned_before: None,
             state,
         };
-        StreamFile::open(Root::Local { destination: destination.clone() }, &destination, options).unwrap()
+        StreamFile::open(Root::Local { destination: destination.clone() }, &destination, setup).unwrap()
     }
 
     fn spooled(&self) -> usize {
@@ -347,8 +348,8 @@ fn unchanged_files_are_skipped_at_every_timestamp_granularity() {
 fn a_change_within_one_second_is_sent_if_the_destination_stores_nanoseconds() {
     let site = Site::new();
     let send = |content: &[u8], mtime_ns| {
-        let options = Options { skip_unchanged: true, ..Options::default() };
-        let mut receiver = receiver_with(&site.to, options).unwrap();
+        let setup = Setup::of(crate::sync_support::QUICK_CHECK);
+        let mut receiver = receiver_with(&site.to, setup).unwrap();
         let entry = (EntryHeader { mtime_ns, ..header(EntryKind::InlineFile) }, &b"file"[..], content);
         receiver.unpack(&pack(&[entry])).unwrap();
         fs::read(site.to.join("file")).unwrap()

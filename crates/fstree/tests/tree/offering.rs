@@ -1,7 +1,7 @@
 //! Small files that the receiver may have are offered before they are sent.
-use crate::support::{entries, names, offering_scanner, receiver_with, state};
+use crate::support::{Setup, entries, names, offering_scanner, receiver_with, state};
 use dwcp_abi::wire::{EntryKind, ErrorCode, TreeOptions};
-use dwcp_fstree::{Limits, Options, Receiver};
+use dwcp_fstree::{Limits, Receiver};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -17,7 +17,7 @@ fn send(from: &Path, to: &Path, is_answered: bool) -> Vec<EntryKind> {
 fn treated(tree: TreeOptions, from: &Path, to: &Path, is_answered: bool) -> Vec<EntryKind> {
     let mut scanner = offering_scanner(from, tree, Limits::default());
     scanner.may_offer(is_answered);
-    let mut receiver: Receiver = receiver_with(to, Options::of(tree)).unwrap();
+    let mut receiver: Receiver = receiver_with(to, Setup::of(tree)).unwrap();
     let (mut kinds, mut space, mut end) = (Vec::new(), vec![0; 512 << 10], false);
     while !end {
         assert!(!scanner.must_wait(), "every offer has had a reply");
@@ -114,7 +114,7 @@ fn a_linked_file_that_is_written_to_before_it_is_sent_keeps_its_names() {
     write(&from.join("one"), 2);
     fs::hard_link(from.join("one"), from.join("other")).unwrap();
     let (mut scanner, mut bytes) = (offering_scanner(&from, TREE, Limits::default()), vec![0; 512 << 10]);
-    let mut receiver: Receiver = receiver_with(&to, Options::of(TREE)).unwrap();
+    let mut receiver: Receiver = receiver_with(&to, Setup::of(TREE)).unwrap();
     for seconds in 3.. {
         let filled = scanner.fill(&mut bytes);
         let unpacked = receiver.unpack(&bytes[..filled.length]).unwrap();
@@ -143,7 +143,7 @@ fn a_linked_file_that_is_replaced_or_gone_before_it_is_sent_is_a_failure() {
         write(&from.join("one"), 2);
         fs::hard_link(from.join("one"), from.join("other")).unwrap();
         let (mut scanner, mut bytes) = (offering_scanner(&from, TREE, Limits::default()), vec![0; 512 << 10]);
-        let mut receiver: Receiver = receiver_with(&to, Options::of(TREE)).unwrap();
+        let mut receiver: Receiver = receiver_with(&to, Setup::of(TREE)).unwrap();
         for round in 0.. {
             let filled = scanner.fill(&mut bytes);
             let pack = &bytes[..filled.length];

@@ -1,15 +1,15 @@
 //! Backups, `--inplace` and `--max-delete` lose nothing if names or inodes are shared, or if a job is interrupted.
-use crate::support::{deliver, header, inline, names, object, pack, receiver_with, source};
+use crate::support::{Setup, deliver, header, inline, names, object, pack, receiver_with, source};
 use crate::sync_support::{MIRROR, QUICK_CHECK, Space, assert_clean, assert_fails};
 use dwcp_abi::wire::{EntryHeader, EntryKind, SkipReason, SyncFlag, TreeOptions};
-use dwcp_fstree::{BackupDir, Filters, Limits, Options, Receiver, Root, Scanner, Totals};
+use dwcp_fstree::{BackupDir, Receiver, Root, Totals};
 use dwcp_testkit::{Need, require};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 fn send(space: &Space, receiver: Receiver) -> Totals {
-    let scanner = Scanner::new(source(space.path("from/")), Filters::default(), Limits::default());
-    let report = deliver(scanner.with_options(MIRROR), receiver);
+    let scanner = Setup::of(MIRROR).scanner(source(space.path("from/")));
+    let report = deliver(scanner, receiver);
     assert_eq!(report.failures, []);
     report.totals
 }
@@ -19,8 +19,7 @@ fn backing_up_inside(space: &Space, inside: &str) -> Receiver {
     let root = Root::Local { destination: canonical.as_os_str().as_encoded_bytes().to_vec() };
     let journal = space.path("journals").join(inside);
     let backups = BackupDir { root, canonical, inside: Some(inside.into()), journal };
-    let receiver = receiver_with(space.path("to"), Options::of(MIRROR)).unwrap();
-    receiver.backing_up(backups).unwrap()
+    receiver_with(space.path("to"), Setup::of(MIRROR).backing_up(backups)).unwrap()
 }
 
 #[test]
@@ -70,8 +69,8 @@ fn backups_whose_names_differ_only_in_case_both_survive_on_exfat() {
     let canonical = space.path("usb").canonicalize().unwrap();
     let root = Root::Local { destination: canonical.as_os_str().as_encoded_bytes().to_vec() };
     let backups = BackupDir { root, canonical, inside: None, journal: space.path("journal") };
-    let receiver = receiver_with(space.path("to"), Options::of(MIRROR)).unwrap();
-    assert_eq!(send(&space, receiver.backing_up(backups).unwrap()).failures, []);
+    let receiver = receiver_with(space.path("to"), Setup::of(MIRROR).backing_up(backups)).unwrap();
+    assert_eq!(send(&space, receiver).failures, []);
     let mut contents = [space.read("usb/name"), space.read("usb/name~")];
     contents.sort();
     assert_eq!(contents, ["lower", "upper"]);
@@ -176,9 +175,9 @@ fn max_delete_covers_attempts_whose_counts_are_lost() {
     let space = Space::new();
     ["to/a", "to/b", "to/c", "from/c"].into_iter().for_each(|name| space.put(name, "content"));
     let attempt = || {
-        let options = Options { max_delete: Some(2), ..Options::of(MIRROR) };
-        let mut receiver = receiver_with(space.path("to"), options).unwrap();
-        receiver.count_changes(Some(space.path("job.changes")));
+        let setup = Setup::of(MIRROR).max_delete(2);
+        let setup = setup.with(|resources| resources.counts = Some(space.path("job.changes")));
+        let receiver = receiver_with(space.path("to"), setup).unwrap();
         send(&space, receiver).failures
     };
     assert_eq!(attempt(), []);

@@ -1,7 +1,7 @@
 //! Small files are sent as deltas if the receiver has an old version.
-use crate::support::{entries, header, offering_scanner, pack, receiver, receiver_with};
+use crate::support::{Setup, entries, header, offering_scanner, pack, receiver, receiver_with};
 use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, TreeOptions};
-use dwcp_fstree::{Limits, Options, Scanner, TreeError};
+use dwcp_fstree::{Limits, Scanner, TreeError};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -31,23 +31,18 @@ fn write_versions(old: &Path, next: &Path, content: &[u8]) {
     fs::write(next, [front, b"a line that is new\n", back].concat()).unwrap();
 }
 
-/// Sends a tree, delivering each pack twice, and calls `act` after each reply. Returns how many files were offered,
+/// Sends a tree, delivering each pack twice. Returns how many files were offered,
 /// sent whole, and sent as deltas.
-fn send(from: &Path, to: &Path, options: Options, act: impl Fn()) -> Result<[usize; 3], TreeError> {
-    deliver(scanner(from), to, options, act)
+fn send(from: &Path, to: &Path, setup: Setup) -> Result<[usize; 3], TreeError> {
+    deliver(scanner(from), to, setup)
 }
 
 fn scanner(from: &Path) -> Scanner {
     offering_scanner(from, TREE, Limits::default())
 }
 
-fn deliver(
-    mut scanner: Scanner,
-    to: &Path,
-    options: Options,
-    act: impl Fn(),
-) -> Result<[usize; 3], TreeError> {
-    let mut receiver = receiver_with(to, options)?;
+fn deliver(mut scanner: Scanner, to: &Path, setup: Setup) -> Result<[usize; 3], TreeError> {
+    let mut receiver = receiver_with(to, setup)?;
     let (mut kinds, mut space, mut end) = (Vec::new(), vec![0; 512 << 10], false);
     while !end {
         assert!(!scanner.must_wait(), "every offer has had a reply");
@@ -65,7 +60,6 @@ fn deliver(
         if unpacked.offered.offer_id != 0 {
             assert!(unpacked.offered.missing.len() < 16_000, "it fits a frame");
             scanner.on_offer_reply(unpacked.offered.offer_id, &unpacked.offered.missing);
-            act();
         }
         end = filled.end;
     }
@@ -74,8 +68,8 @@ fn deliver(
     Ok([EntryKind::Offered, EntryKind::InlineFile, EntryKind::Patched].map(count))
 }
 
-fn with_patches() -> Options {
-    Options { patches: true, ..Options::of(TREE) }
+fn with_patches() -> Setup {
+    Setup::of(TREE).deltas()
 }
 
 #[track_caller]
@@ -97,7 +91,7 @@ fn only_files_with_a_similar_old_version_are_patched() {
     fs::write(arrived.join("other"), vec![7_u8; 30_000]).unwrap();
     fs::write(from.join("file"), text(23_000, 5)).unwrap();
     std::os::unix::fs::symlink(from.join("file"), arrived.join("file")).unwrap();
-    assert_eq!(send(&from, &to, with_patches(), || ()).unwrap(), [5, 4, 1]);
+    assert_eq!(send(&from, &to, with_patches()).unwrap(), [5, 4, 1]);
     assert_arrived(&from, &arrived);
 }
 
@@ -108,7 +102,7 @@ fn files_whose_signatures_do_not_fit_are_offered_again() {
         let name = number.to_string();
         write_versions(&arrived.join(&name), &from.join(&name), &text(10_000, number * 1000));
     }
-    let [offered, whole, patched] = send(&from, &to, with_patches(), || ()).unwrap();
+    let [offered, whole, patched] = send(&from, &to, with_patches()).unwrap();
     assert!(offered > 300 && offered <= 500, "{offered}");
     assert_eq!((whole, patched), (0, 250));
     assert_arrived(&from, &arrived);
@@ -132,7 +126,7 @@ fn renamed_files_are_copied_if_their_content_matches() {
         write_dated(&old.join(&name), &text(length, 1));
         write_dated(&new.join(&name), &text(length, if number == 7 { 2 } else { 1 }));
     }
-    assert_eq!(send(&from, &to, with_patches(), || ()).unwrap(), [20, 1, 0]);
+    assert_eq!(send(&from, &to, with_patches()).unwrap(), [20, 1, 0]);
     assert_arrived(&new, &arrived.join("new"));
 }
 
@@ -146,7 +140,7 @@ fn rotated_files_are_copied_from_their_old_names() {
         write_dated(&from.join(format!("log.{}", number + 1)), &content);
     }
     fs::write(from.join("log.0"), text(30_000, 9)).unwrap();
-    assert_eq!(send(&from, &to, with_patches(), || ()).unwrap(), [11, 1, 0]);
+    assert_eq!(send(&from, &to, with_patches()).unwrap(), [11, 1, 0]);
     assert_arrived(&from, &arrived);
 }
 
@@ -155,7 +149,7 @@ fn write_only_peer_learns_nothing_about_other_names() {
     let (_space, _from, to, arrived) = directories();
     write_dated(&arrived.join("other"), &text(20_000, 1));
     assert!(signature_bytes(&to, with_patches()) > 0);
-    assert_eq!(signature_bytes(&to, Options { write_only: true, ..with_patches() }), 0);
+    assert_eq!(signature_bytes(&to, with_patches().write_only()), 0);
 }
 
 #[test]
@@ -165,11 +159,21 @@ fn file_is_resent_whole_if_its_old_version_changes() {
     write_versions(&ours, &from.join("file"), &text(20_000, 1));
     write_versions(&arrived.join("other"), &from.join("other"), &text(20_000, 2));
     let since = changed_after(&arrived.join("other"), &space.path().join("clock"));
-    let error = send(&from, &to, with_patches(), || fs::write(&ours, &theirs).unwrap()).unwrap_err();
+    let mut scanner = scanner(&from);
+    let mut bytes = vec![0; 512 << 10];
+    // Each pack gets a new receiver, so the content that was signed is no longer in memory when its patch arrives.
+    let mut send_pack = |scanner: &mut Scanner| {
+        let length = scanner.fill(&mut bytes).length;
+        receiver_with(&to, with_patches())?.unpack(&bytes[..length])
+    };
+    let offered = send_pack(&mut scanner).unwrap().offered;
+    scanner.on_offer_reply(offered.offer_id, &offered.missing);
+    fs::write(&ours, &theirs).unwrap();
+    let error = send_pack(&mut scanner).unwrap_err();
     assert_eq!(error.code(), ErrorCode::Again, "{error}");
     assert!(fs::read(&ours).unwrap() == theirs, "the changed file was not replaced");
-    let options = Options { placed_since: Some(since), ..with_patches() };
-    assert_eq!(send(&from, &to, options, || ()).unwrap(), [2, 1, 1]);
+    let setup = with_patches().placed_since(Some(since));
+    assert_eq!(send(&from, &to, setup).unwrap(), [2, 1, 1]);
     assert_arrived(&from, &arrived);
 }
 
@@ -194,7 +198,7 @@ fn on_a_fast_path_all_files_are_sent_whole() {
     write_versions(&arrived.join("file"), &from.join("file"), &text(20_000, 1));
     let mut scanner = scanner(&from);
     scanner.set_fast_path(true);
-    assert_eq!(deliver(scanner, &to, with_patches(), || ()).unwrap(), [1, 1, 0]);
+    assert_eq!(deliver(scanner, &to, with_patches()).unwrap(), [1, 1, 0]);
     assert_arrived(&from, &arrived);
 }
 
@@ -208,15 +212,15 @@ fn no_signatures_for_tiny_files_or_without_comparison() {
     }
     write_versions(&arrived.join("file"), &from.join("file"), &text(20_000, 1));
     assert!(signature_bytes(&to, with_patches()) > 100);
-    assert_eq!(signature_bytes(&to, Options { patches: true, ..Options::default() }), 0);
-    assert_eq!(send(&from, &to, Options { patches: true, ..Options::default() }, || ()).unwrap(), [1, 1, 0]);
+    assert_eq!(signature_bytes(&to, Setup::default().deltas()), 0);
+    assert_eq!(send(&from, &to, Setup::default().deltas()).unwrap(), [1, 1, 0]);
 }
 
 /// The number of signature bytes in the reply to an offer.
-fn signature_bytes(to: &Path, options: Options) -> usize {
+fn signature_bytes(to: &Path, setup: Setup) -> usize {
     let offered = EntryHeader { object: 1, size: 20_000, ..header(EntryKind::Offered) };
     let offer = pack(&[(offered, b"from/file", b"")]);
-    let missing = receiver_with(to, options).unwrap().unpack(&offer).unwrap().offered.missing;
+    let missing = receiver_with(to, setup).unwrap().unpack(&offer).unwrap().offered.missing;
     assert_eq!(missing[0], 1, "it is wanted");
     missing.len() - 1
 }
@@ -226,8 +230,8 @@ fn signature_bytes(to: &Path, options: Options) -> usize {
 fn write_only_peer_gets_no_signatures_and_cannot_guess() {
     let (_space, from, to, arrived) = directories();
     write_versions(&arrived.join("file"), &from.join("file"), &text(20_000, 1));
-    let options = Options { write_only: true, ..with_patches() };
-    assert_eq!(send(&from, &to, options, || ()).unwrap(), [1, 1, 0]);
+    let setup = with_patches().write_only();
+    assert_eq!(send(&from, &to, setup).unwrap(), [1, 1, 0]);
     let content = text(20_000, 1);
     let sums = dwcp_hde::block_sums(&content, 1 << 50);
     let guess = dwcp_hde::make_patch(&content, 1 << 50, content.len() as u32, &sums).unwrap();

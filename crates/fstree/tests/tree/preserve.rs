@@ -2,13 +2,13 @@
 mod privileged;
 mod relinking;
 
-use crate::support::{TAG, access_list, handle, header, names, pack, receiver_with, send_with, source};
+use crate::support::{Setup, access_list, handle, header, names, pack, receiver_with, send_with, source};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     Attribute, EntryExtension, EntryHeader, EntryKind, FLAG_ONLY_ENTRY, Node, NodeKind, OwnerName,
     PackWriter, TreeOptions,
 };
-use dwcp_fstree::{Filters, Limits, Opening, Options, Receiver, Root, Scanner};
+use dwcp_fstree::{Limits, Opening, Root};
 use dwcp_sys::xattr;
 use dwcp_testkit::{Need, require};
 use nix::errno::Errno;
@@ -95,8 +95,8 @@ fn file_modified_between_its_names_stays_linked() {
     // A pack ends after the first name, whichever that is.
     let limits = Limits { inline_bytes_max: 10, objects_per_pack_max: 1, ..Limits::default() };
     let tree = TreeOptions::HARD_LINKS;
-    let mut scanner = Scanner::new(source(from.join("")), Filters::default(), limits).with_options(tree);
-    let mut receiver = receiver_with(&to, Options::of(tree)).unwrap();
+    let mut scanner = Setup::of(tree).limited_scanner(source(from.join("")), limits);
+    let mut receiver = receiver_with(&to, Setup::of(tree)).unwrap();
     let (mut bytes, mut objects, mut end) = (vec![0; 512 << 10], 0, false);
     while !end {
         let filled = scanner.fill(&mut bytes);
@@ -125,8 +125,8 @@ fn hostile_hard_links_are_refused() {
     std::os::unix::fs::symlink(space.path(), to.join("planted")).unwrap();
     std::os::unix::fs::symlink("../secret", to.join("link")).unwrap();
     let hard = |name: &'static [u8], target: &'static [u8]| (header(EntryKind::HardLink), name, target);
-    let options = Options::of(TreeOptions::HARD_LINKS.with(TreeOptions::DELETE, true));
-    let mut receiver = receiver_with(&to, options).unwrap();
+    let setup = || Setup::of(TreeOptions::HARD_LINKS.with(TreeOptions::DELETE, true));
+    let mut receiver = receiver_with(&to, setup()).unwrap();
     let entries = [
         hard(b"a", b"planted/secret"),
         hard(b"b", b"link"),
@@ -140,9 +140,9 @@ fn hostile_hard_links_are_refused() {
     assert!(totals.changes.notes.to_string().contains("nothing is deleted"));
     assert_eq!(names(&to), ["link", "planted", "sub"]);
     // Links are refused if the job did not request them, or if it consists of one file.
-    let mut receiver = receiver_with(&to, Options::default()).unwrap();
+    let mut receiver = receiver_with(&to, Setup::default()).unwrap();
     assert_eq!(receiver.unpack(&pack(&entries)).unwrap().failures.len(), 5);
-    let mut receiver = receiver_with(&to, options).unwrap();
+    let mut receiver = receiver_with(&to, setup()).unwrap();
     let sole = EntryHeader { flags: FLAG_ONLY_ENTRY, ..header(EntryKind::HardLink) };
     assert_eq!(receiver.unpack(&pack(&[(sole, b"a", b"b")])).unwrap().failures.len(), 1);
 }
@@ -247,7 +247,7 @@ fn attributes_are_bounded_and_never_trusted() {
         assert_eq!(fs::read(to.join("file")).unwrap(), b"x");
     }
     let mut receiver =
-        receiver_with(&to, Options::of(TreeOptions::XATTRS.with(TreeOptions::ACLS, true))).unwrap();
+        receiver_with(&to, Setup::of(TreeOptions::XATTRS.with(TreeOptions::ACLS, true))).unwrap();
     let attribute = |name: &'static [u8]| EntryExtension::Attribute(Attribute { name, value: b"v" });
     let names: [&[u8]; 4] = [b"security.capability", b"trusted.x", b"user.", b"user.good"];
     receiver
@@ -306,10 +306,9 @@ fn unprivileged_peer_gets_no_devices_owners_or_set_id_bits() {
     fs::create_dir(&to).unwrap();
     let all = [TreeOptions::OWNER, TreeOptions::GROUP, TreeOptions::DEVICES, TreeOptions::SPECIALS];
     let all = all.into_iter().fold(TreeOptions::NONE, |all, option| all.with(option, true));
-    let options = Options::of(all);
-    assert!(options.needs_privilege() && !options.unprivileged().needs_privilege());
+    let setup = Setup::of(all);
     let root = Root::Export { directory: File::open(&to).unwrap().into(), destination: Vec::new() };
-    let mut receiver = Receiver::open(root, TAG, options.unprivileged()).unwrap();
+    let mut receiver = setup.unprivileged().open(root).unwrap();
     let program = EntryHeader { mode: 0o6755, uid: 1234, gid: 1234, ..header(EntryKind::InlineFile) };
     receiver.unpack(&pack(&[(program, b"program", b"#!")])).unwrap();
     let node = |kind| [EntryExtension::Node(Node { kind, major: 1, minor: 3 })];
@@ -320,7 +319,7 @@ fn unprivileged_peer_gets_no_devices_owners_or_set_id_bits() {
     }
     assert_eq!(receiver.unpack(&pack_with_records(special, b"nothing", &[])).unwrap().failures.len(), 1);
     receiver.unpack(&pack_with_records(special, b"pipe", &node(NodeKind::Fifo))).unwrap();
-    receiver.finish().unwrap();
+    assert!(receiver.finish().unwrap().changes.notes.has(dwcp_outcome::CauseKind::ExportUnprivileged));
     assert_eq!(names_of(&to), ["pipe", "program"]);
     let made = fs::metadata(to.join("program")).unwrap();
     assert_eq!((made.mode() & 0o7777, made.uid()), (0o755, nix::unistd::geteuid().as_raw()));
@@ -365,7 +364,7 @@ fn owners_are_mapped_by_name_or_number() {
 
     // A known name takes precedence over the numeric ID. With an unknown name, the ID is used.
     let known = nix::unistd::User::from_name("daemon").unwrap().expect("the user daemon exists");
-    let mut receiver = receiver_with(&to, Options::of(both)).unwrap();
+    let mut receiver = receiver_with(&to, Setup::of(both)).unwrap();
     let foreign = EntryHeader { uid: 54_321, gid: 54_321, ..header(EntryKind::InlineFile) };
     let user = |name: &'static [u8]| [EntryExtension::User(OwnerName { name })];
     receiver.unpack(&pack_with_records(foreign, b"known", &user(b"daemon"))).unwrap();

@@ -1,7 +1,9 @@
 //! The receiver on failing file systems and in jobs that end early.
-use crate::support::{handle, header, inline, link, names, object, pack, receiver, receiver_with, seal};
+use crate::support::{
+    Setup, handle, header, inline, link, names, object, pack, receiver, receiver_with, seal,
+};
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind, ErrorCode};
-use dwcp_fstree::{BYTES_PER_FLUSH_MAX, OpenPartial, Opening, Options, TreeError, Unpacked};
+use dwcp_fstree::{BYTES_PER_FLUSH_MAX, OpenPartial, Opening, TreeError, Unpacked};
 use dwcp_testkit::{Need, require};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs;
@@ -14,18 +16,18 @@ use std::time::{Duration, SystemTime};
 struct Small<'a>(&'a Path);
 
 impl<'a> Small<'a> {
-    fn mount(at: &'a Path, options: &str) -> Option<Self> {
+    fn mount(at: &'a Path, setup: &str) -> Option<Self> {
         if !require(&[Need::Mounts]) {
             return None;
         }
-        mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), Some(options)).unwrap();
+        mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), Some(setup)).unwrap();
         Some(Self(at))
     }
 
     /// It can grow, or shrink down to its current usage.
-    fn resize(&self, options: &str) {
+    fn resize(&self, setup: &str) {
         let nothing = None::<&str>;
-        mount(nothing, self.0, nothing, MsFlags::MS_REMOUNT, Some(options)).unwrap();
+        mount(nothing, self.0, nothing, MsFlags::MS_REMOUNT, Some(setup)).unwrap();
     }
 }
 
@@ -146,8 +148,8 @@ fn a_name_that_the_file_system_refuses_fails_alone() {
 fn metadata_of_too_many_directories_is_reported() {
     let space = tempfile::tempdir().unwrap();
     // Memory for two directories, and no spill file.
-    let options = Options { dir_metadata_memory_max: 90, ..Options::default() };
-    let mut receiver = receiver_with(space.path(), options).unwrap();
+    let setup = Setup::default().with(|resources| resources.limits.dir_metadata_memory_max = 90);
+    let mut receiver = receiver_with(space.path(), setup).unwrap();
     let directory = header(EntryKind::Directory);
     let last = EntryHeader { mode: 0o711, ..header(EntryKind::DirectoryFinal) };
     let pack = pack(&[

@@ -1,7 +1,7 @@
 //! The partial files that a receiver leaves, and how the next attempt resumes them.
-use crate::support::{handle, header, inline, names, object, pack, receiver, receiver_with};
+use crate::support::{Setup, handle, header, inline, names, object, pack, receiver, receiver_with};
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind};
-use dwcp_fstree::{OpenPartial, Opening, Options};
+use dwcp_fstree::{OpenPartial, Opening};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -193,8 +193,8 @@ fn only_files_placed_by_an_earlier_attempt_are_skipped() {
         fs::write(&path, "old").unwrap();
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(5);
         File::options().write(true).open(&path).unwrap().set_modified(time).unwrap();
-        let options = Options { placed_since: since, ..Options::default() };
-        let mut receiver = receiver_with(space.path(), options).unwrap();
+        let setup = Setup::default().placed_since(since);
+        let mut receiver = receiver_with(space.path(), setup).unwrap();
         receiver.unpack(&pack(&[entry])).unwrap();
         receiver.finish().unwrap();
         fs::read(&path).unwrap()

@@ -1,8 +1,10 @@
 //! Trees arrive unchanged.
 use crate::support::{
-    deliver, exported, handle, names, receiver, receiver_with, scan, source, state, transfer,
+    Setup, deliver, exported, handle, names, receiver, receiver_with, scan, source, state, transfer,
 };
-use dwcp_fstree::{Base, Filters, Limits, Opening, Options, Scanner, Source};
+use crate::sync_support::spec;
+use dwcp_abi::wire::{SyncFlag, TreeOptions};
+use dwcp_fstree::{Base, Limits, Opening, Source};
 use dwcp_testkit::{Need, require};
 use std::ffi::OsStr;
 use std::fs::{self, File, FileTimes, Permissions};
@@ -82,9 +84,9 @@ fn spilled_directory_metadata_is_applied() {
     fs::create_dir(&from).unwrap();
     nasty(&from);
     let limits = Limits { dir_metadata_memory_max: 200, ..Limits::default() };
-    let options = Options { dir_metadata_memory_max: 100, ..Options::default() };
-    let scanner = Scanner::new(source(&from), Filters::default(), limits).spilling_to(space.path());
-    let report = deliver(scanner, receiver_with(&to, options).unwrap().spilling_to(space.path()));
+    let setup = Setup::default().with(|resources| resources.limits.dir_metadata_memory_max = 100);
+    let scanner = Setup::default().limited_scanner(source(&from), limits).spilling_to(space.path());
+    let report = deliver(scanner, receiver_with(&to, setup.spilling_to(space.path())).unwrap());
     assert_eq!((report.failures, report.totals.failures), (vec![], vec![]));
     assert_eq!(state(&to.join("from")), state(&from));
 }
@@ -112,8 +114,8 @@ fn a_nasty_tree_arrives_equal() {
     let report = transfer(source(&from), Limits::default(), receiver(&to));
     assert_eq!(report.failures, []);
     assert_eq!(state(&to.join("from")), state(&from));
-    let options = Options { skip_unchanged: true, ..Options::default() };
-    let report = transfer(source(&from), Limits::default(), receiver_with(&to, options).unwrap());
+    let setup = Setup::of(TreeOptions::SKIP_UNCHANGED);
+    let report = transfer(source(&from), Limits::default(), receiver_with(&to, setup).unwrap());
     assert_eq!((report.totals.objects, report.totals.bytes), (0, 0));
     assert_eq!(state(&to.join("from")), state(&from));
 }
@@ -215,8 +217,8 @@ fn set_id_bits_and_owners_need_an_option() {
     let to = space.path().join("to");
     transfer(source(&from), Limits::default(), receiver(&to));
     assert_eq!(mode(&to.join("from/program")), 0o755);
-    let options = Options { special_bits: true, ..Options::default() };
-    transfer(source(&from), Limits::default(), receiver_with(&to, options).unwrap());
+    let setup = Setup::of(TreeOptions::OWNER).sync(&spec(&[SyncFlag::Super]));
+    transfer(source(&from), Limits::default(), receiver_with(&to, setup).unwrap());
     assert_eq!(mode(&to.join("from/program")), 0o6755);
     if !require(&[Need::Owners]) {
         return;
@@ -224,8 +226,8 @@ fn set_id_bits_and_owners_need_an_option() {
     nix::unistd::chown(&from.join("program"), Some(1234.into()), Some(4321.into())).unwrap();
     transfer(source(&from), Limits::default(), receiver(&to));
     assert_eq!(fs::metadata(to.join("from/program")).unwrap().uid(), 0);
-    let options = Options { owner: true, group: true, ..Options::default() };
-    transfer(source(&from), Limits::default(), receiver_with(&to, options).unwrap());
+    let setup = Setup::of(TreeOptions::OWNER.with(TreeOptions::GROUP, true));
+    transfer(source(&from), Limits::default(), receiver_with(&to, setup).unwrap());
     let program = fs::metadata(to.join("from/program")).unwrap();
     assert_eq!((program.uid(), program.gid()), (1234, 4321));
 }

@@ -1,7 +1,7 @@
 //! `--max-delete`, `--backup-dir`, and the rule that a job deletes nothing after a failure.
-use crate::support::{Report, TAG, deliver, header, inline, names, pack, receiver_with, source, state};
+use crate::support::{Report, Setup, deliver, header, inline, names, pack, receiver_with, source, state};
 use dwcp_abi::wire::{EntryHeader, EntryKind, TreeOptions};
-use dwcp_fstree::{BackupDir, Filters, Limits, Options, Receiver, Root, Scanner};
+use dwcp_fstree::{BackupDir, Receiver, Root};
 use dwcp_testkit::{Need, require};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -34,13 +34,13 @@ impl Mirror {
     }
 
     fn send(&self, tree: TreeOptions, receiver: Receiver) -> Report {
-        let scanner = Scanner::new(source(self.from.join("")), Filters::default(), Limits::default());
-        deliver(scanner.with_options(tree), receiver)
+        let scanner = Setup::of(tree).scanner(source(self.from.join("")));
+        deliver(scanner, receiver)
     }
 
     fn send_limited(&self, tree: TreeOptions, max_delete: u64) -> Report {
-        let options = Options { max_delete: Some(max_delete), ..Options::of(tree) };
-        self.send(tree, receiver_with(&self.to, options).unwrap())
+        let setup = Setup::of(tree).max_delete(max_delete);
+        self.send(tree, receiver_with(&self.to, setup).unwrap())
     }
 
     /// One attempt of the job with this name.
@@ -53,7 +53,7 @@ impl Mirror {
             journal: self.space.path().join(job),
         };
         let root = Root::Local { destination: bytes(&self.to) };
-        Receiver::open(root, TAG, Options::of(tree)).unwrap().backing_up(backups).unwrap()
+        Setup::of(tree).backing_up(backups).open(root).unwrap()
     }
 
     #[track_caller]
@@ -127,7 +127,7 @@ fn deleting_works_in_a_directory_that_the_job_gives_away() {
     let mirror = Mirror::new(&["sub/new"], &["sub/stale"]);
     std::os::unix::fs::chown(mirror.from.join("sub"), Some(1234), None).unwrap();
     let tree = DELETE.with(TreeOptions::OWNER, true).with(TreeOptions::NUMERIC_IDS, true);
-    assert_eq!(mirror.send(tree, receiver_with(&mirror.to, Options::of(tree)).unwrap()).totals.failures, []);
+    assert_eq!(mirror.send(tree, receiver_with(&mirror.to, Setup::of(tree)).unwrap()).totals.failures, []);
     assert_eq!(names(&mirror.to.join("sub")), ["new"]);
     assert_eq!(fs::metadata(mirror.to.join("sub")).unwrap().uid(), 1234);
 }
@@ -135,7 +135,7 @@ fn deleting_works_in_a_directory_that_the_job_gives_away() {
 #[test]
 fn a_directory_that_fails_at_the_end_prevents_all_deletions() {
     let mirror = Mirror::new(&[], &["stale", "deep/er/stale", "file/stale"]);
-    let mut receiver = receiver_with(&mirror.to, Options::of(DELETE)).unwrap();
+    let mut receiver = receiver_with(&mirror.to, Setup::of(DELETE)).unwrap();
     let directory = |kind, name| (EntryHeader { mode: 0o755, ..header(kind) }, name, &b""[..]);
     let mut entries = vec![directory(EntryKind::Directory, &b""[..]), inline(b"file", b"new")];
     for name in [&b"deep"[..], b"deep/er", b"lost"] {
@@ -155,8 +155,8 @@ fn a_directory_that_fails_at_the_end_prevents_all_deletions() {
 #[test]
 fn a_file_that_cannot_replace_its_directory_prevents_all_deletions() {
     let mirror = Mirror::new(&["a", "z"], &["a/stale", "z/spared.o", "stale"]);
-    let filters = Filters::parse(&crate::filtering::list(&["- *.o"])).unwrap();
-    let receiver = receiver_with(&mirror.to, Options::of(DELETE)).unwrap().with_filters(filters);
+    let setup = Setup::of(DELETE).rules(&crate::filtering::list(&["- *.o"]));
+    let receiver = receiver_with(&mirror.to, setup).unwrap();
     assert_eq!(mirror.send(DELETE, receiver).totals.changes.deleted, 0);
     assert_eq!(names(&mirror.to), ["a", "a/stale", "stale", "z", "z/spared.o"]);
 }

@@ -3,9 +3,9 @@ mod page_cache;
 mod read_ahead;
 
 use crate::filtering::list;
-use crate::support::{drain, entries, scan, source};
+use crate::support::{Setup, drain, entries, scan, source};
 use dwcp_abi::wire::{EntryKind, ErrorCode, FLAG_MOUNTED, FLAG_OMITTED, TreeOptions};
-use dwcp_fstree::{Filters, Limits, Scanner, verify_unchanged};
+use dwcp_fstree::{Limits, verify_unchanged};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 
@@ -75,7 +75,7 @@ fn files_that_vanish_during_the_walk_are_reported() {
     for number in 0..2000 {
         fs::write(space.path().join(format!("{number}")), vec![1; 2 << 10]).unwrap();
     }
-    let mut scanner = Scanner::new(source(space.path()), Filters::default(), Limits::default());
+    let mut scanner = Setup::default().scanner(source(space.path()));
     let mut bytes = vec![0; 96 << 10];
     let first = scanner.fill(&mut bytes);
     assert!(first.failures.is_empty() && !first.end);
@@ -111,8 +111,8 @@ fn one_file_system_skips_the_contents_of_mounts() {
     let rules = list(&["+ /shm", &format!("+ /shm/{name}"), "- /shm/*", "- /*"]);
     for (sources, inside) in [(&["/dev/"][..], false), (&["/dev/", "/dev/shm"][..], true)] {
         let sources = sources.iter().flat_map(source).collect();
-        let scanner = Scanner::new(sources, Filters::parse(&rules).unwrap(), Limits::default());
-        let (packs, dir_metadata_list) = drain(scanner.with_options(TreeOptions::ONE_FILE_SYSTEM));
+        let scanner = Setup::of(TreeOptions::ONE_FILE_SYSTEM).rules(&rules).scanner(sources);
+        let (packs, dir_metadata_list) = drain(scanner);
         let packed: Vec<_> = packs.iter().flat_map(|(pack, _)| entries(pack)).collect();
         let has = |name: &str| packed.iter().any(|entry| entry.name == name.as_bytes());
         assert_eq!((has("shm"), has(&format!("shm/{name}/file"))), (true, inside));
@@ -147,7 +147,7 @@ fn packs_end_at_their_bounds() {
 fn a_file_that_does_not_fit_a_small_pack_becomes_an_object() {
     let space = tempfile::tempdir().unwrap();
     fs::write(space.path().join("file"), vec![1; 120 << 10]).unwrap();
-    let mut scanner = Scanner::new(source(space.path().join("file")), Filters::default(), Limits::default());
+    let mut scanner = Setup::default().scanner(source(space.path().join("file")));
     let filled = scanner.fill(&mut vec![0; 96 << 10]);
     assert_eq!((filled.objects.len(), filled.objects[0].size), (1, 120 << 10));
 }
@@ -173,7 +173,7 @@ fn directories_beyond_the_bound_are_reported() {
         fs::create_dir(space.path().join(format!("{number}"))).unwrap();
     }
     let limits = Limits { dir_metadata_memory_max: 200, ..Limits::default() };
-    let mut scanner = Scanner::new(source(space.path()), Filters::default(), limits);
+    let mut scanner = Setup::default().limited_scanner(source(space.path()), limits);
     let mut bytes = vec![0; 96 << 10];
     assert!(scanner.fill(&mut bytes).end);
     let dir_metadata_list = scanner.fill_dir_metadata(&mut bytes);

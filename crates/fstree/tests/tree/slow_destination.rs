@@ -5,11 +5,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, SyncFlag, TreeOptions};
-use dwcp_fstree::{Options, Receiver, Root};
+use dwcp_fstree::Root;
 use dwcp_testkit::fuse::Mock;
 
-use crate::support::{header, inline, link, names, object, pack, receiver, receiver_with};
-use crate::sync_support::{QUICK_CHECK, Space, spec_with};
+use crate::support::{Setup, header, inline, link, names, object, pack, receiver, receiver_with};
+use crate::sync_support::{MIRROR, QUICK_CHECK, Space, spec_with};
 
 const DIRECTORIES: usize = 20;
 const FILES: usize = 200;
@@ -68,8 +68,7 @@ fn an_unchanged_file_costs_one_stat_and_no_request_of_its_own() {
     receiver(space.path("to")).unpack(&files()).unwrap();
     let requests = |round_trip| {
         mock.set_round_trip(round_trip);
-        let mut receiver = space.receiver("to", QUICK_CHECK, &[SyncFlag::Rsync, SyncFlag::Itemize]);
-        receiver.count_changes(None);
+        let mut receiver = space.receiver("to", MIRROR, &[SyncFlag::Rsync, SyncFlag::Itemize]);
         let before = mock.requests();
         assert_eq!(receiver.unpack(&files()).unwrap().skipped, FILES as u64);
         mock.requests() - before
@@ -107,7 +106,7 @@ fn the_last_entry_of_a_name_wins_on_tmpfs() {
 fn an_equal_symlink_stays_if_the_job_compares() {
     let space = Space::new();
     let send = |target| {
-        let mut receiver = receiver_with(space.path(""), Options::of(QUICK_CHECK)).unwrap();
+        let mut receiver = receiver_with(space.path(""), Setup::of(QUICK_CHECK)).unwrap();
         receiver.unpack(&pack(&[link(b"same", b"1"), link(b"other", target)])).unwrap();
         fs::symlink_metadata(space.path("same")).unwrap().ino()
     };
@@ -121,8 +120,9 @@ fn a_basis_that_cannot_be_linked_in_the_background_is_copied() {
     let Some(space) = Space::new().mount("old/7", "mount --bind old/7 old/7; mkdir to") else { return };
     receiver(space.path("old")).unpack(&files()).unwrap();
     let basis = Root::Local { destination: space.path("old").into_os_string().into_encoded_bytes() };
-    let receiver = receiver_with(space.path("to"), Options::of(QUICK_CHECK)).unwrap();
-    let mut receiver = receiver.with_sync(spec_with(&[], &[]), vec![basis], None).unwrap();
+    let setup =
+        Setup::of(QUICK_CHECK).sync(&spec_with(&[], &[])).with(|resources| resources.bases = vec![basis]);
+    let mut receiver = receiver_with(space.path("to"), setup).unwrap();
     assert_eq!(receiver.unpack(&files()).unwrap().failures, []);
     for path in paths() {
         assert_eq!(space.read(&format!("to/{path}")), path);
@@ -137,7 +137,7 @@ fn comparing_content_keeps_the_access_time() {
     receiver(space.path("to")).unpack(&files()).unwrap();
     let file = fs::File::open(space.path("to/0/0")).unwrap();
     file.set_times(fs::FileTimes::new().set_accessed(std::time::UNIX_EPOCH)).unwrap();
-    let mut receiver = receiver_with(space.path("to"), Options::of(TreeOptions::CHECKSUM)).unwrap();
+    let mut receiver = receiver_with(space.path("to"), Setup::of(TreeOptions::CHECKSUM)).unwrap();
     assert_eq!(receiver.unpack(&files()).unwrap().skipped, FILES as u64);
     assert_eq!(file.metadata().unwrap().atime(), 0);
 }
@@ -153,7 +153,7 @@ fn a_new_run_removes_the_small_temporary_files_of_a_killed_one() {
         fs::write(path, "").unwrap();
     }
     let root = Root::Local { destination: space.path("to").into_os_string().into_encoded_bytes() };
-    let mut receiver = Receiver::open(root, [1; 8], Options::of(QUICK_CHECK)).unwrap();
+    let mut receiver = Setup::of(QUICK_CHECK).with(|resources| resources.tag = [1; 8]).open(root).unwrap();
     receiver.unpack(&files()).unwrap();
     let closing = EntryHeader { mode: 0o755, ..header(EntryKind::DirectoryFinal) };
     receiver.unpack(&pack(&[(closing, &b"0"[..], &[][..])])).unwrap();

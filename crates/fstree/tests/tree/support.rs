@@ -1,8 +1,10 @@
 //! Shared test helpers: a single-threaded transfer, hand-made entries, and snapshots of trees for comparison.
+mod setup;
+
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, Pack, PackWriter, TreeOptions, open_pack};
 use dwcp_fstree::{
-    Base, Failure, Filled, Filters, Limits, OpenPartial, Opening, Options, Receiver, Root, Scanner, Source,
-    Totals, TreeError, holes, verify_unchanged,
+    Base, Failure, Filled, Limits, OpenPartial, Opening, Receiver, Root, Scanner, Source, Totals, TreeError,
+    holes, verify_unchanged,
 };
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,6 +12,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+
+pub(crate) use setup::Setup;
 
 pub(crate) const TAG: [u8; 8] = [0, 0, 0, 0, 0, 0, 0, 42];
 
@@ -20,26 +24,26 @@ pub(crate) fn source(path: impl AsRef<Path>) -> Vec<Source> {
 
 /// A scanner that offers files, as for a receiver that replies to offers.
 pub(crate) fn offering_scanner(from: &Path, tree: TreeOptions, limits: Limits) -> Scanner {
-    let mut scanner = Scanner::new(source(from), Filters::default(), limits).with_options(tree).at_attempt(1);
+    let mut scanner = Setup::of(tree).limited_scanner(source(from), limits);
     scanner.may_offer(true);
     scanner
 }
 
 /// A receiver at a local path.
 pub(crate) fn receiver(destination: impl AsRef<Path>) -> Receiver {
-    receiver_with(destination, Options::default()).unwrap()
+    receiver_with(destination, Setup::default()).unwrap()
 }
 
-pub(crate) fn receiver_with(destination: impl AsRef<Path>, options: Options) -> Result<Receiver, TreeError> {
+pub(crate) fn receiver_with(destination: impl AsRef<Path>, setup: Setup) -> Result<Receiver, TreeError> {
     let destination = destination.as_ref().as_os_str().as_bytes().to_vec();
-    Receiver::open(Root::Local { destination }, TAG, options)
+    setup.open(Root::Local { destination })
 }
 
 /// A receiver below an export.
 pub(crate) fn exported(export: &Path, destination: &[u8]) -> Result<Receiver, TreeError> {
     let directory = File::open(export).unwrap().into();
     let root = Root::Export { directory, destination: destination.to_vec() };
-    Receiver::open(root, TAG, Options::default())
+    Setup::default().open(root)
 }
 
 /// A pack's bytes and the scanner's result for it.
@@ -47,7 +51,7 @@ pub(crate) type Packed = (Vec<u8>, Filled);
 
 /// All packs of a scan, and those with final metadata.
 pub(crate) fn scan(sources: Vec<Source>, limits: Limits) -> (Vec<Packed>, Vec<Vec<u8>>) {
-    drain(Scanner::new(sources, Filters::default(), limits))
+    drain(Setup::default().limited_scanner(sources, limits))
 }
 
 /// All packs of a scanner.
@@ -84,7 +88,7 @@ pub(crate) struct Report {
 
 /// Sends sources to a receiver, each pack and object once.
 pub(crate) fn transfer(sources: Vec<Source>, limits: Limits, receiver: Receiver) -> Report {
-    deliver(Scanner::new(sources, Filters::default(), limits), receiver)
+    deliver(Setup::default().limited_scanner(sources, limits), receiver)
 }
 
 /// Sends a source to a local path with these options and filter rules.
@@ -94,9 +98,8 @@ pub(crate) fn send_with(
     from: impl AsRef<Path>,
     to: impl AsRef<Path>,
 ) -> Report {
-    let filters = || Filters::parse(rules).unwrap();
-    let scanner = Scanner::new(source(from), filters(), Limits::default()).with_options(tree);
-    deliver(scanner, receiver_with(to, Options::of(tree)).unwrap().with_filters(filters()))
+    let setup = Setup::of(tree).rules(rules);
+    deliver(setup.scanner(source(from)), receiver_with(to, setup).unwrap())
 }
 
 /// Delivers all packs and objects of a scanner to a receiver.

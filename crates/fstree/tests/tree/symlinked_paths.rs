@@ -1,9 +1,7 @@
 //! Symlinks in a peer's source or destination path are followed if they stay inside the export.
-use crate::support::{TAG, deliver, inline, link, names, pack, receiver, source};
+use crate::support::{Setup, deliver, inline, link, names, pack, receiver, source};
 use dwcp_abi::wire::{EntryHeader, ErrorCode, FLAG_ONLY_ENTRY, TreeOptions};
-use dwcp_fstree::{
-    Base, ExportDirectory, Filters, Limits, Options, Receiver, Root, Scanner, Source, TreeError,
-};
+use dwcp_fstree::{Base, ExportDirectory, Receiver, Root, Source, TreeError};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use std::fs::{self, File, Permissions};
 use std::os::unix::ffi::OsStrExt as _;
@@ -46,22 +44,18 @@ impl Site {
         ExportDirectory::new(File::open(&configured).unwrap().into(), configured.as_os_str().as_bytes())
     }
 
-    fn receiver(&self, destination: &str, options: Options) -> Result<Receiver, TreeError> {
-        Receiver::open(
-            Root::Export { directory: self.directory(), destination: destination.into() },
-            TAG,
-            options,
-        )
+    fn receiver(&self, destination: &str, setup: Setup) -> Result<Receiver, TreeError> {
+        setup.open(Root::Export { directory: self.directory(), destination: destination.into() })
     }
 
     /// Sends a job that consists of one entry.
     fn send(
         &self,
         destination: &str,
-        options: Options,
+        setup: Setup,
         entry: (EntryHeader, &[u8], &[u8]),
     ) -> Result<(), TreeError> {
-        let mut receiver = self.receiver(destination, options)?;
+        let mut receiver = self.receiver(destination, setup)?;
         let entry = (EntryHeader { flags: FLAG_ONLY_ENTRY, ..entry.0 }, entry.1, entry.2);
         assert_eq!(receiver.unpack(&pack(&[entry]))?.failures, []);
         Ok(())
@@ -84,16 +78,13 @@ fn links_that_stay_inside_are_followed_for_send_and_fetch() {
     for (number, target) in relative.iter().chain(&absolute).enumerate() {
         site.point(target);
         for (destination, arrives) in [("current", "a"), ("current/", "a"), ("current/new/b", "new/b")] {
-            site.send(destination, Options::default(), inline(b"a", b"sent")).unwrap();
+            site.send(destination, Setup::default(), inline(b"a", b"sent")).unwrap();
             fs::remove_file(seven.join(arrives)).unwrap();
         }
         fs::remove_dir(seven.join("new")).unwrap();
         assert!(site.source("current/file").open_file().is_ok(), "{target:?}");
         let fetched = site.top.join(format!("fetched{number}"));
-        deliver(
-            Scanner::new(vec![site.source("current/")], Filters::default(), Limits::default()),
-            receiver(&fetched),
-        );
+        deliver(Setup::default().scanner(vec![site.source("current/")]), receiver(&fetched));
         assert_eq!(names(&fetched), ["file"]);
     }
 }
@@ -101,7 +92,6 @@ fn links_that_stay_inside_are_followed_for_send_and_fetch() {
 #[test]
 fn a_write_only_peer_gets_the_same_answer_whatever_is_outside() {
     let site = Site::new();
-    let options = Options { write_only: true, ..Options::default() };
     let outside =
         ["outside", "outside/secret", "missing", "outside/../export", "missing/../export", "exporter", ""];
     let targets =
@@ -114,7 +104,8 @@ fn a_write_only_peer_gets_the_same_answer_whatever_is_outside() {
             "{target:?}: {cause}"
         );
         ["current", "current/", "current/new/file"].map(|destination| {
-            let error = site.send(destination, options, inline(b"a", b"sent")).unwrap_err();
+            let error =
+                site.send(destination, Setup::default().write_only(), inline(b"a", b"sent")).unwrap_err();
             assert!(error.to_string().contains("leads out of the export"), "{target:?}: {error}");
             (error.code(), error.to_string())
         })
@@ -129,11 +120,11 @@ fn a_link_as_the_last_component_can_still_be_replaced() {
     let site = Site::new();
     let current = site.export.join("current");
     site.point("releases/7");
-    site.send("current", Options::default(), link(b"link", b"releases/7/file")).unwrap();
+    site.send("current", Setup::default(), link(b"link", b"releases/7/file")).unwrap();
     assert_eq!(fs::read_link(&current).unwrap(), Path::new("releases/7/file"));
     for target in ["releases/7/file", "../outside/secret"] {
         site.point(target);
-        site.send("current", Options::default(), inline(b"a", b"sent")).unwrap();
+        site.send("current", Setup::default(), inline(b"a", b"sent")).unwrap();
         assert!(current.symlink_metadata().unwrap().is_file());
         assert_ne!(fs::read(site.export.join(target)).unwrap(), b"sent");
     }
@@ -144,7 +135,7 @@ fn loops_and_dangling_links_are_errors() {
     let site = Site::new();
     for (target, cause) in [("current", "too many levels"), ("releases/8", "No such file")] {
         site.point(target);
-        let error = site.send("current/", Options::default(), inline(b"a", b"sent")).unwrap_err();
+        let error = site.send("current/", Setup::default(), inline(b"a", b"sent")).unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
     }
     assert_eq!(names(&site.export.join("releases")), ["7", "7/file"]);
@@ -156,8 +147,8 @@ fn a_link_to_the_export_itself_does_not_let_a_peer_change_its_mode() {
     site.point(".");
     fs::set_permissions(&site.export, Permissions::from_mode(0o750)).unwrap();
     fs::set_permissions(site.top.join("outside"), Permissions::from_mode(0o777)).unwrap();
-    let archive = Options::of(TreeOptions::OWNER.with(TreeOptions::GROUP, true));
-    let scanner = Scanner::new(source(site.top.join("outside/")), Filters::default(), Limits::default());
+    let archive = Setup::of(TreeOptions::OWNER.with(TreeOptions::GROUP, true));
+    let scanner = Setup::default().scanner(source(site.top.join("outside/")));
     deliver(scanner, site.receiver("current/", archive).unwrap());
     assert!(site.export.join("secret").exists());
     assert_eq!(fs::metadata(&site.export).unwrap().mode() & 0o777, 0o750);

@@ -4,9 +4,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use dwcp_abi::wire::{EntryKind, ListRecord, ListedPath, SyncFlag, SyncOptions, TreeOptions};
-use dwcp_fstree::{Filters, Limits, Opening, Options, Root, Scanner, Side, SyncSpec};
+use dwcp_fstree::{Limits, Opening, Root, Scanner, SyncSpec};
 
-use crate::support::{deliver, entries, inline, object, offering_scanner, pack, receiver_with, source};
+use crate::support::{
+    Setup, deliver, entries, inline, object, offering_scanner, pack, receiver_with, source,
+};
 use crate::sync_support::{MIRROR, QUICK_CHECK, Space, assert_clean, assert_fails, spec_with};
 
 fn inode(space: &Space, path: &str) -> u64 {
@@ -18,8 +20,7 @@ fn root(space: &Space, path: &str) -> Root {
 }
 
 fn scanner(space: &Space, tree: TreeOptions, spec: &SyncSpec) -> Scanner {
-    let scanner = Scanner::new(source(space.path("from/")), Filters::default(), Limits::default());
-    scanner.with_options(tree).with_sync(spec).unwrap()
+    Setup::of(tree).sync(spec).scanner(source(space.path("from/")))
 }
 
 #[test]
@@ -53,11 +54,15 @@ fn delayed_files_get_their_names_only_when_the_job_ends() {
 fn large_files_are_assembled_in_the_temp_dir() {
     let space = Space::new();
     space.run("mkdir to tmp");
-    let receiver = || space.receiver("to", QUICK_CHECK, &[]);
-    assert!(
-        receiver().with_temp_dir(root(&space, "none")).unwrap_err().to_string().contains("does not exist")
-    );
-    let mut receiver = receiver().with_temp_dir(root(&space, "tmp")).unwrap().spilling_to(&space.path(""));
+    let receiver = |temp_dir| {
+        let setup = space.setup(QUICK_CHECK, &[]).spilling_to(&space.path(""));
+        receiver_with(
+            space.path("to"),
+            setup.with(|resources| resources.temp_dir = Some(root(&space, temp_dir))),
+        )
+    };
+    assert!(receiver("none").unwrap_err().to_string().contains("does not exist"));
+    let mut receiver = receiver("tmp").unwrap();
     let opened = receiver.unpack(&pack(&[object(1, b"large", 200_000)])).unwrap().opened;
     assert!(matches!(opened[0].opening, Opening::Write(_)));
     assert!(space.list("to").is_empty() && space.list("tmp").starts_with(".dwcp."));
@@ -73,9 +78,8 @@ fn ignoring_errors_deletes_despite_a_failure_but_not_beyond_the_limit() {
     space.run("ln -s nowhere from/broken; mkdir to; touch to/broken to/x to/y");
     let flags = [SyncFlag::CopyLinks, SyncFlag::IgnoreErrors];
     let spec = spec_with(&flags, &[]);
-    let limited =
-        receiver_with(space.path("to"), Options { max_delete: Some(1), ..Options::of(MIRROR) }).unwrap();
-    let report = deliver(scanner(&space, MIRROR, &spec), limited.with_sync(spec, Vec::new(), None).unwrap());
+    let limited = receiver_with(space.path("to"), Setup::of(MIRROR).max_delete(1).sync(&spec)).unwrap();
+    let report = deliver(scanner(&space, MIRROR, &spec), limited);
     assert!(report.totals.failures[0].text().contains("--max-delete"));
     assert_fails(space.sync("from", "to", MIRROR, &flags[..1]), "broken");
     assert_eq!(space.list("to"), "a broken x y");
@@ -112,16 +116,13 @@ fn linked_pipes_and_symlinks_stay_linked_unless_a_name_is_unsafe() {
 
 #[test]
 fn chmod_sets_only_the_set_id_bits_that_it_names_and_only_with_privilege() {
-    for (options, wanted) in [(Options::default(), 0o2755), (Options::default().unprivileged(), 0o755)] {
+    for (setup, wanted) in [(Setup::default(), 0o2755), (Setup::default().unprivileged(), 0o755)] {
         let space = Space::new();
         space.put("from/program", "");
         space.run("chmod 4755 from/program");
         let spec = SyncSpec::parse(&SyncOptions { chmod: b"Fg+s", ..SyncOptions::NONE }).unwrap();
-        let receiver = receiver_with(space.path("to"), options).unwrap();
-        let report = deliver(
-            scanner(&space, TreeOptions::NONE, &spec),
-            receiver.with_sync(spec, Vec::new(), None).unwrap(),
-        );
+        let receiver = receiver_with(space.path("to"), setup.sync(&spec)).unwrap();
+        let report = deliver(scanner(&space, TreeOptions::NONE, &spec), receiver);
         assert_eq!(space.path("to/program").metadata().unwrap().mode() & 0o7777, wanted);
         assert_eq!(report.totals.changes.notes.to_string().contains("set-ID"), wanted == 0o755);
     }
@@ -134,11 +135,8 @@ fn an_implied_directory_is_followed_only_inside_the_destination() {
     space.run("mkdir -p to/real outside; ln -s real to/in; ln -s ../outside to/out");
     let listed = [b"in/f".as_slice(), b"out/f"].map(|path| ListRecord::Path(ListedPath { source: 0, path }));
     let spec = spec_with(&[SyncFlag::NoImpliedDirs], &listed);
-    let receiver = receiver_with(space.path("to"), Options::default()).unwrap();
-    let report = deliver(
-        scanner(&space, TreeOptions::NONE, &spec),
-        receiver.with_sync(spec, Vec::new(), None).unwrap(),
-    );
+    let receiver = receiver_with(space.path("to"), Setup::default().sync(&spec)).unwrap();
+    let report = deliver(scanner(&space, TreeOptions::NONE, &spec), receiver);
     assert!(report.failures.iter().any(|failure| failure.path == b"out/f"), "{:?}", report.failures);
     assert_eq!((space.list("to"), space.list("outside")), ("in out real real/f".to_owned(), String::new()));
 }
@@ -152,8 +150,8 @@ fn compare_dest_leaves_out_linked_names_and_never_removes_its_own_files() {
     let tree = QUICK_CHECK.with(TreeOptions::HARD_LINKS, true);
     let spec = spec_with(&[SyncFlag::CompareDest], &[]);
     for (to, wanted) in [("to", "c d"), ("old", "a b c d")] {
-        let receiver = receiver_with(space.path(to), Options::of(tree)).unwrap();
-        let receiver = receiver.with_sync(spec.clone(), vec![root(&space, "old")], None).unwrap();
+        let setup = Setup::of(tree).sync(&spec).with(|resources| resources.bases = vec![root(&space, "old")]);
+        let receiver = receiver_with(space.path(to), setup).unwrap();
         let report = deliver(scanner(&space, tree, &spec), receiver);
         assert_eq!((report.failures, report.totals.failures), (Vec::new(), Vec::new()));
         assert_eq!(space.list(to), wanted);
@@ -188,8 +186,8 @@ fn a_path_that_starts_with_a_dot_gives_the_destination_its_mode_but_does_not_cle
     let spec = spec_with(&[SyncFlag::Rsync], &listed);
     let mut scanner = scanner(&space, MIRROR, &spec);
     scanner.may_send_implied_root(true);
-    let receiver = receiver_with(space.path("to"), Options::of(MIRROR)).unwrap();
-    deliver(scanner, receiver.with_sync(spec, Vec::new(), None).unwrap());
+    let receiver = receiver_with(space.path("to"), Setup::of(MIRROR).sync(&spec)).unwrap();
+    deliver(scanner, receiver);
     assert_eq!(space.list("to"), "d d/f other");
     assert_eq!(space.path("to").metadata().unwrap().mode() & 0o777, 0o750);
 }
@@ -206,8 +204,9 @@ fn an_excluded_attribute_is_neither_copied_nor_removed() {
     }
     let tree = QUICK_CHECK.with(TreeOptions::XATTRS, true);
     let spec = spec_with(&[], &[ListRecord::RuleText(b"-x user.local.*")]);
-    let filters = Filters::for_side(Side::Receiver, &spec, &[]).unwrap();
-    deliver(scanner(&space, tree, &spec), space.receiver("to", tree, &[]).with_filters(filters));
+    // Only the receiver has the rule, so the sender does send the attribute.
+    let receiver = receiver_with(space.path("to"), space.setup(tree, &[]).sync(&spec)).unwrap();
+    deliver(scanner(&space, tree, &spec_with(&[], &[])), receiver);
     let has = |name| dwcp_sys::xattr::value(file("to/f"), name, &mut [0; 8]).is_ok();
     assert_eq!(
         [c"user.kept", c"user.local.a", c"user.old", c"user.local.b"].map(has),
@@ -223,9 +222,8 @@ fn a_file_that_is_written_in_place_takes_deltas_against_itself() {
     );
     let before = inode(&space, "to/small");
     let receiver = || {
-        let options = Options { baselines: true, patches: true, ..Options::of(QUICK_CHECK) };
-        let receiver = receiver_with(space.path("to"), options).unwrap();
-        receiver.with_sync(spec_with(&[SyncFlag::Inplace], &[]), Vec::new(), None).unwrap()
+        let setup = Setup::of(QUICK_CHECK).deltas().sync(&spec_with(&[SyncFlag::Inplace], &[]));
+        receiver_with(space.path("to"), setup).unwrap()
     };
     let mut scanner = offering_scanner(&space.path("from/"), QUICK_CHECK, Limits::default());
     let (mut patching, mut buffer, mut kinds) = (receiver(), vec![0; 512 << 10], Vec::new());

@@ -1,8 +1,8 @@
 //! Helpers for tests of rsync's options, and for real FUSE file systems.
-use crate::support::{deliver_sending, receiver_with, source};
+use crate::support::{Setup, deliver_sending, receiver_with, source};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{ListRecord, SyncFlag, SyncOptions, TreeOptions};
-use dwcp_fstree::{Filters, Limits, Options, Receiver, Scanner, SyncSpec};
+use dwcp_fstree::{Receiver, SyncSpec};
 use dwcp_testkit::{Need, require};
 use nix::mount::{MntFlags, umount2};
 use std::fs::{self, File};
@@ -86,20 +86,23 @@ impl Space {
 
     /// The receiver of a new job.
     pub(crate) fn receiver(&self, to: &str, tree: TreeOptions, flags: &[SyncFlag]) -> Receiver {
-        let mut receiver = receiver_with(self.path(to), Options::of(tree)).unwrap();
-        let spec = spec(flags);
-        if spec.has(SyncFlag::Backup) {
-            let journal = self.path("journal");
-            File::create(&journal).unwrap();
-            receiver = receiver.with_backup_suffix(&spec, false, &journal).unwrap();
-        }
-        receiver.with_sync(spec, Vec::new(), Some(File::create(self.path("report")).unwrap())).unwrap()
+        receiver_with(self.path(to), self.setup(tree, flags)).unwrap()
+    }
+
+    /// A new job with a report.
+    pub(crate) fn setup(&self, tree: TreeOptions, flags: &[SyncFlag]) -> Setup {
+        Setup::of(tree).sync(&spec(flags)).with(|resources| {
+            if flags.contains(&SyncFlag::Backup) {
+                resources.backup_journal = self.path("journal");
+                File::create(&resources.backup_journal).unwrap();
+            }
+            resources.report = Some(File::create(self.path("report")).unwrap());
+        })
     }
 
     /// Runs a job on the contents of `from`, and returns the messages of its failures.
     pub(crate) fn sync(&self, from: &str, to: &str, tree: TreeOptions, flags: &[SyncFlag]) -> Vec<String> {
-        let scanner = Scanner::new(source(self.path(from).join("")), Filters::default(), Limits::default());
-        let mut scanner = scanner.with_options(tree).with_sync(&spec(flags)).unwrap();
+        let mut scanner = Setup::of(tree).sync(&spec(flags)).scanner(source(self.path(from).join("")));
         let report = deliver_sending(&mut scanner, self.receiver(to, tree, flags));
         let failures =
             report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text());

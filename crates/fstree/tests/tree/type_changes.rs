@@ -1,8 +1,8 @@
 //! Entries whose type has changed since the last run: which existing entries are replaced, and which are kept.
 use crate::filtering::list;
-use crate::support::{header, inline, names, object, pack, receiver, receiver_with, send_with, state};
+use crate::support::{Setup, header, inline, names, object, pack, receiver, receiver_with, send_with, state};
 use dwcp_abi::wire::{EntryKind, TreeOptions};
-use dwcp_fstree::{Opening, Options};
+use dwcp_fstree::Opening;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use std::fs;
@@ -133,7 +133,7 @@ fn non_empty_directory_stays_until_everything_else_has_arrived() {
     let (_space, _, to) = file_and_non_empty_directory();
     let before = state(&to);
     let receive = || {
-        let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
+        let mut receiver = receiver_with(&to, Setup::of(DELETE)).unwrap();
         let unpacked = receiver.unpack(&pack(&[inline(b"d", b"file"), object(1, b"moved", 3)])).unwrap();
         assert_eq!((unpacked.entries, unpacked.failures.len()), (2, 0));
         assert!(to.join("d/sub/x.o").exists() && to.join("d/y").exists());
@@ -171,7 +171,7 @@ fn any_entry_replaces_a_non_empty_directory_with_delete() {
 fn deferred_object_is_reused_by_the_next_attempt() {
     let (_space, _, to) = file_and_non_empty_directory();
     for held in [vec![], vec![(0, 1 << 20)]] {
-        let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
+        let mut receiver = receiver_with(&to, Setup::of(DELETE)).unwrap();
         let unpacked = receiver.unpack(&pack(&[object(1, b"d", 1 << 20)])).unwrap();
         let Opening::Write(partly) = &unpacked.opened[0].opening else { panic!("it has no name yet") };
         assert_eq!(partly.held, held);
@@ -188,7 +188,7 @@ fn deferred_object_is_reused_by_the_next_attempt() {
 fn nothing_in_the_way_is_deleted_after_a_failure() {
     let (_space, _, to) = file_and_non_empty_directory();
     let before = names(&to);
-    let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
+    let mut receiver = receiver_with(&to, Setup::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[(header(EntryKind::Failed), b"x", b"it broke")])).unwrap();
     assert_eq!(receiver.unpack(&pack(&[inline(b"d", b"file")])).unwrap().failures.len(), 1);
     receiver.finish().unwrap();

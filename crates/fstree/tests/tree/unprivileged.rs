@@ -1,8 +1,8 @@
 //! A receiver that is not root, in shared, drop-box and read-only directories. The tests need root to create files of
 //! other users; the transfer runs on a thread that has given up root's file permissions.
-use crate::support::{deliver, names, receiver_with, send_with, source, state};
+use crate::support::{Setup, deliver, names, receiver_with, send_with, source, state};
 use dwcp_abi::wire::TreeOptions;
-use dwcp_fstree::{Filters, Limits, Options, Scanner, Totals};
+use dwcp_fstree::Totals;
 use dwcp_testkit::{Need, require};
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
 use std::fs::{self, Permissions};
@@ -87,8 +87,8 @@ fn the_note_for_a_write_only_peer_does_not_depend_on_existing_modes() {
     let [same, other] = [0o775, 0o770].map(|mode| {
         [&to, &to.join("sub")].iter().for_each(|path| directory(path, COLLEAGUE, mode));
         as_receiver(|| {
-            let scanner = Scanner::new(source(from.join("")), Filters::default(), Limits::default());
-            let receiver = receiver_with(&to, Options { write_only: true, ..Options::default() }).unwrap();
+            let scanner = Setup::default().scanner(source(from.join("")));
+            let receiver = receiver_with(&to, Setup::default().write_only()).unwrap();
             deliver(scanner, receiver).totals.changes.notes
         })
     });

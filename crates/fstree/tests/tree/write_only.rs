@@ -1,8 +1,8 @@
 //! A write-only peer learns nothing about the existing files at the destination.
-use crate::support::{Report, TAG, deliver, receiver_with, send_with, source};
+use crate::support::{Report, Setup, deliver, receiver_with, send_with, source};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{JobChanges, TreeOptions, changed_names};
-use dwcp_fstree::{Filters, Limits, Options, Receiver, Root, Scanner};
+use dwcp_fstree::Root;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -16,10 +16,9 @@ fn pair() -> (tempfile::TempDir, PathBuf, PathBuf) {
 }
 
 fn sent(tree: TreeOptions, from: &Path, to: &Path) -> Report {
-    let scanner =
-        Scanner::new(source(from.join("")), Filters::default(), Limits::default()).with_options(tree);
-    let options = Options { write_only: true, ..Options::of(tree) };
-    deliver(scanner, receiver_with(to, options).unwrap())
+    let scanner = Setup::of(tree).scanner(source(from.join("")));
+    let setup = Setup::of(tree).write_only();
+    deliver(scanner, receiver_with(to, setup).unwrap())
 }
 
 #[test]
@@ -44,10 +43,9 @@ fn dry_run_result_is_independent_of_the_destination() {
 fn dry_run_does_not_reveal_file_types() {
     let (_space, _from, to) = pair();
     fs::write(to.join("secret"), "another's").unwrap();
-    let options = Options { write_only: true, ..Options::of(TreeOptions::DRY_RUN) };
     for destination in ["secret/", "secret/below", "nothing/"] {
         let (directory, destination) = (File::open(&to).unwrap().into(), destination.into());
-        Receiver::open(Root::Export { directory, destination }, TAG, options).unwrap();
+        Setup::of(TreeOptions::DRY_RUN).write_only().open(Root::Export { directory, destination }).unwrap();
     }
 }
 

@@ -39,3 +39,16 @@ impl Receiver {
         Ok(Self { cx, gate, decider, writer, deletion: Deletion::new(boundary) })
     }
 }
+
+#[cfg(test)]
+impl Receiver {
+    /// The receiver of the operator's transfer to a local path.
+    pub(crate) fn at(path: &std::path::Path, tree: dwcp_abi::wire::TreeOptions) -> Self {
+        use crate::plan::{Capabilities, Job, Request, Rights, Transfer};
+        let request = Request { tree, ..Request::default() };
+        let job = Job::Transfer(Transfer::default());
+        let plan = Plan::resolve(&request, &job, Rights::Operator, Capabilities::of_process()).unwrap();
+        let destination = path.as_os_str().as_encoded_bytes().to_vec();
+        Self::open(Root::Local { destination }, plan, Resources::default()).unwrap()
+    }
+}

@@ -219,7 +219,11 @@ mod tests {
     #[test]
     fn spilled_paths_are_visited_once_with_their_newest_names() {
         let state = tempfile::tempdir().unwrap();
-        let mut waiting = DeferredRenames { records: Spill::new(100), newest: SpillMap::new(4), renamed: 0 };
+        let mut waiting = DeferredRenames {
+            records: Spill::new(100),
+            newest: SpillMap::new(4),
+            ..DeferredRenames::default()
+        };
         waiting.spill_to(state.path());
         let paths: Vec<_> = (10..40).map(|number| format!("a/{number}").into_bytes()).collect();
         for temporary in [b"old", b"new"] {

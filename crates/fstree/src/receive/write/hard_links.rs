@@ -494,3 +494,33 @@ const TARGET_CHANGED: &str = "the target of this hard link is missing or has cha
 fn stat_entry(directory: &Directory, leaf: &[u8]) -> Result<FileStat, Errno> {
     fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Receiver;
+    use dwcp_abi::wire::TreeOptions;
+
+    #[test]
+    fn links_beyond_the_memory_limit_are_created() {
+        let space = tempfile::tempdir().unwrap();
+        let to = space.path().join("to");
+        std::fs::create_dir(&to).unwrap();
+        std::fs::write(to.join("first"), "x").unwrap();
+        let mut receiver = Receiver::at(&to, TreeOptions::HARD_LINKS);
+        receiver.writer.links = Links::new(30);
+        let modified = nix::sys::stat::stat(&to.join("first")).unwrap().st_mtime;
+        assert!(receiver.writer.links.push(LinkKind::File, b"second", b"first", modified));
+        assert!(!receiver.writer.links.push(LinkKind::File, b"third", b"first", modified));
+        receiver.writer.links.spill_to(space.path());
+        assert!(receiver.writer.links.push(LinkKind::File, b"third", b"first", modified));
+        // No file system can store this time.
+        assert!(receiver.writer.links.push(LinkKind::File, b"fourth", b"first", i64::MAX));
+        assert_eq!(
+            receiver.writer.links.names_of(b"first", NAMES_MAX).collect::<Vec<_>>(),
+            [&b"second"[..], b"third", b"fourth"]
+        );
+        assert_eq!(receiver.finish().unwrap().failures, []);
+        assert_eq!(nix::sys::stat::stat(&to.join("first")).unwrap().st_nlink, 4);
+    }
+}

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{ItemAction, ReportRecord, SyncFlag, TreeOptions};
-use dwcp_fstree::{Filters, Limits, Options, Receiver, Scanner, Totals};
+use dwcp_fstree::{Limits, Receiver, Totals};
 use dwcp_testkit::fuse::{Mock, Quirks};
 
-use crate::support::{access_list, deliver, names, receiver_with, scan, source, state};
+use crate::support::{Setup, access_list, deliver, names, receiver_with, scan, source, state};
 use crate::sync_support::{MIRROR, QUICK_CHECK, Space, assert_clean};
 
 /// A receiver at `to` that has all entries of `from`, and has only to finish.
@@ -25,10 +25,11 @@ fn before_finish(space: &Space, tree: TreeOptions) -> Receiver {
 /// Mirrors `from` to `to` with memory for only a few names and directories.
 fn mirror_spilling(space: &Space, state: &Path) -> Totals {
     let tree = MIRROR.with(TreeOptions::HARD_LINKS, true);
-    let options = Options { names_max: 2, dir_metadata_memory_max: 500, ..Options::of(tree) };
-    let scanner = Scanner::new(source(space.path("from/")), Filters::default(), Limits::default());
-    deliver(scanner.with_options(tree), receiver_with(space.path("to"), options).unwrap().spilling_to(state))
-        .totals
+    let setup = Setup::of(tree)
+        .with(|resources| resources.limits.names_max = 2)
+        .with(|resources| resources.limits.dir_metadata_memory_max = 500);
+    let scanner = Setup::of(tree).scanner(source(space.path("from/")));
+    deliver(scanner, receiver_with(space.path("to"), setup.spilling_to(state)).unwrap()).totals
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! A dry run reports what the real run reports, and both reports match the actual difference of the destination.
 use crate::support::{
-    Random, access_list, deliver_with_replies, drain, object, pack, receiver_with, send_with, source,
+    Random, Setup, access_list, deliver_with_replies, drain, object, pack, receiver_with, send_with, source,
 };
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
-use dwcp_fstree::{Changes, Filters, Limits, Options, Scanner};
+use dwcp_fstree::{Changes, Limits};
 use dwcp_sys::xattr;
 use dwcp_testkit::Need;
 use nix::fcntl::{AT_FDCWD, OFlag, open};
@@ -57,7 +57,11 @@ fn compare_runs(from: &Path, to: &Path, tree: TreeOptions) -> BTreeMap<String, C
     let (real, failures) = run(from, to, tree);
     let (after, reported) = (snapshot(to, tree).0, listed(&dry));
     assert_eq!(dry_failures, failures);
-    assert_eq!((listed(&real), counts(&real), &real.notes), (listed(&dry), counts(&dry), &dry.notes));
+    // Only a real run can note that it has written unchanged files again.
+    let notes = |changes: &Changes| -> Vec<_> {
+        changes.notes.iter().filter(|note| note.kind != dwcp_outcome::CauseKind::Resent).cloned().collect()
+    };
+    assert_eq!((listed(&real), counts(&real), notes(&real)), (listed(&dry), counts(&dry), notes(&dry)));
     assert_eq!(counts(&dry)[..4].iter().sum::<u64>(), reported.len() as u64, "{reported:?}");
     assert_matches_difference(&reported, &before, &after);
     if failures.is_empty() && tree.has(TreeOptions::HARD_LINKS) {
@@ -113,10 +117,8 @@ fn a_sole_file_is_counted_under_any_destination_name() {
     fs::write(&from, "123").unwrap();
     for expected in [[1, 0, 0, 0, 3], [0, 1, 0, 0, 3]] {
         for tree in [TreeOptions::DRY_RUN, TreeOptions::NONE] {
-            let mut receiver = receiver_with(space.path().join("new/other"), Options::of(tree)).unwrap();
-            receiver.count_changes(None);
-            let scanner =
-                Scanner::new(source(&from), Filters::default(), Limits::default()).with_options(tree);
+            let receiver = receiver_with(space.path().join("new/other"), counting(tree)).unwrap();
+            let scanner = Setup::of(tree).scanner(source(&from));
             assert_eq!(counts(&deliver_with_replies(scanner, receiver).totals.changes), expected);
         }
     }
@@ -132,11 +134,9 @@ fn packs_that_arrive_twice_and_in_reverse_order_count_once() {
     }
     fs::create_dir_all(to.join("old")).unwrap();
     [&from, &to].into_iter().for_each(|root| date(&root.join("old"), 5).unwrap());
-    let (packs, dir_metadata_list) =
-        drain(Scanner::new(source(from.join("")), Filters::default(), Limits::default()));
+    let (packs, dir_metadata_list) = drain(Setup::default().scanner(source(from.join(""))));
     assert!(packs.len() > 2);
-    let mut receiver = receiver_with(&to, Options::of(TreeOptions::DELETE)).unwrap();
-    receiver.count_changes(None);
+    let mut receiver = receiver_with(&to, Setup::of(TreeOptions::DELETE)).unwrap();
     for pack in
         packs.iter().map(|(pack, _)| pack).chain(&dir_metadata_list).rev().flat_map(|pack| [pack, pack])
     {
@@ -157,12 +157,10 @@ fn counts_carry_over_to_the_next_attempt_or_a_warning_is_given() {
         }
         fs::write(to.join("old"), "1").unwrap();
         let attempt = |placed_since| {
-            let options = Options { placed_since, ..Options::of(TreeOptions::DELETE) };
-            let mut receiver = receiver_with(&to, options).unwrap();
-            receiver.count_changes(Some(saved.clone()));
-            receiver
+            let setup = Setup::of(TreeOptions::DELETE).placed_since(placed_since);
+            receiver_with(&to, setup.with(|resources| resources.counts = Some(saved.clone()))).unwrap()
         };
-        let scanner = || Scanner::new(source(from.join("")), Filters::default(), Limits::default());
+        let scanner = || Setup::default().scanner(source(from.join("")));
         let mut first = attempt(None);
         first.unpack(&drain(scanner()).0[0].0).unwrap();
         // An object that is never committed does not count as a change.
@@ -178,12 +176,19 @@ fn counts_carry_over_to_the_next_attempt_or_a_warning_is_given() {
     }
 }
 
+/// A receiver that counts its changes. A real run counts only with `--delete`, so any other run gets that option and a
+/// rule that protects every name.
+fn counting(tree: TreeOptions) -> Setup {
+    if tree.has(TreeOptions::DELETE) || tree.has(TreeOptions::DRY_RUN) {
+        return Setup::of(tree);
+    }
+    Setup::of(tree.with(TreeOptions::DELETE, true)).rules(&crate::filtering::list(&["- *"]))
+}
+
 /// The changes, and the names that failed.
 fn run(from: &Path, to: &Path, tree: TreeOptions) -> (Changes, BTreeSet<Vec<u8>>) {
     let scanner = crate::support::offering_scanner(&from.join(""), tree, Limits::default());
-    let mut receiver = receiver_with(to, Options { patches: true, ..Options::of(tree) }).unwrap();
-    receiver.allow_privileged_attributes();
-    receiver.count_changes(None);
+    let receiver = receiver_with(to, counting(tree).deltas().privileged()).unwrap();
     let report = deliver_with_replies(scanner, receiver);
     let failures = report.failures.into_iter().chain(report.totals.failures);
     (report.totals.changes, failures.map(|failure| failure.path).collect())

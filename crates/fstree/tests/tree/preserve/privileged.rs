@@ -1,7 +1,7 @@
 //! `security.capability` and `trusted.*` arrive if the receiver allows them; otherwise a note says that they did not.
-use crate::support::{deliver_with_replies, drain, entries, inline, pack, receiver_with, source};
+use crate::support::{Setup, deliver_with_replies, drain, entries, inline, pack, receiver_with, source};
 use dwcp_abi::wire::{Entry, TreeOptions, WARNING_NAME};
-use dwcp_fstree::{Base, Filters, Limits, Options, Receiver, Scanner, Source};
+use dwcp_fstree::{Base, Receiver, Scanner, Source};
 use dwcp_sys::xattr;
 use dwcp_testkit::{Need, require};
 use std::ffi::CStr;
@@ -46,13 +46,11 @@ impl Trees {
     }
 
     fn scanner(&self, tree: TreeOptions) -> Scanner {
-        Scanner::new(source(self.from.join("")), Filters::default(), Limits::default()).with_options(tree)
+        Setup::of(tree).scanner(source(self.from.join("")))
     }
 
     fn privileged(&self, tree: TreeOptions) -> Receiver {
-        let mut receiver = receiver_with(&self.to, Options::of(tree)).unwrap();
-        receiver.allow_privileged_attributes();
-        receiver
+        receiver_with(&self.to, Setup::of(tree).privileged()).unwrap()
     }
 
     /// Which of the three attributes the destination has.
@@ -96,7 +94,8 @@ fn privileged_attributes_survive_chown_and_follow_the_source() {
 fn an_unprivileged_receiver_leaves_them_out_with_a_note() {
     let Some(trees) = Trees::new() else { return };
     for tree in [TREE.with(TreeOptions::DRY_RUN, true), TREE] {
-        let notes = notes(trees.scanner(tree), receiver_with(&trees.to, Options::of(tree)).unwrap());
+        let notes =
+            notes(trees.scanner(tree), receiver_with(&trees.to, Setup::of(tree).unprivileged()).unwrap());
         assert!(notes.contains("left out: a send needs a `privileged` export"), "{notes}");
     }
     assert_eq!(trees.arrived(), [false; 3]);
@@ -107,9 +106,8 @@ fn an_unprivileged_export_does_not_reveal_trusted_attributes_and_none_are_remove
     let Some(trees) = Trees::new() else { return };
     let fetch = || {
         let base = Base::Export(Arc::new(OwnedFd::from(File::open(&trees.from).unwrap()).into()));
-        let scanner =
-            Scanner::new(vec![Source { base, path: vec![] }], Filters::default(), Limits::default());
-        let notes = notes(scanner.with_options(TREE), trees.privileged(TREE));
+        let scanner = Setup::of(TREE).scanner(vec![Source { base, path: vec![] }]);
+        let notes = notes(scanner, trees.privileged(TREE));
         assert!(notes.contains("any trusted.* attributes were left out"), "{notes}");
         trees.arrived()
     };

@@ -1,7 +1,7 @@
 //! Hard links that were split or joined at the source since the previous run.
-use crate::support::{deliver_with_replies, offering_scanner, receiver_with, state};
+use crate::support::{Setup, deliver_with_replies, offering_scanner, receiver_with, state};
 use dwcp_abi::wire::TreeOptions;
-use dwcp_fstree::{Limits, Options};
+use dwcp_fstree::Limits;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -26,7 +26,7 @@ fn for_each_case(check: impl Fn(TreeOptions, &Path, &Path)) {
 
 fn send(tree: TreeOptions, from: &Path, to: &Path) {
     let scanner = offering_scanner(&from.join(""), tree, Limits::default());
-    let report = deliver_with_replies(scanner, receiver_with(to, Options::of(tree)).unwrap());
+    let report = deliver_with_replies(scanner, receiver_with(to, Setup::of(tree)).unwrap());
     assert_eq!((report.failures, report.totals.failures), (vec![], vec![]));
     assert_eq!(state(to), state(from));
 }

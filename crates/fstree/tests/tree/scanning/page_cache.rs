@@ -4,11 +4,11 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
 use dwcp_abi::wire::TreeOptions;
-use dwcp_fstree::{DropBehind, Filters, Limits, Scanner};
+use dwcp_fstree::DropBehind;
 use dwcp_sys::residency::cached_pages;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-use crate::support::{drain, source};
+use crate::support::{Setup, drain, source};
 
 /// The temporary directory may be a tmpfs.
 const ON_DISK: &str = env!("CARGO_TARGET_TMPDIR");
@@ -33,7 +33,7 @@ fn packed_and_hashed_files_keep_their_residency() {
             file
         });
         posix_fadvise(&cold, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
-        drain(Scanner::new(source(space.path()), Filters::default(), Limits::default()).with_options(tree));
+        drain(Setup::of(tree).scanner(source(space.path())));
         assert!(resident_percent(&cold, 0..size) < 5, "{size}");
         assert!(resident_percent(&hot, 0..size) > 95, "{size}");
     }

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use dwcp_abi::wire::{EntryKind, SyncFlag, TreeOptions};
-use dwcp_fstree::{Filters, Limits, Scanner};
+use dwcp_fstree::{Limits, Scanner};
 use dwcp_testkit::fuse::{Counts, Mock, Quirks};
 
 use crate::filtering::list;
-use crate::support::{entries, offering_scanner, source};
+use crate::support::{Setup, entries, offering_scanner, source};
 use crate::sync_support::{QUICK_CHECK, Space, spec};
 
 /// Bytes of a reply to an offer.
@@ -114,8 +114,8 @@ fn excluded_directories_and_other_file_systems_are_not_read_ahead() {
     let Some(mock) = Mock::mount_network(&root.join("nas")) else { return };
     create(&root.join("nas"), 10, 1, 1);
     let _created = mock.take_counts();
-    let filters = Filters::parse(&list(&["- nas/"])).unwrap();
-    run(Scanner::new(source(&root), filters, Limits::default()), NONE_WANTED, || ());
+    let setup = Setup::default().rules(&list(&["- nas/"]));
+    run(setup.scanner(source(&root)), NONE_WANTED, || ());
     let counts = mock.take_counts();
     assert_eq!((counts.opendir, counts.getattr, counts.lookup), (0, 0, 0));
     run(scanner(&root, TreeOptions::ONE_FILE_SYSTEM), NONE_WANTED, || ());
@@ -129,8 +129,7 @@ fn entries_keep_the_order_of_the_walk() {
     // These exceed the budgets of a batch.
     create(&space.path("tree/b"), 1, 150, 100_000);
     create(&space.path("tree/c"), 1, 120, 140_000);
-    let sorted =
-        scanner(&space.path("tree"), TreeOptions::NONE).with_sync(&spec(&[SyncFlag::Rsync])).unwrap();
+    let sorted = Setup::default().sync(&spec(&[SyncFlag::Rsync])).scanner(source(space.path("tree")));
     let found = run(sorted, NONE_WANTED, || ());
     assert_eq!(found.len(), 4 + 600 + 151 + 121);
     assert!(found.is_sorted_by(|one, next| one.1 < next.1));
