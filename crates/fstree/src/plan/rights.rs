@@ -107,6 +107,7 @@ fn hide_destination(policies: &mut Policies, notes: &mut Notes) {
     policies.report.resent_files = false;
     if policies.is_dry_run() {
         policies.deletion.extraneous = false;
+        policies.deletion.obstacles = false;
         notes.add(CauseKind::WriteOnly, UNSEEN);
     } else if policies.report.counts {
         notes.add(CauseKind::WriteOnly, ALL_NEW);

@@ -70,7 +70,7 @@ impl OpenedVersion {
         })
     }
 
-    /// As [`OpenedVersion::check`], for a job that [allows changing files](allows_changing_files).
+    /// As [`OpenedVersion::check`], for a job that allows changing files.
     #[must_use]
     pub fn check_allowing_change(&self, file: &OwnedFd, digest_kind: DigestKind, digest: Hash) -> FinalCheck {
         match stat_file(file).map(|stat| stat.st_size.cmp(&self.fingerprint.size)) {

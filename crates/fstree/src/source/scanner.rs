@@ -276,7 +276,7 @@ impl Scanner {
         self.examiner.sent = sent.map(|sent| Arc::new(sent) as _);
     }
 
-    /// Handles the receiver's reply to an offer, in the format of [`dwcp_abi::wire::Wanted`].
+    /// Handles the receiver's reply to an offer, in the format of [`dwcp_abi::wire::OfferReply`].
     pub fn on_offer_reply(&mut self, offer_id: u64, missing: &[u8]) {
         self.offering.on_reply(offer_id, missing);
     }

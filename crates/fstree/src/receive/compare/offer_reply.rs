@@ -1,5 +1,5 @@
 //! The reply to a pack that offers files: which files the receiver wants, and the block signatures of their old
-//! versions, so that small files can be sent as deltas. The receiver writes the reply, and [`crate::source::offers`]
+//! versions, so that small files can be sent as deltas. The receiver writes the reply, and `crate::source::offers`
 //! reads it.
 use super::quick_check::SmallFile;
 use crate::receive::write::write_entry::EntryOutcome;
@@ -17,7 +17,7 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 pub struct Offered {
     /// The number of the offer, or 0 if the pack offered nothing.
     pub offer_id: u64,
-    /// One bit per file, followed by the signatures of old versions, as in [`dwcp_abi::wire::Wanted`].
+    /// One bit per file, followed by the signatures of old versions, as in [`dwcp_abi::wire::OfferReply`].
     pub missing: Vec<u8>,
     /// Files that the receiver already has.
     pub held: Files,

@@ -34,7 +34,7 @@ impl Forecast {
     }
 }
 
-/// Classifies any entry but a hard link, which [`Receiver::link_change`] classifies when the job ends.
+/// Classifies any entry but a hard link, which [`link_change`] classifies when the job ends.
 pub(crate) fn forecast(
     cx: &mut Context,
     entry: &Entry<'_>,

@@ -92,7 +92,7 @@ impl<'a> Store<'a> {
         )
     }
 
-    /// Opens the candidates of an object, for [`Receiver::take_other_files`]. Returns whether one of them may be moved.
+    /// Opens the candidates of an object, for [`Writer::take_other_files`]. Returns whether one of them may be moved.
     pub(crate) fn reuse_large(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
         let is_searched = self.plan.reuse.baselines && !self.plan.hides_destination;
         let Some(wanted) = is_searched.then(|| self.wanted(parent, leaf, entry)).flatten() else {

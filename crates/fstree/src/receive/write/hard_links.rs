@@ -381,7 +381,7 @@ fn counts_links(cx: &Context) -> bool {
     cx.plan.report.counts || cx.plan.report.changes
 }
 
-/// As in [`Receiver::link_change`], an existing link counts as replaced if its first name was written.
+/// As in [`link_change`], an existing link counts as replaced if its first name was written.
 fn count_placed_link(cx: &mut Context, placer: &mut Placer, link: &Link<'_>, placed: &Placed) {
     let of_target = || cx.sent.may_have(link.target, SeenAs::Replacement).then_some(Change::Replaced);
     let change = if counts_links(cx) { placed.change.or_else(of_target) } else { None };

@@ -27,7 +27,7 @@ use std::time::SystemTime;
 /// How a stream is received.
 #[derive(Debug, Clone, Copy)]
 pub struct StreamOptions<'a> {
-    /// The job's tag, as for [`crate::Receiver::open`].
+    /// The job's tag, as in [`crate::Resources::tag`].
     pub tag: [u8; 8],
     /// The number of the attempt, from 1.
     pub attempt: u32,

@@ -122,13 +122,14 @@ impl Writer {
         let target = cx.tree.destination.target(&mut cx.tree.directories, entry.name, sole)?;
         let directories = &mut cx.tree.directories;
         let (sent, backups) = (&mut cx.sent, &mut self.placer.backups);
+        let is_volume = |path: &[u8]| cx.plan.update.writes_all_volumes && is_device(&*target.root, path);
         // An entry must not replace the destination itself.
         let may_remove = |path: &[u8]| {
             sole == IsOnlyEntry::No
                 && !cx.plan.update.keeps_existing()
                 && !cx.tree.implied.contains(path)
                 && !sent.may_have(path, SeenAs::Other)
-                && !(cx.plan.update.writes_all_volumes && is_device(&*target.root, path))
+                && !is_volume(path)
                 && backups.before_directory(&target.root, path)
         };
         let result = match entry.header.kind {
