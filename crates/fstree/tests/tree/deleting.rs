@@ -55,7 +55,10 @@ fn extraneous_entries_are_deleted_in_sent_directories() {
         (9, gone.map(String::from).to_vec())
     );
     // A second run changes nothing.
-    assert_eq!(send_with(DELETE, b"", from.join(""), &to).totals.changes, Changes::default());
+    assert_eq!(
+        send_with(crate::sync_support::MIRROR, b"", from.join(""), &to).totals.changes,
+        Changes::default()
+    );
 }
 
 /// The contents of the mount were not sent, so they say nothing about the destination.
