@@ -1,5 +1,6 @@
 //! Tests of the scanner and the receiver: trees arrive intact, and hostile packs and failing file systems do no harm.
 //! Each test uses its own temporary directories.
+#![allow(clippy::result_large_err, reason = "the helpers pass on the receiver's error")]
 mod as_nobody;
 mod attacks;
 mod checksum;
@@ -20,6 +21,7 @@ mod overwriting;
 mod patching;
 mod preserve;
 mod receiving;
+mod reordering;
 mod resuming;
 mod round_trip;
 mod safeguards;

@@ -16,7 +16,17 @@ impl Receiver {
         unpacked: &mut Unpacked,
     ) -> Result<(), TreeError> {
         let staged_before = self.writer.staged.count;
+        if unpacked.is_duplicate && entry.header.kind == EntryKind::Object {
+            // The object is decided again, so it must not also count as postponed.
+            self.writer.postponed.remove(entry.header.object);
+        }
+        let is_repeated_file =
+            unpacked.is_duplicate && matches!(entry.header.kind, EntryKind::InlineFile | EntryKind::Patched);
         let result = match admission {
+            // The file may have had its turn. A second copy would replace it, and separate it from its hard links.
+            Admission::Admitted(_) if is_repeated_file && self.cx.plan.naming.in_order => {
+                Ok(EntryOutcome::Duplicate)
+            }
             Admission::Admitted(sole) => {
                 self.decider.decide(&mut self.cx, &mut self.writer, &mut self.deletion, entry, sole)?
             }

@@ -89,7 +89,10 @@ impl NameOrder {
 
     /// Takes the next turn, unless it must wait. All packs below `first_missing_pack` have arrived.
     pub(crate) fn next(&mut self, first_missing_pack: u64) -> Option<Turn> {
-        let mut pack = self.packs.first_entry().filter(|pack| *pack.key() < first_missing_pack)?;
+        // The pack that is being staged may get further turns, so later packs must wait for its end.
+        let is_due =
+            |pack: u64| pack < first_missing_pack && self.current_pack.is_none_or(|current| pack <= current);
+        let mut pack = self.packs.first_entry().filter(|pack| is_due(*pack.key()))?;
         let mut record = Vec::new();
         let next = self.turns.read(pack.get().start, &mut record).ok().filter(|_| !self.is_broken)?;
         let turn = match record.strip_prefix(&[0]).and_then(<[u8]>::first_chunk) {
