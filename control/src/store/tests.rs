@@ -50,7 +50,7 @@ fn causes_are_stored_and_older_rows_get_them_from_their_text() {
         .with_errno(13)
         .with_entry(b"a: b");
     let mut notes = Notes::default();
-    notes.add(CauseKind::OwnersRefused, "any wording");
+    notes.add(CauseKind::MetadataRefused, "any wording");
     let mut record = job(1, Some(2));
     record.causes = vec![cause.clone().at(Side::Receiver)];
     // These zeros are changes without counts, names or notes.

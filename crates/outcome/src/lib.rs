@@ -6,6 +6,7 @@
 
 extern crate alloc;
 
+mod bounds;
 mod cause;
 pub mod entry;
 pub mod list;
@@ -15,5 +16,5 @@ pub mod released;
 
 pub use cause::{Cause, Side};
 pub use dwcp_abi::wire::CauseKind;
-pub use notes::{Notes, with_notes};
+pub use notes::{Notes, with_notes, with_text_notes};
 pub use path::{Escaped, shortened};

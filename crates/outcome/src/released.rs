@@ -11,9 +11,8 @@ use dwcp_abi::wire::{
     CauseKind, DESTINATION_CHANGED, ErrorCode, FailedEntry, ROOT_CHANGED, WARNINGS_BYTES_MAX,
 };
 
+use crate::bounds::{self, CAUSES_MAX, printable};
 use crate::cause::{AT_THE_SENDER, Cause, Side};
-use crate::list::{self, CAUSES_MAX, printable};
-use crate::notes::{Notes, with_notes};
 use crate::path::Escaped;
 
 /// The field from which a text comes.
@@ -40,7 +39,7 @@ pub fn read(text: &str, origin: Origin) -> Vec<Cause> {
             Origin::CompletePart if FailedEntry::parse(line).is_some() => failure(line),
             Origin::Notes | Origin::CompletePart => note(line),
         };
-        list::add(&mut causes, cause, CAUSES_MAX);
+        bounds::add(&mut causes, cause, CAUSES_MAX);
     }
     // Those releases silently drop a note that does not fit, and add the note about refused owners last.
     let is_full = origin == Origin::Notes && text.len() + REFUSAL_NOTE_BYTES >= WARNINGS_BYTES_MAX;
@@ -144,16 +143,22 @@ pub fn write(causes: &[Cause]) -> String {
     causes.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Converts the notes of an encoded [`dwcp_abi::wire::JobChanges`] to text.
-#[must_use]
-pub fn changes(changes: &[u8]) -> Vec<u8> {
-    let mut notes = list::fit(&Notes::of_changes(changes), WARNINGS_BYTES_MAX);
+/// Writes notes within the size that those releases read.
+pub(crate) fn write_notes(notes: &[Cause]) -> String {
+    let mut notes = bounds::fit(notes, WARNINGS_BYTES_MAX);
     // Escapes can make the text too long. The exit code of `--super` depends on these notes, so they are never cut off.
-    notes.sort_by_key(|note| !note.kind.loses_owners());
-    // Those releases recognise the note about a changed file by its end, so no count may follow it.
-    notes.iter_mut().for_each(|note| note.count = 1);
-    let text = write(&notes);
-    with_notes(changes, &text.as_bytes()[..text.floor_char_boundary(WARNINGS_BYTES_MAX)])
+    notes.sort_by_key(|cause| !cause.kind.loses_owners());
+    for cause in &mut notes {
+        // Those releases recognise the note about a changed file by its end, so no count may follow it.
+        cause.count = 1;
+        // They recognise a note about owners by its start, which rewording or shortening may have changed.
+        if cause.kind.loses_owners() && !note(&cause.to_string()).kind.loses_owners() {
+            cause.context = "could not set some owners: ".into();
+        }
+    }
+    let mut text = write(&notes);
+    text.truncate(text.floor_char_boundary(WARNINGS_BYTES_MAX));
+    text
 }
 
 /// Derives the kind, the errno and a missing path from the reason of a failure.

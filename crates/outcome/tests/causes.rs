@@ -78,7 +78,7 @@ fn a_released_sender_gets_the_note_about_owners_first() {
                 .with_entry(format!("file-{number}").as_bytes()),
         );
     }
-    notes.add(CauseKind::OwnersRefused, "could not set the owner or group of 50 entries");
+    notes.add(CauseKind::OwnersRefused, "any wording");
     let changes = JobChanges {
         created: 1,
         replaced: 0,
@@ -91,9 +91,9 @@ fn a_released_sender_gets_the_note_about_owners_first() {
     };
     let mut bytes = [0; 4096];
     let length = changes.encode(&mut bytes).unwrap();
-    let converted = released::changes(&bytes[..length]);
+    let converted = dwcp_outcome::with_text_notes(&bytes[..length]);
     let text = str::from_utf8(JobChanges::decode(&converted).unwrap().notes).unwrap();
-    assert!(text.len() <= WARNINGS_BYTES_MAX && text.starts_with("could not set the owner"), "{text}");
+    assert!(text.len() <= WARNINGS_BYTES_MAX && text.starts_with("could not set some owners"), "{text}");
     assert!(text.lines().skip(1).all(|line| line.ends_with("the next run sends it again")), "{text}");
 }
 

@@ -13,7 +13,6 @@ use dwcp_api::{OrderDeletions, PathText};
 use dwcp_cluster::{CallError, LocalMember};
 use dwcp_consensus::ReplicaId;
 use dwcp_fleet::order::{Order, Role};
-use dwcp_outcome::released;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -158,7 +157,7 @@ async fn handle(
                 .swarms
                 .dry_run(&path, &options, position, page)
                 .await
-                .map(|changes| released::changes(&changes))
+                .map(|changes| dwcp_outcome::with_text_notes(&changes))
         }
         Role::Receiver => {
             return Err(format!("the export at {node} is write-only; listing needs --access read-write"));

@@ -7,7 +7,7 @@ use dwcp_abi::ipc::{Counts, Outcome};
 use dwcp_abi::wire::{
     ErrorCode, FetchRequest, FrameKind, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectEnd, TreeOptions,
 };
-use dwcp_outcome::{Cause, CauseKind, Side, released};
+use dwcp_outcome::{Cause, CauseKind, Side};
 
 use super::ReceiveSide;
 use super::object::ReceiveObject;
@@ -276,7 +276,8 @@ impl ReceiveSide {
         }
         let attempt = receive.attempt;
         let reads_causes = cx.reads_causes(job.peer);
-        let sent_changes = if reads_causes { changes.to_vec() } else { released::changes(changes) };
+        let sent_changes =
+            if reads_causes { changes.to_vec() } else { dwcp_outcome::with_text_notes(changes) };
         let done = JobDone { failures, text: &encode_for(reads_causes, &causes), changes: &sent_changes };
         cx.send_final(AttemptId { job, attempt }, FrameKind::JobDone, &done);
         let outcome = if failures == 0 { Outcome::Done } else { Outcome::Partial };
