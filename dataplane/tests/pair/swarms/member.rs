@@ -10,6 +10,7 @@ use dwcp_abi::ipc::swarm::{
     Command, Lease, LocalPath, PartDeclaration, PartReport, PartState, Report, Role, SOCKET, Totals, Versions,
 };
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
+use dwcp_outcome::{list, released};
 use dwcp_sys::ipc::{receive_message, send_message};
 use dwcp_testkit::address;
 use tempfile::TempDir;
@@ -191,15 +192,16 @@ impl Member {
             assert!(Instant::now() < deadline, "not in time: {what}: {:#?}", self.statuses);
             let message =
                 receive_message(&self.socket, &mut buffer).expect(what).expect("the dataplane runs");
+            let message = |causes| released::write(&list::decode(causes, released::Origin::Failures));
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             match Report::decode(message).unwrap() {
                 Report::Partner(partner) => self.banned.extend(partner.is_banned.then(|| text(partner.name))),
                 Report::Part(part) => drop(self.statuses.insert(
                     part.order[0],
-                    PartReport { text: part.text.to_vec().leak(), lines: b"", ..part },
+                    PartReport { text: message(part.text).into_bytes().leak(), lines: b"", ..part },
                 )),
                 Report::Totals(totals) => self.totals = totals,
-                Report::Done(done) => self.done = Some((done.error, text(done.text))),
+                Report::Done(done) => self.done = Some((done.error, message(done.text))),
                 // A part reports such damage at any time, so it is not the result of a query.
                 Report::Damaged(damaged) if damaged.token == 0 => {}
                 Report::Damaged(_)
