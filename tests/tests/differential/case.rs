@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, fs};
 
+use dwcp_testkit::Need;
 use dwcp_transfersim::Rng;
 use nix::sys::signal::Signal;
 
 use crate::host::{LARGE_BYTES, Mounts, Trouble};
 use crate::tree::{Features, Kind, Tree};
+use crate::volumes::Volume;
 
 /// The remote shell runs the far end on this host.
 const HOST: &str = "127.0.0.1:";
@@ -44,7 +46,7 @@ const OPTIONS: &[(u64, &[&str])] = &[
     (250, &["--delay-updates", "--force", "--ignore-errors", "--temp-dir", "-C"]),
     (70, &["--remove-source-files"]),
     (150, &["-pHogt"]),
-    (150, &["-pX", "-AX"]),
+    (250, &["-pX", "-AX", "-A"]),
     (100, &["-m"]),
     (100, &["-n"]),
     (300, &["-z", "-S", "-W", "-x", "--partial", "--bwlimit=100M", "--timeout=600", "--mkpath"]),
@@ -108,7 +110,7 @@ pub(crate) struct Case {
     /// The user and group that run the commands; root if none.
     pub(crate) user: Option<(u32, u32)>,
     pub(crate) arguments: Vec<OsString>,
-    trees: Vec<(&'static str, Tree)>,
+    pub(crate) trees: Vec<(&'static str, Tree)>,
     pub(crate) lists: Vec<(&'static str, Vec<u8>)>,
     /// The paths below `src` that `-R` or `--files-from` names.
     pub(crate) selected: Vec<PathBuf>,
@@ -118,14 +120,17 @@ pub(crate) struct Case {
     pub(crate) has_dry_run: bool,
     /// The destination's rule files differ from the source's.
     pub(crate) has_changed_rules: bool,
+    /// The far end has other numbers for the same accounts.
+    pub(crate) has_other_accounts: bool,
+    pub(crate) volumes: Vec<Volume>,
 }
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { user, mounts, trouble, .. } = self;
+        let Self { user, mounts, trouble, has_other_accounts, volumes, .. } = self;
         write!(
             f,
-            "{}; user {user:?}, mounts {mounts:?}, trouble {trouble:?}",
+            "{}; user {user:?}, mounts {mounts:?}, trouble {trouble:?}, other accounts {has_other_accounts}, {volumes:?}",
             self.arguments.join(" ".as_ref()).display()
         )?;
         self.lists.iter().try_for_each(|(name, text)| write!(f, "; {name}: {}", text.escape_ascii()))
@@ -139,7 +144,7 @@ impl Case {
         let user = (rng.chance(500) || !may_be_root).then_some(user);
         let mut case = Self { user, arguments: vec!["-i".into()], ..Self::default() };
         case.choose_options(rng);
-        let features = Features { owner: user, hard_links: case.has("-pH") };
+        let features = Features { owner: user, hard_links: case.has("-pH"), acls: case.has("-A") };
         let mut source = Tree::generate(rng, features);
         let is_remote = [(false, false), (false, true), (true, false)];
         let (is_pull, is_push) = rng.pick(&is_remote);
@@ -206,7 +211,7 @@ impl Case {
             case.choose_source_mounts(rng, &source);
         }
         if exists {
-            case.choose_trouble(rng, may_mount);
+            case.choose_trouble(rng, may_mount, place);
         }
         if case.trouble.is_some() {
             source.add_file(Path::new("large"), Kind::File { seed: 1, size: LARGE_BYTES });
@@ -214,6 +219,12 @@ impl Case {
         case.has_dry_run = case.trouble.is_none()
             && !case.has("-n")
             && rng.chance(if case.has("--delete") { 600 } else { 200 });
+        if may_mount && user.is_none() {
+            case.has_other_accounts = rng.chance(600);
+            if rng.chance(700) && case.trouble.is_none() && Need::LoopDevices.is_met() {
+                case.choose_volumes(rng, &mut source, place);
+            }
+        }
         case.trees.push(("src", source));
         case
     }
@@ -247,16 +258,26 @@ impl Case {
         }
     }
 
-    fn choose_trouble(&mut self, rng: &mut Rng, may_mount: bool) {
+    fn choose_trouble(&mut self, rng: &mut Rng, may_mount: bool, place: &str) {
         // With these, two runs differ from one even without trouble.
         let options = ["-b", "--backup", "--remove-source-files", "-n", "--bwlimit"];
-        if !rng.chance(160) || self.has_changed_rules || options.iter().any(|option| self.has(option)) {
+        if !rng.chance(if self.has("--delete") { 400 } else { 160 })
+            || self.has_changed_rules
+            || options.iter().any(|option| self.has(option))
+        {
             return;
         }
         // A basis on another file system cannot be linked.
         if may_mount && !self.has_basis() && rng.chance(500) {
             self.mounts.insert("dst".into());
             self.trouble = Some(Trouble::FullDisk);
+            if self.has("--delete") && rng.chance(800) {
+                self.trouble = Some(Trouble::FullMirror);
+                // The source's large file has either been renamed, or has replaced another one.
+                let obsolete = Kind::File { seed: rng.pick(&[1, 2]), size: LARGE_BYTES };
+                let (_, destination) = self.trees.iter_mut().find(|(name, _)| *name == place).unwrap();
+                destination.add_file(Path::new("obsolete"), obsolete);
+            }
         } else {
             let signal = rng.pick(&[Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGKILL]);
             self.trouble = Some(Trouble::Interruption(signal, Duration::from_millis(rng.between(50, 900))));
@@ -340,7 +361,14 @@ impl Case {
         for _ in 0..3 {
             let directory = source.any(rng, |kind| *kind == Kind::Directory).unwrap_or_default();
             // rsync's result for a path below such a file depends on its order of reading directories.
-            if self.selected.iter().any(|path| path.starts_with(&directory) && *path != directory) {
+            let is_above =
+                self.selected.iter().any(|path| path.starts_with(&directory) && *path != directory);
+            // A file that is not read above the transfer has no effect beside the listed paths.
+            let is_unread = directory.as_os_str().is_empty()
+                && self.has("--files-from")
+                && !self.has("-F")
+                && !self.selected.contains(&directory);
+            if is_above && !is_unread {
                 continue;
             }
             let mut line = || format!("{}{}\n", rng.pick(prefixes), rng.pick(PATTERNS));

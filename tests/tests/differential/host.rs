@@ -17,6 +17,8 @@ pub(crate) const LARGE_BYTES: usize = 6 << 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trouble {
     FullDisk,
+    /// The disk is as full, but the run deletes a file that makes enough room.
+    FullMirror,
     Interruption(Signal, Duration),
 }
 

@@ -1,12 +1,14 @@
 //! Runs `dwcp sync` and rsync on the same generated trees with the same options, and compares the files, the itemized
 //! output and the exit code. `DWCP_SEEDS=FIRST..END` selects other seeds, and `DWCP_KEEP=1` keeps failed cases.
 //! `DWCP_PROGRAM` names another `dwcp`.
+mod accounts;
 mod case;
 mod host;
 mod operands;
 mod outcome;
 mod run;
 mod tree;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -74,7 +76,7 @@ fn compare(seed: u64, programs: &Path, may_mount: bool) -> Verdict {
     };
     // After trouble, a second run must give what rsync gives without any.
     let mut expected = observe(&["rsync"][..], "rsync", None);
-    if case.trouble == Some(Trouble::FullDisk) {
+    if matches!(case.trouble, Some(Trouble::FullDisk | Trouble::FullMirror)) {
         expected.met_full_disk = observe(&["rsync"], "full", case.trouble).met_full_disk;
     }
     let found = observe(&["dwcp", "sync"], "dwcp", case.trouble);

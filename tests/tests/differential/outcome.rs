@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use crate::case::Case;
+use crate::host::Trouble;
 use crate::run::Observed;
 use crate::tree::EPOCH;
+use crate::{accounts, volumes};
 
 pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<String> {
     let mut lines = BTreeSet::from([format!("exit code {:?}", output.status.code())]);
@@ -25,7 +27,7 @@ pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<
     lines.extend(
         text.lines()
             .filter(|line| !has_failed && case.trouble.is_none() && is_compared(case, line))
-            .map(|line| format!("output {line}")),
+            .map(|line| format!("output {}", without_implied_acl(line))),
     );
     let mut first_names = HashMap::new();
     for (path, status) in entries(directory, Path::new("")) {
@@ -69,7 +71,10 @@ pub(crate) fn differences(case: &Case, rsync: &Observed, dwcp: &Observed) -> Vec
         line.starts_with("only the real run: *deleting") || !may_keep_more && !rsync.surprises.contains(*line)
     };
     differences.extend(dwcp.surprises.iter().filter(is_fault).chain(&dwcp.damaged).cloned());
-    if rsync.met_full_disk != dwcp.met_full_disk {
+    // DWCP also makes room if rsync deletes too late, but it deletes nothing after a failure.
+    let may_differ = case.trouble == Some(Trouble::FullMirror)
+        && (rsync.met_full_disk || !rsync.lines.contains("exit code Some(0)"));
+    if rsync.met_full_disk != dwcp.met_full_disk && !may_differ {
         differences.push(format!("rsync reports a full disk: {}; dwcp does not agree", rsync.met_full_disk));
     }
     differences
@@ -122,6 +127,15 @@ fn is_partial(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".dwcp."))
 }
 
+/// The mode is part of an ACL, so DWCP also lists a new mode as a new ACL.
+fn without_implied_acl(line: &str) -> String {
+    let mut line = line.to_owned();
+    if line.get(5..6) == Some("p") && line.get(9..10) == Some("a") {
+        line.replace_range(9..10, ".");
+    }
+    line
+}
+
 fn is_compared(case: &Case, line: &str) -> bool {
     let is_remark = ["created ", "cannot delete "].iter().any(|start| line.starts_with(start));
     // Either name of a file with two may be the one that is transferred.
@@ -129,7 +143,11 @@ fn is_compared(case: &Case, line: &str) -> bool {
     let has_basis = case.has_basis() && line.starts_with('c');
     // rsync lists a file a second time if its old part has differed.
     let is_repeated = case.has("--append") && (line.starts_with("<f..") || line.starts_with(">f.."));
-    !is_remark && !is_repeated && !may_be_link && !has_basis
+    // DWCP lists a volume that it writes as a new file.
+    let is_volume = case.has("--write-devices") && line.ends_with(volumes::NAME);
+    // The mode and the ACL then contradict each other, and the programs choose different letters for the same result.
+    let has_two_modes = case.has("-A") && case.has("--chmod");
+    !is_remark && !has_two_modes && !is_volume && !is_repeated && !may_be_link && !has_basis
 }
 
 /// The entries below `path`, in order.
@@ -145,6 +163,9 @@ fn entries(root: &Path, path: &Path) -> Vec<(PathBuf, Metadata)> {
 }
 
 fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
+    if let Some(volume) = volumes::describe(path) {
+        return volume;
+    }
     let (mut age, mut mode) = (status.mtime() - EPOCH, status.mode());
     // rsync leaves the time of a directory or a link alone if it is within the window.
     if case.has("--modify-window") && !status.is_file() {
@@ -171,7 +192,12 @@ fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
         let hash = blake3::hash(&if status.is_file() { fs::read(path).unwrap() } else { Vec::new() });
         let attribute =
             dwcp_sys::xattr::value(File::open(path).unwrap(), c"user.test", &mut [0; 8]).map(<[u8]>::to_vec);
-        format!("content {:.8} attribute {:?}", hash.to_hex(), attribute.ok())
+        format!(
+            "content {:.8} attribute {:?} ACLs {}",
+            hash.to_hex(),
+            attribute.ok(),
+            accounts::describe_acls(path)
+        )
     } else {
         // Without -p, rsync gives a special file the mode of whatever it replaces.
         if case.has("--no-perms") {

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::case::Case;
 use crate::host::{self, Trouble};
-use crate::outcome;
+use crate::{accounts, outcome};
 
 /// A directory that every user may enter, with `dwcp` and a remote shell that runs its command on this host.
 pub(crate) fn install() -> TempDir {
@@ -24,7 +24,8 @@ pub(crate) fn install() -> TempDir {
     assert!(from.exists(), "{} is missing: run `cargo build` first", from.display());
     fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop)).unwrap();
     fs::write(space.path().join("shell"), "#!/bin/sh\nshift\nexec sh -c \"$*\"\n").unwrap();
-    for path in [space.path(), &space.path().join("shell")] {
+    accounts::install(space.path());
+    for path in [space.path(), &space.path().join("shell"), &space.path().join(accounts::SHELL)] {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
     space
@@ -52,6 +53,8 @@ impl Run<'_> {
     /// With trouble, the command runs twice, and only the first run meets it.
     pub(crate) fn observe(&self, trouble: Option<Trouble>) -> Observed {
         let _mounts = self.case.write(self.directory);
+        let _volumes: Vec<_> =
+            self.case.volumes.iter().map(|volume| volume.attach(self.directory, self.program[0])).collect();
         let mut observed = Observed::default();
         let before = outcome::contents(self.directory);
         let dry_run = self.case.has_dry_run.then(|| self.command(&["-n"]).output_in_time());
@@ -78,7 +81,7 @@ impl Run<'_> {
 
     fn meet(&self, trouble: Trouble) -> Output {
         match trouble {
-            Trouble::FullDisk => {
+            Trouble::FullDisk | Trouble::FullMirror => {
                 host::while_full(&self.directory.join("dst"), || self.command(&[]).output_in_time())
             }
             Trouble::Interruption(signal, delay) => {
@@ -104,7 +107,10 @@ impl Run<'_> {
         command.current_dir(self.directory).stdin(Stdio::null()).env_clear();
         command.env("PATH", format!("{}:{}", self.programs.display(), std::env::var("PATH").unwrap()));
         command
-            .env("RSYNC_RSH", self.programs.join("shell"))
+            .env(
+                "RSYNC_RSH",
+                self.programs.join(if self.case.has_other_accounts { accounts::SHELL } else { "shell" }),
+            )
             .env("LC_ALL", "C.UTF-8")
             .env("HOME", self.directory);
         // The command must not ask a node that is installed on this host for its peers.

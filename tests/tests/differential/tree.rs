@@ -11,6 +11,8 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, makedev, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 
+use crate::accounts::Acl;
+
 /// All generated times lie within a day of this one.
 pub(crate) const EPOCH: i64 = 1_600_000_000;
 
@@ -52,6 +54,7 @@ pub(crate) struct Entry {
     seconds: i64,
     owner: (u32, u32),
     attribute: Option<u8>,
+    acl: Option<Acl>,
 }
 
 /// What a tree may contain besides files, directories, symbolic links and pipes.
@@ -60,6 +63,7 @@ pub(crate) struct Features {
     /// The owner of every entry. Without one, owners vary and devices occur.
     pub(crate) owner: Option<(u32, u32)>,
     pub(crate) hard_links: bool,
+    pub(crate) acls: bool,
 }
 
 /// Entries by their relative paths. The empty path is the root.
@@ -103,7 +107,7 @@ impl Tree {
                 (_, Kind::Text(_)) => {}
                 (0, _) => entry.mode = fresh.mode,
                 (1, _) => entry.seconds += rng.pick(&[-100, -1, 1, 100]),
-                (2, _) => (entry.owner, entry.attribute) = (fresh.owner, fresh.attribute),
+                (2, _) => *entry = Entry { mode: entry.mode, seconds: entry.seconds, ..fresh },
                 (3, Kind::File { seed, .. }) => *seed += 1,
                 (4, Kind::File { size, .. }) => (*size, entry.seconds) = (*size + 7, fresh.seconds),
                 (5, Kind::File { seed, .. }) => (*seed, entry.seconds) = (*seed + 1, fresh.seconds),
@@ -244,6 +248,7 @@ impl Entry {
             seconds: EPOCH + 10 * rng.below(5000) as i64,
             owner: features.owner.unwrap_or_else(|| (rng.pick(&[0, 0, 1, 4321]), rng.pick(&[0, 0, 2, 4322]))),
             attribute: rng.chance(200).then(|| rng.pick(b"pq")),
+            acl: (features.acls && rng.chance(400)).then(|| Acl::generate(rng)),
         }
     }
 
@@ -271,6 +276,9 @@ impl Entry {
 
     fn finish(&self, path: &Path) {
         lchown(path, Some(self.owner.0), Some(self.owner.1)).unwrap();
+        if let (Some(acl), Kind::Directory | Kind::File { .. }) = (self.acl, &self.kind) {
+            acl.write(path);
+        }
         if !matches!(self.kind, Kind::Symlink(_)) {
             fs::set_permissions(path, fs::Permissions::from_mode(self.mode)).unwrap();
         }
