@@ -192,16 +192,16 @@ impl Member {
             assert!(Instant::now() < deadline, "not in time: {what}: {:#?}", self.statuses);
             let message =
                 receive_message(&self.socket, &mut buffer).expect(what).expect("the dataplane runs");
-            let message = |causes| released::write(&list::decode(causes, released::Origin::Failures));
+            let shown = |causes| released::write(&list::decode(causes, released::Origin::Failures));
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             match Report::decode(message).unwrap() {
                 Report::Partner(partner) => self.banned.extend(partner.is_banned.then(|| text(partner.name))),
                 Report::Part(part) => drop(self.statuses.insert(
                     part.order[0],
-                    PartReport { text: message(part.text).into_bytes().leak(), lines: b"", ..part },
+                    PartReport { text: shown(part.text).into_bytes().leak(), lines: b"", ..part },
                 )),
                 Report::Totals(totals) => self.totals = totals,
-                Report::Done(done) => self.done = Some((done.error, message(done.text))),
+                Report::Done(done) => self.done = Some((done.error, shown(done.text))),
                 // A part reports such damage at any time, so it is not the result of a query.
                 Report::Damaged(damaged) if damaged.token == 0 => {}
                 Report::Damaged(_)
