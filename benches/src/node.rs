@@ -293,7 +293,7 @@ impl Node {
                 while let Some(length) = events.pop(&mut record)? {
                     let Event::Finished(end) = Event::decode(&record[..length])? else { continue };
                     let text = end.text.escape_ascii();
-                    ensure!(end.outcome == Outcome::Done && text.is_empty(), "{:?}: {text}", end.outcome);
+                    ensure!(end.outcome == Outcome::Done && end.text.is_empty(), "{:?}: {text}", end.outcome);
                     if end.job == wanted {
                         return Ok(());
                     }

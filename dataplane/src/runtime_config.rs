@@ -482,9 +482,9 @@ mod tests {
         assert_eq!(below(b"/tmp").unwrap(), b"");
         assert_eq!(below(b"tmp/x").unwrap(), b"x");
         assert_eq!(below(b"tmp").unwrap(), b"");
-        assert_eq!(below(b"/tmpfoo/x").unwrap_err().0, ErrorCode::Forbidden);
-        assert_eq!(below(b"other/x").unwrap_err().0, ErrorCode::Forbidden);
-        assert_eq!(below(b"/etc/passwd").unwrap_err().0, ErrorCode::Forbidden);
+        assert_eq!(below(b"/tmpfoo/x").unwrap_err().code(), ErrorCode::Forbidden);
+        assert_eq!(below(b"other/x").unwrap_err().code(), ErrorCode::Forbidden);
+        assert_eq!(below(b"/etc/passwd").unwrap_err().code(), ErrorCode::Forbidden);
     }
 
     #[test]
@@ -515,8 +515,10 @@ mod tests {
             ("file", "/proc/version", Access::Write, &[]),
         ]);
         let refused = |path: &[u8]| config.resolve(&peer("b"), path, Access::Write).unwrap_err();
-        assert_eq!(refused(b"gone/x").0, ErrorCode::NotFound);
-        let (code, text) = refused(b"file/x");
+        assert_eq!(refused(b"gone/x").code(), ErrorCode::NotFound);
+        let refusal = refused(b"file/x");
+        let code = refusal.code();
+        let text = refusal.to_string();
         assert!(code == ErrorCode::Io && text.starts_with("file/x: cannot open"), "{text}");
     }
 
@@ -530,8 +532,9 @@ mod tests {
             ("in", outer.to_str().unwrap(), Access::Write, &["b"]),
             ("out", inner.to_str().unwrap(), Access::Read, &[]),
         ]);
-        let refused =
-            |config: &RuntimeConfig| config.source(&peer("b"), b"out/etc").err().map(|(code, _)| code);
+        let refused = |config: &RuntimeConfig| {
+            config.source(&peer("b"), b"out/etc").err().map(|refusal| refusal.code())
+        };
         assert_eq!(refused(&config), None);
         // A transfer to the outer export could do this.
         std::fs::remove_dir(&inner).unwrap();
@@ -549,8 +552,8 @@ mod tests {
         let directories = |peer, access| config.directories(&peer, &paths, access);
         let ours = (b"/srv/in".to_vec(), false);
         assert_eq!(directories(peer("b"), Access::Write).unwrap(), [ours.clone(), ours]);
-        assert_eq!(directories(peer("b"), Access::Read).unwrap_err().0, ErrorCode::Forbidden);
-        assert_eq!(directories(peer("c"), Access::Write).unwrap_err().0, ErrorCode::Forbidden);
+        assert_eq!(directories(peer("b"), Access::Read).unwrap_err().code(), ErrorCode::Forbidden);
+        assert_eq!(directories(peer("c"), Access::Write).unwrap_err().code(), ErrorCode::Forbidden);
     }
 
     #[test]
@@ -618,11 +621,17 @@ mod tests {
     fn the_most_specific_export_decides_for_named_peers_only() {
         let config = config(&[("all", "/", Access::Read, &[]), ("in", "/tmp", Access::Write, &["b"])]);
         assert!(config.resolve(&peer("b"), b"/tmp/x", Access::Write).is_ok());
-        assert_eq!(config.resolve(&peer("c"), b"/tmp/x", Access::Write).unwrap_err().0, ErrorCode::Forbidden);
-        assert_eq!(config.resolve(&peer("b"), b"/tmp/x", Access::Read).unwrap_err().0, ErrorCode::Forbidden);
+        assert_eq!(
+            config.resolve(&peer("c"), b"/tmp/x", Access::Write).unwrap_err().code(),
+            ErrorCode::Forbidden
+        );
+        assert_eq!(
+            config.resolve(&peer("b"), b"/tmp/x", Access::Read).unwrap_err().code(),
+            ErrorCode::Forbidden
+        );
         assert!(config.resolve(&peer("c"), b"/usr/lib", Access::Read).is_ok());
         assert_eq!(
-            config.resolve(&peer("c"), b"/usr/lib", Access::Write).unwrap_err().0,
+            config.resolve(&peer("c"), b"/usr/lib", Access::Write).unwrap_err().code(),
             ErrorCode::Forbidden
         );
     }

@@ -186,7 +186,7 @@ mod tests {
             entry(EntryKind::Object, 1, 0),
             entry(EntryKind::Object, 1, PART_BYTES + 1),
         ] {
-            assert_eq!(parts.announce(&invalid).unwrap_err().0, ErrorCode::Protocol);
+            assert_eq!(parts.announce(&invalid).unwrap_err().code(), ErrorCode::Protocol);
         }
         // A short part in the middle leaves a gap that nothing fills.
         parts.announce(&entry(EntryKind::Object, 1, 5)).unwrap();

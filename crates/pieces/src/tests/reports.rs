@@ -1,6 +1,6 @@
 //! Tests of what a receiver reports: omitted entries, and the deletions of a dry run.
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{Change, FailedEntry, JobChanges, changed_names};
+use dwcp_abi::wire::{Change, JobChanges, changed_names};
 use dwcp_outcome::CauseKind;
 
 use super::*;

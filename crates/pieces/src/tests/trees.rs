@@ -181,7 +181,7 @@ fn set_id_bits_need_the_privileged_right() {
     let origin = hashed(OriginSpec { tree, ..world.origin_spec("program") });
     for (node, privileged) in [("a", false), ("b", true)] {
         let spec = SinkSpec { options: TreeOptions::OWNER, privileged, ..world.sink_spec(node, "") };
-        let lines = deliver(&origin, &Sink::open(spec).unwrap()).0.lines.join("\n");
+        let lines = dwcp_outcome::released::write(&deliver(&origin, &Sink::open(spec).unwrap()).0.causes);
         assert_eq!(lines.contains("not `privileged`"), !privileged, "{lines}");
         let is_set = fs::metadata(world.path(node).join("program")).unwrap().mode() & 0o4000 != 0;
         assert_eq!(is_set, privileged && !lines.contains("owners are not kept"));

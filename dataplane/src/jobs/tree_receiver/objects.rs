@@ -203,7 +203,7 @@ mod tests {
             files: HashMap::new(),
             readings: Vec::new(),
             reusing: Default::default(),
-            lines: Vec::new(),
+            causes: Vec::new(),
             unflushed: crate::jobs::tree_receiver::Unflushed::default(),
             failures: 0,
             log,
@@ -241,7 +241,7 @@ mod tests {
             store.open(object, 5, partly(), Some(baseline_file));
             store.sign(object, 7);
         }
-        store.discard(1, "it changed while it was read", false);
+        store.discard(1, dwcp_outcome::Cause::new(dwcp_outcome::CauseKind::Changed, "it changed"));
         let signed: Vec<u64> = store.readings.iter().map(PendingRead::object).collect();
         assert_eq!(signed, [2]);
     }
