@@ -41,10 +41,12 @@ fn a_sent_volume_can_be_removed_immediately() {
     if !require(&[Need::LoopDevices]) {
         return;
     }
-    // The kernel postpones detaching a loop device that is open.
+    // The kernel postpones detaching a loop device that is open. On a slow path, the sender stores a baseline.
     Pair::start().must(
-        r#"head -c 48M /dev/urandom > image; device=$(losetup --find --show image)
+        r#"dwcp config set transport.bandwidth_limit=100Mbps
+        head -c 16M /dev/urandom > image; device=$(losetup --find --show image)
         dwcp send $device b:incoming/image || true; losetup --detach $device
-        test -z "$(losetup --associated image)"; cmp image b/incoming/image"#,
+        test -z "$(losetup --associated image)"; cmp image b/incoming/image
+        find a -path '*/baselines/*' -size +15M | grep ."#,
     );
 }
