@@ -377,6 +377,10 @@ impl Store {
         let path =
             if cause.kind.is_omission() { receiver.leave_out(object) } else { receiver.discard(object) };
         if let Some(path) = path {
+            // After other failures, the job may be retried or stopped, so later names must keep waiting.
+            if cause.code() == ErrorCode::Changed {
+                receiver.pass_over(&path);
+            }
             self.name_failure(cause.with_entry(&path));
         }
     }

@@ -2,7 +2,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::TreeOptions;
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
@@ -94,7 +93,7 @@ fn a_changed_line_in_each_of_many_files_costs_less_than_a_tenth_of_them() {
 
 /// The receiver's copies change after it has sent their checksums.
 #[test]
-fn baseline_change_in_mid_transfer_restarts_the_job() {
+fn baseline_change_in_mid_transfer_needs_no_second_attempt() {
     let mut fixture = Fixture::new();
     let source = fixture.source();
     // Enough for the offers, but not for the patches.
@@ -106,8 +105,6 @@ fn baseline_change_in_mid_transfer_restarts_the_job() {
         fs::write(fixture.arrived().join(number.to_string()), text(number + FILES)).unwrap();
     }
     fixture.proxy.open();
-    assert_eq!(fixture.sender.end_of(2).outcome, Outcome::Interrupted);
-    fixture.sender.send_again((2, 2), &[&source], "data/");
     fixture.sender.end_of(2).assert_done();
     assert_same(&source, &fixture.arrived());
 }

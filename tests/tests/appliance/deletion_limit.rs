@@ -1,4 +1,4 @@
-//! `--max-delete` limits both transfers of `--delete-before` together.
+//! Deletions in a separate transfer, and `--max-delete`, which limits both transfers together.
 use crate::pair::Pair;
 
 #[test]
@@ -24,4 +24,15 @@ fn a_repeated_command_finds_its_transfer_although_the_rest_of_the_limit_differs(
     let send = "dwcp send -r --delete-before --idempotency-key nightly src/ b:incoming/m/";
     pair.must(&format!("{send} --max-delete=10; test ! -e b/incoming/m/old; {send} --max-delete=10"));
     pair.fails(send, "used for another transfer");
+}
+
+#[test]
+fn a_mirror_that_waits_for_space_deletes_early() {
+    let Some(pair) = Pair::start_for_mounts() else { return };
+    let listed = pair.must(
+        "mkdir -p src/new b/incoming/m; mount -t tmpfs -o size=5M disk b/incoming/m; trap 'umount -l b/incoming/m' EXIT
+        head -c 3M /dev/urandom > src/new/file; head -c 3M /dev/urandom > b/incoming/m/old
+        dwcp sync -rti --delete src/ b:incoming/m/; diff -r src b/incoming/m",
+    );
+    assert!(listed.contains("*deleting   old") && listed.contains("new/file"), "{listed}");
 }

@@ -16,6 +16,7 @@ fn run(script: &str) {
 fn names_appear_in_the_order_of_rsync() {
     for operands in [
         "s/ d",
+        "--inplace s/ host:d",
         "-H --backup-dir=../kept s/ host:d",
         "--delete host:s/ d",
         "--delay-updates s/ host:d",

@@ -49,6 +49,12 @@ impl Receiver {
         self.writer.discard(&mut self.cx, object)
     }
 
+    /// Lets the entries that follow a discarded object get their names without it, as in rsync.
+    pub fn pass_over(&mut self, path: &[u8]) {
+        self.writer.placer.waiting.settle(path, None);
+        self.writer.take_turns(&mut self.cx);
+    }
+
     /// As [`Receiver::discard`], for an object that was removed at the source. That is not a failure, so deletion stays
     /// allowed.
     pub fn leave_out(&mut self, object: u64) -> Option<Vec<u8>> {

@@ -1,11 +1,10 @@
 //! Renames complete entries that have waited: for their turn with `--in-order`, or for the end of the job with
 //! `--delay-updates`.
+use dwcp_abi::wire::ErrorCode;
 
 use super::name_order::{NameOrder, Turn};
 use super::writer::Writer;
-
-use crate::error::Failures;
-
+use crate::error::{EntryError, Failures};
 use crate::receive::context::Context;
 
 impl Writer {
@@ -33,9 +32,13 @@ impl Writer {
             Turn::Link(offset) => return self.links.make_link_early(cx, &mut self.placer, *offset),
             Turn::Path(path) => path,
         };
-        let Ok(Some(temporary)) = self.placer.waiting.name_of(path) else { return };
-        self.placer.waiting.forget(path);
-        if let Err(entry_error) = self.placer.rename_one(cx, path, &temporary) {
+        let result = if let Ok(Some(temporary)) = self.placer.waiting.name_of(path) {
+            self.placer.waiting.forget(path);
+            self.placer.rename_one(cx, path, &temporary)
+        } else {
+            self.held_writes.take(path).map_or(Ok(()), |record| self.write_held(cx, path, &record))
+        };
+        if let Err(entry_error) = result {
             cx.ledger.late_failures.push(entry_error.of(path, None));
             cx.ledger.errors += 1;
             cx.ledger.totals.failed += 1;
@@ -59,6 +62,10 @@ impl Writer {
             drop(delayed.for_each(|path, temporary| drop(self.placer.back_up_one(cx, path, temporary))));
         }
         let before = failures.count;
+        if !self.held_writes.is_empty() {
+            let text = "some files are not written, because the receiver's state directory is full or unreadable; free some space there";
+            failures.push(EntryError::new(ErrorCode::Io, b"destination", text).of(b"", None));
+        }
         let renamed = delayed.for_each(|path, temporary| {
             if let Err(entry_error) = self.placer.rename_one(cx, path, temporary) {
                 failures.push(entry_error.of(path, None));

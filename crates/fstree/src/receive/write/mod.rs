@@ -4,6 +4,7 @@ mod committing;
 pub(crate) mod deferred_rename;
 mod delayed;
 pub(crate) mod hard_links;
+mod held_writes;
 pub(super) mod in_place;
 pub(crate) mod large_files;
 mod link_batch;

@@ -6,6 +6,7 @@ use dwcp_abi::wire::{Change, Entry, EntryKind, ErrorCode};
 use dwcp_outcome::CauseKind;
 
 use super::hard_links::Links;
+use super::held_writes::HeldWrites;
 use super::in_place::InPlaceFiles;
 use super::large_files::{Objects, OpenedObject, Opening};
 use super::name_order::Progress;
@@ -36,6 +37,7 @@ pub(crate) struct Writer {
     pub(in crate::receive) staged: Staged,
     pub(in crate::receive) objects: Objects,
     pub(in crate::receive) in_place: InPlaceFiles,
+    pub(super) held_writes: HeldWrites,
     pub(in crate::receive) postponed: Postponed,
     /// Finds missing files under other names.
     pub(in crate::receive) reuse: Reuse,
@@ -56,6 +58,7 @@ impl Writer {
             staged: Staged::default(),
             objects: Objects::new(&cx.plan, resources.limits.objects_max, resources.abandoned_before),
             in_place: InPlaceFiles::default(),
+            held_writes: HeldWrites::default(),
             postponed: Postponed::default(),
             reuse: Reuse::new(search, &cx.tree.destination),
             resent: cx.plan.report.resent_files.then(ResentFiles::start).flatten(),
@@ -70,6 +73,7 @@ impl Writer {
         }
         if let Some(state) = &resources.state {
             writer.links.spill_to(state);
+            writer.held_writes.spill_to(state);
             writer.reuse.spill_to(state);
             writer.objects.spool.set_state_directory(state);
         }
@@ -257,7 +261,6 @@ impl Writer {
             Ok(_) if is_staged || self.reuse.is_moved(entry.name) => Progress::Writing,
             // rsync would stop here, so the entry never completes.
             Err(entry_error) if entry_error.cause.code() == ErrorCode::NoSpace => Progress::Writing,
-
             Ok(_) | Err(_) => return order.withdraw(entry.name),
         };
         order.expect(entry.name, progress);
