@@ -259,8 +259,10 @@ impl Store {
         }
         let receiver = self.receiver.as_mut().filter(|_| attempt == self.attempt);
         let ArrivedPack { number, bytes, checksum } = pack;
-        let staged = receiver
-            .map_or(Ok(Unpacked::default()), |receiver| receiver.stage_numbered(number, &bytes, checksum));
+        let staged = match receiver {
+            Some(receiver) => receiver.stage_numbered(number, &bytes, checksum),
+            None => Ok(Unpacked::default()),
+        };
         if let Some(tracker) = self.current_file.as_mut().filter(|_| staged.is_ok()) {
             tracker.on_pack(&bytes);
         }

@@ -79,7 +79,10 @@ fn compare(seed: u64, programs: &Path, may_mount: bool) -> Verdict {
     if matches!(case.trouble, Some(Trouble::FullDisk | Trouble::FullMirror)) {
         expected.met_full_disk = observe(&["rsync"], "full", case.trouble).met_full_disk;
     }
-    let found = observe(&["dwcp", "sync"], "dwcp", case.trouble);
+    // The order of the names must not change the result.
+    let command: &[&str] =
+        if seed.is_multiple_of(2) { &["dwcp", "sync"] } else { &["dwcp", "sync", "--in-order"] };
+    let found = observe(command, "dwcp", case.trouble);
     let differences = outcome::differences(&case, &expected, &found);
     let rsync_errors = &expected.errors;
     if differences.is_empty() {
