@@ -53,10 +53,7 @@ pub(super) async fn run(
 /// The transfer that makes the deletions of a mirror early.
 fn deletion(settings: &Settings, request: &SafeguardedRequest) -> Option<SafeguardedRequest> {
     let waits_for_end = settings.has(Opt::DeleteAfter) || settings.has(Opt::DelayUpdates);
-    // A later transfer would take the files of the first one for old versions, and replace their backups.
-    let backs_up = request.sync.has(SyncFlag::Backup) || request.safeguards.backup_dir.is_some();
-    let may_resend = !request.options.skip_unchanged || request.sync.has(SyncFlag::NoTimes);
-    let mut pass = only_deleting(request).filter(|_| !(waits_for_end || backs_up && may_resend))?;
+    let mut pass = only_deleting(request).filter(|_| !waits_for_end && is_repeatable(request))?;
     // With this option, the directories that are in the way of files stay.
     pass.sync
         .extra_flags
@@ -69,6 +66,7 @@ fn removal(request: &SafeguardedRequest) -> Option<SafeguardedRequest> {
     let device = |path: &PathText| path.as_path().metadata().ok().map(|found| found.dev());
     // The names of one file must be in one transfer, and a named file would be missing from the next one.
     let is_useful = request.sync.has(SyncFlag::RemoveSourceFiles)
+        && is_repeatable(request)
         && !request.options.hard_links
         && !request.sync.has_extra(SyncExtraFlag::DelayUpdates)
         && request.sync.paths.is_empty()
@@ -80,6 +78,13 @@ fn removal(request: &SafeguardedRequest) -> Option<SafeguardedRequest> {
     pass.sync.flags.insert(SyncFlag::Existing);
     pass.sync.extra_flags.insert(SyncExtraFlag::MakeRoom);
     Some(pass)
+}
+
+/// A transfer that sent the first one's files again would take them for old versions, and replace their backups.
+fn is_repeatable(request: &SafeguardedRequest) -> bool {
+    let backs_up = request.sync.has(SyncFlag::Backup) || request.safeguards.backup_dir.is_some();
+    let skips_by_time = request.options.skip_unchanged && !request.sync.has(SyncFlag::NoTimes);
+    !backs_up || skips_by_time || request.options.checksum
 }
 
 /// Adds the changes of a transfer that has run out of space. If both name a path, the earlier item describes the change.

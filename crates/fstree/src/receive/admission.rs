@@ -133,7 +133,7 @@ impl Gate {
     }
 
     /// Rejects an entry that a fetch has not requested. The failure also prevents all deletions.
-    fn check_scope(&mut self, cx: &mut Context, entry: &Entry<'_>) -> Result<(), EntryError> {
+    fn check_scope(&mut self, cx: &Context, entry: &Entry<'_>) -> Result<(), EntryError> {
         let is_new = cx.tree.destination.opened().is_none() || cx.tree.destination.is_created();
         let age = if is_new { DestinationAge::New } else { DestinationAge::Existing };
         let name = if entry.name.is_empty() { b"destination" } else { entry.name };

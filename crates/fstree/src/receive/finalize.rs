@@ -2,13 +2,12 @@
 pub(super) mod directories;
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_outcome::CauseKind;
 
+use super::context::Context;
 use super::receiver::{Receiver, Totals};
 use super::sync::itemize::report_root;
-use super::write::name_order::NameOrder;
 use super::write::root_metadata::queue_root_metadata;
-use crate::error::{EntryError, TreeError};
+use crate::error::{EntryError, Failures, TreeError};
 use directories::finish_directories;
 
 pub(crate) use directories::Pass;
@@ -23,68 +22,52 @@ impl Receiver {
     /// entries that arrived.
     pub fn finish(mut self) -> Result<Totals, TreeError> {
         self.writer.check_losses()?;
-        let has_received = self.cx.ledger.totals.bytes > 0
-            || self.cx.plan.quick_check.placed_since.is_some()
-            || self.cx.plan.naming.in_order;
-        if let Some(lack) = self.cx.ledger.no_space.take_if(|_| has_received) {
+        if let Some(lack) = self.cx.ledger.take_lack_of_space() {
             self.stop_for_space();
             return Err(TreeError::Destination(lack));
         }
-        self.cx.ledger.errors += (self.writer.objects.count()
-            + self.writer.postponed.object_count()
-            + self.writer.in_place.0.len()) as u64;
-        self.writer.objects.discard_all(&self.cx.names);
-        if self.writer.objects.changed > 0 {
-            let changed = self.writer.objects.changed;
-            self.cx.ledger.note(
-                CauseKind::Resent,
-                &format!("changed since an earlier attempt and sent again from the start: {changed} files"),
-            );
-        }
-        // The remaining turns are taken below, when their failures can be reported.
-        self.writer.placer.waiting.order.iter_mut().for_each(NameOrder::halt);
-        let mut failures = std::mem::take(&mut self.cx.ledger.late_failures);
-        self.writer.publish(&mut self.cx)?.into_iter().for_each(|failure| failures.push(failure));
-        self.writer.place_reused(&mut self.cx, &mut self.deletion, &mut failures)?;
-        self.writer.rename_delayed(&mut self.cx, &mut failures);
-        self.writer.links.make_links(&mut self.cx, &mut self.writer.placer, &mut failures);
+        let Self { cx, writer, deletion, .. } = &mut self;
+        let mut failures = writer.place_remaining(cx, deletion)?;
         let counted = failures.count;
-        self.writer.placer.count_last_changes(&mut self.cx);
-        report_root(&mut self.cx);
-        queue_root_metadata(&mut self.cx, &mut self.writer.placer);
-        let is_tried = self.deletion.check_deletion(&mut self.cx, &mut self.writer.placer, &mut failures)?;
-        self.writer.placer.rename_deferred(&mut self.cx, &mut failures);
-        self.writer.objects.remove_orphans();
-        self.writer.placer.count_deferred(&mut self.cx);
+        writer.placer.count_last_changes(cx);
+        report_root(cx);
+        queue_root_metadata(cx, &mut writer.placer);
+        let is_tried = deletion.check_deletion(cx, &mut writer.placer, &mut failures)?;
+        writer.placer.rename_deferred(cx, &mut failures);
+        writer.objects.remove_orphans();
+        writer.placer.count_deferred(cx);
         let before_deletion = failures.count;
-        self.deletion.delete_extraneous(&mut self.cx, &mut self.writer.placer, &mut failures);
-        self.writer.separate_moves(&mut self.cx, &mut failures)?;
-        finish_directories(
-            &mut self.cx,
-            &mut self.writer.placer,
-            &mut self.deletion,
-            if is_tried { Pass::AfterTrial } else { Pass::Only },
-            &mut failures,
-        );
+        deletion.delete_extraneous(cx, &mut writer.placer, &mut failures);
+        writer.separate_moves(cx, &mut failures)?;
+        let pass = if is_tried { Pass::AfterTrial } else { Pass::Only };
+        finish_directories(cx, &mut writer.placer, deletion, pass, &mut failures);
         if !is_tried {
-            self.cx.attributes.report_failures(&mut failures);
+            cx.attributes.report_failures(&mut failures);
         }
-        self.cx.ledger.totals.failed += failures.count - counted;
-        self.cx.attributes.note_refusals(&mut self.cx.ledger.totals.changes.notes);
-        if self.writer.placer.dir_metadata_list.dropped > 0 {
-            let dropped = self.writer.placer.dir_metadata_list.dropped;
-            let text = format!(
-                "{dropped} directories keep a provisional mode: their metadata exceeds the free space \
-                 in the receiver's state directory"
-            );
-            failures.push(EntryError::new(ErrorCode::Busy, b"tree", &text).of(b"", None));
-            self.cx.ledger.totals.failed += self.writer.placer.dir_metadata_list.dropped;
-        }
-        self.cx.note_refused_metadata();
-        self.cx.tree.flush()?;
-        failures.causes.iter().for_each(|cause| self.cx.ledger.report_failure(cause));
-        self.cx.ledger.close_report(self.cx.ledger.errors + failures.count - before_deletion);
-        let totals = std::mem::take(&mut self.cx.ledger.totals);
-        Ok(Totals { failed_at_end: failures.count, failures: failures.kept, ..totals })
+        cx.ledger.totals.failed += failures.count - counted;
+        report_missing_metadata(cx, writer.placer.dir_metadata_list.dropped, &mut failures);
+        cx.tree.flush()?;
+        let ledger = &mut cx.ledger;
+        failures.causes.iter().for_each(|cause| ledger.report_failure(cause));
+        ledger.close_report(ledger.errors + failures.count - before_deletion);
+        Ok(Totals {
+            failed_at_end: failures.count,
+            failures: failures.kept,
+            ..std::mem::take(&mut ledger.totals)
+        })
     }
+}
+
+/// `dropped` is the number of directories whose metadata could not be recorded.
+fn report_missing_metadata(cx: &mut Context, dropped: u64, failures: &mut Failures) {
+    cx.attributes.note_refusals(&mut cx.ledger.totals.changes.notes);
+    if dropped > 0 {
+        let text = format!(
+            "{dropped} directories keep a provisional mode: their metadata exceeds the free space in the receiver's \
+             state directory"
+        );
+        failures.push(EntryError::new(ErrorCode::Busy, b"tree", &text).of(b"", None));
+        cx.ledger.totals.failed += dropped;
+    }
+    cx.note_refused_metadata();
 }

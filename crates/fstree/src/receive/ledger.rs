@@ -27,7 +27,7 @@ pub(crate) struct Ledger {
     /// One of those failures forbids deletion even with `--ignore-errors`.
     pub(super) is_deletion_barred: bool,
     /// The first entry that failed for lack of space.
-    pub(super) no_space: Option<Failure>,
+    no_space: Option<Failure>,
     /// Failures that the end of the job reports.
     pub(super) late_failures: Failures,
     pub(super) report: Report,
@@ -55,6 +55,13 @@ impl Ledger {
     /// Adds a note to the job's result.
     pub(crate) fn note(&mut self, kind: CauseKind, reason: &str) {
         self.totals.changes.notes.add(kind, reason);
+    }
+
+    /// The first lack of space, if it ends the attempt instead of failing only its entry. It does if another attempt can keep
+    /// what has arrived, or if the entries after it must not get their names.
+    pub(super) fn take_lack_of_space(&mut self) -> Option<Failure> {
+        let has_received = self.totals.bytes > 0 || self.plan.quick_check.placed_since.is_some();
+        self.no_space.take_if(|_| has_received || self.plan.naming.in_order)
     }
 
     pub(crate) fn note_no_space(&mut self, failures: &[Failure]) {

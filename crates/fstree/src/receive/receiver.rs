@@ -22,7 +22,7 @@ use super::deletion::deleting::Deletion;
 use super::postponed::Due;
 use super::sync::Decider;
 use super::write::large_files::OpenedObject;
-use super::write::name_order::NameOrder;
+
 use super::write::writer::Writer;
 use crate::changes::Changes;
 use crate::destination::target::IsOnlyEntry;
@@ -128,23 +128,16 @@ impl Receiver {
         }
         let mut unpacked = Unpacked::default();
         let is_gone = self.cx.tree.destination.reset_if_removed(&mut self.cx.tree.directories);
-        if is_gone
-            && self.cx.ledger.totals.entries + self.cx.ledger.totals.objects + self.cx.ledger.totals.skipped
-                > 0
-        {
+        let totals = &self.cx.ledger.totals;
+        if is_gone && totals.entries + totals.objects + totals.skipped > 0 {
             unpacked.failures.push(EntryError::new(ErrorCode::Changed, b"destination", GONE).of(b"", None));
         }
         unpacked.is_duplicate = self.cx.packs.contains(number);
         self.cx.is_early = number > self.cx.packs.first_missing();
         self.cx.packs.insert(number);
-        self.writer
-            .placer
-            .waiting
-            .order
-            .iter_mut()
-            .for_each(|order| order.current_pack = (!unpacked.is_duplicate).then_some(number));
+        self.writer.placer.waiting.set_current_pack((!unpacked.is_duplicate).then_some(number));
         let result = self.stage_entries(entries, &mut unpacked);
-        self.writer.placer.waiting.order.iter_mut().for_each(|order| order.current_pack = None);
+        self.writer.placer.waiting.set_current_pack(None);
         self.cx.is_early = false;
         self.writer.postponed.end_pack(number, &mut unpacked.offered);
         self.end_staging(result, &mut unpacked).map(|()| unpacked)
@@ -193,7 +186,7 @@ impl Receiver {
             self.writer.placer.tally.discard_staged();
         }
         // The rest of the pack is lost, so no later entry may get its name.
-        result.inspect_err(|_| self.writer.placer.waiting.order.iter_mut().for_each(NameOrder::halt))?;
+        result.inspect_err(|_| self.writer.placer.waiting.halt_turns())?;
         self.cx.ledger.totals.entries += unpacked.entries;
         self.cx.ledger.totals.bytes += unpacked.bytes;
         self.cx.ledger.totals.skipped += unpacked.skipped;

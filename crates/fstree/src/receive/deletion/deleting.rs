@@ -50,7 +50,7 @@ impl Deletion {
     /// Runs the checks that precede any deletion. Each failure counts in `errors`, which forbids deletions. Returns
     /// whether the directories have been through [`Pass::Trial`].
     pub(crate) fn check_deletion(
-        &mut self,
+        &self,
         cx: &mut Context,
         placer: &mut Placer,
         failures: &mut Failures,
@@ -93,7 +93,7 @@ impl Deletion {
 
     /// Fails if the number of deletions exceeds `--max-delete`. This includes `replaced`, the number of entries in
     /// directories that files replace, and the deletions of earlier attempts.
-    fn check_limit(&mut self, cx: &mut Context, placer: &mut Placer, replaced: u64, failures: &mut Failures) {
+    fn check_limit(&self, cx: &mut Context, placer: &mut Placer, replaced: u64, failures: &mut Failures) {
         let Some(limit) = cx.plan.deletion.limit else { return };
         let mut changes = cx.ledger.totals.changes.clone();
         changes.records_deletions &= cx.plan.is_dry_run();
@@ -131,12 +131,7 @@ impl Deletion {
 
     /// Deletes what the source does not have if nothing has failed. In any case it removes the temporary files of
     /// earlier attempts.
-    pub(crate) fn delete_extraneous(
-        &mut self,
-        cx: &mut Context,
-        placer: &mut Placer,
-        failures: &mut Failures,
-    ) {
+    pub(crate) fn delete_extraneous(&self, cx: &mut Context, placer: &mut Placer, failures: &mut Failures) {
         if cx.plan.deletion.extraneous && has_failed(cx, placer) {
             cx.ledger
                 .note(CauseKind::NothingDeleted, "nothing is deleted, because the transfer has failures");
@@ -160,7 +155,7 @@ impl Deletion {
 
     /// Cleans every directory that was sent. Without `delete_mode` only temporary files are removed.
     fn delete_all(
-        &mut self,
+        &self,
         cx: &mut Context,
         placer: &mut Placer,
         delete_mode: Option<DeleteMode>,
@@ -224,7 +219,7 @@ impl Deletion {
         }
     }
 
-    pub(crate) fn delete_later(&mut self, cx: &mut Context, path: &[u8]) -> Result<EntryOutcome, EntryError> {
+    pub(crate) fn delete_later(&mut self, cx: &Context, path: &[u8]) -> Result<EntryOutcome, EntryError> {
         self.missing_bytes += path.len() + size_of::<Vec<u8>>();
         if !cx.plan.deletion.missing_paths || self.missing_bytes > MISSING_BYTES_MAX {
             return Err(EntryError::new(ErrorCode::Protocol, path, "unexpected request to delete a path"));
@@ -236,7 +231,7 @@ impl Deletion {
     /// Lets a job that makes room empty a directory that the next job will replace with this entry.
     pub(crate) fn note_replaced(
         &mut self,
-        cx: &mut Context,
+        cx: &Context,
         entry: &Entry<'_>,
         sole: IsOnlyEntry,
         existing: Option<&Existing>,

@@ -40,7 +40,7 @@ pub(crate) enum Pass {
 pub(crate) fn finish_directories(
     cx: &mut Context,
     placer: &mut Placer,
-    deletion: &mut Deletion,
+    deletion: &Deletion,
     pass: Pass,
     failures: &mut Failures,
 ) {
@@ -59,9 +59,9 @@ pub(crate) fn finish_directories(
 
 /// Removes the records of the directories that need nothing in this pass.
 fn without_current(
-    cx: &mut Context,
+    cx: &Context,
     placer: &mut Placer,
-    deletion: &mut Deletion,
+    deletion: &Deletion,
     root: &Directory,
     batch: Vec<DirRecord>,
     pass: Pass,
@@ -97,7 +97,7 @@ fn without_current(
 
 fn finish_group(
     cx: &mut Context,
-    deletion: &mut Deletion,
+    deletion: &Deletion,
     root: &Arc<Directory>,
     group: &[DirRecord],
     pass: Pass,

@@ -95,7 +95,7 @@ impl Placer {
     }
 
     /// Saves the counts for the next attempt.
-    pub(crate) fn save_changes(&mut self, cx: &mut Context) {
+    pub(crate) fn save_changes(&mut self, cx: &Context) {
         if let Some(file) = self.tally.saved_at.take()
             && let Err(error) = state_files::write(&file, &cx.ledger.totals.changes.to_bytes())
         {

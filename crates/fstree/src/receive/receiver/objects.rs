@@ -25,7 +25,7 @@ impl Receiver {
 
     /// Closes an object without removing its partial file. Announcing the object again reopens it.
     pub fn close(&mut self, object: u64) {
-        self.writer.close(&mut self.cx, object)
+        self.writer.close(&self.cx, object)
     }
 
     /// The path of an object that is open.
@@ -70,13 +70,13 @@ impl Receiver {
     /// Makes complete objects durable at the same time, so that their [`Receiver::commit`] only has to rename them.
     /// The commit reports any error.
     pub fn flush_objects(&mut self, objects: &[u64]) {
-        self.writer.flush_objects(&mut self.cx, objects)
+        self.writer.flush_objects(&self.cx, objects)
     }
 
     /// Renames flushed objects at the same time. Each must then be passed to [`Receiver::commit`], which handles any
     /// that could not be renamed.
     pub fn place_objects(&mut self, objects: &[u64]) {
-        self.writer.place_objects(&mut self.cx, objects)
+        self.writer.place_objects(&self.cx, objects)
     }
 
     /// Takes the candidates for the baseline of an object that has just been opened.
@@ -87,7 +87,7 @@ impl Receiver {
     /// Opens the best candidate for an entry, for a caller that verifies the content itself. `is_taken` says whether
     /// another version has the entry's name.
     pub fn open_other_file(&mut self, entry: &Entry<'_>, is_taken: bool) -> Option<OwnedFd> {
-        self.writer.open_other_file(&mut self.cx, entry, is_taken)
+        self.writer.open_other_file(&self.cx, entry, is_taken)
     }
 
     /// Records that a file of [`Receiver::open_other_file`] was useful, which extends the search.
@@ -119,7 +119,7 @@ impl Receiver {
 
     /// Remembers an object that has just been committed.
     pub fn note_original(&mut self, object: u64, path: &[u8], file: &OwnedFd) {
-        self.writer.note_original(&mut self.cx, object, path, file)
+        self.writer.note_original(&self.cx, object, path, file)
     }
 
     /// Opens such an object if it is unmodified, and returns it with its stamp.

@@ -161,7 +161,7 @@ impl<'a> Store<'a> {
 
 impl Writer {
     /// Notes the size of an object that is about to be looked for. In a mirror, a move is likely enough to widen the search.
-    pub(crate) fn expect_missing(&mut self, cx: &mut Context, size: u64) {
+    pub(crate) fn expect_missing(&mut self, cx: &Context, size: u64) {
         if cx.plan.deletion.extraneous {
             self.reuse.search.scan.raise_stake(size);
         }
@@ -173,7 +173,7 @@ impl Writer {
 
     pub(crate) fn open_other_file(
         &mut self,
-        cx: &mut Context,
+        cx: &Context,
         entry: &Entry<'_>,
         is_taken: bool,
     ) -> Option<OwnedFd> {

@@ -242,7 +242,7 @@ impl Writer {
     }
 
     /// Removes the links of a job that has failed. Each file keeps its old name, unless that has been deleted.
-    pub(crate) fn undo_moves(&mut self, cx: &mut Context) {
+    pub(crate) fn undo_moves(&self, cx: &mut Context) {
         let undone = self.reuse.moves.pending.try_for_each(|file| {
             if let Some(parent) = &new_parent(cx, file) {
                 remove(parent, cx.names.moved(file.entry.name, &mut NameBuffer::new()));

@@ -20,7 +20,7 @@ pub(super) struct Originals {
 }
 
 impl Writer {
-    pub(crate) fn note_original(&mut self, cx: &mut Context, object: u64, path: &[u8], file: &OwnedFd) {
+    pub(crate) fn note_original(&mut self, cx: &Context, object: u64, path: &[u8], file: &OwnedFd) {
         let Some(Ok(stat)) = cx.plan.reuse.baselines.then(|| fstat(file)) else { return };
         let Originals { files, memory_bytes } = &mut self.reuse.originals;
         files.insert(object, (path.to_vec(), FileStamp::of(&stat)));
@@ -32,7 +32,7 @@ impl Writer {
         }
     }
 
-    pub(crate) fn open_original(&mut self, cx: &mut Context, object: u64) -> Option<(OwnedFd, FileStamp)> {
+    pub(crate) fn open_original(&self, cx: &mut Context, object: u64) -> Option<(OwnedFd, FileStamp)> {
         let (path, stamp) = self.reuse.originals.files.get(&object)?;
         let (parent, leaf) = split(path);
         let parent =

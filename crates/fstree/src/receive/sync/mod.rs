@@ -250,12 +250,7 @@ fn update_node(cx: &mut Context, placer: &mut Placer, entry: &Entry<'_>, node: &
 
 /// Whether `--existing`, `--ignore-existing`, `--update`, `--append` or `--safe-links` skips an entry, or the
 /// receiver cannot create its kind.
-fn is_declined(
-    cx: &mut Context,
-    writer: &mut Writer,
-    entry: &Entry<'_>,
-    existing: Option<&Existing>,
-) -> bool {
+fn is_declined(cx: &mut Context, writer: &Writer, entry: &Entry<'_>, existing: Option<&Existing>) -> bool {
     let kind = item_kind(entry);
     if entry.name.is_empty() {
         // A job that only deletes does not create its destination.

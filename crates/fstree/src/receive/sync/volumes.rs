@@ -103,7 +103,7 @@ impl Decider {
 
     /// Compares or writes the volume at `path` below the destination, and reports the change.
     fn update_volume(
-        &mut self,
+        &self,
         cx: &mut Context,
         writer: &mut Writer,
         entry: &Entry<'_>,

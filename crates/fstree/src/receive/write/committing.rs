@@ -26,11 +26,11 @@ impl Writer {
         self.objects.incoming(object).is_none_or(|incoming| incoming.has_holes())
     }
 
-    pub(crate) fn flush_objects(&mut self, cx: &mut Context, objects: &[u64]) {
+    pub(crate) fn flush_objects(&mut self, cx: &Context, objects: &[u64]) {
         self.objects.flush(objects, cx.policy, &cx.attributes, &cx.names, &cx.tree.directories.volumes);
     }
 
-    pub(crate) fn place_objects(&mut self, cx: &mut Context, objects: &[u64]) {
+    pub(crate) fn place_objects(&mut self, cx: &Context, objects: &[u64]) {
         if cx.plan.naming.is_plain() && !cx.plan.naming.in_order {
             self.objects.place(objects, &cx.names);
         }
@@ -77,7 +77,7 @@ impl Writer {
         }
     }
 
-    pub(crate) fn close(&mut self, cx: &mut Context, object: u64) {
+    pub(crate) fn close(&mut self, cx: &Context, object: u64) {
         self.in_place.0.remove(&object);
         if let Some(open) = self.objects.take(object) {
             open.leave(&cx.names);
@@ -94,7 +94,7 @@ impl Writer {
         self.remove_object(cx, object).inspect(|path| self.placer.waiting.settle(path, None))
     }
 
-    pub(crate) fn remove_object(&mut self, cx: &mut Context, object: u64) -> Option<Vec<u8>> {
+    pub(crate) fn remove_object(&mut self, cx: &Context, object: u64) -> Option<Vec<u8>> {
         self.reuse.forget(object);
         if let Some(open) = self.in_place.0.remove(&object) {
             if let Some(appender) = &open.appender {

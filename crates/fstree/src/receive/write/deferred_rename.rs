@@ -59,6 +59,16 @@ impl DeferredRenames {
         self.order.iter_mut().for_each(|order| order.spill_to(state));
     }
 
+    /// Sets the pack whose entries get new turns.
+    pub(crate) fn set_current_pack(&mut self, number: Option<u64>) {
+        self.order.iter_mut().for_each(|order| order.current_pack = number);
+    }
+
+    /// Lets all remaining turns wait for the end of the job.
+    pub(crate) fn halt_turns(&mut self) {
+        self.order.iter_mut().for_each(NameOrder::halt);
+    }
+
     /// Lets a complete entry wait for its turn if it has one. Returns whether it does.
     pub(crate) fn await_turn(
         &mut self,

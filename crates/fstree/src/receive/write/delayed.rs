@@ -1,11 +1,13 @@
 //! Renames complete entries that have waited: for their turn with `--in-order`, or for the end of the job with
 //! `--delay-updates`.
 use dwcp_abi::wire::ErrorCode;
+use dwcp_outcome::CauseKind;
 
 use super::name_order::{NameOrder, Turn};
 use super::writer::Writer;
-use crate::error::{EntryError, Failures};
+use crate::error::{EntryError, Failures, TreeError};
 use crate::receive::context::Context;
+use crate::receive::deletion::deleting::Deletion;
 
 impl Writer {
     /// Renames the entries whose turn has come. The end of the job reports any failures.
@@ -45,8 +47,34 @@ impl Writer {
         }
     }
 
+    /// Removes the incomplete objects, and gives all other entries their names. Returns the failures that no call has
+    /// returned yet.
+    pub(crate) fn place_remaining(
+        &mut self,
+        cx: &mut Context,
+        deletion: &mut Deletion,
+    ) -> Result<Failures, TreeError> {
+        cx.ledger.errors +=
+            (self.objects.count() + self.postponed.object_count() + self.in_place.0.len()) as u64;
+        self.objects.discard_all(&cx.names);
+        let changed = self.objects.changed;
+        if changed > 0 {
+            let text =
+                format!("changed since an earlier attempt and sent again from the start: {changed} files");
+            cx.ledger.note(CauseKind::Resent, &text);
+        }
+        // The remaining turns are taken below, when their failures can be reported.
+        self.placer.waiting.halt_turns();
+        let mut failures = std::mem::take(&mut cx.ledger.late_failures);
+        self.publish_into(cx, &mut failures)?;
+        self.place_reused(cx, deletion, &mut failures)?;
+        self.rename_delayed(cx, &mut failures);
+        self.links.make_links(cx, &mut self.placer, &mut failures);
+        Ok(failures)
+    }
+
     /// Renames the delayed entries. Those that must replace a non-empty directory continue to wait.
-    pub(crate) fn rename_delayed(&mut self, cx: &mut Context, failures: &mut Failures) {
+    fn rename_delayed(&mut self, cx: &mut Context, failures: &mut Failures) {
         self.placer.waiting.is_delaying = false;
         if !cx.plan.naming.at_end && !cx.plan.naming.in_order {
             return;

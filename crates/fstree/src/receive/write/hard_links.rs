@@ -207,7 +207,7 @@ impl Links {
     /// Stores a hard link entry until the job ends.
     pub(crate) fn defer_link(
         &mut self,
-        cx: &mut Context,
+        cx: &Context,
         placer: &mut Placer,
         entry: &Entry<'_>,
         sole: IsOnlyEntry,
@@ -298,12 +298,7 @@ impl Links {
 
     /// Links an offered file that is missing to one of its other names, if the destination has that name with the same
     /// content. Returns whether it did.
-    pub(crate) fn take_other_name(
-        &mut self,
-        cx: &mut Context,
-        placer: &mut Placer,
-        entry: &Entry<'_>,
-    ) -> bool {
+    pub(crate) fn take_other_name(&self, cx: &mut Context, placer: &mut Placer, entry: &Entry<'_>) -> bool {
         if entry.header.size > PATCHED_BYTES_MAX as u64 {
             // Only small files are offered, and this one may have to be read under many names.
             return false;
@@ -355,7 +350,7 @@ impl Links {
     /// Copies a file that has too many names outside the job, as in earlier snapshots, and gives the job's names to
     /// the copy.
     fn move_names_to_copy(
-        &mut self,
+        &self,
         cx: &mut Context,
         placer: &mut Placer,
         target: &[u8],

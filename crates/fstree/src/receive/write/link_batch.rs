@@ -30,9 +30,9 @@ pub(super) struct Placed {
 impl Links {
     /// Returns one result for each link.
     pub(super) fn link_concurrently(
-        &mut self,
+        &self,
         cx: &mut Context,
-        placer: &mut Placer,
+        placer: &Placer,
         batch: &[Link<'_>],
     ) -> Vec<Option<Placed>> {
         let is_ordinary = !cx.plan.is_dry_run()

@@ -221,7 +221,7 @@ impl Writer {
     }
 
     /// The outcome of an entry that needs no data.
-    pub(crate) fn keep(&mut self, cx: &mut Context, entry: &Entry<'_>) -> EntryOutcome {
+    pub(crate) fn keep(&mut self, cx: &Context, entry: &Entry<'_>) -> EntryOutcome {
         let (object, size) = (entry.header.object, entry.header.size);
         match entry.header.kind {
             EntryKind::Object if !cx.plan.is_dry_run() => {
