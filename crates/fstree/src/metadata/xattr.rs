@@ -83,7 +83,8 @@ impl Attributes {
 
     /// Opens a symbolic link or a special file if the sender has listed its attributes.
     pub(crate) fn open_node(&self, parent: impl AsFd, leaf: &[u8], extra: &[u8]) -> Option<OwnedFd> {
-        (self.kinds.users && Kinds::listed_in(extra).capability).then(|| open_node(parent, leaf).ok())?
+        ((self.kinds.users || self.kinds.acls) && Kinds::listed_in(extra).capability)
+            .then(|| open_node(parent, leaf).ok())?
     }
 
     /// Gives a symbolic link or a special file the attributes of its entry.

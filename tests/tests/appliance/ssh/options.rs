@@ -91,3 +91,16 @@ fn a_file_of_another_user_does_not_end_open_noatime() {
          setpriv --bounding-set -fowner rsync -r --open-noatime s/a s/sub d; test $(stat -c %X s/sub/b) = 1000",
     );
 }
+
+#[test]
+fn a_named_pipe_keeps_its_acl() {
+    if dwcp_testkit::require(&[dwcp_testkit::Need::Program("setfacl")]) {
+        super::local::Host::new().must(
+            r#"mkdir s; mkfifo -m 600 s/pipe
+            for change in "-m u:$(id -u):rw" "-m u:$(id -u):r" -b; do
+                setfacl $change s/pipe; dwcp sync -aA s/ host:d
+                test "$(getfacl -c s/pipe)" = "$(getfacl -c d/pipe)"; test -z "$(dwcp sync -aAi s/ host:d)"
+            done"#,
+        );
+    }
+}

@@ -8,6 +8,7 @@ use dwcp_abi::codec::SHORT_BYTES_MAX;
 use dwcp_abi::wire::{Attribute, EntryExtension, ErrorCode};
 use dwcp_sys::xattr;
 use nix::errno::Errno;
+use nix::libc::{S_IFLNK, S_IFMT};
 
 use super::{Kinds, LABELS, NAMES_BYTES_MAX, is_filtered, names_of};
 use crate::error::EntryError;
@@ -60,7 +61,8 @@ impl AttributeReader {
         mode: u32,
         list: &mut ExtraList,
     ) -> Result<(), EntryError> {
-        if !self.kinds.labels {
+        let may_have_acl = self.kinds.acls && mode & S_IFMT != S_IFLNK;
+        if !self.kinds.labels && !may_have_acl {
             return Ok(());
         }
         // A name that has just vanished is sent as it was seen.
@@ -69,7 +71,12 @@ impl AttributeReader {
             self.findings.has_skipped_nodes.store(true, Ordering::Relaxed);
             return Ok(());
         }
-        self.read(node, path, mode, list)
+        if self.kinds.labels {
+            return self.read(node, path, mode, list);
+        }
+        // The marker of `capability` tells the receiver that a missing ACL is missing at the source.
+        let kinds = Kinds { acls: true, capability: true, ..Kinds::default() };
+        Self { kinds, ..self.clone() }.read(node, path, mode, list)
     }
 
     /// Appends the attributes of a file to its records.
