@@ -64,7 +64,8 @@ impl Ended {
             changes.deleted = changes.deleted.saturating_add(early.deleted);
             changes.names.append(&mut early.names);
         }
-        if let Some((report, early)) = self.report.as_mut().zip(deletion.report) {
+        if let Some(early) = deletion.report {
+            let report = self.report.get_or_insert_default();
             // That transfer leaves the other entries alone, so its items about them say nothing.
             let is_change =
                 |item: &ReportItem| item.action != ItemAction::Updated || !item.changes.is_empty();

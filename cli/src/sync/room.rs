@@ -47,6 +47,9 @@ pub(super) async fn run(
         add_items(&mut ended, earlier);
         ended.add_deletions(freeing);
     }
+    if deletion.is_some() && failures::first_without_space(&ended.transfer).is_some() {
+        context.note("dwcp: nothing is deleted to make room, because other entries have failed too");
+    }
     Ok(ended)
 }
 

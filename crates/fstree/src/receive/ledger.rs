@@ -57,6 +57,13 @@ impl Ledger {
         self.totals.changes.notes.add(kind, reason);
     }
 
+    /// Counts a failure that no current call can return.
+    pub(super) fn fail_at_end(&mut self, failure: Failure) {
+        self.late_failures.push(failure);
+        self.errors += 1;
+        self.totals.failed += 1;
+    }
+
     /// The first lack of space, if it ends the attempt instead of failing only its entry. It does if another attempt can keep
     /// what has arrived, or if the entries after it must not get their names.
     pub(super) fn take_lack_of_space(&mut self) -> Option<Failure> {

@@ -146,8 +146,11 @@ impl Receiver {
     /// Stages some postponed entries that need not wait any longer, if there are any. An error that stops the job is
     /// returned by the next publication, or at the end.
     pub fn stage_postponed(&mut self) -> Option<Unpacked> {
+        // An object that was opened now would take space, and then wait for the small files before it.
+        let awaits_flush = self.cx.plan.naming.in_order && !self.writer.staged.is_idle();
+        let open_objects = if awaits_flush { usize::MAX } else { self.writer.objects.count() };
         let Due { entries, reply } =
-            self.writer.postponed.next(self.cx.packs.first_missing(), self.writer.objects.count())?;
+            self.writer.postponed.next(self.cx.packs.first_missing(), open_objects)?;
         let mut unpacked = Unpacked { offered: reply, ..Unpacked::default() };
         let result = entries.iter().try_for_each(|(place, entry)| {
             unpacked.offers = *place;

@@ -97,3 +97,15 @@ fn files_move_within_a_nearly_full_disk() {
         dwcp sync -a --remove-source-files d/from/ d/to; diff -r s d/to; rmdir d/from",
     );
 }
+
+#[test]
+fn small_files_that_wait_for_their_turn_leave_room_for_a_large_one() {
+    run(
+        &[],
+        "for operands in 's/ d' '-H --bwlimit=20000 s/ host:d' 'host:s/ d'; do
+            for top in s d; do fill $top/later 64K; head -c 2M /dev/urandom | split -b 1M - $top/; done
+            touch -d 2020-02-02 d/* d/later/*
+            ./rsync -a $operands; diff -r s d; stat -c %.9Z d/a? d/later/* | sort -c -n; rm -r s/* d/*
+        done",
+    );
+}

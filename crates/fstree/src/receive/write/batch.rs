@@ -225,6 +225,15 @@ impl Batch {
                 State::Named if file.is_renamed_link && !replacing.waiting.is_delaying => {
                     replacing.rename_now(directory, temporary, leaf, path)
                 }
+                // No name may pass a file that lacks space, and these files have no turns left to wait for.
+                State::Named
+                    if losses.fatal.is_some()
+                        && replacing.plan.naming.in_order
+                        && replacing.waiting.order.is_none() =>
+                {
+                    remove(directory, temporary);
+                    continue;
+                }
                 State::Named => replacing.rename(directory, temporary, leaf, path),
                 State::Unnamed { file: unnamed, .. } => unnamed
                     .link_temporary(directory, temporary)

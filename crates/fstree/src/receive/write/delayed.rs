@@ -1,13 +1,21 @@
 //! Renames complete entries that have waited: for their turn with `--in-order`, or for the end of the job with
 //! `--delay-updates`.
-use dwcp_abi::wire::ErrorCode;
+use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::wire::{Entry, ErrorCode};
 use dwcp_outcome::CauseKind;
+use nix::errno::Errno;
 
 use super::name_order::{NameOrder, Turn};
+use super::staged::{JobSettings, NewEntry};
+use super::unwritten::NewKind;
 use super::writer::Writer;
+use crate::destination::dir_cache::MkdirPolicy;
 use crate::error::{EntryError, Failures, TreeError};
+use crate::paths::regular::is_regular;
+use crate::paths::temp_name::split;
 use crate::receive::context::Context;
 use crate::receive::deletion::deleting::Deletion;
+use crate::receive::tree::Existing;
 
 impl Writer {
     /// Renames the entries whose turn has come. The end of the job reports any failures.
@@ -24,27 +32,80 @@ impl Writer {
                 break;
             }
             self.placer.back_up_turns(cx, &turns);
-            turns.iter().for_each(|turn| self.take_turn(cx, turn));
+            let taken = turns
+                .iter()
+                .try_for_each(|turn| self.take_turn(cx, turn))
+                .and_then(|()| self.publish_due(cx));
+            if let Err(entry_error) = taken {
+                self.staged.losses.fatal.get_or_insert(entry_error.of(b"", None));
+                order.halt();
+            }
         }
         self.placer.waiting.order = Some(order);
     }
 
-    fn take_turn(&mut self, cx: &mut Context, turn: &Turn) {
+    /// An error stops the job.
+    fn take_turn(&mut self, cx: &mut Context, turn: &Turn) -> Result<(), EntryError> {
         let path = match turn {
-            Turn::Link(offset) => return self.links.make_link_early(cx, &mut self.placer, *offset),
+            Turn::Link(offset) => {
+                return self
+                    .publish_due(cx)
+                    .map(|()| self.links.make_link_early(cx, &mut self.placer, *offset));
+            }
             Turn::Path(path) => path,
         };
+        let held = self.held_writes.take(path);
         let result = if let Ok(Some(temporary)) = self.placer.waiting.name_of(path) {
+            self.publish_due(cx)?;
             self.placer.waiting.forget(path);
             self.placer.rename_one(cx, path, &temporary)
         } else {
-            self.held_writes.take(path).map_or(Ok(()), |record| self.write_held(cx, path, &record))
+            held.map_or(Ok(()), |record| self.write_held(cx, path, &record))
         };
         if let Err(entry_error) = result {
-            cx.ledger.late_failures.push(entry_error.of(path, None));
-            cx.ledger.errors += 1;
-            cx.ledger.totals.failed += 1;
+            cx.ledger.fail_at_end(entry_error.of(path, None));
         }
+        if self.held_writes.due.is_full() { self.publish_due(cx) } else { Ok(()) }
+    }
+
+    /// Overwrites or stages a small file that has waited for its turn.
+    fn write_held(&mut self, cx: &mut Context, path: &[u8], record: &[u8]) -> Result<(), EntryError> {
+        let gone = || EntryError::system(Errno::ESTALE, "write it", path);
+        let entry = &Entry::decode(record).map_err(|_| gone())?;
+        let root = cx.tree.destination.opened().ok_or_else(gone)?;
+        let (parent, leaf) = split(path);
+        let directory = cx.tree.directories.open(root, parent, MkdirPolicy::Refuse)?;
+        if cx.plan.update.overwrites() {
+            let existing =
+                Existing::find(directory, path, None).ok().filter(|existing| is_regular(&existing.stat));
+            return self.overwrite_file(cx, entry, &existing.ok_or_else(gone)?).map(drop);
+        }
+        let job = JobSettings {
+            names: &mut cx.names,
+            plan: &cx.plan,
+            policy: cx.policy,
+            attributes: &cx.attributes,
+            volumes: &cx.tree.directories.volumes,
+        };
+        self.held_writes
+            .due
+            .push(NewEntry { directory, leaf, entry, kind: NewKind::File { was_missing: false } }, job)
+    }
+
+    /// Flushes and renames the files that [`Writer::write_held`] has staged. An error stops the job.
+    fn publish_due(&mut self, cx: &mut Context) -> Result<(), EntryError> {
+        let due = &mut self.held_writes.due;
+        if due.is_empty() {
+            return Ok(());
+        }
+        let mut failures = Vec::new();
+        let flushed = due.publish(&mut self.placer.replacing(cx), &mut failures);
+        failures.into_iter().for_each(|failure| cx.ledger.fail_at_end(failure));
+        flushed.map_err(|errno| EntryError::system(errno, "flush to disk", b"destination"))?;
+        due.losses
+            .fatal
+            .take()
+            .map_or(Ok(()), |failure| Err(EntryError { cause: failure.cause, stops_job: true }))
     }
 
     /// Removes the incomplete objects, and gives all other entries their names. Returns the failures that no call has
@@ -68,21 +129,22 @@ impl Writer {
         let mut failures = std::mem::take(&mut cx.ledger.late_failures);
         self.publish_into(cx, &mut failures)?;
         self.place_reused(cx, deletion, &mut failures)?;
-        self.rename_delayed(cx, &mut failures);
+        self.rename_delayed(cx, &mut failures)?;
         self.links.make_links(cx, &mut self.placer, &mut failures);
         Ok(failures)
     }
 
     /// Renames the delayed entries. Those that must replace a non-empty directory continue to wait.
-    fn rename_delayed(&mut self, cx: &mut Context, failures: &mut Failures) {
+    fn rename_delayed(&mut self, cx: &mut Context, failures: &mut Failures) -> Result<(), TreeError> {
         self.placer.waiting.is_delaying = false;
         if !cx.plan.naming.at_end && !cx.plan.naming.in_order {
-            return;
+            return Ok(());
         }
         self.placer.waiting.order.iter_mut().for_each(NameOrder::settle_all);
         std::mem::swap(&mut cx.ledger.late_failures, failures);
         self.take_turns(cx);
         std::mem::swap(&mut cx.ledger.late_failures, failures);
+        self.check_losses()?;
         self.placer.waiting.order = None;
         let delayed = self.placer.waiting.take();
         // All backups come first, so that one flush covers them. If a backup fails, the rename reports the error.
@@ -106,6 +168,7 @@ impl Writer {
         }
         cx.ledger.errors += failures.count - before;
         cx.ledger.totals.failed += failures.count - before;
+        Ok(())
     }
 }
 

@@ -1,10 +1,12 @@
-//! With `--inplace` and `--in-order`: small files that wait for their turn to be written. They have no temporary name
-//! under which they could wait.
+//! With `--in-order`: small files that are not written before their turn. Either they are written in place, or they would
+//! use up the space that the files before them need.
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{ENTRY_HEADER_BYTES, Entry, EntryHeader, FLAG_EXTENSIONS};
+use dwcp_abi::wire::{ENTRY_HEADER_BYTES, Entry, EntryHeader, FLAG_EXTENSIONS, FLAG_ONLY_ENTRY};
 
+use super::name_order::NameOrder;
+use super::staged::Staged;
 use crate::spill::{Spill, SpillMap, path_key};
 
 /// The entries, with their content.
@@ -14,6 +16,10 @@ pub(crate) struct HeldWrites {
     /// The offset of each path's record.
     offsets: SpillMap<1>,
     count: u64,
+    /// The space of the replacements that were written ahead of their turns, since no entry last waited.
+    pub(super) early_bytes: u64,
+    /// The files whose turns have come. The job's other batches must not be published with them.
+    pub(super) due: Staged,
 }
 
 impl HeldWrites {
@@ -22,8 +28,18 @@ impl HeldWrites {
         self.offsets.spill_to(state);
     }
 
-    /// Returns false if there is no space.
-    pub(super) fn push(&mut self, entry: &Entry<'_>) -> bool {
+    /// Keeps an entry until its turn. Returns false if it has none, or if there is no space.
+    pub(super) fn hold(&mut self, order: &mut NameOrder, entry: &Entry<'_>) -> bool {
+        let may_wait = entry.header.flags & FLAG_ONLY_ENTRY == 0 && order.has_turn(entry.name);
+        // A pack can arrive twice.
+        self.offset(entry.name).is_some() || may_wait && self.push(entry) && order.complete(entry.name)
+    }
+
+    fn offset(&self, path: &[u8]) -> Option<u64> {
+        self.offsets.get(path_key(path)).ok()?.map(|[start]| start).filter(|start| *start != TAKEN)
+    }
+
+    fn push(&mut self, entry: &Entry<'_>) -> bool {
         let flags = if entry.extra.is_empty() { 0 } else { FLAG_EXTENSIONS };
         let entry = Entry { header: EntryHeader { flags, ..entry.header }, ..*entry };
         let variable_bytes = entry.name.len() + entry.extra.len() + entry.content.len();
@@ -40,7 +56,7 @@ impl HeldWrites {
 
     /// Removes the entry of a path, and returns it in its encoded form.
     pub(super) fn take(&mut self, path: &[u8]) -> Option<Vec<u8>> {
-        let [start] = self.offsets.get(path_key(path)).ok()?.filter(|[start]| *start != TAKEN)?;
+        let start = self.offset(path)?;
         let mut record = Vec::new();
         self.records.read(start, &mut record).ok()?;
         self.offsets.remove(path_key(path), [TAKEN]);

@@ -12,8 +12,7 @@ use std::fmt::Debug;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
-use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, futimens};
@@ -24,12 +23,10 @@ use nix::unistd::{fdatasync, ftruncate};
 use super::large_files::{OpenPartial, OpenedObject, Opening};
 use super::write_entry::{EntryOutcome, patched_content};
 use super::writer::Writer;
-use crate::destination::dir_cache::MkdirPolicy;
 use crate::destination::unnamed::scratch_file;
 use crate::error::{EntryError, TreeError};
 use crate::metadata::{atime, change_mode, is_unchanged};
 use crate::paths::regular::{is_regular, is_same, open_leaf};
-use crate::paths::temp_name::split;
 use crate::receive::compare::quick_check::{SmallFile, find_unchanged};
 use crate::receive::context::Context;
 use crate::receive::deletion::backups;
@@ -155,30 +152,15 @@ impl Writer {
             return None;
         }
         // The entries for the other names of a file must find its new content.
-        let may_wait = !is_object && header.flags & FLAG_ONLY_ENTRY == 0 && existing.stat.st_nlink == 1;
+        let may_wait = !is_object && existing.stat.st_nlink == 1;
         let order = self.placer.waiting.order.as_mut().filter(|_| may_wait);
-        if order.is_some_and(|order| order.complete(entry.name)) && self.held_writes.push(entry) {
+        if order.is_some_and(|order| self.held_writes.hold(order, entry)) {
             return Some(Ok(EntryOutcome::Stored(header.size)));
         }
         Some(self.overwrite_file(cx, entry, existing))
     }
 
-    /// Writes a small file that has waited for its turn.
-    pub(super) fn write_held(
-        &mut self,
-        cx: &mut Context,
-        path: &[u8],
-        record: &[u8],
-    ) -> Result<(), EntryError> {
-        let gone = || EntryError::system(Errno::ESTALE, WRITE, path);
-        let entry = Entry::decode(record).map_err(|_| gone())?;
-        let root = cx.tree.destination.opened().ok_or_else(gone)?;
-        let parent = cx.tree.directories.open(root, split(path).0, MkdirPolicy::Refuse)?;
-        let existing = Existing::find(parent, path, None).ok().filter(|existing| is_regular(&existing.stat));
-        self.overwrite_file(cx, &entry, &existing.ok_or_else(gone)?).map(drop)
-    }
-
-    fn overwrite_file(
+    pub(super) fn overwrite_file(
         &mut self,
         cx: &mut Context,
         entry: &Entry<'_>,

@@ -66,6 +66,16 @@ impl NameOrder {
         self.incomplete.remove(&name_hash(path));
     }
 
+    /// Whether an entry has a turn, or would get one.
+    pub(crate) fn has_turn(&self, path: &[u8]) -> bool {
+        self.current_pack.is_some() || self.incomplete.contains_key(&name_hash(path))
+    }
+
+    /// Whether no entry waits for its turn.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.packs.is_empty()
+    }
+
     /// Records that an entry is ready for its rename. Returns false if it has had its turn, as the duplicate of a pack
     /// may have.
     pub(crate) fn complete(&mut self, path: &[u8]) -> bool {

@@ -139,6 +139,11 @@ impl Staged {
         self.filling.queue.start_group();
     }
 
+    /// Whether no batch is being filled or flushed.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_empty() && self.running.is_none()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.filling.usage.files == 0
     }
@@ -229,7 +234,7 @@ fn plain_renames<'a>(replacing: &RenameContext<'a>) -> Option<&'a TemporaryNames
 /// syncfs also waits for other writers' data, so a job's first files are synced individually, all at the same time.
 const UNDECIDED_MAX: u64 = 32;
 /// The space that a file takes beyond its size, at most.
-const BLOCK_BYTES: u64 = 4096;
+pub(super) const BLOCK_BYTES: u64 = 4096;
 const FILES_MAX: usize = 12_288;
 const DESCRIPTORS_MAX: usize = 96;
 /// Even under a low limit on open files, the files of one directory share a flush.

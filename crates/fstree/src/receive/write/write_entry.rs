@@ -6,8 +6,9 @@ use dwcp_hde::apply_patch;
 use nix::sys::stat::FileStat;
 
 use super::deferred_rename::DeferredRenames;
+use super::held_writes::HeldWrites;
 use super::large_files::{Announced, Objects, OpenedObject, Opening};
-use super::staged::{JobSettings, NewEntry, Staged};
+use super::staged::{BLOCK_BYTES, JobSettings, NewEntry, Staged};
 use super::unwritten::NewKind;
 use super::{partial_file, special};
 use crate::destination::assembly::{SPOOL_FULL, spool_has_space};
@@ -68,7 +69,8 @@ pub(crate) struct Store<'a> {
     pub(crate) volumes: &'a mut Volumes,
     pub(crate) staged: &'a mut Staged,
     pub(crate) objects: &'a mut Objects,
-    pub(crate) waiting: &'a DeferredRenames,
+    pub(crate) waiting: &'a mut DeferredRenames,
+    pub(crate) held_writes: &'a mut HeldWrites,
     pub(crate) shared_inodes: &'a mut SharedInodes,
     /// What is already known about the entry's name.
     pub(crate) examined: Option<&'a Examined>,
@@ -117,8 +119,22 @@ impl Store<'_> {
     ) -> Result<EntryOutcome, EntryError> {
         self.reclaim_space(&parent, entry.header.size);
         let was_missing = self.examined.is_some_and(|examined| examined.status.is_err());
-        self.stage(NewEntry { directory: parent, leaf, entry, kind: NewKind::File { was_missing } })?;
+        if was_missing || !self.hold_for_room(&parent, entry) {
+            self.stage(NewEntry { directory: parent, leaf, entry, kind: NewKind::File { was_missing } })?;
+        }
         Ok(EntryOutcome::Stored(entry.header.size))
+    }
+
+    /// Keeps a replacement off a nearly full disk until its turn. Returns whether it does.
+    fn hold_for_room(&mut self, parent: &Directory, entry: &Entry<'_>) -> bool {
+        let frees_at_turn = !self.plan.naming.at_end && !self.plan.update.overwrites();
+        let Some(order) = self.waiting.order.as_mut().filter(|_| frees_at_turn) else { return false };
+        if order.is_idle() {
+            self.held_writes.early_bytes = 0;
+        }
+        self.held_writes.early_bytes += entry.header.size + BLOCK_BYTES;
+        self.held_writes.early_bytes > self.staged.room.budget(parent, 0)
+            && self.held_writes.hold(order, entry)
     }
 
     /// Stores a symlink or special file, unless a job that compares entries has found an equal one.
