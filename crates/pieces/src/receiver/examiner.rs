@@ -272,7 +272,7 @@ fn check_space(shared: &Shared) -> Result<(), Error> {
     if head.data_bytes < head.bytes {
         return Ok(());
     }
-    let lack = lacks_space(&directory, head.bytes);
+    let lack = lacks_space(&directory, head.data_bytes);
     lack.map_or(Ok(()), |lack| {
         Err(Error::Failed(Cause::new(CauseKind::NoSpace, format!("the order {lack}"))))
     })
