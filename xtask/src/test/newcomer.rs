@@ -71,8 +71,9 @@ pub(super) const FULL_ADDS: &str = "\
 As root, it installs about 50 packages, among them LLVM, QEMU, Chromium and two database services.";
 
 /// The integration tests that run whole, by the name of their target. They start no daemon.
-const WHOLE: [&str; 17] = [
+const WHOLE: [&str; 18] = [
     "api",
+    "causes",
     "config",
     "connector",
     "connector_fd_limit",

@@ -1,6 +1,6 @@
 //! Builds the list of optional records that follows an entry's name.
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
-use dwcp_abi::wire::{EXTENSIONS_BYTES_MAX, EntryExtension};
+use dwcp_abi::wire::{EXTENSIONS_BYTES_MAX, Entry, EntryExtension, EntryKind, extension_records};
 
 /// A list in the format that [`dwcp_abi::wire::extension_records`] parses.
 #[derive(Debug, Default)]
@@ -45,3 +45,14 @@ impl ExtraList {
 const SHORT_RECORD_BYTES_MAX: usize = 256;
 /// A tag and two byte strings with their lengths.
 const RECORD_BYTES_MAX: usize = 1 + 2 * (2 + SHORT_BYTES_MAX);
+
+/// The first name of a symbolic link or special file, if the entry is a later one.
+pub(crate) fn first_name<'a>(entry: &Entry<'a>) -> Option<&'a [u8]> {
+    if !matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special) {
+        return None;
+    }
+    extension_records(entry.extra).find_map(|record| {
+        let Ok(EntryExtension::FirstName(name)) = record else { return None };
+        Some(name)
+    })
+}

@@ -406,13 +406,6 @@ fn set_mtime(file: &OwnedFd, time: &TimeSpec) -> Result<(), Errno> {
     }
 }
 
-/// Whether an existing file has the header's size and mtime.
-pub(crate) fn is_unchanged(stat: &FileStat, header: &EntryHeader) -> bool {
-    u64::try_from(stat.st_size) == Ok(header.size)
-        && stat.st_mtime == header.mtime_s
-        && stat.st_mtime_nsec == i64::from(header.mtime_ns)
-}
-
 /// Gives the owner of a directory full access after a call in it failed with `EACCES`. Returns that error again if the
 /// owner's permissions were not the cause or cannot be changed.
 pub(crate) fn open_up(directory: impl AsFd) -> Result<(), Errno> {

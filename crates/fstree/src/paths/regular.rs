@@ -1,8 +1,10 @@
 //! Opens regular files by name, without blocking or following a symlink.
+use std::os::fd::{AsFd, OwnedFd};
+
+use dwcp_abi::wire::EntryHeader;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat};
-use std::os::fd::{AsFd, OwnedFd};
 
 /// Opens `leaf` if it is a regular file. Other types are not opened, because opening a FIFO or device has side effects.
 pub(crate) fn open_regular(parent: impl AsFd, leaf: &[u8]) -> Option<(OwnedFd, FileStat)> {
@@ -40,4 +42,11 @@ pub(crate) fn open_node(parent: impl AsFd, leaf: &[u8]) -> Result<OwnedFd, Errno
 pub(crate) fn open_leaf(parent: impl AsFd, leaf: &[u8]) -> Result<OwnedFd, Errno> {
     let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
     openat(parent, leaf, flags, Mode::empty())
+}
+
+/// Whether an existing file has the header's size and mtime.
+pub(crate) fn is_unchanged(stat: &FileStat, header: &EntryHeader) -> bool {
+    u64::try_from(stat.st_size) == Ok(header.size)
+        && stat.st_mtime == header.mtime_s
+        && stat.st_mtime_nsec == i64::from(header.mtime_ns)
 }

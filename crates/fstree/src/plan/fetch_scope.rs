@@ -9,11 +9,11 @@ use dwcp_outcome::Cause;
 use super::request::{Request, invalid};
 use super::scan;
 use crate::filters::{Filters, Side};
+use crate::metadata::entry_extensions::first_name;
 use crate::paths::beneath::names_directory;
 use crate::paths::selection::{Naming, Selection};
 use crate::paths::temp_name::split;
 use crate::policies::{Depth, WalkPolicy};
-use crate::receive::write::linked_nodes::first_name;
 
 /// The entries that may arrive in the destination. The default admits every entry.
 #[derive(Debug, Default)]

@@ -21,6 +21,7 @@ use nix::sys::uio::pwrite;
 use nix::unistd::{fdatasync, ftruncate};
 
 use crate::metadata;
+use crate::paths::regular::is_unchanged;
 
 /// A partial file with its map.
 #[derive(Debug)]
@@ -170,7 +171,7 @@ impl Partial {
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)
             .map_err(|_| ResumeRejected::Unreadable)?;
         let expected = expected(header, path, boot);
-        let is_whole = metadata::is_unchanged(&stat, header);
+        let is_whole = is_unchanged(&stat, header);
         let map = if is_whole {
             // The file was complete and about to be renamed.
             vec![CHUNK_WRITTEN; layout.chunks as usize]

@@ -17,7 +17,7 @@ use crate::metadata;
 use crate::metadata::Policy;
 use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::xattr::Attributes;
-use crate::paths::regular::{is_regular, number, open_leaf, open_regular};
+use crate::paths::regular::{is_regular, is_unchanged, number, open_leaf, open_regular};
 use crate::paths::temp_name::Escaped;
 use crate::policies::Policies;
 use crate::receive::tree::Existing;
@@ -103,7 +103,7 @@ pub(crate) fn find_examined(
     let placed = !plan.quick_check.reads_content()
         && plan.quick_check.placed_since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since);
     if (plan.quick_check.uses_status() || plan.quick_check.is_by_caller() || placed)
-        && metadata::is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
+        && is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
     {
         return Some(Same { stat, known, is_by_time: true });
     }

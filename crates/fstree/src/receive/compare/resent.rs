@@ -7,8 +7,7 @@ use nix::time::{ClockId, clock_gettime};
 
 use super::quick_check::{Examined, status};
 use crate::destination::dir_cache::Directory;
-use crate::metadata;
-use crate::paths::regular::is_regular;
+use crate::paths::regular::{is_regular, is_unchanged};
 
 /// The search for the first such file.
 #[derive(Debug)]
@@ -44,7 +43,7 @@ impl ResentFiles {
             && status(examined, parent, leaf).is_ok_and(|stat| {
                 is_regular(&stat)
                     && (stat.st_ctime, stat.st_ctime_nsec) < self.started
-                    && metadata::is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
+                    && is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
             })
     }
 }

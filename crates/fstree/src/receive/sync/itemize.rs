@@ -9,13 +9,13 @@ use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
 use super::link_dest::{Basis, find_basis};
+use crate::metadata::entry_extensions::first_name;
 use crate::metadata::fake_super::link_target;
 use crate::metadata::kind_of;
 use crate::paths::regular::open_leaf;
 use crate::receive::context::Context;
 use crate::receive::tree::Existing;
 use crate::receive::write::large_files::Opening;
-use crate::receive::write::linked_nodes::first_name;
 use crate::receive::write::special;
 use crate::receive::write::write_entry::EntryOutcome;
 

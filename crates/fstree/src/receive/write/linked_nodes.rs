@@ -3,7 +3,7 @@
 //! cannot give a name anything that its own entry was not allowed to have.
 use std::ffi::OsString;
 
-use dwcp_abi::wire::{Entry, EntryExtension, EntryKind, ErrorCode, check_name, extension_records};
+use dwcp_abi::wire::{Entry, ErrorCode, check_name};
 use nix::dir::Type;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstatat};
@@ -11,21 +11,11 @@ use nix::sys::stat::{FileStat, fstatat};
 use super::hard_links::{LinkKind, Links, TOO_MANY_LINKS};
 use crate::destination::dir_cache::MkdirPolicy;
 use crate::error::EntryError;
+use crate::metadata::entry_extensions::first_name;
 use crate::metadata::fake_super::link_target;
 use crate::metadata::kind_of;
 use crate::paths::temp_name::{has_temporary, split};
 use crate::receive::context::Context;
-
-/// The first name of a symbolic link or special file, if the entry is a later one.
-pub(crate) fn first_name<'a>(entry: &Entry<'a>) -> Option<&'a [u8]> {
-    if !matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special) {
-        return None;
-    }
-    extension_records(entry.extra).find_map(|record| {
-        let Ok(EntryExtension::FirstName(name)) = record else { return None };
-        Some(name)
-    })
-}
 
 impl Links {
     /// Stores the link of an entry until the job ends, if it has one.

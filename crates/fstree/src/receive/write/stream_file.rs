@@ -1,6 +1,18 @@
 //! The destination file of a stream. Like any object, it has a temporary name until all parts have arrived. An
 //! interrupted attempt leaves the file for the next one; the sender knows from the acknowledgements which parts it
 //! contains. If the stream is aborted, the file is removed.
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode};
+use dwcp_outcome::Notes;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, OFlag, PosixFadviseAdvice, openat, posix_fadvise};
+use nix::sys::stat::{Mode, fstat};
+use nix::unistd::{AccessFlags, Gid, Uid, faccessat, fchown, ftruncate, geteuid};
+
 use super::replace::{ReplaceError, replace};
 use crate::destination::assembly::{SpoolDirectory, Upload};
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
@@ -8,21 +20,11 @@ use crate::destination::files::{Access, create_exclusive, remove, times_of};
 use crate::destination::orphans::{Orphans, lock, unlock};
 use crate::destination::target::{Destination, IsOnlyEntry, Root};
 use crate::error::{EntryError, TreeError};
-use crate::metadata::{Policy, is_unchanged, mode};
-use crate::paths::regular::{is_regular, open_regular, regular_file};
+use crate::metadata::{Policy, mode};
+use crate::paths::regular::{is_regular, is_unchanged, open_regular, regular_file};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::receive::receiver::{error, stop};
 use crate::storage::durable::sync_shared;
-use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode};
-use dwcp_outcome::Notes;
-use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, PosixFadviseAdvice, openat, posix_fadvise};
-use nix::sys::stat::{Mode, fstat};
-use nix::unistd::{AccessFlags, Gid, Uid, faccessat, fchown, ftruncate, geteuid};
-use std::os::fd::OwnedFd;
-use std::path::Path;
-use std::sync::Arc;
-use std::time::SystemTime;
 
 /// How a stream is received.
 #[derive(Debug, Clone, Copy)]
