@@ -40,6 +40,17 @@ pub(super) fn large_tree() -> Scenario {
     }
 }
 
+/// The link named `rsync` renames its files in a separate step, after their batch.
+pub(super) fn in_order() -> Scenario {
+    let tree = large_tree();
+    Scenario {
+        new: tree.new.with("large", 2, LARGE, 2),
+        options: "--whole-file --in-order",
+        calls_min: &[("syncfs", 2)],
+        ..tree
+    }
+}
+
 /// The receiver avoids `syncfs`, and flushes many files concurrently.
 pub(super) fn busy_host() -> Scenario {
     Scenario {
