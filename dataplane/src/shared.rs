@@ -395,6 +395,11 @@ impl SharedState {
         self.has(peer, dwcp_abi::wire::hello::FEATURE_REUSE)
     }
 
+    /// Whether the peer has [`dwcp_abi::wire::hello::FEATURE_SYNC_4`].
+    pub fn has_sync_4(&self, peer: PeerId) -> bool {
+        self.has(peer, dwcp_abi::wire::hello::FEATURE_SYNC_4)
+    }
+
     /// Whether a peer can resume an interrupted stream. False before the first handshake.
     #[must_use]
     pub fn resumes_streams(&self, peer: PeerId) -> bool {

@@ -57,6 +57,8 @@ pub struct Transfer {
     pub uses_deltas: bool,
     /// The sender can send small files as deltas, and none has failed in an earlier attempt.
     pub takes_patches: bool,
+    /// With rsync's options, the sender never sends a chunk before its object is open. Releases up to 0.4.0 may.
+    pub has_patient_sender: bool,
     /// The node ends with the command.
     pub is_temporary: bool,
     /// The job is a batch of a watch.

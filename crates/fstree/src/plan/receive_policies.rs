@@ -3,7 +3,7 @@ use dwcp_abi::wire::{SyncFlag as Flag, TreeOptions, granted_set_id_bits};
 
 use super::receive::Job;
 use super::request::Request;
-use super::scan::{allows_changing_files, is_speculative};
+use super::scan::{allows_changing_files, needs_every_file};
 use crate::digest::DigestKind;
 use crate::policies::{
     BasisUse, Comparison, DeletionPolicy, MetadataPolicy, MetadataRules, NamingPolicy, OnExisting, Policies,
@@ -35,7 +35,8 @@ pub(super) fn requested(request: &Request, job: &Job) -> Policies {
             };
             policies.space = SpacePolicy {
                 // The early chunks of a postponed object would block the lanes.
-                postpones_objects: !is_speculative(request, transfer.attempt),
+                postpones_objects: !needs_every_file(request, transfer.attempt)
+                    || sync.has(Flag::Rsync) && transfer.has_patient_sender,
                 gives_up_partial_files: transfer.is_temporary,
             };
             policies.report.counts |= policies.deletion.extraneous;

@@ -123,7 +123,8 @@ fn content(request: &Request, attempt: u32) -> ContentPolicy {
         offers: may_skip_files(request, attempt) && !is_dry_run,
         // A receiver of 0.4.0 ends an attempt if a copy fails, and no receiver can copy from a volume.
         offers_copies: attempt <= 1 && !writes_volumes,
-        is_speculative: is_speculative(request, attempt),
+        // With rsync's options, such a job has `--ignore-times`, so it probably replaces files and may have to wait for room.
+        is_speculative: needs_every_file(request, attempt) && !sync.has(Flag::Rsync),
         uses_deltas: !sync.has(Flag::WholeFile),
         sends_holes_as_data: sync.has(Flag::Inplace),
         // Shared blocks would neither become holes, nor be written in place.
@@ -145,8 +146,8 @@ fn may_skip_files(request: &Request, attempt: u32) -> bool {
         || request.sync.may_decline()
 }
 
-/// Whether the sender may send the chunks of an object before the receiver has opened it.
-pub(super) fn is_speculative(request: &Request, attempt: u32) -> bool {
+/// Whether the receiver is sure to open every object, so that a sender may send chunks before it has done so.
+pub(super) fn needs_every_file(request: &Request, attempt: u32) -> bool {
     let sync = &request.sync;
     !may_skip_files(request, attempt)
         && sync.link_dest.is_empty()

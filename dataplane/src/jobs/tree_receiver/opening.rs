@@ -115,6 +115,7 @@ fn describe(node: &SharedState, tree: &ReceiveTree) -> Job {
         uses_deltas: tree.uses_deltas,
         takes_patches: node.first_seen.takes_patches(node.job_tag(tree.job), tree.attempt)
             && node.accepts_patches(tree.job.peer),
+        has_patient_sender: node.has_sync_4(tree.job.peer),
         is_temporary: node.config().temporary.is_some(),
         is_watch: tree.sync.watch.is_some(),
     })

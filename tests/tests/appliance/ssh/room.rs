@@ -18,7 +18,7 @@ fn run(needs: &[Need], script: &str) {
 fn every_file_of_a_nearly_full_disk_is_replaced() {
     run(
         &[],
-        "for size in 2M 512K 32K; do for command in './rsync s/ d' 'dwcp sync s/ host:d'; do
+        "for size in 2M 512K 32K; do for command in './rsync s/ d' 'dwcp sync s/ host:d' './rsync -I host:s/ d'; do
             fill s $size; fill d $size; touch -d 2020-02-02 d/*
             $command -a; diff -r s d; rm s/* d/*
         done; done",
