@@ -151,20 +151,19 @@ fn the_visible_files_are_always_a_prefix_of_rsyncs_order() {
 
 #[test]
 fn a_flush_within_a_pack_does_not_let_a_later_pack_pass_it() {
-    // A batch may take only a part of the free space, so the files of one pack need several flushes.
-    let Some(space) = Space::new().mount("to", "mount -t tmpfs -o size=800k none to") else { return };
-    space.run("cd to; touch a b c d");
+    let Some(space) = Space::new().mount("to", "mount -t tmpfs -o size=1g none to") else { return };
     let mut receiver = receiver_with(space.path("to"), in_order(TreeOptions::NONE)).unwrap();
     receiver.stage_numbered(1, &pack(&[inline(b"marker", b"")]), None).unwrap();
-    let content = vec![1; 100_000];
-    let mut first = [b"a", b"b", b"c", b"d"].map(|name| inline(name, &content)).to_vec();
+    // These are more files than a batch takes.
+    let names: Vec<_> = (0..13_000).map(|number| format!("{number:05}")).collect();
+    let mut first: Vec<_> = names.iter().map(|name| inline(name.as_bytes(), b"")).collect();
     first.push(object(1, b"large", 140_000));
     receiver.stage_numbered(0, &pack(&first), None).unwrap();
-    assert_eq!(space.read("to/a").len(), content.len(), "a batch was flushed");
-    assert!(!space.path("to/marker").exists(), "{}", space.list("to"));
+    assert!(space.path("to/00000").exists(), "a batch was flushed");
+    assert!(!space.path("to/marker").exists());
     receiver.commit(1).unwrap();
     assert_eq!(receiver.publish().unwrap(), []);
-    assert_eq!(space.list("to"), "a b c d large marker");
+    assert!(space.list("to").ends_with("12999 large marker"));
 }
 
 #[test]

@@ -206,7 +206,7 @@ pub(crate) fn header(kind: EntryKind) -> EntryHeader {
 
 /// A pack of entries that the writer accepts.
 pub(crate) fn pack(entries: &[(EntryHeader, &[u8], &[u8])]) -> Vec<u8> {
-    let mut bytes = vec![0; 512 << 10];
+    let mut bytes = vec![0; 2 << 20];
     let mut writer = PackWriter::new(&mut bytes);
     for (header, name, content) in entries {
         writer.append(*header, name, content).unwrap();

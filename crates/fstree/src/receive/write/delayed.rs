@@ -10,7 +10,7 @@ use super::staged::{JobSettings, NewEntry};
 use super::unwritten::NewKind;
 use super::writer::Writer;
 use crate::destination::dir_cache::MkdirPolicy;
-use crate::error::{EntryError, Failures, TreeError};
+use crate::error::{EntryError, Failure, Failures, TreeError};
 use crate::paths::regular::is_regular;
 use crate::paths::temp_name::split;
 use crate::receive::context::Context;
@@ -36,8 +36,8 @@ impl Writer {
                 .iter()
                 .try_for_each(|turn| self.take_turn(cx, turn))
                 .and_then(|()| self.publish_due(cx));
-            if let Err(entry_error) = taken {
-                self.staged.losses.fatal.get_or_insert(entry_error.of(b"", None));
+            if let Err(failure) = taken {
+                self.staged.losses.fatal.get_or_insert(*failure);
                 order.halt();
             }
         }
@@ -45,7 +45,7 @@ impl Writer {
     }
 
     /// An error stops the job.
-    fn take_turn(&mut self, cx: &mut Context, turn: &Turn) -> Result<(), EntryError> {
+    fn take_turn(&mut self, cx: &mut Context, turn: &Turn) -> Result<(), Box<Failure>> {
         let path = match turn {
             Turn::Link(offset) => {
                 return self
@@ -93,7 +93,7 @@ impl Writer {
     }
 
     /// Flushes and renames the files that [`Writer::write_held`] has staged. An error stops the job.
-    fn publish_due(&mut self, cx: &mut Context) -> Result<(), EntryError> {
+    fn publish_due(&mut self, cx: &mut Context) -> Result<(), Box<Failure>> {
         let due = &mut self.held_writes.due;
         if due.is_empty() {
             return Ok(());
@@ -101,11 +101,8 @@ impl Writer {
         let mut failures = Vec::new();
         let flushed = due.publish(&mut self.placer.replacing(cx), &mut failures);
         failures.into_iter().for_each(|failure| cx.ledger.fail_at_end(failure));
-        flushed.map_err(|errno| EntryError::system(errno, "flush to disk", b"destination"))?;
-        due.losses
-            .fatal
-            .take()
-            .map_or(Ok(()), |failure| Err(EntryError { cause: failure.cause, stops_job: true }))
+        flushed.map_err(|errno| EntryError::system(errno, "flush to disk", b"destination").of(b"", None))?;
+        due.losses.fatal.take().map_or(Ok(()), |failure| Err(Box::new(failure)))
     }
 
     /// Removes the incomplete objects, and gives all other entries their names. Returns the failures that no call has
