@@ -22,6 +22,7 @@ mod source;
 mod spill;
 mod storage;
 mod sync_spec;
+mod timestamps;
 mod tree_reader;
 mod volume_index;
 

@@ -1,7 +1,8 @@
 //! Creates and removes single files in a destination directory.
 use super::dir_cache::Directory;
-use crate::metadata::{ATIME, Policy, atime, mtime, open_up};
+use crate::metadata::{Policy, atime, open_up};
 use crate::storage::durable::Times;
+use crate::timestamps::{ATIME, mtime};
 use dwcp_abi::wire::EntryHeader;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};

@@ -26,6 +26,7 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchownat, getegid, getgroups};
 
 use crate::policies::MetadataRules;
+use crate::timestamps::{ATIME, mtime};
 use refused::UnappliedMetadata;
 
 /// Which of the sender's metadata a receiver preserves.
@@ -369,15 +370,6 @@ pub(crate) fn header(kind: EntryKind, stat: &FileStat) -> EntryHeader {
         mtime_s: stat.st_mtime,
         ..EntryHeader::bare(kind)
     }
-}
-
-/// The atime that is set along with an mtime. With `UTIME_OMIT`, file systems that use libfuse 2, such as exfat-fuse,
-/// ignore the call and report success.
-pub(crate) const ATIME: TimeSpec = TimeSpec::UTIME_NOW;
-
-/// The mtime in a header.
-pub(crate) fn mtime(header: &EntryHeader) -> TimeSpec {
-    TimeSpec::new(header.mtime_s, i64::from(header.mtime_ns))
 }
 
 /// Converts mode bits to a [`Mode`].

@@ -20,8 +20,8 @@ use nix::sys::stat::{SFlag, fstat, futimens};
 use nix::sys::uio::pwrite;
 use nix::unistd::{fdatasync, ftruncate};
 
-use crate::metadata;
 use crate::paths::regular::is_unchanged;
+use crate::timestamps::{ATIME, mtime};
 
 /// A partial file with its map.
 #[derive(Debug)]
@@ -474,7 +474,7 @@ fn renew(file: &OwnedFd, layout: &PartialLayout, header: &PartialHeader, map: &[
 pub(crate) fn mark_complete(file: &OwnedFd, header: &EntryHeader) {
     let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG);
     let result = size.and_then(|size| ftruncate(file, size));
-    let result = result.and_then(|()| futimens(file, &metadata::ATIME, &metadata::mtime(header)));
+    let result = result.and_then(|()| futimens(file, &ATIME, &mtime(header)));
     if let Err(errno) = result {
         tracing::debug!(%errno, "a complete file may have to be sent again");
     }

@@ -16,8 +16,9 @@ use nix::unistd::{Gid, Uid, fchown, fchownat, symlinkat};
 
 use super::Existing;
 use crate::destination::dir_cache::Directory;
-use crate::metadata::{ATIME, kind_of, mode};
+use crate::metadata::{kind_of, mode};
 use crate::storage::extents::holes;
+use crate::timestamps::ATIME;
 
 /// Copies `old` to the unused name `name` in `to`. Owner, mode, time and extended attributes follow as far as the
 /// backup's file system and this user's rights allow.
