@@ -54,6 +54,10 @@ pub(super) struct Liveness {
     pub(super) answered_at: Time,
     silence: Option<Wait>,
     bulk_silence: Option<Wait>,
+    /// When a silent lane was last seen with a large packet in flight.
+    large_stalled_at: Option<Time>,
+    /// The same for the lanes that were last given up.
+    large_lost_at: Option<Time>,
 }
 
 /// A lane has had no acknowledgement from `since` to `seen`, which is too long.
@@ -107,6 +111,9 @@ impl Liveness {
         let timeout = TIMEOUT_MIN + TIMEOUT_RTTS * seen.rtt_ns.max(self.rtt_ns);
         if seen.waited >= timeout {
             self.silence = Some(Wait { since: now - timeout, seen: now });
+            if seen.unacked_bytes >= LARGE_PACKET_BYTES {
+                self.large_stalled_at = Some(now);
+            }
         }
         // Random loss can hit one lane's retransmissions several times, so this needs more evidence.
         let timeout = 2 * timeout + SECOND;
@@ -124,6 +131,7 @@ impl Liveness {
     pub(super) const fn forget_lanes(&mut self) {
         self.silence = None;
         self.bulk_silence = None;
+        self.large_lost_at = self.large_stalled_at.take();
     }
 
     /// The fault that the lanes show. One waiting lane proves nothing while the others deliver.
@@ -132,7 +140,13 @@ impl Liveness {
             wait.is_some_and(|wait| progress_at <= wait.since && now < wait.seen + EVIDENCE_LIFETIME)
         };
         if holds(self.silence, self.delivered_at) {
-            return Some(PathFault::Silent);
+            // If every lane waits for a large packet, no small one shows that the path is alive. The evidence is then
+            // that new lanes have connected, and stalled like the old ones without delivering a large packet.
+            let is_repeated = self.large_stalled_at.is_some()
+                && self
+                    .large_lost_at
+                    .is_some_and(|lost_at| self.bulk_at <= lost_at && lost_at < self.delivered_at);
+            return Some(if is_repeated { PathFault::SmallPackets } else { PathFault::Silent });
         }
         holds(self.bulk_silence, self.bulk_at).then_some(PathFault::SmallPackets)
     }
@@ -145,3 +159,28 @@ const TIMEOUT_RTTS: Time = 3;
 const LARGE_PACKET_BYTES: u64 = 1000;
 /// Lanes are observed more often than this, so older evidence comes from a lane that has closed.
 const EVIDENCE_LIFETIME: Time = 1500 * MS;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Connects at `start`, delivers `acked_bytes`, and stalls on a large packet.
+    fn stall(path: &mut Liveness, start: Time, acked_bytes: u64) -> Option<PathFault> {
+        path.forget_lanes();
+        path.record_handshake(start);
+        path.record(start, &Observation { acked_bytes, ..Observation::default() });
+        path.record(
+            start + SECOND,
+            &Observation { unacked_bytes: 1400, waited: SECOND, ..Observation::default() },
+        );
+        path.suspicion(start + SECOND)
+    }
+
+    #[test]
+    fn lanes_that_connect_and_stall_twice_without_a_large_packet_show_an_mtu_fault() {
+        let mut path = Liveness::default();
+        assert_eq!(stall(&mut path, SECOND, 0), Some(PathFault::Silent));
+        assert_eq!(stall(&mut path, 3 * SECOND, 0), Some(PathFault::SmallPackets));
+        assert_eq!(stall(&mut path, 5 * SECOND, 1400), Some(PathFault::Silent));
+    }
+}
