@@ -85,6 +85,14 @@ impl Gossip {
         let Some(state) = state.as_ref() else { return BTreeMap::new() };
         state.others().map(|member| (member.name.clone(), state.age(member, now_ns))).collect()
     }
+
+    /// Like [`Gossip::ages`], but a new connection counts as a heartbeat, because the first one comes a round later.
+    pub(crate) fn absences(&self, reached: &[ReplicaId]) -> BTreeMap<String, Duration> {
+        let now_ns = monotonic_ns();
+        let state = self.lock();
+        let Some(state) = state.as_ref() else { return BTreeMap::new() };
+        state.others().map(|member| (member.name.clone(), state.absence(member, reached, now_ns))).collect()
+    }
 }
 
 impl OwnFacts {

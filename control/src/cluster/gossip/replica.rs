@@ -22,6 +22,8 @@ pub(super) struct GossipMember {
     pub(super) name: String,
     address: String,
     since_ns: u64,
+    /// When the member was last found without a connection.
+    unreached_ns: u64,
     is_reached: bool,
     /// When a message from this member was last refused because of clock skew.
     refused_ns: Option<u64>,
@@ -102,6 +104,9 @@ impl GossipState {
         let reached = local.reached();
         for entry in &mut self.members {
             entry.is_reached = reached.binary_search(&entry.replica).is_ok();
+            if !entry.is_reached {
+                entry.unreached_ns = monotonic_ns();
+            }
         }
         self.replica.set_interval(settings.sync_interval.as_nanos() as u64);
         self.settings = settings.clone();
@@ -123,6 +128,7 @@ impl GossipState {
                 address: member.address.clone(),
                 // A member with a new role needs time to be heard in that role.
                 since_ns: before.filter(|it| it.replica == member.replica).map_or(now_ns, |it| it.since_ns),
+                unreached_ns: before.map_or(now_ns, |entry| entry.unreached_ns),
                 is_reached: before.is_some_and(|entry| entry.is_reached),
                 refused_ns: before.and_then(|entry| entry.refused_ns),
             }
@@ -255,6 +261,13 @@ impl GossipState {
     pub(super) fn age(&self, entry: &GossipMember, now_ns: u64) -> Duration {
         let last_seen_ns = self.heard_ns(entry, now_ns).unwrap_or(entry.since_ns);
         Duration::from_nanos(now_ns.saturating_sub(last_seen_ns))
+    }
+
+    /// The same, but for a member in `reached` at most the time since it returned.
+    pub(super) fn absence(&self, entry: &GossipMember, reached: &[ReplicaId], now_ns: u64) -> Duration {
+        let age = self.age(entry, now_ns);
+        let connected_for = Duration::from_nanos(now_ns.saturating_sub(entry.unreached_ns));
+        if reached.contains(&entry.replica) { age.min(connected_for) } else { age }
     }
 
     /// The bytes that all voters have sent, or on a non-voter those that it has sent itself.
@@ -413,6 +426,7 @@ impl GossipState {
             name: name.to_owned(),
             address: String::new(),
             since_ns: 0,
+            unreached_ns: 0,
             is_reached: true,
             refused_ns: None,
         };
@@ -443,6 +457,16 @@ mod tests {
         gossip.handle_message(ReplicaId(2), &bytes);
         let why = "messages are refused: compare the clocks of this node and rome";
         assert_eq!(gossip.health(later_ns), GossipHealth::Stale(why.into()));
+    }
+
+    #[test]
+    fn a_member_that_has_just_returned_is_not_absent_before_its_first_heartbeat() {
+        let mut oslo = GossipState::for_test(&["oslo", "rome"], 0);
+        oslo.members[1].since_ns = 0;
+        oslo.members[1].unreached_ns = 59_000_000_000;
+        let rome = &oslo.members[1];
+        assert_eq!(oslo.absence(rome, &[], 60_000_000_000).as_secs(), 60);
+        assert_eq!(oslo.absence(rome, &[rome.replica], 60_000_000_000).as_secs(), 1);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use crate::util::clean;
 
 /// One order, from the records or the archive.
 pub(crate) fn status(fleet: &Fleet, id: OrderId) -> Option<dwcp_api::Order> {
-    Some(describe(fleet, fleet.orders.ledger(id)?.as_ref(), &fleet.gossip.ages()))
+    Some(describe(fleet, fleet.orders.ledger(id)?.as_ref(), &absences(fleet)))
 }
 
 /// All orders: the open ones, then the others, each group with the newest first. Orders are described as the
@@ -28,8 +28,13 @@ pub(crate) fn status(fleet: &Fleet, id: OrderId) -> Option<dwcp_api::Order> {
 pub(crate) fn list(fleet: &Fleet) -> impl Iterator<Item = dwcp_api::Order> {
     let mut ledgers: Vec<_> = fleet.orders.all().into_values().rev().collect();
     ledgers.sort_by_cached_key(|ledger| ledger.state().is_final() && !is_in_force(fleet, ledger.id));
-    let ages = fleet.gossip.ages();
+    let ages = absences(fleet);
     ledgers.into_iter().map(move |ledger| describe(fleet, &ledger, &ages))
+}
+
+fn absences(fleet: &Fleet) -> BTreeMap<String, Duration> {
+    let reached = fleet.cluster.member().map(|local| local.reached()).unwrap_or_default();
+    fleet.gossip.absences(&reached)
 }
 
 fn describe(fleet: &Fleet, recorded: &Ledger, ages: &BTreeMap<String, Duration>) -> dwcp_api::Order {
