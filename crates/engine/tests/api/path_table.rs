@@ -224,6 +224,9 @@ fn a_flapping_path_is_named_and_rests_longer_each_time() {
     let other = node.succeed(2, Usage::Jobs);
     for rest_ms in [1000, 2000, 4000, 8000] {
         let lane = node.succeed(1, Usage::Jobs);
+        // Unlike a path with a small MTU, this one delivers data while it is up.
+        let delivered = LaneCounters { acked_bytes: 50_000, ..LaneCounters::default() };
+        node.table.handle_observation(node.now, lane, &LaneWatch::default().observe(node.now, delivered));
         node.starve(&[lane], &[other], 600);
         assert_eq!(node.wait(rest_ms - 200), []);
         assert_eq!(node.wait(200), [(1, 1)]);
