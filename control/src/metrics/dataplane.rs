@@ -107,6 +107,10 @@ pub(super) fn process(page: &mut Page, state: &NodeState) {
     page.one("dwcp_dataplane_events_garbage_total", state.dataplane.totals().invalid_events);
     page.one("dwcp_dataplane_resident_memory_bytes", node.value(NodeCounter::ResidentBytes));
     page.one("dwcp_dataplane_cpu_seconds_total", node.value(NodeCounter::CpuNs) as f64 / 1e9);
+    page.one("dwcp_dataplane_copied_bytes_total", node.value(NodeCounter::CopiedBytes));
+    page.one("dwcp_dataplane_direct_read_bytes_total", node.value(NodeCounter::DirectReadBytes));
+    page.one("dwcp_dataplane_direct_written_bytes_total", node.value(NodeCounter::DirectWrittenBytes));
+    page.one("dwcp_dataplane_zero_copy_sent_bytes_total", stats.sum(WorkerCounter::ZeroCopyBytesSent));
     page.family("dwcp_dataplane_handshakes_total");
     for (result, counter) in [
         ("ok", NodeCounter::HandshakesOk),

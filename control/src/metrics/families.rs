@@ -127,6 +127,10 @@ families! {
     "dwcp_dataplane_events_garbage_total" Counter "Dataplane events that were malformed or unexpected.";
     "dwcp_dataplane_resident_memory_bytes" Gauge "Resident memory of the dataplane.";
     "dwcp_dataplane_cpu_seconds_total" Counter "User and system CPU time of the dataplane.";
+    "dwcp_dataplane_copied_bytes_total" Counter "Payload bytes of transfers and orders that were copied in user space.";
+    "dwcp_dataplane_direct_read_bytes_total" Counter "Bytes read with direct I/O.";
+    "dwcp_dataplane_direct_written_bytes_total" Counter "Bytes written with direct I/O.";
+    "dwcp_dataplane_zero_copy_sent_bytes_total" Counter "Bytes that the kernel sent over TCP without copying them.";
     "dwcp_dataplane_handshakes_total" Counter "Lane handshakes by result.";
     "dwcp_relay_bytes_total" Counter "Bytes that this node has relayed for other members.";
     "dwcp_relay_connections" Gauge "Connections that this node is relaying.";
@@ -135,7 +139,7 @@ families! {
     "dwcp_dataplane_core_streams" Gauge "Open lanes per worker.";
     "dwcp_dataplane_core_bytes_sent_total" Counter "Bytes sent by a worker.";
     "dwcp_dataplane_core_bytes_received_total" Counter "Bytes received by a worker.";
-    "dwcp_dataplane_core_busy_seconds_total" Counter "Time that a worker was busy.";
+    "dwcp_dataplane_core_busy_seconds_total" Counter "User and system CPU time of a worker's thread.";
     "dwcp_dataplane_core_cqe_total" Counter "Completions that a worker reaped.";
     "dwcp_dataplane_core_sqe_full_total" Counter "Times that a worker's submission queue was full.";
     "dwcp_rdma_up" Gauge "Whether lanes can use this RDMA port, 0 or 1.";

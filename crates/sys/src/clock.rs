@@ -9,6 +9,13 @@ pub fn monotonic_ns() -> u64 {
     time.map_or(0, |time| time.tv_sec() as u64 * 1_000_000_000 + time.tv_nsec() as u64)
 }
 
+/// The user and system CPU time of the calling thread.
+#[must_use]
+pub fn thread_cpu_time() -> std::time::Duration {
+    // Every Linux kernel has this clock.
+    nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Into::into).unwrap_or_default()
+}
+
 /// A minute of the week on the host's clock, in its time zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalMinute {

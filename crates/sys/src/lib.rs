@@ -22,6 +22,7 @@ pub mod limits;
 pub mod loan;
 mod netlink;
 pub mod nss;
+pub mod payload_counters;
 pub mod proactor;
 pub mod process;
 pub mod qdisc;

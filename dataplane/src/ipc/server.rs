@@ -13,6 +13,7 @@ use dwcp_sys::clock::monotonic_ns;
 use dwcp_sys::dir_lock::DirLock;
 use dwcp_sys::fd_passing::peer_credentials;
 use dwcp_sys::ipc::{DaemonLink, LinkError, receive_message};
+use dwcp_sys::payload_counters;
 use dwcp_sys::service::Notifier;
 use dwcp_sys::state_dir::{self, RUNTIME_MODE};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -344,6 +345,9 @@ impl Server {
             (NodeCounter::StartUnixNs, start_unix_ns()),
             (NodeCounter::ResidentBytes, dwcp_sys::process::resident_bytes().unwrap_or(0)),
             (NodeCounter::CpuNs, cpu_ns()),
+            (NodeCounter::CopiedBytes, payload_counters::COPIED.total()),
+            (NodeCounter::DirectReadBytes, payload_counters::DIRECT_READ.total()),
+            (NodeCounter::DirectWrittenBytes, payload_counters::DIRECT_WRITTEN.total()),
             (NodeCounter::ConfigGeneration, running.node.config().generation),
             (NodeCounter::HandshakesOk, connector.succeeded),
             (NodeCounter::HandshakesFailed, connector.failed),

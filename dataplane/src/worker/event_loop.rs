@@ -7,7 +7,7 @@ use dwcp_abi::ipc::{BaselinesQuery, Command, Ping};
 use dwcp_abi::shm::{RECORD_BYTES_MAX, WorkerCounter as Counter};
 use dwcp_engine::paths::PathTable;
 use dwcp_engine::{Input, JobKey, Time};
-use dwcp_sys::clock::monotonic_ns;
+use dwcp_sys::clock::{monotonic_ns, thread_cpu_time};
 use dwcp_sys::proactor::{Completion, Wait};
 
 use super::codec::Codec;
@@ -68,8 +68,7 @@ impl Worker {
     /// Completions are collected before messages are handled, but processed after them. A message that another worker
     /// posted before sending a frame is therefore seen before the reply to that frame.
     fn run_once(&mut self) {
-        let busy_since = Instant::now();
-        self.cx.now = busy_since;
+        self.cx.now = Instant::now();
         self.take_commands();
         if self.take_messages() {
             self.take_completions();
@@ -90,7 +89,6 @@ impl Worker {
         has_more |= parts.lanes.send_pieces(cx, &mut parts.codec);
         cx.control.ring();
         cx.stats.add(Counter::LoopIterations, 1);
-        cx.stats.add(Counter::BusyNs, busy_since.elapsed().as_nanos() as u64);
         let wait = self.wait_time(has_more);
         self.poll(wait);
     }
@@ -355,6 +353,8 @@ fn update_gauges(cx: &mut Context) {
     stats.set(Counter::Completions, counters.completions);
     stats.set(Counter::Submissions, counters.submissions);
     stats.set(Counter::QueueFull, counters.queue_full);
+    stats.set(Counter::ZeroCopyBytesSent, counters.zero_copy_bytes);
+    stats.set(Counter::BusyNs, thread_cpu_time().as_nanos() as u64);
     stats.set(Counter::HeartbeatNs, monotonic_ns());
 }
 

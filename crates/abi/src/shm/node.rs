@@ -73,6 +73,12 @@ counters! {
         RelayConnections = 26, "relay_connections", Gauge;
         /// Peers to which this node has dialled open lanes through a relay.
         RelayedPeers = 27, "relayed_peers", Gauge;
+        /// Payload bytes that were copied in user space.
+        CopiedBytes = 28, "copied_bytes", Counter;
+        /// Bytes that were read with direct I/O.
+        DirectReadBytes = 29, "direct_read_bytes", Counter;
+        /// Bytes that were written with direct I/O.
+        DirectWrittenBytes = 30, "direct_written_bytes", Counter;
     }
 }
 

@@ -31,7 +31,7 @@ counters! {
         FramesSent = 5, "frames_sent", Counter;
         /// Frames of any kind received.
         FramesReceived = 6, "frames_received", Counter;
-        /// Time spent working rather than waiting, in nanoseconds.
+        /// User and system CPU time of the worker's thread, in nanoseconds.
         BusyNs = 7, "busy_ns", Counter;
         /// I/O completions reaped from the kernel.
         Completions = 8, "completions", Counter;
@@ -105,6 +105,8 @@ counters! {
         BytesReused = 42, "bytes_reused", Counter;
         /// Bytes of received files that came from the versions that they replaced.
         BytesMatched = 43, "bytes_matched", Counter;
+        /// Bytes that the kernel sent over TCP without copying them.
+        ZeroCopyBytesSent = 44, "zero_copy_bytes_sent", Counter;
     }
 }
 

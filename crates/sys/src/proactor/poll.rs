@@ -38,6 +38,8 @@ pub struct Counters {
     pub refused: u64,
     /// Zero-copy sends that the kernel copied anyway.
     pub copied: u64,
+    /// Bytes of the zero-copy sends that the kernel did not copy.
+    pub zero_copy_bytes: u64,
 }
 
 /// A poll failed in a way that a retry will not fix.

@@ -79,6 +79,9 @@ pub(super) fn handle_completion(
         let (slot, copied) = (operation.slot, raw_result as u32 & USAGE_COPIED != 0);
         let result = or_copy(table, key, result);
         table.counters.copied += u64::from(copied);
+        if !copied {
+            table.counters.zero_copy_bytes += u64::from(result.unwrap_or(0));
+        }
         table.handles.entry(slot).zero_copy.done(copied, Instant::now().duration_since(since));
         return Some(result);
     }
