@@ -161,7 +161,7 @@ dataplane:
   workers: auto # or a number
   cores: auto # or [2, 3]
   backend: auto # auto, io_uring, epoll
-  buffer_memory: 64MiB
+  buffer_memory: 0 # 25 MB per worker, but at least 64MiB
   hugepages: auto # auto, never
   storage_concurrency: 64 # most operations in flight per file system
 

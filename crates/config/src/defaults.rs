@@ -105,7 +105,7 @@ impl Default for Config {
                 workers: Workers::Auto,
                 cores: Cores::Auto,
                 backend: Backend::Auto,
-                buffer_memory: ByteSize(64 << 20),
+                buffer_memory: ByteSize(0),
                 hugepages: Hugepages::Auto,
                 storage_concurrency: 64,
             },

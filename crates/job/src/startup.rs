@@ -18,11 +18,7 @@ pub fn attach<'a>(config: &Config, cores: &'a [u8], listen: &'a str) -> Attach<'
             Backend::Epoll => 2,
         },
         hugepages: config.dataplane.hugepages == Hugepages::Auto,
-        buffer_bytes: config
-            .dataplane
-            .buffer_memory
-            .0
-            .min(config.resources.buffer_bytes_max().unwrap_or(u64::MAX)),
+        buffer_bytes: buffer_bytes(config),
         workers_max: config.resources.workers_max().unwrap_or(0),
         lanes_max: config.resources.lanes_max().unwrap_or(0),
         listen: listen.as_bytes(),
@@ -35,5 +31,15 @@ pub fn cores(config: &Config) -> Vec<u8> {
     match &config.dataplane.cores {
         Cores::Auto => Vec::new(),
         Cores::List(cores) => cores.iter().flat_map(|core| core.to_le_bytes()).collect(),
+    }
+}
+
+/// Zero lets the dataplane size the buffers by its workers.
+fn buffer_bytes(config: &Config) -> u64 {
+    match (config.dataplane.buffer_memory.0, config.resources.buffer_bytes_max()) {
+        (bytes, None) => bytes,
+        // Only the dataplane knows the number of workers, so its own choice could exceed the limit.
+        (0, Some(limit)) => limit.min(dwcp_sys::worker_layout::BUFFER_BYTES_MIN),
+        (bytes, Some(limit)) => limit.min(bytes),
     }
 }

@@ -41,7 +41,11 @@ impl WorkerLayout {
         };
         Self {
             cores: (0..workers).map(|worker| chosen.get(worker).copied()).collect(),
-            buffer_bytes: attach.buffer_bytes,
+            buffer_bytes: if attach.buffer_bytes == 0 {
+                default_buffer_bytes(workers)
+            } else {
+                attach.buffer_bytes
+            },
             lanes_max: capped(LANES_MAX, attach.lanes_max),
         }
     }
@@ -79,6 +83,15 @@ pub fn default_workers(physical_cores: usize, interfaces: &Path) -> usize {
     let fastest_mbit_per_s = cards(interfaces).map(|card| speed_mbit_per_s(&card)).max().unwrap_or(0);
     let wanted = fastest_mbit_per_s.div_ceil(MBIT_PER_S_PER_WORKER);
     physical_cores.saturating_sub(1).clamp(1, wanted.clamp(USUAL_WORKERS_MAX, usize::from(WORKERS_MAX)))
+}
+
+/// The buffer memory if the configuration names none. Direct I/O has no cache to hide the latency of storage, so each
+/// worker can hold the data that it sends and receives during that time.
+#[must_use]
+pub fn default_buffer_bytes(workers: usize) -> u64 {
+    let bytes_per_ms = MBIT_PER_S_PER_WORKER * 125;
+    let of_worker = 2 * bytes_per_ms * STORAGE_LATENCY_MS;
+    BUFFER_BYTES_MIN.max((workers * of_worker) as u64)
 }
 
 fn nodes_of_fastest_cards(interfaces: &Path) -> Vec<usize> {
@@ -121,6 +134,10 @@ const LARGE_MIN: u64 = 16;
 pub const LANES_MAX: u16 = 768;
 /// Lower bound of the per-worker lane limit, regardless of the number of workers.
 const LANES_OF_WORKER_MIN: u16 = 16;
+/// The least default buffer memory, which is enough for the lanes of a long path.
+pub const BUFFER_BYTES_MIN: u64 = 64 << 20;
+/// A busy SSD or network volume answers within this time.
+const STORAGE_LATENCY_MS: usize = 20;
 const USUAL_WORKERS_MAX: usize = 8;
 /// A worker handles more than this with encryption; see docs/benchmarks/files.md.
 const MBIT_PER_S_PER_WORKER: usize = 5_000;
@@ -128,6 +145,22 @@ const MBIT_PER_S_PER_WORKER: usize = 5_000;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_of_many_workers_gets_buffers_for_the_latency_of_storage() {
+        let buffers = |workers| {
+            WorkerLayout {
+                cores: vec![None; workers],
+                buffer_bytes: default_buffer_bytes(workers),
+                lanes_max: LANES_MAX,
+            }
+            .large()
+            .count
+        };
+        assert_eq!(default_buffer_bytes(2), 64 << 20);
+        assert_eq!(buffers(32), buffers(4));
+        assert!(buffers(32) > 40);
+    }
 
     #[test]
     fn only_a_fast_card_raises_the_count_beyond_eight() {

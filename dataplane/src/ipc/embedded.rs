@@ -11,7 +11,7 @@ use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_engine::paths::Usage;
 use dwcp_sys::ipc::WorkerLink;
 use dwcp_sys::proactor::{BackendChoice, Options, Preference};
-use dwcp_sys::worker_layout::{LANES_MAX, WorkerLayout, default_workers};
+use dwcp_sys::worker_layout::{LANES_MAX, WorkerLayout, default_buffer_bytes, default_workers};
 
 use super::server::{ServeError, instance};
 use super::startup::{Running, Settings};
@@ -152,7 +152,7 @@ impl Scale {
                 // Several temporary nodes may share a host, and all would choose the same cores.
                 cores: vec![None; workers],
                 // Zero selects the minimum.
-                buffer_bytes: if self == Self::Small { 0 } else { BUFFER_BYTES },
+                buffer_bytes: if self == Self::Small { 0 } else { default_buffer_bytes(workers) },
                 lanes_max: if self == Self::Network { LANES_MAX } else { 0 },
             },
             numa_nodes: Vec::new(),
@@ -176,6 +176,4 @@ impl Scale {
     }
 }
 
-/// The default of `dataplane.buffer_memory`.
-const BUFFER_BYTES: u64 = 64 << 20;
 const LOCAL_WORKERS_MAX: usize = 4;
