@@ -162,6 +162,22 @@ pub const FREE_BYTES_MIN: u64 = 1 << 30;
 /// The mode of a file that only its owner may read and write.
 pub const PRIVATE: u32 = 0o600;
 
+/// Writes all bytes at an offset.
+///
+/// # Errors
+/// The system's error.
+pub fn write_full(file: impl AsFd, mut bytes: &[u8], mut at: u64) -> Result<(), Errno> {
+    while !bytes.is_empty() {
+        match nix::sys::uio::pwrite(&file, bytes, at as i64) {
+            Ok(0) => return Err(Errno::EIO),
+            Ok(count) => (bytes, at) = (&bytes[count..], at + count as u64),
+            Err(Errno::EINTR) => {}
+            Err(errno) => return Err(errno),
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};

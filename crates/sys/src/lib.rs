@@ -13,6 +13,7 @@ pub mod directory_path;
 pub mod doorbell;
 pub mod encrypted_file;
 pub mod fd_passing;
+pub mod file_ring;
 pub mod fs;
 pub mod identity;
 pub mod io_calibration;

@@ -4,18 +4,18 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::CHUNK_BYTES;
-use dwcp_sys::fs::read_full;
+use dwcp_sys::file_ring::DEPTH;
+use dwcp_sys::fs::{read_full, write_full};
 use dwcp_sys::proactor::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{SFlag, fstat};
 use nix::sys::statfs::{
     BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, HUGETLBFS_MAGIC, TMPFS_MAGIC, XFS_SUPER_MAGIC,
 };
-use nix::sys::uio::pwrite;
 
 use crate::files::holds::Hold;
 use crate::tree::{
-    Appender, BulkWriter, DigestKind, DropBehind, FileSystem, Partial, Zeros, changed_pages, next_data,
+    Appender, BulkReader, BulkWriter, DigestKind, FileSystem, Partial, Zeros, changed_pages, next_data,
 };
 
 /// A file whose chunks are read or written. Dropping it may close the file, which can block.
@@ -26,7 +26,7 @@ pub(crate) struct OpenFile {
     pub(crate) device: u64,
     pub(crate) digest_kind: DigestKind,
     /// Set for a source.
-    pub(crate) pages: Option<DropBehind<Arc<OwnedFd>>>,
+    pub(crate) reader: Option<BulkReader>,
     zeros: Zeros,
     partial: Option<Arc<Partial>>,
     writer: Option<BulkWriter>,
@@ -96,7 +96,7 @@ impl OpenFile {
             zeros,
             partial,
             writer: None,
-            pages: None,
+            reader: None,
             appender: None,
             compared_bytes: 0,
             _hold: None,
@@ -125,35 +125,37 @@ impl OpenFile {
         self.writer.as_ref().is_some_and(BulkWriter::is_direct)
     }
 
-    /// Whether a chunk must be read with [`OpenFile::read`], which also examines and evicts cached pages.
-    pub(crate) fn needs_blocking_read(&self, offset: u64) -> bool {
-        self.pages.as_ref().is_some_and(|pages| !pages.is_prepared(offset))
-    }
-
     /// Reads until the buffer is full or the file ends.
     pub(crate) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<u32, Errno> {
-        if let Some(pages) = &self.pages {
-            pages.prepare(offset, buffer.len());
-        }
-        Ok(read_full(&*self.fd, buffer, offset)? as u32)
+        let count = match &self.reader {
+            Some(reader) => reader.read(buffer, offset)?,
+            None => read_full(&*self.fd, buffer, offset)?,
+        };
+        Ok(count as u32)
     }
 
     /// Writes a chunk, or nothing for a hole, and then marks it in the resume map. The chunk is acknowledged after this
     /// returns, so a chunk that the sender knows to be written is never requested again. The marks of direct
     /// writes are delayed, so a few of those chunks may be requested again after the process is killed.
     pub(crate) fn write(&self, extent: Extent, bytes: Option<&[u8]>) -> Result<(), WriteError> {
-        if self.partial.as_ref().is_some_and(|partial| !partial.begin()) {
-            return Err(WriteError::Closed);
-        }
-        let offset = extent.object_start + extent.offset;
-        let result = match bytes {
-            Some(bytes) => self.write_data(bytes, offset),
-            None if self.zeros == Zeros::Overwritten => self.clear(offset, extent.length),
-            None => Ok(()),
+        self.write_chunks(std::iter::once((extent, bytes)))
+    }
+
+    /// As [`OpenFile::write`], for up to [`DEPTH`] chunks, whose direct writes are in flight together. They share one result.
+    pub(crate) fn write_chunks<'a>(
+        &self,
+        chunks: impl Iterator<Item = (Extent, Option<&'a [u8]>)> + Clone,
+    ) -> Result<(), WriteError> {
+        let Some(partial) = &self.partial else { return self.store(chunks).map_err(WriteError::System) };
+        let begun = chunks.clone().take_while(|_| partial.begin()).count();
+        let result = if begun == chunks.clone().count() {
+            self.store(chunks.clone()).map_err(WriteError::System)
+        } else {
+            Err(WriteError::Closed)
         };
-        if let Some(partial) = &self.partial {
+        for (extent, bytes) in chunks.take(begun) {
             let chunk = (extent.offset / u64::from(CHUNK_BYTES)) as u32;
-            if bytes.is_none() && extent.length > CHUNK_BYTES {
+            if result.is_ok() && bytes.is_none() && extent.length > CHUNK_BYTES {
                 partial.mark_hole(extent.offset, u64::from(extent.length));
             } else if result.is_err() || !partial.completes(extent.offset, u64::from(extent.length)) {
                 partial.end(1);
@@ -163,7 +165,32 @@ impl OpenFile {
                 partial.mark(chunk, 1);
             }
         }
-        result.map_err(WriteError::System)
+        result
+    }
+
+    fn store<'a>(&self, chunks: impl Iterator<Item = (Extent, Option<&'a [u8]>)>) -> Result<(), Errno> {
+        let mut whole = [(0, &[][..]); DEPTH];
+        let mut count = 0;
+        for (extent, bytes) in chunks {
+            let offset = extent.object_start + extent.offset;
+            match bytes {
+                Some(bytes) if self.is_written_whole(bytes, offset) => {
+                    whole[count] = (offset, bytes);
+                    count += 1;
+                }
+                Some(bytes) => self.write_parts(bytes, offset)?,
+                None if self.zeros == Zeros::Overwritten => self.clear(offset, extent.length)?,
+                None => {}
+            }
+        }
+        // The kernel merges adjacent requests if they are submitted in order.
+        whole[..count].sort_unstable_by_key(|(offset, _)| *offset);
+        self.write_ranges(&whole[..count])
+    }
+
+    fn is_written_whole(&self, bytes: &[u8], offset: u64) -> bool {
+        offset >= self.compared_bytes
+            && (self.zeros != Zeros::Skipped || next_data(bytes, 0) == (0, bytes.len() as u32))
     }
 
     /// Makes a range read as zeros. Not every file system and device can punch a hole.
@@ -185,15 +212,13 @@ impl OpenFile {
     }
 
     /// Leaves out the zero pages of a sparse file, and the unchanged pages of a file that is written in place.
-    fn write_data(&self, bytes: &[u8], offset: u64) -> Result<(), Errno> {
+    fn write_parts(&self, bytes: &[u8], offset: u64) -> Result<(), Errno> {
         if offset < self.compared_bytes {
             let mut changed = changed_pages(&self.fd, self.compared_bytes, bytes, offset);
             return changed
                 .try_for_each(|range| self.write_all(&bytes[range.clone()], offset + range.start as u64));
         }
-        if self.zeros != Zeros::Skipped {
-            return self.write_all(bytes, offset);
-        }
+
         let mut end = 0;
         loop {
             let start;
@@ -205,22 +230,19 @@ impl OpenFile {
         }
     }
 
-    fn write_all(&self, mut bytes: &[u8], mut offset: u64) -> Result<(), Errno> {
-        if let Some(appender) = &self.appender {
-            return appender.write(bytes, offset);
-        }
-        while !bytes.is_empty() {
-            let written = match &self.writer {
-                Some(writer) => writer.write(bytes, offset),
-                None => pwrite(&*self.fd, bytes, offset as i64),
-            };
-            match written {
-                Ok(0) => return Err(Errno::EIO),
-                Ok(count) => (bytes, offset) = (&bytes[count..], offset + count as u64),
-                Err(Errno::EINTR) => {}
-                Err(errno) => return Err(errno),
+    fn write_all(&self, bytes: &[u8], offset: u64) -> Result<(), Errno> {
+        self.write_ranges(&[(offset, bytes)])
+    }
+
+    fn write_ranges(&self, ranges: &[(u64, &[u8])]) -> Result<(), Errno> {
+        match (&self.appender, &self.writer) {
+            (Some(appender), _) => {
+                ranges.iter().try_for_each(|(offset, bytes)| appender.write(bytes, *offset))
+            }
+            (None, Some(writer)) => writer.write_all(ranges),
+            (None, None) => {
+                ranges.iter().try_for_each(|(offset, bytes)| write_full(&*self.fd, bytes, *offset))
             }
         }
-        Ok(())
     }
 }

@@ -6,10 +6,12 @@
 //! | local | io_uring; with epoll the page cache, then an I/O thread | an I/O thread |
 //! | other | an I/O thread | an I/O thread |
 //!
-//! An I/O thread also reads the first chunk of each [region](crate::tree::DropBehind) of a local source.
+//! An I/O thread also reads the first chunk of each [region](crate::tree::DropBehind) of a local source. The
+//! file's [reader](crate::tree::BulkReader) or [writer](crate::tree::BulkWriter) chooses between direct and buffered I/O.
 //!
 //! The worker hashes every chunk, while its bytes are in the CPU's cache.
 use std::collections::HashMap;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,16 +19,17 @@ use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{BufferId, Digest, FileId, Hash, Input, Source, SubtreeDigests, TaskId, ZERO_CHUNK, ZEROS};
 use dwcp_outcome::Cause;
+use dwcp_sys::payload_counters::DIRECT_READ;
 use dwcp_sys::proactor::{Backend, Errno, Handle, Proactor, Span, read_cached};
 
 use super::buffer_layout;
 use super::context::Context;
-use super::io_threads::{Operation, ThreadId};
+use super::io_threads::{Operation, ThreadId, Write};
 use super::latency_trace::Stage;
 use super::user_data::Token;
 use crate::files::file_table::split_id;
 use crate::files::open_file::{Extent, Medium, OpenFile, WriteError};
-use crate::tree::DigestKind;
+use crate::tree::{DigestKind, ReadMethod};
 
 /// A worker's chunk reads and writes, and the files that it has used recently.
 #[derive(Default)]
@@ -55,6 +58,8 @@ struct CachedFile {
     file: Arc<OpenFile>,
     /// The duplicate that io_uring reads from.
     ring: Option<Handle>,
+    /// The same for direct reads.
+    direct_ring: Option<Handle>,
     /// The I/O thread that got the last write.
     writer: Option<ThreadId>,
     in_flight: u32,
@@ -69,11 +74,20 @@ struct Task {
     digest_kind: DigestKind,
     /// The hash of a chunk that is being written.
     hash: Hash,
+    own_read: Option<OwnRead>,
+}
+
+/// A read of a local file that the worker makes without an I/O thread.
+#[derive(Clone, Copy)]
+struct OwnRead {
+    started: Instant,
+    is_direct: bool,
 }
 
 impl FileIo {
     pub(super) fn read(&mut self, cx: &mut Context, request: ChunkRequest) {
-        let (task, (id, object_start)) = (request.task, split_id(request.file));
+        let task = request.task;
+        let id = split_id(request.file).0;
         let Some(file) = self.acquire(cx, id) else {
             return cx.input(Input::Read { task, result: Err(ErrorCode::Io) });
         };
@@ -82,29 +96,50 @@ impl FileIo {
             self.release(id);
             return cx.input(Input::Read { task, result: Ok(request.hash_of_zeros(digest_kind)) });
         }
-        self.tasks.insert(task, Task { request, file: id, digest_kind, hash: [0; 32] });
         cx.tracer.start_read(request.buffer);
-        let (span, offset) = (request.data(), object_start + request.offset);
-        match file.medium {
-            Medium::Memory => {
-                let result = file.read(cx.proactor.bytes_mut(span), offset);
-                return self.on_read(cx, task, result);
-            }
-            Medium::Local if !file.needs_blocking_read(offset) => {
-                if let Some(handle) = self.ring_handle(&mut cx.proactor, id) {
-                    return cx.proactor.read_at(handle, offset, span, Token::Read(task).pack());
-                }
-                if read_cached(&*file.fd, cx.proactor.bytes_mut(span), offset) == Ok(span.length as usize) {
-                    return self.on_read(cx, task, Ok(span.length));
-                }
-            }
-            Medium::Local | Medium::Other => {}
+        let span = request.data();
+        let offset = request.file_offset();
+        let method = match (file.medium, &file.reader) {
+            (Medium::Local, Some(reader)) => reader.method(cx.proactor.bytes(span), offset),
+            (Medium::Local, None) => ReadMethod::Buffered,
+            (Medium::Memory | Medium::Other, _) => ReadMethod::Blocking,
+        };
+        let handle = self.ring_handle(&mut cx.proactor, id, method);
+        // Without io_uring, the worker can still read what is cached.
+        let is_read = handle.is_none()
+            && matches!(method, ReadMethod::Buffered)
+            && read_cached(&*file.fd, cx.proactor.bytes_mut(span), offset) == Ok(span.length as usize);
+        let is_direct = matches!(method, ReadMethod::Direct(_));
+        let own_read = (handle.is_some() || is_read).then_some(OwnRead { started: cx.now, is_direct });
+        self.tasks.insert(task, Task { request, file: id, digest_kind, hash: [0; 32], own_read });
+        if let Some(handle) = handle {
+            cx.proactor.read_at(handle, offset, span, Token::Read(task).pack());
+        } else if is_read {
+            self.on_read(cx, task, Ok(span.length));
+        } else if file.medium == Medium::Memory {
+            let result = file.read(cx.proactor.bytes_mut(span), offset);
+            self.on_read(cx, task, result);
+        } else {
+            request.read_on_thread(cx, file);
         }
-        let bytes = cx.proactor.lend(span);
-        cx.io_threads.submit(Operation::Read { task, file, offset, bytes }, None, cx.now);
     }
 
     pub(super) fn on_read(&mut self, cx: &mut Context, task: TaskId, result: Result<u32, Errno>) {
+        if let Some(Task { request, file, own_read, .. }) = self.tasks.get_mut(&task)
+            && let Some(OwnRead { started, is_direct }) = own_read.take()
+            && let Some(CachedFile { file, .. }) = self.cached.get(file)
+            && let Some(reader) = &file.reader
+        {
+            // The device needs a coarser alignment, so the reader must use the page cache.
+            if is_direct && result == Err(Errno::EINVAL) {
+                return request.read_on_thread(cx, Arc::clone(file));
+            }
+            let count = result.unwrap_or(0) as usize;
+            reader.record(request.file_offset(), count, started, cx.now);
+            if is_direct {
+                DIRECT_READ.add(count);
+            }
+        }
         let Some(Task { request, file, digest_kind, .. }) = self.tasks.remove(&task) else { return };
         self.release(file);
         let result = match result {
@@ -137,15 +172,16 @@ impl FileIo {
             None => request.hash_of_zeros(digest_kind),
         };
         cx.tracer.end_stage(buffer, Stage::HashWritten);
-        self.tasks.insert(task, Task { request, file: id, digest_kind, hash });
+        self.tasks.insert(task, Task { request, file: id, digest_kind, hash, own_read: None });
         let extent = Extent { object_start, offset, length };
         if file.medium == Medium::Memory {
             let result = file.write(extent, data.map(|data| cx.proactor.bytes(data)));
             return self.on_written(cx, task, result);
         }
-        let write = Operation::Write { task, file, extent, bytes: data.map(|data| cx.proactor.share(data)) };
+        let write =
+            Operation::Write(Write { task, file, extent, bytes: data.map(|data| cx.proactor.share(data)) });
         if let Some(cached) = self.cached.get_mut(&id) {
-            let preferred = cached.writer.filter(|_| cached.in_flight > 1 && !cached.file.is_direct());
+            let preferred = cached.writer.filter(|_| cached.in_flight > 1);
             cached.writer = Some(cx.io_threads.submit(write, preferred, cx.now));
         }
     }
@@ -207,8 +243,14 @@ impl FileIo {
             return Some(Arc::clone(&cached.file));
         }
         let file = cx.node.files.get(id)?;
-        let cached =
-            CachedFile { file: Arc::clone(&file), ring: None, writer: None, in_flight: 1, used: cx.now };
+        let cached = CachedFile {
+            file: Arc::clone(&file),
+            ring: None,
+            direct_ring: None,
+            writer: None,
+            in_flight: 1,
+            used: cx.now,
+        };
         self.cached.insert(id, cached);
         Some(file)
     }
@@ -220,19 +262,24 @@ impl FileIo {
     }
 
     /// The file's handle in io_uring; none with epoll, or if no descriptor or slot is free.
-    fn ring_handle(&mut self, proactor: &mut Proactor, id: FileId) -> Option<Handle> {
+    fn ring_handle(&mut self, proactor: &mut Proactor, id: FileId, method: ReadMethod<'_>) -> Option<Handle> {
         let cached = self.cached.get_mut(&id)?;
-        if cached.ring.is_none() && proactor.features().backend() == Backend::IoUring {
-            cached.ring = proactor.add(cached.file.fd.try_clone().ok()?).ok();
+        let (handle, fd): (_, &OwnedFd) = match method {
+            ReadMethod::Blocking => return None,
+            ReadMethod::Buffered => (&mut cached.ring, &cached.file.fd),
+            ReadMethod::Direct(fd) => (&mut cached.direct_ring, fd),
+        };
+        if handle.is_none() && proactor.features().backend() == Backend::IoUring {
+            *handle = proactor.add(fd.try_clone().ok()?).ok();
         }
-        cached.ring
+        *handle
     }
 }
 
 impl CachedFile {
     /// Removes the file's duplicate from the proactor.
     fn unregister(self, proactor: &mut Proactor) -> Arc<OpenFile> {
-        if let Some(handle) = self.ring {
+        for handle in [self.ring, self.direct_ring].into_iter().flatten() {
             proactor.remove(handle);
         }
         self.file
@@ -240,6 +287,16 @@ impl CachedFile {
 }
 
 impl ChunkRequest {
+    fn file_offset(&self) -> u64 {
+        split_id(self.file).1 + self.offset
+    }
+
+    fn read_on_thread(&self, cx: &mut Context, file: Arc<OpenFile>) {
+        let bytes = cx.proactor.lend(self.data());
+        let read = Operation::Read { task: self.task, file, offset: self.file_offset(), bytes };
+        cx.io_threads.submit(read, None, cx.now);
+    }
+
     const fn data(&self) -> Span {
         buffer_layout::data(self.buffer, self.length)
     }

@@ -1,15 +1,17 @@
 //! The threads that wait for storage on behalf of one worker. They are started on demand and stop when idle.
 //!
 //! Operations of different file systems never queue behind each other, so a stalled file system blocks only its own
-//! threads. That is why writes do not use io_uring: its kernel threads (io-wq) are shared by all file systems, and
-//! before Linux 6.12 a write to a frozen XFS or Btrfs blocks the submitting thread. The engine bounds the reads and
-//! writes in flight by its buffers.
+//! threads. That is why writes use a ring of their thread, and not the worker's: a ring's kernel threads (io-wq) serve all
+//! its file systems, and before Linux 6.12 a write to a frozen XFS or Btrfs blocks the submitting thread. The engine
+//! bounds the reads and writes in flight by its buffers.
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_engine::TaskId;
-use dwcp_sys::proactor::{Errno, LentBytes, SharedBytes, Waker};
+use dwcp_sys::buffers::Region;
+use dwcp_sys::file_ring::{self, DEPTH};
+use dwcp_sys::proactor::{Backend, Errno, LentBytes, Proactor, SharedBytes, Waker};
 use dwcp_sys::threads;
 use dwcp_sys::topology::pin_current_thread_to;
 
@@ -20,6 +22,8 @@ use crate::files::open_file::{Extent, OpenFile, WriteError};
 pub(super) struct IoThreads {
     threads: Vec<IoThread>,
     next_id: u64,
+    /// The number of direct writes that one thread can have in flight.
+    depth: usize,
     outcomes: Receiver<(ThreadId, Outcome)>,
     setup: Arc<ThreadSetup>,
 }
@@ -32,12 +36,7 @@ pub(super) enum Operation {
         offset: u64,
         bytes: LentBytes,
     },
-    Write {
-        task: TaskId,
-        file: Arc<OpenFile>,
-        extent: Extent,
-        bytes: Option<SharedBytes>,
-    },
+    Write(Write),
     Encode(Box<Encode>),
     Decode(Box<Decode>),
     /// Drops a value that may hold the last descriptor of a file on this device.
@@ -45,6 +44,14 @@ pub(super) enum Operation {
         device: u64,
         value: Box<dyn Send>,
     },
+}
+
+/// The write of a chunk, or of a hole.
+pub(super) struct Write {
+    pub(super) task: TaskId,
+    pub(super) file: Arc<OpenFile>,
+    pub(super) extent: Extent,
+    pub(super) bytes: Option<SharedBytes>,
 }
 
 /// The result of an [`Operation`]. Its buffer is free again.
@@ -85,17 +92,31 @@ struct ThreadSetup {
     cpus: Vec<usize>,
     outcomes: Sender<(ThreadId, Outcome)>,
     waker: Waker,
+    /// The worker's registered buffers.
+    region: Option<Region>,
 }
 
 impl IoThreads {
-    pub(super) fn new(worker: u16, cpus: Vec<usize>, waker: Waker) -> Self {
+    pub(super) fn new(worker: u16, cpus: Vec<usize>, proactor: &Proactor) -> Self {
         let (sender, outcomes) = unbounded();
-        let setup = Arc::new(ThreadSetup { name: format!("io-{worker}"), cpus, outcomes: sender, waker });
-        Self { threads: Vec::new(), next_id: 0, outcomes, setup }
+        let depth = if proactor.features().backend() == Backend::IoUring {
+            DEPTH
+        } else {
+            file_ring::disable();
+            1
+        };
+        let setup = ThreadSetup {
+            name: format!("io-{worker}"),
+            cpus,
+            outcomes: sender,
+            waker: proactor.waker(),
+            region: proactor.registered_region(),
+        };
+        Self { threads: Vec::new(), next_id: 0, depth, outcomes, setup: Arc::new(setup) }
     }
 
     /// Queues an operation and returns its thread. It goes to `preferred` if that thread is still busy with its queue:
-    /// parallel buffered writes to one file would only contend for the inode's lock.
+    /// parallel buffered writes to one file would only contend for the inode's lock, and direct ones form a batch.
     pub(super) fn submit(
         &mut self,
         operation: Operation,
@@ -103,6 +124,9 @@ impl IoThreads {
         now: Instant,
     ) -> ThreadId {
         let queue = operation.queue();
+        // If a batch of direct writes is full, another thread's batch keeps the disk busy.
+        let is_full = |id| self.threads.iter().any(|thread| thread.id == id && thread.pending >= self.depth);
+        let preferred = preferred.filter(|id| !operation.is_direct_write() || !is_full(*id));
         let Some(index) = self.choose(queue, preferred, now) else {
             // Without any thread, blocking the worker is the only way to make progress.
             let id = ThreadId(u64::MAX);
@@ -169,7 +193,7 @@ impl IoThreads {
             if let Err(error) = pin_current_thread_to(&setup.cpus) {
                 tracing::debug!(%error, "an I/O thread stays on the CPU of its worker");
             }
-            received.iter().for_each(|operation| setup.run(id, operation));
+            setup.serve(id, &received);
         };
         if let Err(error) = threads::optional(&self.setup.name, |builder| builder.spawn(run)) {
             tracing::warn!(%error, "cannot start an I/O thread; raise the limit of tasks (`TasksMax=`, `ulimit -u`)");
@@ -181,6 +205,43 @@ impl IoThreads {
 }
 
 impl ThreadSetup {
+    fn serve(&self, id: ThreadId, operations: &Receiver<Operation>) {
+        if let Some(region) = &self.region {
+            file_ring::register(region.clone());
+        }
+        let mut batch: Vec<Write> = Vec::with_capacity(DEPTH);
+        for operation in operations {
+            match operation {
+                Operation::Write(write) if write.file.is_direct() => {
+                    if batch.first().is_some_and(|first| !Arc::ptr_eq(&first.file, &write.file)) {
+                        self.write_batch(id, &mut batch);
+                    }
+                    batch.push(write);
+                    if batch.len() == DEPTH || operations.is_empty() {
+                        self.write_batch(id, &mut batch);
+                    }
+                }
+                other => {
+                    self.write_batch(id, &mut batch);
+                    self.run(id, other);
+                }
+            }
+        }
+    }
+
+    /// Runs writes to one file together, and empties the batch.
+    fn write_batch(&self, id: ThreadId, batch: &mut Vec<Write>) {
+        let Some(first) = batch.first() else { return };
+        let result =
+            first.file.write_chunks(batch.iter().map(|write| (write.extent, write.bytes.as_deref())));
+        // Each buffer is released before the worker learns of its outcome.
+        for task in batch.drain(..).map(|write| write.task) {
+            // The send fails only if the worker has stopped.
+            drop(self.outcomes.send((id, Outcome::Written { task, result })));
+        }
+        self.waker.wake();
+    }
+
     fn run(&self, id: ThreadId, operation: Operation) {
         let outcome = operation.run();
         // The send fails only if the worker has stopped.
@@ -191,10 +252,14 @@ impl ThreadSetup {
 }
 
 impl Operation {
+    fn is_direct_write(&self) -> bool {
+        matches!(self, Self::Write(write) if write.file.is_direct())
+    }
+
     fn queue(&self) -> Queue {
         match self {
             Self::Read { file, .. } => Queue::Reads(file.device),
-            Self::Write { file, .. } => Queue::Writes(file.device),
+            Self::Write(Write { file, .. }) => Queue::Writes(file.device),
             Self::Close { device, .. } => Queue::Closes(*device),
             Self::Encode(_) | Self::Decode(_) => Queue::Exclusive,
         }
@@ -205,7 +270,7 @@ impl Operation {
             Self::Read { task, file, offset, mut bytes } => {
                 Outcome::Read { task, result: file.read(&mut bytes, offset) }
             }
-            Self::Write { task, file, extent, bytes } => {
+            Self::Write(Write { task, file, extent, bytes }) => {
                 Outcome::Written { task, result: file.write(extent, bytes.as_deref()) }
             }
             Self::Encode(mut encode) => {
@@ -242,7 +307,7 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 mod tests {
     use std::collections::BTreeSet;
 
-    use dwcp_sys::proactor::{Options, Proactor};
+    use dwcp_sys::proactor::Options;
     use dwcp_sys::topology::{allowed_cores, pin_current_thread};
 
     use super::*;
@@ -262,7 +327,7 @@ mod tests {
         let cpus = allowed_cores().unwrap();
         pin_current_thread(*cpus.first().unwrap()).unwrap();
         let proactor = Proactor::open(&Options { large_count: 1, ..Options::default() }).unwrap();
-        let mut threads = IoThreads::new(0, cpus.iter().copied().collect(), proactor.waker());
+        let mut threads = IoThreads::new(0, cpus.iter().copied().collect(), &proactor);
         let ((entered, has_entered), (release, released)) = (unbounded(), unbounded());
         for device in [1, 1, 1, 2] {
             threads.close(device, SlowClose(entered.clone(), released.clone()), Instant::now());

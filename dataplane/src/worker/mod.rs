@@ -186,7 +186,7 @@ fn build(
         now,
         clock: Clock::new(now),
         engine,
-        io_threads: IoThreads::new(config.worker, cpus, proactor.waker()),
+        io_threads: IoThreads::new(config.worker, cpus, &proactor),
         proactor,
         control,
         swarms: config.swarms,

@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dwcp_abi::wire::SLICE_BYTES;
+use dwcp_sys::fs::write_full;
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, futimens};
 use nix::sys::time::TimeSpec;
@@ -16,7 +17,6 @@ use nix::unistd::ftruncate;
 
 use super::copy::errno_of;
 use super::durable::sync_shared;
-use super::resume_map::write_all;
 
 /// Orders the writes to one file. Every method may block on storage.
 #[derive(Debug)]
@@ -131,7 +131,7 @@ impl Appender {
 
 impl State {
     fn write(&mut self, file: &OwnedFd, bytes: &[u8], offset: u64) -> Result<(), Errno> {
-        write_all(file, bytes, offset)?;
+        write_full(file, bytes, offset)?;
         self.end = self.end.max(offset + bytes.len() as u64);
         Ok(())
     }
@@ -143,7 +143,7 @@ impl State {
         // If no slot is free, the slots in use are contiguous.
         let position =
             self.free.last().copied().unwrap_or(self.waiting.len() as u64 * u64::from(SLICE_BYTES));
-        write_all(&self.scratch, slice, position)?;
+        write_full(&self.scratch, slice, position)?;
         self.free.pop();
         let duplicate = self.waiting.insert(offset, Slot { position, length: slice.len() });
         self.free.extend(duplicate.map(|slot| slot.position));

@@ -34,6 +34,8 @@ struct Shared {
     /// A direct-mapped set of the regions that have been prepared. Relaxed is enough, because a stale value only leaves
     /// pages in the cache.
     prepared: [AtomicU64; REGIONS_MAX],
+    /// Likewise, the regions that were mostly not cached when they were examined.
+    cold: [AtomicU64; REGIONS_MAX],
 }
 
 impl<F: AsFd> DropBehind<F> {
@@ -49,7 +51,8 @@ impl<F: AsFd> DropBehind<F> {
             let mut files = lock(&FILES);
             let shared = files.entry((status.device, status.inode)).or_insert_with(|| {
                 let prepared = [const { AtomicU64::new(NO_REGION) }; REGIONS_MAX];
-                Arc::new(Shared { inode: status.inode, system, regions: Mutex::default(), prepared })
+                let cold = [const { AtomicU64::new(NO_REGION) }; REGIONS_MAX];
+                Arc::new(Shared { inode: status.inode, system, regions: Mutex::default(), prepared, cold })
             });
             Arc::clone(shared)
         });
@@ -71,6 +74,21 @@ impl<F: AsFd> DropBehind<F> {
         shared.has(region) || region > 0 && !offset.is_multiple_of(REGION_BYTES) && shared.has(region - 1)
     }
 
+    /// Whether a prepared offset is probably not cached. It neither locks nor blocks.
+    pub(super) fn is_cold(&self, offset: u64) -> bool {
+        let region = offset / REGION_BYTES;
+        self.shared.as_ref().is_some_and(|shared| shared.cold_slot(region).load(Ordering::Relaxed) == region)
+    }
+
+    pub(super) const fn file(&self) -> &F {
+        &self.file
+    }
+
+    /// The size of the file; `u64::MAX` for a block device.
+    pub(super) const fn size(&self) -> u64 {
+        self.size
+    }
+
     /// Call this before each read.
     pub fn prepare(&self, offset: u64, length: usize) {
         let Some(shared) = &self.shared else { return };
@@ -89,6 +107,8 @@ impl<F: AsFd> DropBehind<F> {
         let is_cold = lock(&shared.regions).iter().any(|(region, cold)| *region == 0 && !cold.is_empty());
         // The state of a file on a server may be concealed.
         if is_cold || shared.system.has_server() {
+            // A direct read would fetch these pages a second time.
+            shared.cold_slot(0).store(NO_REGION, Ordering::Relaxed);
             for start in (0..length).step_by(PREFETCH_STEP_BYTES as usize) {
                 advise(
                     &self.file,
@@ -111,8 +131,7 @@ impl<F: AsFd> DropBehind<F> {
         for region in (current..=current + REGIONS_AHEAD).filter(|region| !self.range(*region).is_empty()) {
             let index = regions.iter().position(|(known, _)| *known == region);
             let known = index.and_then(|index| regions.remove(index));
-            let probe = || (region, ColdPages::probe(self.file.as_fd(), &shared.system, self.range(region)));
-            regions.push_back(known.unwrap_or_else(probe));
+            regions.push_back(known.unwrap_or_else(|| (region, self.examine(shared, region))));
         }
         shared.slot(current).store(current, Ordering::Relaxed);
         // Regions further behind may belong to another reader, so they stay until they are the oldest.
@@ -126,6 +145,15 @@ impl<F: AsFd> DropBehind<F> {
             }
             stays
         });
+    }
+
+    fn examine(&self, shared: &Shared, region: u64) -> ColdPages {
+        let range = self.range(region);
+        let length = range.end - range.start;
+        let cold = ColdPages::probe(self.file.as_fd(), &shared.system, range);
+        let entry = if cold.bytes() > length / 2 { region } else { NO_REGION };
+        shared.cold_slot(region).store(entry, Ordering::Relaxed);
+        cold
     }
 
     fn range(&self, region: u64) -> Range<u64> {
@@ -161,6 +189,10 @@ impl Shared {
 
     fn has(&self, region: u64) -> bool {
         self.slot(region).load(Ordering::Relaxed) == region
+    }
+
+    fn cold_slot(&self, region: u64) -> &AtomicU64 {
+        &self.cold[region as usize % REGIONS_MAX]
     }
 
     fn slot(&self, region: u64) -> &AtomicU64 {

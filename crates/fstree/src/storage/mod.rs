@@ -1,6 +1,6 @@
 //! File content on disk: holes, free space, flushing, and the resume map of a partial file.
 pub(crate) mod appender;
-pub(crate) mod bulk_writer;
+pub(crate) mod bulk;
 pub(crate) mod caches;
 pub(crate) mod changed_pages;
 pub(crate) mod cold_pages;

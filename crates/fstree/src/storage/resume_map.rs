@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, RwLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dwcp_abi::disk::{CHUNK_WRITTEN, PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, written_runs};
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, SLICE_BYTES};
-use dwcp_sys::fs::read_full;
+use dwcp_sys::fs::{read_full, write_full};
 use nix::errno::Errno;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::stat::{SFlag, fstat, futimens};
-use nix::sys::uio::pwrite;
+
 use nix::unistd::{fdatasync, ftruncate};
 
 use crate::paths::regular::is_unchanged;
@@ -43,7 +43,7 @@ pub struct Partial {
     /// Incomplete chunks that arrive in slices, each with a bitmap of its written eighths.
     parts: Mutex<BTreeMap<u64, u8>>,
     /// Written chunks whose marks [`Partial::mark_soon`] has not written yet.
-    unmarked: Mutex<Vec<u32>>,
+    unmarked: Mutex<Unmarked>,
     size: u64,
     flushing: Mutex<Flushing>,
     /// Held only while waiting for the last write. It is separate from `flushing`, because a worker must not wait for a
@@ -90,6 +90,12 @@ impl MapFile {
             }
         }
     }
+}
+
+#[derive(Debug, Default)]
+struct Unmarked {
+    chunks: Vec<u32>,
+    last_written: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -143,7 +149,7 @@ impl Partial {
         let length = i64::try_from(layout.end).map_err(|_| Errno::EFBIG)?;
         map_file.with(file, |map| {
             ftruncate(map, length)?;
-            write_all(map, &expected(header, path, boot).to_bytes(), layout.header_at)
+            write_full(map, &expected(header, path, boot).to_bytes(), layout.header_at)
         })?;
         Ok(Some(Self::new(Arc::clone(file), map_file, layout, header.size)))
     }
@@ -238,7 +244,7 @@ impl Partial {
     }
 
     fn write_map(&self, bytes: &[u8], at: u64) -> Result<(), Errno> {
-        self.map_file.with(&self.file, |map| write_all(map, bytes, at))
+        self.map_file.with(&self.file, |map| write_full(map, bytes, at))
     }
 
     /// Closes the map for this attempt. Returns whether the file has anything that another attempt can use.
@@ -316,13 +322,15 @@ impl Partial {
     }
 
     /// As [`Partial::mark`] for one chunk, but the mark may wait for further ones, the next flush or the end of the
-    /// attempt. A mark takes the inode's lock exclusively, so it would wait for all direct writes in progress.
+    /// attempt. A mark takes the inode's lock exclusively, so it holds up the direct writes of all workers.
     pub fn mark_soon(&self, chunk: u32) {
         self.used.store(true, Ordering::Relaxed);
         self.unflushed.fetch_add(1, Ordering::Relaxed);
         let mut unmarked = self.unmarked.lock().unwrap_or_else(PoisonError::into_inner);
-        unmarked.push(chunk);
-        let is_due = unmarked.len() >= UNMARKED_MAX;
+        unmarked.chunks.push(chunk);
+        // At a low rate, a mark delays nothing, and a chunk is expensive to send again.
+        let is_slow = unmarked.last_written.is_none_or(|time| time.elapsed() > MARK_INTERVAL);
+        let is_due = is_slow || unmarked.chunks.len() >= UNMARKED_MAX;
         drop(unmarked);
         if is_due {
             self.write_unmarked();
@@ -331,11 +339,13 @@ impl Partial {
     }
 
     fn write_unmarked(&self) {
-        let mut chunks = std::mem::take(&mut *self.unmarked.lock().unwrap_or_else(PoisonError::into_inner));
-        chunks.sort_unstable();
-        for run in chunks.chunk_by(|chunk, next| chunk + 1 == *next) {
+        let mut unmarked = self.unmarked.lock().unwrap_or_else(PoisonError::into_inner);
+        unmarked.chunks.sort_unstable();
+        for run in unmarked.chunks.chunk_by(|chunk, next| chunk + 1 == *next) {
             self.record(run[0], run.len() as u32);
         }
+        unmarked.chunks.clear();
+        unmarked.last_written = Some(Instant::now());
     }
 
     fn record(&self, first: u32, count: u32) {
@@ -429,6 +439,7 @@ impl Partial {
 
 /// A killed process loses the marks of fewer chunks than this, per file.
 const UNMARKED_MAX: usize = 32;
+const MARK_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of marks per system call.
 const MARKS_MAX: u32 = 4096;
 
@@ -466,8 +477,8 @@ fn known_chunks(
 /// has the old boot ID, so only synced chunks count.
 fn renew(file: &OwnedFd, layout: &PartialLayout, header: &PartialHeader, map: &[u8]) -> Result<(), Errno> {
     ftruncate(file, i64::try_from(layout.end).map_err(|_| Errno::EFBIG)?)?;
-    write_all(file, map, layout.written_at)?;
-    write_all(file, &header.to_bytes(), layout.header_at)
+    write_full(file, map, layout.written_at)?;
+    write_full(file, &header.to_bytes(), layout.header_at)
 }
 
 /// Marks a complete file as ready to be renamed: it gets the size and mtime of its source and has no map.
@@ -488,18 +499,6 @@ pub(crate) fn boot() -> [u8; 16] {
         let digits = text.trim().replace('-', "");
         u128::from_str_radix(&digits, 16).map_or([0; 16], u128::to_be_bytes)
     })
-}
-
-pub(crate) fn write_all(file: impl AsFd, mut bytes: &[u8], mut at: u64) -> Result<(), Errno> {
-    while !bytes.is_empty() {
-        match pwrite(&file, bytes, at as i64) {
-            Ok(0) => return Err(Errno::EIO),
-            Ok(count) => (bytes, at) = (&bytes[count..], at + count as u64),
-            Err(Errno::EINTR) => {}
-            Err(errno) => return Err(errno),
-        }
-    }
-    Ok(())
 }
 
 fn read_all(file: impl AsFd, bytes: &mut [u8], at: u64) -> Result<(), Errno> {

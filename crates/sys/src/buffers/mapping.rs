@@ -115,6 +115,11 @@ impl Mapping {
     }
 }
 
+// SAFETY: the memory belongs to no thread.
+unsafe impl Send for Mapping {}
+// SAFETY: a shared reference reveals only the address.
+unsafe impl Sync for Mapping {}
+
 impl Drop for Mapping {
     fn drop(&mut self) {
         if self.leaked {

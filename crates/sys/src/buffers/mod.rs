@@ -9,6 +9,7 @@
 #![expect(unsafe_code, reason = "slices over a mapping that is shared with the kernel")]
 
 mod mapping;
+mod memory;
 mod shared;
 
 use std::ptr::NonNull;
@@ -17,6 +18,7 @@ use std::sync::atomic::{Ordering, fence};
 
 pub use mapping::HUGEPAGE_BYTES;
 pub(crate) use mapping::Mapping;
+pub use memory::{BufferMemory, Region};
 use nix::errno::Errno;
 pub use shared::{LentBytes, SharedBytes};
 
@@ -55,7 +57,10 @@ pub struct Class {
 
 /// Buffers in one mapping, with the kernel's current use of each.
 pub(crate) struct Pool {
-    mapping: Mapping,
+    /// The large buffers that the pool started with. The small ones follow them in the mapping.
+    region: Region,
+    /// The current memory of each large buffer.
+    large_memory: Vec<BufferMemory>,
     large: Class,
     small: Class,
     usage: Vec<Usage>,
@@ -87,16 +92,30 @@ impl Pool {
         let usage = vec![Usage::default(); count_total(large, small)];
         let readers = (0..large.count).map(|_| Arc::new(())).collect();
         let writers = (0..large.count).map(|_| Arc::new(())).collect();
-        Ok(Pool { mapping, large, small, usage, readers, writers })
+        let (region, large_memory) = Region::divide(mapping, large);
+        Ok(Pool { region, large_memory, large, small, usage, readers, writers })
     }
 
     pub(crate) fn mapping(&self) -> &Mapping {
-        &self.mapping
+        self.region.mapping()
+    }
+
+    /// The memory that may be registered with the kernel.
+    pub(crate) const fn region(&self) -> &Region {
+        &self.region
+    }
+
+    /// Gives a large buffer other memory of the same size, and returns its previous memory.
+    pub(crate) fn exchange(&mut self, buffer: BufferId, memory: BufferMemory) -> BufferMemory {
+        assert_eq!(memory.length(), self.large.bytes as usize, "the memory does not fit the pool");
+        self.assert_idle(Span { buffer, start: 0, length: 0 });
+        std::mem::replace(&mut self.large_memory[buffer.0 as usize], memory)
     }
 
     /// Leaves the memory mapped permanently, because the kernel may still write to it.
     pub(crate) fn leak(&mut self) {
-        self.mapping.leak();
+        std::mem::forget(self.region.clone());
+        self.large_memory.iter().map(BufferMemory::region).for_each(std::mem::forget);
     }
 
     /// Total size of the large buffers, which are at the start of the mapping.
@@ -201,8 +220,9 @@ impl Pool {
 
     /// The offset of a span in the mapping. Panics if the span exceeds its buffer.
     pub(crate) fn offset_bytes(&self, span: Span) -> usize {
-        self.start_of(span);
-        self.offset_of(span.buffer) + span.start as usize
+        let offset = self.start_of(span).addr().wrapping_sub(self.mapping().start().addr());
+        assert!(offset <= self.mapping().length(), "{span:?} has the memory of another pool");
+        offset
     }
 
     /// The address of a span, for the kernel. Panics if the span exceeds its buffer.
@@ -210,9 +230,7 @@ impl Pool {
         let capacity = self.capacity_bytes(span.buffer);
         let end = span.start.checked_add(span.length);
         assert!(end.is_some_and(|end| end <= capacity), "{span:?} exceeds its buffer of {capacity} bytes");
-        let offset = self.offset_of(span.buffer) + span.start as usize;
-        // SAFETY: the buffer lies inside the mapping (`map` sized it for all buffers) and the span inside the buffer.
-        unsafe { self.mapping.start().add(offset) }
+        self.address_of(span.buffer).wrapping_add(span.start as usize)
     }
 
     /// Records the start of an operation that reads the buffer.
@@ -260,13 +278,12 @@ impl Pool {
         assert!(!writers.is_some_and(is_cloned), "{span:?} is used while another thread writes it");
     }
 
-    fn offset_of(&self, buffer: BufferId) -> usize {
-        let index = buffer.0 as usize;
-        let large_count = self.large.count as usize;
-        if index < large_count {
-            return index * stride_bytes(self.large);
+    fn address_of(&self, buffer: BufferId) -> *mut u8 {
+        if let Some(memory) = self.large_memory.get(buffer.0 as usize) {
+            return memory.start();
         }
-        large_count * stride_bytes(self.large) + (index - large_count) * stride_bytes(self.small)
+        let index = (buffer.0 - self.large.count) as usize;
+        self.region.start().wrapping_add(self.large_bytes() + index * stride_bytes(self.small))
     }
 }
 
@@ -332,6 +349,19 @@ mod tests {
             let whole = span(id.0, 0, pool.capacity_bytes(id));
             assert!(pool.bytes(whole).iter().all(|byte| *byte == id.0 as u8 + 1));
         }
+    }
+
+    #[test]
+    fn exchanged_memory_keeps_its_bytes_and_outlives_its_pool() {
+        let mut sender = pool();
+        sender.bytes_mut(span(1, 5, 3)).copy_from_slice(b"abc");
+        let spare = BufferMemory::allocate(LARGE, Preference::Never).unwrap().remove(0);
+        let full = sender.exchange(BufferId(1), spare);
+        assert_eq!(sender.bytes(span(1, 5, 3)), [0; 3]);
+        drop(sender);
+        let mut receiver = pool();
+        drop(receiver.exchange(BufferId(0), full));
+        assert_eq!(receiver.bytes(span(0, 5, 3)), b"abc");
     }
 
     #[test]

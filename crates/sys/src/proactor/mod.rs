@@ -43,7 +43,7 @@ use self::operations::Kind;
 use self::poll::Deadline;
 use self::rdma_stream::Pairs;
 use self::uring::Uring;
-use crate::buffers::{Pool, bytes_total};
+use crate::buffers::{BufferMemory, Pool, Region, bytes_total};
 use crate::rdma::QueuePair;
 
 /// The kernel interface that a proactor uses.
@@ -198,6 +198,18 @@ impl Proactor {
     /// of that buffer panics.
     pub fn lend(&mut self, span: Span) -> LentBytes {
         self.table.pool.lend(span)
+    }
+
+    /// Gives a large buffer other memory of the same size, and returns its previous memory. Panics while the buffer is in
+    /// use. A queue pair cannot use memory that another proactor has mapped.
+    pub fn exchange(&mut self, buffer: BufferId, memory: BufferMemory) -> BufferMemory {
+        self.table.pool.exchange(buffer, memory)
+    }
+
+    /// The memory of the large buffers, if it is registered with io_uring.
+    pub fn registered_region(&self) -> Option<Region> {
+        matches!(&self.driver, Driver::Uring(uring) if uring.buffers_registered)
+            .then(|| self.table.pool.region().clone())
     }
 
     /// The bytes of a span, to be changed. Panics while an operation uses its buffer.

@@ -31,7 +31,7 @@ pub(super) struct Uring {
     ring: IoUring,
     /// The size of the ring's file table. Only slots below this number can be registered.
     file_count: u32,
-    buffers_registered: bool,
+    pub(super) buffers_registered: bool,
     streams: Streams,
 }
 
@@ -195,7 +195,7 @@ impl Uring {
         let (fd, flags) = self.target(table, operation.slot);
         let rest = operation.rest();
         let (start, length, offset) = (table.pool.start_of(rest), rest.length, operation.rest_offset());
-        let is_registered = self.buffers_registered && table.pool.is_large(rest.buffer);
+        let is_registered = self.buffers_registered && table.pool.region().contains(start);
         let entry = match operation.kind {
             Kind::Recv | Kind::RecvAll if self.streams.set_low_water(table, &operation) => {
                 opcode::Recv::new(fd, start, length).ioprio(streams::POLL_FIRST).build()

@@ -10,7 +10,7 @@ use super::reuse::Chosen;
 use crate::files::open_file::OpenFile;
 use crate::shared::TreeReply;
 use dwcp_baselines::{BaselineParts, FileBaseline, SignatureBuilder};
-use dwcp_fstree::{BulkWriter, Content, OpenPartial, Opening};
+use dwcp_fstree::{BulkWriter, Filling, OpenPartial, Opening};
 
 /// A file that is read between commands.
 pub(super) enum PendingRead {
@@ -109,9 +109,15 @@ impl Store {
         let baseline = baseline_file.as_ref().map_or(BaselineRef::NOTHING, FileBaseline::held);
         let path = self.receiver.as_ref().and_then(|receiver| receiver.path(object)).unwrap_or_default();
         let has_holes = self.receiver.as_ref().is_none_or(|receiver| receiver.has_holes(object));
-        let is_fresh = partial.is_some() && held.is_empty() && baseline_file.is_none() && !has_holes;
+        let filling = if partial.is_none() {
+            Filling::InPlace
+        } else if has_holes || baseline_file.is_some() {
+            Filling::Partly
+        } else {
+            Filling::Whole
+        };
         let compared_bytes = self.receiver.as_ref().map_or(0, |receiver| receiver.overwritten_bytes(object));
-        let writer = BulkWriter::new(&file, size, if is_fresh { Content::Fresh } else { Content::Mixed });
+        let writer = BulkWriter::new(&file, size, filling);
         let appender = self.receiver.as_ref().and_then(|receiver| receiver.appender(object));
         let target = OpenFile::new(Arc::clone(&file), self.digest_kind, zeros, partial)
             .with_writer(writer)

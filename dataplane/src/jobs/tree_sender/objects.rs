@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_engine::{FinalCheck, Hash};
-use dwcp_fstree::{DigestKind, DropBehind, FoundObject, OpenedVersion, Operation, Window, Zeros, holes};
+use dwcp_fstree::{
+    BulkReader, DigestKind, DropBehind, FoundObject, OpenedVersion, Operation, Window, Zeros, holes,
+};
 
 use super::Scan;
 use crate::files::open_file::OpenFile;
@@ -52,7 +54,7 @@ impl Scan {
             }
             let mut source = OpenFile::new(Arc::clone(&found.file), digest_kind, Zeros::Written, None)
                 .held_by(holds.take(job));
-            source.pages = Some(found.pages.clone());
+            source.reader = Some(BulkReader::new(found.pages.clone()));
             Inspected { version: OpenedVersion::new(&found.file, found.fingerprint), found, extents, source }
         };
         concurrently(Operation::Examine, objects, |found| found.fingerprint.device, inspect)

@@ -13,6 +13,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode};
+use dwcp_sys::fs::write_full;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, futimens};
@@ -40,7 +41,6 @@ use crate::storage::changed_pages::changed_pages;
 use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
 use crate::storage::extents::Zeros;
-use crate::storage::resume_map::write_all;
 
 /// The large files that are being written in place, by object number.
 #[derive(Debug, Default)]
@@ -196,7 +196,7 @@ impl Writer {
             return Ok(self.in_place.0.entry(entry.header.object).or_insert(open).opened());
         }
         changed_pages(&open.file, open.compared_bytes, entry.content, 0)
-            .try_for_each(|range| write_all(&*open.file, &entry.content[range.clone()], range.start as u64))
+            .try_for_each(|range| write_full(&*open.file, &entry.content[range.clone()], range.start as u64))
             .and_then(|()| complete(cx, &open))
             .map(|()| EntryOutcome::Stored(entry.header.size))
             .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
