@@ -75,10 +75,11 @@ fn next_version(scratch: &Scratch, source: &Path) -> Result<Option<Value>> {
     }
     let wan = EmulatedLink::create(&LINKS[0])?;
     let mut nodes = WanPair::start(scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1])?;
-    nodes.send(&scratch.file("warm", 40_000_000)?)?;
-    nodes.await_baselines(1)?;
+    // On a path this fast, the sender stores a file only if it has had an earlier version.
     nodes.send(source)?;
-    nodes.await_baselines(2)?;
+    change(source)?;
+    nodes.send(source)?;
+    nodes.await_baselines(1)?;
     let bytes = change(source)?;
     let begun = Instant::now();
     let ((), counted) = wan.count(|| nodes.send(source))?;

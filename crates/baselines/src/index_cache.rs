@@ -1,6 +1,5 @@
-//! Caches the indexes of stored versions. An index is built when its version is stored, so that the next transfer can
-//! start encoding immediately. While the file is unmodified, the index stays valid and the file need not be hashed
-//! again.
+//! Caches the indexes of stored versions. An index is built at its first use, because most versions are never used. While
+//! the file is unmodified, the index stays valid and the file need not be hashed again.
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::AsFd;

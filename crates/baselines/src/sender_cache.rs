@@ -121,6 +121,22 @@ impl SenderCache {
         }));
     }
 
+    /// As [`Self::keep`], if the peer has received other content from the file's path. Otherwise the file is not read,
+    /// and only its path and content ID are recorded.
+    pub fn keep_if_updated(
+        &self,
+        peer: identity::Fingerprint,
+        file: Arc<OwnedFd>,
+        seen: FileStamp,
+        content: ContentId,
+        hold: impl Send + 'static,
+    ) {
+        let version = BaselineRef { content, length: seen.size.unsigned_abs() };
+        if self.accepts(version.length) && !self.sent.note_first_version(Tag::of(&peer.0), &file, version) {
+            self.keep(peer, file, seen, content, hold);
+        }
+    }
+
     /// Waits briefly at shutdown for queued files, so that the next process knows which files peers have.
     pub fn stop(&self) {
         if let Some(writer) = &self.writer {
@@ -305,6 +321,8 @@ mod tests {
             let kept = SenderCache::open(space.path()).unwrap();
             let first = send(&kept, &path, &[7; 300_000]);
             wait_for(&kept, 1);
+            kept.stop();
+            assert_eq!(kept.store.as_ref().unwrap().maps.count(), 0, "it has not been used");
             assert!(kept.find(first).is_some());
             assert_eq!(kept.store.as_ref().unwrap().maps.count(), 1, "it was indexed once");
             assert!(kept.find(BaselineRef { length: 5, ..first }).is_none(), "the length differs");
@@ -323,6 +341,21 @@ mod tests {
         assert_eq!((stats.named, stats.found), (2, 1));
         assert!(kept.find_expected(second).is_none());
         assert_eq!(kept.stats().named, 2, "no receiver reported it");
+    }
+
+    #[test]
+    fn only_other_content_from_a_known_path_is_an_update() {
+        let space = tempfile::tempdir().unwrap();
+        for (name, byte, stored) in [("a", 1, 0), ("a", 1, 0), ("b", 2, 0), ("a", 3, 1)] {
+            let kept = SenderCache::open(space.path()).unwrap();
+            let bytes = vec![byte; 300_000];
+            fs::write(space.path().join(name), &bytes).unwrap();
+            let file = Arc::new(OwnedFd::from(File::open(space.path().join(name)).unwrap()));
+            let seen = FileStamp::of_file(&file).unwrap();
+            kept.keep_if_updated(PEER, file, seen, dwcp_hde::content_id(&bytes), ());
+            kept.stop();
+            wait_for(&kept, stored);
+        }
     }
 
     #[test]

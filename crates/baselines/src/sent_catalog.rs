@@ -101,7 +101,7 @@ impl SentCatalog {
         length: u64,
         content: ContentId,
     ) -> io::Result<()> {
-        let source = Tag::of(if path.is_empty() { &content.0[..] } else { path });
+        let source = source_of(path, content);
         let (node, mut found) = (node_of(file), BTreeSet::new());
         if self.lock().knows_at(peer, content, source, node) {
             return Ok(());
@@ -114,6 +114,28 @@ impl SentCatalog {
         let features = found.into_iter().take(FEATURES_MAX).collect();
         self.lock().add(SentFile { peer, source, node, length, content, features, history: Vec::new() });
         Ok(())
+    }
+
+    /// Records a file without a sketch. Returns false, and records nothing, if the peer has received other content from
+    /// the file's path.
+    pub(crate) fn note_first_version(&self, peer: Tag, file: &OwnedFd, version: BaselineRef) -> bool {
+        let BaselineRef { content, length } = version;
+        let source = source_of(&path_of(file), content);
+        let node = node_of(file);
+        let mut state = self.lock();
+        if let Some(known) = state.files.values().find(|sent| sent.peer == peer && sent.source == source) {
+            return known.content == content && known.history.is_empty();
+        }
+        state.add(SentFile {
+            peer,
+            source,
+            node,
+            length,
+            content,
+            features: Vec::new(),
+            history: Vec::new(),
+        });
+        true
     }
 
     /// Returns the entries for a peer, or `None` if there are none.
@@ -169,8 +191,10 @@ impl SimilarityIndex for SentTo {
         if latest.is_some() && !is_moved {
             return SimilarFiles { previous_version: latest, like, parts: Vec::new() };
         }
-        // The worker that reads the chunks will report the error.
-        let features = read_windows(file, length).unwrap_or_default();
+        let can_match = self.sent.lock().sketched(self.peer).next().is_some();
+        // If a read fails, the worker that reads the chunks will report the error.
+        let features =
+            if can_match { read_windows(file, length).unwrap_or_default() } else { Features::default() };
         if latest.is_none() {
             like = self.sent.lock().like(self.peer, &features);
         }
@@ -209,6 +233,11 @@ impl SentTo {
             latest.is_some_and(|latest| latest.node != node) && got().any(|sent| sent.node == node);
         (latest.map(versions).unwrap_or_default(), is_moved)
     }
+}
+
+/// A file whose path is unknown is identified by its content.
+fn source_of(path: &[u8], content: ContentId) -> Tag {
+    Tag::of(if path.is_empty() { &content.0[..] } else { path })
 }
 
 fn spacing(length: u64) -> u64 {

@@ -130,20 +130,14 @@ impl Store {
         // A job may be waiting for its source to be closed.
         drop(file);
         self.enforce_limits();
-        let (is_here, length) = (self.lock().record(content).is_some(), seen.size.unsigned_abs());
-        // Index the version now, so that the next transfer need not wait for that.
-        let is_other = is_here && self.open_version(BaselineRef { content, length })?.is_none();
-        if is_other {
-            self.remove(content);
-        }
-        if is_other || !is_copied {
+        if !is_copied {
             let path = String::from_utf8_lossy(object);
             tracing::debug!(?path, "file changed after it was sent; not storing it as a baseline");
         }
         Ok(())
     }
 
-    /// Copies the sent bytes of a file. Returns false if they have certainly been overwritten.
+    /// Copies the sent bytes of a file. Returns false if they have been overwritten.
     fn copy(
         &self,
         file: &OwnedFd,
@@ -155,11 +149,13 @@ impl Store {
         self.ensure_free_space(size)?;
         let mut from = File::from(file.try_clone()?);
         from.rewind()?;
-        let copied = self.create().and_then(|mut to| copy_source(&from, &mut to, size));
-        if !matches!(copied, Ok(count) if count == size) || !may_begin_as(file, seen) {
+        let is_copied = self.create().and_then(|mut to| {
+            Ok(copy_source(&from, &mut to, size)? == size && has_sent_content(to, file, seen, content)?)
+        });
+        if !matches!(is_copied, Ok(true)) {
             // A copy truncated by a full disk would keep the disk full.
             drop(fs::remove_file(self.new_path()));
-            return copied.map(|_| false);
+            return is_copied;
         }
         self.put(content, size, object, since_epoch(SystemTime::now()))?;
         Ok(true)
@@ -342,11 +338,13 @@ impl Store {
     }
 }
 
-/// Whether a file may still begin with the bytes that were sent. It may have been renamed, unlinked or appended to
-/// since. The copy is verified against its content ID when it is opened.
-fn may_begin_as(file: &OwnedFd, seen: &FileStamp) -> bool {
-    let is_it = |now: FileStamp| now.size > seen.size || (now.size, now.mtime) == (seen.size, seen.mtime);
-    FileStamp::of_file(file).is_ok_and(is_it)
+/// Whether the copy of a source has the bytes that were sent. A change that no timestamp shows is found at the first use.
+fn has_sent_content(copy: File, source: &OwnedFd, seen: &FileStamp, content: ContentId) -> io::Result<bool> {
+    if FileStamp::of_file(source).is_ok_and(|now| now == *seen) {
+        return Ok(true);
+    }
+    // The source may only have been renamed, unlinked or appended to.
+    FileBaseline::new(copy.into(), content, seen.size.unsigned_abs()).verify()
 }
 
 /// Copies up to `size` bytes of a rewound source, without leaving its cold pages in the page cache.
@@ -406,6 +404,7 @@ mod tests {
             let space = tempfile::tempdir().unwrap();
             let (store, path) = (Store::open(space.path()).unwrap(), space.path().join("source"));
             fs::write(&path, [7; 1000]).unwrap();
+            File::open(&path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
             let file = OwnedFd::from(File::open(&path).unwrap());
             let content = dwcp_hde::content_id(&[7; 1000]);
             let seen = FileStamp::of_file(&file).unwrap();

@@ -44,7 +44,7 @@ pub use retention::{ChainError, Discard, Eviction, ObjectStats, VersionRecord, V
 pub use rsync_delta::{apply_patch, block_sums, block_sums_bytes, make_patch};
 pub use signature::{Chunker, Copied, Copies, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk, quick_hash};
 pub use size_sample::{SizeSample, WireRatio};
-pub use strategy::PathEstimate;
+pub use strategy::{FAST_PATH_BYTES_PER_S, PathEstimate};
 
 /// Incompressible test data. Different seeds share no anchors.
 #[cfg(test)]

@@ -236,7 +236,12 @@ impl Scan {
             ScanCommand::HashSegments(range) => self.hash_segments(range),
             ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
             ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
-            ScanCommand::Forget { object, keep } => self.forget(object, keep),
+            ScanCommand::Forget { object, keep, is_path_fast } => {
+                if let Some(digest) = keep {
+                    self.store_baseline(object, &digest, is_path_fast);
+                }
+                self.forget(object);
+            }
         }
     }
 
@@ -318,8 +323,10 @@ impl Scan {
 
     fn found(&mut self, Inspected { found, version, extents, source }: Inspected) -> FoundObject {
         let file = found.file;
-        self.sources
-            .insert(found.object, SourceFile { file: Arc::clone(&file), version, pages: found.pages });
+        self.sources.insert(
+            found.object,
+            SourceFile { file: Arc::clone(&file), version, pages: found.pages, baseline: None },
+        );
         let may_share = self.policies.content.may_share_blocks;
         if let Some(sources) = self.node.config().local_sources().filter(|_| may_share) {
             sources.lend(found.object, &file);
@@ -394,6 +401,10 @@ impl Scan {
             if !self.is_related(object, baseline) {
                 return self.copies.unmatched.push(object);
             }
+            // An original is another file of this job, and no earlier version.
+            if let Some(source) = self.sources.get_mut(&object).filter(|_| baseline.original().is_none()) {
+                source.baseline = Some(baseline.content);
+            }
             if let Some(against) = self.node.sender_cache.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
                 return self.prepared(object, Some((file, against)));
             }
@@ -415,14 +426,21 @@ impl Scan {
     }
 
     fn prepared(&mut self, object: u64, found: Option<(FileId, PreparedBaseline)>) {
-        let mut whole = false;
-        if let Some((file, against)) = found
-            && let Some(source) = self.sources.get(&object)
-        {
-            whole =
-                self.use_baseline(file, &source.file, source.version.size(), against) == DeltaEstimate::Most;
+        let worth = found
+            .zip(self.sources.get(&object))
+            .map_or(DeltaEstimate::Nothing, |((file, against), source)| {
+                self.use_baseline(file, &source.file, source.version.size(), against)
+            });
+        if worth == DeltaEstimate::Nothing {
+            self.note_unrelated(object);
         }
+        let whole = worth == DeltaEstimate::Most;
         self.reply(TreeReply::Prepared { job: self.job, object, whole });
+    }
+
+    /// Records that the receiver's baseline has nothing in common with an object.
+    fn note_unrelated(&mut self, object: u64) {
+        self.sources.entry(object).and_modify(|source| source.baseline = None);
     }
 
     fn on_signature(&mut self, object: u64, part: &[u8]) {
@@ -452,7 +470,24 @@ impl Scan {
         }
     }
 
-    fn forget(&mut self, object: u64, keep: Option<Hash>) {
+    /// Offers a delivered file to the baseline store.
+    fn store_baseline(&self, object: u64, digest: &Hash, is_path_fast: bool) {
+        let is_content_id = *digest != ObjectEnd::CHANGED && self.digest_kind == DigestKind::Blake3;
+        let Some(source) = self.sources.get(&object).filter(|_| is_content_id) else { return };
+        let Some(peer) = self.node.identity(self.job.peer) else { return };
+        let content = id_of_digest(digest);
+        let file = Arc::clone(&source.file);
+        let hold = self.node.holds.take(self.job);
+        let receiver_had_version = source.baseline.is_some_and(|baseline| baseline != content);
+        if is_path_fast && !receiver_had_version {
+            // The receiver may have moved an earlier version away, which only the catalog of sent files shows.
+            self.node.sender_cache.keep_if_updated(peer, file, source.version.fingerprint, content, hold);
+        } else {
+            self.node.sender_cache.keep(peer, file, source.version.fingerprint, content, hold);
+        }
+    }
+
+    fn forget(&mut self, object: u64) {
         if self.signature_requests.remove(&object).is_some() {
             self.request_next_signatures();
         }
@@ -464,20 +499,7 @@ impl Scan {
         if self.checks.iter().any(|check| check.object == object) {
             self.run_checks();
         }
-        let Some(source) = self.sources.remove(&object) else { return };
-        if let Some(digest) =
-            keep.filter(|digest| *digest != ObjectEnd::CHANGED && self.digest_kind == DigestKind::Blake3)
-            && let Some(peer) = self.node.identity(self.job.peer)
-        {
-            self.node.sender_cache.keep(
-                peer,
-                Arc::clone(&source.file),
-                source.version.fingerprint,
-                id_of_digest(&digest),
-                self.node.holds.take(self.job),
-            );
-        }
-        self.ended.push(source);
+        self.ended.extend(self.sources.remove(&object));
     }
 }
 

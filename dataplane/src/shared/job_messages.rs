@@ -29,8 +29,8 @@ pub enum ScanCommand {
     /// The receiver has replied to an offer with the files that it wants.
     OnOfferReply { offer_id: u64, missing: Vec<u8> },
     /// The object has ended. `keep` is the digest of the delivered content, which is stored as a baseline unless it
-    /// belongs to a stream.
-    Forget { object: u64, keep: Option<Hash> },
+    /// belongs to a stream, or is a file's first version on a fast path.
+    Forget { object: u64, keep: Option<Hash>, is_path_fast: bool },
 }
 
 /// A command to the thread of a receiving job.

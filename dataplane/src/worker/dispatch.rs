@@ -92,7 +92,8 @@ impl Parts {
             Output::CloseFile { job, object, file, keep } => {
                 files.close(cx, file);
                 cx.stats.add(Counter::ObjectsSent, 1);
-                jobs.command_scanner(job, ScanCommand::Forget { object, keep });
+                let is_path_fast = codec.policy().path(job.peer).is_fast();
+                jobs.command_scanner(job, ScanCommand::Forget { object, keep, is_path_fast });
             }
             Output::CloseScanner { job } => jobs.close_scanner(cx, job),
 

@@ -11,7 +11,8 @@ use crate::data::{assert_same, bytes};
 use crate::node::{CLEAR, Node, Shape, pair_over};
 
 const MIB: usize = 1 << 20;
-const FAST: u64 = 100_000_000;
+/// Too fast for unpacking archives, but every sent file is still stored.
+const FAST: u64 = dwcp_hde::FAST_PATH_BYTES_PER_S - 1;
 const SLOW: u64 = 10_000_000;
 
 struct Fixture {

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes};
 use crate::events::{End, ObservedEvent};
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair_over};
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair, pair_over};
 
 /// Larger than a baseline that is searched in memory.
 const LARGE: usize = 40_000_000;
@@ -106,6 +106,35 @@ fn sends_deltas(shape: Shape) {
 #[test]
 fn next_version_is_sent_as_a_delta() {
     sends_deltas(CLEAR);
+}
+
+/// The files are too small for the path to be measured, so its limit counts as its rate.
+#[test]
+fn on_a_fast_path_only_a_file_with_an_earlier_version_is_stored() {
+    let (directory, mut sender, mut receiver) = pair(CLEAR);
+    for node in [&mut sender, &mut receiver] {
+        node.enable_deltas();
+        node.transport.pacing_bytes_per_s = 200_000_000;
+    }
+    let address = receiver.address().to_owned();
+    sender.know(&[receiver.named("peer", &address)]);
+    receiver.know(&[sender.named("peer", "")]);
+    fs::write(receiver.export().join("updated"), &bytes(300_000, 6)[1000..]).unwrap();
+    let store = sender.root.join("state/baselines");
+    let mut send = |job: u64, name: &str| {
+        let content = bytes(300_000, 2 * job);
+        let source = directory.path().join(name);
+        fs::write(&source, &content).unwrap();
+        sender.send(job, &[&source], "data/");
+        sender.end_of(job).assert_done();
+        store.join(format!("{:032x}", u128::from_be_bytes(dwcp_hde::content_id(&content).0)))
+    };
+    // This job opens the lanes, which gives the path an estimate.
+    send(1, "first");
+    let new = send(2, "new");
+    let updated = send(3, "updated");
+    sender.until("the update is stored", |_| updated.exists());
+    assert!(!new.exists());
 }
 
 #[test]

@@ -112,8 +112,8 @@ fn next_versions_stay_within_the_memory_that_was_promised() {
     let (directory, mut sender, mut receiver) = pair(shape);
     let (address, source) = (receiver.address().to_owned(), directory.path().join("source"));
     for node in [&mut sender, &mut receiver] {
-        let (codec, codec_level, pacing_bytes_per_s) = (3, 3, 100_000_000);
-        node.transport = Transport { codec, codec_level, pacing_bytes_per_s, deltas: true, ..node.transport };
+        node.enable_deltas();
+        node.transport = Transport { codec: 3, codec_level: 3, ..node.transport };
     }
     sender.know(&[receiver.named("peer", &address)]);
     receiver.know(&[sender.named("peer", "")]);

@@ -243,9 +243,10 @@ impl Node {
         Named { name, fingerprint: self.attached().fingerprint, address }
     }
 
-    /// Enables deltas, and limits the rate so that they are worthwhile.
+    /// Enables deltas, and limits the rate so that they are worthwhile and every sent file is stored.
     pub(crate) fn enable_deltas(&mut self) {
-        (self.transport.deltas, self.transport.pacing_bytes_per_s) = (true, 100_000_000);
+        self.transport.deltas = true;
+        self.transport.pacing_bytes_per_s = dwcp_hde::FAST_PATH_BYTES_PER_S - 1;
     }
 
     /// Applies a configuration with these peers and one export, `data`, for all of them.

@@ -48,12 +48,17 @@ impl State {
         self.is_changed = true;
     }
 
-    /// Whether this content is recorded for the peer. If its file has moved, as in log rotation, the content is also
+    /// The peer's files that a search by content can find.
+    pub(super) fn sketched(&self, peer: Tag) -> impl Iterator<Item = &SentFile> {
+        self.files.values().filter(move |sent| sent.peer == peer && !sent.features.is_empty())
+    }
+
+    /// Whether this content is sketched for the peer. If its file has moved, as in log rotation, the content is also
     /// recorded under the new path. Otherwise it would be forgotten when the next file from the old path replaces the
     /// old entry.
     pub(super) fn knows_at(&mut self, peer: Tag, content: ContentId, source: Tag, node: Tag) -> bool {
         let (mut is_known, mut moved) = (false, None);
-        for sent in self.files.values().filter(|sent| (sent.peer, sent.content) == (peer, content)) {
+        for sent in self.sketched(peer).filter(|sent| sent.content == content) {
             match (sent.source == source, sent.node == node) {
                 (true, true) => return true,
                 (true, false) | (false, true) => moved = Some(sent.clone()),

@@ -48,7 +48,7 @@ impl Scan {
     }
 
     /// Releases the unmatched ranges of a compared object, which have waited for these matches with its signature.
-    pub(super) fn use_moved_ranges(&self, object: u64, moved: Option<CommonRanges>) {
+    pub(super) fn use_moved_ranges(&mut self, object: u64, moved: Option<CommonRanges>) {
         let size = self.sources.get(&object).map_or(0, |source| source.version.size());
         let whole = moved.as_ref().is_some_and(|moved| moved.bytes() >= size - size / 16);
         if let Some(against) = self.compared.get(&object)
@@ -57,7 +57,10 @@ impl Scan {
             match moved {
                 Some(moved) => ranges.set_moved(moved.copied),
                 // The files are unrelated, and chunks are compressed faster without the delta encoder.
-                None if !ranges.has_pages() => against.disable(),
+                None if !ranges.has_pages() => {
+                    against.disable();
+                    self.note_unrelated(object);
+                }
                 None => {}
             }
         }

@@ -3,7 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_abi::wire::{CHUNK_BYTES, ContentId};
 use dwcp_engine::{FinalCheck, Hash};
 use dwcp_fstree::{
     BulkReader, DigestKind, DropBehind, FoundObject, OpenedVersion, Operation, Window, Zeros, holes,
@@ -18,6 +18,8 @@ pub(super) struct SourceFile {
     pub(super) file: Arc<OwnedFd>,
     pub(super) version: OpenedVersion,
     pub(super) pages: DropBehind<Arc<OwnedFd>>,
+    /// The version that the receiver has reported, unless it is the expected one or has proved unrelated.
+    pub(super) baseline: Option<ContentId>,
 }
 
 /// An object that is ready for the workers.
