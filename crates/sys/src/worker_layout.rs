@@ -122,8 +122,9 @@ fn capped<T: Ord + Default>(value: T, limit: T) -> T {
     if limit == T::default() { value } else { value.min(limit) }
 }
 
-/// Bytes of a large buffer: one page for headers, and a chunk. A sealed chunk (33 records) fits as well.
-pub const LARGE_BYTES: u32 = 4096 + CHUNK_BYTES;
+/// Bytes of a large buffer: a page for headers, a chunk, and a page for the content type that TLS decrypts after it. A
+/// sealed chunk (34 records) fits as well.
+pub const LARGE_BYTES: u32 = 4096 + CHUNK_BYTES + 4096;
 /// Bytes of a small buffer: four records, or a small frame.
 pub const SMALL_BYTES: u32 = 68 * 1024;
 /// A worker cannot keep more large buffers in use.

@@ -35,7 +35,7 @@ use super::Purpose;
 use super::config::{Payload, PeerConfig, PeerEntry};
 use super::error::HandshakeError;
 use super::incarnation::{Incarnations, Process, StaleIncarnation};
-use super::rdma_setup::{Connected, Connecting, RdmaSetup, log_unpaired};
+use super::rdma_setup::{Connected, Connecting, Preparing, RdmaSetup, log_unpaired};
 use super::record_reader::{RecordReadError, RecordReader, Step};
 use super::tls::{ALPN, Tls};
 use super::verify::{Verifier, presented};
@@ -129,6 +129,8 @@ enum State {
     Accepting,
     /// The acceptor, waiting for the dialler's queue pair.
     AwaitingPair(Negotiated),
+    /// The dialler, while its queue pair is being created.
+    Preparing(Negotiated, Preparing),
     /// The dialler, waiting for the acceptor's queue pair.
     Paired(Negotiated, Prepared),
     /// Either side, while its queue pair is being connected.
@@ -203,13 +205,14 @@ impl Handshake {
     ) -> Result<Progress, HandshakeError> {
         loop {
             self.send_hello()?;
+            self.poll_offer()?;
             self.poll_queue_pair()?;
             if !self.flush(stream)? {
                 return Ok(Progress::Writable);
             }
             match &mut self.state {
                 State::Agreed(_) => return Ok(Progress::Complete),
-                State::Connecting(..) => return Ok(Progress::Task),
+                State::Preparing(..) | State::Connecting(..) => return Ok(Progress::Task),
                 State::Refusing(why) => {
                     return Err(why.take().unwrap_or(HandshakeError::Protocol("refused")));
                 }
@@ -289,6 +292,17 @@ impl Handshake {
         self.send(&HandshakeMessage::Hello(hello))?;
         self.state = State::AwaitingWelcome { token, purpose };
         Ok(())
+    }
+
+    /// Sends the dialler's queue pair once it has been created, or the reason why there is none.
+    fn poll_offer(&mut self) -> Result<(), HandshakeError> {
+        let State::Preparing(agreement, task) = &self.state else { return Ok(()) };
+        let Some((message, prepared)) = task.poll()? else { return Ok(()) };
+        self.state = match prepared {
+            Some(prepared) => State::Paired(*agreement, prepared),
+            None => State::Agreed(*agreement),
+        };
+        self.send(&message.to_wire())
     }
 
     /// Takes the queue pair once it is connected, and sends the acceptor's answer.
@@ -388,6 +402,7 @@ impl Handshake {
                 | State::Accepting
                 | State::AwaitingPair(_)
                 | State::Paired(..)
+                | State::Preparing(..)
                 | State::Connecting(..)
                 | State::Agreed(_)
                 | State::Refusing(_),
@@ -447,15 +462,12 @@ impl Handshake {
         Ok(())
     }
 
-    /// If both sides have RDMA, sends this node's queue pair or the reason why it has none.
+    /// If both sides have RDMA, starts to create this node's queue pair.
     fn agree_as_dialler(&mut self, agreement: Negotiated) -> Result<(), HandshakeError> {
         self.state = State::Agreed(agreement);
         if agreement.features & FEATURE_RDMA != 0 {
-            let (message, prepared) = self.pairing.offer(self.local, presented(&self.verifier));
-            self.send(&message.to_wire())?;
-            if let Some(prepared) = prepared {
-                self.state = State::Paired(agreement, prepared);
-            }
+            let task = self.pairing.offer(self.local, presented(&self.verifier))?;
+            self.state = State::Preparing(agreement, task);
         }
         Ok(())
     }

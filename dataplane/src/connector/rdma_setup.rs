@@ -4,7 +4,8 @@
 //! The acceptor connects its queue pair before it answers, so nothing that the dialler writes arrives too early. If the
 //! dialler then cannot connect there is no lane, because the acceptor no longer reads the socket.
 //!
-//! Connecting runs in a [`Task`]: on RoCE the kernel waits up to a second for neighbour resolution.
+//! Every step runs in a [`Task`]. Creating a queue pair reads sysfs and pins memory, and on RoCE, connecting waits up to
+//! a second for neighbour resolution.
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -48,6 +49,9 @@ pub(super) struct Connected {
 /// A queue pair that is being connected. An error means that there is no lane.
 pub(super) type Connecting = Task<Result<Connected, RdmaError>>;
 
+/// The dialler's queue pair while it is being created, with the message that announces or declines it.
+pub(super) type Preparing = Task<(PairMessage, Option<Prepared>)>;
+
 impl RdmaSetup {
     pub(super) fn new(rdma: &Arc<Rdma>, wake: &Arc<EventFd>) -> Self {
         Self { rdma: Arc::clone(rdma), wake: Arc::clone(wake) }
@@ -60,14 +64,15 @@ impl RdmaSetup {
 
     /// Creates the dialler's queue pair; `local` is this node's address of the TCP connection. If that fails, the lane
     /// uses TCP and the acceptor sends no answer.
-    pub(super) fn offer(&self, local: IpAddr, peer: Option<Fingerprint>) -> (PairMessage, Option<Prepared>) {
-        match self.rdma.prepare(local, None, peer) {
+    pub(super) fn offer(&self, local: IpAddr, peer: Option<Fingerprint>) -> io::Result<Preparing> {
+        let rdma = Arc::clone(&self.rdma);
+        Task::start(THREAD_NAME, &self.wake, move || match rdma.prepare(local, None, peer) {
             Ok(prepared) => (PairMessage::Pair(*prepared.end()), Some(prepared)),
             Err(error) => {
                 tracing::warn!(%error, "cannot create a queue pair; the lane uses TCP");
                 (PairMessage::None(error.to_string()), None)
             }
-        }
+        })
     }
 
     /// Creates and connects the acceptor's queue pair. If that fails, the lane uses TCP, and the failure is recorded so

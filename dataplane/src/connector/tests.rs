@@ -229,6 +229,7 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
         memory_key: 1,
         slots: 32,
         slot_bytes: 1 << 16,
+        bulk: None,
     })));
     assert!(matches!(
         HandshakeMessage::decode_framed(&client.receive(1)),

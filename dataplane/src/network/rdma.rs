@@ -47,57 +47,71 @@ impl RdmaConfig {
 
 /// One per node.
 #[derive(Debug)]
-pub struct Rdma(Mutex<State>);
+pub struct Rdma {
+    /// Held during calls that block, so workers and the connector never take it.
+    devices: Mutex<Devices>,
+    /// Never held during a system call.
+    status: Mutex<Status>,
+}
 
 #[derive(Debug)]
-struct State {
+struct Status {
+    config: RdmaConfig,
+    /// The last description of a usable port, or the reason why there is none.
+    port: Result<String, RdmaError>,
+    backoff: PeerBackoff,
+}
+
+#[derive(Debug)]
+struct Devices {
     config: RdmaConfig,
     /// The ports that are open.
-    devices: Vec<Arc<Device>>,
+    open: Vec<Arc<Device>>,
     /// NUMA nodes of the workers.
     numa_nodes: Vec<usize>,
     /// The shared receive queue of each peer, while it has lanes.
     receives: HashMap<Fingerprint, Weak<SharedReceives>>,
-    backoff: PeerBackoff,
 }
 
 impl Default for Rdma {
     fn default() -> Self {
         let config = RdmaConfig::disabled(NO_CONFIG);
-        Self(Mutex::new(State {
-            config,
-            devices: Vec::new(),
-            numa_nodes: Vec::new(),
-            receives: HashMap::new(),
-            backoff: PeerBackoff::default(),
-        }))
+        let port = Err(RdmaError::Unavailable(NO_CONFIG.to_owned()));
+        let status = Status { config: config.clone(), port, backoff: PeerBackoff::default() };
+        let devices = Devices { config, open: Vec::new(), numa_nodes: Vec::new(), receives: HashMap::new() };
+        Self { devices: Mutex::new(devices), status: Mutex::new(status) }
     }
 }
 
 impl Rdma {
     /// Sets the workers' NUMA nodes. Devices on these nodes are preferred.
     pub fn set_numa_nodes(&self, nodes: Vec<usize>) {
-        self.state().numa_nodes = nodes;
+        self.devices().numa_nodes = nodes;
     }
 
     /// Applies a new configuration. Existing lanes keep their queue pairs.
     pub fn configure(&self, config: RdmaConfig) {
-        let mut state = self.state();
-        if state.config != config {
-            state.devices.drain(..).for_each(|device| device.retire());
-            state.config = config;
+        if self.status().config == config {
+            return;
         }
+        let mut devices = self.devices();
+        devices.open.drain(..).for_each(|device| device.retire());
+        devices.config = config.clone();
+        let port = devices.describe_port();
+        let mut status = self.status();
+        status.config = config;
+        status.port = port;
     }
 
     /// Whether a lane to or from this peer may try RDMA now.
     #[must_use]
     pub fn offers(&self, peer: &PeerName, now: Instant) -> bool {
-        let mut state = self.state();
-        state.config.refusal.is_none() && state.backoff.allows(peer, now) && state.any_device().is_ok()
+        let status = self.status();
+        status.port.is_ok() && status.backoff.allows(peer, now)
     }
 
     /// Creates a queue pair on the port that best fits the TCP connection, whose local address is `near`; see
-    /// [`Device::prepare`].
+    /// [`Device::prepare`]. The call blocks. Callers take turns, so that many new lanes cannot starve the workers of CPU.
     ///
     /// # Errors
     /// [`RdmaError`].
@@ -107,15 +121,16 @@ impl Rdma {
         theirs: Option<&QueuePairInfo>,
         peer: Option<Fingerprint>,
     ) -> Result<Prepared, RdmaError> {
-        let device = self.state().device_for(Some(near), theirs)?;
-        let receives = peer.and_then(|peer| self.state().receives(peer, &device));
+        let mut devices = self.devices();
+        let device = devices.device_for(Some(near), theirs)?;
+        let receives = peer.and_then(|peer| devices.receives(peer, &device));
         // The context may be dead, so the next lane opens the device again.
         device.prepare(near, theirs, receives).inspect_err(|_| device.retire())
     }
 
     /// Records that a queue pair to this peer failed. Its new lanes use TCP for a while.
     pub fn record_failure(&self, peer: &PeerName, why: &str, now: Instant) {
-        let pause = self.state().backoff.record_failure(peer, now);
+        let pause = self.status().backoff.record_failure(peer, now);
         if let Some(pause) = pause {
             tracing::warn!(%peer, why, pause_s = pause.as_secs(), "RDMA failed; lanes to this peer use TCP until it is retried");
         }
@@ -123,38 +138,50 @@ impl Rdma {
 
     /// Records that an RDMA lane to this peer worked, which resets the backoff.
     pub fn record_success(&self, peer: &PeerName) {
-        self.state().backoff.record_success(peer);
+        self.status().backoff.record_success(peer);
     }
 
     /// Whether a TCP lane to this peer should be replaced by an RDMA lane, because the backoff after a failure has
     /// expired.
     #[must_use]
     pub fn is_retry_due(&self, peer: &PeerName, now: Instant) -> bool {
-        self.state().backoff.is_retry_due(peer, now)
+        self.status().backoff.is_retry_due(peer, now)
     }
 
-    /// The line for the feature report: name, state, and the device or the reason.
+    /// Checks the port, and returns the line for the feature report: name, state, and the device or the reason.
     #[must_use]
     pub fn line(&self) -> String {
-        let mut state = self.state();
-        if let Some(refusal) = state.config.refusal {
+        // The main thread must not wait while queue pairs are created, so it then reports the previous result.
+        if let Ok(mut devices) = self.devices.try_lock() {
+            let port = devices.describe_port();
+            self.status().port = port;
+        }
+        let status = self.status();
+        if let Some(refusal) = status.config.refusal {
             return format!("rdma\toff\t{refusal}\n");
         }
-        match state.any_device() {
-            Ok(device) => {
-                let port = device.port();
-                format!("rdma\ton\t{} port {}, packets of {} bytes\n", port.device, port.port, device.mtu())
-            }
+        match &status.port {
+            Ok(port) => format!("rdma\ton\t{port}\n"),
             Err(error) => format!("rdma\tunavailable\t{error}\n"),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn devices(&self) -> MutexGuard<'_, Devices> {
+        self.devices.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl Devices {
+    fn describe_port(&mut self) -> Result<String, RdmaError> {
+        let device = self.any_device()?;
+        let port = device.port();
+        Ok(format!("{} port {}, packets of {} bytes", port.device, port.port, device.mtu()))
+    }
+
     fn receives(&mut self, peer: Fingerprint, device: &Arc<Device>) -> Option<Arc<SharedReceives>> {
         self.receives.retain(|_, shared| shared.strong_count() > 0);
         let known = self.receives.get(&peer).and_then(Weak::upgrade);
@@ -169,7 +196,7 @@ impl State {
     /// Returns a port that is open and usable, or opens the best one.
     fn any_device(&mut self) -> Result<Arc<Device>, RdmaError> {
         self.close_unusable();
-        match self.devices.first() {
+        match self.open.first() {
             Some(device) => Ok(Arc::clone(device)),
             None => self.device_for(None, None),
         }
@@ -188,16 +215,16 @@ impl State {
         let RdmaConfig { device, port, path, .. } = &self.config;
         let facts =
             PortRequest { device, port: *port, memory_nodes: &self.numa_nodes, local, theirs }.choose()?;
-        if let Some(open) = self.devices.iter().find(|device| device.is(&facts)) {
+        if let Some(open) = self.open.iter().find(|device| device.is(&facts)) {
             return Ok(Arc::clone(open));
         }
         let device = Device::open_port(facts, *path)?;
-        self.devices.push(Arc::clone(&device));
+        self.open.push(Arc::clone(&device));
         Ok(device)
     }
 
     fn close_unusable(&mut self) {
-        self.devices.extract_if(.., |device| !device.is_usable()).for_each(|device| device.retire());
+        self.open.extract_if(.., |device| !device.is_usable()).for_each(|device| device.retire());
     }
 }
 
@@ -272,6 +299,17 @@ mod tests {
         backoff.record_success(&peer);
         assert!(backoff.allows(&peer, now));
         assert_eq!(backoff.record_failure(&peer, now), Some(DELAYS.min));
+    }
+
+    #[test]
+    fn event_loops_do_not_wait_while_a_queue_pair_is_created() {
+        let rdma = Rdma::default();
+        let peer = PeerName::from("b");
+        let _creating = rdma.devices();
+        rdma.configure(RdmaConfig::disabled(NO_CONFIG));
+        rdma.record_failure(&peer, "no answer", Instant::now());
+        assert!(!rdma.offers(&peer, Instant::now()));
+        assert!(rdma.line().starts_with("rdma\toff"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! sides of a lane need not use the same one. A build without the feature `aws-lc` has only ring.
 #[cfg(feature = "aws-lc")]
 use aws_lc_rs::aead as aws_lc;
+use dwcp_sys::payload_counters::copy_payload;
 use ring::aead as ring;
 
 use super::{HEADER_LENGTH, RecordError, Suite};
@@ -30,6 +31,12 @@ impl Library {
         }
         Self::Ring
     }
+}
+
+/// Whether the cipher on this CPU copies each record, because it works only in place.
+#[must_use]
+pub fn cipher_copies() -> bool {
+    Library::fastest() == Library::Ring
 }
 
 /// The key of one direction.
@@ -84,7 +91,7 @@ impl Key {
         match self {
             Self::Ring(key) => {
                 let (inner, tag) = body.split_at_mut(plain.len() + 1);
-                inner[..plain.len()].copy_from_slice(plain);
+                copy_payload(&mut inner[..plain.len()], plain);
                 inner[plain.len()] = content_type;
                 let (nonce, header) = (ring::Nonce::assume_unique_for_key(nonce), ring::Aad::from(header));
                 let computed = key.seal_in_place_separate_tag(nonce, header, inner);
@@ -113,7 +120,7 @@ impl Key {
         match self {
             Self::Ring(key) => {
                 let (nonce, header) = (ring::Nonce::assume_unique_for_key(nonce), ring::Aad::from(header));
-                inner.copy_from_slice(key.open_in_place(nonce, header, body).or(Err(RecordError::Forged))?);
+                copy_payload(inner, key.open_in_place(nonce, header, body).or(Err(RecordError::Forged))?);
                 Ok(())
             }
             #[cfg(feature = "aws-lc")]

@@ -12,6 +12,7 @@ mod secrets;
 
 use std::sync::LazyLock;
 
+pub use cipher::cipher_copies;
 pub use open::{Opened, Opener};
 pub use seal::{Sealer, sealed_length};
 pub use secrets::{DirectionSecrets, LaneSecrets, Suite};

@@ -16,6 +16,7 @@ use super::dispatch::Parts;
 use super::io_threads::Outcome;
 use super::ipc::NextCommand;
 use super::path_reports::PathReports;
+use super::spares;
 use super::user_data::Token;
 use crate::baselines::PruneRequest;
 use crate::connector::{PeerName, Purpose};
@@ -27,6 +28,8 @@ pub(super) struct Worker {
     cx: Context,
     parts: Parts,
     inbox: Receiver<Inbox>,
+    /// The number of the engine's send buffers.
+    send_buffers: usize,
     completions: Vec<Completion>,
     /// Holds the command that is being handled.
     command_buffer: Vec<u8>,
@@ -41,13 +44,14 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(cx: Context, parts: Parts, inbox: Receiver<Inbox>) -> Self {
+    pub(super) fn new(cx: Context, parts: Parts, inbox: Receiver<Inbox>, send_buffers: usize) -> Self {
         Self {
             next_housekeeping: cx.now,
             path_reports: (cx.worker == 0).then(|| PathReports::new(cx.now)),
             cx,
             parts,
             inbox,
+            send_buffers,
             completions: Vec::with_capacity(256),
             command_buffer: vec![0; RECORD_BYTES_MAX],
             config_generation: 0,
@@ -78,6 +82,7 @@ impl Worker {
         if self.cx.now >= self.next_housekeeping {
             self.housekeeping();
         }
+        self.balance_spares();
         let (cx, parts) = (&mut self.cx, &mut self.parts);
         if cx.now >= parts.lanes.next_pacing() {
             parts.lanes.pace(cx, parts.codec.policy_mut());
@@ -91,6 +96,13 @@ impl Worker {
         cx.stats.add(Counter::LoopIterations, 1);
         let wait = self.wait_time(has_more);
         self.poll(wait);
+    }
+
+    fn balance_spares(&mut self) {
+        let wanted =
+            spares::limit(self.cx.proactor.spare_demand(), self.send_buffers, self.parts.lanes.count());
+        // Stalled reads keep their buffers, so the other jobs need all the rest.
+        spares::balance(&mut self.cx, if self.has_stalls { 0 } else { wanted });
     }
 
     fn wait_time(&mut self, has_outputs: bool) -> Wait {
@@ -344,7 +356,7 @@ fn update_gauges(cx: &mut Context) {
     stats.set(Counter::JobsActive, engine.jobs() as u64);
     stats.set(Counter::JobsOfPeers, engine.jobs_of_peers() as u64);
     // The staging buffer is free between events.
-    stats.set(Counter::BuffersFree, (send + receive + 1) as u64);
+    stats.set(Counter::BuffersFree, (send + receive + proactor.free_spares() + 1) as u64);
     let errors = engine.error_counters();
     stats.set(Counter::ChunksResent, errors.tasks_resent);
     stats.set(Counter::BytesResent, errors.bytes_resent);

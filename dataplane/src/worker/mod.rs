@@ -23,6 +23,7 @@ mod job_table;
 mod lane_io;
 mod latency_trace;
 mod path_reports;
+mod spares;
 mod user_data;
 
 use std::sync::Arc;
@@ -157,6 +158,7 @@ fn build(
         large_bytes: config.layout.large().bytes,
         small_count: config.layout.small().count,
         small_bytes: config.layout.small().bytes,
+        bulk_start: buffer_layout::BULK_START,
         ..config.proactor
     })?;
     let large: Vec<BufferId> = proactor.large().collect();
@@ -202,7 +204,7 @@ fn build(
         codec: Codec::new(&RuntimeConfig::default().transport, config.workers, receive.len()),
         jobs: JobTable::default(),
     };
-    Ok((Worker::new(cx, parts, inbox), up))
+    Ok((Worker::new(cx, parts, inbox, send.len()), up))
 }
 
 /// The warning for a share of `dataplane.buffer_memory` that is more than a worker can use.
@@ -235,7 +237,7 @@ mod tests {
     fn buffer_memory_above_the_limit_is_reported_with_the_limit() {
         assert_eq!(buffer_limit_warning(516 << 20, 2), None);
         let text = buffer_limit_warning(1 << 30, 2).unwrap();
-        assert!(text.contains("516 MiB per worker") && text.contains("only 1032 MiB"), "{text}");
+        assert!(text.contains("520 MiB per worker") && text.contains("only 1040 MiB"), "{text}");
     }
 
     #[test]

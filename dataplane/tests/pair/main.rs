@@ -2,6 +2,7 @@
 mod address_change;
 mod commands;
 mod compression;
+mod copies;
 mod data;
 mod delta_methods;
 mod deltas;

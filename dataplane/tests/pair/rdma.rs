@@ -11,6 +11,7 @@ use dwcp_abi::wire::JobShare;
 use dwcp_testkit::address;
 use tempfile::TempDir;
 
+use crate::copies::assert_copied_at_most;
 use crate::data::{assert_no_corrupt_file, assert_same, bytes, tree};
 use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair_over, whole};
 use crate::swarms::member::{Declaration, SOURCE, members, receiver};
@@ -135,6 +136,8 @@ fn send_tree(shape: Shape) {
     fixture.sender.until("all bytes went over RDMA", |node| node.counter(Counter::RdmaBytesSent) > all);
     assert_eq!(fixture.sender.counter(Counter::RdmaBytesSent), fixture.sender.counter(Counter::BytesSent));
     assert!(fixture.sender.counter(Counter::RdmaLanes) > 0);
+    // Only the pack with the small files, and chunks of a few bytes, may be copied.
+    assert_copied_at_most(&mut fixture.receiver, shape, 32 << 10);
     let features = whole(|| fixture.sender.control().link.node.features());
     let line = features.lines().find(|line| line.name == "rdma").unwrap();
     assert_eq!(line.state, "on");

@@ -314,6 +314,7 @@ mod tests {
         memory_key: 1,
         slots: 16,
         slot_bytes: 4096,
+        bulk: None,
     };
 
     fn framed(message: &HandshakeMessage<'_>) -> Vec<u8> {

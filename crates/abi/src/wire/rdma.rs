@@ -7,8 +7,14 @@
 //! bit 31    30 … 24      23 … 0
 //!     0  │   slot    │   bytes     │  Data: this many bytes are in this slot
 //!     1  │  total slots consumed   │  Returned: a running total, modulo 2^31, sent with an empty write
+//!     0  │     0     │  2^23 + n   │  Bulk: 0 request, 1 granted, 2 denied, 3 follows; sent with an empty write
 //! ```
-use crate::codec::{CodecError, records};
+//!
+//! The peer can change a slot at any time, so the receiver must copy the bytes out. If both sides name a *bulk pair*,
+//! large frames avoid that copy. The sender requests a buffer. The receiver either posts one on the bulk pair and grants
+//! it, or denies the request, and then the frame goes through the slots. For each grant, the sender marks a position in
+//! the stream with "follows", and sends one *bulk message* with the SEND operation. An empty message returns a grant.
+use crate::codec::{CodecError, Encoded, Reader, Writer, records};
 
 records! {
     /// One side's queue pair parameters. Each side sends them once inside TLS, if both advertised
@@ -33,6 +39,14 @@ records! {
         pub slots: u16,
         /// Size of each in bytes.
         pub slot_bytes: u32,
+        /// The queue pair for bulk messages. Versions up to 0.4.0 omit and ignore it.
+        pub bulk: Option<BulkPair>,
+    }
+
+    /// A second queue pair with the same port and initial packet sequence number.
+    pub struct BulkPair {
+        /// Its number, 24 bits.
+        pub queue_pair: u32,
     }
 
     /// Declines RDMA, so that the lane stays on TCP.
@@ -42,6 +56,20 @@ records! {
     }
 }
 
+impl Encoded<'_> for Option<BulkPair> {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+        (reader.remaining() > 0).then(|| BulkPair::read(reader)).transpose()
+    }
+
+    fn write(&self, writer: &mut Writer<'_>) -> Result<(), CodecError> {
+        self.map_or(Ok(()), |pair| pair.write(writer))
+    }
+}
+
+/// Largest bulk message in bytes. It holds an encrypted chunk.
+pub const BULK_BYTES_MAX: u32 = 516 << 10;
+/// Limit on a sender's unanswered requests and unused answers, and on a receiver's granted buffers.
+pub const BULK_WINDOW_MAX: usize = 16;
 /// Maximum slots per side, since a slot number has seven bits.
 pub const SLOTS_MAX: u16 = 128;
 /// Minimum slots: one is filled while another is consumed.
@@ -57,6 +85,10 @@ pub const MTUS: [u16; 5] = [256, 512, 1024, 2048, 4096];
 
 const NUMBER_24_MAX: u32 = (1 << 24) - 1;
 const RETURNED: u32 = 1 << 31;
+const BULK_REQUEST: u32 = 1 << 23;
+const BULK_GRANTED: u32 = BULK_REQUEST + 1;
+const BULK_DENIED: u32 = BULK_REQUEST + 2;
+const BULK_FOLLOWS: u32 = BULK_REQUEST + 3;
 
 impl QueuePairInfo {
     /// Validates the parameters.
@@ -65,6 +97,9 @@ impl QueuePairInfo {
     /// A [`CodecError`] that names the first invalid field.
     pub fn check(&self) -> Result<(), CodecError> {
         within("queue pair", self.queue_pair.into(), 1, NUMBER_24_MAX.into())?;
+        if let Some(bulk) = self.bulk {
+            within("bulk queue pair", bulk.queue_pair.into(), 1, NUMBER_24_MAX.into())?;
+        }
         within("packet sequence", self.packet_sequence.into(), 0, NUMBER_24_MAX.into())?;
         if !MTUS.contains(&self.mtu) {
             return Err(CodecError::Unknown { field: "mtu", value: self.mtu.into() });
@@ -96,7 +131,7 @@ pub enum Immediate {
     Data {
         /// The slot number, below 128.
         slot: u16,
-        /// The byte count, below 2^24.
+        /// The byte count, at most [`SLOT_BYTES_MAX`].
         length: u32,
     },
     /// Slots are free again.
@@ -104,6 +139,14 @@ pub enum Immediate {
         /// The total number of consumed slots, modulo 2^31.
         total: u32,
     },
+    /// The sender wants a buffer for one bulk message.
+    BulkRequest,
+    /// The receiver has posted a buffer.
+    BulkGranted,
+    /// The receiver has no buffer.
+    BulkDenied,
+    /// The stream continues with the next bulk message.
+    BulkFollows,
 }
 
 impl Immediate {
@@ -113,23 +156,30 @@ impl Immediate {
         match self {
             Self::Data { slot, length } => (slot as u32 & 0x7f) << 24 | length & NUMBER_24_MAX,
             Self::Returned { total } => RETURNED | total,
+            Self::BulkRequest => BULK_REQUEST,
+            Self::BulkGranted => BULK_GRANTED,
+            Self::BulkDenied => BULK_DENIED,
+            Self::BulkFollows => BULK_FOLLOWS,
         }
     }
 
     /// Decodes a value.
     #[must_use]
     pub const fn from_bits(bits: u32) -> Self {
-        if bits & RETURNED != 0 {
-            return Self::Returned { total: bits & !RETURNED };
+        match bits {
+            RETURNED.. => Self::Returned { total: bits & !RETURNED },
+            BULK_REQUEST => Self::BulkRequest,
+            BULK_GRANTED => Self::BulkGranted,
+            BULK_DENIED => Self::BulkDenied,
+            BULK_FOLLOWS => Self::BulkFollows,
+            _ => Self::Data { slot: (bits >> 24) as u16, length: bits & NUMBER_24_MAX },
         }
-        Self::Data { slot: (bits >> 24) as u16, length: bits & NUMBER_24_MAX }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::Encoded;
 
     const END: QueuePairInfo = QueuePairInfo {
         queue_pair: 17,
@@ -141,6 +191,7 @@ mod tests {
         memory_key: 0xdead_beef,
         slots: 32,
         slot_bytes: 65536,
+        bulk: None,
     };
 
     #[test]
@@ -156,6 +207,10 @@ mod tests {
         .concat();
         assert_eq!(bytes[..length], golden);
         assert_eq!(QueuePairInfo::decode(&golden), Ok(END));
+        let with_bulk = QueuePairInfo { bulk: Some(BulkPair { queue_pair: 18 }), ..END };
+        let length = with_bulk.encode(&mut bytes).unwrap();
+        assert_eq!(bytes[..length], [&golden[..], &[18, 0, 0, 0]].concat());
+        assert_eq!(QueuePairInfo::decode(&bytes[..length]), Ok(with_bulk));
     }
 
     #[test]
@@ -191,5 +246,8 @@ mod tests {
         }
         assert_eq!(Immediate::Data { slot: 1, length: 2 }.to_bits(), 0x0100_0002);
         assert_eq!(Immediate::Returned { total: 3 }.to_bits(), 0x8000_0003);
+        let bulk =
+            [Immediate::BulkRequest, Immediate::BulkGranted, Immediate::BulkDenied, Immediate::BulkFollows];
+        assert_eq!(bulk.map(Immediate::to_bits), [0x0080_0000, 0x0080_0001, 0x0080_0002, 0x0080_0003]);
     }
 }

@@ -15,11 +15,23 @@ pub(super) struct BufferPool {
     free: Vec<BufferId>,
     /// Only peers that hold a buffer are listed, so the list never outgrows its initial capacity.
     held: Vec<(PeerId, usize)>,
+    /// Buffers that are lent to the driver, which has not collected them yet.
+    set_aside: Vec<BufferId>,
+    /// The number of lent buffers, including those that are set aside.
+    lent: usize,
+    /// The number that the driver wants.
+    lent_max: usize,
 }
 
 impl BufferPool {
     pub(super) fn new(buffers: &[BufferId]) -> Self {
-        Self { free: buffers.to_vec(), held: Vec::with_capacity(buffers.len()) }
+        Self {
+            free: buffers.to_vec(),
+            held: Vec::with_capacity(buffers.len()),
+            set_aside: Vec::with_capacity(buffers.len()),
+            lent: 0,
+            lent_max: 0,
+        }
     }
 
     pub(super) fn free(&self) -> usize {
@@ -53,10 +65,36 @@ impl BufferPool {
 
     pub(super) fn release(&mut self, peer: PeerId, buffer: BufferId) {
         self.free.push(buffer);
+        // Busy lanes would take the buffer again before the driver could borrow it.
+        self.set_one_aside();
         self.held.retain_mut(|(holder, count)| {
             *count -= usize::from(*holder == peer);
             *count > 0
         });
+    }
+
+    pub(super) fn lent(&self) -> usize {
+        self.lent
+    }
+
+    pub(super) fn lend(&mut self, lent_max: usize) -> Option<BufferId> {
+        self.lent_max = lent_max;
+        self.set_one_aside();
+        self.set_aside.pop()
+    }
+
+    pub(super) fn take_back(&mut self, buffer: BufferId) {
+        self.lent -= 1;
+        self.free.push(buffer);
+    }
+
+    fn set_one_aside(&mut self) {
+        if self.lent < self.lent_max
+            && let Some(buffer) = self.free.pop()
+        {
+            self.lent += 1;
+            self.set_aside.push(buffer);
+        }
     }
 
     /// Takes a buffer that counts against no peer.

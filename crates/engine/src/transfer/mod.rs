@@ -279,6 +279,17 @@ impl Engine {
         self.cx.exchange_buffer(lane, filled)
     }
 
+    /// Lends the driver a send buffer, up to a total of `lent_max`. If none is free, the next ones that become free are
+    /// reserved for later calls.
+    pub fn lend_buffer(&mut self, lent_max: usize) -> Option<BufferId> {
+        self.send.lend_buffer(lent_max)
+    }
+
+    /// Takes back a buffer from [`Self::lend_buffer`]. This may produce outputs.
+    pub fn return_buffer(&mut self, buffer: BufferId) {
+        self.send.return_buffer(&mut self.cx, buffer);
+    }
+
     /// The number of active jobs whose home is this worker.
     #[must_use]
     pub fn jobs(&self) -> usize {

@@ -12,6 +12,7 @@ mod mapping;
 mod memory;
 mod shared;
 
+use std::ops::Range;
 use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -218,11 +219,37 @@ impl Pool {
         unsafe { std::slice::from_raw_parts_mut(start, span.length as usize) }
     }
 
-    /// The offset of a span in the mapping. Panics if the span exceeds its buffer.
-    pub(crate) fn offset_bytes(&self, span: Span) -> usize {
-        let offset = self.start_of(span).addr().wrapping_sub(self.mapping().start().addr());
-        assert!(offset <= self.mapping().length(), "{span:?} has the memory of another pool");
-        offset
+    /// Copies between buffers for an operation of this thread, which holds `to` as in [`Self::held_bytes_mut`].
+    pub(crate) fn copy_to_held(&mut self, from: Span, to: Span) {
+        self.end_write(to);
+        let (source, target) = self.pair(from, to);
+        target.copy_from_slice(source);
+        self.begin_write(to);
+    }
+
+    /// Exchanges the memory of two large buffers without a copy. Panics if either is in use.
+    pub(crate) fn swap(&mut self, first: BufferId, second: BufferId) {
+        for buffer in [first, second] {
+            self.assert_idle(Span { buffer, start: 0, length: 0 });
+        }
+        self.large_memory.swap(first.0 as usize, second.0 as usize);
+    }
+
+    /// Whether the buffer is large, and one operation is its only reader.
+    pub(crate) fn has_sole_reader(&self, span: Span) -> bool {
+        let threads = self.readers.get(span.buffer.0 as usize);
+        self.usage_of(span).readers == 1 && threads.is_some_and(|threads| !is_cloned(threads))
+    }
+
+    /// The addresses that an RDMA device registers to access a buffer: those of all large buffers, or of one small one.
+    /// They do not cover memory that came from another pool.
+    pub(crate) fn region_of(&self, buffer: BufferId) -> Range<usize> {
+        let base = self.mapping().start() as usize;
+        if self.is_large(buffer) {
+            return base..base + self.large_bytes();
+        }
+        let start = self.address_of(buffer) as usize;
+        start..start + stride_bytes(self.small)
     }
 
     /// The address of a span, for the kernel. Panics if the span exceeds its buffer.

@@ -105,6 +105,11 @@ impl Handles {
         (slot.generation == handle.generation() && !entry.removed).then(|| handle.slot())
     }
 
+    /// The handle of an occupied slot.
+    pub(super) fn handle_of(&self, slot: u16) -> Handle {
+        Handle::new(slot, self.slots[usize::from(slot)].generation)
+    }
+
     /// All valid handles.
     pub(super) fn all(&self) -> Vec<Handle> {
         let of_slot = |(index, slot): (usize, &Slot)| {

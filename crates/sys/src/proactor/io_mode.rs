@@ -2,19 +2,18 @@
 //! zero-copy is also evaluated per connection at run time. Only io_uring has more than one mode.
 //!
 //! Zero-copy helps only if packets leave the host, because the kernel copies on local links anyway. The kernel holds
-//! the buffer until the peer acknowledges the data, so zero-copy suits only paths with a short RTT.
+//! the buffer until the peer acknowledges the data, so each such send needs a [spare buffer](super::spares).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
 
 /// How data is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SendMode {
     /// Copied into the socket (SEND).
     Copy,
-    /// Zero-copy (SEND_ZC) for large spans, on each connection for as long as the kernel avoids the copy and returns
-    /// buffers quickly.
+    /// Zero-copy (SEND_ZC) for large spans, on each connection for as long as the kernel reports that it avoids
+    /// the copy, and a spare buffer is free.
     Measured,
     /// Always zero-copy, unless the limit of locked memory is reached. For tests and benchmarks.
     ZeroCopy,
@@ -98,32 +97,19 @@ const LOW_WATER: u8 = 4;
 pub(super) struct ZeroCopy {
     /// The number of large spans to send by copying before zero-copy is retried; 0 while zero-copy is in use.
     rest: u16,
+    /// The kernel's last report was that it had avoided the copy.
+    pub(super) is_effective: bool,
 }
 
 impl ZeroCopy {
-    /// Whether to send the next large span with zero-copy. `round_trip` is called only if needed.
-    pub(super) fn is_due(&mut self, round_trip: impl FnOnce() -> Option<Duration>) -> bool {
-        if self.rest > 0 {
-            self.rest -= 1;
-            return false;
-        }
-        // The kernel holds the buffer for at least one RTT.
-        let is_near = round_trip().is_some_and(|time| time <= HELD_MAX);
-        if !is_near {
-            self.rest = PAUSE;
-        }
-        is_near
+    /// Whether to send the next large span with zero-copy.
+    pub(super) fn is_due(&mut self) -> bool {
+        let is_due = self.rest == 0;
+        self.rest = self.rest.saturating_sub(1);
+        is_due
     }
 
-    /// Records the outcome of a zero-copy send: whether the kernel copied anyway, and how long it held the buffer after
-    /// the bytes were queued.
-    pub(super) fn done(&mut self, copied: bool, held: Duration) {
-        if copied || held > HELD_MAX {
-            self.rest = PAUSE;
-        }
-    }
-
-    /// Pauses zero-copy after a send ran out of memory.
+    /// Pauses zero-copy, because the kernel refused it or copied anyway.
     pub(super) fn pause(&mut self) {
         self.rest = PAUSE;
     }
@@ -134,9 +120,6 @@ impl ZeroCopy {
 pub(super) const LARGE_BYTES: u32 = 32 << 10;
 /// The low-water mark for large receives.
 pub(super) const LOW_WATER_BYTES: u32 = 256 << 10;
-/// The longest time for which a zero-copy send may hold a buffer. A worker has only about a dozen send buffers, so
-/// waiting longer for one costs more than the copy, which takes about 0.1 ms for 512 KiB.
-const HELD_MAX: Duration = Duration::from_millis(1);
 /// The number of chunks to send by copying before zero-copy is retried. They total 512 MiB.
 const PAUSE: u16 = 1024;
 
@@ -157,21 +140,11 @@ mod tests {
     }
 
     #[test]
-    fn zero_copy_pauses_when_ineffective_and_is_retried() {
-        let (near, far) = (Some(Duration::from_micros(90)), Some(Duration::from_millis(20)));
+    fn zero_copy_is_retried_after_a_pause() {
         let mut connection = ZeroCopy::default();
-        for _ in 0..10 {
-            assert!(connection.is_due(|| near));
-            connection.done(false, Duration::from_micros(200));
-        }
-        for failure in [(true, Duration::ZERO), (false, Duration::from_millis(2))] {
-            connection.done(failure.0, failure.1);
-            let copied = (0..PAUSE).filter(|_| !connection.is_due(|| panic!("not asked for"))).count();
-            assert_eq!(copied, usize::from(PAUSE));
-            assert!(connection.is_due(|| near));
-        }
-        let mut long = ZeroCopy::default();
-        assert!(!long.is_due(|| far) && !long.is_due(|| near), "one round trip is known: no need to try");
-        assert!(!ZeroCopy::default().is_due(|| None));
+        assert!(connection.is_due());
+        connection.pause();
+        assert!((0..PAUSE).all(|_| !connection.is_due()));
+        assert!(connection.is_due());
     }
 }

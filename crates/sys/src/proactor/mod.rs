@@ -18,6 +18,7 @@ mod page_cache;
 mod poll;
 mod rdma_pacer;
 mod rdma_stream;
+mod spares;
 mod uring;
 mod wake_state;
 mod waker;
@@ -34,6 +35,8 @@ pub use self::io_mode::{IoModes, ReceiveMode, SendMode};
 pub use self::options::{BackendChoice, OpenError, Options};
 pub use self::page_cache::read_cached;
 pub use self::poll::{AddError, Completion, Counters, TurnError, Wait};
+pub use self::rdma_stream::Delivery;
+pub use self::spares::SpareDemand;
 pub use self::waker::Waker;
 pub use crate::buffers::{BufferId, LentBytes, Preference, SharedBytes, Span};
 
@@ -63,7 +66,6 @@ pub enum Backend {
 /// ```
 pub struct Proactor {
     driver: Driver,
-    /// Declared before the operation table, so that the streams are dropped before the buffers that they use.
     pairs: Pairs,
     table: OpTable,
     features: Features,
@@ -94,7 +96,7 @@ impl Proactor {
         let mut table = OpTable::new(pool, options);
         let first = table.listen(fd, Ring::Wakes);
         assert!(first.is_ok(), "an empty table has room for the waker");
-        Ok(Proactor { driver, pairs: Pairs::default(), table, features, waker })
+        Ok(Proactor { driver, pairs: Pairs::new(&waker, options.bulk_start), table, features, waker })
     }
 
     /// The kernel features that are in use or unavailable.
@@ -134,7 +136,7 @@ impl Proactor {
     /// the handle use the queue pair. The TCP connection must carry no more data, and closing it ends the stream.
     ///
     /// # Errors
-    /// As for `add`, or the buffers cannot be registered with the device (see RLIMIT_MEMLOCK).
+    /// As for `add`.
     pub fn add_pair(&mut self, fd: OwnedFd, pair: QueuePair) -> Result<Handle, AddError> {
         let (handle, slot) = self.table.handles.insert(fd).map_err(|_closed| AddError::Full)?;
         if let Err(errno) = self.pairs.add(slot, pair, &mut self.table) {
@@ -244,6 +246,57 @@ impl Proactor {
     /// Panics while an operation writes the buffer; several sends may share one buffer.
     pub fn send_all(&mut self, handle: Handle, span: Span, token: u64) {
         self.table.begin(Kind::SendAll, handle, 0, span, token);
+    }
+
+    /// Like [`Self::send_all`], but the whole large buffer has unspecified contents afterwards. With a spare buffer,
+    /// such a send needs no copy.
+    pub fn send_discarding(&mut self, handle: Handle, span: Span, token: u64) {
+        self.table.begin_discarding(Kind::SendAll, handle, span, token);
+    }
+
+    /// Like [`Self::recv_all`], but the rest of a large buffer has unspecified contents afterwards. The remainder of an
+    /// RDMA bulk message then needs no copy if it has the span's offset and length.
+    pub fn recv_all_discarding(&mut self, handle: Handle, span: Span, token: u64) {
+        self.table.begin_discarding(Kind::RecvAll, handle, span, token);
+    }
+
+    /// Like [`Self::recv`], but an RDMA bulk message is not copied into the span; see [`Delivery::Borrowed`].
+    pub fn recv_or_borrow(&mut self, handle: Handle, span: Span, token: u64) {
+        self.table.begin_discarding(Kind::Recv, handle, span, token);
+    }
+
+    /// How the last completed receive got its bytes.
+    pub fn delivery(&self, handle: Handle) -> Delivery {
+        self.table
+            .handles
+            .slot_of(handle)
+            .and_then(|slot| self.pairs.delivery(slot))
+            .unwrap_or(Delivery::Direct)
+    }
+
+    /// What spare buffers would be used for.
+    pub fn spare_demand(&self) -> SpareDemand {
+        match &self.driver {
+            _ if !self.pairs.is_empty() => SpareDemand::Rdma,
+            Driver::Uring(uring) => uring.spare_demand(),
+            Driver::Epoll(_) => SpareDemand::None,
+        }
+    }
+
+    /// Takes a large buffer as a spare. The caller must not use it until [`Self::reclaim_spare`] returns it.
+    pub fn add_spare(&mut self, buffer: BufferId) {
+        assert!(self.table.pool.is_large(buffer), "{buffer:?} is too small for a spare");
+        self.table.spares.add(buffer);
+    }
+
+    /// Limits the number of spares, and returns a free one if there are more.
+    pub fn reclaim_spare(&mut self, limit: usize) -> Option<BufferId> {
+        self.table.spares.remove_above(limit)
+    }
+
+    /// The number of spares that are not in use.
+    pub fn free_spares(&self) -> usize {
+        self.table.spares.free()
     }
 
     /// Reads the whole span from a file at `offset`; less only at its end. Not ordered with other operations.

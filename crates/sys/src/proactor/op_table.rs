@@ -11,7 +11,8 @@ use nix::errno::Errno;
 use crate::buffers::{Pool, Span};
 
 use super::handles::{Handle, Handles};
-use super::operations::{Access, Direction, Key, Kind, Operation, Operations, Stage};
+use super::operations::{Access, Contents, Direction, Key, Kind, Operation, Operations, Stage};
+use super::spares::Spares;
 use super::{Completion, Counters, Options};
 
 /// Work for the backend, in order.
@@ -59,6 +60,7 @@ pub(super) enum PairEvent {
 
 pub(super) struct OpTable {
     pub(super) pool: Pool,
+    pub(super) spares: Spares,
     pub(super) operations: Operations,
     pub(super) handles: Handles,
     pub(super) counters: Counters,
@@ -80,6 +82,7 @@ impl OpTable {
         let request_count = 2 * (operation_count as usize + DOORBELL_COUNT_MAX);
         OpTable {
             pool,
+            spares: Spares::with_capacity(options.large_count as usize),
             operations: Operations::new(operation_count),
             handles: Handles::new(handle_count),
             counters: Counters::default(),
@@ -122,6 +125,8 @@ impl OpTable {
             offset,
             token,
             lent: None,
+            contents: Contents::Preserved,
+            spare: None,
             must_copy: false,
             previous: None,
             next: None,
@@ -131,6 +136,20 @@ impl OpTable {
         // An RDMA stream pipelines its sends instead of waiting for earlier ones to be acknowledged.
         if first || kind == Kind::SendAll && self.handles.entry(slot).paired {
             self.start(key);
+        }
+    }
+
+    /// Adds a stream operation with [`Contents::Discarded`].
+    pub(super) fn begin_discarding(&mut self, kind: Kind, handle: Handle, span: Span, token: u64) {
+        let before = self.operations.in_flight();
+        self.begin(kind, handle, 0, span, token);
+        // If the operation was accepted, it is the last one in its queue.
+        if self.operations.in_flight() > before
+            && let Some(slot) = self.handles.slot_of(handle)
+            && let Some(direction) = kind.direction()
+            && let Some(index) = self.handles.entry(slot).queue(direction).tail
+        {
+            self.operations.neighbour(index).contents = Contents::Discarded;
         }
     }
 
@@ -275,6 +294,33 @@ impl OpTable {
         }
     }
 
+    /// Reserves a spare for [`Self::detach`], and returns whether the send has one.
+    pub(super) fn reserve_spare(&mut self, key: Key) -> bool {
+        let Some(operation) = self.operations.at(key) else { return false };
+        if operation.spare.is_none() && operation.contents == Contents::Discarded {
+            operation.spare = self.spares.take();
+        }
+        operation.spare.is_some()
+    }
+
+    /// Completes a send whose memory the network still reads, by swapping that memory with its spare's. Returns the
+    /// span for [`Self::release_detached`], or `None` if the send must wait for the network.
+    pub(super) fn detach(&mut self, key: Key) -> Option<Span> {
+        let operation = self.operations.at(key)?;
+        let span = operation.span;
+        let spare = operation.spare.take_if(|_| self.pool.has_sole_reader(span))?;
+        self.finish(key, Ok(span.length));
+        self.pool.swap(span.buffer, spare);
+        let detached = Span { buffer: spare, ..span };
+        self.pool.begin_read(detached);
+        Some(detached)
+    }
+
+    pub(super) fn release_detached(&mut self, span: Span) {
+        self.pool.end_read(span);
+        self.spares.release(span.buffer);
+    }
+
     /// Completes an operation and releases its buffer.
     pub(super) fn finish(&mut self, key: Key, result: Result<u32, Errno>) {
         let Some(operation) = self.operations.remove(key) else { return };
@@ -282,6 +328,9 @@ impl OpTable {
             Access::Reads => self.pool.end_read(operation.span),
             Access::Writes => self.pool.end_write(operation.span),
             Access::Nothing => {}
+        }
+        if let Some(spare) = operation.spare {
+            self.spares.release(spare);
         }
         self.complete(operation.token, result);
         if let Some(direction) = operation.kind.direction() {

@@ -2,11 +2,9 @@
 //!
 //! A key includes the generation of its slot, so a late completion cannot match a newer operation.
 
-use std::time::Instant;
-
 use nix::errno::Errno;
 
-use crate::buffers::Span;
+use crate::buffers::{BufferId, Span};
 
 /// What an operation does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +23,14 @@ pub(super) enum Access {
     Reads,
     Writes,
     Nothing,
+}
+
+/// Whether the caller needs the present contents of a buffer after the operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Contents {
+    Preserved,
+    /// The buffer may get the memory of a spare.
+    Discarded,
 }
 
 /// Stream operations in the same direction run sequentially. Positional operations run concurrently.
@@ -75,10 +81,12 @@ pub(super) struct Operation {
     pub(super) done: u32,
     pub(super) offset: u64,
     pub(super) token: u64,
-    /// For a zero-copy send whose bytes are queued in the socket: its result and the time of that result. The kernel
-    /// still owns the buffer.
-    pub(super) lent: Option<(Result<u32, Errno>, Instant)>,
-    /// Whether this send has run out of memory, and continues without zero-copy.
+    /// For a zero-copy send whose bytes are queued in the socket: its result. The kernel still owns the buffer.
+    pub(super) lent: Option<Result<u32, Errno>>,
+    pub(super) contents: Contents,
+    /// The spare that will take over the memory of this send.
+    pub(super) spare: Option<BufferId>,
+    /// Whether this send continues without zero-copy, which the kernel has refused.
     pub(super) must_copy: bool,
     /// Neighbours in the queue of the handle's direction, as slab indices.
     pub(super) previous: Option<u32>,
@@ -185,7 +193,6 @@ pub(super) const GENERATION_MASK: u32 = (1 << 28) - 1;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::buffers::BufferId;
 
     fn operation(token: u64) -> Operation {
         Operation {
@@ -199,6 +206,8 @@ mod tests {
             offset: u64::MAX - 1,
             token,
             lent: None,
+            contents: Contents::Preserved,
+            spare: None,
             must_copy: false,
             previous: None,
             next: None,

@@ -33,6 +33,8 @@ pub struct Options {
     pub registrations: Preference,
     /// The send and receive modes for streams.
     pub paths: IoModes,
+    /// The offset in a spare buffer at which an RDMA device receives a bulk message. The largest message must fit.
+    pub bulk_start: u32,
 }
 
 /// Which kernel interface a proactor uses.
@@ -99,6 +101,7 @@ impl Default for Options {
             prefault: Preference::Wanted,
             registrations: Preference::Wanted,
             paths: IoModes::default(),
+            bulk_start: 0,
         }
     }
 }

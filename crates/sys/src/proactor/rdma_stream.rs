@@ -1,40 +1,74 @@
-//! RDMA streams: socket-style send and receive operations, implemented with RDMA writes over a queue pair.
+//! RDMA streams: socket-style send and receive operations, implemented over a queue pair.
 //!
-//! A send is written from its buffer, fragment by fragment, into the peer's free slots. It completes, and releases its
-//! buffer, when the peer's device has acknowledged all of it. A receive copies out of the local slots. Completion
-//! queues are checked on every poll and armed only before sleeping, so a busy thread takes no interrupts. A
-//! rate-limited stream paces its writes. The TCP connection on which the queue pair was negotiated carries no more
-//! data; closing it ends the stream.
+//! Completion queues are checked on every poll and armed only before sleeping, so a busy thread takes no interrupts.
+//! The TCP connection on which the queue pair was negotiated carries no more data; closing it ends the stream. Another
+//! thread destroys the queue pair, and the stream holds the device's buffers until then.
 //!
 //! Only the proactor calls this module.
 
-use std::collections::{HashMap, VecDeque};
+mod incoming;
+mod outgoing;
+mod send_queue;
+
+use std::collections::HashMap;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use dwcp_abi::wire::rdma::Immediate;
+use dwcp_abi::wire::rdma::{BULK_WINDOW_MAX, Immediate};
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
 
+pub use self::incoming::Delivery;
+use self::incoming::{GrantPolicy, Incoming};
+use self::outgoing::Outgoing;
+use self::send_queue::SendQueue;
 use super::op_table::{OpTable, PairEvent, Request, Ring};
-use super::operations::{Key, Kind, Stage};
-use super::rdma_pacer::Pacer;
-use crate::rdma::slots::{Fragment, Inbox, Window};
-use crate::rdma::{MemoryRegion, QueuePair, Shape, Verbs, WorkCompletion, Write};
+use super::operations::{Key, Kind, Operation, Stage};
+use super::waker::Waker;
+use crate::rdma::slots::Violation;
+use crate::rdma::{QueuePair, RdmaError, Regions, Verbs, WorkCompletion};
 
-/// The streams of one proactor, by slot of the handle.
-#[derive(Default)]
+/// The streams of one proactor.
 pub(super) struct Pairs {
+    /// By slot of the handle.
     streams: HashMap<u16, Stream>,
-    lent: Vec<MemoryRegion>,
-    done: Vec<WorkCompletion>,
+    /// Streams without a handle whose queue pairs are being destroyed.
+    removed: Vec<Stream>,
+    shared: Shared,
+    waker: Waker,
+}
+
+/// What all streams use to advance.
+struct Shared {
+    regions: Regions,
+    completions: Vec<WorkCompletion>,
+    policy: GrantPolicy,
 }
 
 impl Pairs {
+    pub(super) fn new(waker: &Waker, bulk_start: u32) -> Self {
+        let for_regions = waker.clone();
+        let shared = Shared {
+            regions: Regions::new(move || for_regions.wake()),
+            completions: Vec::new(),
+            policy: GrantPolicy { buffers_max: 1, start: bulk_start },
+        };
+        Self { streams: HashMap::new(), removed: Vec::new(), shared, waker: waker.clone() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.streams.is_empty()
+    }
+
+    pub(super) fn delivery(&self, slot: u16) -> Option<Delivery> {
+        Some(self.streams.get(&slot)?.incoming.delivery)
+    }
+
     /// Adds a queue pair whose TCP connection is in `slot`, and starts polling its descriptors.
     pub(super) fn add(&mut self, slot: u16, pair: QueuePair, table: &mut OpTable) -> Result<(), Errno> {
-        let QueuePair(mut verbs) = pair;
-        verbs.lend(table.pool.mapping(), &mut self.lent)?;
+        let QueuePair(verbs) = pair;
         let tcp = table.handles.fd(slot).ok_or(Errno::EBADF)?.try_clone();
         let tcp = tcp.map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO)))?;
         let bells = [
@@ -50,17 +84,18 @@ impl Pairs {
             }
         }
         table.handles.entry(slot).paired = true;
-        self.streams.insert(slot, Stream::new(verbs));
+        self.streams.insert(slot, Stream::new(verbs, self.waker.clone()));
         Ok(())
     }
 
     /// Removes the stream in `slot` and returns whether there was one.
     pub(super) fn remove(&mut self, slot: u16, table: &mut OpTable) -> bool {
-        let known = self.streams.remove(&slot).is_some();
-        if known {
-            table.silence_pair(slot);
-        }
-        known
+        let Some(mut stream) = self.streams.remove(&slot) else { return false };
+        table.silence_pair(slot);
+        stream.incoming.end_delivery(table);
+        stream.close(table, Errno::ECANCELED);
+        self.removed.push(stream);
+        true
     }
 
     /// Why a stream failed.
@@ -71,16 +106,23 @@ impl Pairs {
     /// Sets or removes a stream's rate limit, in bytes per second.
     pub(super) fn pace(&mut self, slot: u16, bytes_per_s: Option<u64>) {
         if let Some(stream) = self.streams.get_mut(&slot) {
-            stream.pace.set(bytes_per_s);
+            stream.outgoing.pacer.set(bytes_per_s);
         }
     }
 
     /// Performs pending requests and advances all streams. With `before_sleep`, also arms every completion queue.
-    /// Returns the time until the next paced write is due.
+    /// Returns the time until a stream's next timer.
     pub(super) fn turn(&mut self, table: &mut OpTable, before_sleep: bool) -> Option<Duration> {
+        self.removed.retain_mut(|stream| {
+            stream.finish_closing(table);
+            stream.closing.is_some()
+        });
         if self.streams.is_empty() {
             return None;
         }
+        // Equal shares keep one peer from holding all spares.
+        self.shared.policy.buffers_max =
+            (table.spares.total() / self.streams.len()).clamp(1, BULK_WINDOW_MAX);
         let now = Instant::now();
         for (slot, event) in table.take_pair_events() {
             let Some(stream) = self.streams.get_mut(&slot) else { continue };
@@ -95,13 +137,13 @@ impl Pairs {
                 self.perform(table, request);
             }
             for (&slot, stream) in &mut self.streams {
-                stream.advance(table, slot, &mut self.done, now);
+                stream.advance(table, slot, &mut self.shared, now);
                 if before_sleep && !table.has_ready() && stream.arm(table) {
-                    stream.advance(table, slot, &mut self.done, now);
+                    stream.advance(table, slot, &mut self.shared, now);
                 }
             }
             if !table.has_paired() {
-                let due = self.streams.values().filter_map(|stream| stream.due).min();
+                let due = self.streams.values().filter_map(|stream| stream.outgoing.due).min();
                 return due.map(|due| due.saturating_duration_since(now));
             }
         }
@@ -117,8 +159,8 @@ impl Pairs {
         match request {
             Request::Start(_) if operation.stage == Stage::Pending => {
                 operation.stage = Stage::Running;
-                let (kind, length) = (operation.kind, operation.span.length);
-                stream.start(table, key, kind, length);
+                let operation = *operation;
+                stream.start(table, key, &operation);
             }
             Request::Cancel(_) => stream.cancel(table, key),
             Request::Start(_) | Request::Listen(_) | Request::Silence(_) => {}
@@ -127,94 +169,74 @@ impl Pairs {
 }
 
 struct Stream {
-    /// `None` after the stream has failed or closed. From then on, no device accesses the buffers.
-    verbs: Option<Box<dyn Verbs>>,
-    writes_max: usize,
-    window: Window,
-    inbox: Inbox,
-    receiving: Option<Key>,
-    /// Oldest first. Later sends are written while the first awaits acknowledgement, so the link does not go idle.
-    sending: VecDeque<Sending>,
-    /// Writes in flight, oldest first.
-    in_flight: VecDeque<InFlight>,
-    /// Writes since the last signalled one.
-    unsignalled: usize,
-    pace: Pacer,
-    /// When the pacer allows the next write, if one is waiting.
-    due: Option<Instant>,
+    /// `None` after the stream has failed or closed.
+    queue: Option<SendQueue>,
+    closing: Option<Closing>,
+    incoming: Incoming,
+    outgoing: Outgoing,
+    waker: Waker,
     armed: bool,
     /// The peer has closed the connection.
     ended: bool,
     error: Option<String>,
 }
 
-#[derive(Clone, Copy)]
-struct Sending {
-    key: Key,
-    length: u32,
-    written: u32,
-    confirmed: u32,
-}
-
-/// A write in flight.
-struct InFlight {
-    /// Payload bytes; 0 for a credit message.
-    bytes: u32,
-    signalled: bool,
+/// A queue pair that is being destroyed.
+struct Closing {
+    is_destroyed: Arc<AtomicBool>,
+    /// The result of the unfinished sends.
+    errno: Errno,
 }
 
 impl Stream {
-    fn new(verbs: Box<dyn Verbs>) -> Self {
-        let Shape { own_slots, own_slot_bytes, their_slots, their_slot_bytes, writes_max } = verbs.shape();
+    fn new(verbs: Box<dyn Verbs>, waker: Waker) -> Self {
+        let shape = verbs.shape();
         Self {
-            verbs: Some(verbs),
-            writes_max: writes_max as usize,
-            window: Window::new(their_slots, their_slot_bytes),
-            inbox: Inbox::new(own_slots, own_slot_bytes),
-            receiving: None,
-            sending: VecDeque::new(),
-            in_flight: VecDeque::with_capacity(writes_max as usize),
-            unsignalled: 0,
-            pace: Pacer::default(),
-            due: None,
+            queue: Some(SendQueue::new(verbs)),
+            closing: None,
+            incoming: Incoming::new(&shape),
+            outgoing: Outgoing::new(&shape),
+            waker,
             armed: false,
             ended: false,
             error: None,
         }
     }
 
-    fn start(&mut self, table: &mut OpTable, key: Key, kind: Kind, length: u32) {
-        if self.verbs.is_none() {
+    fn start(&mut self, table: &mut OpTable, key: Key, operation: &Operation) {
+        if self.queue.is_none() {
             return table.finish(key, Err(Errno::ECONNABORTED));
         }
-        match kind {
-            Kind::Recv | Kind::RecvAll => self.receiving = Some(key),
-            Kind::SendAll => self.sending.push_back(Sending { key, length, written: 0, confirmed: 0 }),
+        match operation.kind {
+            Kind::Recv | Kind::RecvAll => {
+                self.incoming.end_delivery(table);
+                self.incoming.operation = Some(key);
+            }
+            Kind::SendAll => self.outgoing.push(key, operation),
             Kind::ReadAt | Kind::WriteAt | Kind::Sync => table.finish(key, Err(Errno::ESPIPE)),
         }
     }
 
     /// A send that may be partly transmitted can be cancelled only by aborting the whole stream.
     fn cancel(&mut self, table: &mut OpTable, key: Key) {
-        if self.receiving == Some(key) {
-            self.receiving = None;
+        if self.incoming.operation == Some(key) {
+            self.incoming.operation = None;
             return table.finish(key, Err(Errno::ECANCELED));
         }
-        if self.sending.iter().any(|sending| sending.key == key) {
-            self.verbs = None;
-            self.finish_all(table, Errno::ECANCELED);
+        if self.outgoing.operations().any(|sending| sending == key) {
+            self.close(table, Errno::ECANCELED);
         }
     }
 
     fn take_events(&mut self) {
         self.armed = false;
-        if let Some(verbs) = &mut self.verbs {
-            verbs.take_events();
+        if let Some(queue) = &mut self.queue {
+            queue.verbs.take_events();
         }
     }
 
     fn handle_device_event(&mut self, table: &mut OpTable) {
-        if let Some(why) = self.verbs.as_mut().and_then(|verbs| verbs.handle_device_events()) {
+        if let Some(why) = self.queue.as_mut().and_then(|queue| queue.verbs.handle_device_events()) {
             self.fail(table, why);
         }
     }
@@ -232,20 +254,20 @@ impl Stream {
 
     /// Arms the completion queue. Returns true if it was not armed before.
     fn arm(&mut self, table: &mut OpTable) -> bool {
-        let Some(verbs) = self.verbs.as_mut().filter(|_| !self.armed) else { return false };
-        match verbs.arm() {
+        let Some(queue) = self.queue.as_mut().filter(|_| !self.armed) else { return false };
+        match queue.verbs.arm() {
             Ok(()) => self.armed = true,
             Err(errno) => self.fail(table, format!("cannot arm the completion queue: {}", errno.desc())),
         }
         true
     }
 
-    fn advance(&mut self, table: &mut OpTable, slot: u16, done: &mut Vec<WorkCompletion>, now: Instant) {
-        self.due = None;
-        let Some(verbs) = &mut self.verbs else { return };
-        verbs.poll(done);
-        for done in done.drain(..) {
-            if let Err(why) = self.handle_completion(table, done) {
+    fn advance(&mut self, table: &mut OpTable, slot: u16, shared: &mut Shared, now: Instant) {
+        self.outgoing.due = None;
+        let Some(queue) = &mut self.queue else { return self.finish_closing(table) };
+        queue.verbs.poll(&mut shared.completions);
+        for completion in shared.completions.drain(..) {
+            if let Err(why) = self.handle_completion(table, completion) {
                 // A peer that closes the connection also destroys its queue pair. That is a normal close, not a
                 // failure.
                 self.check_tcp(table, slot);
@@ -255,158 +277,91 @@ impl Stream {
                 return self.fail(table, why);
             }
         }
-        self.deliver(table);
+        let Some(queue) = &mut self.queue else { return };
+        self.incoming.deliver(table, &*queue.verbs);
         if self.ended {
             return self.end(table);
         }
-        if let Err(errno) = self.write(table, now) {
-            self.fail(table, format!("a write was refused: {}", errno.desc()));
+        let replied = self.incoming.reply(table, queue, &mut shared.regions, shared.policy);
+        if let Err(errno) =
+            replied.and_then(|()| self.outgoing.advance(table, queue, &mut shared.regions, now))
+        {
+            self.fail(table, RdmaError::Call { call: "cannot register or post a buffer", errno }.to_string());
         }
     }
 
-    fn handle_completion(&mut self, table: &mut OpTable, done: WorkCompletion) -> Result<(), String> {
-        match done {
-            WorkCompletion::Written => self.confirmed(table),
-            WorkCompletion::Received { immediate, bytes } => match Immediate::from_bits(immediate) {
-                Immediate::Data { slot, length } => {
-                    self.inbox.arrived(slot, length, bytes).map_err(|violation| violation.to_string())?;
-                }
-                Immediate::Returned { total } => {
-                    self.window.give_back(total).map_err(|violation| violation.to_string())?;
-                }
-            },
+    fn handle_completion(&mut self, table: &mut OpTable, completion: WorkCompletion) -> Result<(), String> {
+        match completion {
+            WorkCompletion::Written => {
+                let bytes = self.queue.as_mut().map_or(0, SendQueue::confirm);
+                self.outgoing.on_writes_confirmed(table, bytes);
+            }
+            WorkCompletion::Received { immediate, bytes } => {
+                self.on_write(immediate, bytes).map_err(|violation| violation.to_string())?;
+            }
+            WorkCompletion::BulkSent => self.outgoing.on_message_confirmed(table),
+            WorkCompletion::BulkReceived { bytes } => {
+                let message = self.incoming.grants.on_message(bytes);
+                table.pool.end_write(message.map_err(|violation| violation.to_string())?);
+            }
             WorkCompletion::Broken(why) => return Err(why),
         }
         Ok(())
     }
 
-    /// Completes the oldest signalled write and all writes before it.
-    fn confirmed(&mut self, table: &mut OpTable) {
-        while let Some(InFlight { bytes, signalled }) = self.in_flight.pop_front() {
-            if let Some(sending) = self.sending.front_mut().filter(|_| bytes > 0) {
-                sending.confirmed += bytes;
-                if sending.confirmed == sending.length {
-                    let (key, length) = (sending.key, sending.length);
-                    self.sending.pop_front();
-                    table.step(key, Ok(length));
-                }
-            }
-            if signalled {
-                return;
-            }
+    fn on_write(&mut self, immediate: u32, bytes: u32) -> Result<(), Violation> {
+        let Self { incoming, outgoing, .. } = self;
+        match Immediate::from_bits(immediate) {
+            Immediate::Data { slot, length } => incoming.inbox.arrived(slot, length, bytes),
+            Immediate::Returned { total } => outgoing.window.give_back(total),
+            Immediate::BulkRequest => incoming.grants.on_request(),
+            Immediate::BulkGranted => outgoing.requests.on_grant(),
+            Immediate::BulkDenied => outgoing.requests.on_denial(),
+            Immediate::BulkFollows => incoming.grants.on_announcement(incoming.inbox.arrived_total()),
         }
     }
 
-    /// Copies received bytes into the pending receive.
-    fn deliver(&mut self, table: &mut OpTable) {
-        let (Some(verbs), Some(key)) = (&self.verbs, self.receiving) else { return };
-        let Some(operation) = table.operations.at(key) else { return };
-        let rest = operation.rest();
-        let room = table.pool.held_bytes_mut(rest);
-        let mut filled = 0;
-        while let Some(part) = self.inbox.front() {
-            let length = part.length.min(rest.length - filled);
-            if length == 0 {
-                break;
-            }
-            let to = &mut room[filled as usize..(filled + length) as usize];
-            verbs.copy_out(part.slot, part.start, to);
-            self.inbox.take(length);
-            filled += length;
-        }
-        if filled > 0 {
-            self.receiving = None;
-            // The operation table restarts the receive if it needs more bytes.
-            table.step(key, Ok(filled));
-        }
-    }
-
-    /// Returns credit for local slots and fills the peer's slots, within the limits of the send queue, the window and
-    /// the rate.
-    fn write(&mut self, table: &mut OpTable, now: Instant) -> Result<(), Errno> {
-        if self.in_flight.len() < self.writes_max
-            && let Some(total) = self.inbox.pending_credit()
-        {
-            self.begin(0, Fragment { slot: 0, length: 0 }, Immediate::Returned { total }, false)?;
-            self.inbox.announce();
-        }
-        for index in 0..self.sending.len() {
-            let Sending { key, length, mut written, .. } = self.sending[index];
-            let Some(operation) = table.operations.at(key) else { continue };
-            let start = table.pool.offset_bytes(operation.span);
-            // One send queue entry is reserved for credit messages; otherwise both sides could deadlock.
-            while written < length && self.in_flight.len() + 1 < self.writes_max && self.window.free() > 0 {
-                let room = match self.pace.allowance(now) {
-                    Ok(room) => room,
-                    Err(due) => {
-                        self.due = Some(due);
-                        break;
-                    }
-                };
-                let Some(fragment) = self.window.take(room.min(length - written)) else { break };
-                self.pace.on_write(fragment.length, now);
-                let immediate = Immediate::Data { slot: fragment.slot, length: fragment.length };
-                let is_last = written + fragment.length == length;
-                self.begin(start + written as usize, fragment, immediate, is_last)?;
-                written += fragment.length;
-            }
-            self.sending[index].written = written;
-            if written < length {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Posts a write. Signalling costs both the device and the CPU, so only the last write of a send is signalled, plus
-    /// enough others to keep the send queue from filling.
-    fn begin(
-        &mut self,
-        offset: usize,
-        fragment: Fragment,
-        immediate: Immediate,
-        is_last: bool,
-    ) -> Result<(), Errno> {
-        let Some(verbs) = &mut self.verbs else { return Ok(()) };
-        self.unsignalled += 1;
-        let signalled = is_last || self.unsignalled >= (self.writes_max / 4).clamp(1, UNSIGNALLED_MAX);
-        if signalled {
-            self.unsignalled = 0;
-        }
-        let Fragment { slot, length } = fragment;
-        verbs.write(Write { offset, length, slot, immediate: immediate.to_bits(), signalled })?;
-        self.in_flight.push_back(InFlight { bytes: length, signalled });
-        Ok(())
-    }
-
-    /// Handles the peer's close. Data received before it is delivered first.
+    /// Handles the peer's close. A receive is still pending only if all data has been delivered.
     fn end(&mut self, table: &mut OpTable) {
-        if !self.sending.is_empty() {
-            self.verbs = None;
-        }
-        for sending in self.sending.drain(..) {
-            table.finish(sending.key, Err(Errno::EPIPE));
-        }
-        if self.verbs.is_some() && self.inbox.front().is_some() {
-            return;
-        }
-        if let Some(key) = self.receiving.take() {
+        if let Some(key) = self.incoming.operation.take() {
             table.step(key, Ok(0));
+        }
+        if self.outgoing.operations().next().is_some() {
+            self.close(table, Errno::EPIPE);
         }
     }
 
     fn fail(&mut self, table: &mut OpTable, why: String) {
         tracing::warn!(why, "queue pair failed");
         self.error.get_or_insert(why);
-        self.verbs = None;
-        self.finish_all(table, Errno::ECONNABORTED);
+        self.close(table, Errno::ECONNABORTED);
     }
 
-    fn finish_all(&mut self, table: &mut OpTable, errno: Errno) {
-        let sending = self.sending.drain(..).map(|sending| sending.key);
-        for key in self.receiving.take().into_iter().chain(sending) {
+    /// Starts to destroy the queue pair. A receive can fail immediately, because the device never has its buffer.
+    fn close(&mut self, table: &mut OpTable, errno: Errno) {
+        let Some(queue) = self.queue.take() else { return };
+        if let Some(key) = self.incoming.operation.take() {
             table.finish(key, Err(errno));
         }
+        let is_destroyed = Arc::new(AtomicBool::new(false));
+        self.closing = Some(Closing { is_destroyed: Arc::clone(&is_destroyed), errno });
+        let waker = self.waker.clone();
+        queue.verbs.destroy(Box::new(move || {
+            // Pairs with the load in `finish_closing`.
+            is_destroyed.store(true, Ordering::Release);
+            waker.wake();
+        }));
+        self.finish_closing(table);
+    }
+
+    /// Releases the device's buffers if the queue pair has been destroyed.
+    fn finish_closing(&mut self, table: &mut OpTable) {
+        let Some(closing) = self.closing.take_if(|closing| closing.is_destroyed.load(Ordering::Acquire))
+        else {
+            return;
+        };
+        self.outgoing.abort(table, closing.errno);
+        self.incoming.release_grants(table);
     }
 }
 
@@ -426,9 +381,6 @@ fn tcp_state(fd: &OwnedFd) -> TcpState {
         Err(_) => TcpState::Ended,
     }
 }
-
-/// At least one in this many writes is signalled.
-const UNSIGNALLED_MAX: usize = 8;
 
 #[cfg(all(test, not(loom)))]
 #[path = "rdma_stream_tests.rs"]

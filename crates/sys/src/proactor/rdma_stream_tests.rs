@@ -1,17 +1,20 @@
 //! Tests RDMA streams against in-memory queue pairs, in which a write is a copy and the test controls its completion.
 #![expect(unsafe_code, reason = "a device reads lent memory by its address")]
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 
+use dwcp_abi::wire::rdma::{BULK_BYTES_MAX, BULK_WINDOW_MAX, Immediate};
 use nix::errno::Errno;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::buffers::Mapping;
-use crate::proactor::{BackendChoice, BufferId, Completion, Handle, Options, Proactor, Span, Wait};
-use crate::rdma::{MemoryRegion, QueuePair, Shape, Verbs, WorkCompletion, Write};
+use crate::proactor::{BackendChoice, BufferId, Completion, Delivery, Handle, Options, Proactor, Span, Wait};
+use crate::rdma::{LocalBytes, QueuePair, Regions, Shape, Verbs, WorkCompletion, Write};
 
+const SPARES: u32 = 6;
 const SLOTS: u16 = 4;
 const SLOT_BYTES: u32 = 4096;
 
@@ -26,6 +29,18 @@ struct End {
     armed: bool,
     event: Option<EventFd>,
     is_gone: bool,
+    /// The buffers for bulk messages.
+    posted: VecDeque<LocalBytes>,
+    background: Background,
+    on_destroyed: Option<Box<dyn FnOnce() + Send>>,
+}
+
+/// The thread that registers memory and destroys queue pairs.
+#[derive(Default, PartialEq)]
+enum Background {
+    #[default]
+    Prompt,
+    Stalled,
 }
 
 impl End {
@@ -43,8 +58,6 @@ struct Memory {
     wire: Wire,
     own: usize,
     writes_max: u32,
-    /// Address of the lent memory.
-    lent: usize,
 }
 
 impl Verbs for Memory {
@@ -55,20 +68,44 @@ impl Verbs for Memory {
             their_slots: SLOTS,
             their_slot_bytes: SLOT_BYTES,
             writes_max: self.writes_max,
+            has_bulk_pair: true,
         }
     }
 
-    fn lend(&mut self, memory: &Mapping, _lent: &mut Vec<MemoryRegion>) -> Result<(), Errno> {
-        self.lent = memory.start() as usize;
+    fn local_key(&mut self, _: Range<usize>, _: &mut Regions) -> Result<Option<u32>, Errno> {
+        Ok((self.wire.lock().unwrap()[self.own].background == Background::Prompt).then_some(1))
+    }
+
+    fn send_bulk(&mut self, bytes: LocalBytes) -> Result<(), Errno> {
+        let mut ends = self.wire.lock().unwrap();
+        let other = &mut ends[1 - self.own];
+        let to = other.posted.pop_front().expect("a granted buffer");
+        // SAFETY: the other proactor holds the posted buffer for its device.
+        let to = unsafe { std::slice::from_raw_parts_mut(to.address as *mut u8, to.length as usize) };
+        to[..bytes.length as usize].copy_from_slice(contents(&bytes));
+        other.complete(WorkCompletion::BulkReceived { bytes: bytes.length });
+        ends[self.own].complete(WorkCompletion::BulkSent);
         Ok(())
     }
 
+    fn receive_bulk(&mut self, bytes: LocalBytes) -> Result<(), Errno> {
+        self.wire.lock().unwrap()[self.own].posted.push_back(bytes);
+        Ok(())
+    }
+
+    fn destroy(self: Box<Self>, on_destroyed: Box<dyn FnOnce() + Send>) {
+        let own = &mut self.wire.lock().unwrap()[self.own];
+        match own.background {
+            Background::Prompt => on_destroyed(),
+            Background::Stalled => own.on_destroyed = Some(on_destroyed),
+        }
+    }
+
     fn write(&mut self, write: Write) -> Result<(), Errno> {
-        let Write { offset, length, slot, immediate, signalled } = write;
+        let Write { bytes, slot, immediate, signalled } = write;
         let mut ends = self.wire.lock().unwrap();
-        let start = (self.lent + offset) as *const u8;
-        // SAFETY: the proactor holds the buffer and outlives the pair.
-        let bytes = unsafe { std::slice::from_raw_parts(start, length as usize) };
+        let length = bytes.length;
+        let bytes = contents(&bytes);
         let at = usize::from(slot) * SLOT_BYTES as usize;
         let other = &mut ends[1 - self.own];
         other.slots[at..at + bytes.len()].copy_from_slice(bytes);
@@ -116,6 +153,14 @@ impl Verbs for Memory {
     }
 }
 
+fn contents(bytes: &LocalBytes) -> &[u8] {
+    if bytes.length == 0 {
+        return &[];
+    }
+    // SAFETY: the proactor holds the buffer while it posts the request.
+    unsafe { std::slice::from_raw_parts(bytes.address as *const u8, bytes.length as usize) }
+}
+
 impl Drop for Memory {
     fn drop(&mut self) {
         self.wire.lock().unwrap()[self.own].is_gone = true;
@@ -154,17 +199,22 @@ impl Side {
     ) -> Self {
         let options = Options {
             backend,
-            large_count: 2,
-            large_bytes: 64 << 10,
+            large_count: 2 + SPARES,
+            large_bytes: BULK_BYTES_MAX + 7,
+            bulk_start: 7,
             small_count: 0,
             small_bytes: 0,
             ..Options::default()
         };
         let mut proactor = Proactor::open(&options).unwrap();
-        let memory = Memory { wire: Arc::clone(wire), own, writes_max, lent: 0 };
+        let memory = Memory { wire: Arc::clone(wire), own, writes_max };
         let pair = QueuePair(Box::new(memory));
         let handle = proactor.add_pair(line.into(), pair).unwrap();
         Self { proactor, handle, wire: Arc::clone(wire), own }
+    }
+
+    fn add_spares(&mut self) {
+        (2..2 + SPARES).for_each(|buffer| self.proactor.add_spare(BufferId(buffer)));
     }
 
     fn turn(&mut self) -> Vec<Completion> {
@@ -348,6 +398,8 @@ fn protocol_violations_abort_the_stream() {
         (data(0, 5), 6, "5 bytes were announced and 6 written"),
         (1 << 31 | 1, 0, "1 slots were returned"),
         (u32::MAX, 0, "slots were returned"),
+        (Immediate::BulkGranted.to_bits(), 0, "without a request"),
+        (Immediate::BulkFollows.to_bits(), 0, "no granted buffer"),
     ] {
         let (mut one, _other) = sides(BackendChoice::Auto);
         one.proactor.recv(one.handle, span(0, 100), 1);
@@ -429,4 +481,97 @@ fn removing_a_stream_ends_its_writes_before_its_buffers_are_free() {
     // The slot is free for another descriptor.
     let (line, _far) = UnixStream::pair().unwrap();
     one.proactor.add(line.into()).unwrap();
+}
+
+/// Polls both sides until an operation of the first completes.
+fn complete(side: &mut Side, peer: &mut Side) -> Completion {
+    for _ in 0..1000 {
+        if let Some(completion) = side.turn().pop() {
+            return completion;
+        }
+        peer.turn();
+    }
+    panic!("the stream is stuck");
+}
+
+#[test]
+fn bulk_messages_need_no_copy_and_keep_their_order() {
+    let (mut one, mut other) = sides(BackendChoice::Auto);
+    other.add_spares();
+    let lengths = [100, 500_000, 30, 60_000, 5];
+    for length in lengths {
+        one.proactor.bytes_mut(span(0, length)).fill(length as u8);
+        one.proactor.send_discarding(one.handle, span(0, length), 1);
+        assert_eq!(complete(&mut one, &mut other), ok(1, length));
+    }
+    for length in lengths {
+        if length == 500_000 {
+            other.proactor.recv_all_discarding(other.handle, span(0, length), 2);
+        } else {
+            other.proactor.recv_or_borrow(other.handle, span(0, 1000), 2);
+        }
+        assert_eq!(complete(&mut other, &mut one), ok(2, length));
+        let arrived = match (length, other.proactor.delivery(other.handle)) {
+            (500_000, Delivery::Direct) | (..=100, Delivery::Copied) => span(0, length),
+            (60_000, Delivery::Borrowed(message)) => message,
+            unexpected => panic!("{unexpected:?}"),
+        };
+        assert!(other.proactor.bytes(arrived) == vec![length as u8; length as usize]);
+    }
+    dwcp_testkit::until("the idle sender has returned its grants", || {
+        one.turn();
+        other.turn();
+        other.proactor.free_spares() == SPARES as usize
+    });
+}
+
+#[test]
+fn a_receiver_without_spares_gets_the_data_through_its_slots() {
+    let (mut one, mut other) = sides(BackendChoice::Auto);
+    one.proactor.send_discarding(one.handle, span(0, 60_000), 1);
+    other.proactor.recv_all_discarding(other.handle, span(0, 60_000), 2);
+    assert_eq!(complete(&mut other, &mut one), ok(2, 60_000));
+    assert_eq!(other.proactor.delivery(other.handle), Delivery::Copied);
+}
+
+#[test]
+fn the_window_grows_while_messages_are_unacknowledged() {
+    let (mut one, mut other) = sides(BackendChoice::Auto);
+    one.add_spares();
+    other.add_spares();
+    for sent in 1..=3 {
+        one.proactor.send_discarding(one.handle, span(0, 60_000), 1);
+        assert_eq!(complete(&mut one, &mut other), ok(1, 60_000));
+        one.device(|device| device.done.retain(|done| *done != WorkCompletion::BulkSent));
+        other.turn();
+        assert_eq!(one.proactor.free_spares(), SPARES as usize - sent);
+    }
+    assert_eq!(other.device(|device| device.posted.len()), 3, "the next RTT's buffers are granted");
+}
+
+#[test]
+fn a_flood_of_requests_aborts_the_stream() {
+    let (mut one, _other) = sides(BackendChoice::Auto);
+    let request = WorkCompletion::Received { immediate: Immediate::BulkRequest.to_bits(), bytes: 0 };
+    one.device(|device| device.done = vec![request; BULK_WINDOW_MAX + 1]);
+    one.turn();
+    assert_eq!(one.proactor.pair_error(one.handle), Some("too many buffers were requested"));
+}
+
+#[test]
+fn slow_registration_and_destruction_hold_buffers_but_not_the_thread() {
+    let (mut one, mut other) = sides(BackendChoice::Auto);
+    one.add_spares();
+    other.proactor.send_discarding(other.handle, span(0, 60_000), 1);
+    other.turn();
+    one.turn();
+    one.device(|device| device.background = Background::Stalled);
+    one.proactor.send_all(one.handle, span(0, 100), 2);
+    assert_eq!(one.turn(), []);
+    one.proactor.remove(one.handle);
+    assert_eq!(one.turn(), []);
+    assert_eq!(one.proactor.free_spares(), SPARES as usize - 1, "the device may still write to one");
+    one.device(|device| device.on_destroyed.take()).unwrap()();
+    assert_eq!(one.turn(), [failed(2, Errno::ECANCELED)]);
+    assert_eq!(one.proactor.free_spares(), SPARES as usize);
 }

@@ -23,7 +23,7 @@ use self::user_data::UserData;
 use super::handles::Entry;
 use super::op_table::{DOORBELL_COUNT_MAX, OpTable, Request};
 use super::operations::{Key, Kind, Stage};
-use super::{BATCH_MAX, Features, Options, TurnError, errno_of};
+use super::{BATCH_MAX, Features, Options, SpareDemand, TurnError, errno_of};
 use crate::buffers::{Pool, Preference};
 
 pub(super) struct Uring {
@@ -42,7 +42,7 @@ impl Uring {
         let completion_count = options.operation_count_max + 2 * DOORBELL_COUNT_MAX as u32;
         let mut ring = probe::open_ring(options.entries.max(8), completion_count, features)?;
         let lends = probe::zero_copy(&mut ring);
-        let streams = Streams::new(options.paths.clone(), lends.is_ok());
+        let streams = Streams::new(options, lends.is_ok());
         features.record("SEND_ZC", lends);
         let mut uring = Uring { registered: None, ring, file_count: 0, buffers_registered: false, streams };
         match options.registrations {
@@ -84,8 +84,13 @@ impl Uring {
         Ok(())
     }
 
+    pub(super) fn spare_demand(&self) -> SpareDemand {
+        self.streams.spare_demand()
+    }
+
     /// Unregisters the descriptor of a released slot.
     pub(super) fn forget(&mut self, slot: u16, entry: &Entry) {
+        self.streams.forget(entry);
         if !entry.registered {
             return;
         }
@@ -205,7 +210,7 @@ impl Uring {
                 let length = length.min(RECEIVED_AT_ONCE_MAX);
                 opcode::Recv::new(fd, start, length).flags(libc::MSG_WAITALL).build()
             }
-            Kind::SendAll if self.streams.uses_zero_copy(table, &operation) => {
+            Kind::SendAll if self.streams.uses_zero_copy(table, key, &operation) => {
                 // Do not use the registered buffer. If the kernel has coalesced its hugepages and the route needs a
                 // copy (loopback, veth), segments are lost and connections stall for seconds (seen with Linux 6.18).
                 let entry = opcode::SendZc::new(fd, start, length).flags(SEND_FLAGS);
@@ -255,7 +260,9 @@ impl Uring {
             match UserData::decode(completion.user_data()) {
                 UserData::Operation(key) => {
                     let (raw_result, flags) = (completion.result(), completion.flags());
-                    if let Some(result) = streams::handle_completion(table, key, result, raw_result, flags) {
+                    if let Some(result) =
+                        self.streams.handle_completion(table, key, result, raw_result, flags)
+                    {
                         table.step(key, result);
                     }
                 }

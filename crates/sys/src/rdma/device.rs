@@ -12,6 +12,7 @@ use dwcp_abi::wire::rdma::QueuePairInfo;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
+use super::background::{self, DeferredDrop};
 use super::dlopen::{Library, library};
 use super::path::Source;
 use super::queue_pair::Connected;
@@ -29,9 +30,11 @@ pub struct Device {
     mtu: u16,
     requires_grh: bool,
     options: PathOptions,
-    /// The device has reported `IBV_EVENT_DEVICE_FATAL`. Neither flag publishes other data, so both use relaxed
+    /// The device has reported `IBV_EVENT_DEVICE_FATAL`. No flag publishes other data, so all use relaxed
     /// ordering.
     has_failed: AtomicBool,
+    /// The port's last event was `IBV_EVENT_PORT_ERR`.
+    is_down: AtomicBool,
     is_retired: AtomicBool,
 }
 
@@ -50,7 +53,7 @@ impl std::fmt::Debug for Device {
 /// A queue pair that is not connected yet. Its receive requests are already posted.
 #[derive(Debug)]
 pub struct Prepared {
-    raw: Raw,
+    raw: DeferredDrop<Raw>,
     end: QueuePairInfo,
 }
 
@@ -71,6 +74,8 @@ impl Device {
     /// [`RdmaError`].
     pub fn open_port(facts: PortInfo, options: PathOptions) -> Result<Arc<Self>, RdmaError> {
         let library = library().map_err(|why| RdmaError::Unavailable(why.to_owned()))?;
+        background::start()
+            .map_err(|error| RdmaError::Unavailable(format!("cannot start a thread: {error}")))?;
         let context = open(library, &facts.device)?;
         // SAFETY: the context is open.
         let domain = unsafe { (library.allocate_domain)(context.as_ptr()) };
@@ -89,6 +94,7 @@ impl Device {
             mtu: 0,
             options,
             has_failed: AtomicBool::new(false),
+            is_down: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
         };
         let attributes = device.query_port()?;
@@ -137,7 +143,8 @@ impl Device {
     }
 
     /// Creates a queue pair. `near` is the local address of the TCP connection used for negotiation, and `theirs` is
-    /// the peer's queue pair if it is already known. Queue pairs to the same peer may share `receives`.
+    /// the peer's queue pair if it is already known. Queue pairs to the same peer may share `receives`. This call
+    /// blocks.
     ///
     /// # Errors
     /// [`RdmaError`]: the port has no suitable address, or device resources or the locked memory limit are exhausted.
@@ -147,15 +154,19 @@ impl Device {
         theirs: Option<&QueuePairInfo>,
         receives: Option<Arc<SharedReceives>>,
     ) -> Result<Prepared, RdmaError> {
+        // A peer must not open lanes faster than the closed ones are destroyed.
+        background::wait();
         // The table may have changed since the device was opened.
-        let now = sysfs::ports().into_iter().find(|port| self.is(port)).filter(PortInfo::is_active);
-        let facts = now.ok_or_else(|| RdmaError::Unavailable(format!("{} is down", self.port.device)))?;
+        let facts = sysfs::port(&self.port.device, self.port.port);
+        if !facts.is_active() {
+            return Err(RdmaError::Unavailable(format!("{} is down", self.port.device)));
+        }
         let gid = facts
             .choose(near, theirs.map(|end| end.gid))
             .ok_or_else(|| RdmaError::Unavailable(format!("{} has no RoCE v2 address", facts.device)))?;
         let raw = Raw::new(self, gid.index, receives)?;
         let end = raw.end(gid.bytes, facts.lid, self.mtu)?;
-        Ok(Prepared { raw, end })
+        Ok(Prepared { raw: DeferredDrop::new(raw), end })
     }
 
     /// The descriptor for the device's asynchronous events.
@@ -167,13 +178,17 @@ impl Device {
     }
 
     /// Reads the pending asynchronous events, and returns why the port is unusable, if it is. Another queue pair may
-    /// already have consumed the relevant event. Fatal events are therefore remembered, and the port's state is checked
-    /// too.
+    /// already have consumed the relevant event, so the state is remembered. Querying the port instead could block.
     pub(super) fn handle_device_events(&self) -> Option<String> {
         let mut event = ffi::AsyncEvent { element: std::ptr::null_mut(), kind: 0 };
         // SAFETY: the context is open, its events do not block, and the event is written during the call.
         while unsafe { (self.library.async_event)(self.context.as_ptr(), &raw mut event) } == 0 {
             tracing::debug!(device = self.port.device, kind = event.kind, "event of an RDMA device");
+            // For a port's event, the union holds the port's number as an `int`.
+            let is_own_port = event.element.addr() as u32 == u32::from(self.port.port);
+            if is_own_port && matches!(event.kind, ffi::PORT_UP | ffi::PORT_DOWN) {
+                self.is_down.store(event.kind == ffi::PORT_DOWN, Ordering::Relaxed);
+            }
             if event.kind == ffi::DEVICE_FATAL {
                 self.has_failed.store(true, Ordering::Relaxed);
                 self.retire();
@@ -184,11 +199,8 @@ impl Device {
         if self.has_failed.load(Ordering::Relaxed) {
             return Some(format!("the device {} reported a fatal error", self.port.device));
         }
-        match sysfs::ports().iter().find(|port| self.is(port)) {
-            Some(port) if port.is_active() => None,
-            Some(port) => Some(format!("{} port {} is {}", port.device, port.port, port.state)),
-            None => Some(format!("the device {} is gone", self.port.device)),
-        }
+        let is_down = self.is_down.load(Ordering::Relaxed);
+        is_down.then(|| format!("{} port {} is down", self.port.device, self.port.port))
     }
 
     /// Whether it was opened for this port.

@@ -255,6 +255,10 @@ pub(super) type DestroyPair = unsafe extern "C" fn(*mut Pair) -> c_int;
 pub(super) const RELIABLE_CONNECTION: c_int = 2;
 /// `IBV_WR_RDMA_WRITE_WITH_IMM`.
 pub(super) const WRITE_WITH_IMMEDIATE: c_int = 1;
+/// `IBV_WR_SEND`.
+pub(super) const SEND: c_int = 2;
+/// `IBV_WC_RECV`.
+pub(super) const RECEIVED_SEND: c_int = 128;
 /// `IBV_SEND_SIGNALED`.
 pub(super) const SIGNALLED: c_uint = 2;
 /// `IBV_SEND_INLINE`.
@@ -275,6 +279,10 @@ pub(super) const PORT_ACTIVE: c_int = 4;
 pub(super) const GRH_REQUIRED: u8 = 1;
 /// `IBV_EVENT_DEVICE_FATAL`.
 pub(super) const DEVICE_FATAL: c_int = 8;
+/// `IBV_EVENT_PORT_ACTIVE`.
+pub(super) const PORT_UP: c_int = 9;
+/// `IBV_EVENT_PORT_ERR`.
+pub(super) const PORT_DOWN: c_int = 10;
 
 /// `enum ibv_qp_attr_mask`: which attributes a call changes.
 pub(super) mod mask {

@@ -80,6 +80,10 @@ fn constant_conditions() -> Vec<String> {
     let constants = [
         ("IBV_QPT_RC", RELIABLE_CONNECTION),
         ("IBV_WR_RDMA_WRITE_WITH_IMM", WRITE_WITH_IMMEDIATE),
+        ("IBV_WR_SEND", SEND),
+        ("IBV_WC_RECV", RECEIVED_SEND),
+        ("IBV_EVENT_PORT_ACTIVE", PORT_UP),
+        ("IBV_EVENT_PORT_ERR", PORT_DOWN),
         ("IBV_SEND_SIGNALED", SIGNALLED.cast_signed()),
         ("IBV_SEND_INLINE", INLINE.cast_signed()),
         ("IBV_ACCESS_LOCAL_WRITE", ACCESS_LOCAL_WRITE),

@@ -8,22 +8,25 @@
 //! The twenty or so functions are declared here, because the crates that bind them either link libibverbs or need cmake
 //! and libclang to build.
 
+mod background;
 mod device;
 mod dlopen;
 mod ffi;
 #[cfg(test)]
 mod ffi_tests;
+pub(crate) mod grants;
 mod path;
 mod queue_pair;
 mod raw;
+mod regions;
 mod selection;
 pub(crate) mod slots;
 mod srq;
 mod sysfs;
 
 use std::fmt;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 
 use dwcp_abi::wire::rdma::QueuePairInfo;
 use nix::errno::Errno;
@@ -34,7 +37,7 @@ pub use selection::PortRequest;
 pub use srq::SharedReceives;
 pub use sysfs::{Gid, PortInfo, ports};
 
-use crate::buffers::Mapping;
+pub(crate) use regions::Regions;
 
 /// RDMA is unavailable, or a queue pair could not be set up.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -78,14 +81,26 @@ pub(crate) struct Shape {
     pub(crate) their_slot_bytes: u32,
     /// Maximum number of writes in flight.
     pub(crate) writes_max: u32,
+    /// Whether both sides have a queue pair for bulk messages.
+    pub(crate) has_bulk_pair: bool,
+}
+
+/// Bytes in registered memory. The device refuses a range outside the region of the key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LocalBytes {
+    pub(crate) address: usize,
+    pub(crate) length: u32,
+    pub(crate) key: u32,
+}
+
+impl LocalBytes {
+    pub(crate) const EMPTY: Self = Self { address: 0, length: 0, key: 0 };
 }
 
 /// A write into one of the peer's slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Write {
-    /// Offset of the data in the registered memory.
-    pub(crate) offset: usize,
-    pub(crate) length: u32,
+    pub(crate) bytes: LocalBytes,
     pub(crate) slot: u16,
     pub(crate) immediate: u32,
     /// Whether its completion is reported as a [`WorkCompletion::Written`].
@@ -99,22 +114,33 @@ pub(crate) enum WorkCompletion {
     Written,
     /// The peer has written into a local slot.
     Received { immediate: u32, bytes: u32 },
+    /// The peer's device has acknowledged the oldest bulk message.
+    BulkSent,
+    /// A bulk message is in the oldest posted buffer, which the peer can no longer change.
+    BulkReceived { bytes: u32 },
     /// The queue pair has failed for this reason.
     Broken(String),
 }
 
 /// The queue pair operations that a stream needs. [`queue_pair`] implements them for real devices, and tests implement
-/// them in memory. Dropping the value stops all writes, so no device accesses the registered memory afterwards.
+/// them in memory. None of them blocks.
 pub(crate) trait Verbs: Send {
     fn shape(&self) -> Shape;
 
-    /// Registers a proactor's memory, which outlives this queue pair, as the source of writes. `lent` caches the
-    /// proactor's registrations for each device.
-    fn lend(&mut self, memory: &Mapping, lent: &mut Vec<MemoryRegion>) -> Result<(), Errno>;
+    /// The key of a region of a proactor's memory, or `None` while that region is being registered.
+    fn local_key(&mut self, addresses: Range<usize>, regions: &mut Regions) -> Result<Option<u32>, Errno>;
 
-    /// Posts a write of the registered bytes `offset..offset + length` into one of the peer's slots. An empty write
-    /// sends only the immediate value. Panics if the range is not registered.
+    /// Posts a write into one of the peer's slots. An empty write sends only the immediate value.
     fn write(&mut self, write: Write) -> Result<(), Errno>;
+
+    /// Posts a bulk message.
+    fn send_bulk(&mut self, bytes: LocalBytes) -> Result<(), Errno>;
+
+    /// Posts a buffer for a bulk message.
+    fn receive_bulk(&mut self, bytes: LocalBytes) -> Result<(), Errno>;
+
+    /// Starts to destroy the queue pair. The device may access the posted memory until `on_destroyed` is called.
+    fn destroy(self: Box<Self>, on_destroyed: Box<dyn FnOnce() + Send>);
 
     /// Copies bytes out of a local slot. The peer may modify them concurrently, so they are validated after the copy,
     /// like all data from a lane. Panics if the range exceeds the slot.
@@ -139,9 +165,6 @@ pub(crate) trait Verbs: Send {
     /// Handles asynchronous device events, and returns why the queue pair is unusable, if it is.
     fn handle_device_events(&mut self) -> Option<String>;
 }
-
-/// A proactor's memory, registered with a device until this is dropped.
-pub(crate) struct MemoryRegion(Arc<raw::Registration>);
 
 /// Converts an `enum ibv_mtu` to bytes.
 pub(crate) const fn mtu_bytes(code: i32) -> Option<u16> {

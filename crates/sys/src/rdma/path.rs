@@ -66,6 +66,7 @@ mod tests {
         memory_key: 1,
         slots: 2,
         slot_bytes: 4096,
+        bulk: None,
     };
 
     #[test]

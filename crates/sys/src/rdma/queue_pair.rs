@@ -3,6 +3,7 @@
 //! It uses basic completion queues, because the extended ones return stale completions on soft-RoCE.
 #![expect(unsafe_code, reason = "calls of libibverbs")]
 
+use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::ptr;
 use std::sync::Arc;
@@ -10,23 +11,24 @@ use std::sync::Arc;
 use dwcp_abi::wire::rdma::QueuePairInfo;
 use nix::errno::Errno;
 
-use super::ffi;
-use super::raw::{Raw, Registration, SLOT_BYTES, SLOTS, WRITE, WRITES_MAX, result};
-use super::{MemoryRegion, Shape, Verbs, WorkCompletion, Write};
-use crate::buffers::Mapping;
+use super::background::{self, DeferredDrop};
+use super::raw::{BULK_RECEIVE, BULK_SEND, Raw, SLOT_BYTES, SLOTS, WRITE, WRITES_MAX, result};
+use super::regions::Region;
+use super::{LocalBytes, Regions, Shape, Verbs, WorkCompletion, Write, ffi};
 
 /// A pair that is connected.
 pub(super) struct Connected {
-    raw: Raw,
+    raw: DeferredDrop<Raw>,
     theirs: QueuePairInfo,
-    lent: Option<Arc<Registration>>,
+    /// The regions that it has used. They are dropped after the queue pair.
+    regions: Vec<Arc<Region>>,
     completions: [ffi::Completion; BATCH],
 }
 
 impl Connected {
     /// Wraps a queue pair that is connected to `theirs`.
-    pub(super) fn new(raw: Raw, theirs: QueuePairInfo) -> Self {
-        Self { raw, theirs, lent: None, completions: [ffi::Completion::default(); BATCH] }
+    pub(super) fn new(raw: DeferredDrop<Raw>, theirs: QueuePairInfo) -> Self {
+        Self { raw, theirs, regions: Vec::new(), completions: [ffi::Completion::default(); BATCH] }
     }
 }
 
@@ -38,35 +40,24 @@ impl Verbs for Connected {
             their_slots: self.theirs.slots,
             their_slot_bytes: self.theirs.slot_bytes,
             writes_max: WRITES_MAX,
+            has_bulk_pair: self.theirs.bulk.is_some(),
         }
     }
 
-    fn lend(&mut self, memory: &Mapping, lent: &mut Vec<MemoryRegion>) -> Result<(), Errno> {
-        // A registration keeps its device open. Queue pairs that still use a retired one have their own reference.
-        lent.retain(|lent| !lent.0.device.is_retired());
-        let is_ours = |lent: &&MemoryRegion| Arc::ptr_eq(&lent.0.device, &self.raw.device);
-        let registration = match lent.iter().find(is_ours) {
-            Some(lent) => Arc::clone(&lent.0),
-            None => {
-                let registration = Registration::new(&self.raw.device, memory, ffi::ACCESS_LOCAL_WRITE)?;
-                let registration = Arc::new(registration);
-                lent.push(MemoryRegion(Arc::clone(&registration)));
-                registration
-            }
-        };
-        self.lent = Some(registration);
-        Ok(())
+    fn local_key(&mut self, addresses: Range<usize>, regions: &mut Regions) -> Result<Option<u32>, Errno> {
+        if let Some(region) = self.regions.iter().find(|region| region.addresses == addresses) {
+            return region.key();
+        }
+        let region = regions.find_or_register(&self.raw.device, addresses);
+        let key = region.key();
+        self.regions.push(region);
+        key
     }
 
     fn write(&mut self, write: Write) -> Result<(), Errno> {
-        let Write { offset, length, slot, immediate, signalled } = write;
-        let mut part = ffi::ScatterGatherEntry { address: 0, length, local_key: 0 };
-        if length > 0 {
-            let lent = self.lent.as_ref().ok_or(Errno::EFAULT)?;
-            assert!(offset + length as usize <= lent.length, "write exceeds the registered memory");
-            part.address = (lent.start + offset) as u64;
-            part.local_key = lent.keys().0;
-        }
+        let Write { bytes, slot, immediate, signalled } = write;
+        let length = bytes.length;
+        let mut part = entry(bytes);
         let inline = length > 0 && length <= self.raw.inline_bytes;
         let mut request = ffi::SendRequest {
             id: WRITE,
@@ -82,9 +73,51 @@ impl Verbs for Connected {
         };
         let mut bad = ptr::null_mut();
         let post = self.raw.operations().post_send.ok_or(Errno::ENOSYS)?;
-        // SAFETY: the queue pair is live, and the call copies `request` and `part`. The bytes are within the registered
-        // memory, which outlives the queue pair.
+        // SAFETY: the queue pair is live, and the call copies `request` and `part`. The device checks the bytes
+        // against their key.
         result(unsafe { post(self.raw.pair.as_ptr(), &raw mut request, &raw mut bad) })
+    }
+
+    fn send_bulk(&mut self, bytes: LocalBytes) -> Result<(), Errno> {
+        let pair = self.raw.bulk_pair.ok_or(Errno::ENOTCONN)?;
+        let mut part = entry(bytes);
+        let mut request = ffi::SendRequest {
+            id: BULK_SEND,
+            next: ptr::null_mut(),
+            parts: &raw mut part,
+            part_count: (bytes.length > 0).into(),
+            opcode: ffi::SEND,
+            flags: ffi::SIGNALLED,
+            immediate: 0,
+            remote_address: 0,
+            remote_key: 0,
+            rest: [0; 9],
+        };
+        let mut bad = ptr::null_mut();
+        let post = self.raw.operations().post_send.ok_or(Errno::ENOSYS)?;
+        // SAFETY: as in `write`.
+        result(unsafe { post(pair.as_ptr(), &raw mut request, &raw mut bad) })
+    }
+
+    fn receive_bulk(&mut self, bytes: LocalBytes) -> Result<(), Errno> {
+        let pair = self.raw.bulk_pair.ok_or(Errno::ENOTCONN)?;
+        let mut part = entry(bytes);
+        let mut request = ffi::ReceiveRequest {
+            id: BULK_RECEIVE,
+            next: ptr::null_mut(),
+            parts: &raw mut part,
+            part_count: 1,
+        };
+        let mut bad = ptr::null_mut();
+        let post = self.raw.operations().post_receive.ok_or(Errno::ENOSYS)?;
+        // SAFETY: as in `write`. The pool refuses access to the buffer until its completion has been polled, or the
+        // queue pair has been destroyed.
+        result(unsafe { post(pair.as_ptr(), &raw mut request, &raw mut bad) })
+    }
+
+    fn destroy(self: Box<Self>, on_destroyed: Box<dyn FnOnce() + Send>) {
+        drop(self);
+        background::run(on_destroyed);
     }
 
     fn copy_out(&self, slot: u16, start: u32, to: &mut [u8]) {
@@ -145,6 +178,10 @@ impl Verbs for Connected {
     }
 }
 
+fn entry(bytes: LocalBytes) -> ffi::ScatterGatherEntry {
+    ffi::ScatterGatherEntry { address: bytes.address as u64, length: bytes.length, local_key: bytes.key }
+}
+
 fn owned(fd: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     fd.try_clone_to_owned().map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO)))
 }
@@ -154,8 +191,15 @@ impl Connected {
         if completion.status != 0 {
             return WorkCompletion::Broken(status(completion.status));
         }
-        if completion.id == WRITE {
-            return WorkCompletion::Written;
+        match completion.id {
+            WRITE => return WorkCompletion::Written,
+            BULK_SEND => return WorkCompletion::BulkSent,
+            BULK_RECEIVE if completion.opcode == ffi::RECEIVED_SEND => {
+                return WorkCompletion::BulkReceived { bytes: completion.bytes };
+            }
+            // A write also consumes a receive request, but leaves older data in the buffer.
+            BULK_RECEIVE => return WorkCompletion::Broken("the peer wrote on the bulk pair".to_owned()),
+            _ => {}
         }
         match self.raw.post_receive() {
             Ok(()) => WorkCompletion::Received {

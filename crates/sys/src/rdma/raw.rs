@@ -4,11 +4,12 @@
 //! It uses basic completion queues, because the extended ones return stale completions on soft-RoCE.
 #![expect(unsafe_code, reason = "calls of libibverbs")]
 
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
-use dwcp_abi::wire::rdma::QueuePairInfo;
+use dwcp_abi::wire::rdma::{BULK_WINDOW_MAX, BulkPair, QueuePairInfo};
 use nix::errno::Errno;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
@@ -21,8 +22,6 @@ use crate::buffers::{Mapping, Preference};
 pub(super) struct Registration {
     pub(super) device: Arc<Device>,
     region: NonNull<ffi::Region>,
-    pub(super) start: usize,
-    pub(super) length: usize,
 }
 
 // SAFETY: the region is only read, and unregistered once; the library allows that from any thread.
@@ -33,12 +32,13 @@ unsafe impl Sync for Registration {}
 impl Registration {
     /// `access` is one of the `ffi::ACCESS_…` constants. Remote keys can be guessed, so only slots may be remotely
     /// writable.
-    pub(super) fn new(device: &Arc<Device>, memory: &Mapping, access: i32) -> Result<Self, Errno> {
-        let (start, length) = (memory.start(), memory.length());
-        // SAFETY: the range is mapped. The device writes to it only if `access` allows remote writes.
-        let region = unsafe { (device.library.register)(device.domain(), start.cast(), length, access) };
+    pub(super) fn new(device: &Arc<Device>, addresses: &Range<usize>, access: i32) -> Result<Self, Errno> {
+        let start = ptr::with_exposed_provenance_mut(addresses.start);
+        // SAFETY: the kernel validates and pins the range. The device writes to it only for a posted receive, or if
+        // `access` allows remote writes.
+        let region = unsafe { (device.library.register)(device.domain(), start, addresses.len(), access) };
         let region = NonNull::new(region).ok_or_else(Errno::last)?;
-        Ok(Self { device: Arc::clone(device), region, start: start as usize, length })
+        Ok(Self { device: Arc::clone(device), region })
     }
 
     pub(super) fn keys(&self) -> (u32, u32) {
@@ -50,7 +50,7 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        // SAFETY: the region is deregistered once, before its device and memory are released.
+        // SAFETY: the region is deregistered once, before its device is released.
         let failed = unsafe { (self.device.library.unregister)(self.region.as_ptr()) };
         if failed != 0 {
             tracing::warn!(failed, "cannot deregister memory from an RDMA device");
@@ -66,6 +66,8 @@ pub(super) struct Raw {
     pub(super) channel: NonNull<ffi::Channel>,
     pub(super) queue: NonNull<ffi::Queue>,
     pub(super) pair: NonNull<ffi::Pair>,
+    /// The queue pair for bulk messages, which allows no remote access. It is `None` only during construction.
+    pub(super) bulk_pair: Option<NonNull<ffi::Pair>>,
     gid_index: u8,
     pub(super) inline_bytes: u32,
     /// The shared receive queue, or `None` if the queue pair has its own.
@@ -92,13 +94,15 @@ impl Raw {
         let failed = |call, errno| RdmaError::Call { call, errno };
         let memory = Mapping::anonymous(usize::from(SLOTS) * SLOT_BYTES as usize, Preference::Never)
             .map_err(|errno| failed("cannot map slots", errno))?;
-        let registration = Registration::new(device, &memory, ffi::ACCESS_REMOTE_WRITE)
-            .map_err(|errno| failed("cannot register the slots' memory", errno))?;
+        let start = memory.start() as usize;
+        let registration =
+            Registration::new(device, &(start..start + memory.length()), ffi::ACCESS_REMOTE_WRITE)
+                .map_err(|errno| failed("cannot register the slots' memory", errno))?;
         let library = device.library;
         // SAFETY: the context is open.
         let channel = NonNull::new(unsafe { (library.create_channel)(device.context()) })
             .ok_or_else(|| failed("cannot create a completion channel", Errno::last()))?;
-        let entries = (WRITES_MAX + RECEIVES) as i32;
+        let entries = (WRITES_MAX + RECEIVES + 2 * BULK_WINDOW_MAX as u32) as i32;
         // SAFETY: context and channel are open.
         let queue = unsafe {
             (library.create_queue)(device.context(), entries, ptr::null_mut(), channel.as_ptr(), 0)
@@ -123,8 +127,18 @@ impl Raw {
         if let Some(shared) = &receives {
             shared.join();
         }
-        let mut raw =
-            Self { registration, memory, channel, queue, pair, gid_index, inline_bytes, receives, device };
+        let mut raw = Self {
+            registration,
+            memory,
+            channel,
+            queue,
+            pair,
+            bulk_pair: None,
+            gid_index,
+            inline_bytes,
+            receives,
+            device,
+        };
         raw.initialise().map_err(|errno| failed("cannot initialise a queue pair", errno))?;
         Ok(raw)
     }
@@ -138,7 +152,12 @@ impl Raw {
             access: ffi::ACCESS_REMOTE_WRITE as u32,
             ..ffi::PairAttributes::default()
         };
-        self.modify(&mut attributes, mask::STATE | mask::KEY_INDEX | mask::PORT | mask::ACCESS)?;
+        let mask = mask::STATE | mask::KEY_INDEX | mask::PORT | mask::ACCESS;
+        self.modify(self.pair, &mut attributes, mask)?;
+        let (bulk_pair, _) = create(&self.device, self.queue, None)?;
+        self.bulk_pair = Some(bulk_pair);
+        attributes.access = 0;
+        self.modify(bulk_pair, &mut attributes, mask)?;
         (0..RECEIVES).try_for_each(|_| self.post_receive())
     }
 
@@ -158,12 +177,25 @@ impl Raw {
             memory_key: self.registration.keys().1,
             slots: SLOTS,
             slot_bytes: SLOT_BYTES,
+            // SAFETY: the pair lives.
+            bulk: self.bulk_pair.map(|pair| BulkPair { queue_pair: unsafe { pair.as_ref() }.number }),
         })
     }
 
-    /// Moves the pair to ready-to-receive and then ready-to-send. On RoCE this blocks while the kernel resolves the
+    /// Moves the pairs to ready-to-receive and then ready-to-send. On RoCE this blocks while the kernel resolves the
     /// neighbour, for up to a second.
     pub(super) fn connect(&mut self, ours: &QueuePairInfo, theirs: &QueuePairInfo) -> Result<(), RdmaError> {
+        self.connect_pair(self.pair, ours, theirs)?;
+        let Some((pair, BulkPair { queue_pair })) = self.bulk_pair.zip(theirs.bulk) else { return Ok(()) };
+        self.connect_pair(pair, ours, &QueuePairInfo { queue_pair, ..*theirs })
+    }
+
+    fn connect_pair(
+        &mut self,
+        pair: NonNull<ffi::Pair>,
+        ours: &QueuePairInfo,
+        theirs: &QueuePairInfo,
+    ) -> Result<(), RdmaError> {
         let mut receive = ffi::PairAttributes {
             state: ffi::READY_TO_RECEIVE,
             path_mtu: mtu_code(if theirs.mtu < ours.mtu { theirs } else { ours }),
@@ -182,7 +214,7 @@ impl Raw {
             | mask::REMOTE_READS_MAX
             | mask::NOT_READY_TIMER;
         let unreachable = |errno: Errno| RdmaError::End(errno.desc().to_owned());
-        self.modify(&mut receive, receive_mask).map_err(unreachable)?;
+        self.modify(pair, &mut receive, receive_mask).map_err(unreachable)?;
         let mut send = ffi::PairAttributes {
             state: ffi::READY_TO_SEND,
             send_sequence: ours.packet_sequence,
@@ -198,13 +230,17 @@ impl Raw {
             | mask::RETRIES
             | mask::NOT_READY_RETRIES
             | mask::READS_MAX;
-        self.modify(&mut send, send_mask).map_err(unreachable)
+        self.modify(pair, &mut send, send_mask).map_err(unreachable)
     }
 
-    fn modify(&mut self, attributes: &mut ffi::PairAttributes, mask: i32) -> Result<(), Errno> {
+    fn modify(
+        &mut self,
+        pair: NonNull<ffi::Pair>,
+        attributes: &mut ffi::PairAttributes,
+        mask: i32,
+    ) -> Result<(), Errno> {
         // SAFETY: the pair lives, and the attributes are read during the call.
-        let failed =
-            unsafe { (self.device.library.modify_pair)(self.pair.as_ptr(), &raw mut *attributes, mask) };
+        let failed = unsafe { (self.device.library.modify_pair)(pair.as_ptr(), &raw mut *attributes, mask) };
         // Drivers return either the error number, or -1 with errno set.
         match failed {
             0 => Ok(()),
@@ -250,10 +286,12 @@ impl Drop for Raw {
         let library = self.device.library;
         // SAFETY: the pair lives; after this call no device touches memory on its behalf.
         let pair = unsafe { (library.destroy_pair)(self.pair.as_ptr()) };
+        // SAFETY: as above.
+        let bulk_pair = self.bulk_pair.map_or(0, |pair| unsafe { (library.destroy_pair)(pair.as_ptr()) });
         if let Some(shared) = &self.receives {
             shared.leave();
         }
-        // SAFETY: the queue's only pair is gone, and all its events were acknowledged as they were taken.
+        // SAFETY: the queue's pairs are gone, and all its events were acknowledged as they were taken.
         let queue = unsafe { (library.destroy_queue)(self.queue.as_ptr()) };
         // SAFETY: the channel's only queue is gone.
         let channel = unsafe { (library.destroy_channel)(self.channel.as_ptr()) };
@@ -261,8 +299,8 @@ impl Drop for Raw {
             // The device may still write there.
             self.memory.leak();
         }
-        if (pair, queue, channel) != (0, 0, 0) {
-            tracing::warn!(pair, queue, channel, "cannot destroy a queue pair");
+        if [pair, bulk_pair, queue, channel] != [0; 4] {
+            tracing::warn!(pair, bulk_pair, queue, channel, "cannot destroy a queue pair");
         }
     }
 }
@@ -316,8 +354,8 @@ pub(super) const SLOT_BYTES: u32 = 64 * 1024;
 /// Maximum number of writes in flight, including credit messages.
 pub(super) const WRITES_MAX: u32 = 128;
 /// The number of receive requests: one per slot, plus some for credit messages. The peer sends at most one credit
-/// message for each quarter of its slots.
-pub(super) const RECEIVES: u32 = SLOTS as u32 + 16;
+/// message for each quarter of its slots. It may also send a window each of bulk requests, answers and announcements.
+pub(super) const RECEIVES: u32 = SLOTS as u32 + 16 + 3 * BULK_WINDOW_MAX as u32;
 /// Inline data limits to try, in order, because some devices refuse the first. Small frames (acknowledgements and
 /// credits, with their tags) are copied into the request, which saves the device a DMA read.
 const INLINE_BYTES: [u32; 3] = [256, 64, 0];
@@ -331,3 +369,5 @@ const NOT_READY_RETRIES: u8 = 6;
 /// Ids of requests.
 pub(super) const WRITE: u64 = 1;
 pub(super) const RECEIVE: u64 = 2;
+pub(super) const BULK_SEND: u64 = 3;
+pub(super) const BULK_RECEIVE: u64 = 4;

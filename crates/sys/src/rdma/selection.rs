@@ -137,6 +137,7 @@ mod tests {
                 memory_key: 1,
                 slots: 2,
                 slot_bytes: 4096,
+                bulk: None,
             };
             let local = "10.0.2.1".parse().ok();
             assert_eq!(

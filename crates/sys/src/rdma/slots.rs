@@ -32,6 +32,15 @@ pub(crate) enum Violation {
     /// The peer wrote without credit.
     #[error("a slot was filled that was not free")]
     Overrun,
+    /// The peer exceeded the window of requests.
+    #[error("too many buffers were requested")]
+    Requests,
+    /// The peer answered more requests than were sent.
+    #[error("an answer arrived without a request for a buffer")]
+    Unrequested,
+    /// The peer announced or sent a bulk message without a grant that fits.
+    #[error("a bulk message has no granted buffer")]
+    Ungranted,
     /// The peer returned more slots than were filled.
     #[error("{got} slots were returned, but only {most} were filled")]
     Returned {
@@ -154,6 +163,16 @@ impl Inbox {
         self.arrived = wrapped(self.arrived + 1);
         self.full.push_back(declared);
         Ok(())
+    }
+
+    /// The total of filled slots, modulo 2^31.
+    pub(crate) fn arrived_total(&self) -> u32 {
+        self.arrived
+    }
+
+    /// The total of consumed slots, modulo 2^31.
+    pub(crate) fn taken_total(&self) -> u32 {
+        self.taken
     }
 
     /// The next unread bytes, within one slot.

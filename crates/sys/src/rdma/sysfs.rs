@@ -92,6 +92,11 @@ pub fn ports() -> Vec<PortInfo> {
     ports_below(Path::new(ROOT))
 }
 
+/// One port. If it does not exist, it is reported as inactive.
+pub(super) fn port(device: &str, number: u8) -> PortInfo {
+    port_below(Path::new(ROOT), device, number)
+}
+
 /// Whether the port exists and its link is up.
 pub(super) fn is_active(device: &str, port: u8) -> bool {
     text(&Path::new(ROOT).join(format!("{device}/ports/{port}/state"))).contains("ACTIVE")
@@ -119,21 +124,24 @@ fn ports_below(root: &Path) -> Vec<PortInfo> {
     for device in names(root) {
         for port in names(&root.join(&device).join("ports")) {
             let Ok(number) = port.parse::<u8>() else { continue };
-            let directory = root.join(&device).join("ports").join(&port);
-            found.push(PortInfo {
-                device: device.clone(),
-                port: number,
-                state: text(&directory.join("state")),
-                link_layer: text(&directory.join("link_layer")),
-                lid: u16::from_str_radix(text(&directory.join("lid")).trim_start_matches("0x"), 16)
-                    .unwrap_or(0),
-                gids: gids(&directory),
-                // -1 = not known.
-                memory_node: text(&root.join(&device).join("device/numa_node")).parse().ok(),
-            });
+            found.push(port_below(root, &device, number));
         }
     }
     found
+}
+
+fn port_below(root: &Path, device: &str, number: u8) -> PortInfo {
+    let directory = root.join(device).join("ports").join(number.to_string());
+    PortInfo {
+        device: device.to_owned(),
+        port: number,
+        state: text(&directory.join("state")),
+        link_layer: text(&directory.join("link_layer")),
+        lid: u16::from_str_radix(text(&directory.join("lid")).trim_start_matches("0x"), 16).unwrap_or(0),
+        gids: gids(&directory),
+        // -1 = not known.
+        memory_node: text(&root.join(device).join("device/numa_node")).parse().ok(),
+    }
 }
 
 fn gids(port: &Path) -> Vec<Gid> {

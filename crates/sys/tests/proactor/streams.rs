@@ -4,7 +4,8 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 
-use dwcp_sys::proactor::{Errno, Proactor};
+use dwcp_sys::proactor::{Errno, Proactor, SendMode, Span};
+use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::rig::{CHUNK_BYTES, Noise, Rig, on_every_backend};
 
@@ -18,6 +19,7 @@ on_every_backend!(
     send_to_a_closed_peer_fails,
     too_many_operations_are_refused,
     nonblocking_sockets_are_fine,
+    discarded_buffers_can_be_refilled_before_the_peer_reads,
     cancel_by_token,
     cancel_of_queued_operation_leaves_the_first,
 );
@@ -207,6 +209,40 @@ fn cancel_of_queued_operation_leaves_the_first(rig: &mut Rig) {
     assert_eq!(rig.await_token(0), Ok(2));
     assert_eq!(rig.await_token(2), Ok(2));
     assert_eq!(rig.proactor.bytes(spans[2]), b"bb");
+}
+
+/// The peer's window is closed, so the kernel holds the memory of a zero-copy send as it would on a long path.
+fn discarded_buffers_can_be_refilled_before_the_peer_reads(rig: &mut Rig) {
+    const LENGTH: u32 = 64 << 10;
+    const SENDS: u64 = 4;
+    if rig.options.paths.send() == SendMode::ZeroCopy {
+        // This mode uses no spares, and waits for the kernel.
+        return;
+    }
+    let (ours, mut theirs) = tcp_pair();
+    setsockopt(&ours, sockopt::SndBuf, &(1 << 20)).expect("setsockopt");
+    let handle = rig.add(ours);
+    let span = Span { length: LENGTH, ..rig.large(0) };
+    let spare = rig.large(1).buffer;
+    let mut noise = Noise(1);
+    for token in 0..SENDS {
+        // The first two sends fill the window. The third takes the spare, so the last must be copied.
+        if token == 2 {
+            rig.proactor.add_spare(spare);
+        }
+        noise.fill(rig.proactor.bytes_mut(span));
+        rig.proactor.send_discarding(handle, span, token);
+        assert_eq!(rig.await_token(token), Ok(LENGTH));
+    }
+    rig.proactor.remove(handle);
+    rig.settle();
+    let mut received = vec![0; SENDS as usize * LENGTH as usize];
+    theirs.read_exact(&mut received).expect("read");
+    Noise(1).check(&received);
+    dwcp_testkit::until("the kernel has released the spare", || {
+        rig.settle();
+        rig.proactor.reclaim_spare(0)
+    });
 }
 
 fn tcp_pair() -> (TcpStream, TcpStream) {

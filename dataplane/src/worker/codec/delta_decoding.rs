@@ -11,6 +11,7 @@ use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
 use dwcp_abi::wire::{BlockCodec, BlockHeader, CONTENT_ID_BYTES, DeltaHead, FLAG_OWNER, Stream};
 use dwcp_engine::{FileId, JobKey, LaneId, MissingInput, Owner};
 use dwcp_hde::{DecodeError, Decoder, Limits, SingleBaseline};
+use dwcp_sys::payload_counters::{COPIED, copy_payload};
 
 use super::deferred_chunks::DeferredChunks;
 use super::delta_queue::{DeltaQueue, Request};
@@ -149,6 +150,7 @@ impl DeltaDecoding {
         });
         workspace.block.clear();
         workspace.block.extend_from_slice(cx.proactor.bytes(chunk.payload()));
+        COPIED.add(workspace.block.len());
         workspace.plain.resize(chunk.head.length as usize, 0);
         let (baseline, partial_file) = (file.baseline.clone(), file.partial_file.clone());
         Decode { file: id, baseline, partial_file, workspace, offset: chunk.head.offset, result: Ok(()) }
@@ -162,7 +164,7 @@ impl DeltaDecoding {
             Ok(()) => {
                 cx.checksums.invalidate(request.chunk.buffer);
                 let data = buffer_layout::data(request.chunk.buffer, plain.len() as u32);
-                cx.proactor.bytes_mut(data).copy_from_slice(plain);
+                copy_payload(cx.proactor.bytes_mut(data), plain);
                 Ok(())
             }
             Err(DecodeError::Early) if self.defer(cx, request) => return None,

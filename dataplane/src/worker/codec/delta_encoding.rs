@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_engine::{FileId, LaneId};
 use dwcp_hde::{Encoded, Encoder, Limits, WINDOW_BYTES};
+use dwcp_sys::payload_counters::{COPIED, copy_payload};
 
 use super::delta_queue::{DeltaQueue, Request};
 use super::{BASELINE_IDLE_MAX, CodecPolicy};
@@ -139,6 +140,7 @@ impl DeltaEncoding {
         let Some(mut encode) = self.prepare(&request, options, limits) else { return Some(request) };
         encode.workspace.plain.clear();
         encode.workspace.plain.extend_from_slice(cx.proactor.bytes(request.chunk.data()));
+        COPIED.add(encode.workspace.plain.len());
         self.queue.started(request, cx.now);
         cx.io_threads.submit(Operation::Encode(Box::new(encode)), None, cx.now);
         None
@@ -189,7 +191,7 @@ impl DeltaEncoding {
         let workspace = self.workspace.insert(workspace);
         let request = self.queue.finished(id)?;
         if let Some(Encoded { length, .. }) = result {
-            out[..length].copy_from_slice(&workspace.block[..length]);
+            copy_payload(&mut out[..length], &workspace.block[..length]);
         }
         Some(request)
     }

@@ -8,6 +8,7 @@ use dwcp_abi::shm::Algorithm;
 use dwcp_abi::wire::{CONTENT_ID_BYTES, ContentId, DictionaryMessage, FrameKind};
 use dwcp_engine::Input;
 use dwcp_hde::{Dictionary, Encoder, Resolver};
+use dwcp_sys::payload_counters::COPIED;
 use dwcp_sys::proactor::Span;
 
 use super::{Block, LaneInfo};
@@ -42,6 +43,7 @@ pub(super) fn compress(
     }
     if candidate.peer_has_it {
         cx.scratch.copy_within(SECOND_START..SECOND_START + length, PACK_START);
+        COPIED.add(length);
         return Some(Block { algorithm: Algorithm::Dictionary, length });
     }
     if cx.node.dictionaries.miss(&candidate, length_to_beat - length) {

@@ -19,6 +19,7 @@ use dwcp_abi::shm::{Algorithm, AlgorithmStats, WorkerCounter as Counter};
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CHUNK_BYTES};
 use dwcp_engine::{BufferId, FileId, JobKey, LaneId, MissingInput, PeerId, UnchangedPages};
 use dwcp_hde::{DecodeError, Decoder, EmptyResolver, Encoded, Encoder, Limits, Resolver};
+use dwcp_sys::payload_counters::copy_payload;
 
 pub(super) use delta_decoding::{Decode, DecodedChunk};
 pub(super) use delta_encoding::Encode;
@@ -276,7 +277,7 @@ impl Codec {
         let ReceivedBlock { buffer, length, plain_length } = block;
         cx.checksums.invalidate(buffer);
         let copy = &mut cx.scratch[..length as usize];
-        copy.copy_from_slice(cx.proactor.bytes(buffer_layout::data(buffer, length)));
+        copy_payload(copy, cx.proactor.bytes(buffer_layout::data(buffer, length)));
         let plain = cx.proactor.bytes_mut(buffer_layout::data(buffer, plain_length));
         self.decoder.decode_with(copy, plain_length, resolver, plain).map(drop)
     }

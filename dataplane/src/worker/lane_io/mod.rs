@@ -35,6 +35,7 @@ use pieces::SendQueue;
 /// A worker's lanes and their buffers.
 pub(super) struct LaneIo {
     lanes: LaneTable,
+    lanes_max: usize,
     free_ids: Vec<LaneId>,
     free_small: Vec<BufferId>,
     /// The large buffer into which the next pack, block or ciphertext is written.
@@ -50,6 +51,7 @@ impl LaneIo {
     pub(super) fn new(cx: &Context, lanes_max: u16, staging: BufferId) -> Self {
         Self {
             lanes: LaneTable::default(),
+            lanes_max: lanes_max.into(),
             free_ids: (0..u32::from(lanes_max)).rev().map(LaneId).collect(),
             free_small: cx.proactor.small().collect(),
             staging,
@@ -57,6 +59,11 @@ impl LaneIo {
             piece_sends: SendQueue::default(),
             limit_warnings: Backoff::default(),
         }
+    }
+
+    /// The number of lanes, including those that are closing.
+    pub(super) const fn count(&self) -> usize {
+        self.lanes_max - self.free_ids.len()
     }
 
     /// Sends the small frames that wait for a lane.

@@ -11,7 +11,8 @@ use dwcp_abi::wire::{
     PACK_HEAD_BYTES, PackHead, checksum, combine_checksums,
 };
 use dwcp_engine::{BufferId as Large, Input, MissingInput};
-use dwcp_sys::proactor::{BufferId, Errno, Span};
+use dwcp_sys::payload_counters::COPIED;
+use dwcp_sys::proactor::{BufferId, Delivery, Errno, Span};
 
 use super::lane::{CloseReason, Lane, LaneResult};
 use crate::worker::buffer_layout;
@@ -47,6 +48,10 @@ impl ReceiveState {
             // The lane is waiting for this side.
             Self::AwaitingBuffer { .. } | Self::Decoding => false,
         }
+    }
+
+    const fn is_task(&self) -> bool {
+        matches!(self, Self::Task { .. })
     }
 
     /// Where the next plaintext bytes go; `None` while the lane is paused.
@@ -90,8 +95,16 @@ impl Lane {
         match &self.keys {
             // The frames of a swarm lane are too short to be received one by one.
             None if self.pieces.is_some() => cx.proactor.recv(socket, destination, token),
-            None => cx.proactor.recv_all(socket, destination, token),
-            Some(keys) => cx.proactor.recv(socket, keys.decryption.free_space(self.inbound), token),
+            None => cx.proactor.recv_all_discarding(socket, destination, token),
+            Some(keys) => {
+                let space = keys.decryption.free_space(&cx.proactor, self.inbound, destination.length);
+                // A record must be contiguous, and a swarm lane reads only its inbound buffer.
+                if keys.decryption.has_partial_record() || self.pieces.is_some() {
+                    cx.proactor.recv(socket, space, token);
+                } else {
+                    cx.proactor.recv_or_borrow(socket, space, token);
+                }
+            }
         }
         self.is_receiving = true;
     }
@@ -115,11 +128,20 @@ impl Lane {
         if self.socket.is_rdma() {
             cx.stats.add(Counter::RdmaBytesReceived, u64::from(count));
         }
+        let delivery = cx.proactor.delivery(self.socket.handle());
+        // `open_records` counts the tasks of an encrypted lane, because ciphertext does not show which bytes are payload.
+        let is_payload = self.pieces.is_some() || (self.receive_state.is_task() && !self.is_encrypted());
+        if delivery == Delivery::Copied && is_payload {
+            COPIED.add(count as usize);
+        }
         if self.pieces.is_some() {
             return self.on_piece_frames(cx, count);
         }
         if let Some(keys) = &mut self.keys {
-            keys.decryption.on_received(count);
+            match delivery {
+                Delivery::Borrowed(message) => keys.decryption.on_borrowed(message),
+                Delivery::Direct | Delivery::Copied => keys.decryption.on_received(count),
+            }
             return self.open_records(cx, codec);
         }
         let expected = self.receive_state.destination(self.inbound).map_or(0, |span| span.length);
@@ -178,6 +200,9 @@ impl Lane {
                 self.receive_more(cx);
                 break;
             };
+            if self.socket.is_rdma() && self.receive_state.is_task() && !keys.decryption.is_borrowing() {
+                COPIED.add(count as usize);
+            }
             self.receive_state.advance(count);
             if count == destination.length {
                 self.on_destination_full(cx, codec)?;

@@ -107,7 +107,7 @@ impl Socket {
     }
 
     pub(super) fn count_traffic(&mut self, sent_bytes: u32, received_bytes: u32) {
-        // A completed send proves delivery only on a queue pair.
+        // Only on a queue pair does a completed send show progress, because it needs credit from the peer.
         if self.is_rdma {
             self.traffic.acked_bytes += u64::from(sent_bytes);
         }

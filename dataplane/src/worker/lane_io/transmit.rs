@@ -4,11 +4,12 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{
-    CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, Codec as ChunkCodec, ErrorCode, FrameKind, PACK_DIGEST_BYTES,
-    PACK_HEAD_BYTES, PackHead, checksum, combine_checksums,
+    CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, Codec as ChunkCodec, ErrorCode, FRAME_HEADER_BYTES, FrameKind,
+    PACK_DIGEST_BYTES, PACK_HEAD_BYTES, PackHead, checksum, combine_checksums,
 };
 use dwcp_engine::{BufferId as Large, Input};
 use dwcp_sys::checksum::crc32c;
+use dwcp_sys::payload_counters::copy_payload;
 use dwcp_sys::proactor::{BufferId, Errno, Span};
 
 use super::lane::{CloseReason, Lane, LaneResult, Sending};
@@ -67,13 +68,13 @@ impl Lane {
             chunk.meta.write(cx.proactor.bytes_mut(frame), &chunk.head, |payload| {
                 combine_checksums(checksum(&payload[..CHUNK_HEAD_BYTES]), of_data, u64::from(data.length))
             });
-            self.start_send(cx, frame);
+            self.start_task_send(cx, frame);
             return Ok(());
         };
         chunk.meta.write(cx.proactor.bytes_mut(frame), &chunk.head, |_| 0);
         let out = whole(*staging);
         let (plain, sealed) = cx.proactor.pair(frame, out);
-        let length = keys.sealer.seal(plain, sealed)?;
+        let length = seal_task(&mut keys.sealer, plain, sealed)?;
         self.send_staged(cx, staging, length)
     }
 
@@ -159,7 +160,14 @@ impl Lane {
         let out = whole(*staging);
         let frame = &mut cx.scratch[..length];
         meta.write(frame, head, |payload| if self.is_encrypted() { 0 } else { crc32c(payload) });
-        let length = seal_or_copy(self.sealer(), frame, cx.proactor.bytes_mut(out))?;
+        let out = cx.proactor.bytes_mut(out);
+        let length = match self.sealer() {
+            Some(sealer) => seal_task(sealer, frame, out)?,
+            None => {
+                copy_payload(&mut out[..length], frame);
+                length
+            }
+        };
         self.send_staged(cx, staging, length)
     }
     fn sealer(&mut self) -> Option<&mut Sealer> {
@@ -174,20 +182,38 @@ impl Lane {
             return Err(CloseReason::new(ErrorCode::Io, "a task was withdrawn while it was being encoded"));
         };
         *staging = buffer_layout::large(freed);
-        self.start_send(cx, span);
+        self.start_task_send(cx, span);
         Ok(())
     }
 
     pub(super) fn start_send(&mut self, cx: &mut Context, span: Span) {
+        self.record_send(cx, span);
+        cx.proactor.send_all(self.socket.handle(), span, Token::Send(self.info.id).pack());
+    }
+
+    /// Sends from a task's buffer. A retransmission fills the buffer again, so its contents are not needed afterwards.
+    fn start_task_send(&mut self, cx: &mut Context, span: Span) {
+        self.record_send(cx, span);
+        cx.proactor.send_discarding(self.socket.handle(), span, Token::Send(self.info.id).pack());
+    }
+
+    fn record_send(&mut self, cx: &mut Context, span: Span) {
         self.sending = Some(Sending { bytes: span.length, since: cx.now, last_progress: cx.now });
         self.last_used = cx.now;
         cx.tracer.start_send(self.info.id);
-        cx.proactor.send_all(self.socket.handle(), span, Token::Send(self.info.id).pack());
     }
 
     pub(super) const fn outbound_span(&self) -> Span {
         Span { buffer: self.outbound, start: 0, length: SMALL_BYTES }
     }
+}
+
+/// Seals a task's frame header as a separate record. The receiver chooses the task's buffer after reading the header,
+/// so it would have to copy any payload in the same record.
+fn seal_task(sealer: &mut Sealer, frame: &[u8], out: &mut [u8]) -> Result<usize, RecordError> {
+    let (header, payload) = frame.split_at(FRAME_HEADER_BYTES);
+    let header_length = sealer.seal(header, out)?;
+    Ok(header_length + sealer.seal(payload, &mut out[header_length..])?)
 }
 
 /// Writes frames to `out` as they go on the wire, and returns that length.
@@ -211,5 +237,6 @@ const fn whole(buffer: BufferId) -> Span {
 const OUTBOX_BYTES: usize = 32 * 1024;
 
 const _: () = assert!(sealed_length(OUTBOX_BYTES) <= SMALL_BYTES as usize);
-const _: () = assert!(sealed_length(CHUNK_START + CHUNK_BYTES as usize) <= LARGE_BYTES as usize);
+const _: () =
+    assert!(sealed_length(0) + sealed_length(CHUNK_START + CHUNK_BYTES as usize) <= LARGE_BYTES as usize);
 const _: () = assert!(DATA as usize >= CHUNK_START);

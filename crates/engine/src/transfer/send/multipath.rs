@@ -91,7 +91,7 @@ impl SendSide {
                 continue;
             }
             // A dead or slow path must leave buffers to the others.
-            let buffers = cx.config.send_buffers.len();
+            let buffers = cx.config.send_buffers.len() - self.buffers.lent();
             if peer.current_paths().count() > 1
                 && load.buffers >= buffers - buffers / RESERVED_BUFFERS_DIVISOR
             {

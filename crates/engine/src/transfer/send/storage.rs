@@ -29,6 +29,16 @@ impl SendSide {
         self.hash_resumed(cx);
     }
 
+    pub(crate) fn lend_buffer(&mut self, lent_max: usize) -> Option<BufferId> {
+        self.buffers.lend(lent_max)
+    }
+
+    pub(crate) fn return_buffer(&mut self, cx: &mut Context, buffer: BufferId) {
+        self.buffers.take_back(buffer);
+        self.hash_resumed(cx);
+        self.pump_all(cx);
+    }
+
     /// Reclaims a send buffer. Unstarted tasks are withdrawn before a lane is closed, because they only need to be read
     /// again, and a peer on a bad link may have no other lane on this worker.
     pub(crate) fn reclaim_buffer(&mut self, cx: &mut Context) {

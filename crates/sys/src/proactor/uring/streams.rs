@@ -1,45 +1,65 @@
 //! Zero-copy sends and low-water receives for the io_uring backend. The shared send and receive modes select when they
 //! are used.
 
-use std::time::{Duration, Instant};
-
 use io_uring::cqueue::{more, notif};
 use nix::errno::Errno;
 
+use crate::buffers::Span;
+use crate::proactor::Options;
+use crate::proactor::handles::{Entry, Handle};
 use crate::proactor::io_mode::{IoModes, LARGE_BYTES, LOW_WATER_BYTES, ReceiveMode, SendMode};
 use crate::proactor::op_table::OpTable;
 use crate::proactor::operations::{Key, Kind, Operation};
+use crate::proactor::spares::SpareDemand;
 use crate::socket;
 
 pub(super) struct Streams {
     paths: IoModes,
     /// Whether the kernel supports SEND_ZC with usage reports.
     supports_zero_copy: bool,
+    detached: Vec<Detached>,
+    /// The number of connections on which the kernel avoids the copy.
+    effective_count: usize,
+}
+
+/// A completed zero-copy send whose memory the kernel still holds. It can outlive its descriptor.
+struct Detached {
+    key: Key,
+    handle: Handle,
+    span: Span,
 }
 
 impl Streams {
-    pub(super) fn new(paths: IoModes, supports_zero_copy: bool) -> Streams {
-        Streams { paths, supports_zero_copy }
+    pub(super) fn new(options: &Options, supports_zero_copy: bool) -> Streams {
+        let detached = Vec::with_capacity(options.large_count as usize);
+        Streams { paths: options.paths.clone(), supports_zero_copy, detached, effective_count: 0 }
+    }
+
+    pub(super) fn spare_demand(&self) -> SpareDemand {
+        match self.effective_count {
+            _ if !self.supports_zero_copy => SpareDemand::None,
+            0 => SpareDemand::Probe,
+            _ => SpareDemand::ZeroCopy,
+        }
+    }
+
+    pub(super) fn forget(&mut self, entry: &Entry) {
+        self.effective_count -= usize::from(entry.zero_copy.is_effective);
     }
 
     /// Whether a send should use zero-copy.
-    pub(super) fn uses_zero_copy(&self, table: &mut OpTable, operation: &Operation) -> bool {
+    pub(super) fn uses_zero_copy(&self, table: &mut OpTable, key: Key, operation: &Operation) -> bool {
         if !self.supports_zero_copy || operation.must_copy {
             return false;
         }
         match self.paths.send() {
             SendMode::Copy => false,
             SendMode::Measured if operation.rest().length < LARGE_BYTES => false,
+            // Without a spare, the connection's next send would have to wait for an RTT.
             SendMode::Measured => {
-                let entry = table.handles.entry(operation.slot);
-                let fd = &entry.fd;
-                entry.zero_copy.is_due(|| {
-                    let stats = socket::tcp_stats(fd).ok()?;
-                    Some(Duration::from_micros(stats.rtt_us.into()))
-                })
+                table.handles.entry(operation.slot).zero_copy.is_due() && table.reserve_spare(key)
             }
-            // Only TCP sockets support it.
-            SendMode::ZeroCopy => socket::tcp_stats(&table.handles.entry(operation.slot).fd).is_ok(),
+            SendMode::ZeroCopy => true,
         }
     }
 
@@ -61,46 +81,70 @@ impl Streams {
         }
         wanted > 1
     }
-}
 
-/// Converts a completion into the result of a step, or `None` if the step is not finished. A zero-copy send completes
-/// twice: when its bytes are queued, and when the buffer is released. The `raw_result` of the second reports whether
-/// the kernel copied.
-pub(super) fn handle_completion(
-    table: &mut OpTable,
-    key: Key,
-    result: Result<u32, Errno>,
-    raw_result: i32,
-    flags: u32,
-) -> Option<Result<u32, Errno>> {
-    if notif(flags) {
-        let operation = table.operations.at(key)?;
-        let (result, since) = operation.lent.take()?;
-        let (slot, copied) = (operation.slot, raw_result as u32 & USAGE_COPIED != 0);
-        let result = or_copy(table, key, result);
-        table.counters.copied += u64::from(copied);
-        if !copied {
-            table.counters.zero_copy_bytes += u64::from(result.unwrap_or(0));
+    /// Converts a completion into the result of a step, or `None` if there is no step. A zero-copy send completes
+    /// twice: when its bytes are queued, and when its memory is released. The `raw_result` of the second reports
+    /// whether the kernel copied.
+    pub(super) fn handle_completion(
+        &mut self,
+        table: &mut OpTable,
+        key: Key,
+        result: Result<u32, Errno>,
+        raw_result: i32,
+        flags: u32,
+    ) -> Option<Result<u32, Errno>> {
+        if notif(flags) {
+            return self.on_released(table, key, raw_result as u32);
         }
-        table.handles.entry(slot).zero_copy.done(copied, Instant::now().duration_since(since));
-        return Some(result);
-    }
-    if more(flags) {
+        if !more(flags) {
+            return Some(or_copy(table, key, result));
+        }
         let operation = table.operations.at(key)?;
-        operation.lent = Some((result, Instant::now()));
-        if operation.cancelled {
-            let slot = operation.slot;
+        operation.lent = Some(result);
+        let slot = operation.slot;
+        if result == Ok(operation.rest().length)
+            && let Some(span) = table.detach(key)
+        {
+            self.detached.push(Detached { key, handle: table.handles.handle_of(slot), span });
+        } else if table.operations.at(key)?.cancelled {
             abandon(table, slot);
         }
-        return None;
+        None
     }
-    Some(or_copy(table, key, result))
+
+    fn on_released(&mut self, table: &mut OpTable, key: Key, usage: u32) -> Option<Result<u32, Errno>> {
+        if let Some(index) = self.detached.iter().position(|send| send.key == key) {
+            let Detached { handle, span, .. } = self.detached.swap_remove(index);
+            table.release_detached(span);
+            let slot = table.handles.slot_of(handle)?;
+            self.record_usage(table, slot, span.length, usage);
+            return None;
+        }
+        let operation = table.operations.at(key)?;
+        let result = operation.lent.take()?;
+        let slot = operation.slot;
+        self.record_usage(table, slot, result.unwrap_or(0), usage);
+        Some(or_copy(table, key, result))
+    }
+
+    fn record_usage(&mut self, table: &mut OpTable, slot: u16, bytes: u32, usage: u32) {
+        let state = &mut table.handles.entry(slot).zero_copy;
+        self.effective_count -= usize::from(state.is_effective);
+        state.is_effective = usage & USAGE_COPIED == 0;
+        if state.is_effective {
+            self.effective_count += 1;
+            table.counters.zero_copy_bytes += u64::from(bytes);
+        } else {
+            state.pause();
+            table.counters.copied += 1;
+        }
+    }
 }
 
-/// Without CAP_IPC_LOCK, zero-copy buffers count against RLIMIT_MEMLOCK. A zero-copy send that hits the limit resumes
-/// as a copying send. If that fails too, the error is final.
+/// Without CAP_IPC_LOCK, zero-copy buffers count against RLIMIT_MEMLOCK, and Unix sockets have no zero-copy send. A
+/// refused send resumes as a copying send. If that fails too, the error is final.
 fn or_copy(table: &mut OpTable, key: Key, result: Result<u32, Errno>) -> Result<u32, Errno> {
-    let Err(Errno::ENOMEM | Errno::ENOBUFS) = result else { return result };
+    let Err(Errno::ENOMEM | Errno::ENOBUFS | Errno::EOPNOTSUPP) = result else { return result };
     let sending = table.operations.at(key).filter(|operation| operation.kind == Kind::SendAll);
     let Some(operation) = sending.filter(|operation| !operation.must_copy) else { return result };
     operation.must_copy = true;
@@ -128,8 +172,8 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::buffers::{BufferId, Pool, Preference, Span};
-    use crate::proactor::Options;
+    use crate::buffers::{BufferId, Pool, Preference};
+
     use crate::proactor::op_table::Request;
 
     /// include/uapi/linux/io_uring.h: IORING_CQE_F_MORE, IORING_CQE_F_NOTIF.
@@ -139,14 +183,14 @@ mod tests {
 
     /// A large send that is partly complete.
     fn begun() -> (OpTable, Key) {
-        let options = Options { large_count: 1, small_count: 1, ..Options::default() };
+        let options = Options { large_count: 2, small_count: 1, ..Options::default() };
         let pool = Pool::map(options.large(), options.small(), Preference::Never, Preference::Never).unwrap();
         let mut table = OpTable::new(pool, &options);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (handle, _) = table.handles.insert(near.into()).unwrap();
         let span = Span { buffer: BufferId(0), start: 0, length: 3 * PART };
-        table.begin(Kind::SendAll, handle, 0, span, 7);
+        table.begin_discarding(Kind::SendAll, handle, span, 7);
         let key = started(&mut table);
         table.step(key, Ok(PART));
         assert_eq!(started(&mut table), key);
@@ -159,38 +203,64 @@ mod tests {
     }
 
     #[test]
+    fn the_kernels_report_decides_whether_zero_copy_continues() {
+        for (usage, demand) in [(0, SpareDemand::ZeroCopy), (i32::MIN, SpareDemand::Probe)] {
+            let mut streams = Streams::new(&Options::default(), true);
+            let (mut table, key) = begun();
+            let operation = *table.operations.at(key).unwrap();
+            assert!(!streams.uses_zero_copy(&mut table, key, &operation), "there is no spare");
+            table.spares.add(BufferId(1));
+            assert!(streams.uses_zero_copy(&mut table, key, &operation));
+            streams.handle_completion(&mut table, key, Ok(2 * PART), 0, MORE);
+            assert!(table.has_ready(), "the send does not wait for the peer");
+            assert_eq!(table.spares.free(), 0);
+            streams.handle_completion(&mut table, key, Ok(0), usage, NOTIF);
+            assert_eq!(table.spares.free(), 1);
+            assert_eq!(streams.spare_demand(), demand);
+            assert_eq!(table.handles.entry(operation.slot).zero_copy.is_due(), usage == 0);
+            streams.forget(table.handles.entry(operation.slot));
+            assert_eq!(streams.spare_demand(), SpareDemand::Probe);
+        }
+    }
+
+    #[test]
     fn forced_zero_copy_also_falls_back_to_copying() {
-        let streams = Streams::new(IoModes::new(SendMode::ZeroCopy, ReceiveMode::WaitAll), true);
+        let paths = IoModes::new(SendMode::ZeroCopy, ReceiveMode::WaitAll);
+        let mut streams = Streams::new(&Options { paths, ..Options::default() }, true);
         let (mut table, key) = begun();
         let before = *table.operations.at(key).unwrap();
-        assert!(streams.uses_zero_copy(&mut table, &before));
+        assert!(streams.uses_zero_copy(&mut table, key, &before));
         // On loopback, the kernel reports every send as copied.
-        table.handles.entry(before.slot).zero_copy.done(true, Duration::ZERO);
-        assert_eq!(handle_completion(&mut table, key, Err(Errno::ENOMEM), -12, 0), Some(Err(Errno::EAGAIN)));
+        table.handles.entry(before.slot).zero_copy.pause();
+        assert_eq!(
+            streams.handle_completion(&mut table, key, Err(Errno::ENOMEM), -12, 0),
+            Some(Err(Errno::EAGAIN))
+        );
         let after = *table.operations.at(key).unwrap();
-        assert!(!streams.uses_zero_copy(&mut table, &after));
+        assert!(!streams.uses_zero_copy(&mut table, key, &after));
     }
 
     #[test]
     fn zero_copy_falls_back_to_copying_on_enomem() {
         for completes_twice in [true, false] {
             let (mut table, key) = begun();
+            let mut streams = Streams::new(&Options::default(), true);
             let refused = Err(Errno::ENOMEM);
             let end = if completes_twice {
-                assert_eq!(handle_completion(&mut table, key, refused, -12, MORE), None);
+                assert_eq!(streams.handle_completion(&mut table, key, refused, -12, MORE), None);
                 // The kernel reports a send that pinned nothing as copied.
-                handle_completion(&mut table, key, Err(Errno::UnknownErrno), i32::MIN, NOTIF)
+                streams.handle_completion(&mut table, key, Err(Errno::UnknownErrno), i32::MIN, NOTIF)
             } else {
-                handle_completion(&mut table, key, refused, -12, 0)
+                streams.handle_completion(&mut table, key, refused, -12, 0)
             };
             table.step(key, end.unwrap());
             assert_eq!(started(&mut table), key, "the send resumes");
             let operation = *table.operations.at(key).unwrap();
             assert_eq!(operation.rest().start, PART, "with what is left");
             let zero_copy = &mut table.handles.entry(operation.slot).zero_copy;
-            assert!(!zero_copy.is_due(|| panic!("not asked for")), "by a copy");
+            assert!(!zero_copy.is_due(), "by a copy");
             // A copying send has no fallback.
-            assert_eq!(handle_completion(&mut table, key, refused, -12, 0), Some(refused));
+            assert_eq!(streams.handle_completion(&mut table, key, refused, -12, 0), Some(refused));
         }
     }
 }
