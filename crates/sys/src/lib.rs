@@ -4,6 +4,7 @@
 //! mechanisms, not policy. The node's identity and certificate pinning ([`cert_pinning`]) are also here, because both
 //! daemons use them and the key file is protected by file permissions.
 
+pub mod arena;
 pub mod buffers;
 pub mod cert_pinning;
 pub mod checksum;

@@ -10,8 +10,9 @@
 //!
 //! The dataplane's scanner writes packs with [`PackWriter`], and its receiver reads them with [`open_pack`] and
 //! [`Pack`]. This module does not compute digests.
-use super::{Entry, EntryHeader, FLAG_EXTENSIONS, NAME_BYTES_MAX};
-use crate::codec::{CodecError, Encoded, Reader};
+use super::entry::{check, write_extensions};
+use super::{ENTRY_HEADER_BYTES, Entry, EntryHeader, FLAG_EXTENSIONS, NAME_BYTES_MAX};
+use crate::codec::{CodecError, Encoded, Reader, Writer};
 
 /// Bytes of the digest that a pack begins with.
 pub const PACK_DIGEST_BYTES: usize = 32;
@@ -102,11 +103,43 @@ impl<'a> PackWriter<'a> {
         extra: &[u8],
         content: &[u8],
     ) -> Result<(), CodecError> {
-        let header = with_lengths(header, name, extra, content.len())?;
-        let rest = self.bytes.get_mut(self.at..).ok_or(CodecError::BufferTooSmall)?;
-        self.at += Entry { header, name, extra, content }.encode(rest)?;
+        let start = Self::content_offset(name, extra);
+        let end = self.at + start + content.len();
+        let entry = self.bytes.get_mut(self.at..end).ok_or(CodecError::BufferTooSmall)?;
+        Self::encode_in_place(header, name, extra, entry)?;
+        entry[start..].copy_from_slice(content);
+        self.at = end;
         self.entries += 1;
         Ok(())
+    }
+
+    /// The offset of the content in an entry with this name and these records.
+    #[must_use]
+    pub const fn content_offset(name: &[u8], extra: &[u8]) -> usize {
+        let records_bytes = if extra.is_empty() { 0 } else { size_of::<u32>() + extra.len() };
+        ENTRY_HEADER_BYTES + name.len() + records_bytes
+    }
+
+    /// Writes the bytes of `entry` up to [`PackWriter::content_offset`]. All later ones are its content.
+    ///
+    /// # Errors
+    /// As [`PackWriter::append`].
+    pub fn encode_in_place(
+        header: EntryHeader,
+        name: &[u8],
+        extra: &[u8],
+        entry: &mut [u8],
+    ) -> Result<(), CodecError> {
+        let content_bytes = entry.len().saturating_sub(Self::content_offset(name, extra));
+        let header = with_lengths(header, name, extra, content_bytes)?;
+        check(&header, name)?;
+        if content_bytes > 0 && !header.kind.has_content() {
+            return Err(CodecError::Unknown { field: "length of an entry", value: 0 });
+        }
+        let mut writer = Writer::new(entry);
+        header.write(&mut writer)?;
+        writer.bytes(name)?;
+        write_extensions(header, extra, &mut writer)
     }
 
     /// Entries written.
@@ -136,7 +169,6 @@ fn with_lengths(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::Writer;
     use crate::wire::{COMPONENTS_MAX, EntryKind, check_name};
 
     fn header(kind: EntryKind) -> EntryHeader {

@@ -34,6 +34,8 @@ impl Deref for SharedBytes {
 
 // SAFETY: the bytes are not tied to a thread and are immutable while this value exists.
 unsafe impl Send for SharedBytes {}
+// SAFETY: a shared reference allows only reading those bytes.
+unsafe impl Sync for SharedBytes {}
 
 /// Exclusive access to bytes of a large buffer, for any thread. Every other use of the buffer panics until this is
 /// dropped.
