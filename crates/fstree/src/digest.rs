@@ -56,27 +56,40 @@ impl DigestKind {
     /// The digest of a pack's entries.
     #[must_use]
     pub fn of_pack(self, entries: &[u8]) -> [u8; 32] {
+        self.of_pack_parts([entries].into_iter())
+    }
+
+    /// As [`DigestKind::of_pack`], for the concatenation of `parts`.
+    pub(crate) fn of_pack_parts<'a>(self, parts: impl Iterator<Item = &'a [u8]>) -> [u8; 32] {
         match self {
-            Self::Blake3 | Self::SparseBlake3 => *blake3::hash(entries).as_bytes(),
-            Self::Crc32c | Self::SparseCrc32c => SubtreeDigests::leaf_of_checksum(crc32c(entries)),
+            Self::Blake3 | Self::SparseBlake3 => *parts
+                .fold(&mut blake3::Hasher::new(), |hasher, part| hasher.update(part))
+                .finalize()
+                .as_bytes(),
+            Self::Crc32c | Self::SparseCrc32c => {
+                let append = |front, part: &[u8]| combine_checksums(front, crc32c(part), part.len() as u64);
+                SubtreeDigests::leaf_of_checksum(parts.fold(0, append))
+            }
         }
     }
 
-    /// Whether `digest` matches a pack's entries. `of_all` is the CRC-32C of the digest and the entries together. If it
-    /// is given, the entries are not read again.
+    /// Returns the kind of a pack's digest if that digest matches the entries. `of_all` is the CRC-32C of the whole pack.
+    /// If it is given, a digest of that kind needs no further pass.
     #[must_use]
-    pub fn is_of_pack(self, digest: &[u8; PACK_DIGEST_BYTES], entries: &[u8], of_all: Option<u32>) -> bool {
-        let found = match (self, of_all) {
+    pub fn verify_pack(pack: &[u8], of_all: Option<u32>) -> Option<Self> {
+        let (digest, entries) = pack.split_first_chunk::<PACK_DIGEST_BYTES>()?;
+        let kind = if Self::checksum_in(pack).is_some() { Self::Crc32c } else { Self::Blake3 };
+        let found = match (kind, of_all) {
             (Self::Crc32c, Some(of_all)) => {
                 // CRC combination is an XOR, so combining with the prefix's CRC again cancels the prefix.
                 let of_entries = combine_checksums(checksum(digest), of_all, entries.len() as u64);
                 SubtreeDigests::leaf_of_checksum(of_entries)
             }
             (Self::Crc32c, None) | (Self::Blake3 | Self::SparseBlake3 | Self::SparseCrc32c, _) => {
-                self.of_pack(entries)
+                kind.of_pack(entries)
             }
         };
-        found == *digest
+        (found == *digest).then_some(kind)
     }
 
     /// The CRC-32C of a pack's entries, if its digest is of that kind. A BLAKE3 digest does not end in 28 zero bytes.
@@ -218,7 +231,7 @@ mod tests {
             for damaged in [false, true] {
                 pack[40_000] ^= u8::from(damaged);
                 for of_all in [None, Some(crc32c(&pack))] {
-                    assert_eq!(digest_kind.is_of_pack(&digest, &pack[PACK_DIGEST_BYTES..], of_all), !damaged);
+                    assert_eq!(DigestKind::verify_pack(&pack, of_all), (!damaged).then_some(digest_kind));
                 }
             }
         }

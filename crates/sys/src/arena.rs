@@ -84,6 +84,13 @@ impl Arena {
         Slice { block, range }
     }
 
+    /// Discards the spare bytes, unless they are in a pooled block that later slices will fill.
+    pub fn shrink(&mut self) {
+        if self.block.take_if(|block| block.pool.is_none()).is_some() {
+            self.frozen = 0;
+        }
+    }
+
     fn reserve(&mut self, length: usize) -> (&Arc<Block>, Range<usize>) {
         if self.block.take_if(|block| block.memory.0.len() - self.frozen < length).is_some() {
             self.frozen = 0;

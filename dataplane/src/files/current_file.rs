@@ -59,6 +59,11 @@ impl FileTracker {
     /// Notes the files of a pack. The receiver reports a malformed pack, so it is ignored here.
     pub(crate) fn on_pack(&mut self, pack: &[u8]) {
         let Ok((_, entries)) = open_pack(pack) else { return };
+        self.on_entries(entries);
+    }
+
+    /// As [`FileTracker::on_pack`], for consecutive entries.
+    pub(crate) fn on_entries(&mut self, entries: &[u8]) {
         for entry in Pack::new(entries).map_while(Result::ok) {
             if entry.header.kind == EntryKind::Object {
                 self.objects.insert(entry.header.object, entry.name.to_vec());

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dwcp_engine::PackId;
+use dwcp_fstree::ScatteredPack;
 
 /// Packs of the process by number.
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ struct Table {
 #[derive(Debug, Clone)]
 pub struct Pack {
     /// The encoded pack.
-    pub bytes: Arc<Vec<u8>>,
+    pub bytes: Arc<ScatteredPack>,
     /// The total size of the files whose content it carries.
     pub content_bytes: u64,
     /// Whether it has been sent before.
@@ -30,11 +31,11 @@ pub struct Pack {
 
 impl PackTable {
     /// Adds a pack and returns its ID.
-    pub fn insert(&self, pack: Vec<u8>, content_bytes: u64) -> PackId {
+    pub fn insert(&self, bytes: Arc<ScatteredPack>, content_bytes: u64) -> PackId {
         let mut table = self.lock();
         table.last += 1;
         let id = PackId(table.last);
-        table.packs.insert(id, Pack { bytes: Arc::new(pack), content_bytes, is_sent: false });
+        table.packs.insert(id, Pack { bytes, content_bytes, is_sent: false });
         id
     }
 
@@ -47,10 +48,11 @@ impl PackTable {
         Some(unmarked)
     }
 
-    /// Removes the pack. Returns its buffer for reuse, unless another thread is reading it.
-    pub fn remove(&self, id: PackId) -> Option<Vec<u8>> {
-        let pack = self.lock().packs.remove(&id)?;
-        Arc::into_inner(pack.bytes)
+    /// Removes the pack.
+    pub fn remove(&self, id: PackId) {
+        let pack = self.lock().packs.remove(&id);
+        // Its memory is freed after the table is unlocked.
+        drop(pack);
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {

@@ -346,7 +346,7 @@ impl StreamReceiver {
         let mut opened = Vec::new();
         let baseline = self.replaced.held();
         let result = open_pack(&pack.bytes).map_err(damaged).and_then(|(digest, entries)| {
-            if digest.is_some_and(|digest| blake3::hash(entries) != *digest) {
+            if digest.is_some() && pack.verified != Some(dwcp_fstree::DigestKind::Blake3) {
                 return Err(Refusal::new(ErrorCode::Integrity, "a pack was corrupted in transit"));
             }
             let (mut checkpoint, mut again) = (None, BTreeSet::new());
@@ -512,7 +512,7 @@ mod tests {
         node.add_worker(inbox, proactor.waker());
         let job = JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 };
         let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
-        let pack = ArrivedPack { number: 0, bytes, checksum: None };
+        let pack = ArrivedPack { number: 0, bytes, verified: None };
         let command = ReceiveCommand::Unpack { worker: 0, task: TaskId(7), attempt: 1, pack };
         assert_eq!(node.receive_trees.unpack(job, command, Some(Instant::now())), PackAdmission::Yes);
         let nowhere = Destination::Exported(b"nowhere".to_vec());

@@ -11,8 +11,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crossbeam_channel::{Receiver, never, select, unbounded};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{
-    BaselineRef, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, PART_BYTES, PackWriter,
-    STREAM_CHECKPOINT, Signature, StreamPart,
+    BaselineRef, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, PART_BYTES, STREAM_CHECKPOINT,
+    Signature, StreamPart,
 };
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey};
 
@@ -24,7 +24,7 @@ use crate::pipes::{PipeReader, ReadEvent};
 use crate::runtime_config::Refusal;
 use crate::shared::{Attempt, Inbox, ScanCommand, SharedState, TreeReply};
 use dwcp_baselines::{PreparedBaseline, RemoteSignature, SignatureAssembler, SignatureProgress};
-use dwcp_fstree::{DigestKind, Source, StreamedVersion};
+use dwcp_fstree::{DigestKind, ScatteredPack, Source, StreamedVersion};
 
 /// Starts the thread of a job that sends a client's data or the file that a peer fetches. If the job's thread is still
 /// running, passes it the next attempt instead. The thread opens the file, and its first reply is `ScannerOpened`.
@@ -76,7 +76,7 @@ pub fn start_stream_sender(
             checkpoint: StreamCheckpoint::default(),
             is_resuming: false,
             signature: SignatureState::Unknown,
-            buffer: None,
+            is_pack_requested: false,
         };
         thread.serve(&first.commands, next.as_ref());
     })?;
@@ -152,8 +152,8 @@ struct StreamSender {
     /// The next pack is the first of a new attempt.
     is_resuming: bool,
     signature: SignatureState,
-    /// The buffer of a requested pack that is waiting for data.
-    buffer: Option<Vec<u8>>,
+    /// A requested pack is waiting for data.
+    is_pack_requested: bool,
 }
 
 impl StreamSender {
@@ -169,7 +169,9 @@ impl StreamSender {
 
     fn begin_again(&mut self, attempt: &Attempt) {
         (self.worker, self.serial) = (attempt.worker, attempt.serial);
-        (self.signature, self.buffer, self.is_resuming) = (SignatureState::Unknown, None, true);
+        self.signature = SignatureState::Unknown;
+        self.is_pack_requested = false;
+        self.is_resuming = true;
         let can_resume = self.checkpoint.bytes == 0 || self.node.resumes_streams(self.job.peer);
         let result = if can_resume { Ok(()) } else { Err(Refusal::new(ErrorCode::Io, CANNOT_RESUME)) };
         self.reply(TreeReply::ScannerOpened { job: self.job, result });
@@ -178,7 +180,7 @@ impl StreamSender {
     fn run(&mut self, commands: &Receiver<ScanCommand>) {
         loop {
             let event = match &self.origin {
-                Origin::Program(intake) if self.buffer.is_some() => intake.events.clone(),
+                Origin::Program(intake) if self.is_pack_requested => intake.events.clone(),
                 Origin::Program(_) | Origin::File { .. } => never(),
             };
             select! {
@@ -195,15 +197,15 @@ impl StreamSender {
     fn handle(&mut self, command: ScanCommand) {
         let job = self.job;
         match command {
-            ScanCommand::Fill { buffer, .. } => {
-                self.buffer = Some(buffer);
+            ScanCommand::Fill { .. } => {
+                self.is_pack_requested = true;
                 if std::mem::take(&mut self.is_resuming) && (self.header.size > 0 || self.has_ended) {
                     let parts: Vec<StreamPart> = self.open.iter().copied().collect();
                     self.fill(self.checkpoint, &parts, self.has_ended);
                 }
             }
-            ScanCommand::FillDirMetadata(_) => {
-                self.reply(TreeReply::DirMetadataFilled { job, pack: Vec::new(), entries: 0, end: true });
+            ScanCommand::FillDirMetadata => {
+                self.reply(TreeReply::DirMetadataFilled { job, pack: Arc::default(), entries: 0, end: true });
             }
             ScanCommand::Check { object, digest, .. } => {
                 let check = match &mut self.origin {
@@ -341,7 +343,7 @@ impl StreamSender {
     /// Announces the file's next parts, unless too many are in flight.
     fn take_from_file(&mut self) {
         let Origin::File { next, .. } = &mut self.origin else { return };
-        if self.buffer.is_none() || self.open.len() >= PARTS_OPEN_MAX {
+        if !self.is_pack_requested || self.open.len() >= PARTS_OPEN_MAX {
             return;
         }
         let mut parts = Vec::new();
@@ -357,9 +359,10 @@ impl StreamSender {
 
     /// Fills a pack with the checkpoint of earlier attempts, followed by `parts`.
     fn fill(&mut self, checkpoint: StreamCheckpoint, parts: &[StreamPart], end: bool) {
-        let Some(mut buffer) = self.buffer.take() else { return };
-        buffer.resize(PACK_BYTES, 0);
-        let mut pack = PackWriter::new(&mut buffer);
+        if !std::mem::take(&mut self.is_pack_requested) {
+            return;
+        }
+        let mut pack = ScatteredPack::new(DigestKind::Blake3, PACK_BYTES);
         let mut objects = Vec::new();
         let whole = self.header;
         if checkpoint.bytes > 0 {
@@ -407,12 +410,10 @@ impl StreamSender {
         }
         self.open.extend(parts);
         let entries = u64::from(pack.entries());
-        let length = pack.finish(|entries| *blake3::hash(entries).as_bytes());
-        buffer.truncate(length);
         let job = self.job;
         self.reply(TreeReply::Filled {
             job,
-            pack: buffer,
+            pack: Arc::new(pack),
             entries,
             bytes: 0,
             objects,
@@ -460,5 +461,5 @@ const PARTS_OPEN_MAX: usize = 32;
 const PARTS_KEPT_MAX: usize = 2 * PARTS_OPEN_MAX;
 /// Small, so that the first parts do not wait for later ones.
 const PARTS_PER_PACK_MAX: usize = 8;
-/// Buffer size for a pack, more than those entries need.
+/// The size limit of a pack, more than those entries need.
 const PACK_BYTES: usize = 4096;

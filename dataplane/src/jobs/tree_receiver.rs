@@ -2,13 +2,14 @@
 //! signed are read incrementally between commands, so that they delay nothing else.
 mod comparison;
 mod flushing;
+mod lent_pack;
 mod objects;
 mod opening;
 mod reuse;
 
 use std::collections::{HashMap, HashSet};
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 
 use crossbeam_channel::{Receiver as Orders, Select, TryRecvError, unbounded};
@@ -29,8 +30,9 @@ use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use crate::temporary::PartialTag;
 use comparison::Comparisons;
-use dwcp_fstree::{DigestKind, Failure, FetchSources, Offered, Receiver, Request, Unpacked};
+use dwcp_fstree::{DigestKind, Failure, FetchSources, Offered, Receiver, Request, TreeError, Unpacked};
 use flushing::Unflushed;
+use lent_pack::{DeferredReply, LentPack};
 use objects::PendingRead;
 use opening::{Opened, open};
 
@@ -252,24 +254,36 @@ impl Store {
         self.node.post(worker, Inbox::Tree { serial: self.serial, reply });
     }
 
-    fn stage(&mut self, queued: QueuedPack) -> (u16, TreeReply) {
-        let QueuedPack { worker, task, attempt, pack } = queued;
-        if let Some(failure) = self.unflushed.failure.clone().filter(|_| attempt == self.attempt) {
-            return (worker, fatal_reply(task, failure));
-        }
-        let receiver = self.receiver.as_mut().filter(|_| attempt == self.attempt);
-        let ArrivedPack { number, bytes, checksum } = pack;
-        let staged = match receiver {
-            Some(receiver) => receiver.stage_numbered(number, &bytes, checksum),
-            None => Ok(Unpacked::default()),
+    /// Stages a pack. Its worker gets the reply once the receiver no longer needs the buffer.
+    fn stage(&mut self, queued: QueuedPack) {
+        let QueuedPack { worker, task, attempt, pack: ArrivedPack { number, bytes, verified } } = queued;
+        let reply = DeferredReply {
+            node: Arc::clone(&self.node),
+            worker,
+            serial: self.serial,
+            message: OnceLock::new(),
         };
-        if let Some(tracker) = self.current_file.as_mut().filter(|_| staged.is_ok()) {
-            tracker.on_pack(&bytes);
-        }
-        self.watch_pin.iter_mut().for_each(WatchPin::pin_if_created);
-        // The worker reuses the buffer as soon as it gets the reply.
-        drop(bytes);
-        let reply = match staged {
+        let pack = Arc::new(LentPack { bytes, reply });
+        let message = if attempt != self.attempt {
+            nothing_unpacked(task)
+        } else if let Some(failure) = self.unflushed.failure.clone() {
+            fatal_reply(task, failure)
+        } else if let Some(receiver) = &mut self.receiver {
+            let staged = receiver.stage_shared(number, &pack, verified);
+            if let Some(tracker) = self.current_file.as_mut().filter(|_| staged.is_ok()) {
+                tracker.on_pack(&pack.bytes);
+            }
+            self.watch_pin.iter_mut().for_each(WatchPin::pin_if_created);
+            self.pack_reply(task, staged)
+        } else {
+            nothing_unpacked(task)
+        };
+        self.log.on_reply(&message);
+        pack.reply.message.get_or_init(|| message);
+    }
+
+    fn pack_reply(&mut self, task: TaskId, staged: Result<Unpacked, TreeError>) -> TreeReply {
+        match staged {
             Ok(mut unpacked) => {
                 let failures = unpacked.failures.len() as u64;
                 let opened = self.answer(&mut unpacked);
@@ -288,8 +302,7 @@ impl Store {
                 self.unflushed.failure = Some(failure.clone());
                 fatal_reply(task, failure)
             }
-        };
-        (worker, reply)
+        }
     }
 
     /// Replies to the offers among staged entries, and returns the replies for their objects.

@@ -141,7 +141,7 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
             report: scan.sync.report,
             scanner,
             pins,
-            buffer: None,
+            is_pack_requested: false,
         };
         thread.reply(TreeReply::ScannerOpened { job, result: Ok(()) });
         thread.run(&received, &watch);
@@ -162,8 +162,8 @@ struct Scan {
     report: Option<Mailbox>,
     /// The scan pauses at this number of `sources`.
     objects_max: usize,
-    /// The buffer of a pack that waits for an offer reply, or for an object to end.
-    buffer: Option<Vec<u8>>,
+    /// A requested pack waits for an offer reply, or for an object to end.
+    is_pack_requested: bool,
     digest_kind: DigestKind,
 
     /// Objects that were found and have not ended.
@@ -216,19 +216,19 @@ impl Scan {
 
     fn handle(&mut self, command: ScanCommand) {
         match command {
-            ScanCommand::Fill { buffer, compare } => {
+            ScanCommand::Fill { compare } => {
                 let peer = self.node.identity(self.job.peer).filter(|_| compare);
                 self.scanner.compare_with(peer.and_then(|peer| self.node.sender_cache.sent_to(peer)));
                 self.scanner.set_fast_path(!compare);
                 self.copies.is_enabled = compare
                     && self.policies.content.uses_deltas
                     && !self.node.lacks(self.job.peer, FEATURE_REUSE);
-                self.buffer = Some(buffer);
+                self.is_pack_requested = true;
             }
             ScanCommand::OnOfferReply { offer_id, missing } => {
                 self.scanner.on_offer_reply(offer_id, &missing);
             }
-            ScanCommand::FillDirMetadata(buffer) => self.finals(buffer),
+            ScanCommand::FillDirMetadata => self.finals(),
             ScanCommand::Check { object, digest, is_sparse } => {
                 self.prefetcher.on_read(object);
                 self.checks.push(Check { object, kind: self.digest_kind.of_object(is_sparse), digest });
@@ -252,14 +252,13 @@ impl Scan {
     fn fill_if_ready(&mut self) {
         if !self.scanner.must_wait()
             && self.sources.len() < self.objects_max
-            && let Some(buffer) = self.buffer.take()
+            && take(&mut self.is_pack_requested)
         {
-            self.fill(buffer);
+            self.fill();
         }
     }
 
-    fn fill(&mut self, mut buffer: Vec<u8>) {
-        buffer.resize(CHUNK_BYTES as usize, 0);
+    fn fill(&mut self) {
         self.scanner.may_offer(self.node.answers_offers(self.job.peer));
         // The first pack may precede the handshake. An older receiver ignores the record of such a link.
         self.scanner.may_link_nodes(!self.node.lacks(self.job.peer, FEATURE_SYNC_2));
@@ -271,7 +270,7 @@ impl Scan {
         } else {
             SparseDigests::Offered
         });
-        let filled = self.scanner.fill(&mut buffer);
+        let (pack, filled) = self.scanner.next_pack(CHUNK_BYTES as usize);
         // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last
         // pack.
         if filled.end
@@ -279,9 +278,10 @@ impl Scan {
         {
             return self.reply(TreeReply::ScannerOpened { job: self.job, result: Err(refusal) });
         }
-        buffer.truncate(filled.length);
         if let Some(tracker) = &mut self.current_file {
-            tracker.on_pack(&buffer);
+            // Without objects, only the last name counts.
+            let skipped = if filled.objects.is_empty() { pack.parts().count().saturating_sub(1) } else { 0 };
+            pack.parts().skip(skipped).for_each(|entries| tracker.on_entries(entries));
         }
         let Filled { entries, bytes, objects, failures, end, offers, .. } = filled;
         if offers != Offers::default() {
@@ -300,7 +300,7 @@ impl Scan {
         let (job, entries) = (self.job, u64::from(entries));
         self.reply(TreeReply::Filled {
             job,
-            pack: buffer,
+            pack: Arc::new(pack),
             entries,
             bytes,
             objects,
@@ -385,12 +385,10 @@ impl Scan {
         worth
     }
 
-    fn finals(&mut self, mut buffer: Vec<u8>) {
-        buffer.resize(CHUNK_BYTES as usize, 0);
-        let filled = self.scanner.fill_dir_metadata(&mut buffer);
-        buffer.truncate(filled.length);
+    fn finals(&mut self) {
+        let (pack, filled) = self.scanner.next_dir_metadata(CHUNK_BYTES as usize);
         let (job, entries, end) = (self.job, u64::from(filled.entries), filled.end);
-        self.reply(TreeReply::DirMetadataFilled { job, pack: buffer, entries, end });
+        self.reply(TreeReply::DirMetadataFilled { job, pack: Arc::new(pack), entries, end });
     }
 
     /// Looks up the receiver's baseline among the stored versions, and on a miss starts a comparison or

@@ -1,9 +1,12 @@
 //! The commands that workers send to the threads of jobs, and the replies.
+use std::sync::Arc;
+
 use dwcp_abi::wire::{AttachmentKind, BaselineRef, ErrorCode};
 use dwcp_engine::{
     ComparedSegment, FileId, Files, FinalCheck, FoundObject, Hash, JobKey, Offers, OpenedObject,
     SegmentHashes, SegmentRange, SegmentTag, TaskId,
 };
+use dwcp_fstree::{DigestKind, ScatteredPack};
 use dwcp_outcome::Cause;
 use dwcp_sys::proactor::SharedBytes;
 
@@ -13,11 +16,11 @@ use crate::runtime_config::Refusal;
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]
 #[derive(Debug)]
 pub enum ScanCommand {
-    /// Fill `buffer` with the next pack. `compare` is set if deltas are worthwhile. Large files are then compared with
+    /// Fill the next pack. `compare` is set if deltas are worthwhile. Large files are then compared with
     /// those sent earlier, and small files with the receiver's checksums.
-    Fill { buffer: Vec<u8>, compare: bool },
+    Fill { compare: bool },
     /// Fill the next pack of final directory metadata.
-    FillDirMetadata(Vec<u8>),
+    FillDirMetadata,
     /// Check whether an object's source has changed since content with this digest was read from it.
     Check { object: u64, digest: Hash, is_sparse: bool },
     /// Hash segments of an object that is being compared.
@@ -63,8 +66,8 @@ pub struct ArrivedPack {
     pub number: u64,
     /// The pack.
     pub bytes: SharedBytes,
-    /// Its CRC-32C, if the lane computed one.
-    pub checksum: Option<u32>,
+    /// The kind of its digest, or `None` if that does not match.
+    pub verified: Option<DigestKind>,
 }
 
 /// A reply from a job's thread.
@@ -76,7 +79,7 @@ pub enum TreeReply {
     /// A pack is filled.
     Filled {
         job: JobKey,
-        pack: Vec<u8>,
+        pack: Arc<ScatteredPack>,
         entries: u64,
         bytes: u64,
         objects: Vec<FoundObject>,
@@ -88,7 +91,7 @@ pub enum TreeReply {
     /// The offers in the next pack.
     Offers { job: JobKey, offers: Offers },
     /// A pack of final directory metadata is filled.
-    DirMetadataFilled { job: JobKey, pack: Vec<u8>, entries: u64, end: bool },
+    DirMetadataFilled { job: JobKey, pack: Arc<ScatteredPack>, entries: u64, end: bool },
     /// The baseline lookup has finished; see [`dwcp_engine::Input::Prepared`].
     Prepared { job: JobKey, object: u64, whole: bool },
     /// The baseline is not stored here, so the receiver must send its signature.

@@ -160,7 +160,7 @@ mod tests {
         let proactor = Proactor::open(&Options { large_count: 1, ..Options::default() }).unwrap();
         let unpack = |job, task| {
             let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
-            let pack = ArrivedPack { number: 0, bytes, checksum: None };
+            let pack = ArrivedPack { number: 0, bytes, verified: None };
             let command = ReceiveCommand::Unpack { worker: 3, task: TaskId(task), attempt: 1, pack };
             trees.unpack(job, command, Some(Instant::now()))
         };

@@ -70,8 +70,8 @@ impl Parts {
                 jobs.open_scanner(cx, AttemptId { job, attempt }, spec, options);
             }
             Output::Fill { job } => jobs.fill_pack(cx, codec.policy(), job),
-            Output::FillDirMetadata { job } => jobs.fill_dir_metadata(job),
-            Output::DropPack { pack } => jobs.drop_pack(cx, pack),
+            Output::FillDirMetadata { job } => jobs.command_scanner(job, ScanCommand::FillDirMetadata),
+            Output::DropPack { pack } => cx.node.packs.remove(pack),
             Output::Prepare { job, object, file, baseline } => {
                 jobs.command_scanner(job, ScanCommand::Prepare { object, file, baseline });
             }

@@ -62,10 +62,10 @@ pub(super) struct OutgoingPack {
     pub(super) id: PackId,
 }
 
-/// The contents of an [`OutgoingPack`].
+/// The contents of an [`OutgoingPack`], gathered into one buffer.
 #[derive(Clone, Copy)]
-pub(super) struct PackContents<'a> {
-    pub(super) bytes: &'a std::sync::Arc<Vec<u8>>,
+pub(super) struct PackContents {
+    pub(super) bytes: Span,
     pub(super) is_retransmission: bool,
 }
 

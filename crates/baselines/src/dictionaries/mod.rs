@@ -110,17 +110,12 @@ impl Dictionaries {
     /// Returns the dictionary for a small pack to a peer, or `None` if none is trained yet. A dictionary older than
     /// `interval` is retrained.
     #[must_use]
-    pub fn suited(
-        &self,
-        holder: Holder,
-        pack: &Arc<Vec<u8>>,
-        interval: Duration,
-    ) -> Option<SelectedDictionary> {
+    pub fn suited(&self, holder: Holder, pack: &[u8], interval: Duration) -> Option<SelectedDictionary> {
         let kind = DictionaryKey { peer: holder.peer, class: Class::of_pack(pack)? };
         let (suited, is_due) = self.shared.lookup(kind, holder, interval);
         if is_due {
             // If the queue is full, later packs will provide similar samples.
-            drop(self.samples.try_send(TrainingSample { kind, pack: Arc::clone(pack) }));
+            drop(self.samples.try_send(TrainingSample { kind, pack: pack.to_vec() }));
         }
         suited
     }

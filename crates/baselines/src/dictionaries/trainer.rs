@@ -18,7 +18,7 @@ use super::table::{Shared, TrainedDictionary};
 #[derive(Debug)]
 pub(super) struct TrainingSample {
     pub(super) kind: DictionaryKey,
-    pub(super) pack: Arc<Vec<u8>>,
+    pub(super) pack: Vec<u8>,
 }
 
 pub(super) struct Trainer {

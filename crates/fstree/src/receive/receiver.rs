@@ -10,6 +10,7 @@ mod opening;
 mod publishing;
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode, open_pack};
 use dwcp_engine::Files;
@@ -21,11 +22,13 @@ use super::context::Context;
 use super::deletion::deleting::Deletion;
 use super::postponed::Due;
 use super::sync::Decider;
+use super::write::entry_bytes::SharedPack;
 use super::write::large_files::OpenedObject;
 
 use super::write::writer::Writer;
 use crate::changes::Changes;
 use crate::destination::target::IsOnlyEntry;
+use crate::digest::DigestKind;
 use crate::error::{EntryError, Failure, TreeError};
 
 /// The result of unpacking one pack.
@@ -93,22 +96,21 @@ impl Receiver {
     /// # Errors
     /// Those of the two steps.
     pub fn unpack(&mut self, pack: &[u8]) -> Result<Unpacked, TreeError> {
-        let mut unpacked = self.stage(pack, None)?;
+        let mut unpacked = self.stage(pack)?;
         unpacked.failures.extend(self.writer.publish(&mut self.cx)?);
         Ok(unpacked)
     }
 
     /// Starts writing a pack's entries. They are in place only after [`Receiver::publish`], which reports the errors of
-    /// the writes, and can flush many packs for the cost of one. `checksum` is the CRC-32C of exactly
-    /// these bytes, if the caller has it.
+    /// the writes, and can flush many packs for the cost of one.
     ///
     /// # Errors
     /// [`TreeError::Damaged`] if the digest does not match; nothing has changed then. [`TreeError::Malformed`] if the
     /// pack is invalid, and [`TreeError::Destination`] if no further entry can be stored. Both remove all staged files,
     /// including those of earlier packs, unless the cause is a lack of space: complete files can then still be
     /// published.
-    pub fn stage(&mut self, pack: &[u8], checksum: Option<u32>) -> Result<Unpacked, TreeError> {
-        self.stage_numbered(self.cx.packs.first_missing(), pack, checksum)
+    pub fn stage(&mut self, pack: &[u8]) -> Result<Unpacked, TreeError> {
+        self.stage_numbered(self.cx.packs.first_missing(), pack)
     }
 
     /// As [`Receiver::stage`], for packs that may arrive out of order. The caller must then call
@@ -116,14 +118,35 @@ impl Receiver {
     ///
     /// # Errors
     /// As for [`Receiver::stage`].
-    pub fn stage_numbered(
+    pub fn stage_numbered(&mut self, number: u64, pack: &[u8]) -> Result<Unpacked, TreeError> {
+        self.stage_verified(number, pack, DigestKind::verify_pack(pack, None))
+    }
+
+    /// As [`Receiver::stage_numbered`], without a pass over the content on this thread. `verified` is the result of
+    /// [`DigestKind::verify_pack`]. The receiver drops the pack when it has written the files, without a further call.
+    ///
+    /// # Errors
+    /// As for [`Receiver::stage`].
+    pub fn stage_shared(
+        &mut self,
+        number: u64,
+        pack: &Arc<impl SharedPack + 'static>,
+        verified: Option<DigestKind>,
+    ) -> Result<Unpacked, TreeError> {
+        self.writer.staged.pack = Some(Arc::clone(pack) as _);
+        let staged = self.stage_verified(number, pack.bytes(), verified);
+        self.writer.staged.pack = None;
+        staged
+    }
+
+    fn stage_verified(
         &mut self,
         number: u64,
         pack: &[u8],
-        checksum: Option<u32>,
+        verified: Option<DigestKind>,
     ) -> Result<Unpacked, TreeError> {
         let (digest, entries) = open_pack(pack)?;
-        if digest.is_some_and(|digest| !self.cx.plan.digest_kind.is_of_pack(digest, entries, checksum)) {
+        if digest.is_some() && verified != Some(self.cx.plan.digest_kind) {
             return Err(TreeError::Damaged);
         }
         let mut unpacked = Unpacked::default();

@@ -15,6 +15,7 @@ use std::ffi::OsStr;
 use std::fmt::Debug;
 use std::fs;
 use std::io::ErrorKind;
+use std::mem::MaybeUninit;
 use std::os::fd::AsRawFd as _;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -24,7 +25,7 @@ use dwcp_abi::wire::{PART_BYTES, StreamPart};
 use dwcp_engine::{FinalCheck, Hash};
 use dwcp_sys::lease;
 use nix::sys::stat::{FileStat, fstat};
-use nix::sys::uio::pread;
+use rustix::io::pread;
 
 use super::source_file::{FileStamp, stat_file};
 use crate::digest::DigestKind;
@@ -185,9 +186,9 @@ pub(super) fn compare_with_status(file: &OwnedFd, before: &FileStat) -> Timestam
 }
 
 /// Whether a small file is to be read twice even if its timestamps do not change. Must be called before the first read.
-pub(crate) fn needs_second_read(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
+pub(crate) fn needs_second_read(file: &OwnedFd, system: &FileSystem, fingerprint: &FileStamp) -> bool {
     // For a file this small, a second read costs less than the three system calls of a lease.
-    fingerprint.size <= BUFFER_BYTES as i64 || may_have_writer(file, fingerprint)
+    fingerprint.size <= BUFFER_BYTES as i64 || may_have_writer_on(system, file, fingerprint)
 }
 
 /// The page cache of a network mount would only repeat the first read.
@@ -204,12 +205,14 @@ pub(crate) fn starts_with(file: &OwnedFd, content: &[u8]) -> bool {
 
 /// Passes a range of a file to `accept` block by block, with each offset. False if a block is rejected or unreadable.
 fn read_range(file: &OwnedFd, start: u64, length: u64, mut accept: impl FnMut(u64, &[u8]) -> bool) -> bool {
-    let (mut buffer, mut at, end) = ([0; BUFFER_BYTES], start, start + length);
+    let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
+    let mut at = start;
+    let end = start + length;
     while at < end {
         let wanted = (end - at).min(BUFFER_BYTES as u64) as usize;
-        match pread(file, &mut buffer[..wanted], at as i64) {
-            Ok(count) if count > 0 && accept(at, &buffer[..count]) => at += count as u64,
-            Err(nix::errno::Errno::EINTR) => {}
+        match pread(file, &mut buffer[..wanted], at) {
+            Ok((bytes, _)) if !bytes.is_empty() && accept(at, bytes) => at += bytes.len() as u64,
+            Err(rustix::io::Errno::INTR) => {}
             Ok(_) | Err(_) => return false,
         }
     }
@@ -218,7 +221,10 @@ fn read_range(file: &OwnedFd, start: u64, length: u64, mut accept: impl FnMut(u6
 
 /// Whether a process may be able to change the file without updating its timestamps.
 fn may_have_writer(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
-    let system = FileSystem::with_device(file, fingerprint.device);
+    may_have_writer_on(&FileSystem::with_device(file, fingerprint.device), file, fingerprint)
+}
+
+fn may_have_writer_on(system: &FileSystem, file: &OwnedFd, fingerprint: &FileStamp) -> bool {
     if system.is_smb() {
         return true;
     }
@@ -232,7 +238,7 @@ fn may_have_writer(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
     }
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
     // The timestamps of a device node say nothing about the device.
-    may_have_dirty_pages(&system, now_s.saturating_sub(fingerprint.ctime.0))
+    may_have_dirty_pages(system, now_s.saturating_sub(fingerprint.ctime.0))
         && fstat(file).is_ok_and(|stat| is_regular(&stat))
 }
 

@@ -13,6 +13,8 @@ use crate::window::Window;
 #[derive(Debug)]
 pub(super) struct Directory {
     pub(super) system: Arc<FileSystem>,
+    /// Its `st_dev`.
+    pub(super) device: u64,
     pub(super) window: Window,
     descriptor: OwnedFd,
     _counted: CountedDescriptor,
@@ -22,13 +24,25 @@ impl Directory {
     pub(super) fn new(descriptor: OwnedFd) -> Arc<Self> {
         let system = FileSystem::of(&descriptor);
         let window = Window::of(system.device);
-        Arc::new(Self { system, window, descriptor, _counted: CountedDescriptor::new() })
+        Arc::new(Self {
+            device: system.device,
+            system,
+            window,
+            descriptor,
+            _counted: CountedDescriptor::new(),
+        })
     }
 
     /// As [`Directory::new`], if `st_dev` is known.
     pub(super) fn with_device(descriptor: OwnedFd, device: u64) -> Arc<Self> {
         let system = FileSystem::with_device(&descriptor, device);
-        Arc::new(Self { system, window: Window::of(device), descriptor, _counted: CountedDescriptor::new() })
+        Arc::new(Self {
+            system,
+            device,
+            window: Window::of(device),
+            descriptor,
+            _counted: CountedDescriptor::new(),
+        })
     }
 }
 
@@ -75,7 +89,7 @@ impl Holder {
 
     pub(super) fn device(&self) -> u64 {
         match self {
-            Self::Open(directory) => directory.system.device,
+            Self::Open(directory) => directory.device,
             Self::Reopened(reopened) => reopened.device,
         }
     }

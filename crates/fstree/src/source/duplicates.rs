@@ -1,40 +1,47 @@
 //! Finds the small files of a job whose content it has sent already. The receiver copies them.
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::fmt::Debug;
-use std::hash::{BuildHasher as _, RandomState};
+use std::ops::Range;
 
-use dwcp_hde::quick_hash;
+use super::entry::Inline;
 
 /// The small files that a job has sent. After a collision, the copy fails its digest and is requested.
 #[derive(Debug, Default)]
 pub(super) struct Duplicates {
-    /// The receiver and the path are suitable.
-    pub(super) is_enabled: bool,
-
-    /// Paths by the hash of their content.
-    sent: HashMap<u64, Box<[u8]>>,
-    seed: RandomState,
-    memory_bytes: usize,
+    /// The position of each file's path in `paths`, by the key of its content.
+    sent: HashMap<u64, Range<u32>>,
+    paths: Vec<u8>,
     duplicate_bytes: usize,
 }
 
 impl Duplicates {
     /// Returns the path of the file that should be copied, or records that this one is sent.
-    pub(super) fn original(&mut self, path: &[u8], content: &[u8]) -> Option<&[u8]> {
-        if !self.is_enabled || content.len() < COPIED_BYTES_MIN {
-            return None;
-        }
-        let hash = quick_hash(content, self.seed.hash_one(content.len()));
-        if self.memory_bytes < MEMORY_MAX {
-            self.sent.entry(hash).or_insert_with(|| {
-                self.memory_bytes += ENTRY_BYTES + path.len();
-                path.into()
-            });
-        }
-        let original = self.sent.get(&hash).filter(|original| ***original != *path)?;
-        self.duplicate_bytes = self.duplicate_bytes.saturating_add(content.len());
+    pub(super) fn original(&mut self, path: &[u8], file: &Inline) -> Option<&[u8]> {
+        // The first files may have been read before the handshake.
+        let key = file.key.or_else(|| content_key(file.content()))?;
+        let is_full = self.sent.len() * ENTRY_BYTES + self.paths.len() >= MEMORY_MAX;
+        let Range { start, end } = match self.sent.entry(key) {
+            Entry::Occupied(known) => known.get().clone(),
+            Entry::Vacant(_) if is_full => return None,
+            Entry::Vacant(new) => {
+                let start = self.paths.len() as u32;
+                self.paths.extend_from_slice(path);
+                new.insert(start..self.paths.len() as u32);
+                return None;
+            }
+        };
+        // A file that did not fit into the previous pack finds itself.
+        let original =
+            Some(&self.paths[start as usize..end as usize]).filter(|original| *original != path)?;
+        self.duplicate_bytes = self.duplicate_bytes.saturating_add(file.length);
         (self.duplicate_bytes > TOLERATED_BYTES).then_some(original)
     }
+}
+
+/// A value that is equal for equal contents, or `None` if the file is too small to be copied.
+pub(super) fn content_key(content: &[u8]) -> Option<u64> {
+    (content.len() >= COPIED_BYTES_MIN).then(|| crc_fast::crc64_nvme(content))
 }
 
 /// A smaller file compresses to little more than the offer of a copy.

@@ -9,6 +9,7 @@ use dwcp_abi::wire::{
     SkipReason, check_name,
 };
 use dwcp_outcome::CauseKind;
+use dwcp_sys::arena::Slice;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::sys::stat::FileStat;
@@ -139,14 +140,28 @@ pub(super) enum Content {
     Unopened,
     /// A dry run announces the file.
     Readable,
-    /// `bytes` has the file's `length` bytes, or a delta.
-    Inline {
-        kind: EntryKind,
-        flags: u8,
-        length: u64,
-        bytes: Vec<u8>,
-    },
+    Inline(Inline),
     Object(Box<Object>),
+}
+
+/// A small file that has been read.
+#[derive(Debug)]
+pub(super) struct Inline {
+    /// The whole entry, as it is sent. It ends with the file's content or with a delta.
+    pub(super) encoded: Slice,
+    /// The size of the file.
+    pub(super) length: usize,
+    /// The entry has the content of one version: it is no delta, and is not marked as changed.
+    pub(super) is_plain: bool,
+    /// The [key](super::duplicates::content_key) of the content, if the job was looking for duplicates.
+    pub(super) key: Option<u64>,
+}
+
+impl Inline {
+    /// The content of a plain entry.
+    pub(super) fn content(&self) -> &[u8] {
+        &self.encoded[self.encoded.len() - self.length..]
+    }
 }
 
 /// An open file whose content is sent separately.
@@ -176,7 +191,7 @@ impl Entry {
     /// The file system that an examination uses.
     pub(super) fn device(&self) -> Option<u64> {
         if let Subject::Directory(entered) = &self.subject {
-            return Some(entered.directory.system.device);
+            return Some(entered.directory.device);
         }
         self.name().map(|name| name.holder.device())
     }

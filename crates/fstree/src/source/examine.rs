@@ -1,6 +1,7 @@
 //! Reads everything that an entry's record in a pack needs. This runs on the threads of a window, so it uses nothing
 //! that depends on earlier entries.
 mod file;
+mod inline;
 mod volume;
 
 use std::fmt::Debug;
@@ -11,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dwcp_abi::wire::{EntryExtension, EntryKind, ErrorCode, Node, NodeKind, SkipReason, TEXT_BYTES_MAX};
 use dwcp_outcome::CauseKind;
+use dwcp_sys::arena::Arena;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -43,6 +45,8 @@ pub(super) struct Examiner {
     pub(super) may_read_volumes: bool,
     /// The receiver replies to offers.
     pub(super) may_offer: bool,
+    /// Small files are offered as copies of those that the job has sent.
+    pub(super) finds_duplicates: bool,
     pub(super) sparse_digests: SparseDigests,
     /// The files sent to this receiver before, for finding similar ones.
     pub(super) sent: Option<Arc<dyn SimilarityIndex>>,
@@ -73,6 +77,7 @@ impl Examiner {
             defers_opening: false,
             may_read_volumes: false,
             may_offer: false,
+            finds_duplicates: false,
             sparse_digests: SparseDigests::Off,
             sent: None,
             attributes,
@@ -82,23 +87,23 @@ impl Examiner {
         }
     }
 
-    /// Stores the result in the entry, unless the entry has one.
-    pub(super) fn examine(&self, entry: &mut Entry) {
+    /// Stores the result in the entry, unless the entry has one. A small file is read into `arena`.
+    pub(super) fn examine(&self, entry: &mut Entry, arena: &mut Arena) {
         if entry.is_examined() {
             return;
         }
         if let Subject::Name(name) = &mut entry.subject {
-            name.examined = Some(self.examine_name(&entry.path, name));
+            name.examined = Some(self.examine_name(&entry.path, name, arena));
         } else if let Subject::Directory(entered) = &mut entry.subject {
             entered.records = Some(self.records(&entered.directory, &entry.path, &entered.stat));
         }
     }
 
-    pub(super) fn examine_name(&self, path: &[u8], name: &Name) -> Result<Examined, EntryError> {
+    fn examine_name(&self, path: &[u8], name: &Name, arena: &mut Arena) -> Result<Examined, EntryError> {
         check_path(path)?;
         let parent = name.holder.open().map_err(|errno| EntryError::system(errno, "read it", path))?;
         let leaf = name.followed.as_deref().unwrap_or_else(|| split(path).1);
-        Examination { examiner: self, name, path, parent, leaf }.run()
+        Examination { examiner: self, name, path, parent, leaf }.run(arena)
     }
 
     /// Whether a name need not be opened if it is a small file: its content is not sent yet, and no option adds to its
@@ -190,21 +195,21 @@ struct Examination<'a> {
 }
 
 impl Examination<'_> {
-    fn run(&self) -> Result<Examined, EntryError> {
+    fn run(&self, arena: &mut Arena) -> Result<Examined, EntryError> {
         match self.name.kind {
             Some(Type::Symlink | Type::BlockDevice) if self.is_volume() => self.volume(),
             Some(Type::File | Type::Directory) if self.examiner.plan.walk.only_shows => {
                 Ok(without_records(self.stat()?, Body::Shown))
             }
             Some(Type::Symlink) => self.link(self.stat()?),
-            Some(Type::File | Type::Directory) => self.by_status().map_or_else(|| self.by_opening(), Ok),
+            Some(Type::File | Type::Directory) => self.by_status().map_or_else(|| self.by_opening(arena), Ok),
             Some(Type::Fifo | Type::CharacterDevice | Type::BlockDevice | Type::Socket) | None => {
                 self.special(self.stat()?)
             }
         }
     }
 
-    fn by_opening(&self) -> Result<Examined, EntryError> {
+    fn by_opening(&self, arena: &mut Arena) -> Result<Examined, EntryError> {
         let file = match source_file::open(self.parent, self.leaf) {
             Ok(file) => file,
             // Another type has taken the name since it was listed.
@@ -220,7 +225,7 @@ impl Examination<'_> {
         }
         let stat = original_status(self.examiner.plan.records, &file, real, self.path)?;
         match kind_of(&stat) {
-            Some(Type::File) => self.file(file, stat),
+            Some(Type::File) => self.file(file, stat, arena),
             Some(Type::Symlink) => self.link(stat),
             _ => self.special(stat),
         }

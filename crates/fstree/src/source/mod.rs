@@ -1,4 +1,5 @@
 //! The sending side: walks the sources, reads small files and fills packs.
+mod arenas;
 pub(crate) mod consistency;
 mod directory;
 mod duplicates;
@@ -10,6 +11,7 @@ mod pack_entry;
 mod read_ahead;
 pub(crate) mod roots;
 pub(crate) mod scanner;
+pub(crate) mod scattered_pack;
 pub(crate) mod seen_files;
 pub(crate) mod sent_files;
 pub(crate) mod similar;

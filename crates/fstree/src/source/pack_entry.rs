@@ -4,15 +4,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use dwcp_abi::wire::{
-    ContentDigest, EntryExtension, EntryHeader, EntryKind, PackWriter, SkipReason, check_name,
-};
+use dwcp_abi::wire::{ContentDigest, EntryExtension, EntryHeader, EntryKind, SkipReason, check_name};
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
-use super::entry::{Body, Content, Demand, Entered, Entry, Examined, Name, Object, Subject};
+use super::entry::{Body, Content, Demand, Entered, Entry, Examined, Inline, Name, Object, Subject};
 use super::read_ahead::examine_batch;
 use super::scanner::Scanner;
+use super::scattered_pack::ScatteredPack;
 use super::seen_files::Linked;
 use super::similar::SimilarFiles;
 use super::source_file::{FileStamp, FoundObject, verify_unchanged};
@@ -38,7 +37,7 @@ impl Scanner {
     pub(super) fn visit(
         &mut self,
         entry: &mut Entry,
-        pack: &mut PackWriter<'_>,
+        pack: &mut ScatteredPack,
     ) -> Result<Visited, EntryError> {
         let path = &entry.path[..];
         Ok(match &mut entry.subject {
@@ -77,14 +76,14 @@ impl Scanner {
             }
             batch.push(later);
         }
-        examine_batch(&self.examiner, batch);
+        examine_batch(&self.examiner, &self.walked.arenas, batch);
     }
 
     fn visit_name(
         &mut self,
         path: &[u8],
         name: &mut Name,
-        pack: &mut PackWriter<'_>,
+        pack: &mut ScatteredPack,
     ) -> Result<Visited, EntryError> {
         // The budget of `examine_again` may have ended before this name.
         let Some(examined) = name.examined.take() else { return Ok(Visited::Again(name.demand)) };
@@ -111,7 +110,7 @@ impl Scanner {
         self.held = Some(Entry { path: path.to_vec(), subject });
     }
 
-    fn visit_shown(&self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> Visited {
+    fn visit_shown(&self, item: &Item<'_>, pack: &mut ScatteredPack) -> Visited {
         let size = item.size();
         let header = match kind_of(item.stat) {
             Some(Type::Directory) => header(EntryKind::Directory, item.stat),
@@ -128,7 +127,7 @@ impl Scanner {
         item: &mut Item<'_>,
         kind: EntryKind,
         target: &[u8],
-        pack: &mut PackWriter<'_>,
+        pack: &mut ScatteredPack,
     ) -> Visited {
         let has_names = self.links_nodes && self.examiner.is_linked(item.stat);
         let first = if has_names { self.seen.first_name(item.stat) } else { None };
@@ -153,7 +152,7 @@ impl Scanner {
         &mut self,
         item: &mut Item<'_>,
         content: &mut Content,
-        pack: &mut PackWriter<'_>,
+        pack: &mut ScatteredPack,
     ) -> Visited {
         // An offered file has already been recorded under this name.
         let has_names = self.examiner.is_linked(item.stat) && item.name.offer().is_none();
@@ -186,7 +185,7 @@ impl Scanner {
     }
 
     /// Packs a later name of an already sent file as a hard link.
-    fn visit_other_name(&mut self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> Option<Visited> {
+    fn visit_other_name(&mut self, item: &Item<'_>, pack: &mut ScatteredPack) -> Option<Visited> {
         let (mtime_s, first) = self.seen.first_name(item.stat)?;
         // The inode may have been reused by another file, which must be sent separately.
         if mtime_s != item.stat.st_mtime && !self.walk.sources.has(&first, item.stat) {
@@ -204,7 +203,7 @@ impl Scanner {
         &mut self,
         item: &mut Item<'_>,
         content: &mut Content,
-        pack: &mut PackWriter<'_>,
+        pack: &mut ScatteredPack,
     ) -> Visited {
         match content {
             Content::Unread(demand) => Visited::Again(*demand),
@@ -212,27 +211,24 @@ impl Scanner {
             Content::Offered if !self.examiner.may_offer => Visited::Again(Demand::Complete),
             Content::Offered => self.offer(item, pack),
             // The file was read before the handshake showed that the receiver replies to offers.
-            Content::Inline { kind: EntryKind::InlineFile, flags: 0, length, bytes }
-                if item.name.offer().is_none() && self.examiner.offers(item.name, *length) =>
+            Content::Inline(file)
+                if file.is_plain
+                    && item.name.offer().is_none()
+                    && self.examiner.offers(item.name, file.length as u64) =>
             {
                 if self.examiner.plan.content.attaches_digests {
-                    let digest = *blake3::hash(bytes).as_bytes();
+                    let digest = *blake3::hash(file.content()).as_bytes();
                     item.list.push(&EntryExtension::Digest(ContentDigest { digest }));
                 }
+                pack.discard(&file.encoded);
                 *content = Content::Offered;
                 self.offer(item, pack)
             }
-            Content::Inline { kind, flags, length, bytes } => {
-                if *kind == EntryKind::InlineFile
-                    && *flags == 0
-                    && let Some(visited) = self.offer_copy(item, bytes, pack)
-                {
-                    return visited;
-                }
-                let mut header = item.header(*kind);
-                header.flags |= *flags;
-                if item.append(header, bytes, pack) {
-                    Visited::Packed(*length)
+            Content::Inline(file) => {
+                if let Some(visited) = self.offer_copy(item, file, pack) {
+                    visited
+                } else if pack.append_shared(&file.encoded).is_ok() {
+                    Visited::Packed(file.length as u64)
                 } else if pack.entries() <= 1 {
                     // Every pack may start with the source directory's entry, so no pack has more space.
                     Visited::Again(Demand::Object)
@@ -246,7 +242,7 @@ impl Scanner {
         }
     }
 
-    fn offer(&mut self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> Visited {
+    fn offer(&mut self, item: &Item<'_>, pack: &mut ScatteredPack) -> Visited {
         let size = item.size();
         let header =
             EntryHeader { size, object: self.offering.offer_id(), ..item.header(EntryKind::Offered) };
@@ -262,9 +258,12 @@ impl Scanner {
     fn offer_copy(
         &mut self,
         item: &mut Item<'_>,
-        content: &[u8],
-        pack: &mut PackWriter<'_>,
+        file: &Inline,
+        pack: &mut ScatteredPack,
     ) -> Option<Visited> {
+        if !self.examiner.finds_duplicates || !file.is_plain {
+            return None;
+        }
         // A source cannot be reopened as an offer, and the receiver must be able to read the original.
         if item.name.source().is_some()
             || self.examiner.is_linked(item.stat)
@@ -276,15 +275,16 @@ impl Scanner {
         if item.name.offer().is_some_and(|offer| offer.is_copy) {
             return None;
         }
-        let original = self.duplicates.original(item.path, content)?;
+        let original = self.duplicates.original(item.path, file)?;
         let length = item.list.len();
-        let digest = *blake3::hash(content).as_bytes();
+        let digest = *blake3::hash(file.content()).as_bytes();
         let fits = item.list.push(&EntryExtension::Digest(ContentDigest { digest }))
             && item.list.push(&EntryExtension::CopyOf(original));
         let visited = fits.then(|| self.offer(item, pack));
         item.list.truncate(length);
         if matches!(visited, Some(Visited::Packed(_))) {
             self.offering.mark_copy();
+            pack.discard(&file.encoded);
         }
         visited
     }
@@ -293,7 +293,7 @@ impl Scanner {
         &mut self,
         item: &mut Item<'_>,
         object: &mut Object,
-        pack: &mut PackWriter<'_>,
+        pack: &mut ScatteredPack,
     ) -> Visited {
         let fingerprint = FileStamp::of(item.stat);
         // A file must not fail its final check for a change that happened while it waited for its pack.
@@ -352,7 +352,7 @@ impl Scanner {
     }
 
     /// Gives a file the next object number. Returns false if the pack is full.
-    fn announce(&mut self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> bool {
+    fn announce(&mut self, item: &Item<'_>, pack: &mut ScatteredPack) -> bool {
         let mut header =
             EntryHeader { size: item.size(), object: self.objects + 1, ..item.header(EntryKind::Object) };
         if self.examiner.plan.content.reads_all_volumes && kind_of(item.stat) == Some(Type::BlockDevice) {
@@ -366,7 +366,7 @@ impl Scanner {
         is_appended
     }
 
-    fn visit_directory(&mut self, path: &[u8], entered: &mut Entered, pack: &mut PackWriter<'_>) -> Visited {
+    fn visit_directory(&mut self, path: &[u8], entered: &mut Entered, pack: &mut ScatteredPack) -> Visited {
         let opening = header(EntryKind::Directory, &entered.stat);
         let is_sent = !path.is_empty() || self.sends_root(entered);
         let records = entered.records.get_or_insert_default();
@@ -417,13 +417,13 @@ impl Item<'_> {
     }
 
     /// Returns false if the pack is full.
-    fn append(&self, header: EntryHeader, content: &[u8], pack: &mut PackWriter<'_>) -> bool {
+    fn append(&self, header: EntryHeader, content: &[u8], pack: &mut ScatteredPack) -> bool {
         pack.append_with(header, self.path, self.list.as_bytes(), content).is_ok()
     }
 }
 
 /// Reports to the receiver that a name is left out.
-fn skip(reason: SkipReason, path: &[u8], pack: &mut PackWriter<'_>) -> Visited {
+fn skip(reason: SkipReason, path: &[u8], pack: &mut ScatteredPack) -> Visited {
     if check_name(path).is_err() {
         return Visited::Packed(0);
     }

@@ -5,6 +5,9 @@ use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dwcp_sys::arena::Arena;
+
+use super::arenas::Arenas;
 use super::directory::spare_descriptors;
 use super::entry::{Body, Content, Entry, Subject};
 use super::examine::Examiner;
@@ -18,8 +21,9 @@ pub(super) struct ReadAhead {
     running: Option<Task<Vec<Entry>>>,
     /// The entries that follow that batch.
     waiting: VecDeque<Entry>,
-    /// The number of entries that the previous batch has completed.
-    completed: usize,
+    /// The number of entries that the next batch is expected to complete.
+    expected: usize,
+    pub(super) arenas: Arenas,
 }
 
 impl ReadAhead {
@@ -40,13 +44,15 @@ impl ReadAhead {
         let mut batch = self.running.take().map_or_else(
             || {
                 let mut batch = self.take_batch();
-                examine_batch(examiner, batch.iter_mut().collect());
+                examine_batch(examiner, &self.arenas, batch.iter_mut().collect());
                 batch
             },
             Task::wait,
         );
-        self.completed = batch.iter().take_while(|entry| entry.is_examined()).count();
-        batch.drain(self.completed..).rev().for_each(|entry| self.waiting.push_front(entry));
+        let completed = batch.iter().take_while(|entry| entry.is_examined()).count();
+        // If the budget has ended a batch, more entries would only be handed back again.
+        self.expected = if completed < batch.len() { completed } else { self.expected.max(2 * completed) };
+        batch.drain(completed..).rev().for_each(|entry| self.waiting.push_front(entry));
         self.ready = batch.into();
         // A further batch would keep its files and directories open meanwhile.
         if spare_descriptors() == 0 {
@@ -58,15 +64,16 @@ impl ReadAhead {
         let Some(device) = self.waiting.iter().find_map(Entry::device) else { return };
         let mut batch = self.take_batch();
         let examiner = examiner.clone();
+        let arenas = self.arenas.clone();
         self.running = Some(Window::of(device).spawn(Operation::Batch, move || {
-            examine_batch(&examiner, batch.iter_mut().collect());
+            examine_batch(&examiner, &arenas, batch.iter_mut().collect());
             batch
         }));
     }
 
     /// Collects the entries of one batch. The first batches are small, so that the first pack leaves early.
     fn collect(&mut self, supply: &mut impl FnMut() -> Option<Entry>) {
-        let entries_max = (4 * self.completed).clamp(ENTRIES_MIN, ENTRIES_MAX);
+        let entries_max = self.expected.clamp(ENTRIES_MIN, ENTRIES_MAX);
         let mut directories_left = (spare_descriptors() / 4).min(DIRECTORIES_MAX);
         let mut previous = None;
         let mut index = 0;
@@ -100,10 +107,10 @@ impl Drop for ReadAhead {
 }
 
 /// Examines the first of these entries, and as many further ones as the budget allows. They are on one file system.
-pub(super) fn examine_batch(examiner: &Examiner, mut entries: Vec<&mut Entry>) {
+pub(super) fn examine_batch(examiner: &Examiner, arenas: &Arenas, mut entries: Vec<&mut Entry>) {
     let Some(device) = entries.iter().find_map(|entry| entry.device()) else { return };
     if let [only] = &mut entries[..] {
-        return examiner.examine(only);
+        return examiner.examine(only, &mut Arena::default());
     }
     let window = Window::of(device);
     let budget = Budget::new(examiner);
@@ -111,22 +118,36 @@ pub(super) fn examine_batch(examiner: &Examiner, mut entries: Vec<&mut Entry>) {
     let mut names = entries.iter().filter_map(|entry| entry.name());
     let has_cheap_names = names.any(|name| examiner.needs_only_status(name));
     let operation = if has_cheap_names { Operation::Examine } else { Operation::Read };
-    // On fast storage, handing out a single entry would cost a large share of its examination.
-    let run_length = if window.is_slow() { 1 } else { entries.len().div_ceil(ENTRIES_MIN) };
+    // The storage may still prove slow during the first batch. On fast storage, handing out a single entry would cost a
+    // large share of its examination.
+    let run_length = if window.is_slow() || entries.len() <= ENTRIES_MIN {
+        1
+    } else {
+        entries.len().div_ceil(2 * window.width(operation)).min(RUN_LENGTH_MAX)
+    };
     let runs = entries.chunks_mut(run_length).enumerate().collect();
     window.map(operation, runs, |(number, run): (usize, &mut [&mut Entry])| {
         if number > 0 && (budget.is_spent(1) || Instant::now() > budget.deadline) {
             return;
         }
-        for entry in run.iter_mut().filter(|entry| !entry.is_examined()) {
-            examiner.examine(entry);
-            budget.charge(entry);
-            // An unfinished run holds back the later ones, so a run may exceed the budget.
-            if budget.is_spent(OVERDRAFT_FACTOR) {
-                return;
-            }
+        if run_length == 1 {
+            // Each of the many waiting threads would hold a pooled block, and no neighbours would be adjacent.
+            examine_run(examiner, &budget, run, &mut Arena::default());
+        } else {
+            arenas.lend(|arena| examine_run(examiner, &budget, run, arena));
         }
     });
+}
+
+fn examine_run(examiner: &Examiner, budget: &Budget, run: &mut [&mut Entry], arena: &mut Arena) {
+    for entry in run.iter_mut().filter(|entry| !entry.is_examined()) {
+        examiner.examine(entry, arena);
+        budget.charge(entry);
+        // An unfinished run holds back the later ones, so a run may exceed the budget.
+        if budget.is_spent(OVERDRAFT_FACTOR) {
+            return;
+        }
+    }
 }
 
 /// The limits of one batch. Relaxed is enough, because the counters guard no data.
@@ -155,8 +176,8 @@ impl Budget {
         let Subject::Name(name) = &entry.subject else { return };
         let Some(found) = name.found() else { return };
         let mut bytes = found.records.list.len() as u64;
-        if let Body::File(Content::Inline { bytes: content, .. }) = &found.body {
-            bytes += content.len() as u64;
+        if let Body::File(Content::Inline(file)) = &found.body {
+            bytes += file.encoded.len() as u64;
         } else if let Body::File(Content::Object(_)) = &found.body {
             self.files.fetch_add(1, Ordering::Relaxed);
             // The pages of a hashed file stay in the page cache until it is sent.
@@ -176,6 +197,7 @@ impl Budget {
 /// The default cap of a window.
 const ENTRIES_MIN: usize = 64;
 const ENTRIES_MAX: usize = 1024;
+const RUN_LENGTH_MAX: usize = 32;
 const DIRECTORIES_MAX: usize = 128;
 /// The large files that a batch opens.
 const FILES_MAX: u64 = 32;

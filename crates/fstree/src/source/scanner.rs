@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::{
     Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, ErrorCode, FLAG_MOUNTED, NAME_BYTES_MAX,
-    PackWriter, WARNING_NAME, check_name,
+    WARNING_NAME, check_name,
 };
 use dwcp_engine::Offers;
 use dwcp_outcome::{Cause, CauseKind};
@@ -28,6 +28,7 @@ use super::offers::OfferState;
 use super::pack_entry::Visited;
 use super::read_ahead::ReadAhead;
 use super::roots::{Base, Source};
+use super::scattered_pack::ScatteredPack;
 use super::seen_files::SeenFiles;
 use super::sent_files::SentFiles;
 use super::similar::SimilarityIndex;
@@ -239,7 +240,7 @@ impl Scanner {
 
     /// Sets whether a small file is offered as a copy if the job has sent its content.
     pub fn may_offer_copies(&mut self, is_enabled: bool) {
-        self.duplicates.is_enabled =
+        self.examiner.finds_duplicates =
             is_enabled && self.examiner.plan.content.offers_copies && !self.offering.refuses_copies();
     }
 
@@ -287,14 +288,28 @@ impl Scanner {
         self.held.is_none() && self.offering.must_wait(self.is_walked)
     }
 
-    /// Continues the walk until `out` is full, enough objects were found, or the walk ends.
+    /// As [`Scanner::next_pack`], for a caller that needs the pack in one buffer.
+    pub fn fill(&mut self, out: &mut [u8]) -> Filled {
+        let (pack, filled) = self.next_pack(out.len());
+        pack.gather(out);
+        filled
+    }
+
+    /// As [`Scanner::next_dir_metadata`], for a caller that needs the pack in one buffer.
+    pub fn fill_dir_metadata(&mut self, out: &mut [u8]) -> Filled {
+        let (pack, filled) = self.next_dir_metadata(out.len());
+        pack.gather(out);
+        filled
+    }
+
+    /// Continues the walk until the pack is full, enough objects were found, or the walk ends.
     ///
     /// # Panics
-    /// If `out` is smaller than [`PACK_BYTES_MIN`].
-    pub fn fill(&mut self, out: &mut [u8]) -> Filled {
-        assert!(out.len() >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
+    /// If `bytes_max` is less than [`PACK_BYTES_MIN`].
+    pub fn next_pack(&mut self, bytes_max: usize) -> (ScatteredPack, Filled) {
         let mut filled = Filled::default();
-        let (mut pack, repeated) = self.begin(out);
+        let mut pack = self.begin(bytes_max);
+        let repeated = pack.entries();
         let mut bytes_left = self.limits.offered_bytes_max;
         while filled.objects.len() < self.limits.objects_per_pack_max && !self.offering.is_full(bytes_left) {
             let Some(mut entry) = self.held.take().or_else(|| self.next_entry()) else {
@@ -323,23 +338,23 @@ impl Scanner {
             }
         }
         filled.entries = pack.entries() - repeated;
-        filled.length = pack.finish(|entries| self.examiner.plan.content.digest_kind.of_pack(entries));
+        filled.length = pack.length();
         filled.offers = self.offering.close();
         if filled.offers != Offers::default() {
             filled.offers.pack_bytes = filled.length as u64;
         }
-        filled
+        (pack, filled)
     }
 
     /// Fills a pack with the final metadata of directories, deepest first. Call this after the last pack of
-    /// [`Scanner::fill`].
+    /// [`Scanner::next_pack`].
     ///
     /// # Panics
-    /// If `out` is smaller than [`PACK_BYTES_MIN`].
-    pub fn fill_dir_metadata(&mut self, out: &mut [u8]) -> Filled {
-        assert!(out.len() >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
+    /// If `bytes_max` is less than [`PACK_BYTES_MIN`].
+    pub fn next_dir_metadata(&mut self, bytes_max: usize) -> (ScatteredPack, Filled) {
         let mut filled = Filled::default();
-        let (mut pack, repeated) = self.begin(out);
+        let mut pack = self.begin(bytes_max);
+        let repeated = pack.entries();
         filled.end = loop {
             let Some((mut header, path, extra)) = self.dir_metadata_list.last() else {
                 break self.report_unmounted(&mut pack, &mut filled)
@@ -356,12 +371,12 @@ impl Scanner {
             self.dir_metadata_list.pop();
         };
         filled.entries = pack.entries() - repeated;
-        filled.length = pack.finish(|entries| self.examiner.plan.content.digest_kind.of_pack(entries));
-        filled
+        filled.length = pack.length();
+        (pack, filled)
     }
 
     /// Returns false if the pack is full.
-    fn report_unmounted(&mut self, pack: &mut PackWriter<'_>, filled: &mut Filled) -> bool {
+    fn report_unmounted(&mut self, pack: &mut ScatteredPack, filled: &mut Filled) -> bool {
         while let Some(point) = self.unreported_mounts.last() {
             let text = "its file system was unmounted during the transfer, so its copy may be incomplete";
             let error = EntryError::new(ErrorCode::Io, point, text);
@@ -374,7 +389,7 @@ impl Scanner {
     }
 
     /// Reports directory metadata and hard links that could not be stored. Returns false if the pack is full.
-    fn report_dropped(&mut self, pack: &mut PackWriter<'_>, filled: &mut Filled) -> bool {
+    fn report_dropped(&mut self, pack: &mut ScatteredPack, filled: &mut Filled) -> bool {
         let dropped = self.dir_metadata_list.dropped;
         if dropped == 0 && !self.seen.has_lost_files {
             return true;
@@ -395,7 +410,7 @@ impl Scanner {
 
     /// Appends the notes about what the scan left out. False if the pack is full; the next pack then repeats all of
     /// them, and the receiver drops the duplicates.
-    fn append_notes(&self, pack: &mut PackWriter<'_>) -> bool {
+    fn append_notes(&self, pack: &mut ScatteredPack) -> bool {
         let count = self.walk.incomplete;
         let incomplete = format!("incomplete files of transfers (.dwcp.*.part) were left out: {count}");
         let overruled = self.walk.first_overruled.as_deref().map(|path| format!("names that the sender's rule files include were left out, because a later rule excludes them \
@@ -430,17 +445,17 @@ impl Scanner {
             )
     }
 
-    /// Starts a pack, and returns it with the number of repeated entries in it. Every pack starts with the source
+    /// Starts a pack. Every pack starts with the source
     /// directory's entry, because packs can be reordered and the first to arrive creates the destination. A dry run
     /// creates nothing and omits the entry.
-    fn begin<'a>(&self, out: &'a mut [u8]) -> (PackWriter<'a>, u32) {
-        let mut pack = PackWriter::new(out);
+    fn begin(&self, bytes_max: usize) -> ScatteredPack {
+        assert!(bytes_max >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
+        let mut pack = ScatteredPack::new(self.examiner.plan.content.digest_kind, bytes_max);
         if let Some(root_header) = self.root_header.filter(|_| !self.examiner.plan.content.only_announces) {
             // The pack is empty, so this cannot fail.
             let _appended = pack.append(root_header, b"", &[]);
         }
-        let repeated = pack.entries();
-        (pack, repeated)
+        pack
     }
 
     /// Requested and repeated offers come first, then the walk, then the offers that were deferred until after the
@@ -467,7 +482,7 @@ impl Scanner {
 
 /// Reports an entry that cannot be sent to the receiver. If its path is not a valid name, the nearest valid
 /// ancestor is used.
-fn fail(path: &[u8], entry_error: &EntryError, pack: &mut PackWriter<'_>, filled: &mut Filled) -> Visited {
+fn fail(path: &[u8], entry_error: &EntryError, pack: &mut ScatteredPack, filled: &mut Filled) -> Visited {
     let mut name = path;
     while check_name(name).is_err() {
         name = split(&name[..name.len().min(NAME_BYTES_MAX)]).0;

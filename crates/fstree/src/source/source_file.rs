@@ -116,8 +116,8 @@ fn open_with(parent: impl AsFd, name: &[u8], flags: OFlag) -> Result<OwnedFd, Er
 
 /// The result of reading a small file.
 pub(crate) enum Read {
-    /// Its content, and the flags for its entry.
-    Whole { bytes: Vec<u8>, flags: u8 },
+    /// The length of its content in the latest buffer, and the flags for its entry.
+    Whole { length: usize, flags: u8 },
     /// It is too large for any pack.
     Large,
     /// It was modified during both reads, and not only appended to.
@@ -126,9 +126,23 @@ pub(crate) enum Read {
     Unsized,
 }
 
+/// Provides the memory that a small file is read into.
+pub(crate) trait ReadTarget {
+    /// Returns `length` bytes for an attempt to read the version with this status.
+    fn buffer(&mut self, stat: &FileStat, length: usize) -> &mut [u8];
+}
+
+impl ReadTarget for Vec<u8> {
+    fn buffer(&mut self, _: &FileStat, length: usize) -> &mut [u8] {
+        self.resize(length, 0);
+        self
+    }
+}
+
 /// The options of [`read_whole`].
 #[derive(Clone, Copy)]
-pub(crate) struct ReadOptions {
+pub(crate) struct ReadOptions<'a> {
+    pub(crate) system: &'a FileSystem,
     pub(crate) bytes_max: u64,
     /// The file has its status in the attribute of `--fake-super`.
     pub(crate) has_fake_status: bool,
@@ -142,10 +156,11 @@ pub(crate) struct ReadOptions {
 pub(crate) fn read_whole(
     file: &OwnedFd,
     before: &mut FileStat,
-    options: ReadOptions,
+    options: ReadOptions<'_>,
+    target: &mut impl ReadTarget,
     settle: &dyn Fn(),
 ) -> Result<Read, Errno> {
-    let ReadOptions { bytes_max, has_fake_status, allows_change } = options;
+    let ReadOptions { system, bytes_max, has_fake_status, allows_change } = options;
     let original =
         |real| if has_fake_status { metadata::fake_super::status_of(file, real) } else { Ok(real) };
     let (mut is_unsized, mut inconclusive) = (true, 0);
@@ -159,11 +174,11 @@ pub(crate) fn read_whole(
             return Ok(Read::Large);
         }
         // Reading one extra byte reveals whether the file has grown.
-        let mut buffer = vec![0; size as usize + 1];
+        let buffer = target.buffer(before, size as usize + 1);
         let found = FileStamp::of(before);
-        let is_doubtful = needs_second_read(file, &found);
+        let is_doubtful = needs_second_read(file, system, &found);
         settle();
-        let length = read_from_start(file, &mut buffer, size as usize)?;
+        let length = read_from_start(file, buffer, size as usize)?;
         let after = refreshed(file, before)?;
         let timestamps = Timestamps::between(&found, &FileStamp::of(&after));
         inconclusive += usize::from(timestamps == Timestamps::Inconclusive);
@@ -177,8 +192,8 @@ pub(crate) fn read_whole(
         let has_changed = !is_consistent || after.st_size != before.st_size;
         let is_marked = allows_change && attempt == ATTEMPTS && has_changed && !is_unsized;
         if is_consistent || is_marked {
-            buffer.truncate(length.min(size as usize));
-            return Ok(Read::Whole { bytes: buffer, flags: if is_marked { FLAG_CHANGED } else { 0 } });
+            let length = length.min(size as usize);
+            return Ok(Read::Whole { length, flags: if is_marked { FLAG_CHANGED } else { 0 } });
         }
         *before = original(after)?;
     }
@@ -202,13 +217,17 @@ pub enum SmallRead {
 /// # Errors
 /// A read fails.
 pub fn read_small_file(file: &OwnedFd, mut status: FileStat, bytes_max: u64) -> Result<SmallRead, Errno> {
-    let options = ReadOptions { bytes_max, has_fake_status: false, allows_change: false };
     let system = FileSystem::with_device(file, status.st_dev);
+    let options = ReadOptions { system: &system, bytes_max, has_fake_status: false, allows_change: false };
+    let mut bytes = Vec::new();
     let cold = ColdPages::find(file, &system, 0..status.st_size.unsigned_abs());
-    let read = read_whole(file, &mut status, options, &|| ());
+    let read = read_whole(file, &mut status, options, &mut bytes, &|| ());
     cold.evict(file);
     Ok(match read? {
-        Read::Whole { bytes, .. } => SmallRead::Whole(bytes, FileStamp::of(&status)),
+        Read::Whole { length, .. } => {
+            bytes.truncate(length);
+            SmallRead::Whole(bytes, FileStamp::of(&status))
+        }
         Read::Large => SmallRead::Large,
         Read::Changed | Read::Unsized => SmallRead::Changed,
     })
@@ -248,8 +267,9 @@ mod tests {
         writer.set_len(1000).unwrap();
         let file = OwnedFd::from(writer.try_clone().unwrap());
         let shrink = || writer.set_len(writer.metadata().unwrap().len() - 100).unwrap();
-        let options = ReadOptions { bytes_max: 2000, has_fake_status: false, allows_change: true };
-        let read = read_whole(&file, &mut stat_file(&file).unwrap(), options, &shrink);
-        assert!(matches!(read, Ok(Read::Whole { bytes, flags: FLAG_CHANGED }) if bytes.len() == 800));
+        let system = &FileSystem::of(&file);
+        let options = ReadOptions { system, bytes_max: 2000, has_fake_status: false, allows_change: true };
+        let read = read_whole(&file, &mut stat_file(&file).unwrap(), options, &mut Vec::new(), &shrink);
+        assert!(matches!(read, Ok(Read::Whole { length: 800, flags: FLAG_CHANGED })));
     }
 }

@@ -1,6 +1,6 @@
 //! The threads of one file system. They start when work is waiting, and end after they have been idle.
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,8 @@ pub(super) enum Work {
 pub(super) struct Pool {
     state: Mutex<State>,
     has_work: Condvar,
+    /// A copy of [`State::is_slow`], which is read for each file. Relaxed is enough, because it guards no data.
+    is_slow: AtomicBool,
     /// One less than the limit on the width, because the caller works too.
     threads_max: usize,
 }
@@ -63,7 +65,7 @@ impl Pool {
             width: initial_width(index, width_max, cores),
         });
         let state = Mutex::new(State { queues, turn: 0, threads: 0, sleeping: 0 });
-        Self { state, has_work: Condvar::new(), threads_max: width_max - 1 }
+        Self { state, has_work: Condvar::new(), is_slow: AtomicBool::new(false), threads_max: width_max - 1 }
     }
 
     /// Discards the measurements if no job uses the pool. Its idle threads outlive an unmount, and the kernel gives the
@@ -71,6 +73,7 @@ impl Pool {
     pub(super) fn reset_if_unused(self: &Arc<Self>, cores: usize) {
         let mut state = lock(&self.state);
         if Arc::strong_count(self) <= state.threads + 1 {
+            self.is_slow.store(false, Ordering::Relaxed);
             for (index, queue) in state.queues.iter_mut().enumerate() {
                 queue.width = initial_width(index, self.threads_max + 1, cores);
             }
@@ -82,9 +85,7 @@ impl Pool {
     }
 
     pub(super) fn is_slow(&self) -> bool {
-        let state = lock(&self.state);
-        let waits = |width: &Width| width.is_waiting() && width.latency().is_some();
-        (0..OPERATIONS).any(|index| index != Operation::Flush as usize && waits(&state.queues[index].width))
+        self.is_slow.load(Ordering::Relaxed)
     }
 
     /// Whether another slice would exceed the width.
@@ -205,6 +206,11 @@ impl Pool {
 }
 
 impl State {
+    fn is_slow(&self) -> bool {
+        let waits = |width: &Width| width.is_waiting() && width.latency().is_some();
+        (0..OPERATIONS).any(|index| index != Operation::Flush as usize && waits(&self.queues[index].width))
+    }
+
     /// Serves the queues in turn.
     fn take(&mut self) -> Option<(usize, Work)> {
         let mut order = (1..=OPERATIONS).map(|step| (self.turn + step) % OPERATIONS);
@@ -237,6 +243,8 @@ impl Drop for Slice<'_> {
             in_flight,
             has_slept,
         });
+        self.pool.is_slow.store(state.is_slow(), Ordering::Relaxed);
+        let queue = &state.queues[self.operation as usize];
         if queue.width.current() > before {
             if queue.width.is_waiting() && self.operation != Operation::Flush {
                 // The other operations probably wait too, and need not find that out one by one.

@@ -1,5 +1,6 @@
 //! One operation that runs ahead of the thread that needs its result.
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 
@@ -18,6 +19,8 @@ struct Shared<R> {
     call: Mutex<Option<Box<dyn FnOnce() -> R + Send>>>,
     result: Mutex<Option<thread::Result<R>>>,
     done: Condvar,
+    /// A notification costs a system call even if no thread waits. The lock of `result` orders this flag.
+    has_waiter: AtomicBool,
 }
 
 impl<R: Send + 'static> Task<R> {
@@ -28,6 +31,7 @@ impl<R: Send + 'static> Task<R> {
             call: Mutex::new(Some(call)),
             result: Mutex::new(None),
             done: Condvar::new(),
+            has_waiter: AtomicBool::new(false),
         });
         let queued = Arc::downgrade(&shared);
         let run = move || queued.upgrade().into_iter().for_each(|shared| shared.run());
@@ -45,6 +49,7 @@ impl<R> Task<R> {
             if let Some(result) = slot.take() {
                 return result.unwrap_or_else(|panic| resume_unwind(panic));
             }
+            self.shared.has_waiter.store(true, Ordering::Relaxed);
             slot = self.shared.done.wait(slot).unwrap_or_else(PoisonError::into_inner);
         }
     }
@@ -76,7 +81,9 @@ impl<R> Shared<R> {
         slice.operations += u32::from(self.operation != Operation::Batch);
         drop(slice);
         *lock(&self.result) = Some(result);
-        self.done.notify_one();
+        if self.has_waiter.load(Ordering::Relaxed) {
+            self.done.notify_one();
+        }
     }
 }
 

@@ -222,7 +222,7 @@ fn rename_succeeds_in_a_directory_that_became_read_only() {
     fs::create_dir(&to).unwrap();
     fs::write(to.join("key"), "old").unwrap();
     let mut receiving = receiver(&to);
-    receiving.stage(&pack(&[inline(b"key", b"secret")]), None).unwrap();
+    receiving.stage(&pack(&[inline(b"key", b"secret")])).unwrap();
     fs::set_permissions(&to, Permissions::from_mode(0o555)).unwrap();
     let failures = receiving.publish().unwrap();
     assert!(failures.is_empty(), "{failures:?}");

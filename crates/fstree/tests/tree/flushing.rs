@@ -43,10 +43,10 @@ fn a_batch_is_published_in_order_while_the_next_one_is_staged() {
         inline(b"to/after", b"6"),
         inline(b"to/twice", b"7"),
     ];
-    receiver.stage(&pack(&first), None).unwrap();
+    receiver.stage(&pack(&first)).unwrap();
     let (notify, notified) = mpsc::channel();
     assert!(receiver.begin_publish(move || notify.send(()).unwrap()));
-    receiver.stage(&pack(&[inline(b"to/twice", b"8"), inline(b"to/link", b"9")]), None).unwrap();
+    receiver.stage(&pack(&[inline(b"to/twice", b"8"), inline(b"to/link", b"9")])).unwrap();
     notified.recv().unwrap();
     let failures = receiver.end_publish().unwrap();
     assert_eq!(failures.iter().map(|failure| &failure.path[..]).collect::<Vec<_>>(), [b"to/full"]);
@@ -62,9 +62,9 @@ fn a_dropped_receiver_leaves_no_temporary_file_of_either_batch() {
     fs::create_dir_all(space.path().join("full/inside")).unwrap();
     let mut receiver = in_bulk(receiver(space.path()));
     let entries = [inline(b"full", b"1"), inline(b"first/1", b"2"), inline(b"new", b"3")];
-    receiver.stage(&pack(&entries), None).unwrap();
+    receiver.stage(&pack(&entries)).unwrap();
     assert!(receiver.begin_publish(|| ()));
-    receiver.stage(&pack(&entries), None).unwrap();
+    receiver.stage(&pack(&entries)).unwrap();
     drop(receiver);
     assert!(names(space.path()).iter().all(|name| !name.contains(".dwcp.")));
 }
@@ -111,7 +111,7 @@ fn a_late_write_error_in_the_background_fails_only_its_file() {
         return;
     };
     let mut receiver = receiver(&to);
-    receiver.stage(&pack(&[inline(b"lost", b"!"), inline(b"good", b"x")]), None).unwrap();
+    receiver.stage(&pack(&[inline(b"lost", b"!"), inline(b"good", b"x")])).unwrap();
     assert!(receiver.begin_publish(|| ()));
     assert_eq!(receiver.end_publish().unwrap()[0].path, b"lost");
     assert_eq!(receiver.finish().unwrap().failed, 1);

@@ -90,14 +90,14 @@ fn staged_packs_become_visible_together() {
     let mut receiver = receiver(space.path());
     fs::create_dir_all(space.path().join("taken/full")).unwrap();
     for name in [&b"a"[..], b"b", b"d/c", b"taken", b"e"] {
-        let staged = receiver.stage(&pack(&[inline(name, b"x")]), None).unwrap();
+        let staged = receiver.stage(&pack(&[inline(name, b"x")])).unwrap();
         assert_eq!((staged.entries, staged.failures.len()), (1, 0));
     }
-    assert!(matches!(receiver.stage(&[0; 40], None), Err(TreeError::Damaged)));
+    assert!(matches!(receiver.stage(&[0; 40]), Err(TreeError::Damaged)));
     let failures = receiver.publish().unwrap();
     assert_eq!((failures.len(), failures[0].path.as_slice()), (1, &b"taken"[..]));
     assert_eq!(names(space.path()), ["a", "b", "d", "d/c", "e", "taken", "taken/full"]);
-    receiver.stage(&pack(&[inline(b"late", b"x")]), None).unwrap();
+    receiver.stage(&pack(&[inline(b"late", b"x")])).unwrap();
     receiver.finish().unwrap();
     assert_eq!(names(space.path()), ["a", "b", "d", "d/c", "e", "late", "taken", "taken/full"]);
 }
@@ -326,7 +326,7 @@ fn a_bounded_number_of_bytes_waits_for_a_flush() {
     let paths: Vec<_> = (0..=full).map(|number| space.path().join(number.to_string())).collect();
     for path in &paths {
         fs::write(path, "old").unwrap();
-        receiver.stage(&pack(&[inline(path.file_name().unwrap().as_bytes(), &content)]), None).unwrap();
+        receiver.stage(&pack(&[inline(path.file_name().unwrap().as_bytes(), &content)])).unwrap();
     }
     let placed = || paths.iter().filter(|path| fs::read(path).unwrap() == content).count() as u64;
     assert_eq!(placed(), full);

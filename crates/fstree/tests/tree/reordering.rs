@@ -50,7 +50,7 @@ impl<'a> Run<'a> {
     }
 
     fn stage(&mut self, number: usize) {
-        let unpacked = self.receiver.stage_numbered(number as u64, &self.packs[number], None).unwrap();
+        let unpacked = self.receiver.stage_numbered(number as u64, &self.packs[number]).unwrap();
         self.answer(unpacked);
         while let Some(unpacked) = self.receiver.stage_postponed() {
             self.answer(unpacked);
@@ -153,12 +153,12 @@ fn the_visible_files_are_always_a_prefix_of_rsyncs_order() {
 fn a_flush_within_a_pack_does_not_let_a_later_pack_pass_it() {
     let Some(space) = Space::new().mount("to", "mount -t tmpfs -o size=1g none to") else { return };
     let mut receiver = receiver_with(space.path("to"), in_order(TreeOptions::NONE)).unwrap();
-    receiver.stage_numbered(1, &pack(&[inline(b"marker", b"")]), None).unwrap();
+    receiver.stage_numbered(1, &pack(&[inline(b"marker", b"")])).unwrap();
     // These are more files than a batch takes.
     let names: Vec<_> = (0..13_000).map(|number| format!("{number:05}")).collect();
     let mut first: Vec<_> = names.iter().map(|name| inline(name.as_bytes(), b"")).collect();
     first.push(object(1, b"large", 140_000));
-    receiver.stage_numbered(0, &pack(&first), None).unwrap();
+    receiver.stage_numbered(0, &pack(&first)).unwrap();
     assert!(space.path("to/00000").exists(), "a batch was flushed");
     assert!(!space.path("to/marker").exists());
     receiver.commit(1).unwrap();
@@ -173,7 +173,7 @@ fn a_postponed_object_that_is_announced_twice_counts_once_towards_the_limit() {
     let mut receiver = receiver_with(space.path("to"), setup).unwrap();
     let objects = pack(&[object(1, b"a", 200_000), object(2, b"b", 200_000)]);
     for _ in 0..2 {
-        let unpacked = receiver.stage_numbered(0, &objects, None).unwrap();
+        let unpacked = receiver.stage_numbered(0, &objects).unwrap();
         assert_eq!(unpacked.failures, []);
         assert_eq!(unpacked.opened.len(), 1);
     }

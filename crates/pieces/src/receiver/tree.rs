@@ -243,7 +243,7 @@ impl TreeWriter {
             pack.append_with(header, name, extra, content).map_err(TreeError::Malformed)?;
         }
         let length = pack.finish(|entries| DIGEST.of_pack(entries));
-        let unpacked = self.receiver.stage(&self.pack[..length], None)?;
+        let unpacked = self.receiver.stage(&self.pack[..length])?;
         self.omitted += unpacked.omitted;
         self.report(&unpacked.failures)?;
         Ok(unpacked)

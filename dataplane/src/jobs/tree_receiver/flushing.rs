@@ -2,7 +2,7 @@
 //! collected so that their flushes overlap. Nothing waits for a timer: a group starts as soon as the job's thread has
 //! no other command.
 //!
-//! A pack is answered when it is staged, so that a slow flush holds neither receive buffers nor the sender's window.
+//! A pack is answered before its flush, so that a slow flush holds neither receive buffers nor the sender's window.
 //! That answer promises nothing to a later attempt, which asks for every file again. The job's result waits for all
 //! flushes.
 use std::mem::take;
@@ -40,8 +40,7 @@ impl Default for Unflushed {
 
 impl Store {
     pub(super) fn add_pack(&mut self, pack: QueuedPack) {
-        let (worker, reply) = self.stage(pack);
-        self.reply(worker, reply);
+        self.stage(pack);
         self.unflushed.packs += 1;
         if self.receiver.as_ref().is_some_and(Receiver::should_publish) {
             self.end_publish();

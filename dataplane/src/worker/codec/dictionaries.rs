@@ -24,19 +24,20 @@ pub(super) fn compress(
     cx: &mut Context,
     encoder: &mut Encoder,
     lane: &LaneInfo,
-    pack: PackContents<'_>,
+    pack: PackContents,
     length_to_beat: usize,
     interval: Duration,
 ) -> Option<Block> {
-    let holder = lane.holder.filter(|_| pack.bytes.len() <= PACK_BYTES_MAX)?;
+    let plain = cx.proactor.bytes(pack.bytes);
+    let holder = lane.holder.filter(|_| plain.len() <= PACK_BYTES_MAX)?;
     if pack.is_retransmission {
         // The pack may be retransmitted because the peer has lost a dictionary.
         cx.node.dictionaries.reset_peer(holder);
         return None;
     }
-    let candidate = cx.node.dictionaries.suited(holder, pack.bytes, interval)?;
+    let candidate = cx.node.dictionaries.suited(holder, plain, interval)?;
     let out = &mut cx.scratch[SECOND_START..];
-    let encoded = encoder.encode_with_dictionary(pack.bytes, candidate.learned.prepared(), out).ok()?;
+    let encoded = encoder.encode_with_dictionary(plain, candidate.learned.prepared(), out).ok()?;
     let length = Block::of(encoded)?.length;
     if length >= length_to_beat {
         return None;

@@ -146,27 +146,32 @@ impl Codec {
         count_block(cx, chunk.head.length, block, wasted + since.elapsed())
     }
 
+    /// Whether to try compressing the data for a peer.
+    pub(super) fn compresses(&self, peer: PeerId) -> bool {
+        self.policy.compresses(self.policy.path(peer))
+    }
+
     /// Compresses a pack and returns the length of its block, or `None` if it is better sent uncompressed.
     pub(super) fn compress_pack(
         &mut self,
         cx: &mut Context,
         lane: &LaneInfo,
         job: u64,
-        pack: PackContents<'_>,
+        pack: PackContents,
     ) -> Option<usize> {
         let path = self.policy.path(lane.peer);
         let conditions = self.policy.conditions(path).filter(|_| self.policy.compresses(path))?;
         let (since, object, out) = (Instant::now(), ObjectKey::packs_of(job), &mut cx.scratch[PACK_START..]);
         let mut block = self
             .selection
-            .encode(&mut self.encoder, &conditions, object, pack.bytes, out)
+            .encode(&mut self.encoder, &conditions, object, cx.proactor.bytes(pack.bytes), out)
             .and_then(Block::of);
         self.selection.report_trial(|event| cx.control.try_send(event));
         if let Some(interval) = self.policy.dictionary_interval() {
-            let length = block.map_or(pack.bytes.len(), |block| block.length);
+            let length = block.map_or(pack.bytes.length as usize, |block| block.length);
             block = dictionaries::compress(cx, &mut self.encoder, lane, pack, length, interval).or(block);
         }
-        count_block(cx, pack.bytes.len() as u64, block, since.elapsed())
+        count_block(cx, pack.bytes.length.into(), block, since.elapsed())
     }
 
     /// Queues a chunk for delta encoding if its file has a baseline, and returns whether it did. Call

@@ -102,8 +102,8 @@ impl CodecPolicy {
         !self.is_adaptive || path.compression_is_worthwhile(choice, self.workers)
     }
 
-    /// Adds a chunk of `wire_bytes` to the backlog of the path to a peer. The workers share the path's rate equally.
-    pub(super) fn record_chunk(&mut self, peer: PeerId, wire_bytes: usize, now: Instant) {
+    /// Adds a chunk or pack to the backlog of the path to a peer. The workers share the path's rate equally.
+    pub(in crate::worker) fn record_chunk(&mut self, peer: PeerId, wire_bytes: usize, now: Instant) {
         let path = self.path(peer);
         let Some(rate) = path.bytes_per_s else { return self.record_intake(peer, wire_bytes, now) };
         let senders = if path.at_home { 1 } else { u64::from(self.workers) };

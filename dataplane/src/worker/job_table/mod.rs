@@ -49,8 +49,6 @@ pub(super) struct JobTable {
     incoming: IncomingJobs,
     /// Failure messages, for each job's final report.
     failures: HashMap<JobKey, Vec<Cause>>,
-    /// Buffers of acknowledged packs, for reuse.
-    pack_buffers: Vec<Vec<u8>>,
 }
 
 /// Identifies one attempt of a job.
@@ -136,9 +134,6 @@ impl JobTable {
         self.expire_leases(cx);
         self.expire_closing(cx);
         receiver::expire_early_packs(cx);
-        if cx.engine.jobs() == 0 {
-            self.pack_buffers.clear();
-        }
     }
 
     /// Reports an output to control if it concerns a job that a peer started.

@@ -10,7 +10,7 @@ use crate::jobs::{
     nothing_unpacked, start_receiver, start_stream_receiver,
 };
 use crate::shared::Inbox;
-use crate::tree::{FetchSources, Request, Side};
+use crate::tree::{DigestKind, FetchSources, Request, Side};
 use crate::worker::context::Context;
 
 /// A pack in its receive buffer.
@@ -103,8 +103,10 @@ impl JobTable {
 
     pub(in crate::worker) fn unpack(&mut self, cx: &mut Context, received: ReceivedPack) {
         let ReceivedPack { task, id, number, is_early, data } = received;
-        let pack =
-            ArrivedPack { number, bytes: cx.proactor.share(data), checksum: cx.checksums.cached(data) };
+        let bytes = cx.proactor.share(data);
+        // The pack is in this core's cache, and a job has many workers but only one thread.
+        let verified = DigestKind::verify_pack(&bytes, cx.checksums.cached(data));
+        let pack = ArrivedPack { number, bytes, verified };
         let command = ReceiveCommand::Unpack { worker: cx.worker, task, attempt: id.attempt, pack };
         match cx.node.receive_trees.unpack(id.job, command, is_early.then_some(cx.now)) {
             PackAdmission::Yes => {}

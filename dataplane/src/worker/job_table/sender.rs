@@ -1,14 +1,13 @@
 //! Starts the thread of a sending job, and passes the engine's requests to it.
 use dwcp_abi::ipc::{Access, strings};
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
-use dwcp_engine::{FetchSpec, Input, JobKey, Owner, PackId};
+use dwcp_engine::{FetchSpec, Input, JobKey, Owner};
 
 use super::{AttemptId, JobTable, no_thread};
 use crate::jobs::{
     Refusal, ScanCommand, ScanTree, SendTree, SourcePaths, start_scanner, start_stream_sender,
 };
 use crate::tree::Side;
-use crate::worker::PACKS_MAX;
 use crate::worker::codec::CodecPolicy;
 use crate::worker::context::Context;
 
@@ -73,23 +72,8 @@ impl JobTable {
     /// Requests the next pack. If the path is slow enough for a single core to keep up, the job's thread also compares
     /// large files before announcing them, and computes deltas of small ones. A path that has no estimate yet counts as
     /// slow enough.
-    pub(in crate::worker) fn fill_pack(&mut self, cx: &Context, policy: &CodecPolicy, job: JobKey) {
+    pub(in crate::worker) fn fill_pack(&self, cx: &Context, policy: &CodecPolicy, job: JobKey) {
         let compare = cx.node.config().transport.deltas && policy.delta_may_be_worthwhile(job.peer, 1);
-        let buffer = self.pack_buffers.pop().unwrap_or_default();
-        self.command_scanner(job, ScanCommand::Fill { buffer, compare });
-    }
-
-    pub(in crate::worker) fn fill_dir_metadata(&mut self, job: JobKey) {
-        let buffer = self.pack_buffers.pop().unwrap_or_default();
-        self.command_scanner(job, ScanCommand::FillDirMetadata(buffer));
-    }
-
-    pub(in crate::worker) fn drop_pack(&mut self, cx: &Context, pack: PackId) {
-        // Reuse the buffer, because faulting in new memory costs more than filling the pack.
-        if let Some(buffer) = cx.node.packs.remove(pack)
-            && self.pack_buffers.len() < PACKS_MAX as usize
-        {
-            self.pack_buffers.push(buffer);
-        }
+        self.command_scanner(job, ScanCommand::Fill { compare });
     }
 }

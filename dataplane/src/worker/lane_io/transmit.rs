@@ -15,7 +15,7 @@ use dwcp_sys::proactor::{BufferId, Errno, Span};
 use super::lane::{CloseReason, Lane, LaneResult, Sending};
 use crate::files::pack_table::Pack;
 use crate::tls_record::{RecordError, Sealer, sealed_length};
-use crate::tree::DigestKind;
+use crate::tree::{DigestKind, ScatteredPack};
 use crate::worker::buffer_layout::{self, DATA, LARGE_BYTES, SMALL_BYTES};
 use crate::worker::codec::Codec;
 use crate::worker::context::Context;
@@ -90,22 +90,30 @@ impl Lane {
             return Err(CloseReason::new(ErrorCode::Io, "a pack was dropped before it was acknowledged"));
         };
         cx.stats.add(Counter::PlainBytesSent, content_bytes);
-        let contents = PackContents { bytes: &bytes, is_retransmission };
-        if let Some(length) = codec.compress_pack(cx, &self.info, pack.meta.job, contents) {
-            let head = PackHead { plain_length: bytes.len() as u32, ..pack.head };
+        let length = PACK_START + bytes.length();
+        let span = Span { length: length as u32, ..whole(*staging) };
+        let gathered = Span { start: PACK_START as u32, length: bytes.length() as u32, ..span };
+        let mut block_length = None;
+        // A codec needs its input in one piece, and a socket is written from one of the worker's buffers.
+        if codec.compresses(self.info.peer) || !self.is_encrypted() {
+            bytes.gather(cx.proactor.bytes_mut(gathered));
+            let contents = PackContents { bytes: gathered, is_retransmission };
+            block_length = codec.compress_pack(cx, &self.info, pack.meta.job, contents);
+        }
+        codec.policy_mut().record_chunk(self.info.peer, block_length.unwrap_or(length), cx.now);
+        if let Some(length) = block_length {
+            let head = PackHead { plain_length: gathered.length, ..pack.head };
             return self.send_from_scratch(cx, staging, pack.meta, &head, PACK_START + length);
         }
-        let length = PACK_START + bytes.len();
-        if self.is_encrypted() {
-            cx.scratch[PACK_START..length].copy_from_slice(&bytes);
-            return self.send_from_scratch(cx, staging, pack.meta, &pack.head, length);
+        if let Some(sealer) = self.sealer() {
+            let frame = &mut cx.scratch[..length];
+            pack.meta.write(frame, &pack.head, |_| 0);
+            let length = seal_pack(sealer, &bytes, frame, cx.proactor.bytes_mut(whole(*staging)))?;
+            return self.send_staged(cx, staging, length);
         }
-        let out = whole(*staging);
-        let span = Span { length: length as u32, ..out };
         let frame = cx.proactor.bytes_mut(span);
-        frame[PACK_START..].copy_from_slice(&bytes);
         // Recompute the checksum of a retransmitted pack. If it was corrupted in memory, its digest then reveals that.
-        let of_entries = if is_retransmission { None } else { DigestKind::checksum_in(&bytes) };
+        let of_entries = if is_retransmission { None } else { DigestKind::checksum_in(bytes.digest()) };
         pack.meta.write(frame, &pack.head, |payload| {
             let Some(of_entries) = of_entries else { return crc32c(payload) };
             let (front, entries) = payload.split_at(PACK_HEAD_BYTES + PACK_DIGEST_BYTES);
@@ -229,13 +237,52 @@ pub(super) fn seal_or_copy(
     sealer.seal(frames, out)
 }
 
+/// Seals a pack from the buffers that its files were read into, and returns the length in `out`. `scratch` starts with the
+/// headers of the frame, and has the frame's length.
+fn seal_pack(
+    sealer: &mut Sealer,
+    pack: &ScatteredPack,
+    scratch: &mut [u8],
+    out: &mut [u8],
+) -> Result<usize, RecordError> {
+    let mut collected = PACK_START + PACK_DIGEST_BYTES;
+    scratch[PACK_START..collected].copy_from_slice(pack.digest());
+    let mut length = 0;
+    let mut seal = |plain: &[u8]| -> Result<(), RecordError> {
+        if !plain.is_empty() {
+            length += sealer.seal(plain, &mut out[length..])?;
+        }
+        Ok(())
+    };
+    for part in pack.parts() {
+        if part.len() < SEALED_PART_BYTES_MIN {
+            copy_payload(&mut scratch[collected..][..part.len()], part);
+            collected += part.len();
+        } else {
+            seal(&scratch[..collected])?;
+            collected = 0;
+            seal(part)?;
+        }
+    }
+    seal(&scratch[..collected])?;
+    Ok(length)
+}
+
 const fn whole(buffer: BufferId) -> Span {
     Span { buffer, start: 0, length: LARGE_BYTES }
 }
 
 /// Limit on the plaintext of small frames per send, so that it fits the outbound buffer when sealed.
 const OUTBOX_BYTES: usize = 32 * 1024;
+/// Shorter parts of a pack share a record, because a record of their own would cost more than their copy.
+const SEALED_PART_BYTES_MIN: usize = 8 * 1024;
+/// Each longer part ends two records early: its own last one, and the one before it.
+const SHORT_RECORDS_MAX: usize = 2 * CHUNK_BYTES as usize / SEALED_PART_BYTES_MIN;
 
+const _: () = assert!(
+    sealed_length(PACK_START + CHUNK_BYTES as usize) + SHORT_RECORDS_MAX * sealed_length(0)
+        <= LARGE_BYTES as usize
+);
 const _: () = assert!(sealed_length(OUTBOX_BYTES) <= SMALL_BYTES as usize);
 const _: () =
     assert!(sealed_length(0) + sealed_length(CHUNK_START + CHUNK_BYTES as usize) <= LARGE_BYTES as usize);

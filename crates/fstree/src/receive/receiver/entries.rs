@@ -15,6 +15,10 @@ impl Receiver {
         admission: Admission,
         unpacked: &mut Unpacked,
     ) -> Result<(), TreeError> {
+        // The originals that have arrived so far are not in memory, so they need their names to be found.
+        if self.cx.plan.reuse.moves_and_copies && self.writer.reuse.note_first_copy(entry) {
+            self.publish_now(unpacked)?;
+        }
         let staged_before = self.writer.staged.count;
         if unpacked.is_duplicate && entry.header.kind == EntryKind::Object {
             // The object is decided again, so it must not also count as postponed.
@@ -99,10 +103,13 @@ impl Receiver {
             }
         }
         if self.writer.staged.is_full() {
-            let before = unpacked.failures.len() as u64 - unpacked.omitted;
-            self.writer.publish_staged(&mut self.cx, before, &mut unpacked.failures)?;
+            self.publish_now(unpacked)?;
         }
-
         Ok(())
+    }
+
+    fn publish_now(&mut self, unpacked: &mut Unpacked) -> Result<(), TreeError> {
+        let before = unpacked.failures.len() as u64 - unpacked.omitted;
+        self.writer.publish_staged(&mut self.cx, before, &mut unpacked.failures)
     }
 }

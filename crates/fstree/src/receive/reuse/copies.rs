@@ -6,7 +6,9 @@ use std::sync::Arc;
 use dwcp_abi::wire::{
     Entry, EntryExtension, EntryHeader, EntryKind, ErrorCode, check_name, extension_records,
 };
+use dwcp_sys::payload_counters::COPIED;
 
+use super::Reuse;
 use super::index::Version;
 use super::lookup::{read_verified, with_content};
 use super::pending::PendingFile;
@@ -27,10 +29,23 @@ use crate::receive::write::writer::Writer;
 use crate::source::COPIED_BYTES_MIN;
 use crate::storage::copy::copy_data;
 
+impl Reuse {
+    /// Returns whether this is the job's first entry that is offered as a copy.
+    pub(crate) fn note_first_copy(&mut self, entry: &Entry<'_>) -> bool {
+        let is_first =
+            !self.has_copies && entry.header.kind == EntryKind::Offered && original_path(entry).is_some();
+        self.has_copies |= is_first;
+        is_first
+    }
+}
+
 impl Store<'_> {
-    /// Keeps the content of a small file for its copies.
+    /// Keeps the content of a small file for its copies. Many jobs have none, so that starts with the first copy, unless
+    /// reading an original back would wait for a server.
     pub(crate) fn remember_content(&mut self, entry: &Entry<'_>) {
-        if self.may_defer && entry.content.len() >= COPIED_BYTES_MIN {
+        let is_worthwhile = self.reuse.has_copies || !self.root.capabilities.is_local();
+        if is_worthwhile && self.may_defer && entry.content.len() >= COPIED_BYTES_MIN {
+            COPIED.add(entry.content.len());
             self.reuse.received.insert(entry.name, entry.content.to_vec());
         }
     }
@@ -42,10 +57,7 @@ impl Store<'_> {
         leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Option<Result<EntryOutcome, EntryError>> {
-        let from = extension_records(entry.extra).find_map(|record| match record {
-            Ok(EntryExtension::CopyOf(path)) => Some(path),
-            _ => None,
-        })?;
+        let from = original_path(entry)?;
         let digest = digest(entry)?;
         let is_allowed = self.may_defer
             && !Version::of_header(&entry.header).is_large()
@@ -161,6 +173,13 @@ impl Writer {
             .map(Some)
             .or_else(|entry_error| cx.ledger.fail_late(entry_error, entry.name, failures).map(|()| None))
     }
+}
+
+fn original_path<'a>(entry: &Entry<'a>) -> Option<&'a [u8]> {
+    extension_records(entry.extra).find_map(|record| match record {
+        Ok(EntryExtension::CopyOf(path)) => Some(path),
+        _ => None,
+    })
 }
 
 /// The sender no longer has the file open, so only another attempt can deliver it.

@@ -45,6 +45,8 @@ pub(crate) struct Reuse {
     moves: Moves,
     /// Small files that have arrived, for the entries that are offered as their copies.
     received: RecentFiles,
+    /// The sender has offered such a copy.
+    has_copies: bool,
     /// Old versions whose signatures the sender has.
     pub(crate) signed: RecentFiles,
     originals: Originals,
@@ -62,6 +64,7 @@ impl Reuse {
             open_on_smb: HashMap::new(),
             moves: Moves::default(),
             received: RecentFiles::default(),
+            has_copies: false,
             signed: RecentFiles::default(),
             originals: Originals::default(),
             similar: SimilarFiles::default(),

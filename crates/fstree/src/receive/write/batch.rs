@@ -9,6 +9,7 @@ use dwcp_engine::Files;
 use nix::errno::Errno;
 use nix::unistd::close;
 
+use super::entry_bytes::Field;
 use super::rename_into_place::RenameContext;
 use super::replace::{ReplaceError, replace};
 use super::unwritten::{Flush, NewKind, State, Unwritten};
@@ -80,9 +81,9 @@ impl Batch {
     /// Adds an entry, which the caller then adds to `queue`.
     pub(super) fn push(&mut self, new: &Unwritten, volumes: &Volumes) {
         let directory = Arc::clone(&new.directory);
-        let path = new.entry().name;
+        let path = new.bytes.field(Field::Path);
         let bytes = match &new.steps.kind {
-            NewKind::File { .. } => Some(new.entry().header.size),
+            NewKind::File { .. } => Some(new.header.size),
             NewKind::Symlink | NewKind::Special(_) => Some(0),
             NewKind::Kept(_) => None,
             NewKind::Link(basis, _) => {

@@ -1,6 +1,5 @@
 //! Flushes the staged entries of a [`Writer`] and gives them their names, at once or in the background.
 use std::mem::take;
-use std::sync::Arc;
 
 use super::rename_into_place::RenameContext;
 use super::writer::Writer;
@@ -41,7 +40,7 @@ impl Writer {
             self.placer.count_published(cx, &[]);
             return false;
         }
-        self.staged.start(&self.placer.replacing(cx), Arc::new(notify));
+        self.staged.start(&self.placer.replacing(cx), Box::new(notify));
         self.placer.tally.publishing = self.placer.tally.staged.len();
         true
     }

@@ -3,14 +3,15 @@
 use std::collections::HashSet;
 use std::fmt::Debug;
 use std::mem::take;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::Arc;
 
 use dwcp_abi::wire::{Entry, FLAG_ONLY_ENTRY, checksum};
-use dwcp_sys::{limits, threads};
+use dwcp_sys::limits;
 use nix::errno::Errno;
 
 use super::batch::{Batch, Losses, Usage};
+use super::entry_bytes::{EntryBytes, SharedPack};
+use super::publisher::{Publication, Publisher};
 use super::rename_into_place::RenameContext;
 use super::room::Room;
 use super::unwritten::{EntryWriter, Flush, NewKind, State, Steps, Unwritten};
@@ -31,6 +32,9 @@ pub(crate) struct Staged {
     /// The checksums of the paths in `filling`.
     paths: HashSet<u32>,
     running: Option<Running>,
+    publisher: Option<Publisher>,
+    /// The pack that is being staged, if its files may be written from it.
+    pub(crate) pack: Option<Arc<dyn SharedPack>>,
     /// The number of entries that the job has staged.
     pub(crate) count: u64,
     pub(crate) room: Room,
@@ -64,10 +68,9 @@ pub(crate) struct JobSettings<'a> {
 /// A batch that was handed to another thread.
 #[derive(Debug)]
 struct Running {
-    batch: Arc<Mutex<Batch>>,
     paths: HashSet<u32>,
-    /// `None` if no thread could be started, and the job's thread has done the work.
-    thread: Option<JoinHandle<()>>,
+    /// Set if no thread could be started, and the job's thread has done the work.
+    finished: Option<Batch>,
 }
 
 impl Staged {
@@ -93,13 +96,16 @@ impl Staged {
             && !plan.hides_destination
             && self.count >= UNDECIDED_MAX
             && volumes.uses_syncfs(directory.volume);
-        let new = Unwritten::new(
+        // A write that waits for a round trip would hold the pack's buffer, and delay the replies for its objects.
+        let is_quick =
+            flush != Flush::Immediate && directory.capabilities.is_local() && !directory.window.is_slow();
+        let new = Unwritten {
             directory,
-            leaf,
-            entry,
-            names.take_number(),
-            Steps { kind, flush, may_skip_rename, may_keep },
-        );
+            number: names.take_number(),
+            steps: Steps { kind, flush, may_skip_rename, may_keep },
+            header: entry.header,
+            bytes: EntryBytes::new(leaf, entry, self.pack.as_ref().filter(|_| is_quick).cloned()),
+        };
         let writer = || EntryWriter {
             names: names.clone(),
             policy,
@@ -168,17 +174,22 @@ impl Staged {
 
     /// Runs the current batch on another thread, which calls `notify` when it is done. The previous batch must have
     /// been concluded.
-    pub(crate) fn start(&mut self, replacing: &RenameContext<'_>, notify: Arc<dyn Fn() + Send + Sync>) {
+    pub(crate) fn start(&mut self, replacing: &RenameContext<'_>, notify: Box<dyn FnOnce() + Send>) {
         assert!(self.running.is_none(), "batches are published in order");
-        let batch = Arc::new(Mutex::new(take(&mut self.filling)));
-        let (shared, names) = (Arc::clone(&batch), plain_renames(replacing).cloned());
-        let run = move || {
-            shared.lock().unwrap_or_else(PoisonError::into_inner).run(names.as_ref());
-            notify();
+        let publication =
+            Publication { batch: take(&mut self.filling), names: plain_renames(replacing).cloned(), notify };
+        self.publisher = self.publisher.take().or_else(|| Publisher::spawn().ok());
+        let finished = if let Some(publisher) = &self.publisher {
+            publisher.start(publication);
+            None
+        } else {
+            Some(publication.run())
         };
-        let thread = threads::optional("publish", |builder| builder.spawn(run.clone()));
-        let thread = thread.inspect_err(|_| run()).ok();
-        self.running = Some(Running { batch, paths: take(&mut self.paths), thread });
+        self.running = Some(Running { paths: take(&mut self.paths), finished });
+    }
+
+    fn wait_for_started(&mut self) -> Option<Batch> {
+        self.running.take()?.finished.or_else(|| self.publisher.as_mut().map(Publisher::wait))
     }
 
     /// Waits for the batch that [`Staged::start`] has handed over, if any. See [`Batch::conclude`].
@@ -187,9 +198,7 @@ impl Staged {
         replacing: &mut RenameContext<'_>,
         failures: &mut Vec<Failure>,
     ) -> Result<(), Errno> {
-        self.running
-            .take()
-            .map_or(Ok(()), |running| running.join().conclude(replacing, failures, &mut self.losses))
+        self.wait_for_started().map_or(Ok(()), |batch| batch.conclude(replacing, failures, &mut self.losses))
     }
 
     /// Makes every entry of both batches durable, then renames it. See [`Batch::conclude`].
@@ -208,20 +217,11 @@ impl Staged {
 
     /// Removes every entry that does not have its final name.
     pub(crate) fn discard(&mut self, names: &TemporaryNames) {
-        if let Some(running) = self.running.take() {
-            running.join().discard(names);
+        if let Some(batch) = self.wait_for_started() {
+            batch.discard(names);
         }
         self.paths.clear();
         take(&mut self.filling).discard(names);
-    }
-}
-
-impl Running {
-    fn join(self) -> Batch {
-        if let Some(Err(panic)) = self.thread.map(JoinHandle::join) {
-            std::panic::resume_unwind(panic);
-        }
-        take(&mut self.batch.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Writes one small file, link or special file. The job's thread has made all decisions, and the entry is a copy, so
-//! this can run on any thread after the pack has been answered.
+//! Writes one small file, link or special file. The job's thread has made all decisions, so this can run on any
+//! thread.
 use std::fmt::Debug;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::{Arc, LazyLock};
@@ -10,6 +10,7 @@ use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstat, fstatat};
 use nix::unistd::{Whence, close, ftruncate, linkat, lseek, symlinkat};
 
+use super::entry_bytes::{EntryBytes, Field};
 use super::replace::ReplaceError;
 use super::special;
 use crate::destination::descriptors::Permit;
@@ -39,10 +40,8 @@ pub(super) struct Unwritten {
     /// The number in its temporary name.
     pub(super) number: u64,
     pub(super) steps: Steps,
-    header: EntryHeader,
-    /// Its final name in `directory`, its path, its records and its content, concatenated.
-    bytes: Vec<u8>,
-    lengths: [usize; 3],
+    pub(super) header: EntryHeader,
+    pub(super) bytes: EntryBytes,
 }
 
 /// How an entry is written.
@@ -125,30 +124,21 @@ impl State {
 }
 
 impl Unwritten {
-    pub(super) fn new(
-        directory: Arc<Directory>,
-        leaf: &[u8],
-        entry: &Entry<'_>,
-        number: u64,
-        steps: Steps,
-    ) -> Self {
-        let bytes = [leaf, entry.name, entry.extra, entry.content].concat();
-        let lengths = [leaf.len(), entry.name.len(), entry.extra.len()];
-        Self { directory, number, steps, header: entry.header, bytes, lengths }
-    }
-
     pub(super) fn leaf(&self) -> &[u8] {
-        &self.bytes[..self.lengths[0]]
+        self.bytes.field(Field::Leaf)
     }
 
     pub(super) fn entry(&self) -> Entry<'_> {
-        let (name, rest) = self.bytes[self.lengths[0]..].split_at(self.lengths[1]);
-        let (extra, content) = rest.split_at(self.lengths[2]);
-        Entry { header: self.header, name, extra, content }
+        Entry {
+            header: self.header,
+            name: self.bytes.field(Field::Path),
+            extra: self.bytes.field(Field::Records),
+            content: self.bytes.field(Field::Content),
+        }
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.bytes.len()
+        size_of::<Self>() + self.bytes.memory_bytes()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Sources that are renamed, rewritten or changed through a shared mapping between the first read and the check.
 use super::*;
-use crate::source::source_file::{Read, ReadOptions, read_whole};
+use crate::source::source_file::{SmallRead, read_small_file};
 use dwcp_sys::shm::SharedMemory;
 use dwcp_testkit::{Need, require};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC};
@@ -122,10 +122,9 @@ fn a_small_file_is_never_packed_torn() {
         let ((memory, file), is_done) = (mapped(bytes), AtomicBool::new(false));
         let words = memory.words();
         let read = || {
-            let options = ReadOptions { bytes_max: 1 << 20, has_fake_status: false, allows_change: false };
-            let read = read_whole(&file, &mut fstat(&file).unwrap(), options, &|| ()).unwrap();
-            assert!(matches!(read, Read::Whole { .. } | Read::Changed));
-            let Read::Whole { bytes: content, .. } = read else { return None };
+            let read = read_small_file(&file, fstat(&file).unwrap(), 1 << 20).unwrap();
+            assert!(matches!(read, SmallRead::Whole(..) | SmallRead::Changed));
+            let SmallRead::Whole(content, _) = read else { return None };
             Some(u64::from_ne_bytes(*content.last_chunk()?) > u64::from_ne_bytes(*content.first_chunk()?))
         };
         let torn = std::thread::scope(|scope| {
@@ -160,5 +159,5 @@ fn a_recent_file_on_overlayfs_is_read_twice() {
     fs::write(merged.join("file"), [1; 2 * BUFFER_BYTES]).unwrap();
     let file = OwnedFd::from(File::open(merged.join("file")).unwrap());
     umount2(&merged, MntFlags::MNT_DETACH).unwrap();
-    assert!(needs_second_read(&file, &FileStamp::of_file(&file).unwrap()));
+    assert!(needs_second_read(&file, &FileSystem::of(&file), &FileStamp::of_file(&file).unwrap()));
 }

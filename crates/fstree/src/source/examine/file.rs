@@ -1,9 +1,11 @@
 //! Examines a regular file, and reads or hashes its content if the entry needs that.
+use std::borrow::Cow;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
-use dwcp_abi::wire::{ContentDigest, EntryExtension, EntryKind, ErrorCode, SkipReason};
+use dwcp_abi::wire::{ContentDigest, EntryExtension, ErrorCode, SkipReason};
+use dwcp_sys::arena::Arena;
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
@@ -17,8 +19,6 @@ use crate::source::directory::CountedDescriptor;
 use crate::source::entry::{Body, Content, Demand, Examined, Object};
 use crate::source::offers::Offer;
 use crate::source::scanner::SparseDigests;
-use crate::source::source_file;
-use crate::source::source_file::{Read, ReadOptions, SIZELESS};
 use crate::storage::cold_pages::ColdPages;
 use crate::storage::drop_behind::DropBehind;
 use crate::storage::extents::{allocated, has_large_holes};
@@ -50,7 +50,12 @@ impl Examination<'_> {
         Some(examined)
     }
 
-    pub(super) fn file(&self, file: OwnedFd, mut stat: FileStat) -> Result<Examined, EntryError> {
+    pub(super) fn file(
+        &self,
+        file: OwnedFd,
+        mut stat: FileStat,
+        arena: &mut Arena,
+    ) -> Result<Examined, EntryError> {
         let examiner = self.examiner;
         // An offered file has been selected, and recorded as the first of its names.
         let is_new = self.name.offer().is_none();
@@ -66,7 +71,7 @@ impl Examination<'_> {
             records.list.push(&atime::record(&stat));
         }
         let is_announced = examiner.plan.content.only_announces || self.name.demand == Demand::Object;
-        let small = if is_announced { None } else { self.small(&file, &mut stat, &mut records.list)? };
+        let small = if is_announced { None } else { self.small(&file, &mut stat, &mut records.list, arena)? };
         let content = small.map_or_else(|| self.announce(file, &stat, &mut records.list), Ok)?;
         Ok(Examined { stat, records, body: Body::File(content) })
     }
@@ -77,31 +82,13 @@ impl Examination<'_> {
         file: &OwnedFd,
         stat: &mut FileStat,
         list: &mut ExtraList,
+        arena: &mut Arena,
     ) -> Result<Option<Content>, EntryError> {
         let examiner = self.examiner;
         if examiner.offers(self.name, stat.st_size.unsigned_abs()) && self.offer(file, stat, list) {
             return Ok(Some(Content::Offered));
         }
-        let options = ReadOptions {
-            bytes_max: examiner.inline_bytes_max,
-            has_fake_status: examiner.plan.records.reads_fake_status,
-            allows_change: examiner.plan.content.allows_change,
-        };
-        let cold = self.cold_pages(file, stat);
-        let read = source_file::read_whole(file, stat, options, &|| examiner.settle());
-        cold.evict(file);
-        match read.map_err(|errno| self.error(errno))? {
-            Read::Whole { bytes, flags } => {
-                self.push_allocated(file, stat, list);
-                let length = bytes.len() as u64;
-                let patch = self.name.offer().and_then(|offer| offer.old_version.as_ref()?.patch(&bytes));
-                let kind = if patch.is_some() { EntryKind::Patched } else { EntryKind::InlineFile };
-                Ok(Some(Content::Inline { kind, flags, length, bytes: patch.unwrap_or(bytes) }))
-            }
-            Read::Large => Ok(None),
-            Read::Changed => Err(self.changed()),
-            Read::Unsized => Err(EntryError::new(ErrorCode::Io, self.path, SIZELESS)),
-        }
+        Ok(self.read_inline(file, stat, list, arena)?.map(Content::Inline))
     }
 
     /// Adds the records of an offer. Returns false if the offer needs a digest and the file changes or cannot be read;
@@ -193,20 +180,27 @@ impl Examination<'_> {
     }
 
     /// The cold pages of a small file. The readers of a large one use [`DropBehind`].
-    fn cold_pages(&self, file: &OwnedFd, stat: &FileStat) -> ColdPages {
+    pub(super) fn cold_pages(&self, file: &OwnedFd, stat: &FileStat) -> ColdPages {
         let size = stat.st_size.unsigned_abs();
         if size > self.examiner.inline_bytes_max {
             ColdPages::default()
-        } else if stat.st_dev == self.parent.system.device {
-            ColdPages::find(file, &self.parent.system, 0..size)
         } else {
-            ColdPages::find(file, &FileSystem::with_device(file, stat.st_dev), 0..size)
+            ColdPages::find(file, &self.file_system(file, stat), 0..size)
+        }
+    }
+
+    /// A file is on another file system than its directory if it is a bind mount, or in a layer of an overlay.
+    pub(super) fn file_system(&self, file: &OwnedFd, stat: &FileStat) -> Cow<'_, Arc<FileSystem>> {
+        if stat.st_dev == self.parent.device {
+            Cow::Borrowed(&self.parent.system)
+        } else {
+            Cow::Owned(FileSystem::with_device(file, stat.st_dev))
         }
     }
 
     /// Records the allocated size of a file with holes, so that it stays as sparse at the destination. With `--sparse`,
     /// every file claims to have a hole, which makes the receiver skip its pages of zeros.
-    fn push_allocated(&self, file: &OwnedFd, stat: &FileStat, list: &mut ExtraList) {
+    pub(super) fn push_allocated(&self, file: &OwnedFd, stat: &FileStat, list: &mut ExtraList) {
         let mut bytes = allocated(file, stat);
         if self.examiner.plan.content.makes_holes {
             bytes = stat.st_size.unsigned_abs().checked_sub(1).map(|most| bytes.unwrap_or(most).min(most));
