@@ -76,10 +76,15 @@ impl DeferredRenames {
         temporary: &[u8],
         path: &[u8],
     ) -> Result<bool, EntryError> {
-        let Some(has_turn) = self.order.as_mut().map(|order| order.complete(path)) else { return Ok(false) };
-        // The duplicate of a pack takes the place of the first copy.
+        if self.order.is_none() {
+            return Ok(false);
+        }
         let previous = self.name_of(path)?;
-        if !has_turn && previous.is_none() {
+        if previous.is_some() {
+            // The duplicate of a pack takes the place of the first copy. A new turn would belong to the pack that is
+            // being staged, which may be an earlier one.
+            self.settle(path, None);
+        } else if !self.order.as_mut().is_some_and(|order| order.complete(path)) {
             return Ok(false);
         }
         self.insert(path, temporary)?;
