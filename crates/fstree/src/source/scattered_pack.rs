@@ -127,6 +127,12 @@ impl ScatteredPack {
         self.entries
     }
 
+    /// Whether it has the entry of a small file with its content.
+    #[must_use]
+    pub fn has_content(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part, Part::Shared(_)))
+    }
+
     /// The encoded length. A pack without entries has no digest either.
     #[must_use]
     pub const fn length(&self) -> usize {

@@ -245,8 +245,9 @@ fn seal_pack(
     scratch: &mut [u8],
     out: &mut [u8],
 ) -> Result<usize, RecordError> {
-    let mut collected = PACK_START + PACK_DIGEST_BYTES;
-    scratch[PACK_START..collected].copy_from_slice(pack.digest());
+    let (header, scratch) = scratch.split_at_mut(FRAME_HEADER_BYTES);
+    let mut collected = PACK_HEAD_BYTES + PACK_DIGEST_BYTES;
+    scratch[PACK_HEAD_BYTES..collected].copy_from_slice(pack.digest());
     let mut length = 0;
     let mut seal = |plain: &[u8]| -> Result<(), RecordError> {
         if !plain.is_empty() {
@@ -254,9 +255,12 @@ fn seal_pack(
         }
         Ok(())
     };
+    // The receiver needs the header to choose the buffer into which it decrypts the next record.
+    seal(header)?;
+    let copy = if pack.has_content() { copy_payload } else { <[u8]>::copy_from_slice };
     for part in pack.parts() {
         if part.len() < SEALED_PART_BYTES_MIN {
-            copy_payload(&mut scratch[collected..][..part.len()], part);
+            copy(&mut scratch[collected..][..part.len()], part);
             collected += part.len();
         } else {
             seal(&scratch[..collected])?;
@@ -276,8 +280,8 @@ const fn whole(buffer: BufferId) -> Span {
 const OUTBOX_BYTES: usize = 32 * 1024;
 /// Shorter parts of a pack share a record, because a record of their own would cost more than their copy.
 const SEALED_PART_BYTES_MIN: usize = 8 * 1024;
-/// Each longer part ends two records early: its own last one, and the one before it.
-const SHORT_RECORDS_MAX: usize = 2 * CHUNK_BYTES as usize / SEALED_PART_BYTES_MIN;
+/// The header has a record, and each longer part ends two records early: its last one, and the one before it.
+const SHORT_RECORDS_MAX: usize = 1 + 2 * CHUNK_BYTES as usize / SEALED_PART_BYTES_MIN;
 
 const _: () = assert!(
     sealed_length(PACK_START + CHUNK_BYTES as usize) + SHORT_RECORDS_MAX * sealed_length(0)
