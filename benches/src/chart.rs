@@ -45,7 +45,8 @@ fn draw_panel(area: &DrawingArea<SVGBackend<'_>, Shift>, panel: &Panel, unit: &s
         let colour = if index == 0 { HIGHLIGHT } else { GREY };
         let bar = Histogram::vertical(&chart).style(colour.filled()).margin(10).data([(index, *value)]);
         chart.draw_series(bar)?;
-        let text = Text::new(format!("{value:.1} {unit}"), (-18, -16), (FONT, 16));
+        let decimals = if *value < 1.0 { 2 } else { 1 };
+        let text = Text::new(format!("{value:.decimals$} {unit}"), (-18, -16), (FONT, 16));
         chart.draw_series([EmptyElement::at((SegmentValue::CenterOf(index), *value)) + text])?;
     }
     Ok(())

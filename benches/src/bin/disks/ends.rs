@@ -1,23 +1,20 @@
-//! The two ends of a link, and the programs that send between them. Each measurement is the wall time of a command,
+//! The two ends of a link, and rsync between them. Each measurement is the wall time of a command,
 //! and starts after a `sync`.
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use dwcp_benches::emulated_link::{EmulatedLink, FIRST, SECOND, rsync_daemon_at};
-use dwcp_benches::full_node::FullNode;
 use dwcp_benches::scratch::Scratch;
-use dwcp_testkit::{Process, Setup};
+use dwcp_testkit::Process;
 use dwcp_wan::Namespace;
-use serde_json::json;
 
 /// The namespaces of the sender, at [`FIRST`], and of the receiver, at [`SECOND`].
 #[derive(Clone, Copy)]
 pub(crate) struct Ends<'a> {
-    sender: &'a Namespace,
-    receiver: &'a Namespace,
+    pub(crate) sender: &'a Namespace,
+    pub(crate) receiver: &'a Namespace,
 }
 
 impl<'a> Ends<'a> {
@@ -25,7 +22,7 @@ impl<'a> Ends<'a> {
         Self { sender: link.first(), receiver: link.second() }
     }
 
-    fn time(self, command: &mut Command) -> Result<f64> {
+    pub(crate) fn time(self, command: &mut Command) -> Result<f64> {
         nix::unistd::sync();
         let start = Instant::now();
         let output = self.sender.run(|| command.stdin(Stdio::null()).output())?;
@@ -73,41 +70,5 @@ impl<'a> Rsync<'a> {
     pub(crate) fn send(&self, source: &Path, to: &str, flags: &[&str]) -> Result<f64> {
         let target = format!("rsync://{SECOND}/data/{to}");
         self.ends.time(Command::new("rsync").arg("-a").args(flags).arg(source).arg(target))
-    }
-}
-
-/// Two connected nodes with one worker each.
-pub(crate) struct Nodes<'a> {
-    ends: Ends<'a>,
-
-    pub(crate) sender: FullNode,
-    pub(crate) receiver: FullNode,
-}
-
-impl<'a> Nodes<'a> {
-    pub(crate) fn start(ends: Ends<'a>, scratch: &Scratch) -> Result<Self> {
-        let home = scratch.fresh("nodes")?;
-        let start = |name, namespace, host, core: u16| {
-            let settings = json!({"dataplane": {"cores": [core]}, "ebpf": {"enabled": false}});
-            FullNode::start_in(namespace, host, Setup::new(name, &home.join(name)).with(&settings))
-        };
-        let (sender, receiver) = (start("a", ends.sender, FIRST, 0)?, start("b", ends.receiver, SECOND, 1)?);
-        receiver.set_peers(&[(&sender, "")])?;
-        sender.set_peers(&[(&receiver, receiver.listen())])?;
-        let nodes = Self { ends, sender, receiver };
-        fs::write(home.join("warm-up"), "opens the lanes")?;
-        nodes.send(&home.join("warm-up"), "", &[])?;
-        Ok(nodes)
-    }
-
-    /// Runs `dwcp send` into a subdirectory of the export, and returns the seconds that it took.
-    pub(crate) fn send(&self, source: &Path, to: &str, flags: &[&str]) -> Result<f64> {
-        let mut command = self.sender.dwcp();
-        command.arg("send").args(flags);
-        self.ends.time(command.arg(source).arg(format!("b:incoming/{to}")))
-    }
-
-    pub(crate) fn export(&self) -> PathBuf {
-        self.receiver.incoming()
     }
 }

@@ -1,30 +1,38 @@
 //! `bench disks`: transfers from disk to disk with `dwcp send` and default settings, beside the rsync daemon. It needs
 //! root. The arguments select rows:
-//! - `file`: one large file over veth. Target: 1.5 times the speed of `rsync --fsync` in plaintext.
-//! - `stages`: the CPU time of each stage of that transfer, and the cores that higher rates would need.
+//! - `file`, `tmpfs`: one large file over veth, on the disk and in memory. Targets: 1.5 times and once the speed of
+//!   `rsync --fsync` in plaintext.
+//! - `first`, `cold`, `unprivileged`: the CPU time of that file, if it is cached, if it is not, and without `CAP_LEASE`.
+//! - `small`, `order`: the CPU time of small files and of an order, in memory.
+//! - `stages`: the CPU time of each stage, with a chart. `threads`: the busiest thread's share with 16 workers.
+//! - `peak`: the memory of a dataplane with two workers.
+//! - `veth`: all rows above.
 //! - `tree`: small files at 1 Gbit/s and 20 ms. Targets: 1.5 times rsync's speed for a first copy and with 1 %
 //!   changed, and at most 1.5 times the time of the first copy to send the tree over itself.
 //! - `rewrite`: the same tree after every file has changed.
 //! - `growth`: ten times as many files. Targets: 1.2 times rsync's speed, and a time that grows no more than rsync's.
 //! - `fsync`: files just above and below the size limit of packs, if `fsync` takes 20 ms. Target: at most twice the
 //!   time.
+mod cost;
 mod data;
 mod ends;
+mod nodes;
 mod stages;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
-use data::{same_files, small_size};
+use anyhow::{Context as _, Result, ensure};
+use data::{Source, same_files, small_size};
 use dwcp_benches::emulated_link::{EmulatedLink, LINKS};
 use dwcp_benches::measure::median;
 use dwcp_benches::reference_tools::installed;
 use dwcp_benches::report::load;
-use dwcp_benches::scratch::{Scratch, same};
+use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
 use dwcp_testkit::fuse::{Mock, Quirks};
-use ends::{Ends, Nodes, Rsync, Veth};
+use ends::{Ends, Rsync, Veth};
+use nodes::Nodes;
 
 fn main() -> Result<()> {
     if !nix::unistd::geteuid().is_root() || !installed("rsync") {
@@ -32,18 +40,23 @@ fn main() -> Result<()> {
         return Ok(());
     }
     let words: Vec<String> = std::env::args().skip(1).collect();
-    let rows: [(&str, Row); 6] = [
-        ("file", file),
-        ("stages", stages::run),
-        ("tree", tree),
-        ("rewrite", rewrite),
-        ("growth", growth),
-        ("fsync", slow_fsync),
-    ];
-    for (name, row) in rows {
-        if words.is_empty() || words.iter().any(|word| word == name) {
-            row(&Scratch::on_disk()?).with_context(|| format!("row {name}"))?;
-        }
+    let mut words = words.iter().map(String::as_str).collect::<Vec<_>>();
+    if words.contains(&"veth") {
+        words.extend(VETH_ROWS.map(|(name, ..)| name));
+    }
+    let rows = || VETH_ROWS.into_iter().chain(OTHER_ROWS);
+    for &word in &words {
+        ensure!(word == "veth" || rows().any(|(name, ..)| name == word), "there is no row `{word}`");
+    }
+    let memory = Scratch::new()?;
+    // A source, its copy and a baseline.
+    memory.keep_free(3 * data::file_bytes())?;
+    for (name, storage, row) in rows().filter(|(name, ..)| words.is_empty() || words.contains(name)) {
+        let scratch = match storage {
+            Storage::Disk => Scratch::on_disk()?,
+            Storage::Memory => memory.child(name)?,
+        };
+        row(&scratch).with_context(|| format!("row {name}"))?;
     }
     println!("load {}", load());
     Ok(())
@@ -51,18 +64,47 @@ fn main() -> Result<()> {
 
 type Row = fn(&Scratch) -> Result<()>;
 
-fn file(scratch: &Scratch) -> Result<()> {
-    let bytes = setting("DWCP_BENCH_MIB", 1024) << 20;
-    let (source, veth) = (data::file(scratch, bytes)?, Veth::create()?);
+enum Storage {
+    Disk,
+    Memory,
+}
+
+const VETH_ROWS: [(&str, Storage, Row); 10] = [
+    ("file", Storage::Disk, |disk| file(disk, "on the disk", 1.5)),
+    ("tmpfs", Storage::Memory, |memory| file(memory, "in memory", 1.0)),
+    ("first", Storage::Disk, cost::first),
+    ("cold", Storage::Disk, cost::cold),
+    ("unprivileged", Storage::Disk, cost::unprivileged),
+    ("small", Storage::Memory, cost::small),
+    ("order", Storage::Memory, cost::order),
+    ("stages", Storage::Disk, stages::by_stage),
+    ("threads", Storage::Memory, stages::by_thread),
+    ("peak", Storage::Disk, cost::peak),
+];
+const OTHER_ROWS: [(&str, Storage, Row); 4] = [
+    ("tree", Storage::Disk, tree),
+    ("rewrite", Storage::Disk, rewrite),
+    ("growth", Storage::Disk, growth),
+    ("fsync", Storage::Disk, slow_fsync),
+];
+
+fn file(scratch: &Scratch, location: &str, target: f64) -> Result<()> {
+    let source = Source::cached_file(scratch)?;
+    let veth = Veth::create()?;
     let mut times = Pairs::default();
     for _ in 0..rounds() {
-        let theirs = Rsync::start(veth.ends(), scratch)?.send(&source, "", &["--fsync"])?;
+        // Each program starts after the other's copy has been removed.
+        scratch.fresh("nodes")?;
+        source.prepare()?;
+        let theirs = Rsync::start(veth.ends(), scratch)?.send(&source.path, "", &["--fsync"])?;
         scratch.fresh("to")?;
         let nodes = Nodes::start(veth.ends(), scratch)?;
-        times.push(nodes.send(&source, "", &[])?, theirs);
-        same(&source, &nodes.export().join("source"))?;
+        source.prepare()?;
+        times.push(nodes.send(&source.path, "", &[])?, theirs);
+        source.verify(&nodes.export())?;
     }
-    times.print_speed(&format!("{} MiB over veth, rsync with --fsync", bytes >> 20), 1.5);
+    times
+        .print_speed(&format!("{} MiB {location} over veth, rsync with --fsync", source.bytes >> 20), target);
     Ok(())
 }
 

@@ -1,98 +1,157 @@
-//! The CPU time per GiB of each stage of a real transfer. `perf record` samples both dataplanes, and the functions on
-//! each sample's stack decide its stage. The process clocks give the totals.
+//! Divides the CPU time of a real transfer by stage and by thread. `perf record` samples both dataplanes until they are
+//! idle, and the functions on each sample's stack decide its stage. The process clocks give the totals.
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use dwcp_benches::measure::process_cpu;
+use anyhow::{Context as _, Result, ensure};
+use dwcp_benches::chart::{self, Panel};
 use dwcp_benches::reference_tools::installed;
 use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
 use dwcp_testkit::Process;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use dwcp_testkit::process::{Signal, send};
 
-use crate::ends::{Nodes, Veth};
+use crate::data::Source;
+use crate::ends::Veth;
+use crate::nodes::{NodeOptions, Nodes, SIDES};
 
-pub(crate) fn run(scratch: &Scratch) -> Result<()> {
+/// The samples and the CPU time of one side.
+struct Profile {
+    cpu_s: f64,
+    samples: Vec<Sample>,
+}
+
+struct Sample {
+    process: u32,
+    /// The thread's name and ID.
+    thread: String,
+    stage: &'static str,
+}
+
+pub(crate) fn by_stage(disk: &Scratch) -> Result<()> {
     if !installed("perf") {
         println!("stages: skipped: perf is not installed");
         return Ok(());
     }
-    let bytes = setting("DWCP_BENCH_MIB", 1024) << 20;
-    let (source, veth) = (crate::data::file(scratch, bytes)?, Veth::create()?);
-    let nodes = Nodes::start(veth.ends(), scratch)?;
-    // A dataplane calibrates its I/O a few seconds after its first start.
-    sleep(Duration::from_secs(6));
-    let pids = [nodes.sender.dataplane(), nodes.receiver.dataplane()];
+    let source = Source::cold_file(disk)?;
+    let mut panels = Vec::new();
+    println!("cold file, {} MiB; CPU seconds per GiB:", source.bytes >> 20);
+    for (side, profile) in SIDES.into_iter().zip(record(disk, &source, &NodeOptions::default())?) {
+        let total = profile.cpu_s * GIB / source.bytes as f64;
+        let mut bars = vec![("total".to_owned(), total)];
+        for stage in STAGES.iter().map(|(stage, _)| *stage).chain([OTHER]) {
+            let count = profile.samples.iter().filter(|sample| sample.stage == stage).count();
+            bars.push((stage.to_owned(), total * count as f64 / profile.samples.len() as f64));
+        }
+        for (stage, seconds) in &bars {
+            println!("  {side:<9} {stage:<8} {seconds:.3}");
+        }
+        let title = format!("{side} (projection: {:.1} cores for 2.4 GB/s)", total * 2.4e9 / GIB);
+        println!("  {title}");
+        panels.push(Panel { title, bars });
+    }
+    chart::publish(
+        "stages.svg",
+        &chart::bars("CPU time per GiB, encrypted, from disk to disk", "s", &panels)?,
+    )
+}
+
+pub(crate) fn by_thread(memory: &Scratch) -> Result<()> {
+    if !installed("perf") {
+        println!("threads: skipped: perf is not installed");
+        return Ok(());
+    }
+    let file = Source::cached_file(memory)?;
+    let tree = Source::small_files(memory)?;
+    let transfers = NodeOptions { workers: 16, ..NodeOptions::default() };
+    let orders = NodeOptions { uses_orders: true, ..transfers.clone() };
+    println!("the busiest thread's share of its dataplane's CPU time with 16 workers:");
+    for (label, source, options) in
+        [("file", &file, &transfers), ("tree", &tree, &transfers), ("order", &file, &orders)]
+    {
+        for (side, profile) in SIDES.into_iter().zip(record(memory, source, options)?) {
+            let mut counts = BTreeMap::<&str, u32>::new();
+            for sample in &profile.samples {
+                *counts.entry(&sample.thread).or_default() += 1;
+            }
+            let (thread, count) = counts.into_iter().max_by_key(|(_, count)| *count).context("no samples")?;
+            let percent = 100.0 * f64::from(count) / profile.samples.len() as f64;
+            println!("  {label:<6} {side:<9} {percent:>4.1} % ({thread})");
+        }
+    }
+    Ok(())
+}
+
+fn record(scratch: &Scratch, source: &Source, options: &NodeOptions) -> Result<[Profile; 2]> {
+    let veth = Veth::create()?;
+    let nodes = Nodes::start_with(veth.ends(), scratch, options)?;
+    source.prepare()?;
+    let [sender, receiver] = nodes.dataplanes();
     let recording = scratch.path().join("perf.data");
     let mut perf = Command::new("perf");
     perf.args([
         "record",
         "-q",
         "-g",
+        "--no-buildid",
         "-e",
         "cpu-clock",
         "-F",
-        "2000",
+        "1000",
         "-p",
-        &format!("{},{}", pids[0], pids[1]),
+        &format!("{sender},{receiver}"),
     ]);
     let mut perf = Process::spawn(perf.arg("-o").arg(&recording).stdout(Stdio::null()))?;
-    sleep(Duration::from_secs(1));
-    let before = [process_cpu(pids[0])?, process_cpu(pids[1])?];
-    let seconds = nodes.send(&source, "", &[])?;
-    let after = [process_cpu(pids[0])?, process_cpu(pids[1])?];
-    kill(Pid::from_raw(perf.id() as i32), Signal::SIGINT)?;
+    sleep(PERF_START_TIME);
+    let usage = nodes.measure(&source.path)?;
+    send(perf.id(), Signal::SIGINT)?;
     perf.wait()?;
-    let samples = samples(&recording)?;
-    println!("{} MiB in {seconds:.2} s; CPU seconds per GiB:", bytes >> 20);
-    for (side, name) in ["sender", "receiver"].into_iter().enumerate() {
-        let total = (after[side] - before[side]).as_secs_f64() * GIB / bytes as f64;
-        let stages = || samples.iter().filter(|((pid, _), _)| *pid == pids[side]);
-        let count: u64 = stages().map(|(_, count)| count).sum();
-        ensure!(count > 0, "perf has no samples of the {name}");
-        for ((_, stage), samples) in stages() {
-            println!("  {name:<9} {stage:<8} {:.3}", total * *samples as f64 / count as f64);
-        }
-        let [datacenter, link] = [2.4e9, 12.5e9].map(|bytes_per_s| total * bytes_per_s / GIB);
-        println!(
-            "  {name:<9} total    {total:.3}; projected cores: {datacenter:.1} for 2.4 GB/s, {link:.1} for 100 Gbit/s"
-        );
+    let script = Command::new("perf")
+        .args(["script", "--no-inline", "-F", "comm,pid,tid,ip,sym", "-i"])
+        .arg(recording)
+        .output()?;
+    ensure!(script.status.success(), "perf script: {}", String::from_utf8_lossy(&script.stderr));
+    let mut profiles = usage.cpu_s.map(|cpu_s| Profile { cpu_s, samples: Vec::new() });
+    for sample in String::from_utf8_lossy(&script.stdout).split("\n\n").filter_map(parse) {
+        profiles[usize::from(sample.process == receiver)].samples.push(sample);
     }
-    Ok(())
+    ensure!(profiles.iter().all(|profile| !profile.samples.is_empty()), "perf has no samples of one side");
+    Ok(profiles)
 }
 
-/// Counts the samples by process and stage. The thread that stores baselines starts after the transfer, and is left
-/// out.
-fn samples(recording: &Path) -> Result<BTreeMap<(u32, &'static str), u64>> {
-    let script =
-        Command::new("perf").args(["script", "-F", "comm,pid,ip,sym", "-i"]).arg(recording).output()?;
-    ensure!(script.status.success(), "perf script: {}", String::from_utf8_lossy(&script.stderr));
-    let mut counts = BTreeMap::new();
-    for sample in String::from_utf8_lossy(&script.stdout).split("\n\n") {
-        let Some((head, stack)) = sample.trim_start().split_once('\n') else { continue };
-        let pid = head.split_whitespace().last().and_then(|pid| pid.parse().ok());
-        if let Some(pid) = pid.filter(|_| !head.starts_with("baselines")) {
-            let found =
-                STAGES.iter().find(|(_, functions)| functions.iter().any(|name| stack.contains(name)));
-            *counts.entry((pid, found.map_or("other", |(stage, _)| stage))).or_default() += 1;
-        }
-    }
-    Ok(counts)
+/// Parses a line `NAME PID/TID` and the stack below it.
+fn parse(text: &str) -> Option<Sample> {
+    let (head, stack) = text.trim_start().split_once('\n')?;
+    let (name, ids) = head.trim_end().rsplit_once(' ')?;
+    let (process, thread) = ids.split_once('/')?;
+    let found = STAGES.iter().find(|(_, functions)| functions.iter().any(|name| stack.contains(name)));
+    let stage = found.map_or(OTHER, |(stage, _)| stage);
+    Some(Sample { process: process.parse().ok()?, thread: format!("{} {thread}", name.trim_end()), stage })
 }
 
 /// Parts of the function names that identify each stage. The first match wins. On veth, a send also runs the peer's
 /// TCP input, which a network card would run on the receiving host.
-const STAGES: [(&str, &[&str]); 6] = [
-    ("send", &["tcp_sendmsg", "tcp_write_xmit"]),
-    ("receive", &["tcp_recvmsg"]),
-    ("read", &["file_read_iter", "filemap_read"]),
-    ("write", &["file_write_iter", "buffered_write", "fsync", "fallocate", "sync_file_range", "fadvise"]),
+const STAGES: [(&str, &[&str]); 4] = [
+    ("TCP", &["tcp_sendmsg", "tcp_write_xmit", "tcp_recvmsg", "net_rx_action"]),
+    (
+        "storage",
+        &[
+            "file_read_iter",
+            "file_write_iter",
+            "filemap_read",
+            "buffered_write",
+            "iomap_dio",
+            "blk_",
+            "fsync",
+            "fallocate",
+            "sync_file_range",
+            "fadvise",
+        ],
+    ),
     ("hash", &["blake3"]),
     ("cipher", &["aes", "gcm", "chacha", "tls_record"]),
 ];
+const OTHER: &str = "other";
+const PERF_START_TIME: Duration = Duration::from_secs(1);
 const GIB: f64 = (1 << 30) as f64;
