@@ -63,7 +63,8 @@ impl Counters {
         }
     }
 
-    /// Iterations of the event loop. It runs at least once a second, so an unchanged value means that it hangs.
+    /// Iterations of the event loop and the sockets that they served. The loop runs at least once a second, so an
+    /// unchanged value means that it hangs.
     #[must_use]
     pub fn iterations(&self) -> u64 {
         self.iterations.load(Relaxed)

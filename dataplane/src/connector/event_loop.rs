@@ -125,6 +125,8 @@ impl EventLoop {
                 }
             }
             for ready in ready {
+                // On a starved host, a batch of TLS handshakes can outlast the watchdog although each makes progress.
+                self.parts.counters.count_iteration();
                 match ready {
                     Ready::Acceptor(index) => self.accept(index),
                     Ready::Attempt(id) => self.advance(id),

@@ -28,6 +28,8 @@ pub(super) struct RdmaSetup {
     rdma: Arc<Rdma>,
     /// Wakes the handshake loop when a task has finished.
     wake: Arc<EventFd>,
+    /// Tasks hold a weak reference, which shows whether their handshake still exists.
+    handshake: Arc<()>,
 }
 
 /// The message that one side sends about its queue pair.
@@ -54,7 +56,7 @@ pub(super) type Preparing = Task<(PairMessage, Option<Prepared>)>;
 
 impl RdmaSetup {
     pub(super) fn new(rdma: &Arc<Rdma>, wake: &Arc<EventFd>) -> Self {
-        Self { rdma: Arc::clone(rdma), wake: Arc::clone(wake) }
+        Self { rdma: Arc::clone(rdma), wake: Arc::clone(wake), handshake: Arc::default() }
     }
 
     /// Whether this side tries RDMA with that peer.
@@ -66,7 +68,8 @@ impl RdmaSetup {
     /// uses TCP and the acceptor sends no answer.
     pub(super) fn offer(&self, local: IpAddr, peer: Option<Fingerprint>) -> io::Result<Preparing> {
         let rdma = Arc::clone(&self.rdma);
-        Task::start(THREAD_NAME, &self.wake, move || match rdma.prepare(local, None, peer) {
+        let handshake = Arc::downgrade(&self.handshake);
+        Task::start(THREAD_NAME, &self.wake, move || match rdma.prepare(local, None, peer, &handshake) {
             Ok(prepared) => (PairMessage::Pair(*prepared.end()), Some(prepared)),
             Err(error) => {
                 tracing::warn!(%error, "cannot create a queue pair; the lane uses TCP");
@@ -84,10 +87,11 @@ impl RdmaSetup {
         peer: &PeerEntry,
     ) -> io::Result<Connecting> {
         let (rdma, name, fingerprint) = (Arc::clone(&self.rdma), peer.name.clone(), peer.fingerprint);
+        let handshake = Arc::downgrade(&self.handshake);
         Task::start(THREAD_NAME, &self.wake, move || {
             let checked = theirs.check().map_err(|error| RdmaError::End(error.to_string()));
             let connected = checked.and_then(|()| {
-                let prepared = rdma.prepare(local, Some(&theirs), Some(fingerprint))?;
+                let prepared = rdma.prepare(local, Some(&theirs), Some(fingerprint), &handshake)?;
                 let answer = Some(PairMessage::Pair(*prepared.end()));
                 Ok(Connected { answer, pair: Some(prepared.connect(&theirs)?) })
             });

@@ -120,8 +120,15 @@ impl Rdma {
         near: IpAddr,
         theirs: Option<&QueuePairInfo>,
         peer: Option<Fingerprint>,
+        handshake: &Weak<()>,
     ) -> Result<Prepared, RdmaError> {
         let mut devices = self.devices();
+        if handshake.strong_count() == 0 {
+            // Work for expired handshakes would make the later ones expire too.
+            return Err(RdmaError::Unavailable(
+                "the handshake ended before its queue pair was created".to_owned(),
+            ));
+        }
         let device = devices.device_for(Some(near), theirs)?;
         let receives = peer.and_then(|peer| devices.receives(peer, &device));
         // The context may be dead, so the next lane opens the device again.
@@ -324,7 +331,11 @@ mod tests {
         });
         assert!(rdma.line().starts_with("rdma\tunavailable\t"), "{}", rdma.line());
         assert!(!rdma.offers(&PeerName::from("b"), Instant::now()));
-        assert!(rdma.prepare(IpAddr::from([127, 0, 0, 1]), None, None).is_err());
+        let error = |handshake: Weak<()>| {
+            rdma.prepare(IpAddr::from([127, 0, 0, 1]), None, None, &handshake).unwrap_err().to_string()
+        };
+        assert!(!error(Arc::downgrade(&Arc::new(()))).contains("the handshake ended"));
+        assert!(error(Weak::new()).contains("the handshake ended"));
         rdma.configure(RdmaConfig::disabled("transport.enable_rdma is false"));
         assert_eq!(rdma.line(), "rdma\toff\ttransport.enable_rdma is false\n");
     }
