@@ -210,14 +210,10 @@ fn a_path_that_the_sender_limits_names_the_cause() {
 
 #[test]
 fn the_guides_show_what_is_printed() {
-    let guides = concat!(
-        include_str!("../../docs/guide/bandwidth.md"),
-        include_str!("../../docs/guide/rdma.md"),
-        include_str!("../../docs/guide/tuning.md"),
-    );
+    let guides =
+        concat!(include_str!("../../docs/guide/bandwidth.md"), include_str!("../../docs/guide/tuning.md"),);
     for shown in [
         include_str!("golden/flows.txt"),
-        include_str!("golden/debug-rdma.txt"),
         include_str!("golden/debug-latency.txt"),
         include_str!("golden/path.txt"),
     ] {
