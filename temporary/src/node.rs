@@ -12,6 +12,7 @@ use dwcp_api::PathText;
 use dwcp_config::{ByteSize, Config};
 use dwcp_dataplane::connector::{ConnectorConfig, Direction, LaneParameters, PeerName};
 use dwcp_dataplane::ipc::{Embedded, EmbeddedSettings, Scale};
+use dwcp_dataplane::network::handover::Handover;
 use dwcp_dataplane::runtime_config;
 use dwcp_dataplane::temporary::{LocalSources, Temporary};
 use dwcp_sys::identity::Identity;
@@ -161,28 +162,24 @@ impl Node {
 
     /// Makes a socket the near end of a lane to a peer with an accepted offer.
     pub fn attach_near(&self, socket: UnixStream, offer: LaneOffer) {
-        self.attach(socket, Direction::Dialled, offer);
+        self.attach(socket, None, Direction::Dialled, offer);
     }
 
     /// Makes a socket the far end of such a lane.
     pub fn attach_far(&self, socket: UnixStream, offer: LaneOffer) {
-        self.attach(socket, Direction::Accepted, offer);
+        self.attach(socket, None, Direction::Accepted, offer);
     }
 
     /// Connects the nodes of a local copy, with one lane for each worker.
     ///
     /// # Errors
-    /// A socket cannot be created.
+    /// A socket or its buffers cannot be created.
     pub fn connect_locally(&self, far: &Self) -> Result<(), Failure> {
         for _ in self.dataplane().workers() {
             let (near_end, far_end) = UnixStream::pair().map_err(cannot_start)?;
-            // With the default size, the workers would wait for each other several times per chunk. The lane works with
-            // any size.
-            for end in [&near_end, &far_end] {
-                drop(dwcp_sys::socket::set_send_buffer(end, LOCAL_BUFFER_BYTES));
-            }
-            far.attach_far(far_end, self.offer());
-            self.attach_near(near_end, far.offer());
+            let (near_buffers, far_buffers) = Handover::pair().map_err(cannot_start)?;
+            far.attach(far_end, Some(far_buffers), Direction::Accepted, self.offer());
+            self.attach(near_end, Some(near_buffers), Direction::Dialled, far.offer());
         }
         Ok(())
     }
@@ -202,9 +199,9 @@ impl Node {
             .with_hint("set DWCP_LOG_LEVEL=error to see its last message")
     }
 
-    fn attach(&self, socket: UnixStream, direction: Direction, offer: LaneOffer) {
+    fn attach(&self, socket: UnixStream, handover: Option<Handover>, direction: Direction, offer: LaneOffer) {
         if let Some(agreed) = self.dataplane().lane_parameters().agree(&offer.into()) {
-            self.dataplane().attach(socket, direction, agreed);
+            self.dataplane().attach(socket, handover, direction, agreed);
         }
     }
 
@@ -315,7 +312,6 @@ fn cannot_start_dataplane(error: impl std::fmt::Display) -> Failure {
 /// Below this limit, the descriptors of further workers are better spent on files.
 const OPEN_FILES_MIN: u64 = 512;
 const MAPPED_BYTES_MIN: u64 = 4 << 30;
-const LOCAL_BUFFER_BYTES: usize = 512 << 10;
 const NEARBY_LANES_PER_WORKER: u16 = 4;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,6 +8,7 @@ use std::time::Instant;
 use super::event_loop::EventLoop;
 use super::incarnation::Process;
 use super::{ConnectorConfig, Direction, LaneReady, Purpose};
+use crate::network::handover::Handover;
 use crate::network::peer::PeerName;
 
 /// One end of an attached lane.
@@ -15,6 +16,8 @@ use crate::network::peer::PeerName;
 pub struct AttachedLane {
     /// The socket, which must be blocking.
     pub socket: UnixStream,
+    /// Set if the peer is in this process.
+    pub handover: Option<Handover>,
     /// The peer's configured name.
     pub peer: PeerName,
     /// The end that counts as the dialler sends the first frame.
@@ -65,7 +68,7 @@ impl LaneParameters {
 
 impl EventLoop {
     pub(super) fn attach(&mut self, lane: AttachedLane) {
-        let AttachedLane { socket, peer, direction, agreed } = lane;
+        let AttachedLane { socket, handover, peer, direction, agreed } = lane;
         let Some(fingerprint) = self.peer_config.by_name(&peer).map(|entry| entry.fingerprint) else {
             return;
         };
@@ -92,6 +95,7 @@ impl EventLoop {
             path: None,
             label: None,
             is_attached: true,
+            handover,
         });
     }
 }

@@ -98,6 +98,7 @@ impl EventLoop {
             path,
             label: agreement.label,
             is_attached: false,
+            handover: None,
         });
     }
 

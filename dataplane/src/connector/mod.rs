@@ -67,6 +67,7 @@ pub use relay_setup::RelayLegs;
 pub(crate) use routes::describe_route;
 
 use crate::identity::{Fingerprint, Identity};
+use crate::network::handover::Handover;
 use crate::network::listeners::{Listeners, explain};
 use crate::network::rdma::Rdma;
 use crate::tls_record::LaneSecrets;
@@ -154,6 +155,8 @@ pub struct LaneReady {
     pub label: Option<PathLabel>,
     /// Whether the lane is an [`AttachedLane`].
     pub is_attached: bool,
+    /// Set if the peer is in this process.
+    pub handover: Option<Handover>,
 }
 
 /// Which side opened a lane.

@@ -17,6 +17,7 @@ use super::server::{ServeError, instance};
 use super::startup::{Running, Settings};
 use crate::connector::{AttachedLane, ConnectorConfig, Direction, LaneParameters};
 use crate::identity::Identity;
+use crate::network::handover::Handover;
 use crate::network::peer::PeerName;
 use crate::network::recv_mode::RecvMode;
 use crate::pipes::Streams;
@@ -104,9 +105,15 @@ impl Embedded {
     }
 
     /// Makes a socket a lane to the peer. `agreed` is the result of [`LaneParameters::agree`].
-    pub fn attach(&self, socket: UnixStream, direction: Direction, agreed: LaneParameters) {
+    pub fn attach(
+        &self,
+        socket: UnixStream,
+        handover: Option<Handover>,
+        direction: Direction,
+        agreed: LaneParameters,
+    ) {
         let Some(peer) = self.peer() else { return };
-        self.running.connector.handle().attach(AttachedLane { socket, peer, direction, agreed });
+        self.running.connector.handle().attach(AttachedLane { socket, handover, peer, direction, agreed });
     }
 
     /// The number of established lanes to the peer.

@@ -1,5 +1,6 @@
 //! What all lanes need: peer names, listening sockets, their paths, and the choice and control of a transport.
 pub(crate) mod backoff;
+pub mod handover;
 pub mod interfaces;
 pub mod listeners;
 pub mod paths;

@@ -87,6 +87,7 @@ impl Worker {
         if cx.now >= parts.lanes.next_pacing() {
             parts.lanes.pace(cx, parts.codec.policy_mut());
         }
+        parts.lanes.resume_handovers(cx);
         parts.dispatch_outputs(cx);
         cx.engine.flush();
         let mut has_more = parts.dispatch_outputs(cx);

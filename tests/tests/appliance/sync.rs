@@ -42,6 +42,21 @@ fn a_second_run_sends_only_what_changed_in_either_direction() {
     pair.must("test -f b/incoming/small/a; test ! -e b/incoming/small/sub/large");
 }
 
+/// Without io_uring, strace sees all that the process sends.
+#[test]
+fn a_local_copy_sends_no_content_through_its_sockets() {
+    if !require(&[Need::Program("strace")]) {
+        return;
+    }
+    let pair = Pair::start();
+    pair.must("mkdir src; head -c 20000000 /dev/urandom > src/large; head -c 2000000 src/large | split -b 20000 - src/");
+    let strace =
+        "strace -ffo trace -s0 -e trace=io_uring_setup,sendto,sendmsg -e inject=io_uring_setup:error=ENOSYS";
+    pair.must(&format!("{strace} {} sync -a src/ copy; diff -r src copy", pair.a.command_line()));
+    let sent = pair.must("cat trace.* | awk '/^send/ { sum += $NF } END { print sum }'");
+    assert!((1..100_000).contains(&sent.trim().parse::<u64>().unwrap()), "{sent}");
+}
+
 #[test]
 fn the_absolute_path_of_an_export_needs_a_slash_to_fill_an_existing_directory() {
     let pair = Pair::start();

@@ -9,6 +9,7 @@ use dwcp_engine::{LaneEnd, LaneId, PathId, PeerId};
 use dwcp_sys::proactor::BufferId;
 
 use super::decryption::Decryption;
+use super::local::LocalLane;
 use super::pieces::PieceLane;
 use super::receive::ReceiveState;
 use super::socket::Socket;
@@ -37,6 +38,8 @@ pub(super) struct Lane {
     pub(super) dialled: Option<Route>,
     /// The lane is a [`crate::connector::AttachedLane`].
     pub(super) is_attached: bool,
+    /// Set if the peer is in this process.
+    pub(super) local: Option<LocalLane>,
     /// The peer's incarnation. Holding it shows the connector that this process still has a lane.
     pub(super) incarnation: Incarnation,
     pub(super) socket: Socket,
@@ -178,6 +181,7 @@ impl Lane {
             lease,
             dialled: ready.path.map(|path| path.route),
             is_attached: ready.is_attached,
+            local: ready.handover.map(LocalLane::new),
             incarnation: ready.incarnation,
             socket,
             inbound: slot.inbound,

@@ -71,6 +71,7 @@ impl LaneIo {
             return None;
         };
         lane.lease.ending = Ending::Closed;
+        self.has_local_lanes |= lane.local.is_some();
         cx.stats.add(Counter::LanesOpened, 1);
         Some(self.lanes.insert(lane))
     }

@@ -7,6 +7,7 @@ mod attached;
 mod decryption;
 mod lane;
 mod lifecycle;
+mod local;
 mod measurement;
 mod pacing;
 mod paths;
@@ -40,6 +41,8 @@ pub(super) struct LaneIo {
     free_small: Vec<BufferId>,
     /// The large buffer into which the next pack, block or ciphertext is written.
     staging: BufferId,
+    /// This worker belongs to a local copy.
+    has_local_lanes: bool,
     pacer: Pacer,
     piece_sends: SendQueue,
     /// Spaces the warnings about the lane limit.
@@ -55,6 +58,7 @@ impl LaneIo {
             free_ids: (0..u32::from(lanes_max)).rev().map(LaneId).collect(),
             free_small: cx.proactor.small().collect(),
             staging,
+            has_local_lanes: false,
             pacer: Pacer::new(cx.now),
             piece_sends: SendQueue::default(),
             limit_warnings: Backoff::default(),

@@ -159,6 +159,10 @@ impl Lane {
         let ReceiveState::AwaitingBuffer { header } = self.receive_state else { return Ok(()) };
         cx.tracer.received_into(self.info.id, buffer);
         self.receive_state = ReceiveState::Task { header, buffer, have: 0 };
+        if !self.is_closing && self.take_over(cx, &header, buffer_layout::large(buffer))? {
+            cx.stats.add(Counter::BytesReceived, u64::from(header.length));
+            self.on_task(cx, codec, header, buffer)?;
+        }
         self.resume_receiving(cx, codec)
     }
 

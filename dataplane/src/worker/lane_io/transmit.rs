@@ -13,6 +13,7 @@ use dwcp_sys::payload_counters::copy_payload;
 use dwcp_sys::proactor::{BufferId, Errno, Span};
 
 use super::lane::{CloseReason, Lane, LaneResult, Sending};
+use super::local::LocalLane;
 use crate::files::pack_table::Pack;
 use crate::tls_record::{RecordError, Sealer, sealed_length};
 use crate::tree::{DigestKind, ScatteredPack};
@@ -75,7 +76,7 @@ impl Lane {
         let out = whole(*staging);
         let (plain, sealed) = cx.proactor.pair(frame, out);
         let length = seal_task(&mut keys.sealer, plain, sealed)?;
-        self.send_staged(cx, staging, length)
+        self.send_staged(cx, staging, 0, length)
     }
 
     pub(super) fn send_pack(
@@ -91,8 +92,9 @@ impl Lane {
         };
         cx.stats.add(Counter::PlainBytesSent, content_bytes);
         let length = PACK_START + bytes.length();
-        let span = Span { length: length as u32, ..whole(*staging) };
-        let gathered = Span { start: PACK_START as u32, length: bytes.length() as u32, ..span };
+        let start = buffer_layout::frame_start(FrameKind::Pack);
+        let span = Span { buffer: *staging, start, length: length as u32 };
+        let gathered = Span { start: DATA, length: bytes.length() as u32, ..span };
         let mut block_length = None;
         // A codec needs its input in one piece, and a socket is written from one of the worker's buffers.
         if codec.compresses(self.info.peer) || !self.is_encrypted() {
@@ -109,7 +111,7 @@ impl Lane {
             let frame = &mut cx.scratch[..length];
             pack.meta.write(frame, &pack.head, |_| 0);
             let length = seal_pack(sealer, &bytes, frame, cx.proactor.bytes_mut(whole(*staging)))?;
-            return self.send_staged(cx, staging, length);
+            return self.send_staged(cx, staging, 0, length);
         }
         let frame = cx.proactor.bytes_mut(span);
         // Recompute the checksum of a retransmitted pack. If it was corrupted in memory, its digest then reveals that.
@@ -119,7 +121,7 @@ impl Lane {
             let (front, entries) = payload.split_at(PACK_HEAD_BYTES + PACK_DIGEST_BYTES);
             combine_checksums(checksum(front), of_entries, entries.len() as u64)
         });
-        self.send_staged(cx, staging, length)
+        self.send_staged(cx, staging, start, length)
     }
 
     /// Handles the completion of `sending`. The engine is notified only of its own lanes that are not closing.
@@ -129,8 +131,9 @@ impl Lane {
         sending: &Sending,
         result: Result<u32, Errno>,
     ) -> LaneResult {
+        let given_bytes = self.local.as_mut().map_or(0, LocalLane::take_given_bytes);
         let bytes = match result {
-            Ok(count) if count == sending.bytes => u64::from(count),
+            Ok(count) if count == sending.bytes => u64::from(count + given_bytes),
             Ok(_) => {
                 return Err(CloseReason::new(ErrorCode::Io, "the connection accepted only part of a frame"));
             }
@@ -176,16 +179,22 @@ impl Lane {
                 length
             }
         };
-        self.send_staged(cx, staging, length)
+        self.send_staged(cx, staging, 0, length)
     }
     fn sealer(&mut self) -> Option<&mut Sealer> {
         self.keys.as_mut().map(|keys| &mut keys.sealer)
     }
 
-    /// Sends the first `length` bytes of the staging buffer. That buffer now belongs to the task, and the task's own
+    /// Sends a range of the staging buffer. That buffer now belongs to the task, and the task's own
     /// buffer, whose content is no longer needed, becomes the staging buffer.
-    fn send_staged(&mut self, cx: &mut Context, staging: &mut BufferId, length: usize) -> LaneResult {
-        let span = Span { length: length as u32, ..whole(*staging) };
+    fn send_staged(
+        &mut self,
+        cx: &mut Context,
+        staging: &mut BufferId,
+        start: u32,
+        length: usize,
+    ) -> LaneResult {
+        let span = Span { buffer: *staging, start, length: length as u32 };
         let Some(freed) = cx.engine.exchange_buffer(self.info.id, Large(staging.0)) else {
             return Err(CloseReason::new(ErrorCode::Io, "a task was withdrawn while it was being encoded"));
         };
@@ -201,6 +210,9 @@ impl Lane {
 
     /// Sends from a task's buffer. A retransmission fills the buffer again, so its contents are not needed afterwards.
     fn start_task_send(&mut self, cx: &mut Context, span: Span) {
+        if self.hand_over(cx, span) {
+            return;
+        }
         self.record_send(cx, span);
         cx.proactor.send_discarding(self.socket.handle(), span, Token::Send(self.info.id).pack());
     }

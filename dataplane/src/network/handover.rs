@@ -1,0 +1,89 @@
+//! Passes full buffers between the two ends of a lane in one process. Each direction has a few empty buffers, which the
+//! sender trades for full ones. Their number limits the data in transit, as a socket's buffer would.
+use std::sync::{Arc, OnceLock};
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use dwcp_sys::buffers::{BufferMemory, Class, Preference};
+use dwcp_sys::proactor::{BufferId, Errno, Proactor, Waker};
+use dwcp_sys::worker_layout::LARGE_BYTES;
+
+/// One end. None of its operations blocks.
+#[derive(Debug)]
+pub struct Handover {
+    outgoing: Arc<Direction>,
+    incoming: Arc<Direction>,
+}
+
+#[derive(Debug)]
+struct Direction {
+    full: Queue,
+    empty: Queue,
+    sender: OnceLock<Waker>,
+}
+
+#[derive(Debug)]
+struct Queue {
+    input: Sender<BufferMemory>,
+    output: Receiver<BufferMemory>,
+}
+
+impl Handover {
+    /// Creates both ends.
+    ///
+    /// # Errors
+    /// The buffers cannot be mapped.
+    pub fn pair() -> Result<(Self, Self), Errno> {
+        let first = Self { outgoing: Direction::new()?, incoming: Direction::new()? };
+        let second = Self { outgoing: Arc::clone(&first.incoming), incoming: Arc::clone(&first.outgoing) };
+        Ok((first, second))
+    }
+
+    /// Gives the contents of a buffer to the other end. Returns false if that end has not taken enough of the earlier
+    /// ones; it then wakes the proactor later.
+    pub(crate) fn give(&self, proactor: &mut Proactor, buffer: BufferId) -> bool {
+        self.outgoing.sender.get_or_init(|| proactor.waker());
+        self.outgoing.empty.trade(proactor, buffer, &self.outgoing.full)
+    }
+
+    /// Replaces the contents of a buffer with the oldest ones from the other end. Returns false if there are none.
+    pub(crate) fn take(&self, proactor: &mut Proactor, buffer: BufferId) -> bool {
+        let is_taken = self.incoming.full.trade(proactor, buffer, &self.incoming.empty);
+        if let Some(sender) = self.incoming.sender.get() {
+            sender.wake();
+        }
+        is_taken
+    }
+}
+
+impl Direction {
+    fn new() -> Result<Arc<Self>, Errno> {
+        let empty = Queue::new();
+        for memory in BufferMemory::allocate(Class { count: BUFFERS, bytes: LARGE_BYTES }, Preference::Never)?
+        {
+            empty.push(memory);
+        }
+        Ok(Arc::new(Self { full: Queue::new(), empty, sender: OnceLock::new() }))
+    }
+}
+
+impl Queue {
+    fn new() -> Self {
+        let (input, output) = bounded(BUFFERS as usize);
+        Self { input, output }
+    }
+
+    fn push(&self, memory: BufferMemory) {
+        let pushed = self.input.try_send(memory);
+        assert!(pushed.is_ok(), "each queue has room for all buffers of its direction");
+    }
+
+    /// Gives this queue's oldest memory to a buffer, and the buffer's memory to the `other` queue.
+    fn trade(&self, proactor: &mut Proactor, buffer: BufferId, other: &Self) -> bool {
+        let Ok(memory) = self.output.try_recv() else { return false };
+        other.push(proactor.exchange(buffer, memory));
+        true
+    }
+}
+
+/// Enough to bridge the wake-up of either worker. More buffers would only leave the CPU's cache.
+const BUFFERS: u32 = 4;
