@@ -3,23 +3,14 @@ use std::fs;
 
 use dwcp_abi::shm::{NodeCounter, WorkerCounter};
 use dwcp_dataplane::tls_record::cipher_copies;
-use dwcp_sys::clock::monotonic_ns;
 
 use crate::data::{assert_same, tree};
-use crate::node::{CLEAR, Node, Shape, pair, whole};
-
-/// The payload that the node has copied up to now.
-fn copied_bytes(node: &mut Node) -> u64 {
-    let value = |node: &mut Node, counter| whole(|| node.control().link.node.stats()).value(counter);
-    let now = monotonic_ns();
-    node.until("newer statistics", |node| value(node, NodeCounter::HeartbeatNs) > now);
-    value(node, NodeCounter::CopiedBytes)
-}
+use crate::node::{CLEAR, Node, Shape, pair};
 
 /// Asserts that a node has copied at most `bytes_max`, apart from the copy that the cipher makes on some CPUs.
 #[track_caller]
 pub(crate) fn assert_copied_at_most(node: &mut Node, shape: Shape, bytes_max: u64) {
-    let copied = copied_bytes(node);
+    let copied = node.node_counter(NodeCounter::CopiedBytes);
     node.refresh_stats();
     let traffic = node.counter(WorkerCounter::BytesSent) + node.counter(WorkerCounter::BytesReceived);
     let by_cipher = if shape.encrypt && cipher_copies() { traffic } else { 0 };

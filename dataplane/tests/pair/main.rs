@@ -8,6 +8,7 @@ mod delta_methods;
 mod deltas;
 mod devices;
 mod dictionaries;
+mod direct_io;
 mod draining;
 mod drop_box;
 mod events;

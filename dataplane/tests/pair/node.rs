@@ -235,6 +235,14 @@ impl Node {
         self.control.as_mut().expect("a control is attached")
     }
 
+    /// The value of a counter in statistics that are newer than this call.
+    pub(crate) fn node_counter(&mut self, counter: NodeCounter) -> u64 {
+        let value = |node: &mut Self, counter| whole(|| node.control().link.node.stats()).value(counter);
+        let now = dwcp_sys::clock::monotonic_ns();
+        self.until("newer statistics", |node| value(node, NodeCounter::HeartbeatNs) > now);
+        value(self, counter)
+    }
+
     pub(crate) fn attached(&self) -> &Attached {
         &self.control.as_ref().expect("a control is attached").attached
     }

@@ -23,18 +23,19 @@ use crate::tunnels::echo;
 const EPOLL: Shape = Shape { backend: 2, ..CLEAR };
 /// A size that exceeds a worker's buffers and socket buffers combined.
 const LARGE_BYTES: usize = 64 << 20;
-const EXT4_NEEDS: &[Need] = &[Need::LoopDevices, Need::Program("mkfs.ext4"), Need::Program("fsfreeze")];
+pub(crate) const EXT4_NEEDS: &[Need] =
+    &[Need::LoopDevices, Need::Program("mkfs.ext4"), Need::Program("fsfreeze")];
 const FUSE_NEEDS: &[Need] = &[Need::Fuse, Need::Program("bindfs")];
 
 /// A file system of the test's own. Dropping it thaws and unmounts it.
-struct Mount {
+pub(crate) struct Mount {
     path: PathBuf,
     /// None for ext4.
     server: Option<Child>,
 }
 
 impl Mount {
-    fn ext4(image: &Path, path: PathBuf) -> Self {
+    pub(crate) fn ext4(image: &Path, path: PathBuf) -> Self {
         fs::File::create(image).unwrap().set_len(256 << 20).unwrap();
         fs::create_dir_all(&path).unwrap();
         run(Command::new("mkfs.ext4").arg("-q").arg(image));

@@ -3,6 +3,7 @@
 #![allow(clippy::result_large_err, reason = "the helpers pass on the receiver's error")]
 mod as_nobody;
 mod attacks;
+mod bulk_io;
 mod checksum;
 mod deleting;
 mod destinations;

@@ -51,7 +51,7 @@ macro_rules! file_systems {
         mod $name {
             use super::*;
 
-            transfer_tests!($file_system, small_tree, large_tree, in_order, busy_host, deltas, moves, removed_sources);
+            transfer_tests!($file_system, small_tree, large_tree, in_order, busy_host, direct_writes, deltas, moves, removed_sources);
 
             #[test]
             fn releases() {

@@ -63,6 +63,16 @@ pub(super) fn busy_host() -> Scenario {
     }
 }
 
+/// On ext4 and XFS, the file is preallocated and bypasses the page cache, except for its end.
+pub(super) fn direct_writes() -> Scenario {
+    Scenario {
+        old: Tree::default().with("image", 1, LARGE, 1),
+        new: Tree::default().with("image", 1, 17_000_000, 2),
+        options: "--whole-file",
+        ..Scenario::default()
+    }
+}
+
 pub(super) fn deltas() -> Scenario {
     let old = Tree::default().with("medium", 6, 60_000, 1).with("large", 3, LARGE, 1);
     let mut new = old.clone();
