@@ -6,6 +6,8 @@
 //! algorithms", 1987), which advances by one multiplication per byte. The factor is random for each reply and the
 //! modulus is prime, so collisions cannot be prepared. A chance collision, about once in a few million files, is
 //! detected by the file's content ID.
+use std::cell::Cell;
+
 use dwcp_abi::codec::{CodecError, Encoded as _, Reader, Writer};
 use dwcp_abi::wire::{
     BLOCK_SUM_BYTES, PATCH_HEAD_BYTES, PATCH_STEP_BYTES, PATCHED_BYTES_MAX, PatchHead, PatchStep,
@@ -17,15 +19,18 @@ use crate::baseline::content_id;
 /// checksum covers a full-length block, because one over a few bytes would reveal them.
 #[must_use]
 pub fn block_sums(file: &[u8], factor: u64) -> Vec<u8> {
-    let (polynomial, bytes) = (Polynomial::new(factor), block_bytes(file.len()));
-    let groups = file.chunks_exact(GROUP_BLOCKS * bytes);
-    let whole = groups.remainder().chunks_exact(bytes);
+    let bytes = block_bytes(file.len());
+    let tables = TABLES
+        .take()
+        .filter(|tables| tables.factor == factor)
+        .unwrap_or_else(|| Box::new(Tables::new(factor)));
+    let whole = file.chunks_exact(bytes);
     let last = (!whole.remainder().is_empty()).then(|| &file[file.len().saturating_sub(bytes)..]);
-    let grouped = groups.flat_map(|group| polynomial.hash_group(group));
     let mut sums = Vec::with_capacity(block_sums_bytes(file.len()));
-    for hash in grouped.chain(whole.chain(last).map(|block| polynomial.hash(block))) {
+    for hash in whole.chain(last).map(|block| tables.hash(block)) {
         sums.extend_from_slice(&sum(hash).to_le_bytes()[..BLOCK_SUM_BYTES]);
     }
+    TABLES.set(Some(tables));
     sums
 }
 
@@ -201,7 +206,6 @@ fn block_bytes(length: usize) -> usize {
 }
 
 const BLOCK_BYTES_MIN: usize = 256;
-const GROUP_BLOCKS: usize = 4;
 
 /// A polynomial hash with a factor below 2⁶⁰, modulo [`PRIME`]. Values are only partly reduced; [`sum`] completes the
 /// reduction.
@@ -217,20 +221,6 @@ impl Polynomial {
 
     fn hash(&self, block: &[u8]) -> u64 {
         block.iter().fold(0, |hash, byte| self.next(hash, u64::from(*byte)))
-    }
-
-    /// Hashes [`GROUP_BLOCKS`] adjacent blocks. Each step of one hash waits for the previous multiplication, so the CPU
-    /// computes several hashes in the same time.
-    fn hash_group(&self, group: &[u8]) -> [u64; GROUP_BLOCKS] {
-        let length = group.len() / GROUP_BLOCKS;
-        let blocks: [&[u8]; GROUP_BLOCKS] = std::array::from_fn(|index| &group[index * length..][..length]);
-        let mut hashes = [0; GROUP_BLOCKS];
-        for position in 0..length {
-            for (hash, block) in hashes.iter_mut().zip(blocks) {
-                *hash = self.next(*hash, u64::from(block[position]));
-            }
-        }
-        hashes
     }
 
     /// Multiplies by the factor and adds `term`. With terms up to [`PRIME`] plus a byte, no value exceeds 2⁶³ + 2⁹: the
@@ -252,6 +242,51 @@ impl Polynomial {
     }
 }
 
+/// Computes a [`Polynomial`] with one multiplication for eight bytes, like the slicing-by-8 method for CRCs (Kounavis and
+/// Berry, 2005).
+struct Tables {
+    factor: u64,
+    /// For each of eight consecutive bytes, the products of its values and its power of the factor.
+    products: [[u64; 256]; 8],
+    eighth_power: u64,
+}
+
+impl Tables {
+    fn new(factor: u64) -> Self {
+        let polynomial = Polynomial::new(factor);
+        let mut products = [[0; 256]; 8];
+        let mut power = 1;
+        for table in products.iter_mut().rev() {
+            for value in 1..table.len() {
+                table[value] = reduce(table[value - 1] + power);
+            }
+            power = reduce(polynomial.next(power, 0));
+        }
+        Self { factor, products, eighth_power: power }
+    }
+
+    /// Each sum has at most eight terms below 2⁶¹, and the hash stays below 2⁶¹ + 8, so nothing overflows.
+    fn hash(&self, block: &[u8]) -> u64 {
+        let (start, words) = block.as_rchunks::<8>();
+        let mut hash = reduce(Polynomial::new(self.factor).hash(start));
+        let [t0, t1, t2, t3, t4, t5, t6, t7] = &self.products;
+        for &[b0, b1, b2, b3, b4, b5, b6, b7] in words {
+            let first = t0[b0 as usize] + t1[b1 as usize] + t2[b2 as usize] + t3[b3 as usize];
+            let word = first + t4[b4 as usize] + t5[b5 as usize] + t6[b6 as usize] + t7[b7 as usize];
+            let product = u128::from(hash) * u128::from(self.eighth_power << 3);
+            let total =
+                (word & PRIME) + (word >> PRIME_BITS) + (product as u64 >> 3) + (product >> 64) as u64;
+            hash = (total & PRIME) + (total >> PRIME_BITS);
+        }
+        hash
+    }
+}
+
+thread_local! {
+    /// The tables of the latest factor. Building them takes as long as hashing a small file, and many files share a factor.
+    static TABLES: Cell<Option<Box<Tables>>> = const { Cell::new(None) };
+}
+
 /// A Mersenne prime, so reduction adds the high bits to the low bits.
 const PRIME: u64 = (1 << PRIME_BITS) - 1;
 const PRIME_BITS: usize = 61;
@@ -270,4 +305,21 @@ const fn sum(hash: u64) -> u64 {
 const fn bitmap_position(sum: u64) -> (usize, u64) {
     let first = sum >> (8 * BLOCK_SUM_BYTES - 12);
     ((first / 64) as usize, first % 64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tables_give_the_rolling_hash() {
+        let mixed: Vec<u8> = (0..700_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+        for factor in [0, 16, 0x9e37_79b9_7f4a_7c15, u64::MAX] {
+            let polynomial = Polynomial::new(factor);
+            let tables = Tables::new(factor);
+            for block in (0..700).flat_map(|length| [&mixed[..length], &[0xff; 700][..length]]) {
+                assert_eq!(reduce(tables.hash(block)), reduce(polynomial.hash(block)));
+            }
+        }
+    }
 }
