@@ -2,7 +2,6 @@
 //! inbox. Nothing here is accessed per chunk; a worker reads the file table once per file.
 mod first_seen;
 mod job_messages;
-mod piece_buffers;
 mod piece_lane;
 mod receive_trees;
 mod stream_resume;
@@ -43,9 +42,9 @@ use dwcp_baselines::dictionaries::Dictionaries;
 use dwcp_baselines::{HashCache, PruneResult, ReceivedCatalog, SenderCache};
 use dwcp_fstree::Flusher;
 
+pub use dwcp_pieces::PieceBuffer;
 pub use first_seen::FirstSeen;
 pub use job_messages::{ArrivedPack, ReceiveCommand, ScanCommand, TreeReply};
-pub use piece_buffers::{PieceBuffer, PieceBuffers};
 pub use piece_lane::{PartShare, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp};
 pub use receive_trees::{PackAdmission, ReceiveTrees};
 pub(crate) use stream_resume::Attempt;
@@ -64,8 +63,6 @@ pub struct SharedState {
     pub(crate) holds: Holds,
     /// Filled packs by number.
     pub packs: PackTable,
-    /// Buffers for the pieces of orders.
-    pub piece_buffers: PieceBuffers,
     /// When each job was first seen.
     pub first_seen: FirstSeen,
     /// The clock used to expire abandoned data.
@@ -182,7 +179,6 @@ impl SharedState {
             own,
             files: FileTable::default(),
             packs: PackTable::default(),
-            piece_buffers: PieceBuffers::default(),
             first_seen,
             clock: SteadyClock::default(),
             sender_cache: Arc::new(sender_cache),

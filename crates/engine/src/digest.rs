@@ -47,11 +47,20 @@ impl SubtreeDigests {
     /// size.
     #[must_use]
     pub fn leaf(bytes: &[u8], offset: u64, size: u64) -> Hash {
+        Self::leaf_of_parts(&[bytes], offset, size)
+    }
+
+    /// Like [`SubtreeDigests::leaf`], for a slice that is not contiguous in memory.
+    #[must_use]
+    pub fn leaf_of_parts(parts: &[&[u8]], offset: u64, size: u64) -> Hash {
         use blake3::hazmat::HasherExt;
-        if bytes.len() as u64 >= size {
-            return *blake3::hash(bytes).as_bytes();
+        let is_root = parts.iter().map(|part| part.len() as u64).sum::<u64>() >= size;
+        let mut hasher = blake3::Hasher::new();
+        hasher.set_input_offset(if is_root { 0 } else { offset });
+        for part in parts {
+            hasher.update(part);
         }
-        blake3::Hasher::new().set_input_offset(offset).update(bytes).finalize_non_root()
+        if is_root { hasher.finalize().into() } else { hasher.finalize_non_root() }
     }
 
     /// Like [`SubtreeDigests::leaf`], for a sparse digest.

@@ -56,6 +56,7 @@ pub use receive::write::large_files::{IncomingFile, OpenPartial, OpenedObject, O
 pub use receive::write::staged::BYTES_PER_FLUSH_MAX;
 pub use receive::write::stream_file::{StreamFile, StreamOptions};
 pub use source::consistency::{OpenedVersion, StreamedVersion};
+pub use source::content::Content;
 pub use source::roots::{Base, Source};
 pub use source::scanner::{Filled, Limits, PACK_BYTES_MIN, Scanner, SparseDigests};
 pub use source::scattered_pack::ScatteredPack;

@@ -1,14 +1,15 @@
 //! Encoded pieces: building them for partners, and verifying those from partners against the manifest.
 use std::ops::Deref;
+use std::sync::Arc;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::manifest::{PIECE_BYTES_MAX, PieceEncoding, WITHDRAWAL_DOMAIN, Withdrawal};
-use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference};
+use dwcp_abi::wire::{BlockCodec, BlockHeader, BlockReference};
 use dwcp_hde::Choice;
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::identity::Identity;
 
-use crate::buffers::{Buffer, Buffers};
+use crate::buffers::{CONTENT_START, PieceBuffer};
 use crate::codec::{self, append_block, append_record};
 use crate::error::Error;
 use crate::manifest::{Head, Manifest, Piece, sign};
@@ -27,7 +28,9 @@ pub(crate) enum Verified<'a> {
 pub(crate) enum Content<'a> {
     /// They are part of an uncompressed block.
     Borrowed(&'a [u8]),
-    Decoded(Buffer),
+    Decoded(Arc<PieceBuffer>),
+    /// They are the result of a delta.
+    Rebuilt(Vec<u8>),
 }
 
 /// An owned [`Withdrawal`].
@@ -37,12 +40,6 @@ pub(crate) struct Withdrawn {
     digest: [u8; 16],
     files: Vec<u8>,
     signature: [u8; 64],
-}
-
-/// The length of the uncompressed block of a piece.
-#[must_use]
-pub const fn block_bytes(piece_bytes: u32) -> usize {
-    CONTENT_START + piece_bytes as usize
 }
 
 /// The content of a block that is neither compressed, a delta nor a withdrawal. The sender may replace such a block with
@@ -67,13 +64,7 @@ pub fn content_bytes(block: &[u8]) -> Option<u32> {
     (header.plain_length <= PIECE_BYTES_MAX).then_some(header.plain_length)
 }
 
-/// Sizes `block` for a piece, and returns the place of its content. That place is not cleared.
-pub(crate) fn content_of<'a>(block: &'a mut Vec<u8>, piece: &Piece<'_>) -> &'a mut [u8] {
-    block.resize(block_bytes(piece.length), 0);
-    &mut block[CONTENT_START..]
-}
-
-/// Completes a block whose content was written to [`content_of`]. Returns the CRC-32C of that content.
+/// Completes a block whose content was written to [`PieceBuffer::content_mut`]. Returns the CRC-32C of that content.
 pub(crate) fn finish_uncompressed(block: &mut [u8]) -> u32 {
     let (head, content) = block.split_at_mut(CONTENT_START);
     let header = BlockHeader {
@@ -98,17 +89,14 @@ pub(crate) fn plain(content: &[u8], compression: Choice) -> Vec<u8> {
 
 /// Verifies a partner's block. A delta is checked against its digest in the manifest before anything decodes it, so a
 /// forwarder cannot use deltas of its own to probe the receiver's files.
-pub(crate) fn verify<'a>(
-    head: &Head,
-    piece: &Piece<'_>,
-    block: &'a [u8],
-    buffers: &Buffers,
-) -> Result<Verified<'a>, Error> {
+pub(crate) fn verify<'a>(head: &Head, piece: &Piece<'_>, block: &'a [u8]) -> Result<Verified<'a>, Error> {
     let mut reader = Reader::new(block);
     let malformed = || Error::Corrupt("a piece is malformed");
     let decode = |block| {
-        let mut plain = buffers.take(piece.length as usize);
-        codec::decode_into(block, &mut plain.bytes).map(|()| Content::Decoded(plain)).ok_or_else(malformed)
+        let mut plain = PieceBuffer::for_content(piece.length as usize);
+        codec::decode_into(block, plain.content_mut())
+            .map(|()| Content::Decoded(Arc::new(plain)))
+            .ok_or_else(malformed)
     };
     match PieceEncoding::read(&mut reader).map_err(|_| malformed())? {
         PieceEncoding::Plain => {
@@ -142,7 +130,7 @@ pub(crate) fn verify<'a>(
 /// Implements [`crate::Holder::check`].
 pub(crate) fn check(manifest: &Manifest, piece: u32, block: &[u8]) -> Result<(), Error> {
     let segment = manifest.segment_of(piece)?;
-    match verify(manifest.head()?, &segment.piece(piece), block, &Buffers::default())? {
+    match verify(manifest.head()?, &segment.piece(piece), block)? {
         Verified::Plain(_) => Ok(()),
         Verified::Delta(_) | Verified::Withdrawn(..) => {
             Err(Error::Corrupt("a block lacks content of its piece"))
@@ -156,7 +144,8 @@ impl Deref for Content<'_> {
     fn deref(&self) -> &[u8] {
         match self {
             Self::Borrowed(bytes) => bytes,
-            Self::Decoded(buffer) => &buffer.bytes,
+            Self::Decoded(buffer) => buffer.content(),
+            Self::Rebuilt(bytes) => bytes,
         }
     }
 }
@@ -211,4 +200,3 @@ impl Withdrawn {
 
 /// The start of a block that holds the whole content of its piece.
 pub const BLOCK_PREFIX: [u8; 1] = [PieceEncoding::Plain as u8];
-const CONTENT_START: usize = BLOCK_PREFIX.len() + BLOCK_HEADER_BYTES;

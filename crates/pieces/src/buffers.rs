@@ -1,44 +1,143 @@
-//! Reuses the buffers of pieces that are hashed or decompressed. The page faults of a new buffer cost more than its hash.
-use std::sync::{Arc, Mutex, Weak};
+//! Buffers for blocks. They pass between workers and storage threads, and are reused, because the page faults of a new
+//! buffer cost more than its hash. The content of an uncompressed block starts at a page boundary, as direct I/O requires.
+use std::ops::{Deref, DerefMut};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::lock;
+use crossbeam_channel::{Receiver, Sender, bounded};
+use dwcp_abi::wire::BLOCK_HEADER_BYTES;
 
-/// The free buffers of one hasher or receiver. There are never more than were in use at one time.
-#[derive(Debug, Default)]
-pub(crate) struct Buffers(Arc<Mutex<Vec<Vec<u8>>>>);
-
-/// The content of a piece. If it came from [`Buffers`] that still exist, it returns there when it is dropped.
+/// The bytes of a block or of a manifest segment. Taking and dropping a buffer never waits for another thread.
 #[derive(Default)]
-pub(crate) struct Buffer {
-    pub(crate) bytes: Vec<u8>,
-    free: Weak<Mutex<Vec<Vec<u8>>>>,
+pub struct PieceBuffer {
+    memory: Vec<u8>,
+    start: usize,
+    length: usize,
+    /// The free list to which the memory returns.
+    list: Option<&'static FreeList>,
 }
 
-impl Buffers {
-    /// Returns a buffer of this length, with any content.
-    pub(crate) fn take(&self, length: usize) -> Buffer {
-        let reused = lock(&self.0).pop().filter(|bytes| bytes.capacity() >= length);
-        let mut bytes = reused.unwrap_or_else(|| vec![0; length]);
-        bytes.resize(length, 0);
-        Buffer { bytes, free: Arc::downgrade(&self.0) }
+/// The unused buffers of one size.
+struct FreeList {
+    capacity: usize,
+    free: Receiver<Vec<u8>>,
+    returns: Sender<Vec<u8>>,
+}
+
+impl PieceBuffer {
+    /// Returns an empty buffer that can grow to this size.
+    #[must_use]
+    pub fn with_capacity(bytes: usize) -> Self {
+        let list = FREE_LISTS.iter().find(|list| list.capacity >= bytes);
+        let Some(list) = list.filter(|_| bytes >= REUSED_BYTES_MIN) else {
+            return Vec::with_capacity(bytes).into();
+        };
+        let memory = list.pop().unwrap_or_else(|| {
+            if FREE_BYTES.load(Relaxed) > FREE_BYTES_MAX / 2 {
+                // The buffers of an earlier order must make room for those of this size.
+                FREE_LISTS.iter().for_each(|other| drop(other.pop()));
+            }
+            vec![0; list.capacity + PAGE_BYTES]
+        });
+        let start = (memory.as_ptr().addr() + CONTENT_START).wrapping_neg() % PAGE_BYTES;
+        Self { memory, start, length: 0, list: Some(list) }
+    }
+
+    /// Returns a buffer for an uncompressed block with this much content. Its bytes are arbitrary.
+    pub(crate) fn for_content(length: usize) -> Self {
+        let mut buffer = Self::with_capacity(CONTENT_START + length);
+        buffer.set_length(CONTENT_START + length);
+        buffer
+    }
+
+    /// Added bytes may be those of an earlier block, because clearing them would cost as much as filling them.
+    pub fn set_length(&mut self, length: usize) {
+        self.memory.resize(self.memory.len().max(self.start + length), 0);
+        self.length = length;
+    }
+
+    /// The memory that the buffer holds.
+    #[must_use]
+    pub const fn capacity(&self) -> usize {
+        self.memory.capacity()
     }
 
     /// Frees the buffers that are not in use.
-    pub(crate) fn release(&self) {
-        lock(&self.0).clear();
+    pub fn release_unused() {
+        for list in &*FREE_LISTS {
+            (0..list.free.len()).for_each(|_| drop(list.pop()));
+        }
+    }
+
+    /// The content of an uncompressed block.
+    pub(crate) fn content(&self) -> &[u8] {
+        &self[CONTENT_START..]
+    }
+
+    pub(crate) fn content_mut(&mut self) -> &mut [u8] {
+        &mut self[CONTENT_START..]
     }
 }
 
-impl From<Vec<u8>> for Buffer {
-    fn from(bytes: Vec<u8>) -> Self {
-        Self { bytes, free: Weak::new() }
+impl From<Vec<u8>> for PieceBuffer {
+    fn from(memory: Vec<u8>) -> Self {
+        Self { start: 0, length: memory.len(), memory, list: None }
     }
 }
 
-impl Drop for Buffer {
+impl Deref for PieceBuffer {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.memory[self.start..][..self.length]
+    }
+}
+
+impl DerefMut for PieceBuffer {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        &mut self.memory[self.start..][..self.length]
+    }
+}
+
+impl std::fmt::Debug for PieceBuffer {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "PieceBuffer({} bytes)", self.length)
+    }
+}
+
+impl Drop for PieceBuffer {
     fn drop(&mut self) {
-        if let Some(free) = self.free.upgrade() {
-            lock(&free).push(std::mem::take(&mut self.bytes));
+        let Some(list) = self.list else { return };
+        let has_room = FREE_BYTES.fetch_add(list.capacity, Relaxed) < FREE_BYTES_MAX;
+        if !has_room || list.returns.try_send(std::mem::take(&mut self.memory)).is_err() {
+            FREE_BYTES.fetch_sub(list.capacity, Relaxed);
         }
     }
 }
+
+impl FreeList {
+    fn new(content_bytes: usize) -> Self {
+        let (returns, free) = bounded(FREE_BYTES_MAX / content_bytes);
+        Self { capacity: content_bytes + HEADERS_BYTES, free, returns }
+    }
+
+    fn pop(&self) -> Option<Vec<u8>> {
+        let memory = self.free.try_recv().ok()?;
+        FREE_BYTES.fetch_sub(self.capacity, Relaxed);
+        Some(memory)
+    }
+}
+
+/// One list for each size of a piece, which is a power of two from 32 KiB to 1 MiB.
+static FREE_LISTS: LazyLock<[FreeList; 6]> =
+    LazyLock::new(|| std::array::from_fn(|index| FreeList::new((2 * REUSED_BYTES_MIN) << index)));
+/// The size of all lists. Relaxed is enough, because it guards no data.
+static FREE_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// An uncompressed block starts with one byte for its encoding, and a header.
+pub(crate) const CONTENT_START: usize = 1 + BLOCK_HEADER_BYTES;
+const FREE_BYTES_MAX: usize = 32 << 20;
+const HEADERS_BYTES: usize = 2048;
+const PAGE_BYTES: usize = 4096;
+/// The allocator handles smaller items well.
+const REUSED_BYTES_MIN: usize = 16 << 10;

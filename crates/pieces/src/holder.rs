@@ -1,6 +1,7 @@
 //! The interface through which the dataplane serves an order's segments and pieces.
 use dwcp_sys::identity::Fingerprint;
 
+use crate::buffers::PieceBuffer;
 use crate::error::Error;
 
 /// A source, receiver or stored copy. Serving never waits for a write or flush of the same part.
@@ -14,20 +15,17 @@ pub trait Holder: Send + Sync {
     /// [`Error::Unavailable`] if this node does not have it.
     fn segment(&self, number: u32) -> Result<Vec<u8>, Error>;
 
-    /// Replaces the bytes in `block` with an encoded piece that has been verified against the manifest. Content that
+    /// Returns an encoded piece that has been verified against the manifest. Content that
     /// is read from files is not compressed, because only the sender knows the path.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if this node does not hold the piece, or if its files have changed here.
-    fn read_block(&self, piece: u32, encoding: Encoding, block: &mut Vec<u8>) -> Result<(), Error>;
+    fn read_block(&self, piece: u32, encoding: Encoding) -> Result<PieceBuffer, Error>;
 
-    /// As [`Self::read_block`], into a new buffer.
-    ///
-    /// # Errors
-    /// As [`Self::read_block`].
+    /// As [`Self::read_block`], in a form that tests can compare and change.
+    #[cfg(test)]
     fn block(&self, piece: u32, encoding: Encoding) -> Result<Vec<u8>, Error> {
-        let mut block = Vec::new();
-        self.read_block(piece, encoding, &mut block).map(|()| block)
+        self.read_block(piece, encoding).map(|block| block.to_vec())
     }
 
     /// Checks that another node's block holds the whole content of a piece, without storing it.

@@ -20,7 +20,8 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-pub use block::{BLOCK_PREFIX, block_bytes, content_bytes, uncompressed_content};
+pub use block::{BLOCK_PREFIX, content_bytes, uncompressed_content};
+pub use buffers::PieceBuffer;
 pub use dwcp_abi::wire::manifest::{
     BLOCK_BYTES_MAX, PIECE_BYTES_MAX, PIECES_MAX, SEGMENT_BYTES_MAX, SEGMENTS_MAX,
 };
@@ -31,7 +32,7 @@ pub use listing::LISTING_BYTES_MAX;
 pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
 pub use receiver::{Accepted, Base, Block, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run};
 pub use release::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec, Switched};
-pub use source::{Estimate, Origin, OriginSpec, Tree, estimate, estimate_all, list};
+pub use source::{Demand, Estimate, Origin, OriginSpec, Tree, estimate, estimate_all, list};
 
 /// Locks a mutex. A panic ends the process, so a poisoned lock can occur only in tests.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -251,6 +251,12 @@ impl Swarm {
         matches!(&self.side, Side::Source(seeder) if seeder.has_delivered)
     }
 
+    /// Whether this node is the source, and a receiver waits because the manifest has no further piece for it yet.
+    #[must_use]
+    pub fn has_waiting_receiver(&self) -> bool {
+        matches!(&self.side, Side::Source(seeder) if seeder.has_waiting_receiver())
+    }
+
     /// Whether this node is the source, and forwarding receivers have confirmed the manifest and every piece.
     #[must_use]
     pub fn source_can_leave(&self) -> bool {

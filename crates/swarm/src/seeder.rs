@@ -80,6 +80,11 @@ impl Seeder {
         self.confirmed.count()
     }
 
+    pub(crate) fn has_waiting_receiver(&self) -> bool {
+        let is_throttled = |receiver: &Downstream| receiver.is_lagging && self.throttle.is_active();
+        self.receivers.values().any(|receiver| receiver.requests > 0 && !is_throttled(receiver))
+    }
+
     pub(crate) fn can_leave(&self, local: &Local) -> bool {
         let is_confirmed = |(word, mask)| self.confirmed.word(word) & mask == mask;
         local.is_complete() && self.has_manifest_left && words_of(0, local.pieces).all(is_confirmed)

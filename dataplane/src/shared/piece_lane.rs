@@ -7,7 +7,7 @@ use crossbeam_channel::Receiver;
 use dwcp_abi::wire::swarm::{Frame, Item};
 use dwcp_engine::{LaneId, LaneWait, PathId};
 
-use super::piece_buffers::PieceBuffer;
+use super::PieceBuffer;
 use crate::connector::Direction;
 use crate::network::peer::PeerName;
 
@@ -105,6 +105,8 @@ pub struct PieceLaneCounters {
     pub useful_lanes: AtomicU16,
     /// Another path to the peer is much faster than the lane's.
     pub is_minor: AtomicBool,
+    /// The path was fast at the latest piece, so that a baseline would save little time.
+    pub is_fast: AtomicBool,
     wait: AtomicU8,
 }
 

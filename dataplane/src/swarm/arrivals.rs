@@ -1,7 +1,7 @@
 //! The pieces that wait for a storage thread. A thread takes all that have arrived, as in a database's group commit. A
 //! piece is thus written at once if the storage is idle, and with many others concurrently if the storage is slow.
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use dwcp_abi::wire::swarm::Item;
 use dwcp_pieces::{Accepted, Block, Error, Holder as _, Sink};
@@ -18,7 +18,7 @@ pub(super) struct Arrival {
     pub(super) from: Member,
     pub(super) item: Item,
     pub(super) piece: u32,
-    pub(super) bytes: PieceBuffer,
+    pub(super) bytes: Arc<PieceBuffer>,
 }
 
 impl Arrivals {

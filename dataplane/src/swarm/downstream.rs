@@ -117,6 +117,16 @@ impl Downstream {
         Some(item)
     }
 
+    pub(super) fn is_drained(&self) -> bool {
+        let busy = self.link.lanes.iter().filter(|lane| lane.counters().unsent_items.load(Relaxed) > 0);
+        self.queue.iter().all(|upload| upload.item.piece().is_none())
+            && 2 * busy.count() <= self.link.useful_lanes()
+    }
+
+    pub(super) fn is_path_fast(&self) -> bool {
+        self.link.lanes.iter().any(|lane| lane.counters().is_fast.load(Relaxed))
+    }
+
     /// Whether the network holds the link's data up.
     pub(super) fn is_blocked(&self) -> bool {
         self.link.lanes.iter().any(|lane| lane.counters().is_blocked.load(Relaxed))

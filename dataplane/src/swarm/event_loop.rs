@@ -25,7 +25,7 @@ use super::probe::GoodputProbe;
 use super::queries::Queries;
 use crate::connector::Direction;
 use crate::runtime_config::Refusal;
-use crate::shared::{PieceEvent, PieceLaneUp};
+use crate::shared::{PieceBuffer, PieceEvent, PieceLaneUp};
 use parts::Parts;
 
 pub(super) struct EventLoop {
@@ -299,7 +299,7 @@ impl EventLoop {
         if cx.now >= self.ticked_at + TICK_INTERVAL {
             self.ticked_at = cx.now;
             if cx.lane_count() == 0 {
-                cx.node.piece_buffers.release();
+                PieceBuffer::release_unused();
             }
             self.parts.by_order.values_mut().for_each(|part| part.handle_tick(cx));
         }

@@ -13,7 +13,7 @@ use dwcp_abi::ipc::swarm::{self as ipc, PartReport, PartState, Report, Role};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::swarm::{Item, Join, LinkKind};
 use dwcp_outcome::{Cause, list};
-use dwcp_pieces::{Error, Summary};
+use dwcp_pieces::{Demand, Error, Summary};
 use dwcp_swarm::{Config, Input, Member, Output, Swarm};
 
 use super::context::Context;
@@ -47,8 +47,9 @@ pub(super) struct RunningPart {
     serves: bool,
     /// Whether this is the source, and its data has reached the receivers.
     has_delivered: bool,
-    /// Whether a step, a flush or the finish is queued or running.
+    /// Whether a step or the finish is queued or running.
     is_busy: bool,
+    is_flushing: bool,
     /// When the oldest piece that has not been flushed was stored.
     unflushed_since: Option<Instant>,
     lease_expires_at: Option<Instant>,
@@ -94,6 +95,7 @@ impl RunningPart {
             serves: false,
             has_delivered: false,
             is_busy: false,
+            is_flushing: false,
             unflushed_since: None,
             lease_expires_at: None,
             is_report_due: true,
@@ -252,9 +254,23 @@ impl RunningPart {
             self.has_delivered = true;
             self.storage.keep_baselines();
         }
-        self.storage.handle_tick(cx.now);
+        let demand = self.demand();
+        if demand != Demand::Absent {
+            self.storage.set_path_fast(self.serving.are_paths_fast());
+        }
+        self.storage.handle_tick(cx.now, demand);
         self.serving.handle_tick();
         self.tick_core(cx);
+    }
+
+    fn demand(&self) -> Demand {
+        if self.serving.is_empty() {
+            Demand::Absent
+        } else if self.serving.is_drained() && self.core.has_waiting_receiver() {
+            Demand::Unmet
+        } else {
+            Demand::Met
+        }
     }
 
     /// A holder must not pull while its storage is being opened, and the core cannot know that it will be complete.
@@ -276,9 +292,15 @@ impl RunningPart {
             self.predecessors = None;
             self.storage.open(self.spec.clone(), cx);
         } else if self.core.is_complete() {
+            if self.is_flushing {
+                return;
+            }
             self.storage.finish();
-        } else if self.unflushed_since.take_if(is_flush_due).is_some() {
+        } else if !self.is_flushing && self.unflushed_since.take_if(is_flush_due).is_some() {
+            self.is_flushing = true;
             self.storage.flush();
+            // A step can run beside the flush.
+            return self.start_storage_job(cx);
         } else if self.storage.has_work() {
             self.storage.step();
         } else {
@@ -288,7 +310,8 @@ impl RunningPart {
     }
 
     pub(super) fn handle_completion(&mut self, completion: Completion, cx: &mut Context) {
-        self.is_busy &= matches!(completion, Completion::Verified { .. } | Completion::Loaded { .. });
+        self.is_busy &= !matches!(completion, Completion::Stepped(_) | Completion::Finished(_));
+        self.is_flushing &= !matches!(completion, Completion::Flushed(_));
         match completion {
             Completion::Stepped(Ok(step)) => self.handle_step(step, cx),
             Completion::Verified { from, item, result } => self.handle_verified(from, item, result, cx),

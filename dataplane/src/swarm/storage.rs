@@ -10,8 +10,8 @@ use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::Item;
 use dwcp_fstree::Operation;
 use dwcp_pieces::{
-    Damage, Deltas, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin, OriginSpec, Sink,
-    SinkSpec, Status, StoredCopy, Summary, Tree, block_bytes,
+    Damage, Deltas, Demand, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin, OriginSpec,
+    Sink, SinkSpec, Status, StoredCopy, Summary, Tree,
 };
 use dwcp_swarm::Member;
 
@@ -25,14 +25,16 @@ use super::releases::ReleaseLocation;
 use super::versions::Versions;
 use crate::identity::Fingerprint;
 use crate::jobs::pins::{destination_root, source_root};
-use crate::shared::{PieceBuffer, SharedState};
+use crate::shared::PieceBuffer;
 
 pub(super) struct Storage {
     shared: Arc<Shared>,
-    /// Opens, scans, adds segments, flushes and finishes, one job after the other.
+    /// Opens, scans, adds segments and finishes, one job after the other.
     manifest: Pool,
     writers: Pool,
     readers: Pool,
+    /// Flushes and closes files, so that segments need not wait for that.
+    background: Pool,
 }
 
 /// The result of a job.
@@ -87,6 +89,7 @@ pub(super) struct Spec {
     versions: Versions,
     /// The number of other participants when the attempt began.
     partners: usize,
+    forwards: bool,
     /// This node, which must own the pool of a stored copy.
     node: Fingerprint,
 }
@@ -126,6 +129,7 @@ impl Spec {
             bytes_max: part.bytes_max,
             versions: Versions::new(&part.versions, cx),
             partners: strings(part.participants.0).count(),
+            forwards: part.forwards,
             node: cx.identity.fingerprint(),
         }
     }
@@ -183,7 +187,7 @@ impl Spec {
                 None => Destination::Path(root),
             },
         };
-        Ok(Opened::Sink(Box::new(Sink::open(SinkSpec {
+        let sink = Sink::open(SinkSpec {
             manifest: self.manifest,
             directory,
             destination,
@@ -196,7 +200,8 @@ impl Spec {
             receipts: self.versions.receipts(),
             backup_dir,
             bytes_max: self.bytes_max,
-        })?)))
+        })?;
+        Ok(Opened::Sink(Box::new(sink.forwarding(self.forwards && self.partners > 1))))
     }
 
     /// Opens a receiver that has finished, so that it serves its files and changes none.
@@ -244,6 +249,7 @@ impl Storage {
             manifest: Pool::new(1),
             writers: Pool::new(THREADS),
             readers: Pool::new(THREADS),
+            background: Pool::new(1),
         }
     }
 
@@ -259,7 +265,7 @@ impl Storage {
     /// Whether [`Self::step`] has anything to do. Does not block.
     pub(super) fn has_work(&self) -> bool {
         match self.shared.opened.get() {
-            Some(Opened::Origin(origin)) => !origin.status().is_final,
+            Some(Opened::Origin(origin)) => origin.has_work(),
             Some(Opened::Sink(sink)) => sink.has_work(),
             Some(Opened::Copy(_)) | None => false,
         }
@@ -328,7 +334,7 @@ impl Storage {
                 Completion::Verified { from, item, result }
             }),
             Item::Piece(piece) | Item::Fresh(piece) => {
-                self.shared.arrivals.push(Arrival { from, item, piece, bytes });
+                self.shared.arrivals.push(Arrival { from, item, piece, bytes: Arc::new(bytes) });
                 let shared = Arc::clone(&self.shared);
                 self.writers.submit(move || {
                     for completion in shared.arrivals.write(shared.sink()) {
@@ -339,15 +345,17 @@ impl Storage {
         }
     }
 
-    pub(super) fn load(&self, serial: u64, item: Item, encoding: Encoding, node: &SharedState) {
-        let capacity = item.piece().map_or(0, |_| block_bytes(self.status().piece_bytes));
-        let mut bytes = node.piece_buffers.take(capacity);
+    pub(super) fn load(&self, serial: u64, item: Item, encoding: Encoding) {
+        // A block that is in memory needs no thread.
+        if let Some(block) = self.shared.origin().and_then(|origin| origin.take_cached(item.piece()?)) {
+            let completion = Completion::Loaded { serial, result: Ok(block) };
+            return self.shared.inbox.post(Message::Stored { serial: self.serial(), completion });
+        }
         self.submit(&self.readers, move |shared| {
             let result = shared.holder().and_then(|holder| match item {
-                Item::Segment(index) => holder.segment(index).map(|segment| *bytes = segment),
-                Item::Piece(piece) | Item::Fresh(piece) => holder.read_block(piece, encoding, &mut bytes),
+                Item::Segment(index) => holder.segment(index).map(PieceBuffer::from),
+                Item::Piece(piece) | Item::Fresh(piece) => holder.read_block(piece, encoding),
             });
-            let result = result.map(|()| bytes);
             Completion::Loaded { serial, result }
         });
     }
@@ -372,17 +380,27 @@ impl Storage {
     }
 
     pub(super) fn flush(&self) {
-        self.submit(&self.manifest, |shared| Completion::Flushed(shared.sink().and_then(Sink::flush)));
+        self.submit(&self.background, |shared| Completion::Flushed(shared.sink().and_then(Sink::flush)));
     }
 
     pub(super) fn finish(&self) {
         self.submit(&self.manifest, |shared| Completion::Finished(shared.sink().and_then(Sink::finish)));
     }
 
-    /// Adapts the number of readers, starts threads that could not be started earlier, and frees cached pieces. Does not block.
-    pub(super) fn handle_tick(&self, now: Instant) {
-        if let Some(Opened::Origin(origin)) = self.shared.opened.get() {
-            origin.expire_cache(now);
+    /// Reports whether the paths to all downstream members are fast. Does not block.
+    pub(super) fn set_path_fast(&self, is_fast: bool) {
+        self.shared.origin().into_iter().for_each(|origin| origin.set_path_fast(is_fast));
+    }
+
+    /// Adapts the number of threads, starts those that could not be started earlier, and frees cached pieces and files. Does
+    /// not block.
+    pub(super) fn handle_tick(&self, now: Instant, demand: Demand) {
+        let expired = self.shared.origin().map(|origin| origin.handle_tick(now, demand));
+        if let Some(files) = expired.filter(|files| !files.is_empty()) {
+            self.background.submit(move || drop(files));
+        }
+        if let Ok(sink) = self.shared.sink() {
+            self.writers.set_threads_max(sink.window().width(Operation::Hash).max(THREADS));
         }
         let readers = match self.shared.opened.get() {
             Some(Opened::Origin(origin)) => origin.window().width(Operation::Read),
@@ -391,7 +409,9 @@ impl Storage {
             Some(Opened::Copy(_)) | None => THREADS,
         };
         self.readers.set_threads_max(readers);
-        [&self.manifest, &self.writers, &self.readers].into_iter().for_each(Pool::start_thread);
+        [&self.manifest, &self.writers, &self.readers, &self.background]
+            .into_iter()
+            .for_each(Pool::start_thread);
     }
 
     /// Closes the storage once its running jobs have ended. The result has no strong references after that.
@@ -419,6 +439,10 @@ impl Shared {
             Opened::Sink(sink) => &**sink,
             Opened::Copy(copy) => &**copy,
         })
+    }
+
+    fn origin(&self) -> Option<&Origin> {
+        if let Some(Opened::Origin(origin)) = self.opened.get() { Some(origin) } else { None }
     }
 
     fn sink(&self) -> Result<&Sink, Error> {
@@ -488,5 +512,5 @@ fn failed(refusal: crate::runtime_config::Refusal) -> Error {
     Error::Failed(refusal)
 }
 
-/// The number of threads that pass a part's pieces to the window, and the initial number that read them.
+/// The initial number of threads that write a part's pieces, and of those that read them.
 const THREADS: usize = 4;

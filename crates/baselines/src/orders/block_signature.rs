@@ -38,6 +38,13 @@ impl BlockSigner {
         }
     }
 
+    /// Appends the signature of the following bytes. This one must end at the boundary of a block.
+    pub(super) fn join(mut self, next: &Self) -> Self {
+        self.signature.extend_from_slice(&next.signature);
+        self.signature.truncate(SIGNATURE_BYTES_MAX - WORD_BYTES);
+        self
+    }
+
     /// Returns the signature.
     pub(super) fn finish(mut self) -> Vec<u8> {
         self.signature.push(TAG);

@@ -1,22 +1,23 @@
 //! Signatures of files for the history, and the search for a signed version's data in a new version. A small file has
 //! the block checksums of a transfer, and a large file those of a `BlockSigner`. The histories of release 0.3.0 and
 //! earlier have the hashes of content-defined chunks instead, which are still searched.
-use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
+use std::os::fd::AsFd;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{PATCHED_BYTES_MAX, PatchHead, PatchStep};
 use dwcp_hde::{Chunker, Copied, Copies, block_sums, make_patch};
+use dwcp_sys::fs::read_full;
+use dwcp_sys::payload_counters::COPIED;
 
 use super::block_signature::{BlockSearch, BlockSigner, append};
 
 /// Computes a file's signature.
 pub enum Signer {
-    /// The file gets no signature.
-    Tiny,
-    /// The content so far.
-    Small(Vec<u8>),
+    /// The signature of a small file, which is empty if the file is tiny.
+    Complete(Vec<u8>),
+    /// The length of a small file, and its content so far.
+    Small(usize, Vec<u8>),
     /// The signature so far.
     Large(BlockSigner),
 }
@@ -25,8 +26,8 @@ impl Signer {
     /// Starts the signature of a file of this length.
     pub fn new(length: u64) -> Self {
         match length {
-            ..SIGNED_BYTES_MIN => Self::Tiny,
-            SIGNED_BYTES_MIN..=SMALL_BYTES_MAX => Self::Small(Vec::new()),
+            ..SIGNED_BYTES_MIN => Self::Complete(Vec::new()),
+            SIGNED_BYTES_MIN..=SMALL_BYTES_MAX => Self::Small(length as usize, Vec::new()),
             _ => Self::Large(BlockSigner::new(length)),
         }
     }
@@ -34,17 +35,33 @@ impl Signer {
     /// Consumes the file's next bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         match self {
-            Self::Tiny => {}
-            Self::Small(content) => content.extend_from_slice(bytes),
+            Self::Complete(_) => {}
+            // A file that comes in one part needs no copy.
+            Self::Small(length, _) if bytes.len() == *length => {
+                *self = Self::Complete(block_sums(bytes, SEED))
+            }
+            Self::Small(_, content) => {
+                COPIED.add(bytes.len());
+                content.extend_from_slice(bytes);
+            }
             Self::Large(signer) => signer.push(bytes),
         }
+    }
+
+    /// Appends the work of another signer of the same file, which began at a multiple of 1 MiB.
+    #[must_use]
+    pub fn join(self, next: Self) -> Self {
+        let (Self::Large(first), Self::Large(next)) = (self, next) else {
+            unreachable!("a small file has one signer")
+        };
+        Self::Large(first.join(&next))
     }
 
     /// Returns the signature.
     pub fn finish(self) -> Vec<u8> {
         match self {
-            Self::Tiny => Vec::new(),
-            Self::Small(content) => block_sums(&content, SEED),
+            Self::Complete(signature) => signature,
+            Self::Small(_, content) => block_sums(&content, SEED),
             Self::Large(signer) => signer.finish(),
         }
     }
@@ -106,7 +123,7 @@ impl Search {
     }
 
     /// Returns at least the copies that overlap a range. The ranges of successive calls must ascend.
-    pub fn copies(&mut self, file: &File, range: Range<u64>) -> Option<&[Copied]> {
+    pub fn copies(&mut self, file: &impl AsFd, range: Range<u64>) -> Option<&[Copied]> {
         self.copied.retain(|copy| copy.target + copy.length > range.start);
         match self.method.take() {
             Some(Method::BlockSums(signature)) => {
@@ -141,9 +158,9 @@ impl Search {
     }
 
     /// Reads the next bytes before `end`, up to [`READ_BYTES_MAX`].
-    fn read_next(&mut self, file: &File, end: u64) -> Option<Vec<u8>> {
+    fn read_next(&mut self, file: &impl AsFd, end: u64) -> Option<Vec<u8>> {
         let mut bytes = vec![0; (end - self.read).min(READ_BYTES_MAX) as usize];
-        file.read_exact_at(&mut bytes, self.read).ok()?;
+        read_full(file, &mut bytes, self.read).ok().filter(|count| *count == bytes.len())?;
         self.read += bytes.len() as u64;
         Some(bytes)
     }
@@ -162,6 +179,8 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt as _;
+
     use super::*;
 
     fn old_version() -> Vec<u8> {

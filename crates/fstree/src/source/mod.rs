@@ -1,6 +1,7 @@
 //! The sending side: walks the sources, reads small files and fills packs.
 mod arenas;
 pub(crate) mod consistency;
+pub(crate) mod content;
 mod directory;
 mod duplicates;
 mod entry;

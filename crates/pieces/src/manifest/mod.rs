@@ -27,7 +27,7 @@ use crate::lock;
 pub(crate) struct Manifest {
     id: ManifestId,
     file: File,
-    head: OnceLock<Head>,
+    head: OnceLock<Arc<Head>>,
     index: Mutex<Index>,
     /// Held while a segment is appended, so that `index` is never locked during I/O.
     appending: Mutex<()>,
@@ -153,7 +153,7 @@ impl Manifest {
         Ok(())
     }
 
-    pub(crate) fn head(&self) -> Result<&Head, Error> {
+    pub(crate) fn head(&self) -> Result<&Arc<Head>, Error> {
         self.head.get().ok_or(Error::Unavailable)
     }
 
@@ -275,7 +275,7 @@ impl Manifest {
         let before = self.tail();
         let (position, is_complete) = match checked {
             Checked::Head(head) => {
-                self.head.get_or_init(|| head);
+                self.head.get_or_init(|| Arc::new(head));
                 (Position::default(), false)
             }
             Checked::Segment(segment) => {

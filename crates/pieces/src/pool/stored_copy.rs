@@ -12,6 +12,7 @@ use nix::fcntl::{AtFlags, readlinkat};
 use nix::sys::stat::{SFlag, fstatat};
 
 use super::{data_root, read_rule, verified_ms};
+use crate::buffers::PieceBuffer;
 use crate::error::Error;
 use crate::holder::{Encoding, Holder, Status};
 use crate::manifest::{Extent, Manifest, Piece};
@@ -237,13 +238,14 @@ impl Holder for StoredCopy {
         self.manifest.segment_bytes(number)
     }
 
-    fn read_block(&self, piece: u32, _encoding: Encoding, out: &mut Vec<u8>) -> Result<(), Error> {
+    fn read_block(&self, piece: u32, _encoding: Encoding) -> Result<PieceBuffer, Error> {
         let segment = self.manifest.segment_of(piece)?;
         let piece = segment.piece(piece);
-        match self.read(&piece, Cache::Use, block::content_of(out, &piece)) {
+        let mut out = PieceBuffer::for_content(piece.length as usize);
+        match self.read(&piece, Cache::Use, out.content_mut()) {
             Ok(()) => {
-                block::finish_uncompressed(out);
-                Ok(())
+                block::finish_uncompressed(&mut out);
+                Ok(out)
             }
             Err(Fault::Damaged(damage)) => {
                 *lock(&self.found) = Some(damage);

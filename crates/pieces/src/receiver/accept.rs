@@ -1,12 +1,16 @@
 //! Verifies the blocks that partners have sent, and passes them to the assembler. Blocks that are accepted together are
 //! verified and written concurrently.
+use std::sync::Arc;
+
 use dwcp_fstree::Operation;
 
-use super::assembler::Placement;
+use super::assembler::{Placement, object};
 use super::existing::Existing;
 use super::ledger::Via;
+use super::targets::Target;
 use super::{Sink, Work};
 use crate::block::{self, Content, Verified, Withdrawn};
+use crate::buffers::PieceBuffer;
 use crate::error::Error;
 use crate::lock;
 use crate::manifest::{Piece, Segment};
@@ -17,7 +21,7 @@ pub struct Block<'a> {
     /// The piece's number.
     pub piece: u32,
     /// The unverified bytes.
-    pub bytes: &'a [u8],
+    pub bytes: &'a Arc<PieceBuffer>,
 }
 
 /// The result of [`Sink::accept_all`].
@@ -37,14 +41,15 @@ struct Genuine<'a> {
     /// It may be empty if the piece is held.
     plain: Content<'a>,
     withdrawn: Option<Withdrawn>,
+    received: &'a Arc<PieceBuffer>,
+    written_to: Option<Arc<Target>>,
 }
 
 impl Sink {
     /// As [`Sink::accept_all`], for one block. Returns [`Accepted::held`].
-    ///
-    /// # Errors
-    /// Also those in [`Accepted::refused`].
-    pub fn accept(&self, piece: u32, bytes: &[u8]) -> Result<Vec<u32>, Error> {
+    #[cfg(test)]
+    pub(crate) fn accept(&self, piece: u32, bytes: &[u8]) -> Result<Vec<u32>, Error> {
+        let bytes = &Arc::new(bytes.to_vec().into());
         let Accepted { held, mut refused } = self.accept_all(&[Block { piece, bytes }])?;
         refused.pop().map_or(Ok(held), |(_, error)| Err(error))
     }
@@ -56,12 +61,14 @@ impl Sink {
     pub fn accept_all(&self, blocks: &[Block<'_>]) -> Result<Accepted, Error> {
         let segments: Vec<_> =
             blocks.iter().map(|block| self.shared.manifest.segment_of(block.piece)).collect();
-        let verified = self.shared.window.map(
+        let mut verified = self.shared.window.map(
             Operation::Hash,
             blocks.iter().zip(&segments).collect(),
             |(block, segment)| self.verify(segment.as_ref().map_err(Error::clone)?, *block),
         );
+        let written = self.write_to_open_files(verified.iter_mut().flatten().collect());
         self.work(|work| {
+            written?;
             let mut refused = Vec::new();
             let mut genuine = Vec::new();
             for (index, verified) in verified.into_iter().enumerate() {
@@ -80,22 +87,49 @@ impl Sink {
 
     fn verify<'a>(&self, segment: &'a Segment, block: Block<'a>) -> Result<Genuine<'a>, Error> {
         let piece = segment.piece(block.piece);
-        let plain = match block::verify(self.shared.manifest.head()?, &piece, block.bytes, &self.buffers)? {
+        let plain = match block::verify(self.shared.manifest.head()?, &piece, block.bytes)? {
             Verified::Plain(plain) => {
                 if block.bytes.len() < plain.len() && !self.is_held(piece.number) {
-                    let compressed = block.bytes.into();
-                    lock(&self.shared.ledger).cache(piece.number, compressed);
+                    lock(&self.shared.ledger).cache(piece.number, Arc::clone(block.bytes));
                 }
                 plain
             }
             Verified::Withdrawn(plain, withdrawn) => {
-                return Ok(Genuine { piece, plain, withdrawn: Some(withdrawn) });
+                return Ok(Genuine {
+                    piece,
+                    plain,
+                    withdrawn: Some(withdrawn),
+                    received: block.bytes,
+                    written_to: None,
+                });
             }
             // The baseline of a held piece may have been replaced.
             Verified::Delta(_) if self.is_held(piece.number) => Content::Borrowed(&[]),
-            Verified::Delta(delta) => Content::Decoded(self.apply(&piece, delta)?.into()),
+            Verified::Delta(delta) => Content::Rebuilt(self.apply(&piece, delta)?),
         };
-        Ok(Genuine { piece, plain, withdrawn: None })
+        Ok(Genuine { piece, plain, withdrawn: None, received: block.bytes, written_to: None })
+    }
+
+    /// Writes the pieces whose partial files are open. The assembler writes the others.
+    fn write_to_open_files(&self, mut blocks: Vec<&mut Genuine<'_>>) -> Result<(), Error> {
+        let examined = lock(&self.shared.ledger).examined;
+        blocks.retain(|block| {
+            block.withdrawn.is_none() && block.piece.number < examined && !self.is_held(block.piece.number)
+        });
+        blocks.sort_by_key(|block| block.piece.number);
+        let files = blocks.chunk_by_mut(|one, next| one.piece.large_file == next.piece.large_file);
+        let open = files.filter_map(|blocks| {
+            Some((self.shared.targets.find(object(blocks[0].piece.large_file.as_ref()?))?, blocks))
+        });
+        let written = self.shared.window.map(Operation::Write, open.collect(), |(target, blocks)| {
+            let writes: Vec<_> =
+                blocks.iter().map(|block| (block.piece.extents[0].offset, &*block.plain)).collect();
+            let name = blocks[0].piece.extents[0].entry.name;
+            target.write(&writes).map_err(|error| Error::system(error, "write it", name))?;
+            blocks.iter_mut().for_each(|block| block.written_to = Some(Arc::clone(&target)));
+            Ok(())
+        });
+        written.into_iter().collect()
     }
 
     /// Stores a genuine delta for partners, and applies it.
@@ -121,12 +155,23 @@ impl Sink {
     fn place(&self, work: &mut Work, blocks: &[Genuine<'_>]) -> Result<(), Error> {
         let Some(assembler) = &mut work.assembler else { return Ok(()) };
         let mut placements = Vec::new();
-        for Genuine { piece, plain, withdrawn } in
+        for Genuine { piece, plain, withdrawn, received, written_to } in
             blocks.iter().filter(|block| !self.is_held(block.piece.number))
         {
+            let block = match plain {
+                Content::Borrowed(_) => Some(*received),
+                Content::Decoded(block) => Some(block),
+                Content::Rebuilt(_) => None,
+            };
             match withdrawn {
                 Some(withdrawn) => assembler.place_rest(&self.shared, piece, plain, withdrawn.clone())?,
-                None => placements.push(Placement { piece, plain, via: Via::Partner }),
+                None => placements.push(Placement {
+                    piece,
+                    plain,
+                    via: Via::Partner,
+                    block,
+                    written_to: written_to.as_ref(),
+                }),
             }
         }
         assembler.place(&self.shared, placements.clone())?;

@@ -9,12 +9,16 @@ use dwcp_abi::disk::PieceMark;
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
 use dwcp_fstree::{Escaped, Operation, TreeReader, Window};
 use dwcp_swarm::Bitmap;
+use dwcp_sys::fs::read_full;
+use dwcp_sys::payload_counters::{COPIED, copy_payload};
 
 use super::ledger::{Ledger, Via};
 use super::old_files::OldFiles;
 use super::state::State;
+use super::targets::{Target, Targets};
 use super::tree::{OPENED_TOGETHER_MAX, PartialFile, TreeWriter};
 use crate::block::Withdrawn;
+use crate::buffers::PieceBuffer;
 use crate::error::Error;
 use crate::manifest::{Manifest, Piece};
 use crate::{content, lock, runs};
@@ -28,6 +32,7 @@ pub(super) struct Shared {
     pub(super) window: Window,
     pub(super) ledger: Mutex<Ledger>,
     pub(super) old: OldFiles,
+    pub(super) targets: Targets,
 }
 
 /// Writes pieces. One thread uses it at a time.
@@ -53,6 +58,24 @@ pub(super) struct Placement<'a> {
     pub(super) piece: &'a Piece<'a>,
     pub(super) plain: &'a [u8],
     pub(super) via: Via,
+    /// The uncompressed block whose content is `plain`. It can be kept instead of a copy.
+    pub(super) block: Option<&'a Arc<PieceBuffer>>,
+    /// The partial file that already has the piece.
+    pub(super) written_to: Option<&'a Arc<Target>>,
+}
+
+impl<'a> Placement<'a> {
+    pub(super) const fn new(piece: &'a Piece<'a>, plain: &'a [u8], via: Via) -> Self {
+        Self { piece, plain, via, block: None, written_to: None }
+    }
+
+    fn to_block(self) -> Arc<PieceBuffer> {
+        self.block.cloned().unwrap_or_else(|| {
+            let mut block = PieceBuffer::for_content(self.plain.len());
+            copy_payload(block.content_mut(), self.plain);
+            Arc::new(block)
+        })
+    }
 }
 
 /// A file whose whole content is known.
@@ -103,6 +126,7 @@ impl Assembler {
                         && !shared.state.is_resumed =>
                 {
                     let parts: Vec<&[u8]> = group.iter().map(|placement| placement.plain).collect();
+                    COPIED.add(entry.header.size as usize);
                     files.push(WholeFile { entry, content: parts.concat().into(), is_there: Some(false) });
                 }
                 Some(_) => {
@@ -115,14 +139,16 @@ impl Assembler {
         self.place_files(shared, files, &staged)?;
         ranges.chunks(OPENED_TOGETHER_MAX).try_for_each(|groups| {
             self.place_ranges(shared, groups, |partial, placement| {
-                partial.write(placement.piece.extents[0].offset, placement.plain).map(|()| true)
+                partial
+                    .write(placement.piece.extents[0].offset, placement.plain, placement.written_to)
+                    .map(|()| true)
             })
         })
     }
 
     /// Places a piece of zeros.
     pub(super) fn place_zeros(&mut self, shared: &Shared, piece: &Piece<'_>) -> Result<(), Error> {
-        let placement = Placement { piece, plain: &[], via: Via::OtherFiles };
+        let placement = Placement::new(piece, &[], Via::OtherFiles);
         if piece.large_file.is_none() {
             return self
                 .place(shared, vec![Placement { plain: &vec![0; piece.length as usize], ..placement }]);
@@ -140,16 +166,12 @@ impl Assembler {
         }
         let head = shared.manifest.head()?;
         let extent = &piece.extents[0];
-        self.place_ranges(
-            shared,
-            &[&[Placement { piece, plain: &[], via: Via::OtherFiles }]],
-            |partial, _| {
-                let mut plain = vec![0; piece.length as usize];
-                let is_read = content::drop_cached(&partial.file, extent).is_ok()
-                    && partial.file.read_exact_at(&mut plain, extent.offset).is_ok();
-                Ok(is_read && head.matches(piece, &plain))
-            },
-        )?;
+        self.place_ranges(shared, &[&[Placement::new(piece, &[], Via::OtherFiles)]], |partial, _| {
+            let mut plain = vec![0; piece.length as usize];
+            let is_read = content::drop_cached(&partial.file, extent).is_ok()
+                && read_full(&partial.file, &mut plain, extent.offset) == Ok(plain.len());
+            Ok(is_read && head.matches(piece, &plain))
+        })?;
         Ok(lock(&shared.ledger).held.contains(piece.number))
     }
 
@@ -164,7 +186,7 @@ impl Assembler {
         if piece.large_file.is_some() {
             self.withdraw(shared, piece)?;
         } else {
-            let placement = Placement { piece, plain, via: Via::Partner };
+            let placement = Placement::new(piece, plain, Via::Partner);
             let mut remaining = Vec::new();
             for (index, file) in whole_files(placement).enumerate() {
                 if withdrawn.contains(index) {
@@ -254,11 +276,11 @@ impl Assembler {
         let mut kept = self.tree.keep_files(&present)?.into_iter();
         files.retain(|file| file.is_there != Some(true) || kept.next() != Some(true));
         self.tree.add_files(&files.iter().map(|file| (file.entry, &*file.content)).collect::<Vec<_>>())?;
-        for &Placement { piece, plain, via } in pieces {
+        for placement @ &Placement { piece, plain, via, .. } in pieces {
             // If all files were kept, partners can be served from their final names.
             if !files.is_empty() {
-                let content = plain.into();
-                lock(&shared.ledger).unpublished.insert(piece.number, content);
+                let block = placement.to_block();
+                lock(&shared.ledger).unpublished.insert(piece.number, block);
                 self.staged.push(piece.number);
                 self.staged_bytes += plain.len();
             }
@@ -282,7 +304,7 @@ impl Assembler {
             let entry = group[0].piece.extents[0].entry;
             Entry { header: EntryHeader { object: object(&pieces_of(group)), ..entry.header }, ..entry }
         });
-        let partials = self.tree.partials(&entries.collect::<Vec<_>>())?;
+        let partials = self.tree.partials(&shared.targets, &entries.collect::<Vec<_>>())?;
         let written = shared.window.map(
             Operation::Write,
             partials.into_iter().zip(groups).collect(),
@@ -331,7 +353,7 @@ impl Assembler {
 
 /// The files of a piece that is not a range of a large file.
 fn whole_files(placement: Placement<'_>) -> impl Iterator<Item = WholeFile<'_>> {
-    let Placement { piece, plain, via } = placement;
+    let Placement { piece, plain, via, .. } = placement;
     let is_there = (via == Via::FinalFiles).then_some(true);
     piece.extents.iter().map(move |extent| WholeFile {
         entry: extent.entry,
@@ -371,7 +393,7 @@ fn pieces_of(group: &[Placement<'_>]) -> Range<u32> {
 }
 
 /// The object number of the large file with these pieces.
-fn object(pieces: &Range<u32>) -> u64 {
+pub(super) fn object(pieces: &Range<u32>) -> u64 {
     u64::from(pieces.start) + 1
 }
 

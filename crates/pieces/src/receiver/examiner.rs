@@ -138,7 +138,7 @@ impl Examiner {
         }
         let placements = reused.into_iter().filter_map(|index| {
             let Found { via, plain, .. } = found[index].as_ref()?;
-            Some(Placement { piece: &pieces[index], plain, via: (*via)? })
+            Some(Placement::new(&pieces[index], plain, (*via)?))
         });
         assembler.place(shared, placements.collect())
     }

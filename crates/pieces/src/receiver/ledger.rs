@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dwcp_swarm::Bitmap;
 
 use crate::block::Withdrawn;
+use crate::buffers::PieceBuffer;
 
 /// The in-memory state of a receiver's pieces.
 #[derive(Debug, Default)]
@@ -21,10 +22,10 @@ pub(super) struct Ledger {
     pub(super) bytes_held: u64,
     pub(super) bytes_reused: u64,
     /// Pieces whose files wait for a flush under temporary names.
-    pub(super) unpublished: HashMap<u32, Arc<[u8]>>,
+    pub(super) unpublished: HashMap<u32, Arc<PieceBuffer>>,
     pub(super) withdrawals: HashMap<u32, Withdrawn>,
     /// Compressed blocks that arrived last. Partners request a piece soon after it has arrived.
-    recent: VecDeque<(u32, Arc<[u8]>)>,
+    recent: VecDeque<(u32, Arc<PieceBuffer>)>,
     recent_bytes: usize,
     /// The pieces that the caller has not been told about.
     pub(super) newly_held: Vec<u32>,
@@ -53,7 +54,7 @@ impl Ledger {
     }
 
     /// Caches a verified block, so that it can be forwarded without being compressed again.
-    pub(super) fn cache(&mut self, piece: u32, block: Arc<[u8]>) {
+    pub(super) fn cache(&mut self, piece: u32, block: Arc<PieceBuffer>) {
         self.recent_bytes += block.len();
         self.recent.push_back((piece, block));
         while self.recent_bytes > RECENT_BYTES_MAX || self.recent.len() > RECENT_MAX {
@@ -65,7 +66,7 @@ impl Ledger {
         (self.recent, self.recent_bytes) = (VecDeque::new(), 0);
     }
 
-    pub(super) fn cached(&self, piece: u32) -> Option<Arc<[u8]>> {
+    pub(super) fn cached(&self, piece: u32) -> Option<Arc<PieceBuffer>> {
         self.recent.iter().find(|(known, _)| *known == piece).map(|(_, block)| Arc::clone(block))
     }
 }

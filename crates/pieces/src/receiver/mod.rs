@@ -10,6 +10,7 @@ mod opening;
 mod other_names;
 mod receipt;
 mod state;
+mod targets;
 mod tree;
 mod twins;
 
@@ -19,6 +20,7 @@ use std::sync::Mutex;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
 use dwcp_fstree::{BackupDir, Escaped, FetchScope, Operation, Request, Root, Window};
+use dwcp_sys::payload_counters::copy_payload;
 
 pub use accept::{Accepted, Block};
 pub use dry_run::{DryRun, dry_run};
@@ -31,9 +33,10 @@ use self::examiner::Examiner;
 use self::old_files::OldFiles;
 use self::opening::{Mode, Rules, open_receiver};
 use self::state::State;
+use self::targets::Targets;
 use self::tree::TreeWriter;
 use crate::block::{self, Withdrawn};
-use crate::buffers::Buffers;
+use crate::buffers::PieceBuffer;
 use crate::content;
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
@@ -97,8 +100,6 @@ pub struct SinkSpec {
 pub struct Sink {
     shared: Shared,
     spool: DeltaSpool,
-    /// For decompressed pieces. Each flush frees them, so an idle receiver holds none.
-    buffers: Buffers,
     work: Mutex<Work>,
     directory: PathBuf,
     copy: Option<IncomingCopy>,
@@ -110,7 +111,7 @@ pub struct Sink {
     deletes: bool,
 }
 
-/// The state that changes files. It stays locked during writes and flushes.
+/// The state that changes files. It stays locked while files are opened, staged and committed.
 #[derive(Debug)]
 struct Work {
     examiner: Examiner,
@@ -174,9 +175,16 @@ impl Sink {
             .and_then(|path| path.rsplit(|byte| *byte == b'/').next());
         let window = runs::window_of(&reader, top.unwrap_or_default());
         let sink = Self {
-            shared: Shared { manifest, state, reader, window, ledger: Mutex::default(), old },
+            shared: Shared {
+                manifest,
+                state,
+                reader,
+                window,
+                ledger: Mutex::default(),
+                old,
+                targets: Targets::default(),
+            },
             spool: DeltaSpool::open(&directory)?,
-            buffers: Buffers::default(),
             work: Mutex::new(Work {
                 examiner: Examiner::new(),
                 assembler: tree.map(Assembler::new),
@@ -198,6 +206,13 @@ impl Sink {
             }
         }
         Ok(sink)
+    }
+
+    /// Keeps written pieces in the page cache if partners will request them. Call it before the first piece.
+    #[must_use]
+    pub fn forwarding(mut self, forwards: bool) -> Self {
+        self.shared.targets = Targets::new(forwards);
+        self
     }
 
     /// Whether `directory` has the state of a finished receiver, for which [`Sink::open`] writes nothing.
@@ -255,7 +270,6 @@ impl Sink {
     /// # Errors
     /// The destination is full or has failed.
     pub fn flush(&self) -> Result<(), Error> {
-        self.buffers.release();
         let published = self.work(|work| {
             work.assembler.as_mut().map_or(Ok(None), |assembler| assembler.begin_publish(&self.shared))
         })?;
@@ -294,7 +308,6 @@ impl Sink {
     /// # Errors
     /// Pieces are missing, or the destination is full or has failed.
     pub fn finish(&self) -> Result<Summary, Error> {
-        self.buffers.release();
         self.work(|work| {
             if !self.is_complete() {
                 return Err(Error::Unavailable);
@@ -448,7 +461,7 @@ impl Holder for Sink {
         self.shared.manifest.segment_bytes(number)
     }
 
-    fn read_block(&self, piece: u32, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), Error> {
+    fn read_block(&self, piece: u32, encoding: Encoding) -> Result<PieceBuffer, Error> {
         let (cached, unpublished, withdrawn) = {
             let ledger = lock(&self.shared.ledger);
             if !ledger.held.contains(piece) {
@@ -463,20 +476,29 @@ impl Holder for Sink {
         let (segment, head) = (self.shared.manifest.segment_of(piece)?, self.shared.manifest.head()?);
         let piece = segment.piece(piece);
         let delta = if encoding == Encoding::Delta { self.spool.block(head, &piece) } else { None };
-        if let Some(block) = delta.as_deref().or(cached.as_deref()) {
-            block.clone_into(out);
-            return Ok(());
+        if let Some(block) = delta {
+            return Ok(block.into());
         }
-        let plain = block::content_of(out, &piece);
+        if let Some(block) = cached {
+            // A lane overwrites the block that it sends, so each partner needs a copy.
+            let mut out = PieceBuffer::with_capacity(block.len());
+            out.set_length(block.len());
+            copy_payload(&mut out, &block);
+            return Ok(out);
+        }
+        let mut out = PieceBuffer::for_content(piece.length as usize);
+        let plain = out.content_mut();
         match unpublished {
-            Some(unpublished) => plain.copy_from_slice(&unpublished),
+            Some(unpublished) => copy_payload(plain, unpublished.content()),
             None => self.read(&piece, withdrawn.as_ref(), plain).ok_or(Error::Unavailable)?,
         }
         match withdrawn {
-            Some(withdrawn) if withdrawn.matches(head, plain) => *out = withdrawn.block(plain),
-            None if head.matches(&piece, plain) => _ = block::finish_uncompressed(out),
-            Some(_) | None => return Err(Error::Unavailable),
+            Some(withdrawn) if withdrawn.matches(head, plain) => Ok(withdrawn.block(plain).into()),
+            None if head.matches(&piece, plain) => {
+                block::finish_uncompressed(&mut out);
+                Ok(out)
+            }
+            Some(_) | None => Err(Error::Unavailable),
         }
-        Ok(())
     }
 }

@@ -1,25 +1,27 @@
 //! Hands verified entries and content to the `dwcp_fstree` receiver, which confines, flushes and renames them. Pieces
 //! arrive in any order, so only the most recently written large files stay open.
 use std::collections::{HashMap, VecDeque};
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use dwcp_abi::wire::{
     ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind, ErrorCode, PACK_DIGEST_BYTES, PackWriter,
 };
-use dwcp_fstree::{Failure, OpenedObject, Opening, Receiver, TreeError, Unpacked, Zeros, next_data};
+use dwcp_fstree::{Failure, OpenedObject, Opening, Receiver, TreeError, Unpacked, Zeros};
 use dwcp_outcome::{Cause, CauseKind, list};
+use nix::unistd::fdatasync;
 
 use super::opening::DIGEST;
 use super::state::Summary;
+use super::targets::{Target, Targets};
 use crate::error::Error;
 
 /// The tree that is being built.
 #[derive(Debug)]
 pub(super) struct TreeWriter {
-    pub(super) receiver: Receiver,
-    /// Open partial files, most recently used last.
+    /// Open partial files, most recently used last. Their writes must end before the receiver is dropped.
     open: VecDeque<PartialFile>,
+    pub(super) receiver: Receiver,
     pack: Vec<u8>,
     failures: Vec<Cause>,
     omitted: u64,
@@ -33,8 +35,8 @@ pub(super) struct PartialFile {
     object: u64,
     name: Vec<u8>,
     flags: u8,
-    pub(super) file: File,
-    zeros: Zeros,
+    pub(super) file: Arc<OwnedFd>,
+    target: Arc<Target>,
     is_persistent: bool,
     /// The file was created when it was opened, so it holds no earlier piece.
     pub(super) is_new: bool,
@@ -108,31 +110,37 @@ impl TreeWriter {
 
     /// Opens or creates the partial files of at most [`OPENED_TOGETHER_MAX`] large files, whose entries have distinct object
     /// numbers. Returns `None` for each file that has failed.
-    pub(super) fn partials(&mut self, entries: &[Entry<'_>]) -> Result<Vec<Option<&mut PartialFile>>, Error> {
+    pub(super) fn partials(
+        &mut self,
+        targets: &Targets,
+        entries: &[Entry<'_>],
+    ) -> Result<Vec<Option<&mut PartialFile>>, Error> {
         let mut closed = Vec::new();
         for entry in entries {
             match self.take_open(entry.header.object) {
-                Some(partial) => self.open.push_back(PartialFile { is_new: false, ..partial }),
+                Some(mut partial) => {
+                    partial.is_new = false;
+                    self.open.push_back(partial);
+                }
                 None => closed.push(*entry),
             }
         }
         if !closed.is_empty() {
-            self.open_partials(&closed)?;
+            self.open_partials(targets, &closed)?;
         }
         let mut open: HashMap<_, _> =
             self.open.iter_mut().rev().take(entries.len()).map(|partial| (partial.object, partial)).collect();
         Ok(entries.iter().map(|entry| open.remove(&entry.header.object)).collect())
     }
 
-    fn open_partials(&mut self, entries: &[Entry<'_>]) -> Result<(), Error> {
+    fn open_partials(&mut self, targets: &Targets, entries: &[Entry<'_>]) -> Result<(), Error> {
         while self.open.len() + entries.len() > OPEN_MAX
             && let Some(oldest) = self.open.pop_front()
         {
+            oldest.target.close();
             // The kernel may forget a writeback error once the file is closed.
             if oldest.is_persistent {
-                oldest
-                    .file
-                    .sync_data()
+                fdatasync(&oldest.file)
                     .map_err(|error| Error::system(error, "flush it to disk", &oldest.name))?;
             }
             self.receiver.close(oldest.object);
@@ -144,12 +152,8 @@ impl TreeWriter {
                 object,
                 name: entry.name.to_vec(),
                 flags: entry.header.flags,
-                file: partial
-                    .file
-                    .try_clone()
-                    .map_err(|error| Error::system(error, "open it", entry.name))?
-                    .into(),
-                zeros: partial.zeros,
+                target: targets.add(object, entry.header.size, &partial),
+                file: partial.file,
                 is_persistent: partial.is_persistent,
                 is_new: partial.held.is_empty(),
                 is_written: false,
@@ -223,7 +227,8 @@ impl TreeWriter {
     }
 
     /// Removes the temporary files.
-    pub(super) fn abandon(self) {
+    pub(super) fn abandon(mut self) {
+        self.open.clear();
         self.receiver.abandon_all();
     }
 
@@ -264,28 +269,34 @@ impl TreeWriter {
 }
 
 impl PartialFile {
-    /// Writes a verified piece.
-    pub(super) fn write(&mut self, offset: u64, content: &[u8]) -> Result<(), Error> {
+    /// Writes a verified piece, unless it was written to this very opening of the file. An earlier opening may have been
+    /// closed before that write.
+    pub(super) fn write(
+        &mut self,
+        offset: u64,
+        content: &[u8],
+        written_to: Option<&Arc<Target>>,
+    ) -> Result<(), Error> {
         self.is_written = true;
-        let write = |from: u32, to: u32| {
-            let written =
-                self.file.write_all_at(&content[from as usize..to as usize], offset + u64::from(from));
-            written.map_err(|error| Error::system(error, "write it", &self.name))
-        };
-        if self.zeros == Zeros::Written {
-            return write(0, content.len() as u32);
+        if written_to.is_some_and(|target| Arc::ptr_eq(target, &self.target)) {
+            return Ok(());
         }
-        let (mut from, mut to) = next_data(content, 0);
-        while from < to {
-            write(from, to)?;
-            (from, to) = next_data(content, to);
-        }
-        Ok(())
+        self.target.write(&[(offset, content)]).map_err(|error| Error::system(error, "write it", &self.name))
     }
 
     /// Writes a piece of zeros, unless the file is sparse.
     pub(super) fn write_zeros(&mut self, offset: u64, length: u32) -> Result<(), Error> {
-        if self.zeros == Zeros::Skipped { Ok(()) } else { self.write(offset, &vec![0; length as usize]) }
+        if self.target.zeros == Zeros::Skipped {
+            Ok(())
+        } else {
+            self.write(offset, &vec![0; length as usize], None)
+        }
+    }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        self.target.close();
     }
 }
 

@@ -57,7 +57,7 @@ impl Twins {
             let twin = segment.piece(number);
             if shared.manifest.head()?.matches(&twin, plain) {
                 self.credit = self.credit.saturating_add(TESTS_PER_MATCH * TEST_COST);
-                assembler.place(shared, vec![Placement { piece: &twin, plain, via: Via::OtherFiles }])?;
+                assembler.place(shared, vec![Placement::new(&twin, plain, Via::OtherFiles)])?;
             }
         }
         Ok(())

@@ -1,5 +1,6 @@
-//! Offers an order's large files to the baseline store. As in a transfer, that happens after the data has arrived: storing
-//! and indexing a file takes more CPU time than sending it, and a cancelled order's files are no use as baselines.
+//! Offers an order's large files to the baseline store, by the rules of a transfer. That happens after the data has
+//! arrived, because a cancelled order's files are no use as baselines.
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use dwcp_baselines::SenderCache;
@@ -12,23 +13,29 @@ use crate::lock;
 
 /// The files that have been hashed and not offered yet.
 #[derive(Default)]
-pub(super) struct PendingBaselines(Mutex<Vec<Pending>>);
+pub(super) struct PendingBaselines {
+    files: Mutex<Vec<Pending>>,
+    /// The paths to all receivers are fast. Relaxed is enough, because it guards no data.
+    is_path_fast: AtomicBool,
+}
 
 struct Pending {
     name: Vec<u8>,
     stamp: FileStamp,
     content: ContentId,
+    is_update: bool,
 }
 
 impl PendingBaselines {
     /// Adds a file. Beyond the limit, the next version is encoded against the file's signature.
-    pub(super) fn push(&self, version: &Version<'_>) {
-        let mut pending = lock(&self.0);
-        if pending.len() < PENDING_MAX && version.stamp.size >= STORED_BYTES_MIN {
+    pub(super) fn push(&self, version: &Version<'_>, is_update: bool) {
+        let mut pending = lock(&self.files);
+        if pending.len() < PENDING_MAX {
             pending.push(Pending {
                 name: version.name.to_vec(),
                 stamp: version.stamp,
                 content: version.content,
+                is_update,
             });
         }
     }
@@ -36,20 +43,29 @@ impl PendingBaselines {
     /// The store lists files by peer. Orders have no single peer, so they use the `node`'s own fingerprint. The store
     /// skips a file that has changed since it was hashed.
     pub(super) fn offer(&self, store: &SenderCache, node: Fingerprint, mut reader: TreeReader) {
-        let pending = std::mem::take(&mut *lock(&self.0));
-        for Pending { name, stamp, content } in pending {
-            if let Ok(file) = reader.open(&name, 0) {
+        let pending = std::mem::take(&mut *lock(&self.files));
+        for Pending { name, stamp, content, is_update } in pending {
+            if (is_update || !self.is_path_fast())
+                && let Ok(file) = reader.open(&name, 0)
+            {
                 store.keep(node, Arc::new(file), stamp, content, ());
             }
         }
     }
 
+    /// If this is true, only the files that have had an earlier version are stored.
+    pub(super) fn is_path_fast(&self) -> bool {
+        self.is_path_fast.load(Relaxed)
+    }
+
+    pub(super) fn set_path_fast(&self, is_fast: bool) {
+        self.is_path_fast.store(is_fast, Relaxed);
+    }
+
     pub(super) fn clear(&self) {
-        lock(&self.0).clear();
+        lock(&self.files).clear();
     }
 }
 
 /// The store's queue holds this many files.
 const PENDING_MAX: usize = 1024;
-/// The store keeps no smaller file.
-const STORED_BYTES_MIN: i64 = 256 << 10;

@@ -1,18 +1,17 @@
 //! Collects the entries and pieces of one manifest segment, and encodes and signs it.
-use std::sync::Arc;
-
 use dwcp_abi::wire::Entry;
 use dwcp_abi::wire::manifest::{
     ManifestHead, PieceContent, PieceDigest, PieceRecord, SEGMENT_DOMAIN, SegmentHeader,
 };
 use dwcp_fstree::{Operation, Window};
 use dwcp_hde::{BlockCodec, Choice, Copied};
-use dwcp_sys::checksum::crc32c;
 use dwcp_sys::identity::Identity;
+use dwcp_sys::payload_counters::copy_payload;
 
 use super::delta::{Delta, encode_copies};
-use super::pack_cache::PackCache;
-use crate::buffers::Buffer;
+use super::piece_cache::{PACED_SEGMENT_BYTES, PieceCache};
+use crate::block;
+use crate::buffers::PieceBuffer;
 use crate::codec::{append_block, append_record, is_zero};
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
@@ -28,7 +27,7 @@ pub(super) fn head_segment(identity: &Identity, head: &ManifestHead<'_>) -> Resu
 /// The segment that follows the manifest's current end.
 pub(super) struct Builder<'a> {
     pub(super) head: &'a Head,
-    pub(super) pack_cache: Option<&'a PackCache>,
+    pub(super) cache: Option<&'a PieceCache>,
     /// The order has a previous version, so the manifest may be most of what the source sends.
     pub(super) is_next_version: bool,
     spool: &'a DeltaSpool,
@@ -41,6 +40,8 @@ pub(super) struct Builder<'a> {
     /// The last pieces, which are hashed together, and their size.
     waiting: Vec<NewPiece>,
     waiting_bytes: usize,
+    /// The memory that all pieces need in the cache.
+    buffer_bytes: usize,
     delta_bytes: u64,
     /// One value per entry: the content ID of a packed file, otherwise zeros.
     pub(super) content_ids: Vec<[u8; 16]>,
@@ -54,24 +55,56 @@ pub(super) struct NewPiece {
     pub(super) files: u16,
     /// The offset in its first file.
     pub(super) offset: u64,
-    /// `None` withdraws the piece. The content of a hole may be empty.
-    pub(super) content: Option<Arc<Buffer>>,
+    pub(super) payload: Payload,
     /// The builder computes the digest if it is missing.
     pub(super) digest: Option<PieceDigest>,
     /// The piece's delta, or else the ranges from which the builder encodes one.
     pub(super) delta: Option<Delta>,
     pub(super) copied: Vec<Copied>,
-    /// A later change of the file would also change its mtime, so a checksum is enough to recognise the piece.
-    pub(super) is_quiet: bool,
-    /// The content goes into the [`PackCache`].
-    pub(super) is_cached: bool,
+    /// The CRC-32C, if a later change of the file would also change its mtime. It is then enough to recognise the piece.
+    pub(super) checksum: Option<u32>,
+    pub(super) has_small_files: bool,
 }
 
-/// A piece with its digest and its delta.
-struct Hashed {
-    piece: NewPiece,
-    record: PieceContent,
-    checksum: Option<u32>,
+/// The content of a piece.
+#[derive(Default)]
+pub(super) enum Payload {
+    #[default]
+    Withdrawn,
+    Zeros,
+    /// An uncompressed block that is ready to be sent.
+    Block(PieceBuffer),
+    /// Small files, which the builder joins. Their place is unknown while they are read, because their sizes can change.
+    Files(Vec<Vec<u8>>),
+}
+
+impl Payload {
+    /// The content, if this is a block.
+    pub(super) fn content(&self) -> Option<&[u8]> {
+        if let Self::Block(block) = self { Some(block.content()) } else { None }
+    }
+
+    fn buffer_bytes(&self) -> usize {
+        match self {
+            Self::Withdrawn | Self::Zeros => 0,
+            Self::Block(block) => block.capacity(),
+            Self::Files(files) => files.iter().map(Vec::len).sum::<usize>().next_power_of_two(),
+        }
+    }
+
+    fn join(files: &[Vec<u8>]) -> Self {
+        let mut block = PieceBuffer::for_content(files.iter().map(Vec::len).sum());
+        let mut at = 0;
+        for file in files {
+            copy_payload(&mut block.content_mut()[at..at + file.len()], file);
+            at += file.len();
+        }
+        if is_zero(block.content()) {
+            return Self::Zeros;
+        }
+        block::finish_uncompressed(&mut block);
+        Self::Block(block)
+    }
 }
 
 impl<'a> Builder<'a> {
@@ -79,7 +112,7 @@ impl<'a> Builder<'a> {
         let (entries, records, content_ids, checksums) = Default::default();
         Self {
             head,
-            pack_cache: None,
+            cache: None,
             is_next_version: false,
             spool,
             tail,
@@ -89,6 +122,7 @@ impl<'a> Builder<'a> {
             window,
             waiting: Vec::new(),
             waiting_bytes: 0,
+            buffer_bytes: 0,
             delta_bytes: 0,
             content_ids,
             checksums,
@@ -99,6 +133,13 @@ impl<'a> Builder<'a> {
     pub(super) fn is_full(&self) -> bool {
         self.entries.len() >= ENTRIES_BYTES
             || self.pieces >= self.tail.position.pieces.clamp(FIRST_PIECES, PIECES)
+            || (self.buffer_bytes >= PACED_SEGMENT_BYTES && self.cache.is_some_and(PieceCache::is_paced))
+    }
+
+    /// Call this for a file that has a previous version. Receivers request few of its pieces, so the hasher must not wait
+    /// for them.
+    pub(super) fn end_pacing(&self) {
+        self.cache.into_iter().for_each(PieceCache::end_pacing);
     }
 
     /// The number that the next piece gets.
@@ -113,7 +154,8 @@ impl<'a> Builder<'a> {
 
     /// Adds a piece. [`Builder::hash_waiting`] must follow the segment's last piece.
     pub(super) fn push_piece(&mut self, piece: NewPiece) {
-        self.waiting_bytes += piece.content.as_ref().map_or(0, |content| content.bytes.len());
+        self.waiting_bytes += piece.payload.buffer_bytes();
+        self.buffer_bytes += piece.payload.buffer_bytes();
         self.waiting.push(piece);
         self.pieces += 1;
         if self.waiting_bytes >= BATCH_BYTES {
@@ -124,18 +166,25 @@ impl<'a> Builder<'a> {
     /// Hashes the waiting pieces concurrently, and records them in order.
     pub(super) fn hash_waiting(&mut self) {
         let first = self.next_number() - self.waiting.len() as u32;
-        let numbered = (first..).zip(self.waiting.drain(..)).collect();
+        let mut waiting = std::mem::take(&mut self.waiting);
         self.waiting_bytes = 0;
         let head = self.head;
-        let hashed = self.window.map(Operation::Hash, numbered, |(number, piece)| hash(head, number, piece));
-        for (number, Hashed { piece, mut record, checksum }) in (first..).zip(hashed) {
-            if let PieceContent::Plain(digest) = record {
-                record = self.with_delta(number, &piece, digest);
-            }
+        let unhashed = (first..).zip(&mut waiting).filter(|(_, piece)| piece.digest.is_none()).collect();
+        self.window.map(Operation::Hash, unhashed, |(number, piece)| hash(head, number, piece));
+        for (number, piece) in (first..).zip(waiting) {
+            let record = match piece.digest {
+                Some(digest) => self.with_delta(number, &piece, digest),
+                None if matches!(piece.payload, Payload::Zeros) => PieceContent::Zeros,
+                None => PieceContent::Withdrawn,
+            };
             append_record(&mut self.records, &PieceRecord { files: piece.files, content: record }, 0);
-            self.checksums.push(checksum);
-            if let Some((cache, content)) = self.pack_cache.filter(|_| piece.is_cached).zip(piece.content) {
-                cache.insert(number, content);
+            self.checksums.push(piece.checksum);
+            // Receivers seldom need the content of a piece that has a delta.
+            if let Some(cache) = self.cache.filter(|cache| piece.has_small_files || cache.is_paced())
+                && let Payload::Block(block) = piece.payload
+                && piece.delta.is_none()
+            {
+                cache.insert(number, block);
             }
         }
     }
@@ -194,18 +243,15 @@ pub(super) enum End {
     InsideFile { changed_ns: i64 },
 }
 
-fn hash(head: &Head, number: u32, mut piece: NewPiece) -> Hashed {
-    let content = piece.content.as_ref().map(|content| &content.bytes[..]);
-    let checksum = content.filter(|content| piece.is_quiet && !content.is_empty()).map(crc32c);
-    let record = match content {
-        None => PieceContent::Withdrawn,
-        Some(content) if is_zero(content) => PieceContent::Zeros,
-        Some(content) => {
-            piece.delta = piece.delta.take().or_else(|| encode_copies(0, content, &piece.copied));
-            PieceContent::Plain(piece.digest.unwrap_or_else(|| head.digest(number, content)))
-        }
-    };
-    Hashed { piece, record, checksum }
+/// Gives a piece its digest and its delta, unless it is withdrawn or has only zeros.
+fn hash(head: &Head, number: u32, piece: &mut NewPiece) {
+    if let Payload::Files(files) = &piece.payload {
+        piece.payload = Payload::join(files);
+    }
+    if let Some(content) = piece.payload.content() {
+        piece.delta = piece.delta.take().or_else(|| encode_copies(0, content, &piece.copied));
+        piece.digest = Some(head.digest(number, content));
+    }
 }
 
 fn signed(identity: &Identity, order: &[u8; 16], mut segment: Vec<u8>) -> Result<Vec<u8>, Error> {

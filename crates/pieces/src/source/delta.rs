@@ -1,6 +1,6 @@
 //! Encodes pieces against the previous version while the source hashes them, and records this version for the next.
-use std::fs::File;
 use std::ops::Range;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::disk::HistorySlot;
@@ -81,7 +81,8 @@ impl Shared {
 impl Versions {
     /// Compares a packed file with its previous version.
     pub(super) fn compare_packed(&self, version: &Version<'_>, bytes: &[u8]) -> Option<Shared> {
-        let (previous, slot) = self.previous_of(version.name)?;
+        let previous = self.previous.as_ref()?;
+        let slot = previous.find(version.name)?;
         if slot.content == version.content.0 {
             return Some(Shared::Everything);
         }
@@ -90,9 +91,9 @@ impl Versions {
 
     /// Prepares the previous version of a file that has its own pieces. A file with the same size and mtime is not
     /// searched, because receivers find its pieces in place.
-    pub(super) fn matcher(&self, name: &[u8], stamp: &FileStamp) -> Option<Matcher> {
-        let (previous, slot) = self.previous_of(name)?;
-        if (slot.length, slot.modified_ns) == (stamp.size.unsigned_abs(), nanoseconds(stamp.mtime)) {
+    pub(super) fn matcher(&self, slot: HistorySlot, stamp: &FileStamp) -> Option<Matcher> {
+        let previous = self.previous.as_ref()?;
+        if is_same_version(&slot, stamp) {
             return None;
         }
         let stored =
@@ -104,9 +105,9 @@ impl Versions {
         Some(Matcher::Signature(Box::new(search)))
     }
 
-    fn previous_of(&self, name: &[u8]) -> Option<(&History, HistorySlot)> {
-        let previous = self.previous.as_ref()?;
-        Some((previous, previous.find(name)?))
+    /// The record of a file in the previous version.
+    pub(super) fn previous_of(&self, name: &[u8]) -> Option<HistorySlot> {
+        self.previous.as_ref()?.find(name)
     }
 }
 
@@ -118,7 +119,7 @@ pub(super) enum Matcher {
 
 impl Matcher {
     /// Encodes the piece at `offset` of `file`.
-    pub(super) fn encode(&mut self, file: &File, offset: u64, plain: &[u8]) -> Option<Delta> {
+    pub(super) fn encode(&mut self, file: &OwnedFd, offset: u64, plain: &[u8]) -> Option<Delta> {
         match self {
             Self::Stored(stored) => {
                 let (baseline, cursor) = &mut **stored;
@@ -153,6 +154,11 @@ fn delta_of(mut block: Vec<u8>, encoded: Encoded, plain_bytes: usize) -> Option<
         BlockCodec::Delta if block.len() <= plain_bytes - plain_bytes / 16 => Some(Delta::Block(block)),
         _ => None,
     }
+}
+
+/// Whether a file has the size and mtime of its previous version.
+pub(super) fn is_same_version(previous: &HistorySlot, stamp: &FileStamp) -> bool {
+    previous.length == stamp.size.unsigned_abs() && previous.modified_ns == nanoseconds(stamp.mtime)
 }
 
 /// Converts seconds and nanoseconds. The result is only compared, so it may wrap.

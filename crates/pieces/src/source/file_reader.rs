@@ -1,5 +1,6 @@
 //! Opens and reads one listed file of an order. Many threads do this at the same time.
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_ONLY_ENTRY};
 use dwcp_baselines::orders::{Record, Signer};
@@ -10,7 +11,7 @@ use nix::errno::Errno;
 use super::delta::{Shared, Version, Versions};
 use super::large_file::LargeFile;
 use super::scan::Listed;
-use crate::buffers::Buffers;
+use crate::manifest::Head;
 
 /// The settings and resources with which an order's files are read.
 pub(super) struct FileReader {
@@ -18,10 +19,7 @@ pub(super) struct FileReader {
     pub(super) window: Window,
     /// `None` disables deltas.
     pub(super) versions: Option<Versions>,
-    pub(super) buffers: Buffers,
-    pub(super) piece_bytes: u32,
-    /// The total size of the order.
-    pub(super) order_bytes: u64,
+    pub(super) head: Arc<Head>,
 }
 
 /// A listed entry whose file has been opened.
@@ -76,7 +74,7 @@ impl FileReader {
         } else if let SmallRead::Whole(bytes, _) = read {
             self.hash_small(listed, bytes, stamp)
         } else {
-            Opened::Large(Box::new(LargeFile::new(listed, file, stamp, self.versions.as_ref())))
+            Opened::Large(Box::new(LargeFile::new(listed, file, stamp, self)))
         }
     }
 
@@ -106,8 +104,8 @@ impl FileReader {
     /// The size up to which a file shares its piece with others. Files that the baseline store accepts have their own
     /// pieces, unless the order is so large that this would give too many pieces.
     fn packed_bytes_max(&self) -> u64 {
-        let half_piece = u64::from(self.piece_bytes / 2);
-        if self.order_bytes > 64 << 30 { half_piece } else { half_piece.min((256 << 10) - 1) }
+        let half_piece = u64::from(self.head.piece_bytes / 2);
+        if self.head.bytes > 64 << 30 { half_piece } else { half_piece.min((256 << 10) - 1) }
     }
 }
 

@@ -5,7 +5,7 @@ use dwcp_abi::wire::manifest::{OLD_FILE_SHIFT, PIECE_FILES_MAX};
 use dwcp_baselines::orders::{History, Record};
 use dwcp_hde::Copied;
 
-use super::builder::{Builder, End, NewPiece};
+use super::builder::{Builder, End, NewPiece, Payload};
 use super::file_reader::{FileReader, Opened, SmallFile};
 use super::large_file::LargeFile;
 use super::read_ahead::ReadAhead;
@@ -30,7 +30,8 @@ pub(super) struct Hasher {
 #[derive(Default)]
 struct Pack {
     files: u16,
-    content: Vec<u8>,
+    contents: Vec<Vec<u8>>,
+    bytes: usize,
     /// The ranges that the previous version has.
     copied: Vec<Copied>,
 }
@@ -51,8 +52,7 @@ impl Hasher {
         let last = (tail.position.offset != 0).then(|| manifest.segment(tail.segments - 1)).transpose()?;
         let large = last.as_ref().and_then(|last| {
             let listed = Listed::of(&last.unfinished()?);
-            let file = reader.tree.clone().open(&listed.name, 0).ok();
-            Some(Box::new(LargeFile::resume(listed, file, tail.position.offset, last.header.changed_ns)))
+            Some(Box::new(LargeFile::resume(listed, tail.position.offset, last.header.changed_ns, &reader)))
         });
         let reader = Arc::new(reader);
         let entries = ReadAhead::new(listing, Arc::clone(&reader));
@@ -102,6 +102,9 @@ impl Hasher {
             Opened::Bare(listed) => builder.push_entry(&listed.entry(), [0; 16]),
             Opened::Small(small) => self.add_small(*small, builder),
             Opened::Large(large) => {
+                if large.has_previous {
+                    builder.end_pacing();
+                }
                 self.close_pack(builder);
                 builder.push_entry(&large.listed.entry(), [0; 16]);
                 self.add_piece(large, builder);
@@ -110,7 +113,7 @@ impl Hasher {
     }
 
     fn add_piece(&mut self, mut large: Box<LargeFile>, builder: &mut Builder<'_>) {
-        builder.push_piece(large.next_piece(&self.reader, builder.head, builder.next_number()));
+        builder.push_piece(large.next_piece(&self.reader, builder.next_number()));
         if large.has_pieces() {
             self.large = Some(large);
         } else {
@@ -121,31 +124,38 @@ impl Hasher {
     fn add_small(&mut self, file: SmallFile, builder: &mut Builder<'_>) {
         let SmallFile { listed, bytes, content, shared, record } = file;
         if self.pack.files == PIECE_FILES_MAX
-            || self.pack.content.len() + bytes.len() > builder.head.piece_bytes as usize
+            || self.pack.bytes + bytes.len() > builder.head.piece_bytes as usize
         {
             self.close_pack(builder);
         }
         let pack = &mut self.pack;
         if let Some(shared) = shared {
-            let at = pack.content.len() as u64;
+            builder.end_pacing();
+            let at = pack.bytes as u64;
             shared.add_to(&mut pack.copied, pack.files, at..at + bytes.len() as u64);
         }
         self.records.extend(record);
         builder.push_entry(&listed.entry(), content.0);
-        pack.content.reserve_exact(builder.head.piece_bytes as usize - pack.content.len());
-        pack.content.extend_from_slice(&bytes);
+        pack.bytes += bytes.len();
+        pack.contents.push(bytes);
         pack.files += 1;
     }
 
     fn close_pack(&mut self, builder: &mut Builder<'_>) {
-        let Pack { files, content, mut copied } = std::mem::take(&mut self.pack);
+        let Pack { files, contents, mut copied, .. } = std::mem::take(&mut self.pack);
         if files == 1 {
             // The baseline of a piece with one file is simply that file.
             copied.iter_mut().for_each(|copy| copy.base %= 1 << OLD_FILE_SHIFT);
         }
         if files > 0 {
-            let content = Some(Arc::new(content.into()));
-            builder.push_piece(NewPiece { files, content, copied, is_cached: true, ..NewPiece::default() });
+            let payload = Payload::Files(contents);
+            builder.push_piece(NewPiece {
+                files,
+                payload,
+                copied,
+                has_small_files: true,
+                ..NewPiece::default()
+            });
         }
     }
 

@@ -5,14 +5,15 @@ mod builder;
 mod checksums;
 mod delta;
 mod estimate;
-mod file_hash;
 mod file_reader;
 mod hasher;
 mod large_file;
 mod list;
-mod pack_cache;
+mod piece_cache;
 mod read_ahead;
 mod scan;
+mod second_read;
+mod span;
 mod stage;
 
 use std::fs::{self, DirBuilder, File};
@@ -23,15 +24,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use dwcp_abi::wire::SyncFlag;
-use dwcp_abi::wire::manifest::{MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN};
+use dwcp_abi::wire::manifest::{
+    MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN, SEGMENTS_MAX,
+};
 use dwcp_baselines::orders::{Deltas, Lineage, evict};
-use dwcp_fstree::{Request, TreeReader, Window, without_caching};
+use dwcp_fstree::{Content, Request, TreeReader, Window};
 use dwcp_hde::content_id;
 use dwcp_sys::identity::Identity;
-use nix::errno::Errno;
 
 pub use estimate::{Estimate, estimate, estimate_all};
 pub use list::list;
+pub use piece_cache::Demand;
 pub use scan::Tree;
 
 use self::baselines::PendingBaselines;
@@ -40,10 +43,11 @@ use self::checksums::Checksums;
 use self::delta::Versions;
 use self::file_reader::FileReader;
 use self::hasher::Hasher;
-use self::pack_cache::PackCache;
+use self::piece_cache::PieceCache;
 use self::scan::{Listing, Scan, Totals};
+use self::second_read::OpenFiles;
 use crate::block::{self, Withdrawn};
-use crate::buffers::Buffers;
+use crate::buffers::PieceBuffer;
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
@@ -77,7 +81,8 @@ pub struct Origin {
     checksums: Checksums,
     lineage: Option<Lineage>,
     pending_baselines: Arc<PendingBaselines>,
-    pack_cache: Option<PackCache>,
+    cache: Option<PieceCache>,
+    open_files: OpenFiles,
     phase: Mutex<Phase>,
     /// The directory that keeps the complete manifest for a rollback.
     archive: Option<PathBuf>,
@@ -118,7 +123,8 @@ impl Origin {
                 .as_ref()
                 .map(|deltas| Lineage::new(deltas, &spec.tree.source, &spec.directory)),
             pending_baselines: Arc::default(),
-            pack_cache: None,
+            cache: None,
+            open_files: OpenFiles::default(),
             phase: Mutex::new(Phase::Idle),
             archive: None,
             is_restored: false,
@@ -149,11 +155,11 @@ impl Origin {
         Self { archive, ..self }
     }
 
-    /// Serves the pieces of small files from memory if they are requested soon after they were hashed. The caller must
-    /// then call [`Origin::expire_cache`] regularly.
+    /// Serves pieces from the buffers in which they were hashed. The caller must then respect [`Origin::has_work`], and call
+    /// [`Origin::handle_tick`].
     #[must_use]
     pub fn with_cache(self) -> Self {
-        Self { pack_cache: Some(PackCache::default()), ..self }
+        Self { cache: Some(PieceCache::default()), ..self }
     }
 
     /// Chooses larger pieces if there is only one receiver. Each piece costs several thread wake-ups at both ends, and
@@ -170,11 +176,30 @@ impl Origin {
         &self.window
     }
 
-    /// Frees the cached pieces that were not requested in time. This call performs no I/O.
-    pub fn expire_cache(&self, now: Instant) {
-        if let Some(cache) = &self.pack_cache {
-            cache.expire(now);
+    /// Call this ten times a second. It performs no I/O, and returns the files that the caller must close.
+    pub fn handle_tick(&self, now: Instant, demand: Demand) -> Vec<Arc<Content>> {
+        if let Some(cache) = &self.cache {
+            cache.handle_tick(now, demand);
         }
+        self.open_files.take_expired(now)
+    }
+
+    /// Reports whether the paths to all receivers are so fast that the first version of a file is not stored.
+    pub fn set_path_fast(&self, is_fast: bool) {
+        self.pending_baselines.set_path_fast(is_fast);
+    }
+
+    /// Whether [`Origin::step`] should be called now. This call performs no I/O.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        !self.status().is_final && !self.cache.as_ref().is_some_and(PieceCache::blocks_hasher)
+    }
+
+    /// Takes a block that is still in memory. It needs no verification, because the digest was computed from these very
+    /// bytes. This call performs no I/O.
+    #[must_use]
+    pub fn take_cached(&self, piece: u32) -> Option<PieceBuffer> {
+        self.cache.as_ref().filter(|_| piece < self.status().pieces)?.take(piece)
     }
 
     /// Lists a few thousand entries or publishes one segment. Call it until [`Status::is_final`] is set.
@@ -285,7 +310,10 @@ impl Origin {
     fn hash(&self, mut hasher: Box<Hasher>) -> Result<Phase, Error> {
         let tail = self.manifest.tail();
         let mut builder = Builder::new(self.manifest.head()?, &self.spool, &self.window, tail);
-        builder.pack_cache = self.pack_cache.as_ref();
+        builder.cache = self.cache.as_ref();
+        if tail.segments >= PACED_SEGMENTS_MAX || builder.head.files > PACED_FILES_MAX {
+            self.cache.iter().for_each(PieceCache::end_pacing);
+        }
         let end = hasher.fill(&mut builder)?;
         let at = tail.position.entries * CONTENT_ID_BYTES;
         self.content_ids.write_all_at(builder.content_ids.as_flattened(), at).map_err(Error::state)?;
@@ -294,7 +322,10 @@ impl Origin {
         if let Some(lineage) = self.lineage.as_ref().filter(|_| end == End::Last) {
             lineage.commit();
         }
-        self.manifest.publish(&builder.finish(&self.spec.identity, end)?)?;
+        let segment = builder.finish(&self.spec.identity, end)?;
+        self.cache.iter().for_each(|cache| cache.set_flushing(true));
+        self.manifest.publish(&segment)?;
+        self.cache.iter().for_each(|cache| cache.set_flushing(false));
         if end != End::Last {
             return Ok(Phase::Hashing(hasher));
         }
@@ -317,9 +348,7 @@ impl Origin {
             tree: self.reader.clone(),
             window: self.window.clone(),
             versions: self.versions(),
-            buffers: Buffers::default(),
-            piece_bytes: head.piece_bytes,
-            order_bytes: head.bytes,
+            head: Arc::clone(head),
         })
     }
 
@@ -352,36 +381,32 @@ impl Holder for Origin {
     }
 
     /// If files of the piece have changed since they were hashed, the block withdraws them.
-    fn read_block(&self, piece: u32, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), Error> {
+    fn read_block(&self, piece: u32, encoding: Encoding) -> Result<PieceBuffer, Error> {
+        if let Some(block) = self.take_cached(piece) {
+            return Ok(block);
+        }
         let (segment, head) = (self.manifest.segment_of(piece)?, self.manifest.head()?);
         let piece = segment.piece(piece);
         if encoding == Encoding::Delta
             && let Some(block) = self.spool.block(head, &piece)
         {
-            *out = block;
-            return Ok(());
+            return Ok(block.into());
         }
-        let plain = block::content_of(out, &piece);
-        // The digest was computed from these very bytes, so they need no verification.
-        if let Some(cached) = self.pack_cache.as_ref().and_then(|cache| cache.take(piece.number)) {
-            plain.copy_from_slice(&cached.content.bytes);
-            block::finish_uncompressed(out);
-            return Ok(());
-        }
+        let mut out = PieceBuffer::for_content(piece.length as usize);
         let mut has_same_status = true;
-        let mut parts = content::split(&piece, plain);
+        let mut parts = content::split(&piece, out.content_mut());
         for read in runs::map(&self.window, &self.reader, &mut parts, |reader, (extent, out)| {
-            read_extent(reader, extent, out)
+            self.open_files.read(reader, extent, out)
         }) {
             has_same_status &= read?;
         }
-        let checksum = block::finish_uncompressed(out);
-        let plain = block::content_of(out, &piece);
+        let checksum = block::finish_uncompressed(&mut out);
+        let plain = out.content_mut();
         // The checksum alone would not do: a page that contains its own CRC-32C can change without changing that of the
         // piece.
         let is_untouched = has_same_status && self.checksums.get(piece.number) == Some(checksum);
         if is_untouched || head.matches(&piece, plain) {
-            return Ok(());
+            return Ok(out);
         }
         if self.is_restored {
             return Err(Error::Unavailable);
@@ -391,30 +416,12 @@ impl Holder for Origin {
         for (extent, _) in piece.extents.iter().zip(&changed).filter(|(_, changed)| **changed) {
             plain[extent.range.clone()].fill(0);
         }
-        *out = Withdrawn::sign(&self.spec.identity, head, piece.number, plain, &changed)?.block(plain);
-        Ok(())
+        Ok(Withdrawn::sign(&self.spec.identity, head, piece.number, plain, &changed)?.block(plain).into())
     }
 }
 
 fn archived_manifest(archive: &Path, order: [u8; 16]) -> PathBuf {
     archive.join(format!("{:032x}", u128::from_be_bytes(order)))
-}
-
-/// Reads an extent, and returns whether its file still has the entry's size and mtime. If the file is gone or too short,
-/// `out` stays incomplete and the piece will not match.
-fn read_extent(reader: &mut TreeReader, extent: &Extent<'_>, out: &mut [u8]) -> Result<bool, Error> {
-    let range = extent.offset..extent.offset + out.len() as u64;
-    let read = match reader.open(extent.entry.name, 0).map(File::from) {
-        Ok(file) => without_caching(&file, range, || content::fill(&file, out, extent.offset))
-            .map(|is_complete| is_complete && content::has_size_and_time(&file, &extent.entry.header)),
-        Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP | Errno::ENXIO | Errno::EACCES | Errno::EXDEV) => {
-            Ok(false)
-        }
-        // The piece may be readable later.
-        Err(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM) => return Err(Error::Unavailable),
-        Err(errno) => Err(errno.into()),
-    };
-    read.map_err(|error| Error::system(error, "read it", extent.entry.name))
 }
 
 /// Chooses the largest piece size that gives at least `pieces_min` pieces of data. Holes take no time to send, but
@@ -430,6 +437,10 @@ const NEXT_VERSION_PIECE_BYTES_MIN: u32 = 256 << 10;
 const FORWARDED_PIECES_MIN: u64 = 1024;
 /// A piece travels on one lane. With fewer pieces, most lanes would be idle while the last ones arrive.
 const DIRECT_PIECES_MIN: u64 = 512;
+/// Short segments must leave enough for the rest of the order. The most pieces that an order may have take a quarter.
+const PACED_SEGMENTS_MAX: u32 = SEGMENTS_MAX / 8;
+/// The entries of more files may need all segments.
+const PACED_FILES_MAX: u64 = 1 << 24;
 const SALT_DOMAIN: &[u8] = b"dwcp manifest salt\0";
 const CONTENT_ID_BYTES: u64 = 16;
 

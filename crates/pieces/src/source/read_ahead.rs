@@ -101,7 +101,7 @@ fn fetch(reader: &FileReader, tree: &mut TreeReader, listed: Listed) -> Fetched 
         Opened::Large(file) if file.listed.header.size > reserved => Fetched::Postponed(file.listed),
         Opened::Small(file) if file.listed.header.size > reserved => Fetched::Postponed(file.listed),
         Opened::Large(mut file) => {
-            file.read_batch(reader, None);
+            file.read_ahead(reader);
             Fetched::Read(Opened::Large(file))
         }
         opened @ (Opened::Bare(_) | Opened::Small(_)) => Fetched::Read(opened),

@@ -13,6 +13,7 @@ fn accept_together(origin: &Origin, sink: &Sink, pieces: &[u32], damaged: Option
     if let Some(index) = damaged {
         *encoded[index].last_mut().unwrap() ^= 1;
     }
+    let encoded: Vec<_> = encoded.into_iter().map(|bytes| Arc::new(bytes.into())).collect();
     let blocks: Vec<_> = pieces.iter().zip(&encoded).map(|(&piece, bytes)| Block { piece, bytes }).collect();
     sink.accept_all(&blocks).unwrap()
 }

@@ -77,7 +77,7 @@ fn file_that_changes_while_it_is_hashed_is_never_mixed() {
     }
 }
 
-/// The file has two batches and no content ID, so the second read compares the digests of its pieces.
+/// The file is too large to be read ahead, so the second read compares the digests of its pieces.
 #[test]
 fn second_read_of_a_file_without_content_id_tells_growth_from_change() {
     for is_changed in [false, true] {
@@ -99,6 +99,16 @@ fn second_read_of_a_file_without_content_id_tells_growth_from_change() {
         assert_eq!(deliver(&origin, &sink).0.failed, u64::from(is_changed));
         assert!(fs::read(world.path("a/later/large")).ok() == (!is_changed).then_some(content));
     }
+}
+
+/// An open writer causes a second read, which must find a file that is read ahead unchanged.
+#[test]
+fn file_with_an_idle_writer_arrives() {
+    let world = World::new();
+    world.write("source/large", &[random(40 * PIECE, 1), vec![0; PIECE], random(5, 2)].concat());
+    let _writer = File::options().write(true).open(world.path("source/large")).unwrap();
+    deliver_all(&world.origin(""), &world.sink("a", ""));
+    world.assert_same("source", "a");
 }
 
 #[test]
@@ -142,23 +152,6 @@ fn a_source_without_files_deletes_nothing() {
     sink.add_segment(&origin.segment(0).unwrap()).unwrap();
     assert_fails(sink.add_segment(&origin.segment(1).unwrap()), ErrorCode::Changed, "no files");
     assert_eq!(world.read("a/tree/kept"), b"kept");
-}
-
-#[test]
-fn small_files_are_served_from_memory_until_they_expire() {
-    for (waited_s, failed) in [(0, 0), (60, 1)] {
-        let world = World::new();
-        write_tree(&world, "source");
-        let origin = Origin::open(world.origin_spec("")).unwrap().with_cache();
-        let before_hashing = std::time::Instant::now();
-        while !origin.step().unwrap().is_final {}
-        let hashed = world.read("source/d1/small5");
-        world.write("source/d1/small5", &random(hashed.len(), 7));
-        let now = if waited_s == 0 { before_hashing } else { std::time::Instant::now() };
-        origin.expire_cache(now + std::time::Duration::from_secs(waited_s));
-        assert_eq!(deliver(&origin, &world.sink("a", "")).0.failed, failed);
-        assert_eq!(fs::read(world.path("a/d1/small5")).ok(), (failed == 0).then_some(hashed));
-    }
 }
 
 /// Databases end their pages with a CRC-32C. The checksum of such a page does not depend on its content.

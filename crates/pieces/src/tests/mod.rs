@@ -2,6 +2,7 @@
 mod batches;
 mod changes;
 mod hostile;
+mod pacing;
 mod pools;
 mod releases;
 mod reports;

@@ -16,6 +16,10 @@ use crate::{Deltas, Encoding, block, codec};
 
 /// A source that has hashed everything, and has recorded it for the next order.
 fn versioned(world: &World, path: &str, baselines: &Arc<SenderCache>) -> Origin {
+    hashed(versioned_spec(world, path, baselines))
+}
+
+fn versioned_spec(world: &World, path: &str, baselines: &Arc<SenderCache>) -> OriginSpec {
     world.next_order();
     let deltas = Deltas {
         history: world.path("history"),
@@ -24,7 +28,7 @@ fn versioned(world: &World, path: &str, baselines: &Arc<SenderCache>) -> Origin 
         base: None,
         baselines: Arc::clone(baselines),
     };
-    hashed(OriginSpec { deltas: Some(deltas), ..world.origin_spec(path) })
+    OriginSpec { deltas: Some(deltas), ..world.origin_spec(path) }
 }
 
 /// Writes a new version. Its mtime differs even if the clock has not advanced.
@@ -159,6 +163,32 @@ fn large_file_travels_as_deltas_also_through_a_forwarder() {
         origin.keep_baselines();
         old = new;
     }
+}
+
+#[test]
+fn on_a_fast_path_only_a_changed_file_is_stored() {
+    let world = World::new();
+    let baselines = Arc::new(SenderCache::open(&world.path("state")).unwrap());
+    let send = || {
+        let origin = Origin::open(versioned_spec(&world, "", &baselines)).unwrap();
+        origin.set_path_fast(true);
+        while !origin.step().unwrap().is_final {}
+        origin.keep_baselines();
+    };
+    world.write("source/changes", &random(9 << 20, 1));
+    world.write("source/a/stays", &random(1 << 20, 2));
+    send();
+    let new = random((9 << 20) + 5, 3);
+    update(&world, "source/changes", &new);
+    send();
+    let stored = BaselineRef { content: content_id(&new), length: new.len() as u64 };
+    let start = Instant::now();
+    while baselines.stats().kept == 0 || baselines.find(stored).is_none() {
+        assert!(start.elapsed() < Duration::from_secs(60), "the baseline is not stored");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    baselines.stop();
+    assert_eq!(baselines.stats().kept, 1);
 }
 
 #[test]

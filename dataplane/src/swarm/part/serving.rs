@@ -35,6 +35,15 @@ impl Serving {
         self.links.is_empty()
     }
 
+    /// Whether no requested piece waits for a lane, and at least half of the lanes are idle.
+    pub(super) fn is_drained(&self) -> bool {
+        self.links.iter().all(Downstream::is_drained)
+    }
+
+    pub(super) fn are_paths_fast(&self) -> bool {
+        self.links.iter().all(Downstream::is_path_fast)
+    }
+
     pub(super) fn is_connected(&self, member: Member) -> bool {
         self.links.iter().any(|downstream| downstream.member == member)
     }
@@ -115,7 +124,7 @@ impl Serving {
             while free > 0 {
                 let serial = cx.next_serial();
                 let Some((item, encoding)) = downstream.start_load(each, serial) else { break };
-                storage.load(serial, item, encoding, &cx.node);
+                storage.load(serial, item, encoding);
                 (self.loading, free) = (self.loading + 1, free - 1);
             }
         }

@@ -61,14 +61,14 @@ impl Codec {
         let since = Instant::now();
         let encoder = self.piece_encoder.get();
         let capacity = BLOCK_PREFIX.len() + encoded_length_max(plain.len());
-        let mut out = cx.node.piece_buffers.take(capacity);
-        out.resize(capacity, 0);
+        let mut out = PieceBuffer::with_capacity(capacity);
+        out.set_length(capacity);
         let (prefix, body) = out.split_at_mut(BLOCK_PREFIX.len());
         prefix.copy_from_slice(&BLOCK_PREFIX);
         let block = self.selection.encode(encoder, &conditions, object, plain, body).and_then(Block::of);
         self.selection.report_trial(|event| cx.control.try_send(event));
         let length = count_block(cx, plain.len() as u64, block, since.elapsed())?;
-        out.truncate(BLOCK_PREFIX.len() + length);
+        out.set_length(BLOCK_PREFIX.len() + length);
         Some(out)
     }
 }

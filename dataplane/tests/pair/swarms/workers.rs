@@ -7,6 +7,7 @@ use dwcp_abi::wire::JobShare;
 
 use super::member::{Declaration, members, receiver};
 use super::{TO_B, assert_arrived};
+use crate::copies::assert_copied_at_most;
 use crate::data::{bytes, tree};
 use crate::node::{CLEAR, Shape};
 
@@ -36,6 +37,19 @@ fn workers_compress_and_count_pieces_on_both_backends() {
         });
         assert_eq!([&mut a, &mut b].map(|member| member.node.counter(Counter::LanesLost)), [0, 0]);
     }
+}
+
+#[test]
+fn the_pieces_of_a_large_file_are_not_copied_with_encryption() {
+    let shape = Shape { workers: 2, encrypt: true, ..CLEAR };
+    let (_directory, [mut a, mut b]) = members(shape);
+    tree(&a.node.export().join("tree"), &[60 << 20]);
+    a.declare(TO_B);
+    b.declare(receiver(&["a"]));
+    b.complete(1);
+    assert_arrived(&a, &b);
+    assert_copied_at_most(&mut a.node, shape, 0);
+    assert_copied_at_most(&mut b.node, shape, 0);
 }
 
 #[test]

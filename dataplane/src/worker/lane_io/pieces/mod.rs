@@ -23,7 +23,7 @@ use super::lane::{CloseReason, Keys, Lane, LaneResult};
 use super::receive::protocol_error;
 use super::socket::UNSENT_BYTES;
 use crate::connector::Direction;
-use crate::shared::{PartShare, PieceBuffers, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp};
+use crate::shared::{PartShare, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp};
 use crate::tls_record::{Opener, sealed_length};
 use crate::worker::buffer_layout::SMALL_BYTES;
 use crate::worker::codec::Codec;
@@ -118,14 +118,9 @@ impl PieceLane {
     }
 
     /// Handles received plaintext. Returns whether the swarm thread must be woken.
-    fn read(
-        &mut self,
-        buffers: &PieceBuffers,
-        stats: &mut WorkerStats,
-        plaintext: Plaintext<'_>,
-    ) -> Result<bool, String> {
+    fn read(&mut self, stats: &mut WorkerStats, plaintext: Plaintext<'_>) -> Result<bool, String> {
         let mut is_urgent = false;
-        let data_bytes = self.reader.feed(plaintext, buffers, |event| {
+        let data_bytes = self.reader.feed(plaintext, |event| {
             // The other items are segments of the manifest, which hold no file content.
             if let PieceEvent::Item(item, block) = &event
                 && item.piece().is_some()
@@ -170,13 +165,13 @@ impl Lane {
                 let spill = &mut cx.scratch[..Opener::output_length(record.len())];
                 let plain =
                     pieces.reader.decrypt(spill, |out| keys.decryption.open(&mut cx.stats, record, out))?;
-                let read = pieces.read(&cx.node.piece_buffers, &mut cx.stats, plain);
+                let read = pieces.read(&mut cx.stats, plain);
                 is_urgent |= read.map_err(|error| protocol_error(cx, error))?;
             }
             keys.decryption.compact(&mut cx.proactor, self.inbound);
         } else {
             let plain = cx.proactor.bytes(Span { buffer: self.inbound, start: 0, length: count });
-            let read = pieces.read(&cx.node.piece_buffers, &mut cx.stats, Plaintext::Frames(plain));
+            let read = pieces.read(&mut cx.stats, Plaintext::Frames(plain));
             is_urgent = read.map_err(|error| protocol_error(cx, error))?;
         }
         // This is backpressure: a peer must not fill memory faster than the swarm thread reads.
@@ -205,6 +200,8 @@ impl Lane {
         let part = pieces.share.map_or(0, |share| share.part);
         pieces.writer.encode(data_bytes_max, |piece, block| {
             codec.compress_piece(cx, self.info.peer, part, piece, block);
+            let path = codec.policy().path(self.info.peer);
+            pieces.counters.is_fast.store(path.is_fast() || !path.delta_is_worthwhile(1), Relaxed);
         });
         let sealer = self.keys.as_mut().map(|keys| &mut keys.sealer);
         let mut batch = Batch::new(cx.proactor.bytes_mut(span), sealer);

@@ -4,10 +4,11 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::swarm::{Begin, DATA_BYTES_MAX, Frame, Item};
 use dwcp_pieces::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
+use dwcp_sys::payload_counters::COPIED;
 
 use super::writer::{DATA_HEADER_BYTES, DATA_TAG, data_header};
 use crate::connector::Direction;
-use crate::shared::{PieceBuffer, PieceBuffers, PieceEvent};
+use crate::shared::{PieceBuffer, PieceEvent};
 use crate::swarm::{FIELDS_BYTES_MAX, PREFIX_BYTES};
 
 pub(super) struct FrameReader {
@@ -89,11 +90,10 @@ impl FrameReader {
     pub(super) fn feed(
         &mut self,
         plaintext: Plaintext<'_>,
-        buffers: &PieceBuffers,
         mut emit: impl FnMut(PieceEvent),
     ) -> Result<usize, String> {
         match plaintext {
-            Plaintext::Frames(bytes) => self.parse(bytes, buffers, emit),
+            Plaintext::Frames(bytes) => self.parse(bytes, emit),
             Plaintext::Placed(length) => {
                 self.item.iter_mut().for_each(|incoming| incoming.received += length);
                 self.emit_complete_item(&mut emit);
@@ -102,12 +102,7 @@ impl FrameReader {
         }
     }
 
-    fn parse(
-        &mut self,
-        mut bytes: &[u8],
-        buffers: &PieceBuffers,
-        mut emit: impl FnMut(PieceEvent),
-    ) -> Result<usize, String> {
+    fn parse(&mut self, mut bytes: &[u8], mut emit: impl FnMut(PieceEvent)) -> Result<usize, String> {
         let mut data_bytes = 0;
         while !bytes.is_empty() {
             let wanted = if self.data_remaining > 0 { self.data_remaining } else { self.head_missing()? };
@@ -119,12 +114,16 @@ impl FrameReader {
                 if let Some(incoming) = &mut self.item {
                     incoming.range_mut(incoming.received, taken.len()).copy_from_slice(taken);
                     incoming.received += taken.len();
+                    // Neither a segment nor the start of a block's header is payload.
+                    if incoming.item.piece().is_some() && incoming.received > DATA_HEADER_BYTES {
+                        COPIED.add(taken.len());
+                    }
                 }
             } else {
                 self.head[self.head_bytes..][..taken.len()].copy_from_slice(taken);
                 self.head_bytes += taken.len();
                 if self.head_missing()? == 0 {
-                    self.finish_head(buffers, &mut emit)?;
+                    self.finish_head(&mut emit)?;
                 }
             }
             self.emit_complete_item(&mut emit);
@@ -134,7 +133,7 @@ impl FrameReader {
 
     fn emit_complete_item(&mut self, emit: &mut impl FnMut(PieceEvent)) {
         if let Some(mut done) = self.item.take_if(|incoming| incoming.received == incoming.length) {
-            done.bytes.truncate(done.length);
+            done.bytes.set_length(done.length);
             emit(PieceEvent::Item(done.item, done.bytes));
         }
     }
@@ -163,11 +162,7 @@ impl FrameReader {
         self.head[..self.head_bytes].get(PREFIX_BYTES).map(|&tag| tag == DATA_TAG)
     }
 
-    fn finish_head(
-        &mut self,
-        buffers: &PieceBuffers,
-        emit: &mut impl FnMut(PieceEvent),
-    ) -> Result<(), String> {
+    fn finish_head(&mut self, emit: &mut impl FnMut(PieceEvent)) -> Result<(), String> {
         if self.is_data() == Some(true) {
             return self.start_data(emit);
         }
@@ -179,7 +174,7 @@ impl FrameReader {
             Frame::Notice(notice) => Frame::Notice(notice),
             Frame::Probed(probed) => Frame::Probed(probed),
             Frame::Begin(begin) => {
-                self.start_item(begin, buffers)?;
+                self.start_item(begin)?;
                 Frame::Begin(begin)
             }
             Frame::Data(_) => unreachable!("the tag is not that of data"),
@@ -189,13 +184,13 @@ impl FrameReader {
     }
 
     /// A new item replaces an incomplete one, which the sender has aborted.
-    fn start_item(&mut self, begin: Begin, buffers: &PieceBuffers) -> Result<(), String> {
+    fn start_item(&mut self, begin: Begin) -> Result<(), String> {
         let length = begin.length as usize;
         let length_max = if begin.item.piece().is_some() { BLOCK_BYTES_MAX } else { SEGMENT_BYTES_MAX };
         if !self.takes_items || length > length_max {
             return Err(format!("the peer may not send an item of {length} bytes on this lane"));
         }
-        let bytes = buffers.take(length + CONTENT_TYPE_BYTES);
+        let bytes = PieceBuffer::with_capacity(length + CONTENT_TYPE_BYTES);
         self.item = Some(Incoming { item: begin.item, bytes, received: 0, length });
         Ok(())
     }
@@ -223,9 +218,7 @@ impl FrameReader {
 impl Incoming {
     /// Returns a range of the buffer. A reused buffer is usually long enough, and then needs no zeroing.
     fn range_mut(&mut self, start: usize, length: usize) -> &mut [u8] {
-        if self.bytes.len() < start + length {
-            self.bytes.resize(start + length, 0);
-        }
+        self.bytes.set_length(self.bytes.len().max(start + length));
         &mut self.bytes[start..start + length]
     }
 }
@@ -254,15 +247,13 @@ mod tests {
 
     #[test]
     fn items_and_frames_survive_any_split_and_an_abort() {
-        let buffers = PieceBuffers::default();
         let content = random_bytes(70_000, 1);
         let notice = Frame::Notice(Notice::Have { word: 3, bits: 5 });
         for (batch_bytes, step) in [(65_536, 65_536), (65_536, 1), (100, 7), (20_000, 16_391)] {
             let counters = Arc::new(PieceLaneCounters::default());
             let mut writer = FrameWriter::new(Arc::clone(&counters));
             let push = |writer: &mut FrameWriter, item| {
-                let mut bytes = buffers.take(content.len());
-                bytes.clone_from(&content);
+                let bytes = PieceBuffer::from(content.clone());
                 counters.unsent_items.fetch_add(1, Relaxed);
                 counters.unsent_bytes.fetch_add(bytes.len(), Relaxed);
                 writer.push_item(item, bytes);
@@ -273,8 +264,9 @@ mod tests {
             let mut stream = Vec::new();
             let mut out = vec![0; batch_bytes];
             for batch in 0.. {
-                writer
-                    .encode(batch_bytes, |piece, bytes| bytes.truncate(if piece == 3 { 10 } else { 70_000 }));
+                writer.encode(batch_bytes, |piece, bytes| {
+                    bytes.set_length(if piece == 3 { 10 } else { 70_000 })
+                });
                 let mut send = Batch::new(&mut out, None);
                 writer.write(&mut send, batch_bytes).unwrap();
                 let length = send.length();
@@ -300,7 +292,7 @@ mod tests {
             };
             let data_bytes: usize = stream
                 .chunks(step)
-                .map(|bytes| reader.feed(Plaintext::Frames(bytes), &buffers, &mut take).unwrap())
+                .map(|bytes| reader.feed(Plaintext::Frames(bytes), &mut take).unwrap())
                 .sum();
             let expected = [(Item::Segment(4), 70_000), (Item::Fresh(2), 70_000), (Item::Piece(3), 10)];
             assert!(
@@ -313,9 +305,8 @@ mod tests {
 
     /// Feeds records to a reader. Returns the items, and the amount of data that needed no copy.
     fn read_records<'a>(records: impl Iterator<Item = &'a [u8]>) -> Result<(Vec<Vec<u8>>, usize), String> {
-        let buffers = PieceBuffers::default();
         // The reader reuses this buffer, and must not deliver its old content.
-        buffers.take(60_000).resize(60_000, 0xee);
+        PieceBuffer::with_capacity(30_000).set_length(31_000);
         let mut reader = FrameReader::new(Direction::Dialled);
         let mut items = Vec::new();
         let mut placed_bytes = 0;
@@ -329,7 +320,7 @@ mod tests {
             if let Plaintext::Placed(length) = plaintext {
                 placed_bytes += length;
             }
-            reader.feed(plaintext, &buffers, |event| {
+            reader.feed(plaintext, |event| {
                 if let PieceEvent::Item(_, bytes) = event {
                     items.push(bytes.to_vec());
                 }
@@ -379,12 +370,7 @@ mod tests {
             (Direction::Accepted, begin(2)),
         ];
         for (direction, bytes) in cases {
-            assert!(
-                FrameReader::new(direction)
-                    .feed(Plaintext::Frames(&bytes), &PieceBuffers::default(), drop)
-                    .is_err(),
-                "{bytes:?}"
-            );
+            assert!(FrameReader::new(direction).feed(Plaintext::Frames(&bytes), drop).is_err(), "{bytes:?}");
         }
     }
 }

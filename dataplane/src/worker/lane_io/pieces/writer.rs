@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use dwcp_abi::wire::swarm::{Begin, DATA_BYTES_MAX, Frame, Item};
+use dwcp_sys::payload_counters::COPIED;
 
 use super::batch::Batch;
 use crate::shared::{PieceBuffer, PieceLaneCounters};
@@ -139,11 +140,16 @@ impl Outgoing {
             push_data(batch, &mut self.bytes[start..sent + length])?;
         } else {
             // The first bytes have no space for a header in front of them.
-            length = length.min(COPIED_BYTES_MAX).min(batch.capacity() - HEADERS_BYTES_MAX);
+            let copied_max =
+                if self.bytes.len() <= COPIED_BYTES_MAX { COPIED_BYTES_MAX } else { DATA_HEADER_BYTES };
+            length = length.min(copied_max).min(batch.capacity() - HEADERS_BYTES_MAX);
             let mut frames = [0; HEADERS_BYTES_MAX + COPIED_BYTES_MAX];
             let begin = Frame::Begin(Begin { item: self.item, length: self.bytes.len() as u32 });
             let start = if self.sent.is_none() { write_message(&mut frames, &begin) } else { 0 };
             let end = start + write_message(&mut frames[start..], &Frame::Data(&self.remaining()[..length]));
+            if self.bytes.len() <= COPIED_BYTES_MAX && self.item.piece().is_some() {
+                COPIED.add(length);
+            }
             batch.push(&frames[..end])?;
         }
         self.sent = Some(sent + length);
@@ -176,7 +182,7 @@ pub(super) const DATA_TAG: u8 = 6;
 pub(super) const DATA_HEADER_BYTES: usize = PREFIX_BYTES + 3;
 /// The start of an item and the header of its data.
 const HEADERS_BYTES_MAX: usize = PREFIX_BYTES + FIELDS_BYTES_MAX + DATA_HEADER_BYTES;
-/// The data in an item's first record. A small delta thus needs no second record.
+/// An item up to this size is copied into its first record, so that a small delta needs no second one.
 const COPIED_BYTES_MAX: usize = 1024;
 
 const _: () = assert!(PLAIN_MAX - DATA_HEADER_BYTES <= DATA_BYTES_MAX);

@@ -1,0 +1,95 @@
+//! Reads the pieces that are no longer in memory when they are requested. Nothing here is verified.
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use dwcp_fstree::{Content, FileStamp, TreeReader, without_caching};
+use nix::errno::Errno;
+
+use crate::error::Error;
+use crate::manifest::Extent;
+use crate::{content, lock};
+
+/// The large files that were read last. The lock is never held during I/O.
+#[derive(Default)]
+pub(super) struct OpenFiles(Mutex<VecDeque<OpenFile>>);
+
+struct OpenFile {
+    /// The index of its entry.
+    index: u64,
+    content: Arc<Content>,
+    opened_at: Instant,
+}
+
+impl OpenFiles {
+    /// Reads an extent, and returns whether its file still has the entry's size and mtime. If the file is gone or too
+    /// short, `out` stays incomplete and the piece will not match.
+    pub(super) fn read(
+        &self,
+        reader: &mut TreeReader,
+        extent: &Extent<'_>,
+        out: &mut [u8],
+    ) -> Result<bool, Error> {
+        self.try_read(reader, extent, out).or_else(|error| match error.raw_os_error().map(Errno::from_raw) {
+            Some(
+                Errno::ENOENT
+                | Errno::ENOTDIR
+                | Errno::ELOOP
+                | Errno::ENXIO
+                | Errno::EACCES
+                | Errno::EXDEV
+                | Errno::ESTALE,
+            ) => Ok(false),
+            // The piece may be readable later.
+            Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM) => Err(Error::Unavailable),
+            Some(_) | None => Err(Error::system(error, "read it", extent.entry.name)),
+        })
+    }
+
+    /// Removes the files that have been open for long enough. Dropping them can block.
+    pub(super) fn take_expired(&self, now: Instant) -> Vec<Arc<Content>> {
+        let mut files = lock(&self.0);
+        let expired = files.partition_point(|file| now >= file.opened_at + OPEN_FOR);
+        files.drain(..expired).map(|file| file.content).collect()
+    }
+
+    fn try_read(&self, reader: &mut TreeReader, extent: &Extent<'_>, out: &mut [u8]) -> io::Result<bool> {
+        let header = &extent.entry.header;
+        if header.size >= KEPT_BYTES_MIN {
+            let content = self.open(reader, extent)?;
+            return Ok(content.fill(&mut [(extent.offset, out)])?
+                && content::has_size_and_time(content.file(), header));
+        }
+        let file = File::from(reader.open(extent.entry.name, 0)?);
+        let range = extent.offset..extent.offset + out.len() as u64;
+        let is_complete = without_caching(&file, range, || content::fill(&file, out, extent.offset))?;
+        Ok(is_complete && content::has_size_and_time(&file, header))
+    }
+
+    fn open(&self, reader: &mut TreeReader, extent: &Extent<'_>) -> io::Result<Arc<Content>> {
+        if let Some(file) = lock(&self.0).iter().find(|file| file.index == extent.index) {
+            return Ok(Arc::clone(&file.content));
+        }
+        let file = Arc::new(reader.open(extent.entry.name, 0)?);
+        let stamp = FileStamp::of_file(&file)?;
+        let content = Arc::new(Content::new(file, stamp));
+        let mut files = lock(&self.0);
+        let oldest = if files.len() >= OPEN_MAX { files.pop_front() } else { None };
+        files.push_back(OpenFile {
+            index: extent.index,
+            content: Arc::clone(&content),
+            opened_at: Instant::now(),
+        });
+        drop(files);
+        drop(oldest);
+        Ok(content)
+    }
+}
+
+/// A smaller file has few pieces, and is never read with direct I/O.
+const KEPT_BYTES_MIN: u64 = 16 << 20;
+const OPEN_MAX: usize = 8;
+/// An open file keeps its space after it is deleted, and on SMB it cannot be replaced.
+const OPEN_FOR: Duration = Duration::from_secs(1);
