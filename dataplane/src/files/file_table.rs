@@ -46,7 +46,7 @@ impl FileTable {
     /// Adds a file that is read. This queries its file system, so a worker must not call it.
     pub fn insert_source(&self, file: Arc<OwnedFd>, digest_kind: DigestKind) -> FileId {
         let mut source = OpenFile::new(Arc::clone(&file), digest_kind, Zeros::Written, None);
-        source.reader = Some(BulkReader::new(DropBehind::new(file)));
+        source.reader = Some(Arc::new(BulkReader::new(DropBehind::new(file))));
         self.insert(Entry::new(Arc::new(source)))
     }
 

@@ -26,7 +26,7 @@ pub(crate) struct OpenFile {
     pub(crate) device: u64,
     pub(crate) digest_kind: DigestKind,
     /// Set for a source.
-    pub(crate) reader: Option<BulkReader>,
+    pub(crate) reader: Option<Arc<BulkReader>>,
     zeros: Zeros,
     partial: Option<Arc<Partial>>,
     writer: Option<BulkWriter>,

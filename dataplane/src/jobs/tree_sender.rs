@@ -321,12 +321,9 @@ impl Scan {
         )
     }
 
-    fn found(&mut self, Inspected { found, version, extents, source }: Inspected) -> FoundObject {
+    fn found(&mut self, Inspected { found, content, extents, source }: Inspected) -> FoundObject {
         let file = found.file;
-        self.sources.insert(
-            found.object,
-            SourceFile { file: Arc::clone(&file), version, pages: found.pages, baseline: None },
-        );
+        self.sources.insert(found.object, SourceFile { content, baseline: None });
         let may_share = self.policies.content.may_share_blocks;
         if let Some(sources) = self.node.config().local_sources().filter(|_| may_share) {
             sources.lend(found.object, &file);
@@ -414,7 +411,8 @@ impl Scan {
             return self.queued_requests.push_back((object, file, baseline));
         }
         let Some(source) = self.sources.get(&object) else { return self.prepared(object, None) };
-        let mut request = SignatureRequest::new(Arc::clone(&source.file), source.version.size(), baseline);
+        let mut request =
+            SignatureRequest::new(Arc::clone(source.content.file()), source.content.size(), baseline);
         self.reply(TreeReply::Unknown { job: self.job, object, seed: request.seed() });
         match request.read_ahead() {
             Ok(()) => drop(self.signature_requests.insert(object, (file, request))),
@@ -424,11 +422,12 @@ impl Scan {
     }
 
     fn prepared(&mut self, object: u64, found: Option<(FileId, PreparedBaseline)>) {
-        let worth = found
-            .zip(self.sources.get(&object))
-            .map_or(DeltaEstimate::Nothing, |((file, against), source)| {
-                self.use_baseline(file, &source.file, source.version.size(), against)
-            });
+        let worth = found.zip(self.sources.get(&object)).map_or(
+            DeltaEstimate::Nothing,
+            |((file, against), source)| {
+                self.use_baseline(file, source.content.file(), source.content.size(), against)
+            },
+        );
         if worth == DeltaEstimate::Nothing {
             self.note_unrelated(object);
         }
@@ -474,14 +473,14 @@ impl Scan {
         let Some(source) = self.sources.get(&object).filter(|_| is_content_id) else { return };
         let Some(peer) = self.node.identity(self.job.peer) else { return };
         let content = id_of_digest(digest);
-        let file = Arc::clone(&source.file);
+        let file = Arc::clone(source.content.file());
         let hold = self.node.holds.take(self.job);
         let receiver_had_version = source.baseline.is_some_and(|baseline| baseline != content);
         if is_path_fast && !receiver_had_version {
             // The receiver may have moved an earlier version away, which only the catalog of sent files shows.
-            self.node.sender_cache.keep_if_updated(peer, file, source.version.fingerprint, content, hold);
+            self.node.sender_cache.keep_if_updated(peer, file, source.content.stamp(), content, hold);
         } else {
-            self.node.sender_cache.keep(peer, file, source.version.fingerprint, content, hold);
+            self.node.sender_cache.keep(peer, file, source.content.stamp(), content, hold);
         }
     }
 

@@ -18,7 +18,8 @@ use crate::storage::extents::{holes, may_report_false_holes};
 pub struct Content {
     file: Arc<OwnedFd>,
     version: OpenedVersion,
-    reader: BulkReader,
+    pages: DropBehind<Arc<OwnedFd>>,
+    reader: Arc<BulkReader>,
 }
 
 impl Content {
@@ -26,7 +27,8 @@ impl Content {
     #[must_use]
     pub fn new(file: Arc<OwnedFd>, stamp: FileStamp) -> Self {
         let version = OpenedVersion::new(&file, stamp);
-        Self { reader: BulkReader::new(DropBehind::new(Arc::clone(&file))), version, file }
+        let pages = DropBehind::new(Arc::clone(&file));
+        Self { reader: Arc::new(BulkReader::new(pages.clone())), pages, version, file }
     }
 
     /// The size of the version that was opened.
@@ -47,10 +49,16 @@ impl Content {
         &self.file
     }
 
-    /// The reader, for a caller that submits its own reads or manages the page cache.
+    /// The reader, for a caller that submits its own reads.
     #[must_use]
-    pub const fn reader(&self) -> &BulkReader {
+    pub const fn reader(&self) -> &Arc<BulkReader> {
         &self.reader
+    }
+
+    /// The eviction of pages, which a read from the descriptor must prepare.
+    #[must_use]
+    pub const fn pages(&self) -> &DropBehind<Arc<OwnedFd>> {
+        &self.pages
     }
 
     /// The checks that the bytes read belong to the version that was opened.

@@ -14,7 +14,7 @@ use crate::shared::TreeReply;
 impl Scan {
     /// Handles an object whose baseline is not stored here. Returns false if it needs a signature instead.
     pub(super) fn try_comparison(&mut self, object: u64, file: FileId, baseline: BaselineRef) -> bool {
-        let size = self.sources.get(&object).map_or(0, |source| source.version.size());
+        let size = self.sources.get(&object).map_or(0, |source| source.content.size());
         // Matching a signature would read all holes of a sparse file.
         let is_sparse = self.sparse.contains(&object) && self.node.accepts_sparse_digests(self.job.peer);
         let is_large = is_sparse || size.min(baseline.length) >= COMPARED_BYTES_MIN;
@@ -43,13 +43,13 @@ impl Scan {
 
     pub(super) fn hash_segments(&self, range: SegmentRange) {
         let source = self.sources.get(&range.object);
-        let result = source.map_or(Err(ErrorCode::Io), |source| hash_segments(&source.file, range));
+        let result = source.map_or(Err(ErrorCode::Io), |source| hash_segments(source.content.file(), range));
         self.reply(TreeReply::SegmentsHashed { job: self.job, range, result });
     }
 
     /// Releases the unmatched ranges of a compared object, which have waited for these matches with its signature.
     pub(super) fn use_moved_ranges(&mut self, object: u64, moved: Option<CommonRanges>) {
-        let size = self.sources.get(&object).map_or(0, |source| source.version.size());
+        let size = self.sources.get(&object).map_or(0, |source| source.content.size());
         let whole = moved.as_ref().is_some_and(|moved| moved.bytes() >= size - size / 16);
         if let Some(against) = self.compared.get(&object)
             && let Some(ranges) = against.compared()

@@ -1,13 +1,10 @@
 //! The calls that a sending job makes before and after the workers read a large file. Each may wait for a server, so
 //! those of many files run concurrently.
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::{CHUNK_BYTES, ContentId};
 use dwcp_engine::{FinalCheck, Hash};
-use dwcp_fstree::{
-    BulkReader, DigestKind, DropBehind, FoundObject, OpenedVersion, Operation, Window, Zeros, holes,
-};
+use dwcp_fstree::{Content, DigestKind, FoundObject, Operation, Window, Zeros};
 
 use super::Scan;
 use crate::files::open_file::OpenFile;
@@ -15,9 +12,7 @@ use crate::shared::TreeReply;
 
 /// The file of an object that has not ended.
 pub(super) struct SourceFile {
-    pub(super) file: Arc<OwnedFd>,
-    pub(super) version: OpenedVersion,
-    pub(super) pages: DropBehind<Arc<OwnedFd>>,
+    pub(super) content: Content,
     /// The version that the receiver has reported, unless it is the expected one or has proved unrelated.
     pub(super) baseline: Option<ContentId>,
 }
@@ -25,7 +20,7 @@ pub(super) struct SourceFile {
 /// An object that is ready for the workers.
 pub(super) struct Inspected {
     pub(super) found: FoundObject,
-    pub(super) version: OpenedVersion,
+    pub(super) content: Content,
     /// The start and end of each range that is sent.
     pub(super) extents: Vec<(u64, u64)>,
     pub(super) source: OpenFile,
@@ -43,12 +38,12 @@ impl Scan {
         let Self { job, policies, digest_kind, .. } = *self;
         let holds = &self.node.holds;
         let inspect = |found: FoundObject| {
+            let content = Content::new(Arc::clone(&found.file), found.fingerprint);
             let extents = if policies.content.sends_holes_as_data && found.size > 0 {
                 // The receiver's old content may have data at the offsets of the source's holes.
                 vec![(0, found.size)]
             } else {
-                let parts = holes(&found.file, found.size, u64::from(CHUNK_BYTES));
-                parts.map(|part| (part.offset, part.offset + part.length)).collect()
+                content.data_ranges(CHUNK_BYTES.into()).map(|data| (data.start, data.end)).collect()
             };
             // The file is certain to be read, and its first chunk then needs no I/O thread.
             if policies.content.is_speculative {
@@ -56,8 +51,8 @@ impl Scan {
             }
             let mut source = OpenFile::new(Arc::clone(&found.file), digest_kind, Zeros::Written, None)
                 .held_by(holds.take(job));
-            source.reader = Some(BulkReader::new(found.pages.clone()));
-            Inspected { version: OpenedVersion::new(&found.file, found.fingerprint), found, extents, source }
+            source.reader = Some(Arc::clone(content.reader()));
+            Inspected { found, content, extents, source }
         };
         concurrently(Operation::Examine, objects, |found| found.fingerprint.device, inspect)
     }
@@ -66,8 +61,8 @@ impl Scan {
         let started = self.prefetcher.poll().into_iter();
         let sources =
             started.filter_map(|(object, length)| Some((self.sources.get(&object)?, length))).collect();
-        let start = |(source, length): (&SourceFile, u64)| source.pages.prefetch(length);
-        concurrently(Operation::Examine, sources, |(source, _)| source.version.fingerprint.device, start);
+        let start = |(source, length): (&SourceFile, u64)| source.content.pages().prefetch(length);
+        concurrently(Operation::Examine, sources, |(source, _)| source.content.stamp().device, start);
     }
 
     pub(super) fn run_checks(&mut self) {
@@ -84,22 +79,22 @@ impl Scan {
         let allows_change = self.policies.content.allows_change;
         let run = |(source, Check { object, kind, digest }): (&SourceFile, Check)| {
             let check = if allows_change {
-                source.version.check_allowing_change(&source.file, kind, digest)
+                source.content.version().check_allowing_change(source.content.file(), kind, digest)
             } else {
-                source.version.check(&source.file, kind, digest)
+                source.content.version().check(source.content.file(), kind, digest)
             };
             // A temporary node may exit before its workers have released the file.
             if self.node.config().temporary.is_some() {
-                source.pages.evict_all();
+                source.content.pages().evict_all();
             }
             self.reply(TreeReply::Checked { job, object, check });
         };
-        concurrently(Operation::Read, known, |(source, _)| source.version.fingerprint.device, run);
+        concurrently(Operation::Read, known, |(source, _)| source.content.stamp().device, run);
     }
 
     pub(super) fn close_ended(&mut self) {
         let ended = std::mem::take(&mut self.ended);
-        concurrently(Operation::Examine, ended, |source| source.version.fingerprint.device, drop);
+        concurrently(Operation::Examine, ended, |source| source.content.stamp().device, drop);
     }
 }
 
