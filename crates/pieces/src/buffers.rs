@@ -99,6 +99,12 @@ impl DerefMut for PieceBuffer {
     }
 }
 
+impl dwcp_fstree::SharedPack for PieceBuffer {
+    fn bytes(&self) -> &[u8] {
+        self
+    }
+}
+
 impl std::fmt::Debug for PieceBuffer {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "PieceBuffer({} bytes)", self.length)

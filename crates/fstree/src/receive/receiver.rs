@@ -12,7 +12,8 @@ mod publishing;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use dwcp_abi::wire::{EntryKind, ErrorCode, open_pack};
+use dwcp_abi::codec::CodecError;
+use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, Pack, open_pack};
 use dwcp_engine::Files;
 
 use super::admission::Admission;
@@ -139,6 +140,22 @@ impl Receiver {
         staged
     }
 
+    /// As [`Receiver::stage`], for entries that the caller has verified, and that would be valid in a pack. Content that
+    /// lies in `buffer` is written from there.
+    ///
+    /// # Errors
+    /// As for [`Receiver::stage`].
+    pub fn stage_decoded(
+        &mut self,
+        entries: &[Entry<'_>],
+        buffer: Option<Arc<dyn SharedPack>>,
+    ) -> Result<Unpacked, TreeError> {
+        self.writer.staged.pack = buffer;
+        let staged = self.stage_as_pack(self.cx.packs.first_missing(), entries.iter().copied().map(Ok));
+        self.writer.staged.pack = None;
+        staged
+    }
+
     fn stage_verified(
         &mut self,
         number: u64,
@@ -149,6 +166,14 @@ impl Receiver {
         if digest.is_some() && verified != Some(self.cx.plan.digest_kind) {
             return Err(TreeError::Damaged);
         }
+        self.stage_as_pack(number, Pack::new(entries))
+    }
+
+    fn stage_as_pack<'a>(
+        &mut self,
+        number: u64,
+        entries: impl Iterator<Item = Result<Entry<'a>, CodecError>> + Clone,
+    ) -> Result<Unpacked, TreeError> {
         let mut unpacked = Unpacked::default();
         let is_gone = self.cx.tree.destination.reset_if_removed(&mut self.cx.tree.directories);
         let totals = &self.cx.ledger.totals;
@@ -263,7 +288,7 @@ mod tests {
         let mut receiver = Receiver::at(space.path(), TreeOptions::CHECKSUM);
         receiver.cx.tree.directories.volumes.keep_all();
         let mut unpacked = Unpacked::default();
-        receiver.stage_entries(&file(b"there"), &mut unpacked).unwrap();
+        receiver.stage_entries(Pack::new(&file(b"there")), &mut unpacked).unwrap();
         assert_eq!((unpacked.entries, unpacked.skipped), (0, 1));
         assert!(!receiver.cx.tree.directories.volumes.is_flushed());
         receiver.finish().unwrap();

@@ -82,6 +82,8 @@ impl<'a> Placement<'a> {
 pub(super) struct WholeFile<'a> {
     pub(super) entry: Entry<'a>,
     pub(super) content: Cow<'a, [u8]>,
+    /// The buffer in which the content lies, if the writes may keep it.
+    pub(super) block: Option<&'a Arc<PieceBuffer>>,
     /// Whether its final name already has this content. `None` if that has not been checked.
     pub(super) is_there: Option<bool>,
 }
@@ -127,7 +129,12 @@ impl Assembler {
                 {
                     let parts: Vec<&[u8]> = group.iter().map(|placement| placement.plain).collect();
                     COPIED.add(entry.header.size as usize);
-                    files.push(WholeFile { entry, content: parts.concat().into(), is_there: Some(false) });
+                    files.push(WholeFile {
+                        entry,
+                        content: parts.concat().into(),
+                        block: None,
+                        is_there: Some(false),
+                    });
                 }
                 Some(_) => {
                     ranges.push(group);
@@ -275,7 +282,16 @@ impl Assembler {
             files.iter().filter(|file| file.is_there == Some(true)).map(|file| file.entry).collect();
         let mut kept = self.tree.keep_files(&present)?.into_iter();
         files.retain(|file| file.is_there != Some(true) || kept.next() != Some(true));
-        self.tree.add_files(&files.iter().map(|file| (file.entry, &*file.content)).collect::<Vec<_>>())?;
+        // On slow storage, examining the files of all pieces concurrently matters more than avoiding a copy.
+        let is_slow = shared.window.is_slow();
+        for run in
+            files.chunk_by(|one, next| is_slow || one.block.map(Arc::as_ptr) == next.block.map(Arc::as_ptr))
+        {
+            self.tree.add_files(
+                &run.iter().map(|file| (file.entry, &*file.content)).collect::<Vec<_>>(),
+                run[0].block,
+            )?;
+        }
         for placement @ &Placement { piece, plain, via, .. } in pieces {
             // If all files were kept, partners can be served from their final names.
             if !files.is_empty() {
@@ -353,11 +369,12 @@ impl Assembler {
 
 /// The files of a piece that is not a range of a large file.
 fn whole_files(placement: Placement<'_>) -> impl Iterator<Item = WholeFile<'_>> {
-    let Placement { piece, plain, via, .. } = placement;
+    let Placement { piece, plain, via, block, .. } = placement;
     let is_there = (via == Via::FinalFiles).then_some(true);
     piece.extents.iter().map(move |extent| WholeFile {
         entry: extent.entry,
         content: plain[extent.range.clone()].into(),
+        block,
         is_there,
     })
 }

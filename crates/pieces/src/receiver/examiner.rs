@@ -109,6 +109,7 @@ impl Examiner {
         let files = empty_files.into_iter().map(|entry| WholeFile {
             entry,
             content: Cow::Borrowed(&[]),
+            block: None,
             is_there: None,
         });
         assembler.place_files(shared, files.collect(), &[])

@@ -14,6 +14,7 @@ use nix::unistd::fdatasync;
 use super::opening::DIGEST;
 use super::state::Summary;
 use super::targets::{Target, Targets};
+use crate::buffers::PieceBuffer;
 use crate::error::Error;
 
 /// The tree that is being built.
@@ -58,29 +59,38 @@ impl TreeWriter {
 
     /// Stages entries that need no later content.
     pub(super) fn add(&mut self, entries: &[Entry<'_>]) -> Result<(), Error> {
-        let mut rest = entries;
-        while !rest.is_empty() {
-            let mut bytes = 0;
-            let has_room = |entry: &&Entry<'_>| {
-                let before = bytes;
-                bytes += entry.content.len();
-                before < PACK_BYTES
-            };
-            let (pack, later) =
-                rest.split_at(rest.iter().take(PACK_ENTRIES_MAX).take_while(has_room).count());
-            self.stage(pack)?;
-            rest = later;
-        }
-        Ok(())
+        entries.chunks(PACK_ENTRIES_MAX).try_for_each(|pack| self.stage(pack).map(drop))
     }
 
-    /// Stages small files, each with its content. They get their names in [`TreeWriter::publish`].
-    pub(super) fn add_files(&mut self, files: &[(Entry<'_>, &[u8])]) -> Result<(), Error> {
-        let inline = files.iter().map(|&(entry, content)| {
-            let header = EntryHeader { kind: EntryKind::InlineFile, object: 0, ..entry.header };
-            Entry { header, content, ..entry }
-        });
-        self.add(&inline.collect::<Vec<_>>())
+    /// Stages small files, each with its content. Content that lies in `block` is not copied. The files get their names in
+    /// [`TreeWriter::publish`].
+    pub(super) fn add_files(
+        &mut self,
+        files: &[(Entry<'_>, &[u8])],
+        block: Option<&Arc<PieceBuffer>>,
+    ) -> Result<(), Error> {
+        for files in files.chunks(PACK_ENTRIES_MAX) {
+            let mut entries = Vec::with_capacity(files.len());
+            for &(entry, content) in files {
+                let header = EntryHeader {
+                    kind: EntryKind::InlineFile,
+                    object: 0,
+                    size: content.len() as u64,
+                    ..entry.header
+                };
+                // The manifest has validated the entry as an object. Encoding its header validates it as an inline file.
+                let length = PackWriter::content_offset(entry.name, entry.extra) + content.len();
+                self.pack.resize(self.pack.len().max(length), 0);
+                PackWriter::encode_in_place(header, entry.name, entry.extra, &mut self.pack[..length])
+                    .map_err(TreeError::Malformed)?;
+                entries.push(Entry { header, content, ..entry });
+            }
+            let unpacked =
+                self.receiver.stage_decoded(&entries, block.map(|block| Arc::clone(block) as _))?;
+            self.omitted += unpacked.omitted;
+            self.report(&unpacked.failures)?;
+        }
+        Ok(())
     }
 
     /// Keeps existing files whose content the caller has verified, and updates their metadata. Returns false for each file
@@ -312,8 +322,6 @@ fn without_advice(omission: Cause) -> Cause {
 const OPEN_MAX: usize = 64;
 pub(super) const OPENED_TOGETHER_MAX: usize = OPEN_MAX / 2;
 const PACK_ENTRIES_MAX: usize = 2048;
-/// A pack ends after this much content.
-const PACK_BYTES: usize = 2 << 20;
 const FAILURES_MAX: usize = 100;
 const OMISSIONS_MAX: usize = 10;
 

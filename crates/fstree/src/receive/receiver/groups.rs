@@ -8,7 +8,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use dwcp_abi::wire::{Entry, EntryKind, FLAG_ONLY_ENTRY, Pack};
+use dwcp_abi::codec::CodecError;
+use dwcp_abi::wire::{Entry, EntryKind, FLAG_ONLY_ENTRY};
 use dwcp_sys::limits;
 
 use super::{Receiver, Unpacked};
@@ -66,10 +67,14 @@ impl<'a> Group<'a> {
 }
 
 impl Receiver {
-    pub(super) fn stage_entries(&mut self, entries: &[u8], unpacked: &mut Unpacked) -> Result<(), TreeError> {
-        let mapped = self.decider.map_acls(&mut self.cx, entries);
+    pub(super) fn stage_entries<'a>(
+        &mut self,
+        entries: impl Iterator<Item = Result<Entry<'a>, CodecError>> + Clone,
+        unpacked: &mut Unpacked,
+    ) -> Result<(), TreeError> {
+        let mapped = self.decider.map_acls(&mut self.cx, entries.clone().map_while(Result::ok));
         let mut group = Group::default();
-        for (index, entry) in Pack::new(entries).enumerate() {
+        for (index, entry) in entries.enumerate() {
             let mut entry = entry?;
             if let Some(Some(records)) = mapped.get(index) {
                 entry.extra = records.as_bytes();

@@ -15,7 +15,7 @@ pub(super) mod volumes;
 use std::fmt::Debug;
 
 use dwcp_abi::wire::{
-    Change, Entry, EntryKind, ErrorCode, ItemAction, ItemKind, ModeChange, Pack, ReportRecord, SkipReason,
+    Change, Entry, EntryKind, ErrorCode, ItemAction, ItemKind, ModeChange, ReportRecord, SkipReason,
 };
 use nix::dir::Type;
 
@@ -111,11 +111,14 @@ impl Decider {
 
     /// The records of a pack's entries with local IDs in their ACLs, by index. Every comparison must use these. As in
     /// rsync, `--numeric-ids` also exempts ACLs from `--usermap` and `--chown`.
-    pub(crate) fn map_acls(&mut self, cx: &mut Context, entries: &[u8]) -> Vec<Option<ExtraList>> {
+    pub(crate) fn map_acls<'a>(
+        &mut self,
+        cx: &mut Context,
+        entries: impl Iterator<Item = Entry<'a>>,
+    ) -> Vec<Option<ExtraList>> {
         if !cx.plan.metadata.acls || cx.plan.metadata.numeric_ids {
             return Vec::new();
         }
-        let entries = Pack::new(entries).map_while(Result::ok);
         entries
             .map(|entry| self.owner_ids.records(entry.extra, &mut cx.ledger.totals.changes.notes))
             .collect()
