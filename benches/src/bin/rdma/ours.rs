@@ -33,21 +33,22 @@ pub(super) fn megabytes_per_s(bytes: u64) -> Result<f64> {
         move_all(far_line, far_pair, count, Proactor::recv_all_discarding, || Ok(signal_ready.send(())?))
             .map(drop)
     });
-    let started = move_all(line, pair, count, Proactor::send_discarding, || Ok(is_ready.recv()?))?;
+    // The last sends complete before they have arrived, so their queue pair must outlive the receiver.
+    let (started, _sender) = move_all(line, pair, count, Proactor::send_discarding, || Ok(is_ready.recv()?))?;
     receiver.join().map_err(|_| anyhow!("the receiver panicked"))??;
     Ok(count as f64 * f64::from(SEND_BYTES) / 1e6 / started.elapsed().as_secs_f64())
 }
 
 type Operation = fn(&mut Proactor, dwcp_sys::proactor::Handle, Span, u64);
 
-/// Keeps all buffers busy until `count` operations are done. Returns the start time.
+/// Keeps all buffers busy until `count` operations are done. Returns the start time and the proactor.
 fn move_all(
     line: TcpStream,
     pair: QueuePair,
     count: u64,
     operation: Operation,
     ready: impl FnOnce() -> Result<()>,
-) -> Result<Instant> {
+) -> Result<(Instant, Proactor)> {
     let options = Options {
         large_count: 2 * BUFFERS,
         large_bytes: BULK_BYTES_MAX,
@@ -83,7 +84,7 @@ fn move_all(
             }
         }
     }
-    Ok(started)
+    Ok((started, proactor))
 }
 
 fn wait(proactor: &mut Proactor, completions: &mut Vec<Completion>) -> Result<()> {
