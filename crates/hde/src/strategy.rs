@@ -47,14 +47,6 @@ impl PathEstimate {
         self.bytes_per_s.map_or(self.is_presumed_slow(), |rate| rate < encoding_rate)
     }
 
-    /// Whether the path is known to carry at least [`FAST_PATH_BYTES_PER_S`]. The recent rate overshoots during the
-    /// start-up of rate control, so a known limit takes precedence.
-    #[must_use]
-    pub fn is_fast(self) -> bool {
-        let is_fast = |rate| rate >= FAST_PATH_BYTES_PER_S;
-        self.bytes_per_s.is_some_and(is_fast) && self.limit_bytes_per_s.is_none_or(is_fast)
-    }
-
     /// Whether unpacking archives for deltas is worthwhile. Only a known limit is reliable, because unpacking makes the
     /// path app-limited, so that it looks slow. Until a limit is known, a small number of bytes may be unpacked on a
     /// path that has not proved fast. `unpacked_bytes` is the number unpacked so far.
@@ -123,15 +115,6 @@ mod tests {
 
     fn measured(bytes_per_s: u64) -> PathEstimate {
         PathEstimate { is_long: true, bytes_per_s: Some(bytes_per_s), ..PathEstimate::default() }
-    }
-
-    #[test]
-    fn a_path_is_fast_only_if_its_rate_and_its_limit_are() {
-        let gigabit = measured(100_000_000);
-        assert!(gigabit.is_fast());
-        assert!(!PathEstimate { limit_bytes_per_s: Some(25_000_000), ..gigabit }.is_fast());
-        assert!(!measured(25_000_000).is_fast());
-        assert!(!PathEstimate::default().is_fast());
     }
 
     #[test]

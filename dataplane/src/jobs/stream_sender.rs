@@ -222,7 +222,7 @@ impl StreamSender {
                     self.prepare(part, baseline);
                 }
             }
-            ScanCommand::Forget { object, keep, .. } => {
+            ScanCommand::Forget { object, keep } => {
                 if let Some(part) = StreamPart::new(object) {
                     self.forget(part, keep);
                 }

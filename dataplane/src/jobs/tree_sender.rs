@@ -236,9 +236,9 @@ impl Scan {
             ScanCommand::HashSegments(range) => self.hash_segments(range),
             ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
             ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
-            ScanCommand::Forget { object, keep, is_path_fast } => {
+            ScanCommand::Forget { object, keep } => {
                 if let Some(digest) = keep {
-                    self.store_baseline(object, &digest, is_path_fast);
+                    self.store_baseline(object, &digest);
                 }
                 self.forget(object);
             }
@@ -468,7 +468,7 @@ impl Scan {
     }
 
     /// Offers a delivered file to the baseline store.
-    fn store_baseline(&self, object: u64, digest: &Hash, is_path_fast: bool) {
+    fn store_baseline(&self, object: u64, digest: &Hash) {
         let is_content_id = *digest != ObjectEnd::CHANGED && self.digest_kind == DigestKind::Blake3;
         let Some(source) = self.sources.get(&object).filter(|_| is_content_id) else { return };
         let Some(peer) = self.node.identity(self.job.peer) else { return };
@@ -476,6 +476,7 @@ impl Scan {
         let file = Arc::clone(source.content.file());
         let hold = self.node.holds.take(self.job);
         let receiver_had_version = source.baseline.is_some_and(|baseline| baseline != content);
+        let is_path_fast = self.node.pacing().is_fast(self.job.peer);
         if is_path_fast && !receiver_had_version {
             // The receiver may have moved an earlier version away, which only the catalog of sent files shows.
             self.node.sender_cache.keep_if_updated(peer, file, source.content.stamp(), content, hold);

@@ -2,7 +2,8 @@
 use std::time::Instant;
 
 use dwcp_abi::ipc::PathLimit;
-use dwcp_engine::{PathId, PathMode, PathRole};
+use dwcp_engine::{PathId, PathMode, PathRole, PeerId};
+use dwcp_hde::FAST_PATH_BYTES_PER_S;
 
 use super::{FlowId, Path, PathStatus, Paths, STALE};
 
@@ -63,6 +64,21 @@ impl Paths {
             capacity_bytes_per_s,
             others_bytes_per_s: others.map(|(rate, _)| rate).sum(),
         }
+    }
+
+    /// Whether the paths to a peer together reach [`FAST_PATH_BYTES_PER_S`].
+    #[must_use]
+    pub fn is_fast(&self, peer: PeerId) -> bool {
+        let paths = self.paths.range(PathId { peer, number: 0 }..=PathId { peer, number: u32::MAX });
+        let paths = paths.map(|(_, path)| path).filter(|path| !path.is_held);
+        let limit = paths.clone().flat_map(|path| [path.limits.total, path.limits.peer]).flatten().min();
+        let rate_of = |path: &Path| match path.decision().peak_bytes_per_s {
+            // As for the choice of a codec, a path that has never been full is assumed to reach a configured limit.
+            None => limit.unwrap_or_else(|| path.speed()),
+            Some(_) => path.speed(),
+        };
+        paths.map(rate_of).fold(0, u64::saturating_add).min(limit.unwrap_or(u64::MAX))
+            >= FAST_PATH_BYTES_PER_S
     }
 
     /// Describes a path for operators.

@@ -33,7 +33,7 @@ pub enum ScanCommand {
     OnOfferReply { offer_id: u64, missing: Vec<u8> },
     /// The object has ended. `keep` is the digest of the delivered content, which is stored as a baseline unless it
     /// belongs to a stream, or is a file's first version on a fast path.
-    Forget { object: u64, keep: Option<Hash>, is_path_fast: bool },
+    Forget { object: u64, keep: Option<Hash> },
 }
 
 /// A command to the thread of a receiving job.

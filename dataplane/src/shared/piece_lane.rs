@@ -105,8 +105,6 @@ pub struct PieceLaneCounters {
     pub useful_lanes: AtomicU16,
     /// Another path to the peer is much faster than the lane's.
     pub is_minor: AtomicBool,
-    /// The path was fast at the latest piece, so that a baseline would save little time.
-    pub is_fast: AtomicBool,
     wait: AtomicU8,
 }
 

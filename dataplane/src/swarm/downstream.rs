@@ -123,10 +123,6 @@ impl Downstream {
             && 2 * busy.count() <= self.link.useful_lanes()
     }
 
-    pub(super) fn is_path_fast(&self) -> bool {
-        self.link.lanes.iter().any(|lane| lane.counters().is_fast.load(Relaxed))
-    }
-
     /// Whether the network holds the link's data up.
     pub(super) fn is_blocked(&self) -> bool {
         self.link.lanes.iter().any(|lane| lane.counters().is_blocked.load(Relaxed))

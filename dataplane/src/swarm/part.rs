@@ -255,8 +255,8 @@ impl RunningPart {
             self.storage.keep_baselines();
         }
         let demand = self.demand();
-        if demand != Demand::Absent {
-            self.storage.set_path_fast(self.serving.are_paths_fast());
+        if self.spec.role == Role::Source && demand != Demand::Absent {
+            self.storage.set_path_fast(self.serving.are_paths_fast(cx));
         }
         self.storage.handle_tick(cx.now, demand);
         self.serving.handle_tick();

@@ -92,8 +92,7 @@ impl Parts {
             Output::CloseFile { job, object, file, keep } => {
                 files.close(cx, file);
                 cx.stats.add(Counter::ObjectsSent, 1);
-                let is_path_fast = codec.policy().path(job.peer).is_fast();
-                jobs.command_scanner(job, ScanCommand::Forget { object, keep, is_path_fast });
+                jobs.command_scanner(job, ScanCommand::Forget { object, keep });
             }
             Output::CloseScanner { job } => jobs.close_scanner(cx, job),
 

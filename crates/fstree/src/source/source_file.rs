@@ -134,7 +134,7 @@ pub(crate) trait ReadTarget {
 
 impl ReadTarget for Vec<u8> {
     fn buffer(&mut self, _: &FileStat, length: usize) -> &mut [u8] {
-        self.resize(length, 0);
+        *self = vec![0; length];
         self
     }
 }

@@ -40,8 +40,9 @@ impl Serving {
         self.links.iter().all(Downstream::is_drained)
     }
 
-    pub(super) fn are_paths_fast(&self) -> bool {
-        self.links.iter().all(Downstream::is_path_fast)
+    pub(super) fn are_paths_fast(&self, cx: &Context) -> bool {
+        let mut peers = self.links.iter().map(|downstream| cx.node.peer_id(&downstream.link.peer));
+        peers.all(|peer| cx.node.pacing().is_fast(peer))
     }
 
     pub(super) fn is_connected(&self, member: Member) -> bool {

@@ -81,7 +81,7 @@ impl CodecPolicy {
         self.paths.insert(peer, estimate);
     }
 
-    pub(in crate::worker) fn path(&self, peer: PeerId) -> PathEstimate {
+    pub(super) fn path(&self, peer: PeerId) -> PathEstimate {
         self.paths.get(&peer).copied().unwrap_or_default()
     }
 

@@ -200,8 +200,6 @@ impl Lane {
         let part = pieces.share.map_or(0, |share| share.part);
         pieces.writer.encode(data_bytes_max, |piece, block| {
             codec.compress_piece(cx, self.info.peer, part, piece, block);
-            let path = codec.policy().path(self.info.peer);
-            pieces.counters.is_fast.store(path.is_fast() || !path.delta_is_worthwhile(1), Relaxed);
         });
         let sealer = self.keys.as_mut().map(|keys| &mut keys.sealer);
         let mut batch = Batch::new(cx.proactor.bytes_mut(span), sealer);
