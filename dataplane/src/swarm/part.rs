@@ -257,6 +257,9 @@ impl RunningPart {
         let demand = self.demand();
         if self.spec.role == Role::Source && demand != Demand::Absent {
             self.storage.set_path_fast(self.serving.are_paths_fast(cx));
+            if self.serving.are_paths_long() {
+                self.storage.end_pacing();
+            }
         }
         self.storage.handle_tick(cx.now, demand);
         self.serving.handle_tick();

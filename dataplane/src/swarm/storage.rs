@@ -387,6 +387,11 @@ impl Storage {
         self.submit(&self.manifest, |shared| Completion::Finished(shared.sink().and_then(Sink::finish)));
     }
 
+    /// Lets a source hash ahead of its requests. Does not block.
+    pub(super) fn end_pacing(&self) {
+        self.shared.origin().into_iter().for_each(Origin::end_pacing);
+    }
+
     /// Reports whether the paths to all downstream members are fast. Does not block.
     pub(super) fn set_path_fast(&self, is_fast: bool) {
         self.shared.origin().into_iter().for_each(|origin| origin.set_path_fast(is_fast));

@@ -184,6 +184,11 @@ impl Origin {
         self.open_files.take_expired(now)
     }
 
+    /// Lets the hasher run ahead of the requests for the rest of the order. This call performs no I/O.
+    pub fn end_pacing(&self) {
+        self.cache.iter().for_each(PieceCache::end_pacing);
+    }
+
     /// Reports whether the paths to all receivers are so fast that the first version of a file is not stored.
     pub fn set_path_fast(&self, is_fast: bool) {
         self.pending_baselines.set_path_fast(is_fast);
@@ -312,7 +317,7 @@ impl Origin {
         let mut builder = Builder::new(self.manifest.head()?, &self.spool, &self.window, tail);
         builder.cache = self.cache.as_ref();
         if tail.segments >= PACED_SEGMENTS_MAX || builder.head.files > PACED_FILES_MAX {
-            self.cache.iter().for_each(PieceCache::end_pacing);
+            self.end_pacing();
         }
         let end = hasher.fill(&mut builder)?;
         let at = tail.position.entries * CONTENT_ID_BYTES;

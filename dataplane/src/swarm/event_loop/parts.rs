@@ -73,6 +73,10 @@ impl Parts {
         let spare = |used: usize| (BUDGET_BYTES + RESERVE_BYTES).saturating_sub(used);
         let receive_spare = spare(parts().map(RunningPart::in_flight_bytes).sum());
         let send_spare = spare(parts().map(buffered).sum());
+        if parts().any(|part| part.in_flight_bytes() > RESERVE_BYTES) {
+            // The node has no memory for the hashed pieces of sources beside the budgets of both directions.
+            parts().for_each(|part| part.storage.end_pacing());
+        }
         for part in self.by_order.values_mut() {
             part.set_window(receive_share.min(part.in_flight_bytes() + receive_spare), cx);
             part.serve(send_share.min(buffered(part) + send_spare), cx);

@@ -40,6 +40,11 @@ impl Serving {
         self.links.iter().all(Downstream::is_drained)
     }
 
+    /// Whether the hashed pieces that fit into memory cannot cover the round trips of a segment on any link.
+    pub(super) fn are_paths_long(&self) -> bool {
+        self.links.iter().all(|downstream| downstream.link.rtt_us() >= LONG_RTT_US)
+    }
+
     pub(super) fn are_paths_fast(&self, cx: &Context) -> bool {
         let mut peers = self.links.iter().map(|downstream| cx.node.peer_id(&downstream.link.peer));
         peers.all(|peer| cx.node.pacing().is_fast(peer))
@@ -198,5 +203,7 @@ fn encoding(accepts_delta: bool) -> Encoding {
     if accepts_delta { Encoding::Delta } else { Encoding::Plain }
 }
 
+/// A segment's first piece leaves two RTTs after it is signed. At 1 Gbit/s, half of the cache then lasts for this RTT.
+const LONG_RTT_US: u32 = 80_000;
 /// Every part may buffer this many items, even if stalled parts hold the node's budget.
 const SLOTS_MIN: usize = 2;
