@@ -2,7 +2,9 @@
 use dwcp_abi::wire::{Ack, FrameKind, JobAccept, TreeOptions};
 use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, PathId, WorkerMessage};
 
-use crate::driver::{JOB, PEER, SECOND, engine_of, fill_pack, inject, outputs, sent_kinds, task_header, up};
+use crate::driver::{
+    CHUNK, JOB, PEER, SECOND, engine_of, fill_pack, inject, outputs, sent_kinds, task_header, up,
+};
 
 #[test]
 fn a_home_without_lanes_hands_its_packs_to_workers_that_have_some() {
@@ -33,6 +35,37 @@ fn a_home_without_lanes_hands_its_packs_to_workers_that_have_some() {
     done.extend(exchange(&mut home, &mut carrier));
     assert!(done.contains(&Output::DropPack { pack: PackId(1) }), "{done:?}");
     assert!(sent.contains(&Output::FillDirMetadata { job: JOB }), "all is scanned: {sent:?}");
+}
+
+#[test]
+fn a_home_with_lanes_shares_large_packs_with_idle_workers() {
+    for (bytes, is_shared) in [(CHUNK, true), (1000, false)] {
+        let mut home = engine_of(1, 3);
+        up(&mut home, 0, 7);
+        let options = TreeOptions::NONE;
+        home.handle(
+            1,
+            Input::Send { job: JOB, attempt: 1, destination: b"there", filters: b"", streams: 0, options },
+        );
+        home.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
+        inject(&mut home, 0, FrameKind::JobAccept, JOB, 1, &JobAccept { is_query: false });
+        for worker in [0, 2] {
+            home.handle(
+                1,
+                Input::FromWorker { worker, message: WorkerMessage::RequestWork { job: JOB, attempt: 1 } },
+            );
+        }
+        for pack in (1..=3).map(PackId) {
+            let objects = Vec::new();
+            home.handle(
+                1,
+                Input::Filled { job: JOB, pack, entries: 1, bytes, objects, failures: 0, end: false },
+            );
+        }
+        let is_pack =
+            |output: &Output| matches!(output, Output::ToWorker { message: WorkerMessage::Pack { .. }, .. });
+        assert_eq!(outputs(&mut home).into_iter().filter(is_pack).count(), if is_shared { 2 } else { 0 });
+    }
 }
 
 /// This holds however many lanes are already up when this worker learns of them.

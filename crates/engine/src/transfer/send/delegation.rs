@@ -39,6 +39,20 @@ impl SendSide {
         cx.outputs.broadcast(&WorkerMessage::Work { job, attempt, streams });
     }
 
+    /// Offers a new pack to the carrier that has waited longest. Packs are filled one at a time, and the home worker's
+    /// lanes would take each one before a request could find it.
+    pub(super) fn share_packs(&mut self, cx: &mut Context, job: JobKey) {
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
+        send.large_packs += 1;
+        let attempt = send.attempt;
+        if let Some(worker) = send.idle_carriers.pop_front() {
+            self.delegate(cx, worker, job, attempt);
+        } else if send.large_packs % PACKS_PER_ANNOUNCEMENT == FIRST_ANNOUNCED_PACK {
+            // The announcement is repeated, because carriers stop asking while a rate limit keeps the job at home.
+            self.announce_work(cx, job);
+        }
+    }
+
     /// Announces the remaining work of all jobs to a peer.
     pub(crate) fn announce_all_work(&mut self, cx: &mut Context, peer: PeerId) {
         let jobs: Vec<JobKey> = (self.jobs.iter())
@@ -90,10 +104,14 @@ impl SendSide {
         let given = send.and_then(|send| {
             let given = match (is_limited, have_lanes) {
                 (true, _) => send.work.take_one(),
-                (false, true) => send.work.split().map(|part| (DelegatedWork::Part(part), 0)),
+                (false, true) => send.work.take_share().map(|given| (given, 0)),
                 (false, false) => send.work.take().map(|given| (given, 0)),
             };
             send.work.is_started |= given.is_some();
+            send.idle_carriers.retain(|idle| *idle != worker);
+            if given.is_none() {
+                send.idle_carriers.push_back(worker);
+            }
             given
         });
         let given = given.map(|(given, bytes)| {
@@ -185,3 +203,7 @@ impl SendSide {
         self.update_standby_lanes(cx, job.peer);
     }
 }
+
+/// A job with fewer packs does not involve the other workers.
+const FIRST_ANNOUNCED_PACK: u64 = 4;
+const PACKS_PER_ANNOUNCEMENT: u64 = 64;

@@ -56,6 +56,10 @@ pub(super) struct SendJob {
     pub(super) scanned: bool,
     pub(super) packs_filled: u64,
     pub(super) packs_open: u32,
+    /// The number of filled packs that were worth delegating.
+    pub(super) large_packs: u64,
+    /// The carriers whose latest request found no work, oldest first.
+    pub(super) idle_carriers: VecDeque<u16>,
     pub(super) entries_sent: u64,
     pub(super) objects_found: u64,
     /// The numbers of the unanswered offers.

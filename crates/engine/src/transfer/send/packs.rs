@@ -117,7 +117,11 @@ impl SendSide {
         send.packs_open += 1;
         send.entries_sent += entries;
         let entries = entries.saturating_sub(announced);
-        send.work.packs.push_back(FullPack { pack, number, entries, bytes, weight });
+        let pack = FullPack { pack, number, entries, bytes, weight };
+        send.work.packs.push_back(pack);
+        if pack.is_worth_delegating() {
+            self.share_packs(cx, job);
+        }
         self.schedule(cx, job);
     }
 

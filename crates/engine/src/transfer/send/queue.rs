@@ -119,6 +119,14 @@ impl SendQueue {
         self.split().or_else(|| self.extents.pop_front()).map(DelegatedWork::Part)
     }
 
+    /// Dequeues work to delegate, for a home worker that has lanes too.
+    pub(super) fn take_share(&mut self) -> Option<DelegatedWork> {
+        if self.packs.front().is_some_and(FullPack::is_worth_delegating) {
+            return self.packs.pop_front().map(DelegatedWork::Pack);
+        }
+        self.split().map(DelegatedWork::Part)
+    }
+
     /// Dequeues exactly one task to delegate.
     pub(super) fn take_one(&mut self) -> Option<(DelegatedWork, u64)> {
         let next = self.next(u64::from(CHUNK_BYTES))?;
@@ -140,6 +148,13 @@ impl SendQueue {
         let given = Extent { start: middle, ..*extent };
         extent.end = middle;
         Some(given)
+    }
+}
+
+impl FullPack {
+    /// Whether hashing, compressing and encrypting it costs much more than waking another worker.
+    pub(super) const fn is_worth_delegating(&self) -> bool {
+        self.bytes >= CHUNK_BYTES as u64 / 4
     }
 }
 
