@@ -83,6 +83,8 @@ pub enum Input<'a> {
     LaneClosing { lane: LaneId },
     /// The lane is closed and has no operation in flight.
     LaneDown { lane: LaneId },
+    /// The pack that the lane is sending was compressed to this length.
+    PackCompressed { lane: LaneId, bytes: u64 },
     /// The kernel has accepted the data that was being sent on the lane.
     Sent { lane: LaneId, bytes: u64 },
     /// A small frame was received.

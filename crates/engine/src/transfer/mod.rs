@@ -107,6 +107,7 @@ impl Engine {
             Input::PeerLeft { lane } => cx.lanes.peer_left(lane),
             Input::LaneClosing { lane } => cx.lanes.mark_closing(lane),
             Input::LaneDown { lane } => self.lane_down(lane),
+            Input::PackCompressed { lane, bytes } => send.pack_compressed(cx, lane, bytes),
             Input::Sent { lane, bytes } => send.sent(cx, lane, bytes),
             Input::Frame { lane, header, payload } => self.handle_frame(lane, header, payload),
             Input::SendFrame { lane, kind, payload } => cx.append_frame(lane, kind, 0, 0, payload),

@@ -51,6 +51,8 @@ pub(super) enum Task {
         /// The pack is stored elsewhere, but it holds a buffer until it is sent, because it uses as much of the
         /// driver's capacity as a chunk.
         buffer: Option<BufferId>,
+        /// Its length, once the driver has compressed it.
+        compressed: Option<u64>,
         wire: u64,
     },
     Write {
@@ -103,6 +105,7 @@ impl Task {
             Self::Chunk { job, wire, .. } | Self::Pack { job, wire, .. } if wire > 0 => {
                 (job, wire.min(u64::from(SLICE_BYTES)))
             }
+            Self::Pack { job, compressed: Some(bytes), .. } => (job, bytes),
             // Most of an unsplit chunk is in the baseline, so its delta is small.
             Self::Chunk { job, ref slice, .. } if slice.whole => {
                 (job, slice.bytes().min(u64::from(SLICE_BYTES)))

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::{Algorithm, AlgorithmStats, WorkerCounter as Counter};
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CHUNK_BYTES};
-use dwcp_engine::{BufferId, FileId, JobKey, LaneId, MissingInput, PeerId, UnchangedPages};
+use dwcp_engine::{BufferId, FileId, Input, JobKey, LaneId, MissingInput, PeerId, UnchangedPages};
 use dwcp_hde::{DecodeError, Decoder, EmptyResolver, Encoded, Encoder, Limits, Resolver};
 use dwcp_sys::payload_counters::copy_payload;
 
@@ -171,7 +171,9 @@ impl Codec {
             let length = block.map_or(pack.bytes.length as usize, |block| block.length);
             block = dictionaries::compress(cx, &mut self.encoder, lane, pack, length, interval).or(block);
         }
-        count_block(cx, pack.bytes.length.into(), block, since.elapsed())
+        let length = count_block(cx, pack.bytes.length.into(), block, since.elapsed())?;
+        cx.input(Input::PackCompressed { lane: lane.id, bytes: length as u64 });
+        Some(length)
     }
 
     /// Queues a chunk for delta encoding if its file has a baseline, and returns whether it did. Call

@@ -336,6 +336,7 @@ mod tests {
             let pack = FullPack { pack: PackId(3), number: 0, entries: 1, bytes: 9, weight: 9 };
             for _ in 0..copies {
                 engine.cx.tasks.insert(Task::Pack {
+                    compressed: None,
                     job,
                     attempt,
                     pack,

@@ -298,6 +298,25 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_compressed_pack_leaves_the_rest_of_the_limit_to_other_lanes() {
+        let mut engine = engine(8);
+        engine.handle(MS, Input::PathRate { path: PathId::first(PEER), bytes_per_s: None, rtt_ns: 30 * MS });
+        let pack =
+            |number| FullPack { pack: PackId(number), number, entries: 1, bytes: CHUNK, weight: CHUNK };
+        let work = SendQueue { packs: (0..8).map(pack).collect(), ..SendQueue::default() };
+        engine.send.delegated.insert(JOB, DelegatedJob { attempt: 1, work, ..DelegatedJob::default() });
+        engine.send.schedule(&mut engine.cx, JOB);
+        let mut started = 0;
+        while let Some(output) = engine.poll_output() {
+            if let Output::SendPack { lane, .. } = output {
+                started += 1;
+                engine.handle(MS, Input::PackCompressed { lane, bytes: 100_000 });
+            }
+        }
+        assert_eq!(started, 3);
+    }
+
     /// A peer acknowledges a pack only when it has written its files.
     #[test]
     fn packs_flow_while_the_peer_stores_earlier_ones() {

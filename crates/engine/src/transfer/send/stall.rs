@@ -253,8 +253,15 @@ mod tests {
         let pack = FullPack { pack: PackId(3), number: 0, entries: 1, bytes, weight: bytes };
         let (attempt, buffer) = (1, None);
         let lane = engine.cx.lanes.reference(LaneId(0)).unwrap();
-        let task =
-            TaskId(engine.cx.tasks.insert(Task::Pack { job: JOB, attempt, pack, lane, buffer, wire: 9 }));
+        let task = TaskId(engine.cx.tasks.insert(Task::Pack {
+            job: JOB,
+            attempt,
+            pack,
+            lane,
+            buffer,
+            compressed: None,
+            wire: 9,
+        }));
         let lane = engine.cx.lanes.get_mut(LaneId(0)).unwrap();
         lane.unacknowledged.push_back(UnackedTask { sequence: 0, task, since: MS });
         let peer = engine.cx.peers.get_mut(PEER).unwrap();

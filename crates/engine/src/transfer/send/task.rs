@@ -90,12 +90,25 @@ impl SendSide {
         lane: LaneRef,
     ) {
         let buffer = self.buffers.take(job.peer);
-        let task = self.add_task(cx, Task::Pack { job, attempt, pack, lane, buffer, wire: 0 });
+        let task =
+            self.add_task(cx, Task::Pack { job, attempt, pack, lane, buffer, compressed: None, wire: 0 });
         if let Some(state) = cx.lanes.resolve(lane) {
             state.assigned += 1;
             state.ready.push_back(task);
         }
         cx.send_next(lane.id);
+    }
+
+    /// Counts only the compressed size of a pack against the in-flight limit. A pack cannot be sliced, and a new lane needs
+    /// several RTTs for it, during which its full size would keep all other lanes idle.
+    pub(crate) fn pack_compressed(&mut self, cx: &mut Context, id: LaneId, bytes: u64) {
+        let Some(Sending::Task(task)) = cx.lanes.get(id).map(|lane| lane.sending) else { return };
+        let Some(task) = cx.tasks.get_mut(task.0).asserted() else { return };
+        let (job, before) = task.queued_bytes();
+        let Task::Pack { compressed, .. } = task else { return };
+        *compressed = Some(bytes);
+        self.fair_queue.update_queued_bytes(job, before, task.queued_bytes().1);
+        self.pump(cx, job.peer);
     }
 
     /// A chunk was read and hashed.
