@@ -121,6 +121,15 @@ pub struct ObjectState {
     backoff: ProbeBackoff,
     heuristic: Feedback,
     model: Feedback,
+    is_pack: bool,
+}
+
+impl ObjectState {
+    /// The initial state for blocks that consist of many small files.
+    #[must_use]
+    pub fn for_packs() -> Self {
+        Self { is_pack: true, ..Self::default() }
+    }
 }
 
 /// Selects a codec for each block.
@@ -264,7 +273,9 @@ impl CodecSelector {
             selection: self.cost_model.select(&prediction, feedback, resources),
             prediction,
         };
-        let heuristic = propose(Prediction::heuristic(features), &object.heuristic);
+        let prediction = Prediction::heuristic(features);
+        let prediction = if object.is_pack { prediction.for_pack() } else { prediction };
+        let heuristic = propose(prediction, &object.heuristic);
         let mut decision = Decision {
             rule: Rule::Heuristic,
             heuristic: Some(heuristic),

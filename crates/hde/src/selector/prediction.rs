@@ -49,6 +49,16 @@ impl Prediction {
         });
         Self { log_ratio, log_time: PerCandidate::default() }
     }
+
+    /// Adjusts the heuristic for a pack. Neighbouring files resemble each other at distances that a sample does not show,
+    /// and the higher levels find more of those matches.
+    pub(super) fn for_pack(mut self) -> Self {
+        let level_1 = self.log_ratio[LEVEL_1];
+        for (log_ratio, gain) in self.log_ratio[LEVEL_1..].iter_mut().zip(PACK_GAINS) {
+            *log_ratio = (gain * level_1).max(RATIO_MIN.ln());
+        }
+        self
+    }
 }
 
 /// The time that a candidate takes on the reference host for each input byte of a chunk that it compresses to `ratio`.
@@ -66,6 +76,12 @@ pub fn reference_ns_per_byte(candidate: usize, ratio: f32) -> f32 {
 
 /// Least-squares fits on the shipped model's training data.
 const EXPONENTS: PerCandidate<f32> = [1.27, 1.16, 1.47, 1.48, 1.52, 1.56, 1.56, 1.57];
+
+/// The first candidate that is Zstandard.
+const LEVEL_1: usize = 2;
+/// The logarithm of each level's ratio, relative to level 1. These are the means for 512 KiB of small files from six
+/// trees: Python, Perl and two sets of Rust sources, message catalogs, and shared libraries.
+const PACK_GAINS: [f32; CANDIDATES.len() - LEVEL_1] = [1.0, 1.08, 1.15, 1.165, 1.17, 1.18];
 
 /// The ratios of the columns of [`NS_PER_BYTE`].
 const RATIOS: [f32; 7] = [0.0, 0.06, 0.15, 0.3, 0.5, 0.8, 1.0];

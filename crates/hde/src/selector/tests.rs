@@ -28,6 +28,16 @@ fn with_model(leaf: f32, role: ModelRole) -> CodecSelector {
 }
 
 #[test]
+fn packs_get_a_higher_level_than_chunks_with_the_same_sample() {
+    let levels = |object: ObjectState| -> u8 {
+        let level =
+            |rate| CodecSelector::new().choose(&text(), &conditions(rate), &mut { object }).choice.level();
+        [100, 200, 400].into_iter().map(level).sum()
+    };
+    assert!(levels(ObjectState::for_packs()) > levels(ObjectState::default()));
+}
+
+#[test]
 fn unknown_link_rate_selects_default_level() {
     let conditions = Conditions { link_bytes_per_s: None, ..conditions(1) };
     assert_eq!(choose(&mut CodecSelector::new(), &text(), conditions), Decision::preset(Choice::ZSTD_3));

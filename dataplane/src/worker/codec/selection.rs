@@ -73,7 +73,9 @@ impl Selection {
         }
         let is_held_back = self.role == ModelRole::Acting && !is_in_rollout(object.job, self.percent);
         self.selector.set_role(if is_held_back { ModelRole::Shadow } else { self.role });
-        let state = self.objects.entry(object).or_default();
+        let is_pack = object == ObjectKey::packs_of(object.job);
+        let initial = if is_pack { ObjectState::for_packs() } else { ObjectState::default() };
+        let state = self.objects.entry(object).or_insert(initial);
         let decision = self.selector.choose(plain, conditions, state);
         let mut run = |choice| encode_timed(encoder, choice, plain, out);
         // The other rule's codec runs first, so that the block that is sent remains in `out`.
