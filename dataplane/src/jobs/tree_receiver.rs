@@ -229,6 +229,12 @@ impl Store {
             self.stage_postponed();
             self.advance_reads();
             self.compare_next();
+            let has_reads = !self.readings.is_empty() || !self.comparisons.is_empty();
+            if let Some(delay) = self.unflushed.delay().filter(|_| !has_reads)
+                && let Ok(command) = commands.recv_timeout(delay)
+            {
+                return Some(command);
+            }
             match commands.try_recv() {
                 Ok(command) => return Some(command),
                 Err(TryRecvError::Disconnected) => return None,

@@ -1,14 +1,15 @@
 //! Group commit for a receiving job. Packs are staged while the previous ones are flushed, and complete objects are
-//! collected so that their flushes overlap. Nothing waits for a timer: a group starts as soon as the job's thread has
-//! no other command.
+//! collected so that their flushes overlap. A group starts as soon as the job's thread has no other command, unless
+//! another pack is about to arrive.
 //!
 //! A pack is answered before its flush, so that a slow flush holds neither receive buffers nor the sender's window.
 //! That answer promises nothing to a later attempt, which asks for every file again. The job's result waits for all
 //! flushes.
 use std::mem::take;
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver as Signals, Sender, bounded};
-use dwcp_abi::wire::ObjectEnd;
+use dwcp_abi::wire::{CHUNK_BYTES, ObjectEnd};
 use dwcp_engine::{Hash, OpenedObject};
 use dwcp_fstree::Receiver;
 
@@ -20,6 +21,8 @@ use crate::shared::TreeReply;
 pub(super) struct Unflushed {
     /// The number of packs that were staged since the last publication began.
     packs: usize,
+    /// The latest pack was nearly full, so the sender probably has another.
+    was_full: bool,
     pub(super) is_publishing: bool,
     /// The error of a flush that has lost files of packs that were already answered. Every later pack and the end of
     /// the job fail with it.
@@ -34,12 +37,30 @@ pub(super) struct Unflushed {
 impl Default for Unflushed {
     fn default() -> Self {
         let (notifier, published) = bounded(1);
-        Self { packs: 0, is_publishing: false, failure: None, objects: Vec::new(), notifier, published }
+        Self {
+            packs: 0,
+            was_full: false,
+            is_publishing: false,
+            failure: None,
+            objects: Vec::new(),
+            notifier,
+            published,
+        }
+    }
+}
+
+impl Unflushed {
+    /// How long to wait for a command before the flushes start. On fast storage, each pack would otherwise have a
+    /// publication of its own, which costs more than staging it.
+    pub(super) fn delay(&self) -> Option<Duration> {
+        let can_grow = self.was_full && self.packs > 0 && !self.is_publishing && self.objects.is_empty();
+        can_grow.then_some(NEXT_PACK_WAIT)
     }
 }
 
 impl Store {
     pub(super) fn add_pack(&mut self, pack: QueuedPack) {
+        self.unflushed.was_full = pack.pack.bytes.len() > CHUNK_BYTES as usize / 2;
         self.stage(pack);
         self.unflushed.packs += 1;
         if self.receiver.as_ref().is_some_and(Receiver::should_publish) {
@@ -150,3 +171,5 @@ impl Store {
 const PACKS_MIN: usize = 8;
 /// Half of the objects that a sender keeps open, so that it can send the other half during the flush.
 const OBJECTS_MAX: usize = 64;
+/// A pack takes this long at 1 Gbit/s.
+const NEXT_PACK_WAIT: Duration = Duration::from_millis(4);

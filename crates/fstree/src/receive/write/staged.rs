@@ -2,7 +2,7 @@
 //! [`Batch`] while another thread flushes the previous one and renames its entries.
 use std::collections::HashSet;
 use std::fmt::Debug;
-use std::mem::take;
+use std::mem::{replace, take};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{Entry, FLAG_ONLY_ENTRY, checksum};
@@ -185,7 +185,9 @@ impl Staged {
         } else {
             Some(publication.run())
         };
-        self.running = Some(Running { paths: take(&mut self.paths), finished });
+        // The next batch is probably as large, and growing the set would hash each path again.
+        let next_paths = HashSet::with_capacity(self.paths.len());
+        self.running = Some(Running { paths: replace(&mut self.paths, next_paths), finished });
     }
 
     fn wait_for_started(&mut self) -> Option<Batch> {
