@@ -97,8 +97,9 @@ impl Staged {
             && self.count >= UNDECIDED_MAX
             && volumes.uses_syncfs(directory.volume);
         // A write that waits for a round trip would hold the pack's buffer, and delay the replies for its objects.
-        let is_quick =
-            flush != Flush::Immediate && directory.capabilities.is_local() && !directory.window.is_slow();
+        let may_wait =
+            flush == Flush::Immediate || !directory.capabilities.is_local() || directory.window.is_slow();
+        let is_quick = !volumes.is_persistent(directory.volume) || !may_wait;
         let new = Unwritten {
             directory,
             number: names.take_number(),

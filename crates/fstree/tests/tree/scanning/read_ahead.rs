@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dwcp_abi::wire::{EntryKind, SyncFlag, TreeOptions};
-use dwcp_fstree::{Limits, Scanner};
+use dwcp_fstree::{DigestKind, Limits, Scanner};
 use dwcp_testkit::fuse::{Counts, Mock, Quirks};
 
 use crate::filtering::list;
@@ -158,4 +158,32 @@ fn each_linked_file_is_sent_once() {
     let found = run(scanner(&space.path("tree"), TreeOptions::HARD_LINKS), NONE_WANTED, || ());
     let count = |kind| found.iter().filter(|entry| entry.0 == kind).count();
     assert_eq!((count(EntryKind::InlineFile), count(EntryKind::HardLink)), (150, 150));
+}
+
+#[test]
+fn a_pack_has_the_same_digest_in_parts_as_in_one_buffer() {
+    let space = Space::new();
+    create(&space.path("from"), 3, 100, 5000);
+    let mut scanner = Setup::default().limited_scanner(source(space.path("from/")), Limits::default());
+    let (pack, filled) = scanner.next_pack(2 << 20);
+    assert_eq!(filled.bytes, 1_500_000);
+    assert!(pack.has_content(), "the files stay in the memory that they were read into");
+    let bytes = [&pack.digest()[..]].into_iter().chain(pack.parts()).collect::<Vec<_>>().concat();
+    assert_eq!(DigestKind::verify_pack(&bytes, None), Some(DigestKind::Blake3));
+    assert_eq!(bytes.len(), filled.length);
+}
+
+/// The few files that are sent would otherwise keep whole blocks of an arena allocated.
+#[test]
+fn a_pack_releases_the_memory_of_files_that_it_offers_as_copies() {
+    let space = Space::new();
+    create(&space.path("from"), 1, 20, 100_000);
+    let mut scanner = Setup::default().limited_scanner(source(space.path("from/")), Limits::default());
+    scanner.may_offer(true);
+    scanner.may_offer_copies(true);
+    let (pack, filled) = scanner.next_pack(512 << 10);
+    assert!(filled.bytes > 0 && !pack.has_content());
+    let mut bytes = vec![0; filled.length];
+    pack.gather(&mut bytes);
+    assert_eq!(entries(&bytes).len(), 21);
 }
