@@ -34,6 +34,8 @@ struct State {
     threads: usize,
     /// Threads that wait on `has_work`.
     sleeping: usize,
+    /// Those of them that have been notified, but have not run yet.
+    waking: usize,
 }
 
 struct Queue {
@@ -64,7 +66,7 @@ impl Pool {
             in_flight: 0,
             width: initial_width(index, width_max, cores),
         });
-        let state = Mutex::new(State { queues, turn: 0, threads: 0, sleeping: 0 });
+        let state = Mutex::new(State { queues, turn: 0, threads: 0, sleeping: 0, waking: 0 });
         Self { state, has_work: Condvar::new(), is_slow: AtomicBool::new(false), threads_max: width_max - 1 }
     }
 
@@ -135,7 +137,9 @@ impl Pool {
     /// Wakes or starts a thread for each work item that may run. Returns whether the pool has a thread.
     fn wake(self: &Arc<Self>, mut state: MutexGuard<'_, State>) -> bool {
         let wanted: usize = state.queues.iter().map(|queue| queue.serving + queue.runnable()).sum();
-        let woken = wanted.saturating_sub(state.threads - state.sleeping).min(state.sleeping);
+        let asleep = state.sleeping - state.waking;
+        let woken = wanted.saturating_sub(state.threads - asleep).min(asleep);
+        state.waking += woken;
         // A new thread starts the next one, so that the caller does not pay for all of them.
         if state.threads < wanted.min(self.threads_max) && self.start_thread() {
             state.threads += 1;
@@ -191,6 +195,8 @@ impl Pool {
                 is_idle = waited.1.timed_out();
                 state = waited.0;
                 state.sleeping -= 1;
+                // A thread that has timed out looks for work too, so it counts like a notified one.
+                state.waking = state.waking.saturating_sub(1);
             }
         }
         state.threads -= 1;
