@@ -7,6 +7,7 @@ use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_testkit::address;
 
+use crate::copies::assert_copied_at_most;
 use crate::data::{assert_same, files, tree};
 use crate::node::{CLEAR, Node, Shape, pair};
 
@@ -145,4 +146,24 @@ fn assert_resident(nodes: &[&Node]) {
         println!("{} MiB were resident at most", most >> 20);
         assert!(most < RESIDENT_MAX, "{} MiB were resident", most >> 20);
     }
+}
+
+/// Both nodes are on tmpfs, because a busy disk may count as slow storage, whose files are copied.
+#[test]
+fn small_files_are_sent_and_written_without_a_copy() {
+    let shape = Shape { encrypt: true, workers: 2, ..CLEAR };
+    let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+    let address = address();
+    let mut sender = Node::start(&directory.path().join("a"), shape, "");
+    let mut receiver = Node::start(&directory.path().join("b"), shape, &address);
+    sender.know(&[receiver.named("peer", &address)]);
+    receiver.know(&[sender.named("peer", "")]);
+    let source = directory.path().join("source");
+    tree(&source, &[20_000; 300]);
+    sender.send(1, &[&source], "data/");
+    sender.end_of(1).assert_done();
+    assert_same(&source, &receiver.export().join("source"));
+    // The entry of the directory is copied, and counts because it shares a pack with files.
+    assert_copied_at_most(&mut sender, shape, 1000);
+    assert_copied_at_most(&mut receiver, shape, 0);
 }
