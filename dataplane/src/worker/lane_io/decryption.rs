@@ -43,11 +43,11 @@ impl Decryption {
         self.opener.needs_retirement()
     }
 
-    /// The span for more ciphertext. `expected` is the plaintext that the current frame still lacks.
+    /// The span for more ciphertext. `expected` is the plaintext that will follow in full records.
     pub(super) fn free_space(&self, proactor: &Proactor, inbound: BufferId, expected: u32) -> Span {
         // Any record that starts before this offset fits.
         let safe_end = SMALL_BYTES - FULL_RECORD;
-        // All records of a frame but the last are full, so their boundaries are known.
+        // All records of a chunk but the last are full, so their boundaries are known.
         let full_records = (expected / PLAIN_MAX as u32).min((SMALL_BYTES - self.start) / FULL_RECORD);
         let expected_end = self.start + full_records * FULL_RECORD;
         let end = safe_end.max(expected_end).max(self.partial_record_end(proactor, inbound));

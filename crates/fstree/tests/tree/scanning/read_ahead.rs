@@ -185,5 +185,5 @@ fn a_pack_releases_the_memory_of_files_that_it_offers_as_copies() {
     assert!(filled.bytes > 0 && !pack.has_content());
     let mut bytes = vec![0; filled.length];
     pack.gather(&mut bytes);
-    assert_eq!(entries(&bytes).len(), 21);
+    assert_eq!(entries(&bytes).len(), 22, "two directories and their files");
 }
