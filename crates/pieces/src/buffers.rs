@@ -6,22 +6,29 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use dwcp_abi::wire::BLOCK_HEADER_BYTES;
+use dwcp_sys::buffers::{BufferMemory, Class, Preference};
 
 /// The bytes of a block or of a manifest segment. Taking and dropping a buffer never waits for another thread.
 #[derive(Default)]
 pub struct PieceBuffer {
-    memory: Vec<u8>,
+    memory: Memory,
     start: usize,
     length: usize,
     /// The free list to which the memory returns.
     list: Option<&'static FreeList>,
 }
 
+enum Memory {
+    Heap(Vec<u8>),
+    /// The allocator would keep a freed buffer in the arena of one thread, but a mapping returns to the system.
+    Mapped(BufferMemory),
+}
+
 /// The unused buffers of one size.
 struct FreeList {
     capacity: usize,
-    free: Receiver<Vec<u8>>,
-    returns: Sender<Vec<u8>>,
+    free: Receiver<Memory>,
+    returns: Sender<Memory>,
 }
 
 impl PieceBuffer {
@@ -30,16 +37,16 @@ impl PieceBuffer {
     pub fn with_capacity(bytes: usize) -> Self {
         let list = FREE_LISTS.iter().find(|list| list.capacity >= bytes);
         let Some(list) = list.filter(|_| bytes >= REUSED_BYTES_MIN) else {
-            return Vec::with_capacity(bytes).into();
+            return Self { memory: Memory::new(bytes), start: 0, length: 0, list: None };
         };
         let memory = list.pop().unwrap_or_else(|| {
             if FREE_BYTES.load(Relaxed) > FREE_BYTES_MAX / 2 {
                 // The buffers of an earlier order must make room for those of this size.
                 FREE_LISTS.iter().for_each(|other| drop(other.pop()));
             }
-            vec![0; list.capacity + PAGE_BYTES]
+            Memory::new(list.capacity + PAGE_BYTES)
         });
-        let start = (memory.as_ptr().addr() + CONTENT_START).wrapping_neg() % PAGE_BYTES;
+        let start = (memory.bytes().as_ptr().addr() + CONTENT_START).wrapping_neg() % PAGE_BYTES;
         Self { memory, start, length: 0, list: Some(list) }
     }
 
@@ -52,14 +59,14 @@ impl PieceBuffer {
 
     /// Added bytes may be those of an earlier block, because clearing them would cost as much as filling them.
     pub fn set_length(&mut self, length: usize) {
-        self.memory.resize(self.memory.len().max(self.start + length), 0);
+        assert!(self.start + length <= self.capacity(), "a block exceeds its buffer");
         self.length = length;
     }
 
     /// The memory that the buffer holds.
     #[must_use]
-    pub const fn capacity(&self) -> usize {
-        self.memory.capacity()
+    pub fn capacity(&self) -> usize {
+        self.memory.bytes().len()
     }
 
     /// Frees the buffers that are not in use.
@@ -81,7 +88,7 @@ impl PieceBuffer {
 
 impl From<Vec<u8>> for PieceBuffer {
     fn from(memory: Vec<u8>) -> Self {
-        Self { start: 0, length: memory.len(), memory, list: None }
+        Self { start: 0, length: memory.len(), memory: Memory::Heap(memory), list: None }
     }
 }
 
@@ -89,13 +96,13 @@ impl Deref for PieceBuffer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        &self.memory[self.start..][..self.length]
+        &self.memory.bytes()[self.start..][..self.length]
     }
 }
 
 impl DerefMut for PieceBuffer {
     fn deref_mut(&mut self) -> &mut [u8] {
-        &mut self.memory[self.start..][..self.length]
+        &mut self.memory.bytes_mut()[self.start..][..self.length]
     }
 }
 
@@ -121,13 +128,44 @@ impl Drop for PieceBuffer {
     }
 }
 
+impl Memory {
+    fn new(bytes: usize) -> Self {
+        let map =
+            || BufferMemory::allocate(Class { count: 1, bytes: bytes as u32 }, Preference::Never).ok()?.pop();
+        (bytes >= MAPPED_BYTES_MIN)
+            .then(map)
+            .flatten()
+            .map_or_else(|| Self::Heap(vec![0; bytes]), Self::Mapped)
+    }
+
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Heap(bytes) => bytes,
+            Self::Mapped(bytes) => bytes,
+        }
+    }
+
+    fn bytes_mut(&mut self) -> &mut [u8] {
+        match self {
+            Self::Heap(bytes) => bytes,
+            Self::Mapped(bytes) => bytes,
+        }
+    }
+}
+
+impl Default for Memory {
+    fn default() -> Self {
+        Self::Heap(Vec::new())
+    }
+}
+
 impl FreeList {
     fn new(content_bytes: usize) -> Self {
         let (returns, free) = bounded(FREE_BYTES_MAX / content_bytes);
         Self { capacity: content_bytes + HEADERS_BYTES, free, returns }
     }
 
-    fn pop(&self) -> Option<Vec<u8>> {
+    fn pop(&self) -> Option<Memory> {
         let memory = self.free.try_recv().ok()?;
         FREE_BYTES.fetch_sub(self.capacity, Relaxed);
         Some(memory)
@@ -144,6 +182,8 @@ static FREE_BYTES: AtomicUsize = AtomicUsize::new(0);
 pub(crate) const CONTENT_START: usize = 1 + BLOCK_HEADER_BYTES;
 const FREE_BYTES_MAX: usize = 32 << 20;
 const HEADERS_BYTES: usize = 2048;
+/// Smaller buffers would need thousands of mappings.
+const MAPPED_BYTES_MIN: usize = 128 << 10;
 const PAGE_BYTES: usize = 4096;
 /// The allocator handles smaller items well.
 const REUSED_BYTES_MIN: usize = 16 << 10;

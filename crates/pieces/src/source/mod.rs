@@ -34,7 +34,7 @@ use dwcp_sys::identity::Identity;
 
 pub use estimate::{Estimate, estimate, estimate_all};
 pub use list::list;
-pub use piece_cache::Demand;
+pub use piece_cache::{Demand, cached_bytes};
 pub use scan::Tree;
 
 use self::baselines::PendingBaselines;

@@ -47,6 +47,12 @@ struct Cached {
     hashed_at: Instant,
 }
 
+/// The memory that the hashed pieces of all orders hold.
+#[must_use]
+pub fn cached_bytes() -> usize {
+    CACHED_BYTES.load(Relaxed)
+}
+
 impl PieceCache {
     /// Adds a piece, unless the caches of all orders together are full.
     pub(super) fn insert(&self, piece: u32, block: PieceBuffer) {

@@ -69,14 +69,14 @@ impl Parts {
         let parts = || self.by_order.values();
         let buffered = |part: &RunningPart| part.serving.buffered() * part.piece_bytes();
         let receive_share = BUDGET_BYTES / parts().filter(|part| part.is_receiving()).count().max(1);
-        let send_share = BUDGET_BYTES / parts().filter(|part| !part.serving.is_empty()).count().max(1);
+        // Beside the budgets of both directions, the node has no memory for the hashed pieces of sources.
+        let is_receiving = parts().any(|part| part.in_flight_bytes() > 0);
+        let cached_bytes = if is_receiving { dwcp_pieces::cached_bytes() } else { 0 };
+        let send_budget = BUDGET_BYTES.saturating_sub(cached_bytes).max(RESERVE_BYTES);
+        let send_share = send_budget / parts().filter(|part| !part.serving.is_empty()).count().max(1);
         let spare = |used: usize| (BUDGET_BYTES + RESERVE_BYTES).saturating_sub(used);
         let receive_spare = spare(parts().map(RunningPart::in_flight_bytes).sum());
         let send_spare = spare(parts().map(buffered).sum());
-        if parts().any(|part| part.in_flight_bytes() > RESERVE_BYTES) {
-            // The node has no memory for the hashed pieces of sources beside the budgets of both directions.
-            parts().for_each(|part| part.storage.end_pacing());
-        }
         for part in self.by_order.values_mut() {
             part.set_window(receive_share.min(part.in_flight_bytes() + receive_spare), cx);
             part.serve(send_share.min(buffered(part) + send_spare), cx);
