@@ -422,7 +422,9 @@ impl Sink {
                 Some(current) => current.open(self.shared.old.name_in_base(name), flags).ok()?,
                 None => partial.or_else(|| reader.open(name, flags).ok())?,
             };
-            content::fill(&file.into(), &mut plain[extent.range.clone()], extent.offset).ok()?;
+            content::fill(&file.into(), &mut plain[extent.range.clone()], extent.offset)
+                .ok()
+                .filter(|is_complete| *is_complete)?;
         }
         Some(())
     }

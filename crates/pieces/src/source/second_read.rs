@@ -25,27 +25,33 @@ struct OpenFile {
 
 impl OpenFiles {
     /// Reads an extent, and returns whether its file still has the entry's size and mtime. If the file is gone or too
-    /// short, `out` stays incomplete and the piece will not match.
+    /// short, `out` is cleared, because a reused buffer may still hold this very piece.
     pub(super) fn read(
         &self,
         reader: &mut TreeReader,
         extent: &Extent<'_>,
         out: &mut [u8],
     ) -> Result<bool, Error> {
-        self.try_read(reader, extent, out).or_else(|error| match error.raw_os_error().map(Errno::from_raw) {
-            Some(
-                Errno::ENOENT
-                | Errno::ENOTDIR
-                | Errno::ELOOP
-                | Errno::ENXIO
-                | Errno::EACCES
-                | Errno::EXDEV
-                | Errno::ESTALE,
-            ) => Ok(false),
-            // The piece may be readable later.
-            Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM) => Err(Error::Unavailable),
-            Some(_) | None => Err(Error::system(error, "read it", extent.entry.name)),
-        })
+        let has_same_status = self.try_read(reader, extent, out).or_else(|error| {
+            match error.raw_os_error().map(Errno::from_raw) {
+                Some(
+                    Errno::ENOENT
+                    | Errno::ENOTDIR
+                    | Errno::ELOOP
+                    | Errno::ENXIO
+                    | Errno::EACCES
+                    | Errno::EXDEV
+                    | Errno::ESTALE,
+                ) => Ok(None),
+                // The piece may be readable later.
+                Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM) => Err(Error::Unavailable),
+                Some(_) | None => Err(Error::system(error, "read it", extent.entry.name)),
+            }
+        })?;
+        if has_same_status.is_none() {
+            out.fill(0);
+        }
+        Ok(has_same_status == Some(true))
     }
 
     /// Removes the files that have been open for long enough. Dropping them can block.
@@ -55,17 +61,23 @@ impl OpenFiles {
         files.drain(..expired).map(|file| file.content).collect()
     }
 
-    fn try_read(&self, reader: &mut TreeReader, extent: &Extent<'_>, out: &mut [u8]) -> io::Result<bool> {
+    /// Returns `None` if the file is too short.
+    fn try_read(
+        &self,
+        reader: &mut TreeReader,
+        extent: &Extent<'_>,
+        out: &mut [u8],
+    ) -> io::Result<Option<bool>> {
         let header = &extent.entry.header;
         if header.size >= KEPT_BYTES_MIN {
             let content = self.open(reader, extent)?;
-            return Ok(content.fill(&mut [(extent.offset, out)])?
-                && content::has_size_and_time(content.file(), header));
+            let is_complete = content.fill(&mut [(extent.offset, out)])?;
+            return Ok(is_complete.then(|| content::has_size_and_time(content.file(), header)));
         }
         let file = File::from(reader.open(extent.entry.name, 0)?);
         let range = extent.offset..extent.offset + out.len() as u64;
         let is_complete = without_caching(&file, range, || content::fill(&file, out, extent.offset))?;
-        Ok(is_complete && content::has_size_and_time(&file, header))
+        Ok(is_complete.then(|| content::has_size_and_time(&file, header)))
     }
 
     fn open(&self, reader: &mut TreeReader, extent: &Extent<'_>) -> io::Result<Arc<Content>> {
