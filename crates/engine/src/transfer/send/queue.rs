@@ -52,7 +52,7 @@ impl SendQueue {
 
     /// The slice size if `lanes` lanes share the work. It shrinks towards the end, so that all lanes finish together:
     /// guided self-scheduling (Polychronopoulos and Kuck 1987, doi:10.1109/TC.1987.5009495).
-    pub(super) fn share(&self, lanes: u64) -> u64 {
+    pub(super) fn share(&self, lanes: u64, is_home: bool) -> u64 {
         let (chunk, rounds) = (u64::from(CHUNK_BYTES), 2 * lanes);
         let is_cut = self.returned.is_empty() && self.hedged.is_empty() && self.packs.is_empty();
         // A changed segment of a compared file is small on the wire, so no lane needs to wait for a share of it.
@@ -61,7 +61,9 @@ impl SendQueue {
         let is_cut = is_cut && !self.extents.front().is_some_and(is_segment);
         let mut left = 0;
         for extent in self.extents.iter().take_while(|_| is_cut) {
-            left += extent.end - extent.start;
+            // A carrier assumes that the home worker still has the rest of the object.
+            let end = if is_home { extent.end } else { extent.size.max(extent.end) };
+            left += end - extent.start;
             if left >= rounds * chunk {
                 break;
             }
@@ -134,8 +136,8 @@ impl SendQueue {
         Some((next.into(), bytes))
     }
 
-    /// Splits off the second half of the longest extent at a chunk boundary. A single-chunk extent is taken whole if
-    /// there are others.
+    /// Splits off a part of the longest extent at a chunk boundary. A single-chunk extent is taken whole if there are
+    /// others.
     pub(super) fn split(&mut self) -> Option<Extent> {
         let longest = self.extents.iter().enumerate().max_by_key(|(_, extent)| extent.end - extent.start)?.0;
         let chunk = u64::from(CHUNK_BYTES);
@@ -143,6 +145,13 @@ impl SendQueue {
         let chunks = (extent.end - extent.start).div_ceil(chunk);
         if chunks < 2 {
             return if self.extents.len() > 1 { self.extents.remove(longest) } else { None };
+        }
+        // A carrier shares its part with nobody, so a large part would limit the job to a few cores. Parts from the front
+        // also keep both disks working on one region. Holes cost too little for that to matter.
+        if chunks > 2 * PART_CHUNKS && extent.source == Source::File {
+            let given = Extent { end: (extent.start / chunk + PART_CHUNKS) * chunk, ..*extent };
+            extent.start = given.end;
+            return Some(given);
         }
         let middle = (extent.start / chunk + chunks / 2) * chunk;
         let given = Extent { start: middle, ..*extent };
@@ -191,3 +200,36 @@ impl From<Next> for DelegatedWork {
 
 /// Bounds the time of [`SendQueue::bytes`] for a fragmented file.
 const COUNTED_EXTENTS_MAX: usize = 256;
+
+/// The size of a delegated part of a long extent.
+const PART_CHUNKS: u64 = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::FileId;
+
+    #[test]
+    fn carriers_get_consecutive_small_parts_of_a_large_file_and_send_whole_chunks() {
+        let size = 1 << 30;
+        let file = Extent {
+            whole: false,
+            speculative: false,
+            sparse: false,
+            object: 1,
+            file: FileId(1),
+            size,
+            start: 0,
+            end: size,
+            source: Source::File,
+        };
+        let queue_of = |extent| SendQueue { extents: [extent].into(), ..SendQueue::default() };
+        let mut home = queue_of(file);
+        for number in 0..100 {
+            let part = home.split().unwrap();
+            assert_eq!(part.start..part.end, number << 23..(number + 1) << 23);
+            assert_eq!(queue_of(part).share(32, false), u64::from(CHUNK_BYTES));
+        }
+        assert_eq!(home.bytes(), size - (100 << 23));
+    }
+}

@@ -57,7 +57,7 @@ impl SendSide {
         if no_buffer && work.needs_buffer() {
             return false;
         }
-        let share = work.share(lanes);
+        let share = work.share(lanes, cx.config.is_home(job));
         if share < u64::from(CHUNK_BYTES) && is_busy {
             // Near the end, a busy lane does not take work that another lane could start sooner.
             return false;
