@@ -1,7 +1,8 @@
 //! Offers an order's large files to the baseline store, by the rules of a transfer. That happens after the data has
 //! arrived, because a cancelled order's files are no use as baselines.
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 use dwcp_baselines::SenderCache;
 use dwcp_fstree::{FileStamp, TreeReader};
@@ -17,6 +18,8 @@ pub(super) struct PendingBaselines {
     files: Mutex<Vec<Pending>>,
     /// The paths to all receivers are fast. Relaxed is enough, because it guards no data.
     is_path_fast: AtomicBool,
+    /// When the first receiver was connected.
+    serving_since: OnceLock<Instant>,
 }
 
 struct Pending {
@@ -44,8 +47,13 @@ impl PendingBaselines {
     /// skips a file that has changed since it was hashed.
     pub(super) fn offer(&self, store: &SenderCache, node: Fingerprint, mut reader: TreeReader) {
         let pending = std::mem::take(&mut *lock(&self.files));
+        let new_bytes =
+            pending.iter().filter(|file| !file.is_update).map(|file| file.stamp.size.unsigned_abs()).sum();
+        // On a very fast path, an order may end before rate control has a sample.
+        let is_fast = self.is_path_fast()
+            || self.serving_since.get().is_some_and(|since| proves_fast(new_bytes, since.elapsed()));
         for Pending { name, stamp, content, is_update } in pending {
-            if (is_update || !self.is_path_fast())
+            if (is_update || !is_fast)
                 && let Ok(file) = reader.open(&name, 0)
             {
                 store.keep(node, Arc::new(file), stamp, content, ());
@@ -59,6 +67,7 @@ impl PendingBaselines {
     }
 
     pub(super) fn set_path_fast(&self, is_fast: bool) {
+        self.serving_since.get_or_init(Instant::now);
         self.is_path_fast.store(is_fast, Relaxed);
     }
 
@@ -67,5 +76,22 @@ impl PendingBaselines {
     }
 }
 
+/// Whether a delivery shows a fast path. Less than a second's worth of bytes may have been a burst.
+fn proves_fast(bytes: u64, elapsed: Duration) -> bool {
+    bytes as f64 >= dwcp_hde::FAST_PATH_BYTES_PER_S as f64 * elapsed.as_secs_f64().max(1.0)
+}
+
 /// The store's queue holds this many files.
 const PENDING_MAX: usize = 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_and_quick_delivery_proves_a_fast_path() {
+        assert!(proves_fast(1 << 30, Duration::from_millis(800)));
+        assert!(!proves_fast(1 << 30, Duration::from_secs(60)));
+        assert!(!proves_fast(1 << 20, Duration::from_millis(1)));
+    }
+}
