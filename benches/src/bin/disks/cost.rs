@@ -14,6 +14,13 @@ pub(crate) fn first(disk: &Scratch) -> Result<()> {
     compare("first send of a cached file", disk, &Source::cached_file(disk)?, &NodeOptions::default())
 }
 
+/// At this rate, deltas are worthwhile, so the sender considers storing a baseline.
+pub(crate) fn paced(disk: &Scratch) -> Result<()> {
+    let options =
+        NodeOptions { settings: json!({"transport": {"pacing_rate": "1Gbps"}}), ..NodeOptions::default() };
+    compare("first send at 1 Gbit/s", disk, &Source::cached_file(disk)?, &options)
+}
+
 pub(crate) fn cold(disk: &Scratch) -> Result<()> {
     let settings = json!({"compression": {"enable_delta_encoding": false}});
     let options = NodeOptions { settings, ..NodeOptions::default() };

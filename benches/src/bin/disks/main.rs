@@ -3,6 +3,7 @@
 //! - `file`, `tmpfs`: one large file over veth, on the disk and in memory. Targets: 1.5 times and once the speed of
 //!   `rsync --fsync` in plaintext.
 //! - `first`, `cold`, `unprivileged`: the CPU time of that file, if it is cached, if it is not, and without `CAP_LEASE`.
+//! - `paced`: as `first`, at 1 Gbit/s.
 //! - `small`, `order`: the CPU time of small files and of an order, in memory.
 //! - `stages`: the CPU time of each stage, with a chart. `threads`: the busiest thread's share with 16 workers.
 //! - `peak`: the memory of a dataplane with two workers.
@@ -69,10 +70,11 @@ enum Storage {
     Memory,
 }
 
-const VETH_ROWS: [(&str, Storage, Row); 10] = [
+const VETH_ROWS: [(&str, Storage, Row); 11] = [
     ("file", Storage::Disk, |disk| file(disk, "on the disk", 1.5)),
     ("tmpfs", Storage::Memory, |memory| file(memory, "in memory", 1.0)),
     ("first", Storage::Disk, cost::first),
+    ("paced", Storage::Disk, cost::paced),
     ("cold", Storage::Disk, cost::cold),
     ("unprivileged", Storage::Disk, cost::unprivileged),
     ("small", Storage::Memory, cost::small),
