@@ -74,6 +74,15 @@ impl SendQueue {
         floor_power_of_two(left / rounds).clamp(u64::from(SLICE_BYTES), chunk)
     }
 
+    /// Whether a carrier has started half of its only part, and the object continues far beyond that part.
+    pub(super) fn needs_next_part(&self) -> bool {
+        let part = PART_CHUNKS * u64::from(CHUNK_BYTES);
+        let is_ending = |extent: &Extent| {
+            extent.end - extent.start <= part / 2 && extent.size.saturating_sub(extent.end) > 2 * part
+        };
+        self.extents.len() == 1 && self.extents.iter().all(is_ending)
+    }
+
     /// The size of the next task, if it cannot be split.
     pub(super) fn next_whole_bytes(&self) -> Option<u64> {
         let slice = self.returned.front().or(self.hedged.front()).map(Slice::bytes);

@@ -65,6 +65,10 @@ impl SendSide {
         let slice = share.min(slice_bytes_max);
         let Some(next) = work.next(slice.min(slice_max)).asserted() else { return false };
         work.is_started = true;
+        // A job that waited for its next part would idle the lanes, or lose its turns to other jobs.
+        if work.needs_next_part() {
+            self.request_work(cx, job);
+        }
         self.take_lane(cx, job, lane, next.bytes());
         self.served = Some(peer);
         match next {
