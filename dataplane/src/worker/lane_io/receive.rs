@@ -97,9 +97,9 @@ impl Lane {
             None if self.pieces.is_some() => cx.proactor.recv(socket, destination, token),
             None => cx.proactor.recv_all_discarding(socket, destination, token),
             Some(keys) => {
-                // Each part of a pack ends with a short record, so its boundaries cannot be predicted.
+                // Each piece, and each part of a pack, has short records, so the boundaries cannot be predicted.
                 let is_pack = matches!(self.receive_state, ReceiveState::Task { header, .. } if header.kind == FrameKind::Pack);
-                let expected = if is_pack { 0 } else { destination.length };
+                let expected = if is_pack || self.pieces.is_some() { 0 } else { destination.length };
                 let space = keys.decryption.free_space(&cx.proactor, self.inbound, expected);
                 // A record must be contiguous, and a swarm lane reads only its inbound buffer.
                 if keys.decryption.has_partial_record() || self.pieces.is_some() {
