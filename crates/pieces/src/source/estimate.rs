@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, Pack};
-use dwcp_fstree::{Operation, TreeReader, Window};
+use dwcp_fstree::{Operation, TreeReader, Window, without_caching};
 use dwcp_hde::{Choice, SizeSample};
 
 use super::scan::{Scan, Tree, data_bytes};
@@ -218,9 +218,10 @@ impl Place {
         for range in &self.ranges {
             let start = content.len();
             content.resize(start + range.length as usize, 0);
-            File::from(reader.open(&range.name, 0).ok()?)
-                .read_exact_at(&mut content[start..], range.offset)
-                .ok()?;
+            let file = File::from(reader.open(&range.name, 0).ok()?);
+            let part = &mut content[start..];
+            let end = range.offset + part.len() as u64;
+            without_caching(&file, range.offset..end, || file.read_exact_at(part, range.offset)).ok()?;
         }
         // A hole is not part of the data that the sample describes.
         if content.is_empty() || self.ranges[0].is_sparse && is_zero(&content) {
