@@ -111,6 +111,9 @@ mod tests {
         put("proc/7/maps", "10000000-12c00000 rw-p 00000000 00:10 5   /anon_hugepage (deleted)\n");
         let pool = HugepagePool::read(root.path(), Some(7)).unwrap();
         assert_eq!(pool.file, "sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages");
-        assert_eq!(pool.wanted(&Config::default()), Some(88));
+        let mut config = Config::default();
+        assert_eq!(pool.wanted(&config), Some(152));
+        config.dataplane.buffer_memory.0 = 64 << 20;
+        assert_eq!(pool.wanted(&config), Some(88));
     }
 }

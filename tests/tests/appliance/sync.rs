@@ -52,7 +52,7 @@ fn a_local_copy_sends_no_content_through_its_sockets() {
     pair.must("mkdir src; head -c 20000000 /dev/urandom > src/large; head -c 2000000 src/large | split -b 20000 - src/");
     let strace =
         "strace -ffo trace -s0 -e trace=io_uring_setup,sendto,sendmsg -e inject=io_uring_setup:error=ENOSYS";
-    pair.must(&format!("{strace} {} sync -a src/ copy; diff -r src copy", pair.a.command_line()));
+    pair.must(&format!("{strace} dwcp sync -a src/ copy; diff -r src copy"));
     let sent = pair.must("cat trace.* | awk '/^send/ { sum += $NF } END { print sum }'");
     assert!((1..100_000).contains(&sent.trim().parse::<u64>().unwrap()), "{sent}");
 }

@@ -115,7 +115,9 @@ fn a_killed_command_or_a_lost_connection_leaves_only_a_file_that_the_next_run_re
     fill(&rig.path("local/source"), 24 << 20);
     let await_partial = |bytes: u64| {
         let is_partial = |entry: fs::DirEntry| {
-            let written = entry.metadata().map_or(0, |found| found.blocks() * 512);
+            // The file's blocks include preallocated space.
+            let content = fs::read(entry.path()).unwrap_or_default();
+            let written = content.chunks(4096).filter(|page| *page != [0; 4096]).count() as u64 * 4096;
             entry.file_name().as_bytes().ends_with(b".part") && written >= bytes
         };
         until("data arrives", || {
