@@ -58,7 +58,7 @@ fn has_any_of(list: &BaselineList, path: &PathText) -> bool {
 }
 
 /// Shown for an empty list. If the cause is lack of disk space, the dataplane logs that.
-const NO_BASELINES: &str = "no baselines: they are stored for files of at least 256 KiB that were sent over a slow path, if 1 GiB remains \
+const NO_BASELINES: &str = "no baselines: they are stored for files of at least 256 KiB that were updated or sent over a slow path, if 1 GiB remains \
  free on the state directory's disk";
 
 fn render(list: &BaselineList) -> String {
