@@ -162,6 +162,12 @@ impl History {
         find(self.key(name)).or_else(|| find(self.key_of_other_form(name)))
     }
 
+    /// Whether an entry is its order's only file, and this version had another name, apart from its digits. Such orders
+    /// may share nothing but their destination.
+    pub fn is_guess_for(&self, name: &[u8]) -> bool {
+        self.is_named && !name.contains(&b'/') && without_digits(name) != without_digits(&self.name)
+    }
+
     /// Reads a file's signature, if it has one.
     pub fn signature(&self, slot: &HistorySlot) -> Option<Vec<u8>> {
         let mut signature = vec![0; (slot.signature_bytes as usize).min(SIGNATURE_BYTES_MAX)];

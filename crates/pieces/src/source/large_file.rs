@@ -22,7 +22,7 @@ pub(super) struct LargeFile {
     pub(super) changed_ns: i64,
     /// The file's record for the history, after its last span.
     pub(super) record: Option<Record>,
-    /// The previous version of the order has a file of this name.
+    /// The previous version of the order has a file that this one probably resembles.
     pub(super) has_previous: bool,
     /// The baseline store takes the file even if the path is fast.
     is_update: bool,
@@ -64,10 +64,14 @@ impl LargeFile {
             reading.digests = Some(blake3::Hasher::new());
             reading.matcher = versions.and_then(|versions| versions.matcher(previous?, &stamp));
         }
-        // An unchanged file that has a content ID may be stored, and the history must keep referring to that copy.
-        let is_update =
-            previous.is_some_and(|slot| slot.content != NO_CONTENT_ID.0 || !is_same_version(&slot, &stamp));
-        Self { has_previous: previous.is_some(), is_update, ..Self::at(listed, 0, Some(reading)) }
+        let history = versions.and_then(|versions| versions.previous.as_ref());
+        let is_guess = history.is_some_and(|history| history.is_guess_for(&listed.name));
+        let is_update = previous.is_some_and(|slot| {
+            // An unchanged file that has a content ID may be stored, and the history must keep referring to that copy.
+            if is_same_version(&slot, &stamp) { slot.content != NO_CONTENT_ID.0 } else { !is_guess }
+        });
+        let has_previous = previous.is_some_and(|slot| !is_guess || slot.length.abs_diff(size) < size / 2);
+        Self { has_previous, is_update, ..Self::at(listed, 0, Some(reading)) }
     }
 
     /// Continues after a restart, provided that the file still has the ctime of the published pieces.
@@ -135,11 +139,16 @@ impl LargeFile {
     /// Returns `None` if the file has changed or cannot be read.
     fn try_add_span(&mut self, start: u64, reader: &FileReader) -> Option<()> {
         let mut reading = self.reading.take()?;
-        // The path may prove fast in the middle of a file.
-        reading.spans.wants_content_id &= self.is_update
-            || reader.versions.as_ref().is_some_and(|versions| !versions.pending.is_path_fast());
+        // The path may prove fast in the middle of a file. A guessed previous version gets the first spans to show a match.
+        let is_fast = reader.versions.as_ref().is_some_and(|versions| versions.pending.is_path_fast());
+        if is_fast && !self.is_update && (reading.matcher.is_none() || start >= GUESSED_BYTES_MAX) {
+            reading.spans.wants_content_id = false;
+            reading.matcher = None;
+        }
         let span = reading.next_span(start, &reader.window)?;
-        self.pieces.extend(reading.join(span));
+        let pieces = reading.join(span);
+        self.is_update |= pieces.iter().any(|piece| piece.delta.is_some());
+        self.pieces.extend(pieces);
         if self.offset < self.listed.header.size {
             self.reading = Some(reading);
             return Some(());
@@ -279,3 +288,6 @@ const SPANS_AHEAD_MAX: usize = 16;
 const SMALL_BYTES_MAX: u64 = 256 << 10;
 /// A larger file that is mostly holes gets no deltas, because hashing its zeros would take too long.
 const HOLES_HASHED_MAX: u64 = 64 << 20;
+
+/// On a fast path, the search in a guessed previous version ends after this many bytes without a match.
+const GUESSED_BYTES_MAX: u64 = 32 << 20;

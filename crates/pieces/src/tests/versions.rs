@@ -181,7 +181,28 @@ fn on_a_fast_path_only_a_changed_file_is_stored() {
     let new = random((9 << 20) + 5, 3);
     update(&world, "source/changes", &new);
     send();
-    let stored = BaselineRef { content: content_id(&new), length: new.len() as u64 };
+    assert_only_stored(&baselines, &new);
+}
+
+#[test]
+fn on_a_fast_path_a_file_of_another_name_is_stored_only_if_it_resembles_the_previous_one() {
+    let world = World::new();
+    let baselines = Arc::new(SenderCache::open(&world.path("state")).unwrap());
+    let unrelated = random(2 << 20, 2);
+    let similar = [&unrelated[..], b"more"].concat();
+    for (name, content) in [("first", &random(1 << 20, 1)), ("unrelated", &unrelated), ("similar", &similar)]
+    {
+        world.write(&format!("source/{name}"), content);
+        let origin = Origin::open(versioned_spec(&world, name, &baselines)).unwrap();
+        origin.set_path_fast(true);
+        while !origin.step().unwrap().is_final {}
+        origin.keep_baselines();
+    }
+    assert_only_stored(&baselines, &similar);
+}
+
+fn assert_only_stored(baselines: &SenderCache, new: &[u8]) {
+    let stored = BaselineRef { content: content_id(new), length: new.len() as u64 };
     let start = Instant::now();
     while baselines.stats().kept == 0 || baselines.find(stored).is_none() {
         assert!(start.elapsed() < Duration::from_secs(60), "the baseline is not stored");
