@@ -207,6 +207,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/benchmarks/rdma.md",
     "docs/benchmarks/rollout.md",
     "docs/benchmarks/ssh.md",
+    "docs/benchmarks/stages.svg",
     "docs/benchmarks/tunnels.md",
     "docs/benchmarks/wan.md",
     "docs/causes.md",
