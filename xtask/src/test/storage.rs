@@ -45,7 +45,7 @@ pub(super) fn few_power_failures(suites: &[Suite]) -> Result<Tally> {
     tallied(&mut power_failures(suites)?)
 }
 
-/// Twelve for each, which makes 288, with a new seed.
+/// Twelve for each, which makes 324, with a new seed.
 pub(super) fn many_power_failures(suites: &[Suite]) -> Result<Tally> {
     tallied(power_failures(suites)?.env("DWCP_CUTS", "12").envs(seeds::exploring()))
 }
