@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once, mpsc};
 use std::time::Duration;
 
@@ -121,6 +122,11 @@ impl Node {
     /// Makes its jobs and lanes respect the peer's limit on open files. Call it before [`Self::set_peer`].
     pub fn set_peer_open_files(&self, limit: Option<u64>) {
         self.dataplane().temporary().peer_open_files.get_or_init(|| limit.unwrap_or(u64::MAX));
+    }
+
+    /// Tells its first sending job that the peer's destination is missing or empty.
+    pub fn note_empty_destination(&self) {
+        self.dataplane().temporary().is_destination_empty.store(true, Ordering::Relaxed);
     }
 
     /// Sets its only peer, or changes that peer's route.

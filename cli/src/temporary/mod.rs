@@ -8,6 +8,7 @@
 //!
 //! For two local paths, both nodes run in the command's process. [`dwcp_temporary`] has the node and the far end.
 mod backlog;
+mod empty_destination;
 mod held_errors;
 mod job;
 mod jobs;

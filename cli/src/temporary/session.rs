@@ -13,6 +13,7 @@ use dwcp_temporary::{NamedPaths, Node, Setup, storage_concurrency};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::backlog::Backlog;
+use super::empty_destination::is_empty_destination;
 use super::jobs::{self, Activity, Submission};
 use super::lanes::{Answers, Lanes};
 use super::process::Process;
@@ -118,6 +119,9 @@ async fn serve_local(plan: &SessionSetup, channels: Channels) -> Result<Infallib
     let local_sources = Some(Arc::default());
     let (near, mut near_rings) =
         Node::start(Setup { local_sources: local_sources.clone(), ..plan.node_setup() })?;
+    if paths.write.first().is_some_and(|destination| is_empty_destination(destination.as_path())) {
+        near.note_empty_destination();
+    }
     let started = Started {
         peer: "local".to_owned(),
         read: paths.read.clone(),

@@ -25,6 +25,7 @@ use super::{FAILURES_LISTED, Mailbox, Refusal, SourcePaths};
 use crate::files::current_file::FileTracker;
 use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
+use crate::temporary::Temporary;
 use copies::Copies;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
 use dwcp_fstree::{DigestKind, Filled, Limits, Request, ScanPlan, ScanPolicies, Scanner, SparseDigests};
@@ -81,6 +82,8 @@ fn open(
     };
     let plan = ScanPlan::resolve(&request, sources.len(), scan.attempt)?;
     let plan = if job.owner == Owner::Remote { plan.for_fetch(&request) } else { plan };
+    let is_empty = node.config().temporary.as_deref().is_some_and(Temporary::take_empty_destination);
+    let plan = if is_empty { plan.for_empty_destination(&request, scan.attempt) } else { plan };
     let policies = plan.policies;
     let pinning = Attempt { job, number: scan.attempt, deletes: tree.has(TreeOptions::DELETE) };
     let pins = SourcePins::take(node, pinning, &sources, tree)?;

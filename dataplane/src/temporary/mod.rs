@@ -7,6 +7,7 @@ use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use dwcp_fstree::ExportDirectory;
@@ -30,6 +31,9 @@ pub struct Temporary {
     pub local_sources: Option<Arc<LocalSources>>,
     /// The peer's limit on open files, once it has reported one.
     pub peer_open_files: OnceLock<u64>,
+    /// The destination of a local copy was empty, and no job has started since. Relaxed is enough, because either
+    /// value gives a correct transfer.
+    pub is_destination_empty: AtomicBool,
 }
 
 /// The only directory that a peer may use. The peer's absolute paths start there.
@@ -57,6 +61,11 @@ impl Confinement {
 }
 
 impl Temporary {
+    /// Whether the destination of a new sending job is empty. That holds for one job at most.
+    pub(crate) fn take_empty_destination(&self) -> bool {
+        self.is_destination_empty.swap(false, Ordering::Relaxed)
+    }
+
     /// Whether `path` is exactly one of the named paths.
     pub(crate) fn names(&self, path: &[u8]) -> bool {
         self.names_for_writing(path)

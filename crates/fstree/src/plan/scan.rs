@@ -46,6 +46,16 @@ impl ScanPlan {
         })
     }
 
+    /// The same plan for a destination that was missing or empty when the job started. The receiver would request every
+    /// file, so none is offered. This is only a hint: the receiver still compares each file that it gets.
+    #[must_use]
+    pub fn for_empty_destination(mut self, request: &Request, attempt: u32) -> Self {
+        // An earlier attempt has stored files, a basis may have them, and `--existing` declines all of them.
+        let sync = &request.sync;
+        self.policies.content.offers &= attempt > 1 || !sync.link_dest.is_empty() || sync.has(Flag::Existing);
+        self
+    }
+
     /// The same plan for a job that the receiver has started; see [`Filters::for_fetch`].
     #[must_use]
     pub fn for_fetch(self, request: &Request) -> Self {

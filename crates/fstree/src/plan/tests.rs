@@ -3,7 +3,7 @@ use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{ErrorCode, ListRecord, SyncFlag, TreeOptions};
 use dwcp_outcome::CauseKind;
 
-use super::{Capabilities, Job, Plan, Request, Rights, Transfer};
+use super::{Capabilities, Job, Plan, Request, Rights, ScanPlan, Transfer};
 
 const ROOT: Capabilities = Capabilities { changes_owners: true, creates_devices: true };
 
@@ -73,4 +73,20 @@ fn owners_are_tried_without_the_capability_only_on_request() {
         assert_eq!(plan.policies.metadata.set_id_bits, is_tried);
         assert_eq!(plan.notes.has(CauseKind::OwnersNotKept), !is_tried);
     }
+}
+
+#[test]
+fn an_empty_destination_gets_offers_only_if_it_may_decline_a_file() {
+    let offers = |request: &Request, attempt| {
+        let plan = ScanPlan::resolve(request, 1, attempt).unwrap();
+        assert!(plan.policies.content.offers);
+        plan.for_empty_destination(request, attempt).policies.content.offers
+    };
+    let quick_check = |flags| request(TreeOptions::SKIP_UNCHANGED, flags);
+    let mut linking = quick_check(&[]);
+    linking.sync.link_dest.push(b"../yesterday".to_vec());
+    assert!(!offers(&quick_check(&[]), 1) && !offers(&quick_check(&[SyncFlag::Update]), 1));
+    assert!(offers(&quick_check(&[]), 2));
+    assert!(offers(&quick_check(&[SyncFlag::Existing]), 1));
+    assert!(offers(&linking, 1));
 }
