@@ -1,5 +1,5 @@
-//! The names that a directory on a server had when the job listed or created it. The kernel asks the server about every
-//! missing name, and holds the directory's lock meanwhile, although the listing has already given the answer.
+//! The names that a directory had when the job created it, or listed it on a server. The kernel asks the server about
+//! every missing name, and holds the directory's lock meanwhile, although the listing has already given the answer.
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::checksum;
@@ -34,7 +34,7 @@ impl Directory {
         // A listing does not show short names such as `LONGNA~1.TXT`.
         listed.since.elapsed() < AGE_MAX
             && !leaf.contains(&b'~')
-            && listed.keys.binary_search(&ListedNames::key(leaf)).is_err()
+            && (listed.keys.is_empty() || listed.keys.binary_search(&ListedNames::key(leaf)).is_err())
     }
 }
 

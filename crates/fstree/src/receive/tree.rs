@@ -197,6 +197,11 @@ impl Tree {
         change
     }
 
+    /// Whether a directory is known to have been missing before the job.
+    pub(crate) fn has_created(&mut self, path: &[u8]) -> bool {
+        matches!(self.directories_before.get(path), Some(DirectoryBefore::Absent(_)))
+    }
+
     /// Records the state of a directory and its ancestors before the job creates it.
     pub(crate) fn record_directory(&mut self, path: &[u8]) {
         self.directory_before(path);

@@ -201,9 +201,7 @@ impl Directories {
         let (descriptor, status) = opened;
         let directory = self.volumes.adopt_with(&status, descriptor)?;
         if is_new {
-            directory.listed.get_or_init(|| {
-                Some(ListedNames::new(Vec::new())).filter(|_| !directory.capabilities.is_local())
-            });
+            directory.listed.get_or_init(|| Some(ListedNames::new(Vec::new())));
         }
         self.ahead.insert(path.to_vec(), Ahead::Open { directory: Arc::clone(&directory), status, is_new });
         Ok(directory)

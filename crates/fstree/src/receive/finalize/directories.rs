@@ -50,7 +50,13 @@ pub(crate) fn finish_directories(
     let allowance = Allowance::take();
     let start = placer.dir_metadata_list.position();
     while let Some(batch) = placer.dir_metadata_list.next_batch() {
-        for group in without_current(cx, placer, deletion, &root, batch, pass).chunks(allowance.group()) {
+        let records = if pass == Pass::Only && batch.iter().all(|record| cx.tree.has_created(&record.path)) {
+            // A new directory has the time of its last entry, so examining it first would find nothing to skip.
+            batch
+        } else {
+            without_current(cx, placer, deletion, &root, batch, pass)
+        };
+        for group in records.chunks(allowance.group()) {
             finish_group(cx, deletion, &root, group, pass, failures);
         }
     }
