@@ -44,7 +44,7 @@ use dwcp_fstree::Flusher;
 
 pub use dwcp_pieces::PieceBuffer;
 pub use first_seen::FirstSeen;
-pub use job_messages::{ArrivedPack, ReceiveCommand, ScanCommand, TreeReply};
+pub use job_messages::{ArrivedPack, PackBytes, ReceiveCommand, ScanCommand, TreeReply};
 pub use piece_lane::{PartShare, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp};
 pub use receive_trees::{PackAdmission, ReceiveTrees};
 pub(crate) use stream_resume::Attempt;

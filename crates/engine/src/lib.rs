@@ -24,9 +24,9 @@ pub use digest::{SubtreeDigests, ZERO_CHUNK, ZEROS, is_long_hole, is_slice};
 pub use dwcp_outcome::Cause;
 pub use io::{
     BufferId, ComparedSegment, Digest, FetchSpec, FileId, Files, FinalCheck, FoundObject, Hash, Input,
-    JobKey, LaneEnd, LaneId, MissingInput, Offers, OpenedObject, Output, Owner, PackId, PartialFilePolicy,
-    PathId, PathRole, PathUse, PeerId, SegmentHashes, SegmentRange, SegmentTag, SendSpec, Source,
-    TargetState, TaskId, Time, UnchangedPages, WorkerMessage,
+    JobKey, JobSummary, LaneEnd, LaneId, MissingInput, Offers, OpenedObject, Output, Owner, PackId,
+    PartialFilePolicy, PathId, PathRole, PathUse, PeerId, SegmentHashes, SegmentRange, SegmentTag, SendSpec,
+    Source, TargetState, TaskId, Time, UnchangedPages, WorkerMessage,
 };
 pub use range::RangeSet;
 pub use rate_control::{

@@ -107,8 +107,8 @@ impl DerefMut for PieceBuffer {
 }
 
 impl dwcp_fstree::SharedPack for PieceBuffer {
-    fn bytes(&self) -> &[u8] {
-        self
+    fn part(&self, index: usize) -> Option<&[u8]> {
+        (index == 0).then_some(self)
     }
 }
 

@@ -25,14 +25,14 @@ mod tree_sender;
 mod watch_pin;
 
 pub use crate::runtime_config::Refusal;
-pub use crate::shared::{ArrivedPack, PackAdmission, ReceiveCommand, ScanCommand, TreeReply};
+pub use crate::shared::{ArrivedPack, PackAdmission, PackBytes, ReceiveCommand, ScanCommand, TreeReply};
 pub use early_report::{receive_early_report, send_early_report};
 pub use mailbox::Mailbox;
 pub use path_server::serve_paths;
 pub use sources::SourcePaths;
 pub use stream_receiver::start_stream_receiver;
 pub use stream_sender::start_stream_sender;
-pub use sync_job::SyncJob;
+pub use sync_job::{SyncJob, store_short_report};
 pub use tree_receiver::{Destination, ReceiveTree, nothing_unpacked, start_receiver};
 pub(crate) use tree_sender::OBJECTS_MAX;
 pub use tree_sender::{ScanTree, SendTree, start_scanner};

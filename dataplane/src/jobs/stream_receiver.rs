@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, after, never, select, unbounded};
 use dwcp_abi::wire::{BaselineRef, EntryHeader, ErrorCode, Pack, STREAM_CHECKPOINT, StreamPart, open_pack};
-use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
+use dwcp_engine::{FileId, Hash, JobKey, JobSummary, OpenedObject, TargetState, TaskId};
 use dwcp_outcome::Notes;
 use dwcp_sys::fs::read_full;
 
@@ -24,7 +24,7 @@ use crate::files::file_table::part_of;
 use crate::files::open_file::OpenFile;
 use crate::pipes::WriteEvent;
 use crate::runtime_config::Refusal;
-use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
+use crate::shared::{ArrivedPack, Inbox, PackBytes, ReceiveCommand, SharedState, TreeReply};
 use dwcp_baselines::{FileBaseline, SignatureBuilder};
 use dwcp_fstree::{Changes, DigestKind, Zeros, refusal};
 
@@ -345,10 +345,7 @@ impl StreamReceiver {
     fn unpack(&mut self, task: TaskId, pack: ArrivedPack) -> TreeReply {
         let mut opened = Vec::new();
         let baseline = self.replaced.held();
-        let result = open_pack(&pack.bytes).map_err(damaged).and_then(|(digest, entries)| {
-            if digest.is_some() && pack.verified != Some(dwcp_fstree::DigestKind::Blake3) {
-                return Err(Refusal::new(ErrorCode::Integrity, "a pack was corrupted in transit"));
-            }
+        let result = verified_entries(&pack.bytes).and_then(|entries| {
             let (mut checkpoint, mut again) = (None, BTreeSet::new());
             for entry in Pack::new(entries) {
                 let entry = entry.map_err(damaged)?;
@@ -453,18 +450,16 @@ impl StreamReceiver {
 
     fn finished(&self, result: Result<Notes, Refusal>) {
         let job = self.job;
-        let mut changes = Vec::new();
         let result = result.map(|notes| {
+            let mut summary = JobSummary::default();
             if !notes.is_empty() {
                 let mut noted = Changes::default();
                 noted.notes = notes;
-                changes = noted.to_bytes();
+                summary.changes = noted.to_bytes();
             }
+            summary
         });
-        self.reply(
-            self.worker,
-            TreeReply::Finished { job, result, failures: 0, causes: Vec::new(), changes },
-        );
+        self.reply(self.worker, TreeReply::Finished { job, result });
     }
 }
 
@@ -486,6 +481,17 @@ const LOST: &str = "the stream's fsync thread crashed; see the log of the peer's
 pub(super) fn read_at(file: &OwnedFd, bytes: &mut [u8], offset: u64) -> std::io::Result<()> {
     let count = read_full(file, bytes, offset)?;
     if count == bytes.len() { Ok(()) } else { Err(std::io::ErrorKind::UnexpectedEof.into()) }
+}
+
+fn verified_entries(pack: &PackBytes) -> Result<&[u8], Refusal> {
+    let PackBytes::Received { bytes, verified } = pack else {
+        return Err(Refusal::new(ErrorCode::Protocol, "a local copy cannot carry a stream"));
+    };
+    let (digest, entries) = open_pack(bytes).map_err(damaged)?;
+    if digest.is_some() && *verified != Some(dwcp_fstree::DigestKind::Blake3) {
+        return Err(Refusal::new(ErrorCode::Integrity, "a pack was corrupted in transit"));
+    }
+    Ok(entries)
 }
 
 fn damaged(error: dwcp_abi::codec::CodecError) -> Refusal {
@@ -512,7 +518,7 @@ mod tests {
         node.add_worker(inbox, proactor.waker());
         let job = JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 };
         let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
-        let pack = ArrivedPack { number: 0, bytes, verified: None };
+        let pack = ArrivedPack { number: 0, bytes: PackBytes::Received { bytes, verified: None } };
         let command = ReceiveCommand::Unpack { worker: 0, task: TaskId(7), attempt: 1, pack };
         assert_eq!(node.receive_trees.unpack(job, command, Some(Instant::now())), PackAdmission::Yes);
         let nowhere = Destination::Exported(b"nowhere".to_vec());

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dwcp_abi::wire::{ErrorCode, REPORT_BYTES_MAX, SyncFlag, SyncOptions, WatchJob};
+use dwcp_abi::wire::{ErrorCode, JobDone, REPORT_BYTES_MAX, SyncFlag, SyncOptions, WatchJob};
 use dwcp_engine::{JobKey, Owner};
 use dwcp_fstree::{SentFiles, SyncSpec};
 use dwcp_sys::roots::{Attachments, JobFiles};
@@ -16,6 +16,7 @@ use dwcp_sys::state_files::{self, Access};
 
 use super::mailbox::Mailbox;
 use crate::runtime_config::Refusal;
+use crate::shared::SharedState;
 
 /// A job's options and its channels for attachments.
 #[derive(Debug, Default)]
@@ -97,6 +98,8 @@ pub(super) struct ReportFile {
     /// Control serves it to the job's owner.
     is_kept: bool,
     mailbox: Option<Mailbox>,
+    /// If it is short, it may travel in `JobDone`, which saves a round trip.
+    may_join_result: bool,
 }
 
 impl ReportFile {
@@ -120,7 +123,13 @@ impl ReportFile {
             )
             .with_errno(error.raw_os_error())
         })?;
-        Ok((Self { path, is_kept, mailbox }, file))
+        Ok((Self { path, is_kept, mailbox, may_join_result: false }, file))
+    }
+
+    /// Lets a short report travel with the job's result. The sender must be a temporary node that supports this, and
+    /// must have nothing to answer, as it has after removing its sources.
+    pub(super) const fn allow_joining_result(&mut self) {
+        self.may_join_result = true;
     }
 
     /// Records this report as the latest one of a temporary node, and returns the previous one if that was not delivered.
@@ -135,16 +144,23 @@ impl ReportFile {
         state_files::read(&previous.filter(|previous| *previous != self.path)?).ok()
     }
 
-    /// Sends the complete report to the sender if it needs it.
+    /// Sends the complete report to the sender if it needs it. If the report is to travel in `JobDone` beside
+    /// `changes`, it is returned instead.
     ///
     /// # Errors
     /// The message for the job's owner, such as the reason why source files remain.
-    pub(super) fn deliver(self) -> Result<(), String> {
-        let delivered = self.mailbox.as_ref().map_or(Ok(()), |mailbox| {
+    pub(super) fn deliver(self, changes: &[u8]) -> Result<Vec<u8>, String> {
+        let delivered = self.mailbox.as_ref().map_or(Ok(Vec::new()), |mailbox| {
+            let unreadable = |error| format!("cannot read the report: {error}");
             let opened = state_files::open(&self.path, Access::Read)
                 .and_then(|file| Ok((file.metadata()?.len(), file)));
-            let (total, file) = opened.map_err(|error| format!("cannot read the report: {error}"))?;
-            mailbox.send(total, |buffer, at| file.read_exact_at(buffer, at), REPORT_PATIENCE)
+            let (total, file) = opened.map_err(unreadable)?;
+            if self.may_join_result && total > 0 && JobDone::has_room(changes, total) {
+                return state_files::read_from(&file, 0, total).map_err(unreadable);
+            }
+            mailbox
+                .send(total, |buffer, at| file.read_exact_at(buffer, at), REPORT_PATIENCE)
+                .map(|()| Vec::new())
         });
         if !self.is_kept {
             // Old files of peers' jobs are pruned.
@@ -179,6 +195,18 @@ pub(super) fn await_report(
         });
     });
     thread.map(drop).inspect_err(|_| dwcp_sys::threads::note_failure())
+}
+
+/// Stores a report that has arrived in `JobDone`. A worker may call this, because only a temporary node accepts such a
+/// report, and its state files are in memory.
+pub fn store_short_report(node: &SharedState, job: JobKey, report: &[u8]) {
+    if job.owner == Owner::Local
+        && node.config().temporary.is_some()
+        && let Err(error) = state_files::write(&Attachments::of(node.streams.state()).report(job.id), report)
+    {
+        // The command then fails to read the report, and says so.
+        tracing::warn!(%error, "cannot store the report of a job");
+    }
 }
 
 /// A fetch that has received everything does not end if its peer is lost, so the wait needs a limit.

@@ -14,7 +14,7 @@ use std::thread;
 
 use crossbeam_channel::{Receiver as Orders, Select, TryRecvError, unbounded};
 use dwcp_abi::wire::{BaselineRef, ErrorCode, JobSavings, ObjectEnd, TreeOptions};
-use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
+use dwcp_engine::{FileId, Hash, JobKey, JobSummary, OpenedObject, TargetState, TaskId};
 use dwcp_hde::id_of_digest;
 use dwcp_outcome::{Cause, Side, list};
 
@@ -30,7 +30,9 @@ use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use crate::temporary::PartialTag;
 use comparison::Comparisons;
-use dwcp_fstree::{DigestKind, Failure, FetchSources, Offered, Receiver, Request, TreeError, Unpacked};
+use dwcp_fstree::{
+    DigestKind, Failure, FetchSources, Offered, Receiver, Request, Totals, TreeError, Unpacked,
+};
 use flushing::Unflushed;
 use lent_pack::{DeferredReply, LentPack};
 use objects::PendingRead;
@@ -262,7 +264,7 @@ impl Store {
 
     /// Stages a pack. Its worker gets the reply once the receiver no longer needs the buffer.
     fn stage(&mut self, queued: QueuedPack) {
-        let QueuedPack { worker, task, attempt, pack: ArrivedPack { number, bytes, verified } } = queued;
+        let QueuedPack { worker, task, attempt, pack: ArrivedPack { number, bytes } } = queued;
         let reply = DeferredReply {
             node: Arc::clone(&self.node),
             worker,
@@ -275,9 +277,9 @@ impl Store {
         } else if let Some(failure) = self.unflushed.failure.clone() {
             fatal_reply(task, failure)
         } else if let Some(receiver) = &mut self.receiver {
-            let staged = receiver.stage_shared(number, &pack, verified);
+            let staged = pack.stage(receiver, number);
             if let Some(tracker) = self.current_file.as_mut().filter(|_| staged.is_ok()) {
-                tracker.on_pack(&pack.bytes);
+                pack.show_files(tracker);
             }
             self.watch_pin.iter_mut().for_each(WatchPin::pin_if_created);
             self.pack_reply(task, staged)
@@ -410,7 +412,6 @@ impl Store {
         let Some(receiver) = self.receiver.take() else { return };
         self.readings.clear();
         self.comparisons.clear();
-        let mut changes = Vec::new();
         let finished = match self.unflushed.failure.clone() {
             Some(failure) if failure.code() == ErrorCode::NoSpace => {
                 receiver.stop_for_space();
@@ -424,33 +425,38 @@ impl Store {
         };
         // The next job may start as soon as the reply is sent, and needs the same tag to resume an earlier run.
         self.partial_tag = None;
-        let (result, failed) = match finished {
-            Ok(totals) => {
-                let mut failed = totals.failed_at_end;
-                if self.reports_changes
-                    || totals.changes.savings != JobSavings::NONE
-                    || !totals.changes.notes.is_empty()
-                {
-                    changes = totals.changes.to_bytes();
-                }
-                // These may explain why nothing was deleted, so some of them are listed even if the list is full.
-                let limit = FAILURES_LISTED.max(self.causes.len() + 2);
-                for failure in totals.failures {
-                    list::add(&mut self.causes, failure.cause.at(Side::Receiver), limit);
-                }
-                if let Some(Err(text)) = self.report.take().map(|report| self.watch.idle(|| report.deliver()))
-                {
-                    failed += 1;
-                    self.causes.push(Cause::new(ErrorCode::Io, text));
-                }
-                self.forget();
-                (Ok(()), failed)
-            }
-            Err(failure) => (Err(failure), 0),
+        let result = finished.map(|totals| self.summarise(totals));
+        self.reply(self.worker, TreeReply::Finished { job: self.job, result });
+    }
+
+    /// Delivers the report of a job whose data is durable, and collects what else the sender learns.
+    fn summarise(&mut self, totals: Totals) -> JobSummary {
+        let mut summary = JobSummary {
+            failures: self.failures + totals.failed_at_end,
+            causes: std::mem::take(&mut self.causes),
+            ..JobSummary::default()
         };
-        let failures = self.failures + failed;
-        let causes = std::mem::take(&mut self.causes);
-        self.reply(self.worker, TreeReply::Finished { job: self.job, result, failures, causes, changes });
+        if self.reports_changes
+            || totals.changes.savings != JobSavings::NONE
+            || !totals.changes.notes.is_empty()
+        {
+            summary.changes = totals.changes.to_bytes();
+        }
+        // These may explain why nothing was deleted, so some of them are listed even if the list is full.
+        let limit = FAILURES_LISTED.max(summary.causes.len() + 2);
+        for failure in totals.failures {
+            list::add(&mut summary.causes, failure.cause.at(Side::Receiver), limit);
+        }
+        match self.report.take().map(|report| self.watch.idle(|| report.deliver(&summary.changes))) {
+            Some(Ok(short_report)) => summary.report = short_report,
+            Some(Err(text)) => {
+                summary.failures += 1;
+                summary.causes.push(Cause::new(ErrorCode::Io, text));
+            }
+            None => {}
+        }
+        self.forget();
+        summary
     }
 }
 

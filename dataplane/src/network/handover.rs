@@ -1,8 +1,10 @@
-//! Passes full buffers between the two ends of a lane in one process. Each direction has a few empty buffers, which the
-//! sender trades for full ones. Their number limits the data in transit, as a socket's buffer would.
+//! Passes full buffers and packs between the two ends of a lane in one process. Each direction has a few empty buffers,
+//! which the sender trades for full ones. Their number limits the data in transit, as a socket's buffer would.
 use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
+use dwcp_abi::wire::PackHead;
+use dwcp_fstree::ScatteredPack;
 use dwcp_sys::buffers::{BufferMemory, Class, Preference};
 use dwcp_sys::proactor::{BufferId, Errno, Proactor, Waker};
 use dwcp_sys::worker_layout::LARGE_BYTES;
@@ -14,17 +16,25 @@ pub struct Handover {
     incoming: Arc<Direction>,
 }
 
+/// A pack in the memory that its files were read into.
+#[derive(Debug, Clone)]
+pub(crate) struct HandedPack {
+    pub(crate) head: PackHead,
+    pub(crate) entries: Arc<ScatteredPack>,
+}
+
 #[derive(Debug)]
 struct Direction {
-    full: Queue,
-    empty: Queue,
+    full: Queue<BufferMemory>,
+    empty: Queue<BufferMemory>,
+    packs: Queue<HandedPack>,
     sender: OnceLock<Waker>,
 }
 
 #[derive(Debug)]
-struct Queue {
-    input: Sender<BufferMemory>,
-    output: Receiver<BufferMemory>,
+struct Queue<T> {
+    input: Sender<T>,
+    output: Receiver<T>,
 }
 
 impl Handover {
@@ -48,10 +58,21 @@ impl Handover {
     /// Replaces the contents of a buffer with the oldest ones from the other end. Returns false if there are none.
     pub(crate) fn take(&self, proactor: &mut Proactor, buffer: BufferId) -> bool {
         let is_taken = self.incoming.full.trade(proactor, buffer, &self.incoming.empty);
-        if let Some(sender) = self.incoming.sender.get() {
-            sender.wake();
-        }
+        self.incoming.wake_sender();
         is_taken
+    }
+
+    /// As [`Handover::give`], for a pack.
+    pub(crate) fn give_pack(&self, proactor: &Proactor, pack: &HandedPack) -> bool {
+        self.outgoing.sender.get_or_init(|| proactor.waker());
+        self.outgoing.packs.input.try_send(pack.clone()).is_ok()
+    }
+
+    /// The oldest pack from the other end.
+    pub(crate) fn take_pack(&self) -> Option<HandedPack> {
+        let pack = self.incoming.packs.output.try_recv().ok();
+        self.incoming.wake_sender();
+        pack
     }
 }
 
@@ -62,16 +83,24 @@ impl Direction {
         {
             empty.push(memory);
         }
-        Ok(Arc::new(Self { full: Queue::new(), empty, sender: OnceLock::new() }))
+        Ok(Arc::new(Self { full: Queue::new(), empty, packs: Queue::new(), sender: OnceLock::new() }))
+    }
+
+    fn wake_sender(&self) {
+        if let Some(sender) = self.sender.get() {
+            sender.wake();
+        }
     }
 }
 
-impl Queue {
+impl<T> Queue<T> {
     fn new() -> Self {
         let (input, output) = bounded(BUFFERS as usize);
         Self { input, output }
     }
+}
 
+impl Queue<BufferMemory> {
     fn push(&self, memory: BufferMemory) {
         let pushed = self.input.try_send(memory);
         assert!(pushed.is_ok(), "each queue has room for all buffers of its direction");

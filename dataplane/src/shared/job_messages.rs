@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::{AttachmentKind, BaselineRef, ErrorCode};
 use dwcp_engine::{
-    ComparedSegment, FileId, Files, FinalCheck, FoundObject, Hash, JobKey, Offers, OpenedObject,
+    ComparedSegment, FileId, Files, FinalCheck, FoundObject, Hash, JobKey, JobSummary, Offers, OpenedObject,
     SegmentHashes, SegmentRange, SegmentTag, TaskId,
 };
 use dwcp_fstree::{DigestKind, ScatteredPack};
@@ -58,16 +58,38 @@ pub enum ReceiveCommand {
     Abandon,
 }
 
-/// A pack in its receive buffer. The buffer is reused once the task is answered, so this must be dropped before the
-/// reply.
+/// A received pack. Its buffer is reused once the task is answered, so this must be dropped before the reply.
 #[derive(Debug)]
 pub struct ArrivedPack {
     /// Its number in its attempt.
     pub number: u64,
     /// The pack.
-    pub bytes: SharedBytes,
-    /// The kind of its digest, or `None` if that does not match.
-    pub verified: Option<DigestKind>,
+    pub bytes: PackBytes,
+}
+
+/// The memory of an [`ArrivedPack`].
+#[derive(Debug)]
+pub enum PackBytes {
+    /// It came through a socket.
+    Received {
+        /// The pack in its receive buffer.
+        bytes: SharedBytes,
+        /// The kind of its digest, or `None` if that does not match.
+        verified: Option<DigestKind>,
+    },
+    /// It is the sender's own pack, in a local copy.
+    Handed(Arc<ScatteredPack>),
+}
+
+impl PackBytes {
+    /// The encoded length.
+    #[must_use]
+    pub fn length(&self) -> usize {
+        match self {
+            Self::Received { bytes, .. } => bytes.len(),
+            Self::Handed(pack) => pack.length(),
+        }
+    }
 }
 
 /// A reply from a job's thread.
@@ -129,7 +151,6 @@ pub enum TreeReply {
     Signed { job: JobKey, object: u64, signature: Vec<u8> },
     /// An encoded [`dwcp_abi::wire::AttachmentMessage`] for the peer.
     Attachment { job: JobKey, kind: AttachmentKind, payload: Vec<u8> },
-    /// The tree is finalised. `causes` are the first failures, and `changes` is an encoded [`dwcp_abi::wire::JobChanges`]
-    /// or empty.
-    Finished { job: JobKey, result: Result<(), Refusal>, failures: u64, causes: Vec<Cause>, changes: Vec<u8> },
+    /// The tree is finalised.
+    Finished { job: JobKey, result: Result<JobSummary, Refusal> },
 }

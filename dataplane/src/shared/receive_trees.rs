@@ -151,7 +151,7 @@ mod tests {
     use dwcp_sys::proactor::{BufferId, Options, Proactor, Span};
 
     use super::*;
-    use crate::shared::ArrivedPack;
+    use crate::shared::{ArrivedPack, PackBytes};
 
     #[test]
     fn packs_wait_for_a_job_that_may_come_and_not_for_one_that_was_refused() {
@@ -160,7 +160,7 @@ mod tests {
         let proactor = Proactor::open(&Options { large_count: 1, ..Options::default() }).unwrap();
         let unpack = |job, task| {
             let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
-            let pack = ArrivedPack { number: 0, bytes, verified: None };
+            let pack = ArrivedPack { number: 0, bytes: PackBytes::Received { bytes, verified: None } };
             let command = ReceiveCommand::Unpack { worker: 3, task: TaskId(task), attempt: 1, pack };
             trees.unpack(job, command, Some(Instant::now()))
         };

@@ -22,6 +22,11 @@ impl Checksums {
         })
     }
 
+    /// Stores a checksum that another worker has computed from the same memory.
+    pub(super) fn adopt(&mut self, data: Span, checksum: u32) {
+        self.0[data.buffer.0 as usize] = Some((data.length, checksum));
+    }
+
     /// Returns the checksum only if it is cached.
     pub(super) fn cached(&self, data: Span) -> Option<u32> {
         let (length, cached) = self.0[data.buffer.0 as usize]?;

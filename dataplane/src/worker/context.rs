@@ -8,6 +8,7 @@ use dwcp_engine::{Engine, Input, PeerId, Time};
 use dwcp_sys::proactor::Proactor;
 
 use super::checksums::Checksums;
+use super::handed_packs::HandedPacks;
 use super::io_threads::IoThreads;
 use super::ipc::ControlChannel;
 use super::latency_trace::LatencyTracer;
@@ -28,6 +29,7 @@ pub(super) struct Context {
     pub(super) control: ControlChannel,
     pub(super) swarms: Swarms,
     pub(super) checksums: Checksums,
+    pub(super) handed_packs: HandedPacks,
     /// Space for one frame. Its contents are valid only until the current event has been handled.
     pub(super) scratch: Vec<u8>,
     pub(super) stats: WorkerStats,

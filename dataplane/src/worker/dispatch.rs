@@ -12,7 +12,7 @@ use super::file_io::{ChunkRequest, FileIo};
 use super::frame::{FrameMeta, OutgoingChunk, OutgoingPack};
 use super::job_table::{AttemptEnd, AttemptId, JobTable, ReceivedPack, command_receiver};
 use super::lane_io::LaneIo;
-use crate::jobs::{ReceiveCommand, ScanCommand};
+use crate::jobs::{ReceiveCommand, ScanCommand, store_short_report};
 use crate::shared::Inbox;
 
 /// The parts of a worker. Each keeps its state private.
@@ -122,6 +122,7 @@ impl Parts {
             Output::CloseReceiver { job, partial_files } => jobs.close_receiver(cx, job, partial_files),
 
             Output::OnAttachment { job, payload } => jobs.on_attachment(cx, job, payload),
+            Output::OnReport { job, report } => store_short_report(&cx.node, job, &report),
             Output::OnUrgency { job, urgency } => jobs.on_urgency(cx, job, urgency),
             Output::OnGrant { job, grant } => jobs.on_grant(cx, job, grant),
 

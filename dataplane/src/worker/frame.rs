@@ -23,6 +23,12 @@ pub(super) struct FrameMeta {
 }
 
 impl FrameMeta {
+    /// The header of a frame with a payload of this length.
+    pub(super) const fn header(self, length: u32, payload_crc: u32) -> FrameHeader {
+        let Self { kind, job, flags, sequence } = self;
+        FrameHeader { kind, flags, length, job, sequence, payload_crc }
+    }
+
     /// Writes the frame header and `head` in front of the data that is already in `frame`.
     pub(super) fn write<'a>(
         self,
@@ -30,12 +36,10 @@ impl FrameMeta {
         head: &impl Encoded<'a>,
         payload_crc: impl FnOnce(&[u8]) -> u32,
     ) {
-        let Self { kind, job, flags, sequence } = self;
         let (header, payload) = frame.split_at_mut(FRAME_HEADER_BYTES);
         let encoded = head.encode(payload);
         debug_assert!(encoded.is_ok(), "the head fits its reserved space");
-        let (length, payload_crc) = (payload.len() as u32, payload_crc(payload));
-        header.copy_from_slice(&FrameHeader { kind, flags, length, job, sequence, payload_crc }.to_bytes());
+        header.copy_from_slice(&self.header(payload.len() as u32, payload_crc(payload)).to_bytes());
     }
 }
 

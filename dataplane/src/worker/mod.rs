@@ -17,6 +17,7 @@ mod dispatch;
 mod event_loop;
 mod file_io;
 mod frame;
+mod handed_packs;
 mod io_threads;
 mod ipc;
 mod job_table;
@@ -51,6 +52,7 @@ use context::{Clock, Context};
 use dispatch::Parts;
 use event_loop::Worker;
 use file_io::FileIo;
+use handed_packs::HandedPacks;
 use io_threads::IoThreads;
 use ipc::ControlChannel;
 use job_table::JobTable;
@@ -193,6 +195,7 @@ fn build(
         control,
         swarms: config.swarms,
         checksums: Checksums::new(large.len()),
+        handed_packs: HandedPacks::new(large.len()),
         scratch: vec![0; buffer_layout::SCRATCH_BYTES],
         stats: WorkerStats::default(),
         tracer: LatencyTracer::default(),

@@ -57,6 +57,39 @@ fn a_local_copy_sends_no_content_through_its_sockets() {
     assert!((1..100_000).contains(&sent.trim().parse::<u64>().unwrap()), "{sent}");
 }
 
+/// An offer costs a lookup of the file's name at each end. The sender opens a file without one.
+#[test]
+fn a_first_local_copy_looks_up_no_file_name() {
+    if !require(&[Need::Program("strace")]) {
+        return;
+    }
+    let pair = Pair::start();
+    pair.must("mkdir -p src/new; head -c 500000 /dev/urandom | split -b 1000 - src/new/small.");
+    let lookups = || {
+        let strace = "strace -fo trace -e trace=newfstatat,statx";
+        pair.must(&format!("{strace} dwcp sync -a src/ copy; diff -r src copy"));
+        pair.must(r#"awk '/"small\./ { count++ } END { print count + 0 }' trace"#)
+            .trim()
+            .parse::<u32>()
+            .unwrap()
+    };
+    assert_eq!(lookups(), 0);
+    assert!(lookups() >= 1000, "a repeated run compares every file");
+}
+
+/// A short report travels with the job's result, and a longer one before it.
+#[test]
+fn a_local_copy_lists_every_change_whatever_the_size_of_its_report() {
+    let pair = Pair::start();
+    for count in [1, 100, 200, 400] {
+        pair.must(&format!(
+            "rm -rf src copy; mkdir src copy; cd src; seq -f 'file-%030g' {count} | xargs touch"
+        ));
+        let listed = pair.must("dwcp sync -ri src/ copy");
+        assert_eq!(listed.lines().filter(|line| line.starts_with(">f+++++++++ file-")).count(), count);
+    }
+}
+
 #[test]
 fn the_absolute_path_of_an_export_needs_a_slash_to_fill_an_existing_directory() {
     let pair = Pair::start();

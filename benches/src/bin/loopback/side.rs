@@ -14,8 +14,8 @@ use dwcp_abi::wire::{
 use dwcp_benches::setting;
 use dwcp_dataplane::worker::UNSENT_BYTES;
 use dwcp_engine::{
-    BufferId as Large, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId,
-    OpenedObject, Output, Owner, PackId, PathId, PeerId, TargetState,
+    BufferId as Large, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, JobSummary, LaneEnd,
+    LaneId, OpenedObject, Output, Owner, PackId, PathId, PeerId, TargetState,
 };
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BackendChoice, BufferId, Completion, Handle, Options, Proactor, Span, Wait};
@@ -216,13 +216,7 @@ impl<'a> Side<'a> {
             Output::Commit { job, object, .. } => {
                 self.input(Input::Committed { job, object, result: Ok(()) })
             }
-            Output::Finish { job } => self.input(Input::Finished {
-                job,
-                result: Ok(()),
-                failures: 0,
-                causes: Vec::new(),
-                changes: b"",
-            }),
+            Output::Finish { job } => self.input(Input::Finished { job, result: Ok(JobSummary::default()) }),
             // The other outputs are reports, or release resources that do not exist here.
             _ => {}
         }

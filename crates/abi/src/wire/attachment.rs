@@ -20,7 +20,7 @@ codes! {
     pub enum AttachmentKind: u8 {
         /// From the job's owner, before any pack.
         Lists = 1,
-        /// From the receiver, before `JobDone`.
+        /// From the receiver, before `JobDone`, unless [that frame](super::JobDone::report) carries it.
         Report = 2,
         /// The beginning of the report, from the receiver while the job runs. Only for peers with
         /// [`super::hello::FEATURE_EARLY_REPORT`]. A part may have any length, and `total` is its end.

@@ -183,7 +183,8 @@ pub const FEATURE_REUSE: u64 = 1 << 47;
 
 /// Feature bit: this end honours [`super::TreeOptions::WRITE_DEVICES`], and maps the IDs in ACLs by name
 /// ([`super::Attribute::ACL_USER`]). It also honours [`super::TreeOptions::IN_ORDER`] and
-/// [`super::TreeOptions::MAKE_ROOM`], and sends no speculative chunks in a job with [`super::SyncFlag::Rsync`].
+/// [`super::TreeOptions::MAKE_ROOM`], and sends no speculative chunks in a job with [`super::SyncFlag::Rsync`]. As a
+/// temporary node, it reads [`super::JobDone::report`].
 pub const FEATURE_SYNC_4: u64 = 1 << 56;
 
 /// Feature bit: this end reads a [list of causes](super::CauseRecord) in place of the text of [`super::JobDone`],

@@ -1,6 +1,6 @@
 //! Frames for the lifecycle of jobs and objects.
 use super::{ChunkRanges, ContentId, TreeOptions};
-use crate::codec::{codes, records};
+use crate::codec::{CodecError, Encoded, Reader, Writer, codes, records};
 
 codes! {
     /// A machine-readable error code. The accompanying text is for the user.
@@ -174,16 +174,6 @@ records! {
         pub objects: u64,
     }
 
-    /// Everything that could be stored is durable.
-    pub struct JobDone<'a> {
-        /// Entries that failed at the receiver.
-        pub failures: u64,
-        /// The first failures, as a [list of causes](super::CauseRecord) or as lines of [`super::FailedEntry`].
-        pub text: &'a [u8],
-        /// [`super::JobChanges`], or empty.
-        pub changes: &'a [u8],
-    }
-
     /// Either side aborts a job.
     pub struct JobAbort<'a> {
         /// The error code.
@@ -229,5 +219,70 @@ impl JobShare {
 impl Default for JobShare {
     fn default() -> Self {
         Self { weight: 4, bytes_per_s: 0 }
+    }
+}
+
+/// Everything that could be stored is durable.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct JobDone<'a> {
+    /// Entries that failed at the receiver.
+    pub failures: u64,
+    /// The first failures, as a [list of causes](super::CauseRecord) or as lines of [`super::FailedEntry`].
+    pub text: &'a [u8],
+    /// [`super::JobChanges`], or empty.
+    pub changes: &'a [u8],
+    /// A short [report](super::ReportRecord), which then is no attachment. Only temporary nodes with
+    /// [`super::hello::FEATURE_SYNC_4`] exchange it. It is left out if it is empty.
+    pub report: &'a [u8],
+}
+
+impl JobDone<'_> {
+    /// Whether a report of this size fits. It may take the part of the frame that the changes leave unused.
+    #[must_use]
+    pub const fn has_room(changes: &[u8], report_bytes: u64) -> bool {
+        ((changes.len() + size_of::<u16>()) as u64).saturating_add(report_bytes)
+            <= super::JOB_CHANGES_BYTES_MAX as u64
+    }
+}
+
+impl<'a> Encoded<'a> for JobDone<'a> {
+    fn read(reader: &mut Reader<'a>) -> Result<Self, CodecError> {
+        let failures = reader.u64()?;
+        let text = Encoded::read(reader)?;
+        let changes = Encoded::read(reader)?;
+        if reader.remaining() == 0 {
+            return Ok(Self { failures, text, changes, report: &[] });
+        }
+        let report: &[u8] = Encoded::read(reader)?;
+        // Each value has only one encoding.
+        if report.is_empty() {
+            Err(CodecError::Trailing)
+        } else {
+            Ok(Self { failures, text, changes, report })
+        }
+    }
+
+    fn write(&self, writer: &mut Writer<'_>) -> Result<(), CodecError> {
+        writer.u64(self.failures)?;
+        self.text.write(writer)?;
+        self.changes.write(writer)?;
+        if self.report.is_empty() { Ok(()) } else { self.report.write(writer) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_only_appends_to_the_released_form_of_job_done() {
+        let released = b"\x02\0\0\0\0\0\0\0\x01\0t\x01\0c";
+        for (report, suffix) in [(&b""[..], &b""[..]), (b"rr", b"\x02\0rr")] {
+            let done = JobDone { failures: 2, text: b"t", changes: b"c", report };
+            let mut bytes = [0; 32];
+            let length = done.encode(&mut bytes).unwrap();
+            assert_eq!(bytes[..length], [released, suffix].concat());
+            assert_eq!(JobDone::decode(&bytes[..length]), Ok(done));
+        }
     }
 }

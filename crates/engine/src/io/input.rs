@@ -169,9 +169,8 @@ pub enum Input<'a> {
     Signed { job: JobKey, object: u64, signature: Vec<u8> },
     /// Segments of a baseline were compared, or one of them could not be written into the target.
     SegmentsCompared { job: JobKey, range: SegmentRange, result: Result<Vec<ComparedSegment>, Cause> },
-    /// All of the job's data is durable, or finishing failed. `changes` is an encoded [`dwcp_abi::wire::JobChanges`],
-    /// or empty.
-    Finished { job: JobKey, result: Result<(), Cause>, failures: u64, causes: Vec<Cause>, changes: &'a [u8] },
+    /// All of the job's data is durable, or finishing failed.
+    Finished { job: JobKey, result: Result<JobSummary, Cause> },
 
     /// Sends an encoded [`dwcp_abi::wire::AttachmentMessage`] if its job is running. The driver repeats lost ones.
     SendAttachment { job: JobKey, payload: &'a [u8] },
@@ -180,6 +179,19 @@ pub enum Input<'a> {
     FromWorker { worker: u16, message: WorkerMessage },
     /// A timer tick.
     Tick,
+}
+
+/// What the receiver tells the sender about a job whose data is durable.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct JobSummary {
+    /// The number of entries that failed.
+    pub failures: u64,
+    /// The first of those failures.
+    pub causes: Vec<Cause>,
+    /// An encoded [`dwcp_abi::wire::JobChanges`], or empty.
+    pub changes: Vec<u8>,
+    /// [`dwcp_abi::wire::JobDone::report`].
+    pub report: Vec<u8>,
 }
 
 /// The missing input that prevented a chunk from being decoded.

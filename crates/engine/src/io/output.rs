@@ -120,6 +120,8 @@ pub enum Output {
 
     /// Pass an encoded [`dwcp_abi::wire::AttachmentMessage`] to the thread of a running job.
     OnAttachment { job: JobKey, payload: Vec<u8> },
+    /// Store [`dwcp_abi::wire::JobDone::report`]. The end of the job follows.
+    OnReport { job: JobKey, report: Vec<u8> },
 
     /// The peer has stated the urgency of a job that it started.
     OnUrgency { job: JobKey, urgency: Urgency },
@@ -181,6 +183,7 @@ impl Output {
             | Self::Finish { .. }
             | Self::CloseReceiver { .. }
             | Self::OnAttachment { .. }
+            | Self::OnReport { .. }
             | Self::OnUrgency { .. }
             | Self::OnGrant { .. }
             | Self::Progress { .. }

@@ -157,9 +157,7 @@ impl Engine {
             Input::Unclaimed { task } => receive.pack_unclaimed(cx, task),
             Input::TargetOpened { job, opened } => receive.target_opened(cx, job, opened),
             Input::Committed { job, object, result } => receive.committed(cx, job, object, result),
-            Input::Finished { job, result, failures, causes, changes } => {
-                receive.finished(cx, job, result, failures, causes, changes)
-            }
+            Input::Finished { job, result } => receive.finished(cx, job, result),
             Input::FromWorker { worker, message } => self.handle_worker_message(worker, message),
             Input::Tick => self.tick(),
         }

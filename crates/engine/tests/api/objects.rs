@@ -136,13 +136,25 @@ fn baseline_is_stored_if_job_done_overtakes_object_done() {
     ack(&mut engine, 0, 65, &sent);
     engine.handle(1, Input::SourceChecked { job: JOB, object: 1, check: FinalCheck::Unchanged });
     outputs(&mut engine);
-    let done =
-        inject(&mut engine, 0, FrameKind::JobDone, JOB, 1, &JobDone { failures: 0, text: b"", changes: b"" });
+    let done = inject(&mut engine, 0, FrameKind::JobDone, JOB, 1, &JobDone::default());
     let kept = done.iter().find_map(|output| match output {
         Output::CloseFile { object: 1, keep, .. } => *keep,
         _ => None,
     });
     assert!(kept.is_some(), "{done:?}");
+}
+
+/// The command reads the report as soon as it learns that the job has ended.
+#[test]
+fn a_report_in_job_done_is_stored_before_the_job_ends() {
+    let mut engine = engine_of(0, 1);
+    sending(&mut engine, 1);
+    let done = JobDone { report: b"records", ..JobDone::default() };
+    let outputs = inject(&mut engine, 0, FrameKind::JobDone, JOB, 1, &done);
+    let stored = Output::OnReport { job: JOB, report: b"records".to_vec() };
+    let stored_at = outputs.iter().position(|output| *output == stored).unwrap();
+    let ended_at = outputs.iter().position(|output| matches!(output, Output::Ended { .. })).unwrap();
+    assert!(stored_at < ended_at, "{outputs:?}");
 }
 
 /// If it were a failure, one vanished file would prevent the receiver from deleting anything.

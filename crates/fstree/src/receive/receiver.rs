@@ -23,7 +23,7 @@ use super::context::Context;
 use super::deletion::deleting::Deletion;
 use super::postponed::Due;
 use super::sync::Decider;
-use super::write::entry_bytes::SharedPack;
+use super::write::entry_bytes::{SharedPack, SharedPart};
 use super::write::large_files::OpenedObject;
 
 use super::write::writer::Writer;
@@ -123,8 +123,9 @@ impl Receiver {
         self.stage_verified(number, pack, DigestKind::verify_pack(pack, None))
     }
 
-    /// As [`Receiver::stage_numbered`], without a pass over the content on this thread. `verified` is the result of
-    /// [`DigestKind::verify_pack`]. The receiver drops the pack when it has written the files, without a further call.
+    /// As [`Receiver::stage_numbered`], for a pack in one part, without a pass over the content on this thread.
+    /// `verified` is the result of [`DigestKind::verify_pack`]. The receiver drops the pack when it has written the files,
+    /// without a further call.
     ///
     /// # Errors
     /// As for [`Receiver::stage`].
@@ -134,10 +135,22 @@ impl Receiver {
         pack: &Arc<impl SharedPack + 'static>,
         verified: Option<DigestKind>,
     ) -> Result<Unpacked, TreeError> {
-        self.writer.staged.pack = Some(Arc::clone(pack) as _);
-        let staged = self.stage_verified(number, pack.bytes(), verified);
-        self.writer.staged.pack = None;
-        staged
+        let bytes = pack.part(0).unwrap_or_default();
+        self.sharing(Some(Arc::clone(pack) as _), |receiver| receiver.stage_verified(number, bytes, verified))
+    }
+
+    /// As [`Receiver::stage_shared`], for the [parts](crate::ScatteredPack::parts) of a pack that a scanner in this process
+    /// has filled. They are the memory that the files were read into, so a digest would have nothing to compare.
+    ///
+    /// # Errors
+    /// As for [`Receiver::stage`].
+    pub fn stage_scattered(
+        &mut self,
+        number: u64,
+        pack: &Arc<impl SharedPack + 'static>,
+    ) -> Result<Unpacked, TreeError> {
+        let entries = (0..).map_while(|index| pack.part(index)).flat_map(Pack::new);
+        self.sharing(Some(Arc::clone(pack) as _), |receiver| receiver.stage_as_pack(number, entries))
     }
 
     /// As [`Receiver::stage`], for entries that the caller has verified, and that would be valid in a pack. Content that
@@ -150,8 +163,14 @@ impl Receiver {
         entries: &[Entry<'_>],
         buffer: Option<Arc<dyn SharedPack>>,
     ) -> Result<Unpacked, TreeError> {
-        self.writer.staged.pack = buffer;
-        let staged = self.stage_as_pack(self.cx.packs.first_missing(), entries.iter().copied().map(Ok));
+        let number = self.cx.packs.first_missing();
+        self.sharing(buffer, |receiver| receiver.stage_as_pack(number, entries.iter().copied().map(Ok)))
+    }
+
+    /// Lets the files that `stage` adds be written from `pack`.
+    fn sharing<T>(&mut self, pack: Option<Arc<dyn SharedPack>>, stage: impl FnOnce(&mut Self) -> T) -> T {
+        self.writer.staged.pack = pack.map(SharedPart::first);
+        let staged = stage(self);
         self.writer.staged.pack = None;
         staged
     }

@@ -141,10 +141,20 @@ impl ScatteredPack {
 
     /// The bytes after the digest, in order. Each part consists of whole entries.
     pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
-        self.parts.iter().map(|part| match part {
+        self.parts.iter().map(|part| self.bytes_of(part))
+    }
+
+    /// One of [`ScatteredPack::parts`].
+    #[must_use]
+    pub fn part(&self, index: usize) -> Option<&[u8]> {
+        self.parts.get(index).map(|part| self.bytes_of(part))
+    }
+
+    fn bytes_of<'a>(&'a self, part: &'a Part) -> &'a [u8] {
+        match part {
             Part::Own(range) => &self.own[range.clone()],
-            Part::Shared(slice) => &slice[..],
-        })
+            Part::Shared(slice) => slice,
+        }
     }
 
     /// Only the first call hashes the entries, so a receiver detects a pack that was corrupted before its retransmission.

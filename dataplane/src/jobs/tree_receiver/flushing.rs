@@ -60,7 +60,7 @@ impl Unflushed {
 
 impl Store {
     pub(super) fn add_pack(&mut self, pack: QueuedPack) {
-        self.unflushed.was_full = pack.pack.bytes.len() > CHUNK_BYTES as usize / 2;
+        self.unflushed.was_full = pack.pack.bytes.length() > CHUNK_BYTES as usize / 2;
         self.stage(pack);
         self.unflushed.packs += 1;
         if self.receiver.as_ref().is_some_and(Receiver::should_publish) {

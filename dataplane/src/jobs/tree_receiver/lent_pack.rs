@@ -3,13 +3,13 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use dwcp_fstree::SharedPack;
-use dwcp_sys::proactor::SharedBytes;
+use dwcp_fstree::{Receiver, SharedPack, TreeError, Unpacked};
 
-use crate::shared::{Inbox, SharedState, TreeReply};
+use crate::files::current_file::FileTracker;
+use crate::shared::{Inbox, PackBytes, SharedState, TreeReply};
 
 pub(super) struct LentPack {
-    pub(super) bytes: SharedBytes,
+    pub(super) bytes: PackBytes,
     /// It follows `bytes`, so that it is dropped after them.
     pub(super) reply: DeferredReply,
 }
@@ -22,9 +22,32 @@ pub(super) struct DeferredReply {
     pub(super) message: OnceLock<TreeReply>,
 }
 
+impl LentPack {
+    pub(super) fn stage(
+        self: &Arc<Self>,
+        receiver: &mut Receiver,
+        number: u64,
+    ) -> Result<Unpacked, TreeError> {
+        match self.bytes {
+            PackBytes::Received { verified, .. } => receiver.stage_shared(number, self, verified),
+            PackBytes::Handed(_) => receiver.stage_scattered(number, self),
+        }
+    }
+
+    pub(super) fn show_files(&self, tracker: &mut FileTracker) {
+        match &self.bytes {
+            PackBytes::Received { bytes, .. } => tracker.on_pack(bytes),
+            PackBytes::Handed(pack) => pack.parts().for_each(|entries| tracker.on_entries(entries)),
+        }
+    }
+}
+
 impl SharedPack for LentPack {
-    fn bytes(&self) -> &[u8] {
-        &self.bytes
+    fn part(&self, index: usize) -> Option<&[u8]> {
+        match &self.bytes {
+            PackBytes::Received { bytes, .. } => (index == 0).then_some(bytes),
+            PackBytes::Handed(pack) => pack.part(index),
+        }
     }
 }
 
@@ -38,6 +61,6 @@ impl Drop for DeferredReply {
 
 impl fmt::Debug for LentPack {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "LentPack({} bytes)", self.bytes.len())
+        write!(formatter, "LentPack({} bytes)", self.bytes.length())
     }
 }

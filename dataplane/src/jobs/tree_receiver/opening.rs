@@ -84,10 +84,13 @@ pub(super) fn open(
         .sync
         .has_report()
         .then(|| ReportFile::open(node.streams.state(), job, &files, tree.sync.report));
-    let report = report.transpose()?;
-    if let Some((report, file)) = &report
+    let mut report = report.transpose()?;
+    if let Some((report, file)) = &mut report
         && node.config().temporary.is_some()
     {
+        if node.has_sync_4(job.peer) && !tree.request.sync.has(SyncFlag::RemoveSourceFiles) {
+            report.allow_joining_result();
+        }
         repeat_undelivered_items(node, &tree.request, report, file);
     }
     let (report, report_file) = report.unzip();

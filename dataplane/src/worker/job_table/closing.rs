@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::Outcome;
-use dwcp_engine::{Input, JobKey};
+use dwcp_engine::{Input, JobKey, JobSummary};
 use dwcp_outcome::Cause;
 
 use super::{AttemptEnd, AttemptId, JobTable};
@@ -18,7 +18,7 @@ pub(super) struct Closing {
 
 pub(super) enum JobResult {
     /// The receiver's result, which the engine sends to the peer.
-    Received { result: Result<(), Cause>, failures: u64, causes: Vec<Cause>, changes: Vec<u8> },
+    Received(Result<JobSummary, Cause>),
     /// The result of a local job, for control.
     Ended { attempt: u32, end: AttemptEnd },
 }
@@ -61,16 +61,14 @@ impl JobTable {
 
     /// Drops the receiver's result of an attempt that was aborted meanwhile, so that it cannot end the next attempt.
     pub(super) fn forget_received(&mut self, job: JobKey) {
-        if matches!(self.closing.get(&job), Some(Closing { result: JobResult::Received { .. }, .. })) {
+        if matches!(self.closing.get(&job), Some(Closing { result: JobResult::Received(_), .. })) {
             self.closing.remove(&job);
         }
     }
 
     fn report(&mut self, cx: &mut Context, job: JobKey, result: JobResult) {
         match result {
-            JobResult::Received { result, failures, causes, changes } => {
-                cx.input(Input::Finished { job, result, failures, causes, changes: &changes });
-            }
+            JobResult::Received(result) => cx.input(Input::Finished { job, result }),
             JobResult::Ended { attempt, end } => self.report_end(cx, AttemptId { job, attempt }, end),
         }
     }

@@ -6,7 +6,7 @@ use dwcp_sys::proactor::Span;
 
 use super::{AttemptId, JobTable, no_thread};
 use crate::jobs::{
-    ArrivedPack, Destination, PackAdmission, ReceiveCommand, ReceiveTree, Refusal, TreeReply,
+    ArrivedPack, Destination, PackAdmission, PackBytes, ReceiveCommand, ReceiveTree, Refusal, TreeReply,
     nothing_unpacked, start_receiver, start_stream_receiver,
 };
 use crate::shared::Inbox;
@@ -103,10 +103,15 @@ impl JobTable {
 
     pub(in crate::worker) fn unpack(&mut self, cx: &mut Context, received: ReceivedPack) {
         let ReceivedPack { task, id, number, is_early, data } = received;
-        let bytes = cx.proactor.share(data);
-        // The pack is in this core's cache, and a job has many workers but only one thread.
-        let verified = DigestKind::verify_pack(&bytes, cx.checksums.cached(data));
-        let pack = ArrivedPack { number, bytes, verified };
+        let bytes = if let Some(pack) = cx.handed_packs.take(data.buffer) {
+            PackBytes::Handed(pack)
+        } else {
+            let bytes = cx.proactor.share(data);
+            // The pack is in this core's cache, and a job has many workers but only one thread.
+            let verified = DigestKind::verify_pack(&bytes, cx.checksums.cached(data));
+            PackBytes::Received { bytes, verified }
+        };
+        let pack = ArrivedPack { number, bytes };
         let command = ReceiveCommand::Unpack { worker: cx.worker, task, attempt: id.attempt, pack };
         match cx.node.receive_trees.unpack(id.job, command, is_early.then_some(cx.now)) {
             PackAdmission::Yes => {}

@@ -2,7 +2,7 @@
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{JobChanges, JobSavings};
-use dwcp_engine::{Input, PartialFilePolicy};
+use dwcp_engine::{Input, JobKey, PartialFilePolicy};
 use dwcp_outcome::list;
 
 use super::JobTable;
@@ -20,7 +20,8 @@ impl JobTable {
         serial: u64,
         reply: TreeReply,
     ) {
-        if let TreeReply::Finished { job, changes, .. } = &reply {
+        if let TreeReply::Finished { job, result } = &reply {
+            let changes = result.as_ref().map_or(&[][..], |summary| &summary.changes);
             self.incoming.tree_finished(*job, changes, cx.now);
             self.send_incoming_ends(&mut cx.control);
         }
@@ -119,16 +120,12 @@ impl JobTable {
                 cx.stats.add(Counter::ObjectsReceived, u64::from(result.is_ok()));
                 cx.input(Input::Committed { job, object, result });
             }
-            TreeReply::Finished { job, result, failures, causes, mut changes } => {
-                let savings =
-                    JobChanges::decode(&changes).map_or(JobSavings::NONE, |changes| changes.savings);
-                cx.stats.add(Counter::BytesReused, savings.copied.saturating_add(savings.reused));
-                cx.stats.add(Counter::BytesMatched, savings.matched);
-                if savings != JobSavings::NONE && !cx.node.reuses_files(job.peer) {
-                    changes.truncate(changes.len() - JobSavings::BYTES);
+            TreeReply::Finished { job, mut result } => {
+                if let Ok(summary) = &mut result {
+                    count_savings(cx, job, &mut summary.changes);
                 }
                 self.close_receiver(cx, job, PartialFilePolicy::Keep);
-                self.report_when_closed(cx, job, JobResult::Received { result, failures, causes, changes });
+                self.report_when_closed(cx, job, JobResult::Received(result));
             }
         }
     }
@@ -136,3 +133,13 @@ impl JobTable {
 
 /// Limit on the failure messages kept per job.
 const FAILURES_LISTED: usize = 20;
+
+/// Counts the savings in a job's changes, and removes them if the peer cannot read them.
+fn count_savings(cx: &mut Context, job: JobKey, changes: &mut Vec<u8>) {
+    let savings = JobChanges::decode(changes).map_or(JobSavings::NONE, |changes| changes.savings);
+    cx.stats.add(Counter::BytesReused, savings.copied.saturating_add(savings.reused));
+    cx.stats.add(Counter::BytesMatched, savings.matched);
+    if savings != JobSavings::NONE && !cx.node.reuses_files(job.peer) {
+        changes.truncate(changes.len() - JobSavings::BYTES);
+    }
+}

@@ -162,9 +162,15 @@ impl Lane {
         let ReceiveState::AwaitingBuffer { header } = self.receive_state else { return Ok(()) };
         cx.tracer.received_into(self.info.id, buffer);
         self.receive_state = ReceiveState::Task { header, buffer, have: 0 };
-        if !self.is_closing && self.take_over(cx, &header, buffer_layout::large(buffer))? {
+        if !self.is_closing && self.was_handed_over(&header) {
             cx.stats.add(Counter::BytesReceived, u64::from(header.length));
-            self.on_task(cx, codec, header, buffer)?;
+            if header.kind == FrameKind::Pack {
+                self.receive_state = ReceiveState::START;
+                self.take_pack(cx, header, buffer)?;
+            } else {
+                self.take_chunk(cx, buffer)?;
+                self.on_task(cx, codec, header, buffer)?;
+            }
         }
         self.resume_receiving(cx, codec)
     }
@@ -289,8 +295,14 @@ impl Lane {
             cx.proactor.bytes(Span { buffer: buffer_layout::large(buffer), start, length: header.length });
         let (head, data) = payload.split_at((buffer_layout::DATA - start) as usize);
         cx.checksums.invalidate(buffer);
-        if !self.is_encrypted() {
-            let of_data = cx.checksums.of(buffer_layout::data(buffer, data.len() as u32), data);
+        let span = buffer_layout::data(buffer, data.len() as u32);
+        if self.was_handed_over(&header) {
+            // This is the memory that the sender has just checksummed. CRC combination is an XOR, so combining with the
+            // head's CRC again cancels the head.
+            cx.checksums
+                .adopt(span, combine_checksums(checksum(head), header.payload_crc, data.len() as u64));
+        } else if !self.is_encrypted() {
+            let of_data = cx.checksums.of(span, data);
             if combine_checksums(checksum(head), of_data, data.len() as u64) != header.payload_crc {
                 return Err(integrity_error(
                     &mut cx.stats,

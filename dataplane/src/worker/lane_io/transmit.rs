@@ -91,6 +91,9 @@ impl Lane {
             return Err(CloseReason::new(ErrorCode::Io, "a pack was dropped before it was acknowledged"));
         };
         cx.stats.add(Counter::PlainBytesSent, content_bytes);
+        if self.hand_over_pack(cx, pack, &bytes) {
+            return Ok(());
+        }
         let length = PACK_START + bytes.length();
         let start = buffer_layout::frame_start(FrameKind::Pack);
         let span = Span { buffer: *staging, start, length: length as u32 };
@@ -181,6 +184,7 @@ impl Lane {
         };
         self.send_staged(cx, staging, 0, length)
     }
+
     fn sealer(&mut self) -> Option<&mut Sealer> {
         self.keys.as_mut().map(|keys| &mut keys.sealer)
     }

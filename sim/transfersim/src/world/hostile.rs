@@ -254,7 +254,9 @@ impl World {
             FrameKind::ObjectEnd => ObjectEnd { object, size: a, digest: [7; 32] }.encode(&mut bytes),
             FrameKind::ObjectDone => ObjectDone { object, code, text }.encode(&mut bytes),
             FrameKind::JobEnd => JobEnd { packs: a, entries: b, objects: c }.encode(&mut bytes),
-            FrameKind::JobDone => JobDone { failures: a, text, changes: text }.encode(&mut bytes),
+            FrameKind::JobDone => {
+                JobDone { failures: a, text, changes: text, report: text }.encode(&mut bytes)
+            }
             FrameKind::JobAbort => JobAbort { code, text }.encode(&mut bytes),
             FrameKind::Close => Close { code, text }.encode(&mut bytes),
             FrameKind::JobShare => JobShare { weight: a as u8, bytes_per_s: b }.encode(&mut bytes),

@@ -75,7 +75,7 @@ impl World {
                 self.on_offer_reply(node, worker, job, offer_id, &missing);
             }
             // Simulated jobs have no attachments, so only a hostile peer sends one.
-            Output::OnAttachment { .. } => {}
+            Output::OnAttachment { .. } | Output::OnReport { .. } => {}
             // The simulator has no scheduler.
             Output::OnUrgency { .. } | Output::OnGrant { .. } => {}
             Output::Sign { job, object, .. } => {

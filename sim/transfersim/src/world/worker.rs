@@ -5,7 +5,7 @@ use dwcp_abi::wire::{
     CHUNK_HEAD_BYTES, ChunkHead, Codec, ErrorCode, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
     ObjectEnd, PACK_HEAD_BYTES, PackHead, checksum,
 };
-use dwcp_engine::{BufferId, Cause, Input, JobKey, LaneId, MissingInput, Output, Owner, PeerId};
+use dwcp_engine::{BufferId, Cause, Input, JobKey, JobSummary, LaneId, MissingInput, Output, Owner, PeerId};
 
 use super::{Event, World};
 use crate::node::{Encoding, File};
@@ -196,7 +196,8 @@ impl World {
             }
             Completion::Finished { job, failures, text, .. } => {
                 let causes = text.lines().map(|line| Cause::new(ErrorCode::Io, line)).collect();
-                Input::Finished { job: *job, result: Ok(()), failures: *failures, causes, changes: b"" }
+                let summary = JobSummary { failures: *failures, causes, ..JobSummary::default() };
+                Input::Finished { job: *job, result: Ok(summary) }
             }
         };
         state.engine.handle(now, input);

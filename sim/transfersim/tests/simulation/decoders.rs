@@ -102,7 +102,7 @@ fn wire_frames() {
         ObjectEnd: ObjectEnd { object: 5, size: 6, digest },
         ObjectDone<'_>: ObjectDone { object: 5, code, text },
         JobEnd: JobEnd { packs: 1, entries: 2, objects: 3 },
-        JobDone<'_>: JobDone { failures: 1, text, changes: b"c" },
+        JobDone<'_>: JobDone { failures: 1, text, changes: b"c", report: b"" },
         JobChanges<'_>: JobChanges {
             savings: dwcp_abi::wire::JobSavings { copied: 1, reused: 2, matched: 3 },
             created: 1,

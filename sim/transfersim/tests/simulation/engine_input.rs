@@ -9,8 +9,8 @@ use dwcp_abi::wire::{
     FrameHeader, FrameKind, JobShare, PACK_HEAD_BYTES, PackHead, TreeOptions,
 };
 use dwcp_engine::{
-    BufferId, Cause, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId,
-    MissingInput, OpenedObject, Output, Owner, PackId, PathId, PeerId, TargetState, WorkerMessage,
+    BufferId, Cause, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, JobSummary, LaneEnd,
+    LaneId, MissingInput, OpenedObject, Output, Owner, PackId, PathId, PeerId, TargetState, WorkerMessage,
 };
 use dwcp_transfersim::Rng;
 
@@ -160,16 +160,9 @@ impl Node {
             }
             Output::Finish { job } => {
                 let failures = self.rng.below(2);
-                self.handle(
-                    worker,
-                    Input::Finished {
-                        job,
-                        result,
-                        failures,
-                        causes: vec![Cause::new(code, ERROR_TEXT)],
-                        changes: b"",
-                    },
-                );
+                let causes = vec![Cause::new(code, ERROR_TEXT)];
+                let result = result.map(|()| JobSummary { failures, causes, ..JobSummary::default() });
+                self.handle(worker, Input::Finished { job, result });
             }
             _ => {}
         }

@@ -13,7 +13,7 @@ use super::ReceiveSide;
 use super::object::ReceiveObject;
 use crate::invariant::Invariant as _;
 use crate::io::{
-    AttemptId, FetchSpec, JobKey, Output, Owner, PartialFilePolicy, SendSpec, Time, WorkerMessage,
+    AttemptId, FetchSpec, JobKey, JobSummary, Output, Owner, PartialFilePolicy, SendSpec, Time, WorkerMessage,
 };
 use crate::range::RangeSet;
 use crate::transfer::context::Context;
@@ -247,18 +247,11 @@ impl ReceiveSide {
         cx.outputs.push(Output::Finish { job });
     }
 
-    pub(crate) fn finished(
-        &mut self,
-        cx: &mut Context,
-        job: JobKey,
-        result: Result<(), Cause>,
-        failures: u64,
-        mut causes: Vec<Cause>,
-        changes: &[u8],
-    ) {
-        if let Err(cause) = result {
-            return self.abort(cx, job, cause);
-        }
+    pub(crate) fn finished(&mut self, cx: &mut Context, job: JobKey, result: Result<JobSummary, Cause>) {
+        let JobSummary { failures, mut causes, changes, report } = match result {
+            Ok(summary) => summary,
+            Err(cause) => return self.abort(cx, job, cause),
+        };
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         receive.counts.failures = receive.counts.failures.max(failures);
         let failures = receive.counts.failures;
@@ -277,11 +270,12 @@ impl ReceiveSide {
         let attempt = receive.attempt;
         let reads_causes = cx.reads_causes(job.peer);
         let sent_changes =
-            if reads_causes { changes.to_vec() } else { dwcp_outcome::with_text_notes(changes) };
-        let done = JobDone { failures, text: &encode_for(reads_causes, &causes), changes: &sent_changes };
+            if reads_causes { changes.clone() } else { dwcp_outcome::with_text_notes(&changes) };
+        let text = &encode_for(reads_causes, &causes);
+        let done = JobDone { failures, text, changes: &sent_changes, report: &report };
         cx.send_final(AttemptId { job, attempt }, FrameKind::JobDone, &done);
         let outcome = if failures == 0 { Outcome::Done } else { Outcome::Partial };
-        self.end_with(cx, job, outcome, causes, changes.to_vec());
+        self.end_with(cx, job, outcome, causes, changes);
     }
 
     pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, cause: Cause) {

@@ -237,6 +237,9 @@ impl SendSide {
         if outcome == Outcome::Partial && causes.is_empty() {
             causes.push(Cause::new(CauseKind::Unknown, UNNAMED_FAILURES));
         }
+        if !done.report.is_empty() {
+            cx.outputs.push(Output::OnReport { job, report: done.report.to_vec() });
+        }
         self.end_with(cx, job, outcome, causes, done.changes.to_vec());
     }
 
@@ -346,7 +349,7 @@ mod tests {
                 });
             }
             engine.send.hedged_packs.insert(pack.pack, first_has_arrived);
-            engine.send.job_done(&mut engine.cx, job, JobDone { failures: 0, text: b"", changes: b"" });
+            engine.send.job_done(&mut engine.cx, job, JobDone::default());
             let counts = core::iter::from_fn(|| engine.poll_output()).find_map(|output| match output {
                 Output::Ended { counts, .. } => Some((counts.bytes_wire, counts.bytes_resent)),
                 _ => None,

@@ -10,7 +10,7 @@ use dwcp_sys::limits;
 use nix::errno::Errno;
 
 use super::batch::{Batch, Losses, Usage};
-use super::entry_bytes::{EntryBytes, SharedPack};
+use super::entry_bytes::{EntryBytes, SharedPart};
 use super::publisher::{Publication, Publisher};
 use super::rename_into_place::RenameContext;
 use super::room::Room;
@@ -34,7 +34,7 @@ pub(crate) struct Staged {
     running: Option<Running>,
     publisher: Option<Publisher>,
     /// The pack that is being staged, if its files may be written from it.
-    pub(crate) pack: Option<Arc<dyn SharedPack>>,
+    pub(crate) pack: Option<SharedPart>,
     /// The number of entries that the job has staged.
     pub(crate) count: u64,
     pub(crate) room: Room,
@@ -100,12 +100,16 @@ impl Staged {
         let may_wait =
             flush == Flush::Immediate || !directory.capabilities.is_local() || directory.window.is_slow();
         let is_quick = !volumes.is_persistent(directory.volume) || !may_wait;
+        let pack = self.pack.as_mut().filter(|_| is_quick).map(|part| {
+            part.advance_to(entry);
+            part.clone()
+        });
         let new = Unwritten {
             directory,
             number: names.take_number(),
             steps: Steps { kind, flush, may_skip_rename, may_keep },
             header: entry.header,
-            bytes: EntryBytes::new(leaf, entry, self.pack.as_ref().filter(|_| is_quick).cloned()),
+            bytes: EntryBytes::new(leaf, entry, pack),
         };
         let writer = || EntryWriter {
             names: names.clone(),
