@@ -5,6 +5,7 @@
 //! `DWCP_BENCH_FILES` and `DWCP_BENCH_MIB` set the size of the tree and of the large file.
 mod peers;
 mod reuse;
+mod rivals;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -48,6 +49,7 @@ fn main() -> Result<()> {
         peers::run(&scratch)?;
     }
     reuse::run(is_selected)?;
+    rivals::run(is_selected)?;
     if is_selected("memory") {
         let bench = Bench::new(&scratch, &LOCAL)?.context("a local copy needs no server")?;
         let source = Work::Unchanged.create(&scratch)?;
@@ -200,7 +202,11 @@ impl<'a> Bench<'a> {
     }
 
     fn run(&self, tool: Tool, source: &Path, destination: &Path) -> Result<()> {
-        let mut command = self.command(tool, source, destination);
+        self.run_command(&mut self.command(tool, source, destination))
+    }
+
+    /// Runs a command at the near end of the route.
+    fn run_command(&self, command: &mut Command) -> Result<()> {
         let output = match &self.remote {
             Some((_, emulator)) => emulator.first().run(|| command.output())?,
             None => command.output()?,
