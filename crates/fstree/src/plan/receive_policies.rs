@@ -37,6 +37,7 @@ pub(super) fn requested(request: &Request, job: &Job) -> Policies {
                 // The early chunks of a postponed object would block the lanes.
                 postpones_objects: !needs_every_file(request, transfer.attempt)
                     || sync.has(Flag::Rsync) && transfer.has_patient_sender,
+                waits_for_descriptors: true,
                 gives_up_partial_files: transfer.is_temporary,
             };
             policies.report.counts |= policies.deletion.extraneous;

@@ -180,11 +180,13 @@ pub(crate) struct ReusePolicy {
     pub(crate) moves_and_copies: bool,
 }
 
-/// The reaction to a disk that fills up.
+/// The reaction to a disk that fills up, and to a low limit on open files.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SpacePolicy {
-    /// An object may wait until others are complete.
+    /// An object may wait for space until others are complete.
     pub(crate) postpones_objects: bool,
+    /// An object may wait for descriptors. Only the sender of a transfer chooses how many it announces.
+    pub(crate) waits_for_descriptors: bool,
     /// The job does not wait for space, so its partial files and those of earlier runs give way.
     pub(crate) gives_up_partial_files: bool,
 }

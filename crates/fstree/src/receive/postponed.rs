@@ -1,4 +1,4 @@
-//! Admitted entries that are staged later: objects that wait for [room](super::write::room), and offered copies whose
+//! Admitted entries that are staged later: objects that wait for [room](super::write::room) or for descriptors, and offered copies whose
 //! originals are in packs that have not arrived. The sender waits for their replies meanwhile.
 use std::collections::BTreeMap;
 

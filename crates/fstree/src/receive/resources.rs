@@ -57,8 +57,10 @@ pub struct ReportFormat {
 /// The limits of a receiver.
 #[derive(Debug, Clone, Copy)]
 pub struct ReceiverLimits {
-    /// The limit on open objects; further ones are refused.
+    /// The limit on announced and unfinished objects; further ones are refused.
     pub objects_max: usize,
+    /// The number of them that the limit on open files allows. In a transfer, further ones wait.
+    pub open_objects_max: usize,
     /// The number of directories that are kept open.
     pub directories_max: usize,
     /// Bytes of memory for directories' final metadata. The rest spills to a file.
@@ -69,7 +71,14 @@ pub struct ReceiverLimits {
 
 impl Default for ReceiverLimits {
     fn default() -> Self {
-        Self { objects_max: 256, directories_max: 32, dir_metadata_memory_max: 16 << 20, names_max: 1 << 19 }
+        let objects_max = 256;
+        Self {
+            objects_max,
+            open_objects_max: dwcp_sys::limits::descriptors(objects_max),
+            directories_max: 32,
+            dir_metadata_memory_max: 16 << 20,
+            names_max: 1 << 19,
+        }
     }
 }
 

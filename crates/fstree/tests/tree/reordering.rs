@@ -181,6 +181,22 @@ fn a_postponed_object_that_is_announced_twice_counts_once_towards_the_limit() {
     assert_eq!(receiver.stage_postponed().unwrap().opened[0].object, 2);
 }
 
+#[test]
+fn objects_beyond_the_limit_on_open_files_wait_instead_of_failing() {
+    let space = Space::new();
+    let setup = Setup::default().with(|resources| resources.limits.open_objects_max = 2);
+    let mut receiver = receiver_with(space.path("to"), setup).unwrap();
+    let names = [b"a", b"b", b"c", b"d"];
+    let objects: Vec<_> = (1..).zip(names).map(|(number, name)| object(number, name, 200_000)).collect();
+    let unpacked = receiver.stage_numbered(0, &pack(&objects)).unwrap();
+    assert_eq!((unpacked.opened.len(), unpacked.failures), (2, vec![]));
+    for complete in [1, 2] {
+        receiver.commit(complete).unwrap();
+        let opened = std::iter::from_fn(|| receiver.stage_postponed()).flat_map(|unpacked| unpacked.opened);
+        assert_eq!(opened.map(|opened| opened.object).collect::<Vec<_>>(), [complete + 2]);
+    }
+}
+
 /// A job whose first pack has `a0` and two duplicates. Its second pack offers `c` as a copy of `a0`.
 fn job_with_a_copy(space: &Space) -> Run<'_> {
     for path in ["from/a0", "from/a1", "from/a2", "from/c"] {

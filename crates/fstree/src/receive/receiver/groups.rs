@@ -288,7 +288,7 @@ impl Receiver {
                 && matches!(findings.get(*index), Some(Some(Examined { status: Err(_), .. })))
         });
         missing.for_each(|(_, entry)| self.writer.expect_missing(&self.cx, entry.header.size));
-        requests.truncate(self.writer.objects.count_max.saturating_sub(self.writer.objects.count()));
+        requests.truncate(self.writer.objects.open_max.saturating_sub(self.writer.objects.count()));
         self.writer.objects.open_ahead(&self.cx.names, requests, self.cx.plan.reuse.baselines);
     }
 

@@ -22,6 +22,7 @@ use crate::paths::regular::regular_file;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, object_key};
 use crate::policies::Policies;
 use crate::receive::number_set::NumberSet;
+use crate::receive::resources::ReceiverLimits;
 use crate::storage::free_space;
 use crate::storage::free_space::FreeSpaceCheck;
 use crate::window::{Operation, Window};
@@ -81,8 +82,10 @@ pub(crate) struct Objects {
     ahead: HashMap<u128, OpenedAhead>,
     orphans: Orphans,
     settled: NumberSet,
-    /// The limit on open objects; further ones are refused.
+    /// The limit on open and postponed objects; further ones are refused.
     pub(crate) count_max: usize,
+    /// The limit on open objects; further ones are postponed.
+    pub(crate) open_max: usize,
     pub(crate) free_space: FreeSpaceCheck,
     pub(crate) spool: SpoolDirectory,
     /// The bytes that are known to fit, as long as the job may [reclaim](super::reclaim) space.
@@ -126,10 +129,16 @@ pub(crate) struct Announced<'a> {
 
 impl Objects {
     /// Creates an empty table for a job with these options.
-    pub(crate) fn new(plan: &Policies, count_max: usize, abandoned_before: Option<SystemTime>) -> Self {
+    pub(crate) fn new(plan: &Policies, limits: ReceiverLimits, abandoned_before: Option<SystemTime>) -> Self {
+        let count_max = limits.objects_max;
         Self {
             orphans: Orphans::new(abandoned_before),
             count_max,
+            open_max: if plan.space.waits_for_descriptors {
+                limits.open_objects_max.min(count_max)
+            } else {
+                count_max
+            },
             headroom: plan.space.gives_up_partial_files.then_some(0),
             caller_verifies: plan.quick_check.is_by_caller(),
             ..Self::default()

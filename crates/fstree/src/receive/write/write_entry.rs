@@ -279,15 +279,15 @@ impl Store<'_> {
 
     /// Whether an object is opened only when others are complete. The first one never waits.
     fn must_wait_for_room(&mut self, parent: &Directory, header: &EntryHeader) -> bool {
-        if !self.plan.space.postpones_objects
-            || self.objects.count() == 0
-            || header.flags & FLAG_ONLY_ENTRY != 0
-        {
+        if self.objects.count() == 0 || header.flags & FLAG_ONLY_ENTRY != 0 {
             return false;
         }
+        // The sender does not know this node's limit on open files.
+        if self.objects.count() >= self.objects.open_max || self.postponed.precedes(header.object) {
+            return true;
+        }
         let incomplete_bytes = self.objects.total_bytes().saturating_add(header.size);
-        self.postponed.precedes(header.object)
-            || incomplete_bytes > self.staged.room.budget(parent, header.size)
+        self.plan.space.postpones_objects && incomplete_bytes > self.staged.room.budget(parent, header.size)
     }
 
     /// Keeps the existing file if it matches the entry, and updates its metadata. Returns whether it was kept.

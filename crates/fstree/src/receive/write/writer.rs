@@ -56,7 +56,7 @@ impl Writer {
     ) -> Result<Self, TreeError> {
         let mut writer = Self {
             staged: Staged::default(),
-            objects: Objects::new(&cx.plan, resources.limits.objects_max, resources.abandoned_before),
+            objects: Objects::new(&cx.plan, resources.limits, resources.abandoned_before),
             in_place: InPlaceFiles::default(),
             held_writes: HeldWrites::default(),
             postponed: Postponed::default(),
