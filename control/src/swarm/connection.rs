@@ -17,8 +17,12 @@ impl Swarms {
     pub(crate) async fn run(&self, runtime: &Path) {
         loop {
             // The IPC thread reports a missing dataplane.
-            if let Ok(mut socket) = UnixStream::connect(runtime.join(SOCKET)).await {
+            let connected = UnixStream::connect(runtime.join(SOCKET)).await;
+            if connected.is_ok() {
                 lock(&self.table).handle_connected();
+            }
+            self.attempted.send_replace(());
+            if let Ok(mut socket) = connected {
                 let (reader, writer) = socket.split();
                 let Err(error) = tokio::select! {
                     ended = self.send_commands(writer) => ended,
@@ -27,7 +31,21 @@ impl Swarms {
                 tracing::debug!(component = "swarm", %error, "the connection to the swarm thread ended");
                 lock(&self.table).handle_disconnected();
             }
-            tokio::time::sleep(RECONNECT_PAUSE).await;
+            tokio::select! {
+                () = tokio::time::sleep(RECONNECT_PAUSE) => {}
+                () = self.reconnect.notified() => {}
+            }
+        }
+    }
+
+    /// Without a connection, waits for one more attempt. The node is ready as soon as the IPC thread has attached the
+    /// dataplane, which may happen during the pause between two attempts.
+    pub(super) async fn connect_now(&self) {
+        let mut attempted = self.attempted.subscribe();
+        if !lock(&self.table).is_connected() {
+            self.reconnect.notify_one();
+            // The caller's query reports a connection that is still missing.
+            drop(tokio::time::timeout(ATTEMPT_TIMEOUT, attempted.changed()).await);
         }
     }
 
@@ -57,3 +75,36 @@ impl Swarms {
 }
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::UnixListener;
+
+    use super::*;
+    use crate::swarm::LocalPath;
+
+    #[tokio::test]
+    async fn a_query_reaches_a_dataplane_that_has_started_since_the_last_attempt() {
+        let runtime = tempfile::tempdir().unwrap();
+        let swarms = Swarms::default();
+        let path = LocalPath { export: None, path: b"/".to_vec(), privileged: false, may_read: true };
+        let queries = async {
+            assert!(swarms.space(&path).await.is_err());
+            let listener = UnixListener::bind(runtime.path().join(SOCKET)).unwrap();
+            let receive = async {
+                let (mut socket, _) = listener.accept().await.unwrap();
+                (socket.read_u32_le().await.unwrap(), socket)
+            };
+            tokio::select! {
+                biased;
+                answer = swarms.space(&path) => panic!("the query has ended: {:?}", answer.err()),
+                (length, _socket) = receive => assert!(length > 0),
+            }
+        };
+        tokio::select! {
+            () = swarms.run(runtime.path()) => unreachable!("it reconnects indefinitely"),
+            () = queries => {}
+        }
+    }
+}

@@ -31,6 +31,10 @@ pub(crate) struct Swarms {
     /// Wakes the connection, because there may be commands to send.
     wake: Notify,
     changed: watch::Sender<()>,
+    /// Ends the pause before the next attempt to connect.
+    reconnect: Notify,
+    /// Fires after each such attempt.
+    attempted: watch::Sender<()>,
 }
 
 impl Swarms {
@@ -183,6 +187,7 @@ impl Swarms {
         timeout: Duration,
         command: impl FnOnce(u64) -> Command<'a>,
     ) -> Result<Results, SwarmError> {
+        self.connect_now().await;
         let response = lock(&self.table).start_query(command)?;
         self.wake.notify_one();
         match tokio::time::timeout(timeout, response).await {

@@ -118,6 +118,10 @@ impl Table {
         self.parts.keys().filter_map(|&key| Some((key, self.status(key)?))).collect()
     }
 
+    pub(super) const fn is_connected(&self) -> bool {
+        self.is_connected
+    }
+
     /// Queues the command that `command` builds for a new token.
     pub(super) fn start_query<'a>(
         &mut self,
