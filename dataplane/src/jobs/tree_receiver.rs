@@ -27,7 +27,7 @@ use super::watch_pin::WatchPin;
 use crate::files::current_file::FileTracker;
 use crate::files::stalls::ThreadWatch;
 use crate::runtime_config::Refusal;
-use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
+use crate::shared::{ArrivedPack, Inbox, PackBytes, ReceiveCommand, SharedState, TreeReply};
 use crate::temporary::PartialTag;
 use comparison::Comparisons;
 use dwcp_fstree::{
@@ -277,7 +277,10 @@ impl Store {
         } else if let Some(failure) = self.unflushed.failure.clone() {
             fatal_reply(task, failure)
         } else if let Some(receiver) = &mut self.receiver {
-            let staged = pack.stage(receiver, number);
+            let staged = match pack.bytes {
+                PackBytes::Received { verified, .. } => receiver.stage_shared(number, &pack, verified),
+                PackBytes::Handed(_) => receiver.stage_scattered(number, &pack),
+            };
             if let Some(tracker) = self.current_file.as_mut().filter(|_| staged.is_ok()) {
                 pack.show_files(tracker);
             }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use dwcp_fstree::{Receiver, SharedPack, TreeError, Unpacked};
+use dwcp_fstree::SharedPack;
 
 use crate::files::current_file::FileTracker;
 use crate::shared::{Inbox, PackBytes, SharedState, TreeReply};
@@ -23,17 +23,6 @@ pub(super) struct DeferredReply {
 }
 
 impl LentPack {
-    pub(super) fn stage(
-        self: &Arc<Self>,
-        receiver: &mut Receiver,
-        number: u64,
-    ) -> Result<Unpacked, TreeError> {
-        match self.bytes {
-            PackBytes::Received { verified, .. } => receiver.stage_shared(number, self, verified),
-            PackBytes::Handed(_) => receiver.stage_scattered(number, self),
-        }
-    }
-
     pub(super) fn show_files(&self, tracker: &mut FileTracker) {
         match &self.bytes {
             PackBytes::Received { bytes, .. } => tracker.on_pack(bytes),
