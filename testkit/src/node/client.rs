@@ -56,7 +56,13 @@ impl Client {
     /// Starts `dwcp` in the node's directory.
     #[track_caller]
     pub fn spawn(&self, arguments: &(impl Arguments + ?Sized)) -> Running {
-        or_panic(self.start(&arguments.words()))
+        self.spawn_with(&[], arguments)
+    }
+
+    /// Like [`Self::spawn`], with these environment variables.
+    #[track_caller]
+    pub fn spawn_with(&self, variables: &[(&str, &str)], arguments: &(impl Arguments + ?Sized)) -> Running {
+        or_panic(self.start(variables, &arguments.words()))
     }
 
     /// The number of commands that the methods above have run.
@@ -143,7 +149,7 @@ impl Client {
     }
 
     fn succeed(&self, words: &[&str]) -> Result<Finished> {
-        let finished = self.start(words)?.finish()?;
+        let finished = self.start(&[], words)?.finish()?;
         let code = finished.code;
         ensure!(
             code == 0,
@@ -155,8 +161,8 @@ impl Client {
         Ok(finished)
     }
 
-    fn start(&self, words: &[&str]) -> Result<Running> {
+    fn start(&self, variables: &[(&str, &str)], words: &[&str]) -> Result<Running> {
         self.commands.fetch_add(1, Ordering::Relaxed);
-        Running::start(self.dwcp().args(words).current_dir(&self.home))
+        Running::start(self.dwcp().envs(variables.iter().copied()).args(words).current_dir(&self.home))
     }
 }

@@ -66,7 +66,9 @@ impl Rig {
                 let line = format!("sync --bwlimit=2000 {options} {from}/ 127.0.0.1:{to}/");
                 let words: Vec<&str> =
                     line.split_whitespace().chain(["-e", "sh /tmp/remote-shell"]).collect();
-                self.standalone.spawn(&words)
+                // If a direct lane over loopback is up before the job opens, the path counts as fast, and
+                // the job sends whole files. The tests need deltas, so only the remote shell may carry data.
+                self.standalone.spawn_with(&[("DWCP_SYNC_PORTS", "none")], &words)
             }
             Driver::Send => FLEET[0].spawn(&format!("send --skip-unchanged {options} {from}/ lyon:{to}/")),
             Driver::Order => {
