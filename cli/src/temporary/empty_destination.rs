@@ -1,5 +1,6 @@
-//! Finds out whether a local copy is the first one. Its sender need not offer each small file before it sends the content,
-//! which saves a lookup at each end. A remote copy keeps its offers, because they travel while its lanes are dialled.
+//! Finds out whether a local copy is the first one. Its sender need not offer each small file before it sends the
+//! content, which saves a lookup at each end. A remote copy keeps its offers, because they travel while its lanes are
+//! dialled.
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::mpsc;

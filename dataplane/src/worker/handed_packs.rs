@@ -1,5 +1,5 @@
-//! The packs that a local copy has handed to this worker. The engine limits a receiver's tasks by their buffers, so such
-//! a pack gets one too, but stays in the sender's memory.
+//! The packs that a local copy has handed to this worker. The engine limits a receiver's tasks by their buffers, so
+//! such a pack gets one too, but stays in the sender's memory.
 use std::sync::Arc;
 
 use dwcp_sys::proactor::BufferId;

@@ -1,5 +1,6 @@
-//! The `rivals` rows: a first copy in memory, beside the command that an expert would type instead. That is `cp -a` on one
-//! host, and a pipe of tar, zstd and ssh between two. `DWCP_BENCH_TREE` names the source tree, by default `/usr/include`.
+//! The `rivals` rows: a first copy in memory, beside the command that an expert would type instead. That is `cp -a` on
+//! one host, and a pipe of tar, zstd and ssh between two. `DWCP_BENCH_TREE` names the source tree, by default
+//! `/usr/include`.
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! Admitted entries that are staged later: objects that wait for [room](super::write::room) or for descriptors, and offered copies whose
-//! originals are in packs that have not arrived. The sender waits for their replies meanwhile.
+//! Admitted entries that are staged later: objects that wait for [room](super::write::room) or for descriptors, and
+//! offered copies whose originals are in packs that have not arrived. The sender waits for their replies meanwhile.
 use std::collections::BTreeMap;
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind};

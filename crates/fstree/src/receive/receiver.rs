@@ -124,8 +124,8 @@ impl Receiver {
     }
 
     /// As [`Receiver::stage_numbered`], for a pack in one part, without a pass over the content on this thread.
-    /// `verified` is the result of [`DigestKind::verify_pack`]. The receiver drops the pack when it has written the files,
-    /// without a further call.
+    /// `verified` is the result of [`DigestKind::verify_pack`]. The receiver drops the pack when it has written the
+    /// files, without a further call.
     ///
     /// # Errors
     /// As for [`Receiver::stage`].
@@ -139,8 +139,9 @@ impl Receiver {
         self.sharing(Some(Arc::clone(pack) as _), |receiver| receiver.stage_verified(number, bytes, verified))
     }
 
-    /// As [`Receiver::stage_shared`], for the [parts](crate::ScatteredPack::parts) of a pack that a scanner in this process
-    /// has filled. They are the memory that the files were read into, so a digest would have nothing to compare.
+    /// As [`Receiver::stage_shared`], for the [parts](crate::ScatteredPack::parts) of a pack that a scanner in this
+    /// process has filled. They are the memory that the files were read into, so a digest would have nothing to
+    /// compare.
     ///
     /// # Errors
     /// As for [`Receiver::stage`].

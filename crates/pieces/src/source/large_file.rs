@@ -139,7 +139,8 @@ impl LargeFile {
     /// Returns `None` if the file has changed or cannot be read.
     fn try_add_span(&mut self, start: u64, reader: &FileReader) -> Option<()> {
         let mut reading = self.reading.take()?;
-        // The path may prove fast in the middle of a file. A guessed previous version gets the first spans to show a match.
+        // The path may prove fast in the middle of a file. A guessed previous version gets the first spans to show a
+        // match.
         let is_fast = reader.versions.as_ref().is_some_and(|versions| versions.pending.is_path_fast());
         if is_fast && !self.is_update && (reading.matcher.is_none() || start >= GUESSED_BYTES_MAX) {
             reading.spans.wants_content_id = false;
