@@ -10,6 +10,7 @@ use std::num::NonZeroU64;
 use crate::counters::Counters;
 use crate::loss::Losses;
 use crate::packet::Shape;
+use crate::policer::Policer;
 use crate::rng::Rng;
 use crate::spec::Spec;
 use crate::trace::Trace;
@@ -39,6 +40,7 @@ pub struct Direction {
     busy_until_ns: u64,
     /// Larger segments are dropped as in an outage.
     segment_bytes_max: u64,
+    policer: Option<Policer>,
     losses: Losses,
     duplicates: Rng,
     reorders: Rng,
@@ -60,6 +62,7 @@ impl Direction {
             buffer_bytes: spec.buffer_bytes(round_trip_ns),
             busy_until_ns: 0,
             segment_bytes_max: u64::MAX,
+            policer: spec.policing.map(Policer::new),
             losses: Losses::new(spec.loss, Rng::new(seed, 1)),
             duplicates: Rng::new(seed, 2),
             reorders: Rng::new(seed, 3),
@@ -102,7 +105,8 @@ impl Direction {
             self.counters.lost += 1;
             return 0;
         }
-        let due_ns = through_ns + self.spec.delay_ns + self.jitter.at(through_ns);
+        let recorded_ns = self.spec.delays.as_ref().map_or(0, |delays| delays.at(through_ns));
+        let due_ns = through_ns + self.spec.delay_ns + recorded_ns + self.jitter.at(through_ns);
         let flight = InFlight { due_ns, packet, segment, size_bytes: size_bytes as u16 };
         self.counters.reordered += u64::from(held_ns.is_some());
         match held_ns {
@@ -171,8 +175,11 @@ impl Direction {
         self.counters.refused += 1;
     }
 
-    /// Returns when a segment that arrives now finishes transmission, or `None` if the buffer is full.
+    /// Returns when a segment that arrives now finishes transmission, or `None` if the policer or a full buffer drops it.
     fn pass_bottleneck(&mut self, now_ns: u64, size_bytes: u64) -> Option<u64> {
+        if self.policer.as_mut().is_some_and(|policer| !policer.admit(now_ns, size_bytes)) {
+            return None;
+        }
         let start_ns = self.busy_until_ns.max(now_ns);
         let waiting_ns = start_ns - now_ns;
         let (waiting_bytes, end_ns) = match (&self.scaled_trace, self.spec.rate_bits_per_s.map(u128::from)) {

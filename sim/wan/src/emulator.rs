@@ -240,7 +240,9 @@ fn arena_bytes(spec: &Spec, round_trip_ns: u64) -> usize {
     let peak = spec.scaled_trace().map(|trace| trace.peak_bits_per_s());
     let Some(rate_bits_per_s) = peak.or(spec.rate_bits_per_s) else { return ARENA_BYTES_UNLIMITED };
     let held_ns = spec.reorder.map_or(0, |reorder| reorder.delay_ns);
-    let in_flight = (spec.delay_ns + spec.jitter_ns + held_ns) as f64 / 1e9 * rate_bits_per_s as f64 / 8.0;
+    let recorded_ns = spec.delays.as_ref().map_or(0, crate::DelayTrace::max_ns);
+    let in_flight =
+        (spec.delay_ns + recorded_ns + spec.jitter_ns + held_ns) as f64 / 1e9 * rate_bits_per_s as f64 / 8.0;
     let buffered = spec.buffer_bytes(round_trip_ns).unwrap_or(0) as f64;
     ((in_flight + buffered) * 3.0) as usize + ARENA_BYTES_SPARE
 }

@@ -5,17 +5,20 @@
 //! [`direction`] models the bottleneck, buffer and delays, [`loss`] the losses, and [`packet`] handles the headers.
 //! Around it, [`relay`] moves the bytes, [`namespace`] holds the ends and [`emulator`] sets everything up.
 //!
-//! It emulates one bottleneck per direction, whose rate is constant or follows a [`trace`]. The only cross traffic is
-//! what the user starts. [`star`] combines such directions into a network of many sites.
+//! It emulates one bottleneck per direction, whose rate may follow a [`trace`] and whose delay may follow a
+//! [`delay_trace`]. The only cross traffic is what the user starts. [`star`] combines such directions into a network of
+//! many sites.
 #[cfg(test)]
 mod accuracy_tests;
 mod arena;
 pub mod counters;
+pub mod delay_trace;
 pub mod direction;
 pub mod emulator;
 pub mod loss;
 pub mod namespace;
 pub mod packet;
+pub mod policer;
 mod relay;
 mod rng;
 pub mod spec;
@@ -24,6 +27,7 @@ pub mod trace;
 mod units;
 
 pub use counters::{Counters, Snapshot};
+pub use delay_trace::DelayTrace;
 pub use emulator::{BlackHole, Emulator, LinkSpec, StartError, unavailable};
 pub use namespace::Namespace;
 pub use spec::{Spec, SpecError};

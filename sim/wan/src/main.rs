@@ -21,8 +21,9 @@ use nix::unistd::Pid;
 struct Arguments {
     /// From the first end to the second: a list of rate=1gbit delay=50ms jitter=2ms loss=1% (bursts: 0.1%x20,
     /// Gilbert-Elliott: TO_BAD%/TO_GOOD%/LOSS_GOOD%/LOSS_BAD%) reorder=1%@5ms duplicate=0.1%
-    /// buffer=1bdp|256kib outage=3s+500ms trace=FILE (lines of "seconds Mbit/s"; rate= scales them to that
-    /// mean), separated by commas
+    /// buffer=1bdp|256kib outage=3s+500ms police=20mbit+1mib trace=FILE (lines of "seconds Mbit/s", or
+    /// Mahimahi's format; rate= scales them to that mean) delays=FILE (added one-way delay in ms, a line for each
+    /// 10 ms), separated by commas
     #[arg(long, value_name = "LINK", required_unless_present = "sites")]
     there: Option<Spec>,
     /// From the second end to the first; defaults to --there

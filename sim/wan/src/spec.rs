@@ -1,8 +1,11 @@
 //! The parameters of one direction of a link, and their text form: `rate=1gbit,delay=50ms,loss=0.1%`. Command lines and
 //! tests supply them, and `direction` applies them.
+use std::path::Path;
 use std::str::FromStr;
 
+use crate::delay_trace::DelayTrace;
 use crate::loss::Loss;
+use crate::policer::Policing;
 use crate::trace::Trace;
 use crate::units::{probability, rate_bits_per_s, size_bytes, time_ns};
 
@@ -16,6 +19,10 @@ pub struct Spec {
     pub trace: Option<Trace>,
     /// Propagation delay after the bottleneck, in nanoseconds.
     pub delay_ns: u64,
+    /// An additional delay that changes after the emulator has started. It does not reorder.
+    pub delays: Option<DelayTrace>,
+    /// A policer in front of the bottleneck.
+    pub policing: Option<Policing>,
     /// Maximum extra delay in nanoseconds. It varies slowly and does not reorder.
     pub jitter_ns: u64,
     /// Loss after the bottleneck, so lost segments still consume its capacity.
@@ -92,7 +99,11 @@ impl Spec {
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let (key, value) = part.split_once('=').ok_or_else(|| SpecError::UnknownKey(part.to_owned()))?;
             if key == "trace" {
-                self.trace = Some(read_trace(value)?);
+                self.trace = Some(read_trace(Path::new(value))?);
+                continue;
+            }
+            if key == "delays" {
+                self.delays = Some(read_trace(Path::new(value))?);
                 continue;
             }
             self.set(key, value).map_err(|expected| match expected {
@@ -107,7 +118,8 @@ impl Spec {
     }
 
     /// The trace with the rates that the link has.
-    pub(crate) fn scaled_trace(&self) -> Option<Trace> {
+    #[must_use]
+    pub fn scaled_trace(&self) -> Option<Trace> {
         let trace = self.trace.as_ref()?;
         Some(self.rate_bits_per_s.map_or_else(|| trace.clone(), |mean| trace.scaled(mean)))
     }
@@ -127,10 +139,8 @@ impl Spec {
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
         match key {
-            "rate" => {
-                let rate = rate_bits_per_s(value).filter(|rate| (RATE_MIN..=RATE_MAX).contains(rate));
-                self.rate_bits_per_s = Some(rate.ok_or("a rate of 1kbit to 100gbit")?);
-            }
+            "rate" => self.rate_bits_per_s = Some(rate(value).ok_or("a rate of 1kbit to 100gbit")?),
+            "police" => self.policing = Some(policing(value)?),
             "delay" => self.delay_ns = delay(value)?,
             "jitter" => self.jitter_ns = delay(value)?,
             "loss" => self.loss = loss(value)?,
@@ -154,10 +164,27 @@ impl FromStr for Spec {
     }
 }
 
-fn read_trace(path: &str) -> Result<Trace, SpecError> {
-    let invalid = |error: &dyn std::error::Error| SpecError::Trace(path.to_owned(), error.to_string());
+/// Reads a [`Trace`] or a [`DelayTrace`] from a file.
+///
+/// # Errors
+/// Fails if the file is unreadable or invalid.
+pub fn read_trace<T: FromStr<Err: std::error::Error>>(path: &Path) -> Result<T, SpecError> {
+    let invalid =
+        |error: &dyn std::error::Error| SpecError::Trace(path.display().to_string(), error.to_string());
     let text = std::fs::read_to_string(path).map_err(|error| invalid(&error))?;
-    text.parse::<Trace>().map_err(|error| invalid(&error))
+    text.parse::<T>().map_err(|error| invalid(&error))
+}
+
+fn rate(value: &str) -> Option<u64> {
+    rate_bits_per_s(value).filter(|rate| (RATE_MIN..=RATE_MAX).contains(rate))
+}
+
+fn policing(value: &str) -> Result<Policing, &'static str> {
+    let read = || {
+        let (sustained, burst) = value.split_once('+')?;
+        Some(Policing { rate_bits_per_s: rate(sustained)?, burst_bytes: size_bytes(burst)? })
+    };
+    read().ok_or("a rate and a burst, such as 20mbit+1mib")
 }
 
 fn delay(value: &str) -> Result<u64, &'static str> {
@@ -207,12 +234,12 @@ fn outage(value: &str) -> Result<Outage, &'static str> {
     read().ok_or("a start and a duration, such as 3s+500ms")
 }
 
-const KEYS: &str = "rate=1gbit trace=FILE delay=50ms jitter=1ms loss=0.1% reorder=1%@5ms duplicate=0.1% \
-                    buffer=1bdp outage=3s+500ms";
+const KEYS: &str = "rate=1gbit trace=FILE delay=50ms delays=FILE jitter=1ms loss=0.1% reorder=1%@5ms \
+                    duplicate=0.1% buffer=1bdp police=20mbit+1mib outage=3s+500ms";
 const UNKNOWN: &str = "unknown";
 const RATE_MIN: u64 = 1_000;
 const RATE_MAX: u64 = 100_000_000_000;
-const DELAY_NS_MAX: u64 = 10_000_000_000;
+pub(crate) const DELAY_NS_MAX: u64 = 10_000_000_000;
 const OUTAGES_MAX: usize = 1_000;
 const BUFFER_BYTES_MIN: u64 = 256 << 10;
 
@@ -233,6 +260,8 @@ mod tests {
             rate_bits_per_s: Some(1_000_000_000),
             trace: None,
             delay_ns: 50_000_000,
+            delays: None,
+            policing: None,
             jitter_ns: 2_000_000,
             loss: Loss::Random { probability: 0.001 },
             reorder: Some(Reorder { probability: 0.01, delay_ns: 5_000_000 }),
@@ -242,6 +271,8 @@ mod tests {
         };
         assert_eq!(spec, expected);
         assert_eq!(read(""), Spec::default());
+        let policing = Policing { rate_bits_per_s: 20_000_000, burst_bytes: 1 << 20 };
+        assert_eq!(read("police=20mbit+1mib").policing, Some(policing));
         assert_eq!(read("loss=0.1%x20").loss, Loss::Bursts { probability: 0.001, length: 20 });
         assert!(matches!(read("loss=1%/10%/0%/50%").loss, Loss::GilbertElliott { .. }));
     }

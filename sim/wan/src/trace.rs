@@ -1,5 +1,7 @@
-//! A bottleneck rate that changes over time, read from lines of `seconds Mbit/s`. `direction` uses it in place of a
-//! constant rate. Each rate holds until the next line, and the trace repeats after its last line.
+//! A bottleneck rate that changes over time. `direction` uses it in place of a constant rate, and repeats it after its
+//! last line. A file has one of two formats:
+//! - Lines of `seconds Mbit/s`. Each rate holds until the next line.
+//! - Mahimahi's format (Netravali et al., USENIX ATC 2015). Each line is a millisecond in which 1500 bytes may leave.
 use std::str::FromStr;
 
 /// A periodic, piecewise constant rate. Time 0 is the time of the first line.
@@ -23,6 +25,9 @@ pub enum TraceError {
     /// A line is not a time and a rate.
     #[error("line {0}: expected a time in seconds and a rate of 0 to 100000 Mbit/s")]
     Line(usize),
+    /// A line of a file in Mahimahi's format is not a time.
+    #[error("line {0}: expected a time in whole milliseconds, as on the first line")]
+    Opportunity(usize),
     /// A time is earlier than its predecessor, or too late.
     #[error("line {0}: times must not decrease, and may span at most a year")]
     Time(usize),
@@ -32,6 +37,19 @@ pub enum TraceError {
 }
 
 impl Trace {
+    /// Takes pairs of a time in nanoseconds and a rate in bits per second, sorted by time and starting at 0. The last
+    /// pair only marks the end.
+    ///
+    /// # Errors
+    /// Fails if the trace has no duration or almost no capacity.
+    pub fn new(points: impl Iterator<Item = (u64, u64)>) -> Result<Self, TraceError> {
+        let trace = Self::integrate(points);
+        let has_duration = trace.steps.last().is_some_and(|end| end.start_ns > 0);
+        (has_duration && trace.mean_bits_per_s() >= MEAN_BITS_PER_S_MIN)
+            .then_some(trace)
+            .ok_or(TraceError::Empty)
+    }
+
     /// The mean rate over one period.
     #[must_use]
     pub fn mean_bits_per_s(&self) -> u64 {
@@ -71,7 +89,8 @@ impl Trace {
     }
 
     /// The bytes that the bottleneck can transmit between two times.
-    pub(crate) fn bytes_between(&self, from_ns: u64, to_ns: u64) -> u128 {
+    #[must_use]
+    pub fn bytes_between(&self, from_ns: u64, to_ns: u64) -> u128 {
         (self.capacity_at(to_ns) - self.capacity_at(from_ns)) / CAPACITY_PER_BYTE
     }
 
@@ -97,13 +116,39 @@ impl Trace {
         self.steps[self.steps.len() - 1]
     }
 
-    /// Takes pairs of a time and a rate, sorted by time and starting at 0.
-    fn new(points: impl Iterator<Item = (u64, u64)>) -> Result<Self, TraceError> {
-        let trace = Self::integrate(points);
-        let has_duration = trace.steps.last().is_some_and(|end| end.start_ns > 0);
-        (has_duration && trace.mean_bits_per_s() >= MEAN_BITS_PER_S_MIN)
-            .then_some(trace)
-            .ok_or(TraceError::Empty)
+    fn from_rates<'a>(lines: impl Iterator<Item = (usize, &'a str)>) -> Result<Self, TraceError> {
+        let mut points: Vec<(f64, f64)> = Vec::new();
+        for (number, line) in lines {
+            let fields: Option<Vec<f64>> = line.split_whitespace().map(|field| field.parse().ok()).collect();
+            let Some(&[time_s, mbit_per_s]) = fields.as_deref() else { return Err(TraceError::Line(number)) };
+            if !time_s.is_finite() || !(0.0..=MBIT_PER_S_MAX).contains(&mbit_per_s) {
+                return Err(TraceError::Line(number));
+            }
+            if points.last().is_some_and(|last| time_s < last.0 || time_s - points[0].0 > LENGTH_S_MAX) {
+                return Err(TraceError::Time(number));
+            }
+            points.push((time_s, mbit_per_s));
+        }
+        Self::new(points.iter().map(|(time_s, mbit_per_s)| {
+            (((time_s - points[0].0) * 1e9).round() as u64, (mbit_per_s * 1e6).round() as u64)
+        }))
+    }
+
+    /// Each opportunity adds 1500 bytes to the millisecond that ends at its time.
+    fn from_opportunities<'a>(lines: impl Iterator<Item = (usize, &'a str)>) -> Result<Self, TraceError> {
+        let mut times_ms: Vec<u64> = Vec::new();
+        for (number, line) in lines {
+            let time_ms = line.parse::<u64>().map_err(|_| TraceError::Opportunity(number))?.max(1);
+            if times_ms.last().is_some_and(|&last| time_ms < last) || time_ms as f64 > LENGTH_S_MAX * 1e3 {
+                return Err(TraceError::Time(number));
+            }
+            times_ms.push(time_ms);
+        }
+        let steps = times_ms.chunk_by(|a, b| a == b).flat_map(|same| {
+            let end_ns = same[0] * NS_PER_MS;
+            [(end_ns - NS_PER_MS, same.len() as u64 * OPPORTUNITY_BITS_PER_S), (end_ns, 0)]
+        });
+        Self::new([(0, 0)].into_iter().chain(steps))
     }
 
     fn integrate(points: impl Iterator<Item = (u64, u64)>) -> Self {
@@ -123,25 +168,21 @@ impl FromStr for Trace {
 
     /// Empty lines and lines that start with `#` are ignored.
     fn from_str(text: &str) -> Result<Self, TraceError> {
-        let mut points: Vec<(f64, f64)> = Vec::new();
-        let lines = (1..).zip(text.lines().map(str::trim));
-        for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
-            let fields: Option<Vec<f64>> = line.split_whitespace().map(|field| field.parse().ok()).collect();
-            let Some(&[time_s, mbit_per_s]) = fields.as_deref() else { return Err(TraceError::Line(number)) };
-            if !time_s.is_finite() || !(0.0..=MBIT_PER_S_MAX).contains(&mbit_per_s) {
-                return Err(TraceError::Line(number));
-            }
-            if points.last().is_some_and(|last| time_s < last.0 || time_s - points[0].0 > LENGTH_S_MAX) {
-                return Err(TraceError::Time(number));
-            }
-            points.push((time_s, mbit_per_s));
-        }
-        Self::new(points.iter().map(|(time_s, mbit_per_s)| {
-            (((time_s - points[0].0) * 1e9).round() as u64, (mbit_per_s * 1e6).round() as u64)
-        }))
+        let mut lines = data_lines(text).peekable();
+        let has_one_column = lines.peek().is_some_and(|(_, line)| line.split_whitespace().count() == 1);
+        if has_one_column { Self::from_opportunities(lines) } else { Self::from_rates(lines) }
     }
 }
 
+/// The numbered lines of a file, without empty lines and comments.
+pub(crate) fn data_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    (1..).zip(lines).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+}
+
+const NS_PER_MS: u64 = 1_000_000;
+/// 1500 bytes in one millisecond.
+const OPPORTUNITY_BITS_PER_S: u64 = 12_000_000;
 const CAPACITY_PER_BYTE: u128 = 8_000_000_000;
 const MBIT_PER_S_MAX: f64 = 100_000.0;
 const MEAN_BITS_PER_S_MIN: u64 = 1_000;
@@ -184,6 +225,16 @@ mod tests {
         assert_eq!(part.scaled(24_000_000).bytes_between(2 * SECOND, 4 * SECOND), 9_000_000);
         assert_eq!(trace().truncated(u64::MAX).unwrap().mean_bits_per_s(), 10_000_000);
         assert_eq!(trace().truncated(0), Err(TraceError::Empty));
+    }
+
+    #[test]
+    fn each_line_of_a_mahimahi_trace_lets_1500_bytes_leave() {
+        let trace: Trace = "\u{feff}1\r\n2\r\n2\r\n10\r\n".parse().unwrap();
+        let ends_ms =
+            [1_500, 4_500, 6_000, 7_500].map(|bytes| trace.end_of_transmission_ns(0, bytes) / NS_PER_MS);
+        assert_eq!((ends_ms, trace.mean_bits_per_s()), ([1, 2, 10, 11], 4_800_000));
+        assert_eq!("1\n2 3".parse::<Trace>(), Err(TraceError::Opportunity(2)));
+        assert_eq!("5\n4".parse::<Trace>(), Err(TraceError::Time(2)));
     }
 
     #[test]
