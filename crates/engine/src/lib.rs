@@ -30,7 +30,8 @@ pub use io::{
 };
 pub use range::RangeSet;
 pub use rate_control::{
-    Congestion, Demand, PathConfig, PathMode, PathSample, RateController, RateDecision, Reason,
+    Congestion, CongestionChange, Demand, LaneCongestion, PathConfig, PathMode, PathSample, RateController,
+    RateDecision, Reason, lanes_in_use, spare_thousandths,
 };
 pub use transfer::{BURST_BYTES_PER_S, Config, Engine, JobWait, LONG_RTT_NS, LaneWait};
 pub use tunnel::{ConnectionKey, Mux, Opener, Striping, TunnelEvent, TunnelLane, TunnelLimits, Violation};

@@ -180,6 +180,8 @@ pub struct TcpStats {
     pub sacked_segments: u32,
     /// Segments that were sent and not acknowledged cumulatively.
     pub unacked_segments: u32,
+    /// Those of them that are in the network: neither acknowledged selectively nor known to be lost (RFC 6675, "pipe").
+    pub in_flight_segments: u32,
     /// Window probes and keepalives without an answer. The kernel also probes if it has no route for new data.
     pub unanswered_probes: u8,
     /// Bytes retransmitted.
@@ -226,6 +228,8 @@ fn parse_tcp_info(bytes: &[u8; TCP_INFO_BYTES]) -> TcpStats {
         segment_bytes: small(16),
         sacked_segments: small(28),
         unacked_segments: small(24),
+        // The unacknowledged and the retransmitted segments, without the selectively acknowledged and the lost ones.
+        in_flight_segments: (small(24) + small(36)).saturating_sub(small(28) + small(32)),
         unanswered_probes: bytes[3],
         rtt_us: small(68),
         rtt_variance_us: small(72),

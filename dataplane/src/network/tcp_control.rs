@@ -1,47 +1,42 @@
 //! Measures and steers the TCP connection of a lane under rate control. Workers use it for the lanes of jobs, and the
 //! tunnel thread for stripe lanes.
 use std::os::fd::AsFd;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use dwcp_engine::Congestion;
 use dwcp_engine::paths::LaneCounters;
+use dwcp_engine::{Congestion, CongestionChange, LaneCongestion};
 use dwcp_sys::socket::{TcpStats, set_congestion_control, tcp_stats};
 use nix::libc::linger;
 use nix::sys::socket::{setsockopt, sockopt};
 
-/// The congestion control that was last selected for a lane, and when.
+/// Applies the engine's choice of a lane's congestion control to its socket.
 #[derive(Debug)]
 pub(crate) struct CongestionState {
-    selected: Congestion,
-    since: Instant,
+    choice: LaneCongestion,
+    opened: Instant,
 }
 
 impl CongestionState {
-    /// The connector opens lanes with BBR, because the best algorithm is known only once the path is measured.
     pub(crate) const fn new(now: Instant) -> Self {
-        Self { selected: Congestion::Bbr, since: now }
+        Self { choice: LaneCongestion::new(0), opened: now }
     }
 
-    /// Applies the algorithm that the rate controller wants. `paced_bytes_per_s` is the path's bottleneck rate, if it is
-    /// known and the lane is sending. `lane` is any number that differs between the lanes of a path.
+    /// Starts `wanted` on the socket if [`LaneCongestion::select`] says so.
     pub(crate) fn select(
         &mut self,
         socket: &impl AsFd,
         wanted: Congestion,
-        paced_bytes_per_s: Option<u64>,
-        lane: u32,
+        steered_lane: Option<u32>,
         now: Instant,
     ) {
-        let is_paced = paced_bytes_per_s.is_some_and(|rate| rate >= RESTART_MIN_BYTES_PER_S);
-        let restart_at = self.since + RESTART_INTERVAL + RESTART_STAGGER * (lane % STAGGER_SLOTS);
-        let names: &[&str] = match (self.selected, wanted) {
-            (Congestion::Cubic, Congestion::Bbr) => &["bbr"],
-            (Congestion::Bbr, Congestion::Cubic) => &["cubic"],
+        let age_ns = now.saturating_duration_since(self.opened).as_nanos() as u64;
+        let Some(change) = self.choice.select(wanted, steered_lane, age_ns) else { return };
+        let names: &[&str] = match change {
+            CongestionChange::Switch(Congestion::Bbr) => &["bbr"],
+            CongestionChange::Switch(Congestion::Cubic) => &["cubic"],
             // The kernel ignores setting the current algorithm, so switch through Reno, which is always allowed.
-            (Congestion::Bbr, Congestion::Bbr) if is_paced && now >= restart_at => &["bbr", "reno", "bbr"],
-            (Congestion::Bbr, Congestion::Bbr) | (Congestion::Cubic, Congestion::Cubic) => return,
+            CongestionChange::RestartBbr => &["bbr", "reno", "bbr"],
         };
-        *self = Self { selected: wanted, since: now };
         // If BBR is not allowed, the first call fails and the lane is not left with Reno.
         if let Err(error) = names.iter().try_for_each(|name| set_congestion_control(socket, name)) {
             tracing::debug!(?names, %error, "cannot change a lane's congestion control");
@@ -75,19 +70,12 @@ pub(crate) fn window_bytes(stats: &TcpStats) -> u64 {
     u64::from(stats.window_segments) * u64::from(stats.segment_bytes)
 }
 
-/// The fraction of its pacing rate that a lane cannot use in the next RTT, even if its window doubles. The window is
-/// that small if the lane is new or has had heavy loss.
-pub(crate) fn spare_thousandths(stats: &TcpStats, rate_bytes_per_s: u64) -> u32 {
-    let bytes_per_s_max = 2.0 * window_bytes(stats) as f64 * 1e6 / f64::from(stats.rtt_us.max(1));
-    (1000.0 * (1.0 - bytes_per_s_max / rate_bytes_per_s as f64)).max(0.0) as u32
+/// The lane's bytes that are neither acknowledged nor known to be lost.
+pub(crate) fn in_flight_bytes(stats: &TcpStats) -> u64 {
+    u64::from(stats.in_flight_segments) * u64::from(stats.segment_bytes)
 }
 
-/// Every ten seconds BBR enters PROBE_RTT and sends almost nothing for 200 ms plus one RTT (`bbr_min_rtt_win_sec`,
-/// net/ipv4/tcp_bbr.c). With packet loss, it needs seconds to recover. Lanes that are paced together build no queue, so
-/// BBR is restarted before that, one lane at a time and with its current window.
-const RESTART_INTERVAL: Duration = Duration::from_secs(4);
-const RESTART_STAGGER: Duration = Duration::from_millis(160);
-const STAGGER_SLOTS: u32 = 16;
-
-/// On slower paths the rate estimate is coarse, and a restarted BBR may overshoot it.
-const RESTART_MIN_BYTES_PER_S: u64 = 1_250_000;
+/// The rate that the lane's congestion window allows.
+pub(crate) fn window_bytes_per_s(stats: &TcpStats) -> u64 {
+    window_bytes(stats) * 1_000_000 / u64::from(stats.rtt_us.max(1))
+}

@@ -6,12 +6,12 @@
 //! less, the other flows get the rest.
 use std::time::Instant;
 
-use dwcp_engine::{LONG_RTT_NS, PathId};
+use dwcp_engine::{LONG_RTT_NS, PathId, lanes_in_use};
 
 use super::decision::{FlowRates, Rates};
 use super::fair_share::{Claim, first_rate, level, share};
 use super::flow::{FlowId, FlowMeasurement, FlowSummary};
-use super::{Path, Paths, UplinkLimit, bulk_share, lanes_in_use};
+use super::{Path, Paths, UplinkLimit, bulk_share};
 
 /// The rates of the flows of one path.
 #[derive(Debug, Default)]

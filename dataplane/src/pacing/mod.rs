@@ -20,7 +20,7 @@ use dwcp_abi::ipc::{Fairness, PathLimit};
 use dwcp_abi::wire::SLICE_BYTES;
 use dwcp_engine::{
     Congestion, Demand, LONG_RTT_NS, PathConfig, PathId, PathMode, PathSample, RateController, RateDecision,
-    Reason,
+    Reason, lanes_in_use,
 };
 
 pub use aggregate::Measurement;
@@ -115,11 +115,19 @@ struct Path {
 /// One worker's lanes on a path.
 #[derive(Debug, Clone, Copy)]
 struct Lanes {
+    in_flight_bytes: u64,
     busy: u16,
     spare_thousandths: u32,
     sharing: u16,
     established: u16,
     seen: Instant,
+}
+
+impl Lanes {
+    const fn new(measured: &Measurement, seen: Instant) -> Self {
+        let Measurement { in_flight_bytes, busy, spare_thousandths, sharing, established, .. } = *measured;
+        Self { in_flight_bytes, busy, spare_thousandths, sharing, established, seen }
+    }
 }
 
 impl Paths {
@@ -153,8 +161,7 @@ impl Paths {
         now: Instant,
     ) -> PacingDecision {
         let path = self.paths.entry(id).or_insert_with(|| Path::new(now));
-        let Measurement { busy, spare_thousandths, sharing, established, .. } = *measured;
-        path.lanes.insert(worker, Lanes { busy, spare_thousandths, sharing, established, seen: now });
+        path.lanes.insert(worker, Lanes::new(measured, now));
         path.limits = *limits;
         path.control.configure(limits.config);
         path.flows.record(worker, flows, now);
@@ -312,7 +319,6 @@ impl Path {
         }
         self.peak.add(arrived, now);
         self.totals.add(&sample, rtt_ns);
-        self.control.set_busy_lanes(self.busy(now));
         if sample.starved.is_inflight_limited() {
             self.control.on_inflight_limited();
         }
@@ -321,6 +327,8 @@ impl Path {
             delivered_bytes: sample.delivered_bytes,
             sent_bytes: sample.sent_bytes,
             resent_bytes: sample.resent_bytes,
+            in_flight_bytes: self.lanes(now).map(|lanes| lanes.in_flight_bytes).sum(),
+            busy_lanes: self.busy(now),
             rtt_ns: if rtt_ns == 0 { sample.rtt_min_ns } else { rtt_ns },
             rtt_min_ns: sample.rtt_min_ns,
             demand: if is_busy { Demand::Backlogged } else { Demand::AppLimited },
@@ -329,9 +337,9 @@ impl Path {
         if let Some(limit) = limit {
             self.totals.limits.add(limit, interval_ns, sample.delivered_bytes);
         }
-        let RateDecision { rate_bytes_per_s, lanes, mode, congestion } = self.control.decision();
+        let RateDecision { rate_bytes_per_s, lanes, mode, congestion, .. } = self.control.decision();
         tracing::trace!(
-            peer = id.peer.0, path = id.number,
+            peer = id.peer.0,
             path = id.number,
             delivered_bytes_per_s = sample.delivered_bytes * 1000 / (interval_ns / 1_000_000).max(1),
             resent_bytes = sample.resent_bytes,
@@ -349,8 +357,7 @@ impl Path {
 
     /// The bottleneck rate in bytes per second, if it was found by saturating the path.
     fn bottleneck_rate(&self) -> Option<u64> {
-        let is_found = !matches!(self.control.reason(), Reason::Unknown | Reason::Startup);
-        self.control.decision().rate_bytes_per_s.filter(|_| is_found)
+        self.control.decision().capacity_bytes_per_s
     }
 
     fn report_changes(
@@ -411,7 +418,7 @@ impl Path {
         }
         self.has_reported |= is_use;
         let sent = (totals.delivered_bytes + totals.resent_bytes).max(1);
-        let RateDecision { rate_bytes_per_s, mode, .. } = self.control.decision();
+        let RateDecision { rate_bytes_per_s, capacity_bytes_per_s, mode, .. } = self.control.decision();
         Some(PathStatus {
             mode,
             evidence: Evidence {
@@ -420,7 +427,7 @@ impl Path {
                 is_per_lane: self.is_limited_per_lane(now),
                 delivered: (totals.delivered_bytes as f64 / elapsed.as_secs_f64()) as u64,
                 peak: self.peak.max().unwrap_or(0),
-                pacing_rate: rate_bytes_per_s,
+                pacing_rate: capacity_bytes_per_s.or(rate_bytes_per_s),
                 configured: totals.configured,
                 resent_millionths: clamped(totals.resent_bytes * 1_000_000 / sent),
                 busy_us: totals.busy_us,
@@ -442,7 +449,7 @@ impl Path {
         let busy = self.lanes.values().map(|lanes| lanes.busy).sum();
         let spare = self.lanes.values().map(|lanes| lanes.spare_thousandths).sum();
         let paced = rate_bytes_per_s.map(|rate| ((rate as f64 / lanes_in_use(busy, spare)) as u64).max(1));
-        let peak = rate_bytes_per_s.or(self.backlogged_peak.max());
+        let peak = self.bottleneck_rate().or(rate_bytes_per_s).or(self.backlogged_peak.max());
         let bdp = |rate: u64| u128::from(rate) * u128::from(self.rtt_min_ns) / 1_000_000_000;
         // Before any rate is measured, assume one piece per lane.
         let first = u128::from(lanes.unwrap_or(0)) * u128::from(SLICE_BYTES);
@@ -461,13 +468,6 @@ impl Path {
             change: None,
         }
     }
-}
-
-/// The number by which a rate is divided among `busy` lanes. The rate that window-limited lanes cannot use goes to the
-/// other lanes, which get at most twice their equal share.
-fn lanes_in_use(busy: u16, spare_thousandths: u32) -> f64 {
-    let busy = f64::from(busy.max(1));
-    busy - (f64::from(spare_thousandths) / 1000.0).min(busy / 2.0)
 }
 
 fn clamped(value: u64) -> u32 {

@@ -26,9 +26,8 @@ impl Paths {
         now: Instant,
     ) -> PacingDecision {
         let path = self.paths.entry(id).or_insert_with(|| Path::new(now));
-        let Measurement { busy, spare_thousandths, .. } = *measured;
         // The lanes get a share of the controller's rate, but none of the configured limit for bulk.
-        path.lanes.insert(REPORTER, Lanes { busy, spare_thousandths, sharing: 0, established: 0, seen: now });
+        path.lanes.insert(REPORTER, Lanes { sharing: 0, established: 0, ..Lanes::new(measured, now) });
         path.control.configure(limits.config);
         path.control.set_initial_rtt(measured.rtt_min_ns);
         path.stripes.record(measured, now);

@@ -127,8 +127,8 @@ impl Lane {
     /// Applies the congestion control that the rate controller has chosen. `number` differs between a peer's lanes.
     pub(super) fn select_congestion(&mut self, decision: &PacingDecision, number: u32, now: Instant) {
         let is_sending = self.paced.reported.is_some_and(|stats| stats.unsent_bytes > 0);
-        let paced = decision.bottleneck_bytes_per_s.filter(|_| is_sending);
-        self.paced.congestion.select(&self.stream, decision.congestion, paced, number, now);
+        let is_steered = is_sending && decision.bottleneck_bytes_per_s.is_some();
+        self.paced.congestion.select(&self.stream, decision.congestion, is_steered.then_some(number), now);
     }
 
     /// Whether the peer has failed to close a retired lane in time.

@@ -186,7 +186,7 @@ const MOSTLY_IDLE: [&str; 4] = ["tests/appliance", "control/control", "dataplane
 const EXTRA_THREADS: usize = 2;
 
 /// Prefixes of the names of suites that run in virtual time or do not use a clock.
-const SIMULATIONS: [&str; 12] = [
+const SIMULATIONS: [&str; 13] = [
     "crates/fleet/",
     "sim/fleetsim/",
     "crates/swarm/",
@@ -198,6 +198,7 @@ const SIMULATIONS: [&str; 12] = [
     "crates/learn/",
     "crates/policy/",
     "crates/scheduler/",
+    "sim/ratesim/",
     "sim/transfersim/",
 ];
 

@@ -1,58 +1,107 @@
-//! Checks whether the queue shrinks when we send less than the bottleneck carries. If it does not, the delay has
-//! another cause: link jitter, delayed ACKs or cross traffic. Yielding to such delay would drive the rate to zero.
+//! One drain: the controller briefly lowers the bytes in flight, and measures the RTT of the data that it sends then.
+//! BBR's ProbeRTT does the same (draft-ietf-ccwg-bbr). If the queue is ours, the RTT falls and the queue keeps the link busy.
+//! Otherwise the link idles for a part of one RTT.
+use core::ops::ControlFlow;
+
+use super::reading::Reading;
 use crate::io::Time;
 
-/// The state of a series of consecutive rate cuts.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Drain {
-    /// The rate before the first cut, in bytes per second.
-    pub(super) rate: f64,
-    /// The delivery rate at the first cut, in bytes per second.
-    pub(super) bottleneck_rate: f64,
-    /// The queueing delay at the first cut.
-    pub(super) queue_delay_ns: Time,
-    /// The lowest queueing delay since then.
-    pub(super) least_ns: Time,
-    /// How much the queueing delay should have dropped since then.
-    pub(super) expected_drop_ns: f64,
-    /// The rates of the last two intervals, because delivered data was sent one RTT earlier.
-    pub(super) latest: [f64; 2],
-    /// Intervals since the last cut.
-    pub(super) intervals: u32,
+    began: Time,
+    /// The bytes in flight that it aims at.
+    target_bytes: f64,
+    /// Even those bytes may need a queue.
+    is_partial: bool,
+    /// The RTT of the data sent at its start, as predicted then, and the highest RTT that was measured since.
+    predicted_ns: f64,
+    highest_ns: f64,
+    /// When the target was reached, and the RTT that the bytes in flight then predicted.
+    reached: Option<(Time, f64)>,
+}
+
+/// What a drain asks of the pacing rate.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum DrainStep {
+    /// Lower the bytes in flight to this number.
+    Reduce(f64),
+    /// Send at the delivery rate, so that the data of this interval finds no queue.
+    Hold,
+    /// Send as usual, while that data is on its way.
+    Wait,
+}
+
+impl DrainStep {
+    /// The highest pacing rate that the step allows. Both rates are in bytes per second, and `rate` is the delivery rate.
+    pub(super) fn rate_max(self, reading: &Reading, rate: f64) -> f64 {
+        match self {
+            Self::Reduce(bytes) => rate - reading.per_second(reading.in_flight_bytes - bytes),
+            Self::Hold => rate,
+            Self::Wait => f64::MAX,
+        }
+    }
+}
+
+/// What a drain has found. RTTs are in nanoseconds.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum DrainResult {
+    /// This RTT includes no queue of ours.
+    Empty(f64),
+    /// The RTT fell at least half as far as the bytes in flight did, so the rest of the delay may be our queue too.
+    AtMost(f64),
+    /// The link slowed down meanwhile.
+    Spoilt,
 }
 
 impl Drain {
-    /// Records an interval's pacing and delivery rates, in bytes per second. Delivery exceeds the pacing rate while our
-    /// queue drains, and falls short of it while our queue grows. Only intervals in which neither happens add to the
-    /// expected drop.
-    pub(super) fn advance(&mut self, interval_ns: Time, rate: f64, delivered: f64) {
-        let [before, latest] = self.latest;
-        self.latest = [latest, rate];
-        let (least, most) = (before.min(latest).min(rate), before.max(latest).max(rate));
-        self.intervals += 1;
-        let is_even = most < least * 1.1 && delivered > least * 0.9 && delivered < most * 1.05;
-        if is_even {
-            self.expected_drop_ns +=
-                (1.0 - delivered / self.bottleneck_rate.max(1.0)).max(0.0) * interval_ns as f64;
+    /// Begins a drain that aims at an RTT of `lowest_ns`, or at the minimum RTT if that is higher.
+    pub(super) fn new(reading: &Reading, rate: f64, lowest_ns: f64) -> Self {
+        let bdp_bytes = rate * reading.rtt_min_ns / 1e9;
+        // If the delay is not ours, each byte that is held back is lost time. A very long delay is more likely a queue.
+        let least_bytes =
+            (2.0 * bdp_bytes).clamp(reading.in_flight_bytes / 4.0, reading.in_flight_bytes / 2.0);
+        let target_bytes = least_bytes.max(bdp_bytes).max(rate * lowest_ns / 1e9);
+        Self {
+            began: reading.now,
+            target_bytes,
+            is_partial: target_bytes > bdp_bytes,
+            predicted_ns: (reading.in_flight_bytes / rate * 1e9).max(reading.upper_rtt_ns()),
+            highest_ns: 0.0,
+            reached: None,
         }
     }
 
-    /// Whether another cut is allowed. A cut shows its effect after one RTT, but the controller does not wait if the
-    /// delivery rate is far below the pacing rate.
-    pub(super) fn may_cut(&self, rate: f64, delivered: f64) -> bool {
-        self.intervals > EFFECT_INTERVALS || delivered < rate * 0.85
-    }
-
-    /// Whether the cuts have failed. They have failed if the queue has hardly shrunk, although it should have drained
-    /// by half and by more than the measurement error.
-    pub(super) fn has_failed(&self, queue_delay_ns: Time, rtt_min_ns: Time) -> bool {
-        let threshold = (self.queue_delay_ns / 2).min(rtt_min_ns / 4).max(MEASURABLE_NS) as f64;
-        let drained = self.queue_delay_ns as f64 - queue_delay_ns as f64;
-        self.expected_drop_ns > threshold && drained < self.expected_drop_ns / 4.0
+    /// Handles an interval. `rate` is the delivery rate, in bytes per second.
+    pub(super) fn step(&mut self, reading: &Reading, rate: f64) -> ControlFlow<DrainResult, DrainStep> {
+        self.highest_ns = self.highest_ns.max(reading.rtt_ns);
+        if reading.rtt_ns > self.predicted_ns * SPOILT_FACTOR {
+            return ControlFlow::Break(DrainResult::Spoilt);
+        }
+        let Some((reached_at, expected_ns)) = self.reached else {
+            // The lanes have a minimum rate, so the target may be out of reach.
+            let is_overdue = (reading.now - self.began) as f64 > REDUCE_RTTS_MAX * self.predicted_ns;
+            if reading.in_flight_bytes > self.target_bytes * TARGET_TOLERANCE && !is_overdue {
+                return ControlFlow::Continue(DrainStep::Reduce(self.target_bytes));
+            }
+            self.reached = Some((reading.now, reading.in_flight_bytes / rate * 1e9));
+            return ControlFlow::Continue(DrainStep::Hold);
+        };
+        // The result is the RTT of the data that was sent in the middle of the interval after the target was reached.
+        if reading.now < reached_at + reading.interval_ns / 2 + reading.rtt_ns as Time {
+            return ControlFlow::Continue(DrainStep::Wait);
+        }
+        let before_ns = self.highest_ns.min(self.predicted_ns);
+        let has_answered = reading.rtt_ns - expected_ns < (before_ns - expected_ns) / 2.0;
+        ControlFlow::Break(if has_answered && self.is_partial {
+            DrainResult::AtMost(reading.rtt_ns)
+        } else {
+            DrainResult::Empty(reading.rtt_ns)
+        })
     }
 }
 
-/// Smaller changes of the smoothed RTT are measurement noise.
-const MEASURABLE_NS: Time = 4_000_000;
-/// Intervals until the effect of a cut can be measured.
-pub(super) const EFFECT_INTERVALS: u32 = 2;
+/// An RTT this far above the predicted one shows that the link has slowed down.
+const SPOILT_FACTOR: f64 = 1.5;
+const REDUCE_RTTS_MAX: f64 = 2.0;
+/// The lanes send in bursts, so the bytes in flight meet the target only roughly.
+const TARGET_TOLERANCE: f64 = 1.08;

@@ -12,7 +12,11 @@ pub struct PathSample {
     pub sent_bytes: u64,
     /// The part of `sent_bytes` that was retransmitted.
     pub resent_bytes: u64,
-    /// Current RTT of the busy lanes, in nanoseconds.
+    /// Bytes that are neither acknowledged nor known to be lost, at the end of the interval.
+    pub in_flight_bytes: u64,
+    /// Lanes that had data to send.
+    pub busy_lanes: u16,
+    /// Smoothed RTT of the busy lanes, in nanoseconds.
     pub rtt_ns: Time,
     /// Minimum RTT of any lane, in nanoseconds.
     pub rtt_min_ns: Time,
@@ -43,6 +47,9 @@ pub enum PathMode {
 pub struct RateDecision {
     /// Total pacing rate of all lanes in bytes per second, or `None` for no pacing.
     pub rate_bytes_per_s: Option<u64>,
+    /// The estimate of the path's rate in bytes per second, once startup has found it. It is steadier than the pacing
+    /// rate.
+    pub capacity_bytes_per_s: Option<u64>,
     /// The number of lanes that fills the path, or `None` to use the configured number.
     pub lanes: Option<u16>,
     /// The class of the path.

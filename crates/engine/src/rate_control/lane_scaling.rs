@@ -1,6 +1,6 @@
 //! Chooses the number of lanes for a path. It starts from the bandwidth-delay product, and adds lanes (50 % per trial
 //! by default) for as long as they raise the delivery rate.
-use super::{BACKLOGGED_INTERVALS, LOSSY, Phase, RateController, USED};
+use super::{BACKLOGGED_INTERVALS, LOSSY, PathConfig};
 use crate::io::Time;
 
 /// The lane count, and the current trial of a higher one.
@@ -107,75 +107,84 @@ impl Interval {
     }
 }
 
-impl RateController {
-    pub(super) fn scale(&mut self, delivered: f64, queue_delay_ns: Time) {
-        let has_less = match self.phase {
-            Phase::Starting => !self.startup.is_growing(),
-            Phase::Steady => delivered < self.rate * USED,
-        };
+/// What the controller knows about a path. Rates are in bytes per second.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PathFacts {
+    pub(super) config: PathConfig,
+    pub(super) stage: Stage,
+    /// The delivery rate, and its recent maximum.
+    pub(super) delivered: f64,
+    pub(super) peak: f64,
+    /// The RTT without our queue.
+    pub(super) rtt_ns: Time,
+    pub(super) queue_delay_ns: Time,
+    pub(super) loss: f64,
+    pub(super) backlogged_intervals: u32,
+}
+
+/// What limits the delivery rate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Startup, while the delivery rate grows.
+    Doubling,
+    /// Startup, while the delivery rate does not grow.
+    Stagnant,
+    /// After startup, the lanes send less than they may.
+    BelowRate,
+    /// After startup, the lanes use the pacing rate.
+    AtRate,
+    /// After startup, the link is full.
+    Full,
+}
+
+impl PathFacts {
+    pub(super) fn interval(&self, lanes: u64) -> Interval {
         // More lanes help only if neither the sender nor the bottleneck explains the low delivery rate.
         let is_lane_limited = self.backlogged_intervals >= BACKLOGGED_INTERVALS
-            && has_less
-            && queue_delay_ns < self.rtt_min_ns / 16;
+            && matches!(self.stage, Stage::Stagnant | Stage::BelowRate)
+            && self.queue_delay_ns < self.rtt_ns / 16;
         let useful = self.useful_lanes();
-        let ((least, wanted), most) = (self.target_lanes(useful), self.config.lanes_max.into());
-        let is_crowded =
-            self.phase == Phase::Steady && self.draining && 3 * useful <= 2 * self.scaling.lanes();
-        // Lanes that still deliver most of the recent rate have their windows, even if the sender lags.
-        let is_idle = self.backlogged_intervals == 0 && self.latest <= self.delivered.value() / 2.0;
-        let scaling_thousandths = self.config.scaling_thousandths.into();
-        self.scaling.step(&Interval {
-            wanted,
+        let least = u64::from(self.config.lanes_min).min(useful);
+        Interval {
+            wanted: self.target_lanes().clamp(least, useful),
             least,
-            most,
-            scaling_thousandths,
-            delivered,
+            most: self.config.lanes_max.into(),
+            scaling_thousandths: self.config.scaling_thousandths.into(),
+            delivered: self.delivered,
             is_lane_limited,
-            is_crowded,
-            is_idle,
-        });
+            is_crowded: self.stage == Stage::Full && 3 * useful <= 2 * lanes,
+            // Lanes that still deliver most of the recent rate have their windows, even if the sender lags.
+            is_idle: self.backlogged_intervals == 0 && self.delivered <= self.peak / 2.0,
+        }
     }
 
-    /// Returns the minimum and the target lane count.
-    ///
-    /// The target fills the path with windows that any kernel allows, plus a few lanes to cover those in loss recovery.
-    /// More lanes also speed up slow start, since each begins with ten segments (RFC 6928): sixteen lanes need four
-    /// RTTs for the data that takes four lanes six RTTs. Neither count exceeds `useful`.
-    fn target_lanes(&self, useful: u64) -> (u64, u64) {
-        let rate = self.delivered.value().max(self.rate);
+    /// The lane count that fills the path with windows that any kernel allows.
+    fn target_lanes(&self) -> u64 {
         // A new lane needs ten RTTs to become useful, so it is opened before the rate doubles again.
-        let is_doubling = self.phase == Phase::Starting
-            && self.startup.is_growing()
-            && self.queue_delay_ns < self.rtt_min_ns / 16;
-        let bdp_bytes = rate * self.rtt_min_ns as f64 / 1e9 * if is_doubling { STARTUP_LEAD } else { 1.0 };
+        let is_doubling = self.stage == Stage::Doubling && self.queue_delay_ns < self.rtt_ns / 16;
+        let rtt_s = self.rtt_ns as f64 / 1e9;
+        let bdp_bytes = self.peak * rtt_s * if is_doubling { STARTUP_LEAD } else { 1.0 };
         let window_bytes = if self.loss > LOSSY { LOSSY_LANE_WINDOW_BYTES } else { LANE_WINDOW_BYTES };
-        let expected_rate = if is_doubling { (rate * EARLY_LEAD).min(EARLY_BYTES_PER_S_MAX) } else { 0.0 };
-        let early_lanes = expected_rate * self.rtt_min_ns as f64 / 1e9 / LANE_WINDOW_BYTES;
-        let lanes = (bdp_bytes / window_bytes).max(early_lanes) as u64 + 1;
-        let least = u64::from(self.config.lanes_min).min(useful);
-        (least, lanes.clamp(least, useful))
+        let expected_rate =
+            if is_doubling { (self.peak * EARLY_LEAD).min(EARLY_BYTES_PER_S_MAX) } else { 0.0 };
+        let early_lanes = expected_rate * rtt_s / LANE_WINDOW_BYTES;
+        (bdp_bytes / window_bytes).max(early_lanes) as u64 + 1
     }
 
     /// The number of lanes that the rate can keep busy. Each lane must finish a slice quickly, because the end of an
     /// object waits for the slowest lane, and slow lanes suffer from delayed ACKs.
     fn useful_lanes(&self) -> u64 {
-        let rate = self.delivered.value().max(self.rate);
         // Loss keeps the windows small, so more lanes help for as long as each is fast enough to avoid delayed ACKs.
         let most = if self.loss > LOSSY {
-            (rate / LANE_RATE_BYTES_PER_S) as u64
+            (self.peak / LANE_RATE_BYTES_PER_S) as u64
         } else {
-            (rate * self.slice_ns() / 1e9 / SLICE) as u64
+            (self.peak * (2 * self.rtt_ns).max(SLICE_NS) as f64 / 1e9 / SLICE) as u64
         };
         let (configured, lanes_max) = (u64::from(self.config.lanes_min), u64::from(self.config.lanes_max));
-        // During startup, a low rate does not yet mean that the path is slow.
-        let few =
-            if self.phase == Phase::Starting { configured } else { SLOW_PATH_LANES_MIN.min(configured) };
-        most.clamp(few, lanes_max)
-    }
-
-    /// The time that a lane may take for the smallest slice.
-    fn slice_ns(&self) -> f64 {
-        (2 * self.rtt_min_ns).max(SLICE_NS) as f64
+        // During startup, a low rate does not yet mean that the path is slow. More lanes also speed up slow start, since
+        // each begins with ten segments (RFC 6928).
+        let is_starting = matches!(self.stage, Stage::Doubling | Stage::Stagnant);
+        most.clamp(if is_starting { configured } else { SLOW_PATH_LANES_MIN.min(configured) }, lanes_max)
     }
 }
 

@@ -1,4 +1,4 @@
-//! A windowed maximum filter for the rate controller.
+//! Windowed maximum and minimum filters for the rate controller.
 use crate::io::Time;
 
 /// Kathleen Nichols' windowed maximum, as in Linux's `lib/win_minmax.c`. It stores three samples: the best one, and the
@@ -35,6 +35,20 @@ impl MaxFilter {
 
     pub(super) fn value(&self) -> f64 {
         self.samples[0].1
+    }
+}
+
+/// The windowed minimum of positive values. It is infinite before the first.
+#[derive(Debug, Default)]
+pub(super) struct MinFilter(MaxFilter);
+
+impl MinFilter {
+    pub(super) fn add(&mut self, now: Time, value: f64, window_ns: Time) {
+        self.0.add(now, 1.0 / value.max(1.0), window_ns);
+    }
+
+    pub(super) fn value(&self) -> f64 {
+        1.0 / self.0.value()
     }
 }
 

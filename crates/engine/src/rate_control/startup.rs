@@ -3,8 +3,7 @@
 //! ever builds up, startup does not end, and its limit stays ahead of the delivery rate.
 use crate::io::Time;
 
-use super::BACKLOGGED_INTERVALS;
-use super::fairness::QUEUE_NOISE_NS;
+use super::{BACKLOGGED_INTERVALS, QUEUE_NOISE_NS};
 
 /// The state of the startup phase.
 #[derive(Debug)]
@@ -42,8 +41,6 @@ pub(super) struct Interval {
     pub(super) backlogged_intervals: u32,
     /// The minimum number of lanes that start together.
     pub(super) lanes: u16,
-    /// Consecutive intervals in which the path must look full to end startup.
-    pub(super) full_intervals_min: u32,
 }
 
 impl Default for Startup {
@@ -73,7 +70,7 @@ impl Startup {
     }
 
     /// Whether the in-flight limit may have held back the data that arrives now, at `arrived` bytes per second.
-    pub(super) fn is_inflight_limited(&self, arrived: f64) -> bool {
+    fn is_inflight_limited(&self, arrived: f64) -> bool {
         // On a slow path the limit always keeps lanes idle, although the other lanes fill the path.
         self.inflight_limited_intervals > 0 && arrived.max(self.peak) > SLOW_PATH_BYTES_PER_S
     }
@@ -90,15 +87,11 @@ impl Startup {
 
     /// Records an interval. Returns the path's capacity in bytes per second once it is found.
     pub(super) fn step(&mut self, interval: &Interval) -> Option<f64> {
-        let &Interval {
-            arrived,
-            loss,
-            queue_delay_ns,
-            rtt_min_ns,
-            backlogged_intervals,
-            full_intervals_min,
-            ..
-        } = interval;
+        let &Interval { arrived, loss, queue_delay_ns, rtt_min_ns, backlogged_intervals, .. } = interval;
+        // Under the in-flight limit, the rate grows in steps. A pause between two steps does not show a full path,
+        // unless the delay is too high for jitter.
+        let is_held_back = self.is_inflight_limited(arrived) && queue_delay_ns < rtt_min_ns * 3 / 4;
+        let full_intervals_min = if is_held_back { DOUBTFUL_INTERVALS } else { 1 };
         self.inflight_limited_intervals = self.inflight_limited_intervals.saturating_sub(1);
         self.is_growing = arrived > self.peak * GROWING;
         // The sender has paused before the path was full. The lanes keep their windows, so without a remembered rate
@@ -118,7 +111,8 @@ impl Startup {
         let is_queued = queue_delay_ns > (rtt_min_ns / 4).max(QUEUE_NOISE_NS);
         // A queue counts only once the delivery rate has stopped growing, because slow handshakes inflate the smoothed
         // RTT. A delay of more than two RTTs counts regardless.
-        let is_full = is_queued && !self.is_growing || queue_delay_ns > rtt_min_ns * 2;
+        let is_full =
+            (is_queued || loss > LOSS_LIKELY) && !self.is_growing || queue_delay_ns > rtt_min_ns * 2;
         self.full = if is_full { self.full + 1 } else { 0 };
         // Shortly after an app-limited period, the peak may show the sender's speed instead of the path's.
         if backlogged_intervals >= BACKLOGGED_INTERVALS
@@ -205,5 +199,10 @@ const FREE_WINDOWS: f64 = 4.0;
 const INFLIGHT_LIMIT_LAG_INTERVALS: u32 = 6;
 /// Up to 10 Mbit/s, the initial windows of a few lanes fill a path with an RTT of tens of milliseconds.
 const SLOW_PATH_BYTES_PER_S: f64 = 1.25e6;
+/// Intervals for which a path must look full if the in-flight limit may be the cause. HyStart++ examines a doubtful slow
+/// start for this many rounds (RFC 9406, 4.3).
+const DOUBTFUL_INTERVALS: u32 = 8;
+/// A retransmission ratio that ends startup if the delivery rate does not grow. A policer shows no queue.
+const LOSS_LIKELY: f64 = 0.05;
 /// A retransmission ratio that only a buffer overflow explains.
 const LOSS_CERTAIN: f64 = 0.2;

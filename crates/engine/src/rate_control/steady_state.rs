@@ -1,258 +1,185 @@
-//! The steady state, run once per interval. The rate rises while the path has headroom, and drops to the delivery rate
-//! if we cause a standing queue or heavy loss.
+//! The steady state, run once per interval. It steers the bytes in flight towards a window: what the path delivers in one
+//! [base RTT](super::base_rtt), plus a [margin](super::margin) that waits in the bottleneck's queue.
+//!
+//! If the link is full, the margin is all that the queue holds. If it is not, the margin is delivered too, which raises the
+//! delivery rate and with it the window. The rate can thus only collapse if the base RTT stays too low, which each drain
+//! corrects.
 use dwcp_abi::ipc::Fairness;
 
-use super::drain::{Drain, EFFECT_INTERVALS};
-use super::fairness::{Bounds, GAIN_MODEST};
-use super::probe::{self, BandwidthProbe, ProbeDecision};
-use super::{BACKLOGGED_INTERVALS, DRAIN, LOSS_JUMP, RateController, Reason, USED};
+use super::base_rtt::{BaseRtt, Intent};
+use super::cross_traffic::CrossTraffic;
+use super::delivery::Delivery;
+use super::drain::DrainStep;
+use super::loss_limit::LossLimit;
+use super::margin::{self, Boost, HIGH_QUEUE, SHORT_QUEUE};
+use super::reading::Reading;
+use super::{Reason, SEGMENT_BYTES};
 use crate::io::Time;
 
-impl RateController {
-    pub(super) fn steer(&mut self, interval_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) {
-        if self.backlogged_intervals == 0 {
-            // The rate may have been raised beyond any that the path has delivered, so the next burst starts lower.
-            // With cross traffic, this would take from short jobs every increase that they have gained.
-            if !self.cross_traffic.is_present() {
-                self.rate = self.rate.min(self.delivered_long.value().max(self.bottleneck_rate * DRAIN));
-            }
-            self.reason = Reason::AppLimited;
-        }
-        // The samples still reflect the app-limited period: the few lanes that sent saw delayed ACKs, which look like a
-        // queue. Steering by them would lower the rate to the sender's own speed.
-        if self.backlogged_intervals < BACKLOGGED_INTERVALS {
-            if let Some(carried) = self.cross_traffic.on_idle() {
-                (self.rate, self.bottleneck_rate) = (carried, carried);
-            }
-            (self.drain, self.probe) = (None, BandwidthProbe::default());
-            return;
-        }
-        self.scavenger.record(self.now, delivered);
-        let is_contended =
-            self.fairness == Fairness::Background && self.scavenger.is_present(delivered.max(self.latest));
-        // `background` accepts no ambient delay. Once it has yielded, its own lanes are slow enough to see delayed
-        // ACKs, which would keep it from rising again.
-        let ack_delay_ns = if is_contended { self.ack_delay_ns(delivered) } else { 0 };
-        let before_ns = self.queue_delay_ns;
-        self.update_ambient_delay(delivered, queue_delay_ns);
-        // The half RTT that `aggressive` tolerates already covers part of the lanes' own delay.
-        let covered_ns = if self.fairness == Fairness::Aggressive { self.rtt_min_ns / 2 } else { 0 };
-        let lane_delay_ns = self.lane_delay_ns().saturating_sub(covered_ns);
-        // Cap the allowance for jitter, so that a real queue cannot persist forever.
-        let ambient_delay_ns = self
-            .ambient_delay_ns
-            .max(self.jitter.ambient_delay_ns().min(self.rtt_min_ns / 2))
-            .max(lane_delay_ns);
-        let mut bounds = Bounds::new(self.fairness, self.rtt_min_ns, ambient_delay_ns, ack_delay_ns);
-        // A slow path needs a wider range, but a range that is wide for its buffer would hide the queue.
-        let width_ns = self.segments_ns(RANGE_SEGMENTS).min(self.deepest_queue_ns / 4);
-        bounds.high_ns = bounds.high_ns.max(bounds.low_ns + width_ns);
-        let Bounds { low_ns: low, high_ns: high } = bounds;
-        // This bypasses `cut_rate`, which would find that the other flows' queue does not drain, and undo its cuts.
-        if is_contended && queue_delay_ns > high {
-            return self.yield_to_others();
-        }
-        if self.share_with_cross_traffic(interval_ns, delivered, queue_delay_ns, loss) {
-            return;
-        }
-        // The samples lag, so cutting until they show a short queue would leave the link idle. Predict the delay of
-        // data sent now by assuming that the queue shrinks as much as in the last interval. Until half of the queue has
-        // drained, a decrease may be only jitter.
-        let next_ns = queue_delay_ns.saturating_sub(before_ns.saturating_sub(queue_delay_ns));
-        let has_shrunk = self.drain.is_some_and(|drain| queue_delay_ns <= drain.queue_delay_ns / 2);
-        let is_draining = self.draining && has_shrunk && next_ns <= high;
-        if queue_delay_ns > high && !is_draining || self.is_lossy(loss) {
-            self.cut_rate(interval_ns, delivered, queue_delay_ns, loss, bounds);
-            return;
-        }
-        self.drain = None;
-        if core::mem::take(&mut self.draining) {
-            // The rate was below the bottleneck rate only to drain the queue.
-            self.rate = self.rate.max(self.bottleneck_rate);
-            self.probe = BandwidthProbe::default();
-        } else if queue_delay_ns > low && self.rate > self.bottleneck_rate || self.probe.is_running() {
-            self.streak = 0;
-            self.hold(delivered, queue_delay_ns);
-        } else if delivered > self.rate * USED {
-            self.probe = BandwidthProbe::default();
-            let gain = if is_contended && self.scavenger.may_return() { GAIN_MODEST } else { self.gain() };
-            let lead = LEAD_MAX.max(1.0 + gain);
-            // A rate far above the delivery rate would be untested, and would flood the buffer once the lanes use it.
-            self.rate = (self.rate * (1.0 + gain)).min(self.delivered.value() * lead);
-            self.reason = Reason::Headroom;
+#[derive(Debug)]
+pub(super) struct SteadyState {
+    delivery: Delivery,
+    base: BaseRtt,
+    loss_limit: LossLimit,
+    cross_traffic: CrossTraffic,
+    boost: Boost,
+    /// The pacing rate, in bytes per second.
+    rate: f64,
+    reason: Reason,
+    /// The queueing delay that the last window allowed.
+    queue_ns: f64,
+    /// When the sender last had too little data, and when the queue was last long.
+    app_limited_at: Option<Time>,
+    long_queue_at: Option<Time>,
+}
+
+impl SteadyState {
+    pub(super) fn new(capacity: f64, rtt_min_ns: f64) -> Self {
+        Self {
+            delivery: Delivery::new(capacity),
+            base: BaseRtt::new(rtt_min_ns),
+            loss_limit: LossLimit::default(),
+            cross_traffic: CrossTraffic::default(),
+            boost: Boost::default(),
+            rate: capacity,
+            reason: Reason::Queue,
+            queue_ns: 0.0,
+            app_limited_at: None,
+            long_queue_at: None,
         }
     }
 
-    /// Yields the path to other flows, down to the minimum rate.
-    fn yield_to_others(&mut self) {
-        (self.drain, self.draining, self.probe, self.streak) = (None, false, BandwidthProbe::default(), 0);
-        if let Some(rate) = self.scavenger.back_off(self.rate) {
-            (self.rate, self.bottleneck_rate) = (rate, rate);
-            self.reason = Reason::Queue;
-        }
+    pub(super) const fn rate(&self) -> f64 {
+        self.rate
     }
 
-    /// Cuts the rate below the delivery rate. If earlier cuts did not reduce the delay, treats it as ambient instead.
-    fn cut_rate(
-        &mut self,
-        interval_ns: Time,
-        delivered: f64,
-        queue_delay_ns: Time,
-        loss: f64,
-        bounds: Bounds,
-    ) {
-        let Bounds { low_ns: low, high_ns: high } = bounds;
-        self.probe = BandwidthProbe::default();
-        self.streak = 0;
-        let initial = Drain {
-            rate: self.rate,
-            bottleneck_rate: delivered,
-            queue_delay_ns,
-            least_ns: queue_delay_ns,
-            expected_drop_ns: 0.0,
-            latest: [self.rate; 2],
-            // The first cut has no earlier cut to wait for.
-            intervals: EFFECT_INTERVALS,
+    pub(super) const fn reason(&self) -> Reason {
+        self.reason
+    }
+
+    pub(super) const fn delivery(&self) -> &Delivery {
+        &self.delivery
+    }
+
+    pub(super) const fn base_rtt_ns(&self) -> f64 {
+        self.base.rtt_ns()
+    }
+
+    pub(super) fn step(&mut self, reading: &Reading, fairness: Fairness) {
+        if !reading.is_backlogged {
+            self.app_limited_at = Some(reading.now);
+        }
+        let feedback_ns = self.feedback_ns(reading);
+        self.measure_delivery(reading, feedback_ns);
+        // Lost data leaves the network too, and must be replaced.
+        let rate = self.delivery.rate().max(1.0) / (1.0 - reading.loss.min(self.loss_limit.tolerated()));
+        let share = self.cross_traffic.share(reading, self.base.rtt_ns(), rate, fairness);
+        let margin_ns = margin::delay_ns(reading, share.rtt_ns, self.delivery.variation(), share.fairness);
+        let lane_ns = margin::lane_bytes(reading) / rate * 1e9;
+        let intent = Intent { rate, queue_ns: margin_ns + lane_ns, lane_ns };
+        let drain = self.learn(reading, &intent, fairness);
+        self.queue_ns = intent.queue_ns;
+
+        let horizon_ns = feedback_ns.max(reading.interval_ns as f64 * HORIZON_INTERVALS);
+        let has_headroom = reading.rtt_ns - share.rtt_ns < self.boost.of(margin_ns) * SHORT_QUEUE;
+        let may_grow = has_headroom && !reading.may_show(self.app_limited_at);
+        let uses_rate = reading.per_second(reading.sent_bytes) >= self.delivery.rate().min(self.rate) * USED;
+        if !may_grow || self.reason == Reason::Loss {
+            self.boost = Boost::default();
+        } else if uses_rate && drain.is_none() {
+            self.boost.grow(reading, horizon_ns / margin_ns);
+        }
+
+        // A link that was faster a moment ago may soon be again, and only data in its queue can use that at once.
+        let peak = if share.fairness == Fairness::Background { rate } else { self.delivery.peak().max(rate) };
+        let waiting_bytes = (peak * margin_ns).max(rate * self.boost.of(margin_ns)) / 1e9;
+        // If the queue has vanished, the link has probably recovered, so the window jumps towards its earlier size.
+        let regained_bytes = if may_grow { (peak - rate) * share.rtt_ns / 1e9 * REGAINED } else { 0.0 };
+        let margin_bytes = waiting_bytes + regained_bytes + margin::lane_bytes(reading) + share.claimed_bytes;
+        let window_bytes = rate * share.rtt_ns / 1e9 + margin_bytes;
+
+        // Far more is missing after a pause or a burst of ACKs. Sending that at once would overfill the queue.
+        let missing_bytes = (window_bytes - reading.in_flight_bytes).min(margin_bytes * HIGH_QUEUE);
+        let steered = rate + missing_bytes * 1e9 / horizon_ns;
+        let wanted = drain.map_or(steered, |step| step.rate_max(reading, rate).min(steered));
+        let limit = self.loss_limit.bytes_per_s();
+        self.rate = wanted.min(limit).max(least_rate(reading, rate, -missing_bytes));
+        self.reason = if !reading.is_backlogged {
+            Reason::AppLimited
+        } else if wanted > limit {
+            Reason::Loss
+        } else if has_headroom && drain.is_none() {
+            Reason::Headroom
+        } else {
+            Reason::Queue
         };
-        let drain = self.drain.get_or_insert(initial);
-        drain.advance(interval_ns, self.rate, delivered);
-        drain.least_ns = drain.least_ns.min(queue_delay_ns);
-        if queue_delay_ns > high && drain.has_failed(queue_delay_ns, self.rtt_min_ns) {
-            // The queue is not ours, so the cuts are undone. The bottleneck rate was estimated from the same delay, so
-            // it is moved up to let the rate rise again.
-            self.ambient_delay_ns = drain.least_ns;
-            self.rate = self.rate.max(drain.rate);
-            self.bottleneck_rate = self.rate * LEAD_MAX;
-            self.reason = Reason::Headroom;
-            (self.drain, self.draining) = (None, false);
-            self.resume_startup();
-            return;
-        }
-        if !drain.may_cut(self.rate, delivered) {
-            return;
-        }
-        drain.intervals = 0;
-        // With a standing queue, the delivery rate equals the bottleneck rate.
-        self.bottleneck_rate = delivered.max(self.latest);
-        // A slow path drains its queue over four of its long samples, so that noise does not cause a deep cut. If the
-        // buffer is nearly full, the delay understates the excess, and the queue is drained within four RTTs.
-        let has_room = queue_delay_ns < self.deepest_queue_ns / 2;
-        let drain_ns = 4 * if has_room { self.feedback_ns() } else { self.rtt_min_ns };
-        let excess = queue_delay_ns.saturating_sub(low) as f64 / drain_ns as f64;
-        // A low delivery rate with little delay means that the lanes are pausing by themselves, as in BBR's ProbeRTT.
-        // The path is not slower then, so the rate falls by at most 15 %.
-        let is_ours = queue_delay_ns > self.rtt_min_ns / 4 || self.is_lossy(loss);
-        let least = self.rate * if is_ours { 0.5 } else { 0.85 };
-        let cut = (self.bottleneck_rate * (1.0 - excess.clamp(CUT_MIN, CUT_MAX))).max(least);
-        self.rate = self.rate.min(cut);
-        self.draining = true;
-        self.reason = if queue_delay_ns > high { Reason::Queue } else { Reason::Loss };
     }
 
-    /// Handles a small standing queue at a rate above the last known bottleneck rate.
-    fn hold(&mut self, delivered: f64, queue_delay_ns: Time) {
-        match self.probe.step(self.rate, delivered, queue_delay_ns, self.rtt_min_ns) {
-            ProbeDecision::Wait => {}
-            ProbeDecision::Try => self.rate *= 1.0 + probe::STEP,
-            ProbeDecision::Delivered => {
-                // The bottleneck rate is higher than estimated.
-                self.bottleneck_rate = self.rate * LEAD_MAX;
-                self.reason = Reason::Headroom;
-            }
-            ProbeDecision::Full => {
-                // The path is full, so the delay that was accepted as ambient may be our own queue.
-                self.ambient_delay_ns = 0;
-                self.bottleneck_rate = delivered;
-                self.rate = self.rate.min(delivered * DRAIN);
-                self.draining = true;
-                self.reason = Reason::Queue;
-            }
+    /// How long a change of the rate takes to show in the deliveries. It shows at once in our own queue, but any other
+    /// delay postpones it, and a faster reaction would then oscillate.
+    fn feedback_ns(&self, reading: &Reading) -> f64 {
+        let base_ns = self.base.rtt_ns();
+        let delay_ns = reading.smoothed_rtt_ns.min(2.0 * reading.rtt_ns) - base_ns;
+        base_ns + delay_ns.clamp(0.0, base_ns * FEEDBACK_RTTS_MAX) / 2.0
+    }
+
+    /// Lets the delivery rate fall only if the link was full. Otherwise it would follow each pause of our own.
+    fn measure_delivery(&mut self, reading: &Reading, feedback_ns: f64) {
+        let is_lossy = |tolerated: f64| reading.lost_bytes > tolerated * reading.delivered_bytes;
+        let is_drained = self.base.is_draining() && !is_lossy(DRAIN_LOSS_MAX);
+        let has_queue = reading.upper_rtt_ns() - self.base.rtt_ns() >= self.queue_ns / 2.0;
+        let is_full = has_queue || is_lossy(self.loss_limit.tolerated()) || self.reason == Reason::Loss;
+        if is_drained || reading.may_show(self.app_limited_at) {
+            self.delivery.raise(reading, feedback_ns);
+        } else if is_full || reading.per_second(reading.delivered_bytes) >= self.delivery.rate() {
+            self.delivery.measure(reading, self.rate, feedback_ns);
         }
     }
 
-    /// Whether loss is far above the usual rate, which indicates a policer or a buffer too small to show a queue.
-    fn is_lossy(&self, loss: f64) -> bool {
-        loss > LOSS_JUMP && loss > self.loss * 4.0
-    }
-
-    /// The next rate increase. It is small near the last known bottleneck rate, because a queue is likely to form
-    /// there. At any other rate it doubles with each step, so that freed capacity is found quickly.
-    fn gain(&mut self) -> f64 {
-        let initial = GAIN_INITIAL.max(self.gain_min());
-        if self.rate > self.bottleneck_rate * 0.94 && self.rate < self.bottleneck_rate * 1.06 {
-            self.streak = 0;
-            return initial;
+    /// Updates the base RTT, the limit for loss and the knowledge of other flows. Returns what a drain asks for.
+    fn learn(&mut self, reading: &Reading, intent: &Intent, fairness: Fairness) -> Option<DrainStep> {
+        if reading.rtt_ns - self.base.rtt_ns() > self.queue_ns * HIGH_QUEUE {
+            self.long_queue_at = Some(reading.now);
         }
-        let gain = initial * f64::from(1u32 << self.streak.min(5));
-        self.streak += 1;
-        // The intervals of a slow path are several RTTs long, so its steps must be larger to rise as fast.
-        gain.min(if initial > GAIN_INITIAL { SLOW_GAIN_MAX } else { GAIN_MAX })
-    }
-
-    /// The least rate increase that a sample can show. On a slow path, a smaller one adds less than a segment to an
-    /// interval, and the path would need many seconds to take up capacity that another sender has freed.
-    pub(super) fn gain_min(&self) -> f64 {
-        // A small buffer would drop the additional segments of a larger step.
-        if !self.has_deep_buffer() {
-            return 0.0;
+        // The few lanes that send for a slow application see delayed ACKs, which look like a queue.
+        if reading.may_show(self.app_limited_at) {
+            self.base.on_app_limited();
+            return None;
         }
-        let interval_bytes = self.rate * self.feedback_ns() as f64 / 1e9;
-        // After the link has slowed down, the intervals are still as short as the old rate allowed.
-        (STEP_SEGMENTS * SEGMENT_BYTES / interval_bytes.max(1.0)).min(STEP_GAIN_MAX)
-    }
-
-    /// Whether the bottleneck has shown that it can queue a few more segments of a slow path without loss.
-    fn has_deep_buffer(&self) -> bool {
-        self.deepest_queue_ns >= DEEP_BUFFER_NS
-    }
-
-    /// Updates the ambient delay. The delay comes from jitter or cross traffic if it persists while we send well below
-    /// the recent delivery rate and all our data arrives. Yielding further would drive the rate to zero.
-    fn update_ambient_delay(&mut self, delivered: f64, queue_delay_ns: Time) {
-        let is_quiet = self.rate < self.delivered_long.value() * 0.85
-            && (self.rate * 0.9..self.rate * 1.03).contains(&delivered);
-        let is_draining = queue_delay_ns < self.queue_delay_ns - self.queue_delay_ns / 16;
-        self.queue_delay_ns = queue_delay_ns;
-        if queue_delay_ns < self.ambient_delay_ns {
-            self.ambient_delay_ns -= (self.ambient_delay_ns - queue_delay_ns) / 2;
-        } else if is_quiet && !is_draining {
-            self.ambient_delay_ns += (queue_delay_ns - self.ambient_delay_ns) / 8;
+        if reading.may_show(self.long_queue_at) {
+            self.loss_limit.on_long_queue();
+        } else {
+            self.loss_limit.step(reading, self.delivery.variation());
         }
-        // Decay the estimate, so that a wrong one is corrected.
-        self.ambient_delay_ns -= self.ambient_delay_ns / 256;
-    }
-
-    /// The delay that the lanes cause even on a link that is not full. Linux sends at least two segments at a time
-    /// (`tcp_min_tso_segs`), and lanes with equal rates send them at the same moment. A lane that sends single segments
-    /// waits as long for a delayed ACK. A lower rate does not reduce this delay, so it must not lead to a cut.
-    pub(super) fn lane_delay_ns(&self) -> Time {
-        // Each slow hop also stores a burst before it forwards it, which the short packets of a handshake do not show.
-        let bursts = f64::from(self.busy_lanes) + if self.has_deep_buffer() { SLOW_HOPS } else { 0.0 };
-        (2.0 * SEGMENT_BYTES * bursts / self.rate.max(1.0) * 1e9).min(DELAYED_ACK_NS) as Time
-    }
-
-    /// How long slow lanes may delay an ACK while they wait for a second segment.
-    fn ack_delay_ns(&self, delivered: f64) -> Time {
-        let gap_ns = SEGMENT_BYTES * self.scaling.lanes().max(self.busy_lanes.into()) as f64
-            / delivered.max(1.0)
-            * 1e9;
-        gap_ns.min(DELAYED_ACK_NS) as Time
+        let drain = self.base.step(reading, intent);
+        if self.base.is_measured() {
+            self.cross_traffic.record(reading, self.base.rtt_ns(), intent, fairness);
+        }
+        drain
     }
 }
 
-const GAIN_INITIAL: f64 = 0.01;
-const GAIN_MAX: f64 = 0.25;
-const SLOW_GAIN_MAX: f64 = 0.5;
-/// The segments that a rate increase adds to an interval at least.
-const STEP_SEGMENTS: f64 = 1.5;
-const STEP_GAIN_MAX: f64 = 0.15;
-/// The sender's uplink and the receiver's downlink.
-const SLOW_HOPS: f64 = 2.0;
-const DEEP_BUFFER_NS: Time = 25_000_000;
-const LEAD_MAX: f64 = 1.25;
-const CUT_MIN: f64 = 0.02;
-const CUT_MAX: f64 = 0.3;
-pub(super) const SEGMENT_BYTES: f64 = 1448.0;
-/// The queue changes by two segments at a time, so a slow path would often miss a narrower target range.
-const RANGE_SEGMENTS: f64 = 4.0;
-const DELAYED_ACK_NS: f64 = 40_000_000.0;
+/// The lowest pacing rate. Linux pauses a lane until its last two segments are paid for, even if the rate rises meanwhile.
+/// That pause must not outlast the `excess_bytes` that the window wants to drain.
+fn least_rate(reading: &Reading, rate: f64, excess_bytes: f64) -> f64 {
+    let burst_bytes = 2.0 * SEGMENT_BYTES * f64::from(reading.busy_lanes.max(2));
+    let pause_s = (excess_bytes / rate / 2.0).max(PAUSE_S_MIN);
+    let (lowest, highest) = LEAST_RATE_FRACTIONS;
+    (burst_bytes / pause_s).clamp(rate * lowest, rate * highest).max(burst_bytes / PAUSE_S_MAX)
+}
+
+/// The window is reached within one feedback delay, but no sooner than this many intervals, or the rate would oscillate.
+const HORIZON_INTERVALS: f64 = 1.5;
+const FEEDBACK_RTTS_MAX: f64 = 3.0;
+/// A larger margin cannot help lanes that send less than this fraction of the rate.
+const USED: f64 = 0.7;
+/// The part of the way to the recent maximum that the window jumps.
+const REGAINED: f64 = 0.75;
+/// More loss during a drain shows that the link itself has slowed down.
+const DRAIN_LOSS_MAX: f64 = 0.2;
+/// The range of the lowest pacing rate, as fractions of the delivery rate.
+const LEAST_RATE_FRACTIONS: (f64, f64) = (0.4, 0.6);
+/// The pause of a lane that is always harmless, and the longest one. Below that rate, each lane's own congestion control
+/// leads.
+const PAUSE_S_MIN: f64 = 0.06;
+const PAUSE_S_MAX: f64 = 0.2;

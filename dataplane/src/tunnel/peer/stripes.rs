@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::CONGESTION_AUTO;
 use dwcp_engine::paths::Backoff;
-use dwcp_engine::{LaneWait, PathConfig, PathMode, Striping, TunnelLane};
+use dwcp_engine::{LaneWait, PathConfig, PathMode, Striping, TunnelLane, spare_thousandths};
 use dwcp_sys::socket::{TcpStats, congestion_control, tcp_stats};
 
 use super::Peer;
 use crate::network::paths::LaneRequest;
-use crate::network::tcp_control::{spare_thousandths, window_bytes};
+use crate::network::tcp_control::{in_flight_bytes, window_bytes, window_bytes_per_s};
 use crate::pacing::{Measurement, PacingDecision};
 use crate::tunnel::event_loop::LoopContext;
 use crate::tunnel::lane::Lane;
@@ -183,6 +183,9 @@ impl Peer {
                 measured.sent_bytes += stats.sent_bytes.saturating_sub(before.sent_bytes);
                 measured.resent_bytes += stats.resent_bytes.saturating_sub(before.resent_bytes);
             }
+            if lane.is_stripe || counts_home {
+                measured.in_flight_bytes += in_flight_bytes(&stats);
+            }
             if stats.unsent_bytes == 0 {
                 continue;
             }
@@ -192,8 +195,10 @@ impl Peer {
             }
             sample.stripe_windows += window_bytes(&stats);
             measured.busy += 1;
-            measured.spare_thousandths +=
-                lane.paced.controlled_rate.map_or(0, |rate| spare_thousandths(&stats, rate));
+            measured.spare_thousandths += lane
+                .paced
+                .controlled_rate
+                .map_or(0, |rate| spare_thousandths(window_bytes_per_s(&stats), rate));
             weighted_rtt_ns += u128::from(stats.rtt_us) * 1000 * u128::from(window_bytes(&stats));
             weight += u128::from(window_bytes(&stats));
         }

@@ -2,11 +2,11 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use dwcp_engine::{JobWait, PathId};
+use dwcp_engine::{JobWait, PathId, spare_thousandths};
 
 use super::lane::{Lane, LaneTable};
 use super::socket::{Sample, rtt_min_us};
-use crate::network::tcp_control::spare_thousandths;
+use crate::network::tcp_control::in_flight_bytes;
 use crate::pacing::{FlowId, FlowMeasurement, Measurement, Starvation};
 use crate::worker::context::Context;
 
@@ -71,6 +71,7 @@ fn add_counters(path: &mut Measurement, sample: &Sample) {
     path.delivered_bytes += increase.arrived_bytes;
     path.sent_bytes += increase.sent_bytes;
     path.resent_bytes += increase.resent_bytes;
+    path.in_flight_bytes += in_flight_bytes(stats);
     path.busy_us += increase.busy_us;
     path.receiver_us += increase.receiver_us;
     path.buffer_us += increase.buffer_us;
@@ -119,7 +120,8 @@ impl Flow {
             measured.backlogged += 1;
             return;
         }
-        let spare = lane.socket.rate().map_or(0, |rate| spare_thousandths(&sample.stats, rate));
+        let spare =
+            lane.socket.rate().map_or(0, |rate| spare_thousandths(lane.socket.window_bytes_per_s(), rate));
         measured.busy += 1;
         measured.spare_thousandths += spare;
         // A higher rate does not help a lane that waits for the receive window or for its congestion window.

@@ -96,6 +96,8 @@ impl Pacer {
             return IDLE_INTERVAL;
         }
         let PathMeasurement { path: mut measured, flows, job_bytes } = measure(cx, lanes, path);
+        // Rates need the time of the sample, and this iteration of the loop may have begun much earlier.
+        let sampled = Instant::now();
         let state = self.paths.entry(path).or_default();
         measured.job_limited |= state.is_capped;
         state.outruns_encoder |= measured.outruns_encoder();
@@ -109,7 +111,7 @@ impl Pacer {
         let is_held = lanes.is_held(path);
         let mut pacing = cx.node.pacing();
         pacing.set_fairness(path, config.transport.fairness, cx.now);
-        let decision = pacing.report(path, cx.worker, &measured, &flows, &limits, cx.now);
+        let decision = pacing.report(path, cx.worker, &measured, &flows, &limits, sampled);
         let standing = pacing.standing(path, is_held, cx.now);
         drop(pacing);
         if std::mem::replace(&mut state.target_lanes, decision.lanes) != decision.lanes {

@@ -10,7 +10,7 @@ use dwcp_sys::socket::{
     set_user_timeout, tcp_stats,
 };
 
-use crate::network::tcp_control::{CongestionState, discard_on_close, lane_counters, window_bytes};
+use crate::network::tcp_control::{CongestionState, discard_on_close, lane_counters, window_bytes_per_s};
 use crate::pacing::PacingDecision;
 use crate::worker::context::Context;
 
@@ -141,7 +141,7 @@ impl Socket {
         now.arrived_bytes = now.arrived_bytes.max(before.arrived_bytes);
         self.counters = now;
         if !self.is_rdma {
-            self.window_bytes_per_s = window_bytes(&stats) * 1_000_000 / u64::from(stats.rtt_us.max(1));
+            self.window_bytes_per_s = window_bytes_per_s(&stats);
         }
         let timeout = user_timeout(&before, &now, write_timeout);
         if std::mem::replace(&mut self.user_timeout, timeout) != timeout
@@ -194,8 +194,8 @@ impl Socket {
         is_active: bool,
     ) {
         let Some(fd) = cx.proactor.fd(self.handle) else { return };
-        let paced = decision.bottleneck_bytes_per_s.filter(|_| is_active);
-        self.congestion.select(&fd, decision.congestion, paced, lane.0, cx.now);
+        let is_steered = is_active && decision.bottleneck_bytes_per_s.is_some();
+        self.congestion.select(&fd, decision.congestion, is_steered.then_some(lane.0), cx.now);
     }
 
     /// The kernel's name of the congestion control in use.

@@ -12,6 +12,8 @@ fn deliver(control: &mut RateController, bytes_per_s: u64, demand: Demand) -> u6
         delivered_bytes: bytes,
         sent_bytes: bytes,
         resent_bytes: 0,
+        in_flight_bytes: bytes,
+        busy_lanes: 16,
         rtt_ns: RTT_NS,
         rtt_min_ns: RTT_NS,
         demand,

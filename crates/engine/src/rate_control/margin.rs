@@ -1,0 +1,68 @@
+//! The margin: how much data the window keeps in the bottleneck's queue. A steady link needs little. A link whose rate or
+//! delay varies needs enough to stay busy until the controller has reacted.
+use dwcp_abi::ipc::Fairness;
+
+use super::reading::Reading;
+use super::{QUEUE_NOISE_NS, SEGMENT_BYTES};
+
+/// The queueing delay to aim at. `variation` is that of the delivery rate.
+pub(super) fn delay_ns(reading: &Reading, base_ns: f64, variation: f64, fairness: Fairness) -> f64 {
+    // Two paths behind one bottleneck count each other's margin as base RTT, and must not escalate.
+    let rtt_ns = base_ns.min(reading.rtt_min_ns * BASE_RTTS_MAX);
+    let least_ns = (rtt_ns * LEAST_RTTS).max(QUEUE_NOISE_NS as f64);
+    let most_ns = (rtt_ns * MOST_RTTS).max(MOST_NS_MIN);
+    let reaction_ns = rtt_ns * REACTION_RTTS + REACTION_NS;
+    let varying_ns = ((variation - SAMPLING_VARIATION) * reaction_ns).min(most_ns);
+    match fairness {
+        Fairness::Background => least_ns.max((varying_ns / 2.0).min(BACKGROUND_NS_MAX)),
+        Fairness::Fair => least_ns.max(varying_ns),
+        Fairness::Aggressive => least_ns.max(varying_ns) + rtt_ns / 2.0,
+    }
+}
+
+/// The bytes that the lanes need in flight on any link, because they send in bursts and their ACKs are delayed.
+pub(super) fn lane_bytes(reading: &Reading) -> f64 {
+    SEGMENT_BYTES * (SEGMENTS_PER_LANE * f64::from(reading.busy_lanes) + SEGMENTS_PER_PATH)
+}
+
+/// The factor by which the margin has grown while the link had no queue. It lets the rate find freed capacity quickly.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Boost(f64);
+
+impl Default for Boost {
+    fn default() -> Self {
+        Self(1.0)
+    }
+}
+
+impl Boost {
+    pub(super) fn of(self, margin_ns: f64) -> f64 {
+        margin_ns * self.0
+    }
+
+    /// Handles an interval without a queue. The factor `doubling` would double the rate.
+    pub(super) fn grow(&mut self, reading: &Reading, doubling: f64) {
+        self.0 = (self.0 * (1.0 + BOOST_GROWTH * reading.rtts())).min(doubling * BOOST_MAX).max(1.0);
+    }
+}
+
+/// A queue below this fraction of its target leaves the link idle at times. One above this multiple is too long.
+pub(super) const SHORT_QUEUE: f64 = 0.3;
+pub(super) const HIGH_QUEUE: f64 = 1.5;
+const BASE_RTTS_MAX: f64 = 1.5;
+const LEAST_RTTS: f64 = 0.1;
+/// The largest margin. BBR queues about as much on a link that varies.
+const MOST_RTTS: f64 = 1.5;
+const MOST_NS_MIN: f64 = 25e6;
+const BACKGROUND_NS_MAX: f64 = 15e6;
+/// The time for which the queue must cover a typical error of the delivery rate. It is tuned on recorded LTE and
+/// satellite links.
+const REACTION_RTTS: f64 = 2.0;
+const REACTION_NS: f64 = 140e6;
+/// Samples of a steady link vary this much, because they count whole bursts.
+const SAMPLING_VARIATION: f64 = 0.02;
+const SEGMENTS_PER_LANE: f64 = 0.75;
+const SEGMENTS_PER_PATH: f64 = 2.0;
+/// The growth of the boost per RTT, and its limit as a part of the boost that doubles the rate.
+const BOOST_GROWTH: f64 = 0.5;
+const BOOST_MAX: f64 = 0.75;

@@ -1,0 +1,53 @@
+//! Links whose rate or delay changes, from a cold start.
+use dwcp_engine::Congestion;
+use dwcp_ratesim::links::{self, Link};
+use dwcp_ratesim::{Sender, Totals, World};
+
+use crate::{FAIR, link, share, started};
+
+const SECONDS: f64 = 30.0;
+
+fn cold(link: &Link, sender: Sender, seed: u64) -> Totals {
+    let mut world = World::new(link, seed);
+    world.start(sender);
+    world.run(SECONDS).remove(0)
+}
+
+#[test]
+fn it_is_as_fast_as_one_connection_and_queues_no_more_than_bbr() {
+    for (name, link) in links::named().into_iter().chain(links::recorded().unwrap()) {
+        let [ours, bbr, cubic] = [FAIR, Sender::Tcp(Congestion::Bbr), Sender::Tcp(Congestion::Cubic)]
+            .map(|sender| cold(&link, sender, 1));
+        let speed = ours.delivered_bytes as f64 / bbr.delivered_bytes.max(cubic.delivered_bytes) as f64;
+        let rtt = ours.rtt_quantile(0.5) / bbr.rtt_quantile(0.5);
+        println!("{name}: {speed:.2} of the speed, {rtt:.2} of the RTT");
+        assert!(speed > 0.93 && rtt < 1.25, "{name}: {speed} of the speed, {rtt} of the RTT");
+    }
+}
+
+#[test]
+fn no_drawn_link_makes_the_rate_collapse() {
+    let seeds = std::env::var("DWCP_LINK_SEEDS").map_or(200, |seeds| seeds.parse().unwrap());
+    let used = |seed| {
+        let link = Link::drawn(seed);
+        (share(&cold(&link, FAIR, seed), &link, SECONDS), seed)
+    };
+    let mut shares: Vec<(f64, u64)> = (1..=seeds).map(used).collect();
+    shares.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let ((lowest, seed), (median, _)) = (shares[0], shares[shares.len() / 2]);
+    println!("{seeds} links: {median:.3} of the capacity in the median, and {lowest:.3} on link {seed}");
+    assert!(lowest >= 0.8 && median > 0.94, "{:?}", &shares[..shares.len().min(5)]);
+}
+
+#[test]
+fn it_follows_a_step_in_the_rate() {
+    let link = link("rate=200mbit,delay=25ms");
+    let mut world = started(&link, FAIR, 3.0);
+    for (part, settling_s) in [(0.2, 6.0), (1.0, 2.0)] {
+        world.set_rate(((200e6 * part) as u64).try_into().unwrap());
+        world.run(settling_s);
+        let totals = world.run(5.0).remove(0);
+        let (used, rtt) = (share(&totals, &link, 5.0) / part, totals.rtt_quantile(0.5));
+        assert!(used > 0.97 && rtt < 0.075, "{part}: {used} at {rtt} s");
+    }
+}
