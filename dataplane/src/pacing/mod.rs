@@ -1,4 +1,4 @@
-//! Pacing state of the network paths to all peers. Workers report their measurements about once per RTT, never per
+//! Pacing state of the network paths to all peers. Workers report their measurements about twice per RTT, never per
 //! chunk, and get back pacing rates and a lane count. The engine's [`RateController`] does the rate control, and
 //! `division` divides its rate and the configured limits among jobs and orders.
 mod aggregate;

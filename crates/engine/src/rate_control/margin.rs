@@ -40,9 +40,9 @@ impl Boost {
         margin_ns * self.0
     }
 
-    /// Handles an interval without a queue. The factor `doubling` would double the rate.
+    /// Handles an interval without a queue. The boost stops at the factor `doubling`, which doubles the rate.
     pub(super) fn grow(&mut self, reading: &Reading, doubling: f64) {
-        self.0 = (self.0 * (1.0 + BOOST_GROWTH * reading.rtts())).min(doubling * BOOST_MAX).max(1.0);
+        self.0 = (self.0 * (1.0 + BOOST_GROWTH * reading.rtts())).min(doubling).max(1.0);
     }
 }
 
@@ -63,6 +63,5 @@ const REACTION_NS: f64 = 140e6;
 const SAMPLING_VARIATION: f64 = 0.02;
 const SEGMENTS_PER_LANE: f64 = 0.75;
 const SEGMENTS_PER_PATH: f64 = 2.0;
-/// The growth of the boost per RTT, and its limit as a part of the boost that doubles the rate.
-const BOOST_GROWTH: f64 = 0.5;
-const BOOST_MAX: f64 = 0.75;
+/// The fraction by which the boost grows per RTT.
+const BOOST_GROWTH: f64 = 1.5;
