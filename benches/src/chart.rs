@@ -52,6 +52,51 @@ fn draw_panel(area: &DrawingArea<SVGBackend<'_>, Shift>, panel: &Panel, unit: &s
     Ok(())
 }
 
+/// One line chart over time.
+#[derive(Debug)]
+pub struct Timeline {
+    /// The quantity and its unit.
+    pub title: String,
+    /// The highest value on the axis. Higher values are drawn at the top.
+    pub top: f64,
+    /// The label of each line, and its points of seconds and value. The first is highlighted, and the third is grey.
+    pub lines: Vec<(String, Vec<(f64, f64)>)>,
+}
+
+/// Draws the timelines one above the other, from 0 to `seconds`, and returns the SVG text.
+///
+/// # Errors
+/// Fails if the timelines do not fit the image.
+pub fn timelines(seconds: f64, timelines: &[Timeline]) -> Result<String> {
+    let mut svg = String::new();
+    let size = (SIZE.0, TIMELINE_HEIGHT * timelines.len() as u32);
+    let image = SVGBackend::with_string(&mut svg, size).into_drawing_area();
+    image.fill(&WHITE)?;
+    for (area, timeline) in image.split_evenly((timelines.len(), 1)).iter().zip(timelines) {
+        let mut builder = ChartBuilder::on(area);
+        builder.caption(&timeline.title, (FONT, 17)).margin(14).x_label_area_size(24).y_label_area_size(44);
+        let mut chart = builder.build_cartesian_2d(0.0..seconds, 0.0..timeline.top)?;
+        let mut mesh = chart.configure_mesh();
+        mesh.disable_mesh().y_labels(5).label_style((FONT, 15));
+        mesh.x_label_formatter(&|at_s| format!("{at_s} s"))
+            .y_label_formatter(&|value| format!("{value}"))
+            .draw()?;
+        // The first line is drawn last, on top of the others.
+        for ((label, points), colour) in timeline.lines.iter().zip([HIGHLIGHT, ORANGE, GREY]).rev() {
+            let style = colour.stroke_width(2);
+            let points: Vec<_> =
+                points.iter().map(|&(at_s, value)| (at_s, value.min(timeline.top))).collect();
+            let series = chart.draw_series([PathElement::new(points, style)])?;
+            series.label(label).legend(move |(x, y)| PathElement::new([(x, y), (x + 20, y)], style));
+        }
+        let mut legend = chart.configure_series_labels();
+        legend.position(SeriesLabelPosition::UpperRight).label_font((FONT, 15)).draw()?;
+    }
+    image.present()?;
+    drop(image);
+    Ok(svg)
+}
+
 /// Replaces a chart of the manual, and prints its path.
 ///
 /// # Errors
@@ -64,8 +109,10 @@ pub fn publish(name: &str, svg: &str) -> Result<()> {
 }
 
 const SIZE: (u32, u32) = (760, 300);
+const TIMELINE_HEIGHT: u32 = 250;
 const FONT: &str = "sans-serif";
 const HIGHLIGHT: RGBColor = RGBColor(0x1f, 0x6f, 0xb2);
+const ORANGE: RGBColor = RGBColor(0xe0, 0x82, 0x14);
 const GREY: RGBColor = RGBColor(0xa8, 0xb0, 0xb8);
 
 #[cfg(test)]
@@ -78,6 +125,18 @@ mod tests {
         rectangles
             .filter_map(|line| line.split("height=\"").nth(1)?.split('"').next()?.parse().ok())
             .collect()
+    }
+
+    #[test]
+    fn a_timeline_cuts_off_values_above_its_top() {
+        let line = |label: &str, value| (label.to_owned(), vec![(0.0, value), (10.0, value)]);
+        let timeline =
+            Timeline { title: "RTT".to_owned(), top: 100.0, lines: vec![line("a", 100.0), line("b", 900.0)] };
+        let svg = timelines(10.0, &[timeline]).unwrap();
+        let points = |colour| {
+            svg.lines().find(|line| line.contains(colour)).and_then(|line| line.split("points=").nth(1))
+        };
+        assert!(points("#1F6FB2").is_some() && points("#1F6FB2") == points("#E08214"), "{svg}");
     }
 
     #[test]

@@ -209,6 +209,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/benchmarks/ssh.md",
     "docs/benchmarks/stages.svg",
     "docs/benchmarks/tunnels.md",
+    "docs/benchmarks/varying.svg",
     "docs/benchmarks/wan.md",
     "docs/causes.md",
     "docs/compatibility.md",
