@@ -8,6 +8,7 @@ const QUIET: Measurement = Measurement {
     delivered_bytes: 0,
     sent_bytes: 0,
     resent_bytes: 0,
+    in_flight_bytes: 0,
     rtt_ns: 0,
     rtt_min_ns: 100_000,
     busy: 0,
@@ -56,8 +57,14 @@ fn workers_share_the_paths_capacity() {
     let (mut decision, mut found) = ([None, None], 0);
     for round in 1..200u32 {
         for worker in 0..2 {
-            let measured =
-                Measurement { delivered_bytes: 2_500_000, rtt_ns, rtt_min_ns: 50_000_000, ..busy(2) };
+            let measured = Measurement {
+                delivered_bytes: 2_500_000,
+                sent_bytes: 2_500_000,
+                in_flight_bytes: rtt_ns / 20,
+                rtt_ns,
+                rtt_min_ns: 50_000_000,
+                ..busy(2)
+            };
             let now = start + Duration::from_millis(50) * round;
             let reported = paths.report_jobs(PeerId(1), worker, &measured, &PathLimits::default(), now);
             found = reported.change.map_or(found, |decided| decided.event(b"b", "bbr").rate_bytes_per_s);
@@ -310,7 +317,15 @@ impl LongPath {
     fn sending(lanes: u16, bytes_per_s: u64) -> Measurement {
         let (bytes, rtt_min_ns) = (bytes_per_s / 25, Self::RTT_NS);
         let rtt_ns = rtt_min_ns + if bytes_per_s < 12_500_000 { 0 } else { 5_500_000 };
-        Measurement { delivered_bytes: bytes, sent_bytes: bytes, rtt_ns, rtt_min_ns, ..busy(lanes) }
+        let in_flight_bytes = bytes_per_s * rtt_ns / 1_000_000_000;
+        Measurement {
+            delivered_bytes: bytes,
+            sent_bytes: bytes,
+            in_flight_bytes,
+            rtt_ns,
+            rtt_min_ns,
+            ..busy(lanes)
+        }
     }
 
     /// Reports a measurement in each of `intervals` RTTs, and returns the last estimate of the rate.

@@ -204,9 +204,7 @@ impl RateController {
         let (rate, capacity) = match (self.mode, &self.phase) {
             (PathMode::Datacenter, _) => (None, None),
             (PathMode::Internet, Phase::Starting(startup)) => (startup.rate_limit(), None),
-            (PathMode::Internet, Phase::Steady(steady)) => {
-                (Some(steady.rate()), Some(steady.delivery().rate().max(steady.rate())))
-            }
+            (PathMode::Internet, Phase::Steady(steady)) => (Some(steady.rate()), Some(steady.capacity())),
         };
         RateDecision {
             rate_bytes_per_s: rate.map(|rate| rate as u64),

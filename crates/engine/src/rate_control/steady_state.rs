@@ -53,6 +53,11 @@ impl SteadyState {
         self.rate
     }
 
+    /// The path's rate for those who plan with it. It ignores a drain, and includes a little of any headroom.
+    pub(super) fn capacity(&self) -> f64 {
+        self.rate.clamp(self.delivery.rate(), self.delivery.rate() * CAPACITY_LEAD_MAX)
+    }
+
     pub(super) const fn reason(&self) -> Reason {
         self.reason
     }
@@ -171,6 +176,7 @@ fn least_rate(reading: &Reading, rate: f64, excess_bytes: f64) -> f64 {
 /// The window is reached within one feedback delay, but no sooner than this many intervals, or the rate would oscillate.
 const HORIZON_INTERVALS: f64 = 1.5;
 const FEEDBACK_RTTS_MAX: f64 = 3.0;
+const CAPACITY_LEAD_MAX: f64 = 1.25;
 /// A larger margin cannot help lanes that send less than this fraction of the rate.
 const USED: f64 = 0.7;
 /// The part of the way to the recent maximum that the window jumps.
