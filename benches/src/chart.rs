@@ -59,7 +59,7 @@ pub struct Timeline {
     pub title: String,
     /// The highest value on the axis. Higher values are drawn at the top.
     pub top: f64,
-    /// The label of each line, and its points of seconds and value. The first is highlighted, and the third is grey.
+    /// The label of each line, and its points of seconds and value. The first is highlighted, and the third is a grey band.
     pub lines: Vec<(String, Vec<(f64, f64)>)>,
 }
 
@@ -83,7 +83,7 @@ pub fn timelines(seconds: f64, timelines: &[Timeline]) -> Result<String> {
             .draw()?;
         // The first line is drawn last, on top of the others.
         for ((label, points), colour) in timeline.lines.iter().zip([HIGHLIGHT, ORANGE, GREY]).rev() {
-            let style = colour.stroke_width(2);
+            let style = colour.stroke_width(if colour == GREY { 6 } else { 2 });
             let points: Vec<_> =
                 points.iter().map(|&(at_s, value)| (at_s, value.min(timeline.top))).collect();
             let series = chart.draw_series([PathElement::new(points, style)])?;

@@ -84,7 +84,7 @@ fn draw(name: &str, link: &Link, [ours, bbr, _]: &[Run; 3], seconds: f64) -> Res
         let highest = lines.iter().flatten().map(|&(_, value)| value).fold(1.0, f64::max);
         let labels = ["DWCP", "One BBR connection", "Capacity"].map(str::to_owned);
         // The space above the lines is for the legend.
-        Timeline { title, top: highest * 1.4, lines: labels.into_iter().zip(lines).collect() }
+        Timeline { title, top: highest * 1.6, lines: labels.into_iter().zip(lines).collect() }
     };
     let goodput = vec![ours.goodput.clone(), bbr.goodput.clone(), capacity];
     let rtts = vec![ours.rtts_ms.clone(), bbr.rtts_ms.clone()];
