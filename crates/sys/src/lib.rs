@@ -32,6 +32,7 @@ pub mod rdma;
 pub mod reflink;
 pub mod residency;
 pub mod roots;
+pub mod route;
 pub mod scheduling;
 pub mod service;
 pub mod shm;

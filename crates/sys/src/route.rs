@@ -1,0 +1,193 @@
+//! Asks the kernel through which interface a TCP connection leaves, as `ip route get` does (RTM_GETROUTE in
+//! rtnetlink(7)). The answer follows the rules of policy routing, but not the marks that a firewall sets. A lookup
+//! needs no privilege and sends no packet.
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsRawFd;
+
+use nix::errno::Errno;
+use nix::net::if_::{if_indextoname, if_nametoindex};
+use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket};
+
+use crate::netlink::{HEADER_BYTES, NLMSG_ERROR, read_u16, read_u32, write_header};
+
+/// A TCP connection that exists or is planned. A port of 0 is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Flow<'a> {
+    /// The remote address.
+    pub destination: SocketAddr,
+    /// The local address; `None` if the kernel chooses it.
+    pub source: Option<SocketAddr>,
+    /// The interface to which the socket is bound (SO_BINDTODEVICE).
+    pub interface: Option<&'a str>,
+}
+
+/// How the packets of a [`Flow`] leave this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Egress {
+    /// The name of the outgoing interface.
+    pub interface: String,
+    /// The flow's local address, or the one that the kernel would choose; `None` if this host has none.
+    pub source: Option<IpAddr>,
+    /// The next hop; `None` if the kernel takes the destination for a neighbour.
+    pub gateway: Option<IpAddr>,
+}
+
+/// Looks up the route of a flow.
+///
+/// # Errors
+/// `ENETUNREACH` or `EHOSTUNREACH` if there is no route, `ENODEV` if the bound interface does not exist, or the system's
+/// error if netlink is not permitted.
+pub fn lookup(flow: Flow<'_>) -> io::Result<Egress> {
+    let egress = query(flow, 0)?;
+    let is_elsewhere = flow.interface.is_some_and(|bound| bound != egress.interface);
+    if is_elsewhere && flow.source.is_some() {
+        // An IPv6 socket insists on its bound interface, but a lookup with a source address only prefers it.
+        let strict = query(Flow { source: None, ..flow }, 0)?;
+        return Ok(Egress { source: egress.source, ..strict });
+    }
+    Ok(egress)
+}
+
+/// Whether a routing table has an entry for the flow. If an IPv4 socket is bound to an interface and none has,
+/// [`lookup`] still succeeds, because the kernel then assumes that the destination is a neighbour.
+#[must_use]
+pub fn has_table_entry(flow: Flow<'_>) -> bool {
+    exchange(flow, libc::RTM_F_FIB_MATCH).is_ok()
+}
+
+fn query(flow: Flow<'_>, flags: u32) -> io::Result<Egress> {
+    let response = exchange(flow, flags)?;
+    let attribute = |kind| find_attribute(&response, kind);
+    let index = attribute(libc::RTA_OIF).and_then(|value| read_u32(value, 0)).ok_or(Errno::ENETUNREACH)?;
+    let given_source = flow.source.map(|source| source.ip().to_canonical());
+    Ok(Egress {
+        interface: if_indextoname(index)?.to_string_lossy().into_owned(),
+        source: given_source.or_else(|| attribute(libc::RTA_PREFSRC).and_then(parse_address)),
+        gateway: attribute(libc::RTA_GATEWAY).and_then(parse_address),
+    })
+}
+
+/// Sends one request, and returns the attributes of the route.
+fn exchange(flow: Flow<'_>, flags: u32) -> io::Result<Vec<u8>> {
+    let request = request(flow, flags)?;
+    let socket =
+        socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)?;
+    send(socket.as_raw_fd(), &request, MsgFlags::empty())?;
+    let mut response = [0; RESPONSE_BYTES_MAX];
+    // The kernel queues the response before `send` returns.
+    let length = recv(socket.as_raw_fd(), &mut response, MsgFlags::MSG_DONTWAIT)?;
+    let response = &response[..length];
+    if read_u16(response, 4) == Some(NLMSG_ERROR) {
+        let code = read_u32(response, HEADER_BYTES).ok_or(Errno::EBADMSG)?;
+        return Err(io::Error::from_raw_os_error(code.cast_signed().wrapping_neg()));
+    }
+    Ok(response.get(HEADER_BYTES + RTMSG_BYTES..).ok_or(Errno::EBADMSG)?.to_vec())
+}
+
+/// `struct rtmsg` of include/uapi/linux/rtnetlink.h, and its attributes.
+fn request(flow: Flow<'_>, flags: u32) -> io::Result<Vec<u8>> {
+    let destination = flow.destination.ip().to_canonical();
+    let (family, prefix_bits) =
+        if destination.is_ipv4() { (libc::AF_INET, 32) } else { (libc::AF_INET6, 128) };
+    let mut bytes = vec![0; HEADER_BYTES + RTMSG_BYTES];
+    bytes[HEADER_BYTES] = family as u8;
+    bytes[HEADER_BYTES + 1] = prefix_bits;
+    bytes[HEADER_BYTES + 8..].copy_from_slice(&flags.to_ne_bytes());
+    push_address(&mut bytes, libc::RTA_DST, destination);
+    push_attribute(&mut bytes, RTA_IP_PROTO, &[libc::IPPROTO_TCP as u8]);
+    push_attribute(&mut bytes, RTA_DPORT, &flow.destination.port().to_be_bytes());
+    if let Some(source) = flow.source {
+        let address = source.ip().to_canonical();
+        if address.is_ipv4() != destination.is_ipv4() {
+            return Err(Errno::EAFNOSUPPORT.into());
+        }
+        bytes[HEADER_BYTES + 2] = prefix_bits;
+        push_address(&mut bytes, libc::RTA_SRC, address);
+        push_attribute(&mut bytes, RTA_SPORT, &source.port().to_be_bytes());
+    }
+    let index = match (flow.interface, flow.destination) {
+        (Some(name), _) => if_nametoindex(name)?,
+        // A link-local address names its interface.
+        (None, SocketAddr::V6(destination)) => destination.scope_id(),
+        (None, SocketAddr::V4(_)) => 0,
+    };
+    push_attribute(&mut bytes, libc::RTA_OIF, &index.to_ne_bytes());
+    write_header(&mut bytes, libc::RTM_GETROUTE, 0);
+    Ok(bytes)
+}
+
+fn push_address(bytes: &mut Vec<u8>, kind: u16, address: IpAddr) {
+    match address {
+        IpAddr::V4(address) => push_attribute(bytes, kind, &address.octets()),
+        IpAddr::V6(address) => push_attribute(bytes, kind, &address.octets()),
+    }
+}
+
+/// Appends a `struct rtattr`.
+fn push_attribute(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
+    bytes.extend((4 + value.len() as u16).to_ne_bytes());
+    bytes.extend(kind.to_ne_bytes());
+    bytes.extend(value);
+    bytes.resize(bytes.len().next_multiple_of(4), 0);
+}
+
+fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
+    loop {
+        let length = usize::from(read_u16(attributes, 0)?);
+        if read_u16(attributes, 2)? == kind {
+            return attributes.get(4..length);
+        }
+        attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
+    }
+}
+
+fn parse_address(value: &[u8]) -> Option<IpAddr> {
+    let four = <[u8; 4]>::try_from(value).map(IpAddr::from);
+    four.or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from)).ok()
+}
+
+/// include/uapi/linux/rtnetlink.h
+const RTMSG_BYTES: usize = 12;
+const RTA_IP_PROTO: u16 = 27;
+const RTA_SPORT: u16 = 28;
+const RTA_DPORT: u16 = 29;
+const RESPONSE_BYTES_MAX: usize = 4096;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn to_loopback() -> Flow<'static> {
+        Flow { destination: ([127, 0, 0, 1], 9000).into(), source: None, interface: None }
+    }
+
+    #[test]
+    fn a_local_address_is_reached_through_the_loopback_interface() {
+        let expected = Egress { interface: "lo".into(), source: Some([127, 0, 0, 1].into()), gateway: None };
+        assert_eq!(lookup(to_loopback()).unwrap(), expected);
+        assert!(has_table_entry(to_loopback()));
+        let mapped = "[::ffff:127.0.0.2]:1".parse().ok();
+        let egress = lookup(Flow { source: mapped, ..to_loopback() }).unwrap();
+        assert_eq!(egress, Egress { source: Some([127, 0, 0, 2].into()), ..expected });
+    }
+
+    #[test]
+    fn an_impossible_flow_is_an_error() {
+        let code = |flow| lookup(flow).unwrap_err().raw_os_error();
+        assert_eq!(code(Flow { interface: Some("no-such-link"), ..to_loopback() }), Some(libc::ENODEV));
+        assert_eq!(code(Flow { source: "[::1]:1".parse().ok(), ..to_loopback() }), Some(libc::EAFNOSUPPORT));
+    }
+
+    #[test]
+    fn truncated_attributes_yield_nothing_or_the_whole_value() {
+        let mut bytes = Vec::new();
+        push_attribute(&mut bytes, RTA_IP_PROTO, &[6]);
+        push_attribute(&mut bytes, libc::RTA_OIF, &[1, 2, 3, 4]);
+        assert_eq!(find_attribute(&bytes, libc::RTA_OIF), Some(&[1, 2, 3, 4][..]));
+        for length in 0..bytes.len() {
+            assert_eq!(find_attribute(&bytes[..length], libc::RTA_OIF), None);
+        }
+        assert_eq!(find_attribute(&[0; 64], libc::RTA_OIF), None);
+    }
+}
