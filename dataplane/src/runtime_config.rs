@@ -34,8 +34,8 @@ pub struct RuntimeConfig {
     pub peers: Vec<Peer>,
     /// The routes to members.
     pub routing: Routing,
-    /// This node's uplinks, each with its limit in bytes per second; 0 means unlimited.
-    pub uplinks: Vec<(Uplink, u64)>,
+    /// This node's uplinks.
+    pub uplinks: Vec<Uplink>,
     /// Directories that peers may use.
     pub exports: Vec<Export>,
     /// Tunnel listeners.
@@ -257,7 +257,7 @@ impl RuntimeConfig {
         self.peer(name).is_some_and(|peer| peer.stay_connected)
     }
 
-    /// The lane and rate limits for a peer, without that of a path's uplink.
+    /// The lane and rate limits for a peer, without those of a path's uplinks.
     #[must_use]
     pub fn path_limits(&self, name: &PeerName) -> PathLimits {
         let some = |rate: u64| Some(rate).filter(|&rate| rate > 0);
@@ -280,6 +280,7 @@ impl RuntimeConfig {
             total: some(transport.pacing_bytes_per_s),
             peer: self.peer(name).and_then(|peer| some(peer.pacing_bytes_per_s)),
             uplink: None,
+            peer_uplink: None,
             lane: some(self.kernel.classes[Class::Bulk as usize].flow_bytes_per_s),
         }
     }

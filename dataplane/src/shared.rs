@@ -251,11 +251,14 @@ impl SharedState {
     #[must_use]
     pub fn path_limits(&self, path: PathId) -> PathLimits {
         let config = self.config();
-        let mut limited = config.uplinks.iter().enumerate().filter(|(_, (_, rate))| *rate > 0);
-        let own =
-            limited.find(|(_, (uplink, _))| self.paths.with(|table, _| table.uplink(path) == Some(uplink)));
-        let uplink = own.map(|(index, &(_, bytes_per_s))| UplinkLimit { index, bytes_per_s });
-        PathLimits { uplink, ..config.path_limits(&self.peer_name(path.peer)) }
+        let (own, peer_uplink) = self.paths.with(|table, _| {
+            let own = config.uplinks.iter().position(|uplink| table.uplink(path) == Some(uplink));
+            (own, table.limit_at_peer(path))
+        });
+        let uplink =
+            own.map(|index| UplinkLimit { index, bytes_per_s: config.uplinks[index].limit_bytes_per_s });
+        let uplink = uplink.filter(|limit| limit.bytes_per_s > 0);
+        PathLimits { uplink, peer_uplink, ..config.path_limits(&self.peer_name(path.peer)) }
     }
 
     /// Records a peer address. Returns whether it is new.

@@ -81,7 +81,12 @@ impl EventLoop {
                 DialFailed { peer, token, purpose, lanes, path: None, failure, reason },
             );
         };
-        self.queue.push_auxiliary(entry.clone(), goal, Instant::now() + self.peer_config.connect_timeout);
+        self.queue.push_auxiliary(
+            entry.clone(),
+            goal,
+            None,
+            Instant::now() + self.peer_config.connect_timeout,
+        );
     }
 }
 

@@ -23,9 +23,12 @@ impl EventLoop {
         let Attempt { stream, remote, started, origin, phase, .. } = attempt;
         let Phase::Handshake { handshake, .. } = phase else { return };
         if handshake.is_signalling() {
-            let Some((fingerprint, tls)) = handshake.into_session() else { return };
-            return self
-                .finish_signalling(&origin, SignallingConnection::new(stream, remote, fingerprint, tls));
+            let Some((fingerprint, label, tls)) = handshake.into_session() else { return };
+            return self.add_signalling(
+                &origin,
+                label,
+                SignallingConnection::new(stream, remote, fingerprint, tls),
+            );
         }
         let finished = handshake.finish().and_then(|established| {
             stream.set_nonblocking(false)?;
@@ -35,13 +38,6 @@ impl EventLoop {
             Ok(established) => self.hand_over(stream, remote, started, &origin, established),
             Err(error) => self.report_failure(&origin, remote, &error),
         }
-    }
-
-    fn finish_signalling(&mut self, origin: &Origin, connection: SignallingConnection) {
-        if let Origin::Dialled(dial) = origin {
-            self.handle_signalling_dialled(&dial.peer.name);
-        }
-        self.add_signalling(origin.direction(), connection);
     }
 
     fn hand_over(
@@ -75,6 +71,7 @@ impl EventLoop {
             path.clone_from(&dial.path);
             self.queue.prefer(&dial.peer.address, remote);
         } else {
+            path = self.signalling.take_answer(&stream);
             uplink = self.peer_config.uplink_of(local).cloned();
         }
         self.parts.counters.count_success();
@@ -184,12 +181,9 @@ impl EventLoop {
     pub(super) fn report_failed_dial(&mut self, goal: Goal, failed: DialFailed) {
         match goal {
             Goal::Lane => self.parts.sink.dial_failed(failed),
-            Goal::Signalling => self.handle_signalling_failed(&failed.peer, &failed.reason),
+            Goal::Signalling => self.handle_signalling_failed(failed),
             Goal::RelayLeg(ticket) => self.handle_relay_leg_failed(ticket, &failed.reason),
-            // The caller's route times out.
-            Goal::Answer(_) => {
-                tracing::debug!(peer = %failed.peer, reason = failed.reason, "an auxiliary dial has failed");
-            }
+            Goal::Answer(_) => self.handle_answer_failed(&failed),
         }
     }
 

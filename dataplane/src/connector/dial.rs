@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::signalling::Ticket;
 use dwcp_engine::PathId;
@@ -28,6 +28,7 @@ pub(super) struct QueuedDial {
     pub(super) lanes: u16,
     pub(super) path: Option<DialPath>,
     resolution: Resolution,
+    queued_at: Instant,
     resolve_by: Instant,
 }
 
@@ -60,6 +61,8 @@ pub(super) struct Dial {
     pub(super) path: Option<DialPath>,
     /// The ticket to send as soon as the socket is connected.
     pub(super) bind: Option<Ticket>,
+    /// The uplink that leads to the relay of a relayed lane.
+    pub(super) relay_uplink: Option<Uplink>,
     /// The addresses that have not been tried.
     pub(super) addresses: VecDeque<SocketAddr>,
     /// The error of each address and route that failed.
@@ -73,6 +76,11 @@ pub(super) struct DialQueue {
     next_id: u64,
     /// The address of the latest successful dial to each host name.
     preferred: BTreeMap<String, SocketAddr>,
+    /// The name of each lookup in progress, by the ID of its request.
+    lookups: BTreeMap<u64, String>,
+    /// The latest result for each name. It stands in for a lookup that fails or is slow, because the name server may be
+    /// behind an uplink that has failed.
+    resolved: BTreeMap<String, Arc<[SocketAddr]>>,
 }
 
 impl DialQueue {
@@ -87,12 +95,22 @@ impl DialQueue {
                 if let Route::Direct { address, .. } = &path.route { address.clone() } else { String::new() };
         }
         let dial = self.new_request(peer, resolve_by);
-        self.waiting.push_back(QueuedDial { token, purpose, lanes, path, ..dial });
+        let goal = if purpose == Purpose::Signalling { Goal::Signalling } else { Goal::Lane };
+        self.waiting.push_back(QueuedDial { token, purpose, goal, lanes, path, ..dial });
     }
 
-    pub(super) fn push_auxiliary(&mut self, peer: PeerEntry, goal: Goal, resolve_by: Instant) {
+    pub(super) fn push_auxiliary(
+        &mut self,
+        mut peer: PeerEntry,
+        goal: Goal,
+        path: Option<DialPath>,
+        resolve_by: Instant,
+    ) {
+        if let Some(DialPath { route: Route::Direct { address, .. }, .. }) = &path {
+            peer.address.clone_from(address);
+        }
         let dial = self.new_request(peer, resolve_by);
-        self.waiting.push_back(QueuedDial { goal, purpose: Purpose::Signalling, ..dial });
+        self.waiting.push_back(QueuedDial { goal, purpose: Purpose::Signalling, path, ..dial });
     }
 
     /// A request for one lane of jobs.
@@ -114,6 +132,7 @@ impl DialQueue {
             lanes: 1,
             path: None,
             resolution,
+            queued_at: Instant::now(),
             resolve_by,
         }
     }
@@ -127,6 +146,7 @@ impl DialQueue {
     pub(super) fn resolve(&mut self, resolver: &mut Resolver) -> Vec<(QueuedDial, io::Error)> {
         let mut failed = Vec::new();
         while let Some(Resolved { request: id, addresses }) = resolver.take() {
+            let addresses = self.remember(id, addresses);
             let Some(at) = self.waiting.iter().position(|waiting| waiting.id == id) else { continue };
             match addresses {
                 Ok(addresses) => self.waiting[at].resolution = Resolution::Known(addresses),
@@ -138,12 +158,38 @@ impl DialQueue {
                 continue;
             }
             match resolver.start(waiting.id, waiting.peer.address.clone()) {
-                Ok(()) => waiting.resolution = Resolution::Running,
+                Ok(()) => {
+                    waiting.resolution = Resolution::Running;
+                    self.lookups.insert(waiting.id, waiting.peer.address.clone());
+                }
                 // The lookup is retried in the next iteration, until the request times out.
                 Err(error) => tracing::warn!(%error, "cannot start a thread for a DNS lookup"),
             }
         }
+        self.skip_slow_lookups(Instant::now());
         failed
+    }
+
+    /// Stores the result of a lookup, or replaces its error with the previous result.
+    fn remember(&mut self, id: u64, result: io::Result<Arc<[SocketAddr]>>) -> io::Result<Arc<[SocketAddr]>> {
+        let Some(name) = self.lookups.remove(&id) else { return result };
+        match result {
+            Ok(addresses) => {
+                self.resolved.insert(name, Arc::clone(&addresses));
+                Ok(addresses)
+            }
+            Err(error) => self.resolved.get(&name).cloned().ok_or(error),
+        }
+    }
+
+    fn skip_slow_lookups(&mut self, now: Instant) {
+        let is_slow =
+            |waiting: &&mut QueuedDial| !waiting.is_resolved() && now >= waiting.queued_at + SLOW_LOOKUP;
+        for waiting in self.waiting.iter_mut().filter(is_slow) {
+            if let Some(previous) = self.resolved.get(&waiting.peer.address) {
+                waiting.resolution = Resolution::Known(Arc::clone(previous));
+            }
+        }
     }
 
     /// Returns the next dial that has its addresses and a free slot.
@@ -163,6 +209,7 @@ impl DialQueue {
             peer: Arc::clone(&waiting.peer),
             path: waiting.path.clone(),
             bind: if let Goal::Answer(ticket) = waiting.goal { Some(ticket) } else { None },
+            relay_uplink: None,
             addresses: addresses.into(),
             failures: Vec::new(),
         };
@@ -242,7 +289,11 @@ impl Dial {
     }
 
     pub(super) fn uplink(&self) -> Option<&Uplink> {
-        if let Route::Direct { uplink, .. } = &self.path.as_ref()?.route { uplink.as_ref() } else { None }
+        if let Route::Direct { uplink, .. } = &self.path.as_ref()?.route {
+            uplink.as_ref()
+        } else {
+            self.relay_uplink.as_ref()
+        }
     }
 
     pub(super) fn note_failure(&mut self, address: SocketAddr, error: &impl Display) {
@@ -258,10 +309,31 @@ impl Dial {
     }
 }
 
+/// The connector wakes up at least once a second, so a dial waits for at most a second longer.
+const SLOW_LOOKUP: Duration = Duration::from_millis(500);
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::identity::Fingerprint;
+
+    #[test]
+    fn the_previous_addresses_stand_in_for_a_lookup_that_fails_or_is_slow() {
+        let addresses = [SocketAddr::from(([127, 0, 0, 1], 1))];
+        let (name, fingerprint) = (PeerName::from("peer"), Fingerprint([0; 32]));
+        let peer = PeerEntry { name, fingerprint, address: "a.name:1".to_owned() };
+        let mut queue = DialQueue::default();
+        queue.lookups.extend([7, 8, 9].map(|id| (id, peer.address.clone())));
+        let failure = || Err(io::ErrorKind::TimedOut.into());
+        assert!(queue.remember(7, failure()).is_err());
+        queue.remember(8, Ok(Arc::new(addresses))).unwrap();
+        assert_eq!(*queue.remember(9, failure()).unwrap(), addresses);
+
+        queue.push_auxiliary(peer, Goal::Signalling, None, Instant::now());
+        assert!(queue.next(|_| true).is_none());
+        queue.skip_slow_lookups(Instant::now() + SLOW_LOOKUP);
+        assert_eq!(queue.next(|_| true).expect("a dial").addresses, addresses);
+    }
 
     #[test]
     fn the_address_that_worked_last_is_tried_first() {
@@ -270,7 +342,7 @@ mod tests {
         let peer = PeerEntry { name, fingerprint, address: "a.name:1".to_owned() };
         let mut queue = DialQueue::default();
         queue.prefer(&peer.address, addresses[1]);
-        queue.push_auxiliary(peer, Goal::Signalling, Instant::now());
+        queue.push_auxiliary(peer, Goal::Signalling, None, Instant::now());
         queue.waiting[0].resolution = Resolution::Known(Arc::new(addresses));
         let dial = queue.next(|_| true).expect("a dial");
         assert_eq!(dial.addresses, [addresses[1], addresses[0], addresses[2]]);

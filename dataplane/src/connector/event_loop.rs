@@ -417,7 +417,10 @@ impl EventLoop {
             Goal::Lane | Goal::Signalling => {
                 self.start_handshake(id, dial, remote, stream, started, deadline);
             }
-            Goal::Answer(_) => self.accept_handshake(stream, remote, Instant::now()),
+            Goal::Answer(_) => {
+                self.signalling.remember_answer(&stream, dial.path);
+                self.accept_handshake(stream, remote, Instant::now());
+            }
             Goal::RelayLeg(ticket) => self.add_relay_leg(ticket, stream),
         }
     }
@@ -435,7 +438,7 @@ impl EventLoop {
         let (expected, token, purpose) = (dial.peer.fingerprint, dial.token, dial.purpose);
         let rdma = &self.config.rdma;
         let mut params = self.params(purpose.features());
-        params.label = dial.path.as_ref().map(|path| path.label);
+        params.label = self.label(&dial, &stream);
         if purpose.is_for_workers()
             && dial.indirect_route().is_none()
             && rdma.offers(&dial.peer.name, Instant::now())
@@ -514,7 +517,7 @@ impl EventLoop {
     fn timeout(&self, now: Instant) -> PollTimeout {
         let attempts = self.attempts.values().map(Attempt::due).chain(self.calls.values().map(Call::due));
         let pauses = self.parts.acceptors.iter().filter_map(|acceptor| acceptor.paused_until(now));
-        let due = attempts.chain(pauses).chain(self.queue.next_deadline());
+        let due = attempts.chain(pauses).chain(self.queue.next_deadline()).chain(self.signalling.due());
         // Wake up even when idle, because the watchdog checks the iteration count.
         let until = due.chain([now + IDLE_INTERVAL]).min().unwrap_or(now);
         // Rounded up, so that the deadline has passed when poll returns.

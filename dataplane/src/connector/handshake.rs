@@ -249,9 +249,10 @@ impl Handshake {
         matches!(self.state, State::Agreed(agreement) if Purpose::of(agreement.features) == Purpose::Signalling)
     }
 
-    /// The authenticated node and the TLS session, which a signalling connection continues to use.
-    pub(super) fn into_session(self) -> Option<(Fingerprint, Connection)> {
-        Some((presented(&self.verifier)?, self.connection))
+    /// The authenticated node, its label, and the TLS session, which a signalling connection continues to use.
+    pub(super) fn into_session(self) -> Option<(Fingerprint, Option<PathLabel>, Connection)> {
+        let State::Agreed(agreement) = self.state else { return None };
+        Some((presented(&self.verifier)?, agreement.label, self.connection))
     }
 
     /// Extracts the secrets. Call it only after [`Progress::Complete`].
@@ -438,14 +439,16 @@ impl Handshake {
             return self.refuse(code, &text, stale.into());
         }
         let plaintext = hello.plaintext && known.peer_config.payload == Payload::PlaintextIfBoth;
-        let is_standby = known.peer_config.uplink_of(self.local).is_some_and(|uplink| uplink.is_standby);
+        let uplink = known.peer_config.uplink_of(self.local);
+        let is_standby = uplink.is_some_and(|uplink| uplink.is_standby);
+        let limit_bytes_per_s = uplink.map_or(0, |uplink| uplink.limit_bytes_per_s);
         let welcome = Welcome {
             version,
             features: self.params.features & hello.features,
             instance: self.params.instance,
             plaintext,
             chunk_length_max: self.params.chunk_length_max,
-            path: hello.path.map(|label| PathLabel { is_standby, ..label }),
+            path: hello.path.map(|label| PathLabel { is_standby, limit_bytes_per_s, ..label }),
         };
         self.send(&HandshakeMessage::Welcome(welcome))?;
         let agreement = Negotiated {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use dwcp_abi::wire::PathLabel;
 use dwcp_abi::wire::signalling::{Request, Signal, Ticket};
 use dwcp_engine::paths::Route;
 use ring::rand::{SystemRandom, generate};
@@ -69,6 +70,17 @@ impl EventLoop {
         self.send_requests(ticket, started);
     }
 
+    /// The label for a dial's `Hello`. The table does not know the uplink of an indirect route, but the socket shows it.
+    pub(super) fn label(&self, dial: &Dial, stream: &TcpStream) -> Option<PathLabel> {
+        let mut label = dial.path.as_ref()?.label;
+        if dial.indirect_route().is_some() {
+            let local = stream.local_addr().map(|local| local.ip().to_canonical());
+            let uplink = local.ok().and_then(|local| self.peer_config.uplink_of(local));
+            label.limit_bytes_per_s = uplink.map_or(0, |uplink| uplink.limit_bytes_per_s);
+        }
+        Some(label)
+    }
+
     /// Reports a dial that has nothing left to try.
     pub(super) fn fail_unreachable(&mut self, dial: &Dial) {
         let reason = dial_error::unreachable(&dial.peer.name, &dial.failures.join("; "));
@@ -111,7 +123,7 @@ impl EventLoop {
         }
     }
 
-    fn tickets_of(&self, intermediary: &PeerName) -> Vec<Ticket> {
+    pub(super) fn tickets_of(&self, intermediary: &PeerName) -> Vec<Ticket> {
         self.calls
             .iter()
             .filter(|(_, call)| call.intermediaries.contains(intermediary))
@@ -146,11 +158,12 @@ impl EventLoop {
     /// Dials a relay that has reached the peer.
     pub(super) fn handle_relay_ready(&mut self, relay: &PeerName, ticket: Ticket) {
         let Some(connection) = self.signalling.connection(relay, Direction::Dialled) else { return };
-        let address = connection.remote;
+        let (address, uplink) = (connection.remote, connection.uplink().cloned());
         if let Some(Call { mut dial, started, deadline, .. }) =
             self.take_call(ticket, &Route::Relay(relay.to_string()))
         {
             dial.addresses = [address].into();
+            dial.relay_uplink = uplink;
             dial.bind = Some(ticket);
             self.connect(dial, Vec::new(), started, deadline);
         }

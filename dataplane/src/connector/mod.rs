@@ -29,6 +29,7 @@ mod rendezvous;
 pub(crate) mod resolve;
 mod routes;
 mod signalling;
+mod signalling_paths;
 pub(crate) mod socket;
 mod task;
 pub(crate) mod tls;
@@ -51,8 +52,8 @@ use dwcp_abi::wire::hello::{
     FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4, FEATURE_TUNNEL, FEATURE_URGENT, FEATURE_WATCH, VERSIONS,
     VersionRange,
 };
-use dwcp_engine::PathId;
 use dwcp_engine::paths::{Route, Uplink};
+use dwcp_engine::{PathId, PeerId};
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
@@ -69,6 +70,7 @@ pub(crate) use routes::describe_route;
 use crate::identity::{Fingerprint, Identity};
 use crate::network::handover::Handover;
 use crate::network::listeners::{Listeners, explain};
+use crate::network::paths::SharedPaths;
 use crate::network::rdma::Rdma;
 use crate::tls_record::LaneSecrets;
 use accept::Acceptor;
@@ -149,7 +151,7 @@ pub struct LaneReady {
     pub local: IpAddr,
     /// The uplink that has this address, if the lane was accepted.
     pub uplink: Option<Uplink>,
-    /// The path of the [`DialRequest`]; `None` if the lane was accepted or attached.
+    /// The path on which this node has opened the connection, for a [`DialRequest`] or for the peer's call.
     pub path: Option<DialPath>,
     /// The label that the peer has sent.
     pub label: Option<PathLabel>,
@@ -179,7 +181,7 @@ pub enum Purpose {
     Stripes,
     /// Pieces of orders, for a worker.
     Swarm,
-    /// Requests for connections on other routes. The connector keeps such a connection, so no [`LaneSink`] sees it.
+    /// Requests for connections on other routes. The connector keeps such a connection, so a [`LaneSink`] sees only its failures.
     Signalling,
 }
 
@@ -337,6 +339,10 @@ pub trait LaneSink: Send {
     /// Called at least once a second, and after [`ConnectorHandle::waker`] was signalled.
     fn take_dial_commands(&mut self) -> Vec<DialCommand> {
         Vec::new()
+    }
+    /// The path table, and a peer's ID in it. Without a table, the connector dials no signalling connection.
+    fn paths_to(&self, _peer: &PeerName) -> Option<(Arc<SharedPaths>, PeerId)> {
+        None
     }
     /// Two processes use a peer's identity. `text` gives their addresses and the fix.
     fn peer_cloned(&mut self, _peer: &PeerName, _text: &str) {}

@@ -65,7 +65,7 @@ impl EventLoop {
             if target.address.is_empty() {
                 return Err(NOT_CONNECTED);
             }
-            if !self.queue_auxiliary(target, Goal::RelayLeg(ticket)) {
+            if !self.queue_auxiliary(target, Goal::RelayLeg(ticket), None) {
                 return Err(BUSY);
             }
         }

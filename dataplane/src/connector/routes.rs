@@ -106,13 +106,19 @@ mod tests {
     fn an_address_gets_the_uplinks_that_can_lead_to_it() {
         let interfaces =
             Interfaces::of(&[("wan0", [10, 0, 1, 1]), ("wan1", [10, 0, 2, 1]), ("lan", [10, 0, 3, 1])]);
-        let fibre =
-            Uplink { name: "fibre".into(), interface: Some("wan0".into()), source: None, is_standby: false };
+        let fibre = Uplink {
+            name: "fibre".into(),
+            interface: Some("wan0".into()),
+            source: None,
+            is_standby: false,
+            limit_bytes_per_s: 0,
+        };
         let lte = Uplink {
             name: "lte".into(),
             interface: None,
             source: Some([10, 0, 2, 1].into()),
             is_standby: true,
+            limit_bytes_per_s: 0,
         };
         let absent = Uplink { name: "absent".into(), interface: Some("ppp0".into()), ..fibre.clone() };
         let names = |address: &str, uplinks: &[Uplink], subnet: u8| {

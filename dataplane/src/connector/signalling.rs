@@ -6,8 +6,10 @@ use std::time::Instant;
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::signalling::{SIGNAL_BYTES_MAX, Signal};
+use dwcp_engine::paths::Uplink;
 use nix::poll::PollFlags;
 
+use super::signalling_paths::SignallingPath;
 use crate::identity::Fingerprint;
 
 /// An established signalling connection. Its socket is non-blocking.
@@ -19,6 +21,8 @@ pub(super) struct SignallingConnection {
     pub(super) keepalive_at: Instant,
     /// When this node last sent a request on it.
     pub(super) used_at: Instant,
+    /// `None` if the other member has dialled it.
+    pub(super) path: Option<SignallingPath>,
     tls: rustls::Connection,
     /// The start of a message that is incomplete.
     plain: Vec<u8>,
@@ -39,9 +43,20 @@ impl SignallingConnection {
             received_at: now,
             keepalive_at: now,
             used_at: now,
+            path: None,
             tls,
             plain: Vec::new(),
         }
+    }
+
+    /// The uplink over which this node has dialled it.
+    pub(super) fn uplink(&self) -> Option<&Uplink> {
+        self.path.as_ref()?.uplink.as_ref()
+    }
+
+    pub(super) fn send_keepalive(&mut self, now: Instant) {
+        self.keepalive_at = now;
+        self.send(&Signal::Keepalive(0));
     }
 
     pub(super) fn interest(&self) -> PollFlags {

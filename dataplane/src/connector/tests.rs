@@ -425,6 +425,7 @@ fn the_next_address_is_tried_if_another_node_answers_first() {
             goal: Goal::Lane,
             path: None,
             bind: None,
+            relay_uplink: None,
             addresses: addresses.into(),
             failures: Vec::new(),
         };
@@ -452,7 +453,7 @@ fn an_unresponsive_peer_is_reported_once_and_the_dial_continues() {
     let path = Some(DialPath {
         id: PathId::first(dwcp_engine::PeerId(0)),
         route: Route::Direct { address: address.clone(), uplink: None },
-        label: PathLabel { number: 0, is_standby: false },
+        label: PathLabel::default(),
     });
     let request =
         DialRequest { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs, path };

@@ -15,6 +15,8 @@ use crate::runtime_config::{Export, Peer, RuntimeConfig, SelectorModel, Tunnel, 
 
 /// Maximum length of each list in a configuration.
 const PEERS_MAX: usize = 4096;
+/// Each of the 1,024 entries of `tunnels.allow` may select every member.
+const TUNNEL_RULES_MAX: usize = 1024 * PEERS_MAX;
 
 /// Collects the messages of one configuration.
 #[derive(Debug, Default)]
@@ -60,7 +62,7 @@ impl Builder {
             }
             Setup::Uplink(message) => {
                 check_limit("uplinks", self.config.uplinks.len(), UPLINKS_MAX)?;
-                self.config.uplinks.push((uplink(message)?, message.bytes_per_s));
+                self.config.uplinks.push(uplink(message)?);
             }
             Setup::Relay(relay) => self.config.routing.relay_bytes_per_s = relay.bytes_per_s,
             Setup::Export(export) => {
@@ -76,7 +78,7 @@ impl Builder {
                 });
             }
             Setup::TunnelAllow(allow) => {
-                check("tunnel allow rules", self.config.tunnel_allow.len())?;
+                check_limit("tunnel allow rules", self.config.tunnel_allow.len(), TUNNEL_RULES_MAX)?;
                 self.config.tunnel_allow.push(TunnelAllow {
                     peer: allow.peer.to_vec(),
                     host: String::from_utf8_lossy(allow.host).into_owned(),
@@ -135,6 +137,7 @@ fn uplink(message: &ipc::Uplink<'_>) -> Result<Uplink, CodecError> {
         interface: text(message.interface),
         source: source.or(Err(CodecError::Unknown { field: "source address", value: 0 }))?,
         is_standby: message.is_standby,
+        limit_bytes_per_s: message.bytes_per_s,
     })
 }
 
@@ -164,7 +167,7 @@ pub(super) fn for_connector(config: &RuntimeConfig) -> crate::connector::PeerCon
     crate::connector::PeerConfig {
         peers: peers.collect(),
         routing: config.routing.clone(),
-        uplinks: config.uplinks.iter().map(|(uplink, _)| uplink.clone()).collect(),
+        uplinks: config.uplinks.clone(),
         payload: if transport.encrypt { Payload::Encrypted } else { Payload::PlaintextIfBoth },
         connect_timeout: Duration::from_millis(u64::from(transport.connect_timeout_ms.clamp(100, 600_000))),
         socket: SocketOptions {

@@ -12,10 +12,11 @@ use nix::sys::eventfd::EventFd;
 
 use super::config_builder::for_connector;
 use crate::connector::{
-    DialCommand, DialFailed, DialFailure, DialPath, DialRequest, LaneReady, LaneSink, Purpose, RelayLegs,
-    describe_route, no_address, no_peer, no_route, on_all_paths,
+    DialCommand, DialFailed, DialFailure, DialPath, DialRequest, Direction, LaneReady, LaneSink, Purpose,
+    RelayLegs, describe_route, no_address, no_peer, no_route, on_all_paths,
 };
 use crate::network::interfaces::{Interfaces, routed_source};
+use crate::network::paths::SharedPaths;
 use crate::network::peer::PeerName;
 use crate::network::tcp_control::lane_counters;
 use crate::runtime_config::RuntimeConfig;
@@ -116,7 +117,7 @@ impl PathDriver {
                     Usage::Tunnels => self.tunnels.post(TunnelMessage::NoLane { peer, reason, is_reachable }),
                     Usage::Link(link) => self.fail_link(id, link, reason),
                     // Bulk connections continue on the lanes that exist.
-                    Usage::Stripes | Usage::Probe => {}
+                    Usage::Stripes | Usage::Signalling | Usage::Probe => {}
                 }
             }
             PathOutput::Changed { path, route, change } => {
@@ -169,8 +170,17 @@ impl PathDriver {
         if lane.is_attached {
             return Some(paths.with(|table, now| table.handle_attached(now, peer)));
         }
-        if let Some(path) = &lane.path {
-            return paths.with(|table, now| table.handle_dialled(now, path.id, usage, remote, lane.label));
+        // The connection of a relayed lane leads to the relay, so its path is not one to the peer.
+        if let Some(path) = lane.path.as_ref().filter(|path| path.id.peer == peer) {
+            if lane.direction == Direction::Dialled {
+                return paths
+                    .with(|table, now| table.handle_dialled(now, path.id, usage, remote, lane.label));
+            }
+            let ticket =
+                paths.with(|table, now| table.handle_answered(now, path.id, usage, remote, lane.label));
+            if ticket.is_some() {
+                return ticket;
+            }
         }
         let arrival = Arrival {
             label: lane.label,
@@ -189,6 +199,10 @@ impl LaneSink for PathDriver {
         let outputs: Vec<_> =
             self.node.paths.with(|table, _| std::iter::from_fn(|| table.poll_output()).collect());
         outputs.into_iter().filter_map(|output| self.perform(output)).collect()
+    }
+
+    fn paths_to(&self, peer: &PeerName) -> Option<(Arc<SharedPaths>, PeerId)> {
+        Some((Arc::clone(&self.node.paths), self.node.peer_id(peer)))
     }
 
     fn dialling(&mut self, remote: SocketAddr) {
@@ -210,7 +224,7 @@ impl LaneSink for PathDriver {
                 self.node.post(worker, Inbox::Lane(Box::new(lane), lease));
             }
             Usage::Tunnels | Usage::Stripes => self.tunnels.post(TunnelMessage::Lane(Box::new(lane), lease)),
-            Usage::Probe => {}
+            Usage::Signalling | Usage::Probe => {}
         }
     }
 
@@ -259,6 +273,7 @@ const fn on_wire(usage: Usage) -> (Purpose, u64) {
         Usage::Tunnels => (Purpose::Tunnels, 0),
         Usage::Stripes => (Purpose::Stripes, 0),
         Usage::Link(link) => (Purpose::Swarm, link),
+        Usage::Signalling => (Purpose::Signalling, 0),
         Usage::Probe => (Purpose::Stripes, PROBE_TOKEN),
     }
 }
@@ -269,7 +284,8 @@ const fn usage_of(purpose: Purpose, token: u64) -> Usage {
         Purpose::Tunnels => Usage::Tunnels,
         Purpose::Swarm => Usage::Link(token),
         Purpose::Stripes if token != PROBE_TOKEN => Usage::Stripes,
-        Purpose::Stripes | Purpose::Signalling => Usage::Probe,
+        Purpose::Stripes => Usage::Probe,
+        Purpose::Signalling => Usage::Signalling,
     }
 }
 

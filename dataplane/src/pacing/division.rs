@@ -59,7 +59,9 @@ impl Paths {
                 entries.iter_mut().filter(|entry| applies(entry.path, entry.uplink)).collect();
             divide_limit(&mut flows, id, bulk_share(rate, tunnels) as f64);
         };
-        divide(path.limits.uplink_bytes_per_s(), &|_, uplink| uplink == path.limits.uplink);
+        let own_uplink = path.limits.uplink;
+        divide(own_uplink.map(|uplink| uplink.bytes_per_s), &|_, uplink| uplink == own_uplink);
+        divide(path.limits.peer_uplink, &|other, _| other == id);
         // The limit of a peer with one path is divided together with the path's rate.
         divide(path.limits.peer.filter(|_| self.siblings(id).next().is_some()), &|other, _| {
             other.peer == id.peer

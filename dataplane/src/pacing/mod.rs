@@ -52,6 +52,8 @@ pub struct PathLimits {
     pub peer: Option<u64>,
     /// Limit for all lanes on the path's uplink.
     pub uplink: Option<UplinkLimit>,
+    /// Limit for the path, which the peer has set for its own uplink.
+    pub peer_uplink: Option<u64>,
     /// Limit for each lane.
     pub lane: Option<u64>,
 }
@@ -66,10 +68,10 @@ pub struct UplinkLimit {
 }
 
 impl PathLimits {
-    /// The rate of [`Self::uplink`].
+    /// The lower limit of the uplinks at the two ends.
     #[must_use]
     pub fn uplink_bytes_per_s(&self) -> Option<u64> {
-        self.uplink.map(|uplink| uplink.bytes_per_s)
+        self.uplink.map(|uplink| uplink.bytes_per_s).into_iter().chain(self.peer_uplink).min()
     }
 
     /// Whether any rate limit is set.
@@ -214,7 +216,8 @@ impl Paths {
         [
             limits.total.map(|rate| each(rate) / users),
             limits.peer.map(each),
-            limits.uplink_bytes_per_s().map(|rate| each(rate) / on_uplink),
+            limits.uplink.map(|uplink| each(uplink.bytes_per_s) / on_uplink),
+            limits.peer_uplink.map(each),
         ]
         .into_iter()
         .flatten()

@@ -6,17 +6,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use dwcp_abi::ipc::MemberRoles;
+use dwcp_abi::ipc::{MemberRoles, PathFault};
 use dwcp_abi::wire::PathLabel;
-use dwcp_engine::paths::Route;
+use dwcp_engine::paths::{FailedDials, PathOutput, PeerPlan, Route, Usage};
 use dwcp_engine::{PathId, PeerId};
 use tempfile::TempDir;
 
 use crate::connector::{
-    Connector, ConnectorConfig, DialFailed, DialPath, DialRequest, Direction, LaneReady, LaneSink, Payload,
-    PeerConfig, PeerEntry, Purpose, RelayLegs, Routing,
+    Connector, ConnectorConfig, DialCommand, DialFailed, DialPath, DialRequest, Direction, LaneReady,
+    LaneSink, Payload, PeerConfig, PeerEntry, PeerName, Purpose, RelayLegs, Routing,
 };
 use crate::identity::{Fingerprint, Identity};
+use crate::network::paths::SharedPaths;
 use crate::runtime_config::{Peer, RuntimeConfig};
 use crate::shared::{SharedState, TunnelMessage, Tunnels, random_bytes};
 
@@ -27,13 +28,16 @@ struct Node {
     name: &'static str,
     fingerprint: Fingerprint,
     connector: Connector,
+    shared: Arc<SharedState>,
     tunnels: Tunnels,
     results: Receiver<Result<LaneReady, DialFailed>>,
     relay_bytes_per_s: u64,
     _directory: TempDir,
 }
 
+/// Only the signalling connections use the path table. The tests dial their lanes themselves.
 struct Sink {
+    shared: Arc<SharedState>,
     results: Sender<Result<LaneReady, DialFailed>>,
     tunnels: Tunnels,
 }
@@ -43,7 +47,33 @@ impl LaneSink for Sink {
         self.results.send(Ok(lane)).ok();
     }
     fn dial_failed(&mut self, failed: DialFailed) {
-        self.results.send(Err(failed)).ok();
+        let (Purpose::Signalling, Some(path)) = (failed.purpose, failed.path) else {
+            return drop(self.results.send(Err(failed)));
+        };
+        let (usage, fault) = (Usage::Signalling, PathFault::Unreachable);
+        let failed = FailedDials { path, usage, lanes: failed.lanes, fault, text: failed.reason };
+        self.shared.paths.with(|table, now| table.handle_failed(now, failed));
+    }
+    fn paths_to(&self, peer: &PeerName) -> Option<(Arc<SharedPaths>, PeerId)> {
+        Some((Arc::clone(&self.shared.paths), self.shared.peer_id(peer)))
+    }
+    fn take_dial_commands(&mut self) -> Vec<DialCommand> {
+        let outputs: Vec<PathOutput> = self.shared.paths.with(|table, now| {
+            table.handle_time(now);
+            std::iter::from_fn(|| table.poll_output()).collect()
+        });
+        let start = |output| {
+            let PathOutput::Dial { path: id, route, label, lanes, .. } = output else { return None };
+            let (peer, path) = (self.shared.peer_name(id.peer), Some(DialPath { id, route, label }));
+            Some(DialCommand::Start(DialRequest {
+                peer,
+                lanes,
+                token: 0,
+                purpose: Purpose::Signalling,
+                path,
+            }))
+        };
+        outputs.into_iter().filter_map(start).collect()
     }
     fn relay_ready(&mut self, legs: RelayLegs) {
         self.tunnels.post(TunnelMessage::Relay(legs));
@@ -63,11 +93,22 @@ impl Node {
         let (identity, directory) = (Identity::generate().unwrap(), TempDir::new().unwrap());
         let (tunnels, inbox) = Tunnels::channel().unwrap();
         let (sender, results) = unbounded();
-        let sink = Box::new(Sink { results: sender, tunnels: tunnels.clone() });
+        let shared = SharedState::for_tests(directory.path());
+        let sink = Box::new(Sink { shared: Arc::clone(&shared), results: sender, tunnels: tunnels.clone() });
         let connector = Connector::open(ConnectorConfig::new(listen, 1, 1 << 20), &identity, sink).unwrap();
+        shared.paths.set_driver(connector.handle().waker());
         super::start(inbox, SharedState::for_tests(directory.path())).unwrap();
         let fingerprint = identity.fingerprint();
-        Self { name, fingerprint, connector, tunnels, results, relay_bytes_per_s, _directory: directory }
+        Self {
+            name,
+            fingerprint,
+            connector,
+            shared,
+            tunnels,
+            results,
+            relay_bytes_per_s,
+            _directory: directory,
+        }
     }
 
     fn address(&self) -> String {
@@ -101,6 +142,12 @@ impl Node {
                 });
             }
         }
+        let plan = |entry: &PeerEntry| {
+            let route = Route::Direct { address: entry.address.clone(), uplink: None };
+            (self.shared.peer_id(&entry.name), PeerPlan { routes: vec![route], ..PeerPlan::default() })
+        };
+        let plans = entries.iter().filter(|entry| !entry.address.is_empty()).map(plan).collect();
+        self.shared.paths.with(|table, now| table.configure(now, plans));
         let config = RuntimeConfig { peers, routing: routing.clone(), ..RuntimeConfig::default() };
         self.tunnels.post(TunnelMessage::Config(Arc::new(config)));
         let config = PeerConfig {
@@ -113,7 +160,7 @@ impl Node {
     }
 
     fn request(&self, peer: &str, lanes: u16, route: &Route) {
-        let label = PathLabel { number: 0, is_standby: false };
+        let label = PathLabel::default();
         let path = Some(DialPath { id: PathId::first(PeerId(0)), route: route.clone(), label });
         let request = DialRequest { peer: peer.into(), lanes, token: 7, purpose: Purpose::Jobs, path };
         self.connector.handle().dial(request).unwrap();

@@ -378,12 +378,24 @@ mod tests {
 
     #[test]
     fn fields_of_a_later_version_are_skipped() {
-        let path = Some(PathLabel { number: 0x0102_0304, is_standby: true });
+        let path = Some(PathLabel { number: 0x0102_0304, is_standby: true, limit_bytes_per_s: 0 });
         let hello = HandshakeMessage::Hello(Hello { path, ..HELLO });
         let mut bytes = framed(&hello);
         assert_eq!(bytes[framed(&HandshakeMessage::Hello(HELLO)).len()..], [4, 3, 2, 1, 1]);
         bytes.extend_from_slice(b"later");
         bytes[4] += 5;
+        assert_eq!(HandshakeMessage::decode_framed(&bytes), Ok(Some((hello, bytes.len()))));
+    }
+
+    #[test]
+    fn a_limit_follows_the_label_of_release_0_4_0() {
+        let path = Some(PathLabel { number: 1, is_standby: false, limit_bytes_per_s: 0x0203 });
+        let hello = HandshakeMessage::Hello(Hello { path, ..HELLO });
+        let bytes = framed(&hello);
+        assert_eq!(
+            bytes[framed(&HandshakeMessage::Hello(HELLO)).len()..],
+            [1, 0, 0, 0, 0, 3, 2, 0, 0, 0, 0, 0, 0]
+        );
         assert_eq!(HandshakeMessage::decode_framed(&bytes), Ok(Some((hello, bytes.len()))));
     }
 

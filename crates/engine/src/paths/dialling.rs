@@ -25,6 +25,8 @@ pub(super) fn dials(set: &PathSet, now: Time, need: Need) -> Vec<(PathId, u16)> 
     // The peer may have provided lanes on a better path than any that this node can dial.
     let class_max = set.class_in_use(need.usage).unwrap_or(Class::Attached);
     let candidates = candidates(set, now).filter(|path| path.class() <= class_max);
+    // The other routes depend on signalling.
+    let candidates = candidates.filter(|path| need.usage != Usage::Signalling || path.is_direct());
     let count = candidates.clone().filter(|path| !path.is_impaired(now)).count().max(1) as u16;
     let missing = |path: &Path| {
         let lanes = path.of(need.usage);
@@ -35,7 +37,7 @@ pub(super) fn dials(set: &PathSet, now: Time, need: Need) -> Vec<(PathId, u16)> 
             Usage::Link(_) => {
                 link_lanes(set, path, need.lanes).saturating_sub(lanes.established + lanes.dialling)
             }
-            Usage::Tunnels | Usage::Stripes => {
+            Usage::Tunnels | Usage::Stripes | Usage::Signalling => {
                 let is_chosen = tunnel_path(candidates.clone(), now).is_none_or(|chosen| chosen == path.id);
                 let wanted = if is_chosen { need.lanes } else { 0 };
                 wanted.saturating_sub(tunnel_lanes(set, path, need.usage) + lanes.dialling)
@@ -67,7 +69,8 @@ pub(super) fn next_probe(set: &PathSet, now: Time, is_in_use: bool) -> Option<Pa
             return health.fault.is_some() || health.checked_at.is_none();
         }
         // Without this, a fault would be reported forever, and a path would stay on standby after the peer has changed that.
-        (health.fault.is_some() || path.is_standby_at_peer && is_in_use) && age >= interval
+        let carries_data = is_in_use && set.paths.iter().any(Path::has_data_lanes);
+        (health.fault.is_some() || path.is_standby_at_peer && carries_data) && age >= interval
     };
     // Relays take turns, so none is better than the one in use.
     let idle = set.ranked().map(|(_, path)| path).filter(|path| !path.is_relayed() && path.dialling() == 0);

@@ -39,6 +39,8 @@ pub struct Uplink {
     pub source: Option<IpAddr>,
     /// It carries data only while no other path works.
     pub is_standby: bool,
+    /// Its rate limit in each direction; 0 means none.
+    pub limit_bytes_per_s: u64,
 }
 
 /// What the configuration says about the paths to one peer.
@@ -67,6 +69,8 @@ pub enum Usage {
     Stripes,
     /// The swarm link with this number. Its lanes are spread over the active paths, and are not replaced.
     Link(u64),
+    /// One connection for the messages between members. It uses a direct path.
+    Signalling,
     /// A handshake that only shows whether the path works.
     Probe,
 }

@@ -7,6 +7,7 @@
 mod backoff;
 mod dialling;
 mod health;
+mod indirect;
 mod io;
 mod liveness;
 mod path;
@@ -221,6 +222,27 @@ impl PathTable {
     #[must_use]
     pub fn lanes(&self, peer: PeerId, usage: Usage) -> u16 {
         self.paths(peer).iter().map(|path| path.of(usage).open).sum()
+    }
+
+    /// Whether a lane of this usage is open or being dialled.
+    #[must_use]
+    pub fn is_open_or_dialling(&self, peer: PeerId, usage: Usage) -> bool {
+        self.paths(peer).iter().any(|path| path.of(usage).open + path.of(usage).dialling > 0)
+    }
+
+    /// The path's share of the limit of the peer's uplink. The paths to one address lead through the same uplink.
+    #[must_use]
+    pub fn limit_at_peer(&self, id: PathId) -> Option<u64> {
+        let paths = self.paths(id.peer);
+        let path = paths.iter().find(|path| path.id == id && path.limit_at_peer_bytes_per_s > 0)?;
+        let is_sharing = |other: &&Path| {
+            other.id != id
+                && other.remote == path.remote
+                && other.class() == path.class()
+                && other.has_data_lanes()
+        };
+        let count = 1 + paths.iter().filter(is_sharing).count() as u64;
+        Some(path.limit_at_peer_bytes_per_s.div_ceil(count))
     }
 
     /// The uplink that a path uses.

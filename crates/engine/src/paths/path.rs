@@ -4,6 +4,7 @@ use alloc::string::String;
 use core::net::IpAddr;
 
 use dwcp_abi::ipc::{PathFault, PathState};
+use dwcp_abi::wire::PathLabel;
 
 use super::backoff::Backoff;
 use super::health::{Fault, Health};
@@ -22,6 +23,8 @@ pub(super) struct Path {
     /// The number by which the peer calls the path when it dials.
     pub(super) label: Option<u32>,
     pub(super) is_standby_at_peer: bool,
+    /// The limit of the peer's uplink; 0 means none.
+    pub(super) limit_at_peer_bytes_per_s: u64,
     /// It rises whenever the path's lanes are given up.
     pub(super) epoch: u32,
     pub(super) lanes: BTreeMap<Usage, Lanes>,
@@ -89,6 +92,7 @@ impl Path {
             remote: None,
             label: None,
             is_standby_at_peer: false,
+            limit_at_peer_bytes_per_s: 0,
             epoch: 0,
             lanes: BTreeMap::new(),
             dialled: 0,
@@ -101,6 +105,13 @@ impl Path {
             target_lanes: None,
             keepalive_worker: None,
         }
+    }
+
+    /// Records what the peer's handshake has said about its end of the path.
+    pub(super) fn apply_label(&mut self, label: Option<PathLabel>) {
+        let label = label.unwrap_or_default();
+        self.is_standby_at_peer = label.is_standby;
+        self.limit_at_peer_bytes_per_s = label.limit_bytes_per_s;
     }
 
     pub(super) const fn is_direct(&self) -> bool {
@@ -135,6 +146,11 @@ impl Path {
 
     pub(super) fn open(&self) -> u16 {
         self.lanes.values().map(|lanes| lanes.open).sum()
+    }
+
+    /// Whether it has more than a signalling connection, which stays open while the peer is idle.
+    pub(super) fn has_data_lanes(&self) -> bool {
+        self.open() > self.of(Usage::Signalling).open
     }
 
     pub(super) fn dialling(&self) -> u16 {

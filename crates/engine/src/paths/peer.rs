@@ -138,7 +138,7 @@ impl Peer {
         let lanes = path.end_dials(now, usage, 1);
         lanes.established = lanes.established.saturating_add(1);
         path.remote = Some(remote);
-        path.is_standby_at_peer = label.is_some_and(|label| label.is_standby);
+        path.apply_label(label);
         let had_fault = path.health.record_success(now);
         let changes = [
             (core::mem::take(&mut self.is_failing), Change::Reachable),

@@ -45,11 +45,13 @@ impl PathSet {
     pub(super) fn configure(&mut self, plan: PeerPlan, outputs: &mut Outputs) {
         let was_configured = self.plan.identity.is_some();
         let is_same_peer = !was_configured || self.plan.identity == plan.identity;
-        // The peer learns only from a handshake which uplinks are on standby.
+        // The peer learns only from a handshake which uplinks are on standby or limited.
         let keeps_accepted = is_same_peer && (!was_configured || self.plan.uplinks == plan.uplinks);
         let mut previous = core::mem::take(&mut self.paths);
         for route in &plan.routes {
-            match previous.iter().position(|path| is_same_peer && path.route == *route) {
+            // An indirect route does not name its uplink, so any change of the uplinks may concern it.
+            let is_kept = if matches!(route, Route::Direct { .. }) { is_same_peer } else { keeps_accepted };
+            match previous.iter().position(|path| is_kept && path.route == *route) {
                 Some(position) => self.paths.push(previous.remove(position)),
                 None => drop(self.add(route.clone())),
             }
@@ -91,7 +93,7 @@ impl PathSet {
         if core::mem::replace(&mut self.instance, arrival.instance) != arrival.instance {
             self.paths.iter_mut().for_each(|path| path.label = None);
         }
-        let label = arrival.label.unwrap_or(PathLabel { number: 0, is_standby: false });
+        let label = arrival.label.unwrap_or_default();
         let is_only_link = label.number == 0 && self.direct_paths() <= 1;
         let only = self.paths.iter().rposition(|path| is_only_link && path.can_dial() && !path.is_relayed());
         let named = || self.paths.iter().position(|path| path.label == Some(label.number));
@@ -107,7 +109,7 @@ impl PathSet {
             path.remote = Some(arrival.remote);
             path.uplink.clone_from(&arrival.uplink);
         }
-        path.is_standby_at_peer = label.is_standby;
+        path.apply_label(arrival.label);
         Some(path)
     }
 
@@ -131,6 +133,7 @@ impl PathSet {
         PathLabel {
             number: if is_only_link { 0 } else { path.id.number },
             is_standby: path.is_standby_here(),
+            limit_bytes_per_s: path.uplink.as_ref().map_or(0, |uplink| uplink.limit_bytes_per_s),
         }
     }
 

@@ -12,7 +12,7 @@ use dwcp_engine::{PathId, PeerId, Time};
 
 const MS: Time = 1_000_000;
 const PEER: PeerId = PeerId(0);
-const LABEL: Option<PathLabel> = Some(PathLabel { number: 0, is_standby: false });
+const LABEL: Option<PathLabel> = Some(PathLabel { number: 0, is_standby: false, limit_bytes_per_s: 0 });
 
 /// A table with one peer, whose paths are numbered from 1.
 struct Node {
@@ -26,8 +26,13 @@ fn direct(host: u8) -> Route {
 }
 
 fn standby(host: u8) -> Route {
-    let uplink =
-        Uplink { name: "lte".into(), interface: Some("wwan0".into()), source: None, is_standby: true };
+    let uplink = Uplink {
+        name: "lte".into(),
+        interface: Some("wwan0".into()),
+        source: None,
+        is_standby: true,
+        limit_bytes_per_s: 0,
+    };
     Route::Direct { address: format!("10.0.0.{host}:9000"), uplink: Some(uplink) }
 }
 
@@ -91,7 +96,7 @@ impl Node {
 
     fn accept(&mut self, number: u32, host: u8) -> Option<Ticket> {
         let arrival = Arrival {
-            label: Some(PathLabel { number, is_standby: false }),
+            label: Some(PathLabel { number, ..PathLabel::default() }),
             instance: 1,
             remote: [10, 0, 0, host].into(),
             uplink: None,
@@ -295,5 +300,45 @@ fn a_check_probes_a_standby_path_only_every_five_minutes() {
             let probe = node.succeed(number, Usage::Probe);
             node.table.handle_lane_down(node.now, probe, Ending::Closed);
         }
+    }
+}
+
+#[test]
+fn signalling_fails_over_to_standby_but_never_to_a_relay() {
+    let mut node = Node::new(&[direct(1), standby(1), Route::Relay("hub".into())]);
+    assert_eq!(node.want(Usage::Signalling, 1), [(1, 1)]);
+    assert_eq!(node.wait(2000), [(2, 1)]);
+    assert_eq!(node.wait(2500), []);
+    assert!(node.table.is_open_or_dialling(PEER, Usage::Signalling));
+}
+
+#[test]
+fn an_answer_takes_the_uplink_of_its_request_until_a_probe_finds_a_better_one() {
+    let mut node = Node::new(&[direct(1), standby(1)]);
+    node.want(Usage::Tunnels, 1);
+    let earlier = node.succeed(1, Usage::Tunnels);
+    node.want(Usage::Tunnels, 0);
+    node.table.handle_lane_down(node.now, earlier, Ending::Closed);
+    node.wait(60_000);
+    let Route::Direct { uplink, .. } = standby(1) else { unreachable!() };
+    let choose = |node: &mut Node| node.table.choose_direct(node.now, PEER, uplink.as_ref()).unwrap().0;
+    assert_eq!(choose(&mut node), path(2));
+    let lane =
+        node.table.handle_answered(node.now, path(2), Usage::Jobs, [10, 0, 0, 1].into(), LABEL).unwrap();
+    assert_eq!(node.decisions([lane]), [LaneDecision::Use], "the earlier success proves nothing");
+    assert_eq!(node.wait(100), [(1, 1)]);
+    node.succeed(1, Usage::Probe);
+    assert_eq!(node.decisions([lane]), [LaneDecision::Replaced]);
+    assert_eq!(choose(&mut node), path(1));
+}
+
+#[test]
+fn the_paths_to_one_uplink_of_the_peer_share_its_limit() {
+    let mut node = Node::new(&[direct(1), direct(2)]);
+    node.want(Usage::Jobs, 1);
+    let label = Some(PathLabel { limit_bytes_per_s: 1000, ..PathLabel::default() });
+    for (number, expected) in [(1, 1000), (2, 500)] {
+        node.table.handle_dialled(node.now, path(number), Usage::Jobs, [10, 0, 0, 1].into(), label);
+        assert_eq!(node.table.limit_at_peer(path(1)), Some(expected));
     }
 }

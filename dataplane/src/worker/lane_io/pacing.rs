@@ -250,7 +250,7 @@ fn capped(bytes_per_s: Option<u64>, limits: &PathLimits) -> Option<u64> {
 /// As [`capped`], with the rates of the peer's other paths added.
 fn of_all_paths(bytes_per_s: Option<u64>, standing: &Standing, limits: &PathLimits) -> Option<u64> {
     let sum = capped(bytes_per_s, limits).map(|rate| rate + standing.others_bytes_per_s);
-    capped(sum, &PathLimits { uplink: None, ..*limits })
+    capped(sum, &PathLimits { uplink: None, peer_uplink: None, ..*limits })
 }
 
 /// The kernel's name of the congestion control on a lane of the path; empty if unknown.

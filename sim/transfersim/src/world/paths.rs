@@ -43,6 +43,7 @@ impl World {
             interface: None,
             source: None,
             is_standby: true,
+            limit_bytes_per_s: 0,
         })
     }
 
