@@ -35,7 +35,7 @@ pub(crate) fn run_byzantine(state: &Path, behaviour: ByzantineBehaviour, is_over
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let tls = Tls::new(&Identity::load_or_create(state)?);
     let acceptor = tls.acceptor()?;
-    let pool = Arc::new(ConnectionPool::new(tls, runtime.handle().clone()));
+    let pool = Arc::new(ConnectionPool::new(tls.into(), runtime.handle().clone()));
     let own = anchor
         .epoch_config
         .members

@@ -11,18 +11,17 @@ use dwcp_abi::wire::{ClusterFrameKind, MemberInfo, cluster_frame_header};
 use dwcp_consensus::{Bytes, EpochConfig, ReplicaId};
 use dwcp_sys::identity::Fingerprint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio_rustls::client::TlsStream;
 
+use crate::paths::{Connector, PathSelector, Stream};
 use crate::restriction::UPGRADE_TO_TAKE_PART;
-use crate::tls::{Tls, knows_restriction, speaks_fleet};
+use crate::tls::{knows_restriction, speaks_fleet};
 
 /// All connections of a member.
 #[derive(Debug)]
 pub struct ConnectionPool {
-    tls: Tls,
+    pub(crate) connector: Connector,
     runtime: tokio::runtime::Handle,
     outgoing: Mutex<BTreeMap<ReplicaId, Outgoing>>,
     /// Members by the fingerprint of their certificate.
@@ -91,9 +90,9 @@ impl Drop for Outgoing {
 
 impl ConnectionPool {
     /// Creates an empty pool, whose connections run on `runtime`.
-    pub fn new(tls: Tls, runtime: tokio::runtime::Handle) -> Self {
+    pub fn new(connector: Connector, runtime: tokio::runtime::Handle) -> Self {
         Self {
-            tls,
+            connector,
             runtime,
             outgoing: Mutex::default(),
             known: RwLock::default(),
@@ -157,18 +156,9 @@ impl ConnectionPool {
         }
     }
 
-    /// Opens a connection that is not part of the pool.
-    pub(crate) async fn connect(
-        &self,
-        fingerprint: Fingerprint,
-        address: &str,
-    ) -> std::io::Result<TlsStream<TcpStream>> {
-        connect(&self.tls, fingerprint, address).await
-    }
-
     /// Checks that the node accepts a connection at `address`.
     pub(crate) async fn try_reach(&self, fingerprint: Fingerprint, address: &str) -> std::io::Result<()> {
-        self.connect(fingerprint, address).await.map(drop)
+        self.connector.connect(fingerprint, address).await.map(drop)
     }
 
     /// Members with an established connection.
@@ -231,7 +221,7 @@ impl ConnectionPool {
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let status = Arc::new(AtomicU8::new(DOWN));
         let dialler = Dialler {
-            tls: self.tls.clone(),
+            connector: self.connector.clone(),
             fingerprint: Fingerprint(fingerprint),
             address: new_address.clone().unwrap_or_else(|| address.clone()),
             fallback: new_address.as_ref().map(|_| address.clone()),
@@ -248,7 +238,7 @@ impl ConnectionPool {
 
 /// Maintains one connection, reconnecting with backoff.
 struct Dialler {
-    tls: Tls,
+    connector: Connector,
     fingerprint: Fingerprint,
     address: String,
     /// The address to try if `address` fails.
@@ -260,16 +250,16 @@ struct Dialler {
 }
 
 impl Dialler {
-    async fn run(mut self, mut inbox: mpsc::Receiver<Frame>) {
+    async fn run(self, mut inbox: mpsc::Receiver<Frame>) {
         let (mut pause, mut last_error) = (PAUSE_MIN, String::new());
         loop {
             let (status, error) = match self.connect().await {
-                Ok((stream, status)) => {
+                Ok((stream, paths, status)) => {
                     if self.status.swap(status, Ordering::Relaxed) != REFUSED {
                         tracing::info!(component = "acp", address = self.address, "connected to member");
                         last_error.clear();
                     }
-                    match self.send_queued(stream, &mut inbox).await {
+                    match self.send_queued(stream, paths, &mut inbox).await {
                         Ok(()) => return,
                         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
                             (REFUSED, error)
@@ -294,24 +284,22 @@ impl Dialler {
                 );
                 last_error = text;
             }
-            if let Some(fallback) = &mut self.fallback {
-                std::mem::swap(fallback, &mut self.address);
-            }
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(if status == REFUSED { PAUSE_REFUSED_MAX } else { PAUSE_MAX });
         }
     }
 
     /// Connects, and returns the connection with its status.
-    async fn connect(&self) -> std::io::Result<(TlsStream<TcpStream>, u8)> {
-        let stream = connect(&self.tls, self.fingerprint, &self.address).await?;
+    async fn connect(&self) -> std::io::Result<(Stream, PathSelector, u8)> {
+        let addresses = [&self.address].into_iter().chain(&self.fallback).cloned().collect();
+        let (stream, paths) = self.connector.connect_to_member(self.fingerprint, addresses).await?;
         let status = match stream.get_ref().1 {
             connection if knows_restriction(connection) => UP,
             connection if speaks_fleet(connection) => UNRESTRICTED,
             _ => OUTDATED,
         };
         self.check_version(status)?;
-        Ok((stream, status))
+        Ok((stream, paths, status))
     }
 
     fn check_version(&self, status: u8) -> std::io::Result<()> {
@@ -322,7 +310,8 @@ impl Dialler {
     /// Sends queued frames. Returns `Ok` once the queue is closed and empty.
     async fn send_queued(
         &self,
-        stream: TlsStream<TcpStream>,
+        stream: Stream,
+        mut paths: PathSelector,
         inbox: &mut mpsc::Receiver<Frame>,
     ) -> std::io::Result<()> {
         let (mut reader, mut writer) = tokio::io::split(stream);
@@ -331,6 +320,11 @@ impl Dialler {
             let first = tokio::select! {
                 message = inbox.recv() => message,
                 read = reader.read(&mut nothing) => return Err(close_reason(read)),
+                better = paths.replacement() => {
+                    // The kernel still delivers what was written to the previous connection.
+                    (reader, writer) = tokio::io::split(better);
+                    continue;
+                }
             };
             let Some(first) = first else {
                 // Signal a clean close. It does not matter here whether the remote side receives it.
@@ -384,44 +378,9 @@ fn ordered(kind: ClusterFrameKind) -> u64 {
     u64::from(kind == ClusterFrameKind::Message)
 }
 
-/// Connects to the node with this fingerprint.
-pub(crate) async fn connect(
-    tls: &Tls,
-    fingerprint: Fingerprint,
-    address: &str,
-) -> std::io::Result<TlsStream<TcpStream>> {
-    connect_to(tls, Some(fingerprint), address).await
-}
-
-/// Without a fingerprint, accepts any node. The caller must then authenticate it in another way.
-pub(crate) async fn connect_to(
-    tls: &Tls,
-    fingerprint: Option<Fingerprint>,
-    address: &str,
-) -> std::io::Result<TlsStream<TcpStream>> {
-    let attempt = async {
-        let stream = TcpStream::connect(address).await?;
-        prepare(&stream)?;
-        let connector = tls.connector(fingerprint).map_err(std::io::Error::other)?;
-        let name = rustls::pki_types::ServerName::IpAddress(stream.peer_addr()?.ip().into());
-        connector.connect(name, stream).await
-    };
-    let timed_out = |_| std::io::Error::from(std::io::ErrorKind::TimedOut);
-    tokio::time::timeout(CONNECT_TIMEOUT, attempt).await.map_err(timed_out)?
-}
-
-/// Disables Nagle's algorithm, and sets a timeout for unacknowledged data.
-pub(crate) fn prepare(stream: &TcpStream) -> std::io::Result<()> {
-    stream.set_nodelay(true)?;
-    nix::sys::socket::setsockopt(stream, nix::sys::socket::sockopt::TcpUserTimeout, &USER_TIMEOUT_MS)?;
-    Ok(())
-}
-
 const QUEUE_MAX: usize = 4096;
 const QUEUED_BYTES_MAX: usize = 32 << 20;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const PAUSE_REFUSED_MAX: Duration = Duration::from_secs(30);
-const USER_TIMEOUT_MS: u32 = 10_000;
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -22,7 +22,7 @@ async fn removed_member_still_receives_queued_messages() {
     };
     let members = vec![member(0, &me), member(1, &other)];
     let epoch_config = |epoch, members| EpochConfig::new(epoch, ProtocolKind::Pbft, members, None).unwrap();
-    let connections = ConnectionPool::new(Tls::new(&me), tokio::runtime::Handle::current());
+    let connections = ConnectionPool::new(Tls::new(&me).into(), tokio::runtime::Handle::current());
     connections.set_epoch(ReplicaId(0), &epoch_config(0, members.clone()));
     let (stream, _) = listener.accept().await.unwrap();
     let mut stream = Tls::new(&other).acceptor().unwrap().accept(stream).await.unwrap();

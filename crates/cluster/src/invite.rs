@@ -10,15 +10,14 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::connections::connect;
 use crate::encoding::to_vec;
 use crate::error::ClusterError;
 use crate::frame::{read_frame, write_frame, write_last_frame};
 use crate::invitation::Invitation;
 use crate::owner_key::OwnerKey;
+use crate::paths::Connector;
 use crate::signature::{Purpose, Statement};
 use crate::text::{clean, printable};
-use crate::tls::Tls;
 
 /// The node that a member invites.
 #[derive(Debug, Clone)]
@@ -73,7 +72,7 @@ impl Drop for Raised<'_> {
 
 /// Sends an invitation, and returns once the node has joined.
 pub(crate) async fn send(
-    tls: &Tls,
+    connector: &Connector,
     key: &OwnerKey,
     invitation: &Invitation,
     invitee: &Invitee,
@@ -86,7 +85,7 @@ pub(crate) async fn send(
     let mut invite = ClusterInvite { token: &token, name, address, signature: [0; 64] };
     invite.signature = key.0.sign(&statement(&invitee.fingerprint, &invite));
     let exchange = async {
-        let mut stream = connect(tls, Fingerprint(invitee.fingerprint), &invitee.address).await?;
+        let mut stream = connector.connect(Fingerprint(invitee.fingerprint), &invitee.address).await?;
         write_frame(&mut stream, ClusterFrameKind::Invite, &to_vec(&invite)).await?;
         let response =
             tokio::time::timeout(JOIN_TIMEOUT, read_frame(&mut stream, CLUSTER_REASON_BYTES_MAX)).await;

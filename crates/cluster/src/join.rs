@@ -18,9 +18,10 @@ use crate::error::ClusterError;
 use crate::frame::{read_frame, write_frame};
 use crate::invitation::Invitation;
 use crate::join_token::JoinToken;
+use crate::paths::{Connector, Stream};
 use crate::signature::SecretKey;
-use crate::tls::{Tls, speaks_fleet};
-use crate::{announcement, connections, store};
+use crate::tls::speaks_fleet;
+use crate::{announcement, store};
 
 /// The description that this node gives to a cluster.
 #[derive(Debug, Clone)]
@@ -151,18 +152,18 @@ impl Candidate {
     /// advertised address, and the member dials back before it responds.
     pub(crate) async fn request_join(
         &self,
-        tls: &Tls,
+        connector: &Connector,
         listener: TcpListener,
         permit: &JoinPermit,
         data_address: &str,
     ) -> Result<Vec<u8>, ClusterError> {
-        let acceptor = tls.acceptor()?;
+        let acceptor = connector.tls.acceptor()?;
         let (join, invitation, Contacted { member, address, stream }) = match permit {
             JoinPermit::Token { peer, token } => {
-                (self.join(token.secret), None, self.contact_issuer(tls, peer, token).await?)
+                (self.join(token.secret), None, self.contact_issuer(connector, peer, token).await?)
             }
             JoinPermit::Invitation(invitation) => {
-                (self.join([0; 16]), Some(invitation), contact_any(tls, invitation).await?)
+                (self.join([0; 16]), Some(invitation), contact_any(connector, invitation).await?)
             }
         };
         let (kind, body) = if speaks_fleet(stream.get_ref().1) {
@@ -181,17 +182,16 @@ impl Candidate {
     /// Queries the advertised address of the token's issuer, and connects to it.
     async fn contact_issuer(
         &self,
-        tls: &Tls,
+        connector: &Connector,
         peer: &str,
         token: &JoinToken,
     ) -> Result<Contacted, ClusterError> {
         let member = token.fingerprint;
-        let stream =
-            connections::connect(tls, member, peer).await.map_err(|error| unreachable(peer, error))?;
+        let stream = connector.connect(member, peer).await.map_err(|error| unreachable(peer, error))?;
         let address_query = to_vec(&ClusterJoin { about: &[], ..self.join(token.secret) });
         let address =
             crate::text::clean(&exchange(ClusterFrameKind::Join, &address_query, stream, peer).await?);
-        let stream = connections::connect(tls, member, &address).await.map_err(|error| {
+        let stream = connector.connect(member, &address).await.map_err(|error| {
             ClusterError::Refused(format!(
                 "this node cannot reach the member at its advertised address {address}: {error}. Open that port \
                  to this node, or change the address: on that member, run `dwcp cluster leave`, then `dwcp \
@@ -206,15 +206,15 @@ impl Candidate {
 struct Contacted {
     member: Fingerprint,
     address: String,
-    stream: tokio_rustls::client::TlsStream<tokio::net::TcpStream>,
+    stream: Stream,
 }
 
 /// Connects to the first reachable member that the invitation lists.
-async fn contact_any(tls: &Tls, invitation: &Invitation) -> Result<Contacted, ClusterError> {
+async fn contact_any(connector: &Connector, invitation: &Invitation) -> Result<Contacted, ClusterError> {
     let mut errors = Vec::new();
     for contact in &invitation.contacts {
         let (member, address) = (Fingerprint(contact.fingerprint), contact.address.clone());
-        match connections::connect(tls, member, &address).await {
+        match connector.connect(member, &address).await {
             Ok(stream) => return Ok(Contacted { member, address, stream }),
             Err(error) => errors.push(format!("{address}: {error}")),
         }
@@ -358,6 +358,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::Tls;
 
     #[test]
     fn forged_join_requests_are_rejected() {
@@ -382,10 +383,11 @@ mod tests {
     async fn a_connection_with_messages_is_not_the_dial_back() {
         let [member, node] = [(); 2].map(|()| dwcp_sys::identity::Identity::generate().unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, tls) = (listener.local_addr().unwrap().to_string(), Tls::new(&member));
+        let (address, connector) =
+            (listener.local_addr().unwrap().to_string(), Connector::from(Tls::new(&member)));
         let acceptor = Tls::new(&node).acceptor().unwrap();
         let accepting = tokio::spawn(accept_dial_back(listener, acceptor, member.fingerprint()));
-        let dial = || crate::connections::connect(&tls, node.fingerprint(), &address);
+        let dial = || connector.connect(node.fingerprint(), &address);
         let mut stale = dial().await.unwrap();
         tokio::io::AsyncWriteExt::write_all(&mut stale, b"a late vote").await.unwrap();
         drop(dial().await.unwrap());

@@ -37,6 +37,7 @@ mod membership_proof;
 mod outcome;
 mod owner_key;
 mod ownership;
+mod paths;
 mod pending;
 mod probe_schedule;
 mod proposals;
@@ -89,6 +90,8 @@ use member::{MemberOptions, listener};
 pub use outcome::Outcome;
 pub use owner_key::{OwnerKey, owner_key_text};
 pub use ownership::CreatedOwnerKey;
+use paths::Connector;
+pub use paths::PathSettings;
 pub use pending::CommandResponse;
 pub use proposals::{Approvals, Proposal};
 pub use record_write::{Condition, RecordId, RecordPut, RecordWrite, WRITE_OPERATIONS_MAX};
@@ -105,6 +108,7 @@ use tls::Tls;
 /// The authenticated connections between members. They are public so that a test can run its own replica over them.
 pub mod transport {
     pub use crate::connections::ConnectionPool;
+    pub use crate::paths::Connector;
     pub use crate::tls::Tls;
 }
 
@@ -145,6 +149,7 @@ impl Cluster {
                 timeouts,
                 audience: |_| Default::default(),
                 role_changed: Arc::default(),
+                network: Arc::default(),
             },
             directory: directory.to_owned(),
             local: watch::Sender::default(),
@@ -161,6 +166,20 @@ impl Cluster {
     pub fn with_audience(mut self, audience: Audience) -> Self {
         self.options.audience = audience;
         self
+    }
+
+    /// Sets the paths among which the cluster's connections choose. Open connections follow a change of the uplinks.
+    pub fn configure_paths(&self, settings: PathSettings) {
+        self.options.network.configure(settings);
+    }
+
+    /// The name of a standby uplink that carries one of the cluster's connections now.
+    pub fn standby_uplink(&self) -> Option<String> {
+        self.options.network.standby_uplink()
+    }
+
+    fn connector(&self, node: &Identity) -> Connector {
+        Connector::new(Tls::new(node), Arc::clone(&self.options.network))
     }
 
     /// Completes when the member's role has changed. [`Cluster::resume`] then restarts it in the new one.
@@ -329,7 +348,7 @@ impl Cluster {
         }
         let candidate = self.candidate(&node, about.encoded(node.fingerprint())?)?;
         let listener = listener::bind(listen).await?;
-        let response = candidate.request_join(&Tls::new(&node), listener, permit, data_address).await?;
+        let response = candidate.request_join(&self.connector(&node), listener, permit, data_address).await?;
         let (admitted, anchor) = join::read_admitted(&response)?;
         if matches!(permit, JoinPermit::Invitation(invitation) if invitation.cluster != admitted.cluster) {
             return Err(ClusterError::Refused("the member answered for another cluster".into()));

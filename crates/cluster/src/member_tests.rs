@@ -111,7 +111,7 @@ async fn records_need_every_member_to_support_them_and_a_quorum() {
     let about = NodeInfo { name: "old".into(), ..lyon.info.clone() }.encoded(released.fingerprint()).unwrap();
     let join = to_vec(&Candidate::new(&released, about).unwrap().join(token.secret));
     let mut stream =
-        connections::connect(&Tls::new(&released), token.fingerprint, &paris.info.address).await.unwrap();
+        Connector::from(Tls::new(&released)).connect(token.fingerprint, &paris.info.address).await.unwrap();
     write_frame(&mut stream, ClusterFrameKind::Join, &join).await.unwrap();
     let refusal = (ClusterFrameKind::Refused, state_machine::UPGRADE_TO_JOIN.into());
     assert_eq!(read_frame(&mut stream, 1024).await.unwrap(), refusal);

@@ -9,16 +9,15 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{CLUSTER_REASON_BYTES_MAX, ClusterFrameKind, ClusterMembershipProof};
 use dwcp_sys::identity::Fingerprint;
 
-use crate::connections::connect_to;
 use crate::encoding::to_vec;
 use crate::error::ClusterError;
 use crate::frame::{read_frame, write_frame};
 use crate::invitation::Contact;
 use crate::owner_key::OwnerKey;
+use crate::paths::Connector;
 use crate::roster::Roster;
 use crate::signature::{Purpose, Statement};
 use crate::text::{clean, printable};
-use crate::tls::Tls;
 
 /// Signs and stores the proof of the member with this fingerprint.
 pub(crate) fn store(
@@ -58,12 +57,12 @@ pub(crate) fn show(
 
 /// Requests and verifies the proof of the member at `peer`. Returns the cluster ID and that member.
 pub(crate) async fn request(
-    tls: &Tls,
+    connector: &Connector,
     key: &OwnerKey,
     peer: &str,
 ) -> Result<([u8; 32], Contact), ClusterError> {
     let exchange = tokio::time::timeout(TIMEOUT, async {
-        let mut stream = connect_to(tls, None, peer).await?;
+        let mut stream = connector.connect_to(None, peer).await?;
         let presented = stream.get_ref().1.peer_certificates().and_then(|certificates| certificates.first());
         let fingerprint = Fingerprint::of_certificate(presented.ok_or(std::io::ErrorKind::InvalidData)?).0;
         write_frame(&mut stream, ClusterFrameKind::Identify, &[]).await?;

@@ -117,7 +117,7 @@ async fn non_voters_write_and_call_through_any_voter_and_may_be_offline() {
     let refusal = CommandResponse::RejectedAtVoter(role::NEEDS_VOTER.into());
     assert_eq!(shop.local().submit(&put(b"config/mode"), None).await.unwrap(), refusal);
     let tls = Tls::new(&Identity::load_or_create(shop.directory.path()).unwrap());
-    let mut stream = connections::connect_to(&tls, None, &paris.info.address).await.unwrap();
+    let mut stream = Connector::from(tls).connect_to(None, &paris.info.address).await.unwrap();
     write_frame(&mut stream, ClusterFrameKind::Message, &[0]).await.unwrap();
     let (kind, reason) = read_frame(&mut stream, 1024).await.unwrap();
     assert!(kind == ClusterFrameKind::Refused && reason.starts_with(b"this node is a non-voter"));

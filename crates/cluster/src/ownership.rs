@@ -11,7 +11,6 @@ use crate::owner_key::{self, OwnerKey, owner_key_text};
 use crate::proposals::Approvals;
 use crate::role::Role;
 use crate::signature::SecretKey;
-use crate::tls::Tls;
 use crate::{Cluster, join, membership_proof};
 
 /// An owner key that this node has generated.
@@ -82,7 +81,7 @@ impl Cluster {
         self.ensure_not_member()?;
         terms.attributes.validate().map_err(|rule| ClusterError::Impossible(rule.into()))?;
         let node = Identity::load_or_create(&self.directory)?;
-        let (cluster, contact) = membership_proof::request(&Tls::new(&node), key, peer).await?;
+        let (cluster, contact) = membership_proof::request(&self.connector(&node), key, peer).await?;
         let terms = Terms { node: Some(node.fingerprint().0), ..terms };
         Ok(Invitation::new(key, cluster, SecretKey(join::secret()?), &terms, vec![contact]))
     }
@@ -100,7 +99,8 @@ impl Cluster {
         invitation: &Invitation,
         invitee: &Invitee,
     ) -> Result<(), ClusterError> {
-        invite::send(&Tls::new(&Identity::load_or_create(&self.directory)?), key, invitation, invitee).await
+        invite::send(&self.connector(&Identity::load_or_create(&self.directory)?), key, invitation, invitee)
+            .await
     }
 }
 

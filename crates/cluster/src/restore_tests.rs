@@ -99,7 +99,7 @@ async fn a_claim_without_a_valid_signature_only_warns() {
         excerpt::receipt::Receipt::decode(&[&[0; 128 + escrow::SEALED_BYTES][..], &proof].concat()).unwrap();
     let request = to_vec(&dwcp_abi::wire::ClusterFollow { version, has_excerpt: true, needed: 1, keys: &[] });
     let tls = Tls::new(&Identity::load_or_create(shop.directory.path()).unwrap());
-    let mut stream = connections::connect_to(&tls, None, &paris.info.address).await.unwrap();
+    let mut stream = Connector::from(tls).connect_to(None, &paris.info.address).await.unwrap();
     tokio::io::AsyncWriteExt::write_all(&mut stream, &follow::opening(&request, Some(&receipt)))
         .await
         .unwrap();

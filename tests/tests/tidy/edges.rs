@@ -72,7 +72,8 @@ const MAP: &[(&str, &[&str])] = &[
     // Clients validate filter patterns with the parser that the dataplane uses.
     ("crates/api", &["abi", "outcome"]),
     ("crates/baselines", &["abi", "engine", "fstree", "hde", "sys"]),
-    ("crates/cluster", &["abi", "config", "consensus", "sys"]),
+    // The cluster's connections run the engine's path table.
+    ("crates/cluster", &["abi", "config", "consensus", "engine", "sys"]),
     ("crates/config", &[]),
     // The crate depends on itself, so that its tests get the feature that enables Byzantine replicas.
     ("crates/consensus", &["consensus"]),

@@ -16,6 +16,8 @@ use crate::util::lock;
 
 /// A member counts as silent after this time without a heartbeat.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(5);
+/// The topic of the fact with which a member names the standby uplink that it uses.
+pub(crate) const STANDBY_TOPIC: &str = "standby";
 
 /// One member's value for a topic.
 #[derive(Debug, Clone, PartialEq)]

@@ -7,6 +7,7 @@ mod config_sync;
 mod expect;
 mod gossip;
 mod mesh;
+mod paths;
 mod protocol_switch;
 mod rejoin;
 
@@ -17,7 +18,10 @@ use crate::cluster::ClusterHandle;
 /// Joins the stored cluster again, and spawns the cluster's tasks. `is_busy` tells whether anything depends on how
 /// soon this node gets the facts of others.
 pub(crate) async fn start(handle: &Arc<ClusterHandle>, is_busy: impl Fn() -> bool + Send + Sync + 'static) {
+    // The first dials must already keep to the uplinks.
+    paths::configure(handle);
     rejoin::start(handle).await;
+    tokio::spawn(paths::run(Arc::clone(handle)));
     tokio::spawn(protocol_switch::run(Arc::clone(handle)));
     tokio::spawn(config_sync::run(Arc::clone(handle)));
     tokio::spawn(address::run(Arc::clone(handle)));

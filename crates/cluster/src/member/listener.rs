@@ -15,11 +15,11 @@ use tokio_rustls::server::TlsStream;
 
 use super::admission::process_join;
 use super::{LocalMember, downlink};
-use crate::connections::prepare;
 use crate::driver::Request;
 use crate::error::ClusterError;
 use crate::follow::OPENING_FRAME_BYTES_MAX;
 use crate::frame::{read_frame, write_last_frame};
+use crate::paths::prepare;
 use crate::restriction::UPGRADE_TO_TAKE_PART;
 use crate::text::printable;
 

@@ -39,6 +39,7 @@ use crate::excerpt::publication::{Audience, Publications};
 use crate::ingress_quota::{IngressQuotas, QUEUE_MAX};
 use crate::kv::Value;
 use crate::outcome::Outcome;
+use crate::paths::{Connector, Network};
 use crate::pending::{CommandResponse, Submission};
 use crate::proposals::Proposal;
 use crate::records::Records;
@@ -103,6 +104,7 @@ pub(crate) struct MemberOptions {
     pub(crate) audience: Audience,
     /// Signals that the running member must restart in another role.
     pub(crate) role_changed: Arc<Notify>,
+    pub(crate) network: Arc<Network>,
 }
 
 impl LocalMember {
@@ -117,7 +119,8 @@ impl LocalMember {
         let tls = Tls::new(node);
         let acceptor = tls.acceptor()?;
         let listener = listener::bind(listen).await?;
-        let connections = Arc::new(ConnectionPool::new(tls, tokio::runtime::Handle::current()));
+        let connector = Connector::new(tls, Arc::clone(&options.network));
+        let connections = Arc::new(ConnectionPool::new(connector, tokio::runtime::Handle::current()));
         let (inbox, requests) = std::sync::mpsc::sync_channel(QUEUE_MAX);
         let (anchor_sender, anchor) = watch::channel(identity.anchor.clone());
         let (proposals_sender, proposals) = watch::channel(Vec::new());

@@ -10,9 +10,7 @@ use dwcp_config::Overrides;
 use dwcp_consensus::{Anchor, ReplicaId};
 use dwcp_sys::identity::Fingerprint;
 use tokio::io::{AsyncRead, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio_rustls::client::TlsStream;
 
 use super::LocalMember;
 use super::calls::ROUTED_BYTES_MAX;
@@ -22,6 +20,7 @@ use crate::excerpt::receiver::{ExcerptError, Receiver};
 use crate::excerpt::{Excerpt, Signers};
 use crate::follow::{EXCERPT_REQUEST, REFUSED_OUTDATED, REFUSED_RESTORING, SEALED_KEYS, opening};
 use crate::frame::{read_frame_unless_silent, write_frame};
+use crate::paths::{PathSelector, Stream};
 use crate::routes::{LinkSender, MemberSet, SILENCE_MAX};
 use crate::state_machine::State;
 use crate::store::{Note, Store, StoreError};
@@ -186,19 +185,21 @@ impl Uplink {
         self.local.continuity.evidence.send_modify(|evidence| evidence.outdated_voter = name);
     }
 
-    /// Like [`connect`], but sends the excerpt to a voter that is being restored.
-    async fn connect(
+    /// Sends an [`opening`], and returns the body of the voter's first `Presence` frame. A voter that is being restored
+    /// gets the excerpt instead.
+    async fn greet(
         &self,
         voter: &Voter,
+        stream: &mut Stream,
         opening: &[u8],
-    ) -> Result<(TlsStream<TcpStream>, Vec<u8>), UplinkError> {
-        let (mut stream, kind, body) = open(&self.local, voter, opening).await?;
+    ) -> Result<Vec<u8>, UplinkError> {
+        let (kind, body) = send_opening(stream, opening).await?;
         let Some(receipt) = self.receiver.receipt.as_ref().filter(|_| kind == EXCERPT_REQUEST) else {
-            return Ok((stream, expect_presence(kind, body)?));
+            return expect_presence(kind, body);
         };
         tracing::info!(component = "acp", voter = voter.name, "sending the cluster's records for a restore");
         for (kind, body) in Update::complete(self.receiver.excerpt.clone(), receipt.proof.clone()).frames() {
-            write_frame(&mut stream, kind, &body).await?;
+            write_frame(stream, kind, &body).await?;
         }
         stream.shutdown().await?;
         Err(UplinkError::Restoring)
@@ -219,16 +220,32 @@ impl Uplink {
     }
 
     async fn follow(&mut self, voter: &Voter) -> UplinkError {
+        let (mut stream, mut paths) = match dial(&self.local, voter).await {
+            Ok(connected) => connected,
+            Err(error) => return error.into(),
+        };
+        loop {
+            match self.follow_on(voter, stream, &mut paths).await {
+                Ok(better) => stream = better,
+                Err(error) => return error,
+            }
+        }
+    }
+
+    /// Follows a voter on one connection. Returns a connection on a better path as soon as there is one.
+    async fn follow_on(
+        &mut self,
+        voter: &Voter,
+        mut stream: Stream,
+        paths: &mut PathSelector,
+    ) -> Result<Stream, UplinkError> {
         let local = Arc::clone(&self.local);
         let mut receipt = self.receiver.receipt.clone();
         if let Some(receipt) = &mut receipt {
             receipt.sealed_keys = self.sealed_keys;
         }
         let request = opening(&self.receiver.begin(), receipt.as_ref());
-        let (stream, presence) = match self.connect(voter, &request).await {
-            Ok(connected) => connected,
-            Err(error) => return error,
-        };
+        let presence = self.greet(voter, &mut stream, &request).await?;
         tracing::info!(component = "acp", voter = voter.name, "following a voter");
         self.connected_at = Some(Instant::now());
         // A voter that has refused this member earlier had not applied its admission yet.
@@ -242,14 +259,15 @@ impl Uplink {
         self.handle_presence(voter, &presence, &has_quorum);
         let interval = self.timeouts.check_interval();
         let mut failed_checks = self.failed_checks;
-        let error = tokio::select! {
-            error = writer.run(output) => error.into(),
-            () = until_unconfirmed(&local, interval, &mut failed_checks) => UplinkError::Unconfirmed,
-            Err(error) = self.read(voter, input, &has_quorum) => error,
-            better = find_quorum(&local, voter, &request, has_quorum.subscribe()) => UplinkError::NoQuorum(better),
+        let result = tokio::select! {
+            error = writer.run(output) => Err(error.into()),
+            () = until_unconfirmed(&local, interval, &mut failed_checks) => Err(UplinkError::Unconfirmed),
+            Err(error) = self.read(voter, input, &has_quorum) => Err(error),
+            better = find_quorum(&local, voter, &request, has_quorum.subscribe()) => Err(UplinkError::NoQuorum(better)),
+            better = paths.replacement() => Ok(better),
         };
         self.failed_checks = failed_checks;
-        error
+        result
     }
 
     async fn read(
@@ -410,22 +428,21 @@ pub(super) async fn connect(
     local: &LocalMember,
     voter: &Voter,
     request: &[u8],
-) -> Result<(TlsStream<TcpStream>, Vec<u8>), UplinkError> {
-    let (stream, kind, body) = open(local, voter, request).await?;
+) -> Result<(Stream, Vec<u8>), UplinkError> {
+    let (mut stream, _) = dial(local, voter).await?;
+    let (kind, body) = send_opening(&mut stream, request).await?;
     Ok((stream, expect_presence(kind, body)?))
 }
 
-/// Returns the connection and the voter's first frame.
-async fn open(
-    local: &LocalMember,
-    voter: &Voter,
-    opening: &[u8],
-) -> std::io::Result<(TlsStream<TcpStream>, ClusterFrameKind, Vec<u8>)> {
-    let mut stream = local.connections.connect(voter.fingerprint, &voter.address).await?;
+async fn dial(local: &LocalMember, voter: &Voter) -> std::io::Result<(Stream, PathSelector)> {
+    local.connections.connector.connect_to_member(voter.fingerprint, vec![voter.address.clone()]).await
+}
+
+/// Returns the voter's first frame.
+async fn send_opening(stream: &mut Stream, opening: &[u8]) -> std::io::Result<(ClusterFrameKind, Vec<u8>)> {
     stream.write_all(opening).await?;
     stream.flush().await?;
-    let (kind, body) = read_frame_unless_silent(&mut stream, ROUTED_BYTES_MAX, SILENCE_MAX).await?;
-    Ok((stream, kind, body))
+    read_frame_unless_silent(stream, ROUTED_BYTES_MAX, SILENCE_MAX).await
 }
 
 fn expect_presence(kind: ClusterFrameKind, body: Vec<u8>) -> Result<Vec<u8>, UplinkError> {
