@@ -2,7 +2,7 @@
 //! the scheduler applies the limits of these uplinks.
 use std::collections::{BTreeMap, BTreeSet};
 
-use dwcp_api::{PathFault, PathState};
+use dwcp_api::{PathFault, PathRoute, PathState};
 use dwcp_config::{Transport, Uplink, WeekTime};
 
 use super::path_list::PathList;
@@ -24,6 +24,8 @@ pub(crate) struct PeerUsage {
     pub(crate) has_several: bool,
     /// The uplinks of `paths`.
     pub(crate) uplinks: BTreeSet<String>,
+    /// Whether one of `paths` is known to pass through no uplink, as one on the LAN does.
+    pub(crate) bypasses_uplinks: bool,
     /// The sum of the known capacities in bytes per second.
     pub(crate) capacity: f64,
     /// Whether a path's capacity is unknown.
@@ -55,6 +57,14 @@ impl PathUsage {
         }
         (sum > 0).then_some(sum)
     }
+
+    /// Whether all data from `peer`, or from every peer if it is `None`, passes through this node's uplinks.
+    pub(crate) fn is_behind_uplinks(&self, peer: Option<&str>) -> bool {
+        match peer {
+            Some(peer) => self.peers.get(peer).is_some_and(|usage| !usage.bypasses_uplinks),
+            None => self.peers.values().all(|usage| !usage.bypasses_uplinks),
+        }
+    }
 }
 
 impl PeerUsage {
@@ -66,6 +76,7 @@ impl PeerUsage {
         for path in paths {
             usage.paths.insert(path.name.clone());
             usage.uplinks.extend(path.uplink.clone());
+            usage.bypasses_uplinks |= path.uplink.is_none() && path.route != PathRoute::Relayed;
             match path.capacity_bytes_per_s {
                 None => usage.is_lower_bound = true,
                 Some(rate) if all_yield => usage.capacity = usage.capacity.max(rate as f64),

@@ -92,6 +92,11 @@ impl Direction {
         self.counters.get(&key).map_or(0.0, |counter| counter.recent_bytes)
     }
 
+    /// Whether a claim was in the queue of the last round.
+    pub(super) fn is_active(&self, key: Key) -> bool {
+        self.queued.contains(&key)
+    }
+
     pub(super) fn capacity(&self) -> Option<f64> {
         self.steering.measured_queue().map(|queue| queue.uplink.rate)
     }

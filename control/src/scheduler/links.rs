@@ -132,6 +132,12 @@ impl Links<'_> {
         self.limit(peer, week_time(self.now.unix_ms / 1000))
     }
 
+    /// The limit on what the uplinks in use receive together at this moment.
+    pub(super) fn receive_limit(&self) -> Option<f64> {
+        let time = week_time(self.now.unix_ms / 1000);
+        self.usage.limit(&self.config.transport, None, time).map(|rate| rate as f64)
+    }
+
     /// The configured limit of a peer, or of the node if `peer` is `None`, including that of the uplinks in use;
     /// infinity if there is none.
     fn limit(&self, peer: Option<&str>, time: WeekTime) -> f64 {

@@ -80,7 +80,8 @@ impl Node {
         };
         let mut sending = self.uplink.schedule(now.as_secs_f64(), &outgoing, sends.named.queue.uplink, path);
         self.apply_path_caps(&outgoing, &mut sending);
-        let receiving = self.downlink.schedule(now.as_secs_f64(), &incoming, UNLIMITED, |_| UNLIMITED);
+        let mut receiving = self.downlink.schedule(now.as_secs_f64(), &incoming, UNLIMITED, |_| UNLIMITED);
+        self.apply_receive_limit(links, &incoming, &mut receiving);
 
         let up = Round { now, direction: &self.uplink, claims: &outgoing, shares: &sending };
         let down = Round { now, direction: &self.downlink, claims: &incoming, shares: &receiving };
@@ -145,16 +146,40 @@ impl Node {
         for (peer, cap) in &self.path_caps {
             let members: Vec<usize> =
                 (0..claims.len()).filter(|at| claims[*at].peer.as_ref() == Some(peer)).collect();
-            let queue = Queue {
-                uplink: LinkCapacity::steady(*cap),
-                paths: vec![Path { link: UNLIMITED, contention: 0.0 }],
-                jobs: members.iter().map(|at| Job { path: 0, ..claims[*at].job }).collect(),
-            };
-            for (at, rate) in members.into_iter().zip(allocate(&queue, &RULE)) {
-                shares[at].cap = Some(shares[at].cap.map_or(rate, |own| own.min(rate)));
-            }
+            divide_cap(*cap, &members, claims, shares);
         }
     }
+
+    /// Divides the limit of the uplinks among the claims that receive through them. Each sender keeps to that limit by
+    /// itself, but it cannot see the other senders.
+    fn apply_receive_limit(&self, links: &Links, claims: &[Claim], shares: &mut [Share]) {
+        let Some(limit) = links.receive_limit() else { return };
+        let limited =
+            (0..claims.len()).filter(|at| links.usage.is_behind_uplinks(claims[*at].peer.as_deref()));
+        let (active, idle): (Vec<usize>, Vec<usize>) =
+            limited.partition(|at| self.downlink.is_active(claims[*at].key));
+        divide_cap(limit, &active, claims, shares);
+        // An idle claim takes nothing from the others, and starts again with the share that it will get.
+        for at in idle {
+            lower_cap(&mut shares[at], limit / (active.len() + 1) as f64);
+        }
+    }
+}
+
+/// Divides a rate among the claims at the positions `members`.
+fn divide_cap(cap: f64, members: &[usize], claims: &[Claim], shares: &mut [Share]) {
+    let queue = Queue {
+        uplink: LinkCapacity::steady(cap),
+        paths: vec![Path { link: UNLIMITED, contention: 0.0 }],
+        jobs: members.iter().map(|at| Job { path: 0, ..claims[*at].job }).collect(),
+    };
+    for (at, rate) in members.iter().zip(allocate(&queue, &RULE)) {
+        lower_cap(&mut shares[*at], rate);
+    }
+}
+
+fn lower_cap(share: &mut Share, rate: f64) {
+    share.cap = Some(share.cap.map_or(rate, |own| own.min(rate)));
 }
 
 /// The shares of the local jobs, within what their peers grant.

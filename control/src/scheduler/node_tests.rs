@@ -12,11 +12,14 @@ use super::links::Links;
 use super::tests::{at, job};
 use super::*;
 use crate::jobs::{Outgoing, Outlook};
+use crate::peers::usage::{PathUsage, PeerUsage};
 
 /// A node whose links carry 1 MB/s.
 #[derive(Default)]
 struct Fixture {
     planner: Planner,
+    config: Config,
+    usage: PathUsage,
     sends: Vec<Outgoing>,
     traffic: Traffic,
     now_s: u64,
@@ -26,12 +29,11 @@ struct Fixture {
 
 impl Fixture {
     fn round(&mut self, outlooks: Vec<(u64, Outlook)>) -> Decisions {
-        let config = Config::default();
         let links = Links {
-            config: &config,
+            config: &self.config,
             now: at(self.now_s),
             orders: OrderLoad::default(),
-            usage: Arc::default(),
+            usage: Arc::new(self.usage.clone()),
             forecast: &|_, _| None,
         };
         let decisions = self.planner.share(&self.sends, &self.traffic, &links, outlooks);
@@ -84,6 +86,18 @@ fn a_receiver_serves_the_earliest_deadline_from_its_first_round() {
     node.traffic.peer_jobs = vec![peer_send(1, 10, 40, Promise::None), peer_send(2, 10, 13, Promise::None)];
     node.round(Vec::new());
     assert_eq!([node.answers[&1].0, node.answers[&2].0], [CAP_MIN_BYTES_PER_S, 0]);
+}
+
+#[test]
+fn the_senders_behind_an_uplink_share_its_limit() {
+    let yaml = "transport: {uplinks: [{interface: wan0, bandwidth_limit: 800kbps}]}";
+    let mut node = Fixture { config: dwcp_config::parse(yaml, "f.yaml").unwrap(), ..Fixture::default() };
+    for serial in 1..=3 {
+        let usage = PeerUsage { bypasses_uplinks: serial == 3, ..PeerUsage::default() };
+        node.usage.peers.insert(format!("site{serial}"), usage);
+        node.traffic.peer_jobs.push(peer_send(serial, 100, 0, Promise::None));
+    }
+    assert_eq!(node.receive(10), [500_000, 500_000, 9_000_000]);
 }
 
 #[test]

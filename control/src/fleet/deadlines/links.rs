@@ -92,10 +92,13 @@ pub(crate) fn limits(config: &Config, usage: &PathUsage, now_s: u64) -> [Vec<Lim
         let scheduled = uplink.iter().filter_map(|schedule| rate(schedule, time));
         scheduled.chain(fixed).chain(usage.limit(transport, None, time)).min()
     };
-    let schedules =
-        transport.uplinks.iter().map(|uplink| &uplink.bandwidth_limit).chain(uplink.iter().copied());
     let downlink = &config.fleet.downlink;
-    [sample_week(schedules, sending, now_s), sample_week([downlink], |time| rate(downlink, time), now_s)]
+    let receiving = |time| rate(downlink, time).into_iter().chain(usage.limit(transport, None, time)).min();
+    let of_uplinks = || transport.uplinks.iter().map(|uplink| &uplink.bandwidth_limit);
+    [
+        sample_week(of_uplinks().chain(uplink.iter().copied()), sending, now_s),
+        sample_week(of_uplinks().chain([downlink]), receiving, now_s),
+    ]
 }
 
 /// The values of `limit`, which changes only with `schedules`.
