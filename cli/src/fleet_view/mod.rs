@@ -62,6 +62,10 @@ pub(crate) fn summary(fleet: &FleetView, datasets: &[Dataset]) -> Row {
         units::count(fleet.members.len() as u64, "member", "members"),
         states.join(", "),
     );
+    let on_standby = fleet.members.iter().filter(|member| member.standby_uplink.is_some()).count();
+    if on_standby > 0 {
+        text += &format!("; {on_standby} on standby");
+    }
     let mut tone = fleet.members.iter().map(|member| member.state).min().and_then(sections::member_tone);
     if tone != Some(Tone::Bad) {
         let sites = fleet.releases.iter().flat_map(|destination| &destination.sites);

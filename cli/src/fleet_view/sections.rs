@@ -139,32 +139,37 @@ pub(super) fn transfers(fleet: &FleetView, own: &[Transfer]) -> Section {
     }
 }
 
-/// The members whose release needs an operator come first. The column of releases exists only if there are any.
+/// The members whose release needs an operator come first, and then those on a standby uplink. The column of releases
+/// exists only if there are any.
 pub(super) fn members(fleet: &FleetView) -> Section {
     let releases = releases::by_member(fleet);
     let sites = |member: &FleetMember| releases.get(member.name.as_str()).map_or(&[][..], Vec::as_slice);
     let release_tone = |member: &FleetMember| release_text::tone(sites(member).first()?.state);
     let mut members: Vec<&FleetMember> = fleet.members.iter().collect();
-    members.sort_by_key(|member| release_tone(member).is_none());
+    members.sort_by_key(|member| (release_tone(member).is_none(), member.standby_uplink.is_none()));
     let entry = |index: usize, member: &FleetMember| {
         let traffic = |rate_of: fn(MemberTraffic) -> u64| rate(member.traffic.map(rate_of));
         let state = match (member.state, member.age_s) {
             (FleetMemberState::Unreachable, Some(age_s)) => format!("unreachable {}", short(age_s)),
             (state, _) => state.name().to_owned(),
         };
+        let standby =
+            member.standby_uplink.as_deref().map(|uplink| format!(", on standby {}", plain(uplink)));
         let region = (!member.region.is_empty()).then(|| format!("region={}", member.region));
         let labels = member.labels.iter().map(|(key, value)| format!("{key}={value}"));
         let labels: Vec<String> = region.into_iter().chain(labels).collect();
         Entry {
-            rank: if member.state == FleetMemberState::Healthy {
+            rank: if member.state == FleetMemberState::Healthy && standby.is_none() {
                 Rank::Inventory(index)
             } else {
                 Rank::Attention
             },
-            tone: member_tone(member.state).or(release_tone(member)),
+            tone: member_tone(member.state)
+                .or(release_tone(member))
+                .or(standby.is_some().then_some(Tone::Odd)),
             cells: vec![
                 plain(&member.name),
-                state,
+                state + standby.as_deref().unwrap_or_default(),
                 traffic(|traffic| traffic.send_rate_bytes_per_s),
                 capacity(member.uplink),
                 traffic(|traffic| traffic.receive_rate_bytes_per_s),

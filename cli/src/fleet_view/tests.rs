@@ -39,6 +39,16 @@ fn orders_members_and_pools_are_shown_without_control_characters() {
 }
 
 #[test]
+fn a_member_on_standby_is_named_and_counted() {
+    let mut fleet = fixture();
+    let paris = fleet.members.iter_mut().find(|member| member.name == "paris").unwrap();
+    paris.standby_uplink = Some("lte".into());
+    let lines = lines(&fleet, usize::MAX);
+    assert!(lines[0].ends_with("2 healthy; 1 on standby"), "{lines:#?}");
+    assert!(line_of(&lines, "paris ").starts_with("paris healthy, on standby lte "), "{lines:#?}");
+}
+
+#[test]
 fn running_work_stays_on_any_screen_with_a_large_fleet() {
     let mut fleet = fixture();
     let (member, receiver, ended) =

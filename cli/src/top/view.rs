@@ -63,6 +63,7 @@ impl View {
         snapshot.datasets.clear();
         for member in snapshot.fleet.iter_mut().flat_map(|fleet| &mut fleet.members) {
             (member.state, member.traffic) = (FleetMemberState::Unknown, None);
+            member.standby_uplink = None;
         }
     }
 

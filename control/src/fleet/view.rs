@@ -8,7 +8,7 @@ use dwcp_api::{
 use dwcp_cluster::{LocalMember, RosterMember};
 
 use super::{deadlines, orders, placement, releases};
-use crate::cluster::gossip::facts::SILENT_AFTER;
+use crate::cluster::gossip::facts::{SILENT_AFTER, STANDBY_TOPIC};
 use crate::fleet::Fleet;
 
 /// The fleet as this node sees it. It may verify signatures, so call it on a blocking thread.
@@ -74,6 +74,7 @@ fn members(fleet: &Fleet, local: &LocalMember) -> Vec<FleetMember> {
     let links = deadlines::members(fleet);
     let facts = fleet.gossip.facts::<MemberTraffic>(TOPIC).into_iter();
     let traffic: BTreeMap<String, MemberTraffic> = facts.map(|fact| (fact.member, fact.value)).collect();
+    let standby_uplinks = fleet.gossip.facts::<String>(STANDBY_TOPIC);
     let describe = |member: &RosterMember| {
         let node = nodes.iter().find(|node| node.name == member.name);
         let report = links.iter().find(|link| link.name == member.name).map(|link| link.report.clone());
@@ -84,6 +85,7 @@ fn members(fleet: &Fleet, local: &LocalMember) -> Vec<FleetMember> {
             node.and_then(|node| node.report).map(|report| report.health),
         );
         let is_current = !matches!(state, FleetMemberState::Unreachable | FleetMemberState::Unknown);
+        let standby = standby_uplinks.iter().find(|fact| is_current && fact.member == member.name);
         FleetMember {
             name: member.name.clone(),
             site: member.site.clone(),
@@ -94,6 +96,7 @@ fn members(fleet: &Fleet, local: &LocalMember) -> Vec<FleetMember> {
             uplink: deadlines::capacity(&report.uplink, now_ms),
             downlink: deadlines::capacity(&report.downlink, now_ms),
             traffic: traffic.get(&member.name).copied().filter(|_| is_current),
+            standby_uplink: standby.map(|fact| fact.value.chars().take(UPLINK_NAME_MAX).collect()),
         }
     };
     let mut members: Vec<FleetMember> = local.roster().members.iter().map(describe).collect();
@@ -114,6 +117,7 @@ fn state(is_connected: bool, silence: Duration, reported: Option<HealthStatus>) 
 }
 
 const TOPIC: &str = "traffic";
+const UPLINK_NAME_MAX: usize = 64;
 const ORDERS_MAX: usize = 100;
 const ENDED_ORDERS_MAX: usize = 10;
 

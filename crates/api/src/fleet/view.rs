@@ -57,6 +57,9 @@ pub struct FleetMember {
     pub downlink: LinkCapacity,
     /// Its current traffic; null if its state is `unreachable` or `unknown`, or if it reports none.
     pub traffic: Option<MemberTraffic>,
+    /// The name of the standby uplink that it uses now; absent if it uses none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_uplink: Option<String>,
 }
 
 /// The state of a member. The last three are its own report, which counts only while it is reachable.
