@@ -43,7 +43,32 @@ pub(crate) async fn remove_peer(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
+    // Any other caller is refused below.
+    if caller.auth_method == AuthMethod::Local {
+        check_unused_by_tunnels(&node, &name)?;
+    }
     change(node, &caller, format!("peers.{name}"), None).await
+}
+
+/// Refuses to remove a peer that the configured tunnels name, because a member with that name would take its place.
+fn check_unused_by_tunnels(node: &Node, name: &str) -> Result<(), ApiError> {
+    let mesh = node.mesh();
+    let Some(peer) = mesh.configured_peers().iter().find(|peer| peer.name == name) else { return Ok(()) };
+    // The name still means the same node afterwards.
+    if mesh.member_named(name).is_some_and(|member| member.fingerprint == peer.identity.0) {
+        return Ok(());
+    }
+    let tunnels = &mesh.config.tunnels;
+    let mut allowed =
+        tunnels.allow.iter().filter_map(|allow| allow.peer.as_deref()).flat_map(|peers| peers.split(','));
+    let key = if allowed.any(|allowed| allowed == name) {
+        "tunnels.allow"
+    } else if tunnels.listen.iter().any(|tunnel| tunnel.peer == name) {
+        "tunnels.listen"
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::unprocessable(format!("{key} names the peer `{name}`: remove it there first")))
 }
 
 /// Adds or replaces an export, a directory that peers may access. Local callers only.

@@ -22,9 +22,9 @@ use crate::tunnels::ADDED_MAX;
 /// Lists this node's tunnels and the tunnel statistics of each peer.
 #[utoipa::path(get, path = paths::TUNNELS, tag = "tunnels", responses((status = 200, body = TunnelList)))]
 pub(crate) async fn list(State(node): State<Arc<Node>>) -> Response {
-    let settings = node.settings();
+    let mesh = node.mesh();
     let state = node.lock();
-    let tunnels = state.tunnels.stats(&settings.config);
+    let tunnels = state.tunnels.stats(&mesh.config);
     let peers = state.tunnels.peers().cloned().collect();
     drop(state);
     json(StatusCode::OK, &TunnelList { schema: TunnelList::SCHEMA, tunnels, peers })
@@ -43,7 +43,11 @@ pub(crate) async fn add(
 ) -> Result<Response, ApiError> {
     let request: TunnelRequest = read_json(&headers, body, "a request for a tunnel").await?;
     let destination = format!("{}:{}", request.peer, request.target);
-    let tunnel = Tunnel::new(&request.listen, &destination).map_err(ApiError::unprocessable)?;
+    let mut tunnel = Tunnel::new(&request.listen, &destination).map_err(ApiError::unprocessable)?;
+    // A member may be a configured peer under another name.
+    if let Some(name) = node.mesh().resolve_peer(&tunnel.peer) {
+        tunnel.peer = name.to_owned();
+    }
     let is_new = validate(&node, &tunnel)?;
     if is_new {
         node.store.insert_tunnel(tunnel.clone()).await.map_err(not_stored)?;
@@ -77,8 +81,8 @@ pub(crate) async fn remove(
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     // The peer and target are placeholders; only the listen address is needed.
     let listen = Tunnel::new(&query.listen, "x:x:1").map_err(ApiError::invalid)?.listen;
-    let settings = node.settings();
-    let is_configured = settings.config.tunnels.listen.iter().any(|tunnel| tunnel.listen == listen);
+    let mesh = node.mesh();
+    let is_configured = mesh.config.tunnels.listen.iter().any(|tunnel| tunnel.listen == listen);
     if node.lock().tunnels.added(listen).is_none() {
         return Err(if is_configured {
             let detail = format!(
@@ -97,8 +101,8 @@ pub(crate) async fn remove(
 
 /// Validates a tunnel and returns whether it is new.
 fn validate(node: &Node, tunnel: &Tunnel) -> Result<bool, ApiError> {
-    let settings = node.settings();
-    let config = &settings.config;
+    let mesh = node.mesh();
+    let config = &mesh.config;
     let state = node.lock();
     if !config.peers.iter().any(|peer| peer.name == tunnel.peer) {
         let name: String = tunnel.peer.chars().filter(|c| !c.is_control()).take(64).collect();
@@ -154,8 +158,8 @@ async fn await_status(node: &Node, tunnel: &Tunnel) -> TunnelStats {
             Some(_) => tokio::time::sleep(TRY_INTERVAL).await,
             // It was removed concurrently.
             None => {
-                let settings = node.settings();
-                return node.lock().tunnels.one(tunnel, TunnelOrigin::Operator, &settings.config);
+                let mesh = node.mesh();
+                return node.lock().tunnels.one(tunnel, TunnelOrigin::Operator, &mesh.config);
             }
         }
     }
@@ -163,9 +167,9 @@ async fn await_status(node: &Node, tunnel: &Tunnel) -> TunnelStats {
 
 /// Returns whether a dataplane is attached, and the tunnel's status.
 fn poll_status(node: &Node, listen: &str) -> (bool, Option<TunnelStats>) {
-    let settings = node.settings();
+    let mesh = node.mesh();
     let state = node.lock();
-    let tunnels = state.tunnels.stats(&settings.config);
+    let tunnels = state.tunnels.stats(&mesh.config);
     (state.dataplane.is_attached(), tunnels.into_iter().find(|stats| stats.listen == listen))
 }
 

@@ -207,7 +207,7 @@ fn send_runtime_config(
     let (settings, mesh) = (node.settings(), node.mesh());
     let limits = schedule.begin(&mesh.config, node.now());
     let admission = Admission { open: settings.config.enabled && !node.lock().jobs.is_draining() };
-    let tunnels = node.lock().tunnels.effective_tunnels(&settings.config);
+    let tunnels = node.lock().tunnels.effective_tunnels(&mesh.config);
     runtime_config::send(socket, &mesh, &tunnels, limits, admission, generation)?;
     let allocations = crate::monitoring::history::configured(&mesh.config, limits.total, &limits.peers);
     let mut state = node.lock();
@@ -372,8 +372,8 @@ fn handle_event(handle: &IpcHandle, worker: usize, event: &Event<'_>) {
     if let Event::Baselines(part) = event {
         handle.node.baseline_lists.handle_part(part);
     }
-    let settings = handle.node.settings();
-    handle.node.change(|state, now| state.handle_event(worker, event, &settings.config, now));
+    let mesh = handle.node.mesh();
+    handle.node.change(|state, now| state.handle_event(worker, event, &mesh.config, now));
 }
 
 /// Copies the next command for a worker, so that the state is not locked while the command is pushed.

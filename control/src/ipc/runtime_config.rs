@@ -55,16 +55,13 @@ pub(super) fn send(
     // A disabled node allows no tunnel targets.
     for allow in config.tunnels.allow.iter().filter(|_| config.enabled) {
         // In the IPC message, an empty value matches everything.
-        let (peer, host) = (allow.peer.as_deref().unwrap_or(""), allow.host.as_deref().unwrap_or(""));
-        send_message(
-            socket,
-            &Setup::TunnelAllow(TunnelAllow {
-                peer: peer.as_bytes(),
-                host: host.as_bytes(),
-                port_first: *allow.ports.start(),
-                port_last: *allow.ports.end(),
-            }),
-        )?;
+        let peers = if allow.peer.is_none() { vec![""] } else { mesh.tunnel_peers(allow) };
+        let host = allow.host.as_deref().unwrap_or("").as_bytes();
+        let (port_first, port_last) = (*allow.ports.start(), *allow.ports.end());
+        for peer in peers {
+            let rule = TunnelAllow { peer: peer.as_bytes(), host, port_first, port_last };
+            send_message(socket, &Setup::TunnelAllow(rule))?;
+        }
     }
     super::ebpf_config::send(socket, config)?;
     let transport = &config.transport;

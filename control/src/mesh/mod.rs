@@ -12,6 +12,7 @@ use std::path::Path;
 
 use dwcp_config::{
     ADDRESSES_MAX, Access, Addresses, Config, Export, ExportPeers, Identity, MemberSelector, Peer,
+    TunnelAllow,
 };
 use serde::{Deserialize, Serialize};
 
@@ -127,6 +128,26 @@ impl Mesh {
     pub(crate) fn resolve_peer(&self, name: &str) -> Option<&str> {
         let peer = self.config.peers.iter().find(|peer| peer.name == name).map(|peer| peer.name.as_str());
         peer.or_else(|| self.peer_name(&self.member_named(name)?.fingerprint))
+    }
+
+    /// The dataplane's names of the nodes that an entry of `tunnels.allow` names or selects. It is empty for `*`.
+    pub(crate) fn tunnel_peers<'a>(&'a self, allow: &TunnelAllow) -> Vec<&'a str> {
+        // A configured peer takes precedence even if it is called `all`.
+        if let Some(peer) =
+            self.configured_peers().iter().find(|peer| Some(&peer.name) == allow.peer.as_ref())
+        {
+            return vec![&peer.name];
+        }
+        match allow.members() {
+            Ok(MemberSelector::Names(names)) => {
+                names.iter().filter_map(|name| self.resolve_peer(name)).collect()
+            }
+            Ok(selector) => {
+                let selected = self.membership.members.iter().filter(|member| member.matches(&selector));
+                selected.filter_map(|member| self.peer_name(&member.fingerprint)).collect()
+            }
+            Err(_) => Vec::new(),
+        }
     }
 
     /// Whether an export lists this node as a configured peer.
@@ -273,6 +294,23 @@ mod tests {
         assert!(mesh.is_listed_peer(for_peer, &[9; 32]) && !mesh.is_listed_peer(for_peer, &[1; 32]));
         assert!(!mesh.is_listed_peer(for_member, &[9; 32]));
         assert_eq!(mesh.direct_members(for_member).collect::<Vec<_>>(), ["paris+member"]);
+    }
+
+    #[test]
+    fn a_tunnel_rule_selects_members_unless_a_peer_has_its_name() {
+        let peers = "peers: [{name: paris, identity: FINGERPRINT_9}, {name: l, identity: FINGERPRINT_2}]";
+        let mesh = Mesh::for_test(peers, &MEMBERS[..3]);
+        for (selector, expected) in [
+            ("paris", &["paris"][..]),
+            ("paris+member", &["paris+member"]),
+            ("lima,rome", &["l"]),
+            ("region=eu", &["paris+member"]),
+            ("all", &["paris+member", "l"]),
+            ("region=us", &[]),
+        ] {
+            let allow = format!("{selector}:db:5432").parse().unwrap();
+            assert_eq!(mesh.tunnel_peers(&allow), expected, "{selector}");
+        }
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl Collector for NodeCollector {
         node::configuration(&mut page, &state, &settings);
         node::transfers(&mut page, &state);
         super::paths::paths(&mut page, &state.peers);
-        node::tunnels(&mut page, &state, config);
+        node::tunnels(&mut page, &state, &handle.node.mesh().config);
         node::backup(&mut page, &state);
         incoming::incoming(&mut page, &state);
         dataplane::transport(&mut page, &state, config.enabled);

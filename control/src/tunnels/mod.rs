@@ -1,5 +1,5 @@
 //! The node's configured and operator-added tunnels, with the status that the dataplane reports. An added tunnel is
-//! stored durably before it enters this table.
+//! stored durably before it enters this table. Each `Config` here is that of the mesh, whose peers include the members.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -195,18 +195,19 @@ impl Tunnels {
     }
 }
 
-/// Why a tunnel must not listen yet, if there is a reason. A configured tunnel was validated at load, so it is blocked
-/// only while the node is disabled. It takes precedence over an added tunnel at the same address.
+/// Why a tunnel must not listen yet, if there is a reason. A configured tunnel takes precedence over an added tunnel
+/// at the same address.
 fn blocked_reason(tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<String> {
     let Tunnel { listen, peer, .. } = tunnel;
     if !config.enabled {
         Some("the node is disabled (enabled: false in the configuration)".to_owned())
+    } else if !config.peers.iter().any(|status| status.name == *peer) {
+        Some(format!("`{peer}` is not in `peers:`, and is not a member of this node's cluster"))
     } else if origin == TunnelOrigin::Configuration {
+        // The rest was validated when the configuration was loaded.
         None
     } else if config.tunnels.listen.iter().any(|other| other.listen == *listen) {
         Some("tunnels.listen of the configuration has another tunnel at this address".to_owned())
-    } else if !config.peers.iter().any(|status| status.name == *peer) {
-        Some(format!("`{peer}` is not in `peers:` any more"))
     } else if !listen.ip().is_loopback() && !config.tunnels.listen_beyond_loopback {
         Some(
             "it would be reachable from other hosts, which requires tunnels.listen_beyond_loopback: true"

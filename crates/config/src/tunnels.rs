@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
+use crate::member_selector::{MemberSelector, is_selector_word};
 use crate::secrets::shorten;
 use crate::value::{LIST_MAX, Value};
 use crate::yaml::{Content, Node, ParseError};
@@ -23,7 +24,7 @@ pub struct Tunnel {
 /// Targets that peers' tunnels may be connected to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TunnelAllow {
-    /// The allowed peer; `None` means any.
+    /// The name of a peer, or a [`MemberSelector`]; `None` means any configured peer.
     pub peer: Option<String>,
     /// The host exactly as tunnels must specify it, without brackets; `None` means any.
     pub host: Option<String>,
@@ -70,6 +71,21 @@ impl FromStr for Tunnel {
 impl fmt::Display for Tunnel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}:{}", self.listen, self.peer, self.target)
+    }
+}
+
+impl TunnelAllow {
+    /// The members that [`Self::peer`] selects if no peer has that name.
+    ///
+    /// # Errors
+    /// Why it is not a selector.
+    pub fn members(&self) -> Result<MemberSelector, String> {
+        let text = self.peer.as_deref().unwrap_or_default();
+        // A member gets this suffix if a configured peer has its name.
+        if text.strip_suffix("+member").is_some_and(is_selector_word) {
+            return Ok(MemberSelector::Names(vec![text.to_owned()]));
+        }
+        text.parse()
     }
 }
 
@@ -195,7 +211,15 @@ impl Value for Vec<TunnelAllow> {
 
 /// Parses comma-separated items. An empty text is an empty list.
 fn parse_list<T: FromStr<Err = String>>(text: &str) -> Result<Vec<T>, String> {
-    let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+    // A comma before an item's first colon belongs to its selector.
+    let mut has_colon = false;
+    let is_separator = |character| {
+        has_colon |= character == ':';
+        character == ',' && std::mem::take(&mut has_colon)
+    };
+    let is_padding = |character: char| character == ',' || character.is_whitespace();
+    let items =
+        text.split(is_separator).map(|item| item.trim_matches(is_padding)).filter(|item| !item.is_empty());
     let items: Vec<T> = items.map(str::parse).collect::<Result<_, _>>()?;
     if items.len() > LIST_MAX { Err(format!("more than {LIST_MAX} items")) } else { Ok(items) }
 }
@@ -261,6 +285,15 @@ mod tests {
         ] {
             assert!(text.parse::<Tunnel>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_selector_in_a_list_may_have_commas() {
+        let text = "role=hub,region=eu:db:5432,paris,lyon:*:22";
+        let rules = <Vec<TunnelAllow>>::parse(&format!(" {text}, ,")).unwrap();
+        let selectors: Vec<String> = rules.iter().map(|rule| rule.members().unwrap().to_string()).collect();
+        assert_eq!(selectors, ["role=hub,region=eu", "paris,lyon"]);
+        assert_eq!(rules.show(), text);
     }
 
     #[test]

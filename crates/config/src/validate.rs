@@ -12,6 +12,7 @@ use crate::model::{
 use crate::postgres::PostgresUrl;
 use crate::secrets::shorten;
 use crate::suggest::nearest;
+use crate::tunnels::TunnelAllow;
 use crate::value::{Value, WORKERS_RUNNING_MAX};
 
 /// Returns every violation as a key and a message.
@@ -307,7 +308,6 @@ fn no_peer(name: &str, names: &[&str]) -> String {
 
 fn tunnels(config: &Config, names: &[&str], violations: &mut Violations) {
     let mut seen = HashMap::new();
-    let mut peers = Vec::new();
     for tunnel in &config.tunnels.listen {
         let key = || "tunnels.listen".to_owned();
         if seen.insert(tunnel.listen, ()).is_some() {
@@ -320,12 +320,13 @@ fn tunnels(config: &Config, names: &[&str], violations: &mut Violations) {
             );
             violations.push((key(), message));
         }
-        peers.push((key(), tunnel.peer.as_str()));
     }
-    let allowed = config.tunnels.allow.iter().filter_map(|allow| allow.peer.as_deref());
-    peers.extend(allowed.map(|peer| ("tunnels.allow".to_owned(), peer)));
-    for (key, peer) in peers.into_iter().filter(|(_, peer)| !names.contains(peer)) {
-        violations.push((key, no_peer(peer, names)));
+    // Any other name may be that of a member, which only the running node knows.
+    let is_peer = |allow: &&TunnelAllow| allow.peer.as_deref().is_none_or(|peer| names.contains(&peer));
+    for allow in config.tunnels.allow.iter().filter(|allow| !is_peer(allow)) {
+        if let Err(message) = allow.members() {
+            violations.push(("tunnels.allow".to_owned(), message));
+        }
     }
 }
 

@@ -77,15 +77,14 @@ tunnels:
     - 5432 paris:127.0.0.1:5432
     - 127.0.0.1:5432 pari:db:1
     - 0.0.0.0:80 paris:web:80
-  allow: ['*:127.0.0.1:22', 'rome:*:*']
+  allow: ['*:127.0.0.1:22', 'rome:*:*', 'role=hub:*:*', 'all,rome:*:*']
 "
     );
     let expected = [
         "f.yaml:3:3 tunnels.listen: two tunnels listen at 127.0.0.1:5432",
         "f.yaml:3:3 tunnels.listen: 0.0.0.0:80 is reachable from other hosts, which requires \
          tunnels.listen_beyond_loopback: true",
-        "f.yaml:3:3 tunnels.listen: `pari` is not in `peers:`, did you mean `paris`?",
-        "f.yaml:7:3 tunnels.allow: `rome` is not in `peers:`; list it there, or add it with `dwcp peers add`",
+        "f.yaml:7:3 tunnels.allow: `all` cannot be combined with names",
     ];
     assert_eq!(findings(&text), expected);
     assert_eq!(

@@ -52,3 +52,35 @@ fn members_are_peers_that_may_use_only_what_names_them() {
     lyon.until("paris is no peer any more", || peer(lyon, "paris").is_none().then_some(()));
     paris.until("the lanes have closed", || peer(paris, "south").filter(|peer| peer["lanes"] == 0));
 }
+
+#[test]
+fn a_tunnel_reaches_a_member_that_selects_its_origin() {
+    let target = TcpListener::bind("127.0.0.1:0").unwrap();
+    let target_address = target.local_addr().unwrap();
+    std::thread::spawn(move || target.incoming().for_each(|stream| drop(stream.unwrap().write_all(b"x"))));
+    let fleet = Fleet::form_with(2, |_| json!({}));
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    paris.until("lyon is a peer", || peer(paris, "lyon"));
+    let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let refused = paris.run(&format!("tunnel add {listen} lyno:{target_address}"));
+    assert!(refused.code != 0 && refused.stderr.contains("'lyon'"), "{refused:?}");
+    paris.ok(&format!("tunnel add {listen} lyon:{target_address}"));
+    let is_answered = || matches!(TcpStream::connect(listen).unwrap().read(&mut [0]), Ok(1));
+    for (selector, is_allowed) in
+        [("paris", true), ("site=rome", false), ("site=paris", true), ("rome,oslo", false), ("all", true)]
+    {
+        lyon.ok(&format!("config set tunnels.allow={selector}:{target_address}"));
+        paris.until(&format!("`{selector}` applies"), || is_answered() == is_allowed);
+    }
+    let list = paris.json("tunnel list");
+    assert_eq!(
+        (&list["tunnels"][0]["state"], &list["peers"][0]["peer"]),
+        (&json!("listening"), &json!("lyon"))
+    );
+
+    // A member with the name of a removed peer must not inherit its targets.
+    lyon.ok(&format!("peers add rome sha256:{}", "ab".repeat(32)));
+    lyon.ok(&format!("config set tunnels.allow=rome:{target_address}"));
+    let refused = lyon.run("peers remove rome");
+    assert!(refused.code != 0 && refused.stderr.contains("tunnels.allow"), "{refused:?}");
+}
