@@ -151,6 +151,39 @@ fn an_uplink_keeps_to_its_limit() {
 }
 
 #[test]
+fn an_uplink_keeps_to_a_new_limit_while_it_receives() {
+    let Some(sites) = Sites::peers(&second_uplink(json!({}))) else { return };
+    sites.finish(sites.send());
+    // The lanes of the first transfer are still open.
+    let uplinks = second_uplink(json!({"bandwidth_limit": "2Mbps"}));
+    sites.near.configure(&json!({"transport": {"uplinks": uplinks}}));
+    let (started, before) = (std::time::Instant::now(), sites.carried(1));
+    let back = sites.directory.path().join("back");
+    sites.near.ok(&["fetch", "far:incoming/file", back.to_str().unwrap()]);
+    let allowed = (started.elapsed().as_secs() + 1) * 275_000 + (1 << 20);
+    let carried = sites.carried(1) - before;
+    assert!((200_000..allowed).contains(&carried), "{carried} of {allowed}");
+}
+
+#[test]
+fn the_cluster_reaches_a_voter_at_its_further_address() {
+    let Some(sites) = Sites::start() else { return };
+    sites.near.configure(&json!({"fleet": {"data_addresses": ["10.78.1.1:9000"]}}));
+    sites.near.ok("cluster init --address 10.78.0.1:6000");
+    let token = sites.near.ok("cluster token --non-voter");
+    sites.far.ok(&format!("cluster join --token {} --address 10.78.0.2:6000", token.trim()));
+    let [source, destination] =
+        [&sites.near, &sites.far].map(|node| node.export("data", "--access read-write --members all"));
+    sites.far.until("gossip has brought the second address", || {
+        sites.far.get("/api/v1/dwcp/peers")?["peers"][0]["paths"].get(1).cloned()
+    });
+    sites.links[0].set_black_hole(BlackHole::All);
+    fs::write(source.join("file"), "new").unwrap();
+    sites.near.ok("copy near:data/file far:data/");
+    assert_eq!(fs::read(destination.join("file")).unwrap(), b"new");
+}
+
+#[test]
 fn a_transfer_outlasts_an_interface_that_goes_down() {
     let Some(sites) = Sites::peers(&second_uplink(json!({}))) else { return };
     let command = sites.send();

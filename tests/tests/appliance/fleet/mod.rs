@@ -27,6 +27,7 @@ mod router;
 mod rule_changes;
 mod setup;
 mod shops;
+mod standby;
 mod standing;
 mod traffic;
 mod validation;

@@ -24,12 +24,18 @@ pub(super) fn private_network(router: &Namespace) -> io::Result<Namespace> {
     let network = Namespace::new()?;
     router.ip(&format!("link add name lan up type veth peer name wire netns {}", path(&network)))?;
     router.ip("address add 192.168.1.1/24 dev lan")?;
-    router.set("net/ipv4/ip_forward", "1")?;
-    let rules = "add table ip nat; add chain ip nat out { type nat hook postrouting priority srcnat; }; \
-                 add rule ip nat out oifname wire masquerade random";
-    assert!(router.run(|| Command::new("nft").arg(rules).status())?.success());
+    masquerade(router)?;
     network.ip("address add 192.168.1.2/24 dev wire")?;
     network.ip("link set dev wire up")?;
     network.ip("route add default via 192.168.1.1")?;
     Ok(network)
+}
+
+/// Makes `router` forward packets, with the address of its device `wire`.
+pub(super) fn masquerade(router: &Namespace) -> io::Result<()> {
+    router.set("net/ipv4/ip_forward", "1")?;
+    let rules = "add table ip nat; add chain ip nat out { type nat hook postrouting priority srcnat; }; \
+                 add rule ip nat out oifname wire masquerade random";
+    assert!(router.run(|| Command::new("nft").arg(rules).status())?.success());
+    Ok(())
 }
