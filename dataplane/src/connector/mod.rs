@@ -352,6 +352,8 @@ pub trait LaneSink: Send {
     fn dialling(&mut self, _remote: SocketAddr) {}
     /// Two members are connected to this node, and want it to relay their bytes.
     fn relay_ready(&mut self, _legs: RelayLegs) {}
+    /// A member has lost the path on which it had connected to this node, and with it the legs that this node relays.
+    fn member_lost_path(&mut self, _member: &PeerName) {}
 }
 
 /// A running connector. Dropping it stops the thread.

@@ -108,7 +108,10 @@ impl EventLoop {
             Direction::Dialled => paths.with(|table, _| table.abandon_relayed(remote.ip().to_canonical())),
             // The member leaves a standby path because a better one works, and closes its lanes in order.
             Direction::Accepted if previous.is_standby => {}
-            Direction::Accepted => paths.with(|table, _| table.abandon_reversed(peer)),
+            Direction::Accepted => {
+                paths.with(|table, _| table.abandon_reversed(peer));
+                self.parts.sink.member_lost_path(member);
+            }
         }
     }
 

@@ -260,6 +260,10 @@ impl LaneSink for PathDriver {
         self.tunnels.post(TunnelMessage::Relay(legs));
     }
 
+    fn member_lost_path(&mut self, member: &PeerName) {
+        self.tunnels.post(TunnelMessage::CloseRelayed(member.clone()));
+    }
+
     fn peer_cloned(&mut self, peer: &PeerName, text: &str) {
         // One worker is enough to notify control.
         self.node.post(0, Inbox::DialFailed { peer: peer.clone(), text: text.into() });

@@ -48,6 +48,8 @@ pub enum TunnelMessage {
     PathsChanged,
     /// Relay the bytes between two members.
     Relay(RelayLegs),
+    /// Close the relayed connections of a member that has lost its path to this node.
+    CloseRelayed(PeerName),
     /// Measure the RTT.
     Ping {
         /// The peer to ping.

@@ -209,6 +209,7 @@ impl EventLoop {
                 }
                 TunnelMessage::PathsChanged => self.each_peer(Peer::follow_verdicts),
                 TunnelMessage::Relay(legs) => self.relay.add(legs, &self.config, &mut self.poller),
+                TunnelMessage::CloseRelayed(member) => self.relay.close_member(&member, &mut self.poller),
                 TunnelMessage::Ping { peer, token } => self.ping(&peer, token),
                 TunnelMessage::Stop => self.is_stopping = true,
             }

@@ -56,9 +56,17 @@ impl Relay {
     /// Applies the rate, and closes the connections that are no longer allowed.
     pub(super) fn configure(&mut self, config: &RuntimeConfig, poller: &mut Poller) {
         self.bucket.bytes_per_s = Some(config.routing.relay_bytes_per_s);
-        let outdated =
-            self.connections.iter().filter(|(_, connection)| !is_allowed(&connection.legs, config));
-        for id in outdated.map(|(id, _)| *id).collect::<Vec<_>>() {
+        self.close_if(|legs| !is_allowed(legs, config), poller);
+    }
+
+    /// Closes a member's connections, so that their other ends need not wait for a timeout.
+    pub(super) fn close_member(&mut self, member: &PeerName, poller: &mut Poller) {
+        self.close_if(|legs| legs.members.contains(member), poller);
+    }
+
+    fn close_if(&mut self, matches: impl Fn(&RelayLegs) -> bool, poller: &mut Poller) {
+        let closing = self.connections.iter().filter(|(_, connection)| matches(&connection.legs));
+        for id in closing.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.close(id, poller);
         }
     }

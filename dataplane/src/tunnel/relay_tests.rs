@@ -75,6 +75,9 @@ impl LaneSink for Sink {
         };
         outputs.into_iter().filter_map(start).collect()
     }
+    fn member_lost_path(&mut self, member: &PeerName) {
+        self.tunnels.post(TunnelMessage::CloseRelayed(member.clone()));
+    }
     fn relay_ready(&mut self, legs: RelayLegs) {
         self.tunnels.post(TunnelMessage::Relay(legs));
     }
@@ -260,6 +263,23 @@ fn a_relay_joins_two_members_without_an_address_within_its_rate() {
     one.request("other", 1, &through_hub());
     let reason = one.result().unwrap_err().reason;
     assert!(reason.contains("through the relay `hub`: `hub` reports that it is not a relay"), "{reason}");
+}
+
+#[test]
+fn a_relay_closes_the_connections_of_a_member_that_has_changed_its_path() {
+    let hub = Node::listening("hub", UNLIMITED);
+    let (caller, shop) = (Node::dialling_out("caller"), Node::dialling_out("shop"));
+    form(&[&hub, &caller, &shop]);
+    let [near, _far] = caller.connect(&shop, &through_hub());
+    // Two other spellings of the hub's address make two new paths.
+    let port = hub.connector.addresses()[0].port();
+    let route = |zeros| Route::Direct { address: format!("127.0.0.1:{zeros}{port}"), uplink: None };
+    let plan = PeerPlan { routes: ["0", "00"].map(route).into(), ..PeerPlan::default() };
+    let plans = [(shop.shared.peer_id(&"hub".into()), plan)].into();
+    shop.shared.paths.with(|table, now| table.configure(now, plans));
+    let mut stream = TcpStream::from(near.fd);
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    assert_eq!(stream.read(&mut [0]).unwrap(), 0);
 }
 
 #[test]
