@@ -64,7 +64,7 @@ impl Sites {
     fn cut_dsl(&self) {
         nft(
             &self.routers[0],
-            "add table ip cut; add chain ip cut all { type filter hook forward priority 0; policy drop; }",
+            "add table ip cut; add chain ip cut line { type filter hook forward priority 0; policy drop; }",
         );
     }
 
