@@ -70,7 +70,7 @@ impl EventLoop {
         self.send_requests(ticket, started);
     }
 
-    /// The label for a dial's `Hello`. The table does not know the uplink of an indirect route, but the socket shows it.
+    /// The label for a dial's `Hello`. Only the socket shows the uplink of an indirect route.
     pub(super) fn label(&self, dial: &Dial, stream: &TcpStream) -> Option<PathLabel> {
         let mut label = dial.path.as_ref()?.label;
         if dial.indirect_route().is_some() {

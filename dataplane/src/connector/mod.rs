@@ -181,7 +181,8 @@ pub enum Purpose {
     Stripes,
     /// Pieces of orders, for a worker.
     Swarm,
-    /// Requests for connections on other routes. The connector keeps such a connection, so a [`LaneSink`] sees only its failures.
+    /// Requests for connections on other routes. The connector keeps such a connection, so a [`LaneSink`] sees only
+    /// its failures.
     Signalling,
 }
 

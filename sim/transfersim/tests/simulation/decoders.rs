@@ -334,7 +334,7 @@ fn handshake_messages() {
     let chunk_length_max = 3;
     let samples = [
         HandshakeMessage::Hello(Hello {
-            path: Some(dwcp_abi::wire::PathLabel { number: 2, is_standby: true }),
+            path: Some(dwcp_abi::wire::PathLabel { number: 2, is_standby: true, limit_bytes_per_s: 125_000 }),
             versions,
             features,
             instance,
