@@ -76,7 +76,9 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Cli
     let exports = exports::checks(&host, daemon.dataplane_pid(), wanted);
     checks.extend(exports::compared(exports, wanted, &mut crate::view::DataplaneView::open(context)));
     if !context.has_address() {
-        checks.extend(paths::uplinks(&wanted.transport.uplinks));
+        let listed = if daemon.is_reachable() { client.peers().await.ok() } else { None };
+        let peers = listed.map(|list| list.peers).unwrap_or_default();
+        checks.extend(paths::uplinks(&wanted.transport.uplinks, &peers));
     }
     checks.extend(node::peers(wanted, daemon.is_reachable().then_some(&client)).await);
     Ok(checks)

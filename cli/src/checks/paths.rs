@@ -1,9 +1,10 @@
 //! Checks of this host's uplinks, and of each path to a peer.
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use dwcp_api::client::Client;
-use dwcp_api::{NetworkPath, PathFault, PathState, PeerStats};
+use dwcp_api::{NetworkPath, PathFault, PathRoute, PathState, PeerStats};
 use dwcp_config::Uplink;
+use dwcp_sys::route::{Flow, is_unroutable, lookup, source_routing_commands};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
@@ -11,13 +12,18 @@ use super::{Check, Verdict};
 use crate::network_paths::{fault, probe, rtt};
 use crate::output::quoted;
 
-/// Checks that the interface and the source address of each uplink exist and are up.
-pub(crate) fn uplinks(uplinks: &[Uplink]) -> Vec<Check> {
+/// Checks that the interface and the source address of each uplink exist and are up, and that replies to the peers
+/// that dial in would leave through it. The node checks the routes of the paths that it dials.
+pub(crate) fn uplinks(uplinks: &[Uplink], peers: &[PeerStats]) -> Vec<Check> {
     let entries = getifaddrs().map(Vec::from_iter);
     let check = |uplink: &Uplink| {
         let id = format!("uplink.{}", uplink.name);
         match entries.as_ref().map(|entries| find_uplink(uplink, entries)) {
-            Ok(Ok(evidence)) => Check::ok(id, evidence),
+            Ok(Ok(evidence)) => match find_wrong_reply(uplink, entries.as_deref().unwrap_or_default(), peers)
+            {
+                None => Check::ok(id, evidence),
+                Some(WrongReply { cause, fix }) => Check::warn(id, format!("{evidence}, but {cause}"), fix),
+            },
             Ok(Err(evidence)) => Check::fail(
                 id,
                 evidence,
@@ -49,6 +55,53 @@ fn find_uplink(uplink: &Uplink, entries: &[InterfaceAddress]) -> Result<String, 
         Some(_) => Ok(format!("{what} is up")),
     };
     Ok(found.into_iter().map(describe).collect::<Result<Vec<_>, _>>()?.join(", "))
+}
+
+/// Replies from an uplink's address do not leave through its interface.
+struct WrongReply {
+    cause: String,
+    fix: String,
+}
+
+fn find_wrong_reply(
+    uplink: &Uplink,
+    entries: &[InterfaceAddress],
+    peers: &[PeerStats],
+) -> Option<WrongReply> {
+    let owner = entries.iter().find(|entry| match uplink.interface.as_str() {
+        "" => ip_of(entry) == uplink.source,
+        interface => interface_of(entry) == interface,
+    });
+    let interface = interface_of(owner.filter(|entry| !entry.flags.contains(InterfaceFlags::IFF_LOOPBACK))?);
+    let addresses = entries.iter().filter(|entry| interface_of(entry) == interface).filter_map(ip_of);
+    let is_link_local =
+        |address: &IpAddr| matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+    let sources: Vec<_> =
+        uplink.source.into_iter().chain(addresses.filter(|address| !is_link_local(address))).collect();
+    let paths =
+        peers.iter().flat_map(|peer| &peer.paths).filter(|path| path.uplink.as_ref() == Some(&uplink.name));
+    let dialled_in = paths.clone().filter(|path| path.route == PathRoute::DialledIn);
+    let mut remotes: Vec<IpAddr> = dialled_in.filter_map(|path| path.remote.as_ref()?.parse().ok()).collect();
+    if paths.count() == 0 && peers.iter().any(|peer| peer.address.is_none()) {
+        remotes.push(if sources.first()?.is_ipv4() { INTERNET_V4.into() } else { INTERNET_V6.into() });
+    }
+    remotes.into_iter().filter(|remote| !is_link_local(remote)).find_map(|remote| {
+        let source = *sources.iter().find(|source| source.is_ipv4() == remote.is_ipv4())?;
+        let flow =
+            Flow { destination: (remote, 0).into(), source: Some((source, 0).into()), interface: None };
+        let result = match lookup(flow) {
+            Ok(egress) if egress.interface != interface => format!("leave through {}", egress.interface),
+            Err(error) if is_unroutable(&error) => "have no route".to_owned(),
+            Ok(_) | Err(_) => return None,
+        };
+        let cause = format!("replies to peers that dial {source} {result}");
+        Some(WrongReply { cause, fix: format!("run {}", source_routing_commands(interface, source)) })
+    })
+}
+
+/// An IPv4 address may have a label, such as `eth0:1`, in place of its interface's name.
+fn interface_of(entry: &InterfaceAddress) -> &str {
+    entry.interface_name.split(':').next().unwrap_or_default()
 }
 
 fn ip_of(entry: &InterfaceAddress) -> Option<IpAddr> {
@@ -106,3 +159,7 @@ fn describe(path: &NetworkPath) -> String {
     let detail = detail.map(|detail| format!(": {detail}")).unwrap_or_default();
     format!("path {} is {}{detail}", path.name, path.state.name())
 }
+
+/// These stand for a peer that has not dialled in yet. Only a default route leads to them (RFC 5737, RFC 3849).
+const INTERNET_V4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
+const INTERNET_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);

@@ -124,6 +124,7 @@ fn convert(report: &PathReport<'_>) -> NetworkPath {
             ipc::PathFault::Unreachable => Some(PathFault::Unreachable),
             ipc::PathFault::WrongNode => Some(PathFault::WrongNode),
             ipc::PathFault::NoUplink => Some(PathFault::NoUplink),
+            ipc::PathFault::NoRoute => Some(PathFault::NoRoute),
             ipc::PathFault::Silent => Some(PathFault::Silent),
             ipc::PathFault::SmallPackets => Some(PathFault::SmallPackets),
             ipc::PathFault::Flapping => Some(PathFault::Flapping),

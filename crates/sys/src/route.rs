@@ -3,11 +3,13 @@
 //! needs no privilege and sends no packet.
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
 use nix::net::if_::{if_indextoname, if_nametoindex};
-use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket};
+use nix::sys::socket::{
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, send, socket,
+};
 
 use crate::netlink::{HEADER_BYTES, NLMSG_ERROR, read_u16, read_u32, write_header};
 
@@ -39,26 +41,85 @@ pub struct Egress {
 /// `ENETUNREACH` or `EHOSTUNREACH` if there is no route, `ENODEV` if the bound interface does not exist, or the system's
 /// error if netlink is not permitted.
 pub fn lookup(flow: Flow<'_>) -> io::Result<Egress> {
-    let egress = query(flow, 0)?;
+    let egress = query(flow)?;
     let is_elsewhere = flow.interface.is_some_and(|bound| bound != egress.interface);
     if is_elsewhere && flow.source.is_some() {
         // An IPv6 socket insists on its bound interface, but a lookup with a source address only prefers it.
-        let strict = query(Flow { source: None, ..flow }, 0)?;
+        let strict = query(Flow { source: None, ..flow })?;
         return Ok(Egress { source: egress.source, ..strict });
     }
     Ok(egress)
 }
 
-/// Whether a routing table has an entry for the flow. If an IPv4 socket is bound to an interface and none has,
-/// [`lookup`] still succeeds, because the kernel then assumes that the destination is a neighbour.
-#[must_use]
-pub fn has_table_entry(flow: Flow<'_>) -> bool {
-    exchange(flow, libc::RTM_F_FIB_MATCH).is_ok()
+/// The entry of a routing table that matches a [`Flow`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TableEntry {
+    /// The length of its prefix; 0 for a default route.
+    pub prefix_bits: u8,
+    /// Whether it has several next hops.
+    pub is_multipath: bool,
 }
 
-fn query(flow: Flow<'_>, flags: u32) -> io::Result<Egress> {
-    let response = exchange(flow, flags)?;
-    let attribute = |kind| find_attribute(&response, kind);
+/// Looks up the entry that a flow matches. If an IPv4 socket is bound to an interface and none matches, [`lookup`] still
+/// succeeds, because the kernel then assumes that the destination is a neighbour.
+///
+/// # Errors
+/// As for [`lookup`].
+pub fn table_entry(flow: Flow<'_>) -> io::Result<TableEntry> {
+    let route = exchange(flow, libc::RTM_F_FIB_MATCH)?;
+    let is_multipath = find_attribute(&route[RTMSG_BYTES..], libc::RTA_MULTIPATH).is_some();
+    Ok(TableEntry { prefix_bits: route[1], is_multipath })
+}
+
+/// Whether a lookup has failed because of the routes, and not because the kernel could not be asked.
+#[must_use]
+pub fn is_unroutable(error: &io::Error) -> bool {
+    // The last two stand for routes of the types `prohibit` and `blackhole` (ip-route(8)).
+    let codes = [libc::ENETUNREACH, libc::EHOSTUNREACH, libc::ENODEV, libc::EACCES, libc::EINVAL];
+    error.raw_os_error().is_some_and(|code| codes.contains(&code))
+}
+
+/// The commands that route the packets from `source` through `interface`, for an operator.
+#[must_use]
+pub fn source_routing_commands(interface: &str, source: IpAddr) -> String {
+    let ip = if source.is_ipv4() { "ip" } else { "ip -6" };
+    format!(
+        "`{ip} route add default via GATEWAY dev {interface} table N` and `{ip} rule add from {source} table N`"
+    )
+}
+
+/// Receives the kernel's notifications of everything that can change the result of a lookup.
+#[derive(Debug)]
+pub struct RouteMonitor(OwnedFd);
+
+impl RouteMonitor {
+    /// Subscribes to the changes of interfaces, addresses, routes, rules, next hops and `rp_filter`.
+    ///
+    /// # Errors
+    /// The system's error if netlink is not permitted.
+    pub fn open() -> io::Result<Self> {
+        let socket = open_socket()?;
+        let groups = NOTIFICATION_GROUPS.iter().fold(0, |mask, group| mask | 1 << (group - 1));
+        bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
+        Ok(Self(socket))
+    }
+
+    /// Whether anything has changed since the previous call. It does not block.
+    #[must_use]
+    pub fn take_changes(&self) -> bool {
+        // Any error but EAGAIN means that notifications were lost.
+        let receive = || recv(self.0.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT) != Err(Errno::EAGAIN);
+        (0..NOTIFICATIONS_MAX).take_while(|_| receive()).count() > 0
+    }
+}
+
+fn open_socket() -> nix::Result<OwnedFd> {
+    socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)
+}
+
+fn query(flow: Flow<'_>) -> io::Result<Egress> {
+    let route = exchange(flow, 0)?;
+    let attribute = |kind| find_attribute(&route[RTMSG_BYTES..], kind);
     let index = attribute(libc::RTA_OIF).and_then(|value| read_u32(value, 0)).ok_or(Errno::ENETUNREACH)?;
     let given_source = flow.source.map(|source| source.ip().to_canonical());
     Ok(Egress {
@@ -68,11 +129,10 @@ fn query(flow: Flow<'_>, flags: u32) -> io::Result<Egress> {
     })
 }
 
-/// Sends one request, and returns the attributes of the route.
+/// Sends one request, and returns the route: a whole `struct rtmsg`, and its attributes.
 fn exchange(flow: Flow<'_>, flags: u32) -> io::Result<Vec<u8>> {
     let request = request(flow, flags)?;
-    let socket =
-        socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)?;
+    let socket = open_socket()?;
     send(socket.as_raw_fd(), &request, MsgFlags::empty())?;
     let mut response = [0; RESPONSE_BYTES_MAX];
     // The kernel queues the response before `send` returns.
@@ -82,7 +142,8 @@ fn exchange(flow: Flow<'_>, flags: u32) -> io::Result<Vec<u8>> {
         let code = read_u32(response, HEADER_BYTES).ok_or(Errno::EBADMSG)?;
         return Err(io::Error::from_raw_os_error(code.cast_signed().wrapping_neg()));
     }
-    Ok(response.get(HEADER_BYTES + RTMSG_BYTES..).ok_or(Errno::EBADMSG)?.to_vec())
+    let route = response.get(HEADER_BYTES..).filter(|route| route.len() >= RTMSG_BYTES);
+    Ok(route.ok_or(Errno::EBADMSG)?.to_vec())
 }
 
 /// `struct rtmsg` of include/uapi/linux/rtnetlink.h, and its attributes.
@@ -153,6 +214,20 @@ const RTA_IP_PROTO: u16 = 27;
 const RTA_SPORT: u16 = 28;
 const RTA_DPORT: u16 = 29;
 const RESPONSE_BYTES_MAX: usize = 4096;
+const RTNLGRP_NEXTHOP: u32 = 32;
+const NOTIFICATION_GROUPS: [u32; 9] = [
+    libc::RTNLGRP_LINK,
+    libc::RTNLGRP_IPV4_IFADDR,
+    libc::RTNLGRP_IPV4_ROUTE,
+    libc::RTNLGRP_IPV4_RULE,
+    libc::RTNLGRP_IPV4_NETCONF,
+    libc::RTNLGRP_IPV6_IFADDR,
+    libc::RTNLGRP_IPV6_ROUTE,
+    libc::RTNLGRP_IPV6_RULE,
+    RTNLGRP_NEXTHOP,
+];
+/// This bounds one call. The socket's default buffer holds fewer.
+const NOTIFICATIONS_MAX: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -166,7 +241,7 @@ mod tests {
     fn a_local_address_is_reached_through_the_loopback_interface() {
         let expected = Egress { interface: "lo".into(), source: Some([127, 0, 0, 1].into()), gateway: None };
         assert_eq!(lookup(to_loopback()).unwrap(), expected);
-        assert!(has_table_entry(to_loopback()));
+        assert!(table_entry(to_loopback()).is_ok_and(|entry| entry.prefix_bits >= 8 && !entry.is_multipath));
         let mapped = "[::ffff:127.0.0.2]:1".parse().ok();
         let egress = lookup(Flow { source: mapped, ..to_loopback() }).unwrap();
         assert_eq!(egress, Egress { source: Some([127, 0, 0, 2].into()), ..expected });

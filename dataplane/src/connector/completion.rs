@@ -3,6 +3,8 @@
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use dwcp_sys::socket::tcp_stats;
+
 use super::accept::source_of;
 use super::connection::{Attempt, Origin, Phase};
 use super::counters::FailureKind;
@@ -48,7 +50,7 @@ impl EventLoop {
         origin: &Origin,
         established: Established,
     ) {
-        let Established { local, fingerprint, agreement, secrets, pair } = established;
+        let Established { endpoints, fingerprint, agreement, secrets, pair } = established;
         let peer = self.peer_config.by_fingerprint(&fingerprint).map(|peer| peer.name.clone());
         let expected = match origin {
             Origin::Dialled(dial) => Some(&dial.peer.name),
@@ -66,13 +68,11 @@ impl EventLoop {
             return self.report_failure(origin, remote, &stale.into());
         }
         let mut path = None;
-        let mut uplink = None;
         if let Origin::Dialled(dial) = origin {
             path.clone_from(&dial.path);
             self.queue.prefer(&dial.peer.address, remote);
         } else {
             path = self.signalling.take_answer(&stream);
-            uplink = self.peer_config.uplink_of(local).cloned();
         }
         self.parts.counters.count_success();
         self.parts.sink.lane_ready(LaneReady {
@@ -90,8 +90,7 @@ impl EventLoop {
             secrets,
             pair,
             remote,
-            local,
-            uplink,
+            endpoints,
             path,
             label: agreement.label,
             is_attached: false,
@@ -235,6 +234,14 @@ impl EventLoop {
     fn count_timeout(&self, attempt: &Attempt) {
         self.parts.counters.count(FailureKind::TimedOut);
         tracing::debug!(remote = %attempt.remote, "handshake timed out");
+    }
+
+    /// Tells the path table that a pending dial has received a packet.
+    pub(super) fn report_progress(&mut self, dial: Option<&Dial>, stream: &TcpStream) {
+        if let Some(path) = dial.and_then(Dial::path_id) {
+            let rtt_us = tcp_stats(stream).map_or(0, |stats| stats.rtt_us);
+            self.parts.sink.dial_progressed(path, Duration::from_micros(rtt_us.into()));
+        }
     }
 
     /// Reports before the timeout that the peer does not respond. This happens if its dataplane is dead and another

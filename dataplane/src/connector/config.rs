@@ -1,14 +1,13 @@
 //! The connector's part of the runtime configuration: peers and connection options. It is immutable and replaced as a
 //! whole.
-use std::net::IpAddr;
 use std::time::Duration;
 
 use dwcp_abi::ipc::MemberRoles;
 use dwcp_engine::paths::Uplink;
 
 use crate::identity::Fingerprint;
-use crate::network::interfaces::Interfaces;
 use crate::network::peer::PeerName;
+use crate::network::uplinks::{Endpoints, Uplinks};
 
 /// The settings that can change while the connector runs.
 #[derive(Debug, Clone)]
@@ -96,9 +95,9 @@ impl PeerConfig {
         self.peers.iter().find(|peer| peer.fingerprint == *fingerprint)
     }
 
-    /// The uplink that has a local address.
-    pub(super) fn uplink_of(&self, local: IpAddr) -> Option<&Uplink> {
-        if self.uplinks.is_empty() { None } else { Interfaces::read().uplink_of(local, &self.uplinks) }
+    /// The uplink of a connection that the peer has dialled.
+    pub(super) fn uplink_of(&self, endpoints: Option<&Endpoints>) -> Option<&Uplink> {
+        Uplinks::read(&self.uplinks).of_accepted(endpoints?)
     }
 
     /// The peer with that certificate, if it is a member.

@@ -7,15 +7,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dwcp_abi::ipc::PathFault;
 use dwcp_abi::wire::signalling::Ticket;
 use dwcp_engine::PathId;
 use dwcp_engine::paths::{Route, Uplink};
 
 use super::config::PeerEntry;
 use super::resolve::{Resolved, Resolver};
-use super::routes::describe_route;
-use super::{DialPath, DialRequest, Purpose};
+use super::routes::{describe_route, usable_remotes};
+use super::{DialFailure, DialPath, DialRequest, Purpose};
 use crate::network::peer::PeerName;
+use crate::network::uplinks::{RouteError, Uplinks};
 
 /// A request with lanes that have not been started.
 #[derive(Debug)]
@@ -142,14 +144,21 @@ impl DialQueue {
         self.waiting.iter().filter(|waiting| waiting.goal != Goal::Lane && waiting.peer.name == *peer).count()
     }
 
-    /// Starts DNS lookups and collects their results. Returns the requests whose lookup failed.
-    pub(super) fn resolve(&mut self, resolver: &mut Resolver) -> Vec<(QueuedDial, io::Error)> {
+    /// Starts DNS lookups and passes their results to `on_resolved`. Returns the requests whose lookup failed.
+    pub(super) fn resolve(
+        &mut self,
+        resolver: &mut Resolver,
+        mut on_resolved: impl FnMut(&PeerEntry, &[SocketAddr]),
+    ) -> Vec<(QueuedDial, io::Error)> {
         let mut failed = Vec::new();
         while let Some(Resolved { request: id, addresses }) = resolver.take() {
             let addresses = self.remember(id, addresses);
             let Some(at) = self.waiting.iter().position(|waiting| waiting.id == id) else { continue };
             match addresses {
-                Ok(addresses) => self.waiting[at].resolution = Resolution::Known(addresses),
+                Ok(addresses) => {
+                    on_resolved(&self.waiting[at].peer, &addresses);
+                    self.waiting[at].resolution = Resolution::Known(addresses);
+                }
                 Err(error) => failed.extend(self.waiting.remove(at).map(|waiting| (waiting, error))),
             }
         }
@@ -296,6 +305,15 @@ impl Dial {
         }
     }
 
+    /// Drops the addresses whose packets would not leave through the uplink of the dial's path. Fails if none is left.
+    pub(super) fn keep_usable_addresses(&mut self, uplinks: &[Uplink]) -> Result<(), RouteError> {
+        if self.path.is_some() && self.indirect_route().is_none() && !uplinks.is_empty() {
+            let remotes = self.addresses.iter().copied();
+            self.addresses = usable_remotes(&Uplinks::read(uplinks), self.uplink(), remotes)?.into();
+        }
+        Ok(())
+    }
+
     pub(super) fn note_failure(&mut self, address: SocketAddr, error: &impl Display) {
         let place = self.indirect_route().map_or_else(|| address.to_string(), describe_route);
         self.failures.push(format!("{place}: {error}"));
@@ -306,6 +324,12 @@ impl Dial {
         if !self.failures.contains(&failure) {
             self.failures.push(failure);
         }
+    }
+}
+
+impl DialFailure {
+    pub(super) fn of_route(error: &RouteError) -> Self {
+        if error.fault() == PathFault::NoUplink { Self::NoUplink } else { Self::NoRoute }
     }
 }
 

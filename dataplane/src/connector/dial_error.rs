@@ -3,7 +3,6 @@
 use std::net::{IpAddr, SocketAddr};
 
 use dwcp_abi::wire::hello::{REFUSE_CLONE, REFUSE_VERSION};
-use dwcp_engine::paths::Uplink;
 use rustls::{AlertDescription, Error as TlsError};
 
 use super::DialFailure;
@@ -33,6 +32,7 @@ pub(super) fn failure_kind(error: &HandshakeError) -> FailureKind {
         DialFailure::NoPeer
         | DialFailure::Unresolved
         | DialFailure::NoUplink
+        | DialFailure::NoRoute
         | DialFailure::Unreachable
         | DialFailure::Broken
         | DialFailure::Busy => FailureKind::Failed,
@@ -62,6 +62,7 @@ pub(super) fn handshake_failed(dialled: Dialled<'_>, error: &HandshakeError) -> 
         DialFailure::NoPeer
         | DialFailure::Unresolved
         | DialFailure::NoUplink
+        | DialFailure::NoRoute
         | DialFailure::Unreachable
         | DialFailure::TimedOut
         | DialFailure::Broken
@@ -120,18 +121,6 @@ pub(crate) fn on_all_paths(name: &PeerName, reasons: &[String]) -> String {
         reason.strip_prefix(&prefix).filter(|_| index > 0).unwrap_or(reason)
     });
     parts.collect::<Vec<_>>().join("; ")
-}
-
-/// Message for an uplink that this host does not have.
-pub(super) fn no_uplink(uplink: &Uplink) -> String {
-    let cause = match (&uplink.interface, uplink.source) {
-        (None, Some(source)) => format!("no interface that is up has the address {source}"),
-        (interface, _) => format!(
-            "the interface `{}` does not exist, is down or has no address",
-            interface.as_deref().unwrap_or_default()
-        ),
-    };
-    format!("the uplink `{}` cannot be used: {cause}. Check `ip address` and transport.uplinks", uplink.name)
 }
 
 /// Message for a dial between two members without an address.

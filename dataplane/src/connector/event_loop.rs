@@ -106,8 +106,12 @@ impl EventLoop {
     pub(super) fn run(mut self) {
         loop {
             self.parts.counters.count_iteration();
-            self.resolve();
-            self.start_dials();
+            if self.resolve() {
+                // The dials of the previous paths must be cancelled first. An error means that the eventfd is signalled.
+                let _ = self.parts.wake.write(1);
+            } else {
+                self.start_dials();
+            }
             self.parts.counters.set_half_open(self.attempts.len());
             let ready = self.wait();
             // Clear the eventfd before looking for work, so that no wake-up is lost. An error means that it was not
@@ -203,11 +207,17 @@ impl EventLoop {
         self.parts.sink.dial_failed(failed);
     }
 
-    fn resolve(&mut self) {
-        for (waiting, error) in self.queue.resolve(&mut self.resolver) {
+    /// Returns whether a result has changed the paths to a peer.
+    fn resolve(&mut self) -> bool {
+        let mut has_new_paths = false;
+        let failed = self.queue.resolve(&mut self.resolver, |peer, remotes| {
+            has_new_paths |= self.parts.sink.resolved(peer, remotes)
+        });
+        for (waiting, error) in failed {
             let reason = dial_error::unresolved(&waiting.peer, &error.to_string());
             self.fail_queued(waiting, DialFailure::Unresolved, reason);
         }
+        has_new_paths
     }
 
     fn start_dials(&mut self) {
@@ -356,6 +366,9 @@ impl EventLoop {
                     Ok(Progress::Complete) => self.finish_handshake(attempt),
                     Ok(progress) => {
                         *wanted = progress;
+                        if handshake.is_answered() {
+                            self.report_progress(attempt.dial(), &attempt.stream);
+                        }
                         self.attempts.insert(id, attempt);
                     }
                     Err(error) => {
@@ -406,6 +419,7 @@ impl EventLoop {
         deadline: Instant,
     ) {
         let (remote, mut stream) = connected;
+        self.report_progress(Some(&dial), &stream);
         // The send buffer of a new socket has room for the bind.
         if let Some(ticket) = dial.bind
             && let Err(error) = stream.write_all(&encode_bind(&ticket))
@@ -519,7 +533,8 @@ impl EventLoop {
         let pauses = self.parts.acceptors.iter().filter_map(|acceptor| acceptor.paused_until(now));
         let due = attempts.chain(pauses).chain(self.queue.next_deadline()).chain(self.signalling.due());
         // Wake up even when idle, because the watchdog checks the iteration count.
-        let until = due.chain([now + IDLE_INTERVAL]).min().unwrap_or(now);
+        let interval = if self.peer_config.uplinks.is_empty() { IDLE_INTERVAL } else { ROUTE_INTERVAL };
+        let until = due.chain([now + interval]).min().unwrap_or(now);
         // Rounded up, so that the deadline has passed when poll returns.
         let wait = until.saturating_duration_since(now) + Duration::from_millis(1);
         PollTimeout::try_from(wait).unwrap_or(PollTimeout::MAX)
@@ -580,6 +595,8 @@ const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// Longer than the RTT of any usual path.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1500);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// With uplinks, the sink must notice soon that a route has changed.
+const ROUTE_INTERVAL: Duration = Duration::from_millis(100);
 const COMMANDS_PER_ITERATION: usize = 256;
 const ACCEPTS_PER_ITERATION: usize = 64;
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);

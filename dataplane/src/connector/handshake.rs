@@ -40,6 +40,7 @@ use super::record_reader::{RecordReadError, RecordReader, Step};
 use super::tls::{ALPN, Tls};
 use super::verify::{Verifier, presented};
 use crate::identity::Fingerprint;
+use crate::network::uplinks::Endpoints;
 use crate::tls_record::LaneSecrets;
 
 /// The current state that decides which peers are admitted. A peer removed during its handshake gets no `Welcome`.
@@ -85,7 +86,7 @@ pub(super) enum LanePayload {
 /// The result of a successful handshake.
 #[derive(Debug)]
 pub(super) struct Established {
-    pub(super) local: IpAddr,
+    pub(super) endpoints: Option<Endpoints>,
     pub(super) fingerprint: Fingerprint,
     pub(super) agreement: Negotiated,
     /// `None` if the lane continues in plaintext.
@@ -115,6 +116,7 @@ pub(super) struct Handshake {
     pairing: RdmaSetup,
     /// This node's address of the connection.
     local: IpAddr,
+    endpoints: Option<Endpoints>,
     pair: Option<QueuePair>,
     state: State,
 }
@@ -194,7 +196,19 @@ impl Handshake {
     ) -> Result<Self, HandshakeError> {
         let local = stream.local_addr()?.ip().to_canonical();
         let (incoming, received) = (RecordReader::default(), Vec::new());
-        Ok(Self { connection, verifier, incoming, received, params, pairing, local, pair: None, state })
+        let endpoints = Endpoints::of(stream);
+        Ok(Self {
+            connection,
+            verifier,
+            incoming,
+            received,
+            params,
+            pairing,
+            local,
+            endpoints,
+            pair: None,
+            state,
+        })
     }
 
     /// Advances until the handshake is complete or would block.
@@ -271,7 +285,7 @@ impl Handshake {
                 Some(LaneSecrets::from_extracted(self.connection.dangerous_extract_secrets()?)?)
             }
         };
-        Ok(Established { local: self.local, fingerprint, agreement, secrets, pair: self.pair })
+        Ok(Established { endpoints: self.endpoints, fingerprint, agreement, secrets, pair: self.pair })
     }
 
     /// Sends the dialler's `Hello` once the TLS handshake is complete.
@@ -439,7 +453,7 @@ impl Handshake {
             return self.refuse(code, &text, stale.into());
         }
         let plaintext = hello.plaintext && known.peer_config.payload == Payload::PlaintextIfBoth;
-        let uplink = known.peer_config.uplink_of(self.local);
+        let uplink = known.peer_config.uplink_of(self.endpoints.as_ref());
         let is_standby = uplink.is_some_and(|uplink| uplink.is_standby);
         let limit_bytes_per_s = uplink.map_or(0, |uplink| uplink.limit_bytes_per_s);
         let welcome = Welcome {

@@ -13,8 +13,8 @@ use super::counters::FailureKind;
 use super::dial::{Dial, Goal};
 use super::event_loop::EventLoop;
 use super::{DialFailure, Direction, dial_error};
-use crate::network::interfaces::Interfaces;
 use crate::network::peer::PeerName;
+use crate::network::uplinks::Endpoints;
 
 /// The calls in progress.
 pub(super) type Calls = BTreeMap<Ticket, Call>;
@@ -44,8 +44,8 @@ impl EventLoop {
         let started = Instant::now();
         let deadline =
             started + if dial.goal == Goal::Lane { timeout } else { timeout.min(AUXILIARY_TIMEOUT) };
-        if let Some(uplink) = dial.uplink().filter(|uplink| Interfaces::read().lacks(uplink)) {
-            return self.fail_dial(&dial, DialFailure::NoUplink, dial_error::no_uplink(uplink));
+        if let Err(error) = dial.keep_usable_addresses(&self.peer_config.uplinks) {
+            return self.fail_dial(&dial, DialFailure::of_route(&error), error.to_string());
         }
         let intermediaries = match dial.indirect_route() {
             None => return self.connect(dial, Vec::new(), started, deadline),
@@ -74,8 +74,7 @@ impl EventLoop {
     pub(super) fn label(&self, dial: &Dial, stream: &TcpStream) -> Option<PathLabel> {
         let mut label = dial.path.as_ref()?.label;
         if dial.indirect_route().is_some() {
-            let local = stream.local_addr().map(|local| local.ip().to_canonical());
-            let uplink = local.ok().and_then(|local| self.peer_config.uplink_of(local));
+            let uplink = self.peer_config.uplink_of(Endpoints::of(stream).as_ref());
             label.limit_bytes_per_s = uplink.map_or(0, |uplink| uplink.limit_bytes_per_s);
         }
         Some(label)

@@ -35,10 +35,11 @@ mod task;
 pub(crate) mod tls;
 mod verify;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 use std::{fmt, io};
 
 use crossbeam_channel::{Sender, TrySendError, bounded};
@@ -52,7 +53,7 @@ use dwcp_abi::wire::hello::{
     FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4, FEATURE_TUNNEL, FEATURE_URGENT, FEATURE_WATCH, VERSIONS,
     VersionRange,
 };
-use dwcp_engine::paths::{Route, Uplink};
+use dwcp_engine::paths::Route;
 use dwcp_engine::{PathId, PeerId};
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -65,13 +66,14 @@ pub use counters::{ConnectorStats, Counters};
 pub(crate) use dial_error::{no_address, no_peer, no_route, on_all_paths};
 pub use incarnation::Incarnation;
 pub use relay_setup::RelayLegs;
-pub(crate) use routes::describe_route;
+pub(crate) use routes::{Destination, DirectRoutes, describe_route};
 
 use crate::identity::{Fingerprint, Identity};
 use crate::network::handover::Handover;
 use crate::network::listeners::{Listeners, explain};
 use crate::network::paths::SharedPaths;
 use crate::network::rdma::Rdma;
+use crate::network::uplinks::Endpoints;
 use crate::tls_record::LaneSecrets;
 use accept::Acceptor;
 
@@ -147,10 +149,8 @@ pub struct LaneReady {
     pub pair: Option<QueuePair>,
     /// The socket's remote address. It is unspecified for an attached lane.
     pub remote: SocketAddr,
-    /// The socket's local address.
-    pub local: IpAddr,
-    /// The uplink that has this address, if the lane was accepted.
-    pub uplink: Option<Uplink>,
+    /// What decides the socket's route; `None` for an attached lane.
+    pub endpoints: Option<Endpoints>,
     /// The path on which this node has opened the connection, for a [`DialRequest`] or for the peer's call.
     pub path: Option<DialPath>,
     /// The label that the peer has sent.
@@ -259,6 +259,8 @@ pub enum DialFailure {
     Unresolved,
     /// The uplink's interface or source address cannot be used.
     NoUplink,
+    /// This host's routes do not lead to the peer through the path's uplink.
+    NoRoute,
     /// No address accepted the connection.
     Unreachable,
     /// Connecting or the handshake timed out.
@@ -285,6 +287,7 @@ impl DialFailure {
             Self::NoPeer
             | Self::Unresolved
             | Self::NoUplink
+            | Self::NoRoute
             | Self::Unreachable
             | Self::TimedOut
             | Self::WrongIdentity
@@ -349,6 +352,12 @@ pub trait LaneSink: Send {
     fn peer_cloned(&mut self, _peer: &PeerName, _text: &str) {}
     /// A peer has not responded, as `text` explains, at an address that accepts connections.
     fn dial_unanswered(&mut self, _path: PathId, _text: &str) {}
+    /// A pending dial has received a packet from the peer.
+    fn dial_progressed(&mut self, _path: PathId, _rtt: Duration) {}
+    /// The host name in `peer` was resolved. Returns whether that has changed the peer's paths.
+    fn resolved(&mut self, _peer: &PeerEntry, _remotes: &[SocketAddr]) -> bool {
+        false
+    }
     /// A peer is about to be dialled at this address.
     fn dialling(&mut self, _remote: SocketAddr) {}
     /// Two members are connected to this node, and want it to relay their bytes.

@@ -1,6 +1,6 @@
 //! Opens and configures the sockets of lanes. Used by [`super::event_loop`] and [`super::accept`].
 use std::io;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, AsRawFd as _};
 
 use dwcp_engine::paths::Uplink;
@@ -14,7 +14,7 @@ use nix::sys::socket::{
 };
 
 use super::config::SocketOptions;
-use crate::network::interfaces::Interfaces;
+use crate::network::uplinks::Uplinks;
 
 /// Starts a non-blocking connect. The socket becomes writable once it has connected or failed.
 pub(crate) fn start_connect(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpStream> {
@@ -33,9 +33,8 @@ pub(super) fn start_connect_over(
     // Set the buffers before connecting, because they determine the SYN's window scale (RFC 7323 §2).
     set_buffers(&socket, options);
     set_lane_options(&socket, options);
-    // A host name may have turned out to belong to a neighbour on another interface.
-    if let Some(uplink) = uplink.filter(|uplink| !Interfaces::read().is_elsewhere(address.ip(), uplink)) {
-        bind_to(&socket, uplink)?;
+    if let Some(uplink) = uplink {
+        bind_to(&socket, uplink, address)?;
     }
     match connect(socket.as_raw_fd(), &SockaddrStorage::from(address)) {
         Ok(()) | Err(Errno::EINPROGRESS) => Ok(socket.into()),
@@ -43,14 +42,20 @@ pub(super) fn start_connect_over(
     }
 }
 
-fn bind_to(socket: &impl AsFd, uplink: &Uplink) -> io::Result<()> {
+fn bind_to(socket: &impl AsFd, uplink: &Uplink, remote: SocketAddr) -> io::Result<()> {
+    let uplinks = Uplinks::read(std::slice::from_ref(uplink));
+    let binding = uplinks.binding(uplink, remote).map_err(io::Error::other)?;
     let failed = |error: Errno| {
         io::Error::other(format!("cannot bind to the uplink `{}`: {}", uplink.name, error.desc()))
     };
-    if let Some(interface) = &uplink.interface {
+    if let Some(interface) = &binding.interface {
         setsockopt(socket, sockopt::BindToDevice, &interface.into()).map_err(failed)?;
     }
-    if let Some(source) = uplink.source {
+    if let Some(source) = binding.source {
+        let source = match source {
+            IpAddr::V4(source) if remote.is_ipv6() => source.to_ipv6_mapped().into(),
+            source => source,
+        };
         bind(socket.as_fd().as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(source, 0)))
             .map_err(failed)?;
     }

@@ -4,6 +4,7 @@
 mod config_builder;
 mod embedded;
 mod path_driver;
+mod route_watch;
 mod server;
 mod startup;
 mod watchdog;

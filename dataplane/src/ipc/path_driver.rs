@@ -1,25 +1,27 @@
 //! Drives the path table on the connector's thread. It turns the table's outputs into dials, enters their results, and
 //! passes each new lane to the thread that runs it.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::PathFault;
-use dwcp_engine::paths::{Arrival, Change, FailedDials, PathOutput, PeerPlan, Route, Ticket, Usage};
+use dwcp_engine::paths::{Arrival, Change, FailedDials, PathOutput, PeerPlan, Route, Ticket, Uplink, Usage};
 use dwcp_engine::{PathId, PeerId};
 use nix::sys::eventfd::EventFd;
 
 use super::config_builder::for_connector;
+use super::route_watch::{LaneRoute, RouteWatch};
 use crate::connector::{
-    DialCommand, DialFailed, DialFailure, DialPath, DialRequest, Direction, LaneReady, LaneSink, Purpose,
-    RelayLegs, describe_route, no_address, no_peer, no_route, on_all_paths,
+    Destination, DialCommand, DialFailed, DialFailure, DialPath, DialRequest, DirectRoutes, Direction,
+    LaneReady, LaneSink, PeerEntry, Purpose, RelayLegs, describe_route, no_address, no_peer, no_route,
+    on_all_paths,
 };
-use crate::network::interfaces::{Interfaces, routed_source};
 use crate::network::paths::SharedPaths;
 use crate::network::peer::PeerName;
 use crate::network::tcp_control::lane_counters;
-use crate::runtime_config::RuntimeConfig;
+use crate::network::uplinks::{Endpoints, Uplinks};
+use crate::runtime_config::{Peer, RuntimeConfig};
 use crate::shared::{Inbox, RoundRobin, SharedState, TunnelMessage, Tunnels};
 use crate::swarm::Swarms;
 
@@ -30,18 +32,30 @@ pub(super) struct PathDriver {
     swarms: Swarms,
     /// Signalled when a new peer address is seen.
     new_address: Arc<EventFd>,
-    interfaces: Interfaces,
-    interfaces_read_at: Instant,
+    routes: RouteWatch,
 }
 
 /// The paths that a configuration provides on this host.
 pub(super) fn plans(node: &SharedState, config: &RuntimeConfig) -> BTreeMap<PeerId, PeerPlan> {
-    let interfaces = if config.uplinks.is_empty() { Interfaces::default() } else { Interfaces::read() };
+    let addresses: BTreeSet<_> = config.peers.iter().flat_map(Peer::addresses).collect();
+    node.paths.retain_names(|name| addresses.contains(name));
+    plans_of(node, config, |_| true)
+}
+
+fn plans_of(
+    node: &SharedState,
+    config: &RuntimeConfig,
+    is_wanted: impl Fn(&PeerName) -> bool,
+) -> BTreeMap<PeerId, PeerPlan> {
     let dialling = for_connector(config);
-    let plans = config.peers.iter().zip(&dialling.peers).map(|(peer, entry)| {
+    let uplinks = Uplinks::read(&dialling.uplinks);
+    let peers = config.peers.iter().zip(&dialling.peers).filter(|(peer, _)| is_wanted(&peer.name));
+    let plans = peers.map(|(peer, entry)| {
+        let direct = direct_routes(node, peer, &uplinks);
         let plan = PeerPlan {
             identity: Some(peer.fingerprint.0),
-            routes: dialling.routes(&node.own, entry, &peer.further_addresses, &interfaces),
+            routes: dialling.routes(&node.own, entry, direct.routes),
+            faults: direct.faults,
             uplinks: dialling.uplinks.clone(),
             stays_connected: peer.stay_connected,
             lanes_max: config.transport.max_streams,
@@ -49,6 +63,16 @@ pub(super) fn plans(node: &SharedState, config: &RuntimeConfig) -> BTreeMap<Peer
         (node.peer_id(&peer.name), plan)
     });
     plans.collect()
+}
+
+fn direct_routes(node: &SharedState, peer: &Peer, uplinks: &Uplinks<'_>) -> DirectRoutes {
+    let id = node.peer_id(&peer.name);
+    let destinations = peer.addresses().filter(|address| !address.is_empty()).map(|address| {
+        let route = Route::Direct { address: address.to_owned(), uplink: None };
+        let has_used_table = node.paths.with(|table, _| table.has_worked(id, &route, uplinks.configured));
+        Destination { address, remotes: node.paths.remotes(address), has_used_table }
+    });
+    DirectRoutes::new(uplinks, &destinations.collect::<Vec<_>>())
 }
 
 impl PathDriver {
@@ -64,28 +88,42 @@ impl PathDriver {
             tunnels,
             swarms,
             new_address,
-            interfaces: Interfaces::default(),
-            interfaces_read_at: Instant::now(),
+            routes: RouteWatch::new(),
         }
     }
 
-    /// Derives the paths again if an interface or an address has appeared. If one disappears, its paths stay, so that
-    /// their fault is reported.
-    fn follow_interfaces(&mut self) {
+    /// Derives the paths again if a route may have changed, and gives up the lanes that have moved to another uplink.
+    fn follow_routes(&mut self) {
         let config = self.node.config();
-        if config.uplinks.is_empty() || self.interfaces_read_at.elapsed() < INTERFACES_INTERVAL {
+        if config.uplinks.is_empty() || !self.routes.is_due(config.generation) {
             return;
         }
-        self.interfaces_read_at = Instant::now();
-        let previous = std::mem::replace(&mut self.interfaces, Interfaces::read());
-        if self.interfaces.has_more_than(&previous) {
-            let plans = plans(&self.node, &config);
-            self.node.paths.with(|table, now| {
-                if self.node.config_generation() == config.generation {
-                    table.configure(now, plans);
-                }
-            });
+        let started = Instant::now();
+        let configured = configured_uplinks(&config);
+        let uplinks = Uplinks::read(&configured);
+        if !uplinks.is_unknown() {
+            // The faults come first, so that the lanes are not replaced on a path that cannot work.
+            self.replan(&config, |_| true);
+            for ticket in self.routes.take_rerouted(&uplinks) {
+                let peer = self.node.peer_name(ticket.path.peer);
+                tracing::debug!(%peer, "a lane has moved to another uplink");
+                self.node.paths.with(|table, now| table.handle_rerouted(now, ticket));
+            }
         }
+        self.routes.record_check(config.generation, started);
+    }
+
+    /// Returns whether the paths to one of the peers have changed.
+    fn replan(&self, config: &RuntimeConfig, is_wanted: impl Fn(&PeerName) -> bool) -> bool {
+        let plans = plans_of(&self.node, config, is_wanted);
+        self.node.paths.with(|table, now| {
+            let mut has_changed = false;
+            // A newer configuration has brought its own plans.
+            if self.node.config_generation() == config.generation {
+                plans.into_iter().for_each(|(id, plan)| has_changed |= table.replan(now, id, plan));
+            }
+            has_changed
+        })
     }
 
     fn perform(&mut self, output: PathOutput) -> Option<DialCommand> {
@@ -161,8 +199,21 @@ impl PathDriver {
         }
     }
 
+    /// Asks the kernel which uplink a lane uses. Returns `None` for an attached lane.
+    fn route_of(&self, lane: &LaneReady) -> Option<LaneRoute> {
+        let (is_incoming, intended) = match lane.path.as_ref().map(|path| &path.route) {
+            Some(Route::Direct { uplink, .. }) => (false, uplink.clone()),
+            Some(Route::Relay(_)) => (false, None),
+            Some(Route::Reversed | Route::Inbound | Route::Attached) | None => (true, None),
+        };
+        let route = LaneRoute { endpoints: lane.endpoints.clone()?, is_incoming, uplink: intended };
+        let configured = configured_uplinks(&self.node.config());
+        let uplink = route.current_uplink(&Uplinks::read(&configured)).cloned();
+        Some(LaneRoute { uplink, ..route })
+    }
+
     /// Enters a lane in the table. Returns `None` if it has no path there.
-    fn admit(&self, lane: &LaneReady) -> Option<Ticket> {
+    fn admit(&self, lane: &LaneReady, uplink: Option<Uplink>) -> Option<Ticket> {
         let paths = &self.node.paths;
         let peer = self.node.peer_id(&lane.peer);
         let usage = usage_of(lane.purpose, lane.token);
@@ -171,31 +222,42 @@ impl PathDriver {
             return Some(paths.with(|table, now| table.handle_attached(now, peer)));
         }
         // The connection of a relayed lane leads to the relay, so its path is not one to the peer.
-        if let Some(path) = lane.path.as_ref().filter(|path| path.id.peer == peer) {
-            if lane.direction == Direction::Dialled {
-                return paths
-                    .with(|table, now| table.handle_dialled(now, path.id, usage, remote, lane.label));
-            }
-            let ticket =
-                paths.with(|table, now| table.handle_answered(now, path.id, usage, remote, lane.label));
-            if ticket.is_some() {
-                return ticket;
-            }
-        }
-        let arrival = Arrival {
-            label: lane.label,
-            instance: lane.instance,
-            remote,
-            uplink: lane.uplink.clone(),
-            follows_routing_table: routed_source(remote) == Some(lane.local),
+        let path = lane.path.as_ref().filter(|path| path.id.peer == peer);
+        let Some(path) = path.filter(|_| lane.direction == Direction::Dialled) else {
+            let arrival = Arrival {
+                label: lane.label,
+                instance: lane.instance,
+                remote,
+                uplink,
+                follows_routing_table: lane.endpoints.as_ref().is_some_and(Endpoints::follows_routing_table),
+            };
+            return paths.with(|table, now| {
+                let answered =
+                    path.and_then(|path| table.handle_answered(now, path.id, usage, remote, lane.label));
+                answered.or_else(|| table.handle_accepted(now, peer, usage, &arrival))
+            });
         };
-        paths.with(|table, now| table.handle_accepted(now, peer, usage, &arrival))
+        // The route has changed during the handshake, or depends on the port.
+        if matches!(&path.route, Route::Direct { uplink: intended, .. } if *intended != uplink) {
+            let text = format!(
+                "a connection {} has left through another interface. Check `ip rule` and `ip route get {remote}`",
+                describe_route(&path.route)
+            );
+            let failed = FailedDials { path: path.id, usage, lanes: 1, fault: PathFault::NoRoute, text };
+            paths.with(|table, now| table.handle_failed(now, failed));
+            return None;
+        }
+        paths.with(|table, now| {
+            let ticket = table.handle_dialled(now, path.id, usage, remote, lane.label)?;
+            table.set_uplink(ticket, uplink);
+            Some(ticket)
+        })
     }
 }
 
 impl LaneSink for PathDriver {
     fn take_dial_commands(&mut self) -> Vec<DialCommand> {
-        self.follow_interfaces();
+        self.follow_routes();
         let outputs: Vec<_> =
             self.node.paths.with(|table, _| std::iter::from_fn(|| table.poll_output()).collect());
         outputs.into_iter().filter_map(|output| self.perform(output)).collect()
@@ -214,10 +276,15 @@ impl LaneSink for PathDriver {
 
     fn lane_ready(&mut self, lane: LaneReady) {
         self.dialling(lane.remote);
-        let Some(ticket) = self.admit(&lane) else {
+        let route = self.route_of(&lane);
+        let uplink = route.as_ref().and_then(|route| route.uplink.clone());
+        let Some(ticket) = self.admit(&lane, uplink) else {
             return tracing::debug!(peer = %lane.peer, "closed a lane that has no path");
         };
         let lease = self.node.paths.lease(ticket, lane_counters(&lane.fd).unwrap_or_default());
+        if let Some(route) = route {
+            self.routes.add(route, ticket, Arc::downgrade(&lease.lifetime));
+        }
         match ticket.usage {
             Usage::Jobs | Usage::Link(_) => {
                 let worker = self.round_robin.take(ticket.path, self.node.worker_count());
@@ -236,6 +303,7 @@ impl LaneSink for PathDriver {
             DialFailure::Version => PathFault::None,
             DialFailure::WrongIdentity => PathFault::WrongNode,
             DialFailure::NoUplink => PathFault::NoUplink,
+            DialFailure::NoRoute => PathFault::NoRoute,
             DialFailure::NoPeer
             | DialFailure::Unresolved
             | DialFailure::Unreachable
@@ -247,6 +315,16 @@ impl LaneSink for PathDriver {
         };
         let failed = FailedDials { path, usage: usage_of(purpose, token), lanes, fault, text };
         self.node.paths.with(|table, now| table.handle_failed(now, failed));
+    }
+
+    fn dial_progressed(&mut self, path: PathId, rtt: Duration) {
+        self.node.paths.with(|table, now| table.handle_dial_progress(now, path, rtt.as_nanos() as u64));
+    }
+
+    fn resolved(&mut self, peer: &PeerEntry, remotes: &[SocketAddr]) -> bool {
+        let config = self.node.config();
+        let is_new = self.node.paths.record_lookup(&peer.address, remotes);
+        is_new && !config.uplinks.is_empty() && self.replan(&config, |name| *name == peer.name)
     }
 
     fn dial_unanswered(&mut self, path: PathId, text: &str) {
@@ -268,6 +346,10 @@ impl LaneSink for PathDriver {
         // One worker is enough to notify control.
         self.node.post(0, Inbox::DialFailed { peer: peer.clone(), text: text.into() });
     }
+}
+
+fn configured_uplinks(config: &RuntimeConfig) -> Vec<Uplink> {
+    config.uplinks.iter().map(|(uplink, _)| uplink.clone()).collect()
 }
 
 /// The purpose and the token in the handshake. A probe is a stripe lane, because every release lets one close quietly.
@@ -308,4 +390,3 @@ fn log(peer: &PeerName, route: &Route, change: &Change) {
 }
 
 const PROBE_TOKEN: u64 = 1;
-const INTERFACES_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,5 +1,5 @@
-//! This host's network interfaces, as far as they decide which uplink leads to an address.
-use std::net::{IpAddr, UdpSocket};
+//! This host's network interfaces and their addresses. [`super::uplinks`] combines them with the kernel's routes.
+use std::net::{IpAddr, Ipv6Addr};
 
 use dwcp_engine::paths::Uplink;
 use dwcp_sys::socket::ip_of;
@@ -7,113 +7,71 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
 /// A snapshot of the addresses of the interfaces that are up.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(crate) struct Interfaces(Vec<Subnet>);
+#[derive(Debug, Default)]
+pub(crate) struct Interfaces(Vec<Address>);
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Subnet {
+#[derive(Debug)]
+struct Address {
     interface: String,
+    flags: InterfaceFlags,
     local: IpAddr,
-    mask: IpAddr,
-    /// The other end of a point-to-point link.
-    peer: Option<IpAddr>,
 }
 
 impl Interfaces {
-    /// Asks the kernel, which may take a moment. The result is empty if a sandbox forbids netlink.
+    /// Asks the kernel, which may take a moment.
     pub(crate) fn read() -> Self {
         let all =
             getifaddrs().inspect_err(|error| tracing::debug!(%error, "cannot list the network interfaces"));
         let up = all.into_iter().flatten().filter(|entry| entry.flags.contains(InterfaceFlags::IFF_UP));
-        let subnets = up.filter_map(|entry| {
-            Some(Subnet {
-                local: ip_of(&entry.address?)?,
-                mask: ip_of(&entry.netmask?)?,
-                peer: entry.destination.as_ref().and_then(ip_of),
-                interface: entry.interface_name,
-            })
+        let addresses = up.filter_map(|entry| {
+            // An IPv4 address may have a label, such as `eth0:1`, in place of its interface's name.
+            let interface = entry.interface_name.split(':').next()?.to_owned();
+            Some(Address { interface, flags: entry.flags, local: ip_of(&entry.address?)? })
         });
-        Self(subnets.collect())
+        Self(addresses.collect())
     }
 
-    /// Whether there is an address that `other` lacks.
-    pub(crate) fn has_more_than(&self, other: &Self) -> bool {
-        self.0.iter().any(|subnet| !other.0.contains(subnet))
+    /// Whether the kernel could not be asked, as in a sandbox that forbids netlink.
+    pub(super) fn is_unknown(&self) -> bool {
+        self.0.is_empty()
     }
 
-    /// The uplink that has a local address.
-    pub(crate) fn uplink_of<'a>(&self, local: IpAddr, uplinks: &'a [Uplink]) -> Option<&'a Uplink> {
-        let by_source = uplinks.iter().find(|uplink| uplink.source == Some(local));
-        let interface = self.interface_of(local);
-        by_source.or_else(|| {
-            uplinks.iter().find(|uplink| {
-                interface.is_some() && uplink.source.is_none() && uplink.interface.as_deref() == interface
-            })
-        })
+    /// The interface that an uplink names, or else the one that has its source address. The result is `None` if that is
+    /// absent, down or without an address.
+    pub(super) fn of_uplink(&self, uplink: &Uplink) -> Option<&str> {
+        let Some(name) = &uplink.interface else { return self.of_address(uplink.source?) };
+        self.0.iter().map(|address| address.interface.as_str()).find(|interface| interface == name)
     }
 
-    /// Whether some uplink leaves by the interface that has a local address.
-    pub(crate) fn has_uplink_at(&self, local: IpAddr, uplinks: &[Uplink]) -> bool {
-        uplinks
-            .iter()
-            .filter_map(|uplink| self.interface_of_uplink(uplink))
-            .any(|interface| Some(interface) == self.interface_of(local))
+    /// The interface that has a local address. The loopback interface has its whole subnet.
+    pub(super) fn of_address(&self, local: IpAddr) -> Option<&str> {
+        let has =
+            |address: &&Address| address.local == local || local.is_loopback() && address.local.is_loopback();
+        self.0.iter().find(has).map(|address| address.interface.as_str())
     }
 
-    /// Whether `remote` is a neighbour on other interfaces only, so that the uplink does not lead there.
-    pub(crate) fn is_elsewhere(&self, remote: IpAddr, uplink: &Uplink) -> bool {
-        let Some(interface) = self.interface_of_uplink(uplink) else { return false };
-        let mut subnets = self.0.iter().filter(|subnet| subnet.contains(remote)).peekable();
-        subnets.peek().is_some() && subnets.all(|subnet| subnet.interface != interface)
-    }
-
-    /// Whether the uplink's interface is known to be absent, down or without an address.
-    pub(crate) fn lacks(&self, uplink: &Uplink) -> bool {
-        !self.0.is_empty() && self.interface_of_uplink(uplink).is_none()
-    }
-
-    fn interface_of_uplink<'a>(&'a self, uplink: &'a Uplink) -> Option<&'a str> {
-        match &uplink.interface {
-            Some(name) => self.0.iter().any(|subnet| subnet.interface == *name).then_some(name),
-            None => self.interface_of(uplink.source?),
-        }
-    }
-
-    /// Every address of the loopback subnet is local.
-    fn interface_of(&self, local: IpAddr) -> Option<&str> {
-        let has = |subnet: &&Subnet| subnet.local == local || local.is_loopback() && subnet.contains(local);
-        self.0.iter().find(has).map(|subnet| subnet.interface.as_str())
-    }
-
-    /// Interfaces with one address each, in a /24.
-    #[cfg(test)]
-    pub(crate) fn of(addresses: &[(&str, [u8; 4])]) -> Self {
-        let subnet = |&(name, local): &(&str, [u8; 4])| Subnet {
-            interface: name.into(),
-            local: local.into(),
-            mask: [255, 255, 255, 0].into(),
-            peer: None,
+    /// The addresses of an interface that have the family and the scope of `remote`.
+    pub(super) fn sources(&self, interface: &str, remote: IpAddr) -> Vec<IpAddr> {
+        let scope = |address: IpAddr| match address {
+            IpAddr::V4(_) => None,
+            IpAddr::V6(address) => Some(Ipv6Addr::is_unicast_link_local(&address)),
         };
-        Self(addresses.iter().map(subnet).collect())
+        let of_interface = self.0.iter().filter(|address| address.interface == interface);
+        let reachable = of_interface
+            .filter(|address| address.flags.contains(InterfaceFlags::IFF_LOOPBACK) == remote.is_loopback());
+        reachable.map(|address| address.local).filter(|local| scope(*local) == scope(remote)).collect()
+    }
+
+    pub(super) fn is_loopback(&self, interface: &str) -> bool {
+        self.has_flag(interface, InterfaceFlags::IFF_LOOPBACK)
+    }
+
+    /// Whether an interface delivers packets without the address of a gateway, as PPP and most tunnels do.
+    pub(super) fn is_point_to_point(&self, interface: &str) -> bool {
+        self.has_flag(interface, InterfaceFlags::IFF_POINTOPOINT | InterfaceFlags::IFF_NOARP)
+    }
+
+    fn has_flag(&self, interface: &str, any_of: InterfaceFlags) -> bool {
+        self.0.iter().any(|address| address.interface == interface && address.flags.intersects(any_of))
     }
 }
-
-impl Subnet {
-    fn contains(&self, address: IpAddr) -> bool {
-        match (self.peer.unwrap_or(self.local), self.mask, address) {
-            (IpAddr::V4(local), IpAddr::V4(mask), IpAddr::V4(address)) => local & mask == address & mask,
-            (IpAddr::V6(local), IpAddr::V6(mask), IpAddr::V6(address)) => local & mask == address & mask,
-            _ => false,
-        }
-    }
-}
-
-/// The local address that the routing table chooses for a destination. Connecting a UDP socket sends nothing.
-pub(crate) fn routed_source(remote: IpAddr) -> Option<IpAddr> {
-    let any = if remote.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((remote, DISCARD_PORT)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
-}
-
-const DISCARD_PORT: u16 = 9;

@@ -8,3 +8,4 @@ pub mod peer;
 pub mod rdma;
 pub mod recv_mode;
 pub(crate) mod tcp_control;
+pub mod uplinks;

@@ -1,7 +1,9 @@
 //! Shares the node's [`PathTable`] among threads. They lock it when a lane opens or closes and ten times a second, never
 //! per chunk. The connector thread performs its outputs.
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dwcp_engine::paths::{
     Ending, LaneCounters, LaneDecision, LaneWatch, PathTable, Requester, Ticket, Usage,
@@ -13,6 +15,8 @@ use nix::sys::eventfd::EventFd;
 #[derive(Debug)]
 pub struct SharedPaths {
     table: Mutex<PathTable>,
+    /// The recent addresses of the peers' host names, each with the time of its latest lookup.
+    names: Mutex<BTreeMap<String, BTreeMap<SocketAddr, Instant>>>,
     start: Instant,
     driver: OnceLock<Arc<EventFd>>,
 }
@@ -23,6 +27,8 @@ pub struct PathLease {
     paths: Arc<SharedPaths>,
     ticket: Ticket,
     watch: LaneWatch,
+    /// Weak references to it show whether the lane is still open.
+    pub(crate) lifetime: Arc<()>,
     /// How the lane has ended, once it has.
     pub(crate) ending: Ending,
 }
@@ -38,7 +44,12 @@ pub(crate) struct LaneRequest {
 
 impl Default for SharedPaths {
     fn default() -> Self {
-        Self { table: Mutex::default(), start: Instant::now(), driver: OnceLock::new() }
+        Self {
+            table: Mutex::default(),
+            names: Mutex::default(),
+            start: Instant::now(),
+            driver: OnceLock::new(),
+        }
     }
 }
 
@@ -61,12 +72,40 @@ impl SharedPaths {
         result
     }
 
+    /// The IP addresses of `host:port`, as far as they are known.
+    pub(crate) fn remotes(&self, address: &str) -> Vec<SocketAddr> {
+        if let Ok(literal) = address.parse() {
+            return vec![literal];
+        }
+        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        names.get(address).into_iter().flat_map(BTreeMap::keys).copied().collect()
+    }
+
+    /// Records the result of a lookup. Returns whether it has changed [`Self::remotes`].
+    pub(crate) fn record_lookup(&self, address: &str, remotes: &[SocketAddr]) -> bool {
+        let now = Instant::now();
+        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = names.entry(address.to_owned()).or_default();
+        let previous: Vec<_> = known.keys().copied().collect();
+        // A server may rotate its answers, and the paths must not change with each one.
+        let has_room = known.len() < REMOTES_MAX;
+        known.retain(|_, seen_at| has_room && now < *seen_at + REMOTE_LIFETIME);
+        known.extend(remotes.iter().map(|remote| (*remote, now)));
+        known.keys().ne(&previous)
+    }
+
+    /// Forgets the host names that are no longer configured.
+    pub(crate) fn retain_names(&self, is_configured: impl Fn(&str) -> bool) {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| is_configured(name));
+    }
+
     /// `counters` are those of the lane after its handshake.
     pub(crate) fn lease(self: &Arc<Self>, ticket: Ticket, counters: LaneCounters) -> PathLease {
         let mut lease = PathLease {
             paths: Arc::clone(self),
             ticket,
             watch: LaneWatch::new(counters),
+            lifetime: Arc::default(),
             ending: Ending::Closed,
         };
         // The handshake has measured the RTT.
@@ -120,3 +159,6 @@ impl Drop for LaneRequest {
         self.set(0);
     }
 }
+
+const REMOTE_LIFETIME: Duration = Duration::from_secs(60);
+const REMOTES_MAX: usize = 32;

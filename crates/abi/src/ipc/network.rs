@@ -45,6 +45,8 @@ codes! {
         SmallPackets = 5,
         /// The path has failed several times in a short period. It may be working now.
         Flapping = 6,
+        /// This host's routes do not lead to the address through the path's uplink.
+        NoRoute = 7,
     }
 }
 

@@ -82,6 +82,8 @@ pub enum PathFault {
     SmallPackets,
     /// The path has failed several times in a short period. It may be working now.
     Flapping,
+    /// This host's routes do not lead to the address through the path's uplink.
+    NoRoute,
     /// A fault that a later version added.
     #[serde(other)]
     Other,

@@ -50,12 +50,25 @@ pub struct PeerPlan {
     pub identity: Option<[u8; 32]>,
     /// The routes that this node can dial, in the order of preference.
     pub routes: Vec<Route>,
+    /// The routes that this host's interfaces and routing tables rule out at present.
+    pub faults: Vec<RouteFault>,
     /// All uplinks of this node.
     pub uplinks: Vec<Uplink>,
     /// Each active path has a lane for jobs at all times.
     pub stays_connected: bool,
     /// The limit on the lanes of jobs, on all paths together.
     pub lanes_max: u16,
+}
+
+/// A fault that is known without a dial.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RouteFault {
+    /// The route that cannot work.
+    pub route: Route,
+    /// What is wrong with it.
+    pub kind: PathFault,
+    /// The cause and the fix.
+    pub text: String,
 }
 
 /// What a lane is for.
@@ -95,7 +108,7 @@ pub struct Arrival {
     pub instance: u64,
     /// The address that the lane comes from.
     pub remote: IpAddr,
-    /// The uplink that has the lane's local address.
+    /// The uplink that the lane uses.
     pub uplink: Option<Uplink>,
     /// Whether an unbound socket would have the same local address.
     pub follows_routing_table: bool,

@@ -1,6 +1,8 @@
 //! Decides from TCP's acknowledgements whether a path still delivers packets. The peer's kernel sends them, so a busy
 //! peer or a stalled disk does not look like a dead path. MPTCP marks a subflow as stale by the same signal (RFC 8684,
 //! section 3.3.6).
+use core::ops::Range;
+
 use dwcp_abi::ipc::PathFault;
 
 use super::{MS, SECOND};
@@ -52,6 +54,8 @@ pub(super) struct Liveness {
     pub(super) bulk_at: Time,
     /// When bytes last arrived, or a large packet was delivered. A proxy on the way may acknowledge small amounts.
     pub(super) answered_at: Time,
+    /// The latest period in which large packets were delivered or received without a pause.
+    stream: Range<Time>,
     silence: Option<Wait>,
     bulk_silence: Option<Wait>,
     /// When a silent lane was last seen with a large packet in flight.
@@ -92,7 +96,8 @@ impl LaneWatch {
 }
 
 impl Liveness {
-    pub(super) fn record(&mut self, now: Time, seen: &Observation) {
+    /// `precedes_standby` means that a standby uplink would replace the path.
+    pub(super) fn record(&mut self, now: Time, seen: &Observation, precedes_standby: bool) {
         self.sent_bytes += seen.acked_bytes;
         self.received_bytes += seen.received_bytes;
         if seen.has_delivered || self.rtt_ns == 0 {
@@ -108,7 +113,15 @@ impl Liveness {
         if seen.acked_bytes >= LARGE_PACKET_BYTES || seen.received_bytes > 0 {
             self.answered_at = now;
         }
-        let timeout = TIMEOUT_MIN + TIMEOUT_RTTS * seen.rtt_ns.max(self.rtt_ns);
+        if seen.acked_bytes.max(seen.received_bytes) >= LARGE_PACKET_BYTES {
+            let start = if now < self.stream.end + TIMEOUT_MIN { self.stream.start } else { now };
+            self.stream = start..now;
+        }
+        // A stream keeps the RTT current. Without one, other traffic may have filled a buffer since the last sample.
+        let is_rtt_current = self.stream.end >= self.stream.start + SECOND
+            && self.stream.end + SECOND >= now.saturating_sub(seen.waited);
+        let margin = if precedes_standby && !is_rtt_current { QUEUE_DELAY_MAX } else { TIMEOUT_MIN };
+        let timeout = margin + TIMEOUT_RTTS * seen.rtt_ns.max(self.rtt_ns);
         if seen.waited >= timeout {
             self.silence = Some(Wait { since: now - timeout, seen: now });
             if seen.unacked_bytes >= LARGE_PACKET_BYTES {
@@ -155,6 +168,8 @@ impl Liveness {
 /// Together with the RTTs, this covers a tail loss probe and a retransmission timeout (RFC 8985, RFC 6298).
 const TIMEOUT_MIN: Time = 400 * MS;
 const TIMEOUT_RTTS: Time = 3;
+/// The buffer of a busy modem can delay a packet for this long.
+const QUEUE_DELAY_MAX: Time = 3 * SECOND;
 /// Pings and acknowledgements add up to less than this between two observations.
 const LARGE_PACKET_BYTES: u64 = 1000;
 /// Lanes are observed more often than this, so older evidence comes from a lane that has closed.
@@ -168,10 +183,11 @@ mod tests {
     fn stall(path: &mut Liveness, start: Time, acked_bytes: u64) -> Option<PathFault> {
         path.forget_lanes();
         path.record_handshake(start);
-        path.record(start, &Observation { acked_bytes, ..Observation::default() });
+        path.record(start, &Observation { acked_bytes, ..Observation::default() }, false);
         path.record(
             start + SECOND,
             &Observation { unacked_bytes: 1400, waited: SECOND, ..Observation::default() },
+            false,
         );
         path.suspicion(start + SECOND)
     }

@@ -24,7 +24,7 @@ use crate::io::{LaneEnd, PathId, PeerId, Time};
 pub use backoff::Backoff;
 pub use io::{
     Arrival, Change, Ending, FailedDials, LaneDecision, PathOutput, PathSummary, PeerPlan, Requester, Route,
-    Ticket, Uplink, Usage,
+    RouteFault, Ticket, Uplink, Usage,
 };
 pub use liveness::{LaneCounters, LaneWatch, Observation};
 use path::Path;
@@ -49,9 +49,26 @@ impl PathTable {
             let plan = plans.remove(id).unwrap_or_default();
             peer.demand
                 .retain(|(_, requester), _| plan.stays_connected || !matches!(requester, Requester::Peer(_)));
-            peer.set.configure(plan, &mut self.outputs);
+            peer.configure(now, plan, &mut self.outputs);
         }
         self.handle_time(now);
+    }
+
+    /// Replaces the plan of one peer, because this host's routes have changed. Returns whether the plan differs.
+    pub fn replan(&mut self, now: Time, id: PeerId, plan: PeerPlan) -> bool {
+        let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.set.plan != plan) else { return false };
+        peer.configure(now, plan, &mut self.outputs);
+        self.dial(now, id);
+        true
+    }
+
+    /// Whether a dial on this route has succeeded since the node has had these uplinks.
+    #[must_use]
+    pub fn has_worked(&self, peer: PeerId, route: &Route, uplinks: &[Uplink]) -> bool {
+        let has_worked = |path: &Path| path.route == *route && path.remote.is_some();
+        self.peers
+            .get(&peer)
+            .is_some_and(|peer| peer.set.plan.uplinks == uplinks && peer.set.paths.iter().any(has_worked))
     }
 
     /// Sets the number of lanes that a requester wants, until it sets another.
@@ -82,7 +99,8 @@ impl PathTable {
         self.peer(id).set.paths.iter_mut().for_each(|path| path.is_check_requested = false);
     }
 
-    /// A dial has succeeded, and the peer has answered with `label`. Returns `None` if the path no longer exists.
+    /// A dial has succeeded, and the peer has answered with `label`. Returns `None` if the lane must be closed,
+    /// because its path no longer exists, or is on standby and has only been quicker than a better one.
     pub fn handle_dialled(
         &mut self,
         now: Time,
@@ -111,11 +129,16 @@ impl PathTable {
         }
     }
 
-    /// A dial has a TCP connection, but its handshake is overdue. Returns whether another path has working lanes.
-    pub fn handle_unanswered(&mut self, id: PathId) -> bool {
-        if let Some(path) = self.path_mut(id) {
-            path.is_connected = true;
+    /// A pending dial has received a packet from the peer, so its path may be slow, but it is not silent.
+    pub fn handle_dial_progress(&mut self, now: Time, id: PathId, rtt_ns: Time) {
+        if let Some(path) = self.path_mut(id).filter(|path| path.is_direct()) {
+            path.record_dial_progress(now, rtt_ns);
         }
+    }
+
+    /// A dial has a TCP connection, but its handshake is overdue. Returns whether another path has working lanes.
+    #[must_use]
+    pub fn handle_unanswered(&self, id: PathId) -> bool {
         self.paths(id.peer).iter().any(|path| path.id != id && path.is_alive())
     }
 
@@ -140,6 +163,26 @@ impl PathTable {
         self.peer(peer).set.attached().add_lane(now, Usage::Jobs, LaneEnd::Accepted)
     }
 
+    /// Records the uplink that a dialled lane uses. It matters if the route names none, as that of a relay does not.
+    pub fn set_uplink(&mut self, ticket: Ticket, uplink: Option<Uplink>) {
+        if let Some(path) = self.path_of(ticket).filter(|path| !path.is_direct()) {
+            path.uplink = uplink;
+        }
+    }
+
+    /// A lane's packets now leave through another uplink. The lanes of its path are given up, because they have the
+    /// wrong limit, and the peer learns only from a handshake whether a lane is on standby.
+    pub fn handle_rerouted(&mut self, now: Time, ticket: Ticket) {
+        let Some(path) = self.path_of(ticket) else { return };
+        path.give_up_lanes();
+        path.ended_at = now;
+        if !path.is_direct() {
+            path.uplink = None;
+        }
+        let path = ticket.path;
+        self.outputs.extend([PathOutput::CancelDials { path }, PathOutput::Forget { path }]);
+    }
+
     /// A lane has closed.
     pub fn handle_lane_down(&mut self, now: Time, ticket: Ticket, ending: Ending) {
         if let Some(path) = self.path_of(ticket) {
@@ -150,7 +193,7 @@ impl PathTable {
     /// Records what has happened on a lane. While [`Self::has_several`], it should be called every 100 to 200 ms.
     pub fn handle_observation(&mut self, now: Time, ticket: Ticket, observation: &Observation) {
         if let Some(path) = self.path_of(ticket) {
-            path.liveness.record(now, observation);
+            path.liveness.record(now, observation, path.precedes_standby);
         }
     }
 

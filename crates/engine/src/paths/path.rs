@@ -25,6 +25,10 @@ pub(super) struct Path {
     pub(super) is_standby_at_peer: bool,
     /// The limit of the peer's uplink; 0 means none.
     pub(super) limit_at_peer_bytes_per_s: u64,
+    /// A standby uplink takes over if this path fails. That may cost money, so a failure needs more evidence.
+    pub(super) precedes_standby: bool,
+    /// Why this host cannot use the path at present.
+    pub(super) route_fault: Option<Fault>,
     /// It rises whenever the path's lanes are given up.
     pub(super) epoch: u32,
     pub(super) lanes: BTreeMap<Usage, Lanes>,
@@ -32,10 +36,12 @@ pub(super) struct Path {
     pub(super) dialled: u16,
     pub(super) health: Health,
     pub(super) liveness: Liveness,
-    /// Since when dials have been pending without any result.
+    /// Since when dials have been pending without a result or a packet from the peer.
     pub(super) dialling_since: Time,
     /// One of those dials has a TCP connection, but no handshake.
     pub(super) is_connected: bool,
+    /// The RTT of those dials; 0 until one has connected.
+    dial_rtt_ns: Time,
     pub(super) is_check_requested: bool,
     /// When the path last failed, lost a lane or closed its last one.
     pub(super) ended_at: Time,
@@ -93,6 +99,8 @@ impl Path {
             label: None,
             is_standby_at_peer: false,
             limit_at_peer_bytes_per_s: 0,
+            precedes_standby: false,
+            route_fault: None,
             epoch: 0,
             lanes: BTreeMap::new(),
             dialled: 0,
@@ -100,6 +108,7 @@ impl Path {
             liveness: Liveness::default(),
             dialling_since: 0,
             is_connected: false,
+            dial_rtt_ns: 0,
             is_check_requested: false,
             ended_at: 0,
             target_lanes: None,
@@ -128,6 +137,11 @@ impl Path {
 
     pub(super) fn is_standby_here(&self) -> bool {
         self.is_relayed() || self.uplink.as_ref().is_some_and(|uplink| uplink.is_standby)
+    }
+
+    /// Whether the path uses a standby uplink at either end.
+    pub(super) fn has_standby_uplink(&self) -> bool {
+        self.class() == Class::Standby && !self.is_relayed()
     }
 
     pub(super) fn class(&self) -> Class {
@@ -178,10 +192,12 @@ impl Path {
         self.can_dial() && self.health.checked_at.is_some() && !self.is_impaired(now)
     }
 
-    /// How long dials have been pending without a sign that the path works. Handshakes are slow on a full link.
+    /// How long dials have been pending without a sign that the path works. Handshakes are slow on a full link,
+    /// and a lost segment is retransmitted only after three RTTs (RFC 6298, section 2.2), which do not count.
     pub(super) fn unanswered_for(&self, now: Time) -> Time {
         let delivered_at = if self.dialled > 0 { self.liveness.delivered_at } else { 0 };
-        if self.dialling() == 0 { 0 } else { now.saturating_sub(self.dialling_since.max(delivered_at)) }
+        let expected_at = self.dialling_since.max(delivered_at) + 3 * self.dial_rtt_ns;
+        if self.dialling() == 0 { 0 } else { now.saturating_sub(expected_at) }
     }
 
     /// The time after which the next path is tried as well.
@@ -189,6 +205,8 @@ impl Path {
         match self.route {
             // The network seems to work, so another path would probably lead to the same slow dataplane.
             Route::Direct { .. } if self.is_connected => 4 * SECOND,
+            // It covers a retransmitted SYN that waits for seconds in the buffer of a busy modem.
+            Route::Direct { .. } if self.precedes_standby => 4 * SECOND,
             // It covers one retransmission of the SYN (RFC 6298, section 2.1).
             Route::Direct { .. } => 2 * SECOND,
             // These take up to six and twelve RTTs. The sum of the first two leaves a swarm link time for a relay.
@@ -223,11 +241,29 @@ impl Path {
         if self.dialling() == 0 {
             self.dialling_since = now;
             self.is_connected = false;
+            self.dial_rtt_ns = 0;
         }
         let lanes = self.lanes.entry(usage).or_default();
         lanes.dialling += count;
         lanes.dialled_at = now;
         self.is_check_requested = false;
+    }
+
+    pub(super) fn record_dial_progress(&mut self, now: Time, rtt_ns: Time) {
+        self.dialling_since = now;
+        self.is_connected = true;
+        self.dial_rtt_ns = rtt_ns.min(DIAL_RTT_MAX);
+    }
+
+    /// Treats a path as untried, because the cause of its fault is probably gone.
+    pub(super) fn forget_fault(&mut self) {
+        self.health.fault = None;
+        self.health.is_dial_fault = false;
+        self.health.backoff = Backoff::default();
+        // Lanes that have outlasted the fault show whether the path works, and no probe would.
+        if self.dialled == 0 {
+            self.health.checked_at = None;
+        }
     }
 
     /// A result may cross the cancellation of its dial, so it may not be pending any more.
@@ -259,6 +295,7 @@ impl Path {
         let suspected = self.health.suspicion.map(|(kind, _)| Fault::of_lanes(kind));
         // A path that only the peer can dial works all the same.
         let current = suspected.or_else(|| self.health.fault.clone().filter(|_| self.open() == 0));
+        let current = current.map(|symptom| self.route_fault.clone().unwrap_or(symptom));
         let state = match class_in_use {
             _ if current.is_some() => PathState::Down,
             Some(class) if self.open() > 0 && self.class() <= class => PathState::Active,
@@ -266,7 +303,8 @@ impl Path {
             _ if self.class() == Class::Active => PathState::Idle,
             _ => PathState::Standby,
         };
-        let fault = self.health.lasting_fault(now, self.liveness.bulk_at).or(current);
+        let lasting = self.health.lasting_fault(now, self.liveness.bulk_at);
+        let fault = lasting.filter(|_| self.route_fault.is_none()).or(current);
         let Fault { kind, text } = fault.unwrap_or(Fault { kind: PathFault::None, text: String::new() });
         PathSummary {
             id: self.id,
@@ -286,3 +324,5 @@ impl Path {
 }
 
 const REPLACEMENT_DELAY: Time = 100 * MS;
+/// This bounds the time for which one slow answer postpones the next path.
+const DIAL_RTT_MAX: Time = 3 * SECOND;

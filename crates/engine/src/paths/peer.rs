@@ -10,7 +10,7 @@ use dwcp_abi::wire::PathLabel;
 use super::backoff::Backoff;
 use super::dialling::{Need, dials, next_probe};
 use super::health::Fault;
-use super::io::{Change, FailedDials, PathOutput, Requester, Ticket, Usage};
+use super::io::{Change, FailedDials, PathOutput, PeerPlan, Requester, Ticket, Usage};
 use super::path::{Class, Path};
 use super::set::PathSet;
 use super::{Outputs, SECOND};
@@ -37,6 +37,25 @@ impl Peer {
         }
     }
 
+    pub(super) fn configure(&mut self, now: Time, plan: PeerPlan, outputs: &mut Outputs) {
+        self.set.configure(plan, outputs);
+        let has_several = self.set.direct_paths() > 1;
+        for path in &mut self.set.paths {
+            let planned = self.set.plan.faults.iter().find(|fault| fault.route == path.route);
+            let fault = planned.map(|fault| Fault { kind: fault.kind, text: fault.text.clone() });
+            if fault == path.route_fault {
+                continue;
+            }
+            path.route_fault.clone_from(&fault);
+            if let Some(fault) = fault {
+                path.health.is_dial_fault = true;
+                outputs.extend(fail(path, now, fault).filter(|_| has_several));
+            } else {
+                path.forget_fault();
+            }
+        }
+    }
+
     /// Allows a dial at once, because someone waits for it and the cause of the last failure may be gone.
     pub(super) fn end_backoff(&mut self, now: Time) {
         self.no_route.end(now);
@@ -49,6 +68,7 @@ impl Peer {
 
     /// Starts the dials that are due.
     pub(super) fn dial(&mut self, now: Time, is_crowded: bool, outputs: &mut Outputs) {
+        self.set.mark_paths_before_standby();
         let needs = self.needs(is_crowded);
         if self.set.plan.routes.is_empty() {
             return self.report_no_route(now, &needs, outputs);
@@ -134,12 +154,19 @@ impl Peer {
         self.set.is_single_path = label.is_none();
         let path = self.set.get_mut(id).filter(|path| path.can_dial())?;
         let was_proven = path.is_proven(now);
-        let has_taken_over = path.class() == Class::Standby && path.open() == 0 && usage != Usage::Probe;
-        let lanes = path.end_dials(now, usage, 1);
-        lanes.established = lanes.established.saturating_add(1);
+        path.end_dials(now, usage, 1);
+        path.is_connected = false;
         path.remote = Some(remote);
         path.apply_label(label);
         let had_fault = path.health.record_success(now);
+        let takes_data = path.is_direct() && path.has_standby_uplink() && usage != Usage::Probe;
+        if takes_data && had_fault {
+            self.retry_active_paths(outputs);
+        }
+        let is_early = takes_data && self.set.awaits_active_path(now, usage);
+        let path = self.set.get_mut(id)?;
+        let has_taken_over =
+            path.class() == Class::Standby && path.open() == 0 && usage != Usage::Probe && !is_early;
         let changes = [
             (core::mem::take(&mut self.is_failing), Change::Reachable),
             (had_fault && has_several, Change::Up),
@@ -149,7 +176,30 @@ impl Peer {
         for (_, change) in changes.into_iter().filter(|(applies, _)| *applies) {
             outputs.push_back(PathOutput::Changed { path: id, route: path.route.clone(), change });
         }
+        if is_early {
+            path.forget_dials();
+            outputs.push_back(PathOutput::CancelDials { path: id });
+            return None;
+        }
+        let lanes = path.lanes.entry(usage).or_default();
+        lanes.established = lanes.established.saturating_add(1);
         Some(path.add_lane(now, usage, LaneEnd::Dialled))
+    }
+
+    /// A standby path works again. The peer itself may have been down, so the active paths get a new chance first.
+    fn retry_active_paths(&mut self, outputs: &mut Outputs) {
+        // Otherwise the faults of the active paths are not due to the peer.
+        if self.set.paths.iter().any(Path::is_alive) {
+            return;
+        }
+        let is_retried = |path: &&mut Path| {
+            path.is_direct() && path.class() == Class::Active && path.route_fault.is_none()
+        };
+        for path in self.set.paths.iter_mut().filter(is_retried).filter(|path| path.health.fault.is_some()) {
+            path.forget_fault();
+            path.forget_dials();
+            outputs.push_back(PathOutput::CancelDials { path: path.id });
+        }
     }
 
     pub(super) fn handle_failed(&mut self, now: Time, failed: FailedDials, outputs: &mut Outputs) {

@@ -95,8 +95,11 @@ impl PathSet {
         }
         let label = arrival.label.unwrap_or_default();
         let is_only_link = label.number == 0 && self.direct_paths() <= 1;
-        let only = self.paths.iter().rposition(|path| is_only_link && path.can_dial() && !path.is_relayed());
-        let named = || self.paths.iter().position(|path| path.label == Some(label.number));
+        // All lanes of a path share one uplink's limit and standby, whatever the peer takes for one link.
+        let fits = |path: &Path| path.uplink == arrival.uplink || !path.is_direct() && path.open() == 0;
+        let is_only = |path: &Path| is_only_link && path.can_dial() && !path.is_relayed() && fits(path);
+        let only = self.paths.iter().rposition(is_only);
+        let named = || self.paths.iter().position(|path| path.label == Some(label.number) && fits(path));
         let matching = || self.paths.iter().position(|path| is_same_link(path, arrival, label));
         let position = match only.or_else(named).or_else(matching) {
             Some(position) => position,
@@ -154,6 +157,20 @@ impl PathSet {
         })
     }
 
+    pub(super) fn mark_paths_before_standby(&mut self) {
+        let has_standby = self.paths.iter().any(Path::has_standby_uplink);
+        for path in &mut self.paths {
+            path.precedes_standby = has_standby && path.class() == Class::Active;
+        }
+    }
+
+    /// Whether no active path has lanes of a usage yet, although one shows no sign of a fault.
+    pub(super) fn awaits_active_path(&self, now: Time, usage: Usage) -> bool {
+        let is_expected =
+            |path: &Path| path.is_direct() && path.class() == Class::Active && !path.is_impaired(now);
+        self.class_in_use(usage) != Some(Class::Active) && self.paths.iter().any(is_expected)
+    }
+
     /// The earliest class that has working lanes of a usage.
     pub(super) fn class_in_use(&self, usage: Usage) -> Option<Class> {
         self.paths.iter().filter(|path| path.alive(usage) > 0).map(Path::class).min()
@@ -188,8 +205,7 @@ impl PathSet {
 fn is_same_link(path: &Path, arrival: &Arrival, label: PathLabel) -> bool {
     let Route::Direct { address, uplink } = &path.route else { return false };
     let remote = address.parse().map(|address: SocketAddr| address.ip()).ok().or(path.remote);
-    let is_same_local =
-        if uplink.is_some() { *uplink == arrival.uplink } else { arrival.follows_routing_table };
+    let is_same_local = *uplink == arrival.uplink && (uplink.is_some() || arrival.follows_routing_table);
     // Behind a NAT, different paths and a relay may all appear to come from one address.
     let is_free = path.label.is_none() || path.open() == path.dialled;
     let is_same_class = !label.is_standby || path.class() == Class::Standby;

@@ -6,7 +6,7 @@ use dwcp_abi::ipc::{PathFault, PathState};
 use dwcp_abi::wire::PathLabel;
 use dwcp_engine::paths::{
     Arrival, Ending, FailedDials, LaneCounters, LaneDecision, LaneWatch, PathOutput, PathTable, PeerPlan,
-    Requester, Route, Ticket, Uplink, Usage,
+    Requester, Route, RouteFault, Ticket, Uplink, Usage,
 };
 use dwcp_engine::{PathId, PeerId, Time};
 
@@ -26,14 +26,21 @@ fn direct(host: u8) -> Route {
 }
 
 fn standby(host: u8) -> Route {
-    let uplink = Uplink {
+    Route::Direct { address: format!("10.0.0.{host}:9000"), uplink: Some(lte()) }
+}
+
+fn lte() -> Uplink {
+    Uplink {
         name: "lte".into(),
         interface: Some("wwan0".into()),
         source: None,
         is_standby: true,
         limit_bytes_per_s: 0,
-    };
-    Route::Direct { address: format!("10.0.0.{host}:9000"), uplink: Some(uplink) }
+    }
+}
+
+fn plan(routes: &[Route]) -> PeerPlan {
+    PeerPlan { identity: Some([1; 32]), routes: routes.to_vec(), lanes_max: 256, ..PeerPlan::default() }
 }
 
 const fn path(number: u32) -> PathId {
@@ -48,13 +55,7 @@ impl Node {
     }
 
     fn configure(&mut self, routes: &[Route]) {
-        let plan = PeerPlan {
-            identity: Some([1; 32]),
-            routes: routes.to_vec(),
-            lanes_max: 256,
-            ..PeerPlan::default()
-        };
-        self.table.configure(self.now, BTreeMap::from([(PEER, plan)]));
+        self.table.configure(self.now, BTreeMap::from([(PEER, plan(routes))]));
     }
 
     /// The new dials, as the number of the path and the number of lanes.
@@ -95,11 +96,15 @@ impl Node {
     }
 
     fn accept(&mut self, number: u32, host: u8) -> Option<Ticket> {
+        self.accept_on(None, number, host)
+    }
+
+    fn accept_on(&mut self, uplink: Option<Uplink>, number: u32, host: u8) -> Option<Ticket> {
         let arrival = Arrival {
             label: Some(PathLabel { number, ..PathLabel::default() }),
             instance: 1,
             remote: [10, 0, 0, host].into(),
-            uplink: None,
+            uplink,
             follows_routing_table: true,
         };
         self.table.handle_accepted(self.now, PEER, Usage::Jobs, &arrival)
@@ -121,6 +126,16 @@ impl Node {
             dials.extend(self.wait(100));
         }
         dials
+    }
+
+    /// Lets time pass, during which `lane` delivers data all the time.
+    fn stream(&mut self, lane: Ticket, ms: u64) {
+        let mut watch = LaneWatch::default();
+        for step in 1..=ms / 100 {
+            let counters = LaneCounters { acked_bytes: 50_000 * step, ..LaneCounters::default() };
+            self.table.handle_observation(self.now, lane, &watch.observe(self.now, counters));
+            assert_eq!(self.wait(100), []);
+        }
     }
 
     fn decisions<const N: usize>(&self, lanes: [Ticket; N]) -> [LaneDecision; N] {
@@ -191,6 +206,7 @@ fn a_standby_path_takes_over_and_gives_way_again() {
         node.want(usage, 1);
         let first = node.succeed(1, usage);
         assert_eq!(node.wait(3_600_000), []);
+        node.stream(first, 2000);
         assert_eq!(node.starve(&[first], &[], 600), [(2, 1)], "{usage:?}");
         let second = node.succeed(2, usage);
         node.wait(100);
@@ -200,6 +216,82 @@ fn a_standby_path_takes_over_and_gives_way_again() {
         let third = node.succeed(1, usage);
         assert_eq!(node.decisions([second, third]), [LaneDecision::Replaced, LaneDecision::Use]);
     }
+}
+
+#[test]
+fn a_quiet_lane_may_wait_in_a_full_buffer_without_waking_the_standby_path() {
+    let mut node = Node::new(&[direct(1), standby(2)]);
+    node.want(Usage::Jobs, 1);
+    let lane = node.succeed(1, Usage::Jobs);
+    assert_eq!(node.starve(&[lane], &[], 2900), []);
+    // One round of data says little about the new RTT.
+    node.stream(lane, 200);
+    assert_eq!(node.starve(&[lane], &[], 2900), []);
+    node.stream(lane, 200);
+    assert_eq!(node.starve(&[lane], &[], 3200), [(2, 1)]);
+}
+
+#[test]
+fn a_standby_path_is_dialled_if_the_main_one_is_silent_but_not_if_it_is_slow() {
+    let mut node = Node::new(&[direct(1), standby(2)]);
+    assert_eq!(node.want(Usage::Jobs, 1), [(1, 1)]);
+    for silence_ms in [3900, 6900, 6900] {
+        assert_eq!(node.wait(silence_ms), []);
+        node.table.handle_dial_progress(node.now, path(1), 1000 * MS);
+    }
+    assert_eq!(node.wait(7000), [(2, 1)]);
+    let lane = node.succeed(2, Usage::Jobs);
+    assert_eq!(node.decisions([lane]), [LaneDecision::Use]);
+}
+
+#[test]
+fn a_standby_path_of_the_peer_gets_no_lane_by_answering_first() {
+    let mut node = Node::new(&[direct(1), direct(2)]);
+    assert_eq!(node.want(Usage::Jobs, 2), [(1, 2), (2, 2)]);
+    let answer = |node: &mut Node| {
+        let label = Some(PathLabel { number: 2, is_standby: true });
+        node.table.handle_dialled(node.now, path(2), Usage::Jobs, [10, 0, 0, 2].into(), label)
+    };
+    assert_eq!(answer(&mut node), None);
+    assert_eq!(node.wait(3900), []);
+    assert_eq!(node.wait(100), [(2, 2)]);
+    assert!(answer(&mut node).is_some());
+}
+
+#[test]
+fn after_an_outage_of_the_peer_the_main_path_is_tried_before_the_standby_path_is_used() {
+    let mut node = Node::new(&[direct(1), standby(2)]);
+    node.want(Usage::Jobs, 1);
+    node.fail(1, 1);
+    node.fail(2, 1);
+    assert_eq!(node.wait(250), [(1, 1), (2, 1)]);
+    assert_eq!(node.table.handle_dialled(node.now, path(2), Usage::Jobs, [10, 0, 0, 2].into(), LABEL), None);
+    assert_eq!(node.dials(), [(1, 1)]);
+    assert_eq!(node.fail(1, 1), [(2, 1)]);
+    node.succeed(2, Usage::Jobs);
+}
+
+#[test]
+fn a_path_is_down_for_as_long_as_its_route_is_wrong() {
+    let routes = [direct(1), standby(2)];
+    let mut node = Node::new(&routes);
+    let fault = RouteFault { route: standby(2), kind: PathFault::NoRoute, text: "no rule".into() };
+    let faulty = PeerPlan { faults: vec![fault], ..plan(&routes) };
+    assert!(node.table.replan(node.now, PEER, faulty.clone()));
+    assert!(!node.table.replan(node.now, PEER, faulty));
+    assert_eq!(node.state(2), (PathState::Down, PathFault::NoRoute));
+    assert!(node.table.replan(node.now, PEER, plan(&routes)));
+    assert_eq!(node.state(2), (PathState::Standby, PathFault::None));
+}
+
+#[test]
+fn an_accepted_lane_has_the_uplink_that_it_uses_and_ends_if_that_changes() {
+    let mut node = Node::new(&[direct(1)]);
+    let lanes = [None, Some(lte())].map(|uplink| node.accept_on(uplink, 0, 1).unwrap());
+    assert_eq!(lanes.map(|lane| node.table.uplink(lane.path)), [None, Some(&lte())]);
+    assert_eq!(node.decisions(lanes), [LaneDecision::Use, LaneDecision::Hold]);
+    node.table.handle_rerouted(node.now, lanes[0]);
+    assert_eq!(node.decisions(lanes), [LaneDecision::Failed, LaneDecision::Use]);
 }
 
 #[test]

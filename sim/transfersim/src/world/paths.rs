@@ -127,8 +127,10 @@ impl World {
         };
         let dialled =
             self.nodes[node].paths.handle_dialled(self.now, path, usage, address(peer, link), Some(label));
+        // The table closes a standby lane that has only been quicker than the other link.
+        let Some(dialled) = dialled else { return };
         let accepted = self.nodes[peer].paths.handle_accepted(self.now, PeerId(node as u16), usage, &arrival);
-        let tickets = [dialled, accepted].map(|ticket| ticket.expect("both ends have a path for the link"));
+        let tickets = [dialled, accepted.expect("the acceptor has a path for the link")];
         if usage == Usage::Jobs {
             return self.connect([node, peer], link, tickets);
         }

@@ -1,0 +1,334 @@
+//! Decides from the kernel's routes which uplink a connection uses, and how a socket must be bound to use a given one.
+//! An uplink stands for an interface, and for all addresses of both families on it.
+use std::fs;
+use std::net::{IpAddr, SocketAddr, TcpStream};
+
+use dwcp_abi::ipc::PathFault;
+use dwcp_engine::paths::Uplink;
+use dwcp_sys::route::{Egress, Flow, is_unroutable, lookup, table_entry};
+use nix::sys::socket::{getsockopt, sockopt};
+
+use super::interfaces::Interfaces;
+
+/// The configured uplinks, with a snapshot of the interfaces. Each method asks for the current routes.
+#[derive(Debug)]
+pub(crate) struct Uplinks<'a> {
+    pub(crate) configured: &'a [Uplink],
+    interfaces: Interfaces,
+}
+
+/// The properties of a connected socket on which its route depends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoints {
+    local: SocketAddr,
+    remote: SocketAddr,
+    bound_interface: Option<String>,
+}
+
+/// To what a socket must be bound.
+#[derive(Debug)]
+pub(crate) struct Binding {
+    pub(crate) interface: Option<String>,
+    pub(crate) source: Option<IpAddr>,
+}
+
+/// Why a path cannot work on this host.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RouteError {
+    #[error(
+        "the uplink `{uplink}` cannot be used: the interface `{interface}` does not exist, is down or has no address. \
+         Check `ip address` and transport.uplinks"
+    )]
+    NoInterface { uplink: String, interface: String },
+    #[error(
+        "the uplink `{uplink}` cannot be used: no interface that is up has the address {address}. Check `ip address` \
+         and transport.uplinks"
+    )]
+    NoAddress { uplink: String, address: IpAddr },
+    #[error(
+        "the uplink `{uplink}` has no {family} address from which to reach {remote}. Check `ip address`, or give the \
+         peer an address of the other family too",
+        family = if .remote.is_ipv4() { "IPv4" } else { "IPv6" }
+    )]
+    NoFamily { uplink: String, remote: IpAddr },
+    #[error(
+        "the uplink `{}` has no route to {}. Check its route and rule, or add them: {}",
+        .0.uplink, .0.remote, .0.commands()
+    )]
+    NoRoute(Attempted),
+    #[error(
+        "packets of the uplink `{}` to {} would leave through `{}` instead of `{}`. Check its route and rule, or add \
+         them: {}",
+        .0.uplink, .0.remote, .1, .0.interface, .0.commands()
+    )]
+    OtherInterface(Attempted, String),
+    #[error(
+        "rp_filter drops the replies of {} on the uplink `{}`, because no rule routes its address through `{}`. Check \
+         its route and rule, or add them: {}",
+        .0.remote, .0.uplink, .0.interface, .0.commands()
+    )]
+    ReversePathFilter(Attempted),
+    #[error("the routing table has no route to {remote}. Check `ip route get {remote}`")]
+    NoTableRoute { remote: IpAddr },
+    #[error(
+        "the routing table now leads to {remote} through the uplink `{}`, which has a path of its own. Check \
+         `ip route get {remote}`",
+        .uplink.name
+    )]
+    TableUsesUplink { uplink: Uplink, remote: IpAddr },
+}
+
+/// A combination of an uplink and an address whose route is wrong.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Attempted {
+    uplink: String,
+    interface: String,
+    source: IpAddr,
+    remote: IpAddr,
+}
+
+impl<'a> Uplinks<'a> {
+    /// Without uplinks, this makes no system call.
+    pub(crate) fn read(configured: &'a [Uplink]) -> Self {
+        let interfaces = if configured.is_empty() { Interfaces::default() } else { Interfaces::read() };
+        Self { configured, interfaces }
+    }
+
+    /// Whether there are uplinks, but the kernel could not be asked about them.
+    pub(crate) fn is_unknown(&self) -> bool {
+        !self.configured.is_empty() && self.interfaces.is_unknown()
+    }
+
+    /// The uplink of a connection that this node has dialled over `intended`.
+    pub(crate) fn of_dialled(&self, endpoints: &Endpoints, intended: Option<&Uplink>) -> Option<&'a Uplink> {
+        let egress = self.egress(endpoints)?;
+        let intended = self.configured.iter().find(|uplink| Some(*uplink) == intended);
+        intended.filter(|uplink| self.carries(uplink, &egress)).or_else(|| self.owner(&egress))
+    }
+
+    /// The uplink of a connection that the peer has dialled.
+    pub(crate) fn of_accepted(&self, endpoints: &Endpoints) -> Option<&'a Uplink> {
+        let outgoing = self.of_dialled(endpoints, None);
+        // The peer's packets arrive on the uplink that has the local address, whichever route the replies take. Standby
+        // applies to both directions.
+        let incoming = self.owner(&self.egress_by_address(endpoints));
+        [outgoing, incoming].into_iter().flatten().find(|uplink| uplink.is_standby).or(outgoing)
+    }
+
+    /// Fails if this host does not have the uplink.
+    pub(crate) fn check_presence(&self, uplink: &Uplink) -> Result<(), RouteError> {
+        if self.interfaces.is_unknown() {
+            return Ok(());
+        }
+        if let Some(interface) = uplink.interface.clone()
+            && self.interfaces.of_uplink(uplink).is_none()
+        {
+            return Err(RouteError::NoInterface { uplink: uplink.name.clone(), interface });
+        }
+        match uplink.source.filter(|source| self.interfaces.of_address(*source).is_none()) {
+            Some(address) => Err(RouteError::NoAddress { uplink: uplink.name.clone(), address }),
+            None => Ok(()),
+        }
+    }
+
+    /// Finds a binding with which a socket reaches `remote` through the uplink.
+    pub(crate) fn binding(&self, uplink: &Uplink, remote: SocketAddr) -> Result<Binding, RouteError> {
+        let remote_ip = remote.ip().to_canonical();
+        let no_family = || RouteError::NoFamily { uplink: uplink.name.clone(), remote: remote_ip };
+        let source = uplink.source.filter(|source| source.is_ipv4() == remote_ip.is_ipv4());
+        let Some(interface) = self.interfaces.of_uplink(uplink) else {
+            if source != uplink.source {
+                return Err(no_family());
+            }
+            self.check_presence(uplink)?;
+            return Ok(Binding { interface: uplink.interface.clone(), source });
+        };
+        self.check_presence(uplink)?;
+        let (bound, sources) = match source {
+            Some(source) => (uplink.interface.as_deref(), vec![source]),
+            None => (Some(interface), self.sources(interface, remote)),
+        };
+        let mut first_error = None;
+        for source in sources {
+            let flow = Flow { destination: remote, source: Some((source, 0).into()), interface: bound };
+            let attempted = Attempted {
+                uplink: uplink.name.clone(),
+                interface: interface.into(),
+                source,
+                remote: remote_ip,
+            };
+            match self.check_flow(uplink, flow, attempted) {
+                Ok(()) => return Ok(Binding { interface: bound.map(String::from), source: Some(source) }),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(first_error.unwrap_or_else(no_family))
+    }
+
+    /// Fails unless an unbound socket reaches `remote` through an interface that belongs to no uplink.
+    pub(crate) fn check_table(&self, remote: SocketAddr) -> Result<(), RouteError> {
+        let remote_ip = remote.ip().to_canonical();
+        match table_egress(remote) {
+            Ok(egress) => self.owner(&egress).map_or(Ok(()), |uplink| {
+                Err(RouteError::TableUsesUplink { uplink: uplink.clone(), remote: remote_ip })
+            }),
+            Err(error) if is_unroutable(&error) => Err(RouteError::NoTableRoute { remote: remote_ip }),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Whether the uplink is not meant to lead to `remote`, because that has a specific route through another interface.
+    pub(crate) fn is_unrelated(&self, uplink: &Uplink, remote: SocketAddr) -> bool {
+        let flow = Flow { destination: remote, source: None, interface: None };
+        // A VPN overrides the default route with two routes of one bit.
+        let is_specific = table_entry(flow).is_ok_and(|entry| entry.prefix_bits > 1);
+        let Some(egress) = table_egress(remote).ok().filter(|_| is_specific) else { return false };
+        // The interface of a missing uplink is unknown, so its fault must stay visible.
+        if self.interfaces.of_uplink(uplink).is_none_or(|interface| interface == egress.interface) {
+            return false;
+        }
+        // A neighbour is reached only through its own link. A peer behind the gateway of a LAN or a VPN may be
+        // reachable through the uplink too, but the lack of such a route is no fault.
+        egress.gateway.is_none() || self.owner(&egress).is_none() && self.binding(uplink, remote).is_err()
+    }
+
+    /// The interface's addresses that can reach `remote`, with the kernel's choice first. The others are needed if only
+    /// a rule for the source address leads through the interface.
+    fn sources(&self, interface: &str, remote: SocketAddr) -> Vec<IpAddr> {
+        let chosen = lookup(Flow { destination: remote, source: None, interface: Some(interface) });
+        let chosen = chosen.ok().and_then(|egress| egress.source);
+        let mut sources = self.interfaces.sources(interface, remote.ip().to_canonical());
+        sources.sort_by_key(|source| Some(*source) != chosen);
+        sources
+    }
+
+    /// If the kernel cannot be asked, the flow passes, and the dial shows whether it works.
+    fn check_flow(&self, uplink: &Uplink, flow: Flow<'_>, attempted: Attempted) -> Result<(), RouteError> {
+        match lookup(flow) {
+            Ok(egress) if !self.carries(uplink, &egress) => {
+                return Err(RouteError::OtherInterface(attempted, egress.interface));
+            }
+            Err(error) if is_unroutable(&error) => return Err(RouteError::NoRoute(attempted)),
+            Ok(_) | Err(_) => {}
+        }
+        // Only IPv4 lets a bound socket send without a route, and filters the replies by their reverse path.
+        let Some(interface) = flow.interface.filter(|_| attempted.remote.is_ipv4()) else { return Ok(()) };
+        let lacks_route = table_entry(flow).is_err_and(|error| is_unroutable(&error));
+        if lacks_route && !self.interfaces.is_point_to_point(interface) {
+            return Err(RouteError::NoRoute(attempted));
+        }
+        if filters_replies(interface, flow) { Err(RouteError::ReversePathFilter(attempted)) } else { Ok(()) }
+    }
+
+    /// `None` if there are no uplinks. A connection without a route counts for the interface that has its address.
+    fn egress(&self, endpoints: &Endpoints) -> Option<Egress> {
+        let has_uplinks = !self.configured.is_empty();
+        has_uplinks.then(|| lookup(endpoints.flow()).unwrap_or_else(|_| self.egress_by_address(endpoints)))
+    }
+
+    fn egress_by_address(&self, endpoints: &Endpoints) -> Egress {
+        let local = endpoints.local.ip().to_canonical();
+        let interface = endpoints.bound_interface.as_deref().or_else(|| self.interfaces.of_address(local));
+        Egress { interface: interface.unwrap_or_default().to_owned(), source: Some(local), gateway: None }
+    }
+
+    /// If uplinks share an interface, the source address tells them apart.
+    fn owner(&self, egress: &Egress) -> Option<&'a Uplink> {
+        let candidates = self.configured.iter().filter(|uplink| self.carries(uplink, egress));
+        candidates
+            .min_by_key(|uplink| (uplink.source != egress.source, uplink.source.is_some(), uplink.is_standby))
+    }
+
+    fn carries(&self, uplink: &Uplink, egress: &Egress) -> bool {
+        let has_source = uplink.source.is_some() && uplink.source == egress.source;
+        match (&uplink.interface, self.interfaces.of_uplink(uplink)) {
+            (Some(interface), _) => *interface == egress.interface,
+            // A router keeps its own address on the loopback interface, and sends from it through any other.
+            (None, Some(interface)) => {
+                interface == egress.interface || has_source && self.interfaces.is_loopback(interface)
+            }
+            (None, None) => has_source,
+        }
+    }
+}
+
+impl Endpoints {
+    /// `None` if the socket is no longer connected.
+    pub(crate) fn of(stream: &TcpStream) -> Option<Self> {
+        let bound = getsockopt(stream, sockopt::BindToDevice).unwrap_or_default();
+        let bound = bound.to_string_lossy().trim_end_matches('\0').to_owned();
+        Some(Self {
+            local: stream.local_addr().ok()?,
+            remote: stream.peer_addr().ok()?,
+            bound_interface: Some(bound).filter(|name| !name.is_empty()),
+        })
+    }
+
+    /// Whether an unbound socket would have the same local address.
+    pub(crate) fn follows_routing_table(&self) -> bool {
+        let routed = lookup(Flow { destination: self.remote, source: None, interface: None });
+        routed.ok().is_none_or(|egress| egress.source == Some(self.local.ip().to_canonical()))
+    }
+
+    /// Whether the connection's packets can leave this host at all.
+    pub(crate) fn has_route(&self) -> bool {
+        lookup(self.flow()).is_ok()
+    }
+
+    fn flow(&self) -> Flow<'_> {
+        Flow {
+            destination: self.remote,
+            source: Some(self.local),
+            interface: self.bound_interface.as_deref(),
+        }
+    }
+}
+
+impl RouteError {
+    pub(crate) const fn fault(&self) -> PathFault {
+        match self {
+            Self::NoInterface { .. } | Self::NoAddress { .. } => PathFault::NoUplink,
+            Self::NoFamily { .. }
+            | Self::NoRoute(_)
+            | Self::OtherInterface(..)
+            | Self::ReversePathFilter(_)
+            | Self::NoTableRoute { .. }
+            | Self::TableUsesUplink { .. } => PathFault::NoRoute,
+        }
+    }
+}
+
+impl Attempted {
+    fn commands(&self) -> String {
+        dwcp_sys::route::source_routing_commands(&self.interface, self.source)
+    }
+}
+
+/// The kernel routes an unbound socket twice: to choose its source address, and then with that address.
+fn table_egress(remote: SocketAddr) -> std::io::Result<Egress> {
+    let flow = Flow { destination: remote, source: None, interface: None };
+    let source = lookup(flow)?.source.map(|source| SocketAddr::new(source, 0));
+    lookup(Flow { source, ..flow })
+}
+
+/// Whether reverse path filtering (RFC 3704) drops the replies to a flow that is bound to `interface`.
+fn filters_replies(interface: &str, flow: Flow<'_>) -> bool {
+    let setting = |scope: &str| {
+        let text = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{scope}/rp_filter")).ok()?;
+        text.trim().parse::<u8>().ok()
+    };
+    // The higher of the two settings applies (ip-sysctl in the kernel's documentation).
+    let mode = setting("all").max(setting(interface)).unwrap_or(0);
+    let reverse = Flow { interface: None, ..flow };
+    match lookup(reverse) {
+        // The filter accepts any of several next hops, but a lookup shows only one.
+        Ok(egress) => {
+            mode == RP_FILTER_STRICT
+                && egress.interface != interface
+                && table_entry(reverse).is_ok_and(|entry| !entry.is_multipath)
+        }
+        Err(error) => mode != 0 && is_unroutable(&error),
+    }
+}
+
+const RP_FILTER_STRICT: u8 = 1;
