@@ -23,6 +23,7 @@ mod slots;
 mod ssh;
 mod streams;
 mod sync;
+mod uplinks;
 mod watch;
 
 use std::collections::BTreeSet;

@@ -3,6 +3,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::num::NonZeroU8;
+use std::time::{Duration, Instant};
 
 use dwcp_testkit::{Host, Node, Running, Setup, TIMEOUT};
 use dwcp_wan::{BlackHole, Emulator, LinkSpec, unavailable};
@@ -23,13 +24,17 @@ struct Sites {
 impl Sites {
     /// Starts two nodes that do not know each other. Returns `None` if the test must be skipped.
     fn start() -> Option<Self> {
+        Self::start_on(&LinkSpec::both_ways("rate=20mbit,delay=10ms").unwrap())
+    }
+
+    fn start_on(first_link: &LinkSpec) -> Option<Self> {
         if let Some(reason) = unavailable() {
             println!("skipped: {reason}");
             return None;
         }
-        let link = |delay| LinkSpec::both_ways(&format!("rate=20mbit,delay={delay}")).unwrap();
-        let first = Emulator::start(&link("10ms")).unwrap();
-        let second = first.add_link(NonZeroU8::MIN, &link("25ms")).unwrap();
+        let first = Emulator::start(first_link).unwrap();
+        let second_link = LinkSpec::both_ways("rate=20mbit,delay=25ms").unwrap();
+        let second = first.add_link(NonZeroU8::MIN, &second_link).unwrap();
         let directory = TempDir::new().unwrap();
         let [near, far] = [("near", first.first()), ("far", first.second())].map(|(name, namespace)| {
             let setup = Setup::for_test(name, directory.path()).on(Host::default().in_network(namespace));
@@ -42,11 +47,13 @@ impl Sites {
 
     /// Starts two peers. Only `near` dials, and it knows both addresses of `far`.
     fn peers(uplinks: &Value) -> Option<Self> {
-        let sites = Self::start()?;
-        sites.far.set_peer(&sites.near, "");
-        sites.near.configure(&json!({"transport": {"uplinks": uplinks}}));
-        sites.set_addresses(&[SECOND]);
-        Some(sites)
+        Self::start().inspect(|sites| sites.introduce(uplinks))
+    }
+
+    fn introduce(&self, uplinks: &Value) {
+        self.far.set_peer(&self.near, "");
+        self.near.configure(&json!({"transport": {"uplinks": uplinks}}));
+        self.set_addresses(&[SECOND]);
     }
 
     fn set_addresses(&self, further: &[&str]) {
@@ -141,9 +148,40 @@ fn a_standby_link_carries_data_only_while_the_other_is_cut() {
 }
 
 #[test]
+fn a_standby_link_stays_idle_while_another_program_fills_the_modem_of_the_main_one() {
+    // The buffer holds 1.6 s of the upload.
+    let there = "rate=1mbit,delay=10ms,buffer=200kib".parse().unwrap();
+    let dsl = LinkSpec { there, ..LinkSpec::both_ways("rate=8mbit,delay=10ms,buffer=200kib").unwrap() };
+    let Some(sites) = Sites::start_on(&dsl) else { return };
+    sites.introduce(&second_uplink(json!({"standby": true})));
+    let listener = sites.links[0].second().run(|| TcpListener::bind("10.78.0.2:7002")).unwrap();
+    let connect = || sites.links[0].first().run(|| TcpStream::connect("10.78.0.2:7002")).unwrap();
+    let mut upload = connect();
+    // Reno fills the buffer, and every kernel has it.
+    dwcp_sys::socket::set_congestion_control(&upload, "reno").unwrap();
+    let (mut download, _) = listener.accept().unwrap();
+    let closer = upload.try_clone().unwrap();
+    std::thread::spawn(move || io::copy(&mut io::repeat(0), &mut upload));
+    std::thread::spawn(move || io::copy(&mut download, &mut io::sink()));
+    sites.near.until("the buffer is full", || {
+        let started = Instant::now();
+        connect();
+        started.elapsed() > Duration::from_secs(1)
+    });
+
+    let content = &random_bytes()[..1 << 20];
+    fs::write(sites.far.incoming().join("file"), content).unwrap();
+    let copy = sites.directory.path().join("copy");
+    sites.near.ok(&["fetch", "far:incoming/file", copy.to_str().unwrap()]);
+    closer.shutdown(std::net::Shutdown::Both).unwrap();
+    assert!(fs::read(copy).unwrap() == content, "the copy differs");
+    assert!(sites.carried(1) < 2_000, "{}", sites.carried(1));
+}
+
+#[test]
 fn an_uplink_keeps_to_its_limit() {
     let Some(sites) = Sites::peers(&second_uplink(json!({"bandwidth_limit": "2Mbps"}))) else { return };
-    let started = std::time::Instant::now();
+    let started = Instant::now();
     sites.finish(sites.send());
     // The allowance is for headers, handshakes and the first window of each lane.
     let allowed = (started.elapsed().as_secs() + 1) * 275_000 + (1 << 20);
