@@ -60,8 +60,8 @@ pub struct TableEntry {
     pub is_multipath: bool,
 }
 
-/// Looks up the entry that a flow matches. If an IPv4 socket is bound to an interface and none matches, [`lookup`] still
-/// succeeds, because the kernel then assumes that the destination is a neighbour.
+/// Looks up the entry that a flow matches. If an IPv4 socket is bound to an interface and none matches, [`lookup`]
+/// still succeeds, because the kernel then assumes that the destination is a neighbour.
 ///
 /// # Errors
 /// As for [`lookup`].

@@ -107,7 +107,8 @@ impl EventLoop {
         loop {
             self.parts.counters.count_iteration();
             if self.resolve() {
-                // The dials of the previous paths must be cancelled first. An error means that the eventfd is signalled.
+                // The dials of the previous paths must be cancelled first. An error means that the eventfd is
+                // already signalled.
                 let _ = self.parts.wake.write(1);
             } else {
                 self.start_dials();

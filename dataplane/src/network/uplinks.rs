@@ -177,7 +177,7 @@ impl<'a> Uplinks<'a> {
         }
     }
 
-    /// Whether the uplink is not meant to lead to `remote`, because that has a specific route through another interface.
+    /// Whether the uplink is not meant to lead to `remote`, which has a specific route through another interface.
     pub(crate) fn is_unrelated(&self, uplink: &Uplink, remote: SocketAddr) -> bool {
         let flow = Flow { destination: remote, source: None, interface: None };
         // A VPN overrides the default route with two routes of one bit.

@@ -1,8 +1,6 @@
 //! Decides from TCP's acknowledgements whether a path still delivers packets. The peer's kernel sends them, so a busy
 //! peer or a stalled disk does not look like a dead path. MPTCP marks a subflow as stale by the same signal (RFC 8684,
 //! section 3.3.6).
-use core::ops::Range;
-
 use dwcp_abi::ipc::PathFault;
 
 use super::{MS, SECOND};
@@ -54,14 +52,25 @@ pub(super) struct Liveness {
     pub(super) bulk_at: Time,
     /// When bytes last arrived, or a large packet was delivered. A proxy on the way may acknowledge small amounts.
     pub(super) answered_at: Time,
-    /// The latest period in which large packets were delivered or received without a pause.
-    stream: Range<Time>,
+    stream: Stream,
     silence: Option<Wait>,
     bulk_silence: Option<Wait>,
     /// When a silent lane was last seen with a large packet in flight.
     large_stalled_at: Option<Time>,
     /// The same for the lanes that were last given up.
     large_lost_at: Option<Time>,
+}
+
+/// The latest period in which large packets were delivered or received without a pause. Such a stream keeps the RTT
+/// current. Without one, other traffic may have filled a buffer since the last sample.
+#[derive(Debug, Default)]
+struct Stream {
+    /// When the smoothed RTT has caught up with the delay of the stream's packets.
+    settled_at: Time,
+    /// When its latest packet was seen; `None` if there has been no stream.
+    ended_at: Option<Time>,
+    /// When a lane was last seen in a long wait.
+    delayed_at: Option<Time>,
 }
 
 /// A lane has had no acknowledgement from `since` to `seen`, which is too long.
@@ -95,6 +104,32 @@ impl LaneWatch {
     }
 }
 
+impl Stream {
+    fn record(&mut self, now: Time, seen: &Observation) {
+        if seen.waited >= TIMEOUT_MIN {
+            self.delayed_at = Some(now);
+        }
+        if seen.acked_bytes.max(seen.received_bytes) < LARGE_PACKET_BYTES {
+            return;
+        }
+        let is_recent = |time: Option<Time>| time.is_some_and(|time| now < time + TIMEOUT_MIN);
+        if seen.acked_bytes >= LARGE_PACKET_BYTES && !is_recent(self.delayed_at) && !is_recent(self.ended_at)
+        {
+            // A prompt acknowledgement shows that no buffer is full.
+            self.settled_at = now;
+        } else if !is_recent(self.ended_at) {
+            self.settled_at = now + SECOND;
+        }
+        self.ended_at = Some(now);
+    }
+
+    /// Whether the RTT was current when a lane began to wait.
+    fn has_measured_rtt(&self, waiting_since: Time) -> bool {
+        self.ended_at
+            .is_some_and(|ended_at| ended_at >= self.settled_at && ended_at + SECOND >= waiting_since)
+    }
+}
+
 impl Liveness {
     /// `precedes_standby` means that a standby uplink would replace the path.
     pub(super) fn record(&mut self, now: Time, seen: &Observation, precedes_standby: bool) {
@@ -113,13 +148,8 @@ impl Liveness {
         if seen.acked_bytes >= LARGE_PACKET_BYTES || seen.received_bytes > 0 {
             self.answered_at = now;
         }
-        if seen.acked_bytes.max(seen.received_bytes) >= LARGE_PACKET_BYTES {
-            let start = if now < self.stream.end + TIMEOUT_MIN { self.stream.start } else { now };
-            self.stream = start..now;
-        }
-        // A stream keeps the RTT current. Without one, other traffic may have filled a buffer since the last sample.
-        let is_rtt_current = self.stream.end >= self.stream.start + SECOND
-            && self.stream.end + SECOND >= now.saturating_sub(seen.waited);
+        self.stream.record(now, seen);
+        let is_rtt_current = self.stream.has_measured_rtt(now.saturating_sub(seen.waited));
         let margin = if precedes_standby && !is_rtt_current { QUEUE_DELAY_MAX } else { TIMEOUT_MIN };
         let timeout = margin + TIMEOUT_RTTS * seen.rtt_ns.max(self.rtt_ns);
         if seen.waited >= timeout {
