@@ -56,6 +56,7 @@ pub struct RateController {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a path spends its life in the large variant")]
 enum Phase {
     Starting(Startup),
     Steady(SteadyState),

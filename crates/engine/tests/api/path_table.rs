@@ -249,7 +249,7 @@ fn a_standby_path_of_the_peer_gets_no_lane_by_answering_first() {
     let mut node = Node::new(&[direct(1), direct(2)]);
     assert_eq!(node.want(Usage::Jobs, 2), [(1, 2), (2, 2)]);
     let answer = |node: &mut Node| {
-        let label = Some(PathLabel { number: 2, is_standby: true });
+        let label = Some(PathLabel { number: 2, is_standby: true, limit_bytes_per_s: 0 });
         node.table.handle_dialled(node.now, path(2), Usage::Jobs, [10, 0, 0, 2].into(), label)
     };
     assert_eq!(answer(&mut node), None);
