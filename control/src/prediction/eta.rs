@@ -160,8 +160,8 @@ impl Context<'_> {
     }
 
     fn by_recent_rate(&self, backlog: Backlog, rate: &RecentRate) -> Option<Candidate> {
-        let forecast = rate.forecast(self.confidence);
-        Some(Candidate { eta: Eta::new(backlog, |_| forecast)?, basis: EtaBasis::RecentRate })
+        let eta = Eta::new(backlog, |horizon_s| rate.forecast_over(horizon_s, self.confidence))?;
+        Some(Candidate { eta, basis: EtaBasis::RecentRate })
     }
 }
 

@@ -152,8 +152,10 @@ impl Progress {
     }
 
     fn eta(&self, now_ms: u64) -> Option<Eta> {
-        let forecast = self.rate.forecast(0.95).filter(|_| self.rate.samples() >= SAMPLES_MIN);
-        let eta = predictor::Eta::new(Backlog { bytes: self.bytes_left?, error: 0.0 }, |_| forecast)?;
+        let forecast = |horizon_s| {
+            self.rate.forecast_over(horizon_s, 0.95).filter(|_| self.rate.samples() >= SAMPLES_MIN)
+        };
+        let eta = predictor::Eta::new(Backlog { bytes: self.bytes_left?, error: 0.0 }, forecast)?;
         Some(
             Span { low_s: (eta.low_s - GOSSIP_DELAY_S).max(0.0), median_s: eta.median_s, high_s: eta.high_s }
                 .eta(now_ms),

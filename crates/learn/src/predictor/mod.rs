@@ -21,6 +21,7 @@ mod statistics;
 #[cfg(test)]
 mod tests;
 mod tracker;
+mod wander;
 mod weights;
 
 pub use cusum::{Cusum, Shift, Signal};

@@ -1,6 +1,11 @@
 //! What the last seconds show about a path. The bins of a series are too long to measure a new path quickly or to follow
 //! a step, so the series combines their forecast with this estimate.
-use super::{forecast::Estimate, recent::RecentRate, series::CONFIRMING_SHARE, settings::Settings};
+use super::{
+    forecast::Estimate,
+    recent::{Projection, RecentRate},
+    series::CONFIRMING_SHARE,
+    settings::Settings,
+};
 
 /// The recent capacities and lower bounds of one path. They are not stored, because a few seconds restore them.
 #[derive(Debug, Clone, Default)]
@@ -23,7 +28,7 @@ struct Run {
 /// A level of the rate.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Measured {
-    pub(super) estimate: Estimate,
+    pub(super) projection: Projection,
     /// How long the level has been observed.
     held_s: f64,
     /// When it was last observed.
@@ -43,16 +48,17 @@ impl Present {
     pub(super) fn push_bound(&mut self, now_s: f64, rate: f64, settings: &Settings) {
         let run = resume(self.bound.take(), now_s).unwrap_or_default().pushed(now_s, rate);
         if let Some(measured) = run.measured(settings) {
-            let low = measured.estimate.forecast().low;
             let is_better = |best: Measured| {
-                low >= best.estimate.forecast().low || (now_s - best.at_s).abs() > settings.history_s
+                measured.low() >= best.low() || (now_s - best.at_s).abs() > settings.history_s
             };
             if self.best_bound.is_none_or(is_better) {
                 self.best_bound = Some(measured);
             }
+            let low = measured.projection.level.forecast().low;
             match &mut self.capacity {
-                // The path carries more than its capacity, so the sample counts as one.
-                Some(capacity) if low > capacity.rate.mean() => {
+                // The path carries more than its capacity, so the sample counts as one. If the capacity wanders,
+                // a single sample shows that.
+                Some(capacity) if low > capacity.rate.mean() || capacity.rate.has_wandered_below(rate) => {
                     capacity.rate.push(rate);
                     capacity.at_s = now_s;
                 }
@@ -85,20 +91,25 @@ impl Run {
     }
 
     fn measured(&self, settings: &Settings) -> Option<Measured> {
-        let estimate = self.rate.estimate(settings.confidence)?;
-        Some(Measured { estimate, held_s: f64::from(self.rate.samples_since_step()), at_s: self.at_s })
+        let projection = self.rate.projection(settings.confidence)?;
+        Some(Measured { projection, held_s: f64::from(self.rate.samples_since_step()), at_s: self.at_s })
     }
 }
 
 impl Measured {
+    fn low(&self) -> f64 {
+        self.projection.over(COMPARISON_HORIZON_S).forecast().low
+    }
+
     /// Combines this level with the bins' forecast for a period that ends `ahead_s` after the last sample. `next_bin` is
     /// the median that the bins expect next.
     pub(super) fn combined(&self, binned: Estimate, next_bin: f64, ahead_s: f64) -> Estimate {
+        let own = self.projection.over(ahead_s);
         // Bins that miss the present level have not yet followed a step, so only their width still holds.
-        let has_stepped = !self.estimate.forecast().contains(next_bin);
-        let binned = if has_stepped { Estimate { median: self.estimate.median, ..binned } } else { binned };
+        let has_stepped = !own.forecast().contains(next_bin);
+        let binned = if has_stepped { Estimate { median: own.median, ..binned } } else { binned };
         // The longer a level has lasted, the further ahead it is trusted.
-        self.estimate.interpolated(binned, ahead_s / (ahead_s + TRUST_RATIO * self.held_s))
+        own.interpolated(binned, ahead_s / (ahead_s + TRUST_RATIO * self.held_s))
     }
 }
 
@@ -107,6 +118,8 @@ fn resume(run: Option<Run>, now_s: f64) -> Option<Run> {
     run.filter(|run| (now_s - run.at_s).abs() <= PAUSE_MAX_S)
 }
 
+/// Lower bounds are compared by their forecasts for this horizon.
+const COMPARISON_HORIZON_S: f64 = 30.0;
 const SIMILAR_SHARE: f64 = 0.1;
 const PAUSE_MAX_S: f64 = 600.0;
 const AGE_MAX_S: f64 = 3600.0;

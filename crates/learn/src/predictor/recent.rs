@@ -4,13 +4,15 @@
 //! The step test and the interval are self-normalised (Shao and Zhang, "Testing for Change Points in Time Series", 2010;
 //! Lobato, "Testing That a Dependent Process Is Uncorrelated", 2001). Both measure noise as the distance of the
 //! cumulative bytes from a straight line. A variance would overstate the noise of a counter that advances in whole
-//! chunks, and understate the noise of a rate that wanders.
+//! chunks, and understate the noise of a rate that wanders. If the rate keeps changing, its level does not last, and
+//! [`Wander`] takes over the forecast.
 use std::collections::VecDeque;
 
 use super::{
     conformal::relative_width,
     forecast::{Estimate, Forecast, combined_width},
     statistics::is_amount,
+    wander::Wander,
 };
 
 /// The recent samples of one rate.
@@ -23,6 +25,17 @@ pub struct RecentRate {
     samples: u32,
     /// The levels that have ended within the last [`MEMORY`] samples.
     earlier: VecDeque<Level>,
+    /// The last [`WINDOW`] samples after slow start, across all steps.
+    history: Vec<f64>,
+    wander: Wander,
+}
+
+/// The forecasts of a [`RecentRate`] for all horizons.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Projection {
+    pub(super) level: Estimate,
+    wander: Wander,
+    confidence: f64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -39,10 +52,12 @@ impl RecentRate {
         if !is_amount(rate) {
             return;
         }
-        if self.window.len() == WINDOW {
-            self.window.remove(0);
+        for samples in [&mut self.window, &mut self.history] {
+            if samples.len() == WINDOW {
+                samples.remove(0);
+            }
+            samples.push(rate);
         }
-        self.window.push(rate);
         self.samples = self.samples.saturating_add(1);
         self.held = self.held.saturating_add(1);
         self.earlier.retain(|level| self.samples - level.ended < MEMORY);
@@ -52,6 +67,7 @@ impl RecentRate {
         if let Some(length) = since_step.or_else(|| find_calm(&self.window)) {
             self.restart(length);
         }
+        self.wander = Wander::new(&self.history);
     }
 
     /// The number of samples.
@@ -71,10 +87,24 @@ impl RecentRate {
 
     /// The mean with its interval, or `None` if the mean is 0.
     pub fn forecast(&self, confidence: f64) -> Option<Forecast> {
-        self.estimate(confidence).map(|estimate| estimate.forecast())
+        self.level(confidence).map(|level| level.forecast())
     }
 
-    pub(super) fn estimate(&self, confidence: f64) -> Option<Estimate> {
+    /// The mean rate over the next `horizon_s` with its interval, or `None` if the present level is 0.
+    pub fn forecast_over(&self, horizon_s: f64, confidence: f64) -> Option<Forecast> {
+        self.projection(confidence).map(|projection| projection.over(horizon_s).forecast())
+    }
+
+    /// Whether the rate wanders, and was last below `rate`.
+    pub(super) fn has_wandered_below(&self, rate: f64) -> bool {
+        self.wander.weight() >= 1.0 && self.wander.latest < rate
+    }
+
+    pub(super) fn projection(&self, confidence: f64) -> Option<Projection> {
+        Some(Projection { level: self.level(confidence)?, wander: self.wander, confidence })
+    }
+
+    fn level(&self, confidence: f64) -> Option<Estimate> {
         let median = Some(self.mean()).filter(|&mean| mean > 0.0)?;
         // A few samples can agree by chance, so their noise alone would give too narrow an interval.
         let prior = FIRST_WIDTH / (self.window.len() as f64).powf(1.5);
@@ -95,6 +125,8 @@ impl RecentRate {
         // A short level before any other is slow start, which says nothing about later steps.
         if level.length >= LASTING_SAMPLES || !self.earlier.is_empty() {
             self.earlier.push_back(level);
+        } else {
+            self.history.drain(..self.history.len() - length);
         }
         self.window.drain(..split);
         self.held = length as u32;
@@ -116,6 +148,13 @@ impl RecentRate {
             weights += weight;
         }
         2.0 * (squares / weights).sqrt()
+    }
+}
+
+impl Projection {
+    pub(super) fn over(&self, horizon_s: f64) -> Estimate {
+        let wandering = self.wander.estimate(horizon_s).scaled(relative_width(self.confidence));
+        self.level.interpolated(wandering, self.wander.weight())
     }
 }
 

@@ -180,7 +180,7 @@ impl Series {
             return binned.map(Capacity::prediction).or_else(|| state.first_guess(now_s, horizon_s));
         };
         let age_s = (now_s - present.at_s).max(0.0);
-        let alone = state.extrapolated(present.estimate, age_s, horizon_s);
+        let alone = state.extrapolated(present.projection.over(age_s + horizon_s), age_s, horizon_s);
         let Some(binned) = binned else {
             return Some(
                 Capacity { heuristic: alone, learned: Err(Fallback::OutOfRange), age_s }.prediction(),
@@ -299,7 +299,10 @@ impl Stored {
             (estimate.scaled(relative_width(self.settings.confidence)), self.age_s(bin.number, now_s))
         };
         let capacity = self.open_capacity().map(of_bin);
-        let seen = self.present.lower_bound().map(|bound| (bound.estimate, (now_s - bound.at_s).max(0.0)));
+        let seen = self.present.lower_bound().map(|bound| {
+            let age_s = (now_s - bound.at_s).max(0.0);
+            (bound.projection.over(age_s + horizon_s), age_s)
+        });
         let stored = self.highest_bound(self.open.as_ref()).filter(|bin| bin.rate > 0.0).map(of_bin);
         let low = |(estimate, _): &(Estimate, f64)| estimate.forecast().low;
         let bound = seen.into_iter().chain(stored).max_by(|a, b| low(a).total_cmp(&low(b)));

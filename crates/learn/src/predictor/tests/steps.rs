@@ -94,3 +94,50 @@ fn a_rate_of_zero_gives_no_eta() {
     [100.0; 20].into_iter().chain([0.0; 4]).for_each(|rate| recent.push(rate));
     assert_eq!(Eta::new(Backlog { bytes: 1.0, error: 0.0 }, |_| recent.forecast(0.95)), None);
 }
+
+#[test]
+fn on_a_wandering_path_etas_are_calibrated_and_beat_the_current_rate() {
+    let (mut etas, mut covered) = (0.0, 0.0);
+    let (mut error_s, mut current_rate_error_s, mut width_s, mut total_s) = (0.0, 0.0, 0.0, 0.0);
+    for seed in 0..20 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut log_rate = 0.0;
+        let next = |_| {
+            log_rate = 0.95 * log_rate + 0.08 * rng.sample::<f64, _>(StandardNormal);
+            100.0 * f64::exp(log_rate)
+        };
+        let rates: Vec<f64> = (0..200).map(next).collect();
+        let mut path = Path::new(None);
+        for (second, &rate) in rates[..160].iter().enumerate() {
+            path.seconds(1, rate, 0.0);
+            for true_s in [5, 15, 40].into_iter().filter(|_| second >= 4) {
+                let bytes: f64 = rates[second + 1..][..true_s].iter().sum();
+                let current_rate = rates[second - 3..=second].iter().sum::<f64>() / 4.0;
+                let eta = path.eta(bytes, Source::Heuristic);
+                let true_s = true_s as f64;
+                etas += 1.0;
+                covered += f64::from(eta.contains(true_s));
+                error_s += (eta.median_s - true_s).abs();
+                current_rate_error_s += (bytes / current_rate - true_s).abs();
+                width_s += eta.high_s - eta.low_s;
+                total_s += true_s;
+            }
+        }
+    }
+    assert!(covered > 0.9 * etas, "{covered} of {etas}");
+    assert!(error_s < 0.95 * current_rate_error_s, "{error_s} s, and {current_rate_error_s} s by division");
+    assert!(width_s < total_s, "{width_s} s of {total_s} s");
+}
+
+#[test]
+fn a_higher_lower_bound_raises_the_forecast_of_a_wandering_path() {
+    let mut path = Path::new(None);
+    path.seconds(40, 100.0, 0.2);
+    let mut forecast_after = |rate| {
+        path.now_s += 1.0;
+        path.series.observe(path.now_s, Sample::LowerBound(rate), None);
+        path.series.forecast(path.now_s, 5.0).unwrap().heuristic.median
+    };
+    let before = forecast_after(10.0);
+    assert!(before > 70.0 && forecast_after(160.0) > 1.1 * before, "{before}");
+}
