@@ -155,8 +155,8 @@ impl Reading {
         let is_set = |schedule: &Schedule| schedule.limit_at(week_time(now.unix_ms / 1000)).is_some();
         let is_peer_capped =
             config.peers.iter().any(|other| other.name == peer && is_set(&other.bandwidth_limit));
-        let is_recent =
-            |path: &&PeerPath| now.unix_ms.abs_diff(path.measured_at.unix_ms()) <= REPORT_AGE_MS_MAX;
+        let age_ms = |path: &PeerPath| now.unix_ms.abs_diff(path.measured_at.unix_ms());
+        let is_recent = |path: &&PeerPath| age_ms(path) <= REPORT_AGE_MS_MAX;
         let Some(path) = path.filter(is_recent).filter(|path| path.limit != PathLimit::Unknown) else {
             let transport = &config.transport;
             if is_peer_capped || is_set(&transport.bandwidth_limit) || transport.pacing_rate.bytes_per_s() > 0
@@ -169,6 +169,10 @@ impl Reading {
         let delivered = path.delivered_bytes_per_s as f64;
         self.orders = context.order_sends.get(peer).map_or(0.0, |rate| rate.min(delivered));
         self.wire = delivered - self.orders;
+        // The reports end when a path stops sending. Its last rate would count twice once other paths have taken it over.
+        if age_ms(path) > RATE_AGE_MS_MAX {
+            self.wire = self.wire.min(self.counted);
+        }
         self.is_reported = true;
         self.rtt_min_us = (path.mode == PathMode::Internet).then_some(path.rtt_min_us);
         self.load = match path.limit {
@@ -194,3 +198,5 @@ const TAIL_S: f64 = 1.5;
 const REACHED_SHARE: f64 = 0.85;
 /// The dataplane reports a busy path about once a second, and a silent one every two seconds.
 const REPORT_AGE_MS_MAX: u64 = 5000;
+/// An older report holds only as far as the counters of the transfers confirm its rate.
+const RATE_AGE_MS_MAX: u64 = 1500;

@@ -35,6 +35,8 @@ struct Node {
     order_rates: [f64; 2],
     order_sends: BTreeMap<String, f64>,
     backlogs: BTreeMap<u64, f64>,
+    /// The last report of each path whose jobs send nothing.
+    stopped: BTreeMap<String, PeerPath>,
 }
 
 impl Node {
@@ -59,6 +61,7 @@ impl Node {
             order_rates: [0.0; 2],
             order_sends: BTreeMap::new(),
             backlogs: BTreeMap::new(),
+            stopped: BTreeMap::new(),
         }
     }
 
@@ -101,9 +104,12 @@ impl Node {
     /// Runs one second at a wire rate.
     fn tick(&mut self, rate: f64) -> TickResult {
         self.second += 1;
-        let (now, each) = (self.now(), rate / self.jobs.len() as f64);
-        let mut paths: BTreeMap<String, PeerPath> = BTreeMap::new();
-        for job in &mut self.jobs {
+        let now = self.now();
+        let mut paths = self.stopped.clone();
+        let is_sending = |job: &&mut RunningJob| !self.stopped.contains_key(&job.request.peer);
+        let sending: Vec<&mut RunningJob> = self.jobs.iter_mut().filter(is_sending).collect();
+        let each = rate / sending.len() as f64;
+        for job in sending {
             job.counts.bytes_wire += each as u64;
             job.counts.bytes_done += (each / self.wire_ratio) as u64;
             job.counts.bytes_moved = job.counts.bytes_done;
@@ -218,6 +224,19 @@ fn paths_that_are_full_together_measure_the_uplink() {
     node.assert_forecast("uplink", 12.0 * MB, false);
     node.assert_forecast("to-paris", 10.0 * MB, false);
     node.assert_forecast("to-rome", 6.0 * MB, true);
+}
+
+#[test]
+fn the_last_report_of_a_path_that_has_stopped_does_not_add_to_the_uplink() {
+    let mut node = Node::new();
+    node.start(Direction::Send, "paris", 1e6 * MB);
+    node.start(Direction::Send, "rome", 1e6 * MB);
+    node.run(10, 10.0 * MB);
+    let last = PeerPath { delivered_bytes_per_s: 5_000_000, ..report(PathLimit::Queue, node.now()) };
+    node.stopped.insert("rome".into(), last);
+    node.run(5, 10.0 * MB);
+    let forecast = node.forecast("uplink").unwrap();
+    assert!((forecast.bytes_per_s as f64) < 11.0 * MB, "{forecast:?}");
 }
 
 #[test]
