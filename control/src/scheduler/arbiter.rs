@@ -29,12 +29,28 @@ struct Answer {
     share: JobShare,
     consent: Consent,
     sent_at: Option<Duration>,
+    statement: Option<Statement>,
+}
+
+/// The size that a sender has last stated.
+#[derive(Clone, Copy)]
+struct Statement {
+    bytes_left: u64,
+    /// The wire bytes that had arrived when this node first saw it.
+    received_bytes: u64,
 }
 
 impl Arbiter {
     /// The claim of a peer's job, as far as this node honours the peer's statement.
     pub(super) fn claim(&self, incoming: &PeerJob) -> Claim {
         let mut claim = Claim::of_peer_job(incoming);
+        // A statement can be a second old, and a job that looked that much larger would be given up just before its end.
+        if let Some(statement) = self.statement(incoming) {
+            let since = incoming.counts.bytes_wire.saturating_sub(statement.received_bytes);
+            // Only the sender knows that nothing is left, because the size on the wire is an estimate.
+            claim.job.bytes_left =
+                statement.bytes_left.saturating_sub(since).max(statement.bytes_left.min(1)) as f64;
+        }
         // Statements are untrusted. Without this bound, a peer that always claims urgency would keep the whole link.
         if self.debt_s(&incoming.peer) >= DEBT_MAX_S {
             claim.job.deadline = None;
@@ -56,11 +72,12 @@ impl Arbiter {
         round: &Round,
     ) -> Vec<(&'a PeerJob, IncomingLease)> {
         self.charge(round);
+        let statements: Vec<Option<Statement>> = jobs.iter().map(|job| self.statement(job)).collect();
         let before = std::mem::take(&mut self.answers);
         self.consented_at.retain(|_, at| round.now < *at + CONSENT_MEMORY);
         let mut admitted = Vec::new();
         let mut leases = Vec::new();
-        for &incoming in jobs {
+        for (&incoming, statement) in jobs.iter().zip(statements) {
             let key = Key::Incoming(incoming.serial);
             let Some(at) = round.claims.iter().position(|claim| claim.key == key) else { continue };
             let consent = self.consent(incoming, &round.claims[at], round, &admitted);
@@ -88,9 +105,17 @@ impl Arbiter {
                     .push((incoming, IncomingLease { serial: incoming.serial, share, consent, duration_ms }));
             }
             let sent_at = if is_sent { Some(round.now) } else { last.sent_at };
-            self.answers.insert(incoming.serial, Answer { share, consent, sent_at });
+            self.answers.insert(incoming.serial, Answer { share, consent, sent_at, statement });
         }
         leases
+    }
+
+    /// The last statement of a peer that sends to this node.
+    fn statement(&self, incoming: &PeerJob) -> Option<Statement> {
+        let bytes_left = incoming.urgency.filter(|_| !incoming.is_fetch)?.bytes_left;
+        let known = self.answers.get(&incoming.serial).and_then(|answer| answer.statement);
+        let new = Statement { bytes_left, received_bytes: incoming.counts.bytes_wire };
+        Some(known.filter(|known| known.bytes_left == bytes_left).unwrap_or(new))
     }
 
     fn consent(&self, incoming: &PeerJob, claim: &Claim, round: &Round, admitted: &[Key]) -> Consent {
@@ -186,8 +211,12 @@ fn wants_promise(incoming: &PeerJob) -> bool {
     incoming.urgency.is_some_and(|urgency| urgency.promise == Promise::Wanted)
 }
 
-const UNRESTRICTED: Answer =
-    Answer { share: JobShare { weight: 0, bytes_per_s: 0 }, consent: Consent::Undecided, sent_at: None };
+const UNRESTRICTED: Answer = Answer {
+    share: JobShare { weight: 0, bytes_per_s: 0 },
+    consent: Consent::Undecided,
+    sent_at: None,
+    statement: None,
+};
 const CONSENT_MEMORY: Duration = Duration::from_secs(600);
 /// The share of a contested link that a peer's statements can win in the long run.
 const PEER_SHARE: f64 = 0.5;

@@ -101,6 +101,18 @@ fn the_senders_behind_an_uplink_share_its_limit() {
 }
 
 #[test]
+fn a_receiver_deducts_the_bytes_that_have_arrived_since_a_statement() {
+    let mut node = Fixture::default();
+    node.traffic.peer_jobs = vec![peer_send(1, 10, 40, Promise::Wanted)];
+    node.round(Vec::new());
+    for (received_bytes, bytes_left) in [(3_000_000, 7e6), (11_000_000, 1.0)] {
+        node.traffic.peer_jobs[0].counts.bytes_wire = received_bytes;
+        let promised = node.round(Vec::new()).promised_incoming;
+        assert!((promised[0].bytes_left - bytes_left).abs() < 0.5, "{promised:?}");
+    }
+}
+
+#[test]
 fn a_promised_order_holds_back_a_peers_send_and_a_peers_fetch() {
     let mut node = Fixture::default();
     let load = Some(PartLoad { bytes_left: 10e6, moved_bytes: 0 });

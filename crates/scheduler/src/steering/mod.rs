@@ -10,6 +10,7 @@
 //!   the slack for it.
 
 mod capacity;
+mod history;
 mod meter;
 mod path;
 mod plan;
@@ -18,7 +19,7 @@ use std::collections::BTreeMap;
 
 use capacity::Capacity;
 use path::{PathState, Progress};
-use plan::{DISTANT_S, PROBE_SLACK_S, QueuePlan, required_rate, sufficient_rate, within_reach};
+use plan::{DISTANT_S, LinkRates, PROBE_SLACK_S, QueuePlan, required_rate, sufficient_rate, within_reach};
 
 use super::allocation::Rule;
 use super::queue::{Job, Queue};
@@ -68,10 +69,10 @@ impl Steering {
         let is_current = |path: &&PathState| path.meter.is_full() && now_s - path.used_s < SETTLE_S;
         let Some(path) = self.paths.get(peer).filter(is_current) else { return 0.0 };
         if !self.sharing_peers().any(|other| other == peer) {
-            return path.rate();
+            return path.sustained_rate();
         }
-        let total = self.capacity.rate();
-        within_reach(path.rate(), total).min(total)
+        let total = self.capacity.typical().unwrap_or(f64::INFINITY).min(self.capacity.rate());
+        within_reach(path.sustained_rate(), total).min(total)
     }
 
     /// The queue of the last step with the measured capacity and ceilings as its rates, once the link is measured.
@@ -88,9 +89,9 @@ impl Steering {
             return Vec::new();
         }
         self.measure(now_s, queue, peers);
-        let capacity = self.planning_capacity(now_s, queue);
+        let link = self.link_rates(now_s, queue, peers);
         let states: Vec<&PathState> = peers.iter().map(|peer| &self.paths[peer]).collect();
-        let plan = QueuePlan::new(queue, &states, capacity, rule);
+        let plan = QueuePlan::new(queue, &states, link, rule);
         // A cap can waste capacity, so none is set if weights or TCP's own sharing give the right result.
         let is_contested = peers.len() > 1 && needs_ranking(queue);
         if is_contested && !self.is_probing && self.is_probe_due(now_s, queue, peers, &plan) {
@@ -127,15 +128,15 @@ impl Steering {
         self.paths.retain(|_, path| now_s - path.used_s < PROBE_INTERVAL_S);
         self.sharing.retain(|peer| peers.len() > 1 && peers.contains(peer));
         for path in self.paths.values_mut() {
-            path.meter.sample(now_s);
+            path.sample(now_s);
             path.expire_ceiling(now_s);
         }
         self.capacity.sample(now_s);
     }
 
-    fn planning_capacity(&mut self, now_s: f64, queue: &Queue) -> f64 {
+    fn link_rates(&mut self, now_s: f64, queue: &Queue, peers: &[String]) -> LinkRates {
         let job_limits: f64 = queue.jobs.iter().map(Job::limit).sum();
-        let capacity = if self.capacity.peak() >= LIMIT_BINDS * job_limits {
+        let mut capacity = if self.capacity.peak() >= LIMIT_BINDS * job_limits {
             // The jobs' own limits or their receivers hold all of them back, so their rate says nothing about the link.
             self.capacity.doubt(now_s);
             job_limits
@@ -144,7 +145,16 @@ impl Steering {
             let assumed = || self.capacity.peak().max(sufficient_rate(queue));
             self.capacity.measured().unwrap_or_else(assumed)
         };
-        capacity.min(queue.uplink.rate).max(1.0)
+        // Beside a ceiling, the other paths get the rest of the capacity. If the link has slowed down since its peak,
+        // they would take that rest from the path with the ceiling. If a deadline depends on that path, their share
+        // therefore grows only in small steps.
+        let is_exposed = |path: &PathState| path.ceiling().is_finite() && !path.is_content();
+        if self.capacity.measured().is_some() && peers.iter().any(|peer| is_exposed(&self.paths[peer])) {
+            capacity = capacity.min(REST_GAIN * self.capacity.rate());
+        }
+        let capacity = capacity.min(queue.uplink.rate).max(1.0);
+        let typical = self.capacity.typical().unwrap_or(capacity).clamp(1.0, capacity);
+        LinkRates { capacity, typical }
     }
 
     fn is_probe_due(&self, now_s: f64, queue: &Queue, peers: &[String], plan: &QueuePlan) -> bool {
@@ -282,5 +292,7 @@ const FULL: f64 = 0.92;
 const DOUBT: f64 = 0.85;
 /// An allocation below this share of the capacity is too small to check, unless it exceeds the path's uncapped rate.
 const MEASURABLE: f64 = 0.15;
+/// While a deadline depends on a path with a ceiling, at most this multiple of the present total rate is allocated.
+const REST_GAIN: f64 = 1.05;
 /// A configured limit is the bottleneck once this share of it is used.
 const LIMIT_BINDS: f64 = 0.8;

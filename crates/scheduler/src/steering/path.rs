@@ -1,11 +1,13 @@
 //! What steering has measured and concluded about the path to one peer.
 
 use super::SETTLE_S;
+use super::history::RateHistory;
 use super::meter::Meter;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct PathState {
     pub(super) meter: Meter,
+    history: RateHistory,
     /// The rate when nothing was capped, if the path took part in the last such period.
     pub(super) open_rate: Option<f64>,
     /// When the path last had a job.
@@ -48,6 +50,16 @@ impl PathState {
         self.meter.rate()
     }
 
+    /// The present rate, unless that is a burst.
+    pub(super) fn sustained_rate(&self) -> f64 {
+        self.rate().min(self.history.typical())
+    }
+
+    pub(super) fn sample(&mut self, now_s: f64) {
+        self.meter.sample(now_s);
+        self.history.push(now_s, &self.meter);
+    }
+
     /// Whether the path would meet its deadlines at its rate without caps.
     pub(super) fn is_content(&self) -> bool {
         self.required_rate <= self.open_rate.unwrap_or(0.0)
@@ -84,7 +96,7 @@ impl PathState {
         self.shortfall = Some(shortfall);
         if now_s - shortfall.since_s < SETTLE_S {
             Progress::Normal
-        } else if self.ceiling.is_some() || rate < SHORT * shortfall.first_rate {
+        } else if self.ceiling.is_some() || rate < FALLEN * self.history.peak() {
             // The path is short of a rate that it has already reached, so its link has become slower.
             Progress::Fallen
         } else {
@@ -126,6 +138,7 @@ impl PathState {
 
     pub(super) fn forget_rates(&mut self) {
         self.open_rate = None;
+        self.history.restart();
         self.forget_ceiling();
     }
 
@@ -138,6 +151,8 @@ impl PathState {
 
 /// A path is short of its allocation below this share of it.
 const SHORT: f64 = 0.8;
+/// A path has become slower below this share of its own recent peak.
+const FALLEN: f64 = 0.85;
 const GROWTH: f64 = 1.1;
 /// A path that exceeds its ceiling by this factor has none.
 const DISPROOF: f64 = 1.25;

@@ -21,10 +21,19 @@ pub(super) struct QueuePlan {
     has_ceiling: bool,
 }
 
+/// What is known about the link that all paths share.
+#[derive(Clone, Copy)]
+pub(super) struct LinkRates {
+    /// The rate to allocate. It errs on the high side, so that caps do not idle the link.
+    pub(super) capacity: f64,
+    /// The rate by which deadlines are judged. On a varying link, the capacity would make them look safe for too long.
+    pub(super) typical: f64,
+}
+
 impl QueuePlan {
-    /// Allocates `capacity`. The `rate` of each link in `configured` is its limit, and `states` describes its paths.
-    pub(super) fn new(configured: &Queue, states: &[&PathState], capacity: f64, rule: &Rule) -> Self {
-        let mut queue = at_capacity(configured, capacity);
+    /// Allocates `rates`. The `rate` of each link in `configured` is its limit, and `states` describes its paths.
+    pub(super) fn new(configured: &Queue, states: &[&PathState], rates: LinkRates, rule: &Rule) -> Self {
+        let mut queue = at_rates(configured, rates);
         let mut demands = vec![0.0; states.len()];
         queue.jobs.iter().for_each(|job| demands[job.path] += job.limit());
         for (at, state) in states.iter().enumerate() {
@@ -35,7 +44,7 @@ impl QueuePlan {
             // A path that meets its deadlines without caps can grow step by step. Allocating it only a little more than
             // it carries bounds the waste if it cannot grow.
             if state.is_content() {
-                link.rate = link.rate.min(within_reach(state.rate().max(open_rate), capacity));
+                link.rate = link.rate.min(within_reach(state.rate().max(open_rate), rates.capacity));
             }
         }
         let mut jobs = allocate(&queue, rule);
@@ -121,7 +130,7 @@ fn short_of_slack(queue: &Queue, served: &[usize], slack_min_s: f64) -> Vec<usiz
         let job = &queue.jobs[*at];
         bytes += job.left();
         let due_in_s = job.due_in_s().unwrap_or(f64::INFINITY);
-        let slack_s = due_in_s - bytes / queue.uplink.current();
+        let slack_s = due_in_s - bytes / queue.uplink.sustained();
         slack_s < slack_min_s && due_in_s < DISTANT_S
     };
     served.iter().copied().filter(is_short).collect()
@@ -154,25 +163,23 @@ struct Group {
     has_deadline: bool,
 }
 
-/// The queue on a link of the measured `capacity`. The configured forecast contributes only the ratio of its low end to
+/// The queue on a link with the measured `rates`. The configured forecast contributes only the ratio of its low end to
 /// its median.
-fn at_capacity(configured: &Queue, capacity: f64) -> Queue {
+fn at_rates(configured: &Queue, rates: LinkRates) -> Queue {
+    let LinkRates { capacity, typical } = rates;
     let ratio = configured.uplink.forecast.map_or(1.0, |forecast| forecast.low / forecast.median);
-    let low = capacity * bounded(ratio).clamp(LOW_SHARE_MIN, 1.0);
+    let low = typical * bounded(ratio).clamp(LOW_SHARE_MIN, 1.0);
     // A deadline must not be given up because of noise in the measurement.
-    let forecast = Some(Forecast { low, median: OPTIMISM * capacity });
+    let forecast = Some(Forecast { low, median: OPTIMISM * typical });
     let mut queue = configured.clone();
     queue.uplink = LinkCapacity { rate: capacity, forecast };
     for path in &mut queue.paths {
         let limit = path.link.rate;
-        path.link.forecast = Some(Forecast { low: low.min(limit), median: (OPTIMISM * capacity).min(limit) });
+        path.link.forecast = Some(Forecast { low: low.min(limit), median: (OPTIMISM * typical).min(limit) });
     }
     for job in &mut queue.jobs {
         // Bytes count as sent only once they are acknowledged and reported. A job would look late in its last seconds.
-        let is_promised = job.deadline.is_some_and(|deadline| deadline.is_promised);
-        // A promise that looked smaller than it is would pre-empt the others too late.
-        let unreported_s = if is_promised { UNREPORTED_S } else { UNREPORTED_S_MAX };
-        let unreported = (unreported_s * capacity).min(UNREPORTED_SHARE_MAX * job.left());
+        let unreported = (UNREPORTED_S * typical).min(UNREPORTED_SHARE_MAX * job.left());
         job.bytes_left -= unreported.min(bounded(job.bytes_total - job.bytes_left));
     }
     queue
@@ -212,9 +219,8 @@ const OPTIMISM: f64 = 1.2;
 /// A wide forecast reflects a lack of history more than the present measurement does, and must not make promises
 /// pre-empt deadlines that fit.
 const LOW_SHARE_MIN: f64 = 0.9;
-const UNREPORTED_S: f64 = 1.0;
-/// A sender's statement may also wait behind its data.
-const UNREPORTED_S_MAX: f64 = 2.0;
+/// With more, a deadline that is already lost would keep the link, and make the next one late too.
+const UNREPORTED_S: f64 = 0.75;
 /// A job without any bytes left would get no reservation.
 const UNREPORTED_SHARE_MAX: f64 = 0.75;
 /// Covers the floor, the low forecast and the slack of promises, so that no promise pre-empts.

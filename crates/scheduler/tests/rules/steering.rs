@@ -283,3 +283,36 @@ fn a_near_deadline_without_slack_borrows_the_floor() {
         assert!((measured[1] - floor).abs() < 1.0, "{due_in_s}: {measured:?}");
     }
 }
+
+/// The link is too slow for the deadline if the other path takes any of it.
+#[test]
+fn a_link_that_slows_down_gradually_is_not_taken_for_the_bottleneck_of_a_path() {
+    let jobs = vec![promised(job(0, Normal, 1.95e3), 25.0), due(job(1, Normal, 1e3), 60.0)];
+    let mut network = Network::new(100.0, &[1e3; 2], jobs);
+    network.run(12);
+    for _ in 0..13 {
+        network.uplink = (0.85 * network.uplink).max(60.0);
+        network.run(1);
+    }
+    assert!(network.queue.jobs[0].bytes_left <= 0.0, "{:?}", network.queue.jobs);
+}
+
+#[test]
+fn a_promise_does_not_wait_for_a_lost_deadline_because_the_link_was_faster() {
+    let jobs = vec![due(job(0, Normal, 2.9e3), 20.0), promised(job(1, Normal, 1.5e3), 28.0)];
+    let mut network = Network::new(160.0, &[1e3; 2], jobs);
+    network.run(8);
+    network.uplink = 100.0;
+    network.run(20);
+    assert_eq!(network.met(), [false, true]);
+}
+
+#[test]
+fn a_burst_does_not_count_as_attainable() {
+    let mut network = Network::new(100.0, &[1e3], vec![job(0, Normal, LARGE)]);
+    network.run(10);
+    network.steering.record(&peer(0), 150.0);
+    network.run(1);
+    let attainable = network.steering.attainable(&peer(0), network.now_s);
+    assert!((90.0..110.0).contains(&attainable), "{attainable}");
+}
