@@ -115,14 +115,20 @@ fn check(question: &Question, links: &Links, steering: &Steering) -> (Quote, Que
     for (outgoing, job) in planned.iter().zip(&mut worst.jobs) {
         let expected_bytes = job.bytes_left;
         // Compression saves time only as long as the encoder keeps up with the link.
-        let capacity = worst.paths[job.path].link.forecast.map_or(0.0, |forecast| forecast.low);
+        let forecast = worst.paths[job.path].link.forecast;
+        let capacity = forecast.map_or(0.0, |forecast| forecast.low);
         let encoding_bytes = outgoing.size.payload_left * (capacity / ENCODING_BYTES_PER_S).min(1.0);
         job.bytes_left = job.bytes_left.max(outgoing.size.left_high).max(encoding_bytes);
         job.bytes_left += (HANDOVER_S * capacity).min(HANDOVER_SHARE_MAX * job.bytes_left);
         // Admission ignores a job that is clearly late, so the margins must not make another job look that late.
         if let Some(deadline) = job.deadline.filter(|_| outgoing.id != question.job.id) {
             let timely_bytes = deadline.due_in_s * capacity.min(job.rate_max);
-            job.bytes_left = job.bytes_left.min(timely_bytes.max(expected_bytes));
+            // Steering still serves a deadline that is only somewhat late, so that job may keep the link until then.
+            let median = forecast.map_or(0.0, |forecast| forecast.median).min(job.rate_max);
+            let is_served = expected_bytes <= SERVED_LATENESS_MAX * deadline.due_in_s * median;
+            let is_counted = is_served && !deadline.is_promised;
+            let bytes_max = if is_counted { timely_bytes } else { timely_bytes.max(expected_bytes) };
+            job.bytes_left = job.bytes_left.min(bytes_max);
         }
         job.deadline.iter_mut().for_each(|deadline| deadline.is_promised = true);
     }
@@ -162,5 +168,7 @@ fn megabits(bytes_per_s: f64) -> String {
 const HANDOVER_S: f64 = 3.0;
 /// A short job loses at most this share of its own time.
 const HANDOVER_SHARE_MAX: f64 = 0.5;
+/// A deadline that needs more than this multiple of its time is certain to be given up.
+const SERVED_LATENESS_MAX: f64 = 1.5;
 /// A promise counts on no more than this from reading and compressing, which one slow core achieves.
 const ENCODING_BYTES_PER_S: f64 = 100e6;

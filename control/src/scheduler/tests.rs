@@ -135,6 +135,15 @@ fn a_promise_leaves_room_for_an_earlier_deadline_and_for_each_handover() {
 }
 
 #[test]
+fn a_promise_leaves_room_for_a_late_deadline_unless_that_is_hopeless() {
+    let state_behind = |megabytes| {
+        let steady = Some(Estimate { low: 10e6, ..MEASURED });
+        judge(&Config::default(), steady, vec![job(1, megabytes, 20), job(2, 200.0, 30)])[1].state
+    };
+    assert_eq!([240.0, 400.0].map(state_behind), [AtRisk, Feasible]);
+}
+
+#[test]
 fn margins_do_not_hide_a_promise_that_has_little_slack() {
     let steady = Some(Estimate { low: 10e6, ..MEASURED });
     let promised = Outgoing { is_promised: true, ..job(1, 93.0, 10) };
