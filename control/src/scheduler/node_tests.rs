@@ -150,6 +150,15 @@ fn a_receiver_does_not_consent_to_a_promise_that_would_displace_an_earlier_deadl
 }
 
 #[test]
+fn a_receiver_does_not_consent_to_a_promise_that_needs_nearly_all_of_its_downlink() {
+    let mut node = Fixture::default();
+    node.traffic.peer_jobs =
+        vec![peer_send(1, 50, 70, Promise::None), peer_send(2, 41, 100, Promise::Wanted)];
+    node.receive(9);
+    assert_eq!(node.answers[&2].1, Consent::Refused);
+}
+
+#[test]
 fn a_promise_keeps_its_consent_in_its_next_attempt() {
     let mut node = Fixture::default();
     node.traffic.peer_jobs = vec![peer_send(2, 20, 34, Promise::Wanted)];

@@ -167,7 +167,8 @@ struct Group {
 /// its median.
 fn at_rates(configured: &Queue, rates: LinkRates) -> Queue {
     let LinkRates { capacity, typical } = rates;
-    let ratio = configured.uplink.forecast.map_or(1.0, |forecast| forecast.low / forecast.median);
+    // A downlink has no forecast, but may vary just as much.
+    let ratio = configured.uplink.forecast.map_or(LOW_SHARE_MIN, |forecast| forecast.low / forecast.median);
     let low = typical * bounded(ratio).clamp(LOW_SHARE_MIN, 1.0);
     // A deadline must not be given up because of noise in the measurement.
     let forecast = Some(Forecast { low, median: OPTIMISM * typical });
