@@ -1,4 +1,5 @@
 //! Runs one set on its own star. The nodes are new, form a cluster, and are not told the rates of their links.
+use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -35,6 +36,12 @@ pub(crate) fn run(set: &Set, scratch: &Scratch) -> Result<Vec<Outcome>> {
         topology.apply(direction, &format!("rate={}kbit", set.bits_per_s / 1000))?;
     }
     let star = Star::start(&topology)?;
+    if let Some(rate) = NonZeroU64::new(setting("DWCP_BENCH_SITES_MBIT", 0) * 1_000_000) {
+        for site in 1..SITES {
+            star.set_rate(Hop::Uplink(site), rate)?;
+            star.set_rate(Hop::Downlink(site), rate)?;
+        }
+    }
     let mut trial = Trial { set, scratch, star: &star, nodes: Vec::new() };
     trial.start_cluster().and_then(|()| trial.race()).with_context(|| format!("seed {}", set.seed))
 }
