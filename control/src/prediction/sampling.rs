@@ -169,7 +169,7 @@ impl Reading {
         let delivered = path.delivered_bytes_per_s as f64;
         self.orders = context.order_sends.get(peer).map_or(0.0, |rate| rate.min(delivered));
         self.wire = delivered - self.orders;
-        // The reports end when a path stops sending. Its last rate would count twice once other paths have taken it over.
+        // The reports end when a path stops sending. Its last rate would count twice once other paths take it over.
         if age_ms(path) > RATE_AGE_MS_MAX {
             self.wire = self.wire.min(self.counted);
         }

@@ -44,7 +44,7 @@ impl Arbiter {
     /// The claim of a peer's job, as far as this node honours the peer's statement.
     pub(super) fn claim(&self, incoming: &PeerJob) -> Claim {
         let mut claim = Claim::of_peer_job(incoming);
-        // A statement can be a second old, and a job that looked that much larger would be given up just before its end.
+        // A statement can be a second old, and a job that looked that much larger would be given up near its end.
         if let Some(statement) = self.statement(incoming) {
             let since = incoming.counts.bytes_wire.saturating_sub(statement.received_bytes);
             // Only the sender knows that nothing is left, because the size on the wire is an estimate.
