@@ -99,8 +99,7 @@ impl PathDriver {
             return;
         }
         let started = Instant::now();
-        let configured = configured_uplinks(&config);
-        let uplinks = Uplinks::read(&configured);
+        let uplinks = Uplinks::read(&config.uplinks);
         if !uplinks.is_unknown() {
             // The faults come first, so that the lanes are not replaced on a path that cannot work.
             self.replan(&config, |_| true);
@@ -207,8 +206,7 @@ impl PathDriver {
             Some(Route::Reversed | Route::Inbound | Route::Attached) | None => (true, None),
         };
         let route = LaneRoute { endpoints: lane.endpoints.clone()?, is_incoming, uplink: intended };
-        let configured = configured_uplinks(&self.node.config());
-        let uplink = route.current_uplink(&Uplinks::read(&configured)).cloned();
+        let uplink = route.current_uplink(&Uplinks::read(&self.node.config().uplinks)).cloned();
         Some(LaneRoute { uplink, ..route })
     }
 
@@ -346,10 +344,6 @@ impl LaneSink for PathDriver {
         // One worker is enough to notify control.
         self.node.post(0, Inbox::DialFailed { peer: peer.clone(), text: text.into() });
     }
-}
-
-fn configured_uplinks(config: &RuntimeConfig) -> Vec<Uplink> {
-    config.uplinks.iter().map(|(uplink, _)| uplink.clone()).collect()
 }
 
 /// The purpose and the token in the handshake. A probe is a stripe lane, because every release lets one close quietly.

@@ -216,7 +216,9 @@ impl PathSelector {
         match result {
             Ok(Step::Connected(stream)) => {
                 // The table waits longer for a path on which TCP has connected.
-                self.table.handle_unanswered(dial.path);
+                let connect_time =
+                    (Instant::now() + dial::CONNECT_TIMEOUT).saturating_duration_since(dial.deadline);
+                self.table.handle_dial_progress(self.now(), dial.path, connect_time.as_nanos() as u64);
                 let (tls, fingerprint) = (self.connector.tls.clone(), self.fingerprint);
                 self.spawn(dial, async move {
                     let stream = dial::handshake(&tls, fingerprint, stream).await?;
