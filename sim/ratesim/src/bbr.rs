@@ -1,6 +1,6 @@
 //! A model of BBR version 1 (draft-cardwell-iccrg-bbr-congestion-control-00), with Linux's allowance for aggregated ACKs.
 //! It omits the detection of policers and packet conservation.
-use crate::congestion::Ack;
+use crate::ack::Ack;
 
 #[derive(Debug)]
 pub(crate) struct Bbr {

@@ -1,5 +1,5 @@
 //! A model of CUBIC (RFC 9438) with the delay signal of HyStart, and with Linux's limits on a window that is not used.
-use crate::congestion::Ack;
+use crate::ack::Ack;
 
 #[derive(Debug)]
 pub(crate) struct Cubic {

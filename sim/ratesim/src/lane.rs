@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 use dwcp_engine::Congestion;
 
-use crate::congestion::{Ack, Algorithm};
+use crate::ack::Ack;
+use crate::congestion::Algorithm;
 
 /// The payload of a segment.
 pub(crate) const SEGMENT_BYTES: u64 = 1448;

@@ -3,6 +3,7 @@
 //! The link is the emulator's own model, so both replay the same recordings. The lanes run models of Linux's BBR and
 //! CUBIC, which also serve as the plain connections to compare with and as cross traffic. The simulator has no send
 //! buffers, jobs or CPU, so it does not show what those limit.
+mod ack;
 mod bbr;
 mod congestion;
 mod cubic;
