@@ -11,6 +11,7 @@ pub(crate) mod node;
 pub(crate) mod paths;
 pub(crate) mod ports;
 pub(crate) mod role;
+mod tunnels;
 
 use std::path::Path;
 

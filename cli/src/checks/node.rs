@@ -8,14 +8,13 @@ use dwcp_api::client::Client;
 use dwcp_api::{
     BreakerState, CertificateCheck, CertificateFinding, CertificateList, CircuitBreakers, ConfigDocument,
     FeatureState, Health, HealthStatus, KernelEntry, KernelReport, PeerState, PingResponse, Status,
-    TunnelState,
 };
 use dwcp_config::{Config, Diagnostics, Loaded};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::{Check, Verdict, paths, shown};
+use super::{Check, Verdict, paths, shown, tunnels};
 use crate::exit::{CliError, Code};
 use crate::output::plain;
 
@@ -75,8 +74,8 @@ pub(crate) struct Daemon {
     is_draining: bool,
     /// Unreachable peers and their errors.
     unreachable: Vec<(String, String)>,
-    /// Addresses of tunnels that are not listening, and their errors.
-    not_listening: Vec<(String, String)>,
+    /// The warnings about tunnels.
+    tunnels: Vec<Check>,
     /// The effective configuration.
     pub(crate) config: Option<ConfigDocument>,
 }
@@ -94,32 +93,27 @@ impl Daemon {
             daemon.breakers = client.circuit_breakers().await.ok();
             daemon.is_draining = client.drain_status().await.is_ok_and(|status| status.draining);
         }
-        let peers = client.peers().await.map(|list| list.peers).unwrap_or_default();
-        let unreachable = peers.into_iter().filter(|peer| peer.state == PeerState::Down);
-        daemon.unreachable = unreachable.filter_map(|peer| Some((peer.name, peer.last_error?))).collect();
-        let tunnels = client.tunnels().await.map(|list| list.tunnels).unwrap_or_default();
-        let not_listening = tunnels.into_iter().filter(|tunnel| tunnel.state != TunnelState::Listening);
-        daemon.not_listening =
-            not_listening.filter_map(|tunnel| Some((tunnel.listen, tunnel.last_error?))).collect();
+        let peers = client.peers().await.map(|list| list.peers).ok();
+        let unreachable = peers.iter().flatten().filter(|peer| peer.state == PeerState::Down);
+        daemon.unreachable =
+            unreachable.filter_map(|peer| Some((peer.name.clone(), peer.last_error.clone()?))).collect();
         daemon.config = client.config_with_origins().await.ok();
+        daemon.tunnels = tunnels::not_listening(client).await;
+        if let (Ok((status, _)), Some(peers), Some(document)) = (&daemon.answer, &peers, &daemon.config) {
+            // Members may share one list, so a node's own name is no mistake.
+            let own = status.member_name.as_ref().unwrap_or(&status.node_id);
+            let known: Vec<&str> =
+                peers.iter().map(|peer| &peer.name).chain([own]).map(String::as_str).collect();
+            daemon.tunnels.extend(tunnels::unknown_names(&document.config, &known));
+        }
         daemon
     }
 
     /// A daemon of which only the status and health are known.
     fn new(endpoint: String, answer: Result<(Status, Health), CliError>) -> Self {
-        let (unreachable, not_listening) = (Vec::new(), Vec::new());
+        let (unreachable, tunnels) = (Vec::new(), Vec::new());
         let (kernel, certificates, breakers, is_draining, config) = (None, None, None, false, None);
-        Self {
-            endpoint,
-            answer,
-            kernel,
-            certificates,
-            breakers,
-            is_draining,
-            unreachable,
-            not_listening,
-            config,
-        }
+        Self { endpoint, answer, kernel, certificates, breakers, is_draining, unreachable, tunnels, config }
     }
 
     pub(crate) fn is_reachable(&self) -> bool {
@@ -189,10 +183,7 @@ impl Daemon {
             let next = format!("dwcp ping {}; see also the peer's log", plain(name));
             Check::warn(format!("reached.{}", plain(name)), plain(why), next)
         }));
-        checks.extend(self.not_listening.iter().map(|(listen, why)| {
-            let next = "see dwcp tunnel list; the node retries automatically";
-            Check::warn(format!("tunnel.{}", plain(listen)), format!("does not listen: {}", plain(why)), next)
-        }));
+        checks.extend(self.tunnels.iter().cloned());
         let findings = self.certificates.iter().flat_map(|list| &list.findings);
         checks.extend(findings.map(certificate));
         checks
