@@ -2,7 +2,7 @@
 //! link with jitter, after a change of the route, and beside other flows.
 //!
 //! A delay is ours only if it answers to our own rate. The controller therefore [drains](super::drain) its queue every
-//! few seconds, and sooner if the delay stays above its target. The RTT that remains becomes the base RTT.
+//! few seconds, and sooner if the delay stays above its target or the rate falls. The RTT that remains becomes the base RTT.
 use core::ops::ControlFlow;
 
 use super::drain::{Drain, DrainResult, DrainStep};
@@ -21,6 +21,8 @@ pub(super) struct BaseRtt {
     high_since: Option<Time>,
     /// Consecutive drains that began at a high delay, and found that it was ours.
     high_drains: u32,
+    /// The highest rate since the last drain or high delay, in bytes per second.
+    highest_rate: f64,
 }
 
 /// What the last drain has shown about the estimate.
@@ -53,6 +55,7 @@ impl BaseRtt {
             drained_at: None,
             high_since: None,
             high_drains: 0,
+            highest_rate: 0.0,
         }
     }
 
@@ -81,8 +84,13 @@ impl BaseRtt {
         let queue_ns = reading.upper_rtt_ns() - self.rtt_ns;
         let is_high = queue_ns > intent.queue_ns * HIGH_QUEUE;
         self.high_since = is_high.then(|| self.high_since.unwrap_or(reading.now));
+        // If the link slows down, the delay rises. That explains a lower rate.
+        self.highest_rate = if is_high { intent.rate } else { self.highest_rate.max(intent.rate) };
         // Without a queue, a drain would only interrupt the growth of the rate.
-        if self.drain.is_none() && queue_ns > intent.queue_ns * SHORT_QUEUE && self.is_due(reading) {
+        if self.drain.is_none()
+            && queue_ns > intent.queue_ns * SHORT_QUEUE
+            && self.is_due(reading, intent.rate)
+        {
             self.high_drains = if is_high { self.high_drains.saturating_add(1) } else { 0 };
             // A confirmed estimate needs only a check that it has not become too high.
             let is_check = self.confidence == Confidence::Confirmed && !is_high;
@@ -94,10 +102,11 @@ impl BaseRtt {
             ControlFlow::Break(result) => self.conclude(result, reading, intent),
         }
         (self.drain, self.drained_at, self.high_since) = (None, Some(reading.now), None);
+        self.highest_rate = intent.rate;
         None
     }
 
-    fn is_due(&self, reading: &Reading) -> bool {
+    fn is_due(&self, reading: &Reading, rate: f64) -> bool {
         let Some(drained_at) = self.drained_at else { return true };
         let period_ns = PERIOD_NS.max(PERIOD_RTTS * reading.rtt_min_ns);
         let stays_high =
@@ -105,7 +114,8 @@ impl BaseRtt {
         let wait_ns = if stays_high {
             // If the queue has been ours before, the link has slowed down, and further drains would find the same.
             period_ns / f64::from(1 << HIGH_HALVINGS.saturating_sub(self.high_drains))
-        } else if self.confidence == Confidence::Doubtful {
+        } else if self.confidence == Confidence::Doubtful || rate < self.highest_rate * FALLEN {
+            // An estimate that is only a little too low shows no high delay, but it lowers the rate with every RTT.
             period_ns / DOUBTFUL_DIVISOR
         } else {
             period_ns
@@ -149,6 +159,8 @@ const PERIOD_NS: f64 = 4e9;
 const PERIOD_RTTS: f64 = 30.0;
 /// A doubtful estimate is measured again after this part of the period.
 const DOUBTFUL_DIVISOR: f64 = 8.0;
+/// A rate that falls to this fraction without a high delay makes the estimate doubtful too.
+const FALLEN: f64 = 0.8;
 /// The window brings our own queue back to its target within this many RTTs.
 const HIGH_RTTS: f64 = 2.0;
 /// How often the period is halved if the delay stays high. Each drain that finds our own queue undoes one halving.

@@ -2,6 +2,7 @@
 use dwcp_engine::Congestion;
 use dwcp_ratesim::links::{self, Link};
 use dwcp_ratesim::{Sender, Totals, World};
+use dwcp_wan::DelayTrace;
 
 use crate::{FAIR, link, share, started};
 
@@ -37,6 +38,18 @@ fn no_drawn_link_makes_the_rate_collapse() {
     let ((lowest, seed), (median, _)) = (shares[0], shares[shares.len() / 2]);
     println!("{seeds} links: {median:.3} of the capacity in the median, and {lowest:.3} on link {seed}");
     assert!(lowest >= 0.8 && median > 0.94, "{:?}", &shares[..shares.len().min(5)]);
+}
+
+/// The delay stays too close to its target to look suspicious, but the window loses a little with every RTT.
+#[test]
+fn a_slightly_longer_route_does_not_wear_the_rate_down() {
+    for (second, rise_us) in (4..9).flat_map(|second| [(second, 6000), (second, 7000)]) {
+        let mut link = link("rate=100mbit,delay=20ms");
+        let delays = [vec![0; second], vec![rise_us * 1000; 6]].concat();
+        link.there.delays = DelayTrace::new(1_000_000_000, delays).ok();
+        let used = share(&started(&link, FAIR, second as f64).run(4.0)[0], &link, 4.0);
+        assert!(used > 0.8, "{rise_us} µs more after {second} s: {used}");
+    }
 }
 
 #[test]
