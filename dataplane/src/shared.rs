@@ -35,7 +35,7 @@ use crate::network::listeners::Listeners;
 use crate::network::paths::{PathLease, SharedPaths};
 use crate::network::peer::PeerName;
 use crate::network::rdma::Rdma;
-use crate::pacing::{PathLimits, Paths, UplinkLimit};
+use crate::pacing::{PathLimits, Paths, PeerUplinkLimit, UplinkLimit};
 use crate::pipes::Streams;
 use crate::runtime_config::{Peer, RuntimeConfig};
 use dwcp_baselines::dictionaries::Dictionaries;
@@ -251,13 +251,15 @@ impl SharedState {
     #[must_use]
     pub fn path_limits(&self, path: PathId) -> PathLimits {
         let config = self.config();
-        let (own, peer_uplink) = self.paths.with(|table, _| {
+        let (own, at_peer) = self.paths.with(|table, _| {
             let own = config.uplinks.iter().position(|uplink| table.uplink(path) == Some(uplink));
             (own, table.limit_at_peer(path))
         });
         let uplink =
             own.map(|index| UplinkLimit { index, bytes_per_s: config.uplinks[index].limit_bytes_per_s });
         let uplink = uplink.filter(|limit| limit.bytes_per_s > 0);
+        let peer_uplink =
+            at_peer.map(|(first_path, bytes_per_s)| PeerUplinkLimit { first_path, bytes_per_s });
         PathLimits { uplink, peer_uplink, ..config.path_limits(&self.peer_name(path.peer)) }
     }
 

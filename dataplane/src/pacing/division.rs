@@ -11,7 +11,7 @@ use dwcp_engine::{LONG_RTT_NS, PathId, lanes_in_use};
 use super::decision::{FlowRates, Rates};
 use super::fair_share::{Claim, first_rate, level, share};
 use super::flow::{FlowId, FlowMeasurement, FlowSummary};
-use super::{Path, Paths, UplinkLimit, bulk_share};
+use super::{Path, Paths, bulk_share};
 
 /// The rates of the flows of one path.
 #[derive(Debug, Default)]
@@ -25,7 +25,6 @@ pub(super) struct Division {
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     path: PathId,
-    uplink: Option<UplinkLimit>,
     lanes: FlowMeasurement,
     used: f64,
     weight: f64,
@@ -51,22 +50,25 @@ impl Paths {
         };
         entries.chunk_by_mut(is_same_sender).for_each(divide_cap);
         entries.sort_unstable_by_key(|entry| entry.path);
-        let mut divide = |rate: Option<u64>, applies: &dyn Fn(PathId, Option<UplinkLimit>) -> bool| {
+        let mut divide = |rate: Option<u64>, applies: &dyn Fn(PathId) -> bool| {
             let Some(rate) = rate else { return };
-            let members = self.paths.iter().filter(|(id, path)| applies(**id, path.limits.uplink));
+            let members = self.paths.iter().filter(|(id, _)| applies(**id));
             let tunnels = members.map(|(_, path)| path.tunnels_use(now)).sum();
-            let mut flows: Vec<&mut Entry> =
-                entries.iter_mut().filter(|entry| applies(entry.path, entry.uplink)).collect();
+            let mut flows: Vec<&mut Entry> = entries.iter_mut().filter(|entry| applies(entry.path)).collect();
             divide_limit(&mut flows, id, bulk_share(rate, tunnels) as f64);
         };
-        let own_uplink = path.limits.uplink;
-        divide(own_uplink.map(|uplink| uplink.bytes_per_s), &|_, uplink| uplink == own_uplink);
-        divide(path.limits.peer_uplink, &|other, _| other == id);
+        let limits_of = |other: PathId| &self.paths[&other].limits;
+        let uplink = path.limits.uplink;
+        divide(uplink.map(|uplink| uplink.bytes_per_s), &|other| limits_of(other).uplink == uplink);
+        let peer_uplink = path.limits.peer_uplink;
+        divide(peer_uplink.map(|uplink| uplink.bytes_per_s), &|other| {
+            limits_of(other).peer_uplink == peer_uplink
+        });
         // The limit of a peer with one path is divided together with the path's rate.
-        divide(path.limits.peer.filter(|_| self.siblings(id).next().is_some()), &|other, _| {
+        divide(path.limits.peer.filter(|_| self.siblings(id).next().is_some()), &|other| {
             other.peer == id.peer
         });
-        divide(path.limits.total, &|_, _| true);
+        divide(path.limits.total, &|_| true);
         entries.retain(|entry| entry.path == id);
         path.divide(&entries, now)
     }
@@ -83,8 +85,7 @@ impl Paths {
                     .min(path.controlled_rate(now))
                     .min(limit(path.limits.uplink_bytes_per_s()))
             };
-            let all =
-                path.flows.summaries(now).map(|flow| Entry::new(id, path.limits.uplink, &flow, ceiling()));
+            let all = path.flows.summaries(now).map(|flow| Entry::new(id, &flow, ceiling()));
             entries.extend(all.filter(|entry| id == own || entry.most >= 1.0 && is_coupled(entry)));
         }
         let sending = entries.iter().filter(|entry| entry.lanes.is_backlogged());
@@ -134,6 +135,7 @@ impl Path {
     fn divide(&self, flows: &[Entry], now: Instant) -> Division {
         let peer_limit = self.peer_limit(now);
         let controlled = self.controlled_rate(now);
+        let uses_controlled_rate = flows.iter().map(|flow| flow.used).sum::<f64>() >= controlled * SATISFIED;
         let lane_limit = limit(self.limits.lane);
         let mut configured_sum = 0.0;
         let mut rates = Vec::with_capacity(flows.len());
@@ -141,8 +143,8 @@ impl Path {
             let competitors = others(flows, index).map(Entry::claim);
             let configured = flow.of_limits.min(share(peer_limit, flow.weight, competitors.clone()));
             let of_path = share(controlled, flow.weight, competitors);
-            // Without a controlled rate, only the flows' own rates show what the path carries.
-            let relative = if controlled.is_finite() { f64::INFINITY } else { relative_share(flows, index) };
+            // If the lanes' own congestion control limits the path, shares of the controlled rate restrain no flow.
+            let relative = if uses_controlled_rate { f64::INFINITY } else { relative_share(flows, index) };
             if flow.lanes.sharing > 0 {
                 configured_sum += configured.min(lane_limit * f64::from(flow.lanes.sharing));
             }
@@ -214,10 +216,9 @@ fn relative_share(flows: &[Entry], index: usize) -> f64 {
 }
 
 impl Entry {
-    fn new(path: PathId, uplink: Option<UplinkLimit>, flow: &FlowSummary, ceiling: f64) -> Self {
+    fn new(path: PathId, flow: &FlowSummary, ceiling: f64) -> Self {
         Self {
             path,
-            uplink,
             lanes: flow.lanes,
             used: flow.bytes_per_s,
             weight: f64::from(flow.lanes.weight.max(1)),

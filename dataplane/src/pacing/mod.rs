@@ -7,6 +7,7 @@ mod decision;
 mod division;
 mod fair_share;
 mod flow;
+mod schedule;
 mod shared_bottleneck;
 mod siblings;
 mod starvation;
@@ -52,8 +53,8 @@ pub struct PathLimits {
     pub peer: Option<u64>,
     /// Limit for all lanes on the path's uplink.
     pub uplink: Option<UplinkLimit>,
-    /// Limit for the path, which the peer has set for its own uplink.
-    pub peer_uplink: Option<u64>,
+    /// Limit that the peer has set for its own uplink.
+    pub peer_uplink: Option<PeerUplinkLimit>,
     /// Limit for each lane.
     pub lane: Option<u64>,
 }
@@ -67,11 +68,21 @@ pub struct UplinkLimit {
     pub bytes_per_s: u64,
 }
 
+/// The limit of an uplink of a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerUplinkLimit {
+    /// The first of the paths that lead through the uplink.
+    pub first_path: PathId,
+    /// The rate.
+    pub bytes_per_s: u64,
+}
+
 impl PathLimits {
     /// The lower limit of the uplinks at the two ends.
     #[must_use]
     pub fn uplink_bytes_per_s(&self) -> Option<u64> {
-        self.uplink.map(|uplink| uplink.bytes_per_s).into_iter().chain(self.peer_uplink).min()
+        let own = self.uplink.map(|uplink| uplink.bytes_per_s);
+        own.into_iter().chain(self.peer_uplink.map(|uplink| uplink.bytes_per_s)).min()
     }
 
     /// Whether any rate limit is set.
@@ -179,15 +190,15 @@ impl Paths {
             path.rtt_min_ns = measured.rtt_min_ns;
         }
         let span = now.saturating_duration_since(path.since).as_nanos() as u64;
-        // The workers' timers are not aligned, so accept an interval that is slightly too short.
-        if span + span / 8 >= path.control.interval_ns() {
+        if path.is_sample_complete(span, now) {
             path.step(id, span, now);
         }
         self.detect_shared_bottleneck(id, measured, now);
         let Division { flows, configured_bytes_per_s } = self.divide(id, now);
         let path = self.paths.entry(id).or_insert_with(|| Path::new(now));
         let status = path.status(configured_bytes_per_s, now);
-        let decision = PacingDecision { flows, change: path.change.take(), ..path.decision() };
+        let interval_ns = path.next_measurement_ns(now);
+        let decision = PacingDecision { flows, interval_ns, change: path.change.take(), ..path.decision() };
         PacingDecision { status: status.and_then(|status| self.status_of_peer(id, status, now)), ..decision }
     }
 
@@ -205,19 +216,18 @@ impl Paths {
         path.tunnels = Some((bytes_per_s, now));
         path.limits = *limits;
         let lanes = u64::from(lanes.max(1));
-        let users = self.paths.values().filter(|path| path.tunnels_use(now) > 0).count().max(1) as u64;
+        let users = |shares_limit: &dyn Fn(&PathLimits) -> bool| {
+            let in_use = self.paths.values().filter(|path| path.tunnels_use(now) > 0);
+            in_use.filter(|path| shares_limit(&path.limits)).count().max(1) as u64
+        };
         let each = |rate: u64| (rate - rate / BULK_MIN_DIVISOR) / lanes;
-        let on_uplink = self
-            .paths
-            .values()
-            .filter(|path| path.limits.uplink == limits.uplink && path.tunnels_use(now) > 0)
-            .count()
-            .max(1) as u64;
         [
-            limits.total.map(|rate| each(rate) / users),
+            limits.total.map(|rate| each(rate) / users(&|_| true)),
             limits.peer.map(each),
-            limits.uplink.map(|uplink| each(uplink.bytes_per_s) / on_uplink),
-            limits.peer_uplink.map(each),
+            limits.uplink.map(|own| each(own.bytes_per_s) / users(&|other| other.uplink == Some(own))),
+            limits
+                .peer_uplink
+                .map(|far| each(far.bytes_per_s) / users(&|other| other.peer_uplink == Some(far))),
         ]
         .into_iter()
         .flatten()

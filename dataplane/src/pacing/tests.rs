@@ -1,4 +1,6 @@
 //! Tests of the pacing decisions and status reports that follow from measurements.
+use std::array::from_fn;
+
 use dwcp_engine::{BURST_BYTES_PER_S, JobWait, LaneWait, PeerId};
 
 use super::division::with_margin;
@@ -50,33 +52,51 @@ fn busy(lanes: u16) -> Measurement {
     Measurement { busy: lanes, sharing: lanes, rtt_ns: 100_000, delivered_bytes: 1 << 20, ..QUIET }
 }
 
+/// Eight workers, whose timers start at different times, send over a link of 100 MB/s and 50 ms.
 #[test]
-fn workers_share_the_paths_capacity() {
+fn workers_fill_a_path_together_with_a_short_queue() {
+    const BYTES_PER_MS: f64 = 100e3;
+    const RTT_MS: usize = 50;
+    const WORKERS: usize = 8;
     let (mut paths, start) = (Paths::default(), Instant::now());
-    let mut rtt_ns = 50_000_000;
-    let (mut decision, mut found) = ([None, None], 0);
-    for round in 1..200u32 {
-        for worker in 0..2 {
+    // Each worker's rate in bytes per millisecond, its next measurement, and its totals at the last one.
+    let mut workers: [_; WORKERS] = from_fn(|worker| (BYTES_PER_MS / 32.0, 5 * worker, 0.0, 0.0));
+    let (mut sent, mut forwarded) = ([0.0; WORKERS], vec![[0.0; WORKERS]; RTT_MS]);
+    let (mut queues, mut found) = (Vec::new(), 0);
+    for ms in 0..20_000 {
+        sent = from_fn(|worker| sent[worker] + workers[worker].0);
+        let before = forwarded[forwarded.len() - 1];
+        let queued = sent.iter().sum::<f64>() - before.iter().sum::<f64>();
+        let part = (BYTES_PER_MS / queued).min(1.0);
+        forwarded.push(from_fn(|worker| before[worker] + (sent[worker] - before[worker]) * part));
+        queues.push(queued * (1.0 - part));
+        for (worker, state) in workers.iter_mut().enumerate().filter(|(_, state)| state.1 == ms) {
+            let delivered = forwarded[ms][worker];
             let measured = Measurement {
-                delivered_bytes: 2_500_000,
-                sent_bytes: 2_500_000,
-                in_flight_bytes: rtt_ns / 20,
-                rtt_ns,
-                rtt_min_ns: 50_000_000,
+                sent_bytes: (sent[worker] - state.2) as u64,
+                delivered_bytes: (delivered - state.3) as u64,
+                in_flight_bytes: (sent[worker] - delivered) as u64,
+                rtt_ns: ((RTT_MS as f64 + queues[ms.saturating_sub(RTT_MS)] / BYTES_PER_MS) * 1e6) as u64,
+                rtt_min_ns: RTT_MS as u64 * 1_000_000,
                 ..busy(2)
             };
-            let now = start + Duration::from_millis(50) * round;
-            let reported = paths.report_jobs(PeerId(1), worker, &measured, &PathLimits::default(), now);
-            found = reported.change.map_or(found, |decided| decided.event(b"b", "bbr").rate_bytes_per_s);
-            decision[usize::from(worker)] = Some(reported);
+            let now = start + Duration::from_millis(ms as u64);
+            let decision =
+                paths.report_jobs(PeerId(1), worker as u16, &measured, &PathLimits::default(), now);
+            found = decision.change.map_or(found, |change| change.event(b"b", "bbr").rate_bytes_per_s);
+            let paced = decision.flow(FlowId::Jobs).tcp.of(true).map_or(f64::MAX, |rate| rate as f64 / 500.0);
+            let due_ms = ms + decision.interval_ns.div_ceil(1_000_000) as usize;
+            *state = (paced.min(BYTES_PER_MS / 4.0), due_ms, sent[worker], delivered);
         }
-        rtt_ns = if round == 20 { 80_000_000 } else { 52_000_000 };
     }
-    let decision = decision[0].take().expect("reported");
-    let all = decision.flow(FlowId::Jobs).tcp.of(true).expect("paced") * 4;
-    assert!((80_000_000..126_000_000).contains(&all), "{all} of 100 MB/s");
-    assert_eq!(decision.lanes, Some(16));
-    assert!((60_000_000..170_000_000).contains(&found), "the rate is reported to control: {found}");
+    let used = sent.iter().sum::<f64>() / BYTES_PER_MS / 20_000.0;
+    queues.sort_by(f64::total_cmp);
+    let queue_ms = queues[18_000] / BYTES_PER_MS;
+    assert!(
+        used > 0.97 && queue_ms < 30.0,
+        "{used} of the link, with a queue of {queue_ms} ms at the 90th percentile"
+    );
+    assert!((80_000_000..130_000_000).contains(&found), "the rate is reported to control: {found}");
 }
 
 #[test]
@@ -85,6 +105,22 @@ fn an_unmeasured_path_has_a_window_of_one_piece_per_lane() {
     let decision =
         Paths::default().report_jobs(PeerId(1), 0, &measured, &PathLimits::default(), Instant::now());
     assert_eq!((decision.lanes, decision.window_bytes), (Some(16), 16 * u64::from(SLICE_BYTES)));
+}
+
+#[test]
+fn the_busy_paths_to_an_uplink_of_the_peer_share_its_limit() {
+    let ids = [1, 2].map(|number| PathId { peer: PeerId(1), number });
+    let peer_uplink = Some(PeerUplinkLimit { first_path: ids[0], bytes_per_s: 8_000_000 });
+    let limits = PathLimits { peer_uplink, ..PathLimits::default() };
+    let sending =
+        FlowMeasurement { established: 1, sharing: 1, busy: 1, backlogged: 1, ..FlowMeasurement::default() };
+    let idle = FlowMeasurement { established: 1, ..FlowMeasurement::default() };
+    for (measured, flow, expected) in [(QUIET, idle, 8_000_000), (busy(1), sending, 4_000_000)] {
+        let (mut paths, now) = (Paths::default(), Instant::now());
+        paths.report(ids[1], 0, &measured, &[flow], &limits, now);
+        let decision = paths.report(ids[0], 0, &busy(1), &[sending], &limits, now);
+        assert_eq!(decision.flow(FlowId::Jobs).tcp.of(true), Some(with_margin(expected)));
+    }
 }
 
 #[test]

@@ -273,19 +273,17 @@ impl PathTable {
         self.paths(peer).iter().any(|path| path.of(usage).open + path.of(usage).dialling > 0)
     }
 
-    /// The path's share of the limit of the peer's uplink. The paths to one address lead through the same uplink.
+    /// The first path that leads through the same uplink of the peer, and that uplink's limit. The paths to one address
+    /// lead through the same uplink.
     #[must_use]
-    pub fn limit_at_peer(&self, id: PathId) -> Option<u64> {
+    pub fn limit_at_peer(&self, id: PathId) -> Option<(PathId, u64)> {
         let paths = self.paths(id.peer);
         let path = paths.iter().find(|path| path.id == id && path.limit_at_peer_bytes_per_s > 0)?;
-        let is_sharing = |other: &&Path| {
-            other.id != id
-                && other.remote == path.remote
-                && other.class() == path.class()
-                && other.has_data_lanes()
-        };
-        let count = 1 + paths.iter().filter(is_sharing).count() as u64;
-        Some(path.limit_at_peer_bytes_per_s.div_ceil(count))
+        let limit = path.limit_at_peer_bytes_per_s;
+        let first = paths
+            .iter()
+            .find(|other| other.remote == path.remote && other.limit_at_peer_bytes_per_s == limit)?;
+        Some((first.id, limit))
     }
 
     /// The uplink that a path uses.

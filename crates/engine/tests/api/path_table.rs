@@ -399,7 +399,7 @@ fn a_check_probes_a_standby_path_only_every_five_minutes() {
 fn signalling_fails_over_to_standby_but_never_to_a_relay() {
     let mut node = Node::new(&[direct(1), standby(1), Route::Relay("hub".into())]);
     assert_eq!(node.want(Usage::Signalling, 1), [(1, 1)]);
-    assert_eq!(node.wait(2000), [(2, 1)]);
+    assert_eq!(node.wait(4000), [(2, 1)]);
     assert_eq!(node.wait(2500), []);
     assert!(node.table.is_open_or_dialling(PEER, Usage::Signalling));
 }
@@ -426,11 +426,12 @@ fn an_answer_takes_the_uplink_of_its_request_until_a_probe_finds_a_better_one() 
 
 #[test]
 fn the_paths_to_one_uplink_of_the_peer_share_its_limit() {
-    let mut node = Node::new(&[direct(1), direct(2)]);
+    let mut node = Node::new(&[direct(1), direct(2), direct(3)]);
     node.want(Usage::Jobs, 1);
     let label = Some(PathLabel { limit_bytes_per_s: 1000, ..PathLabel::default() });
-    for (number, expected) in [(1, 1000), (2, 500)] {
-        node.table.handle_dialled(node.now, path(number), Usage::Jobs, [10, 0, 0, 1].into(), label);
-        assert_eq!(node.table.limit_at_peer(path(1)), Some(expected));
+    for (number, host) in [(1, 1), (2, 1), (3, 2)] {
+        node.table.handle_dialled(node.now, path(number), Usage::Jobs, [10, 0, 0, host].into(), label);
     }
+    let limits = [1, 2, 3].map(|number| node.table.limit_at_peer(path(number)));
+    assert_eq!(limits, [Some((path(1), 1000)), Some((path(1), 1000)), Some((path(3), 1000))]);
 }

@@ -77,9 +77,11 @@ impl Network {
     fn measurement(&self, flows: &[FlowMeasurement], queue_bytes: f64) -> Measurement {
         let delivered_bytes = flows.iter().map(|flow| flow.delivered_bytes).sum();
         let busy = flows.iter().map(|flow| flow.busy).sum();
+        let unqueued_bytes = delivered_bytes as f64 * self.rtt_ns as f64 / INTERVAL.as_nanos() as f64;
         Measurement {
             delivered_bytes,
             sent_bytes: delivered_bytes,
+            in_flight_bytes: (unqueued_bytes + queue_bytes) as u64,
             rtt_ns: self.rtt_ns + (queue_bytes / self.link * 1e9) as u64,
             rtt_min_ns: self.rtt_ns,
             busy,

@@ -20,12 +20,16 @@ use crate::worker::context::Context;
 /// Schedules the measurements of a worker's lanes.
 pub(super) struct Pacer {
     next: Instant,
+    /// When all paths are measured, even if they are not due.
+    requested: Option<Instant>,
     paths: HashMap<PathId, PathState>,
     attached: AttachedPath,
 }
 
 #[derive(Default)]
 struct PathState {
+    /// When the next measurement is due; `None` before the first.
+    due: Option<Instant>,
     /// Bytes exchanged since the last liveness signal to the engine.
     exchanged_bytes: u64,
     is_long_path: bool,
@@ -37,7 +41,7 @@ struct PathState {
 
 impl Pacer {
     pub(super) fn new(now: Instant) -> Self {
-        Self { next: now, paths: HashMap::new(), attached: AttachedPath::default() }
+        Self { next: now, requested: None, paths: HashMap::new(), attached: AttachedPath::default() }
     }
 
     /// When the next measurement is due.
@@ -45,8 +49,9 @@ impl Pacer {
         self.next
     }
 
-    /// Makes the next measurement due no later than `deadline`.
+    /// Has all paths measured no later than `deadline`.
     pub(super) fn schedule(&mut self, deadline: Instant) {
+        self.requested = Some(self.requested.map_or(deadline, |requested| requested.min(deadline)));
         self.next = self.next.min(deadline);
     }
 
@@ -67,16 +72,29 @@ impl Pacer {
         }
     }
 
-    /// Measures all lanes and sets their rates.
+    /// Measures the lanes of the paths that are due, and sets their rates.
     pub(super) fn pace(&mut self, cx: &mut Context, lanes: &mut LaneTable, policy: &mut CodecPolicy) {
         // A path whose last lane has closed is measured once more, so that its flows give up their shares.
         let known = self.paths.keys().copied();
         let mut paths: Vec<PathId> = lanes.all().map(Lane::path).chain(known).collect();
         paths.sort_unstable();
         paths.dedup();
-        let interval = paths.into_iter().map(|path| self.pace_path(cx, lanes, policy, path)).min();
-        self.paths.retain(|&path, _| lanes.of_path(path).next().is_some());
-        self.next = cx.now + interval.unwrap_or(IDLE_INTERVAL);
+        let horizon = cx.now + TIMER_SLACK;
+        let is_requested = self.requested.take_if(|requested| *requested <= horizon).is_some();
+        for path in paths {
+            let due = self.paths.get(&path).and_then(|state| state.due);
+            if !is_requested && due.is_some_and(|due| due > horizon) {
+                continue;
+            }
+            let interval = self.pace_path(cx, lanes, policy, path);
+            if lanes.of_path(path).next().is_some() {
+                self.paths.entry(path).or_default().due = Some(cx.now + interval);
+            } else {
+                self.paths.remove(&path);
+            }
+        }
+        let deadlines = self.paths.values().filter_map(|state| state.due).chain(self.requested);
+        self.next = deadlines.min().unwrap_or(cx.now + IDLE_INTERVAL);
     }
 
     /// Measures and paces the lanes of a path. Returns the time until the next measurement.
@@ -259,6 +277,8 @@ fn congestion_in_use(cx: &Context, lanes: &LaneTable, path: PathId) -> String {
     lane.and_then(|lane| lane.socket.congestion_in_use(&cx.proactor)).unwrap_or_default()
 }
 
+/// Paths that are due within this time are measured together, which limits the wakeups of a worker with many paths.
+const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// Measurement interval while there are no lanes.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest measurement interval under a rate limit or with several flows, so that unused share is soon redistributed.
