@@ -3,8 +3,10 @@
 use std::num::NonZeroU64;
 use std::str::FromStr;
 
-use crate::spec::DELAY_NS_MAX;
 use crate::trace::data_lines;
+
+/// The longest delay of a link.
+pub(crate) const DELAY_NS_MAX: u64 = 10_000_000_000;
 
 /// A periodic, piecewise constant delay.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::str::FromStr;
 
-use crate::delay_trace::DelayTrace;
+use crate::delay_trace::{DELAY_NS_MAX, DelayTrace};
 use crate::loss::Loss;
 use crate::policer::Policing;
 use crate::trace::Trace;
@@ -239,7 +239,6 @@ const KEYS: &str = "rate=1gbit trace=FILE delay=50ms delays=FILE jitter=1ms loss
 const UNKNOWN: &str = "unknown";
 const RATE_MIN: u64 = 1_000;
 const RATE_MAX: u64 = 100_000_000_000;
-pub(crate) const DELAY_NS_MAX: u64 = 10_000_000_000;
 const OUTAGES_MAX: usize = 1_000;
 const BUFFER_BYTES_MIN: u64 = 256 << 10;
 
