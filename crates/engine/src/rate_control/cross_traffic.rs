@@ -5,8 +5,9 @@
 //! recent rise of the base RTT.
 use dwcp_abi::ipc::Fairness;
 
-use super::SEGMENT_BYTES;
 use super::base_rtt::Intent;
+use super::loss_cause::{LossCause, LossClassifier};
+use super::margin;
 use super::max_filter::{MaxFilter, MinFilter};
 use super::reading::Reading;
 use crate::io::Time;
@@ -19,15 +20,18 @@ pub(super) struct CrossTraffic {
     /// The highest delivery rate, in bytes per second. It ages only while no other queue persists.
     capacity: MaxFilter,
     alone_ns: Time,
-    /// EWMA of the loss ratio while the queue is short.
-    random_loss: f64,
+    /// EWMA of the RTT.
+    mean_rtt_ns: Option<f64>,
+    losses: LossClassifier,
     overflow: Option<Overflow>,
 }
 
 /// A period in which a long queue loses data again and again, as it does under a loss-based flow such as CUBIC.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Overflow {
     latest: Time,
+    /// The highest RTT at a loss.
+    full_ns: f64,
     /// The lowest recent RTT in this period. Such a flow lets its queue shrink after each loss, but a longer route stays.
     trough_ns: MinFilter,
 }
@@ -44,8 +48,14 @@ pub(super) struct Share {
 }
 
 impl CrossTraffic {
-    /// Records a backlogged interval, and the measured base RTT.
-    pub(super) fn record(&mut self, reading: &Reading, base_ns: f64, intent: &Intent, fairness: Fairness) {
+    /// Records a backlogged interval, and the measured base RTT. Returns the cause of any loss.
+    pub(super) fn record(
+        &mut self,
+        reading: &Reading,
+        base_ns: f64,
+        intent: &Intent,
+        fairness: Fairness,
+    ) -> Option<LossCause> {
         let memory_ns = if fairness == Fairness::Background { LONG_MEMORY_NS } else { MEMORY_NS };
         // `background` would otherwise take the full buffer for the path's own delay in the end.
         if fairness != Fairness::Background || self.overflow.is_none() {
@@ -56,26 +66,39 @@ impl CrossTraffic {
             self.alone_ns += reading.interval_ns;
         }
         self.capacity.add(self.alone_ns, intent.rate, LONG_MEMORY_NS);
-        self.detect_overflow(reading, base_ns, intent.queue_ns);
+        let cause = self.detect_overflow(reading, base_ns, intent);
         if let Some(overflow) = &mut self.overflow {
             overflow.trough_ns.add(reading.now, reading.upper_rtt_ns() - intent.queue_ns, LONG_MEMORY_NS);
         }
+        cause
     }
 
-    fn detect_overflow(&mut self, reading: &Reading, base_ns: f64, queue_ns: f64) {
+    fn detect_overflow(&mut self, reading: &Reading, base_ns: f64, intent: &Intent) -> Option<LossCause> {
         let lowest_ns = self.lowest_ns.value().min(self.trough_ns());
-        let is_long = reading.rtt_ns - lowest_ns > queue_ns * LONG_QUEUE;
+        let mean_ns = self.mean_rtt_ns.get_or_insert(base_ns);
+        *mean_ns += (reading.rtt_ns - *mean_ns) * reading.weight(MEAN_MEMORY_NS);
+        let long_ns = match &self.overflow {
+            // While we yield, nearly every RTT looks long beside the trough. But a buffer is always full at the same RTT.
+            Some(overflow) => ((overflow.full_ns - lowest_ns) * NEARLY_FULL).max(*mean_ns - lowest_ns),
+            // A large margin may itself fill the buffer.
+            None => intent.queue_ns.min(margin::fitting_ns(lowest_ns) + intent.lane_ns) * LONG_QUEUE,
+        };
+        let cause = self.losses.classify(reading, reading.rtt_ns - lowest_ns, long_ns);
         // Our own queue overflows too if the link slows down, but it leaves the base RTT as it is.
-        let is_shared = is_long && base_ns - lowest_ns >= queue_ns * OTHER_QUEUE;
-        if !is_long && self.overflow.is_none() {
-            let loss = reading.lost_bytes / (reading.lost_bytes + reading.delivered_bytes).max(1.0);
-            self.random_loss += (loss - self.random_loss) * reading.weight(RANDOM_LOSS_MEMORY_NS);
-        } else if is_shared && reading.lost_bytes >= SEGMENT_BYTES && self.random_loss < RANDOM_LOSS_MAX {
-            let trough_ns =
-                self.overflow.take().map_or_else(MinFilter::default, |overflow| overflow.trough_ns);
-            self.overflow = Some(Overflow { latest: reading.now, trough_ns });
+        let is_shared = base_ns - lowest_ns >= intent.queue_ns * OTHER_QUEUE;
+        match cause {
+            Some(LossCause::FullBuffer { queue_ns })
+                if is_shared && queue_ns > intent.queue_ns * LONG_QUEUE =>
+            {
+                let overflow = self.overflow.get_or_insert_default();
+                overflow.latest = reading.now;
+                overflow.full_ns = overflow.full_ns.max(reading.rtt_ns.min(reading.smoothed_rtt_ns));
+            }
+            // The earlier loss was probably the link's own too.
+            Some(LossCause::Link) => self.overflow = None,
+            _ => drop(self.overflow.take_if(|overflow| reading.now - overflow.latest > MEMORY_NS)),
         }
-        self.overflow.take_if(|overflow| reading.now - overflow.latest > MEMORY_NS);
+        cause
     }
 
     /// Applies the configured policy. `rate` is the delivery rate.
@@ -111,6 +134,6 @@ const ALONE_RTTS: f64 = 1.25;
 /// The delay of a long queue, and the part of it that must belong to other flows, as multiples of our margin.
 const LONG_QUEUE: f64 = 1.2;
 const OTHER_QUEUE: f64 = 0.25;
-const RANDOM_LOSS_MEMORY_NS: f64 = 4e9;
-/// With more random loss, an overflow cannot be recognized, and a loss-based flow could not fill the buffer either.
-const RANDOM_LOSS_MAX: f64 = 0.0005;
+/// A queue below this fraction of the one that has overflowed leaves room in the buffer.
+const NEARLY_FULL: f64 = 0.75;
+const MEAN_MEMORY_NS: f64 = 4e9;

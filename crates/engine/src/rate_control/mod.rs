@@ -13,6 +13,7 @@ mod drain;
 mod io;
 mod lane_congestion;
 mod lane_scaling;
+mod loss_cause;
 mod loss_limit;
 mod margin;
 mod max_filter;

@@ -11,7 +11,7 @@ use super::cross_traffic::CrossTraffic;
 use super::delivery::Delivery;
 use super::drain::DrainStep;
 use super::loss_limit::LossLimit;
-use super::margin::{self, Boost, HIGH_QUEUE, SHORT_QUEUE};
+use super::margin::{self, Boost, HIGH_QUEUE, Room, SHORT_QUEUE};
 use super::reading::Reading;
 use super::{Reason, SEGMENT_BYTES};
 use crate::io::Time;
@@ -23,6 +23,7 @@ pub(super) struct SteadyState {
     loss_limit: LossLimit,
     cross_traffic: CrossTraffic,
     boost: Boost,
+    room: Room,
     /// The pacing rate, in bytes per second.
     rate: f64,
     reason: Reason,
@@ -41,6 +42,7 @@ impl SteadyState {
             loss_limit: LossLimit::default(),
             cross_traffic: CrossTraffic::default(),
             boost: Boost::default(),
+            room: Room::default(),
             rate: capacity,
             reason: Reason::Queue,
             queue_ns: 0.0,
@@ -79,24 +81,26 @@ impl SteadyState {
         // Lost data leaves the network too, and must be replaced.
         let rate = self.delivery.rate().max(1.0) / (1.0 - reading.loss.min(self.loss_limit.tolerated()));
         let share = self.cross_traffic.share(reading, self.base.rtt_ns(), rate, fairness);
-        let margin_ns = margin::delay_ns(reading, share.rtt_ns, self.delivery.variation(), share.fairness);
+        let variation = self.delivery.variation();
+        let margin_ns = margin::delay_ns(reading, share.rtt_ns, variation, &self.room, share.fairness);
         let lane_ns = margin::lane_bytes(reading) / rate * 1e9;
         let intent = Intent { rate, queue_ns: margin_ns + lane_ns, lane_ns };
         let drain = self.learn(reading, &intent, fairness);
         self.queue_ns = intent.queue_ns;
 
+        // A link that was faster a moment ago may soon be again, and only data in its queue can use that at once.
+        let peak = if share.fairness == Fairness::Background { rate } else { self.delivery.peak().max(rate) };
         let horizon_ns = feedback_ns.max(reading.interval_ns as f64 * HORIZON_INTERVALS);
         let has_headroom = reading.rtt_ns - share.rtt_ns < self.boost.of(margin_ns) * SHORT_QUEUE;
         let may_grow = has_headroom && !reading.may_show(self.app_limited_at);
         let uses_rate = reading.per_second(reading.sent_bytes) >= self.delivery.rate().min(self.rate) * USED;
         if !may_grow || self.reason == Reason::Loss {
             self.boost = Boost::default();
-        } else if uses_rate && drain.is_none() {
+        } else if uses_rate && drain.is_none() && rate >= peak * NEAR_PEAK {
+            // Below the peak, the window already jumps. A boost on top of that would overflow the buffer after each pause.
             self.boost.grow(reading, horizon_ns / margin_ns);
         }
 
-        // A link that was faster a moment ago may soon be again, and only data in its queue can use that at once.
-        let peak = if share.fairness == Fairness::Background { rate } else { self.delivery.peak().max(rate) };
         let waiting_bytes = (peak * margin_ns).max(rate * self.boost.of(margin_ns)) / 1e9;
         // If the queue has vanished, the link has probably recovered, so the window jumps towards its earlier size.
         let regained_bytes = if may_grow { (peak - rate) * share.rtt_ns / 1e9 * REGAINED } else { 0.0 };
@@ -141,7 +145,7 @@ impl SteadyState {
         }
     }
 
-    /// Updates the base RTT, the limit for loss and the knowledge of other flows. Returns what a drain asks for.
+    /// Updates the base RTT, the limits that loss sets, and the knowledge of other flows. Returns what a drain asks for.
     fn learn(&mut self, reading: &Reading, intent: &Intent, fairness: Fairness) -> Option<DrainStep> {
         if reading.rtt_ns - self.base.rtt_ns() > self.queue_ns * HIGH_QUEUE {
             self.long_queue_at = Some(reading.now);
@@ -158,7 +162,8 @@ impl SteadyState {
         }
         let drain = self.base.step(reading, intent);
         if self.base.is_measured() {
-            self.cross_traffic.record(reading, self.base.rtt_ns(), intent, fairness);
+            let cause = self.cross_traffic.record(reading, self.base.rtt_ns(), intent, fairness);
+            self.room.step(reading, cause, intent.queue_ns - intent.lane_ns);
         }
         drain
     }
@@ -179,6 +184,8 @@ const FEEDBACK_RTTS_MAX: f64 = 3.0;
 const CAPACITY_LEAD_MAX: f64 = 1.25;
 /// A larger margin cannot help lanes that send less than this fraction of the rate.
 const USED: f64 = 0.7;
+/// The boost looks for new capacity, so it grows only from this fraction of the recent maximum.
+const NEAR_PEAK: f64 = 0.9;
 /// The part of the way to the recent maximum that the window jumps.
 const REGAINED: f64 = 0.75;
 /// More loss during a drain shows that the link itself has slowed down.

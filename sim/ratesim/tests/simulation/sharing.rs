@@ -3,6 +3,7 @@ use dwcp_abi::ipc::Fairness;
 use dwcp_engine::Congestion;
 use dwcp_ratesim::links::Link;
 use dwcp_ratesim::{Sender, World};
+use dwcp_wan::DelayTrace;
 
 use crate::{FAIR, link, share, started};
 
@@ -53,6 +54,22 @@ fn a_large_buffer_does_not_let_cubic_take_everything() {
     world.run(20.0);
     let both = shares(&mut world, &link, 100.0);
     assert!((0.2..0.6).contains(&both[0]), "{both:?}");
+}
+
+/// Pauses in the ACKs, as on Wi-Fi or a busy host, make the delivery rate vary, which asks for a large margin.
+#[test]
+fn pauses_in_the_acks_do_not_make_it_overflow_the_buffer() {
+    let mut link = link(LINKS[1]);
+    let pause_ms = |step: u64| if step % 47 == 46 { 15 + step * 7 % 60 } else { 0 };
+    link.back.delays =
+        DelayTrace::new(10_000_000, (0..3000).map(|step| pause_ms(step) * 1_000_000).collect()).ok();
+    let mut world = started(&link, FAIR, 5.0);
+    let alone = world.run(10.0).remove(0);
+    let (used, resent) = (share(&alone, &link, 10.0), alone.resent_share());
+    assert!(used > 0.9 && resent < 0.01, "{used} of the link, {resent} retransmitted");
+    world.start(CUBIC);
+    let both = shares(&mut world, &link, 30.0);
+    assert!(both[1] > 0.15, "{both:?}");
 }
 
 #[test]

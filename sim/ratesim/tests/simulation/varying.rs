@@ -40,6 +40,19 @@ fn no_drawn_link_makes_the_rate_collapse() {
     assert!(lowest >= 0.8 && median > 0.94, "{:?}", &shares[..shares.len().min(5)]);
 }
 
+/// Jitter looks like another flow's queue, and any loss then like its overflow.
+#[test]
+fn rare_loss_on_a_link_with_jitter_does_not_make_it_yield() {
+    for loss in ["0.1%", "0.03%"] {
+        let link =
+            link(&format!("rate=60mbit,delay=7ms,loss={loss},buffer=1125kib")).with_jitter(30e6, 0.3e6);
+        for seed in 0..8 {
+            let used = share(&cold(&link, FAIR, seed), &link, SECONDS);
+            assert!(used > 0.9, "{loss}, seed {seed}: {used}");
+        }
+    }
+}
+
 /// The delay stays too close to its target to look suspicious, but the window loses a little with every RTT.
 #[test]
 fn a_slightly_longer_route_does_not_wear_the_rate_down() {
