@@ -188,6 +188,16 @@ fn waiting_for_the_end_needs_no_daemon() {
 }
 
 #[test]
+fn a_daemon_that_has_closed_its_socket_has_not_stopped_yet() {
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("control.sock");
+    dwcp_sys::exit_lock::hold(&socket).unwrap();
+    let mut command = support::dwcp(&["wait", "stopped", "--timeout", "100ms"]);
+    let ran = support::Ran::of(command.env("DWCP_SOCKET", &socket));
+    assert!(ran.code == 4 && ran.stderr.contains("is still exiting"), "{}", ran.stderr);
+}
+
+#[test]
 fn draining_waits_for_active_transfers() {
     let polls = Mutex::new(0);
     let daemon = Daemon::start(move |request: &Request, stream| {

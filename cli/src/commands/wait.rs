@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dwcp_api::client::ClientError;
 use dwcp_api::{ComponentState, HealthStatus};
+use dwcp_sys::exit_lock;
 use dwcp_sys::fd_passing::peer_credentials;
 use serde_json::json;
 use tokio::time::Instant;
@@ -80,10 +81,14 @@ async fn not_drained(context: &Context) -> Result<Option<String>, CliError> {
     Ok(Some(format!("still in progress: {}", super::drain::under_way(&status))))
 }
 
-/// A socket that accepts connections belongs to a running process.
 fn not_stopped(context: &Context) -> Option<String> {
-    let mut alive = context.sockets().into_iter().filter(|socket| is_served(socket) && !is_restarted(socket));
-    alive.next().map(|socket| format!("a process still listens at {}", socket.display()))
+    context.sockets().into_iter().find_map(|socket| {
+        if is_served(&socket) {
+            (!is_restarted(&socket)).then(|| format!("a process still listens at {}", socket.display()))
+        } else {
+            exit_lock::is_held(&socket).then(|| format!("the owner of {} is still exiting", socket.display()))
+        }
+    })
 }
 
 /// Whether the socket's owner started after this command. `systemctl restart` restarts each daemon as soon as it exits,

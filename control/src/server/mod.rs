@@ -172,5 +172,8 @@ fn bind_unix(path: &Path) -> anyhow::Result<(UnixListener, SocketFile)> {
     }
     let listener = UnixListener::bind(path).with_context(context)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660)).with_context(context)?;
+    if let Err(error) = dwcp_sys::exit_lock::hold(path) {
+        tracing::warn!(component = "http", %error, "cannot lock a file beside the socket; `dwcp wait stopped` may return early");
+    }
     Ok((listener, SocketFile(path.to_owned())))
 }

@@ -13,6 +13,7 @@ pub mod dir_lock;
 pub mod directory_path;
 pub mod doorbell;
 pub mod encrypted_file;
+pub mod exit_lock;
 pub mod fd_passing;
 pub mod file_ring;
 pub mod fs;

@@ -402,6 +402,9 @@ fn lock_runtime_dir(runtime: &Path) -> Result<Option<DirLock>, ServeError> {
 
 fn listen(paths: &Paths) -> Result<UnixListener, ServeError> {
     let path = paths.runtime.join("dataplane.sock");
+    if let Err(error) = dwcp_sys::exit_lock::hold(&path) {
+        tracing::warn!(%error, "cannot lock a file beside the socket; `dwcp wait stopped` may return early");
+    }
     dwcp_sys::fs::listen_private(&path).map_err(|source| ServeError::Socket { path, source })
 }
 
