@@ -58,6 +58,8 @@ pub struct TableEntry {
     pub prefix_bits: u8,
     /// Whether it has several next hops.
     pub is_multipath: bool,
+    /// Whether the kernel has made it for the subnet or the peer of an interface's address.
+    pub is_connected: bool,
 }
 
 /// Looks up the entry that a flow matches. If an IPv4 socket is bound to an interface and none matches, [`lookup`]
@@ -68,7 +70,8 @@ pub struct TableEntry {
 pub fn table_entry(flow: Flow<'_>) -> io::Result<TableEntry> {
     let route = exchange(flow, libc::RTM_F_FIB_MATCH)?;
     let is_multipath = find_attribute(&route[RTMSG_BYTES..], libc::RTA_MULTIPATH).is_some();
-    Ok(TableEntry { prefix_bits: route[1], is_multipath })
+    // These bytes are `rtm_dst_len` and `rtm_protocol` (rtnetlink(7)).
+    Ok(TableEntry { prefix_bits: route[1], is_multipath, is_connected: route[5] == libc::RTPROT_KERNEL })
 }
 
 /// Whether a lookup has failed because of the routes, and not because the kernel could not be asked.

@@ -181,15 +181,20 @@ impl<'a> Uplinks<'a> {
     pub(crate) fn is_unrelated(&self, uplink: &Uplink, remote: SocketAddr) -> bool {
         let flow = Flow { destination: remote, source: None, interface: None };
         // A VPN overrides the default route with two routes of one bit.
-        let is_specific = table_entry(flow).is_ok_and(|entry| entry.prefix_bits > 1);
-        let Some(egress) = table_egress(remote).ok().filter(|_| is_specific) else { return false };
+        let specific = table_entry(flow).ok().filter(|entry| entry.prefix_bits > 1);
+        let Some((entry, egress)) = specific.zip(table_egress(remote).ok()) else { return false };
         // The interface of a missing uplink is unknown, so its fault must stay visible.
         if self.interfaces.of_uplink(uplink).is_none_or(|interface| interface == egress.interface) {
             return false;
         }
+        let has_owner = self.owner(&egress).is_some();
+        // The routes of a PPP uplink have no gateway, however far they lead.
+        let is_distant =
+            has_owner && !entry.is_connected && self.interfaces.is_point_to_point(&egress.interface);
+        let is_neighbour = egress.gateway.is_none() && !is_distant;
         // A neighbour is reached only through its own link. A peer behind the gateway of a LAN or a VPN may be
         // reachable through the uplink too, but the lack of such a route is no fault.
-        egress.gateway.is_none() || self.owner(&egress).is_none() && self.binding(uplink, remote).is_err()
+        is_neighbour || !has_owner && self.binding(uplink, remote).is_err()
     }
 
     /// The interface's addresses that can reach `remote`, with the kernel's choice first. The others are needed if only

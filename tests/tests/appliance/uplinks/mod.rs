@@ -68,6 +68,20 @@ fn a_standby_uplink_carries_its_ipv6_only_after_the_fibre_line_has_failed() {
 }
 
 #[test]
+fn a_route_through_a_ppp_uplink_leaves_the_other_uplink_in_use() {
+    let Some(site) = recipe() else { return };
+    // Without ARP, a link needs no gateway, as with PPP. Its frames go to the sender's own address.
+    for end in [&site.network, &site.router] {
+        end.ip("link set wan0 address 02:00:00:00:00:01 arp off").unwrap();
+    }
+    site.ip("route add 10.99.9.0/24 dev wan0");
+    site.set_uplinks(&by_source());
+    site.introduce(&site.near, &[V4.far()]);
+    assert!(site.transfer(&site.near, &site.near).sent[FIBRE] > FILE_BYTES);
+    wait_for_check(&site, "peer.far", "ok", &["lte to 10.99.9.1:9000 is standby: RTT"]);
+}
+
+#[test]
 fn naming_an_uplink_keeps_a_named_peer_behind_a_vpn_reachable() {
     let Some(site) = recipe() else { return };
     site.set_uplinks(&json!([{"name": "fibre", "interface": "wan0", "bandwidth_limit": "50Mbps"}]));
