@@ -1,5 +1,16 @@
 //! Submits random sets of three deadlines to new nodes on an emulated star, and counts those that are met.
-//! docs/benchmarks/deadlines.md describes the method and the settings.
+//! docs/benchmarks/deadlines.md describes the method.
+//!
+//! | Variable | Meaning | Default |
+//! |---|---|---|
+//! | `DWCP_BENCH_SEED` | The seed of the first set. Each further set has the next one. | 1 |
+//! | `DWCP_BENCH_SETS` | The number of sets in each row | 24 |
+//! | `DWCP_BENCH_LINKS` | The number of sets that run at the same time | 4 |
+//! | `DWCP_BENCH_MBIT` | The rate of every link in Mbit/s | 8 |
+//! | `DWCP_BENCH_SITES_MBIT` | A different rate for all sites but site 0 | |
+//! | `DWCP_BENCH_RTT_MS` | The RTT between two sites | 40 |
+//! | `DWCP_BENCH_SECONDS` | The mean size of a job, in seconds at that rate | 12 |
+//! | `DWCP_BENCH_SAMPLES` | With 1, the kilobytes that each site has moved are printed twice a second. | 0 |
 mod set;
 mod trial;
 
