@@ -38,6 +38,8 @@ pub(super) struct FileIo {
     cached: HashMap<FileId, CachedFile>,
     /// Files that stay open until the proactor has closed its duplicate, so that the worker's close is never the last.
     evicted: Vec<Arc<OpenFile>>,
+    /// The files that have entered the cache since it was last checked for unused ones.
+    added: usize,
 }
 
 /// The engine's request to read or write one chunk.
@@ -217,6 +219,7 @@ impl FileIo {
 
     /// Evicts files that are idle or were removed from the table: a deleted file takes up space while it is open.
     pub(super) fn evict_unused(&mut self, cx: &mut Context) {
+        self.added = 0;
         let (now, table) = (cx.now, &cx.node.files);
         let unused = self.cached.extract_if(|id, cached| {
             let is_idle = now.saturating_duration_since(cached.used) > UNUSED_MAX;
@@ -237,12 +240,17 @@ impl FileIo {
     }
 
     /// Keeps a file in the cache until [`Self::release`].
-    fn acquire(&mut self, cx: &Context, id: FileId) -> Option<Arc<OpenFile>> {
+    fn acquire(&mut self, cx: &mut Context, id: FileId) -> Option<Arc<OpenFile>> {
         if let Some(cached) = self.cached.get_mut(&id) {
             (cached.in_flight, cached.used) = (cached.in_flight + 1, cx.now);
             return Some(Arc::clone(&cached.file));
         }
         let file = cx.node.files.get(id)?;
+        // Between two ticks, fast storage can finish more files than the process may keep open.
+        if self.added >= dwcp_sys::limits::descriptors(ADDED_MAX) {
+            self.evict_unused(cx);
+        }
+        self.added += 1;
         let cached = CachedFile {
             file: Arc::clone(&file),
             ring: None,
@@ -322,4 +330,6 @@ impl ChunkRequest {
 
 /// A file that is still in the table is evicted after this much idle time.
 const UNUSED_MAX: Duration = Duration::from_secs(5);
+/// The cache is checked for unused files after this many new ones.
+const ADDED_MAX: usize = 64;
 const CLOSED: &str = "the receiver has closed the partial file";

@@ -68,6 +68,15 @@ fn low_limits_at_either_end_do_not_stop_a_copy() {
 }
 
 #[test]
+fn finished_files_do_not_use_up_the_descriptors_on_fast_storage() {
+    with_mounts(
+        "mkdir fast; mount -t tmpfs none fast; mkdir fast/s
+         for n in $(seq 100); do head -c 130k /dev/urandom > fast/s/$n; done
+         prlimit --nofile=100 dwcp sync -a fast/s/ fast/d; diff -r fast/s fast/d",
+    );
+}
+
+#[test]
 fn an_unmount_inside_the_source_protects_its_copy_and_the_rest_arrives() {
     // With few descriptors, the scan cannot run ahead of the data, so it reaches the second source after the unmount.
     with_mounts(
