@@ -16,6 +16,7 @@ mod pair;
 mod path;
 mod prediction;
 mod programs;
+mod resume_maps;
 mod safeguards;
 mod selector;
 mod signals;
@@ -93,6 +94,17 @@ impl Fixture {
         Self { directory, sender, receiver, proxy, command }
     }
 
+    /// Waits until the receiver's disk has more than [`DONE`] bytes that a later attempt can reuse, and returns their
+    /// number. The sender's progress is no measure of that: it includes slices of incomplete chunks, and direct writes
+    /// whose marks are still pending.
+    fn wait_for_resumable_bytes(&self) -> u64 {
+        let destination = self.receiver.incoming().join("source");
+        let sizes = FILES.map(|size| size as u64);
+        self.receiver.until("chunks are marked as written", || {
+            Some(resume_maps::resumable_bytes(&destination, &sizes)).filter(|bytes| *bytes > DONE)
+        })
+    }
+
     /// Unblocks the proxy, and asserts that the command succeeds and all files arrive.
     fn assert_arrives(self) -> Value {
         self.proxy.open();
@@ -110,13 +122,15 @@ impl Fixture {
     }
 }
 
-/// Asserts that the last attempt resumed, and that little data was sent twice.
-fn assert_resumed(transfer: &Value) {
-    let [wire, resent, resumed] = ["bytes_wire", "bytes_resent", "bytes_resumed"]
+/// Asserts that the last attempt reused at least `resumable` bytes, and that those did not travel again.
+fn assert_resumed(transfer: &Value, resumable: u64) {
+    let [moved, wire, resent, resumed] = ["bytes_moved", "bytes_wire", "bytes_resent", "bytes_resumed"]
         .map(|count| transfer["counts"][count].as_u64().unwrap());
+    assert!(resumed >= resumable, "the receiver had {resumable} bytes: {transfer}");
+    // The earlier attempts can have moved only what the proxy let pass.
+    assert!(moved <= FORWARDED_BYTES + TOTAL - resumed, "{transfer}");
     // Bytes that were resent after a lane failure count in both `wire` and `resent`.
-    let wire = wire - resent;
-    assert!(resumed > DONE - OVERHEAD_BYTES && wire <= TOTAL + 2 * OVERHEAD_BYTES, "{transfer}");
+    assert!(wire - resent <= moved + OVERHEAD_BYTES, "{transfer}");
 }
 
 /// The inode numbers of a process's established TCP sockets.
@@ -208,6 +222,7 @@ fn assert_control_restarts_after(signal: Signal) {
 #[test]
 fn a_killed_sending_dataplane_restarts_and_the_transfer_resumes() {
     let fixture = Fixture::new();
+    let resumable = fixture.wait_for_resumable_bytes();
     let (control, dataplane) = (fixture.sender.control(), fixture.sender.dataplane());
     let begin = Instant::now();
     process::kill(dataplane);
@@ -220,7 +235,7 @@ fn a_killed_sending_dataplane_restarts_and_the_transfer_resumes() {
     assert_ne!(fixture.sender.dataplane(), dataplane);
     let transfer = fixture.assert_arrives();
     assert_eq!(transfer["error"], Value::Null);
-    assert_resumed(&transfer);
+    assert_resumed(&transfer, resumable);
 }
 
 /// The process exists but its workers are unresponsive. Control kills it, and the supervisor starts another.
@@ -304,6 +319,7 @@ fn a_missing_rdma_device_is_reported_and_the_node_stays_healthy() {
 #[test]
 fn a_killed_receiving_dataplane_restarts_and_the_transfer_resumes() {
     let fixture = Fixture::new();
+    let resumable = fixture.wait_for_resumable_bytes();
     let dataplane = fixture.receiver.dataplane();
     process::kill(dataplane);
     fixture.receiver.until("the dataplane is back", || {
@@ -313,12 +329,13 @@ fn a_killed_receiving_dataplane_restarts_and_the_transfer_resumes() {
     });
     let transfer = fixture.assert_arrives();
     assert!(transfer["attempt"].as_u64() > Some(1), "{transfer}");
-    assert_resumed(&transfer);
+    assert_resumed(&transfer, resumable);
 }
 
 #[test]
 fn a_paused_transfer_survives_restarts_of_both_daemons_and_resumes() {
     let fixture = Fixture::new();
+    let resumable = fixture.wait_for_resumable_bytes();
     let sender = &fixture.sender;
     let request = |what: &str| sender.ok(&[what, "1"]);
     let is_paused = || sender.transfer().filter(|transfer| transfer["state"] == "paused").map(drop);
@@ -334,5 +351,5 @@ fn a_paused_transfer_survives_restarts_of_both_daemons_and_resumes() {
     request("resume");
     let transfer = fixture.assert_arrives();
     assert_eq!(transfer["attempt"], 2, "{transfer}");
-    assert_resumed(&transfer);
+    assert_resumed(&transfer, resumable);
 }
