@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::util::lock;
 use messages::{local_path, milliseconds, tree_query};
-pub(crate) use pool::{VerifyResult, VerifyStep};
+pub(crate) use pool::{FoundDamage, VerifyResult, VerifyStep};
 pub(crate) use releases::ReleaseReport;
 use table::{Results, Table};
 pub(crate) use types::*;

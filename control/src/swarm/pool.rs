@@ -6,6 +6,7 @@ use std::time::Duration;
 use dwcp_abi::ipc::pool::{Damaged, Verified, Verify};
 use dwcp_abi::ipc::swarm::{Command, PathQuery};
 use dwcp_fleet::placement::Damage;
+use dwcp_sys::clock::monotonic_ns;
 
 use super::messages::{local_path, milliseconds};
 use super::{LocalPath, ManifestRoot, SHORT_TIMEOUT, SwarmError, Swarms, TREE_TIMEOUT, no_result};
@@ -26,7 +27,31 @@ pub(crate) struct VerifyStep {
 #[derive(Debug, Clone)]
 pub(crate) enum VerifyResult {
     Intact(Verified),
-    Damaged(Damage),
+    Damaged(FoundDamage),
+}
+
+/// Damage in one of this node's copies.
+#[derive(Debug, Clone)]
+pub(crate) struct FoundDamage {
+    pub(crate) damage: Damage,
+    /// When the dataplane found it, as [`monotonic_ns`]. It counts only against a verification that had started by then,
+    /// because a later one reads the piece itself, and an operator may have restored the file.
+    pub(crate) found_ns: u64,
+}
+
+impl FoundDamage {
+    pub(super) fn from_report(report: &Damaged<'_>) -> Self {
+        let damage = Damage { text: clean(report.text), verified_ms: report.verified_ms };
+        // The dataplane is untrusted, and a time in the future would fail every verification until then.
+        Self { damage, found_ns: report.found_ns.min(monotonic_ns()) }
+    }
+
+    /// Takes in another report about the same copy. Parts report independently, so it can be the older one.
+    pub(crate) fn keep_latest(&mut self, other: Self) {
+        if other.found_ns >= self.found_ns {
+            *self = other;
+        }
+    }
 }
 
 impl Swarms {
@@ -60,11 +85,7 @@ impl Swarms {
     }
 
     /// The damage that parts have found since the last call, by the copy's name in the pool.
-    pub(crate) fn take_damage(&self) -> BTreeMap<String, Damage> {
+    pub(crate) fn take_damage(&self) -> BTreeMap<String, FoundDamage> {
         std::mem::take(&mut lock(&self.table).damage)
     }
-}
-
-pub(super) fn damage(report: &Damaged<'_>) -> Damage {
-    Damage { text: clean(report.text), verified_ms: report.verified_ms }
 }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::leases::Leases;
 use super::messages::{self, encode};
-use super::pool::{VerifyResult, damage};
+use super::pool::{FoundDamage, VerifyResult};
 use super::{
     DeclaredPart, Lease, OrderKey, PARTS_MAX, PartState, PartStatus, PartnerStatus, ProbeResult, Scan, Space,
     StoredCopy, SwarmError, Totals,
@@ -30,7 +30,7 @@ pub(super) struct Table {
     queries: HashMap<u64, Query>,
     last_token: u64,
     /// The damage that parts have reported, by the copy's name.
-    pub(super) damage: BTreeMap<String, dwcp_fleet::placement::Damage>,
+    pub(super) damage: BTreeMap<String, FoundDamage>,
     pub(super) totals: Totals,
 }
 
@@ -230,11 +230,12 @@ impl Table {
                 self.with_results(step.token, |results| results.verified = Some(VerifyResult::Intact(step)));
             }
             Report::Damaged(found) if found.token != 0 => self.with_results(found.token, |results| {
-                results.verified = Some(VerifyResult::Damaged(damage(&found)));
+                results.verified = Some(VerifyResult::Damaged(FoundDamage::from_report(&found)));
             }),
-            Report::Damaged(found) => {
+            Report::Damaged(report) => {
                 if self.damage.len() < COPIES_MAX {
-                    self.damage.insert(clean(found.name), damage(&found));
+                    let found = FoundDamage::from_report(&report);
+                    self.damage.entry(clean(report.name)).or_insert_with(|| found.clone()).keep_latest(found);
                 }
             }
             Report::Copy(copy) => self.with_results(copy.token, |results| {

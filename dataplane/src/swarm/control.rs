@@ -126,6 +126,7 @@ impl Control {
             token,
             name: name.as_bytes(),
             verified_ms: damage.verified_ms,
+            found_ns: damage.found_ns,
             text,
         }));
     }

@@ -1,34 +1,31 @@
 //! Takes note of damage in this node's copies. The holder then records it, and another holder repairs the copy.
-use std::time::Instant;
-
-use dwcp_fleet::placement::Damage;
-
 use crate::fleet::Fleet;
 use crate::fleet::orders::audit;
-use crate::fleet::state::pools::FoundDamage;
+use crate::swarm::FoundDamage;
 
 /// Notes the damage that the dataplane has found while it served copies.
 pub(crate) fn note_damage_of_parts(fleet: &Fleet) {
-    for (directory, damage) in fleet.swarms.take_damage() {
+    for (directory, found) in fleet.swarms.take_damage() {
         let Some((_, id)) = directory.rsplit_once('.') else { continue };
         // A reader asks for each damaged piece again and again, and a new text would rewrite the record each time.
-        let known = fleet.pools.lock().damage.get(id).map(|found| found.damage.clone());
-        let known = known.filter(|known| known.verified_ms == damage.verified_ms);
-        note_damage(fleet, id, known.unwrap_or(damage));
+        let known = fleet.pools.lock().damage.get(id).map(|known| known.damage.clone());
+        let known = known.filter(|known| known.verified_ms == found.damage.verified_ms);
+        note_damage(fleet, id, FoundDamage { damage: known.unwrap_or(found.damage), ..found });
     }
 }
 
 /// Notes damage in the copy of the data set `id`.
-pub(crate) fn note_damage(fleet: &Fleet, id: &str, damage: Damage) {
+pub(crate) fn note_damage(fleet: &Fleet, id: &str, found: FoundDamage) {
     let mut state = fleet.pools.lock();
     let listed = state.listing.as_ref().and_then(|listing| listing.copies.get(id));
     // A read can fail because this node has just deleted the copy.
     let Some(dataset) = listed.map(|copy| copy.rule.name.clone()) else { return };
-    state.verifier.handle_damage(id, &damage.text);
-    let found = FoundDamage { damage: damage.clone(), seen_at: Instant::now() };
-    let previous = state.damage.insert(id.to_owned(), found);
+    let damage = found.damage.clone();
+    state.verifier.handle_damage(id, &damage.text, found.found_ns);
+    let is_known = state.damage.get(id).is_some_and(|known| known.damage == damage);
+    state.damage.entry(id.to_owned()).or_insert_with(|| found.clone()).keep_latest(found);
     drop(state);
-    if previous.is_some_and(|previous| previous.damage == damage) {
+    if is_known {
         return;
     }
     tracing::error!(component = "itp", dataset, damage = damage.text, "this node's copy is damaged");

@@ -7,10 +7,10 @@ use std::time::Instant;
 use dwcp_api::{CopyStats, PlacementCounts};
 use dwcp_cluster::Roster;
 use dwcp_fleet::order::{Ledgers, OrderId};
-use dwcp_fleet::placement::{Damage, Holder, Names, Policy, Rule, Verifier, View};
+use dwcp_fleet::placement::{Holder, Names, Policy, Rule, Verifier, View};
 use tokio::sync::{Notify, watch};
 
-use crate::swarm::{DeclaredPart, OrderKey};
+use crate::swarm::{DeclaredPart, FoundDamage, OrderKey};
 use crate::util::lock;
 
 /// The pool of this node, and what it knows about the others.
@@ -80,13 +80,6 @@ pub(crate) struct DiskCopy {
     pub(crate) manifest: Option<String>,
     /// When it was last verified in full, in milliseconds since the Unix epoch.
     pub(crate) verified_ms: u64,
-}
-
-/// Damage in one of this node's copies.
-pub(crate) struct FoundDamage {
-    pub(crate) damage: Damage,
-    /// When it was last seen. A verification that started earlier may have passed the damaged piece already.
-    pub(crate) seen_at: Instant,
 }
 
 /// The reason for which this node needs witnesses.

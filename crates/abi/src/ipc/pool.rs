@@ -41,6 +41,8 @@ records! {
         pub name: &'a [u8],
         /// The copy's [`super::swarm::StoredCopy::verified_ms`] when the damage was found.
         pub verified_ms: u64,
+        /// When the damage was found, on `CLOCK_MONOTONIC`.
+        pub found_ns: u64,
         /// The files that are affected.
         pub text: &'a [u8],
     }

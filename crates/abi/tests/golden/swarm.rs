@@ -194,7 +194,7 @@ fn swarm_messages() {
             files: 2,
         }),
         ipc::Report::Verified(pool::Verified { token, next_piece: 1, is_complete: true, bytes: 2 }),
-        ipc::Report::Damaged(pool::Damaged { token, name: b"n", verified_ms: 1, text: b"why" }),
+        ipc::Report::Damaged(pool::Damaged { token, name: b"n", verified_ms: 1, found_ns: 2, text: b"why" }),
     ];
     assert_golden("swarm_messages.txt", &lines!(commands).chain(lines!(reports)).collect::<String>());
 }

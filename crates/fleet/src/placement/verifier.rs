@@ -36,6 +36,8 @@ struct Request {
     answer: Option<Verification>,
     /// When the caller last asked, or the result arrived.
     active_at_ms: u64,
+    /// When the verification that answers it started, on the clock that dates damage.
+    started_ns: u64,
 }
 
 impl Request {
@@ -53,7 +55,7 @@ impl Verifier {
             return Verification::Failed(format!("{caller} has {REQUESTS_MAX} requests, which is the limit"));
         }
         self.last_number += 1;
-        let new = Request { number: self.last_number, answer: None, active_at_ms: now_ms };
+        let new = Request { number: self.last_number, answer: None, active_at_ms: now_ms, started_ns: 0 };
         let request = requests.entry(key).or_insert(new);
         request.active_at_ms = now_ms;
         request.answer.clone().unwrap_or(Verification::Running(0))
@@ -75,12 +77,14 @@ impl Verifier {
     }
 
     /// The data set to verify next. That verification answers all requests that wait for the data set now.
-    pub fn poll_start(&mut self) -> Option<String> {
+    /// `now_ns` is on the clock that dates damage.
+    pub fn poll_start(&mut self, now_ns: u64) -> Option<String> {
         let waiting = self.requests.values().flatten().filter(|entry| entry.1.answer.is_none());
         let ((set, _), _) = waiting.min_by_key(|entry| entry.1.number)?;
         let set = set.clone();
-        for request in self.requests_for(&set) {
-            request.answer.get_or_insert(Verification::Running(0));
+        for request in self.requests_for(&set).filter(|request| request.answer.is_none()) {
+            request.answer = Some(Verification::Running(0));
+            request.started_ns = now_ns;
         }
         Some(set)
     }
@@ -97,10 +101,13 @@ impl Verifier {
         }
     }
 
-    /// Notes damage that was found in any way. It also revokes the results that said that the copy was intact.
-    pub fn handle_damage(&mut self, set: &str, text: &str) {
+    /// Notes damage that was found in any way. It revokes the results that said that the copy was intact.
+    pub fn handle_damage(&mut self, set: &str, text: &str, found_ns: u64) {
         for request in self.requests_for(set).filter(|request| request.answer == Some(Verification::Intact)) {
-            request.answer = Some(Verification::Damaged(text.to_owned()));
+            // A report can arrive late. A verification that started after the damage was found shows its repair.
+            if found_ns >= request.started_ns {
+                request.answer = Some(Verification::Damaged(text.to_owned()));
+            }
         }
     }
 
@@ -126,25 +133,27 @@ mod tests {
     fn only_a_verification_that_started_after_a_request_answers_it() {
         let mut verifier = Verifier::default();
         assert_eq!(verifier.handle_request("a", "x", 1, 0), Verification::Running(0));
-        assert_eq!(verifier.poll_start().as_deref(), Some("x"));
+        assert_eq!(verifier.poll_start(0).as_deref(), Some("x"));
         verifier.handle_request("b", "x", 1, 1);
         verifier.handle_request("a", "x", 2, 1);
         verifier.handle_progress("x", &Verification::Intact, 2);
         assert_eq!(verifier.handle_request("a", "x", 1, 3), Verification::Intact);
         assert_eq!(verifier.handle_request("a", "x", 2, 3), Verification::Running(0));
-        assert_eq!(verifier.poll_start().as_deref(), Some("x"));
+        assert_eq!(verifier.poll_start(0).as_deref(), Some("x"));
         verifier.handle_progress("x", &Verification::Intact, 4);
         assert_eq!(verifier.handle_request("b", "x", 1, 5), Verification::Intact);
-        assert_eq!(verifier.poll_start(), None, "both late requests share one verification");
+        assert_eq!(verifier.poll_start(0), None, "both late requests share one verification");
     }
 
     #[test]
     fn a_result_ends_with_later_damage_or_with_time() {
         let mut verifier = Verifier::default();
         verifier.handle_request("a", "x", 1, 0);
-        verifier.poll_start();
+        verifier.poll_start(10);
         verifier.handle_progress("x", &Verification::Intact, 0);
-        verifier.handle_damage("x", "f is missing");
+        verifier.handle_damage("x", "e is missing", 9);
+        assert_eq!(verifier.handle_request("a", "x", 1, 0), Verification::Intact);
+        verifier.handle_damage("x", "f is missing", 10);
         assert_eq!(verifier.handle_request("a", "x", 1, 0), Verification::Damaged("f is missing".into()));
         verifier.handle_tick(RESULT_MS);
         assert_eq!(verifier.handle_request("a", "x", 1, RESULT_MS), Verification::Running(0));

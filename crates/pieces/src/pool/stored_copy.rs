@@ -7,6 +7,7 @@ use std::sync::Mutex;
 
 use dwcp_abi::wire::{Entry, EntryKind, ErrorCode};
 use dwcp_fstree::{Escaped, TreeReader, open_inside};
+use dwcp_sys::clock::monotonic_ns;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, readlinkat};
 use nix::sys::stat::{SFlag, fstatat};
@@ -37,6 +38,8 @@ pub struct Damage {
     pub text: String,
     /// The copy's [`super::CopyInfo::verified_ms`]. A repair changes that time, and so outdates the damage.
     pub verified_ms: u64,
+    /// When it was found, as [`monotonic_ns`].
+    pub found_ns: u64,
 }
 
 /// Why a copy cannot be read.
@@ -221,7 +224,11 @@ impl StoredCopy {
     }
 
     fn damaged(&self, text: String) -> Fault {
-        Fault::Damaged(Damage { text, verified_ms: verified_ms(&self.manifest_file) })
+        Fault::Damaged(Damage {
+            text,
+            verified_ms: verified_ms(&self.manifest_file),
+            found_ns: monotonic_ns(),
+        })
     }
 }
 

@@ -113,6 +113,23 @@ fn damage_is_reported_and_repaired_and_a_fetch_names_it() {
     });
 }
 
+/// The report of the damage may still be on its way to the holder's task when the verification starts.
+#[test]
+fn damage_that_was_repaired_before_a_verification_does_not_fail_it() {
+    let fleet = Fleet::form(2);
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    let pool = lyon.export("pool", POOL);
+    wait_for_pools(paris, 1);
+    write_random(&paris.home.join("file"), 1000, 1);
+    paris.ok("store file --name single --copies 1 --where lyon");
+    let stored = copy_in(&pool, "single").join("data/file");
+    let aside = stored.with_extension("aside");
+    fs::rename(&stored, &aside).unwrap();
+    assert_fails(paris, "fetch @single out/", 1, "file is missing");
+    fs::rename(&aside, &stored).unwrap();
+    assert_eq!(lyon.ok("datasets verify single"), "single on lyon: intact\n");
+}
+
 #[test]
 fn a_copy_is_given_up_only_after_a_witness_has_verified_all_of_its_own() {
     let fleet = Fleet::form(4);

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::placement::Verification;
+use dwcp_sys::clock::monotonic_ns;
 
 use crate::fleet::state::pools::Listing;
 use crate::fleet::{Fleet, placement};
@@ -31,7 +32,7 @@ async fn answer_requests(fleet: &Fleet, local: &LocalMember) {
     let mut changes = fleet.pools.verifier_changed.subscribe();
     let now_ms = || fleet.node.now().uptime.as_millis() as u64;
     loop {
-        let next = fleet.pools.lock().verifier.poll_start();
+        let next = fleet.pools.lock().verifier.poll_start(monotonic_ns());
         let Some(id) = next else {
             // The app owns the sender, so the channel stays open.
             drop(tokio::time::timeout(EXPIRY_TICK, changes.changed()).await);
@@ -123,7 +124,7 @@ async fn verify(fleet: &Fleet, id: &str, depth: Depth, on_progress: impl Fn(u64)
     let Some(mut step) = first_step(fleet, id, depth) else {
         return Verification::Failed("the pool has no complete copy".to_owned());
     };
-    let started = Instant::now();
+    let started_ns = monotonic_ns();
     let mut bytes = 0;
     loop {
         // The setting is read for each step, so that a change applies to a running scrub.
@@ -131,9 +132,9 @@ async fn verify(fleet: &Fleet, id: &str, depth: Depth, on_progress: impl Fn(u64)
             (depth == Depth::Scrub).then(|| fleet.node.settings().config.fleet.scrub_rate.bits_per_s / 8);
         let verified = match fleet.swarms.verify_own_copy(&step).await {
             Ok(VerifyResult::Intact(verified)) => verified,
-            Ok(VerifyResult::Damaged(damage)) => {
-                placement::note_damage(fleet, id, damage.clone());
-                return Verification::Damaged(damage.text);
+            Ok(VerifyResult::Damaged(found)) => {
+                placement::note_damage(fleet, id, found.clone());
+                return Verification::Damaged(found.damage.text);
             }
             Err(error) => {
                 tracing::warn!(component = "itp", id, %error, "cannot verify a copy");
@@ -146,7 +147,7 @@ async fn verify(fleet: &Fleet, id: &str, depth: Depth, on_progress: impl Fn(u64)
             return Verification::Intact;
         }
         if verified.is_complete {
-            return conclude(fleet, id, &step, started).await;
+            return conclude(fleet, id, &step, started_ns).await;
         }
         step.first_piece = verified.next_piece;
         bytes += verified.bytes;
@@ -169,10 +170,10 @@ fn first_step(fleet: &Fleet, id: &str, depth: Depth) -> Option<VerifyStep> {
 }
 
 /// Ends a verification that has read every piece.
-async fn conclude(fleet: &Fleet, id: &str, step: &VerifyStep, started: Instant) -> Verification {
+async fn conclude(fleet: &Fleet, id: &str, step: &VerifyStep, started_ns: u64) -> Verification {
     placement::note_damage_of_parts(fleet);
     // A piece may have been damaged after this verification had read it.
-    if let Some(found) = fleet.pools.lock().damage.get(id).filter(|found| found.seen_at >= started) {
+    if let Some(found) = fleet.pools.lock().damage.get(id).filter(|found| found.found_ns >= started_ns) {
         return Verification::Damaged(found.damage.text.clone());
     }
     if let Err(error) = fleet.swarms.mark_verified(&step.copy).await {
