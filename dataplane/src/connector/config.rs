@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::MemberRoles;
 use dwcp_engine::paths::Uplink;
+use dwcp_uplinks::{Endpoints, Uplinks};
 
 use crate::identity::Fingerprint;
 use crate::network::peer::PeerName;
-use crate::network::uplinks::{Endpoints, Uplinks};
 
 /// The settings that can change while the connector runs.
 #[derive(Debug, Clone)]

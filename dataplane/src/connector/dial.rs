@@ -11,13 +11,13 @@ use dwcp_abi::ipc::PathFault;
 use dwcp_abi::wire::signalling::Ticket;
 use dwcp_engine::PathId;
 use dwcp_engine::paths::{Route, Uplink};
+use dwcp_uplinks::{RouteError, Uplinks, usable_remotes};
 
 use super::config::PeerEntry;
 use super::resolve::{Resolved, Resolver};
-use super::routes::{describe_route, usable_remotes};
+use super::routes::describe_route;
 use super::{DialFailure, DialPath, DialRequest, Purpose};
 use crate::network::peer::PeerName;
-use crate::network::uplinks::{RouteError, Uplinks};
 
 /// A request with lanes that have not been started.
 #[derive(Debug)]

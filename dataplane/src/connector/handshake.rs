@@ -29,6 +29,7 @@ use dwcp_abi::wire::hello::{
     REFUSE_VERSION, Refuse, VersionRange, Welcome,
 };
 use dwcp_sys::rdma::{Prepared, QueuePair};
+use dwcp_uplinks::Endpoints;
 use rustls::Connection;
 
 use super::Purpose;
@@ -40,7 +41,6 @@ use super::record_reader::{RecordReadError, RecordReader, Step};
 use super::tls::{ALPN, Tls};
 use super::verify::{Verifier, presented};
 use crate::identity::Fingerprint;
-use crate::network::uplinks::Endpoints;
 use crate::tls_record::LaneSecrets;
 
 /// The current state that decides which peers are admitted. A peer removed during its handshake gets no `Welcome`.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use dwcp_abi::wire::PathLabel;
 use dwcp_abi::wire::signalling::{Request, Signal, Ticket};
 use dwcp_engine::paths::Route;
+use dwcp_uplinks::Endpoints;
 use ring::rand::{SystemRandom, generate};
 
 use super::counters::FailureKind;
@@ -14,7 +15,6 @@ use super::dial::{Dial, Goal};
 use super::event_loop::EventLoop;
 use super::{DialFailure, Direction, dial_error};
 use crate::network::peer::PeerName;
-use crate::network::uplinks::Endpoints;
 
 /// The calls in progress.
 pub(super) type Calls = BTreeMap<Ticket, Call>;

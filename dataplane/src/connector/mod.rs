@@ -56,6 +56,7 @@ use dwcp_abi::wire::hello::{
 use dwcp_engine::paths::Route;
 use dwcp_engine::{PathId, PeerId};
 use dwcp_sys::rdma::QueuePair;
+use dwcp_uplinks::Endpoints;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 pub use crate::network::peer::PeerName;
@@ -66,14 +67,13 @@ pub use counters::{ConnectorStats, Counters};
 pub(crate) use dial_error::{no_address, no_peer, no_route, on_all_paths};
 pub use incarnation::Incarnation;
 pub use relay_setup::RelayLegs;
-pub(crate) use routes::{Destination, DirectRoutes, describe_route};
+pub(crate) use routes::describe_route;
 
 use crate::identity::{Fingerprint, Identity};
 use crate::network::handover::Handover;
 use crate::network::listeners::{Listeners, explain};
 use crate::network::paths::SharedPaths;
 use crate::network::rdma::Rdma;
-use crate::network::uplinks::Endpoints;
 use crate::tls_record::LaneSecrets;
 use accept::Acceptor;
 

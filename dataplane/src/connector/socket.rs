@@ -1,20 +1,19 @@
 //! Opens and configures the sockets of lanes. Used by [`super::event_loop`] and [`super::accept`].
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, AsRawFd as _};
 
 use dwcp_engine::paths::Uplink;
 use dwcp_sys::socket::{
     set_congestion_control, set_no_delay, set_receive_buffer, set_send_buffer, unlock_buffers,
 };
+use dwcp_uplinks::bind_to;
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, SockFlag, SockType, SockaddrStorage, bind, connect, getsockopt, setsockopt, socket,
-    sockopt,
+    AddressFamily, SockFlag, SockType, SockaddrStorage, connect, getsockopt, setsockopt, socket, sockopt,
 };
 
 use super::config::SocketOptions;
-use crate::network::uplinks::Uplinks;
 
 /// Starts a non-blocking connect. The socket becomes writable once it has connected or failed.
 pub(crate) fn start_connect(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpStream> {
@@ -40,26 +39,6 @@ pub(super) fn start_connect_over(
         Ok(()) | Err(Errno::EINPROGRESS) => Ok(socket.into()),
         Err(error) => Err(error.into()),
     }
-}
-
-fn bind_to(socket: &impl AsFd, uplink: &Uplink, remote: SocketAddr) -> io::Result<()> {
-    let uplinks = Uplinks::read(std::slice::from_ref(uplink));
-    let binding = uplinks.binding(uplink, remote).map_err(io::Error::other)?;
-    let failed = |error: Errno| {
-        io::Error::other(format!("cannot bind to the uplink `{}`: {}", uplink.name, error.desc()))
-    };
-    if let Some(interface) = &binding.interface {
-        setsockopt(socket, sockopt::BindToDevice, &interface.into()).map_err(failed)?;
-    }
-    if let Some(source) = binding.source {
-        let source = match source {
-            IpAddr::V4(source) if remote.is_ipv6() => source.to_ipv6_mapped().into(),
-            source => source,
-        };
-        bind(socket.as_fd().as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(source, 0)))
-            .map_err(failed)?;
-    }
-    Ok(())
 }
 
 /// Returns the result of [`start_connect`], once the socket is writable.

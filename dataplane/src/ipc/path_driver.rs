@@ -8,19 +8,18 @@ use std::time::{Duration, Instant};
 use dwcp_abi::ipc::PathFault;
 use dwcp_engine::paths::{Arrival, Change, FailedDials, PathOutput, PeerPlan, Route, Ticket, Uplink, Usage};
 use dwcp_engine::{PathId, PeerId};
+use dwcp_uplinks::{Destination, DirectRoutes, Endpoints, Uplinks};
 use nix::sys::eventfd::EventFd;
 
 use super::config_builder::for_connector;
 use super::route_watch::{LaneRoute, RouteWatch};
 use crate::connector::{
-    Destination, DialCommand, DialFailed, DialFailure, DialPath, DialRequest, DirectRoutes, Direction,
-    LaneReady, LaneSink, PeerEntry, Purpose, RelayLegs, describe_route, no_address, no_peer, no_route,
-    on_all_paths,
+    DialCommand, DialFailed, DialFailure, DialPath, DialRequest, Direction, LaneReady, LaneSink, PeerEntry,
+    Purpose, RelayLegs, describe_route, no_address, no_peer, no_route, on_all_paths,
 };
 use crate::network::paths::SharedPaths;
 use crate::network::peer::PeerName;
 use crate::network::tcp_control::lane_counters;
-use crate::network::uplinks::{Endpoints, Uplinks};
 use crate::runtime_config::{Peer, RuntimeConfig};
 use crate::shared::{Inbox, RoundRobin, SharedState, TunnelMessage, Tunnels};
 use crate::swarm::Swarms;

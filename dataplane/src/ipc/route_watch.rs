@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_engine::paths::{Ticket, Uplink};
 use dwcp_sys::route::RouteMonitor;
-
-use crate::network::uplinks::{Endpoints, Uplinks};
+use dwcp_uplinks::{Endpoints, Uplinks};
 
 pub(super) struct RouteWatch {
     /// It is opened once the node has uplinks.

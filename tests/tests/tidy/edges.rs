@@ -57,6 +57,7 @@ const MAP: &[(&str, &[&str])] = &[
             "pieces",
             "swarm",
             "sys",
+            "uplinks",
             "version",
             "watch",
         ],
@@ -73,7 +74,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/api", &["abi", "outcome"]),
     ("crates/baselines", &["abi", "engine", "fstree", "hde", "sys"]),
     // The cluster's connections run the engine's path table.
-    ("crates/cluster", &["abi", "config", "consensus", "engine", "sys"]),
+    ("crates/cluster", &["abi", "config", "consensus", "engine", "sys", "uplinks"]),
     ("crates/config", &[]),
     // The crate depends on itself, so that its tests get the feature that enables Byzantine replicas.
     ("crates/consensus", &["consensus"]),
@@ -98,6 +99,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("temporary", &["abi", "api", "config", "dataplane", "job", "sys", "version"]),
     ("sim/ratesim", &["abi", "engine", "wan"]),
     ("sim/transfersim", &["abi", "consensus", "crdt", "engine", "evaluate", "hde", "learn"]),
+    ("crates/uplinks", &["abi", "engine", "sys"]),
     ("crates/version", &[]),
     ("sim/wan", &["sys"]),
     ("crates/watch", &["abi", "fstree", "sys"]),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dwcp_engine::paths::Uplink;
 use dwcp_sys::identity::Fingerprint;
+use dwcp_uplinks::bind_to;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -15,11 +16,8 @@ use crate::tls::Tls;
 pub(super) async fn connect(address: &str, uplink: Option<&Uplink>) -> io::Result<TcpStream> {
     let remote: SocketAddr = address.parse().map_err(io::Error::other)?;
     let socket = if remote.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    if let Some(interface) = uplink.and_then(|uplink| uplink.interface.as_ref()) {
-        setsockopt(&socket, sockopt::BindToDevice, &interface.into())?;
-    }
-    if let Some(source) = uplink.and_then(|uplink| uplink.source) {
-        socket.bind(SocketAddr::new(source, 0))?;
+    if let Some(uplink) = uplink {
+        bind_to(&socket, uplink, remote)?;
     }
     let stream = socket.connect(remote).await?;
     prepare(&stream)?;

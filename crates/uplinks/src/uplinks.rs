@@ -3,17 +3,18 @@
 use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 
-use dwcp_abi::ipc::PathFault;
 use dwcp_engine::paths::Uplink;
 use dwcp_sys::route::{Egress, Flow, is_unroutable, lookup, table_entry};
 use nix::sys::socket::{getsockopt, sockopt};
 
-use super::interfaces::Interfaces;
+use crate::error::{Attempted, RouteError};
+use crate::interfaces::Interfaces;
 
 /// The configured uplinks, with a snapshot of the interfaces. Each method asks for the current routes.
 #[derive(Debug)]
-pub(crate) struct Uplinks<'a> {
-    pub(crate) configured: &'a [Uplink],
+pub struct Uplinks<'a> {
+    /// In the order of preference.
+    pub configured: &'a [Uplink],
     interfaces: Interfaces,
 }
 
@@ -32,82 +33,31 @@ pub(crate) struct Binding {
     pub(crate) source: Option<IpAddr>,
 }
 
-/// Why a path cannot work on this host.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum RouteError {
-    #[error(
-        "the uplink `{uplink}` cannot be used: the interface `{interface}` does not exist, is down or has no address. \
-         Check `ip address` and transport.uplinks"
-    )]
-    NoInterface { uplink: String, interface: String },
-    #[error(
-        "the uplink `{uplink}` cannot be used: no interface that is up has the address {address}. Check `ip address` \
-         and transport.uplinks"
-    )]
-    NoAddress { uplink: String, address: IpAddr },
-    #[error(
-        "the uplink `{uplink}` has no {family} address from which to reach {remote}. Check `ip address`, or give the \
-         peer an address of the other family too",
-        family = if .remote.is_ipv4() { "IPv4" } else { "IPv6" }
-    )]
-    NoFamily { uplink: String, remote: IpAddr },
-    #[error(
-        "the uplink `{}` has no route to {}. Check its route and rule, or add them: {}",
-        .0.uplink, .0.remote, .0.commands()
-    )]
-    NoRoute(Attempted),
-    #[error(
-        "packets of the uplink `{}` to {} would leave through `{}` instead of `{}`. Check its route and rule, or add \
-         them: {}",
-        .0.uplink, .0.remote, .1, .0.interface, .0.commands()
-    )]
-    OtherInterface(Attempted, String),
-    #[error(
-        "rp_filter drops the replies of {} on the uplink `{}`, because no rule routes its address through `{}`. Check \
-         its route and rule, or add them: {}",
-        .0.remote, .0.uplink, .0.interface, .0.commands()
-    )]
-    ReversePathFilter(Attempted),
-    #[error("the routing table has no route to {remote}. Check `ip route get {remote}`")]
-    NoTableRoute { remote: IpAddr },
-    #[error(
-        "the routing table now leads to {remote} through the uplink `{}`, which has a path of its own. Check \
-         `ip route get {remote}`",
-        .uplink.name
-    )]
-    TableUsesUplink { uplink: Uplink, remote: IpAddr },
-}
-
-/// A combination of an uplink and an address whose route is wrong.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Attempted {
-    uplink: String,
-    interface: String,
-    source: IpAddr,
-    remote: IpAddr,
-}
-
 impl<'a> Uplinks<'a> {
     /// Without uplinks, this makes no system call.
-    pub(crate) fn read(configured: &'a [Uplink]) -> Self {
+    #[must_use]
+    pub fn read(configured: &'a [Uplink]) -> Self {
         let interfaces = if configured.is_empty() { Interfaces::default() } else { Interfaces::read() };
         Self { configured, interfaces }
     }
 
     /// Whether there are uplinks, but the kernel could not be asked about them.
-    pub(crate) fn is_unknown(&self) -> bool {
+    #[must_use]
+    pub fn is_unknown(&self) -> bool {
         !self.configured.is_empty() && self.interfaces.is_unknown()
     }
 
     /// The uplink of a connection that this node has dialled over `intended`.
-    pub(crate) fn of_dialled(&self, endpoints: &Endpoints, intended: Option<&Uplink>) -> Option<&'a Uplink> {
+    #[must_use]
+    pub fn of_dialled(&self, endpoints: &Endpoints, intended: Option<&Uplink>) -> Option<&'a Uplink> {
         let egress = self.egress(endpoints)?;
         let intended = self.configured.iter().find(|uplink| Some(*uplink) == intended);
         intended.filter(|uplink| self.carries(uplink, &egress)).or_else(|| self.owner(&egress))
     }
 
     /// The uplink of a connection that the peer has dialled.
-    pub(crate) fn of_accepted(&self, endpoints: &Endpoints) -> Option<&'a Uplink> {
+    #[must_use]
+    pub fn of_accepted(&self, endpoints: &Endpoints) -> Option<&'a Uplink> {
         let outgoing = self.of_dialled(endpoints, None);
         // The peer's packets arrive on the uplink that has the local address, whichever route the replies take. Standby
         // applies to both directions.
@@ -259,7 +209,8 @@ impl<'a> Uplinks<'a> {
 
 impl Endpoints {
     /// `None` if the socket is no longer connected.
-    pub(crate) fn of(stream: &TcpStream) -> Option<Self> {
+    #[must_use]
+    pub fn of(stream: &TcpStream) -> Option<Self> {
         let bound = getsockopt(stream, sockopt::BindToDevice).unwrap_or_default();
         let bound = bound.to_string_lossy().trim_end_matches('\0').to_owned();
         Some(Self {
@@ -270,13 +221,15 @@ impl Endpoints {
     }
 
     /// Whether an unbound socket would have the same local address.
-    pub(crate) fn follows_routing_table(&self) -> bool {
+    #[must_use]
+    pub fn follows_routing_table(&self) -> bool {
         let routed = lookup(Flow { destination: self.remote, source: None, interface: None });
         routed.ok().is_none_or(|egress| egress.source == Some(self.local.ip().to_canonical()))
     }
 
     /// Whether the connection's packets can leave this host at all.
-    pub(crate) fn has_route(&self) -> bool {
+    #[must_use]
+    pub fn has_route(&self) -> bool {
         lookup(self.flow()).is_ok()
     }
 
@@ -286,26 +239,6 @@ impl Endpoints {
             source: Some(self.local),
             interface: self.bound_interface.as_deref(),
         }
-    }
-}
-
-impl RouteError {
-    pub(crate) const fn fault(&self) -> PathFault {
-        match self {
-            Self::NoInterface { .. } | Self::NoAddress { .. } => PathFault::NoUplink,
-            Self::NoFamily { .. }
-            | Self::NoRoute(_)
-            | Self::OtherInterface(..)
-            | Self::ReversePathFilter(_)
-            | Self::NoTableRoute { .. }
-            | Self::TableUsesUplink { .. } => PathFault::NoRoute,
-        }
-    }
-}
-
-impl Attempted {
-    fn commands(&self) -> String {
-        dwcp_sys::route::source_routing_commands(&self.interface, self.source)
     }
 }
 

@@ -1,4 +1,4 @@
-//! This host's network interfaces and their addresses. [`super::uplinks`] combines them with the kernel's routes.
+//! This host's network interfaces and their addresses. [`crate::uplinks`] combines them with the kernel's routes.
 use std::net::{IpAddr, Ipv6Addr};
 
 use dwcp_engine::paths::Uplink;
@@ -32,26 +32,26 @@ impl Interfaces {
     }
 
     /// Whether the kernel could not be asked, as in a sandbox that forbids netlink.
-    pub(super) fn is_unknown(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The interface that an uplink names, or else the one that has its source address. The result is `None` if that is
     /// absent, down or without an address.
-    pub(super) fn of_uplink(&self, uplink: &Uplink) -> Option<&str> {
+    pub(crate) fn of_uplink(&self, uplink: &Uplink) -> Option<&str> {
         let Some(name) = &uplink.interface else { return self.of_address(uplink.source?) };
         self.0.iter().map(|address| address.interface.as_str()).find(|interface| interface == name)
     }
 
     /// The interface that has a local address. The loopback interface has its whole subnet.
-    pub(super) fn of_address(&self, local: IpAddr) -> Option<&str> {
+    pub(crate) fn of_address(&self, local: IpAddr) -> Option<&str> {
         let has =
             |address: &&Address| address.local == local || local.is_loopback() && address.local.is_loopback();
         self.0.iter().find(has).map(|address| address.interface.as_str())
     }
 
     /// The addresses of an interface that have the family and the scope of `remote`.
-    pub(super) fn sources(&self, interface: &str, remote: IpAddr) -> Vec<IpAddr> {
+    pub(crate) fn sources(&self, interface: &str, remote: IpAddr) -> Vec<IpAddr> {
         let scope = |address: IpAddr| match address {
             IpAddr::V4(_) => None,
             IpAddr::V6(address) => Some(Ipv6Addr::is_unicast_link_local(&address)),
@@ -62,12 +62,12 @@ impl Interfaces {
         reachable.map(|address| address.local).filter(|local| scope(*local) == scope(remote)).collect()
     }
 
-    pub(super) fn is_loopback(&self, interface: &str) -> bool {
+    pub(crate) fn is_loopback(&self, interface: &str) -> bool {
         self.has_flag(interface, InterfaceFlags::IFF_LOOPBACK)
     }
 
     /// Whether an interface delivers packets without the address of a gateway, as PPP and most tunnels do.
-    pub(super) fn is_point_to_point(&self, interface: &str) -> bool {
+    pub(crate) fn is_point_to_point(&self, interface: &str) -> bool {
         self.has_flag(interface, InterfaceFlags::IFF_POINTOPOINT | InterfaceFlags::IFF_NOARP)
     }
 
