@@ -13,14 +13,22 @@ use crate::monitoring::stats::monotonic_ns;
 
 /// Runs gossip whenever this node is a member and gossip is enabled.
 pub(crate) async fn run(handle: Arc<ClusterHandle>, is_busy: impl Fn() -> bool) {
+    let mut membership = handle.cluster.watch_member();
     loop {
-        match handle.cluster.member() {
-            Ok(local) if is_enabled(&handle, &local) => {
-                participate(&handle, &local, &is_busy).await;
-                *handle.gossip.lock() = None;
+        membership.mark_unchanged();
+        let participation = async {
+            match handle.cluster.member() {
+                Ok(local) if is_enabled(&handle, &local) => participate(&handle, &local, &is_busy).await,
+                // The configuration or the roster may enable gossip later.
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
-            _ => tokio::time::sleep(POLL_INTERVAL).await,
+        };
+        tokio::select! {
+            // The facts of one cluster must not be read in the next.
+            Ok(()) = membership.changed() => {}
+            () = participation => {}
         }
+        *handle.gossip.lock() = None;
     }
 }
 
@@ -29,7 +37,7 @@ fn is_enabled(handle: &ClusterHandle, local: &LocalMember) -> bool {
     handle.node.settings().config.sync.enabled || local.roster().is_fleet_enabled
 }
 
-/// Runs until this node leaves the cluster or gossip is disabled.
+/// Runs until the member stops or gossip is disabled.
 async fn participate(handle: &Arc<ClusterHandle>, local: &Arc<LocalMember>, is_busy: &impl Fn() -> bool) {
     let mut messages = local.subscribe_to_gossip();
     let Some(gossip) = GossipState::new(local, &handle.node.settings().config.sync) else {
@@ -51,8 +59,7 @@ async fn participate(handle: &Arc<ClusterHandle>, local: &Arc<LocalMember>, is_b
             }
             () = tokio::time::sleep(pause) => {
                 let settings = handle.node.settings();
-                let is_member = handle.cluster.member().is_ok_and(|now| Arc::ptr_eq(&now, local));
-                if !is_member || !is_enabled(handle, local) {
+                if !is_enabled(handle, local) {
                     return;
                 }
                 publisher.list_baselines().await;

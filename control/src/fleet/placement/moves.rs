@@ -161,9 +161,10 @@ pub(super) async fn end_evacuation(local: &LocalMember) -> Result<(), String> {
 pub(crate) async fn rescan(fleet: &Fleet) -> Result<PoolRescan, OrderError> {
     let local = orders::writable_member(fleet).await?;
     let (view, name) = (view(fleet, &local), fleet.orders.lock().name.clone());
-    let mut members: Vec<&String> =
-        view.nodes.iter().filter(|entry| entry.1.pool_bytes > 0).map(|entry| entry.0).collect();
-    members.sort_by_key(|member| **member != name);
+    // Gossip may not show this node's own pool yet, because a rescan usually follows the start of a cluster.
+    let own = own_pool(&fleet.node.mesh()).map(|_| &name);
+    let others = view.nodes.iter().filter(|(member, node)| **member != name && node.pool_bytes > 0);
+    let members = own.into_iter().chain(others.map(|(member, _)| member));
     let mut result =
         PoolRescan { schema: PoolRescan::SCHEMA, pools: 0, datasets_added: 0, errors: Vec::new() };
     for member in members {

@@ -135,8 +135,7 @@ fn data_sets_survive_a_dead_holder_a_rebalance_and_an_evacuation() {
     let survivor = named(&holders(paris, "scan").unwrap()[0]);
     survivor.ok("cluster leave --force");
     survivor.ok("cluster init");
-    wait_for_pools(survivor, 1);
-    survivor.ok("datasets rescan");
+    assert!(survivor.ok("datasets rescan").starts_with("read 1 pool,"));
     survivor.until("the copy is listed again", || {
         survivor
             .get("/api/v1/dwcp/datasets/scan")
