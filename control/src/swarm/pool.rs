@@ -46,10 +46,10 @@ impl FoundDamage {
         Self { damage, found_ns: report.found_ns.min(monotonic_ns()) }
     }
 
-    /// Takes in another report about the same copy. Parts report independently, so it can be the older one.
-    pub(crate) fn keep_latest(&mut self, other: Self) {
-        if other.found_ns >= self.found_ns {
-            *self = other;
+    /// Stores this as the latest damage of `copy`. Parts report independently, so a later one may be known already.
+    pub(crate) fn insert_if_latest(self, latest: &mut BTreeMap<String, Self>, copy: String) {
+        if latest.get(&copy).is_none_or(|known| self.found_ns >= known.found_ns) {
+            latest.insert(copy, self);
         }
     }
 }

@@ -234,8 +234,7 @@ impl Table {
             }),
             Report::Damaged(report) => {
                 if self.damage.len() < COPIES_MAX {
-                    let found = FoundDamage::from_report(&report);
-                    self.damage.entry(clean(report.name)).or_insert_with(|| found.clone()).keep_latest(found);
+                    FoundDamage::from_report(&report).insert_if_latest(&mut self.damage, clean(report.name));
                 }
             }
             Report::Copy(copy) => self.with_results(copy.token, |results| {

@@ -23,7 +23,7 @@ pub(crate) fn note_damage(fleet: &Fleet, id: &str, found: FoundDamage) {
     let damage = found.damage.clone();
     state.verifier.handle_damage(id, &damage.text, found.found_ns);
     let is_known = state.damage.get(id).is_some_and(|known| known.damage == damage);
-    state.damage.entry(id.to_owned()).or_insert_with(|| found.clone()).keep_latest(found);
+    found.insert_if_latest(&mut state.damage, id.to_owned());
     drop(state);
     if is_known {
         return;
