@@ -57,6 +57,7 @@ pub(super) fn declare(part: &DeclaredPart) -> Result<Vec<u8>, SwarmError> {
             is_archived: part.versions.is_archived,
             restores: part.versions.restores.as_ref().map_or(&[], |digest| digest),
             restored_order: part.versions.restored_order.unwrap_or_default(),
+            keeps_copy: part.versions.keeps_copy,
         },
     }))
 }

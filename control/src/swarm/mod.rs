@@ -15,12 +15,13 @@ use std::time::Duration;
 use dwcp_abi::ipc::LongBytes;
 use dwcp_abi::ipc::swarm::{self as ipc, Command};
 use dwcp_abi::wire::ErrorCode;
+use dwcp_fleet::order::Order;
 use tokio::sync::{Notify, watch};
 
 use crate::util::lock;
 use messages::{local_path, milliseconds, tree_query};
 pub(crate) use pool::{FoundDamage, VerifyResult, VerifyStep};
-pub(crate) use releases::ReleaseReport;
+pub(crate) use releases::*;
 use table::{Results, Table};
 pub(crate) use types::*;
 
@@ -80,9 +81,19 @@ impl Swarms {
         self.changed.subscribe()
     }
 
-    /// Measures a source tree.
-    pub(crate) async fn scan(&self, source: &LocalPath, options: &PartOptions) -> Result<Scan, SwarmError> {
-        let command = |token| Command::Scan(tree_query(token, source, options));
+    /// Measures an order's source. A release must be whole, so its scan fails if a selected entry cannot be read.
+    pub(crate) async fn scan(
+        &self,
+        order: &Order,
+        source: &LocalPath,
+        options: &PartOptions,
+    ) -> Result<Scan, SwarmError> {
+        // A rollback or a revert does not send the files that are at the source now.
+        let is_release = order.options.atomic.is_some() && order.options.undone().is_none();
+        let command = |token| {
+            let tree = tree_query(token, source, options);
+            if is_release { Command::ScanRelease(tree) } else { Command::Scan(tree) }
+        };
         self.query(TREE_TIMEOUT, command).await?.scan.ok_or_else(no_result)
     }
 

@@ -1,12 +1,40 @@
 //! The queries that switch to a release, and compare the disk with one.
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::ipc::swarm::{self as ipc, Command, ReleaseCondition};
+use dwcp_abi::ipc::swarm::{self as ipc, Command, KEPT_DIGESTS_MAX, PINNED_DIGESTS_MAX, ReleaseCondition};
+use dwcp_abi::wire::ErrorCode;
 use dwcp_fleet::order::{Found, Ledger};
 
 use super::messages::{local_path, root};
 use super::table::Results;
-use super::{PartOptions, Release, SwarmError, Swarms, TREE_TIMEOUT, no_result};
+use super::{OrderKey, PartOptions, Release, SwarmError, Swarms, TREE_TIMEOUT, no_result};
 use crate::util::clean;
+
+/// The parameters of a switch. Digests are in hexadecimal.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct SwitchRequest {
+    /// The order's key. A revert needs no part, so it may have a key that belongs to no order.
+    pub(crate) key: OrderKey,
+    pub(crate) order_id: u64,
+    /// The number of earlier releases that stay.
+    pub(crate) previous_releases: u8,
+    /// The key of the order whose switch is undone.
+    pub(crate) reverted: Option<OrderKey>,
+    /// The digest of the kept tree to which a revert returns, or else the one that the order's tree must have.
+    pub(crate) digest: Option<String>,
+    /// At most [`PINNED_DIGESTS_MAX`] releases that stay in addition to `previous_releases`.
+    pub(crate) pinned: Vec<String>,
+}
+
+/// The trees that a site has at a release's path. Digests are in hexadecimal.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Trees {
+    /// The ID of the order that has put the current tree there; 0 if that is not known.
+    pub(crate) order: u64,
+    /// The digest of the current tree.
+    pub(crate) digest: Option<String>,
+    /// At most [`KEPT_DIGESTS_MAX`] kept trees whose digests are known, the latest first.
+    pub(crate) kept: Vec<String>,
+}
 
 /// The result of a switch.
 #[derive(Debug)]
@@ -16,6 +44,8 @@ pub(crate) struct ReleaseReport {
     /// The release was in place already.
     pub(crate) is_repeat: bool,
     pub(crate) warning: Option<String>,
+    /// As [`Trees::kept`], after the switch has removed old releases.
+    pub(crate) kept: Vec<String>,
 }
 
 impl Swarms {
@@ -23,22 +53,32 @@ impl Swarms {
     pub(crate) async fn switch(
         &self,
         release: &Release,
-        ledger: &Ledger,
-        previous_releases: u8,
+        request: &SwitchRequest,
     ) -> Result<ReleaseReport, SwarmError> {
-        let reverted = ledger.order.options.reverted().map(|reverted| reverted.key).unwrap_or_default();
+        if request.pinned.len() > PINNED_DIGESTS_MAX {
+            let text = format!("a switch can pin at most {PINNED_DIGESTS_MAX} releases");
+            return Err(SwarmError::new(ErrorCode::Protocol, text));
+        }
+        let digest = request.digest.as_deref().map(parse_digest).transpose()?;
+        // Other members report these digests. A malformed one names no tree, and must not prevent the switch.
+        let pinned: Vec<u8> =
+            request.pinned.iter().filter_map(|text| parse_digest(text).ok()).flatten().collect();
         let command = |token| {
             Command::Switch(ipc::Switch {
-                release: query(token, release, ledger),
-                order_id: ledger.id,
-                previous_releases,
-                reverted,
+                release: query(token, release, request.key),
+                order_id: request.order_id,
+                previous_releases: request.previous_releases,
+                reverted: request.reverted.unwrap_or_default(),
+                digest: digest.unwrap_or_default(),
+                pinned: &pinned,
             })
         };
         let results = self.query(TREE_TIMEOUT, command).await?;
         let report = decode(&results)?;
+        let Trees { digest, kept, .. } = trees(&report);
         Ok(ReleaseReport {
-            digest: root(report.digest).map(|digest| blake3::Hash::from_bytes(digest).to_string()),
+            digest,
+            kept,
             is_repeat: report.condition == ReleaseCondition::Repeated,
             warning: (!report.text.is_empty()).then(|| clean(report.text)),
         })
@@ -51,10 +91,10 @@ impl Swarms {
         ledger: &Ledger,
         options: &PartOptions,
         is_full: bool,
-    ) -> Result<Found, SwarmError> {
+    ) -> Result<(Found, Trees), SwarmError> {
         let command = |token| {
             Command::Inspect(ipc::Inspect {
-                release: query(token, release, ledger),
+                release: query(token, release, ledger.swarm_key()),
                 options: options.tree,
                 filters: &options.filters,
                 is_full,
@@ -62,26 +102,37 @@ impl Swarms {
         };
         let results = self.query(TREE_TIMEOUT, command).await?;
         let report = decode(&results)?;
-        Ok(match report.condition {
+        let found = match report.condition {
             ReleaseCondition::Intact | ReleaseCondition::Repeated => Found::Intact,
             ReleaseCondition::Edited => Found::Edited(clean(report.text)),
             ReleaseCondition::Unlisted => Found::Unlisted,
             ReleaseCondition::Other => Found::Other(report.order_id),
             ReleaseCondition::Missing => Found::Missing,
             ReleaseCondition::Unreadable => Found::Unreadable(clean(report.text)),
-        })
+        };
+        Ok((found, trees(&report)))
     }
 }
 
-fn query<'a>(token: u64, release: &'a Release, ledger: &Ledger) -> ipc::ReleaseQuery<'a> {
+fn query<'a>(token: u64, release: &'a Release, order: OrderKey) -> ipc::ReleaseQuery<'a> {
     let Release { directory, name, source_path } = release;
-    ipc::ReleaseQuery {
-        token,
-        directory: local_path(directory),
-        name,
-        source_path,
-        order: ledger.swarm_key(),
+    ipc::ReleaseQuery { token, directory: local_path(directory), name, source_path, order }
+}
+
+fn trees(report: &ipc::ReleaseReport<'_>) -> Trees {
+    let to_hex = |digest: [u8; 32]| blake3::Hash::from_bytes(digest).to_string();
+    let kept = report.kept.as_chunks::<32>().0.iter().take(KEPT_DIGESTS_MAX);
+    Trees {
+        order: report.order_id,
+        digest: root(report.digest).map(to_hex),
+        kept: kept.copied().map(to_hex).collect(),
     }
+}
+
+fn parse_digest(text: &str) -> Result<[u8; 32], SwarmError> {
+    let invalid =
+        |_| SwarmError::new(ErrorCode::Protocol, "the release's digest is malformed; send the release again");
+    blake3::Hash::from_hex(text).map(Into::into).map_err(invalid)
 }
 
 fn decode(results: &Results) -> Result<ipc::ReleaseReport<'_>, SwarmError> {

@@ -53,6 +53,7 @@ pub(crate) struct Versions {
     pub(crate) is_archived: bool,
     pub(crate) restores: Option<[u8; 32]>,
     pub(crate) restored_order: Option<OrderKey>,
+    pub(crate) keeps_copy: bool,
 }
 
 /// The entry that an atomic order replaces.

@@ -32,7 +32,9 @@ pub use listing::LISTING_BYTES_MAX;
 pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
 pub use receiver::{Accepted, Base, Block, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run};
 pub use release::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec, Switched};
-pub use source::{Demand, Estimate, Origin, OriginSpec, Tree, cached_bytes, estimate, estimate_all, list};
+pub use source::{
+    Demand, Estimate, Origin, OriginSpec, Tree, cached_bytes, estimate, estimate_all, estimate_release, list,
+};
 
 /// Locks a mutex. A panic ends the process, so a poisoned lock can occur only in tests.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

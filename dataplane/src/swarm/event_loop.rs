@@ -151,7 +151,8 @@ impl EventLoop {
             Command::Lease(lease) => {
                 parts.by_order.entry(lease.order).and_modify(|part| part.set_lease(&lease, cx.now));
             }
-            Command::Scan(scan) => self.queries.scan(&scan, cx),
+            Command::Scan(scan) => self.queries.scan(&scan, dwcp_pieces::estimate, cx),
+            Command::ScanRelease(scan) => self.queries.scan(&scan, dwcp_pieces::estimate_release, cx),
             Command::Locate(query) => super::destination::locate(&self.queries, &query, cx),
             Command::List(page) => super::dry_run::list(&self.queries, &page, cx),
             Command::DryRun(page) => super::dry_run::compare(&self.queries, &page, cx),

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use dwcp_abi::ipc::pool::{Verified, Verify};
 use dwcp_abi::ipc::swarm::{PathQuery, QUERIES_MAX, Scan, Scanned, Space};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_pieces::{CopyInfo, Damage, Fault, Tree};
+use dwcp_pieces::{CopyInfo, Damage, Estimate, Fault, Tree};
 
 use super::context::Context;
 use super::inbox::Message;
@@ -35,13 +35,18 @@ pub(super) struct Queries {
 }
 
 impl Queries {
-    pub(super) fn scan(&self, scan: &Scan<'_>, cx: &Context) {
+    pub(super) fn scan(
+        &self,
+        scan: &Scan<'_>,
+        estimate: fn(&Tree, &AtomicBool) -> Result<Estimate, dwcp_pieces::Error>,
+        cx: &Context,
+    ) {
         let Scan { token, options, .. } = *scan;
         let (location, filters) = (Location::new(&scan.path, &cx.config), scan.filters.to_vec());
         let stop = Arc::clone(&self.is_abandoned);
         self.start(token, cx, move || {
             let tree = Tree { source: location.source()?, options, filters };
-            let found = dwcp_pieces::estimate(&tree, &stop).map_err(|error| refusal_of(&error))?;
+            let found = estimate(&tree, &stop).map_err(|error| refusal_of(&error))?;
             let coded = (u128::from(found.coded_bytes) * 1000).checked_div(found.bytes.into());
             let coded_thousandths = coded.unwrap_or(1000).clamp(1, 1000) as u16;
             let (bytes, files, is_directory) = (found.bytes, found.files, found.is_directory);

@@ -2,7 +2,7 @@
 use std::path::PathBuf;
 
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::ipc::swarm::{self as ipc, ReleaseCondition, ReleaseReport};
+use dwcp_abi::ipc::swarm::{self as ipc, KEPT_DIGESTS_MAX, ReleaseCondition, ReleaseReport};
 use dwcp_pieces::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec};
 
 use super::context::Context;
@@ -58,14 +58,26 @@ impl ReleaseLocation {
 
 /// Answers a [`ipc::Command::Switch`].
 pub(super) fn switch(queries: &Queries, command: &ipc::Switch<'_>, cx: &Context) {
-    let ipc::Switch { order_id, previous_releases, reverted, .. } = *command;
+    let ipc::Switch { order_id, previous_releases, reverted, digest, .. } = *command;
+    let pinned = command.pinned.as_chunks::<32>().0.to_vec();
     let location = ReleaseLocation::new(&command.release, cx);
     queries.start(command.release.token, cx, move || {
-        let spec = SwitchSpec { order_id, previous_releases, reverted: unless_zero(reverted) };
+        let spec = SwitchSpec {
+            order_id,
+            previous_releases,
+            reverted: unless_zero(reverted),
+            digest: unless_zero(digest),
+            pinned: &pinned,
+        };
         let switched = location.open(None)?.switch(spec).map_err(|error| refusal_of(&error))?;
         let condition =
             if switched.is_repeat { ReleaseCondition::Repeated } else { ReleaseCondition::Intact };
-        let found = Inspection { order_id, digest: switched.digest, ..Inspection::new(condition) };
+        let found = Inspection {
+            order_id,
+            digest: switched.digest,
+            kept: switched.kept,
+            ..Inspection::new(condition)
+        };
         Ok(answer(&found, &switched.warning.unwrap_or_default()))
     });
 }
@@ -100,9 +112,11 @@ pub(super) fn inspect(queries: &Queries, command: &ipc::Inspect<'_>, cx: &Contex
 fn answer(found: &Inspection, text: &str) -> Answer {
     let Inspection { condition, order_id, digest, .. } = *found;
     let text = &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)];
-    let mut bytes = [0; 2 * TEXT_BYTES_MAX];
-    let length =
-        ReleaseReport { condition, order_id, digest, text }.encode(&mut bytes).expect("the text is bounded");
+    let kept = found.kept[..found.kept.len().min(KEPT_DIGESTS_MAX)].as_flattened();
+    let mut bytes = [0; 2 * TEXT_BYTES_MAX + 32 * KEPT_DIGESTS_MAX];
+    let length = ReleaseReport { condition, order_id, digest, kept, text }
+        .encode(&mut bytes)
+        .expect("the text is bounded");
     Answer::Bytes(bytes[..length].to_vec())
 }
 

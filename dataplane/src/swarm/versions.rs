@@ -50,6 +50,6 @@ impl Versions {
     }
 }
 
-pub(super) fn unless_zero(key: [u8; 16]) -> Option<[u8; 16]> {
-    (key != [0; 16]).then_some(key)
+pub(super) fn unless_zero<const N: usize>(key: [u8; N]) -> Option<[u8; N]> {
+    (key != [0; N]).then_some(key)
 }

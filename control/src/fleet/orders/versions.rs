@@ -41,14 +41,16 @@ pub(crate) fn part_versions(
     // A release is built at another path than its predecessor, although both have the same name.
     let elsewhere =
         base.filter(|base| role == Role::Receiver && (*base != arrival || access.release.is_some()));
+    let is_archived = role == Role::Source && order.options.atomic.is_some();
     Versions {
         own: key(&arrival),
         base: base.map(key).unwrap_or_default(),
         base_path: elsewhere.and_then(|base| resolve_base(mesh, author, order, base).ok()),
         release: access.release.as_ref().map(|release| release.name.clone()).unwrap_or_default(),
-        is_archived: role == Role::Source && order.options.atomic.is_some(),
+        is_archived,
         restores: restores.map(Into::into),
         restored_order: None,
+        keeps_copy: is_archived && order.options.keep.is_some(),
     }
 }
 

@@ -109,6 +109,7 @@ impl SiteRelease {
                     .inspect(&release, &self.ledger, &options, is_full)
                     .await
                     .map_err(|error| error.text)?
+                    .0
             }
             Err(refusal) => Found::Unreadable(refusal),
         };

@@ -51,6 +51,8 @@ messages! {
         CheckSwitch(PathQuery<'a>) = 36,
         /// Asks for a [`Report::Bytes`] with the [`ReleaseReport`] of what is on the disk.
         Inspect(Inspect<'a>) = 37,
+        /// As [`Command::Scan`], but it fails if a selected file or directory cannot be read.
+        ScanRelease(Scan<'a>) = 38,
     }
 }
 
@@ -153,6 +155,8 @@ records! {
         pub restores: &'a [u8],
         /// At the source of a rollback, which is a holder, the key of the order that sent the release; otherwise zero.
         pub restored_order: [u8; 16],
+        /// 1 = the source keeps a copy of the release's content in its state directory.
+        pub keeps_copy: bool,
     }
 
     /// A query about one order's release.
@@ -179,6 +183,10 @@ records! {
         pub previous_releases: u8,
         /// The key of the order whose switch is undone; zero = none.
         pub reverted: [u8; 16],
+        /// The digest that the current release must have afterwards; zero = any.
+        pub digest: [u8; 32],
+        /// At most [`PINNED_DIGESTS_MAX`] 32-byte digests of releases that stay in addition to `previous_releases`.
+        pub pinned: &'a [u8],
     }
 
     /// A comparison of the disk with an order's release.
@@ -201,6 +209,8 @@ records! {
         pub order_id: u64,
         /// Its digest at that time; zero = unknown.
         pub digest: [u8; 32],
+        /// At most [`KEPT_DIGESTS_MAX`] 32-byte digests of the kept releases, the latest first.
+        pub kept: &'a [u8],
         /// The edits, the error, or the warning of a switch.
         pub text: &'a [u8],
     }
@@ -490,6 +500,7 @@ impl Versions<'_> {
         is_archived: false,
         restores: &[],
         restored_order: [0; 16],
+        keeps_copy: false,
     };
 }
 
@@ -503,5 +514,9 @@ pub const PARTS_MAX: usize = 64;
 pub const PARTNER_REPORTS_MAX: usize = 128;
 /// Maximum number of queries in progress.
 pub const QUERIES_MAX: usize = 32;
+/// Maximum number of digests in [`Switch::pinned`].
+pub const PINNED_DIGESTS_MAX: usize = 4;
+/// Maximum number of digests in [`ReleaseReport::kept`].
+pub const KEPT_DIGESTS_MAX: usize = 16;
 /// Name of the socket in the runtime directory.
 pub const SOCKET: &str = "swarms.sock";

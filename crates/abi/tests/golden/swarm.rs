@@ -91,6 +91,7 @@ fn swarm_messages() {
                 is_archived: true,
                 restores: &[0x54; 32],
                 restored_order: [0x55; 16],
+                keeps_copy: true,
             },
         }),
         ipc::Command::Retain(&ORDER),
@@ -127,6 +128,8 @@ fn swarm_messages() {
             order_id: 5,
             previous_releases: 2,
             reverted: [0x53; 16],
+            digest: [0x56; 32],
+            pinned: &[0x57; 32],
         }),
         ipc::Command::Inspect(ipc::Inspect {
             release,
@@ -134,6 +137,7 @@ fn swarm_messages() {
             filters: b"f",
             is_full: true,
         }),
+        ipc::Command::ScanRelease(tree),
     ];
     let traffic =
         ipc::Traffic { sent_bytes: 1, received_bytes: 2, send_bytes_per_s: 3, receive_bytes_per_s: 4 };

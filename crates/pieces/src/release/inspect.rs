@@ -19,6 +19,8 @@ pub struct Inspection {
     pub order_id: u64,
     /// Its digest at that time; zero if that is not known.
     pub digest: [u8; 32],
+    /// The known digests of the kept releases, the latest first.
+    pub kept: Vec<[u8; 32]>,
     /// The numbers of local edits, as text.
     pub edits: String,
     /// The first edited paths.
@@ -29,7 +31,14 @@ impl Inspection {
     /// A result without details.
     #[must_use]
     pub const fn new(condition: ReleaseCondition) -> Self {
-        Self { condition, order_id: 0, digest: [0; 32], edits: String::new(), examples: Vec::new() }
+        Self {
+            condition,
+            order_id: 0,
+            digest: [0; 32],
+            kept: Vec::new(),
+            edits: String::new(),
+            examples: Vec::new(),
+        }
     }
 }
 
@@ -45,11 +54,12 @@ impl Release {
             parent => parent.map_err(|errno| unreadable(errno.into()))?,
         };
         let slots = self.slots(&parent)?;
-        let Some(current) = slots.current() else { return Ok(Inspection::new(ReleaseCondition::Missing)) };
+        let with_kept = |condition| Inspection { kept: slots.kept_digests(), ..Inspection::new(condition) };
+        let Some(current) = slots.current() else { return Ok(with_kept(ReleaseCondition::Missing)) };
         let found = |condition| Inspection {
             order_id: current.record.order_id,
             digest: current.record.digest,
-            ..Inspection::new(condition)
+            ..with_kept(condition)
         };
         if current.tag != self.tag {
             return Ok(found(ReleaseCondition::Other));

@@ -10,22 +10,25 @@ use nix::fcntl::{AtFlags, renameat};
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstatat};
 use nix::unistd::{UnlinkatFlags, fsync, unlinkat};
 
-use super::Release;
 use super::inventory::Inventory;
 use super::layout::{Kind, Position, Tag};
 use super::slots::{Slot, Slots};
 use super::walk::{walk, walk_removing_empty};
+use super::{Release, SwitchSpec};
 use crate::error::Error;
 use crate::pool::remove_entry;
 
 impl Release {
-    /// Removes all but `count` earlier releases, and returns a warning if that fails. A receiver runs the orders to one
+    /// Removes the earlier releases that `spec` does not keep, and returns a warning if that fails. A receiver runs the orders to one
     /// destination in sequence, so no other order is building a tree here.
-    pub(super) fn prune(&self, parent: &OwnedFd, slots: &Slots, count: u8) -> Option<String> {
+    pub(super) fn prune(&self, parent: &OwnedFd, slots: &Slots, spec: SwitchSpec<'_>) -> Option<String> {
         let mut digests: BTreeSet<_> = slots.own.digest().into_iter().collect();
         let distinct =
             slots.kept().filter(|slot| slot.content_digest.is_none_or(|digest| digests.insert(digest)));
-        let mut kept: Vec<&Slot> = distinct.take(count.into()).collect();
+        let mut kept: Vec<&Slot> = distinct.take(spec.previous_releases.into()).collect();
+        // The current tree satisfies a pin of its own digest.
+        let pinned = spec.pinned.iter().filter(|digest| Some(**digest) != slots.own.digest());
+        kept.extend(pinned.filter_map(|digest| slots.kept_with(*digest)));
         // Processes may still use the tree that was replaced last. It does not count if it has the current digest.
         kept.extend(slots.kept().next().filter(|slot| slot.tag == self.tag || slots.own.record.is_repeat));
         let mut warning = None;

@@ -83,6 +83,17 @@ impl Slots {
         self.all.iter().filter(|slot| slot.is_kept())
     }
 
+    /// The latest kept tree with this digest.
+    pub(super) fn kept_with(&self, digest: [u8; 32]) -> Option<&Slot> {
+        self.kept().find(|slot| slot.content_digest == Some(digest))
+    }
+
+    /// The distinct digests of the kept trees, the latest first.
+    pub(super) fn kept_digests(&self) -> Vec<[u8; 32]> {
+        let mut seen = BTreeSet::new();
+        self.kept().filter_map(|slot| slot.content_digest).filter(|digest| seen.insert(*digest)).collect()
+    }
+
     pub(super) fn next_sequence(&self) -> u64 {
         next_sequence(&self.all)
     }

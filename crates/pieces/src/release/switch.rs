@@ -18,13 +18,17 @@ use crate::error::Error;
 
 /// The parameters of a switch.
 #[derive(Debug, Clone, Copy)]
-pub struct SwitchSpec {
+pub struct SwitchSpec<'a> {
     /// The order's ID.
     pub order_id: u64,
     /// The number of earlier releases that stay.
     pub previous_releases: u8,
     /// If the order has no tree of its own, the key of the order whose switch it undoes.
     pub reverted: Option<[u8; 16]>,
+    /// The digest of the kept tree to which a revert returns, or else the one that the order's tree must have.
+    pub digest: Option<[u8; 32]>,
+    /// The digests of the releases that stay in addition to `previous_releases`.
+    pub pinned: &'a [[u8; 32]],
 }
 
 /// The result of a switch.
@@ -32,6 +36,8 @@ pub struct SwitchSpec {
 pub struct Switched {
     /// The release's digest; zero if it is not known.
     pub digest: [u8; 32],
+    /// The known digests of the releases that remain kept, the latest first.
+    pub kept: Vec<[u8; 32]>,
     /// The release was in place already, and no file has changed.
     pub is_repeat: bool,
     /// Which local data is outside the release, and why an old release could not be removed.
@@ -43,7 +49,7 @@ impl Release {
     ///
     /// # Errors
     /// The tree is gone, or the file system refuses the exchange. The current release then stays.
-    pub fn switch(&self, spec: SwitchSpec) -> Result<Switched, Error> {
+    pub fn switch(&self, spec: SwitchSpec<'_>) -> Result<Switched, Error> {
         let parent = self.open()?;
         self.complete_carry(&parent, &self.slots(&parent)?)?;
         if let Some(reverted) = spec.reverted {
@@ -67,10 +73,11 @@ impl Release {
             ..slots.own.record
         };
         self.records.write(self.tag, &record)?;
-        let failure = self.prune(&parent, &slots, spec.previous_releases);
+        let failure = self.prune(&parent, &slots, spec);
         let notes = self.describe_undelivered(&parent, &slots.own)?;
         let warning = notes.into_iter().chain(failure).reduce(|text, note| format!("{text}; {note}"));
-        Ok(Switched { digest: record.digest, is_repeat: record.is_repeat, warning })
+        let kept = self.slots(&parent)?.kept_digests();
+        Ok(Switched { digest: record.digest, kept, is_repeat: record.is_repeat, warning })
     }
 
     fn adopt_previous(&self, parent: &OwnedFd, reverted: Tag) -> Result<(), Error> {

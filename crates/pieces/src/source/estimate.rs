@@ -47,6 +47,19 @@ pub fn estimate(tree: &Tree, stop: &AtomicBool) -> Result<Estimate, Error> {
     estimate_all(std::slice::from_ref(tree), Some(Choice::ZSTD_3), || stop.load(Ordering::Relaxed))
 }
 
+/// As [`estimate`], but it opens every file, because a site never switches to a release that lacks an entry.
+///
+/// # Errors
+/// A selected file or directory cannot be read, or `stop` was set.
+pub fn estimate_release(tree: &Tree, stop: &AtomicBool) -> Result<Estimate, Error> {
+    walk(
+        std::slice::from_ref(tree),
+        Some(Choice::ZSTD_3),
+        || stop.load(Ordering::Relaxed),
+        Scan::refusing_unreadable,
+    )
+}
+
 /// Walks `trees`, and compresses at most 16 MiB of them with `codec`. Without a codec, it reads no file.
 ///
 /// # Errors
@@ -56,11 +69,20 @@ pub fn estimate_all(
     codec: Option<Choice>,
     is_stopped: impl Fn() -> bool,
 ) -> Result<Estimate, Error> {
+    walk(trees, codec, is_stopped, Scan::deferring_opens)
+}
+
+fn walk(
+    trees: &[Tree],
+    codec: Option<Choice>,
+    is_stopped: impl Fn() -> bool,
+    configure: fn(Scan) -> Scan,
+) -> Result<Estimate, Error> {
     let mut found = Estimate::default();
     let mut places = Places::default();
     let mut stamp = DefaultHasher::new();
     for (index, tree) in trees.iter().enumerate() {
-        let mut scan = Scan::new(tree, None)?.deferring_opens();
+        let mut scan = configure(Scan::new(tree, None)?);
         while let Some(entries) = scan.next_entries()? {
             if is_stopped() {
                 return Err(Error::new(ErrorCode::Cancelled, "the scan was cancelled"));

@@ -32,7 +32,7 @@ use dwcp_fstree::{Content, Request, TreeReader, Window};
 use dwcp_hde::content_id;
 use dwcp_sys::identity::Identity;
 
-pub use estimate::{Estimate, estimate, estimate_all};
+pub use estimate::{Estimate, estimate, estimate_all, estimate_release};
 pub use list::list;
 pub use piece_cache::{Demand, cached_bytes};
 pub use scan::Tree;

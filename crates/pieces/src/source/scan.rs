@@ -57,6 +57,7 @@ pub(super) struct Scan {
     /// The entries of the last pack that belong in the listing.
     entries: Vec<u8>,
     deletes: bool,
+    refuses_unreadable: bool,
     phase: Phase,
     after_walk: Phase,
     first_failure: Option<Failure>,
@@ -85,6 +86,7 @@ impl Scan {
             pack: vec![0; PACK_BYTES],
             entries: Vec::new(),
             deletes: tree.options.has(TreeOptions::DELETE),
+            refuses_unreadable: false,
             phase: Phase::Walk,
             after_walk,
             first_failure: None,
@@ -95,6 +97,11 @@ impl Scan {
     /// Leaves it to the caller to find unreadable small files.
     pub(super) fn deferring_opens(self) -> Self {
         Self { scanner: self.scanner.deferring_opens(), ..self }
+    }
+
+    /// Makes the first entry that cannot be read an error.
+    pub(super) fn refusing_unreadable(self) -> Self {
+        Self { refuses_unreadable: true, ..self }
     }
 
     /// As [`Scanner::ctime_sum`].
@@ -116,6 +123,7 @@ impl Scan {
             self.phase = next;
         }
         self.totals.unreadable += filled.failures.iter().filter(|failure| !failure.omitted).count() as u64;
+        let unreadable = filled.failures.iter().find(|failure| !failure.omitted).map(incomplete_release);
         self.first_failure = self.first_failure.take().or(filled.failures.into_iter().next());
         let entries = open_pack(&self.pack[..filled.length]).map_or(&[][..], |(_, entries)| entries);
         self.entries.clear();
@@ -141,8 +149,20 @@ impl Scan {
                 totals.data_bytes = totals.data_bytes.saturating_add(data_bytes(&entry));
             }
         }
-        Ok(Some(&self.entries))
+        // If the source itself is missing or forbidden, the end of the scan reports that with its own code.
+        match unreadable {
+            Some(error) if self.refuses_unreadable && self.totals.entries > 0 => Err(error),
+            Some(_) | None => Ok(Some(&self.entries)),
+        }
     }
+}
+
+fn incomplete_release(failure: &Failure) -> Error {
+    let text = format!(
+        "{}; a release must be complete, so make that entry readable or exclude it, and repeat the command",
+        failure.cause
+    );
+    Error::new(ErrorCode::Io, text)
 }
 
 fn is_skip_notice(entry: &Entry<'_>) -> bool {

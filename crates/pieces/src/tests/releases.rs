@@ -90,9 +90,10 @@ fn release_spec<'a>(world: &World, source: &'a str) -> ReleaseSpec<'a> {
     }
 }
 
-const SWITCH: SwitchSpec = SwitchSpec { order_id: 1, previous_releases: 1, reverted: None };
+const SWITCH: SwitchSpec<'static> =
+    SwitchSpec { order_id: 1, previous_releases: 1, reverted: None, digest: None, pinned: &[] };
 
-fn reverting(order: [u8; 16]) -> SwitchSpec {
+fn reverting(order: [u8; 16]) -> SwitchSpec<'static> {
     SwitchSpec { reverted: Some(order), ..SWITCH }
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, Access};
-use crate::swarm::{Release, ReleaseReport, SwarmError};
+use crate::swarm::{Release, ReleaseReport, SwarmError, SwitchRequest};
 
 /// The state of the steps.
 #[derive(Debug, Default)]
@@ -151,16 +151,22 @@ fn is_due(fleet: &Fleet, ledger: &Ledger, name: &str, observation: &Observation)
 async fn run_steps(fleet: &Fleet, ledger: &Ledger, release: Option<Release>) -> Option<End> {
     let mut end = End::done(fleet.node.now().unix_ms);
     let Some(release) = release else { return Some(orders::run_hook(fleet, ledger, end).await) };
-    let previous_releases = fleet.node.mesh().config.fleet.previous_releases;
-    let ReleaseReport { digest, is_repeat, warning } =
-        match fleet.swarms.switch(&release, ledger, previous_releases).await {
-            Ok(report) => report,
-            Err(SwarmError {
-                code: ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout | ErrorCode::NoSpace,
-                ..
-            }) => return None,
-            Err(error) => return Some(error.end(Outcome::Failed, fleet.node.now().unix_ms)),
-        };
+    let request = SwitchRequest {
+        key: ledger.swarm_key(),
+        order_id: ledger.id,
+        previous_releases: fleet.node.mesh().config.fleet.previous_releases,
+        reverted: ledger.order.options.reverted().map(|reverted| reverted.key),
+        ..SwitchRequest::default()
+    };
+    let ReleaseReport { digest, is_repeat, warning, .. } = match fleet.swarms.switch(&release, &request).await
+    {
+        Ok(report) => report,
+        Err(SwarmError {
+            code: ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout | ErrorCode::NoSpace,
+            ..
+        }) => return None,
+        Err(error) => return Some(error.end(Outcome::Failed, fleet.node.now().unix_ms)),
+    };
     end.report.digest = digest;
     if let Some(warning) = warning {
         end.report.add_note(CauseKind::Note.name(), warning);
