@@ -81,19 +81,23 @@ impl Swarms {
         self.changed.subscribe()
     }
 
+    /// Measures a source tree.
+    pub(crate) async fn scan(&self, source: &LocalPath, options: &PartOptions) -> Result<Scan, SwarmError> {
+        let command = |token| Command::Scan(tree_query(token, source, options));
+        self.query(TREE_TIMEOUT, command).await?.scan.ok_or_else(no_result)
+    }
+
     /// Measures an order's source. A release must be whole, so its scan fails if a selected entry cannot be read.
-    pub(crate) async fn scan(
+    pub(crate) async fn scan_order(
         &self,
         order: &Order,
         source: &LocalPath,
         options: &PartOptions,
     ) -> Result<Scan, SwarmError> {
-        // A rollback or a revert does not send the files that are at the source now.
-        let is_release = order.options.atomic.is_some() && order.options.undone().is_none();
-        let command = |token| {
-            let tree = tree_query(token, source, options);
-            if is_release { Command::ScanRelease(tree) } else { Command::Scan(tree) }
-        };
+        if order.options.atomic.is_none() {
+            return self.scan(source, options).await;
+        }
+        let command = |token| Command::ScanRelease(tree_query(token, source, options));
         self.query(TREE_TIMEOUT, command).await?.scan.ok_or_else(no_result)
     }
 

@@ -144,7 +144,7 @@ async fn check(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u
     let location = if role == Role::Source { &order.from } else { &order.into };
     let result = match role {
         Role::Source if *location == Location::Pool => Ok(Answer::Holds),
-        Role::Source => fleet.swarms.scan(&order, &path, &options).await.map(|scan| Answer::Scanned {
+        Role::Source => fleet.swarms.scan_order(&order, &path, &options).await.map(|scan| Answer::Scanned {
             bytes: scan.bytes,
             files: scan.files,
             coded_thousandths: scan.coded_thousandths,

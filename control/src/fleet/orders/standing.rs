@@ -181,7 +181,7 @@ pub(crate) fn watch_request(fleet: &Fleet, order: &Order) -> Result<SafeguardedR
 
 async fn scan(fleet: &Fleet, order: &Order) -> Result<Scan, OrderError> {
     let access = source_access(fleet, order)?;
-    fleet.swarms.scan(order, &access.data, &access.options).await.map_err(|error| match error.code {
+    fleet.swarms.scan_order(order, &access.data, &access.options).await.map_err(|error| match error.code {
         ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout => OrderError::Unavailable(error.text),
         _ => OrderError::Invalid(error.text),
     })
