@@ -99,6 +99,16 @@ impl Manifest {
         Head::verify(ManifestId::Root(*blake3::hash(&bytes).as_bytes()), &Signed::split(&bytes).ok()?).ok()
     }
 
+    /// Whether a file starts with segment 0 of the manifest `id`.
+    pub(crate) fn is_in(file: &File, id: ManifestId) -> bool {
+        let bytes = read_at(file, 0).unwrap_or_default();
+        Signed::split(&bytes).and_then(|signed| Head::verify(id, &signed)).is_ok()
+    }
+
+    pub(crate) const fn id(&self) -> ManifestId {
+        self.id
+    }
+
     /// Verifies and stores the next segment; an earlier one is ignored. `admit` may refuse a valid segment, and is not
     /// called for segment 0.
     pub(crate) fn append(

@@ -408,9 +408,9 @@ impl Sink {
     /// Reads a held piece from its partial or final files, with zeros for withdrawn files. The result is not verified.
     fn read(&self, piece: &Piece<'_>, withdrawn: Option<&Withdrawn>, plain: &mut [u8]) -> Option<()> {
         let mut reader = self.shared.reader.clone();
-        // After the switch, the tree is the current release, and the hidden directory has the previous one.
-        let is_switched = self.is_complete() && self.release.as_ref().is_some_and(Release::has_switched);
-        let mut current = self.shared.old.base_reader().filter(|_| is_switched);
+        // A complete release moves with each switch, and the hidden directory then has another release.
+        let release = self.release.as_ref().filter(|_| self.is_complete());
+        let mut located = release.and_then(|release| release.reader(self.shared.manifest.id()));
         for (index, extent) in piece.extents.iter().enumerate() {
             if withdrawn.is_some_and(|withdrawn| withdrawn.contains(index)) {
                 plain[extent.range.clone()].fill(0);
@@ -418,9 +418,12 @@ impl Sink {
             }
             let (name, flags) = (extent.entry.name, extent.entry.header.flags);
             let partial = piece.large_file.as_ref().and_then(|_| reader.open_partial(name, flags).ok());
-            let file = match &mut current {
-                Some(current) => current.open(self.shared.old.name_in_base(name), flags).ok()?,
-                None => partial.or_else(|| reader.open(name, flags).ok())?,
+            let file = match partial {
+                Some(partial) => partial,
+                None if release.is_some() => {
+                    located.as_mut()?.open(self.shared.old.name_in_base(name), flags).ok()?
+                }
+                None => reader.open(name, flags).ok()?,
             };
             content::fill(&file.into(), &mut plain[extent.range.clone()], extent.offset)
                 .ok()

@@ -7,15 +7,14 @@ use dwcp_abi::disk::ReleaseRecord;
 use dwcp_abi::wire::TreeOptions;
 use dwcp_fstree::{Escaped, Root, Side};
 use nix::errno::Errno;
-use nix::fcntl::RenameFlags;
-use nix::sys::stat::{Mode, SFlag, mkdirat};
+use nix::sys::stat::SFlag;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use super::Release;
 use super::inventory::{self, Inventory};
 use super::layout::{file_type, with_write_permission};
 use super::records::{copy_file, write_paths};
-use super::slots::{Slot, Slots};
+use super::slots::Slots;
 use super::walk::{Visited, open_file, walk};
 use crate::error::Error;
 use crate::holder::ManifestId;
@@ -34,15 +33,23 @@ pub(crate) struct Start {
 impl Release {
     /// Reopens a receiver that has finished, and returns its destination.
     pub(crate) fn resume(&self, options: TreeOptions, filters: &[u8]) -> Result<Root, Error> {
+        let _place = self.lock_place();
         // Version 0.4.0 may have built the tree, and has not recorded the rules.
         if self.records.read(self.tag)?.is_some() {
-            self.store_rules(options, filters)?;
+            self.open_receiver(options, filters)?;
         }
         // Control repeats an interrupted switch only once it reaches the cluster, but applications need their data now.
         if let Ok(parent) = self.layout.open() {
             self.complete_carry(&parent, &self.slots(&parent)?)?;
         }
         self.destination()
+    }
+
+    fn open_receiver(&self, options: TreeOptions, filters: &[u8]) -> Result<(), Error> {
+        self.store_rules(options, filters)?;
+        let lock = self.records.lock_receiving(self.tag)?;
+        self.receiving.get_or_init(|| lock);
+        Ok(())
     }
 
     /// The hidden directory, as a destination.
@@ -60,9 +67,10 @@ impl Release {
     ) -> Result<Start, Error> {
         // A receiver that was down at the submission has not been asked.
         Self::probe(&self.layout.directory)?;
-        self.store_rules(options, filters)?;
+        let _place = self.lock_place();
+        self.open_receiver(options, filters)?;
         let is_in_place = match self.layout.open() {
-            Ok(parent) => self.prepare(&parent)?,
+            Ok(parent) => self.prepare(&parent, id)?,
             Err(Errno::ENOENT) => self.forget_switch().map(|()| false)?,
             Err(errno) => return Err(self.layout.failure(errno)),
         };
@@ -115,7 +123,7 @@ impl Release {
     }
 
     /// Returns whether the current tree is the order's release, and so is verified in place.
-    fn prepare(&self, parent: &OwnedFd) -> Result<bool, Error> {
+    fn prepare(&self, parent: &OwnedFd, id: ManifestId) -> Result<bool, Error> {
         let slots = self.slots(parent)?;
         self.complete_carry(parent, &slots)?;
         let own = slots.own;
@@ -125,23 +133,35 @@ impl Release {
             self.records.write(self.tag, &ReleaseRecord { has_switched: true, is_repeat, ..own.record })?;
             return Ok(true);
         }
-        match own.marked {
-            // The release was removed or replaced, so the order starts again. The marker goes last, so a crash repeats this.
-            Some(marked) if own.has_switched => {
-                self.remove_tree(parent, &own).map_err(|errno| self.layout.failure(errno))?;
-                remove_entry(parent, &self.layout.marker(self.tag, marked), 0)
-                    .map_err(|errno| self.layout.failure(errno))?;
-            }
+        if own.has_switched {
+            // The release was removed or replaced, so the order starts again.
+            self.vacate(parent, &own)?;
+        } else if own.tree.is_some() && !own.record.has_switched {
             // An interrupted receiver resumes.
-            _ if own.tree.is_some() && !own.record.has_switched => return Ok(false),
+            return Ok(false);
+        } else {
             // If only the marker was removed, the tree is the previous release. A receiver would delete its local data.
-            _ => self.remove_tree(parent, &own).map_err(|errno| self.layout.failure(errno))?,
+            self.remove_tree(parent, &own).map_err(|errno| self.layout.failure(errno))?;
         }
         self.forget_switch()?;
-        self.restores.map_or(Ok(false), |digest| self.find_restored(parent, digest))
+        let digest = if self.restores.is_some() { self.restores } else { self.delivered_digest(parent, id)? };
+        digest.map_or(Ok(false), |digest| self.find_restored(parent, digest))
     }
 
-    /// Takes over the tree that has the release of a rollback, if there is one. Returns whether it is the current one.
+    /// The digest of the order's release, if an earlier run of the order has delivered it here.
+    fn delivered_digest(&self, parent: &OwnedFd, id: ManifestId) -> Result<Option<[u8; 32]>, Error> {
+        let slots = self.slots(parent)?;
+        if self.records.has_manifest(self.tag, id) {
+            return Ok(slots.own.digest());
+        }
+        // A revert or a rollback may have taken over the tree and its records.
+        let Some(tag) = self.find_manifest(&slots, id) else { return Ok(None) };
+        let inherited = self.records.inherit(tag, self.tag)?;
+        self.records.write(self.tag, &ReleaseRecord { is_named: self.is_named, ..inherited })?;
+        Ok(Some(inherited.digest))
+    }
+
+    /// Takes over the tree with this digest, if there is one. Returns whether it is the current one.
     fn find_restored(&self, parent: &OwnedFd, digest: [u8; 32]) -> Result<bool, Error> {
         let slots = self.slots(parent)?;
         if slots.own.tree.is_some() {
@@ -153,40 +173,10 @@ impl Release {
             self.relabel(parent, &slots, ReleaseRecord { is_adopted: true, is_repeat, ..inherited })?;
             return Ok(true);
         }
-        if let Some(kept) = slots.kept().find(|kept| kept.content_digest == Some(digest)) {
+        if let Some(kept) = slots.kept_with(digest) {
             self.adopt(parent, kept)?;
         }
         Ok(false)
-    }
-
-    /// Makes a kept release the order's hidden tree. It remains a kept release if the order is cancelled.
-    pub(super) fn adopt(&self, parent: &OwnedFd, kept: &Slot) -> Result<(), Error> {
-        let inherited = self.records.inherit(kept.content, self.tag)?;
-        let record = ReleaseRecord {
-            sequence: kept.record.sequence,
-            is_named: self.is_named,
-            is_adopted: true,
-            ..inherited
-        };
-        self.records.write(self.tag, &record)?;
-        let rename = || {
-            if self.is_named {
-                match mkdirat(parent, &self.layout.hidden(self.tag)[..], Mode::from_bits_truncate(0o755)) {
-                    Err(Errno::EEXIST) => {}
-                    result => result?,
-                }
-            }
-            let own = self.layout.tree(parent, self.tag, self.is_named)?;
-            self.layout
-                .tree(parent, kept.tag, kept.record.is_named)?
-                .rename(&own, RenameFlags::RENAME_NOREPLACE)
-        };
-        rename().map_err(|errno| self.layout.failure(errno))?;
-        // A cancelled rollback has no marker by which a later switch would find its record.
-        if kept.marked.is_none() {
-            self.records.remove(kept.tag);
-        }
-        Ok(())
     }
 
     /// Makes the current tree the order's release without an exchange.
@@ -274,6 +264,7 @@ impl Release {
 
     /// Removes the order's tree, unless it is or was a current release.
     pub(crate) fn discard(&self) {
+        let _place = self.lock_place();
         let Ok(parent) = self.layout.open() else { return };
         let Ok(slots) = self.slots(&parent) else { return };
         if let Err(error) = self.complete_carry(&parent, &slots) {

@@ -23,7 +23,7 @@ use nix::unistd::fsync;
 
 use crate::error::Error;
 
-/// The first half of an order's key.
+/// The first half of an order's key, or the name of a kept tree that was set aside.
 pub(super) type Tag = u64;
 
 /// The place of a release.
@@ -79,8 +79,13 @@ impl Layout {
 
     /// A directory beside the release, as a destination.
     pub(super) fn below(&self, name: &[u8]) -> Result<Root, Error> {
+        self.entry(&[name, b"/"].concat())
+    }
+
+    /// A file or directory below the directory that holds the release.
+    pub(super) fn entry(&self, below: &[u8]) -> Result<Root, Error> {
         let (Root::Export { destination: path, .. } | Root::Local { destination: path }) = &self.directory;
-        let destination = [path, &b"/"[..], name, b"/"].concat();
+        let destination = [path, &b"/"[..], below].concat();
         Ok(match &self.directory {
             Root::Local { .. } => Root::Local { destination },
             Root::Export { directory, .. } => Root::Export {

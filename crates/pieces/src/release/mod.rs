@@ -1,5 +1,6 @@
 //! A release: a tree that is built beside the current one, and then takes its name in one step.
 //! `docs/design/releases.md` has the design.
+mod adopt;
 mod build;
 mod carry;
 mod exclusions;
@@ -7,16 +8,18 @@ mod graft;
 mod inspect;
 mod inventory;
 mod layout;
+mod locate;
 mod prune;
 mod records;
 mod slots;
 mod switch;
 mod walk;
 
+use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use dwcp_abi::wire::{ErrorCode, check_name};
 use dwcp_fstree::Root;
@@ -29,9 +32,11 @@ pub use inventory::Depth;
 pub use switch::{SwitchSpec, Switched};
 
 use self::layout::{Layout, Tag, tag_of};
+use self::locate::Located;
 use self::records::Records;
 use self::slots::Slots;
 use crate::error::Error;
+use crate::lock;
 use crate::pool::remove_entry;
 
 /// The parameters of a [`Release`].
@@ -64,8 +69,10 @@ pub struct Release {
     /// A hash of the release's absolute path.
     place: [u8; 32],
     restores: Option<[u8; 32]>,
-    /// Set once [`Release::has_switched`] has seen the switch.
-    switched: OnceLock<()>,
+    /// The last result of [`Release::reader`].
+    located: Mutex<Option<Located>>,
+    /// Set while a receiver is open; see [`Records::lock_receiving`].
+    receiving: OnceLock<File>,
 }
 
 impl Release {
@@ -84,7 +91,8 @@ impl Release {
             is_named: has_name(spec.source_path),
             place: blake3::hash(&[spec.path, spec.name].join(&b'/')).into(),
             restores: spec.restores,
-            switched: OnceLock::new(),
+            located: Mutex::default(),
+            receiving: OnceLock::new(),
         })
     }
 
@@ -120,13 +128,11 @@ impl Release {
         Ok(())
     }
 
-    /// Whether the order's tree has become the current release.
-    pub(crate) fn has_switched(&self) -> bool {
-        let has_switched = |parent| self.slots(&parent).is_ok_and(|slots| slots.own.has_switched);
-        if self.switched.get().is_none() && self.layout.open().is_ok_and(has_switched) {
-            self.switched.get_or_init(|| ());
-        }
-        self.switched.get().is_some()
+    /// Serialises the renames at one release's path. A site's return from a failed release belongs to no order, so it can
+    /// run while another order starts or ends.
+    fn lock_place(&self) -> MutexGuard<'static, ()> {
+        static LOCKS: [Mutex<()>; 256] = [const { Mutex::new(()) }; 256];
+        lock(&LOCKS[usize::from(self.place[0])])
     }
 
     fn open(&self) -> Result<OwnedFd, Error> {

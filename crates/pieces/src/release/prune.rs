@@ -19,16 +19,14 @@ use crate::error::Error;
 use crate::pool::remove_entry;
 
 impl Release {
-    /// Removes the earlier releases that `spec` does not keep, and returns a warning if that fails. A receiver runs the orders to one
-    /// destination in sequence, so no other order is building a tree here.
+    /// Removes the earlier releases that `spec` does not keep, and returns a warning if that fails. A receiver runs the
+    /// orders to one destination in sequence, so no other order is building a tree here.
     pub(super) fn prune(&self, parent: &OwnedFd, slots: &Slots, spec: SwitchSpec<'_>) -> Option<String> {
         let mut digests: BTreeSet<_> = slots.own.digest().into_iter().collect();
         let distinct =
             slots.kept().filter(|slot| slot.content_digest.is_none_or(|digest| digests.insert(digest)));
         let mut kept: Vec<&Slot> = distinct.take(spec.previous_releases.into()).collect();
-        // The current tree satisfies a pin of its own digest.
-        let pinned = spec.pinned.iter().filter(|digest| Some(**digest) != slots.own.digest());
-        kept.extend(pinned.filter_map(|digest| slots.kept_with(*digest)));
+        kept.extend(spec.pinned.iter().filter_map(|digest| slots.kept_with(*digest)));
         // Processes may still use the tree that was replaced last. It does not count if it has the current digest.
         kept.extend(slots.kept().next().filter(|slot| slot.tag == self.tag || slots.own.record.is_repeat));
         let mut warning = None;

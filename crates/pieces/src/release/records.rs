@@ -1,6 +1,6 @@
 //! What a node knows about each release. It is in the state directory, because peers can write beside the release.
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,8 @@ use dwcp_sys::fs::{Durability, replace};
 use super::inventory::Inventory;
 use super::layout::Tag;
 use crate::error::Error;
-use crate::manifest::remove_state;
+use crate::holder::ManifestId;
+use crate::manifest::{Manifest, remove_state};
 
 /// The directory that has one subdirectory for each order.
 #[derive(Debug)]
@@ -67,6 +68,22 @@ impl Records {
         Ok(self.carrying(tag).exists().then_some(file))
     }
 
+    /// Returns a lock that shows other orders that this order's receiver is open. The order must have stored its rules.
+    pub(super) fn lock_receiving(&self, tag: Tag) -> Result<File, Error> {
+        let file = File::open(self.rules(tag)).map_err(Error::state)?;
+        file.lock_shared().map_err(Error::state)?;
+        Ok(file)
+    }
+
+    pub(super) fn is_receiving(&self, tag: Tag) -> bool {
+        let file = File::options().write(true).open(self.rules(tag));
+        file.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+    }
+
+    pub(super) fn has_manifest(&self, tag: Tag, id: ManifestId) -> bool {
+        File::open(self.manifest(tag)).is_ok_and(|file| Manifest::is_in(&file, id))
+    }
+
     pub(super) fn finish_carrying(&self, tag: Tag, carried: &Paths) -> Result<(), Error> {
         write_paths(&self.carried(tag), carried)?;
         fs::remove_file(self.carrying(tag)).map_err(Error::state)
@@ -88,7 +105,13 @@ impl Records {
         if let Some((header, field)) = self.read_rules(from)? {
             self.write_rules(to, header, &field)?;
         }
+        // Several orders may have delivered the same tree, and an order that runs again accepts only its own manifest.
+        let keeps_manifest =
+            self.read(to)?.is_some_and(|own| own.digest == digest) && self.manifest(to).exists();
         for path in [Self::inventory, Self::manifest] {
+            if keeps_manifest && path(self, to) == self.manifest(to) {
+                continue;
+            }
             match copy_file(&path(self, from), &path(self, to)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(Error::state(error)),
                 Ok(()) | Err(_) => {}

@@ -48,15 +48,21 @@ impl Release {
     /// Makes the order's complete tree the current release. A repeated call changes nothing.
     ///
     /// # Errors
-    /// The tree is gone, or the file system refuses the exchange. The current release then stays.
+    /// The tree is gone or has another digest, or the file system refuses the exchange. The current release then stays.
     pub fn switch(&self, spec: SwitchSpec<'_>) -> Result<Switched, Error> {
+        let _place = self.lock_place();
         let parent = self.open()?;
         self.complete_carry(&parent, &self.slots(&parent)?)?;
         if let Some(reverted) = spec.reverted {
-            self.adopt_previous(&parent, tag_of(reverted))?;
+            self.adopt_previous(&parent, tag_of(reverted), spec.digest)?;
         }
         let slots = self.slots(&parent)?;
         if !slots.own.has_switched {
+            if slots.own.tree.is_some() && spec.digest.is_some() && slots.own.digest() != spec.digest {
+                return Err(self.layout.refusal(
+                    "the new tree does not have the release's digest; send the build again as a new release",
+                ));
+            }
             self.replace_current(&parent, &slots)?;
         }
         let slots = self.slots(&parent)?;
@@ -73,15 +79,22 @@ impl Release {
             ..slots.own.record
         };
         self.records.write(self.tag, &record)?;
-        let failure = self.prune(&parent, &slots, spec);
+        // A site's return to a digest can run while a later order builds its tree. It adds no tree, so it removes none.
+        let is_return = spec.reverted.is_some() && spec.digest.is_some();
+        let failure = if is_return { None } else { self.prune(&parent, &slots, spec) };
         let notes = self.describe_undelivered(&parent, &slots.own)?;
         let warning = notes.into_iter().chain(failure).reduce(|text, note| format!("{text}; {note}"));
         let kept = self.slots(&parent)?.kept_digests();
         Ok(Switched { digest: record.digest, kept, is_repeat: record.is_repeat, warning })
     }
 
-    fn adopt_previous(&self, parent: &OwnedFd, reverted: Tag) -> Result<(), Error> {
-        let slots = self.slots(parent)?;
+    fn adopt_previous(&self, parent: &OwnedFd, reverted: Tag, digest: Option<[u8; 32]>) -> Result<(), Error> {
+        let mut slots = self.slots(parent)?;
+        // The reverted order has switched again since this revert, so the revert starts again too.
+        if slots.own.has_switched && slots.current().is_some_and(|current| current.tag == reverted) {
+            self.vacate(parent, &slots.own)?;
+            slots = self.slots(parent)?;
+        }
         // An interrupted call has done this already.
         if slots.own.tree.is_some() || slots.own.marked.is_some() {
             return Ok(());
@@ -91,12 +104,30 @@ impl Release {
                 .layout
                 .refusal("that order's release is no longer the current one; revert the latest order"));
         };
+        if let Some(digest) = digest {
+            return self.adopt(parent, self.find_return(&slots, digest)?);
+        }
         let differs = |kept: &&Slot| kept.content_digest.is_none() || kept.content_digest != current.digest();
         let previous = slots.kept().find(differs).or_else(|| slots.kept().next());
         self.adopt(
             parent,
             previous.ok_or_else(|| self.layout.refusal("there is no previous release to return to"))?,
         )
+    }
+
+    fn find_return<'a>(&self, slots: &'a Slots, digest: [u8; 32]) -> Result<&'a Slot, Error> {
+        let Some(kept) = slots.kept_with(digest) else {
+            let digits = blake3::Hash::from_bytes(digest).to_hex();
+            let why = format!(
+                "this site keeps no release with the digest {}; send that release again",
+                &digits[..12]
+            );
+            return Err(self.layout.refusal(&why));
+        };
+        if !kept.has_switched && self.records.is_receiving(kept.tag) {
+            return Err(self.layout.refusal("another order is already restoring that release; wait for it"));
+        }
+        Ok(kept)
     }
 
     fn replace_current(&self, parent: &OwnedFd, slots: &Slots) -> Result<(), Error> {
@@ -111,7 +142,9 @@ impl Release {
                 && own.digest() == current.digest()
                 && own.record.metadata == current.record.metadata
         };
+        // The unused tree of a repeat is deleted as a whole, but an adopted tree may have the site's own entries.
         if own.marked.is_none()
+            && !own.record.is_adopted
             && slots.current().filter(is_equal).is_some_and(|current| self.is_whole(parent, current.tag))
         {
             return self.relabel(parent, slots, ReleaseRecord { is_repeat: true, ..own.record });

@@ -1,6 +1,7 @@
 //! Versions at other paths than the destination, receipts for write-only destinations, and atomic switches.
 mod excluded;
 mod kept;
+mod stable;
 
 use super::*;
 use crate::{Base, Deltas, Receipts, Release, ReleaseSpec, SwitchSpec};
@@ -181,12 +182,8 @@ fn an_order_that_runs_again_after_its_switch_never_writes_to_the_previous_releas
         }
         let second = world.key();
         world.next_order();
-        let reverted = release(&world, source).switch(reverting(second));
-        if is_removed {
-            assert_fails(reverted, ErrorCode::Changed, "no previous release");
-        } else {
-            assert_eq!(world.read("a/live/file"), b"one");
-        }
+        release(&world, source).switch(reverting(second)).unwrap();
+        assert_eq!(world.read("a/live/file"), b"one");
     }
 }
 
