@@ -4,11 +4,13 @@
 //! - A [`Node`] is both daemons under `dwcp server`, and a [`Fleet`] is several nodes in a cluster.
 //! - [`until`] and [`Wait`] poll a condition with a timeout.
 //! - A [`FaultProxy`] stalls, cuts or damages the TCP connections between two nodes.
+//! - A [`Browser`] uses the web page in headless Chromium.
 //! - A [`Log`] takes a daemon's output. If the test panics, all of its logs are printed and kept.
 //! - [`Permits`] limit the number of daemons that the tests on one machine run at a time.
 //! - [`require`] skips a test if the machine does not meet a [`Need`].
 //!
 //! Functions that return no `Result` panic on failure, as tests expect. Benchmarks and the demo use the others.
+mod browser;
 mod budget;
 mod fleet;
 pub mod fuse;
@@ -22,6 +24,7 @@ mod proxy;
 pub mod seccomp;
 mod wait;
 
+pub use browser::Browser;
 pub use budget::Permits;
 pub use fleet::Fleet;
 pub use logs::Log;

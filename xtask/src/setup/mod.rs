@@ -74,13 +74,14 @@ impl Group {
                 "postgresql",
                 "pgbouncer",
                 "openssl",
-                // Tools that the documented commands use, and a browser for the status page.
+                // Tools that the documented commands use, and a browser for the web page.
                 "apache2-utils",
                 "yamllint",
                 "jq",
                 "curl",
                 "procps",
                 "chromium",
+                "chromium-driver",
                 // Applications for the tunnel tests. redis-tools includes the server binary and starts no service.
                 "python3",
                 "git",
@@ -119,8 +120,9 @@ impl Group {
                 // Verifies the units and runs the package in the virtual machine. Containers usually lack it.
                 "systemd",
             ],
-            // schemathesis is installed into a virtual environment, and buildah builds the container image.
-            Self::Full => &["python3-venv", "buildah"],
+            // schemathesis is installed into a virtual environment, and buildah builds the container image. The
+            // others check the scripts of the web page.
+            Self::Full => &["python3-venv", "buildah", "nodejs", "eslint", "node-typescript"],
             Self::Vm => &[
                 "qemu-system-x86",
                 "busybox-static",
