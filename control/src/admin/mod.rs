@@ -7,6 +7,7 @@ pub(crate) mod ebpf;
 pub(crate) mod history;
 pub(crate) mod latency;
 pub(crate) mod node;
+pub(crate) mod page;
 pub(crate) mod peers_exports;
 pub(crate) mod ping;
 pub(crate) mod rdma;

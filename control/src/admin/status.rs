@@ -1,10 +1,10 @@
-//! Read-only routes: status, statistics, peers, version and the web page.
+//! Read-only routes: status, statistics, peers and version.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{Html, IntoResponse, Response};
+use axum::http::StatusCode;
+use axum::response::Response;
 use dwcp_abi::bpf::{Class, Direction};
 use dwcp_abi::shm::{FLOW_CORES_MAX, NodeCounter, NodeStats, ProgramFlag, WorkerCounter};
 use dwcp_api::{
@@ -184,21 +184,6 @@ pub(crate) async fn peers(
 pub(crate) async fn version() -> Response {
     json(StatusCode::OK, &serde_json::json!({ "name": "dwcp-control", "version": env!("CARGO_PKG_VERSION") }))
 }
-
-/// Serves a self-contained live status page.
-#[utoipa::path(get, path = "/", tag = "node", responses((status = 200, content_type = "text/html", body = String)))]
-pub(crate) async fn index() -> Response {
-    let mut response = Html(PAGE).into_response();
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(PAGE_POLICY));
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
-    response
-}
-
-const PAGE: &str = include_str!("page.html");
-/// The page may connect only to this node and may not be framed.
-const PAGE_POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 fn bounded(value: usize) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)

@@ -136,6 +136,16 @@ fn admit(
     if info.is_public && info.method != Method::POST {
         return Ok(());
     }
+    if !is_change(info.method) && crate::admin::page::is_file(info.path) {
+        match info.kind {
+            // A browser needs the sign-in form before it can send a credential.
+            PeerKind::Secure { .. } => return Ok(()),
+            // A browser requests script modules with an `Origin` header, even from the page's own origin.
+            PeerKind::Loopback { .. } => return reject_foreign_host(headers),
+            // In plaintext, another host gets the usual refusal, which points to HTTPS.
+            PeerKind::Unix { .. } | PeerKind::Remote { .. } => {}
+        }
+    }
     // A web page cannot forge a request that needs a key or token. It can forge one that relies on a client
     // certificate, because the browser presents that automatically.
     let is_bare = !headers.contains_key(header::AUTHORIZATION);
@@ -145,6 +155,8 @@ fn admit(
             reject_cross_origin(headers)?;
         }
         PeerKind::Secure { .. } if is_bare && is_change(info.method) => reject_cross_origin(headers)?,
+        // A browser can reach the socket through `ssh -L` or a reverse proxy.
+        PeerKind::Unix { .. } if is_change(info.method) => reject_cross_origin(headers)?,
         PeerKind::Unix { .. }
         | PeerKind::Loopback { .. }
         | PeerKind::Remote { .. }

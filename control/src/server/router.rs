@@ -15,7 +15,7 @@ use crate::{
 
 /// Builds the router. [`openapi`] is generated from the annotations on the handlers.
 pub(super) fn router(app: &App) -> Router {
-    let mut router = Router::from(documented());
+    let mut router = Router::from(documented()).merge(admin::page::routes());
     for alias in paths::READY_ALIASES {
         router = router.route(alias, get(health::routes::ready));
     }
@@ -37,7 +37,7 @@ pub(super) fn with_fallbacks(router: Router, app: &App) -> Router {
 
 pub(super) fn documented() -> OpenApiRouter<App> {
     OpenApiRouter::with_openapi(openapi::head())
-        .routes(routes!(admin::status::index))
+        .routes(routes!(admin::page::index))
         .routes(routes!(admin::status::version))
         .routes(routes!(openapi::description))
         .routes(routes!(admin::status::status))

@@ -255,6 +255,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/guide/learning.md",
     "docs/guide/nat.md",
     "docs/guide/operations.md",
+    "docs/guide/page.md",
     "docs/guide/paths.md",
     "docs/guide/placement.md",
     "docs/guide/rdma.md",

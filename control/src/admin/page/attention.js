@@ -1,0 +1,118 @@
+// The banners at the top of every tab, with the most urgent first. A green one appears only if there is no other.
+import { element, keyed, withAttributes } from "./dom.js";
+import { between, clauses, counted, destinationName, duration, names, releaseName, time } from "./format.js";
+import { differs, groupBy, hasEnded, releasesBySite, siteState, tally, toneOf } from "./states.js";
+import { note } from "./widgets.js";
+
+/** @typedef {{key: string, tone: Tone, title: string, detail?: Content}} Finding */
+
+/** @type {Tone[]} */
+const URGENCY = ["bad", "warning", "active"];
+/** @type {Record<Api.ReleaseHaltCause, string>} */
+const HALT_CAUSES = { hook_failed: "The hook failed at", unreachable: "After the switch began, contact was lost with" };
+const OUTPUTS_MAX = 3;
+
+/** @param {Finding[]} all */
+export function banners(all) {
+  /** @type {Finding[]} */
+  const shown = all.length ? all : [{ key: "none", tone: "good", title: "Nothing needs attention" }];
+  return withAttributes({ id: "attention", "aria-label": "Attention" }, element("section", shown.map(finding => {
+    const title = withAttributes({ role: finding.tone === "bad" ? "alert" : "status" }, element("strong", finding.title));
+    return keyed(finding.key, element(`div.banner.${finding.tone}`, title, " ", finding.detail));
+  })));
+}
+
+/** @param {Snapshot} snapshot */
+export function findings(snapshot) {
+  const { fleet } = snapshot;
+  const all = fleet ? [...ofReleases(fleet), ...ofNode(snapshot), ...ofMembers(fleet), ...ofOrders(fleet)] : [...ofNode(snapshot)];
+  return all.sort((first, second) => URGENCY.indexOf(first.tone) - URGENCY.indexOf(second.tone));
+}
+
+/** @param {Api.FleetView} fleet @returns {Generator<Finding>} */
+function* ofReleases(fleet) {
+  const destinations = fleet.releases ?? [];
+  for (const destination of destinations) {
+    const name = destinationName(destination);
+    const subject = `${releaseName(destination.desired)} at ${name}`;
+    const { halt, held_at: heldAt } = destination.candidate ?? {};
+    if (halt) yield { key: `halt ${name}`, tone: "bad", title: `Halted: ${subject}`, detail: haltDetail(destination, halt, fleet.now) };
+    if (heldAt) yield { key: `hold ${name}`, tone: "warning", title: `Held: ${subject}`, detail: `since ${time(heldAt)}` };
+  }
+  for (const destination of destinations) {
+    const sites = destination.sites.filter(differs);
+    // The banner of a halt already names the sites that caused it.
+    if (sites.every(site => destination.candidate?.halt?.sites.includes(site.name))) continue;
+    const tones = sites.map(site => toneOf(siteState(site)));
+    const name = destinationName(destination);
+    yield {
+      key: `sites ${name}`,
+      tone: URGENCY.find(tone => tones.includes(tone)) ?? "active",
+      title: `${counted(sites.length, "site")} ${sites.length === 1 ? "differs" : "differ"} at ${name}`,
+      detail: `${tally(sites)}: ${names(sites.map(site => site.name))}`,
+    };
+  }
+}
+
+/** @param {Api.ReleaseDestination} destination @param {Api.ReleaseHalt} halt @param {string} now */
+function haltDetail({ sites, stable }, halt, now) {
+  const withOutput = sites.filter(site => site.hook_output && halt.sites.includes(site.name));
+  const outputs = [...groupBy(withOutput, site => site.hook_output ?? "")].slice(0, OUTPUTS_MAX);
+  const onStable = sites.filter(site => site.on_stable).length;
+  return [
+    element("p",
+      `${HALT_CAUSES[halt.cause]} ${names(halt.sites)}. No further site switches.`,
+      stable && onStable > 0 && ` The stable release ${releaseName(stable)} still runs at ${counted(onStable, "site")}.`),
+    outputs.map(([output, group]) =>
+      keyed(output, element("samp", element("b", `${names(group.map(site => site.name))}: `), output))),
+    note(`Halted at ${time(halt.at)}, ${between(halt.at, now)} ago`),
+  ];
+}
+
+/** @param {Snapshot} snapshot @returns {Generator<Finding>} */
+function* ofNode({ health, status, fleet, fleetProblem, datasets }) {
+  if (fleetProblem) yield { key: "fleet", tone: "bad", title: "The state of the cluster is unknown", detail: fleetProblem.detail };
+  if (typeof fleet?.stale_s === "number") {
+    const detail = `For ${duration(fleet.stale_s)}. Newer orders and changes may be missing.`;
+    yield { key: "quorum", tone: "bad", title: "No quorum", detail };
+  }
+  if (health.status !== "healthy") {
+    const tone = health.status === "degraded" ? "warning" : "bad";
+    yield { key: "health", tone, title: `This node is ${health.status}`, detail: health.error ?? names(health.unhealthy_components) };
+  }
+  if (health.circuit_breaker !== "closed") {
+    yield { key: "breaker", tone: "warning", title: `The circuit breaker is ${health.circuit_breaker}` };
+  }
+  if (status.drained) yield { key: "drained", tone: "warning", title: "This node is drained" };
+  if (!status.enabled) yield { key: "disabled", tone: "warning", title: "This node is disabled" };
+  for (const state of ["unavailable", "degraded"]) {
+    yield* listed(`Data sets that are ${state}`, toneOf(state), datasets?.datasets.filter(set => set.state === state) ?? []);
+  }
+}
+
+/** @param {Api.FleetView} fleet @returns {Generator<Finding>} */
+function* ofMembers(fleet) {
+  const releases = releasesBySite(fleet);
+  const others = fleet.members.filter(member => member.name !== fleet.node);
+  // An absent site that differs is in the banner of its destination.
+  const silent = others.filter(({ name, state }) =>
+    state === "unreachable" && !releases.get(name)?.some(({ site }) => site.state === "absent" && differs(site)));
+  yield* listed("No heartbeat", "warning", silent);
+  yield* listed("Failing health checks", "warning", others.filter(({ state }) => state === "unhealthy" || state === "degraded"));
+  yield* listed("On a standby uplink", "warning", fleet.members.filter(member => member.standby_uplink));
+}
+
+/** @param {Api.FleetView} fleet @returns {Generator<Finding>} */
+function* ofOrders(fleet) {
+  for (const order of fleet.orders.filter(order => !hasEnded(order))) {
+    const { promise, risk } = order.outlook;
+    if (promise !== "at_risk" && promise !== "broken") continue;
+    const title = `Order ${order.id} ${promise === "broken" ? "has missed" : "may miss"} its deadline`;
+    yield { key: `order ${order.id}`, tone: "warning", title, detail: clauses(order.path, risk) };
+  }
+}
+
+/** @param {string} title @param {Tone} tone @param {{name: string}[]} items @returns {Finding[]} */
+function listed(title, tone, items) {
+  return items.length ? [{ key: title, tone, title, detail: names(items.map(item => item.name)) }] : [];
+}

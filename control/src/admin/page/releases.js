@@ -1,0 +1,144 @@
+// One card for each destination: its releases, waves, sites per version, sites and history.
+import { destinationActions, historyActions, orderActions, siteActions } from "./actions.js";
+import { actionButtons } from "./dialog.js";
+import { element, keyed } from "./dom.js";
+import { between, clauses, counted, destinationName, duration, rate, releaseName, time } from "./format.js";
+import { differs, groupBy, siteState, tally, toneOf } from "./states.js";
+import { badge, facts, link, meter, note, progress, rowLimit, siteBadge, table } from "./widgets.js";
+
+/** @param {Api.ReleaseDestination} destination @param {Api.FleetView} fleet @param {View} view */
+export function destinationCard(destination, fleet, view) {
+  const { candidate, stable, desired, author } = destination;
+  const order = fleet.orders.find(({ id }) => id === desired.order);
+  const sites = siteTable(destination, order, view);
+  if (view.isNarrowed && !sites) return null;
+  return keyed(destinationName(destination), element("section.card.destination",
+    element("header",
+      element("h2", destination.path, " ", element("small", destination.selector ? `for ${destination.selector}` : "not in force")),
+      destination.state && badge(destination.state),
+      actionButtons(view, [...destinationActions(destination), ...loadingActions(destination, order)])),
+    // The banner explains a halt.
+    destination.notice && !candidate?.halt && note(destination.notice),
+    view.canAct && author && author !== fleet.node && note(`Change this release on the page of its author, ${author}.`),
+    element("div.columns",
+      element("div",
+        facts({
+          "Stable release": stable ? releaseTitle(stable) : "none",
+          "Candidate": candidate && releaseTitle(desired),
+          "Failures": candidate && [candidate.failures, " ", element("small", `${candidate.max_failures} allowed`)],
+        }),
+        candidate && waves(candidate, fleet.now)),
+      versions(destination)),
+    element("h3", "Sites ", element("small", tally(destination.sites))),
+    element("div.sites", sites ?? note("No site belongs to this destination.")),
+    history(destination, view)));
+}
+
+/**
+ * Pauses or resumes the order that carries the release. An abort takes the place of cancelling it.
+ * @param {Api.ReleaseDestination} destination @param {Api.Order | undefined} order
+ */
+function loadingActions(destination, order) {
+  const isLoading = destination.sites.some(site => site.state === "loading");
+  if (!order || !(isLoading || order.state === "paused")) return [];
+  return orderActions(order).filter(action => !action.isDestructive).map(action => ({ ...action, label: `${action.label} transfer` }));
+}
+
+/** @param {Api.Release} release */
+function releaseTitle(release) {
+  const details = clauses(release.name && release.digest?.slice(0, 12), release.restores && "rollback");
+  return [releaseName(release), " ", element("small", details)];
+}
+
+/** @param {Api.ReleaseCandidate} candidate @param {string} now */
+function waves(candidate, now) {
+  if (!candidate.waves.length) return note("The candidate has no waves, and admits every site at once.");
+  return element("ol.waves", candidate.waves.map((step, index) => {
+    const { tone, text } = waveState(candidate, index + 1, now);
+    const sites = index === 0 && candidate.canaries ? candidate.canaries : `${step.percent} %`;
+    return element(`li.wave.${tone}`,
+      element("strong", `Wave ${index + 1}: ${sites}`),
+      element("span", text),
+      step.soak_s ? element("small", `pause ${duration(step.soak_s)}`) : null);
+  }));
+}
+
+/** @param {Api.ReleaseCandidate} candidate @param {number} wave @param {string} now @returns {{tone: Tone, text: string}} */
+function waveState(candidate, wave, now) {
+  if (wave < candidate.wave) return { tone: "good", text: "passed" };
+  if (wave > candidate.wave) return { tone: "neutral", text: "not started" };
+  if (candidate.halt) return { tone: "bad", text: "halted" };
+  if (candidate.held_at) return { tone: "warning", text: "held" };
+  if (candidate.pause_ends_at) return { tone: "active", text: `pause ends in ${between(now, candidate.pause_ends_at)}` };
+  return { tone: "active", text: "in progress" };
+}
+
+/** @param {Api.ReleaseDestination} destination */
+function versions({ sites, stable, candidate, desired, state }) {
+  /** @type {Map<string, {role: string, tone: Tone}>} */
+  const roles = new Map();
+  if (candidate) roles.set(releaseName(desired), { role: "candidate", tone: toneOf(state ?? "advancing") });
+  if (stable) roles.set(releaseName(stable), { role: "stable", tone: "good" });
+  const groups = [...groupBy(sites, site => site.has ?? "none known")];
+  groups.sort(([, first], [, second]) => second.length - first.length);
+  return element("div.versions", note("Sites per version"), groups.map(([version, group]) =>
+    keyed(version, element(`div.version.${roles.get(version)?.tone ?? "neutral"}`,
+      element("span", element("strong", version), " ", element("small", roles.get(version)?.role)),
+      meter(group.length / sites.length),
+      element("span", counted(group.length, "site"))))));
+}
+
+/** @param {Api.ReleaseDestination} destination @param {Api.Order | undefined} order @param {View} view */
+function siteTable(destination, order, view) {
+  const rows = destination.sites.filter(site =>
+    view.matches(site.name, destination.path, siteState(site), site.has, site.reason, site.hook_output));
+  // The node has sorted the sites by urgency. Those that differ must not be cut off behind those that only wait.
+  rows.sort((first, second) => Number(differs(second)) - Number(differs(first)));
+  return table({
+    rows,
+    key: site => site.name,
+    rowsMax: rowLimit(view, 10),
+    columns: [
+      { title: "Site", kind: "name", cell: site => link("site", site.name) },
+      { title: "State", kind: "state", cell: siteBadge },
+      { title: "Has", cell: site => site.has },
+      { title: "Keeps", cell: site => view.site && site.keeps?.join(", ") },
+      { title: "Reason", kind: "text", cell: site => [order && loadingProgress(site, order), reason(site)] },
+      { title: "Actions", kind: "actions", cell: site => actionButtons(view, siteActions(destination, site)) },
+    ],
+  });
+}
+
+/** @param {Api.ReleaseSite} site @param {Api.Order} order */
+function loadingProgress(site, order) {
+  const part = site.state === "loading" && order.receivers.find(({ name }) => name === site.name);
+  return part && element("div", progress(part.bytes_done / Math.max(1, order.bytes_total)), ` at ${rate(part.rate_bytes_per_s)}`);
+}
+
+/** @param {Api.ReleaseSite} site */
+function reason(site) {
+  return [
+    clauses(
+      site.reason,
+      site.held && siteState(site) !== "held" && "an operator holds it on this tree",
+      !site.reachable && site.state !== "absent" && "no heartbeat, so this is its last report"),
+    site.hook_output && element("samp", site.hook_output),
+    site.command && element("code", site.command),
+  ];
+}
+
+/** @param {Api.ReleaseDestination} destination @param {View} view */
+function history(destination, view) {
+  const releases = table({
+    rows: destination.history,
+    key: release => release.order,
+    columns: [
+      { title: "Release", kind: "name", cell: releaseTitle },
+      { title: "Outcome", kind: "state", cell: release => release.outcome && badge(release.outcome) },
+      { title: "Submitted", cell: release => time(release.created_at) },
+      { title: "Source", kind: "text", cell: release => release.source },
+      { title: "Actions", kind: "actions", cell: release => actionButtons(view, historyActions(destination, release)) },
+    ],
+  });
+  return releases && element("div.history", element("h3", "History"), releases);
+}

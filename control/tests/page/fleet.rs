@@ -1,0 +1,164 @@
+//! The page with a prepared fleet. A script in the browser supplies that fleet, and records and refuses all changes.
+use dwcp_testkit::Browser;
+use serde_json::{Value, json};
+
+use super::{assert_no_markup, create_key, https_origin};
+use crate::support::https::secure;
+use crate::support::{Control, Site};
+
+#[test]
+fn a_halt_comes_first_and_each_site_has_one_state() {
+    let Some(page) = Page::open(&halted(), "read") else { return };
+    let browser = &page.browser;
+    let banner =
+        browser.wait_for("main > :first-child > :first-child", "Halted: v42 at data/live for tier=edge");
+    for part in
+        ["The hook failed at lyon", "2026-11-21 09:57:00 UTC, 3 m 0 s ago", "<b id=x>port 80 is in use"]
+    {
+        assert!(banner.contains(part), "{banner}");
+    }
+    browser.wait_for("#attention", "2 sites differ");
+    assert!(browser.texts("#attention .good, .order, main button").is_empty());
+    assert_eq!(browser.texts("[data-key=lyon] .badge"), ["hook failed"; 2]);
+    assert_eq!(browser.texts("[data-key=lima] .badge"), ["absent"; 2]);
+    assert_eq!(browser.texts("[data-key=rome] .badge"), ["held"]);
+    assert_eq!(browser.texts(".wave span"), ["passed", "halted", "not started"]);
+    let versions = ["v42 candidate", "2 sites", "v41 stable", "2 sites", "v40", "1 site"];
+    assert_eq!(browser.texts(".version > span"), versions);
+    assert_eq!(browser.texts(".history .badge"), ["cancelled", "superseded"]);
+    browser.wait_for("#uplinks [data-key=lyon]", "on standby uplink lte");
+    browser.wait_for("#uplinks", "tier=<u id=z>");
+    browser.screenshots("fixture");
+
+    browser.set_width(Browser::NARROW);
+    for (tab, section) in [("Sites", "#pools"), ("Node", "#events"), ("Overview", ".destination")] {
+        browser.click("nav a", tab);
+        browser.wait_for(section, "");
+        assert_no_markup(browser);
+        let cut_off = "return [...document.querySelectorAll('#page *')]
+            .filter(it => it.getBoundingClientRect().right > innerWidth || it.scrollWidth > it.clientWidth + 1)
+            .map(it => it.outerHTML)";
+        assert_eq!(browser.run(cut_off), json!([]), "{tab}");
+    }
+}
+
+#[test]
+fn an_action_names_what_the_operator_has_confirmed() {
+    let Some(page) = Page::open(&halted(), "operate") else { return };
+    let browser = &page.browser;
+    let assert_sent = |route: &str, body: Value| {
+        assert_eq!(browser.run("return changes.splice(0)"), json!([[format!("/api/v1/dwcp/{route}"), body]]));
+    };
+    let change = |action, order| json!({"path": "data/live", "selector": "tier=edge", "action": action, "order": order});
+
+    // Another release arrives while the dialog is open, and the operator clicks twice.
+    browser.click("button", "Promote");
+    browser.run("fleet.releases[0].candidate.wave = 1; Object.assign(fleet.releases[0].desired, {order: 18, name: 'v43'})");
+    browser.wait_for("#attention", "Halted: v43");
+    browser.wait_for("dialog", "Promote v42");
+    assert_eq!(browser.run("return document.activeElement.textContent"), "Close");
+    browser.run("for (const _ of [1, 2]) document.querySelector('dialog .primary')?.click()");
+    browser.wait_for("dialog .result", "Refused\nrun this at <b id=x>paris");
+    assert_no_markup(browser);
+    browser.click("dialog button", "Close");
+    let mut promote = change("promote", 17);
+    promote["wave"] = json!(2);
+    assert_sent("releases/change", promote);
+
+    browser.act(".destination", "Abort");
+    assert_sent("releases/change", change("abort", 18));
+    assert_eq!(browser.texts(".history button").len(), 1, "a rollback needs a digest");
+    browser.act(".history", "Roll back");
+    let digest = "fd61a03a".repeat(4);
+    assert_sent(
+        "releases/rollback",
+        json!({"path": "data/live", "selector": "tier=edge", "release": digest}),
+    );
+    browser.act(".sites", "Rerun hook");
+    assert_sent("releases/repair", json!({"path": "data/live", "sites": "lyon", "action": "hook"}));
+    browser.act(".order", "Pause");
+    assert_sent("orders/17", json!({"action": "pause"}));
+
+    // The row with the focus and the selection moves down, and then up again.
+    browser.run(
+        "document.querySelector('.sites button').focus();
+         getSelection().selectAllChildren(document.querySelector('.sites code'))",
+    );
+    for first in ["rome", "lyon"] {
+        browser.run("fleet.releases[0].sites.reverse()");
+        browser.wait_for(".sites tbody tr:first-child", first);
+        let in_use = browser.run("return [document.activeElement.textContent, String(getSelection())]");
+        assert_eq!(in_use, json!(["Rerun hook", "dwcp releases rerun-hook data/live --sites lyon"]));
+    }
+}
+
+#[test]
+fn one_site_among_a_thousand_is_found() {
+    let mut fleet = halted();
+    fleet["orders"][0]["id"] = json!(20);
+    for (pointer, model) in [("/members", 2), ("/orders/0/receivers", 0), ("/releases/0/sites", 3)] {
+        let items = fleet.pointer_mut(pointer).unwrap().as_array_mut().unwrap();
+        for number in 0..995 {
+            let mut item = items[model].clone();
+            item["name"] = json!(format!("shop&{number}"));
+            items.push(item);
+        }
+    }
+    let Some(page) = Page::open(&fleet, "operate") else { return };
+    let browser = &page.browser;
+    browser.wait_for(".versions", "997 sites");
+    browser.wait_for(".sites", "990 more");
+    browser.wait_for(".order", "3 m 5 s (2 m 10 s to 5 m 0 s)");
+    browser.wait_for(".order tbody tr:first-child", "no heartbeat for 42 s");
+    assert!(browser.texts("tr").len() < 60);
+    browser.screenshots("thousand");
+
+    // The site has a row in the destination, in the order and among the uplinks.
+    browser.type_into("#filter", "REGION=eu 777");
+    assert_eq!(browser.texts("td a"), ["shop&777"; 3]);
+    browser.click("a", "shop&777");
+    browser.wait_for("h2", "Site shop&777");
+    assert_eq!(browser.texts("td a"), ["shop&777"; 3]);
+    browser.click("a", "Order 20");
+    browser.wait_for(".order", "897 more");
+    browser.click("#every-row", "");
+    assert_eq!(browser.texts("td a").len(), 997);
+}
+
+fn halted() -> Value {
+    let mut fleet: Value =
+        serde_json::from_str(include_str!("../../../cli/tests/fixtures/fleet.json")).unwrap();
+    let destination: Value = serde_json::from_str(include_str!("halted.json")).unwrap();
+    fleet["releases"] = json!([destination]);
+    fleet["members"][1]["standby_uplink"] = json!("lte");
+    serde_json::from_value::<dwcp_api::FleetView>(fleet.clone()).expect("the fixture has the API's types");
+    fleet
+}
+
+struct Page {
+    browser: Browser,
+    _control: Control,
+    _site: Site,
+}
+
+impl Page {
+    fn open(fleet: &Value, role: &str) -> Option<Self> {
+        let site = Site::new();
+        secure(&site, "");
+        let control = site.start();
+        let browser = Browser::start()?;
+        browser.open(&https_origin(&control));
+        browser.run(&format!("window.fleet = {fleet}; {INTERCEPT}"));
+        browser.sign_in(&create_key(&control, role).secret);
+        Some(Self { browser, _control: control, _site: site })
+    }
+}
+
+const INTERCEPT: &str = "
+    window.changes = [];
+    const original = fetch;
+    window.fetch = async (path, request) => {
+      if (request.method === 'GET') return path.endsWith('/fleet') ? Response.json(fleet) : original(path, request);
+      changes.push([path, JSON.parse(request.body)]);
+      return Response.json({detail: 'run this at <b id=x>paris'}, {status: 409});
+    };";
