@@ -1,5 +1,5 @@
 //! All output of the command: results go to stdout, notes to stderr.
-use std::io::{ErrorKind, IsTerminal, Write, stderr, stdout};
+use std::io::{BufRead, ErrorKind, IsTerminal, Read, Write, stderr, stdin, stdout};
 
 use serde::Serialize;
 
@@ -79,6 +79,20 @@ pub(crate) fn stdout_is_terminal() -> bool {
 /// Whether stderr is a terminal.
 pub(crate) fn stderr_is_terminal() -> bool {
     stderr().is_terminal()
+}
+
+/// Whether a user can see a question and answer it.
+pub(crate) fn is_interactive() -> bool {
+    stdin().is_terminal() && stderr_is_terminal()
+}
+
+/// Asks a question on stderr, and returns whether the answer on stdin is yes.
+pub(crate) fn confirm(question: &str) -> bool {
+    const ANSWER_BYTES_MAX: u64 = 64;
+    error(&format!("{question} [y/N]"));
+    let mut answer = String::new();
+    let read = stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut answer);
+    read.is_ok() && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str())
 }
 
 /// Whether to use colour on stdout.

@@ -10,6 +10,7 @@ mod paths;
 mod progress;
 mod releases;
 mod rendering;
+mod rollback;
 mod streaming;
 mod supervising;
 mod support;

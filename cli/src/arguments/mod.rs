@@ -247,7 +247,7 @@ pub(crate) enum Command {
     Rollout(Rollout),
     /// Install a new package, and return to the current one unless the node is healthy within 90s or --timeout
     Upgrade(Upgrade),
-    /// Same as `upgrade --rollback`
+    /// Downgrade DWCP itself, like `upgrade --rollback`, but ask first at a terminal
     Rollback,
     /// Let the packaged service read or write a path, or preserve owners
     Grant(Grant),

@@ -1,5 +1,4 @@
 //! `dwcp cluster init`, `token` and `join`: the commands that bring nodes into a cluster.
-use std::io::{BufRead, Read};
 use std::time::Duration;
 
 use dwcp_api::client::Client;
@@ -165,10 +164,7 @@ fn has_unconfirmed_region(roster: &ClusterRoster) -> bool {
 /// Asks the operator to compare the fingerprint, because plain HTTP does not authenticate it.
 fn confirm(finding: &str) -> Result<(), CliError> {
     output::error(finding);
-    output::error("Does `dwcp identity` on that node print the same? [y/N]");
-    let mut answer = String::new();
-    let read = std::io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut answer);
-    if read.is_ok() && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
+    if output::confirm("Does `dwcp identity` on that node print the same?") {
         return Ok(());
     }
     Err(CliError::usage("the fingerprint was not confirmed")
@@ -211,6 +207,5 @@ fn with_role(mut attributes: ClusterAttributes, options: &ClusterRoleOptions) ->
 
 /// Control responds within this time, with either the result or the reason why there is none.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(150);
-const ANSWER_BYTES_MAX: u64 = 64;
 const DIALS_OUT: &str = "this node has no address that the cluster can reach, so it has joined as a member that only \
     dials out. It has no vote, and reaches other such members only if a member sets fleet.relay";

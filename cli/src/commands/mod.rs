@@ -106,7 +106,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Restore(command) => backup::restore(&context, command).await,
         Command::Upgrade(arguments) => crate::upgrade::upgrade(&context, &arguments).await,
         Command::Rollout(command) => rollout::run(&context, command).await,
-        Command::Rollback => crate::upgrade::rollback(&context).await,
+        Command::Rollback => crate::upgrade::confirm_and_roll_back(&context).await,
         Command::Grant(arguments) => crate::grant::run(&context, &arguments),
         Command::ReloadService(arguments) if arguments.serve => reload_service::serve(&arguments.name).await,
         Command::ReloadService(arguments) => reload_service::request(&context, &arguments.name).await,

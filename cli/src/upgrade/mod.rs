@@ -60,7 +60,22 @@ pub(crate) async fn upgrade(context: &Context, arguments: &Upgrade) -> Result<Co
     report(context, "upgraded", &from, &new.version)
 }
 
-pub(crate) async fn rollback(context: &Context) -> Result<Code, CliError> {
+/// `dwcp rollback`. An operator who wants to undo a release may type it by mistake, so it asks at a terminal.
+pub(crate) async fn confirm_and_roll_back(context: &Context) -> Result<Code, CliError> {
+    if output::is_interactive() {
+        output::error(
+            "This command downgrades DWCP itself on this host to the previously installed version.",
+        );
+        output::error("To return sites to an earlier release of your files, use `dwcp releases rollback`.");
+        if !output::confirm("Downgrade DWCP?") {
+            return Err(CliError::usage("the downgrade was not confirmed")
+                .with_hint("`dwcp upgrade --rollback` downgrades DWCP without asking"));
+        }
+    }
+    rollback(context).await
+}
+
+async fn rollback(context: &Context) -> Result<Code, CliError> {
     service::require(context, WITHOUT_UNITS)?;
     let (store, dpkg) = lock(context).await?;
     let previous = store.latest()?;
