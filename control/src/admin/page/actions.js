@@ -1,7 +1,7 @@
 // Defines the changes that an operator can make: when each applies, its confirmation and its request.
 import { change } from "./api.js";
 import { element } from "./dom.js";
-import { clauses, counted, destinationName, names, path, releaseName } from "./format.js";
+import { clauses, destinationName, names, path, releaseName } from "./format.js";
 import { hasEnded, siteState, tally } from "./states.js";
 
 const RESULTS_MAX = 10;
@@ -22,16 +22,17 @@ export function destinationActions(destination) {
   if (selector) {
     actions.push({
       label: "Repair all",
-      question: `Repair ${counted(sites.length, "site")} at ${destinationName(destination)}?`,
-      effect: `Each site ${REPAIR_EFFECT}`,
-      perform: () => repair({ path: destination.path, sites: selector, action: "repair" }),
+      question: `Repair all sites at ${destination.path}?`,
+      effect: `Each site that has a release at this path and is not held ${REPAIR_EFFECT}`,
+      // The request has no selector, because the node also repairs a held site if a selector names it.
+      perform: () => repair({ path: destination.path, action: "repair" }),
     });
   }
   return actions;
 }
 
 /** @param {Api.ReleaseDestination} destination @param {Api.ReleaseCandidate} candidate @returns {Action} */
-function promote(destination, { wave, waves, halt }) {
+function promote(destination, { wave, waves, halt, held_at: heldAt }) {
   // Waves are numbered from 1, so the current number is the index of the next wave.
   const next = waves.at(wave);
   return {
@@ -39,6 +40,7 @@ function promote(destination, { wave, waves, halt }) {
     question: `Promote ${candidateName(destination)}?`,
     effect: [
       halt && `This accepts the failures at ${names(halt.sites)} and lifts the halt. `,
+      heldAt && "The hold ends. ",
       next ? `Wave ${wave + 1} of ${waves.length} starts, and admits ${next.percent} % of the sites.`
         : "The candidate becomes the stable release of all sites.",
     ],
@@ -133,7 +135,7 @@ export function siteActions(destination, site) {
   return [{
     label: "Repair",
     question: `Repair ${destination.path} at ${site.name}?`,
-    effect: `The site ${REPAIR_EFFECT}`,
+    effect: [`The site ${REPAIR_EFFECT}`, site.held && element("strong", " An operator holds this site.")],
     perform: () => repair({ ...target, action: "repair" }),
   }];
 }
