@@ -81,9 +81,17 @@ impl Browser {
         })
     }
 
-    /// Clicks with the mouse on the first matching element whose text is `label`.
+    /// Presses Enter on the first matching element whose text is `label`. A click could miss it, if a refresh moves it.
     #[track_caller]
-    pub fn click(&self, selector: &str, label: &str) {
+    pub fn press(&self, selector: &str, label: &str) {
+        WAIT.until(&format!("{selector} {label} is pressed"), || {
+            self.command(&format!("element/{}/value", self.find(selector, label)?), &json!({"text": ENTER}))
+        });
+    }
+
+    /// Like [`Self::press`], but with the mouse, for an element that does not move.
+    #[track_caller]
+    fn click(&self, selector: &str, label: &str) {
         WAIT.until(&format!("a click on {selector} {label}"), || {
             self.command(&format!("element/{}/click", self.find(selector, label)?), &json!({}))
         });
@@ -129,10 +137,10 @@ impl Browser {
         self.click("form button", "Sign in");
     }
 
-    /// Clicks a button inside `scope` on DWCP's page, confirms the action, and returns the text of its result.
+    /// Presses a button inside `scope` on DWCP's page, confirms the action, and returns the text of its result.
     #[track_caller]
     pub fn act(&self, scope: &str, label: &str) -> String {
-        self.click(&format!("{scope} button"), label);
+        self.press(&format!("{scope} button"), label);
         self.confirm(label)
     }
 
@@ -141,7 +149,7 @@ impl Browser {
     pub fn confirm(&self, label: &str) -> String {
         self.click("dialog[open] button", label);
         let result = self.wait_for("dialog[open] .result", "");
-        self.click("dialog[open] button", "Close");
+        self.press("dialog[open] button", "Close");
         result
     }
 
@@ -187,6 +195,7 @@ fn post(port: u16, path: &str, body: &Value) -> Result<Value> {
 const WAIT: Wait = Wait::up_to(TIMEOUT).every(Duration::from_millis(150));
 /// WebDriver's "web element identifier".
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
+const ENTER: &str = "\u{e007}";
 const ARGUMENTS: &[&str] = &[
     "--headless",
     // The sandbox works neither for root nor in a container, and the browser loads only the test's own pages.

@@ -34,13 +34,13 @@ fn a_viewer_only_reads_and_an_operator_acts_after_confirming() {
          return api.change('DELETE', '/transfers/{id}').catch(error => error.status)"
     );
     assert_eq!(browser.run(&without_button), 403);
-    browser.click("button", "Sign out");
+    browser.press("button", "Sign out");
     assert_eq!(browser.run("return sessionStorage.length"), 0);
 
     let operator = create_key(&control, "operate");
     browser.sign_in(&operator.secret);
-    browser.click("#transfers button", "Cancel transfer");
-    browser.click("dialog button", "Close");
+    browser.press("#transfers button", "Cancel transfer");
+    browser.press("dialog button", "Close");
     let traces = browser.run("return [location.search, location.hash, document.cookie, localStorage.length]");
     assert_eq!(traces, json!(["", "", "", 0]));
     // A reload preserves the sign-in.

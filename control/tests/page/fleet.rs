@@ -32,7 +32,7 @@ fn a_halt_comes_first_and_each_site_has_one_state() {
 
     browser.set_width(Browser::NARROW);
     for (tab, section) in [("Sites", "#pools"), ("Node", "#events"), ("Overview", ".destination")] {
-        browser.click("nav a", tab);
+        browser.press("nav a", tab);
         browser.wait_for(section, "");
         assert_no_markup(browser);
         let cut_off = "return [...document.querySelectorAll('#page *')]
@@ -52,7 +52,7 @@ fn an_action_names_what_the_operator_has_confirmed() {
     let change = |action, order| json!({"path": "data/live", "selector": "tier=edge", "action": action, "order": order});
 
     // Another release arrives while the dialog is open, and the operator clicks twice.
-    browser.click("button", "Promote");
+    browser.press("button", "Promote");
     browser.run("fleet.releases[0].candidate.wave = 1; Object.assign(fleet.releases[0].desired, {order: 18, name: 'v43'})");
     browser.wait_for("#attention", "Halted: v43");
     browser.wait_for("dialog", "Promote v42");
@@ -60,7 +60,7 @@ fn an_action_names_what_the_operator_has_confirmed() {
     browser.run("for (const _ of [1, 2]) document.querySelector('dialog .primary')?.click()");
     browser.wait_for("dialog .result", "Refused\nrun this at <b id=x>paris");
     assert_no_markup(browser);
-    browser.click("dialog button", "Close");
+    browser.press("dialog button", "Close");
     let mut promote = change("promote", 17);
     promote["wave"] = json!(2);
     assert_sent("releases/change", promote);
@@ -116,12 +116,12 @@ fn one_site_among_a_thousand_is_found() {
     // The site has a row in the destination, in the order and among the uplinks.
     browser.type_into("#filter", "REGION=eu 777");
     assert_eq!(browser.texts("td a"), ["shop&777"; 3]);
-    browser.click("a", "shop&777");
+    browser.press("a", "shop&777");
     browser.wait_for("h2", "Site shop&777");
     assert_eq!(browser.texts("td a"), ["shop&777"; 3]);
-    browser.click("a", "Order 20");
+    browser.press("a", "Order 20");
     browser.wait_for(".order", "897 more");
-    browser.click("#every-row", "");
+    browser.type_into("#every-row", " ");
     assert_eq!(browser.texts("td a").len(), 997);
 }
 

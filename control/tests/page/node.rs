@@ -32,7 +32,7 @@ fn a_node_is_shown_as_text_and_marked_stale_if_control_stops() {
     assert!(browser.texts("button, #credential").is_empty(), "without HTTPS, the page is read-only");
     browser.screenshots("single");
 
-    browser.click("nav a", "Node");
+    browser.press("nav a", "Node");
     browser.wait_for("#peers", "paris");
     assert_eq!(browser.texts("#workers tbody tr").len(), 2);
 

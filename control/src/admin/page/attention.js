@@ -1,7 +1,7 @@
 // The banners at the top of every tab, with the most urgent first. A green one appears only if there is no other.
 import { element, keyed, withAttributes } from "./dom.js";
 import { between, clauses, counted, destinationName, duration, names, releaseName, time } from "./format.js";
-import { differs, groupBy, hasEnded, releasesBySite, siteState, tally, toneOf } from "./states.js";
+import { carries, differs, groupBy, hasEnded, releasesBySite, siteState, toneOf } from "./states.js";
 import { note } from "./widgets.js";
 
 /** @typedef {{key: string, tone: Tone, title: string, detail?: Content}} Finding */
@@ -49,7 +49,7 @@ function* ofReleases(fleet) {
       key: `sites ${name}`,
       tone: URGENCY.find(tone => tones.includes(tone)) ?? "active",
       title: `${counted(sites.length, "site")} ${sites.length === 1 ? "differs" : "differ"} at ${name}`,
-      detail: `${tally(sites)}: ${names(sites.map(site => site.name))}`,
+      detail: clauses(...[...groupBy(sites, siteState)].map(([state, group]) => `${state}: ${names(group.map(site => site.name))}`)),
     };
   }
 }
@@ -105,6 +105,10 @@ function* ofMembers(fleet) {
 /** @param {Api.FleetView} fleet @returns {Generator<Finding>} */
 function* ofOrders(fleet) {
   for (const order of fleet.orders.filter(order => !hasEnded(order))) {
+    if (!fleet.releases?.some(destination => carries(order, destination))) {
+      const failed = order.receivers.filter(({ state }) => state === "failed" || state === "denied");
+      yield* listed(`Order ${order.id} cannot deliver`, "warning", failed);
+    }
     const { promise, risk } = order.outlook;
     if (promise !== "at_risk" && promise !== "broken") continue;
     const title = `Order ${order.id} ${promise === "broken" ? "has missed" : "may miss"} its deadline`;

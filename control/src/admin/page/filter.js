@@ -3,7 +3,7 @@ import { element, withAttributes } from "./dom.js";
 import { labels } from "./format.js";
 
 export function filterFields() {
-  const attributes = { id: "filter", type: "search", "aria-label": "Filter", placeholder: "Filter by site, label, state or release" };
+  const attributes = { id: "filter", type: "search", "aria-label": "Filter", placeholder: "Filter by site, label or state" };
   return element("div.tools",
     withAttributes(attributes, element("input")),
     element("label", withAttributes({ id: "every-row", type: "checkbox" }, element("input")), "Show every row"));

@@ -7,7 +7,7 @@ import { carries, hasEnded } from "./states.js";
 import { badge, card, facts, link, note, progress, rowLimit, table } from "./widgets.js";
 
 /** The orders share these rows, so that a large order does not push the next one off the screen. */
-const RECEIVER_ROWS = 20;
+const RECEIVER_ROWS = 10;
 
 /** @param {Api.FleetView} fleet @param {View} view */
 export function unfinishedOrders(fleet, view) {

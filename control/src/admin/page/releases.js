@@ -25,7 +25,7 @@ export function destinationCard(destination, fleet, view) {
         facts({
           "Stable release": stable ? releaseTitle(stable) : "none",
           "Candidate": candidate && releaseTitle(desired),
-          "Failures": candidate && [candidate.failures, " ", element("small", `${candidate.max_failures} allowed`)],
+          "Failures": candidate && [candidate.failures, " ", element("small", `(${candidate.max_failures} allowed)`)],
         }),
         candidate && waves(candidate, fleet.now)),
       versions(destination)),
@@ -92,8 +92,10 @@ function versions({ sites, stable, candidate, desired, state }) {
 function siteTable(destination, order, view) {
   const rows = destination.sites.filter(site =>
     view.matches(site.name, destination.path, siteState(site), site.has, site.reason, site.hook_output));
-  // The node has sorted the sites by urgency. Those that differ must not be cut off behind those that only wait.
-  rows.sort((first, second) => Number(differs(second)) - Number(differs(first)));
+  // The node has sorted the sites by state. One that differs or has a warning must not be cut off behind those that wait.
+  /** @type {(site: Api.ReleaseSite) => number} */
+  const urgency = site => differs(site) ? 2 : Number(site.held || !site.reachable || (site.state === "current" && Boolean(site.reason)));
+  rows.sort((first, second) => urgency(second) - urgency(first));
   return table({
     rows,
     key: site => site.name,

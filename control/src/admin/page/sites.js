@@ -65,7 +65,7 @@ function warnings({ member, releases }) {
 function usage(direction, current) {
   const measured = direction.bytes_per_s ?? Infinity;
   const capacity = Math.min(measured, direction.limit_bytes_per_s ?? Infinity);
-  if (capacity === Infinity) return [current !== undefined && rate(current), " ", element("small", "capacity not measured")];
+  if (capacity === Infinity) return [current !== undefined && `${rate(current)} `, element("small", "capacity not measured")];
   const lowerBound = direction.lower_bound ? "≥ " : "";
   const text = (capacity < measured ? "≤ " : lowerBound) + rate(capacity);
   if (current === undefined) return element("small", `capacity ${text}`);

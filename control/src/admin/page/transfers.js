@@ -66,7 +66,7 @@ function incomingTable(transfers, view) {
 /** @param {Api.Transfer} transfer */
 function ownProgress({ state, counts }) {
   const share = counts.bytes_total ? counts.bytes_done / counts.bytes_total : 0;
-  return [progress(state === "done" ? 1 : share), " ", element("small", `${bytes(counts.bytes_done)} of ${bytes(counts.bytes_total)}`)];
+  return [progress(state === "done" ? 1 : share), " ", element("small", `of ${bytes(counts.bytes_total)}`)];
 }
 
 /** @param {Api.Transfer} transfer */
