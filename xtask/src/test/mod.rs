@@ -9,6 +9,7 @@ mod dependencies;
 mod last_release;
 mod newcomer;
 mod package;
+mod page;
 mod parallel;
 mod priority;
 mod runner;
@@ -73,7 +74,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 21] = [
+const OPTIONS: [(&str, Steps); 22] = [
     ("--workspace", |session| suite(session, Scope::Workspace)),
     // The earlier name of `--workspace`.
     ("--quick", |session| suite(session, Scope::Workspace)),
@@ -81,6 +82,7 @@ const OPTIONS: [(&str, Steps); 21] = [
     ("--all", all),
     ("--lints", |session| session.step("lints", static_checks::lints)),
     ("--checks", checks),
+    ("--page", page_scripts),
     ("--loom", |session| session.step(LOOM_STEP, static_checks::loom)),
     ("--trainer", |session| {
         session.step(TRAINER_LINTS_STEP, trainer::lints);
@@ -221,12 +223,18 @@ fn all(session: &mut Session) {
     seeds::print_replay();
 }
 
-/// Clippy on all three workspaces.
+/// Clippy on all three workspaces, and the checks of the web page's scripts.
 fn checks(session: &mut Session) {
+    page_scripts(session);
     session.step("lints", static_checks::lints);
     session.step("lints without the optional features", static_checks::lean_lints);
     session.step("lints of the fuzz targets", || fuzz::check().map(|()| Tally::passed()));
     session.step(TRAINER_LINTS_STEP, trainer::lints);
+}
+
+fn page_scripts(session: &mut Session) {
+    session.step("lints of the web page", page::lints);
+    session.step("types of the web page", page::types);
 }
 
 fn with_binaries(session: &mut Session, steps: Steps) {

@@ -109,7 +109,7 @@ function* ofOrders(fleet) {
       const failed = order.receivers.filter(({ state }) => state === "failed" || state === "denied");
       yield* listed(`Order ${order.id} cannot deliver`, "warning", failed);
     }
-    const { promise, risk } = order.outlook;
+    const { promise, risk } = order.outlook ?? {};
     if (promise !== "at_risk" && promise !== "broken") continue;
     const title = `Order ${order.id} ${promise === "broken" ? "has missed" : "may miss"} its deadline`;
     yield { key: `order ${order.id}`, tone: "warning", title, detail: clauses(order.path, risk) };

@@ -50,7 +50,7 @@ export function orderCard(order, view, { now, rowsMax }) {
       "Progress": progressOf(order),
       "Receivers done": receiversDone(order),
       "Rate": rate(order.receivers.reduce((sum, part) => sum + part.rate_bytes_per_s, 0)),
-      "Left (95 % interval)": timeLeft(order.outlook.eta, now),
+      "Left (95 % interval)": timeLeft(order.outlook?.eta, now),
     }),
     table({
       rows,
@@ -58,7 +58,7 @@ export function orderCard(order, view, { now, rowsMax }) {
       rowsMax,
       columns: [
         { title: "Receiver", kind: "name", cell: part => link("site", part.name) },
-        { title: "Progress", kind: "state", cell: progressOf },
+        { title: "Progress", kind: "state", cell: part => progressOf(part) },
         { title: "Rate", kind: "number", cell: part => part.state === "running" && rate(part.rate_bytes_per_s) },
         { title: "Left", cell: part => timeLeft(part.eta, now) },
         { title: "Reason", kind: "text", cell: partReason },
@@ -106,7 +106,7 @@ function timeLeft(eta, now) {
 
 /** @param {Api.Order} order @param {string} now */
 function description(order, now) {
-  const { release, outlook } = order;
+  const { release, outlook = {} } = order;
   const source = `${order.sources.map(part => part.name).join(",")}:${order.path} (${bytes(order.bytes_total)})`;
   return clauses(
     release && `${release.restores ? "rollback to" : "release"} ${releaseName(release)}`,
