@@ -7,6 +7,7 @@ mod block;
 mod buffers;
 mod codec;
 mod content;
+mod copies;
 mod delta_spool;
 mod error;
 mod holder;
@@ -22,6 +23,7 @@ mod tests;
 
 pub use block::{BLOCK_PREFIX, content_bytes, uncompressed_content};
 pub use buffers::PieceBuffer;
+pub use copies::{CopyHolder, ReleaseCopies};
 pub use dwcp_abi::wire::manifest::{
     BLOCK_BYTES_MAX, PIECE_BYTES_MAX, PIECES_MAX, SEGMENT_BYTES_MAX, SEGMENTS_MAX,
 };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::ipc::swarm::Totals;
+use dwcp_pieces::ReleaseCopies;
 
 use super::inbox::Swarms;
 use crate::identity::Identity;
@@ -16,6 +17,7 @@ pub(super) struct Context {
     pub(super) config: Arc<RuntimeConfig>,
     pub(super) identity: Identity,
     pub(super) state_directory: PathBuf,
+    pub(super) release_copies: Arc<ReleaseCopies>,
     pub(super) inbox: Swarms,
 
     pub(super) totals: Totals,

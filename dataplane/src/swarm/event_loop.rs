@@ -60,6 +60,7 @@ impl EventLoop {
             node: resources.node,
             identity: resources.identity.clone(),
             state_directory: resources.state.to_owned(),
+            release_copies: Arc::new(dwcp_pieces::ReleaseCopies::new(resources.state.join("release-copies"))),
             inbox: inbox.handle,
 
             totals: Totals::default(),
@@ -303,6 +304,7 @@ impl EventLoop {
                 PieceBuffer::release_unused();
             }
             self.parts.by_order.values_mut().for_each(|part| part.handle_tick(cx));
+            self.parts.evict_copies(cx);
         }
     }
 

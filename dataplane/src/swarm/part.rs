@@ -143,6 +143,10 @@ impl RunningPart {
         users
     }
 
+    pub(super) fn copied_order(&self) -> Option<[u8; 16]> {
+        self.spec.copied_order()
+    }
+
     pub(super) fn is_complete(&self) -> bool {
         self.state == PartState::Complete
     }

@@ -10,8 +10,8 @@ use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::Item;
 use dwcp_fstree::Operation;
 use dwcp_pieces::{
-    Damage, Deltas, Demand, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin, OriginSpec,
-    Sink, SinkSpec, Status, StoredCopy, Summary, Tree,
+    CopyHolder, Damage, Deltas, Demand, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin,
+    OriginSpec, Sink, SinkSpec, Status, StoredCopy, Summary, Tree,
 };
 use dwcp_swarm::Member;
 
@@ -23,7 +23,7 @@ use super::locations::{Location, verify_root};
 use super::pool::Pool;
 use super::releases::ReleaseLocation;
 use super::versions::Versions;
-use crate::identity::Fingerprint;
+use crate::identity::{Fingerprint, Identity};
 use crate::jobs::pins::{destination_root, source_root};
 use crate::shared::PieceBuffer;
 
@@ -111,6 +111,7 @@ enum Opened {
     Origin(Box<Origin>),
     Sink(Box<Sink>),
     Copy(Box<StoredCopy>),
+    ReleaseCopy(Box<CopyHolder>),
 }
 
 impl Spec {
@@ -134,28 +135,47 @@ impl Spec {
         }
     }
 
+    /// The order whose release copy the part writes or serves.
+    pub(super) fn copied_order(&self) -> Option<[u8; 16]> {
+        self.versions.restored_order.or(self.versions.keeps_copy.then_some(self.order))
+    }
+
+    /// Opens a source. A release with a complete copy does not need its directory, which may be gone or replaced.
+    fn source(self, identity: Identity, directory: &Path, deltas: Option<Deltas>) -> Result<Opened, Error> {
+        let origin = self.origin(identity, directory.to_owned(), deltas);
+        let Some(order) = self.copied_order() else { return Ok(Opened::Origin(Box::new(origin?))) };
+        let copies = &self.versions.copies;
+        match origin.and_then(|origin| origin.with_copy(copies)) {
+            Ok(origin) => Ok(Opened::Origin(Box::new(origin))),
+            Err(error) => {
+                let copy = CopyHolder::open(copies, order, self.node, directory).ok_or(error)?;
+                Ok(Opened::ReleaseCopy(Box::new(copy)))
+            }
+        }
+    }
+
     fn origin(
-        self,
-        identity: crate::identity::Identity,
+        &self,
+        identity: Identity,
         directory: PathBuf,
         deltas: Option<Deltas>,
-    ) -> Result<Opened, Error> {
+    ) -> Result<Origin, Error> {
         let tree = Tree {
             source: self.location.source().map_err(failed)?,
             options: self.options,
-            filters: self.filters,
+            filters: self.filters.clone(),
         };
         verify_root(&directory, &source_root(0, &tree.source), self.options.has(TreeOptions::DELETE))
             .map_err(failed)?;
         let spec = OriginSpec { order: self.order, identity, directory, tree, deltas };
         let archive = self.versions.state_directory.join("release-manifests");
-        Ok(Opened::Origin(Box::new(match self.versions.restored_order {
+        Ok(match self.versions.restored_order {
             Some(order) => Origin::restore(OriginSpec { order, ..spec }, &archive)?,
             None => Origin::open(spec)?
                 .with_cache()
                 .for_receivers(self.partners)
                 .with_archive(self.versions.is_archived.then_some(archive)),
-        })))
+        })
     }
 
     fn sink(self, directory: PathBuf) -> Result<Opened, Error> {
@@ -267,7 +287,7 @@ impl Storage {
         match self.shared.opened.get() {
             Some(Opened::Origin(origin)) => origin.has_work(),
             Some(Opened::Sink(sink)) => sink.has_work(),
-            Some(Opened::Copy(_)) | None => false,
+            Some(Opened::Copy(_) | Opened::ReleaseCopy(_)) | None => false,
         }
     }
 
@@ -275,7 +295,7 @@ impl Storage {
     pub(super) fn take_damage(&self) -> Option<Damage> {
         match self.shared.opened.get() {
             Some(Opened::Copy(copy)) => copy.take_damage(),
-            Some(Opened::Origin(_) | Opened::Sink(_)) => None,
+            Some(Opened::Origin(_) | Opened::Sink(_) | Opened::ReleaseCopy(_)) => None,
             None => self.shared.damage.get().cloned(),
         }
     }
@@ -297,10 +317,10 @@ impl Storage {
         self.submit(&self.manifest, move |shared| {
             let directory = shared.directory.clone();
             let opened = match spec.role {
-                Role::Source => spec.origin(identity, directory, deltas),
+                Role::Source => spec.source(identity, &directory, deltas),
                 Role::Receiver => spec.sink(directory),
                 Role::Holder if spec.versions.restored_order.is_some() => {
-                    spec.origin(identity, directory, None)
+                    spec.source(identity, &directory, None)
                 }
                 Role::Holder if spec.rule.is_none() => spec.finished_sink(directory),
                 Role::Holder => spec.copy(&shared.damage),
@@ -317,7 +337,7 @@ impl Storage {
             let held = match shared.opened.get() {
                 Some(Opened::Origin(origin)) => origin.step().map(|_| Vec::new()),
                 Some(Opened::Sink(sink)) => sink.step(),
-                Some(Opened::Copy(_)) | None => Ok(Vec::new()),
+                Some(Opened::Copy(_) | Opened::ReleaseCopy(_)) | None => Ok(Vec::new()),
             };
             Completion::Stepped(held.map(|held| shared.step(held)))
         });
@@ -411,7 +431,7 @@ impl Storage {
             Some(Opened::Origin(origin)) => origin.window().width(Operation::Read),
             // A receiver has looked for every piece, but may not have read any.
             Some(Opened::Sink(sink)) => sink.window().width(Operation::Examine),
-            Some(Opened::Copy(_)) | None => THREADS,
+            Some(Opened::Copy(_) | Opened::ReleaseCopy(_)) | None => THREADS,
         };
         self.readers.set_threads_max(readers);
         [&self.manifest, &self.writers, &self.readers, &self.background]
@@ -443,6 +463,7 @@ impl Shared {
             Opened::Origin(origin) => &**origin,
             Opened::Sink(sink) => &**sink,
             Opened::Copy(copy) => &**copy,
+            Opened::ReleaseCopy(copy) => &**copy,
         })
     }
 
@@ -453,7 +474,9 @@ impl Shared {
     fn sink(&self) -> Result<&Sink, Error> {
         match self.opened.get() {
             Some(Opened::Sink(sink)) => Ok(sink),
-            Some(Opened::Origin(_) | Opened::Copy(_)) | None => Err(Error::Unavailable),
+            Some(Opened::Origin(_) | Opened::Copy(_) | Opened::ReleaseCopy(_)) | None => {
+                Err(Error::Unavailable)
+            }
         }
     }
 
@@ -469,7 +492,9 @@ impl Drop for Shared {
             (Some(Disposal::Cancel), Some(Opened::Origin(origin))) => origin.cancel(),
             (Some(Disposal::Remove), Some(Opened::Origin(origin))) => origin.remove(),
             (Some(_), Some(Opened::Sink(sink))) => sink.remove(),
-            (Some(_), Some(Opened::Copy(_)) | None) => remove_directory(&self.directory),
+            (Some(_), Some(Opened::Copy(_) | Opened::ReleaseCopy(_)) | None) => {
+                remove_directory(&self.directory)
+            }
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Resolves what a part needs to know about other versions of its tree.
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use dwcp_abi::ipc::swarm as ipc;
-use dwcp_pieces::{Base, Receipts};
+use dwcp_pieces::{Base, Receipts, ReleaseCopies};
 
 use super::context::Context;
 use super::locations::Location;
@@ -17,6 +18,8 @@ pub(super) struct Versions {
     pub(super) is_archived: bool,
     pub(super) restores: Option<[u8; 32]>,
     pub(super) restored_order: Option<[u8; 16]>,
+    pub(super) keeps_copy: bool,
+    pub(super) copies: Arc<ReleaseCopies>,
     pub(super) state_directory: PathBuf,
 }
 
@@ -31,6 +34,8 @@ impl Versions {
             is_archived: versions.is_archived,
             restores: versions.restores.try_into().ok(),
             restored_order: unless_zero(versions.restored_order),
+            keeps_copy: versions.keeps_copy,
+            copies: Arc::clone(&cx.release_copies),
             state_directory: cx.state_directory.clone(),
         }
     }

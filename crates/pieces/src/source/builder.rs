@@ -13,6 +13,7 @@ use super::piece_cache::{PACED_SEGMENT_BYTES, PieceCache};
 use crate::block;
 use crate::buffers::PieceBuffer;
 use crate::codec::{append_block, append_record, is_zero};
+use crate::copies::ReleaseCopy;
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
 use crate::manifest::{Head, Tail, sign};
@@ -28,6 +29,7 @@ pub(super) fn head_segment(identity: &Identity, head: &ManifestHead<'_>) -> Resu
 pub(super) struct Builder<'a> {
     pub(super) head: &'a Head,
     pub(super) cache: Option<&'a PieceCache>,
+    pub(super) copy: Option<&'a ReleaseCopy>,
     /// The order has a previous version, so the manifest may be most of what the source sends.
     pub(super) is_next_version: bool,
     spool: &'a DeltaSpool,
@@ -113,6 +115,7 @@ impl<'a> Builder<'a> {
         Self {
             head,
             cache: None,
+            copy: None,
             is_next_version: false,
             spool,
             tail,
@@ -179,6 +182,9 @@ impl<'a> Builder<'a> {
             };
             append_record(&mut self.records, &PieceRecord { files: piece.files, content: record }, 0);
             self.checksums.push(piece.checksum);
+            if let Some((copy, plain)) = self.copy.zip(piece.payload.content()) {
+                copy.store(head, number, plain);
+            }
             // Receivers seldom need the content of a piece that has a delta.
             if let Some(cache) = self.cache.filter(|cache| piece.has_small_files || cache.is_paced())
                 && let Payload::Block(block) = piece.payload

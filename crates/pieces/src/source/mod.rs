@@ -1,5 +1,5 @@
 //! The source of an order. It lists the tree, then hashes it and publishes the manifest segment by segment, and serves
-//! pieces from the source files. Its state in the part's directory survives a restart.
+//! pieces from the source files or a release's copy. Its state in the part's directory survives a restart.
 mod baselines;
 mod builder;
 mod checksums;
@@ -48,10 +48,11 @@ use self::scan::{Listing, Scan, Totals};
 use self::second_read::OpenFiles;
 use crate::block::{self, Withdrawn};
 use crate::buffers::PieceBuffer;
+use crate::copies::{ReleaseCopies, ReleaseCopy};
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
-use crate::manifest::{Extent, Manifest, open_state_file, remove_state, sign};
+use crate::manifest::{Extent, Manifest, Piece, open_state_file, remove_state, sign};
 
 use crate::{content, lock, runs};
 
@@ -86,6 +87,7 @@ pub struct Origin {
     phase: Mutex<Phase>,
     /// The directory that keeps the complete manifest for a rollback.
     archive: Option<PathBuf>,
+    copy: Option<ReleaseCopy>,
     /// It serves a rollback, whose receivers may still have the files that have changed here.
     is_restored: bool,
     /// The number of pieces that the data is split into, within the limits on their size.
@@ -127,6 +129,7 @@ impl Origin {
             open_files: OpenFiles::default(),
             phase: Mutex::new(Phase::Idle),
             archive: None,
+            copy: None,
             is_restored: false,
             pieces_min: FORWARDED_PIECES_MIN,
             spec,
@@ -153,6 +156,22 @@ impl Origin {
     #[must_use]
     pub fn with_archive(self, archive: Option<PathBuf>) -> Self {
         Self { archive, ..self }
+    }
+
+    /// Keeps the hashed content in `copies`, and serves it from there. If the order has a complete copy already, it
+    /// continues with that copy's manifest.
+    ///
+    /// # Errors
+    /// That manifest cannot be stored in the part's directory.
+    pub fn with_copy(self, copies: &Arc<ReleaseCopies>) -> Result<Self, Error> {
+        let copy = ReleaseCopy::new(copies, self.spec.order);
+        match copy.load(self.manifest.id()) {
+            Some(stored) => self.manifest.extend_from(&stored)?,
+            // Only the part of the original order writes the copy, and it may be running too.
+            None if self.is_restored => {}
+            None => copy.resume(&self.manifest, |piece, plain| self.read_files(piece, plain).map(drop)),
+        }
+        Ok(Self { copy: Some(copy), ..self })
     }
 
     /// Serves pieces from the buffers in which they were hashed. The caller must then respect [`Origin::has_work`], and call
@@ -239,6 +258,7 @@ impl Origin {
     pub fn remove(&self) {
         *lock(&self.phase) = Phase::Failed(Error::removed());
         self.keep_baselines();
+        self.copy.iter().for_each(ReleaseCopy::remove_if_incomplete);
         remove_state(&self.spec.directory);
     }
 
@@ -309,6 +329,9 @@ impl Origin {
             certificate: identity.certificate_der(),
         };
         self.manifest.publish(&head_segment(identity, &head)?)?;
+        if let Some(copy) = &self.copy {
+            copy.begin(self.manifest.head()?);
+        }
         Ok(Phase::Idle)
     }
 
@@ -316,6 +339,7 @@ impl Origin {
         let tail = self.manifest.tail();
         let mut builder = Builder::new(self.manifest.head()?, &self.spool, &self.window, tail);
         builder.cache = self.cache.as_ref();
+        builder.copy = self.copy.as_ref();
         if tail.segments >= PACED_SEGMENTS_MAX || builder.head.files > PACED_FILES_MAX {
             self.end_pacing();
         }
@@ -328,6 +352,10 @@ impl Origin {
             lineage.commit();
         }
         let segment = builder.finish(&self.spec.identity, end)?;
+        // No receiver can finish without the last segment, so the copy is complete before the files can be reused.
+        if let Some(copy) = self.copy.as_ref().filter(|_| end == End::Last) {
+            copy.complete(&self.manifest, Some(&segment));
+        }
         self.cache.iter().for_each(|cache| cache.set_flushing(true));
         self.manifest.publish(&segment)?;
         self.cache.iter().for_each(|cache| cache.set_flushing(false));
@@ -364,6 +392,18 @@ impl Origin {
         Some(Versions { previous: lineage.previous(), baselines, pending })
     }
 
+    /// Reads a piece without verifying it, and returns whether its files still have their sizes and mtimes.
+    fn read_files(&self, piece: &Piece<'_>, plain: &mut [u8]) -> Result<bool, Error> {
+        let mut has_same_status = true;
+        let mut parts = content::split(piece, plain);
+        for read in runs::map(&self.window, &self.reader, &mut parts, |reader, (extent, out)| {
+            self.open_files.read(reader, extent, out)
+        }) {
+            has_same_status &= read?;
+        }
+        Ok(has_same_status)
+    }
+
     /// Whether a packed file's content is the one that was hashed.
     fn is_unchanged(&self, extent: &Extent<'_>, content: &[u8]) -> bool {
         let mut hashed = [0; CONTENT_ID_BYTES as usize];
@@ -385,7 +425,7 @@ impl Holder for Origin {
         self.manifest.segment_bytes(number)
     }
 
-    /// If files of the piece have changed since they were hashed, the block withdraws them.
+    /// If no copy has the piece, and its files have changed since they were hashed, the block withdraws them.
     fn read_block(&self, piece: u32, encoding: Encoding) -> Result<PieceBuffer, Error> {
         if let Some(block) = self.take_cached(piece) {
             return Ok(block);
@@ -397,14 +437,11 @@ impl Holder for Origin {
         {
             return Ok(block.into());
         }
-        let mut out = PieceBuffer::for_content(piece.length as usize);
-        let mut has_same_status = true;
-        let mut parts = content::split(&piece, out.content_mut());
-        for read in runs::map(&self.window, &self.reader, &mut parts, |reader, (extent, out)| {
-            self.open_files.read(reader, extent, out)
-        }) {
-            has_same_status &= read?;
+        if let Some(block) = self.copy.as_ref().and_then(|copy| copy.read(head, &piece)) {
+            return Ok(block);
         }
+        let mut out = PieceBuffer::for_content(piece.length as usize);
+        let has_same_status = self.read_files(&piece, out.content_mut())?;
         let checksum = block::finish_uncompressed(&mut out);
         let plain = out.content_mut();
         // The checksum alone would not do: a page that contains its own CRC-32C can change without changing that of the

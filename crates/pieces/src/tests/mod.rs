@@ -1,6 +1,7 @@
 //! Tests of whole orders, with this module in the role of the dataplane: it carries segments and blocks between parts.
 mod batches;
 mod changes;
+mod copies;
 mod hostile;
 mod pacing;
 mod pools;

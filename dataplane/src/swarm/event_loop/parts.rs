@@ -3,12 +3,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::swarm::{self as ipc, PARTS_MAX};
 
 use crate::swarm::context::Context;
 use crate::swarm::part::RunningPart;
+use crate::swarm::pool::Pool;
 use crate::swarm::storage::sweep;
 
 #[derive(Default)]
@@ -20,6 +22,10 @@ pub(super) struct Parts {
     destinations: HashMap<[u8; 16], PathBuf>,
     /// The deletion of state that a previous process left, once it has started.
     sweep: Option<Weak<()>>,
+    /// When the last eviction of release copies started.
+    evicted_at: Option<Instant>,
+    /// A running eviction holds a clone.
+    evicting: Arc<()>,
 }
 
 impl Parts {
@@ -38,6 +44,7 @@ impl Parts {
                 self.destinations.insert(order, destination);
             }
             self.by_order.insert(order, RunningPart::new(declared, users, cx));
+            self.declare_copies(cx);
         }
         self.by_order.entry(order).and_modify(|part| part.update(declared, cx));
     }
@@ -61,6 +68,27 @@ impl Parts {
         }
         self.destinations
             .retain(|order, _| self.by_order.contains_key(order) || self.closing.contains_key(order));
+        self.declare_copies(cx);
+    }
+
+    fn declare_copies(&self, cx: &Context) {
+        let orders = self.by_order.values().filter_map(RunningPart::copied_order);
+        cx.release_copies.set_declared(orders.collect(), cx.now);
+    }
+
+    /// Starts the eviction of unused release copies, if it is due. Does not block.
+    pub(super) fn evict_copies(&mut self, cx: &Context) {
+        let evicted_at = self.evicted_at.get_or_insert(cx.now);
+        if cx.now < *evicted_at + EVICTION_INTERVAL || Arc::strong_count(&self.evicting) > 1 {
+            return;
+        }
+        *evicted_at = cx.now;
+        let copies = Arc::clone(&cx.release_copies);
+        let evicting = Arc::clone(&self.evicting);
+        Pool::new(1).submit(move || {
+            copies.evict(Instant::now());
+            drop(evicting);
+        });
     }
 
     /// Divides the memory for pieces, and lets each part request, load and send within its share. A part whose storage
@@ -87,3 +115,4 @@ impl Parts {
 /// The memory for pieces in each direction.
 const BUDGET_BYTES: usize = 48 << 20;
 const RESERVE_BYTES: usize = 16 << 20;
+const EVICTION_INTERVAL: Duration = Duration::from_secs(60);

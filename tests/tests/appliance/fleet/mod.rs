@@ -17,6 +17,7 @@ mod placement;
 mod pool_safety;
 mod promises;
 mod relays;
+mod release_copies;
 mod release_safety;
 mod release_status;
 mod releases;
