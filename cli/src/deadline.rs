@@ -12,6 +12,12 @@ pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
     clock().parse_deadline(text).map(Timestamp::from_unix_ms)
 }
 
+/// Parses the end of a period, which starts now by default. A time of day means its first occurrence after the start.
+pub(crate) fn parse_after(text: &str, start: Option<Timestamp>) -> Result<Timestamp, String> {
+    let clock = clock();
+    clock.parse_end(text, start.map_or(clock.now_ms, |start| start.unix_ms())).map(Timestamp::from_unix_ms)
+}
+
 /// Parses the value of `history --since`.
 pub(crate) fn parse_since(text: &str) -> Result<Duration, String> {
     clock().parse_since(text)

@@ -41,8 +41,11 @@ pub(crate) fn short_digest(release: &Release) -> Option<String> {
 }
 
 /// `hook failed`
-pub(crate) fn state(state: ReleaseSiteState) -> String {
-    state.name().replace('_', " ")
+pub(crate) fn state(site: &ReleaseSite) -> String {
+    if site.held && site.state == ReleaseSiteState::Blocked {
+        return "held".to_owned();
+    }
+    site.state.name().replace('_', " ")
 }
 
 pub(crate) fn tone(state: ReleaseSiteState) -> Option<Tone> {
@@ -53,14 +56,10 @@ pub(crate) fn tone(state: ReleaseSiteState) -> Option<Tone> {
     }
 }
 
-pub(crate) fn differs(site: &ReleaseSite) -> bool {
-    site.state != ReleaseSiteState::Current
-}
-
 /// The number of sites that differ at any destination.
 pub(crate) fn sites_behind(destinations: &[ReleaseDestination]) -> u64 {
     let sites = destinations.iter().flat_map(|destination| &destination.sites);
-    sites.filter(|site| differs(site)).map(|site| &site.name).collect::<BTreeSet<_>>().len() as u64
+    sites.filter(|site| site.differs()).map(|site| &site.name).collect::<BTreeSet<_>>().len() as u64
 }
 
 const DIGEST_DIGITS: usize = 12;

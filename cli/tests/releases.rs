@@ -2,6 +2,7 @@
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::time::Duration;
 
+use dwcp_api::Timestamp;
 use serde_json::{Value, json};
 
 use crate::support::{Daemon, Ran, answer, answer_events, assert_golden, event, fixture};
@@ -91,6 +92,21 @@ fn the_options_of_a_release_reach_the_daemon() {
         body["release"],
         json!({"name": "v42", "steps": steps, "canaries": "lyon", "auto_rollback": true, "auto_repair": true})
     );
+}
+
+#[test]
+fn the_end_of_a_window_follows_its_start() {
+    let node = serving(order("running", "running"));
+    let command = "releases create paris:builds/v42 --to all --into data/live --detach --switch-at 23:00";
+    for end in ["01:00", "1am", "2h"] {
+        assert_eq!(run(&node, &format!("{command} --switch-until {end}")).code, 0);
+        let body: Value = serde_json::from_str(&node.requests.recv().unwrap().body).unwrap();
+        let time = |field: &str| {
+            serde_json::from_value::<Timestamp>(body["release"][field].clone()).unwrap().unix_ms()
+        };
+        assert_eq!(time("switch_until") - time("switch_at"), 7_200_000, "{end}");
+        assert!(body["path"] == "builds/v42/" && body["atomic"] == true && body["keep"] == true, "{body}");
+    }
 }
 
 #[test]

@@ -43,12 +43,14 @@ pub(crate) use node::{
     Report, Stats, StatsSubject, StatusArguments, Top, TransportMode, WaitFor,
 };
 pub(crate) use orders::{
-    ChangeOrder, CopyOrder, FollowUp, OrderFollowing, OrderOptions, Orders, OrdersCommand, OrdersList,
-    OwnedOrder, Replicate, Submission,
+    ChangeOrder, CopyOrder, Delivery, FollowUp, OrderFollowing, OrderOptions, Orders, OrdersCommand,
+    OrdersList, OwnedOrder, Replicate, Submission,
 };
 pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
 pub(crate) use placement::{ChangeDataset, Datasets, Evacuate, Rebalance, Store};
-pub(crate) use releases::{ReleaseSites, Releases, ReleasesCommand, ReleasesList, RollBack};
+pub(crate) use releases::{
+    CreateRelease, ReleaseGroup, ReleaseHold, ReleaseSites, Releases, ReleasesCommand, ReleasesList, RollBack,
+};
 pub(crate) use rollout::{Rollout, RolloutStart};
 pub(crate) use service::{Grant, ReloadService, Upgrade};
 pub(crate) use sync::{Check, Ls, Sync, Watches, WatchesCommand};
@@ -137,7 +139,7 @@ pub(crate) enum Command {
     Replicate(Replicate),
     /// List, show, follow and change the cluster's orders, which `copy` and `replicate` submit
     Orders(Orders),
-    /// Show which sites have their release and why the others do not; roll back or repair it
+    /// Keep a build on many sites: create, promote, abort or roll back a release, and see who differs
     Releases(Releases),
     /// Store a file or directory as a data set, with copies in the pools of other members
     Store(Store),

@@ -7,7 +7,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use dwcp_api::{OnMiss, OrderQuery, OrderState, Priority, Timestamp};
 
-use super::releases::NewRelease;
+use super::releases::{HEADING, NewRelease};
 use super::transfers::{Following, priority_parser};
 use crate::rsync_options::{COPY, RsyncOptions};
 use crate::units::parse_duration;
@@ -52,7 +52,7 @@ pub(crate) struct Replicate {
 pub(crate) struct OrderOptions {
     /// Deadline, in local time: 06:00, 'tomorrow 6am', '2026-12-27 06:00', or a duration such as 90m. The order is
     /// refused unless the deadline can be promised
-    #[arg(long, visible_alias = "deadline", value_name = "WHEN", value_parser = crate::deadline::parse)]
+    #[arg(long, visible_alias = "deadline", value_name = "WHEN", value_parser = crate::deadline::parse, conflicts_with = "bwlimit")]
     pub(crate) by: Option<Timestamp>,
     /// Accept the order even if its deadline cannot be promised
     #[arg(long, requires = "by")]
@@ -60,24 +60,31 @@ pub(crate) struct OrderOptions {
     /// What happens when the deadline passes [default: continue]
     #[arg(long, value_name = "ACTION", requires = "by", value_parser = on_miss_parser())]
     pub(crate) on_miss: Option<OnMiss>,
-    /// Priority relative to the other orders and transfers that share a link
-    #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
-    pub(crate) priority: Priority,
     /// Send deltas against this earlier version at the receivers, such as data/releases/41 [default: derived from
     /// earlier orders]
     #[arg(long, value_name = "PATH", conflicts_with = "atomic")]
     pub(crate) base: Option<String>,
-    /// Build the new tree beside the old one and switch in one step; `dwcp orders revert` switches back
+    /// Build the new tree beside the old one and switch in one step. With --keep, this is `dwcp releases create`
     #[arg(long)]
     pub(crate) atomic: bool,
-    /// With --atomic: no receiver switches until this share of them has the whole tree: all, or a percentage such as 80%
-    #[arg(long, value_name = "SHARE", requires = "atomic", value_parser = parse_share)]
+    #[command(flatten)]
+    pub(crate) delivery: Delivery,
+}
+
+/// Options common to `copy`, `replicate` and `releases create`.
+#[derive(Debug, Args)]
+pub(crate) struct Delivery {
+    /// Priority relative to the other orders and transfers that share a link
+    #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
+    pub(crate) priority: Priority,
+    /// No site switches until this share of them has the whole tree: all, or a percentage such as 80%
+    #[arg(long, value_name = "SHARE", help_heading = HEADING, value_parser = parse_share)]
     pub(crate) ready: Option<u8>,
     #[command(flatten)]
     pub(crate) release: NewRelease,
     /// Limit the rate at which each participant sends: a rate with its unit, such as 10Mbps, or a schedule such as
     /// '08:00,10Mbps 18:00,off'
-    #[arg(long, value_name = "RATE|SCHEDULE", value_parser = crate::bwlimit::parse_with_units, conflicts_with = "by")]
+    #[arg(long, value_name = "RATE|SCHEDULE", value_parser = crate::bwlimit::parse_with_units)]
     pub(crate) bwlimit: Option<String>,
     /// If this node has already submitted an order with this KEY, follow it instead of submitting another. Up to 64
     /// letters, digits, `-`, `_` or `.`

@@ -1,10 +1,12 @@
 //! Arguments of `releases`, and the options of a release in `copy` and `replicate`.
+use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dwcp_api::{ReleaseOptions, ReleaseStep, Timestamp};
 
-use super::orders::Submission;
+use super::orders::{Delivery, Submission};
+use crate::exit::CliError;
 use crate::units::parse_duration;
 
 /// Arguments of `releases`.
@@ -24,7 +26,7 @@ pub(crate) struct ReleasesList {
     /// List every site, not only the first 20 that differ
     #[arg(long)]
     pub(crate) all: bool,
-    /// Exit with 6 if a site differs
+    /// Exit with 6 if a site differs, or a release is halted
     #[arg(long)]
     pub(crate) check: bool,
 }
@@ -32,6 +34,27 @@ pub(crate) struct ReleasesList {
 /// Subcommands of `releases`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReleasesCommand {
+    /// Release a directory to a group of sites, including those that join or return later
+    Create(Box<CreateRelease>),
+    /// Accept the candidate's failures and start its next wave now
+    Promote {
+        #[command(flatten)]
+        destination: ReleaseGroup,
+        /// Admit all remaining sites at once
+        #[arg(long)]
+        full: bool,
+    },
+    /// Give the candidate up, and return its sites to the stable release
+    Abort {
+        #[command(flatten)]
+        destination: ReleaseGroup,
+        #[command(flatten)]
+        submission: Submission,
+    },
+    /// Keep some sites on their present trees, or stop the candidate's waves
+    Hold(ReleaseHold),
+    /// End a hold
+    Unhold(ReleaseHold),
     /// Put an earlier release in force, also for the sites that are absent now
     Rollback(RollBack),
     /// Let the sites read all files of their release, and report local edits
@@ -46,6 +69,47 @@ pub(crate) enum ReleasesCommand {
     },
     /// Run the export's hook again, without moving data
     RerunHook(ReleaseSites),
+    /// End the releases at a destination, and forget their history; the sites keep their trees
+    Remove(ReleaseGroup),
+}
+
+/// Arguments of `releases create`.
+#[derive(Debug, Args)]
+pub(crate) struct CreateRelease {
+    /// Member and directory with the build, such as paris:builds/v42
+    #[arg(value_name = "MEMBER:DIR")]
+    pub(crate) source: OsString,
+    /// Sites: all, names such as lyon,tokyo, or terms that must all hold such as tier=edge,region=eu
+    #[arg(long, value_name = "SELECTOR")]
+    pub(crate) to: String,
+    /// The directory that the build replaces at each site, such as data/live in the export `data`
+    #[arg(long, value_name = "PATH")]
+    pub(crate) into: String,
+    /// Release each later change of the directory too; run it on the source
+    #[arg(long)]
+    pub(crate) watch: bool,
+    #[command(flatten)]
+    pub(crate) delivery: Delivery,
+}
+
+/// One destination and its selector.
+#[derive(Debug, Args)]
+pub(crate) struct ReleaseGroup {
+    /// The destination, such as data/live
+    pub(crate) path: String,
+    /// The selector of the release, if the destination has several
+    #[arg(long, value_name = "SELECTOR")]
+    pub(crate) to: Option<String>,
+}
+
+/// Arguments of `releases hold` and `releases unhold`.
+#[derive(Debug, Args)]
+pub(crate) struct ReleaseHold {
+    #[command(flatten)]
+    pub(crate) destination: ReleaseGroup,
+    /// Names such as lyon,tokyo, or terms such as region=eu [default: the candidate's waves instead]
+    #[arg(long, value_name = "SELECTOR")]
+    pub(crate) sites: Option<String>,
 }
 
 /// Arguments of `releases rollback`.
@@ -55,7 +119,7 @@ pub(crate) struct RollBack {
     pub(crate) path: String,
     /// A name, an order's ID, or at least 8 digits of a digest [default: the previous release]
     pub(crate) release: Option<String>,
-    /// The selector of the release, if the destination has several
+    /// The selector of the release if the destination has several, or of only some of its sites
     #[arg(long, value_name = "SELECTOR")]
     pub(crate) to: Option<String>,
     #[command(flatten)]
@@ -72,39 +136,53 @@ pub(crate) struct ReleaseSites {
     pub(crate) sites: Option<String>,
 }
 
-/// The options of a release in `copy` and `replicate`.
+/// The heading of the options of a release in the help.
+pub(super) const HEADING: &str = "Options of a release";
+
+/// The options of a release. `copy` and `replicate` take them with `--atomic`.
 #[derive(Debug, Args)]
 pub(crate) struct NewRelease {
-    /// With --atomic: the release's name, for listings and rollbacks
-    #[arg(long, requires = "atomic")]
+    /// The release's name, for listings and rollbacks
+    #[arg(long, help_heading = HEADING)]
     name: Option<String>,
-    /// With --atomic: switch in waves, such as 10:5m,50:5m,100. A failed hook halts them
-    #[arg(long, value_name = "PERCENT[:WAIT],…", requires = "atomic", value_delimiter = ',', value_parser = parse_step)]
+    /// Switch in waves, such as 10:5m,50:5m,100. A failed hook halts them
+    #[arg(long, value_name = "PERCENT[:WAIT],…", help_heading = HEADING, value_delimiter = ',', value_parser = parse_step)]
     steps: Vec<ReleaseStep>,
-    /// With --atomic: these sites switch first, and the others only if their hooks succeed
-    #[arg(long, value_name = "SELECTOR", requires = "atomic")]
+    /// These sites switch first, and the others only if their hooks succeed
+    #[arg(long, value_name = "SELECTOR", help_heading = HEADING)]
     canaries: Option<String>,
-    /// With --atomic: load now, but do not switch before this time, which has the form of --by
-    #[arg(long, value_name = "WHEN", requires = "atomic", value_parser = crate::deadline::parse)]
+    /// Load now, but do not switch before this time, such as 03:00, 'tomorrow 6am' or 90m
+    #[arg(long, value_name = "WHEN", help_heading = HEADING, value_parser = crate::deadline::parse)]
     switch_at: Option<Timestamp>,
-    /// With --atomic: return to the previous release if a hook fails
-    #[arg(long, requires = "atomic")]
+    /// Do not switch after this time, such as 05:00 or 2h; a site that misses the window waits for it on a later day
+    #[arg(long, value_name = "WHEN", help_heading = HEADING)]
+    switch_until: Option<String>,
+    /// Halt only if more than this many sites newly fail or fall silent [default: 0]
+    #[arg(long, value_name = "N", help_heading = HEADING, value_parser = clap::value_parser!(u16).range(..=100))]
+    max_failures: Option<u16>,
+    /// A site whose hook fails returns to what worked there, and a release that such sites halt is aborted
+    #[arg(long, help_heading = HEADING)]
     auto_rollback: bool,
-    /// With --atomic and `replicate --keep`: the sites undo local edits by themselves
-    #[arg(long, requires = "atomic")]
+    /// The sites undo local edits by themselves
+    #[arg(long, help_heading = HEADING)]
     auto_repair: bool,
 }
 
 impl NewRelease {
-    pub(crate) fn options(&self) -> ReleaseOptions {
+    pub(crate) fn options(&self) -> Result<ReleaseOptions, CliError> {
         let mut options = ReleaseOptions::default();
         options.name.clone_from(&self.name);
         options.steps.clone_from(&self.steps);
         options.canaries.clone_from(&self.canaries);
         options.switch_at = self.switch_at.map(|at| at.to_string());
+        let until =
+            self.switch_until.as_deref().map(|text| crate::deadline::parse_after(text, self.switch_at));
+        let until = until.transpose().map_err(|error| CliError::usage(format!("--switch-until: {error}")))?;
+        options.switch_until = until.map(|at| at.to_string());
+        options.max_failures = self.max_failures;
         options.auto_rollback = self.auto_rollback;
         options.auto_repair = self.auto_repair;
-        options
+        Ok(options)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The releases in the fleet view: the sites that need an operator, and what each member has.
 use std::collections::BTreeMap;
 
-use dwcp_api::{FleetView, ReleaseSite};
+use dwcp_api::{FleetView, ReleaseSite, ReleaseSiteState};
 
 use super::layout::{Entry, Rank, Section};
 use crate::output::plain;
@@ -21,7 +21,7 @@ pub(super) fn troubled_sites(fleet: &FleetView) -> Section {
         tone: release_text::tone(site.state),
         cells: vec![
             plain(&site.name),
-            release_text::state(site.state),
+            release_text::state(site),
             plain(&destination.path),
             plain(site.has.as_deref().unwrap_or("-")),
             release_text::label(&destination.desired),
@@ -53,8 +53,8 @@ pub(super) fn by_member(fleet: &FleetView) -> BTreeMap<&str, Vec<&ReleaseSite>> 
 pub(super) fn cell(sites: &[&ReleaseSite]) -> String {
     let Some((first, others)) = sites.split_first() else { return "-".to_owned() };
     let mut text = plain(first.has.as_deref().unwrap_or("-"));
-    if release_text::differs(first) {
-        text += &format!(" ({})", release_text::state(first.state));
+    if first.state != ReleaseSiteState::Current {
+        text += &format!(" ({})", release_text::state(first));
     }
     if !others.is_empty() {
         text += &format!(" +{}", others.len());

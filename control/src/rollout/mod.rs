@@ -20,7 +20,7 @@ use crate::monitoring::log_buffer::LogBuffer;
 use crate::node::Node;
 use crate::util::lock;
 pub(crate) use observer::{Backlog, Observer, Role, Vitals, baseline};
-pub(crate) use signed::{Signed, TABLE};
+pub(crate) use signed::{KEY, Signed, TABLE};
 pub(crate) use stored::Stored;
 
 /// What a rollout may use.

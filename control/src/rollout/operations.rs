@@ -8,7 +8,7 @@ use dwcp_config::{Changes, Overrides};
 use dwcp_fleet::rollout::{Action, Event, Phase, Profile, Rollout, RolloutPlan};
 
 use crate::cluster::gossip::facts::SILENT_AFTER;
-use crate::rollout::{RolloutHandle, Signed, Stored, TABLE};
+use crate::rollout::{KEY, RolloutHandle, Signed, Stored, TABLE};
 use crate::settings;
 
 /// Why a rollout was not started or changed.
@@ -237,16 +237,35 @@ fn check_heartbeats(members: &[String], ages: &BTreeMap<String, Duration>) -> Re
     )))
 }
 
-/// Writes this member's record, unless the table has changed since `version`.
-async fn publish(member: &LocalMember, signed: &Signed, version: Option<u64>) -> Result<(), WriteError> {
-    let value = signed.to_record();
-    let write = RecordWrite {
-        conditions: version.map(|version| Condition::Table { table: TABLE, version }).into_iter().collect(),
-        puts: vec![RecordPut { id: RecordId::new(TABLE, member.fingerprint(), "current"), value }],
-        ..RecordWrite::default()
-    };
-    member.write_records(write).await.map(drop)
+/// Writes this member's record, unless another rollout record has changed since the table had `version`.
+async fn publish(member: &LocalMember, signed: &Signed, mut version: Option<u64>) -> Result<(), WriteError> {
+    for _ in 0..ATTEMPTS_MAX {
+        let write = RecordWrite {
+            conditions: version
+                .map(|version| Condition::Table { table: TABLE, version })
+                .into_iter()
+                .collect(),
+            puts: vec![RecordPut {
+                id: RecordId::new(TABLE, member.fingerprint(), KEY),
+                value: signed.to_record(),
+            }],
+            ..RecordWrite::default()
+        };
+        match member.write_records(write).await {
+            Err(WriteError::Conflict) => {}
+            result => return result.map(drop),
+        }
+        // Releases share the table, and their writes are no conflict.
+        let records = member.records();
+        if records.with_prefix(TABLE, KEY).any(|record| Some(record.version) > version) {
+            break;
+        }
+        version = Some(records.table_version(TABLE));
+    }
+    Err(WriteError::Conflict)
 }
+
+const ATTEMPTS_MAX: usize = 10;
 
 #[cfg(test)]
 mod tests {

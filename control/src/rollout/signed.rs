@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 /// Each member has at most one record in this table, with the last state that it decided.
 pub(crate) const TABLE: &str = "rollouts";
+/// The key of each member's record. The table's other records belong to releases.
+pub(crate) const KEY: &str = "current";
 
 /// A rollout whose plan the holder of the owner key has approved. One member alone must not change others' settings.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -43,8 +45,9 @@ impl Signed {
 
     /// The valid record with the highest precedence.
     pub(crate) fn newest(records: &Records, roster: &Roster) -> Option<Self> {
-        let mut candidates =
-            Vec::from_iter(records.table(TABLE).filter_map(|record| Self::from_record(&record.value)));
+        let mut candidates = Vec::from_iter(
+            records.with_prefix(TABLE, KEY).filter_map(|record| Self::from_record(&record.value)),
+        );
         candidates.sort_by_key(|signed| std::cmp::Reverse(signed.rollout.precedence()));
         candidates.into_iter().find(|signed| signed.is_signed_by_owner(roster))
     }

@@ -109,6 +109,10 @@ pub use config::{
 };
 pub use deadline::{DeadlineState, TransferDeadline, TransferQuote};
 pub use dwcp_abi::wire::{FILTER_LIST_BYTES_MAX, FILTERS_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX};
+pub use fleet::candidates::{
+    ReleaseAction, ReleaseCandidate, ReleaseChange, ReleaseChanged, ReleaseHalt, ReleaseHaltCause,
+    ReleaseOutcome, ReleaseState,
+};
 pub use fleet::dataset_requests::{DatasetChange, ExtendedDatasetFetch, ExtendedStoreRequest};
 pub use fleet::deadlines::{
     ExplainedParticipant, LinkCapacity, OrderDeletions, OrderEta, OrderExplanation, OrderOutlook, OrderQuote,

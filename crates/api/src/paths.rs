@@ -197,6 +197,8 @@ pub const ORDER_EVENTS_PATTERN: &str = "/api/v1/dwcp/orders/{id}/events";
 
 /// The release that each site should have, and the one that it has.
 pub const RELEASES: &str = "/api/v1/dwcp/releases";
+/// Promote, abort, hold or remove a release (POST).
+pub const RELEASES_CHANGE: &str = "/api/v1/dwcp/releases/change";
 /// Return a destination to an earlier release (POST).
 pub const RELEASES_ROLLBACK: &str = "/api/v1/dwcp/releases/rollback";
 /// Let sites verify or repair their release, or run their hook again (POST).
@@ -303,6 +305,7 @@ const NEWER: &[&str] = &[
     CLUSTER_PURGE,
     CLUSTER_RESTORE,
     RELEASES,
+    RELEASES_CHANGE,
     RELEASES_ROLLBACK,
     RELEASES_REPAIR,
     ROLLOUT,

@@ -39,6 +39,21 @@ impl LocalClock {
         }
     }
 
+    /// Parses the end of a period that starts at `start_ms`. A duration and a time of day count from that start, but a
+    /// day such as `tomorrow` counts from now.
+    ///
+    /// # Errors
+    /// As [`Self::parse_deadline`], or if the end does not follow the start.
+    pub fn parse_end(&self, text: &str, start_ms: u64) -> Result<u64, String> {
+        let has_day = Spelling::parse(&text.trim().to_ascii_lowercase()).is_some_and(|it| it.day.is_some());
+        let clock = Self { now_ms: if has_day { self.now_ms } else { start_ms }, ..*self };
+        let end_ms = clock.parse_deadline(text)?;
+        if end_ms <= start_ms {
+            return Err(format!("{} is not after the start, {}", self.show(end_ms), self.show(start_ms)));
+        }
+        Ok(end_ms)
+    }
+
     /// Parses a past time, or a duration such as `2h` or `2 hours ago`, into the time since then. A time of day or a
     /// weekday means its last occurrence.
     ///

@@ -1,4 +1,4 @@
-//! Decisions for the whole cluster: orders, forwarding plans, deadlines, placement and rollout. Sans-io.
+//! Decisions for the whole cluster: orders, releases, forwarding plans, deadlines, placement and rollout. Sans-io.
 pub mod calendar;
 #[cfg(test)]
 mod golden_tests;
@@ -6,4 +6,5 @@ pub mod order;
 pub mod placement;
 pub mod planner;
 pub mod quote;
+pub mod release;
 pub mod rollout;

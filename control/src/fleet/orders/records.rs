@@ -6,6 +6,7 @@ use dwcp_cluster::{ClusterHealth, LocalMember, Record, Records, Roster, SubmitEr
 use dwcp_fleet::order::{
     Ledgers, Membership, ORDERS, PARTS, RawRecord, Rejected, SIGNATURE_DOMAIN, read_ledgers,
 };
+use dwcp_fleet::release::{self, Catalog, Stored};
 
 use super::audit::audit;
 use super::error::OrderError;
@@ -15,22 +16,27 @@ use crate::fleet::Fleet;
 /// Returns whether it read them.
 pub(crate) async fn refresh(fleet: &Fleet, local: &LocalMember) -> bool {
     let _reading = fleet.orders.reading.lock().await;
-    let (name, ledgers, rejected) = loop {
+    let (name, Reading { records, releases, rejected }) = loop {
         let (records, roster) = (local.records(), local.roster());
         let name = roster.by_replica(local.me).map(|member| member.name.clone());
         let Some(name) = name.filter(|_| records.is_caught_up() && roster.is_caught_up) else { return false };
         let (previous, members) = (fleet.orders.all(), Arc::clone(&roster));
-        let reading = tokio::task::spawn_blocking(move || read(&records, &members, &previous));
-        let Ok((ledgers, rejected)) = reading.await else { return false };
+        let earlier = fleet.orders.releases();
+        let now_ms = fleet.node.now().unix_ms;
+        let reading = tokio::task::spawn_blocking(move || {
+            read(Records::clone(&records), &members, &previous, &earlier, now_ms)
+        });
+        let Ok(reading) = reading.await else { return false };
         // The member publishes its roster after its records. With an older roster, a new member's part would fail.
         if Arc::ptr_eq(&roster, &local.roster()) {
-            break (name, ledgers, rejected);
+            break (name, reading);
         }
     };
     let known = {
         let mut book = fleet.orders.lock();
         book.name = name;
-        book.replace_ledgers(ledgers);
+        book.replace_ledgers(releases.ledgers().clone());
+        book.replace_releases(releases, records);
         std::mem::replace(&mut book.rejected, rejected.clone())
     };
     let newest = known.last().map_or(0, |rejected| rejected.id);
@@ -42,15 +48,21 @@ pub(crate) async fn refresh(fleet: &Fleet, local: &LocalMember) -> bool {
     true
 }
 
-fn read(records: &Records, roster: &Roster, previous: &Ledgers) -> (Ledgers, Vec<Rejected>) {
+/// What one state of the records contains.
+struct Reading {
+    records: Records,
+    /// It has the ledgers too.
+    releases: Catalog,
+    rejected: Vec<Rejected>,
+}
+
+fn read(records: Records, roster: &Roster, previous: &Ledgers, earlier: &Catalog, now_ms: u64) -> Reading {
     let names = roster.members.iter().map(|member| (member.fingerprint, member.name.as_str())).collect();
     let table = |table| records.table(table).map(|record| raw(record, &names)).collect::<Vec<_>>();
-    read_ledgers(
-        &table(ORDERS),
-        &table(PARTS),
-        &Members { roster, names: names.values().copied().collect() },
-        previous,
-    )
+    let members = Members { roster, names: names.values().copied().collect() };
+    let (ledgers, rejected) = read_ledgers(&table(ORDERS), &table(PARTS), &members, previous);
+    let releases = earlier.read(Stored::decode(&table(release::TABLE)), ledgers, previous, &members, now_ms);
+    Reading { records, releases, rejected }
 }
 
 fn raw<'a>(record: &'a Record, names: &BTreeMap<[u8; 32], &'a str>) -> RawRecord<'a> {

@@ -76,16 +76,22 @@ fn release_plan(
     }
     let mut steps: Vec<Step> =
         options.steps.iter().map(|it| Step { percent: it.percent, soak_s: it.soak_s }).collect();
-    if steps.is_empty() && (canaries.is_some() || options.auto_rollback) {
+    if steps.is_empty() && (canaries.is_some() || options.auto_rollback || options.max_failures.is_some()) {
         steps.extend(canaries.iter().map(|_| 1).chain([100]).map(|percent| Step { percent, soak_s: 0 }));
     }
-    let switch_at_ms =
-        options.switch_at.as_deref().map(|text| local_clock(fleet).parse_deadline(text)).transpose();
+    let clock = local_clock(fleet);
+    let switch_at_ms = options.switch_at.as_deref().map(|text| clock.parse_deadline(text)).transpose();
+    let switch_at_ms = switch_at_ms.map_err(|error| OrderError::Invalid(format!("--switch-at: {error}")))?;
+    let start_ms = switch_at_ms.unwrap_or(clock.now_ms);
+    let end_ms = options.switch_until.as_deref().map(|text| clock.parse_end(text, start_ms)).transpose();
+    let end_ms = end_ms.map_err(|error| OrderError::Invalid(format!("--switch-until: {error}")))?;
     Ok(ReleasePlan {
         name: options.name.clone(),
         steps,
         canaries,
-        switch_at_ms: switch_at_ms.map_err(|error| OrderError::Invalid(format!("--switch-at: {error}")))?,
+        switch_at_ms: switch_at_ms.or(end_ms.map(|_| start_ms)),
+        window_ms: end_ms.map(|end_ms| end_ms - start_ms),
+        max_failures: options.max_failures.unwrap_or(0),
         auto_rollback: options.auto_rollback,
         auto_repair: options.auto_repair,
         restores: None,

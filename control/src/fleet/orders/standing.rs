@@ -140,6 +140,15 @@ pub(super) async fn with_stamp(fleet: &Fleet, mut order: Order) -> Result<Order,
 pub(crate) async fn next_version(fleet: &Arc<Fleet>, first: OrderId) -> Result<Option<OrderId>, OrderError> {
     let local = writable_member(fleet).await?;
     let current = current_version(fleet, first).ok_or_else(|| cancelled(first))?;
+    // A stable release stays in force beside a candidate from another source, but must not replace it.
+    let releases = fleet.orders.releases();
+    if releases
+        .release(current.id)
+        .and_then(|(group, _)| group.record.desired())
+        .is_some_and(|it| it.id != current.id)
+    {
+        return Ok(None);
+    }
     let scan = scan(fleet, &current.order).await?;
     let is_unchanged = current.order.watched().is_some_and(|watched| watched.stamp == scan.stamp);
     if is_unchanged && current.keeps_parts() {

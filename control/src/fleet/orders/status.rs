@@ -10,12 +10,11 @@ use dwcp_outcome::{Cause, CauseKind};
 
 use super::causes;
 use super::progress::{progress, with_unrecorded_ends};
-use super::release_status::{describe_release, wave_notice};
 use super::standing::{is_in_force, standing_notice};
 use super::submit::RANDOM_KEY_PREFIX;
 use super::support::announcers;
 use crate::cluster::gossip::facts::SILENT_AFTER;
-use crate::fleet::{Fleet, deadlines};
+use crate::fleet::{Fleet, deadlines, releases};
 use crate::util::clean;
 
 /// One order, from the records or the archive.
@@ -45,11 +44,12 @@ fn describe(fleet: &Fleet, recorded: &Ledger, ages: &BTreeMap<String, Duration>)
     let order = View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas, announcers }
         .order(stale_s, deadlines::outlook(fleet, &ledger));
     let obstacle = crate::fleet::placement::fetch_obstacle(fleet, &ledger);
+    let described = releases::of_order(fleet, &ledger);
     let notice = obstacle
         .map(|obstacle| obstacle.text)
-        .or_else(|| wave_notice(fleet, &ledger))
+        .or_else(|| described.as_ref()?.notice.clone())
         .or_else(|| standing_notice(fleet, &ledger));
-    let release = ledger.order.options.atomic.map(|_| describe_release(fleet, &ledger));
+    let release = described.map(|described| described.release);
     dwcp_api::Order { notice: notice.or(order.notice), release, ..order }
 }
 

@@ -12,8 +12,8 @@ use super::records::{refresh, writable_member};
 use super::routes::check_routes;
 use super::standing;
 use super::support::{announcers, check_understood};
-use crate::fleet::Fleet;
 use crate::fleet::deadlines::{self, Admission};
+use crate::fleet::{Fleet, releases};
 
 /// A request to record an order.
 #[derive(Debug)]
@@ -56,6 +56,7 @@ pub(super) async fn record(
     loop {
         let Admission { quoted, mut write } = deadlines::admit(fleet, order).await?;
         standing::cancel_replaced(fleet, local, order, &mut write).await?;
+        releases::add_submission(fleet, local, order, &mut write)?;
         let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.as_recorded() };
         // Other submissions may have taken the last slots during the scan.
         check_limit(fleet)?;
@@ -173,6 +174,7 @@ pub(crate) async fn prepare_with_warnings(
     order.check(roster.by_replica(local.me).map_or("", |member| &member.name))?;
     part_options(&order, Role::Receiver).map_err(OrderError::Invalid)?;
     check_deadline(&order, &order.terms)?;
+    releases::check_nesting(fleet, &order)?;
     check_routes(fleet, &order).await?;
     let shared = Arc::new(order.as_recorded());
     if serde_json::to_vec(&*shared).is_ok_and(|record| record.len() > RECORD_BYTES_MAX) {

@@ -66,6 +66,11 @@ pub(super) fn check_understood(
         return Ok(());
     }
     let fixes = fixes.join("; ");
+    if order.options.release.needs_record() {
+        return Err(OrderError::Unsupported(format!(
+            "--switch-until and --max-failures need a version after 0.4.0 at every participant: {fixes}"
+        )));
+    }
     if !order.options.release.is_empty() {
         return Err(OrderError::Unsupported(format!(
             "names, waves, times, repairs and rollbacks of releases need version 0.4.0 at every participant: {fixes}"

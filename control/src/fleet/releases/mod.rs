@@ -1,11 +1,24 @@
-//! Releases: shows which sites differ from the desired release, repairs them, and rolls back. Orders move all the data.
-//! `docs/design/releases.md` has the design.
+//! Releases: stores their records, acts on an operator's commands, switches this node's trees, and lists the sites. The rules
+//! are in `dwcp_fleet::release`, and orders move all the data. `docs/design/releases.md` has the design.
+mod change;
+mod choice;
+mod exchange;
+mod presence;
 mod repair;
 mod rollback;
 mod site;
+mod status;
+mod store;
+mod switch;
 mod view;
+mod words;
 
-pub(crate) use repair::{REPAIR_SERVICE, answer_repair, repair, retry};
-pub(crate) use rollback::{revert, roll_back};
-pub(crate) use site::{Checked, SiteRelease, desired_here};
+pub(crate) use change::{change, resume};
+pub(crate) use presence::Presences;
+pub(crate) use repair::{REPAIR_SERVICE, answer_repair, confirm, repair, retry};
+pub(crate) use rollback::{abort, revert, roll_back};
+pub(crate) use site::{Assigned, Checked, SiteRelease, assigned_here};
+pub(crate) use status::of_order;
+pub(crate) use store::{Snapshot, add_submission, check_nesting, report_write};
+pub(crate) use switch::switch;
 pub(crate) use view::list;

@@ -1,17 +1,20 @@
 //! The call by which an operator has sites verify their release, repair it, or run their hooks again.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_api::{ReleaseSite, ReleaseSiteState, RepairAction, RepairRequest};
 use dwcp_cluster::{CallError, LocalMember};
 use dwcp_consensus::ReplicaId;
-use dwcp_fleet::order::{Ledger, OrderId, Role, Trigger};
+use dwcp_fleet::order::{Ledger, OrderId, Role, normalized};
+use dwcp_fleet::release::{Advice, Condition, Trial, Trigger, Verdict};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
+use super::choice::unknown_path;
 use super::site::{Checked, SiteRelease, restart_if_stuck};
-use super::view::{at_path, list};
+use super::store::Snapshot;
+use super::view::list;
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::util::clean;
@@ -23,6 +26,9 @@ pub(crate) const REPAIR_SERVICE: &str = "release repair";
 struct Request {
     order: OrderId,
     action: RepairAction,
+    /// The site reads only the files whose status has changed. Version 0.4.0 reads all.
+    #[serde(default)]
+    is_quick: bool,
 }
 
 /// Why a site has not done what it was asked to.
@@ -45,22 +51,35 @@ pub(crate) async fn repair(
     let selector =
         request.sites.as_deref().map(|text| orders::parse_selector(&local.roster(), text)).transpose()?;
     let selected = selector.map(|selector| orders::selected(&local.roster(), &selector));
-    let is_meant = |site: &&ReleaseSite| match &selected {
-        Some(selected) => selected.contains(&site.name),
-        None => request.action != RepairAction::Hook || site.state == ReleaseSiteState::HookFailed,
+    let is_meant = |verdict: &Verdict<'_>| match &selected {
+        Some(selected) => selected.contains(verdict.site),
+        None if request.action == RepairAction::Hook => verdict.condition == Condition::HookFailed,
+        // A hold protects what an operator examines there, so only a repair that names the site changes it.
+        None => request.action == RepairAction::Verify || verdict.held_at_ms.is_none(),
     };
+    let Snapshot { catalog, now_ms, .. } = Snapshot::current(fleet);
+    let path = normalized(&request.path);
+    catalog.active_at(&path).next().ok_or_else(|| unknown_path(&request.path))?;
+    let verdicts = catalog.active_at(&path).flat_map(|group| catalog.verdicts(group, now_ms));
+    let mut meant = BTreeSet::new();
     let mut requests = BTreeMap::new();
-    for destination in at_path(fleet, &request.path)? {
-        let call = Request { order: destination.desired.order, action: request.action };
-        requests.extend(destination.sites.iter().filter(is_meant).map(|site| (site.name.clone(), call)));
+    for verdict in verdicts.filter(is_meant) {
+        meant.insert(verdict.site);
+        let call =
+            verdict.checked_order.map(|order| Request { order, action: request.action, is_quick: false });
+        requests.extend(call.map(|call| (verdict.site.to_owned(), call)));
     }
-    if requests.is_empty() && selected.is_some() {
+    if meant.is_empty() && selected.is_some() {
         return Err(OrderError::Invalid(
             "--sites selects no site of this destination; `dwcp releases --all` lists them".into(),
         ));
     }
     let failures = ask_all(fleet, &local, &requests).await;
-    let sites = at_path(fleet, &request.path)?.into_iter().flat_map(|destination| destination.sites);
+    let sites = list(fleet)
+        .destinations
+        .into_iter()
+        .filter(|it| it.path == path)
+        .flat_map(|destination| destination.sites);
     let with_failure = |site: ReleaseSite| match failures.get(&site.name) {
         None => site,
         Some(failure) => {
@@ -69,27 +88,27 @@ pub(crate) async fn repair(
             } else {
                 ReleaseSiteState::Blocked
             };
-            ReleaseSite { state, reason: Some(failure.to_string()), command: None, ..site }
+            ReleaseSite { state, reason: Some(failure.to_string()), command: None, on_stable: false, ..site }
         }
     };
-    Ok(sites.filter(|site| requests.contains_key(&site.name)).map(with_failure).collect())
+    Ok(sites.filter(|site| meant.contains(site.name.as_str())).map(with_failure).collect())
 }
 
 /// Has the failed sites of a release try again within the same order. Returns whether any has. Only a new order can retry the
 /// others: sites of version 0.3.0, and those that lack the data of an order that is not in force.
 pub(crate) async fn retry(fleet: &Arc<Fleet>, id: OrderId) -> Result<bool, OrderError> {
-    let Some(destination) = list(fleet).destinations.into_iter().find(|it| it.desired.order == id) else {
-        return Ok(false);
-    };
-    let request = |site: ReleaseSite| {
-        let action = match site.state {
-            ReleaseSiteState::HookFailed => RepairAction::Hook,
-            ReleaseSiteState::Failed if destination.selector.is_some() => RepairAction::Repair,
+    let Snapshot { catalog, now_ms, .. } = Snapshot::current(fleet);
+    let Some((group, _)) = catalog.release(id) else { return Ok(false) };
+    let request = |verdict: Verdict<'_>| {
+        let action = match (verdict.condition, verdict.advice?) {
+            (_, Advice::RerunHook) => RepairAction::Hook,
+            (Condition::Failed | Condition::HookFailed, Advice::Repair) => RepairAction::Repair,
             _ => return None,
         };
-        Some((site.name, Request { order: id, action }))
+        let request = Request { order: id, action, is_quick: false };
+        (verdict.checked_order == Some(id)).then(|| (verdict.site.to_owned(), request))
     };
-    let requests: BTreeMap<_, _> = destination.sites.into_iter().filter_map(request).collect();
+    let requests: BTreeMap<_, _> = catalog.verdicts(group, now_ms).into_iter().filter_map(request).collect();
     let failures = ask_all(fleet, &orders::writable_member(fleet).await?, &requests).await;
     if failures.len() < requests.len() {
         return Ok(true);
@@ -100,6 +119,25 @@ pub(crate) async fn retry(fleet: &Arc<Fleet>, id: OrderId) -> Result<bool, Order
             Err(OrderError::Conflict(format!("{name} cannot retry order {id}: {failure}")))
         }
     }
+}
+
+/// Asks sites whether they still run the release of an order, and returns those that do.
+pub(crate) async fn confirm(
+    fleet: Arc<Fleet>,
+    local: Arc<LocalMember>,
+    order: OrderId,
+    sites: Vec<String>,
+) -> BTreeSet<String> {
+    let request = Request { order, action: RepairAction::Verify, is_quick: true };
+    let mut calls = JoinSet::new();
+    for name in sites {
+        let call = ask(Arc::clone(&fleet), Arc::clone(&local), name.clone(), request);
+        calls.spawn(async move {
+            matches!(call.await, Ok(Checked::Ended(end)) if Trial::of(order, &end) == Trial::Succeeded)
+                .then_some(name)
+        });
+    }
+    calls.join_all().await.into_iter().flatten().collect()
 }
 
 /// Returns when this node knows the sites' new states.
@@ -221,8 +259,8 @@ async fn perform(fleet: Arc<Fleet>, request: Request) -> Result<Checked, String>
         return Ok(checked);
     }
     let release = await_settled(&fleet, id).await?;
-    let needs_hook = trigger == Trigger::Repair && release.has_hook_failed();
-    match release.check(&fleet, trigger, true).await {
+    let needs_hook = trigger == Trigger::Repair && release.needs_hook(&fleet);
+    match release.check(&fleet, trigger, !request.is_quick).await {
         Ok(Checked::Ended(_)) if needs_hook => await_settled(&fleet, id).await?.rerun_hook(&fleet).await,
         // A periodic check has found the same difference.
         Err(_) if fleet.orders.lock().reopened.contains_key(&id) => Ok(Checked::Reopened),

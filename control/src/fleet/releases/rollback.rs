@@ -1,19 +1,28 @@
 //! Submits the rollback of a release. It is this node's order, and runs with this node's rights.
 use std::sync::Arc;
-use std::time::Duration;
 
 use dwcp_api::RollbackRequest;
-use dwcp_cluster::OwnerKey;
+use dwcp_cluster::{LocalMember, OwnerKey};
 use dwcp_config::MemberSelector;
-use dwcp_fleet::order::{
-    Atomic, DIGEST_DIGITS_MIN, Intent, Ledger, Ledgers, Options, Order, OrderId, Reverted, State, Terms,
-    find_releases, path_history, previous_release, rollback_order, without_departed_sites,
-};
+use dwcp_fleet::order::{Intent, Keep, Order, OrderId};
+use dwcp_fleet::release::{Condition, DIGEST_DIGITS_MIN, Event, Group, Origin, Release};
 
-use super::view::{at_path, list};
+use super::choice::{Choices, unknown_path};
+use super::exchange::{exchange_order, has_failed_everywhere};
+use super::store::{Snapshot, apply};
+use super::words::{command, label, shell_word, unnamed};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError, Submission};
 use crate::util::clean;
+
+/// One request to undo the latest release of a group.
+struct Undo<'a> {
+    fleet: &'a Arc<Fleet>,
+    snapshot: &'a Snapshot,
+    group: &'a Group,
+    latest: &'a Release,
+    owner_key: Option<&'a OwnerKey>,
+}
 
 /// Rolls a destination back, and returns the new order.
 pub(crate) async fn roll_back(
@@ -21,38 +30,41 @@ pub(crate) async fn roll_back(
     request: &RollbackRequest,
     owner_key: Option<&OwnerKey>,
 ) -> Result<OrderId, OrderError> {
-    orders::writable_member(fleet).await?;
-    let current = known_release(fleet, desired_order(fleet, request)?)?;
-    let path = orders::shell_word(&current.release_path().unwrap_or_default());
-    let Some(wanted) = &request.release else {
-        // A repeated command must go neither further back nor forward again.
-        if current.order.options.undone().is_some() {
-            return Err(OrderError::Conflict(format!(
-                "order {} has rolled {path} back already; name a release from `dwcp releases {path}`",
-                current.id
-            )));
+    let local = orders::writable_member(fleet).await?;
+    let snapshot = Snapshot::current(fleet);
+    let choices = Choices::at(&snapshot, &request.path)?;
+    let wanted = request.release.as_deref().map(str::trim);
+    let group = match &request.selector {
+        None => {
+            // A single order has no selector, so its ID must be enough to choose it.
+            let is_named =
+                |group: &Group| wanted.and_then(|it| it.parse().ok()) == Some(group.record.last_order);
+            choices.prefer(|group| group.origin == Origin::Once && is_named(group)).only()?
         }
-        return revert(fleet, current.id, owner_key).await;
-    };
-    let known = fleet.orders.all();
-    let shown = clean(wanted.as_bytes());
-    let target = match find_releases(&current, &known, wanted.trim())[..] {
-        [only] => only,
-        [] => {
-            return Err(OrderError::Invalid(format!(
-                "no site has had a release '{shown}' there that was meant for this whole group; `dwcp releases {path}` lists them, and a digest needs {DIGEST_DIGITS_MIN} digits"
-            )));
+        Some(selector) => {
+            let exact = choices.with_selector(selector)?;
+            let is_followed =
+                exact.is_some_and(|it| !snapshot.catalog.verdicts(it, snapshot.now_ms).is_empty());
+            let is_active = exact.is_some_and(|it| it.record.desired().is_some());
+            if let Some(part) =
+                Part::find(&local, &snapshot, &choices, selector).filter(|_| !is_followed && !is_active)
+            {
+                return Undo::new(fleet, &snapshot, part.group, owner_key)?.for_part(part, wanted).await;
+            }
+            exact.ok_or_else(|| choices.ambiguity())?
         }
-        ref several => return Err(ambiguity(&shown, several)),
     };
-    if target.id == current.id && current.is_in_force() {
-        return Ok(current.id);
+    let undo = Undo::new(fleet, &snapshot, group, owner_key)?;
+    let Some(wanted) = wanted else {
+        undo.refuse_repeat()?;
+        return undo.return_to(snapshot.catalog.previous(group).as_ref()).await;
+    };
+    let target = undo.find(wanted)?;
+    if undo.is_in_force(&target) {
+        return Ok(target.id);
     }
-    let current = remaining_sites(fleet, current.clone())?;
-    let order = rollback_order(&current, target, &known).filter(has_valid_selector).ok_or_else(|| {
-        OrderError::Unsupported(format!("'{shown}' has reached only sites of version 0.3.0, or its rollback would have to name more than 128 sites; send it again with --keep"))
-    })?;
-    replace(fleet, &current, order, owner_key).await
+    undo.check_followed()?;
+    undo.replace(undo.order_for(&target)?).await
 }
 
 /// Rolls the order `id` back to the release before it, and returns the new order.
@@ -62,191 +74,255 @@ pub(crate) async fn revert(
     owner_key: Option<&OwnerKey>,
 ) -> Result<OrderId, OrderError> {
     orders::writable_member(fleet).await?;
-    let current = latest_repeat(fleet, known_release(fleet, id)?);
-    let known = fleet.orders.all();
-    let previous = previous_release(&current, &known).filter(|_| !is_outdated(&current, &known));
-    let current = remaining_sites(fleet, current)?;
-    if let Some(order) =
-        previous.and_then(|target| rollback_order(&current, target, &known)).filter(has_valid_selector)
-    {
-        match replace(fleet, &current, order, owner_key).await {
-            // A site of version 0.3.0 understands only the exchange.
-            Err(OrderError::Unsupported(_)) => {}
-            result => return result,
-        }
-    }
-    replace(fleet, &current, exchange_order(fleet, &current)?, owner_key).await
-}
-
-/// The order that has each site exchange the release for the tree that it has replaced there. It needs no manifest, so it
-/// also returns to a tree that version 0.3.0 or no release has delivered.
-fn exchange_order(fleet: &Fleet, current: &Ledger) -> Result<Order, OrderError> {
-    let id = current.id;
-    let progress = orders::progress(fleet, id);
-    // A site whose hook is still running has no end yet. Version 0.3.0 reports only that it is ready.
-    let has_gate = current.order.options.ready_percent() > 0 || !current.order.options.release.is_empty();
-    let is_switching =
-        |name: &String| progress.get(name).is_some_and(|it| it.is_switching || it.is_ready && !has_gate);
-    let switched =
-        current.order.receivers.iter().filter(|name| current.has_arrived_at(name) || is_switching(name));
-    let receivers: Vec<String> = switched.cloned().collect();
-    if receivers.is_empty() {
-        return Err(OrderError::Finished(format!("no receiver has switched to the release of order {id}")));
-    }
-    let atomic = Atomic { ready_percent: 0, reverts: Some(Reverted { id, key: current.swarm_key() }) };
-    let options = Options { atomic: Some(atomic), ..Options::default() };
-    Ok(Order { receivers, options, bytes: 0, entries: 0, terms: Terms::default(), ..current.order.clone() })
-}
-
-/// Records `order` before it cancels `current`, so that a refusal changes nothing.
-async fn replace(
-    fleet: &Arc<Fleet>,
-    current: &Ledger,
-    mut order: Order,
-    owner_key: Option<&OwnerKey>,
-) -> Result<OrderId, OrderError> {
-    let is_open = || {
-        fleet
-            .orders
-            .ledgers()
-            .get(&current.id)
-            .is_some_and(|it| orders::with_unrecorded_ends(fleet, it).is_open())
-    };
-    let is_author = current.author == fleet.orders.lock().name;
-    if is_open() && !is_author && owner_key.is_none() {
-        return Err(OrderError::Denied(vec![format!(
-            "only the author of order {} can roll it back: run the command on {}, or as an administrator of a member that stores the owner key",
-            current.id, current.author
-        )]));
-    }
-    let roster = fleet.cluster.member()?.roster();
-    order.receivers.retain(|name| roster.by_name(name).is_some());
-    let id = orders::submit(fleet, Submission { order, key: None }).await?.id;
-    if !is_open() || has_failed_everywhere(fleet, id).await {
-        return Ok(id);
-    }
-    match orders::change(fleet, current.id, owner_key.filter(|_| !is_author), |terms| {
-        terms.intent = Intent::Cancel
-    })
-    .await
-    {
-        Ok(()) | Err(OrderError::Finished(_)) => Ok(id),
-        Err(error) => Err(OrderError::InDoubt(format!(
-            "order {id} rolls the release back, but order {} must still be cancelled: {error}",
-            current.id
-        ))),
-    }
-}
-
-/// Whether an exchange has changed no site, as after a first release. That release then stays in force.
-async fn has_failed_everywhere(fleet: &Fleet, id: OrderId) -> bool {
-    let mut changed = fleet.orders.watch();
-    let result = async {
-        while let Some(exchange) = fleet
-            .orders
-            .ledger(id)
-            .filter(|it| it.order.options.reverted().is_some() && it.done_receivers().next().is_none())
-        {
-            if exchange.state() == State::Failed {
-                return true;
-            }
-            if changed.changed().await.is_err() {
-                break;
-            }
-        }
-        false
-    };
-    tokio::time::timeout(EXCHANGE_WAIT_MAX, result).await.unwrap_or(false)
-}
-
-fn desired_order(fleet: &Fleet, request: &RollbackRequest) -> Result<OrderId, OrderError> {
-    let destinations = at_path(fleet, &request.path)?;
-    let selector =
-        request.selector.as_ref().map(|text| text.parse::<MemberSelector>().map(|it| it.to_string()));
-    let selector = selector.transpose().map_err(|error| OrderError::Invalid(clean(error.as_bytes())))?;
-    let meant: Vec<_> =
-        destinations.iter().filter(|it| selector.is_none() || it.selector == selector).collect();
-    if let [only] = meant[..] {
-        return Ok(only.desired.order);
-    }
-    let choices = destinations.iter().map(|it| match &it.selector {
-        Some(selector) => format!("`--to {selector}`"),
-        None => format!("`dwcp orders revert {}`", it.desired.order),
-    });
-    Err(OrderError::Invalid(format!(
-        "choose the sites to roll back with {}",
-        choices.collect::<Vec<_>>().join(" or ")
-    )))
-}
-
-fn known_release(fleet: &Fleet, id: OrderId) -> Result<Ledger, OrderError> {
-    let recorded = fleet.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
-    if recorded.order.options.atomic.is_none() {
+    let snapshot = Snapshot::current(fleet);
+    let catalog = &snapshot.catalog;
+    let Some(ledger) = catalog.order(id) else {
+        fleet.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
         return Err(OrderError::Invalid(format!(
             "order {id} has kept no previous release, because it had no --atomic"
         )));
-    }
-    let mut ledger = orders::with_unrecorded_ends(fleet, &recorded);
-    ledger.update_delivered(recorded.delivered.as_ref());
-    Ok(ledger)
-}
-
-/// The order that has repeated a release for the same sites stands for it.
-fn latest_repeat(fleet: &Fleet, ledger: Ledger) -> Ledger {
-    let is_repeat = |later: &Ledger| {
-        later.id > ledger.id
-            && later.order.options.undone().is_none()
-            && later.release_path() == ledger.release_path()
-            && later.digest().is_some()
-            && later.digest() == ledger.digest()
-            && later.order.receivers == ledger.order.receivers
     };
-    let mut desired =
-        list(fleet).destinations.into_iter().filter_map(|it| known_release(fleet, it.desired.order).ok());
-    desired.find(is_repeat).unwrap_or(ledger)
-}
-
-/// Whether other releases have since replaced that of `ledger`. A rollback would replace them too.
-fn is_outdated(ledger: &Ledger, known: &Ledgers) -> bool {
-    let mut later =
-        path_history(ledger, known).filter(|it| it.id > ledger.id && it.digest() != ledger.digest());
-    !ledger.is_in_force()
-        && later.any(|later| ledger.order.receivers.iter().any(|name| later.order.receivers.contains(name)))
-}
-
-fn remaining_sites(fleet: &Fleet, current: Ledger) -> Result<Ledger, OrderError> {
-    let narrowed = without_departed_sites(current.clone(), &fleet.orders.ledgers());
-    if !narrowed.order.receivers.is_empty() {
-        return Ok(narrowed);
+    if let Some(group) = catalog.reverted_group(ledger) {
+        return Undo::new(fleet, &snapshot, group, owner_key)?
+            .return_to(catalog.previous(group).as_ref())
+            .await;
     }
-    if current.is_in_force() && !current.order.receivers.is_empty() {
+    if let Some((group, _)) = catalog.release(id).filter(|_| orders::is_in_force(fleet, id)) {
         return Err(OrderError::Conflict(format!(
-            "the release of order {} is no longer the current one at any site; revert the latest order",
-            current.id
+            "the release of order {id} is no longer the current one; `{}` undoes the latest",
+            command(catalog, group, "rollback")
         )));
     }
-    // The revert of an outdated order is an exchange, which each site refuses by itself if it has another release.
-    Ok(current)
+    // Each site refuses the exchange by itself if it has another release.
+    submit(fleet, exchange_order(fleet, ledger)?).await
 }
 
-fn ambiguity(wanted: &str, releases: &[&Ledger]) -> OrderError {
-    let describe = |it: &&Ledger| match it.digest().and_then(|digest| digest.get(..CHOICE_DIGITS)) {
-        Some(digest) => format!("{digest} (order {})", it.id),
-        None => format!("order {}", it.id),
-    };
-    let choices: Vec<String> = releases.iter().take(CHOICES_MAX).map(describe).collect();
-    OrderError::Invalid(format!(
-        "'{wanted}' is ambiguous, because it matches {} different trees; give a digest instead: {}",
-        releases.len(),
-        choices.join(", ")
-    ))
+/// Gives a group's candidate up. Returns the order that takes its sites back, if any of them needs one.
+pub(crate) async fn abort(
+    fleet: &Arc<Fleet>,
+    snapshot: &Snapshot,
+    group: &Group,
+    owner_key: Option<&OwnerKey>,
+) -> Result<Option<OrderId>, OrderError> {
+    let undo = Undo::new(fleet, snapshot, group, owner_key)?;
+    undo.check_authority()?;
+    if let Some(stable) = group.record.stable.as_ref().filter(|_| !group.sites.is_empty())
+        && let Some(id) = undo.try_rollback(stable).await?
+    {
+        return Ok(Some(id));
+    }
+    // Without a stable release that all sites can take, each returns to the tree that it had before.
+    let exchange =
+        snapshot.catalog.order(undo.latest.id).and_then(|ledger| exchange_order(fleet, ledger).ok());
+    let mut order = None;
+    if let Some(exchange) = exchange {
+        let id = submit(fleet, exchange).await?;
+        order = (!has_failed_everywhere(fleet, id).await).then_some(id);
+    }
+    if group.author == snapshot.name {
+        apply(fleet, group, Event::Abort).await?;
+    } else {
+        undo.cancel(undo.latest.id).await?;
+    }
+    Ok(order)
 }
 
-/// A selector can list only a limited number of names.
-fn has_valid_selector(order: &Order) -> bool {
-    order.selector().is_some_and(|selector| selector.parse::<MemberSelector>().is_ok())
+/// Some of the sites that follow one group.
+struct Part<'a> {
+    group: &'a Group,
+    selector: String,
+    sites: Vec<String>,
 }
 
-const EXCHANGE_WAIT_MAX: Duration = Duration::from_secs(5);
+impl<'a> Part<'a> {
+    fn find(local: &LocalMember, snapshot: &Snapshot, choices: &Choices<'a>, selector: &str) -> Option<Self> {
+        let selector = orders::parse_selector(&local.roster(), selector).ok()?;
+        let sites: Vec<String> = orders::selected(&local.roster(), &selector).into_iter().collect();
+        let has_all = |group: &&Group| {
+            let follows = |site: &String| {
+                snapshot.catalog.offers(&group.record.path, site).first().is_some_and(|it| it.group.is(group))
+            };
+            !sites.is_empty() && sites.iter().all(follows)
+        };
+        let group = choices.all().iter().copied().find(has_all)?;
+        Some(Self { group, selector, sites })
+    }
+}
+
+impl<'a> Undo<'a> {
+    fn new(
+        fleet: &'a Arc<Fleet>,
+        snapshot: &'a Snapshot,
+        group: &'a Group,
+        owner_key: Option<&'a OwnerKey>,
+    ) -> Result<Self, OrderError> {
+        let latest = group.record.latest().ok_or_else(|| unknown_path(&group.record.path))?;
+        Ok(Self { fleet, snapshot, group, latest, owner_key })
+    }
+
+    /// Rolls back to `target`. Without one, each site exchanges its tree for the one before.
+    async fn return_to(&self, target: Option<&Release>) -> Result<OrderId, OrderError> {
+        self.check_followed()?;
+        if let Some(target) = target
+            && let Some(id) = self.try_rollback(target).await?
+        {
+            return Ok(id);
+        }
+        let ledger = self.snapshot.catalog.order(self.latest.id).ok_or_else(|| {
+            OrderError::Conflict(format!(
+                "no release is known before {}; send the earlier build",
+                label(self.latest)
+            ))
+        })?;
+        let mut exchange = exchange_order(self.fleet, ledger)?;
+        exchange.receivers.retain(|site| !self.snapshot.catalog.is_taken(self.group, self.latest, site));
+        self.replace(exchange).await
+    }
+
+    /// Returns `None` if a site of version 0.3.0 is in the way, which understands only an exchange.
+    async fn try_rollback(&self, target: &Release) -> Result<Option<OrderId>, OrderError> {
+        match async { self.replace(self.order_for(target)?).await }.await {
+            Err(OrderError::Unsupported(_)) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Gives some sites a release of their own, which lasts until the next one of their group.
+    async fn for_part(&self, part: Part<'_>, wanted: Option<&str>) -> Result<OrderId, OrderError> {
+        self.check_authority()?;
+        let target = match wanted {
+            Some(wanted) => self.find(wanted)?,
+            None => {
+                self.refuse_repeat()?;
+                let none =
+                    || OrderError::Conflict(format!("no release is known before {}", label(self.latest)));
+                self.snapshot.catalog.previous(self.group).ok_or_else(none)?
+            }
+        };
+        let mut order = Order { receivers: part.sites, ..self.order_for(&target)? };
+        order.options.keep = Some(Keep { to: part.selector, watched: None });
+        submit(self.fleet, order).await
+    }
+
+    fn order_for(&self, target: &Release) -> Result<Order, OrderError> {
+        // A selector can list only a limited number of names.
+        let is_valid =
+            |order: &Order| order.selector().is_some_and(|it| it.parse::<MemberSelector>().is_ok());
+        self.snapshot.catalog.rollback_order(self.group, target).filter(is_valid).ok_or_else(|| {
+            OrderError::Unsupported(format!(
+                "{} has reached only sites of version 0.3.0, or its rollback would have to name more than 128 sites; send \
+                 it again with `dwcp releases create`",
+                label(target)
+            ))
+        })
+    }
+
+    fn find(&self, wanted: &str) -> Result<Release, OrderError> {
+        let shown = clean(wanted.as_bytes());
+        match &self.snapshot.catalog.find_releases(self.group, wanted)[..] {
+            [only] => Ok(only.clone()),
+            [] => Err(OrderError::Invalid(format!(
+                "no site has had a release '{shown}' there that was meant for this whole group; `dwcp releases {}` lists \
+                 them, and a digest needs {DIGEST_DIGITS_MIN} digits",
+                shell_word(&self.group.record.path)
+            ))),
+            several => {
+                let describe = |it: &Release| format!("{} (order {})", unnamed(it.id, it.digest()), it.id);
+                let choices: Vec<String> = several.iter().take(CHOICES_MAX).map(describe).collect();
+                Err(OrderError::Invalid(format!(
+                    "'{shown}' is ambiguous, because it matches {} different trees; give a digest instead: {}",
+                    several.len(),
+                    choices.join(", ")
+                )))
+            }
+        }
+    }
+
+    /// Whether a rollback to `target` would change nothing.
+    fn is_in_force(&self, target: &Release) -> bool {
+        let Snapshot { catalog, now_ms, .. } = self.snapshot;
+        let is_delivering = catalog.carrier(self.group, target).is_some_and(|ledger| ledger.keeps_parts());
+        let verdicts = catalog.verdicts(self.group, *now_ms);
+        let has_strays = verdicts.iter().any(|verdict| verdict.condition == Condition::OtherRelease);
+        // A rollback to the candidate must not take it past its waves.
+        let is_candidate = self.group.record.candidate_of(target.id).is_some();
+        is_candidate || (target.id == self.latest.id && is_delivering && !has_strays)
+    }
+
+    /// A repeated command must go neither further back nor forward again.
+    fn refuse_repeat(&self) -> Result<(), OrderError> {
+        if self.latest.order.options.undone().is_none() {
+            return Ok(());
+        }
+        let path = shell_word(&self.group.record.path);
+        Err(OrderError::Conflict(format!(
+            "order {} has rolled {path} back already; name a release from `dwcp releases {path}`",
+            self.latest.id
+        )))
+    }
+
+    fn check_followed(&self) -> Result<(), OrderError> {
+        if self.group.sites.iter().any(|site| !self.snapshot.catalog.is_taken(self.group, self.latest, site))
+        {
+            return Ok(());
+        }
+        Err(OrderError::Conflict(format!(
+            "the release of order {} is no longer the current one at any site; `dwcp releases` shows what the sites follow",
+            self.latest.id
+        )))
+    }
+
+    fn check_authority(&self) -> Result<(), OrderError> {
+        let author = &self.group.author;
+        if self.open_orders().is_empty() || *author == self.snapshot.name || self.owner_key.is_some() {
+            return Ok(());
+        }
+        Err(OrderError::Denied(vec![format!(
+            "only the author of order {} can roll it back: run the command on {author}, or as an administrator of a member \
+             that stores the owner key",
+            self.latest.id
+        )]))
+    }
+
+    fn open_orders(&self) -> Vec<OrderId> {
+        let carriers =
+            self.group.record.active().filter_map(|it| self.snapshot.catalog.carrier(self.group, it));
+        carriers.filter(|ledger| ledger.is_open()).map(|ledger| ledger.id).collect()
+    }
+
+    /// Records `order` before it cancels the ones that it replaces, so that a refusal changes nothing.
+    async fn replace(&self, order: Order) -> Result<OrderId, OrderError> {
+        self.check_authority()?;
+        let mut replaced = self.open_orders();
+        // An exchange undoes only one switch, so the stable release stays if that was a candidate's.
+        replaced.retain(|id| order.options.reverted().is_none() || *id == self.latest.id);
+        let id = submit(self.fleet, order).await?;
+        if replaced.is_empty() || has_failed_everywhere(self.fleet, id).await {
+            return Ok(id);
+        }
+        for earlier in replaced {
+            self.cancel(earlier).await.map_err(|error| {
+                OrderError::InDoubt(format!(
+                    "order {id} rolls the release back, but order {earlier} must still be cancelled: {error}"
+                ))
+            })?;
+        }
+        Ok(id)
+    }
+
+    async fn cancel(&self, id: OrderId) -> Result<(), OrderError> {
+        let owner_key = self.owner_key.filter(|_| self.group.author != self.snapshot.name);
+        match orders::change(self.fleet, id, owner_key, |terms| terms.intent = Intent::Cancel).await {
+            Err(OrderError::Finished(_)) => Ok(()),
+            result => result,
+        }
+    }
+}
+
+async fn submit(fleet: &Arc<Fleet>, mut order: Order) -> Result<OrderId, OrderError> {
+    let roster = fleet.cluster.member()?.roster();
+    order.receivers.retain(|name| roster.by_name(name).is_some());
+    Ok(orders::submit(fleet, Submission { order, key: None }).await?.id)
+}
+
 const CHOICES_MAX: usize = 5;
-const CHOICE_DIGITS: usize = 12;

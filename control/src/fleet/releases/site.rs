@@ -4,31 +4,66 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::{
-    End, Found, Ledger, Ledgers, OrderId, Remedy, Role, Trigger, desired, releases_by_path, remedy,
-};
+use dwcp_fleet::order::{End, Ledger, Order, OrderId, Role};
+use dwcp_fleet::release::{Check, Found, Offer, Origin, Remedy, Tree, Trigger};
 use serde::{Deserialize, Serialize};
 
+use super::store::Snapshot;
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, Access};
 
-/// The order of the release that this node should have at each path.
-pub(crate) fn desired_here(fleet: &Fleet, ledgers: &Ledgers) -> BTreeMap<String, OrderId> {
-    let name = fleet.orders.lock().name.clone();
-    let newest = |(path, mut releases): (String, Vec<&Ledger>)| loop {
-        let ledger = desired(&releases, &name)?;
-        // Any member can record an order, but one without the right must not displace another's release.
-        if ledger.has_arrived_at(&name) || access(fleet, ledger).is_ok() {
-            return Some((path, ledger.id));
-        }
-        releases.retain(|other| other.id != ledger.id);
+/// What this node should do at one path.
+#[derive(Debug)]
+pub(crate) struct Assigned {
+    /// The order of the release that it should run now.
+    pub(crate) target: Option<OrderId>,
+    /// Whether it may switch to that release now.
+    pub(crate) may_switch: bool,
+    /// The orders in which it checks its part once that has ended.
+    pub(crate) checked: Vec<OrderId>,
+    pub(crate) is_held: bool,
+    /// Whether the desired release stays in force.
+    pub(super) is_standing: bool,
+    /// The digests of the trees that it must keep.
+    pub(super) pinned: Vec<String>,
+}
+
+/// This node's assignment at each path. There is none until it has read the records, because the journal may have a release
+/// that has been halted or replaced since.
+pub(crate) fn assigned_here(fleet: &Fleet) -> BTreeMap<String, Assigned> {
+    if !fleet.orders.lock().is_caught_up {
+        return BTreeMap::new();
+    }
+    let Snapshot { catalog, name, now_ms, .. } = Snapshot::recorded(fleet);
+    // A member without the right must not displace another's release.
+    let is_permitted = |offer: &Offer<'_>| {
+        offer.end(&name).is_some_and(End::has_arrived)
+            || access(fleet, &offer.group.author, offer.release.id, &offer.release.order).is_ok()
     };
-    releases_by_path(ledgers).into_iter().filter_map(newest).collect()
+    let assign = |path: &str| {
+        let trees = fleet.orders.lock().trees(path);
+        let assignment = catalog.assign(&name, &trees, now_ms, is_permitted)?;
+        let assigned = Assigned {
+            target: assignment.target.and_then(|offer| offer.carrier).map(|ledger| ledger.id),
+            may_switch: assignment.may_switch,
+            checked: assignment.checked_orders(&name),
+            is_held: assignment.held_at_ms.is_some(),
+            is_standing: assignment.desired.group.origin != Origin::Once,
+            pinned: assignment.pinned(&trees),
+        };
+        Some((path.to_owned(), assigned))
+    };
+    catalog.paths().filter_map(assign).collect()
+}
+
+fn is_checked(fleet: &Fleet, id: OrderId) -> bool {
+    assigned_here(fleet).values().any(|assigned| assigned.checked.contains(&id))
 }
 
 /// A desired release in which this node's end is recorded.
 pub(crate) struct SiteRelease {
     ledger: Arc<Ledger>,
+    path: String,
     end: End,
 }
 
@@ -45,7 +80,7 @@ impl SiteRelease {
     /// Fails unless the release is desired here, and nothing is changing this node's part in it.
     pub(crate) fn settled(fleet: &Fleet, id: OrderId) -> Result<Self, String> {
         let ledgers = fleet.orders.ledgers();
-        let is_desired = desired_here(fleet, &ledgers).values().any(|desired| *desired == id);
+        let is_desired = is_checked(fleet, id);
         let ledger =
             ledgers.get(&id).filter(|_| is_desired).ok_or("it should have another release by now")?;
         let book = fleet.orders.lock();
@@ -57,11 +92,17 @@ impl SiteRelease {
             || book.rerun_hooks.contains(&id);
         let end =
             ledger.ends.get(&book.name).filter(|_| !is_busy).ok_or("it is still busy with the release")?;
-        Ok(Self { ledger: Arc::clone(ledger), end: end.clone() })
+        Ok(Self {
+            ledger: Arc::clone(ledger),
+            path: ledger.release_path().unwrap_or_default(),
+            end: end.clone(),
+        })
     }
 
-    pub(super) fn has_hook_failed(&self) -> bool {
+    /// Whether the release has arrived, but its hook is not known to have succeeded.
+    pub(super) fn needs_hook(&self, fleet: &Fleet) -> bool {
         self.end.report.has_hook_failed
+            || (self.end.has_arrived() && !fleet.orders.lock().trees(&self.path).is_working)
     }
 
     /// Compares the disk with the release, and reports or repairs a difference. With `is_full`, it reads every file.
@@ -72,9 +113,15 @@ impl SiteRelease {
         is_full: bool,
     ) -> Result<Checked, String> {
         let found = self.inspect(fleet, is_full).await?;
-
-        let Remedy::Report(end) = remedy(&self.ledger, &self.end, &found, trigger) else {
-            return Ok(reopen(fleet, &self.ledger));
+        let is_held = assigned_here(fleet).get(&self.path).is_some_and(|assigned| assigned.is_held);
+        let check = Check { ledger: &self.ledger, end: &self.end, found: &found, trigger, is_held };
+        let end = match check.remedy(&fleet.orders.releases()) {
+            Remedy::Report(end) => end,
+            Remedy::Reopen => return Ok(reopen(fleet, &self.ledger)),
+            Remedy::Repair => {
+                fleet.orders.lock().own.repairing.insert(self.ledger.id);
+                return Ok(reopen(fleet, &self.ledger));
+            }
         };
         // An application that keeps writing to the release must not cause a write to the records at each check.
         let kind = |end: &End| end.report.difference.as_ref().map(|difference| difference.order);
@@ -88,12 +135,16 @@ impl SiteRelease {
     pub(super) async fn rerun_hook(self, fleet: &Fleet) -> Result<Checked, String> {
         let found = self.inspect(fleet, false).await?;
         if !self.end.has_arrived() || !matches!(found, Found::Intact | Found::Edited(_) | Found::Unlisted) {
-            return Err("it does not have the release, so its hook was not run".into());
+            return Err(
+                "it does not have the release, so its hook was not run; `dwcp releases repair` delivers it"
+                    .into(),
+            );
         }
         if !fleet.orders.lock().rerun_hooks.insert(self.ledger.id) {
             return Err("its hook is running already".into());
         }
         let end = orders::run_hook(fleet, &self.ledger, self.end.clone()).await;
+        fleet.orders.lock().trees_mut(&self.path).handle_hook(self.ledger.id, &end);
         orders::audit_end(fleet, &self.ledger, &end);
         let checked = self.record(fleet, end);
         fleet.orders.lock().rerun_hooks.remove(&self.ledger.id);
@@ -101,7 +152,8 @@ impl SiteRelease {
     }
 
     async fn inspect(&self, fleet: &Fleet, is_full: bool) -> Result<Found, String> {
-        let found = match access(fleet, &self.ledger) {
+        let trees = fleet.orders.lock().trees(&self.path);
+        let (found, disk) = match access(fleet, &self.ledger.author, self.ledger.id, &self.ledger.order) {
             Ok(Access { release, options, .. }) => {
                 let release = release.ok_or("the order is not a release")?;
                 fleet
@@ -109,20 +161,30 @@ impl SiteRelease {
                     .inspect(&release, &self.ledger, &options, is_full)
                     .await
                     .map_err(|error| error.text)?
-                    .0
             }
-            Err(refusal) => Found::Unreadable(refusal),
+            Err(refusal) => (Found::Unreadable(refusal), Default::default()),
         };
         // A later release or another check may have acted meanwhile.
         let ledgers = fleet.orders.ledgers();
         let id = self.ledger.id;
-        let is_desired = desired_here(fleet, &ledgers).values().any(|desired| *desired == id);
-        let book = fleet.orders.lock();
+        let is_desired = is_checked(fleet, id);
+        let mut book = fleet.orders.lock();
         let end = book.own.ends.get(&id).or_else(|| ledgers.get(&id)?.ends.get(&book.name));
         let is_busy = book.reopened.contains_key(&id) || book.rerun_hooks.contains(&id);
-        if !is_desired || is_busy || end.is_none_or(|end| end.at_ms != self.end.at_ms) {
+        let has_changed =
+            end.is_none_or(|end| end.at_ms != self.end.at_ms) || book.trees(&self.path).runs != trees.runs;
+        if !is_desired || is_busy || has_changed {
             return Err("its state has just changed; repeat the command".into());
         }
+        let runs = match found {
+            Found::Intact | Found::Edited(_) | Found::Unlisted => {
+                Some(Tree { order: id, digest: disk.digest })
+            }
+            Found::Other(_) => Some(Tree { order: disk.order, digest: disk.digest }),
+            Found::Missing => None,
+            Found::Unreadable(_) => return Ok(found),
+        };
+        book.trees_mut(&self.path).handle_disk(runs, disk.kept);
         Ok(found)
     }
 
@@ -141,7 +203,7 @@ impl SiteRelease {
 pub(super) fn restart_if_stuck(fleet: &Fleet, id: OrderId) -> Option<Checked> {
     let ledger = orders::with_unrecorded_ends(fleet, fleet.orders.ledgers().get(&id)?);
     let is_unfinished = ledger.keeps_parts() && !ledger.ends.contains_key(&fleet.orders.lock().name);
-    let is_desired = desired_here(fleet, &fleet.orders.ledgers()).values().any(|desired| *desired == id);
+    let is_desired = is_checked(fleet, id);
     if !is_unfinished || !is_desired {
         return None;
     }
@@ -169,8 +231,8 @@ fn reopen(fleet: &Fleet, ledger: &Ledger) -> Checked {
     Checked::Reopened
 }
 
-fn access(fleet: &Fleet, ledger: &Ledger) -> Result<Access, String> {
+fn access(fleet: &Fleet, author: &str, id: OrderId, order: &Order) -> Result<Access, String> {
     let mesh = fleet.node.mesh();
-    let author = mesh.member_named(&ledger.author).ok_or("the order's author is not a member")?;
-    orders::access(fleet, author, Some(ledger.id), &ledger.order, Role::Receiver)
+    let author = mesh.member_named(author).ok_or("the order's author is not a member")?;
+    orders::access(fleet, author, Some(id), order, Role::Receiver)
 }

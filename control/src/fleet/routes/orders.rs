@@ -64,6 +64,7 @@ async fn submit(
         let mut timeless = request.clone();
         timeless.by = None;
         timeless.release.switch_at = None;
+        timeless.keep |= timeless.release.switch_until.take().is_some();
         orders::replayed(fleet, key, &orders::resolve(fleet, &timeless)?)
     };
     let attempt = async {
@@ -186,14 +187,10 @@ async fn apply(
         OrderAction::Resume => Intent::Run,
         OrderAction::Cancel => Intent::Cancel,
     });
-    let ledger = fleet.orders.ledger(id).map(|ledger| orders::with_unrecorded_ends(fleet, &ledger));
-    let resumed = ledger.filter(|it| it.current_step().is_some() && intent == Some(Intent::Run));
+    if intent == Some(Intent::Run) {
+        releases::resume(fleet, id, owner_key.as_ref()).await?;
+    }
     let edit = |terms: &mut Terms| {
-        // Resuming a paused release only ends the pause. Its operator may not have seen the failures yet.
-        if let Some(ledger) = resumed.as_ref().filter(|_| terms.intent == Intent::Run) {
-            terms.wave.accepted_failures = ledger.failed_hooks().count() as u16;
-            terms.wave.accepted_losses = orders::lost_sites(fleet, ledger).len() as u16;
-        }
         *terms = Terms {
             priority: change.priority.map_or(terms.priority, orders::priority),
             deadline_ms: deadline_ms.unwrap_or(terms.deadline_ms),

@@ -1,4 +1,4 @@
-//! Routes to list releases, roll one back, and repair sites.
+//! Routes to list releases, change one, roll one back, and repair sites.
 use std::sync::Arc;
 
 use axum::Extension;
@@ -6,10 +6,13 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use dwcp_api::{Order, Problem, ReleaseList, RepairRequest, RepairResult, RollbackRequest, paths};
+use dwcp_api::{
+    Order, Problem, ReleaseChange, ReleaseChanged, ReleaseList, RepairRequest, RepairResult, RollbackRequest,
+    paths,
+};
 
 use super::orders::{created, stored_owner_key};
-use crate::fleet::{Fleet, releases};
+use crate::fleet::{Fleet, orders, releases};
 use crate::http::{ApiError, Caller, changed, json, read_json};
 
 /// Lists each destination with its desired release, and what each site has there.
@@ -18,6 +21,27 @@ use crate::http::{ApiError, Caller, changed, json, read_json};
 pub(crate) async fn list(State(fleet): State<Arc<Fleet>>) -> Result<Response, ApiError> {
     let list = tokio::task::spawn_blocking(move || releases::list(&fleet)).await;
     Ok(json(StatusCode::OK, &list.map_err(|error| ApiError::refused(error.to_string()))?))
+}
+
+/// Promotes, aborts or holds the candidate of a destination, holds some of its sites, or removes it. Only the release's
+/// author can do that, except that an administrator of a member with the owner key can abort.
+#[utoipa::path(post, path = paths::RELEASES_CHANGE, tag = "orders", operation_id = "change_release",
+    request_body = ReleaseChange,
+    responses((status = 200, body = ReleaseChanged), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
+        (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn change(
+    State(fleet): State<Arc<Fleet>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let request: ReleaseChange = read_json(&headers, body, "a change of a release").await?;
+    let result = releases::change(&fleet, &request, stored_owner_key(&fleet, &caller).as_ref()).await?;
+    let detail = format!("{}: {}", serde_json::to_string(&request).unwrap_or_default(), result.summary);
+    let order = result.order.and_then(|id| orders::status(&fleet, id));
+    let document = ReleaseChanged { schema: ReleaseChanged::SCHEMA, summary: result.summary, order };
+    Ok(changed(json(StatusCode::OK, &document), detail))
 }
 
 /// Puts an earlier release in force for the sites of a destination, with this node as the author. If that release is in

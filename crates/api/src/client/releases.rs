@@ -2,7 +2,9 @@
 use hyper::StatusCode;
 
 use super::{Client, ClientError};
-use crate::{Order, ReleaseList, RepairRequest, RepairResult, RollbackRequest, paths};
+use crate::{
+    Order, ReleaseChange, ReleaseChanged, ReleaseList, RepairRequest, RepairResult, RollbackRequest, paths,
+};
 
 impl Client {
     /// `GET /api/v1/dwcp/releases`.
@@ -19,6 +21,14 @@ impl Client {
     /// Any [`ClientError`]; after a timeout, a lost connection or [`crate::Problem::IN_DOUBT`], the order may exist.
     pub async fn roll_back_release(&self, request: &RollbackRequest) -> Result<Order, ClientError> {
         self.post_json(paths::RELEASES_ROLLBACK, request, StatusCode::CREATED).await
+    }
+
+    /// `POST /api/v1/dwcp/releases/change`: promotes, aborts, holds or removes a release.
+    ///
+    /// # Errors
+    /// Any [`ClientError`]; after a timeout, a lost connection or [`crate::Problem::IN_DOUBT`], the change may apply.
+    pub async fn change_release(&self, request: &ReleaseChange) -> Result<ReleaseChanged, ClientError> {
+        self.post_json(paths::RELEASES_CHANGE, request, StatusCode::OK).await
     }
 
     /// `POST /api/v1/dwcp/releases/repair`. The sites read their files or run their hooks before the daemon responds, so

@@ -1,4 +1,5 @@
 //! Types of the routes that concern the whole cluster.
+pub(crate) mod candidates;
 pub(crate) mod dataset_requests;
 pub(crate) mod deadlines;
 pub(crate) mod orders;

@@ -4,7 +4,7 @@ use std::ops::Not;
 use serde::{Deserialize, Serialize};
 
 use crate::schema::documents;
-use crate::{SchemaName, Timestamp};
+use crate::{ReleaseCandidate, ReleaseOutcome, ReleaseState, SchemaName, Timestamp};
 
 documents!(ReleaseList = "dwcp.releases/1", RepairResult = "dwcp.repair/1");
 
@@ -26,7 +26,15 @@ pub struct ReleaseOptions {
     /// No site switches before this time, which has the form of a deadline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub switch_at: Option<String>,
-    /// A failed hook rolls the release back, instead of only halting its waves.
+    /// The end of the window that `switch_at` opens. A site that misses it waits for the same hours on a later day. It
+    /// needs a version after 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub switch_until: Option<String>,
+    /// The number of sites that may newly fail before the release halts: 0 to 100, and 0 by default. Any other number
+    /// needs a version after 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_failures: Option<u16>,
+    /// A site whose hook fails returns to the tree that worked there, and a release that failed hooks halt is aborted.
     #[serde(skip_serializing_if = "Not::not")]
     pub auto_rollback: bool,
     /// Sites undo local edits without a command. It needs `keep`.
@@ -74,8 +82,20 @@ pub struct ReleaseDestination {
     pub path: String,
     /// The selector of the sites; null if the release is not in force.
     pub selector: Option<String>,
-    /// The release that the sites should have.
+    /// The member that keeps the record. Commands that change it run there.
+    #[serde(default)]
+    pub author: String,
+    /// The state of the destination as a whole.
+    #[serde(default)]
+    pub state: ReleaseState,
+    /// The release that the sites should have in the end: the candidate if there is one, or else the stable release.
     pub desired: Release,
+    /// The release of the sites that no wave has admitted to the candidate.
+    #[serde(default)]
+    pub stable: Option<Release>,
+    /// The progress of `desired`, until it becomes the stable release.
+    #[serde(default)]
+    pub candidate: Option<ReleaseCandidate>,
     /// The state of the waves, or why the release does not advance.
     pub notice: Option<String>,
     /// The number of sites.
@@ -108,6 +128,9 @@ pub struct Release {
     pub halted: bool,
     /// The order that has rolled it back, if any.
     pub rolled_back_by: Option<u64>,
+    /// Why it is no longer the stable release or the candidate.
+    #[serde(default)]
+    pub outcome: Option<ReleaseOutcome>,
 }
 
 /// What one site has at a destination.
@@ -128,6 +151,23 @@ pub struct ReleaseSite {
     pub hook_output: Option<String>,
     /// The command that helps.
     pub command: Option<String>,
+    /// It runs the stable release while it waits for the candidate, and so does not differ.
+    #[serde(default)]
+    pub on_stable: bool,
+    /// An operator holds it on its present tree. Its state is `blocked` if it would otherwise change that tree.
+    #[serde(default)]
+    pub held: bool,
+    /// The earlier releases that it keeps on its disk, named as in `has`.
+    #[serde(default)]
+    pub keeps: Vec<String>,
+}
+
+impl ReleaseSite {
+    /// Whether it has a fault, or runs neither the stable release nor a candidate to which it was admitted.
+    #[must_use]
+    pub fn differs(&self) -> bool {
+        self.state != ReleaseSiteState::Current && !self.on_stable
+    }
 }
 
 /// How a site relates to the desired release. The states that need an operator are first.
@@ -136,7 +176,7 @@ pub struct ReleaseSite {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ReleaseSiteState {
-    /// It has switched, but its hook has failed.
+    /// Its hook has failed. With `auto_rollback`, it may have returned to an earlier release.
     HookFailed,
     /// It could not get the release.
     Failed,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::change::{Change, change_key, current, is_signed_by_owner};
-use super::desired::Delivered;
+use super::delivered::Delivered;
 use super::participant::WAIT_MS_MAX;
 use super::record::{
     End, Intent, Invalid, OnMiss, Order, OrderId, Outcome, PartRecord, Role, Terms, part_key,

@@ -3,7 +3,7 @@
 //! The cluster authenticates the owner of each record but does not interpret its value, so every member validates the
 //! records and derives each order's state with the same rules. docs/design/orders.md describes them.
 mod change;
-mod desired;
+mod delivered;
 mod ledger;
 mod options;
 mod participant;
@@ -13,21 +13,21 @@ mod release;
 mod release_plan;
 mod report;
 mod retention;
-mod rollback;
 mod sequence;
 mod standing;
 mod swarm_key;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod versions;
-mod waves;
+mod wave;
 
 pub use change::{Change, SIGNATURE_DOMAIN, change_key};
-pub use desired::{Delivered, Found, Remedy, Trigger, desired, releases_by_path, remedy};
+pub use delivered::Delivered;
 pub use ledger::{Ledger, Ledgers, Membership, RawRecord, Rejected, State, read_ledgers};
 pub use options::{Atomic, Options, Reverted};
 pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_action, skipped_receivers};
 pub use progress::{END_DOMAIN, Phase, Progress, SignedEnd};
+pub(crate) use record::is_digest;
 pub use record::{
     Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Order, OrderId, Outcome, PARTICIPANTS_MAX,
     PARTS, PATH_BYTES_MAX, PartRecord, Priority, Purpose, Quoted, Role, Safeguards, Terms, part_key,
@@ -36,11 +36,7 @@ pub use release::{Readiness, readiness};
 pub use release_plan::{ReleasePlan, Restored};
 pub use report::{Difference, Omission, Report, ReportedCause};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
-pub use rollback::{
-    DIGEST_DIGITS_MIN, find_releases, history, path_history, previous_release, rollback_order,
-    without_departed_sites,
-};
 pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};
 pub use standing::{Keep, Watched, replaced_by, replacement};
 pub use versions::{base_path, normalized, retryable_receivers};
-pub use waves::{Activity, Wave, WaveAction, WaveSite, next_wave};
+pub use wave::Wave;

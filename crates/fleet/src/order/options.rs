@@ -65,6 +65,12 @@ impl Options {
         self.atomic?.reverts
     }
 
+    /// The order that this one rolls back or reverts.
+    pub fn undone(&self) -> Option<OrderId> {
+        let rolled_back = self.release.restores.as_ref().map(|target| target.replaces);
+        rolled_back.or(self.reverted().map(|reverted| reverted.id))
+    }
+
     /// The share of the receivers that must be ready before any switches.
     pub fn ready_percent(&self) -> u8 {
         self.atomic.map_or(0, |atomic| atomic.ready_percent)

@@ -112,6 +112,8 @@ pub fn next_action(ledger: &Ledger, name: &str, observation: &Observation) -> Ac
         return Action::Pause;
     }
     match role {
+        // A complete tree may wait for its wave or its window for longer than a day.
+        Role::Receiver if observation.is_ready && ledger.is_in_force() => Action::Run,
         Role::Receiver if observation.stalled_ms >= WAIT_MS_MAX && observation.is_disk_full => {
             end(Outcome::NoSpace, "the disk was full for a day")
         }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::options::{OPTIONS_BYTES_MAX, Options};
 use super::report::{Report, ReportedCause};
-use super::waves::Wave;
+use super::wave::Wave;
 use crate::quote::Eta;
 
 /// The table of orders. The owner of a record is the order's author.
@@ -499,7 +499,7 @@ fn is_text(text: &str, bytes_max: usize) -> bool {
     (1..=bytes_max).contains(&text.len()) && !text.contains(char::is_control)
 }
 
-pub(super) fn is_digest(text: &str) -> bool {
+pub(crate) fn is_digest(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 

@@ -16,7 +16,14 @@ pub struct ReleasePlan {
     pub canaries: Option<String>,
     /// No site switches before this time, in milliseconds since the Unix epoch.
     pub switch_at_ms: Option<u64>,
-    /// The author rolls the release back if it halts.
+    /// The sites switch only for this long after that time, and after the same time on each later day. Version 0.4.0
+    /// ignores an order with this field or the next.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub window_ms: Option<u64>,
+    /// The number of sites that may newly fail or fall silent before the waves halt.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub max_failures: u16,
+    /// A site whose hook fails returns to the tree that worked, and the author aborts a release that such sites halt.
     pub auto_rollback: bool,
     /// Sites undo local edits.
     pub auto_repair: bool,
@@ -46,10 +53,28 @@ impl ReleasePlan {
 
     /// Whether an option works only while the order is in force.
     pub fn needs_keep(&self) -> bool {
-        !self.steps.is_empty() || self.auto_repair || self.restores.is_some()
+        !self.steps.is_empty() || self.window_ms.is_some() || self.auto_repair || self.restores.is_some()
     }
 
-    pub(super) fn check(&self, order: &Order) -> Result<(), &'static str> {
+    /// Whether version 0.4.0 lacks one of the options.
+    pub fn needs_record(&self) -> bool {
+        self.window_ms.is_some() || self.max_failures > 0
+    }
+
+    /// Whether the stated times let a site switch.
+    pub fn is_window_open(&self, now_ms: u64) -> bool {
+        self.next_window_ms(now_ms).is_none()
+    }
+
+    /// When the window opens next, unless it is open.
+    pub fn next_window_ms(&self, now_ms: u64) -> Option<u64> {
+        let first_ms = self.switch_at_ms?;
+        let Some(since_ms) = now_ms.checked_sub(first_ms) else { return Some(first_ms) };
+        let into_day_ms = since_ms % DAY_MS;
+        (into_day_ms >= self.window_ms?).then(|| now_ms.saturating_add(DAY_MS - into_day_ms))
+    }
+
+    pub(crate) fn check(&self, order: &Order) -> Result<(), &'static str> {
         let is_name = |name: &str| {
             (1..=NAME_BYTES_MAX).contains(&name.len())
                 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._+-".contains(&byte))
@@ -71,6 +96,15 @@ impl ReleasePlan {
         if self.steps.iter().any(|step| step.soak_s > SOAK_S_MAX) {
             return Err("each of --steps may last at most 90 days");
         }
+        if self
+            .window_ms
+            .is_some_and(|window_ms| self.switch_at_ms.is_none() || !(1..DAY_MS).contains(&window_ms))
+        {
+            return Err("--switch-until must be less than 24 hours after --switch-at");
+        }
+        if self.max_failures > FAILURES_MAX {
+            return Err("--max-failures can be at most 100");
+        }
         if self.canaries.is_some() && self.steps.len() < 2 {
             return Err("--canaries replaces the first of --steps, so give at least two, such as 10:5m,100");
         }
@@ -82,4 +116,11 @@ impl ReleasePlan {
     }
 }
 
+fn is_zero(count: &u16) -> bool {
+    *count == 0
+}
+
 const NAME_BYTES_MAX: usize = 64;
+/// The record of a release can list more sites than this.
+const FAILURES_MAX: u16 = 100;
+const DAY_MS: u64 = 24 * 3600 * 1000;

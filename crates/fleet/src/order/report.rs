@@ -29,6 +29,9 @@ pub struct Report {
     /// The part has failed only because the export's hook has, so the whole tree is in place.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_hook_failed: bool,
+    /// After that failure, the receiver has returned to an earlier release, and only keeps this one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_returned: bool,
     /// The start of that hook's error output, if the order is a release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hook_output: Option<String>,

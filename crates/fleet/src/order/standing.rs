@@ -65,6 +65,7 @@ impl Order {
     pub(super) fn as_requested(&self) -> Self {
         let mut order = self.clone();
         order.options.release.switch_at_ms = None;
+        order.options.release.window_ms = None;
         if let Some(keep) = &mut order.options.keep {
             keep.watched = keep.watched.map(|_| Watched::default());
             order.receivers.clear();
@@ -112,10 +113,11 @@ impl Ledger {
 }
 
 /// The orders in force that a new order of `author` replaces: those that put the same tree in the same place. Orders
-/// that merge different sources into one directory all stay.
+/// that merge different sources into one directory all stay. Between two releases, their record decides instead.
 pub fn replaced_by<'a>(order: &Order, author: &str, ledgers: &'a Ledgers) -> Vec<&'a Ledger> {
     let is_replaced = |earlier: &&Ledger| {
-        earlier.author == author && earlier.is_in_force() && replaces(order, &earlier.order)
+        let are_releases = order.options.atomic.is_some() && earlier.order.options.atomic.is_some();
+        !are_releases && earlier.author == author && earlier.is_in_force() && replaces(order, &earlier.order)
     };
     ledgers.values().map(AsRef::as_ref).filter(is_replaced).collect()
 }
@@ -132,16 +134,6 @@ pub fn replacement<'a>(ended: &Ledger, ledgers: &'a Ledgers) -> Option<&'a Ledge
 }
 
 fn replaces(later: &Order, earlier: &Order) -> bool {
-    // The rollback of a release without `--keep` is in force for the names of its receivers, which no command repeats.
-    if earlier.options.release.restores.is_some()
-        && later.options.atomic.is_some()
-        && earlier.arrival_path() == later.arrival_path()
-        && earlier
-            .selector()
-            .is_some_and(|names| names.split(',').all(|name| later.role(name) == Some(Role::Receiver)))
-    {
-        return true;
-    }
     let (Some(later_keep), Some(earlier_keep)) = (&later.options.keep, &earlier.options.keep) else {
         return false;
     };
@@ -207,6 +199,8 @@ pub(super) fn next_action(
     let serve = if ledger.state() == State::Paused { Action::Pause } else { Action::Run };
     match (role, &observation.denial) {
         (Role::Source, Some(_)) if ledger.order.options.undone().is_some() => Some(Action::Stop),
+        // A release must outlast an export that is missing for a moment.
+        (Role::Source, Some(_)) if ledger.order.options.atomic.is_some() => Some(Action::Wait),
         (Role::Source, Some(denial)) => {
             Some(Action::from(End::new(Outcome::Denied, observation.now_ms, denial)))
         }

@@ -1,6 +1,4 @@
 //! Tests of the order rules: examples, mutated records, and seeded runs of several members.
-mod groups;
-mod releases;
 mod standing;
 
 use std::collections::BTreeMap;
@@ -15,7 +13,7 @@ fn names(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-pub(super) fn order() -> Order {
+pub(crate) fn order() -> Order {
     Order {
         purpose: Purpose::Copy,
         sources: names("paris"),

@@ -17,7 +17,7 @@ use crate::{output, units};
 pub(crate) use doubt::submission_error;
 pub(crate) use entries::check_omissions;
 pub(crate) use following::follow;
-pub(crate) use submit::{copy, replicate, select, show_submitted};
+pub(crate) use submit::{copy, create_release, replicate, select, show_submitted};
 pub(crate) use text::staleness;
 pub(crate) use waiting::{OnAbsence, wait_limit};
 
@@ -125,7 +125,14 @@ async fn change(
     let recovery =
         format!("the change may still take effect: repeat it, or see `dwcp orders show {}`", order.id);
     let changed = changed.map_err(|error| submission_error(error, &recovery))?;
-    report(context, &changed, &format!("order {} {outcome}", order.id))
+    // A resumed release may still wait for its canary or its pause, and the notice names the command that ends that wait.
+    let notice = changed
+        .release
+        .as_ref()
+        .and(changed.notice.as_ref())
+        .filter(|_| change.action == Some(OrderAction::Resume));
+    let notice = notice.map(|notice| format!("\n  {}", output::plain(notice))).unwrap_or_default();
+    report(context, &changed, &format!("order {} {outcome}{notice}", order.id))
 }
 
 fn report(context: &Context, order: &Order, note: &str) -> Result<Code, CliError> {

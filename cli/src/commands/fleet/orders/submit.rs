@@ -1,14 +1,15 @@
-//! `dwcp copy`, `dwcp replicate`, `dwcp orders retry` and `dwcp orders revert`: submit an order, then follow it.
+//! `dwcp copy`, `dwcp replicate`, `dwcp releases create`, `dwcp orders retry` and `dwcp orders revert`: submit an order,
+//! then follow it.
 use std::ffi::OsStr;
 use std::time::Duration;
 
-use dwcp_api::{Order, OrderRequest, SafeguardedOrderRequest, TransferOptions};
+use dwcp_api::{OnMiss, Order, OrderRequest, SafeguardedOrderRequest, TransferOptions};
 
 use super::doubt::{random_key, refusal, submission_error};
 use super::following::follow;
 use super::waiting::OnAbsence;
 use super::{deadlines, entries, text};
-use crate::arguments::{CopyOrder, FollowUp, OrderOptions, Replicate, Submission};
+use crate::arguments::{CopyOrder, CreateRelease, Delivery, FollowUp, OrderOptions, Replicate, Submission};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
@@ -19,7 +20,7 @@ use crate::sync::Origin;
 pub(crate) async fn copy(context: &Context, arguments: &CopyOrder) -> Result<Code, CliError> {
     let Place { member, path } = Place::parse(&arguments.destination)?;
     let request = request(Place::parse(&arguments.source)?, member, path, &arguments.options)?;
-    submit(context, &request, &arguments.options).await
+    submit(context, &request, &arguments.options.delivery).await
 }
 
 pub(crate) async fn replicate(context: &Context, arguments: &Replicate) -> Result<Code, CliError> {
@@ -27,7 +28,21 @@ pub(crate) async fn replicate(context: &Context, arguments: &Replicate) -> Resul
     let mut request = request(Place::parse(source)?, to.clone(), into.clone(), options)?;
     request.keep = *keep;
     request.watch = *watch;
-    submit(context, &request, options).await
+    submit(context, &request, &options.delivery).await
+}
+
+pub(crate) async fn create_release(context: &Context, arguments: &CreateRelease) -> Result<Code, CliError> {
+    let CreateRelease { source, to, into, watch, delivery } = arguments;
+    let mut source = Place::parse(source)?;
+    // The destination must not depend on the name of the build, with or without a slash.
+    if !source.path.ends_with('/') {
+        source.path.push('/');
+    }
+    let mut request = delivery_request(source, to.clone(), into.clone(), delivery)?;
+    request.atomic = true;
+    request.keep = true;
+    request.watch = *watch;
+    submit(context, &request, delivery).await
 }
 
 pub(super) async fn retry(context: &Context, arguments: &FollowUp) -> Result<Code, CliError> {
@@ -69,6 +84,25 @@ fn request(
     into: String,
     options: &OrderOptions,
 ) -> Result<SafeguardedOrderRequest, CliError> {
+    let mut request = delivery_request(source, to, into, &options.delivery)?;
+    if !options.atomic && (request.ready_percent.is_some() || !request.release.is_empty()) {
+        return Err(CliError::usage("the options of a release need --atomic")
+            .with_hint("or use `dwcp releases create`"));
+    }
+    request.by = options.by.map(|by| by.to_string());
+    request.best_effort = options.best_effort;
+    request.on_miss = options.on_miss.unwrap_or_default();
+    request.base.clone_from(&options.base);
+    request.atomic = options.atomic;
+    Ok(request)
+}
+
+fn delivery_request(
+    source: Place,
+    to: String,
+    into: String,
+    options: &Delivery,
+) -> Result<SafeguardedOrderRequest, CliError> {
     let mut resolved = options.rsync.0.resolve_for_order(COPY)?;
     let path = select(&mut resolved, source.path.into_bytes(), Origin::Export)?;
     let Resolved { options: transfer, safeguards, sync, .. } = resolved;
@@ -77,20 +111,18 @@ fn request(
         path: String::from_utf8_lossy(&path).into_owned(),
         to,
         into,
-        by: options.by.map(|by| by.to_string()),
+        by: None,
         priority: options.priority,
-        best_effort: options.best_effort,
-        on_miss: options.on_miss.unwrap_or_default(),
+        best_effort: false,
+        on_miss: OnMiss::default(),
         delete: transfer.delete,
     };
     let mut request = request.with_safeguards(safeguards);
     let bandwidth_limit = options.bwlimit.clone().unwrap_or_default();
     request.options = TransferOptions { delete: false, dry_run: false, bandwidth_limit, ..transfer };
     request.sync = sync;
-    request.base.clone_from(&options.base);
-    request.atomic = options.atomic;
     request.ready_percent = options.ready;
-    request.release = options.release.options();
+    request.release = options.release.options()?;
     Ok(request)
 }
 
@@ -106,7 +138,7 @@ pub(crate) fn select(resolved: &mut Resolved, source: Vec<u8>, origin: Origin) -
 async fn submit(
     context: &Context,
     request: &SafeguardedOrderRequest,
-    options: &OrderOptions,
+    options: &Delivery,
 ) -> Result<Code, CliError> {
     let client = context.client_with_timeout(SUBMIT_TIMEOUT)?;
     if options.rsync.0.has(Opt::DryRun) {
@@ -136,8 +168,11 @@ pub(crate) async fn show_submitted(
 ) -> Result<Code, CliError> {
     context.note(&text::accepted(order));
     if let Some(standing) = text::standing(order) {
-        context
-            .note(&format!("  it stays in force {standing}; end it with `dwcp orders cancel {}`", order.id));
+        let next = match order.release {
+            Some(_) => "`dwcp releases` shows what each site runs".to_owned(),
+            None => format!("end it with `dwcp orders cancel {}`", order.id),
+        };
+        context.note(&format!("  it stays in force {standing}; {next}"));
     }
     if !submission.detach {
         return follow(context, order.id, submission.following, on_absence).await;

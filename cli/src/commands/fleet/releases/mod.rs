@@ -1,4 +1,5 @@
 //! `dwcp releases`: lists the sites that differ from their release, rolls a release back, and verifies or repairs it.
+mod change;
 mod text;
 
 use std::collections::BTreeMap;
@@ -6,8 +7,8 @@ use std::time::Duration;
 
 use dwcp_api::client::Client;
 use dwcp_api::{
-    ReleaseDestination, ReleaseSite, ReleaseSiteState, RepairAction, RepairRequest, RepairResult,
-    RollbackRequest,
+    ReleaseAction, ReleaseDestination, ReleaseSite, ReleaseSiteState, ReleaseState, RepairAction,
+    RepairRequest, RepairResult, RollbackRequest,
 };
 
 use super::orders::{self, OnAbsence};
@@ -25,6 +26,14 @@ pub(crate) async fn run(context: &Context, arguments: Releases) -> Result<Code, 
         ));
     }
     match command {
+        ReleasesCommand::Create(arguments) => orders::create_release(context, &arguments).await,
+        ReleasesCommand::Promote { destination, full } => change::promote(context, destination, full).await,
+        ReleasesCommand::Abort { destination, submission } => {
+            change::abort(context, destination, submission).await
+        }
+        ReleasesCommand::Hold(hold) => change::hold(context, hold, ReleaseAction::Hold).await,
+        ReleasesCommand::Unhold(hold) => change::hold(context, hold, ReleaseAction::Unhold).await,
+        ReleasesCommand::Remove(destination) => change::remove(context, destination).await,
         ReleasesCommand::Rollback(arguments) => roll_back(context, arguments).await,
         ReleasesCommand::Verify(sites) => report(context, &ask(context, &sites, RepairAction::Verify).await?),
         ReleasesCommand::RerunHook(sites) => {
@@ -52,12 +61,22 @@ async fn list(context: &Context, wanted: &ReleasesList) -> Result<Code, CliError
     };
     output::ignore_closed(printed)?;
     if list.destinations.is_empty() {
-        context.note("no releases; `dwcp replicate --atomic --keep` makes one");
+        context.note("no releases; `dwcp releases create` makes one");
     }
     if let Some(stale_s) = list.stale_s {
         context.note(&orders::staleness(stale_s));
     }
-    if wanted.check { verdict(release_text::sites_behind(&list.destinations)) } else { Ok(Code::Ok) }
+    if !wanted.check {
+        return Ok(Code::Ok);
+    }
+    // The sites that have caused a halt may have left the group, or may have been well when they last reported.
+    if let Some(halted) = list.destinations.iter().find(|it| it.state == ReleaseState::Halted) {
+        return Err(CliError::new(
+            Code::Partial,
+            format!("the release at {} is halted", plain(&halted.path)),
+        ));
+    }
+    verdict(release_text::sites_behind(&list.destinations))
 }
 
 async fn roll_back(context: &Context, arguments: RollBack) -> Result<Code, CliError> {
@@ -128,21 +147,18 @@ fn report(context: &Context, result: &RepairResult) -> Result<Code, CliError> {
     let printed =
         if context.json { output::json(result) } else { output::result(&text::asked(&result.sites)) };
     output::ignore_closed(printed)?;
-    verdict(result.sites.iter().filter(|site| release_text::differs(site)).count() as u64)
+    verdict(result.sites.iter().filter(|site| site.differs()).count() as u64)
 }
 
 fn verdict(differing: u64) -> Result<Code, CliError> {
     if differing == 0 {
         return Ok(Code::Ok);
     }
-    Err(CliError::new(
-        Code::Partial,
-        format!("{} not current", units::count(differing, "site is", "sites are")),
-    ))
+    Err(CliError::new(Code::Partial, units::count(differing, "site differs", "sites differ")))
 }
 
 fn is_loading(site: &ReleaseSite) -> bool {
-    site.state == ReleaseSiteState::Loading && site.reachable
+    site.state == ReleaseSiteState::Loading && site.reachable && site.differs()
 }
 
 /// Paths are compared by their components, so a trailing slash does not matter.

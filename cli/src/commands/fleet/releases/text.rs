@@ -1,5 +1,9 @@
 //! Destinations and their sites as text. Everything comes from other members, so control characters are escaped.
-use dwcp_api::{Release, ReleaseDestination, ReleaseSite, ReleaseSiteState};
+use std::collections::BTreeMap;
+
+use dwcp_api::{
+    Release, ReleaseCandidate, ReleaseDestination, ReleaseOutcome, ReleaseSite, ReleaseSiteState,
+};
 
 use crate::arguments::ReleasesList;
 use crate::output::plain;
@@ -13,7 +17,9 @@ pub(super) fn destination(destination: &ReleaseDestination, wanted: &ReleasesLis
         selector.as_ref().map_or_else(|| "(not in force)".to_owned(), |to| format!("for {}", plain(to)));
     let title = release_text::title(desired);
     let heading = format!("{} {scope}: {title}, order {}\n", plain(path), desired.order);
-    let mut body = counts(sites);
+    let mut body = destination.candidate.as_ref().map(|it| candidate(destination, it)).unwrap_or_default();
+    body += &counts(sites);
+    body.extend(versions(sites));
     body.extend(notice.as_ref().map(|notice| plain(notice) + "\n"));
     let listed: Vec<&ReleaseSite> = sites.iter().filter(|site| wanted.all || is_notable(site)).collect();
     let shown = if wanted.all { listed.len() } else { listed.len().min(SITES_MAX) };
@@ -23,9 +29,39 @@ pub(super) fn destination(destination: &ReleaseDestination, wanted: &ReleasesLis
     }
     if wanted.path.is_some() && !history.is_empty() {
         body += "earlier releases:\n";
-        body += &history_table(history);
+        body += &history_table(history, destination.stable.as_ref());
     }
     body.lines().fold(heading, |text, line| text + "  " + line + "\n")
+}
+
+/// `candidate in wave 1 of 3, halted since …; the stable release is v41`
+fn candidate(destination: &ReleaseDestination, candidate: &ReleaseCandidate) -> String {
+    let mut text = "candidate".to_owned();
+    if !candidate.waves.is_empty() {
+        text += &format!(" in wave {} of {}", candidate.wave, candidate.waves.len());
+    }
+    if candidate.max_failures > 0 {
+        text += &format!(", {} of {} allowed failures", candidate.failures, candidate.max_failures);
+    }
+    text.extend(
+        candidate.halt.as_ref().map(|halt| format!(", halted since {}", deadline::local_time(halt.at))),
+    );
+    text.extend(candidate.held_at.map(|at| format!(", held since {}", deadline::local_time(at))));
+    match &destination.stable {
+        Some(stable) => format!("{text}; the stable release is {}\n", release_text::label(stable)),
+        None => format!("{text}; there is no stable release yet\n"),
+    }
+}
+
+/// `sites per version: 197 on v41, 3 on v42`, if they have more than one.
+fn versions(sites: &[ReleaseSite]) -> Option<String> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for site in sites {
+        *counts.entry(site.has.as_deref().unwrap_or("none")).or_default() += 1;
+    }
+    let texts: Vec<String> =
+        counts.iter().map(|(name, count)| format!("{count} on {}", plain(name))).collect();
+    (texts.len() > 1).then(|| format!("sites per version: {}\n", texts.join(", ")))
 }
 
 /// The sites that were asked to verify, to repair or to run their hook.
@@ -38,7 +74,7 @@ pub(super) fn asked(sites: &[ReleaseSite]) -> String {
 
 /// A site that is current may still have a warning.
 fn is_notable(site: &ReleaseSite) -> bool {
-    release_text::differs(site) || site.reason.is_some()
+    site.state != ReleaseSiteState::Current || site.reason.is_some()
 }
 
 /// `197 of 200 sites current, 1 hook failed, 2 absent`
@@ -46,15 +82,16 @@ fn counts(sites: &[ReleaseSite]) -> String {
     let count = |state| sites.iter().filter(|site| site.state == state).count();
     let total = units::count(sites.len() as u64, "site", "sites");
     let mut text = format!("{} of {total} current", count(ReleaseSiteState::Current));
-    let silent = sites.iter().filter(|site| !release_text::differs(site) && !site.reachable).count();
+    let silent =
+        sites.iter().filter(|site| site.state == ReleaseSiteState::Current && !site.reachable).count();
     if silent > 0 {
         text += &format!(" ({silent} of them unreachable)");
     }
-    for &state in ReleaseSiteState::ALL {
-        if state != ReleaseSiteState::Current && count(state) > 0 {
-            text += &format!(", {} {}", count(state), release_text::state(state));
-        }
+    let mut others = BTreeMap::<_, usize>::new();
+    for site in sites.iter().filter(|site| site.state != ReleaseSiteState::Current) {
+        *others.entry((site.state, release_text::state(site))).or_default() += 1;
     }
+    text.extend(others.iter().map(|((_, state), count)| format!(", {count} {state}")));
     text + "\n"
 }
 
@@ -63,13 +100,15 @@ fn site_table(sites: &[&ReleaseSite]) -> String {
     if sites.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(&[("SITE", Left), ("STATE", Left), ("HAS", Left), ("REASON", Left)]);
+    let mut table =
+        Table::new(&[("SITE", Left), ("STATE", Left), ("HAS", Left), ("KEEPS", Left), ("REASON", Left)]);
     for site in sites {
         let is_outdated = !site.reachable && site.state != ReleaseSiteState::Absent;
         table.row([
             plain(&site.name),
-            release_text::state(site.state) + if is_outdated { ", unreachable" } else { "" },
+            release_text::state(site) + if is_outdated { ", unreachable" } else { "" },
             plain(site.has.as_deref().unwrap_or("-")),
+            if site.keeps.is_empty() { "-".to_owned() } else { plain(&site.keeps.join(",")) },
             plain(site.reason.as_deref().unwrap_or_default()),
         ]);
     }
@@ -85,7 +124,7 @@ fn site_table(sites: &[&ReleaseSite]) -> String {
     text
 }
 
-fn history_table(history: &[Release]) -> String {
+fn history_table(history: &[Release], stable: Option<&Release>) -> String {
     let mut table = Table::new(&[
         ("ORDER", Right),
         ("NAME", Left),
@@ -97,7 +136,8 @@ fn history_table(history: &[Release]) -> String {
     for release in history {
         let notes = [
             release.restores.map(|order| format!("rollback to order {order}")),
-            release.halted.then(|| "halted".to_owned()),
+            stable.filter(|stable| stable.order == release.order).map(|_| "stable".to_owned()),
+            release.outcome.and_then(outcome).map(str::to_owned),
             release.rolled_back_by.map(|order| format!("rolled back by order {order}")),
         ];
         table.row([
@@ -110,6 +150,18 @@ fn history_table(history: &[Release]) -> String {
         ]);
     }
     table.render()
+}
+
+fn outcome(outcome: ReleaseOutcome) -> Option<&'static str> {
+    match outcome {
+        ReleaseOutcome::Superseded => Some("superseded"),
+        ReleaseOutcome::Ended => Some("ended"),
+        ReleaseOutcome::Replaced => Some("replaced as a candidate"),
+        ReleaseOutcome::Aborted => Some("aborted"),
+        ReleaseOutcome::Cancelled => Some("cancelled as a candidate"),
+        // The note names the order of a rollback anyway.
+        _ => None,
+    }
 }
 
 const SITES_MAX: usize = 20;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_fleet::order::{Ledger, Ledgers, OrderId};
+use dwcp_fleet::release::Catalog;
 use dwcp_sys::fs::Durability;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -53,9 +54,11 @@ impl Files {
         let stored = tokio::task::spawn_blocking(move || read(&directory, cluster)).await;
         (self.journal, self.archive) = stored.unwrap_or_default();
         let Some(Journal { name, ledgers, own, .. }) = self.journal.clone() else { return Book::default() };
-        let ledgers = Arc::new(ledgers.into_iter().map(|ledger| (ledger.id, Arc::new(ledger))).collect());
+        let ledgers: Arc<Ledgers> =
+            Arc::new(ledgers.into_iter().map(|ledger| (ledger.id, Arc::new(ledger))).collect());
         let (archive, stale_since) = (self.archive.clone(), Some(Instant::now()));
-        Book { name, ledgers, archive, own, stale_since, ..Book::default() }
+        let releases = Arc::new(Catalog::from_orders(&ledgers, &archive));
+        Book { name, releases, ledgers, archive, own, stale_since, ..Book::default() }
     }
 
     pub(super) fn changes(&self, book: &Book) -> Changes {

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use dwcp_cluster::Records;
 use dwcp_fleet::order::{End, Intent, Ledger, Ledgers, OrderId, Rejected};
+use dwcp_fleet::release::{Catalog, Fallback, Trees};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -33,6 +35,10 @@ pub(crate) struct Book {
     pub(crate) name: String,
     /// The valid orders in the records. Until the member has caught up, they are those of the journal.
     pub(crate) ledgers: Arc<Ledgers>,
+    /// The releases, as of the same moment as `ledgers`.
+    pub(crate) releases: Arc<Catalog>,
+    /// The records from which both were read.
+    pub(crate) records: Records,
     /// The order records that are not valid.
     pub(crate) rejected: Vec<Rejected>,
     /// Ended orders, including those whose records were deleted.
@@ -65,9 +71,33 @@ pub(crate) struct Own {
     /// The idempotency keys of orders whose writes have no result yet, and the time of each last write.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) in_doubt: BTreeMap<String, u64>,
+    /// What it runs and keeps at the path of each release.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) trees: BTreeMap<String, Trees>,
+    /// The releases whose reopened parts may overwrite and delete local data.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) repairing: BTreeSet<OrderId>,
+    /// The releases whose hooks have failed, and from which it is returning to an earlier tree.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) returning: BTreeMap<OrderId, Returning>,
+}
+
+/// An unfinished return from a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Returning {
+    /// The result of the release's hook.
+    pub(crate) end: End,
+    pub(crate) fallback: Fallback,
 }
 
 impl Own {
+    /// Notes the end of this node's part.
+    pub(crate) fn finish(&mut self, id: OrderId, end: End) {
+        self.ends.insert(id, end);
+        self.repairing.remove(&id);
+        self.returning.remove(&id);
+    }
+
     /// Notes that the order with this key is being written. Returns whether an earlier write is in doubt.
     pub(crate) fn mark_in_doubt(&mut self, key: &str, now_ms: u64) -> bool {
         let was_in_doubt = self.is_in_doubt(key, now_ms);
@@ -103,6 +133,11 @@ impl Orders {
     /// The valid orders in the records. They include only recorded ends.
     pub(crate) fn ledgers(&self) -> Arc<Ledgers> {
         Arc::clone(&self.lock().ledgers)
+    }
+
+    /// The releases. They include only recorded ends.
+    pub(crate) fn releases(&self) -> Arc<Catalog> {
+        Arc::clone(&self.lock().releases)
     }
 
     /// One order, from the records or the archive.
@@ -169,9 +204,42 @@ impl Book {
         let own_ledger = |id: &OrderId| ledgers.get(id).filter(|ledger| !ledger.excludes(name));
         self.own.ends.retain(|id, end| own_ledger(id).is_some_and(|it| it.ends.get(name) != Some(end)));
         self.own.started.retain(|id| own_ledger(id).is_some_and(|ledger| ledger.is_open()));
+        self.own.repairing.retain(|id| own_ledger(id).is_some());
+        self.own.returning.retain(|id, _| own_ledger(id).is_some());
         self.own.in_doubt.retain(|key, _| !ledgers.values().any(|it| it.author == *name && it.key == *key));
         self.ledgers = Arc::new(ledgers);
         self.is_caught_up = true;
+    }
+
+    /// Adopts newly read releases, and forgets this node's trees at the paths that have none.
+    pub(crate) fn replace_releases(&mut self, releases: Catalog, records: Records) {
+        self.own
+            .trees
+            .retain(|path, _| releases.active_at(path).next().is_some() || releases.wants_reports(path));
+        // After an upgrade, the node reports what its earlier ends tell.
+        for path in releases.paths() {
+            if !self.own.trees.contains_key(path) {
+                let trees = releases.trees(path, &self.name);
+                self.own.trees.extend(trees.runs.is_some().then(|| (path.to_owned(), trees)));
+            }
+        }
+        self.releases = Arc::new(releases);
+        self.records = records;
+    }
+
+    /// What this node runs and keeps at a path. Its recorded ends are newer if the journal is from a backup.
+    pub(crate) fn trees(&self, path: &str) -> Trees {
+        match self.own.trees.get(path) {
+            Some(trees) => self.releases.with_later_ends(trees.clone(), &self.name),
+            None => self.releases.trees(path, &self.name),
+        }
+    }
+
+    pub(crate) fn trees_mut(&mut self, path: &str) -> &mut Trees {
+        let current = self.trees(path);
+        let trees = self.own.trees.entry(path.to_owned()).or_default();
+        *trees = current;
+        trees
     }
 
     fn note_deleted_ends(&mut self, ledgers: &Ledgers) {

@@ -1,19 +1,19 @@
 //! The steps between a receiver's complete tree and the end of its part: the switch to a release, and the export's hook.
 //!
-//! Nothing here is stored. If control restarts, the dataplane reports the complete tree again and the steps are
+//! If control restarts, the dataplane reports the complete tree again and the steps are
 //! repeated. The switch then changes nothing, but the hook may run a second time.
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::wire::ErrorCode;
 use dwcp_fleet::order::{Clearance, End, Ledger, Observation, Outcome, Readiness, State, readiness};
 use dwcp_outcome::CauseKind;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, Access};
-use crate::swarm::{Release, ReleaseReport, SwarmError, SwitchRequest};
+use crate::fleet::releases::{self, Assigned};
+use crate::swarm::Release;
 
 /// The state of the steps.
 #[derive(Debug, Default)]
@@ -39,6 +39,7 @@ impl Arrival {
         ledger: &Ledger,
         name: &str,
         access: Option<&Access>,
+        assigned: Option<&Assigned>,
         observation: &Observation,
     ) -> Option<End> {
         match self {
@@ -58,6 +59,11 @@ impl Arrival {
             Self::Postponed(until) if Instant::now() < *until => return None,
             Self::Incomplete | Self::Ready | Self::Announced(_) | Self::Postponed(_) => {}
         }
+        // An interrupted return needs neither the cluster nor the release's data.
+        let is_returning = fleet.orders.lock().own.returning.contains_key(&ledger.id);
+        if let Some(release) = access.filter(|_| is_returning).and_then(|access| access.release.clone()) {
+            return self.start(fleet, ledger, Some(release));
+        }
         let options = &ledger.order.options;
         let is_complete = observation.result.as_ref().is_some_and(|end| end.outcome == Outcome::Done);
         // A revert has no data to wait for.
@@ -75,8 +81,10 @@ impl Arrival {
         };
         // A cancelled, paused or denied order leaves the current release in place.
         let may_switch = ledger.state() == State::Running && observation.clearance == Clearance::Granted;
-        let release =
-            access?.release.clone().filter(|_| may_switch && is_due(fleet, ledger, name, observation))?;
+        let release = access?
+            .release
+            .clone()
+            .filter(|_| may_switch && is_due(fleet, ledger, assigned, observation.now_ms))?;
         let reports =
             orders::progress(fleet, ledger.id).into_iter().filter(|(_, progress)| progress.is_ready);
         let ready: BTreeSet<String> = reports.map(|(member, _)| member).chain([name.to_owned()]).collect();
@@ -130,65 +138,23 @@ impl Arrival {
     }
 }
 
-/// Whether the order's waves and time let this site switch.
-fn is_due(fleet: &Fleet, ledger: &Ledger, name: &str, observation: &Observation) -> bool {
+/// Whether the release's waves, its window and the holds let this site switch.
+fn is_due(fleet: &Fleet, ledger: &Ledger, assigned: Option<&Assigned>, now_ms: u64) -> bool {
     let options = &ledger.order.options;
-    // After a restart, the journal may have a release that has been halted or replaced since.
-    let is_caught_up = fleet.orders.lock().is_caught_up;
-    if options.keep.is_some() && (!is_caught_up || observation.replaced_by.is_some()) {
-        return false;
+    // A single order has no waves, and applies even if a later one follows.
+    if options.keep.is_none() {
+        return options.release.is_window_open(now_ms) && !assigned.is_some_and(|it| it.is_held);
     }
-    // The same holds for a site that was cut off while it waited for its wave.
-    if ledger.current_step().is_some() && fleet.orders.lock().stale_since.is_some() {
-        return false;
-    }
-    let canaries = options.release.canaries.as_ref().and_then(|selector| selector.parse().ok());
-    let is_canary = canaries
-        .is_some_and(|selector| fleet.node.mesh().local().is_some_and(|local| local.matches(&selector)));
-    ledger.lets_switch(name, is_canary, observation.now_ms)
+    // If the site was cut off while it waited for its wave, the release may have halted since.
+    let is_outdated = ledger.current_step().is_some() && fleet.orders.lock().stale_since.is_some();
+    !is_outdated && assigned.is_some_and(|it| it.target == Some(ledger.id) && it.may_switch)
 }
 
 async fn run_steps(fleet: &Fleet, ledger: &Ledger, release: Option<Release>) -> Option<End> {
-    let mut end = End::done(fleet.node.now().unix_ms);
-    let Some(release) = release else { return Some(orders::run_hook(fleet, ledger, end).await) };
-    let request = SwitchRequest {
-        key: ledger.swarm_key(),
-        order_id: ledger.id,
-        previous_releases: fleet.node.mesh().config.fleet.previous_releases,
-        reverted: ledger.order.options.reverted().map(|reverted| reverted.key),
-        ..SwitchRequest::default()
-    };
-    let ReleaseReport { digest, is_repeat, warning, .. } = match fleet.swarms.switch(&release, &request).await
-    {
-        Ok(report) => report,
-        Err(SwarmError {
-            code: ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout | ErrorCode::NoSpace,
-            ..
-        }) => return None,
-        Err(error) => return Some(error.end(Outcome::Failed, fleet.node.now().unix_ms)),
-    };
-    end.report.digest = digest;
-    if let Some(warning) = warning {
-        end.report.add_note(CauseKind::Note.name(), warning);
+    match release {
+        Some(release) => releases::switch(fleet, ledger, &release).await,
+        None => Some(orders::run_hook(fleet, ledger, End::done(fleet.node.now().unix_ms)).await),
     }
-    if is_repeat && has_run_hook(fleet, ledger, &end) {
-        return Some(end);
-    }
-    Some(orders::run_hook(fleet, ledger, end).await)
-}
-
-/// Whether this site's last release at the order's path had the same digest, and its hook has succeeded.
-fn has_run_hook(fleet: &Fleet, ledger: &Ledger, end: &End) -> bool {
-    let known = fleet.orders.all();
-    let book = fleet.orders.lock();
-    let earlier = known
-        .range(..ledger.id)
-        .rev()
-        .map(|(_, earlier)| earlier)
-        .filter(|it| it.release_path() == ledger.release_path());
-    let mut ends = earlier.filter_map(|it| book.own.ends.get(&it.id).or_else(|| it.ends.get(&book.name)));
-    ends.find(|last| last.has_arrived())
-        .is_some_and(|last| last.outcome == Outcome::Done && last.report.digest == end.report.digest)
 }
 
 /// One round of gossip, and its delay.

@@ -3,7 +3,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_fleet::order::{OrderId, Trigger};
+use dwcp_fleet::order::OrderId;
+use dwcp_fleet::release::Trigger;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::fleet::Fleet;
@@ -16,7 +17,7 @@ pub(super) async fn run(fleet: &Arc<Fleet>) {
     let mut monitors = BTreeMap::<OrderId, AbortHandle>::new();
     loop {
         let desired: Vec<OrderId> =
-            releases::desired_here(fleet, &fleet.orders.ledgers()).into_values().collect();
+            releases::assigned_here(fleet).into_values().flat_map(|assigned| assigned.checked).collect();
         monitors.extract_if(.., |id, _| !desired.contains(id)).for_each(|(_, monitor)| monitor.abort());
         for id in desired {
             monitors.entry(id).or_insert_with(|| tasks.spawn(monitor(Arc::clone(fleet), id)));

@@ -1,6 +1,7 @@
 //! Runs this node's parts of the cluster's orders for as long as it is a member. Several loops share the work, so that
 //! waiting for the quorum or for a scan never delays a revoked right or a withdrawal.
 mod arrival;
+mod author;
 mod checks;
 mod claims;
 mod declaration;
@@ -8,13 +9,13 @@ mod parts;
 mod recorder;
 mod run;
 mod standby;
-mod waves;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::order::{ORDERS, PARTS};
+use dwcp_fleet::release;
 use tokio::task::JoinSet;
 
 use crate::fleet::Fleet;
@@ -54,7 +55,7 @@ async fn run_member(fleet: &Arc<Fleet>, local: &Arc<LocalMember>) {
         drive(fleet, local),
         recorder::run(fleet, local),
         checks::run(fleet),
-        waves::run(fleet, local),
+        author::run(fleet, local),
         serve(fleet, local, CHECK_SERVICE),
         serve(fleet, local, DRY_RUN_SERVICE),
         serve(fleet, local, REPAIR_SERVICE)
@@ -68,7 +69,7 @@ async fn drive(fleet: &Arc<Fleet>, local: &LocalMember) {
     loop {
         let versions = {
             let records = records.borrow_and_update();
-            (records.table_version(ORDERS), records.table_version(PARTS))
+            [ORDERS, PARTS, release::TABLE].map(|table| records.table_version(table))
         };
         let current = Some((versions, local.roster()));
         if read != current && orders::refresh(fleet, local).await {

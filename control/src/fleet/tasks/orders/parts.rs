@@ -14,7 +14,8 @@ use super::claims::Claims;
 use super::declaration::Declaration;
 use super::run::Run;
 use super::standby::KEPT_PARTS_MAX;
-use crate::fleet::{Fleet, orders, releases};
+use crate::fleet::releases::{self, Assigned};
+use crate::fleet::{Fleet, orders};
 use crate::mesh::Mesh;
 use crate::swarm::{DeclaredPart, PARTS_MAX};
 
@@ -41,8 +42,8 @@ struct Round<'a> {
     mesh: &'a Mesh,
     name: &'a str,
     claims: Vec<Claim>,
-    /// The order of the release that this node should have at each path.
-    desired: BTreeMap<String, OrderId>,
+    /// What this node should do at the path of each release.
+    assigned: BTreeMap<String, Assigned>,
     now: Instant,
     now_ms: u64,
     /// Whether the node is draining or disabled. It then starts no part and forwards nothing.
@@ -81,7 +82,7 @@ impl<'a> Parts<'a> {
             mesh: &mesh,
             name: &name,
             claims: self.claims.update(fleet, &mesh, &ledgers, &arriving),
-            desired: releases::desired_here(fleet, &ledgers),
+            assigned: releases::assigned_here(fleet),
             now,
             now_ms: fleet.node.now().unix_ms,
             is_held,
@@ -174,12 +175,13 @@ impl<'a> Parts<'a> {
         }
         observation.denial = access.as_ref().err().cloned();
         observation.clearance = round.clearance(&ledger);
-        let desired = ledger.release_path().and_then(|path| round.desired.get(&path).copied());
-        observation.replaced_by = desired.filter(|desired| *desired > id && role == Role::Receiver);
+        let assigned = ledger.release_path().and_then(|path| round.assigned.get(&path));
+        observation.replaced_by =
+            assigned.and_then(|it| it.target).filter(|target| *target > id && role == Role::Receiver);
         let is_receiving = role == Role::Receiver && !ledger.ends.contains_key(round.name);
         if let Some(run) = run.as_mut().filter(|_| is_receiving) {
             observation.result =
-                run.arrival.advance(fleet, &ledger, round.name, access.as_ref().ok(), &observation);
+                run.arrival.advance(fleet, &ledger, round.name, access.as_ref().ok(), assigned, &observation);
             observation.is_ready = run.arrival.is_ready();
         }
         let mut action = next_action(&ledger, round.name, &observation);
@@ -198,7 +200,7 @@ impl<'a> Parts<'a> {
             };
             orders::audit_end(fleet, &ledger, &end);
             ledger.add_end(round.name, end.clone());
-            fleet.orders.lock().own.ends.insert(id, end);
+            fleet.orders.lock().own.finish(id, end);
             fleet.orders.notify();
             action = next_action(&ledger, round.name, &observation);
         }

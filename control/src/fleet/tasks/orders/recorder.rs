@@ -10,7 +10,7 @@ use dwcp_fleet::order::{
 };
 
 use crate::cluster::gossip::facts::SILENT_AFTER;
-use crate::fleet::Fleet;
+use crate::fleet::{Fleet, releases};
 use crate::util::ticks;
 
 pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
@@ -22,8 +22,13 @@ pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
         quorum_since = has_quorum.then(|| quorum_since.unwrap_or_else(Instant::now));
         if let Some(since) = quorum_since {
             let (records, ledgers) = (local.records(), fleet.orders.ledgers());
-            let puts = puts(fleet, local, &records, since.elapsed() >= SETTLE_TIME);
-            let deletes = deletes(fleet, local, &records, &archivable_ids(fleet, &ledgers, &mut ended_at));
+            let mut puts = puts(fleet, local, &records, since.elapsed() >= SETTLE_TIME);
+            let mut deletes =
+                deletes(fleet, local, &records, &archivable_ids(fleet, &ledgers, &mut ended_at));
+            // The reports are read after the ends, so that no recorded end is newer than its site's report.
+            let reports = releases::report_write(fleet, local, &records, is_first(fleet, local));
+            puts.extend(reports.puts);
+            deletes.extend(reports.deletes);
             if (!puts.is_empty() || !deletes.is_empty())
                 && let Err(error) =
                     local.write_records(RecordWrite { conditions: Vec::new(), puts, deletes }).await
@@ -112,10 +117,7 @@ fn deletes(
     archived: &BTreeSet<OrderId>,
 ) -> Vec<RecordId> {
     let (roster, me) = (local.roster(), local.fingerprint());
-    let ages = fleet.gossip.ages();
-    let mut present =
-        roster.members.iter().filter(|it| ages.get(&it.name).is_none_or(|age| *age < SILENT_AFTER));
-    let is_first = present.next().is_some_and(|member| member.fingerprint == me);
+    let is_first = is_first(fleet, local);
     let is_orphan = |record: &Record| is_first && roster.by_fingerprint(&record.owner).is_none();
     let ids: BTreeSet<OrderId> = records.table(ORDERS).map(|record| record.serial).collect();
     let has_order = |record: &Record| {
@@ -135,6 +137,14 @@ fn deletes(
     let ends = excluding.map(|ledger| RecordId::new(PARTS, me, part_key(ledger.id)));
     let ends = ends.filter(|id| records.get(PARTS, &id.owner, &id.key).is_some());
     orders.chain(parts).chain(ends).take(DELETES_MAX).collect()
+}
+
+/// Whether this node is the first reachable member in the roster.
+fn is_first(fleet: &Fleet, local: &LocalMember) -> bool {
+    let ages = fleet.gossip.ages();
+    let roster = local.roster();
+    let first = roster.members.iter().find(|it| ages.get(&it.name).is_none_or(|age| *age < SILENT_AFTER));
+    first.is_some_and(|member| member.fingerprint == local.fingerprint())
 }
 
 /// These keep one write within the cluster's limits on its operations and bytes.

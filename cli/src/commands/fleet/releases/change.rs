@@ -1,0 +1,63 @@
+//! `dwcp releases promote`, `abort`, `hold`, `unhold` and `remove`.
+use dwcp_api::{ReleaseAction, ReleaseChange, ReleaseChanged};
+
+use super::REQUEST_TIMEOUT;
+use crate::arguments::{ReleaseGroup, ReleaseHold, Submission};
+use crate::commands::fleet::orders::{self, OnAbsence};
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+
+pub(super) async fn promote(
+    context: &Context,
+    destination: ReleaseGroup,
+    full: bool,
+) -> Result<Code, CliError> {
+    let mut request = request(destination, ReleaseAction::Promote);
+    request.full = full;
+    report(context, &send(context, &request).await?)
+}
+
+pub(super) async fn abort(
+    context: &Context,
+    destination: ReleaseGroup,
+    submission: Submission,
+) -> Result<Code, CliError> {
+    let changed = send(context, &request(destination, ReleaseAction::Abort)).await?;
+    let Some(order) = &changed.order else { return report(context, &changed) };
+    context.note(&plain(&changed.summary));
+    orders::show_submitted(context, order, submission, OnAbsence::Exit(Code::Unfinished)).await
+}
+
+pub(super) async fn hold(
+    context: &Context,
+    hold: ReleaseHold,
+    action: ReleaseAction,
+) -> Result<Code, CliError> {
+    let mut request = request(hold.destination, action);
+    request.sites = hold.sites;
+    report(context, &send(context, &request).await?)
+}
+
+pub(super) async fn remove(context: &Context, destination: ReleaseGroup) -> Result<Code, CliError> {
+    report(context, &send(context, &request(destination, ReleaseAction::Remove)).await?)
+}
+
+fn request(destination: ReleaseGroup, action: ReleaseAction) -> ReleaseChange {
+    let mut request = ReleaseChange::new(destination.path, action);
+    request.selector = destination.to;
+    request
+}
+
+async fn send(context: &Context, request: &ReleaseChange) -> Result<ReleaseChanged, CliError> {
+    let changed = context.client_with_timeout(REQUEST_TIMEOUT)?.change_release(request).await;
+    let recovery = "the change may still take effect: see `dwcp releases` before you repeat it";
+    changed.map_err(|error| orders::submission_error(error, recovery))
+}
+
+fn report(context: &Context, changed: &ReleaseChanged) -> Result<Code, CliError> {
+    let printed =
+        if context.json { output::json(changed) } else { context.result(&(plain(&changed.summary) + "\n")) };
+    output::ignore_closed(printed)?;
+    Ok(Code::Ok)
+}

@@ -1,0 +1,143 @@
+//! What is known about a candidate at each site.
+use std::collections::BTreeSet;
+
+use super::catalog::{Catalog, Group};
+use crate::order::{End, Ledger, OrderId, Role};
+
+/// One site's evidence.
+#[derive(Debug, Clone, Copy)]
+pub struct Evidence<'a> {
+    /// The member's name.
+    pub name: &'a str,
+    /// Whether the candidate is meant for it at present. A failure counts even if it is not.
+    pub is_in_group: bool,
+    /// Whether the selector of the canaries matches it.
+    pub is_canary: bool,
+    /// How the candidate has fared there.
+    pub trial: Trial,
+    /// Its hook has failed with the stable release too, so its failure is not new.
+    pub fails_stable: bool,
+    /// Whether the author reaches it.
+    pub presence: Presence,
+}
+
+/// How a candidate has fared at a site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trial {
+    /// The site has not finished.
+    Pending,
+    /// It could not get the release, or no longer has it.
+    Skipped,
+    /// Its hook has failed.
+    Failed,
+    /// It runs the release, and its hook has succeeded.
+    Succeeded,
+}
+
+/// What gossip tells about a site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    /// It is reachable. Unless it has finished, it loads the release, waits for its turn, or switches.
+    Active,
+    /// It is reachable, but full or misconfigured. The waves go on without it.
+    Blocked,
+    /// It is unreachable.
+    Absent,
+    /// It became unreachable after it began to switch.
+    Lost,
+}
+
+impl<'a> Evidence<'a> {
+    /// The sites at which an order has succeeded.
+    pub(super) fn successes(ledger: &'a Ledger) -> Vec<Self> {
+        let names = ledger.done_receivers().filter(|name| !ledger.ends[*name].report.has_hook_failed);
+        let success = |name| Self {
+            name,
+            is_in_group: true,
+            is_canary: false,
+            trial: Trial::Succeeded,
+            fails_stable: false,
+            presence: Presence::Active,
+        };
+        names.map(success).collect()
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        self.trial == Trial::Succeeded && matches!(self.presence, Presence::Active | Presence::Blocked)
+    }
+
+    /// Whether the release may have cut the site off.
+    pub(super) fn is_silent(&self) -> bool {
+        match self.trial {
+            Trial::Succeeded => !self.is_healthy(),
+            Trial::Pending => self.presence == Presence::Lost,
+            Trial::Skipped | Trial::Failed => false,
+        }
+    }
+}
+
+impl Catalog {
+    /// The evidence for a group's candidate: that of its sites, and of those that have left the group with it.
+    pub fn evidence<'a>(&'a self, group: &Group, presence: impl Fn(&str) -> Presence) -> Vec<Evidence<'a>> {
+        let record = &group.record;
+        let Some(ledger) = record.candidate.as_ref().and_then(|it| self.carrier(group, &it.release)) else {
+            return Vec::new();
+        };
+        let stable = record.stable.as_ref().and_then(|stable| self.order(stable.id));
+        let departed = self.reports(&record.path).filter(|(_, trees)| trees.has_tried(ledger.id));
+        let names: BTreeSet<&String> =
+            ledger.order.receivers.iter().chain(departed.map(|(name, _)| name)).collect();
+        let describe = |name: &'a String| {
+            let report = self.report(&record.path, name);
+            let is_in_group = ledger.role(name) == Some(Role::Receiver);
+            let trial = match (ledger.ends.get(name), report) {
+                // The site has gone on to the release of another group.
+                (Some(end), Some(trees))
+                    if !end.report.has_hook_failed
+                        && !trees.has_tried(ledger.id)
+                        && trees.last_order >= ledger.id =>
+                {
+                    Trial::Skipped
+                }
+                (Some(end), _) => Trial::of(ledger.id, end),
+                // A site deletes its end if it leaves the group or tries again, but its report stays.
+                (None, Some(trees)) if trees.failed == Some(ledger.id) => Trial::Failed,
+                (None, _) => Trial::Pending,
+            };
+            let has_switched = report.is_some_and(|trees| trees.has_tried(ledger.id));
+            Evidence {
+                name,
+                is_in_group,
+                is_canary: group.canaries.contains(name),
+                trial,
+                fails_stable: stable
+                    .and_then(|it| it.ends.get(name))
+                    .is_some_and(|end| end.report.has_hook_failed),
+                presence: match presence(name) {
+                    // Gossip forgets a switch if the author restarts.
+                    Presence::Absent if has_switched => Presence::Lost,
+                    presence => presence,
+                },
+            }
+        };
+        // Any member can write a report, so that of a member outside the group counts only if it was ever a receiver.
+        let counts = |name: &&String| group.sites.contains(*name) || self.was_receiver(ledger.id, name);
+        names.into_iter().filter(counts).map(describe).collect()
+    }
+}
+
+impl Trial {
+    /// What the end of a site's part in the order `id` shows.
+    pub fn of(id: OrderId, end: &End) -> Self {
+        // Local edits do not count against a release, because an application may make them at every site.
+        let is_in_place =
+            end.report.difference.as_ref().is_none_or(|difference| difference.order == Some(id));
+        if end.report.has_hook_failed {
+            Self::Failed
+        } else if end.has_arrived() && is_in_place {
+            Self::Succeeded
+        } else {
+            Self::Skipped
+        }
+    }
+}

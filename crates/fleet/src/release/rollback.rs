@@ -1,0 +1,165 @@
+//! Chooses the target of a rollback. A rollback is a standing order that delivers an earlier release again, with that
+//! release's manifest.
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::catalog::{Catalog, Group, Origin};
+use super::record::{Fate, Record, Release};
+use super::selector::{canonical, includes};
+use crate::order::{Atomic, Keep, Options, Order, OrderId, ReleasePlan, Restored, Role, Terms};
+
+/// The shortest start of a digest that identifies a release.
+pub const DIGEST_DIGITS_MIN: usize = 8;
+
+impl Record {
+    /// The release that a rollback undoes: the latest one, even if it was cancelled after sites had switched to it.
+    pub fn latest(&self) -> Option<&Release> {
+        let is_left_over =
+            |it: &&Release| it.id == self.last_order && it.has_arrived && it.fate == Some(Fate::Cancelled);
+        self.history.first().filter(is_left_over).or_else(|| self.releases().next())
+    }
+}
+
+impl Catalog {
+    /// The releases that have reached a site and were meant for all sites of a group, the newest first.
+    pub fn history(&self, group: &Group) -> Vec<Release> {
+        let path = &group.record.path;
+        let mut releases: Vec<Release> = group.record.releases().cloned().collect();
+        // A removed destination has no history.
+        if releases.is_empty() {
+            return releases;
+        }
+        for other in self.groups().iter().filter(|it| it.record.path == *path && !it.is(group)) {
+            // The record of another author counts only as far as that member's orders confirm it.
+            let is_confirmed = |it: &&Release| {
+                other.author == group.author
+                    || self
+                        .order(it.id)
+                        .is_some_and(|order| order.author == other.author && order.delivered == it.tree)
+            };
+            releases.extend(other.record.releases().filter(is_confirmed).cloned());
+        }
+        // This member's archive may reach further back than the records.
+        let listed: BTreeSet<OrderId> = releases.iter().map(|release| release.id).collect();
+        releases.extend(self.orders_at(path, 0).filter(|it| !listed.contains(&it.id)).map(Release::of));
+        releases.retain(|release| release.has_arrived && self.covers(release, group));
+        releases.sort_by_key(|release| Reverse(release.id));
+        releases.dedup_by_key(|release| release.id);
+        releases
+    }
+
+    /// The releases that a name, an order's ID or the start of a digest can mean for a group. It returns the newest one of
+    /// each tree, so more than one result is an ambiguity.
+    pub fn find_releases(&self, group: &Group, wanted: &str) -> Vec<Release> {
+        let has_name = |it: &Release| it.plan().name.as_deref() == Some(wanted);
+        // A wider group may use the same names for its own builds.
+        let has_own_name = |it: &Release| {
+            has_name(it) && it.order.selector().map(canonical).as_ref() == Some(&group.record.selector)
+        };
+        let has_id = |it: &Release| wanted.parse() == Ok(it.id);
+        let has_digest = |it: &Release| {
+            wanted.len() >= DIGEST_DIGITS_MIN
+                && it.digest().is_some_and(|digest| digest.starts_with(&wanted.to_lowercase()))
+        };
+        // A name takes precedence, because it may consist of digits.
+        let criteria: [&dyn Fn(&Release) -> bool; 4] = [&has_own_name, &has_name, &has_id, &has_digest];
+        let history = self.history(group);
+        let mut results = criteria.into_iter().map(|matches| {
+            let mut digests = BTreeSet::new();
+            let found: Vec<Release> =
+                history.iter().filter(|it| matches(it) && digests.insert(it.digest())).cloned().collect();
+            // The desired release may not have reached a site yet.
+            if found.is_empty() {
+                group.record.desired().filter(|it| matches(it)).cloned().into_iter().collect()
+            } else {
+                found
+            }
+        });
+        results.find(|found| !found.is_empty()).unwrap_or_default()
+    }
+
+    /// The default target of a rollback: the last release that was stable before the group's latest one.
+    pub fn previous(&self, group: &Group) -> Option<Release> {
+        let latest = group.record.latest()?;
+        let history = self.history(group);
+        // Reverting a rollback returns to what it has replaced.
+        if let Some(undone) = latest.order.options.undone() {
+            return history.into_iter().find(|earlier| earlier.id == undone);
+        }
+        if let Some(stable) = group.record.stable.as_ref().filter(|stable| !stable.has_tree_of(latest)) {
+            return Some(stable.clone());
+        }
+        let mut rejected = vec![latest];
+        for earlier in history.iter().filter(|earlier| earlier.id < latest.id) {
+            let is_stable = || {
+                self.release(earlier.id).is_some_and(|(it, _)| it.record.candidate_of(earlier.id).is_none())
+            };
+            let was_stable =
+                earlier.fate.map_or_else(is_stable, |fate| matches!(fate, Fate::Superseded | Fate::Ended));
+            if earlier.rolled_back_by.is_some() {
+                rejected.push(earlier);
+            } else if was_stable && !rejected.iter().any(|it| it.has_tree_of(earlier)) {
+                return Some(earlier.clone());
+            }
+        }
+        None
+    }
+
+    /// The order that takes the sites of a group to `target`. There is none if only sites of version 0.3.0 have received that
+    /// release, because they keep no manifests, or if its filters are no longer known.
+    pub fn rollback_order(&self, group: &Group, target: &Release) -> Option<Order> {
+        let latest = group.record.latest()?;
+        let digest = target.digest()?.to_owned();
+        // A site keeps the manifest of the last order that has delivered the tree.
+        let history = self.history(group);
+        let (release, root, sent) =
+            history.iter().chain([target]).filter(|it| it.has_tree_of(target)).find_map(|it| {
+                let order = self
+                    .order(it.id)
+                    .map(|ledger| &ledger.order)
+                    .or((!it.is_abridged).then_some(&it.order))?;
+                Some((it, it.tree.as_ref()?.root.clone()?, order))
+            })?;
+        let order = release.plan().restores.as_ref().map_or(release.id, |restored| restored.order);
+        let plan = ReleasePlan {
+            name: target.plan().name.clone(),
+            auto_repair: latest.plan().auto_repair,
+            // A site that has rejected the target before must be able to do so again.
+            auto_rollback: target.plan().auto_rollback,
+            restores: Some(Restored { order, root, digest, replaces: latest.id }),
+            ..ReleasePlan::default()
+        };
+        let mut receivers: Vec<String> = group.sites.iter().cloned().collect();
+        if group.origin == Origin::Once {
+            receivers.retain(|site| !self.is_taken(group, latest, site));
+        }
+        let to = latest.order.selector().map_or_else(|| receivers.join(","), str::to_owned);
+        // A source is never a receiver, so the earlier source cannot serve if it must be rolled back itself.
+        let is_receiver = sent.sources.iter().any(|source| receivers.contains(source));
+        let terms = self.order(latest.id).map_or(latest.order.terms, |ledger| ledger.terms);
+        Some(Order {
+            sources: if is_receiver { latest.order.sources.clone() } else { sent.sources.clone() },
+            receivers,
+            options: Options {
+                atomic: Some(Atomic::default()),
+                keep: Some(Keep { to, watched: None }),
+                release: plan,
+                ..sent.options.clone()
+            },
+            terms: Terms { priority: terms.priority, ..Terms::default() },
+            ..sent.clone()
+        })
+    }
+
+    /// Whether a release was meant for every site of a group.
+    fn covers(&self, release: &Release, group: &Group) -> bool {
+        // A standing release is also meant for the sites that its selector has matched only later.
+        let selector = release.order.selector().filter(|_| group.origin != Origin::Once);
+        selector.and_then(|selector| includes(selector, &group.record.selector)).unwrap_or_else(|| {
+            let was_receiver = |site: &String| {
+                self.order(release.id).is_some_and(|it| it.role(site) == Some(Role::Receiver))
+            };
+            !group.sites.is_empty() && group.sites.iter().all(was_receiver)
+        })
+    }
+}

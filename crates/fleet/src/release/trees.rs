@@ -1,0 +1,122 @@
+//! What a site runs and keeps at one path. The report is the site's own record, so it outlasts orders and labels.
+use serde::{Deserialize, Serialize};
+
+use super::record::{Release, hashed_key};
+use crate::order::{End, OrderId, is_digest};
+
+/// The start of the key of each site's [`Trees`].
+pub const TREES_PREFIX: &str = "trees/";
+
+/// One site's trees at one path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Trees {
+    /// The path.
+    pub path: String,
+    /// The latest order whose hook has ended here. The ends of later orders are newer than this report.
+    pub last_order: OrderId,
+    /// The current tree.
+    pub runs: Option<Tree>,
+    /// Whether the hook has succeeded with that tree.
+    pub is_working: bool,
+    /// The last tree with which the hook has succeeded.
+    pub worked: Option<Tree>,
+    /// The last order to which the site has switched, if its hook has failed.
+    pub failed: Option<OrderId>,
+    /// The digests of the earlier trees on its disk, the latest first.
+    pub kept: Vec<String>,
+}
+
+/// A tree on a site's disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tree {
+    /// The order that has delivered it; 0 if that is not known.
+    pub order: OrderId,
+    /// Its digest in hexadecimal, if that is known.
+    pub digest: Option<String>,
+}
+
+/// The tree to which a site returns by itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fallback {
+    /// The last one that has worked.
+    Worked(Tree),
+    /// The one that the site had before its first release, if it had any.
+    Original,
+}
+
+impl Trees {
+    /// Its key in [`super::TABLE`].
+    pub fn key(&self) -> String {
+        hashed_key(TREES_PREFIX, &self.path)
+    }
+
+    /// Parses and checks an untrusted value.
+    pub fn decode(key: &str, value: &[u8]) -> Option<Self> {
+        let mut trees: Self = serde_json::from_slice(value).ok()?;
+        trees.kept.truncate(KEPT_MAX);
+        let digests = trees.runs.iter().chain(&trees.worked).flat_map(|tree| &tree.digest);
+        let is_valid = digests.chain(&trees.kept).all(|digest| is_digest(digest)) && trees.key() == key;
+        is_valid.then_some(trees)
+    }
+
+    /// Whether the site runs the tree of a release.
+    pub fn runs_tree_of(&self, release: &Release) -> bool {
+        self.runs.as_ref().is_some_and(|tree| tree.is(release.id, release.digest()))
+    }
+
+    /// Whether the order `id` is the last one to which the site has switched.
+    pub fn has_tried(&self, id: OrderId) -> bool {
+        self.failed == Some(id) || self.runs.as_ref().is_some_and(|tree| tree.order == id)
+    }
+
+    /// Where the site goes from this state if it switches to `new`, and the hook fails.
+    pub fn fallback(&self, new: &Tree) -> Option<Fallback> {
+        match &self.worked {
+            Some(worked) if worked.is(new.order, new.digest.as_deref()) => None,
+            Some(worked) => Some(Fallback::Worked(worked.clone())),
+            // If a release has run here and none has worked, the previous tree is no better.
+            None => self.runs.as_ref().is_none_or(|tree| tree.order == 0).then_some(Fallback::Original),
+        }
+    }
+
+    /// Notes what the disk has, after a switch or a check.
+    pub fn handle_disk(&mut self, runs: Option<Tree>, kept: Vec<String>) {
+        let is_same = |(old, new): (&Tree, &Tree)| old.is(new.order, new.digest.as_deref());
+        self.is_working &= self.runs.as_ref().zip(runs.as_ref()).is_some_and(is_same);
+        self.runs = runs;
+        self.kept = kept;
+    }
+
+    /// Notes the result of the hook that has run for the order `id`.
+    pub fn handle_hook(&mut self, id: OrderId, end: &End) {
+        self.last_order = self.last_order.max(id);
+        self.is_working = !end.report.has_hook_failed;
+        self.failed = end.report.has_hook_failed.then_some(id);
+        if self.is_working {
+            self.worked.clone_from(&self.runs);
+        }
+    }
+
+    /// Derives the trees from the end of a part, because versions up to 0.4.0 report nothing else.
+    pub(super) fn handle_end(&mut self, id: OrderId, end: &End) {
+        if end.has_arrived() {
+            self.runs = Some(Tree { order: id, digest: end.report.digest.clone() });
+            self.handle_hook(id, end);
+        }
+        if end.report.has_returned {
+            self.runs.clone_from(&self.worked);
+        } else if let Some(difference) = end.report.difference.as_ref().filter(|it| it.order != Some(id)) {
+            self.runs = difference.order.map(|order| Tree { order, digest: None });
+        }
+    }
+}
+
+impl Tree {
+    fn is(&self, order: OrderId, digest: Option<&str>) -> bool {
+        self.digest.as_deref().zip(digest).map_or(self.order == order, |(own, other)| own == other)
+    }
+}
+
+const KEPT_MAX: usize = 16;

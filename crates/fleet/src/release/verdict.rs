@@ -1,0 +1,182 @@
+//! Compares what each site reports with what it should run, and names the command that helps.
+use super::assignment::{Assignment, Offer};
+use super::catalog::{Catalog, Group, Origin};
+use super::trees::Trees;
+use crate::order::{End, OrderId, Outcome};
+
+/// How one site relates to its releases.
+#[derive(Debug, Clone)]
+pub struct Verdict<'a> {
+    /// The member's name.
+    pub site: &'a str,
+    /// Its condition.
+    pub condition: Condition,
+    /// The release to which the condition refers.
+    pub offer: Offer<'a>,
+    /// It runs the stable release, and is on its way to a candidate whose waves or time decide when it switches.
+    pub is_on_schedule: bool,
+    /// Since when an operator holds it.
+    pub held_at_ms: Option<u64>,
+    /// What it runs and keeps.
+    pub trees: Trees,
+    /// The order to which a request to verify or repair the site refers.
+    pub checked_order: Option<OrderId>,
+    /// What an operator can do.
+    pub advice: Option<Advice>,
+}
+
+/// A site's condition with respect to one release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// It runs the release, and its hook has succeeded.
+    Current,
+    /// Its part has not ended.
+    Unfinished,
+    /// Its hook has failed.
+    HookFailed,
+    /// Its files were changed or removed after the switch.
+    Edited,
+    /// It has had the release, but now runs another.
+    OtherRelease,
+    /// The order has delivered another tree to it than to most sites.
+    OtherContent,
+    /// Its part has failed.
+    Failed,
+    /// Its operator has withdrawn it from the order.
+    Withdrawn,
+    /// It is held on another tree.
+    Held,
+    /// It lacks the release, and no order delivers that any more.
+    Undelivered,
+}
+
+/// A command that applies to a site in its present state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Advice {
+    /// `releases rerun-hook`.
+    RerunHook,
+    /// `releases repair`.
+    Repair,
+    /// `orders retry`, for an order that does not stay in force.
+    Retry,
+    /// `releases rollback` to the very release, which gives it a new order.
+    Redeliver,
+    /// `releases unhold`.
+    Unhold,
+}
+
+impl Verdict<'_> {
+    /// Whether the site has a fault, or runs neither the stable release nor a candidate to which it was admitted.
+    pub fn differs(&self) -> bool {
+        self.condition != Condition::Current && !self.is_on_schedule
+    }
+}
+
+impl Catalog {
+    /// The sites that follow a group. If its releases have ended, these are the sites that they have left broken.
+    pub fn verdicts<'a>(&'a self, group: &'a Group, now_ms: u64) -> Vec<Verdict<'a>> {
+        if group.record.desired().is_none() && group.origin != Origin::Stored {
+            return Vec::new();
+        }
+        let verdict = |site: &'a String| {
+            let trees = self.trees(&group.record.path, site);
+            match self.assign(site, &trees, now_ms, |_| true) {
+                Some(assignment) => {
+                    assignment.desired.group.is(group).then(|| judge(site, trees, &assignment))
+                }
+                None => left_broken(group, site, trees),
+            }
+        };
+        group.sites.iter().filter_map(verdict).collect()
+    }
+}
+
+fn judge<'a>(site: &'a str, trees: Trees, assignment: &Assignment<'a>) -> Verdict<'a> {
+    let Assignment { desired, target, stable, held_at_ms, .. } = *assignment;
+    let condition_of = |offer: &Offer<'_>| condition(offer, site, &trees);
+    // What the site should run now matters more than a candidate for which it waits.
+    let offer =
+        target.filter(|it| held_at_ms.is_some() || condition_of(it) != Condition::Current).unwrap_or(desired);
+    let condition = match condition_of(&offer) {
+        _ if held_at_ms.is_some() && target.is_none() => Condition::Held,
+        Condition::Current if held_at_ms.is_some() && offer.release.id != desired.release.id => {
+            Condition::Held
+        }
+        condition => condition,
+    };
+    let plan = desired.release.plan();
+    let is_staged = desired.candidate.is_some() && (!plan.steps.is_empty() || plan.switch_at_ms.is_some());
+    let is_switching = trees.has_tried(desired.release.id) && trees.failed != Some(desired.release.id);
+    let is_on_stable = stable.is_some_and(|stable| condition_of(&stable) == Condition::Current);
+    let is_on_schedule = match condition {
+        Condition::Unfinished => is_staged && (is_on_stable || is_switching),
+        Condition::Held => is_on_stable,
+        _ => false,
+    };
+    let advice = advice(condition, &offer, site);
+    let checked = assignment.checked_orders(site);
+    let checked_order = checked.iter().find(|id| **id == offer.release.id).or(checked.first()).copied();
+    Verdict { site, checked_order, condition, offer, is_on_schedule, held_at_ms, trees, advice }
+}
+
+fn condition(offer: &Offer<'_>, site: &str, trees: &Trees) -> Condition {
+    let runs_it = trees.runs_tree_of(offer.release);
+    let is_delivering = offer.carrier.is_some_and(|it| it.is_open() || offer.group.origin == Origin::Once);
+    let Some(end) = offer.end(site) else {
+        return match (runs_it, trees.is_working) {
+            _ if is_delivering => Condition::Unfinished,
+            (true, true) => Condition::Current,
+            (true, false) => Condition::HookFailed,
+            (false, _) => Condition::Undelivered,
+        };
+    };
+    let has_other_content = offer.carrier.is_some_and(|ledger| ledger.has_other_content(end));
+    let runs_another = !runs_it && trees.runs.as_ref().is_some_and(|tree| tree.order != offer.release.id);
+    match end.outcome {
+        _ if end.has_arrived() && runs_another && !end.report.has_returned => Condition::OtherRelease,
+        _ if end.report.has_hook_failed => Condition::HookFailed,
+        _ if end.report.difference.is_some() => Condition::Edited,
+        Outcome::Done if has_other_content => Condition::OtherContent,
+        Outcome::Done if trees.runs.is_none() => Condition::Edited,
+        // The site has returned to this tree by itself, and the hook has failed then.
+        Outcome::Done if !trees.is_working => Condition::HookFailed,
+        Outcome::Done => Condition::Current,
+        Outcome::Withdrawn if end.report.replaced_by.is_none() => Condition::Withdrawn,
+        _ => Condition::Failed,
+    }
+}
+
+fn advice(condition: Condition, offer: &Offer<'_>, site: &str) -> Option<Advice> {
+    let can_reopen = offer.carrier.is_some_and(|ledger| ledger.keeps_parts());
+    let has_manifest = offer.release.tree.as_ref().is_some_and(|tree| tree.root.is_some());
+    let is_in_place = |end: &End| {
+        end.report.has_hook_failed
+            && !end.report.has_returned
+            && end.report.difference.as_ref().is_none_or(|it| it.order == Some(offer.release.id))
+    };
+    match condition {
+        Condition::Current | Condition::Unfinished | Condition::Withdrawn | Condition::OtherContent => None,
+        Condition::Held => Some(Advice::Unhold),
+        Condition::HookFailed if offer.end(site).is_some_and(is_in_place) => Some(Advice::RerunHook),
+        Condition::Failed if offer.group.origin == Origin::Once => {
+            offer.carrier.filter(|ledger| ledger.state().is_final()).map(|_| Advice::Retry)
+        }
+        _ if can_reopen => Some(Advice::Repair),
+        _ => has_manifest.then_some(Advice::Redeliver),
+    }
+}
+
+/// A cancellation must not hide a site at which the release does not work.
+fn left_broken<'a>(group: &'a Group, site: &'a str, trees: Trees) -> Option<Verdict<'a>> {
+    let release = group.record.history.iter().find(|it| trees.failed == Some(it.id) && !trees.is_working)?;
+    Some(Verdict {
+        site,
+        condition: Condition::HookFailed,
+        offer: Offer { group, release, candidate: None, carrier: None },
+        is_on_schedule: false,
+        held_at_ms: None,
+        trees,
+        checked_order: None,
+        advice: None,
+    })
+}
