@@ -12,6 +12,7 @@ use dwcp_testkit::until;
 use crate::builds::Build;
 use crate::node::{Node, dwcp, path, random_bytes, read, sandboxed, write};
 use crate::relay_state::{assert_order_is_relayed, join_dialling_out, wait_until_done};
+use crate::release_state::check_upgrade_during_halt;
 use crate::ssh_startup::sync_through;
 use crate::{binaries_in, current_binaries};
 
@@ -129,6 +130,18 @@ fn check_standing_release(released: &Path) {
     wait_until_done(&a, &id);
     third.assert_at(&c);
     a.run(&format!("releases verify {LIVE}"));
+}
+
+#[test]
+fn no_site_changes_its_tree_if_the_members_are_upgraded_during_a_halt() {
+    let Some(released) = binaries_in(VARIABLE) else { return };
+    if is_0_2(&released) || is_0_3(&released) {
+        return println!("skipped: this release has no waves");
+    }
+    // The indexes are those of the hub, the canary and the other site.
+    for sequence in [[0, 1, 2], [2, 1, 0]] {
+        sandboxed(|| check_upgrade_during_halt(&released, sequence, upgrade));
+    }
 }
 
 /// Version 0.2.0 has no standing releases, so the first one is refused until its sites are upgraded.

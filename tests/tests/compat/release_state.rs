@@ -4,7 +4,7 @@
 //! The fixture holds the stopped hub `a`, which is the only voter, its backup, and the stopped sites `b` and `c`. Their
 //! keys were made for this test only. The hub no longer has the source files of any release.
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use dwcp_testkit::until;
@@ -102,6 +102,37 @@ fn a_lost_hub_is_restored_from_its_backup_and_its_sites() {
         send(&a, next);
         wait_until_current(&a, &[&b, &c], next);
     });
+}
+
+/// Halts a release with the programs of an earlier version, and upgrades the members in this sequence.
+pub(crate) fn check_upgrade_during_halt(binaries: &Path, sequence: [usize; 3], upgrade: fn(Node) -> Node) {
+    let mut nodes = Vec::from(['a', 'b', 'c'].map(|name| Node::start(name, binaries)));
+    Node::form_cluster(&[&nodes[0]]);
+    nodes[1..].iter().for_each(|site| enrol(site, &nodes[0]));
+    let [stable, candidate] = ["v1", "v2"].map(|version| Build { destination: HALTED, version });
+    send(&nodes[0], stable);
+    write("b/rejected", path(&format!("b/{HALTED}")));
+    nodes[0].run(&format!("{} --name v2 --canaries b --detach", candidate.prepare()));
+    wait_for_halt(&nodes[0]);
+    wait_for_journals();
+    let inodes = || ['b', 'c'].map(|name| fs::metadata(path(&format!("{name}/{HALTED}"))).unwrap().ino());
+    let before = inodes();
+    for (index, version) in sequence.into_iter().zip(["v1", "v2", "v3"]) {
+        let upgraded = upgrade(nodes.remove(index));
+        nodes.insert(index, upgraded);
+        let [hub, canary, other] = &nodes[..] else { unreachable!() };
+        // While a whole release passes through its waves, the halted one has every chance to advance wrongly.
+        hub.run(&format!("{} --canaries b", Build { destination: "apps/unrelated", version }.prepare()));
+        wait_for_halt(hub);
+        assert_eq!(listed(hub, HALTED)["desired"]["halted"], true);
+        candidate.assert_at(canary);
+        stable.assert_at(other);
+        assert_eq!(inodes(), before);
+        assert_eq!([canary, other].map(|site| hook_calls(site, HALTED).len()), [2, 1]);
+    }
+    fs::remove_file(path("b/rejected")).unwrap();
+    nodes[0].run(&format!("releases abort {HALTED}"));
+    wait_until_current(&nodes[0], &[&nodes[1], &nodes[2]], stable);
 }
 
 /// Starts the three members with this build, and checks that the hub lists everything that was recorded.

@@ -2,6 +2,7 @@
 //!
 //! [`data`], [`shops`] and [`router`] are the support code, and each other module tests one feature.
 mod campaign;
+mod candidates;
 mod convergence;
 mod data;
 mod joining;

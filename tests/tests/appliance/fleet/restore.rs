@@ -6,6 +6,8 @@ use std::process::Command;
 use dwcp_testkit::{Fleet, Node};
 use serde_json::{Value, json};
 
+use super::shops;
+
 #[test]
 fn a_new_hub_restores_the_cluster_from_its_sites() {
     let fleet = start(4);
@@ -119,6 +121,28 @@ fn enrol(hub: &Node, site: &Node) -> String {
     site.ok(&format!("cluster join --token {invitation}"));
     site.export("data", "--access write --members all");
     invitation
+}
+
+#[test]
+fn a_restored_hub_rolls_back_to_a_release_whose_order_was_archived() {
+    let fleet = shops::start(1);
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    for name in ["v1", "v2"] {
+        shops::assert_code(&shops::release(paris, name, ""), 0);
+    }
+    // An author keeps the records of 32 ended orders.
+    for _ in 0..33 {
+        let id = paris.json("copy paris:builds/v1/VERSION lyon:data/ --detach")["id"].take();
+        paris.run(&format!("orders cancel {id}"));
+    }
+    // No command shows when the author deletes the record, which is 10 s after the order's end.
+    std::thread::sleep(std::time::Duration::from_secs(12));
+    keep_only_the_backup(paris);
+    paris.ok("cluster restore");
+    shops::wait_until_current(paris, &fleet[1..], "v2");
+    paris.ok("releases rollback data/live v1 --detach");
+    wait_for_release(lyon, "v1");
+    assert_eq!(shops::destination(paris)["stable"]["name"], "v1");
 }
 
 /// Submits a standing order, and returns its ID.

@@ -1,4 +1,5 @@
-//! A hub that is the only voter, and shops with write-only exports whose hooks reject any release called `bad…`.
+//! A hub that is the only voter, and shops with write-only exports whose hooks reject any release called `bad…`, and
+//! those in the shop's file `rejects`.
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,7 +21,8 @@ pub(super) fn enrol(fleet: Fleet) -> Fleet {
     for shop in &fleet[1..] {
         let hook = write_hook(
             shop,
-            "if [ -e fail ] || grep -q bad data/live/VERSION; then echo till is locked >&2; exit 3; fi",
+            "if [ -e fail ] || grep -q bad data/live/VERSION || grep -qsxFf data/live/VERSION rejects; \
+             then echo till is locked >&2; exit 3; fi",
         );
         shop.export("data", &format!("--access write --members paris --hook {}", hook.display()));
     }
@@ -35,7 +37,7 @@ pub(super) fn release(hub: &Node, version: &str, flags: &str) -> Finished {
         fs::write(build.join("VERSION"), version).unwrap();
     }
     let command = format!(
-        "replicate paris:builds/{version}/ --to tier=edge --into data/live --atomic --keep --name {version} {flags}"
+        "releases create paris:builds/{version} --to tier=edge --into data/live --name {version} {flags}"
     );
     hub.run(command.trim())
 }
@@ -64,6 +66,13 @@ pub(super) fn destination(member: &Node) -> Value {
 /// What the hub lists for a shop.
 pub(super) fn listed(hub: &Node, shop: &Node) -> Option<Value> {
     destination(hub)["sites"].as_array()?.iter().find(|site| site["name"] == shop.name).cloned()
+}
+
+/// Runs the command that the hub suggests for a shop.
+pub(super) fn run_advice(hub: &Node, shop: &Node) {
+    let command =
+        hub.until("a command is suggested", || Some(listed(hub, shop)?["command"].as_str()?.to_owned()));
+    hub.ok(command.strip_prefix("dwcp ").unwrap());
 }
 
 pub(super) fn wait_until_current(hub: &Node, shops: &[Node], wanted: &str) {

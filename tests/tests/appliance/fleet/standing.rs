@@ -26,7 +26,7 @@ fn a_later_member_gets_the_release_in_force_from_a_neighbour() {
     assert_fails(lyon, &format!("replicate paris:builds/one/ {flags} --watch"), 2, "on the source");
     paris.ok(&format!("replicate paris:builds/one/ {flags} --keep"));
     paris.ok(&format!("replicate paris:builds/two/ {flags} --keep"));
-    assert_eq!(in_force(paris), [2]);
+    paris.until("the second release is the stable one", || in_force(paris) == [2]);
 
     // Only lyon still has the release, and must serve it after a restart.
     let expected = paris.home.join("two");

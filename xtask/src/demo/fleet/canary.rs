@@ -16,7 +16,7 @@ const HALTED: i32 = 6;
 /// `nodes` starts with the source, and the others have the same release.
 ///
 /// # Errors
-/// A command fails, the bad release passes the canary, or the rollback does not restore the good one.
+/// A command fails, the bad release passes the canary, or the abort does not restore the good one.
 pub(super) fn show(nodes: &[Node]) -> Result<()> {
     let [paris, canary, others @ ..] = nodes else { bail!("the demo needs a source and a canary") };
     println!("\ndemo: the next release is broken; {} switches first, and its hook checks it", canary.name);
@@ -28,8 +28,8 @@ pub(super) fn show(nodes: &[Node]) -> Result<()> {
     let bad = paris.incoming().join("app-3");
     fs::create_dir(&bad).and_then(|()| fs::write(bad.join("image"), "")).context("write the bad release")?;
 
-    let flags = format!("--atomic --keep --name app-3 --canaries {} --max-wait 2m", canary.name);
-    let release = format!("replicate paris:data/app-3/ --to tier=edge --into data/app {flags}");
+    let flags = format!("--name app-3 --canaries {} --max-wait 2m", canary.name);
+    let release = format!("releases create paris:data/app-3 --to tier=edge --into data/app {flags}");
     println!("\n{}$ dwcp {release}", paris.name);
     let status = paris.dwcp().args(release.split(' ')).status().context("start dwcp")?;
     ensure!(status.code() == Some(HALTED), "the release was not halted: {status}");
@@ -39,7 +39,7 @@ pub(super) fn show(nodes: &[Node]) -> Result<()> {
     run(paris, "releases")?;
     others.iter().try_for_each(|node| compare(&good, node))?;
 
-    run(paris, "releases rollback data/app")?;
+    run(paris, "releases abort data/app")?;
     paris.wait_until("to list every site as current", || Ok(paris.try_ok("releases --check").ok()))?;
     run(paris, "releases data/app")?;
     nodes[1..].iter().try_for_each(|node| compare(&good, node))?;

@@ -20,8 +20,8 @@ pub(super) fn show(members: &[Node], latecomer: &Node) -> Result<()> {
     for version in ["app-1", "app-2"] {
         let source = paris.incoming().join(version);
         write_tree(&source, LARGE_FILE_BYTES, SMALL_FILES).with_context(|| source.display().to_string())?;
-        let flags = "--to tier=edge --into data/app --atomic --ready all --keep";
-        run(paris, &format!("replicate paris:data/{version}/ {flags} --name {version}"))?;
+        let flags = "--to tier=edge --into data/app --ready all";
+        run(paris, &format!("releases create paris:data/{version} {flags} --name {version}"))?;
         receivers.iter().try_for_each(|node| compare(&source, node))?;
     }
     let id = paris.try_json(&["orders"])?.list("orders").first().context("no order is listed")?.text("id");

@@ -1,5 +1,6 @@
 //! Releases and rollbacks under absences, failing hooks, local edits, and restored snapshots of sites and of the hub. Once the
-//! faults stop, the disk of every site must have the desired release, unless the site is listed as edited or replaced.
+//! faults stop, the disk of every site must have the desired release, unless the site is listed as edited or replaced. Each
+//! round ends with one of the episodes in [`super::halts`].
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
@@ -73,6 +74,9 @@ impl Campaign {
             self.apply(event, site, &mut random);
         }
         self.check();
+        self.releases += 1;
+        self.desired = super::halts::run(&self.fleet, &self.desired, self.releases, &mut random);
+        self.check();
         if seed % HUB_RESTORE_PERIOD == 2 {
             println!("seed {seed}: the hub returns to its snapshot");
             restore(&self.fleet[0], &["state"]);
@@ -91,10 +95,13 @@ impl Campaign {
         match event {
             Event::Release => self.release(),
             Event::BadRelease => {
-                // A rollback returns to the last release that has reached a site.
+                // A rollback returns to the stable release.
                 hub.until("the release has arrived somewhere", || {
                     destination(hub)["desired"]["digest"].as_str().map(drop)
                 });
+                // It is still a candidate if every hook so far has failed.
+                let promoted = hub.run("releases promote data/live");
+                assert_eq!(destination(hub)["stable"]["name"], self.desired, "{promoted:?}");
                 assert_code(&release(hub, "bad", "--steps 1,100 --auto-rollback"), 6);
                 hub.until("it has rolled back", || {
                     (destination(hub)["desired"]["name"] == self.desired).then_some(())

@@ -11,6 +11,7 @@
 //! | `DWCP_CAMPAIGN_ROUNDS` | The number of rounds | 2 |
 //! | `DWCP_CAMPAIGN_BINARIES` | The absolute path of a directory with other programs to test | This build |
 mod convergence;
+mod halts;
 mod oracle;
 mod plan;
 mod release_oracle;
