@@ -30,6 +30,11 @@ fn a_halt_comes_first_and_each_site_has_one_state() {
     browser.wait_for("#uplinks", "tier=<u id=z>");
     browser.screenshots("fixture");
 
+    browser.run(
+        "fleet.releases[0].sites[3].state = 'blocked'; fleet.releases[0].history[1].name = 'v'.repeat(64)",
+    );
+    browser.wait_for("#attention", "Sites that cannot load v42 at data/live for tier=edge bern");
+
     browser.set_width(Browser::NARROW);
     for (tab, section) in [("Sites", "#pools"), ("Node", "#events"), ("Overview", ".destination")] {
         browser.press("nav a", tab);
@@ -68,7 +73,7 @@ fn an_action_names_what_the_operator_has_confirmed() {
     browser.act(".destination", "Abort");
     assert_sent("releases/change", change("abort", 18));
     assert_eq!(browser.texts(".history button").len(), 1, "a rollback needs a digest");
-    browser.act(".history", "Roll back");
+    browser.act(".history", "Roll back to v40");
     let digest = "fd61a03a".repeat(4);
     assert_sent(
         "releases/rollback",

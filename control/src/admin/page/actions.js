@@ -104,7 +104,7 @@ export function historyActions(destination, release) {
   const request = { path: destination.path, selector: destination.selector, release: release.digest };
   const wasNeverStable = ["aborted", "replaced", "cancelled"].includes(release.outcome ?? "");
   return [{
-    label: "Roll back",
+    label: `Roll back to ${releaseName(release)}`,
     question: `Roll ${destinationName(destination)} back to ${releaseName(release)}?`,
     effect: [
       `The sites switch to the tree ${release.digest.slice(0, 12)} and run their hooks.`,

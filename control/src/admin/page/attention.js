@@ -38,6 +38,10 @@ function* ofReleases(fleet) {
     const { halt, held_at: heldAt } = destination.candidate ?? {};
     if (halt) yield { key: `halt ${name}`, tone: "bad", title: `Halted: ${subject}`, detail: haltDetail(destination, halt, fleet.now) };
     if (heldAt) yield { key: `hold ${name}`, tone: "warning", title: `Held: ${subject}`, detail: `since ${time(heldAt)}` };
+    if (destination.state === "advancing") yield { key: `waves ${name}`, tone: "active", title: `Advancing: ${subject}` };
+    // These sites do not differ yet, but they will not be ready for their wave.
+    const stuck = destination.sites.filter(site => site.on_stable && ["failed", "blocked"].includes(siteState(site)));
+    yield* listed(`Sites that cannot load ${subject}`, "warning", stuck);
   }
   for (const destination of destinations) {
     const sites = destination.sites.filter(differs);

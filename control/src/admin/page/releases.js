@@ -131,12 +131,15 @@ function reason(site) {
 
 /** @param {Api.ReleaseDestination} destination @param {View} view */
 function history(destination, view) {
+  // While there is a candidate, the history includes the stable release.
+  /** @type {(release: Api.Release) => Content} */
+  const outcome = release => release.order === destination.stable?.order ? badge("stable") : release.outcome && badge(release.outcome);
   const releases = table({
     rows: destination.history,
     key: release => release.order,
     columns: [
       { title: "Release", kind: "name", cell: releaseTitle },
-      { title: "Outcome", kind: "state", cell: release => release.outcome && badge(release.outcome) },
+      { title: "Outcome", kind: "state", cell: outcome },
       { title: "Submitted", cell: release => time(release.created_at) },
       { title: "Source", kind: "text", cell: release => release.source },
       { title: "Actions", kind: "actions", cell: release => actionButtons(view, historyActions(destination, release)) },
