@@ -9,6 +9,7 @@ use crate::order::{
     read_ledgers,
 };
 use crate::placement::{CopyRecord, Entry, Rule};
+use crate::release::Catalog;
 use crate::rollout::{Rollout, RolloutPlan};
 
 const GOLDEN: &str = concat!(
@@ -120,9 +121,13 @@ fn keys_and_ids_keep_their_values() {
 #[test]
 fn a_recorded_wave_admits_the_same_site() {
     let mut ledger: Ledger = serde_json::from_str(golden("ledger.waves")).unwrap();
-    assert!(ledger.lets_switch("oslo", false, u64::MAX));
+    let admits_oslo = |ledger: &Ledger| {
+        let catalog = Catalog::from_orders(&[(ledger.id, ledger.clone().into())].into(), &Ledgers::new());
+        catalog.groups()[0].record.candidate.as_ref().unwrap().lets_switch("oslo", false, u64::MAX)
+    };
+    assert!(admits_oslo(&ledger));
     ledger.terms.wave.rank_max -= 1;
-    assert!(!ledger.lets_switch("oslo", false, u64::MAX));
+    assert!(!admits_oslo(&ledger));
 }
 
 #[test]

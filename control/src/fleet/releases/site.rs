@@ -19,6 +19,8 @@ pub(crate) struct Assigned {
     pub(crate) target: Option<OrderId>,
     /// Whether it may switch to that release now.
     pub(crate) may_switch: bool,
+    /// The order that it does not skip for a later target.
+    pub(crate) spared: Option<OrderId>,
     /// The orders in which it checks its part once that has ended.
     pub(crate) checked: Vec<OrderId>,
     pub(crate) is_held: bool,
@@ -46,6 +48,7 @@ pub(crate) fn assigned_here(fleet: &Fleet) -> BTreeMap<String, Assigned> {
         let assigned = Assigned {
             target: assignment.target.and_then(|offer| offer.carrier).map(|ledger| ledger.id),
             may_switch: assignment.may_switch,
+            spared: assignment.spared_order(&name),
             checked: assignment.checked_orders(&name),
             is_held: assignment.held_at_ms.is_some(),
             is_standing: assignment.desired.group.origin != Origin::Once,

@@ -47,10 +47,18 @@ impl<'a> Offer<'a> {
 }
 
 impl Assignment<'_> {
+    /// The order that the site loads even if its target has a higher ID, as the rollback of another group may. A site runs its
+    /// orders by their IDs, so it skips this one too until it has that target.
+    pub fn spared_order(&self, site: &str) -> Option<OrderId> {
+        let id = self.desired.release.id;
+        self.target.is_none_or(|target| target.release.id <= id || target.end(site).is_some()).then_some(id)
+    }
+
     /// The orders in which the site checks its part once that has ended: the target, and a candidate that failed to load.
     pub fn checked_orders(&self, site: &str) -> Vec<OrderId> {
         let has_failed = |offer: &Offer<'_>| offer.end(site).is_some_and(|end| !end.has_arrived());
-        let retried = Some(self.desired).filter(|offer| self.held_at_ms.is_none() && has_failed(offer));
+        let may_load = self.held_at_ms.is_none() && self.spared_order(site).is_some();
+        let retried = Some(self.desired).filter(|offer| may_load && has_failed(offer));
         let mut ids: Vec<OrderId> =
             self.target.iter().chain(&retried).filter_map(|it| Some(it.carrier?.id)).collect();
         ids.dedup();
@@ -88,7 +96,7 @@ impl Catalog {
             Some(_) if held_at_ms.is_some() => false,
             Some(_) if offer.end(site).is_some_and(End::has_arrived) => true,
             Some(candidate) => candidate.lets_switch(site, offer.group.canaries.contains(site), now_ms),
-            None => held_at_ms.is_none() || trees.runs_tree_of(offer.release),
+            None => held_at_ms.is_none() || trees.has_tried(offer.release.id),
         };
         let target = offers.iter().find(is_due).copied();
         let may_switch = target.is_some_and(|Offer { release, group, .. }| {
@@ -174,11 +182,17 @@ impl Catalog {
         target.is_some_and(|offer| offer.release.id == release.id)
     }
 
-    /// Whether the order `id` carried a candidate that was given up. Its sites then return to the stable release.
-    pub fn is_abandoned(&self, id: OrderId) -> bool {
-        self.release(id).is_some_and(|(group, release)| {
-            group.origin == Origin::Stored && matches!(release.fate, Some(Fate::Replaced | Fate::Aborted))
-        })
+    /// Whether a site that runs the release of the order `later` takes that of the order `id` without a command.
+    pub(super) fn yields(&self, later: OrderId, id: OrderId) -> bool {
+        let Some((group, own)) = self.release(id).filter(|(group, _)| group.origin == Origin::Stored) else {
+            return false;
+        };
+        let is_weaker = |other: &Release| {
+            matches!(other.fate, Some(Fate::Replaced | Fate::Aborted)) || other.precedence < own.precedence
+        };
+        // The waves decide when a site switches to a candidate.
+        group.record.candidate_of(id).is_some()
+            || self.release(later).is_some_and(|(_, other)| is_weaker(other))
     }
 
     /// A group whose destination lies inside that of a new atomic order, or around it, at one of the order's receivers.

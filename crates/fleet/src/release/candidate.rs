@@ -43,7 +43,7 @@ pub struct Candidate {
 pub struct Pause {
     /// Its start by the author's clock, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// A hash of the sites that it observes. It starts again for other sites.
+    /// A hash of the sites that it observes, and of their results. It starts again if those change.
     pub sites: u64,
 }
 

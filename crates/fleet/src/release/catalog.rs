@@ -203,7 +203,11 @@ impl Catalog {
     }
 
     /// The known atomic orders at a path that follow the order `after`, the oldest first.
-    pub(super) fn orders_at(&self, path: &str, after: OrderId) -> impl Iterator<Item = &Ledger> {
+    pub(super) fn orders_at<'a>(
+        &'a self,
+        path: &str,
+        after: OrderId,
+    ) -> impl Iterator<Item = &'a Ledger> + use<'a> {
         let ids = self.paths.get(path).map_or(&[][..], |place| &place.orders);
         ids[ids.partition_point(|id| *id <= after)..].iter().filter_map(|id| self.order(*id))
     }
@@ -271,20 +275,31 @@ impl Catalog {
 
     /// What a site has at a path, according to its report and its later ends.
     pub fn trees(&self, path: &str, site: &str) -> Trees {
-        let unknown = || Trees { path: path.to_owned(), ..Trees::default() };
-        self.with_later_ends(self.report(path, site).cloned().unwrap_or_else(unknown), site)
-    }
-
-    /// Adds a site's ends that are newer than `trees`.
-    pub fn with_later_ends(&self, mut trees: Trees, site: &str) -> Trees {
-        let path = trees.path.clone();
-        for ledger in self.orders_at(&path, trees.last_order) {
-            if let Some(end) =
-                ledger.ends.get(site).filter(|_| !ledger.order.sources.iter().any(|it| it == site))
-            {
-                trees.handle_end(ledger.id, end);
+        match self.report(path, site) {
+            Some(report) => self.with_later_ends(report.clone(), site),
+            None => {
+                with_ends(Trees { path: path.to_owned(), ..Trees::default() }, site, self.orders_at(path, 0))
             }
         }
-        trees
     }
+
+    /// Adds a site's ends that are newer than its report. Only orders in force count, because the others keep the results of
+    /// an earlier machine with this name.
+    pub fn with_later_ends(&self, report: Trees, site: &str) -> Trees {
+        let later = self.orders_at(&report.path, report.last_order);
+        with_ends(
+            report,
+            site,
+            later.filter(|it| self.recorded.get(&it.id).is_some_and(|it| it.is_in_force())),
+        )
+    }
+}
+
+fn with_ends<'a>(mut trees: Trees, site: &str, orders: impl Iterator<Item = &'a Ledger>) -> Trees {
+    for ledger in orders.filter(|ledger| !ledger.order.sources.iter().any(|source| source == site)) {
+        if let Some(end) = ledger.ends.get(site) {
+            trees.handle_end(ledger.id, end);
+        }
+    }
+    trees
 }

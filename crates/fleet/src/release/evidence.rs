@@ -15,6 +15,8 @@ pub struct Evidence<'a> {
     pub is_canary: bool,
     /// How the candidate has fared there.
     pub trial: Trial,
+    /// When its part ended by its own clock, or 0. The time only tells one attempt from another.
+    pub ended_ms: u64,
     /// Its hook has failed with the stable release too, so its failure is not new.
     pub fails_stable: bool,
     /// Whether the author reaches it.
@@ -56,6 +58,7 @@ impl<'a> Evidence<'a> {
             is_in_group: true,
             is_canary: false,
             trial: Trial::Succeeded,
+            ended_ms: 0,
             fails_stable: false,
             presence: Presence::Active,
         };
@@ -110,6 +113,7 @@ impl Catalog {
                 is_in_group,
                 is_canary: group.canaries.contains(name),
                 trial,
+                ended_ms: ledger.ends.get(name).map_or(0, |end| end.at_ms),
                 fails_stable: stable
                     .and_then(|it| it.ends.get(name))
                     .is_some_and(|end| end.report.has_hook_failed),

@@ -101,11 +101,11 @@ impl Check<'_> {
         // Version 0.3.0 has left neither an inventory nor the IDs of its orders.
         let has_inventory = end.report.digest.is_some();
         match found {
-            // Only a command takes a site back from a later release, unless that was a candidate that has been given up.
-            Found::Other(id) if *id > ledger.id => catalog.is_abandoned(*id),
-            Found::Unreadable(_) => false,
             // Each attempt would interrupt the application again.
             Found::Other(_) if end.report.has_returned => false,
+            // Only a command takes a site back from a release that an operator has sent later, and has not given up.
+            Found::Other(id) if *id > ledger.id && !catalog.yields(*id, ledger.id) => false,
+            Found::Unreadable(_) => false,
             _ if was_skipped => true,
             // If too few sites were ready, each retry on its own would fail again.
             _ if !end.has_arrived() => {

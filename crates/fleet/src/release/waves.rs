@@ -100,7 +100,7 @@ impl Candidate {
         if self.is_at_end() {
             return self.start_wave(self.wave + 1);
         }
-        let sites = admitted.iter().fold(0, |hash, site| hash ^ rank(site.name));
+        let sites = admitted.iter().fold(0, |hash, site| hash ^ steps::rank(site.ended_ms, site.name));
         // A start in the future means that the clock was set back.
         let continued = pause.filter(|pause| pause.sites == sites && pause.since_ms <= now_ms);
         self.pause = continued.or(Some(Pause { since_ms: now_ms, sites }));

@@ -216,12 +216,9 @@ impl Book {
         self.own
             .trees
             .retain(|path, _| releases.active_at(path).next().is_some() || releases.wants_reports(path));
-        // After an upgrade, the node reports what its earlier ends tell.
-        for path in releases.paths() {
-            if !self.own.trees.contains_key(path) {
-                let trees = releases.trees(path, &self.name);
-                self.own.trees.extend(trees.runs.is_some().then(|| (path.to_owned(), trees)));
-            }
+        // An upgraded node reports what its earlier ends tell, and a new one that it has nothing.
+        for path in releases.paths().filter(|path| !releases.offers(path, &self.name).is_empty()) {
+            self.own.trees.entry(path.to_owned()).or_insert_with(|| releases.trees(path, &self.name));
         }
         self.releases = Arc::new(releases);
         self.records = records;

@@ -176,8 +176,10 @@ impl<'a> Parts<'a> {
         observation.denial = access.as_ref().err().cloned();
         observation.clearance = round.clearance(&ledger);
         let assigned = ledger.release_path().and_then(|path| round.assigned.get(&path));
-        observation.replaced_by =
-            assigned.and_then(|it| it.target).filter(|target| *target > id && role == Role::Receiver);
+        observation.replaced_by = assigned
+            .filter(|it| it.spared != Some(id))
+            .and_then(|it| it.target)
+            .filter(|target| *target > id && role == Role::Receiver);
         let is_receiving = role == Role::Receiver && !ledger.ends.contains_key(round.name);
         if let Some(run) = run.as_mut().filter(|_| is_receiving) {
             observation.result =

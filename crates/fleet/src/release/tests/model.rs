@@ -126,12 +126,16 @@ impl Model {
     }
 
     fn command(&mut self, command: Command, selector: &'static str, index: usize) {
+        // An author that accepts a command is running, and lags by a moment at most.
+        for other in SELECTORS.into_iter().filter(|other| *other != selector) {
+            self.run_author(other);
+        }
         let sites = BTreeSet::from([self.world.sites[index].name.clone()]);
         let Some(group) = self.world.group(selector) else { return self.create(selector) };
         let desired = group.record.desired().map(|release| release.id);
         let event = match command {
             Command::Create => return self.create(selector),
-            Command::Abort => return drop(self.world.abort(selector)),
+            Command::Abort => return self.world.abort(selector).unwrap_or_default(),
             Command::RollBack | Command::RollBackTo => {
                 let catalog = &self.world.catalog;
                 let named =
@@ -144,9 +148,18 @@ impl Model {
                 }
                 return;
             }
-            Command::Cancel => return desired.into_iter().for_each(|id| self.world.cancel(id)),
-            Command::Repair => return drop(self.run_site(index, Trigger::Repair)),
-            Command::RerunHook => return drop(self.rerun_hook(index)),
+            Command::Cancel => {
+                let recorded = desired.filter(|id| self.world.orders.contains_key(id));
+                return recorded.into_iter().for_each(|id| self.world.cancel(id));
+            }
+            Command::Repair => {
+                self.run_site(index, Trigger::Repair);
+                return;
+            }
+            Command::RerunHook => {
+                self.rerun_hook(index);
+                return;
+            }
             Command::Promote => Event::Promote,
             Command::PromoteFully => Event::PromoteFully,
             Command::Resume => Event::Resume,
@@ -198,7 +211,9 @@ impl Model {
     fn fault(&mut self, fault: Fault, index: usize) {
         if matches!(fault, Fault::RemoveSite | Fault::Reinstall | Fault::RestoreHub) {
             // These take long enough for the author to record what the sites have reported.
-            SELECTORS.iter().for_each(|selector| drop(self.run_author(selector)));
+            for selector in SELECTORS {
+                self.run_author(selector);
+            }
         }
         let label = self.choose(&["land=fr", "land=de", "land=none"]);
         let site = &mut self.world.sites[index];

@@ -84,22 +84,35 @@ impl Site {
         trigger: Trigger,
     ) -> Option<(OrderId, Option<End>)> {
         let assignment = catalog.assign(&self.name, &self.trees, now_ms, |_| true).filter(|_| self.is_up)?;
-        let ledger = assignment.target?.carrier.filter(|it| it.role(&self.name) == Some(Role::Receiver))?;
-        let is_skipped = |it: &&Ledger| {
-            it.is_in_force() && it.role(&self.name).is_some() && !it.ends.contains_key(&self.name)
-        };
-        if let Some(earlier) = catalog.ledgers().range(..ledger.id).map(|(_, it)| &**it).find(is_skipped) {
-            let mut end = End::new(Outcome::Withdrawn, now_ms, "skipped");
-            end.report.replaced_by = Some(ledger.id);
-            return Some((earlier.id, Some(end)));
+        if let Some(target) = assignment.target.and_then(|offer| offer.carrier) {
+            let is_unfinished = |it: &Ledger| {
+                it.is_in_force()
+                    && it.role(&self.name) == Some(Role::Receiver)
+                    && !it.ends.contains_key(&self.name)
+            };
+            let spared = assignment.spared_order(&self.name);
+            let mut earlier = catalog.ledgers().range(..target.id).map(|(_, it)| it);
+            if let Some(skipped) = earlier.find(|it| Some(it.id) != spared && is_unfinished(it)) {
+                let mut end = End::new(Outcome::Withdrawn, now_ms, "skipped");
+                end.report.replaced_by = Some(target.id);
+                return Some((skipped.id, Some(end)));
+            }
+            if is_unfinished(target) && assignment.may_switch {
+                return Some((target.id, Some(self.arrive(target, &assignment.pinned(&self.trees), now_ms))));
+            }
         }
-        let Some(end) = ledger.ends.get(&self.name) else {
-            let pinned = assignment.pinned(&self.trees);
-            return assignment.may_switch.then(|| (ledger.id, Some(self.arrive(ledger, &pinned, now_ms))));
-        };
+        let is_held = assignment.held_at_ms.is_some();
+        assignment.checked_orders(&self.name).into_iter().find_map(|id| {
+            let ledger = catalog.order(id)?;
+            let check =
+                Check { ledger, end: ledger.ends.get(&self.name)?, found: &self.found(id), trigger, is_held };
+            self.check(check, catalog, now_ms)
+        })
+    }
+
+    fn check(&mut self, check: Check<'_>, catalog: &Catalog, now_ms: u64) -> Option<(OrderId, Option<End>)> {
+        let Check { ledger, end, trigger, .. } = check;
         self.report_disk();
-        let found = self.found(ledger.id);
-        let check = Check { ledger, end, found: &found, trigger, is_held: assignment.held_at_ms.is_some() };
         match check.remedy(catalog) {
             remedy @ (Remedy::Reopen | Remedy::Repair) => {
                 self.repairs = (remedy == Remedy::Repair).then_some(ledger.id);

@@ -56,7 +56,7 @@ impl World {
                 ledger.order.receivers = receivers;
             }
         }
-        let members = self.sites.iter().filter(|site| site.is_member && site.trees.last_order > 0);
+        let members = self.sites.iter().filter(|site| site.is_member);
         let stored = Stored {
             records: self.records.values().map(|record| (HUB.to_owned(), record.clone())).collect(),
             reports: members.map(|site| (site.name.clone(), site.trees.clone())).collect(),
