@@ -58,6 +58,7 @@ pub(super) fn declare(part: &DeclaredPart) -> Result<Vec<u8>, SwarmError> {
             restores: part.versions.restores.as_ref().map_or(&[], |digest| digest),
             restored_order: part.versions.restored_order.unwrap_or_default(),
             keeps_copy: part.versions.keeps_copy,
+            is_repair: part.versions.is_repair,
         },
     }))
 }

@@ -54,6 +54,7 @@ pub(crate) struct Versions {
     pub(crate) restores: Option<[u8; 32]>,
     pub(crate) restored_order: Option<OrderKey>,
     pub(crate) keeps_copy: bool,
+    pub(crate) is_repair: bool,
 }
 
 /// The entry that an atomic order replaces.

@@ -202,7 +202,8 @@ impl Spec {
                         order: self.order,
                         state_directory: self.versions.state_directory.clone(),
                     };
-                    Destination::Release(release.open(self.versions.restores).map_err(failed)?)
+                    let release = release.open(self.versions.restores).map_err(failed)?;
+                    Destination::Release(release.repairing(self.versions.is_repair))
                 }
                 None => Destination::Path(root),
             },

@@ -19,6 +19,7 @@ pub(super) struct Versions {
     pub(super) restores: Option<[u8; 32]>,
     pub(super) restored_order: Option<[u8; 16]>,
     pub(super) keeps_copy: bool,
+    pub(super) is_repair: bool,
     pub(super) copies: Arc<ReleaseCopies>,
     pub(super) state_directory: PathBuf,
 }
@@ -35,6 +36,7 @@ impl Versions {
             restores: versions.restores.try_into().ok(),
             restored_order: unless_zero(versions.restored_order),
             keeps_copy: versions.keeps_copy,
+            is_repair: versions.is_repair,
             copies: Arc::clone(&cx.release_copies),
             state_directory: cx.state_directory.clone(),
         }

@@ -50,6 +50,7 @@ pub(crate) fn part_versions(
         is_archived,
         restores: restores.map(Into::into),
         restored_order: None,
+        is_repair: false,
         keeps_copy: is_archived && order.options.keep.is_some(),
     }
 }

@@ -157,6 +157,8 @@ records! {
         pub restored_order: [u8; 16],
         /// 1 = the source keeps a copy of the release's content in its state directory.
         pub keeps_copy: bool,
+        /// 1 = the receiver of a release overwrites and deletes the local data in its current tree.
+        pub is_repair: bool,
     }
 
     /// A query about one order's release.
@@ -501,6 +503,7 @@ impl Versions<'_> {
         restores: &[],
         restored_order: [0; 16],
         keeps_copy: false,
+        is_repair: false,
     };
 }
 

@@ -92,6 +92,7 @@ fn swarm_messages() {
                 restores: &[0x54; 32],
                 restored_order: [0x55; 16],
                 keeps_copy: true,
+                is_repair: true,
             },
         }),
         ipc::Command::Retain(&ORDER),

@@ -80,6 +80,17 @@ impl Release {
         if let Some(stored) = &stored {
             manifest.extend_from(stored)?;
         }
+        if record.is_adopted {
+            let parent = self.open()?;
+            let tree = if is_in_place {
+                self.layout.current(&parent)?
+            } else {
+                self.layout
+                    .tree(&parent, self.tag, self.is_named)
+                    .map_err(|errno| self.layout.failure(errno))?
+            };
+            self.save_edits(&parent, &tree)?;
+        }
         let has_carried_paths = is_in_place && self.exclusions(self.tag)?.has_carried_paths();
         if has_carried_paths && !record.is_adopted {
             self.remove_added()?;
@@ -127,10 +138,16 @@ impl Release {
         let slots = self.slots(parent)?;
         self.complete_carry(parent, &slots)?;
         let own = slots.own;
-        if slots.is_own_current() {
+        // Without its inventory, nothing tells the site's entries from the delivered ones, so a new tree replaces this one.
+        if slots.is_own_current() && (self.is_repair || own.digest().is_some()) {
             // A repair changes files, so it is no repeat. A rollback that only resumes may still be one.
             let is_repeat = own.record.is_repeat && own.record.is_adopted;
-            self.records.write(self.tag, &ReleaseRecord { has_switched: true, is_repeat, ..own.record })?;
+            // The order also runs again if the site returns to its group. It then keeps local data, as a rollback does.
+            let is_adopted = !self.is_repair;
+            self.records.write(
+                self.tag,
+                &ReleaseRecord { has_switched: true, is_repeat, is_adopted, ..own.record },
+            )?;
             return Ok(true);
         }
         if own.has_switched {

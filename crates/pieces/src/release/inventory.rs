@@ -103,9 +103,14 @@ impl Inventory {
 
     /// Whether an entry is listed with its present type and content. The order is that of [`Self::contains`].
     pub(super) fn has_content_of(&mut self, visited: &Visited<'_>) -> io::Result<bool> {
-        let Some(Listed { entry, .. }) = self.seek(visited.path)? else { return Ok(false) };
-        Ok(file_type(entry.mode) == file_type(visited.stat.st_mode)
-            && (entry.stamp == visited.stamp() || entry.hash == visited.hash()?))
+        Ok(self.compare_content(visited)? == Some(true))
+    }
+
+    /// The same, but `None` if the entry is not listed at all.
+    pub(super) fn compare_content(&mut self, visited: &Visited<'_>) -> io::Result<Option<bool>> {
+        let Some(Listed { entry, .. }) = self.seek(visited.path)? else { return Ok(None) };
+        let has_type = file_type(entry.mode) == file_type(visited.stat.st_mode);
+        Ok(Some(has_type && (entry.stamp == visited.stamp() || entry.hash == visited.hash()?)))
     }
 
     /// Compares a tree with the inventory. An added entry counts unless `is_ignored` accepts it.

@@ -3,6 +3,7 @@
 mod adopt;
 mod build;
 mod carry;
+mod edits;
 mod exclusions;
 mod graft;
 mod inspect;
@@ -69,6 +70,7 @@ pub struct Release {
     /// A hash of the release's absolute path.
     place: [u8; 32],
     restores: Option<[u8; 32]>,
+    is_repair: bool,
     /// The last result of [`Release::reader`].
     located: Mutex<Option<Located>>,
     /// Set while a receiver is open; see [`Records::lock_receiving`].
@@ -91,9 +93,16 @@ impl Release {
             is_named: has_name(spec.source_path),
             place: blake3::hash(&[spec.path, spec.name].join(&b'/')).into(),
             restores: spec.restores,
+            is_repair: false,
             located: Mutex::default(),
             receiving: OnceLock::new(),
         })
+    }
+
+    /// Sets whether an operator has asked for a repair. Only then does a receiver delete local data in the current tree.
+    #[must_use]
+    pub fn repairing(self, is_repair: bool) -> Self {
+        Self { is_repair, ..self }
     }
 
     /// Tests with two empty files whether releases can be switched in `directory`, which need not exist yet.

@@ -2,7 +2,9 @@
 use std::fs;
 use std::io::Write as _;
 
+use super::data::names;
 use super::placement::assert_fails;
+use super::releases::calls;
 use super::shops::{self, assert_code, build, live, release, version};
 
 #[test]
@@ -39,6 +41,34 @@ fn a_rollback_installs_only_a_build_of_its_own_group() {
     assert_fails(paris, "releases rollback data/live v3 --to tier=edge", 2, "ambiguous");
     paris.ok("releases rollback data/live --to tier=edge");
     assert_eq!([version(lyon), version(tokyo)], ["rebuilt", "tokyo-v4"]);
+}
+
+#[test]
+fn a_site_that_returns_to_its_group_loses_no_local_data() {
+    let fleet = shops::start(1);
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    assert_code(&release(paris, "v1", ""), 0);
+    for (round, loses_records) in [(1, false), (2, true)] {
+        for name in ["VERSION", "notes"] {
+            fs::write(live(lyon).join(name), format!("{name} {round}")).unwrap();
+        }
+        paris.ok("cluster label lyon tier=repair");
+        lyon.until("it has left the group", || shops::destination(lyon).is_null());
+        // Its own write follows the deletion of its end.
+        lyon.until("its part is gone", || names(&lyon.home.join("state/swarms")).is_empty());
+        lyon.ok("cluster set left yes");
+        if loses_records {
+            fs::remove_dir_all(lyon.home.join("state/releases")).unwrap();
+        }
+        paris.ok("cluster label lyon tier=edge");
+        lyon.until("it has the release again", || version(lyon) == "v1" && calls(lyon).len() > round);
+        for name in ["VERSION", "notes"] {
+            let copies =
+                fs::read_dir(lyon.home.join("data")).unwrap().map(|it| it.unwrap().path().join(name));
+            let contents: Vec<String> = copies.filter_map(|path| fs::read_to_string(path).ok()).collect();
+            assert!(contents.contains(&format!("{name} {round}")), "{name} in round {round}: {contents:?}");
+        }
+    }
 }
 
 #[test]

@@ -28,6 +28,7 @@ impl Declaration<'_> {
         let remote = if role == Role::Source { &order.into } else { &order.from };
         let origin = self.origin()?;
         let rank = order.receivers.iter().position(|name| name == self.name);
+        let is_repair = self.fleet.orders.lock().own.repairing.contains(&ledger.id);
         let part = DeclaredPart {
             key: ledger.swarm_key(),
             attempt: 0,
@@ -47,7 +48,7 @@ impl Declaration<'_> {
             rate_limit: orders::rate_limit(order, self.fleet.node.now().unix_ms),
             paused: ledger.state() == State::Paused,
             weight: ledger.terms.priority.weight(),
-            versions,
+            versions: Versions { is_repair, ..versions },
         };
         match &order.options.release.restores {
             Some(target) => self.confine_rollback(part, target),

@@ -73,12 +73,14 @@ fn a_rollback_needs_only_the_kept_tree_even_on_another_disk() {
 }
 
 #[test]
-fn a_rollback_does_not_trust_an_edited_tree() {
+fn a_rollback_does_not_trust_an_edited_tree_and_saves_the_edit() {
     let world = World::new();
     let target = deliver_release(&world, SOURCE, b"one", 1);
     world.write("a/live/file", b"eno");
     deliver_release(&world, SOURCE, b"two", 1);
     assert!(!begin_rollback(&world, SOURCE, target).is_complete());
+    let saved = hidden(&world).into_iter().find(|name| name.contains("-saved-")).unwrap();
+    assert_eq!(world.read(&format!("a/{saved}/file")), b"eno");
 }
 
 #[test]
