@@ -14,6 +14,7 @@ mod operations;
 mod order_options;
 mod order_safety;
 mod orders;
+mod page;
 mod placement;
 mod pool_safety;
 mod promises;
