@@ -1,7 +1,7 @@
 //! Metrics of the cluster's orders and releases. A node that is not a member exports no samples.
 use std::collections::BTreeMap;
 
-use dwcp_api::{OrderState, ReleaseSiteState};
+use dwcp_api::{OrderState, ReleaseSite, ReleaseSiteState};
 
 use super::page::Page;
 use crate::fleet::Fleet;
@@ -24,15 +24,21 @@ pub(super) fn orders(page: &mut Page, fleet: &Fleet) {
 
 fn releases(page: &mut Page, fleet: &Fleet) {
     // Releases with different selectors can share a path, and a series must not appear twice.
-    let mut paths = BTreeMap::<String, Vec<ReleaseSiteState>>::new();
+    let mut paths = BTreeMap::<String, Vec<&str>>::new();
+    // A hold is intended, so it must not raise the alert for blocked sites.
+    let name = |site: &ReleaseSite| {
+        if site.held && site.state == ReleaseSiteState::Blocked { HELD } else { site.state.name() }
+    };
     for destination in crate::fleet::releases::list(fleet).destinations {
-        paths.entry(destination.path).or_default().extend(destination.sites.iter().map(|site| site.state));
+        paths.entry(destination.path).or_default().extend(destination.sites.iter().map(name));
     }
     page.family("dwcp_release_sites");
     for (path, states) in &paths {
-        for state in ReleaseSiteState::ALL {
-            let count = states.iter().filter(|other| *other == state).count();
-            page.sample(&[("destination", path), ("state", state.name())], count as u64);
+        for state in ReleaseSiteState::ALL.iter().map(|state| state.name()).chain([HELD]) {
+            let count = states.iter().filter(|other| **other == state).count();
+            page.sample(&[("destination", path), ("state", state)], count as u64);
         }
     }
 }
+
+const HELD: &str = "held";

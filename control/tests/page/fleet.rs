@@ -68,6 +68,7 @@ fn an_action_names_what_the_operator_has_confirmed() {
     browser.press("dialog button", "Close");
     let mut promote = change("promote", 17);
     promote["wave"] = json!(2);
+    promote["failures"] = json!(1);
     assert_sent("releases/change", promote);
 
     browser.act(".destination", "Abort");
@@ -77,7 +78,7 @@ fn an_action_names_what_the_operator_has_confirmed() {
     let digest = "fd61a03a".repeat(4);
     assert_sent(
         "releases/rollback",
-        json!({"path": "data/live", "selector": "tier=edge", "release": digest}),
+        json!({"path": "data/live", "selector": "tier=edge", "order": 18, "release": digest}),
     );
     browser.act(".sites", "Rerun hook");
     assert_sent("releases/repair", json!({"path": "data/live", "sites": "lyon", "action": "hook"}));

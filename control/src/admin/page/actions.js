@@ -24,7 +24,6 @@ export function destinationActions(destination) {
       label: "Repair all",
       question: `Repair all sites at ${destination.path}?`,
       effect: `Each site that has a release at this path and is not held ${REPAIR_EFFECT}`,
-      // The request has no selector, because the node also repairs a held site if a selector names it.
       perform: () => repair({ path: destination.path, action: "repair" }),
     });
   }
@@ -32,7 +31,7 @@ export function destinationActions(destination) {
 }
 
 /** @param {Api.ReleaseDestination} destination @param {Api.ReleaseCandidate} candidate @returns {Action} */
-function promote(destination, { wave, waves, halt, held_at: heldAt }) {
+function promote(destination, { wave, waves, failures, halt, held_at: heldAt }) {
   // Waves are numbered from 1, so the current number is the index of the next wave.
   const next = waves.at(wave);
   return {
@@ -44,7 +43,7 @@ function promote(destination, { wave, waves, halt, held_at: heldAt }) {
       next ? `Wave ${wave + 1} of ${waves.length} starts, and admits ${next.percent} % of the sites.`
         : "The candidate becomes the stable release of all sites.",
     ],
-    perform: () => changeRelease(destination, { action: "promote", wave }),
+    perform: () => changeRelease(destination, { action: "promote", wave, failures }),
   };
 }
 
@@ -101,7 +100,9 @@ export function historyActions(destination, release) {
   // Only a digest identifies a tree, because names can be reused.
   if (!release.digest || release.digest === destination.desired.digest) return [];
   /** @type {Api.RollbackRequest} */
-  const request = { path: destination.path, selector: destination.selector, release: release.digest };
+  const request = {
+    path: destination.path, selector: destination.selector, order: destination.desired.order, release: release.digest,
+  };
   const wasNeverStable = ["aborted", "replaced", "cancelled"].includes(release.outcome ?? "");
   return [{
     label: `Roll back to ${releaseName(release)}`,
@@ -127,7 +128,7 @@ export function siteActions(destination, site) {
     return [{
       label: "Rerun hook",
       question: `Rerun the hook of ${destination.path} at ${site.name}?`,
-      effect: "The site runs its hook again. Fix the cause of the failure first.",
+      effect: "The site runs its hook again with this release. Fix the cause of the failure first.",
       perform: () => repair({ ...target, action: "hook" }),
     }];
   }

@@ -56,7 +56,15 @@ pub(crate) async fn change(
         }
         ReleaseAction::Promote if request.full => Event::PromoteFully,
         ReleaseAction::Promote => Event::Promote,
-        ReleaseAction::Hold => Event::HoldWaves,
+        ReleaseAction::Hold => {
+            check_support(fleet, group, &group.sites).map_err(|error| {
+                OrderError::Unsupported(format!(
+                    "{error}, or run `dwcp orders pause {}`",
+                    group.record.last_order
+                ))
+            })?;
+            Event::HoldWaves
+        }
         ReleaseAction::Unhold => Event::UnholdWaves,
         ReleaseAction::Remove => Event::Remove,
         _ => return Err(OrderError::Invalid("this version does not know that action".into())),
@@ -113,7 +121,9 @@ fn choose<'a>(snapshot: &'a Snapshot, request: &ReleaseChange) -> Result<&'a Gro
     }
     let is_other_order = request.order.is_some_and(|id| record.desired().is_none_or(|it| it.id != id));
     let wave = record.candidate.as_ref().map(|candidate| candidate.wave.saturating_add(1));
-    if is_other_order || (request.wave.is_some() && request.wave != wave) {
+    let failures = record.candidate.as_ref().map_or(0, |candidate| candidate.failures());
+    let has_new_failures = request.failures.is_some_and(|seen| failures > seen.into());
+    if is_other_order || has_new_failures || (request.wave.is_some() && request.wave != wave) {
         return Err(changed_meanwhile(&record.path));
     }
     if needs_candidate && record.candidate.is_none() {
@@ -208,13 +218,10 @@ async fn hold_sites(
     }
 }
 
-/// Only an older version has a release without reporting its trees, and it would ignore the hold.
+/// An older version would ignore the hold.
 fn check_support(fleet: &Fleet, group: &Group, sites: &BTreeSet<String>) -> Result<(), OrderError> {
     let catalog = fleet.orders.releases();
-    let path = &group.record.path;
-    let is_older =
-        |site: &&String| catalog.report(path, site).is_none() && catalog.trees(path, site).runs.is_some();
-    let older = listed(sites.iter().filter(is_older));
+    let older = listed(sites.iter().filter(|site| catalog.is_older(&group.record.path, site)));
     if older.is_empty() {
         return Ok(());
     }

@@ -40,20 +40,21 @@ impl<'a> Choices<'a> {
         self
     }
 
-    /// The group with this selector. If several members have released to it, the latest release decides.
+    /// The group with this selector. Among those of several authors, this node's own comes first while sites follow it.
     pub(super) fn with_selector(&self, selector: &str) -> Result<Option<&'a Group>, OrderError> {
         let parsed: MemberSelector =
             selector.parse().map_err(|error: String| OrderError::Invalid(clean(error.as_bytes())))?;
         let wanted = canonical(&parsed.to_string());
         let matching = self.groups.iter().copied().filter(|group| group.record.selector == wanted);
-        let carried = |group: &Group| {
-            group
-                .record
-                .active()
-                .find_map(|release| self.snapshot.catalog.carrier(group, release))
-                .map(|it| it.id)
-        };
-        Ok(matching.max_by_key(|group| (carried(group), group.author == self.snapshot.name)))
+        Ok(matching.max_by_key(|group| self.rank(group)))
+    }
+
+    fn rank(&self, group: &Group) -> impl Ord + use<> {
+        let Snapshot { catalog, name, now_ms, .. } = self.snapshot;
+        let carrier =
+            group.record.active().find_map(|release| catalog.carrier(group, release)).map(|it| it.id);
+        let is_followed = carrier.is_some() && !catalog.verdicts(group, *now_ms).is_empty();
+        (is_followed, group.author == *name, carrier)
     }
 
     /// The only group that sites follow.
@@ -62,10 +63,14 @@ impl<'a> Choices<'a> {
         let narrowed = self
             .prefer(|group| !catalog.verdicts(group, *now_ms).is_empty())
             .prefer(|group| group.record.desired().is_some());
-        match narrowed.groups[..] {
-            [only] => Ok(only),
-            _ => Err(narrowed.ambiguity()),
-        }
+        let best = narrowed.groups.iter().copied().max_by_key(|group| narrowed.rank(group));
+        let is_only = |best: &&Group| {
+            let is_same = |it: &&Group| {
+                it.is(best) || (it.origin != Origin::Once && it.record.selector == best.record.selector)
+            };
+            narrowed.groups.iter().all(is_same)
+        };
+        best.filter(is_only).ok_or_else(|| narrowed.ambiguity())
     }
 
     pub(super) fn ambiguity(&self) -> OrderError {

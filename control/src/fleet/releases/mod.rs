@@ -17,7 +17,7 @@ pub(crate) use change::{change, resume};
 pub(crate) use presence::Presences;
 pub(crate) use repair::{REPAIR_SERVICE, answer_repair, confirm, repair, retry};
 pub(crate) use rollback::{abort, revert, roll_back};
-pub(crate) use site::{Assigned, Checked, SiteRelease, assigned_here};
+pub(crate) use site::{Assigned, Checked, SiteRelease, assigned_here, note_assignments};
 pub(crate) use status::of_order;
 pub(crate) use store::{Snapshot, add_submission, check_nesting, report_write};
 pub(crate) use switch::switch;

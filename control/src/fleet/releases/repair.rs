@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_api::{ReleaseSite, ReleaseSiteState, RepairAction, RepairRequest};
 use dwcp_cluster::{CallError, LocalMember};
+use dwcp_config::MemberSelector;
 use dwcp_consensus::ReplicaId;
 use dwcp_fleet::order::{Ledger, OrderId, Role, normalized};
 use dwcp_fleet::release::{Advice, Condition, Trial, Trigger, Verdict};
@@ -50,12 +51,14 @@ pub(crate) async fn repair(
     let local = orders::writable_member(fleet).await?;
     let selector =
         request.sites.as_deref().map(|text| orders::parse_selector(&local.roster(), text)).transpose()?;
+    let has_names =
+        selector.as_ref().is_some_and(|selector| matches!(selector.parse(), Ok(MemberSelector::Names(_))));
     let selected = selector.map(|selector| orders::selected(&local.roster(), &selector));
     let is_meant = |verdict: &Verdict<'_>| match &selected {
+        // A hold protects what an operator examines there, so only a request that names the site changes it.
+        _ if verdict.held_at_ms.is_some() && request.action != RepairAction::Verify && !has_names => false,
         Some(selected) => selected.contains(verdict.site),
-        None if request.action == RepairAction::Hook => verdict.condition == Condition::HookFailed,
-        // A hold protects what an operator examines there, so only a repair that names the site changes it.
-        None => request.action == RepairAction::Verify || verdict.held_at_ms.is_none(),
+        None => request.action != RepairAction::Hook || verdict.condition == Condition::HookFailed,
     };
     let Snapshot { catalog, now_ms, .. } = Snapshot::current(fleet);
     let path = normalized(&request.path);

@@ -9,8 +9,8 @@ use dwcp_fleet::release::{Condition, DIGEST_DIGITS_MIN, Event, Group, Origin, Re
 
 use super::choice::{Choices, unknown_path};
 use super::exchange::{exchange_order, has_failed_everywhere};
-use super::store::{Snapshot, apply};
-use super::words::{command, label, shell_word, unnamed};
+use super::store::{Snapshot, apply, changed_meanwhile};
+use super::words::{command, label, listed, shell_word, unnamed};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError, Submission};
 use crate::util::clean;
@@ -54,6 +54,9 @@ pub(crate) async fn roll_back(
             exact.ok_or_else(|| choices.ambiguity())?
         }
     };
+    if request.order.is_some_and(|id| group.record.releases().next().is_none_or(|desired| desired.id != id)) {
+        return Err(changed_meanwhile(&group.record.path));
+    }
     let undo = Undo::new(fleet, &snapshot, group, owner_key)?;
     let Some(wanted) = wanted else {
         undo.refuse_repeat()?;
@@ -112,8 +115,13 @@ pub(crate) async fn abort(
         return Ok(Some(id));
     }
     // Without a stable release that all sites can take, each returns to the tree that it had before.
+    if group.author == snapshot.name {
+        // No further site must switch after the receivers of that exchange are chosen.
+        apply(fleet, group, Event::HoldWaves).await?;
+    }
+    let current = Snapshot::current(fleet);
     let exchange =
-        snapshot.catalog.order(undo.latest.id).and_then(|ledger| exchange_order(fleet, ledger).ok());
+        current.catalog.order(undo.latest.id).and_then(|ledger| exchange_order(fleet, ledger).ok());
     let mut order = None;
     if let Some(exchange) = exchange {
         let id = submit(fleet, exchange).await?;
@@ -179,7 +187,7 @@ impl<'a> Undo<'a> {
         self.replace(exchange).await
     }
 
-    /// Returns `None` if a site of version 0.3.0 is in the way, which understands only an exchange.
+    /// Returns `None` if a site of an older version is in the way, so that only an exchange works.
     async fn try_rollback(&self, target: &Release) -> Result<Option<OrderId>, OrderError> {
         match async { self.replace(self.order_for(target)?).await }.await {
             Err(OrderError::Unsupported(_)) => Ok(None),
@@ -293,6 +301,12 @@ impl<'a> Undo<'a> {
     /// Records `order` before it cancels the ones that it replaces, so that a refusal changes nothing.
     async fn replace(&self, order: Order) -> Result<OrderId, OrderError> {
         self.check_authority()?;
+        let older = listed(self.snapshot.catalog.older_taken_sites(self.group));
+        if !older.is_empty() && order.selector().is_some() {
+            return Err(OrderError::Unsupported(format!(
+                "the rollback would also reach sites of another group that run an older version: upgrade {older}"
+            )));
+        }
         let mut replaced = self.open_orders();
         // An exchange undoes only one switch, so the stable release stays if that was a candidate's.
         replaced.retain(|id| order.options.reverted().is_none() || *id == self.latest.id);

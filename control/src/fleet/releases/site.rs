@@ -59,6 +59,21 @@ pub(crate) fn assigned_here(fleet: &Fleet) -> BTreeMap<String, Assigned> {
     catalog.paths().filter_map(assign).collect()
 }
 
+/// Notes the holds, and starts a report at each assigned path. An upgraded node thus reports what its earlier ends tell, and a
+/// new one that it has nothing.
+pub(crate) fn note_assignments(fleet: &Fleet, assigned: &BTreeMap<String, Assigned>) {
+    let mut book = fleet.orders.lock();
+    for (path, assigned) in assigned {
+        book.trees_mut(path);
+        if assigned.is_held {
+            book.own.held.insert(path.clone());
+        }
+    }
+    if book.is_caught_up {
+        book.own.held.retain(|path| assigned.get(path).is_some_and(|assigned| assigned.is_held));
+    }
+}
+
 fn is_checked(fleet: &Fleet, id: OrderId) -> bool {
     assigned_here(fleet).values().any(|assigned| assigned.checked.contains(&id))
 }
@@ -134,9 +149,12 @@ impl SiteRelease {
         Ok(self.record(fleet, *end))
     }
 
-    /// Runs the export's hook again, and changes no file.
+    /// Runs the export's hook again. It changes no file, except that a site that has returned switches again first.
     pub(super) async fn rerun_hook(self, fleet: &Fleet) -> Result<Checked, String> {
         let found = self.inspect(fleet, false).await?;
+        if self.end.report.has_returned && self.ledger.keeps_parts() {
+            return Ok(reopen(fleet, &self.ledger));
+        }
         if !self.end.has_arrived() || !matches!(found, Found::Intact | Found::Edited(_) | Found::Unlisted) {
             return Err(
                 "it does not have the release, so its hook was not run; `dwcp releases repair` delivers it"

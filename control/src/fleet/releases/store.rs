@@ -88,11 +88,11 @@ pub(super) async fn apply(fleet: &Fleet, seen: &Group, event: Event<'_>) -> Resu
             "only the author of the release at {path} can change it: {fix}"
         )]));
     }
-    let wave = |record: &Record| record.candidate.as_ref().map(|candidate| candidate.wave);
+    let wave = |record: &Record| record.candidate.as_ref().map(|it| (it.wave, it.failures()));
     for _ in 0..ATTEMPTS_MAX {
         let local = orders::writable_member(fleet).await?;
         let snapshot = Snapshot::current(fleet);
-        // The event must not reach a later release, and a promotion must not skip a wave that has only just begun.
+        // The event must not reach a later release, and a promotion must not cover a new wave or a new failure.
         let is_as_seen = |it: &&Group| {
             let has_advanced = matches!(event, Event::Promote) && wave(&it.record) != wave(&seen.record);
             it.record.last_order == seen.record.last_order && !has_advanced
@@ -139,7 +139,13 @@ pub(crate) fn add_submission(
     };
     // The sites are asked before a rollback is recorded, and it must not undo a release that has come since.
     let is_later = |release: &Release| order.options.undone().is_some_and(|undone| release.id > undone);
-    if update.record.active().any(is_later) {
+    // The same holds for the scan of a watch, whose stable release stays in force beside another candidate.
+    let first = order.watched().and_then(|watched| watched.first);
+    let desired =
+        snapshot.catalog.group(&snapshot.name, &update.record).and_then(|group| group.record.desired());
+    let desired = desired.and_then(|release| snapshot.catalog.order(release.id));
+    let is_overtaken = first.is_some() && desired.is_some_and(|ledger| ledger.first_version() != first);
+    if is_overtaken || update.record.active().any(is_later) {
         return Err(changed_meanwhile(&update.record.path));
     }
     snapshot.add(local, &update, write);

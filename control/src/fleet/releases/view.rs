@@ -86,7 +86,7 @@ fn destination_notice(
             command(catalog, group, "remove")
         };
         return Some(format!(
-            "the release has ended, but has left sites broken; send one that works, or stop listing them with `{remove}`"
+            "the release has ended, but has left sites broken or on its candidate; send one that works, or stop listing them with `{remove}`"
         ));
     }
     let carrier =

@@ -93,6 +93,14 @@ pub(super) async fn await_delivery(handle: &WatchesHandle, watch: &ActiveWatch, 
 }
 
 fn is_being_delivered(handle: &WatchesHandle, id: OrderId) -> bool {
+    // A candidate that is replaced during its pause never becomes stable, and its sites would go back.
+    let releases = handle.fleet.orders.releases();
+    let candidate = releases.release(id).and_then(|(group, _)| group.record.candidate_of(id));
+    if candidate.is_some_and(|it| {
+        it.has_succeeded && !it.is_stopped() && it.step().is_some_and(|step| step.soak_s > 0)
+    }) {
+        return true;
+    }
     let Some(order) = orders::status(&handle.fleet, id) else { return false };
     // Only a next version can get past a halted one.
     if order.release.is_some_and(|release| release.halted) {

@@ -23,7 +23,7 @@ pub enum ReleaseState {
     Held,
     /// Failures have stopped the candidate's waves.
     Halted,
-    /// Its releases were cancelled. It is listed while a site has a failed hook.
+    /// Its releases were cancelled. It is listed while a site has a failed hook, or still runs a candidate.
     Ended,
 }
 
@@ -118,13 +118,25 @@ pub struct ReleaseChange {
     /// The request is refused unless this is the number of the current wave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wave: Option<u8>,
+    /// The request is refused if the candidate has more failures than this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failures: Option<u16>,
 }
 
 impl ReleaseChange {
     /// A request without options.
     #[must_use]
     pub fn new(path: impl Into<String>, action: ReleaseAction) -> Self {
-        Self { path: path.into(), selector: None, action, sites: None, full: false, order: None, wave: None }
+        Self {
+            path: path.into(),
+            selector: None,
+            action,
+            sites: None,
+            full: false,
+            order: None,
+            wave: None,
+            failures: None,
+        }
     }
 }
 

@@ -237,6 +237,9 @@ pub struct RollbackRequest {
     /// The release to return to: a name, an order's ID, or at least 8 digits of a digest. The default is the previous one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
+    /// The request is refused unless this is the order of the desired release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<u64>,
 }
 
 /// Body of `POST /api/v1/dwcp/releases/repair`.
@@ -265,7 +268,7 @@ pub enum RepairAction {
     /// It does that, and gets the release again if anything differs.
     #[default]
     Repair,
-    /// It only runs its hook again.
+    /// It only runs its hook again. A site that has returned to an earlier release switches again first.
     Hook,
 }
 

@@ -121,6 +121,12 @@ impl Catalog {
         Self::default().read(Stored::default(), ledgers.clone(), archive, &Receivers(ledgers), 0)
     }
 
+    /// Whether a site runs a version up to 0.4.0, which records the ends of its parts without a report of its trees.
+    pub fn is_older(&self, path: &str, site: &str) -> bool {
+        self.report(path, site).is_none()
+            && self.orders_at(path, 0).any(|ledger| ledger.ends.contains_key(site))
+    }
+
     /// The group whose latest release `orders revert` means by an order: that order, or a repeat of it for the same sites.
     /// There is none if other releases have replaced it, because a rollback would replace them too.
     pub fn reverted_group(&self, ledger: &Ledger) -> Option<&Group> {
@@ -190,6 +196,7 @@ impl Candidate {
     pub(super) fn as_terms(&self, ledger: &Ledger) -> Wave {
         let is_tolerant = self.step().is_some() && self.halt.is_none();
         let accepted_failures = if is_tolerant { ledger.failed_hooks().count() as u16 } else { 0 };
-        Wave { step: self.wave, rank_max: self.rank_max, accepted_failures, accepted_losses: 0 }
+        let rank_max = if self.is_stopped() { 0 } else { self.rank_max };
+        Wave { step: self.wave, rank_max, accepted_failures, accepted_losses: 0 }
     }
 }

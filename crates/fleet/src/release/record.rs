@@ -152,7 +152,10 @@ impl Record {
                 && release.digest().is_none_or(is_digest)
         };
         let is_text = [&record.path, &record.selector].iter().all(|text| !text.contains(char::is_control));
-        let is_valid = is_text && record.key() == key && record.releases().all(is_valid);
+        let is_valid = is_text
+            && record.holds.len() <= SITES_MAX
+            && record.key() == key
+            && record.releases().all(is_valid);
         is_valid.then_some(record)
     }
 }

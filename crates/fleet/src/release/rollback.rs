@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::catalog::{Catalog, Group, Origin};
 use super::record::{Fate, Record, Release};
 use super::selector::{canonical, includes};
-use crate::order::{Atomic, Keep, Options, Order, OrderId, ReleasePlan, Restored, Role, Terms};
+use crate::order::{Atomic, Keep, Ledger, Options, Order, OrderId, ReleasePlan, Restored, Role, Terms};
 
 /// The shortest start of a digest that identifies a release.
 pub const DIGEST_DIGITS_MIN: usize = 8;
@@ -29,19 +29,26 @@ impl Catalog {
         if releases.is_empty() {
             return releases;
         }
+        // Any member can record an order, so that of another author counts only if one of the sites has accepted it.
+        let is_accepted = |ledger: &Ledger| {
+            ledger.author == group.author
+                || ledger.done_receivers().any(|site| site != ledger.author && group.sites.contains(site))
+        };
         for other in self.groups().iter().filter(|it| it.record.path == *path && !it.is(group)) {
-            // The record of another author counts only as far as that member's orders confirm it.
-            let is_confirmed = |it: &&Release| {
+            let is_confirmed = |release: &&Release| {
+                let order = self.order(release.id).filter(|it| it.author == other.author && is_accepted(it));
                 other.author == group.author
-                    || self
-                        .order(it.id)
-                        .is_some_and(|order| order.author == other.author && order.delivered == it.tree)
+                    || order.is_some_and(|it| {
+                        it.delivered == release.tree && it.release_path().as_ref() == Some(path)
+                    })
             };
             releases.extend(other.record.releases().filter(is_confirmed).cloned());
         }
         // This member's archive may reach further back than the records.
         let listed: BTreeSet<OrderId> = releases.iter().map(|release| release.id).collect();
-        releases.extend(self.orders_at(path, 0).filter(|it| !listed.contains(&it.id)).map(Release::of));
+        releases.extend(
+            self.orders_at(path, 0).filter(|it| !listed.contains(&it.id) && is_accepted(it)).map(Release::of),
+        );
         releases.retain(|release| release.has_arrived && self.covers(release, group));
         releases.sort_by_key(|release| Reverse(release.id));
         releases.dedup_by_key(|release| release.id);
@@ -111,7 +118,9 @@ impl Catalog {
         let latest = group.record.latest()?;
         let digest = target.digest()?.to_owned();
         // A site keeps the manifest of the last order that has delivered the tree.
-        let history = self.history(group);
+        let mut history = self.history(group);
+        // Another author could claim the digest for a manifest of its own.
+        history.retain(|it| self.order(it.id).is_none_or(|ledger| ledger.author == group.author));
         let (release, root, sent) =
             history.iter().chain([target]).filter(|it| it.has_tree_of(target)).find_map(|it| {
                 let order = self
@@ -149,6 +158,16 @@ impl Catalog {
             terms: Terms { priority: terms.priority, ..Terms::default() },
             ..sent.clone()
         })
+    }
+
+    /// The sites of a group that follow another one, but would take its rollback because they run an older version.
+    pub fn older_taken_sites<'a>(&self, group: &'a Group) -> Vec<&'a String> {
+        let Some(stable) = group.record.stable.as_ref().filter(|_| group.origin == Origin::Stored) else {
+            return Vec::new();
+        };
+        let is_taken =
+            |site: &&String| self.is_older(&group.record.path, site) && self.is_taken(group, stable, site);
+        group.sites.iter().filter(is_taken).collect()
     }
 
     /// Whether a release was meant for every site of a group.

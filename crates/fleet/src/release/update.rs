@@ -40,7 +40,10 @@ impl Catalog {
         let empty = Record::new(order.arrival_path()?, order.selector()?);
         let own = self.group(author, &empty);
         let Some(undone) = order.options.undone() else {
-            let mut record = own.map_or(empty, |group| group.record.clone());
+            // A site that was held must not switch only because the hub was replaced.
+            let holds =
+                self.group("", &empty).map(|departed| departed.record.holds.clone()).unwrap_or_default();
+            let mut record = own.map_or(Record { holds, ..empty }, |group| group.record.clone());
             record.note(Event::Supersede, now_ms);
             return Some(self.update(author, record));
         };

@@ -1,6 +1,7 @@
 //! Compares what each site reports with what it should run, and names the command that helps.
-use super::assignment::{Assignment, Offer};
+use super::assignment::{Assignment, Offer, is_trusted};
 use super::catalog::{Catalog, Group, Origin};
+use super::record::Fate;
 use super::trees::Trees;
 use crate::order::{End, OrderId, Outcome};
 
@@ -46,7 +47,7 @@ pub enum Condition {
     Withdrawn,
     /// It is held on another tree.
     Held,
-    /// It lacks the release, and no order delivers that any more.
+    /// No order delivers the release that it lacks, or the candidate that it still runs.
     Undelivered,
 }
 
@@ -73,19 +74,29 @@ impl Verdict<'_> {
 }
 
 impl Catalog {
-    /// The sites that follow a group. If its releases have ended, these are the sites that they have left broken.
+    /// The sites that follow a group. If its releases have ended, these are the sites that they have left in a bad state.
     pub fn verdicts<'a>(&'a self, group: &'a Group, now_ms: u64) -> Vec<Verdict<'a>> {
         if group.record.desired().is_none() && group.origin != Origin::Stored {
             return Vec::new();
         }
         let verdict = |site: &'a String| {
             let trees = self.trees(&group.record.path, site);
-            match self.assign(site, &trees, now_ms, |_| true) {
-                Some(assignment) => {
-                    assignment.desired.group.is(group).then(|| judge(site, trees, &assignment))
-                }
-                None => left_broken(group, site, trees),
+            // Another author hides this group only from the sites that have accepted its release.
+            let counts = |offer: &Offer<'_>| {
+                offer.group.author == group.author || is_trusted(offer, &group.author, site)
+            };
+            let Some(assignment) = self.assign(site, &trees, now_ms, counts) else {
+                return left_over(group, site, trees);
+            };
+            let mut verdict = assignment.desired.group.is(group).then(|| judge(site, trees, &assignment))?;
+            // An older site answers only about its newest order.
+            if verdict.checked_order != Some(assignment.desired.release.id)
+                && self.is_older(&group.record.path, site)
+            {
+                verdict.checked_order = None;
+                verdict.advice.take_if(|advice| matches!(advice, Advice::Repair | Advice::RerunHook));
             }
+            Some(verdict)
         };
         group.sites.iter().filter_map(verdict).collect()
     }
@@ -166,12 +177,18 @@ fn advice(condition: Condition, offer: &Offer<'_>, site: &str) -> Option<Advice>
     }
 }
 
-/// A cancellation must not hide a site at which the release does not work.
-fn left_broken<'a>(group: &'a Group, site: &'a str, trees: Trees) -> Option<Verdict<'a>> {
-    let release = group.record.history.iter().find(|it| trees.failed == Some(it.id) && !trees.is_working)?;
+/// The end of a release must not hide a site at which it does not work, or that still runs a candidate.
+fn left_over<'a>(group: &'a Group, site: &'a str, trees: Trees) -> Option<Verdict<'a>> {
+    let release =
+        group.record.history.iter().find(|it| trees.runs.as_ref().is_some_and(|tree| tree.order == it.id))?;
+    let condition = match release.fate? {
+        _ if !trees.is_working => Condition::HookFailed,
+        Fate::Replaced | Fate::Aborted | Fate::Cancelled => Condition::Undelivered,
+        Fate::Superseded | Fate::RolledBack | Fate::Ended => return None,
+    };
     Some(Verdict {
         site,
-        condition: Condition::HookFailed,
+        condition,
         offer: Offer { group, release, candidate: None, carrier: None },
         is_on_schedule: false,
         held_at_ms: None,

@@ -36,10 +36,10 @@ pub(crate) async fn run(context: &Context, arguments: Releases) -> Result<Code, 
         ReleasesCommand::Remove(destination) => change::remove(context, destination).await,
         ReleasesCommand::Rollback(arguments) => roll_back(context, arguments).await,
         ReleasesCommand::Verify(sites) => report(context, &ask(context, &sites, RepairAction::Verify).await?),
-        ReleasesCommand::RerunHook(sites) => {
-            report(context, &ask(context, &sites, RepairAction::Hook).await?)
+        ReleasesCommand::RerunHook(sites) => repair(context, &sites, RepairAction::Hook, None).await,
+        ReleasesCommand::Repair { sites, max_wait } => {
+            repair(context, &sites, RepairAction::Repair, max_wait).await
         }
-        ReleasesCommand::Repair { sites, max_wait } => repair(context, &sites, max_wait).await,
     }
 }
 
@@ -105,9 +105,10 @@ async fn ask(
 async fn repair(
     context: &Context,
     sites: &ReleaseSites,
+    action: RepairAction,
     max_wait: Option<Duration>,
 ) -> Result<Code, CliError> {
-    let mut result = ask(context, sites, RepairAction::Repair).await?;
+    let mut result = ask(context, sites, action).await?;
     let loading = result.sites.iter().filter(|site| is_loading(site)).count() as u64;
     if loading > 0 {
         context.note(&format!("{} the release again", units::count(loading, "site gets", "sites get")));

@@ -74,6 +74,9 @@ pub(crate) struct Own {
     /// What it runs and keeps at the path of each release.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) trees: BTreeMap<String, Trees>,
+    /// The paths at which an operator holds it. A restart without a quorum must not end a hold.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) held: BTreeSet<String>,
     /// The releases whose reopened parts may overwrite and delete local data.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) repairing: BTreeSet<OrderId>,
@@ -216,10 +219,6 @@ impl Book {
         self.own
             .trees
             .retain(|path, _| releases.active_at(path).next().is_some() || releases.wants_reports(path));
-        // An upgraded node reports what its earlier ends tell, and a new one that it has nothing.
-        for path in releases.paths().filter(|path| !releases.offers(path, &self.name).is_empty()) {
-            self.own.trees.entry(path.to_owned()).or_insert_with(|| releases.trees(path, &self.name));
-        }
         self.releases = Arc::new(releases);
         self.records = records;
     }

@@ -143,7 +143,8 @@ fn is_due(fleet: &Fleet, ledger: &Ledger, assigned: Option<&Assigned>, now_ms: u
     let options = &ledger.order.options;
     // A single order has no waves, and applies even if a later one follows.
     if options.keep.is_none() {
-        return options.release.is_window_open(now_ms) && !assigned.is_some_and(|it| it.is_held);
+        let is_held = ledger.release_path().is_some_and(|path| fleet.orders.lock().own.held.contains(&path));
+        return options.release.is_window_open(now_ms) && !is_held;
     }
     // If the site was cut off while it waited for its wave, the release may have halted since.
     let is_outdated = ledger.current_step().is_some() && fleet.orders.lock().stale_since.is_some();

@@ -88,6 +88,7 @@ impl<'a> Parts<'a> {
             is_held,
             is_caught_up: local.records().is_caught_up(),
         };
+        releases::note_assignments(fleet, &round.assigned);
         let mut previous = std::mem::take(&mut self.runs);
         let is_open =
             |it: &&Ledger| it.is_open() || previous.contains_key(&it.id) || own.ends.contains_key(&it.id);
@@ -219,6 +220,11 @@ impl<'a> Parts<'a> {
             let wait = no_route.or_else(obstacle).filter(|_| !progress.is_ready);
             progress.route_error_kind = wait.as_ref().map(|wait| wait.kind.name().to_owned());
             progress.route_error = wait.map(|wait| wait.reason);
+        }
+        // The orders of the author that holds the site leave it out. Those of others must not wait for it in a wave.
+        if is_receiving && assigned.is_some_and(|it| it.is_held && it.target != Some(id)) {
+            progress.route_error_kind = Some(CauseKind::Postponed.name().to_owned());
+            progress.route_error = Some("an operator holds it on its present tree".to_owned());
         }
         if action == Action::Wait {
             // A part that has started is left out too. It must examine the files that the earlier order leaves.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use dwcp_cluster::{LocalMember, Record, RecordId, RecordPut, RecordWrite, Records};
+use dwcp_cluster::{LocalMember, Record, RecordId, RecordPut, RecordWrite, Records, WriteError};
 use dwcp_fleet::order::{
     Ledger, Ledgers, ORDERS, OrderId, PARTS, PartRecord, archivable, expired_receivers, part_key,
     skipped_receivers,
@@ -15,6 +15,7 @@ use crate::util::ticks;
 
 pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
     let (mut changed, mut quorum_since) = (fleet.orders.watch(), None);
+    let mut was_rejected = false;
     let mut ended_at = BTreeMap::new();
     loop {
         changed.mark_unchanged();
@@ -27,12 +28,16 @@ pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
                 deletes(fleet, local, &records, &archivable_ids(fleet, &ledgers, &mut ended_at));
             // The reports are read after the ends, so that no recorded end is newer than its site's report.
             let reports = releases::report_write(fleet, local, &records, is_first(fleet, local));
-            puts.extend(reports.puts);
+            // If the records are full, a new report must not keep the ends and the deletions from being written.
+            if !std::mem::take(&mut was_rejected) {
+                puts.extend(reports.puts);
+            }
             deletes.extend(reports.deletes);
             if (!puts.is_empty() || !deletes.is_empty())
                 && let Err(error) =
                     local.write_records(RecordWrite { conditions: Vec::new(), puts, deletes }).await
             {
+                was_rejected = matches!(error, WriteError::Rejected(_));
                 tracing::warn!(component = "fleet", %error, "cannot write the records of orders; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
             }

@@ -197,7 +197,8 @@ impl Run {
                 .then(|| Cause::new(CauseKind::from_name(&failure.cause.kind), text));
         }
         let lacks_pieces = status.root.is_none() || status.pieces_available < status.pieces;
-        let text = "no reachable member offers the missing files; start one that has them, or send the release again";
+        let text = "no reachable member offers the missing files; start one that has them, set fleet.relay on the hub if \
+                    the sites are behind NAT, or send the release again";
         (stalled >= STARVED_AFTER && lacks_pieces).then(|| Cause::new(CauseKind::Unreachable, text))
     }
 

@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::site::digest;
 use super::world::{HUB, PATH, World};
-use crate::order::{Location, OrderId, ReleasePlan};
+use crate::order::{Location, OrderId, ReleasePlan, Restored};
 use crate::release::{Catalog, Event, HaltCause, Origin, Record, Refusal, Stored, Trees, Trigger};
 use crate::rollout::Step;
 
@@ -257,6 +257,36 @@ fn another_member_can_neither_displace_a_release_nor_halt_it_from_outside() {
     world.catalog = Catalog::default().read(stored, world.orders.clone(), &world.archive, &world.sites, 0);
     world.run_site(0, Trigger::Check);
     assert_eq!(world.trees(), [2, 0]);
+}
+
+#[test]
+fn an_order_without_rights_neither_hides_a_halt_nor_supplies_a_rollback() {
+    let mut world = world(2);
+    world.release("all", 1, named("v1"));
+    world.release("all", BAD, waves(&[1, 100]));
+    let restores = Some(Restored { order: 1, root: digest(9), digest: digest(1), replaces: 2 });
+    let id = world.add_order(world.order("all", 9, ReleasePlan { restores, ..named("v1") }));
+    world.edit_order(id, |ledger| ledger.author = "0001".into());
+    world.read();
+    let group = world.group("all").unwrap();
+    assert_eq!(world.catalog.verdicts(group, 0).len(), 2);
+    assert_eq!(world.found("all", "v1"), [1]);
+    let order = world.catalog.rollback_order(group, group.record.stable.as_ref().unwrap()).unwrap();
+    assert_eq!(order.options.release.restores.unwrap().root, digest(1));
+}
+
+#[test]
+fn a_new_hub_takes_over_the_holds_and_can_deliver_the_stable_release_again() {
+    let mut world = world(2);
+    world.release("all", 1, waves(&[]));
+    world.apply("all", Event::Hold(&["0000".into()].into())).unwrap();
+    let stored = Stored { records: vec![(String::new(), world.records["all"].clone())], reports: Vec::new() };
+    let catalog = Catalog::default().read(stored, Default::default(), &world.archive, &world.sites, 0);
+    let departed = &catalog.groups()[0];
+    let rollback = catalog.rollback_order(departed, departed.record.stable.as_ref().unwrap()).unwrap();
+    for order in [rollback, world.order("all", 2, waves(&[]))] {
+        assert_eq!(catalog.submission("rome", &order, 0).unwrap().record.holds, departed.record.holds);
+    }
 }
 
 #[test]
