@@ -120,8 +120,9 @@ impl Catalog {
                 carrier: self.carrier(group, release),
             }));
         }
-        // Nothing vouches for the numbers in a record without orders, so it displaces no other.
-        let has_order = |group: &Group| group.record.active().any(|it| self.carrier(group, it).is_some());
+        // An author without orders has left the cluster or made its record up, so it displaces no other.
+        let authors: Vec<&String> = offers.iter().filter_map(|offer| Some(&offer.carrier?.author)).collect();
+        let has_order = |group: &Group| authors.contains(&&group.author);
         offers.sort_by_key(|offer| {
             Reverse((has_order(offer.group), offer.release.precedence, offer.release.id))
         });
@@ -217,5 +218,5 @@ pub fn are_nested(one: &str, other: &str) -> bool {
 
 /// Only a site knows which authors have the right there, so the offer of another one counts once the site has accepted it.
 pub(super) fn is_trusted(offer: &Offer<'_>, author: &str, site: &str) -> bool {
-    offer.carrier.is_some_and(|ledger| ledger.author == author || ledger.has_arrived_at(site))
+    offer.group.author == author || offer.carrier.is_some_and(|ledger| ledger.has_arrived_at(site))
 }

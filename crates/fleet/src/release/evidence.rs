@@ -87,7 +87,9 @@ impl Catalog {
             return Vec::new();
         };
         let stable = record.stable.as_ref().and_then(|stable| self.order(stable.id));
-        let departed = self.reports(&record.path).filter(|(_, trees)| trees.has_tried(ledger.id));
+        let departed = self
+            .reports(&record.path)
+            .filter(|(_, trees)| trees.has_tried(ledger.id) || trees.rejected.contains(&ledger.id));
         let names: BTreeSet<&String> =
             ledger.order.receivers.iter().chain(departed.map(|(name, _)| name)).collect();
         let describe = |name: &'a String| {
@@ -104,7 +106,7 @@ impl Catalog {
                 }
                 (Some(end), _) => Trial::of(ledger.id, end),
                 // A site deletes its end if it leaves the group or tries again, but its report stays.
-                (None, Some(trees)) if trees.failed == Some(ledger.id) => Trial::Failed,
+                (None, Some(trees)) if trees.rejected.contains(&ledger.id) => Trial::Failed,
                 (None, _) => Trial::Pending,
             };
             let has_switched = report.is_some_and(|trees| trees.has_tried(ledger.id));

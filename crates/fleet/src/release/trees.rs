@@ -23,6 +23,8 @@ pub struct Trees {
     pub worked: Option<Tree>,
     /// The last order to which the site has switched, if its hook has failed.
     pub failed: Option<OrderId>,
+    /// The latest orders whose hooks have failed. They halt a candidate even if its author is down until the site has moved on.
+    pub rejected: Vec<OrderId>,
     /// The digests of the earlier trees on its disk, the latest first.
     pub kept: Vec<String>,
 }
@@ -56,6 +58,7 @@ impl Trees {
     pub fn decode(key: &str, value: &[u8]) -> Option<Self> {
         let mut trees: Self = serde_json::from_slice(value).ok()?;
         trees.kept.truncate(KEPT_MAX);
+        trees.rejected.truncate(REJECTED_MAX);
         let digests = trees.runs.iter().chain(&trees.worked).flat_map(|tree| &tree.digest);
         let is_valid = digests.chain(&trees.kept).all(|digest| is_digest(digest)) && trees.key() == key;
         is_valid.then_some(trees)
@@ -94,6 +97,9 @@ impl Trees {
         self.last_order = self.last_order.max(id);
         self.is_working = !end.report.has_hook_failed;
         self.failed = end.report.has_hook_failed.then_some(id);
+        self.rejected.retain(|rejected| *rejected != id);
+        self.rejected.splice(..0, self.failed);
+        self.rejected.truncate(REJECTED_MAX);
         if self.is_working {
             self.worked.clone_from(&self.runs);
         }
@@ -119,4 +125,5 @@ impl Tree {
     }
 }
 
+const REJECTED_MAX: usize = 8;
 const KEPT_MAX: usize = 16;

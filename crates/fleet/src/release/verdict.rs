@@ -82,9 +82,7 @@ impl Catalog {
         let verdict = |site: &'a String| {
             let trees = self.trees(&group.record.path, site);
             // Another author hides this group only from the sites that have accepted its release.
-            let counts = |offer: &Offer<'_>| {
-                offer.group.author == group.author || is_trusted(offer, &group.author, site)
-            };
+            let counts = |offer: &Offer<'_>| is_trusted(offer, &group.author, site);
             let Some(assignment) = self.assign(site, &trees, now_ms, counts) else {
                 return left_over(group, site, trees);
             };
@@ -117,7 +115,10 @@ fn judge<'a>(site: &'a str, trees: Trees, assignment: &Assignment<'a>) -> Verdic
     };
     let plan = desired.release.plan();
     let is_staged = desired.candidate.is_some() && (!plan.steps.is_empty() || plan.switch_at_ms.is_some());
-    let is_switching = trees.has_tried(desired.release.id) && trees.failed != Some(desired.release.id);
+    // Between its switch and the end of its part, a site runs the candidate, and no hook has failed with that.
+    let id = desired.release.id;
+    let is_switching =
+        trees.has_tried(id) && (trees.last_order < id || (trees.is_working && trees.failed != Some(id)));
     let is_on_stable = stable.is_some_and(|stable| condition_of(&stable) == Condition::Current);
     let is_on_schedule = match condition {
         Condition::Unfinished => is_staged && (is_on_stable || is_switching),
@@ -177,13 +178,15 @@ fn advice(condition: Condition, offer: &Offer<'_>, site: &str) -> Option<Advice>
     }
 }
 
-/// The end of a release must not hide a site at which it does not work, or that still runs a candidate.
+/// The end of a release must not hide a site at which it does not work, or that still runs a rejected tree.
 fn left_over<'a>(group: &'a Group, site: &'a str, trees: Trees) -> Option<Verdict<'a>> {
     let release =
         group.record.history.iter().find(|it| trees.runs.as_ref().is_some_and(|tree| tree.order == it.id))?;
     let condition = match release.fate? {
         _ if !trees.is_working => Condition::HookFailed,
         Fate::Replaced | Fate::Aborted | Fate::Cancelled => Condition::Undelivered,
+        // An exchange has undone the release at the other sites.
+        _ if release.rolled_back_by.is_some() => Condition::Undelivered,
         Fate::Superseded | Fate::RolledBack | Fate::Ended => return None,
     };
     Some(Verdict {

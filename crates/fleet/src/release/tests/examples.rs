@@ -252,7 +252,7 @@ fn another_member_can_neither_displace_a_release_nor_halt_it_from_outside() {
     forged.stable.iter_mut().for_each(|stable| stable.precedence = u64::MAX);
     let stored = Stored {
         records: vec![("0001".into(), forged), (HUB.into(), world.records["land=fr"].clone())],
-        reports: vec![("0001".into(), Trees { path: PATH.into(), failed: Some(id), ..Trees::default() })],
+        reports: vec![("0001".into(), Trees { path: PATH.into(), rejected: vec![id], ..Trees::default() })],
     };
     world.catalog = Catalog::default().read(stored, world.orders.clone(), &world.archive, &world.sites, 0);
     world.run_site(0, Trigger::Check);

@@ -129,8 +129,8 @@ impl Oracle {
         match (&before.halt, halt) {
             (Some(lifted), None) => {
                 for site in lifted.sites.iter().map(|name| &world.sites[index_of(name)]) {
-                    let has_recovered =
-                        site.is_serving && site.switches.last().is_some_and(|it| it.order == id);
+                    let has_recovered = site.is_serving
+                        && (site.disk.order == id || site.switches.last().is_some_and(|it| it.order == id));
                     assert!(has_recovered, "the halt is lifted without a success of {site:?}");
                     assert!(
                         site.is_up || lifted.cause == HaltCause::HookFailed,
