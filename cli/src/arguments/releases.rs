@@ -69,7 +69,7 @@ pub(crate) enum ReleasesCommand {
     },
     /// Run the export's hook again, without moving data
     RerunHook(ReleaseSites),
-    /// End the releases at a destination, and forget their history; the sites keep their trees
+    /// End the releases at a destination, and forget their history and holds
     Remove(ReleaseGroup),
 }
 
@@ -154,7 +154,7 @@ pub(crate) struct NewRelease {
     /// Load now, but do not switch before this time, such as 03:00, 'tomorrow 6am' or 90m
     #[arg(long, value_name = "WHEN", help_heading = HEADING, value_parser = crate::deadline::parse)]
     switch_at: Option<Timestamp>,
-    /// Do not switch after this time, such as 05:00 or 2h; a site that misses the window waits for it on a later day
+    /// Do not switch after this time, such as 05:00, or 2h after --switch-at; a site that misses the window waits for it on a later day
     #[arg(long, value_name = "WHEN", help_heading = HEADING)]
     switch_until: Option<String>,
     /// Halt only if more than this many sites newly fail or fall silent [default: 0]

@@ -47,12 +47,7 @@ pub(crate) async fn change(
     let event = match request.action {
         ReleaseAction::Abort => {
             let order = abort(fleet, &snapshot, group, owner_key).await?;
-            let stable =
-                group.record.stable.as_ref().map(|it| format!(", and its sites return to {}", label(it)));
-            return Ok(Changed {
-                summary: format!("{name} is aborted{}", stable.unwrap_or_default()),
-                order,
-            });
+            return Ok(Changed { summary: abort_summary(&group.record, &name), order });
         }
         ReleaseAction::Promote if request.full => Event::PromoteFully,
         ReleaseAction::Promote => Event::Promote,
@@ -105,7 +100,7 @@ fn choose<'a>(snapshot: &'a Snapshot, request: &ReleaseChange) -> Result<&'a Gro
     let choices = Choices::at(snapshot, &request.path)?;
     let needs_candidate = request.action != ReleaseAction::Remove;
     let group = match &request.selector {
-        Some(selector) => choices.with_selector(selector)?.ok_or_else(|| choices.ambiguity())?,
+        Some(selector) => choices.with_selector(selector)?.ok_or_else(|| choices.unknown(selector))?,
         None => choices
             .prefer(|group| group.origin != Origin::Once)
             .prefer(|group| needs_candidate && group.record.candidate.is_some())
@@ -152,10 +147,23 @@ fn no_candidate(snapshot: &Snapshot, group: &Group, action: ReleaseAction) -> Or
     OrderError::Conflict(text)
 }
 
+fn abort_summary(record: &Record, name: &str) -> String {
+    let result = match record.stable {
+        Some(_) => "its sites return to their stable release",
+        None => "it stays at the sites that have no earlier tree",
+    };
+    let exception = if record.holds.is_empty() { "" } else { "; held sites keep their trees" };
+    format!("{name} is aborted, and {result}{exception}")
+}
+
 fn summary(action: ReleaseAction, record: &Record, name: &str) -> String {
     match (action, &record.candidate) {
         (ReleaseAction::Remove, _) => {
-            format!("the release at {} is removed; the sites keep their trees", shell_word(&record.path))
+            format!(
+                "the release at {} is removed with its holds; its sites keep their trees, unless another selector \
+                 matches them",
+                shell_word(&record.path)
+            )
         }
         (_, None) => format!("{name} is the stable release"),
         (ReleaseAction::Hold, _) => format!("{name} is held, so no further site switches to it"),
@@ -180,7 +188,7 @@ async fn hold_sites(
     let selected = orders::selected(&local.roster(), &orders::parse_selector(&local.roster(), sites)?);
     let choices = Choices::at(snapshot, &request.path)?;
     let groups = match &request.selector {
-        Some(selector) => vec![choices.with_selector(selector)?.ok_or_else(|| choices.ambiguity())?],
+        Some(selector) => vec![choices.with_selector(selector)?.ok_or_else(|| choices.unknown(selector))?],
         None => choices.all().to_vec(),
     };
     let is_hold = request.action == ReleaseAction::Hold;

@@ -73,7 +73,16 @@ impl<'a> Choices<'a> {
         best.filter(is_only).ok_or_else(|| narrowed.ambiguity())
     }
 
-    pub(super) fn ambiguity(&self) -> OrderError {
+    /// It suggests no other selector, because a repeated command must not lead to another group.
+    pub(super) fn unknown(&self, selector: &str) -> OrderError {
+        let path = self.groups.first().map(|group| shell_word(&group.record.path)).unwrap_or_default();
+        OrderError::Invalid(format!(
+            "{path} has no release for `{}`; `dwcp releases` lists the selectors",
+            clean(selector.as_bytes())
+        ))
+    }
+
+    fn ambiguity(&self) -> OrderError {
         let describe = |group: &&Group| match group.origin {
             Origin::Once => format!("`dwcp orders revert {}`", group.record.last_order),
             Origin::Stored | Origin::Derived => format!("`--to {}`", shell_word(&group.record.selector)),

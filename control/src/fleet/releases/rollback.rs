@@ -51,7 +51,7 @@ pub(crate) async fn roll_back(
             {
                 return Undo::new(fleet, &snapshot, part.group, owner_key)?.for_part(part, wanted).await;
             }
-            exact.ok_or_else(|| choices.ambiguity())?
+            exact.ok_or_else(|| choices.unknown(selector))?
         }
     };
     if request.order.is_some_and(|id| group.record.releases().next().is_none_or(|desired| desired.id != id)) {

@@ -92,8 +92,13 @@ pub(super) fn describe_candidate(candidate: &Candidate) -> ReleaseCandidate {
 fn undone_notice(ledger: &Ledger, release: &Release) -> Option<String> {
     let rollback = release.rolled_back_by?;
     let failed = listed(ledger.failed_hooks());
-    let cause =
-        if failed.is_empty() { String::new() } else { format!("the hook has failed at {failed}, and ") };
+    let output = ledger.ends.values().find_map(|end| end.report.hook_output.as_ref());
+    let output = output.map(|output| format!(" ({output})")).unwrap_or_default();
+    let cause = if failed.is_empty() {
+        String::new()
+    } else {
+        format!("the hook has failed at {failed}{output}, and ")
+    };
     Some(format!("{cause}order {rollback} has rolled the release back"))
 }
 
@@ -134,11 +139,20 @@ pub(super) fn notice(fleet: &Fleet, snapshot: &Snapshot, group: &Group, release:
     if candidate.is_some_and(|it| it.held_at_ms.is_some()) {
         return Some(format!("an operator holds the waves; {} continues them", run("unhold")));
     }
+    let last_wave = candidate.filter(|it| it.step().is_some_and(|step| step.percent == 100));
+    if let Some(end_ms) = last_wave.and_then(Candidate::pause_end_ms) {
+        return Some(format!("it becomes stable after a pause until {}", Timestamp::from_unix_ms(end_ms)));
+    }
     if ledger.state().is_final() || ledger.terms.intent == Intent::Pause {
         return None;
     }
     if let Some(at_ms) = release.plan().next_window_ms(snapshot.now_ms) {
-        return Some(format!("the sites switch at {}", Timestamp::from_unix_ms(at_ms)));
+        let end = release
+            .plan()
+            .window_ms
+            .map(|window_ms| Timestamp::from_unix_ms(at_ms.saturating_add(window_ms)));
+        let end = end.map(|end| format!(", and not after {end}")).unwrap_or_default();
+        return Some(format!("the sites switch at {}{end}", Timestamp::from_unix_ms(at_ms)));
     }
     let candidate = candidate?;
     let step = candidate.step().filter(|step| step.percent < 100)?;

@@ -86,7 +86,7 @@ fn destination_notice(
             command(catalog, group, "remove")
         };
         return Some(format!(
-            "the release has ended, but has left sites broken or on its candidate; send one that works, or stop listing them with `{remove}`"
+            "the release has ended, but has left sites broken or on a rejected tree; send one that works, or stop listing them with `{remove}`"
         ));
     }
     let carrier =
@@ -100,6 +100,11 @@ fn destination_notice(
         };
         return Some(format!("no order delivers the release to new sites any more; {fix}"));
     };
+    let undone =
+        desired.order.options.undone().and_then(|id| group.record.history.iter().find(|it| it.id == id));
+    if undone.is_some_and(|release| release.order.watched().is_some()) {
+        return Some("the rollback has ended the watch of the source; repeat the command with --watch to start it again".into());
+    }
     orders::standing_notice(fleet, ledger).or_else(|| notice(fleet, snapshot, group, desired))
 }
 
@@ -246,7 +251,7 @@ impl<'a> View<'a> {
                 SiteState::Blocked
             }
             OrderPartState::Pending if progress.is_none() && !release.plan().is_empty() => {
-                site.reason = Some("it has not reported yet; if that lasts, upgrade it".into());
+                site.reason = Some("it has not reported yet; if that lasts, check its version".into());
                 SiteState::Loading
             }
             OrderPartState::Waiting if progress.is_some_and(|it| it.is_ready) => SiteState::Ready,

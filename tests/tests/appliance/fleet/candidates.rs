@@ -113,6 +113,23 @@ fn a_late_site_returns_by_itself_and_its_old_failure_halts_nothing() {
 }
 
 #[test]
+fn a_first_release_is_aborted_once_its_canary_has_returned_to_its_own_tree() {
+    let fleet = shops::start(2);
+    let [paris, lyon, tokyo] = &fleet[..] else { unreachable!() };
+    fs::create_dir(live(lyon)).unwrap();
+    fs::write(live(lyon).join("VERSION"), "own").unwrap();
+    assert_code(&release(paris, "bad", "--canaries lyon --auto-rollback"), 6);
+    paris.until("the candidate is gone", || destination(paris).is_null());
+    assert_eq!([version(lyon), version(tokyo)], ["own", ""]);
+
+    // Only lyon can undo the next one, and the other site must stay in sight.
+    assert_code(&release(paris, "v1", ""), 0);
+    assert_code(&paris.run("releases rollback data/live"), 6);
+    let check = paris.run("releases --check");
+    assert!(check.code == 6 && check.stdout.contains("tokyo"), "{check:?}");
+}
+
+#[test]
 fn a_held_site_keeps_its_tree_until_the_hold_ends() {
     let fleet = shops::start(2);
     let [paris, lyon, tokyo] = &fleet[..] else { unreachable!() };

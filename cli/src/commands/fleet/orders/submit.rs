@@ -33,6 +33,15 @@ pub(crate) async fn replicate(context: &Context, arguments: &Replicate) -> Resul
 
 pub(crate) async fn create_release(context: &Context, arguments: &CreateRelease) -> Result<Code, CliError> {
     let CreateRelease { source, to, into, watch, delivery } = arguments;
+    let refused =
+        [Opt::Delete, Opt::DeleteExcluded, Opt::MaxDelete, Opt::Backup, Opt::BackupDir, Opt::KeepDirlinks];
+    let settings = &delivery.rsync.0;
+    if let Some(option) = refused.into_iter().find(|option| settings.has(*option)) {
+        let name = option.row().long;
+        return Err(CliError::usage(format!(
+            "a release replaces the whole tree and keeps the previous one, so omit --{name}"
+        )));
+    }
     let mut source = Place::parse(source)?;
     // The destination must not depend on the name of the build, with or without a slash.
     if !source.path.ends_with('/') {

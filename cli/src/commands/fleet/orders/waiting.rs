@@ -1,7 +1,7 @@
 //! Decides when a command stops waiting for an order that not every receiver has finished, and with which exit code.
 use std::time::Duration;
 
-use dwcp_api::{Order, OrderPart, OrderPartState};
+use dwcp_api::{Order, OrderPart, OrderPartState, ReleaseOutcome};
 use dwcp_outcome::{CauseKind, released};
 
 use super::text;
@@ -90,6 +90,7 @@ fn stopped_release(order: &Order) -> Option<String> {
     let event = match release.rolled_back_by {
         Some(rollback) => format!("was rolled back by order {rollback}"),
         None if release.halted => "is halted".to_owned(),
+        None if release.outcome == Some(ReleaseOutcome::Aborted) => "was aborted".to_owned(),
         None => return None,
     };
     let notice = order.notice.as_ref().map(|notice| format!(": {}", plain(notice))).unwrap_or_default();

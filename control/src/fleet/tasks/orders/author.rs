@@ -8,8 +8,9 @@ use dwcp_fleet::order::{Intent, OrderId};
 use dwcp_fleet::release::{Candidate, Event, Group, Origin, Pause, Record, TABLE, Tick};
 use tokio::task::JoinSet;
 
+use crate::fleet::Fleet;
+use crate::fleet::orders::{self, OrderError};
 use crate::fleet::releases::{self, Presences, Snapshot};
-use crate::fleet::{Fleet, orders};
 use crate::util::ticks;
 
 pub(super) async fn run(fleet: &Arc<Fleet>, local: &Arc<LocalMember>) {
@@ -132,7 +133,11 @@ impl Author<'_> {
             releases::abort(fleet, snapshot, group, None).await
         } else if self.can_revert(candidate) {
             // A first release stays halted if its sites have nothing to return to.
-            releases::revert(fleet, id, None).await.map(Some)
+            match releases::revert(fleet, id, None).await {
+                // They have all returned by themselves.
+                Err(OrderError::Finished(_)) => releases::abort(fleet, snapshot, group, None).await,
+                result => result.map(Some),
+            }
         } else {
             return;
         };
