@@ -139,7 +139,7 @@ pub(crate) enum Command {
     Replicate(Replicate),
     /// List, show, follow and change the cluster's orders, which `copy` and `replicate` submit
     Orders(Orders),
-    /// Keep a build on many sites: create, promote, abort or roll back a release, and see who differs
+    /// Keep a build on many sites, and show which of them differ
     Releases(Releases),
     /// Store a file or directory as a data set, with copies in the pools of other members
     Store(Store),

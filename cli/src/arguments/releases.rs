@@ -34,7 +34,7 @@ pub(crate) struct ReleasesList {
 /// Subcommands of `releases`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReleasesCommand {
-    /// Release a directory to a group of sites, including those that join or return later
+    /// Release a directory to a group of sites, including later ones
     Create(Box<CreateRelease>),
     /// Accept the candidate's failures and start its next wave now
     Promote {
