@@ -46,6 +46,8 @@ fn only_good_releases_pass_the_canary() {
     let unfinished = recipe.run_with(RELEASE, &[("v1", "v3"), ("10m", "1s")]);
     assert_eq!(unfinished.code, 10, "{unfinished:?}");
     lyon.wait_for("grep v3 reloads");
+    // A shop that is off differs only once the new release is the stable one.
+    hub.wait_for(r#"dwcp releases --json | grep '"candidate": *null'"#);
     let check = recipe.run(CHECK);
     assert_eq!(check.code, 6, "{check:?}");
     assert_contains(&check.stdout, "tokyo");

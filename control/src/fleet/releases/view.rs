@@ -213,7 +213,7 @@ impl<'a> View<'a> {
             Condition::OtherContent => {
                 Some("it got other content than most sites; send the release again".to_owned())
             }
-            Condition::Undelivered => Some(format!("no order delivers {name} any more")),
+            Condition::Undelivered => Some(format!("no order delivers or checks {name} any more")),
             Condition::Unfinished | Condition::Failed | Condition::Withdrawn => error,
         }
     }

@@ -47,7 +47,7 @@ pub enum Condition {
     Withdrawn,
     /// It is held on another tree.
     Held,
-    /// No order delivers the release that it lacks, or the candidate that it still runs.
+    /// No order delivers or checks its release any more.
     Undelivered,
 }
 
@@ -137,9 +137,11 @@ fn condition(offer: &Offer<'_>, site: &str, trees: &Trees) -> Condition {
     let Some(end) = offer.end(site) else {
         return match (runs_it, trees.is_working) {
             _ if is_delivering => Condition::Unfinished,
-            (true, true) => Condition::Current,
+            // Version 0.4.0 has cancelled the order of the stable release for this candidate.
+            (true, true) if offer.group.record.candidate.is_some() => Condition::Current,
             (true, false) => Condition::HookFailed,
-            (false, _) => Condition::Undelivered,
+            // Without an order, the site does not check its tree, so nothing shows that it still has the release.
+            _ => Condition::Undelivered,
         };
     };
     let has_other_content = offer.carrier.is_some_and(|ledger| ledger.has_other_content(end));
