@@ -284,6 +284,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/recipes/stuck-or-slow.md",
     "docs/recipes/two-uplinks.md",
     "docs/recipes/vm-disk.md",
+    "docs/rsync-differences.md",
     "docs/runbook.md",
     "docs/testing.md",
 ];
