@@ -6,10 +6,12 @@ use dwcp_config::State;
 
 use crate::util::Now;
 
-/// The time of the last retention check.
+/// The times of the retention checks.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
     last_check: Option<Now>,
+    /// How long the wall clock has run without a jump.
+    steady: Duration,
 }
 
 /// Cutoffs in Unix milliseconds. Older records are deleted.
@@ -23,8 +25,11 @@ pub(crate) struct Horizon {
 }
 
 impl Horizon {
-    fn new(state: &State, unix_ms: u64) -> Self {
-        let before = |keep: Duration| unix_ms.saturating_sub(milliseconds(keep));
+    fn new(state: &State, unix_ms: u64, steady: Duration) -> Self {
+        // A short period makes the checks frequent. A clock that is briefly wrong must not expire the long ones then.
+        let before = |keep: Duration| {
+            if steady < interval(keep) { 0 } else { unix_ms.saturating_sub(milliseconds(keep)) }
+        };
         Self {
             transfers_ms: before(state.keep_transfers),
             performance_ms: before(state.keep_performance),
@@ -43,7 +48,8 @@ impl Retention {
             return None;
         };
         let passed = now.uptime.saturating_sub(last_check.uptime);
-        if passed < INTERVAL {
+        let periods = [state.keep_transfers, state.keep_performance, state.keep_allocations];
+        if periods.into_iter().all(|keep| passed < interval(keep)) {
             return None;
         }
         self.last_check = Some(now);
@@ -51,17 +57,24 @@ impl Retention {
         if now.unix_ms.abs_diff(expected_ms) > milliseconds(JUMP_MAX) {
             // The new time is trusted at the next check, unless the clock jumps back first.
             tracing::warn!(component = "store", "the wall clock jumped; skipping history pruning once");
+            self.steady = Duration::ZERO;
             return None;
         }
-        Some(Horizon::new(state, now.unix_ms))
+        self.steady += passed;
+        Some(Horizon::new(state, now.unix_ms, self.steady))
     }
+}
+
+/// The time between two prunings, by which a record can exceed its retention period.
+fn interval(keep: Duration) -> Duration {
+    INTERVAL_MAX.min(keep / 10)
 }
 
 fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-const INTERVAL: Duration = Duration::from_secs(3600);
+const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const KEEP_MINUTES: Duration = Duration::from_secs(2 * 86_400);
 /// The largest drift per interval that a time service causes by slewing the clock.
 const JUMP_MAX: Duration = Duration::from_secs(600);
@@ -104,5 +117,20 @@ mod tests {
         assert!(prunes(at(3, 0)));
         assert!(!prunes(at(4, -decade_ms)));
         assert!(prunes(at(5, -decade_ms)), "the new time is trusted after one interval");
+    }
+
+    #[test]
+    fn a_short_period_is_enforced_before_the_clock_is_trusted_for_long_ones() {
+        let mut retention = Retention::default();
+        let state = keep(Duration::from_secs(600));
+        let mut poll = |seconds: u64, jumped_ms: u64| {
+            let unix_ms = START_MS + seconds * 1000 + jumped_ms;
+            let horizon = retention.poll(Now { uptime: Duration::from_secs(seconds), unix_ms }, &state)?;
+            assert_eq!(horizon.transfers_ms, unix_ms - 600_000);
+            Some(horizon.performance_ms)
+        };
+        assert_eq!([poll(0, 0), poll(59, 0), poll(60, 0)], [None, None, Some(0)]);
+        assert!(poll(3600, 0) > Some(0));
+        assert_eq!([poll(3660, START_MS), poll(3720, START_MS)], [None, Some(0)]);
     }
 }
