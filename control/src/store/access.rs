@@ -5,6 +5,7 @@ use dwcp_api::Role;
 
 use super::LastBackup;
 use super::database::{Database, Fault, Row, atomically};
+use super::trims::{Log, Trims};
 use crate::auth::api_keys::{ApiKey, AuditRecord};
 
 pub(super) const TABLES: &str = "CREATE TABLE api_keys (
@@ -73,16 +74,29 @@ pub(super) fn delete_key(database: &mut dyn Database, id: &str) -> Result<(), Fa
 
 /// Adds an entry to the audit log and removes the oldest ones beyond the bound. An entry that another node causes
 /// displaces only that node's entries.
-pub(super) fn audit(database: &mut dyn Database, record: &AuditRecord) -> Result<(), Fault> {
-    insert_audit(database, record)?;
+pub(super) fn audit(database: &mut dyn Database, trims: &Trims, record: &AuditRecord) -> Result<(), Fault> {
     if record.role == crate::incoming::AUDIT_ROLE {
-        return trim_peer(database, &record.who, AUDIT_PER_PEER_MAX);
+        return audit_peer(database, trims, record, AUDIT_PER_PEER_MAX);
     }
-    trim_requests(database, AUDIT_MAX)
+    insert_audit(database, record)?;
+    if trims.note_insert(Log::Requests, AUDIT_MAX) {
+        trim_requests(database, AUDIT_MAX)?;
+    }
+    Ok(())
 }
 
-/// Keeps the newest `keep` entries of one other node.
-pub(super) fn trim_peer(database: &mut dyn Database, who: &str, keep: u64) -> Result<(), Fault> {
+/// Adds an entry that another node has caused, and keeps that node's newest `keep` entries.
+pub(super) fn audit_peer(
+    database: &mut dyn Database,
+    trims: &Trims,
+    record: &AuditRecord,
+    keep: u64,
+) -> Result<(), Fault> {
+    insert_audit(database, record)?;
+    let who = &record.who;
+    if !trims.note_insert(Log::PeerAudit(who.clone()), keep) {
+        return Ok(());
+    }
     let is_theirs = format!("role = '{}' AND who = $1", crate::incoming::AUDIT_ROLE);
     let sql = format!(
         "DELETE FROM audit WHERE {is_theirs}
@@ -103,7 +117,7 @@ fn trim_requests(database: &mut dyn Database, keep: u64) -> Result<(), Fault> {
 }
 
 /// Adds an entry to the audit log. The caller bounds the log.
-pub(super) fn insert_audit(database: &mut dyn Database, record: &AuditRecord) -> Result<(), Fault> {
+fn insert_audit(database: &mut dyn Database, record: &AuditRecord) -> Result<(), Fault> {
     let sql = "INSERT INTO audit (at_ms, who, role, method, path, status, request_id, detail)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8)";
     let values = [
@@ -159,7 +173,7 @@ pub(super) fn copy_revocations(previous: &mut dyn Database, copy: &mut dyn Datab
             let id = revocation.path.rsplit('/').next().unwrap_or_default();
             delete_key(copy, id)?;
             if !known.contains(&revocation.path) {
-                audit(copy, &revocation)?;
+                insert_audit(copy, &revocation)?;
             }
         }
         Ok(())
@@ -221,7 +235,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = |name: &str| directory.path().join(name);
         let mut previous = Sqlite::open(&file("former")).unwrap();
-        audit(&mut previous, &revocation()).unwrap();
+        insert_audit(&mut previous, &revocation()).unwrap();
         let mut older = Sqlite::open(&file("older")).unwrap();
         // The operation is idempotent.
         for _ in 0..2 {
@@ -237,9 +251,9 @@ mod tests {
     fn audit_log_trimming_keeps_revocations() {
         let directory = tempfile::tempdir().unwrap();
         let mut database = Sqlite::open(&directory.path().join("control.db")).unwrap();
-        audit(&mut database, &line("POST", dwcp_api::paths::DRAIN)).unwrap();
-        audit(&mut database, &revocation()).unwrap();
-        audit(&mut database, &line("POST", dwcp_api::paths::DRAIN)).unwrap();
+        insert_audit(&mut database, &line("POST", dwcp_api::paths::DRAIN)).unwrap();
+        insert_audit(&mut database, &revocation()).unwrap();
+        insert_audit(&mut database, &line("POST", dwcp_api::paths::DRAIN)).unwrap();
         let of_peer = AuditRecord { role: crate::incoming::AUDIT_ROLE.into(), ..line("RECEIVE", "/") };
         insert_audit(&mut database, &of_peer).unwrap();
         trim_requests(&mut database, 1).unwrap();
@@ -254,7 +268,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("control.db");
         let mut later = Sqlite::open(&file).unwrap();
-        audit(&mut later, &revocation()).unwrap();
+        insert_audit(&mut later, &revocation()).unwrap();
         later.connection.pragma_update(None, "user_version", 999).unwrap();
         drop(later);
         with_key(&directory.path().join("control.db.pending")).checkpoint_and_close().unwrap();

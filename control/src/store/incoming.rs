@@ -1,11 +1,10 @@
 //! Rows of incoming transfers and their entries in the audit log.
 //!
 //! Both are bounded per peer, so a peer can displace only its own records.
-use std::collections::BTreeSet;
-
 use dwcp_api::{IncomingId, IncomingTransfer};
 
 use super::database::{Database, Fault, Row, Value, atomically};
+use super::trims::{Log, Trims};
 use super::{PageQuery, Store, StoreError};
 use crate::incoming::{AttemptKey, IncomingRecord, RecoveredIncoming, Written};
 
@@ -32,8 +31,9 @@ impl Store {
         batch: Vec<IncomingRecord>,
         done: impl FnOnce(Result<Vec<Written>, StoreError>) + Send + 'static,
     ) {
+        let trims = self.trims.clone();
         let work = move |database: &mut dyn Database| {
-            done(write(database, batch, PER_PEER_MAX).map_err(super::writer::operation));
+            done(write(database, &trims, batch, PER_PEER_MAX).map_err(super::writer::operation));
             Ok(())
         };
         self.run_detached(work, drop);
@@ -70,23 +70,22 @@ pub(super) fn prune(database: &mut dyn Database, before_ms: u64) -> Result<u64, 
 
 fn write(
     database: &mut dyn Database,
+    trims: &Trims,
     batch: Vec<IncomingRecord>,
     per_peer_max: u64,
 ) -> Result<Vec<Written>, Fault> {
     atomically(database, |database| {
-        let (mut written, mut peers) = (Vec::new(), BTreeSet::new());
+        let mut written = Vec::new();
         for record in batch {
             let is_new = replace(database, &record)?;
             if is_new && record.has_ended() {
-                let entry = record.audit_record();
-                super::access::insert_audit(database, &entry)?;
-                peers.insert((record.transfer.peer.clone(), entry.who));
+                super::access::audit_peer(database, trims, &record.audit_record(), per_peer_max)?;
+                let peer = &record.transfer.peer;
+                if trims.note_insert(Log::Incoming(peer.clone()), per_peer_max) {
+                    database.execute(TRIM, &[peer.into(), per_peer_max.into()])?;
+                }
             }
             written.push(Written { record, is_new });
-        }
-        for (peer, who) in &peers {
-            database.execute(TRIM, &[peer.into(), per_peer_max.into()])?;
-            super::access::trim_peer(database, who, per_peer_max)?;
         }
         Ok(written)
     })
@@ -172,8 +171,9 @@ mod tests {
     fn a_peer_displaces_only_its_own_records() {
         let directory = tempfile::tempdir().unwrap();
         let mut database = Sqlite::open(&directory.path().join("control.db")).unwrap();
-        write(&mut database, vec![ended(1, "quiet"), running(2, "loud")], 3).unwrap();
-        write(&mut database, (3..10).map(|id| ended(id, "loud")).collect(), 3).unwrap();
+        let trims = Trims::default();
+        write(&mut database, &trims, vec![ended(1, "quiet"), running(2, "loud")], 3).unwrap();
+        write(&mut database, &trims, (3..10).map(|id| ended(id, "loud")).collect(), 3).unwrap();
         assert_eq!(ended_ids(&mut database), [9, 8, 7, 1]);
         let entries = audited(&mut database, None, 100).unwrap();
         let ids: Vec<&str> = entries.iter().map(|entry| entry.request_id.as_str()).collect();
@@ -183,5 +183,20 @@ mod tests {
         let recovered = recover(&mut database).unwrap();
         assert_eq!((recovered.running, recovered.last_id), (vec![running(2, "loud")], 9));
         assert_eq!(ended_ids(&mut database), [9]);
+    }
+
+    #[test]
+    fn a_full_log_is_trimmed_in_batches_and_after_a_restart() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut database = Sqlite::open(&directory.path().join("control.db")).unwrap();
+        let mut rows_after = |trims: &Trims, ids: std::ops::Range<u64>| {
+            write(&mut database, trims, ids.map(|id| ended(id, "loud")).collect(), 300).unwrap();
+            ["incoming", "audit"]
+                .map(|table| database.query(&format!("SELECT 1 FROM {table}"), &[]).unwrap().len())
+        };
+        let trims = Trims::default();
+        assert_eq!(rows_after(&trims, 1..304), [302, 302]);
+        assert_eq!(rows_after(&trims, 304..305), [300, 300]);
+        assert_eq!(rows_after(&Trims::default(), 305..306), [300, 300]);
     }
 }

@@ -19,6 +19,7 @@ mod schema;
 mod sqlite;
 #[cfg(test)]
 mod tests;
+mod trims;
 mod tunnels;
 mod watches;
 mod writer;
@@ -37,6 +38,7 @@ use database::{Database, Fault};
 pub(crate) use downgrade::downgrade;
 pub(crate) use open::Location;
 pub(crate) use postgres::Server;
+use trims::Trims;
 pub(crate) use watches::StoredWatch;
 
 /// A store error.
@@ -153,6 +155,7 @@ enum Request {
 #[derive(Clone)]
 pub(crate) struct Store {
     requests: mpsc::Sender<Request>,
+    trims: Trims,
 }
 
 /// The state that was loaded when the store was opened.
@@ -188,7 +191,7 @@ impl Store {
         let start =
             std::thread::Builder::new().name("store".into()).spawn(move || writer::run(handle, inbox));
         start.map_err(|error| StoreError::Operation(error.to_string()))?;
-        Ok((Self { requests }, found))
+        Ok((Self { requests, trims: Trims::default() }, found))
     }
 
     /// Writes a job. `done` is called on the store's thread, in call order, once the write is durable or has failed.
@@ -317,7 +320,8 @@ impl Store {
         record: AuditRecord,
         done: impl FnOnce(Result<(), StoreError>) + Send + 'static,
     ) {
-        self.run_detached(move |database| access::audit(database, &record), done);
+        let trims = self.trims.clone();
+        self.run_detached(move |database| access::audit(database, &trims, &record), done);
     }
 
     /// Runs `work` on the store's thread, and calls `done` there with the result.

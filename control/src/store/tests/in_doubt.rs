@@ -70,7 +70,7 @@ fn store(directory: &Path, answers: Vec<bool>) -> Store {
     handle.database = Box::new(LostAcks { database, answers: answers.into_iter() });
     let (requests, inbox) = mpsc::channel();
     std::thread::spawn(move || writer::run(handle, inbox));
-    Store { requests }
+    Store { requests, trims: Default::default() }
 }
 
 /// Inserts a job, and returns whether the write succeeded.
