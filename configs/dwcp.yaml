@@ -118,6 +118,7 @@ state: # transfers, API keys, audit log, tunnels
   keep_transfers: 168h # after they finish
   keep_performance: 2160h # 90 days
   keep_allocations: 720h # 30 days
+  keep_audit: 0s # 0: only the number of entries is limited
 
 peer:
   listen: "[::]:9000" # IPv6 and IPv4; 0.0.0.0:9000 is IPv4 only

@@ -192,6 +192,7 @@ fn cluster_settings_and_rollouts_reach_only_shareable_keys() {
         ("monitoring.tracing_endpoint", "http://collector.example/"),
         ("state.postgres_password_file", "/secret"),
         ("state.keep_transfers", "1m"),
+        ("state.keep_audit", "1m"),
         ("guard.mode", "force"),
         ("enabled", "false"),
         ("exports.all", "{path: /}"),

@@ -116,6 +116,15 @@ fn trim_requests(database: &mut dyn Database, keep: u64) -> Result<(), Fault> {
     database.execute(&sql, &[keep.into()]).map(drop)
 }
 
+/// Removes the entries before `before_ms`, except revocations and the one that [`last_backup`] reads.
+pub(super) fn prune(database: &mut dyn Database, before_ms: u64) -> Result<(), Fault> {
+    let sql = format!(
+        "DELETE FROM audit WHERE at_ms < $1 AND NOT ({IS_REVOCATION})
+        AND number <> (SELECT coalesce(max(number), 0) FROM audit WHERE path = $2 AND status = 200)"
+    );
+    database.execute(&sql, &[before_ms.into(), dwcp_api::paths::BACKUP.into()]).map(drop)
+}
+
 /// Adds an entry to the audit log. The caller bounds the log.
 fn insert_audit(database: &mut dyn Database, record: &AuditRecord) -> Result<(), Fault> {
     let sql = "INSERT INTO audit (at_ms, who, role, method, path, status, request_id, detail)
@@ -274,5 +283,19 @@ mod tests {
         with_key(&directory.path().join("control.db.pending")).checkpoint_and_close().unwrap();
         assert!(adopt_pending(&file, 1).unwrap().is_some());
         assert!(keys(&mut Sqlite::open(&file).unwrap()).unwrap().is_empty());
+    }
+
+    #[test]
+    fn old_entries_expire_except_revocations_and_the_last_backup() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut database = Sqlite::open(&directory.path().join("control.db")).unwrap();
+        let backup = || line("POST", dwcp_api::paths::BACKUP);
+        let drain = || line("POST", dwcp_api::paths::DRAIN);
+        for record in [backup(), revocation(), backup(), drain(), AuditRecord { at_ms: 2, ..drain() }] {
+            insert_audit(&mut database, &record).unwrap();
+        }
+        prune(&mut database, 2).unwrap();
+        let entries = audited(&mut database, None, 10).unwrap();
+        assert_eq!(Vec::from_iter(entries.iter().map(|entry| entry.number)), [5, 3, 2]);
     }
 }

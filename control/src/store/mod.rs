@@ -227,6 +227,9 @@ impl Store {
                     tracing::info!(component = "store", removed, "old transfers removed");
                 }
                 incoming::prune(database, horizon.transfers_ms)?;
+                if let Some(before_ms) = horizon.audit_ms {
+                    access::prune(database, before_ms)?;
+                }
                 performance::prune(database, horizon.performance_ms, horizon.minutes_ms)?;
                 allocations::prune(database, horizon.allocations_ms)
             },

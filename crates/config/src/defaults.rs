@@ -129,6 +129,7 @@ impl Default for State {
             keep_transfers: Duration::from_secs(7 * 86_400),
             keep_performance: Duration::from_secs(90 * 86_400),
             keep_allocations: Duration::from_secs(30 * 86_400),
+            keep_audit: Duration::ZERO,
         }
     }
 }

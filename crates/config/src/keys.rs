@@ -185,6 +185,7 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "state.keep_transfers" => state.keep_transfers, Within(60_000, 315_360_000_000), Reload, "Retention period of finished transfers. Beyond 100000 records, the oldest are deleted earlier.";
     "state.keep_performance" => state.keep_performance, Within(60_000, 31_622_400_000), Reload, "Retention period of throughput, latency, error, compression ratio and lane history (`dwcp history`). The resolution is one minute for two days, then one hour.";
     "state.keep_allocations" => state.keep_allocations, Within(60_000, 31_622_400_000), Reload, "Retention period of the history of rates and lanes allocated to the node, its peers and its classes (`dwcp history allocations`). Beyond 100000 changes, the oldest are deleted earlier.";
+    "state.keep_audit" => state.keep_audit, ZeroOr(60_000, 315_360_000_000), Reload, "Retention period of the audit log. Revocations of API keys and the last backup stay. 0: only the number of entries is limited.";
     "api.listen" => api.listen, Any, Restart, "Address of the HTTP interface. It serves only health and metrics to other hosts, which must use `api.tls_listen` for everything else.";
     "api.tls_listen" => api.tls_listen, Any, Restart, "Address of the HTTPS interface: TLS 1.3, API keys (`dwcp auth key create`).";
     "api.socket" => api.socket, Any, Restart, "Unix socket of the HTTP interface. Empty: `control.sock` in the runtime directory.";

@@ -210,6 +210,7 @@ pub struct State {
     pub keep_transfers: Duration,
     pub keep_performance: Duration,
     pub keep_allocations: Duration,
+    pub keep_audit: Duration,
 }
 
 /// `api.*`

@@ -22,6 +22,8 @@ pub(crate) struct Horizon {
     /// Older performance samples are merged into hourly ones.
     pub(crate) minutes_ms: u64,
     pub(crate) allocations_ms: u64,
+    /// `None` if the audit log has no retention period.
+    pub(crate) audit_ms: Option<u64>,
 }
 
 impl Horizon {
@@ -35,6 +37,7 @@ impl Horizon {
             performance_ms: before(state.keep_performance),
             minutes_ms: before(KEEP_MINUTES),
             allocations_ms: before(state.keep_allocations),
+            audit_ms: audit_period(state).map(before),
         }
     }
 }
@@ -49,7 +52,7 @@ impl Retention {
         };
         let passed = now.uptime.saturating_sub(last_check.uptime);
         let periods = [state.keep_transfers, state.keep_performance, state.keep_allocations];
-        if periods.into_iter().all(|keep| passed < interval(keep)) {
+        if periods.into_iter().chain(audit_period(state)).all(|keep| passed < interval(keep)) {
             return None;
         }
         self.last_check = Some(now);
@@ -63,6 +66,10 @@ impl Retention {
         self.steady += passed;
         Some(Horizon::new(state, now.unix_ms, self.steady))
     }
+}
+
+fn audit_period(state: &State) -> Option<Duration> {
+    Some(state.keep_audit).filter(|keep| !keep.is_zero())
 }
 
 /// The time between two prunings, by which a record can exceed its retention period.
@@ -127,6 +134,7 @@ mod tests {
             let unix_ms = START_MS + seconds * 1000 + jumped_ms;
             let horizon = retention.poll(Now { uptime: Duration::from_secs(seconds), unix_ms }, &state)?;
             assert_eq!(horizon.transfers_ms, unix_ms - 600_000);
+            assert_eq!(horizon.audit_ms, None, "the audit log does not expire by default");
             Some(horizon.performance_ms)
         };
         assert_eq!([poll(0, 0), poll(59, 0), poll(60, 0)], [None, None, Some(0)]);
