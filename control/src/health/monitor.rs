@@ -29,6 +29,7 @@ pub(crate) async fn run(handle: Arc<HealthHandle>, notifier: Arc<Notifier>) {
                 cores.handle_workers(workers);
                 if let Some(horizon) = retention.poll(handle.node.now(), &handle.node.settings().config.state) {
                     handle.node.store.prune(horizon);
+                    handle.node.prune_attachments();
                 }
             }
             _ = heartbeats.tick() => {

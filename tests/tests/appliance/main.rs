@@ -17,6 +17,7 @@ mod path;
 mod prediction;
 mod programs;
 mod resume_maps;
+mod retention;
 mod safeguards;
 mod selector;
 mod signals;

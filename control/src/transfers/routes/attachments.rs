@@ -24,7 +24,8 @@ pub(crate) async fn store(node: &Node, sync: &SyncRecord, lists: Option<Vec<u8>>
     })
 }
 
-/// Returns a page of the report of a transfer that has the flag `report`. A report is kept for at least an hour.
+/// Returns a page of the report of a transfer that has the flag `report`. A report is kept for at least an hour,
+/// unless `state.keep_transfers` is shorter.
 #[utoipa::path(get, path = paths::TRANSFER_REPORT_PATTERN, tag = "transfers",
     params(("id" = u64, Path, description = "Transfer ID"), TransferReportQuery),
     responses((status = 200, body = DetailedReport), (status = 400, body = Problem), (status = 404, body = Problem)))]

@@ -49,9 +49,7 @@ pub(crate) async fn create(
     }
     // A repeated request gets its transfer even if the deadline has passed since.
     parsed?;
-    if !request.options.sync.0.is_empty() {
-        super::attachments::store(&handle.node, &request.options.sync, lists).await?;
-    }
+    super::attachments::store(&handle.node, &request.options.sync, lists).await?;
     let is_enabled = handle.node.settings().config.enabled;
     let admitted = handle.node.change(|state, now| {
         if !state.jobs.is_recovered() {

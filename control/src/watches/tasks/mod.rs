@@ -249,13 +249,11 @@ impl WatchTask {
         // The paths may not fit next to very long filters.
         let encoded = encode(batch).or_else(|| encode(&ChangeBatch::EVERYTHING));
         let (request, lists) = encoded.context("the sources and filters are too long for one transfer")?;
-        if lists.is_some() {
-            handle
-                .node
-                .store_lists(&request.options.sync, lists)
-                .await
-                .context("cannot store the lists of a transfer")?;
-        }
+        handle
+            .node
+            .store_lists(&request.options.sync, lists)
+            .await
+            .context("cannot store the lists of a transfer")?;
         let (request, is_enabled) = (Arc::new(request), handle.node.settings().config.enabled);
         let key = format!("{}{}:{}", self.key_prefix(), unix_ms(), watch.status().transfers);
         let admitted = handle.node.change(|state, now| {
