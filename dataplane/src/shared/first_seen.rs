@@ -9,7 +9,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use dwcp_sys::state_files::{self, Access};
@@ -18,8 +18,8 @@ use dwcp_sys::state_files::{self, Access};
 #[derive(Debug, Default)]
 pub struct FirstSeen {
     directory: Option<PathBuf>,
-    /// Expired records are removed only once per process.
-    has_forgotten: AtomicBool,
+    /// The cutoff of the last removal of expired records, in hours since the Unix epoch.
+    cutoff_hour: AtomicU64,
 }
 
 impl FirstSeen {
@@ -30,13 +30,15 @@ impl FirstSeen {
     pub fn open(state: &Path) -> io::Result<Self> {
         let directory = state.join("receiving");
         state_files::create_directory(&directory)?;
-        Ok(Self { directory: Some(directory), has_forgotten: AtomicBool::new(false) })
+        Ok(Self { directory: Some(directory), cutoff_hour: AtomicU64::new(0) })
     }
 
     /// Removes the records of unfinished jobs that were first seen before `time`.
     pub(crate) fn forget_before(&self, time: SystemTime) {
         let Some(directory) = &self.directory else { return };
-        if self.has_forgotten.swap(true, Ordering::Relaxed) {
+        // Every job calls this, so the directory is read only once an hour.
+        let hour = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs() / 3600;
+        if self.cutoff_hour.swap(hour, Ordering::Relaxed) == hour {
             return;
         }
         let Ok(records) = fs::read_dir(directory) else { return };
@@ -137,6 +139,7 @@ mod tests {
         assert_eq!(seen.attempt(tag, 4), first, "it is young");
         let seen = FirstSeen::open(space.path()).unwrap();
         assert_eq!(seen.attempt(tag, 4), first, "a restart expires no record");
+        seen.forget_before(SystemTime::now() - hour);
         seen.forget_before(SystemTime::now() + hour);
         assert_eq!(seen.attempt(tag, 5), None, "it was too long ago");
         assert_eq!(FirstSeen::default().attempt(tag, 2), None);
