@@ -32,7 +32,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     setup::prepare(&[Group::Bench]);
     // These benchmarks take all programs from this directory if it is given.
     let has_programs = std::env::var_os("DWCP_BENCH_PROGRAMS").is_some()
-        && chosen.iter().all(|(name, _)| ["fleet", "nas", "paths", "sync"].contains(name));
+        && chosen.iter().all(|(name, _)| ["fleet", "nas", "paths", "soak", "sync"].contains(name));
     let release =
         if has_programs { Profile::Release.directory() } else { build::optimised(Profile::Release)? };
     let mut cargo = shell::cargo(["build", "--release", "--package", "dwcp-benches"]);

@@ -1,0 +1,158 @@
+//! Samples the resources of each node, and computes their growth over the second half of the run.
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use dwcp_benches::measure::family_cpu_s;
+use dwcp_testkit::process::threads;
+
+use crate::cluster::{Cluster, Member};
+use crate::schedule::{Activity, Kind, Schedule};
+
+/// The samples of one node.
+pub(crate) struct Series {
+    node: &'static str,
+    samples: Vec<Sample>,
+}
+
+struct Sample {
+    at: Duration,
+    /// The amount of each resource, by process or by entry of the state directory.
+    amounts: BTreeMap<&'static str, BTreeMap<String, f64>>,
+    /// The CPU time since the node's last start.
+    cpu_s: f64,
+}
+
+/// Samples all nodes until the run ends, and prints one sample a minute.
+pub(crate) fn collect(cluster: &Cluster, schedule: &Schedule) -> [Series; 3] {
+    let mut all = cluster.members().map(|member| Series { node: member.node.name, samples: Vec::new() });
+    schedule.run(Activity::new(Kind::Other("samples"), 10_000, |round| {
+        let at = schedule.elapsed();
+        let is_printed = round % 6 == 5;
+        if is_printed {
+            let p99_ms = cluster.latencies.take_recent_p99_ms();
+            println!("{at:.0?}: {} jobs; p99 in the last minute {p99_ms:.0} ms", schedule.jobs());
+        }
+        for (member, series) in cluster.members().into_iter().zip(&mut all) {
+            let sample = Sample::take(member, at)?;
+            if is_printed {
+                sample.print(series.node);
+            }
+            series.samples.push(sample);
+        }
+        Ok(())
+    }));
+    all
+}
+
+impl Series {
+    /// Compares the last `window` of each half, prints the result with the parts that have changed, and returns the misses.
+    pub(crate) fn report(&self, duration: Duration, window: Duration) -> Vec<String> {
+        let level = |end: Duration, amount: &dyn Fn(&Sample) -> f64| {
+            let samples = self.samples.iter().filter(|sample| (end - window..end).contains(&sample.at));
+            interquartile_mean(samples.map(amount).collect())
+        };
+        let mut misses = Vec::new();
+        println!("\n{:32}{:>11}{:>11}{:>10}", self.node, "middle", "end", "growth");
+        for resource in RESOURCES {
+            let middle = level(duration / 2, &|sample| sample.total(resource));
+            let end = level(duration, &|sample| sample.total(resource));
+            let percent = (end / middle - 1.0) * 100.0;
+            println!("{resource:32}{middle:11.1}{end:11.1}{percent:+8.1} %");
+            // A window without samples has no level.
+            if percent.is_nan() || percent > GROWTH_PERCENT_MAX {
+                misses.push(format!("{}: {resource} grew by {percent:.1} %", self.node));
+            }
+            let parts: BTreeSet<&String> =
+                self.samples.iter().flat_map(|sample| sample.amounts[resource].keys()).collect();
+            for part in parts {
+                let amount = |sample: &Sample| sample.amounts[resource].get(part).copied().unwrap_or(0.0);
+                let middle = level(duration / 2, &amount);
+                let end = level(duration, &amount);
+                if (end - middle).abs() >= 0.5 {
+                    println!("  {part:30}{middle:11.1}{end:11.1}");
+                }
+            }
+        }
+        misses
+    }
+}
+
+impl Sample {
+    fn take(member: Member<'_>, at: Duration) -> Result<Self> {
+        let node = member.node;
+        let mut amounts = BTreeMap::from(RESOURCES.map(|resource| (resource, BTreeMap::new())));
+        let mut add = |resource, part: &str, amount: f64| {
+            *amounts.entry(resource).or_default().entry(part.to_owned()).or_insert(0.0) += amount;
+        };
+        for line in member.request("GET", "/metrics", None)?.lines().filter(|line| !line.starts_with('#')) {
+            add(SERIES, line.split([' ', '{']).next().unwrap_or(line), 1.0);
+        }
+        let _running = member.keep_running();
+        let processes = [
+            ("supervisor", Some(node.supervisor())),
+            ("control", node.find("dwcp-control")),
+            ("dataplane", node.find("dwcp-dataplane")),
+        ];
+        for (name, pid) in processes {
+            let pid = pid.with_context(|| format!("{}: {name} does not run", node.name))?;
+            add(MEMORY, name, memory_kib(pid)?);
+            add(DESCRIPTORS, name, fs::read_dir(format!("/proc/{pid}/fd"))?.count() as f64);
+            add(THREADS, name, threads(pid).len() as f64);
+        }
+        for entry in fs::read_dir(node.home.join("state"))?.flatten() {
+            add(STATE, &entry.file_name().to_string_lossy(), apparent_bytes(&entry.path()) as f64 / 1024.0);
+        }
+        Ok(Self { at, amounts, cpu_s: family_cpu_s(node.supervisor()) })
+    }
+
+    fn total(&self, resource: &str) -> f64 {
+        self.amounts[resource].values().sum()
+    }
+
+    fn print(&self, node: &str) {
+        let totals = RESOURCES.map(|resource| format!("{resource} {:.0}", self.total(resource)));
+        println!("  {node}: {}, CPU {:.0} s", totals.join(", "), self.cpu_s);
+        let parts = [MEMORY, STATE].into_iter().flat_map(|resource| &self.amounts[resource]);
+        let large = parts.filter(|(_, kib)| **kib >= PRINTED_KIB_MIN);
+        let words: Vec<String> = large.map(|(part, kib)| format!("{part} {kib:.0}")).collect();
+        println!("    {}", words.join(", "));
+    }
+}
+
+/// Omits the pages of the program's file, which would make a leak look smaller.
+fn memory_kib(pid: u32) -> Result<f64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let fields = status.lines().filter_map(|line| line.split_once(':'));
+    let counted = fields.filter(|(key, _)| ["RssAnon", "RssShmem", "VmSwap", "HugetlbPages"].contains(key));
+    Ok(counted.filter_map(|(_, value)| value.split_whitespace().next()?.parse::<f64>().ok()).sum())
+}
+
+/// The lengths of a file, or of a directory and its entries. The node may remove any of them meanwhile.
+fn apparent_bytes(path: &Path) -> u64 {
+    let Ok(metadata) = fs::symlink_metadata(path) else { return 0 };
+    if !metadata.is_dir() {
+        return metadata.len();
+    }
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    metadata.len() + entries.map(|entry| apparent_bytes(&entry.path())).sum::<u64>()
+}
+
+/// Ignores the peaks that running jobs cause. A median of 20 threads could only change in steps of 5 %.
+fn interquartile_mean(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    let quarter = values.len() / 4;
+    let central = &values[quarter..values.len() - quarter];
+    central.iter().sum::<f64>() / central.len() as f64
+}
+
+const MEMORY: &str = "memory (KiB)";
+const DESCRIPTORS: &str = "descriptors";
+const THREADS: &str = "threads";
+const SERIES: &str = "metric series";
+const STATE: &str = "state (KiB)";
+const RESOURCES: [&str; 5] = [MEMORY, DESCRIPTORS, THREADS, SERIES, STATE];
+const GROWTH_PERCENT_MAX: f64 = 5.0;
+const PRINTED_KIB_MIN: f64 = 16.0;
