@@ -10,7 +10,7 @@ pub(super) fn orders(page: &mut Page, fleet: &Fleet) {
     if fleet.cluster.member().is_err() {
         return;
     }
-    let states: Vec<OrderState> = crate::fleet::orders::list(fleet).map(|order| order.state).collect();
+    let states: Vec<OrderState> = crate::fleet::orders::listing(fleet).map(|order| order.state()).collect();
     page.family("dwcp_orders");
     for state in OrderState::ALL {
         page.sample(

@@ -36,7 +36,7 @@ pub(crate) use routes::route_error;
 pub(crate) use standing::{
     current_version, is_in_force, next_version, publish_suspension, standing_notice, watch_request,
 };
-pub(crate) use status::{list, status};
+pub(crate) use status::{list, listing, status};
 pub(crate) use submit::{Submission, Submitted, prepare_with_warnings, replayed, submit, unless_in_doubt};
 pub(crate) use support::{announce_support, announcers};
 pub(crate) use versions::part_versions;

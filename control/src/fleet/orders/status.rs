@@ -1,5 +1,6 @@
 //! Describes orders for the API, from their ledgers and the participants' gossip.
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_api::{OrderEta, OrderOutlook, OrderPart, OrderPartState, OrderPurpose, OrderState, Timestamp};
@@ -25,10 +26,53 @@ pub(crate) fn status(fleet: &Fleet, id: OrderId) -> Option<dwcp_api::Order> {
 /// All orders: the open ones, then the others, each group with the newest first. Orders are described as the
 /// iterator advances, so a caller that needs only the first few does not pay for the archive.
 pub(crate) fn list(fleet: &Fleet) -> impl Iterator<Item = dwcp_api::Order> {
+    listing(fleet).map(|entry| entry.describe())
+}
+
+/// Like [`list`], for a caller that filters or counts all orders. A description has every participant, so describing the
+/// whole archive would delay the other requests.
+pub(crate) fn listing(fleet: &Fleet) -> impl Iterator<Item = Listed<'_>> {
     let mut ledgers: Vec<_> = fleet.orders.all().into_values().rev().collect();
     ledgers.sort_by_cached_key(|ledger| ledger.state().is_final() && !is_in_force(fleet, ledger.id));
-    let ages = absences(fleet);
-    ledgers.into_iter().map(move |ledger| describe(fleet, &ledger, &ages))
+    let ages = Arc::new(absences(fleet));
+    ledgers.into_iter().map(move |ledger| Listed { fleet, ledger, ages: Arc::clone(&ages) })
+}
+
+/// An order that has not been described yet.
+pub(crate) struct Listed<'a> {
+    fleet: &'a Fleet,
+    ledger: Arc<Ledger>,
+    ages: Arc<BTreeMap<String, Duration>>,
+}
+
+impl Listed<'_> {
+    pub(crate) fn describe(&self) -> dwcp_api::Order {
+        describe(self.fleet, &self.ledger, &self.ages)
+    }
+
+    pub(crate) fn has_participant(&self, name: &String) -> bool {
+        self.ledger.order.sources.contains(name) || self.ledger.order.receivers.contains(name)
+    }
+
+    /// The state that the description would have.
+    pub(crate) fn state(&self) -> OrderState {
+        let ledger = &self.ledger;
+        let is_recorded = !self.fleet.orders.lock().own.ends.contains_key(&ledger.id);
+        let is_complete = |name| ledger.ends.get(name).is_some_and(|end: &End| end.error.is_none());
+        match ledger.state() {
+            State::Done if is_recorded && ledger.order.receivers.iter().all(is_complete) => OrderState::Done,
+            State::Partial if is_recorded => OrderState::Partial,
+            State::Failed if is_recorded => OrderState::Failed,
+            State::Cancelled if is_recorded => OrderState::Cancelled,
+            // Gossip, this node's unrecorded end or a receiver's omissions decide the state.
+            State::Done
+            | State::Partial
+            | State::Failed
+            | State::Cancelled
+            | State::Paused
+            | State::Running => self.describe().state,
+        }
+    }
 }
 
 fn absences(fleet: &Fleet) -> BTreeMap<String, Duration> {

@@ -104,13 +104,11 @@ pub(crate) async fn list(
         let book = fleet.orders.lock();
         (query.local.unwrap_or(false).then(|| book.name.clone()), book.stale_s())
     };
-    let mut matching = orders::list(&fleet).filter(|order| {
-        let has_part =
-            |name: &String| order.sources.iter().chain(&order.receivers).any(|part| part.name == *name);
-        query.state.is_none_or(|state| order.state == state)
-            && query.member.iter().chain(&local).all(has_part)
+    let mut matching = orders::listing(&fleet).filter(|order| {
+        query.member.iter().chain(&local).all(|name| order.has_participant(name))
+            && query.state.is_none_or(|state| order.state() == state)
     });
-    let orders = matching.by_ref().take(usize::from(limit)).collect();
+    let orders = matching.by_ref().take(usize::from(limit)).map(|order| order.describe()).collect();
     let omitted = matching.count() as u64;
     Ok(json(StatusCode::OK, &OrderList { schema: OrderList::SCHEMA, orders, omitted, stale_s }))
 }

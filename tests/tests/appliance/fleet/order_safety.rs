@@ -122,6 +122,11 @@ fn omissions_and_deletions_are_reported_limited_and_backed_up() {
         (&json!("partial"), &json!(1)),
         "{shown}"
     );
+    let listed = |query: &str| paris.get(&format!("/api/v1/dwcp/orders?{query}")).unwrap();
+    assert_eq!(listed("state=partial&member=lyon")["orders"][0]["id"], 3);
+    assert_ne!(listed("state=done")["orders"][0]["id"], 3);
+    assert_eq!(listed("member=oslo")["orders"], json!([]));
+    assert_eq!(listed("member=paris&limit=1")["omitted"], 2);
 
     lyon.export("pool", "--pool 100MB --members all");
     let store = format!("store {} --name v --copies 1 --where lyon", builds.join("v").display());
