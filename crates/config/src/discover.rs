@@ -200,7 +200,8 @@ fn read_bounded(path: &Path) -> Result<String, Diagnostic> {
 fn open_error(error: &std::io::Error) -> String {
     let hint = match error.kind() {
         std::io::ErrorKind::PermissionDenied => {
-            "; use sudo, join the group that can read it, or select another file with --config"
+            "; use sudo, join the group that can read it (in a container: `docker run --user 10001:GID`), or select \
+             another file with --config"
         }
         _ => "",
     };
