@@ -4,3 +4,6 @@ exports:
     path: /srv/dwcp
     access: read-write
     members: all
+rollout:
+  # The share of new transfers on which learned models may act.
+  v3_percentage: 0

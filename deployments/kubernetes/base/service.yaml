@@ -1,4 +1,4 @@
-# Gives each pod a stable DNS name. Members must find each other before they are ready.
+# Gives each pod a stable DNS name. A pod is ready only after it has joined, and it needs its name to join.
 apiVersion: v1
 kind: Service
 metadata:

@@ -5,9 +5,10 @@ metadata:
   labels: {app: dwcp-v3}
 spec:
   serviceName: dwcp
-  # Four members tolerate one that is down or Byzantine.
+  # The three seeds of --bootstrap vote, so keep at least three pods. They tolerate one voter that is down, but none that
+  # is Byzantine.
   replicas: 4
-  # After an outage, a quorum of the members must start together.
+  # A pod is ready only as a member, and joining needs a quorum, so no pod may wait for another to be ready.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
@@ -32,6 +33,7 @@ spec:
         # Otherwise every start would make the node's private keys readable by the group.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # This is only a preference: two voters may share a Kubernetes node. The production overlay forbids that.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -66,7 +68,7 @@ spec:
             - {name: https, containerPort: 8443}
             - {name: peers, containerPort: 9000}
             - {name: metrics, containerPort: 9090}
-          # Not /ready: a restart does not help a node that is disabled by its configuration.
+          # Not /ready: a restart does not help a node that is disabled, or that cannot join its cluster.
           startupProbe:
             httpGet: {path: /live, port: http}
             periodSeconds: 2
@@ -120,6 +122,7 @@ metadata:
   name: dwcp
   labels: {app: dwcp-v3}
 spec:
+  # Evictions leave at least two of the three voters, which are a quorum.
   maxUnavailable: 1
   selector:
     matchLabels: {app: dwcp-v3}

@@ -14,6 +14,12 @@ patches:
         value:
           requests: {cpu: "2", memory: 1Gi}
           limits: {cpu: "4", memory: 4Gi}
-      - op: replace
-        path: /spec/template/spec/topologySpreadConstraints/0/whenUnsatisfiable
-        value: DoNotSchedule
+      # Each pod needs its own Kubernetes node, so that the loss of one costs at most one voter.
+      - op: add
+        path: /spec/template/spec/affinity
+        value:
+          podAntiAffinity:
+            requiredDuringSchedulingIgnoredDuringExecution:
+              - topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app: dwcp-v3}
