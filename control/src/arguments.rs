@@ -35,6 +35,9 @@ pub(crate) struct Arguments {
     /// Validate the configuration, print all errors and exit (status 78 if it is invalid)
     #[arg(long)]
     pub(crate) validate: bool,
+    /// Read the seeds and the owner key from standard input, and form their cluster; used by `dwcp server`
+    #[arg(long, hide = true)]
+    pub(crate) bootstrap: bool,
     /// Verify or restore a backup from standard input and exit; used by `dwcp`
     #[arg(long, alias = "copy", value_enum, hide = true)]
     pub(crate) backup: Option<BackupCommand>,

@@ -41,6 +41,7 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use clap::Parser;
+use dwcp_api::ClusterBootstrapRequest;
 use dwcp_sys::service::Notifier;
 use nix::sys::signal::{SigSet, Signal};
 use tokio::signal::unix::{SignalKind, signal};
@@ -137,6 +138,8 @@ fn downgrade(arguments: &Arguments, state: &dwcp_config::State, schema: usize) -
 }
 
 fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) -> anyhow::Result<()> {
+    let bootstrap = arguments.bootstrap.then(|| serde_json::from_reader(std::io::stdin()));
+    let bootstrap = bootstrap.transpose().context("cannot read the seeds and the owner key")?;
     let settings = config.settings();
     let locations = Locations::new(arguments, &settings.config)?;
     let location = store_location(&settings.config.state, locations.store.clone())?;
@@ -164,7 +167,7 @@ fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) 
     let ipc = ipc::IpcHandle { node: Arc::clone(&app.node), selector: Arc::clone(&app.selector) };
     let ipc_thread = ipc::start(ipc, locations.dataplane_socket.clone()).context("IPC thread")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("runtime")?;
-    let result = runtime.block_on(serve(&app, &locations));
+    let result = runtime.block_on(serve(&app, &locations, bootstrap));
     if result.is_ok() {
         app.node.files.drain_mark.set(false);
     }
@@ -220,16 +223,26 @@ fn store_location(state: &dwcp_config::State, file: PathBuf) -> anyhow::Result<s
     })
 }
 
-async fn serve(app: &App, locations: &Locations) -> anyhow::Result<()> {
+async fn serve(
+    app: &App,
+    locations: &Locations,
+    bootstrap: Option<ClusterBootstrapRequest>,
+) -> anyhow::Result<()> {
     // Install the handlers before announcing readiness, because an unhandled signal would kill the process.
     let mut hangup = signal(SignalKind::hangup())?;
     SigSet::from(Signal::SIGHUP).thread_unblock()?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let notifier = Arc::new(Notifier::from_environment());
+    // This precedes the listeners, so that no probe finds the node ready before it is a member.
+    let bootstrap =
+        bootstrap.map(|request| cluster::tasks::bootstrap::prepare(Arc::clone(&app.cluster), request));
     let _listeners = server::start(app, locations).await?;
     app.node.config.save_last_good();
     tasks::start(app, &notifier).await;
+    if let Some(bootstrap) = bootstrap {
+        tokio::spawn(bootstrap);
+    }
     notifier.send("READY=1");
     loop {
         tokio::select! {

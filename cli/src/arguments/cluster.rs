@@ -25,7 +25,7 @@ pub(crate) enum Cluster {
     Join(ClusterJoin),
     /// Create or join a cluster with a shared owner key, unattended; does nothing on a member
     Bootstrap {
-        /// Cluster addresses of some of the nodes; the first one creates the cluster if no other answers
+        /// Cluster addresses of nodes that vote; the first one creates the cluster if no other answers
         #[arg(required = true, value_name = "HOST:PORT", value_parser = address_parser(CLUSTER_PORT))]
         seeds: Vec<String>,
         #[command(flatten)]

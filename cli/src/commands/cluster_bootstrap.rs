@@ -2,6 +2,8 @@
 //! operator. Every node runs the same command at each start.
 use std::time::Duration;
 
+use dwcp_api::client::ClientError;
+use dwcp_api::{ClusterBootstrapRequest, ClusterMembers, Problem};
 use tokio::time::{Instant, sleep};
 
 use super::cluster_members::show;
@@ -13,13 +15,10 @@ use crate::server::{self, Bootstrap};
 
 pub(super) async fn run(context: &Context, seeds: &[String], key: &OwnerKeyOption) -> Result<Code, CliError> {
     let key = read_owner_key(key)?.ok_or_else(|| CliError::usage("--owner-key FILE is missing"))?;
-    let bootstrap = Bootstrap { seeds: seeds.to_vec(), key };
+    let request = ClusterBootstrapRequest { seeds: seeds.to_vec(), owner_key: key };
     let until = Instant::now() + context.timeout_or(TIMEOUT);
     loop {
-        // The daemon may still be starting, so its socket is looked up each time.
-        let result =
-            async { bootstrap.attempt(&context.client_with_timeout(Bootstrap::JOIN_TIMEOUT)?).await };
-        match result.await {
+        match attempt(context, &request).await {
             Ok(members) => return show(context, &members).map(|()| Code::Ok),
             Err(error) if error.code == Code::Configuration || Instant::now() >= until => return Err(error),
             Err(_) => sleep(PAUSE).await,
@@ -27,11 +26,27 @@ pub(super) async fn run(context: &Context, seeds: &[String], key: &OwnerKeyOptio
     }
 }
 
+async fn attempt(context: &Context, request: &ClusterBootstrapRequest) -> Result<ClusterMembers, CliError> {
+    // The daemon may still be starting, so its socket is looked up each time.
+    let client = context.client_with_timeout(TIMEOUT)?;
+    // A member needs no request that changes anything, and its daemon may predate the route.
+    if let Ok(members) = client.cluster_members().await {
+        return Ok(members);
+    }
+    client.bootstrap_cluster(request).await.map_err(|error| match &error {
+        ClientError::Refused(problem) if problem.kind == Problem::CONFIGURATION => {
+            CliError::new(Code::Configuration, error.to_string())
+        }
+        _ => error.into(),
+    })
+}
+
 /// Runs `dwcp server`. The key is read first, so that an unusable one is refused before the node starts.
 pub(super) async fn serve(context: &Context, arguments: &Server) -> Result<Code, CliError> {
     let key = read_owner_key(&OwnerKeyOption { owner_key: arguments.owner_key.clone() })?;
-    let bootstrap = key.map(|key| Bootstrap { seeds: arguments.bootstrap.clone(), key });
-    server::run(context, arguments, bootstrap).await
+    let request =
+        key.map(|owner_key| ClusterBootstrapRequest { seeds: arguments.bootstrap.clone(), owner_key });
+    server::run(context, arguments, request.as_ref().map(Bootstrap::new)).await
 }
 
 const TIMEOUT: Duration = Duration::from_secs(300);

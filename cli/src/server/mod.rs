@@ -1,5 +1,5 @@
 //! `dwcp server`: runs both daemons in the foreground, for hosts without a service manager. [`supervisor`] makes the
-//! decisions, and this file owns the processes. It relays no data, and only [`bootstrap`] sends requests to control.
+//! decisions, and this file owns the processes. It relays no data, and sends no requests to control.
 //! [`fd_store`] holds the dataplane's listening sockets across restarts.
 mod bootstrap;
 mod child;
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use crate::arguments::Server;
 use crate::configuration;
 use crate::context::Context;
-use crate::endpoint::{RUNTIME_DIRECTORIES, SOCKET_NAME};
+use crate::endpoint::RUNTIME_DIRECTORIES;
 use crate::exit::{CliError, Code};
 use crate::output;
 pub(crate) use bootstrap::Bootstrap;
@@ -50,12 +50,8 @@ async fn supervise(arguments: &Server, bootstrap: Option<Bootstrap>) -> Result<C
     let hangup = signal(SignalKind::hangup()).map_err(no_signals)?;
     let config = config(arguments)?;
     let directories = directories(arguments)?;
-    let driver = Driver::new(arguments, &directories, pauses(&config))?;
-    if let Some(bootstrap) = bootstrap {
-        // Control uses the socket in the runtime directory if `api.socket` is empty or unusable.
-        let sockets = vec![directories.runtime.join(SOCKET_NAME), config.api.socket];
-        tokio::spawn(bootstrap.keep_trying(sockets));
-    }
+    let mut driver = Driver::new(arguments, &directories, pauses(&config))?;
+    driver.control.bootstrap = bootstrap;
     driver.run(hangup).await
 }
 
@@ -98,6 +94,8 @@ struct Driver {
 /// A daemon's command line, and its process while it runs.
 struct Process {
     command: Vec<OsString>,
+    /// The cluster that control must form, if any.
+    bootstrap: Option<Bootstrap>,
     child: Option<Child>,
 }
 
@@ -112,7 +110,11 @@ impl Driver {
         log_runtime_directory(&directories.runtime);
         let process = |daemon: Daemon| -> Result<Process, CliError> {
             let program = locate::program(daemon.program(), &ourselves)?;
-            Ok(Process { command: command_line(program, arguments, directories), child: None })
+            Ok(Process {
+                command: command_line(program, arguments, directories),
+                bootstrap: None,
+                child: None,
+            })
         };
         Ok(Self {
             dataplane: process(Daemon::Dataplane)?,
@@ -188,7 +190,11 @@ impl Driver {
         }
         let process = self.process(daemon);
         command.args(&process.command);
-        match spawn(&mut command) {
+        let spawned = match &process.bootstrap {
+            Some(bootstrap) => bootstrap.spawn_control(&mut command),
+            None => spawn(&mut command),
+        };
+        match spawned {
             Ok(child) => {
                 let pid = child.id().unwrap_or_default();
                 process.child = Some(child);

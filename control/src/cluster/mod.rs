@@ -1,4 +1,5 @@
 //! This node's part in a cluster: its membership, and the gossip between members.
+mod bootstrap;
 pub(crate) mod gossip;
 pub(crate) mod operations;
 pub(crate) mod routes;

@@ -38,12 +38,17 @@ pub(crate) struct Evaluation {
     pub(super) reports: Vec<(Component, ComponentState, Option<String>)>,
     /// The node accepts no new transfers.
     pub(super) is_draining: bool,
+    /// Why the node is not a member, if it must be one.
+    pub(super) membership_error: Option<String>,
     /// Health of subcomponents, for the verbose response.
     pub(super) parts: Vec<PartHealth>,
 }
 
 /// A consensus failure only degrades the node, because transfers do not depend on it.
-fn consensus(health: Option<&ClusterHealth>) -> (ComponentState, Option<String>) {
+fn consensus(state: &NodeState, health: Option<&ClusterHealth>) -> (ComponentState, Option<String>) {
+    if let Some(error) = state.faults.membership_error() {
+        return (ComponentState::Degraded, Some(error.to_owned()));
+    }
     match health {
         None => (ComponentState::Disabled, Some("not in a cluster: dwcp cluster init creates one".into())),
         Some(ClusterHealth::Deciding) => (ComponentState::Healthy, None),
@@ -150,7 +155,7 @@ pub(crate) fn evaluate(
         (Component::Transport, transport, detail),
         (Component::Compression, compression, reason),
     ];
-    let (consensus, detail) = consensus(features.cluster.as_ref());
+    let (consensus, detail) = consensus(state, features.cluster.as_ref());
     reports.push((Component::Consensus, consensus, detail));
     let (sync, detail) = sync(features.gossip.as_ref());
     reports.push((Component::Sync, sync, detail));
@@ -182,7 +187,15 @@ pub(crate) fn evaluate(
     }
     parts.extend(dataplane.cores);
     let is_draining = state.jobs.is_draining();
-    Evaluation { overall, breaker: BreakerState::from_policy(breaker), reports, is_draining, parts }
+    let membership_error = state.faults.membership_error().map(str::to_owned);
+    Evaluation {
+        overall,
+        breaker: BreakerState::from_policy(breaker),
+        reports,
+        is_draining,
+        membership_error,
+        parts,
+    }
 }
 
 /// The result of checking the dataplane.
@@ -315,6 +328,7 @@ pub(super) fn readiness(is_enabled: bool, evaluation: &Evaluation) -> Ready {
             reasons.push(format!("{} is {}: {detail}", component.name(), state.policy().name()));
         }
     }
+    reasons.extend(evaluation.membership_error.clone());
     Ready { ready: reasons.is_empty(), reasons }
 }
 

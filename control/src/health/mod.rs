@@ -89,6 +89,7 @@ impl HealthSnapshot {
             breaker: BreakerState::Closed,
             reports,
             is_draining: false,
+            membership_error: None,
             parts: Vec::new(),
         };
         let ready = Ready { ready: false, reasons: vec!["control is starting".into()] };

@@ -126,6 +126,7 @@ mod tests {
                 report(Component::Consensus, ComponentState::Degraded, Some("port 7000 is taken")),
             ],
             is_draining: false,
+            membership_error: None,
             parts: Vec::new(),
         };
         let health = evaluation.document("1", true, Duration::ZERO);
@@ -142,6 +143,7 @@ mod tests {
                 breaker: dwcp_api::BreakerState::HalfOpen,
                 reports: Component::ALL.map(report).to_vec(),
                 is_draining: false,
+                membership_error: None,
                 parts: Vec::new(),
             };
             let mut long = evaluation.document(&"9".repeat(500), true, Duration::from_secs(u64::MAX));

@@ -60,6 +60,11 @@ impl ApiError {
         self.0.nearest = nearest.map(str::to_owned);
         self
     }
+
+    /// The explanation for the operator.
+    pub(crate) fn detail(&self) -> &str {
+        self.0.detail.as_deref().unwrap_or(&self.0.title)
+    }
 }
 
 impl IntoResponse for ApiError {

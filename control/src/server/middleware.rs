@@ -253,6 +253,7 @@ fn timeout_of(path: &str) -> Duration {
         paths::RESTORE,
         paths::CLUSTER_MEMBERS,
         paths::CLUSTER_ROSTER,
+        paths::CLUSTER_BOOTSTRAP,
         paths::CLUSTER_ADMISSIONS,
         paths::CLUSTER_REMOVALS,
         paths::CLUSTER_ROLES,

@@ -69,6 +69,7 @@ pub(super) fn documented() -> OpenApiRouter<App> {
         .routes(routes!(fleet::routes::roster::set_owner_key))
         .routes(routes!(fleet::routes::roster::purge))
         .routes(routes!(fleet::routes::restore::restore_cluster))
+        .routes(routes!(cluster::routes::bootstrap::bootstrap))
         .routes(routes!(cluster::routes::invitations::invite))
         .routes(routes!(cluster::routes::invitations::contact))
         .routes(routes!(cluster::routes::invitations::admit))

@@ -165,10 +165,11 @@ pub use rollout::{
     Rollout, RolloutEvent, RolloutGroup, RolloutPercentage, RolloutReport, RolloutRequest, RolloutStatus,
 };
 pub use roster::{
-    ClusterAdmission, ClusterAdmissionRequest, ClusterAttributes, ClusterContact, ClusterEntryRequest,
-    ClusterFinding, ClusterInvitationRequest, ClusterInvitations, ClusterMemberChange, ClusterOwnerKey,
-    ClusterOwnerKeyRequest, ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRestore,
-    ClusterRestoreRequest, ClusterRoleChange, ClusterRoster, ClusterRosterMember, OwnerKeySecret,
+    ClusterAdmission, ClusterAdmissionRequest, ClusterAttributes, ClusterBootstrapRequest, ClusterContact,
+    ClusterEntryRequest, ClusterFinding, ClusterInvitationRequest, ClusterInvitations, ClusterMemberChange,
+    ClusterOwnerKey, ClusterOwnerKeyRequest, ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest,
+    ClusterRestore, ClusterRestoreRequest, ClusterRoleChange, ClusterRoster, ClusterRosterMember,
+    OwnerKeySecret,
 };
 pub use safeguards::{SafeguardedRequest, Safeguards};
 pub use schema::{Document, SchemaName};

@@ -221,6 +221,8 @@ pub const CLUSTER_ROSTER_MEMBER_PATTERN: &str = "/api/v1/dwcp/cluster/roster/{na
 pub const CLUSTER_INVITATIONS: &str = "/api/v1/dwcp/cluster/invitations";
 /// The [`crate::ClusterContact`] document.
 pub const CLUSTER_CONTACT: &str = "/api/v1/dwcp/cluster/contact";
+/// Creates or joins the cluster of a list of seeds (POST).
+pub const CLUSTER_BOOTSTRAP: &str = "/api/v1/dwcp/cluster/bootstrap";
 /// Brings another node into the cluster (POST).
 pub const CLUSTER_ADMISSIONS: &str = "/api/v1/dwcp/cluster/admissions";
 /// Removes a member with the owner key (POST).
@@ -298,6 +300,7 @@ const NEWER: &[&str] = &[
     CLUSTER_ROSTER,
     CLUSTER_INVITATIONS,
     CLUSTER_CONTACT,
+    CLUSTER_BOOTSTRAP,
     CLUSTER_ADMISSIONS,
     CLUSTER_REMOVALS,
     CLUSTER_ROLES,

@@ -71,6 +71,8 @@ impl Problem {
     pub const CONFIGURATION: &str = "urn:dwcp:problem:configuration";
     /// `type`: the object was changed concurrently, or the same key was used for a different request.
     pub const CONFLICT: &str = "urn:dwcp:problem:conflict";
+    /// No seed of a bootstrap is reachable.
+    pub const NO_SEED: &str = "urn:dwcp:problem:no-seed";
     /// `type`: the node is not accepting work (draining, disabled, or too many transfers).
     pub const REFUSED: &str = "urn:dwcp:problem:refused";
 

@@ -145,6 +145,17 @@ pub struct ClusterEntryRequest {
     pub owner_key: Option<OwnerKeySecret>,
 }
 
+/// Body of `POST /api/v1/dwcp/cluster/bootstrap`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ClusterBootstrapRequest {
+    /// The `consensus.address` of each seed. The seeds vote. If there are at least three, other nodes do not.
+    pub seeds: Vec<String>,
+    /// The owner key, which the node does not store.
+    pub owner_key: OwnerKeySecret,
+}
+
 /// Body of `PATCH /api/v1/dwcp/cluster/roster/{name}`. Omitted attributes stay as they are.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -97,7 +97,7 @@ pub use proposals::{Approvals, Proposal};
 pub use record_write::{Condition, RecordId, RecordPut, RecordWrite, WRITE_OPERATIONS_MAX};
 pub use records::{PROTECTED_TABLES, RECORD_VALUE_BYTES_MAX, Record, Records, TABLES};
 pub use restore::{RestoreOptions, Restored};
-pub use role::Role;
+pub use role::{Role, VOTERS_DEFAULT};
 pub use roster::{Roster, RosterMember};
 pub use state_machine::{ROLLOUT_PERCENT, is_key};
 pub use status::{LATENCY_BOUNDS_S, Latency, MESSAGE_KINDS, MemberStatus};

@@ -33,6 +33,11 @@ impl Role {
         }
     }
 
+    /// The attributes of an invitation that sets only this role.
+    pub fn attributes(self) -> Attributes {
+        Attributes { labels: [(ROLE_LABEL.into(), self.name().into())].into(), ..Attributes::default() }
+    }
+
     /// The role that an invitation with these attributes sets, if any.
     pub(crate) fn invited(attributes: &Attributes) -> Result<Option<Self>, &'static str> {
         let Some(name) = attributes.labels.get(ROLE_LABEL) else { return Ok(None) };
@@ -83,7 +88,7 @@ pub(crate) const NEEDS_VOTER: &str =
 pub(crate) const LAST_VOTER: &str =
     "a cluster needs a voter; make another member one first (`dwcp cluster promote NAME`)";
 /// The smallest number of voters that tolerates the loss of one.
-const VOTERS_DEFAULT: usize = 3;
+pub const VOTERS_DEFAULT: usize = 3;
 const FIRST_NON_VOTER: u16 = REPLICAS_MAX as u16;
 /// One more than the highest replica ID. All members and the configured peers must fit the dataplane's 4,096 peers.
 pub(crate) const REPLICA_END: u16 = FIRST_NON_VOTER + 3000;

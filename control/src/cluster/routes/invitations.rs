@@ -130,7 +130,11 @@ pub(crate) async fn admit(
     let confirmed =
         request.identity.map(|text| text.parse::<Identity>()).transpose().map_err(ApiError::invalid)?;
     let (attributes, name) = (validate(request.attributes)?, request.node_id.unwrap_or_default());
-    let local = handle.cluster.member().map_err(failure)?;
+    let local = match handle.cluster.member() {
+        // The usual advice is to run `dwcp cluster join`, which is the command that sends this request.
+        Err(ClusterError::NotMember) => return Err(no_cluster_for(&request.address)),
+        member => member.map_err(failure)?,
+    };
     let key = owner_key(&handle.cluster, request.owner_key.as_ref())?;
     let (invitee, expects_invitation) = find_node(&request.address, name).await?;
     let identity = Identity(invitee.fingerprint);
@@ -163,6 +167,15 @@ pub(crate) async fn admit(
     let result = if admission.joined { "admitted" } else { "invited" };
     let detail = format!("{result} {identity} at {}: {}", request.address, terms.attributes);
     Ok(changed(json(StatusCode::OK, &admission), detail))
+}
+
+fn no_cluster_for(address: &str) -> ApiError {
+    let detail = format!(
+        "this node is not in a cluster, so it cannot admit the node at {address}; run the command on a member, or \
+         first run `dwcp cluster init` here. To join that node's cluster instead, run `dwcp cluster token` there, \
+         and pass the invitation with --token"
+    );
+    ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "No cluster", detail)
 }
 
 /// Queries a node's HTTP listener, and returns the node and whether it expects an invitation. The answer is not

@@ -1,3 +1,4 @@
 //! The routes of the cluster.
+pub(crate) mod bootstrap;
 pub(crate) mod invitations;
 pub(crate) mod membership;

@@ -3,6 +3,7 @@ mod address;
 mod announce;
 mod audit;
 mod auto_approve;
+pub(crate) mod bootstrap;
 mod config_sync;
 mod expect;
 mod gossip;

@@ -12,6 +12,7 @@ pub(crate) struct Faults {
     store_error: Option<String>,
     config_error: Option<String>,
     placement_error: Option<String>,
+    membership_error: Option<String>,
     recent: VecDeque<RecentError>,
 }
 
@@ -50,6 +51,15 @@ impl Faults {
 
     pub(crate) fn set_placement_error(&mut self, error: Option<String>) {
         self.placement_error = error;
+    }
+
+    /// Why a node that was started with `--bootstrap` is not a member of its cluster.
+    pub(crate) fn membership_error(&self) -> Option<&str> {
+        self.membership_error.as_deref()
+    }
+
+    pub(crate) fn set_membership_error(&mut self, error: Option<String>) {
+        self.membership_error = error;
     }
 
     /// The recent errors, newest first.

@@ -3,10 +3,10 @@ use hyper::{Method, StatusCode};
 
 use super::{Client, ClientError, percent_encode, to_json};
 use crate::{
-    ClusterAdmission, ClusterAdmissionRequest, ClusterContact, ClusterEntryRequest, ClusterInvitationRequest,
-    ClusterInvitations, ClusterMemberChange, ClusterMembers, ClusterOwnerKey, ClusterOwnerKeyRequest,
-    ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRestore, ClusterRestoreRequest,
-    ClusterRoleChange, ClusterRoster, paths,
+    ClusterAdmission, ClusterAdmissionRequest, ClusterBootstrapRequest, ClusterContact, ClusterEntryRequest,
+    ClusterInvitationRequest, ClusterInvitations, ClusterMemberChange, ClusterMembers, ClusterOwnerKey,
+    ClusterOwnerKeyRequest, ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRestore,
+    ClusterRestoreRequest, ClusterRoleChange, ClusterRoster, paths,
 };
 
 impl Client {
@@ -32,6 +32,17 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn enter_cluster(&self, request: &ClusterEntryRequest) -> Result<ClusterMembers, ClientError> {
         self.change(Method::POST, paths::CLUSTER_ROSTER, Some(to_json(request)?), StatusCode::CREATED).await
+    }
+
+    /// `POST /api/v1/dwcp/cluster/bootstrap`: tries once to join or create the cluster of the seeds.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn bootstrap_cluster(
+        &self,
+        request: &ClusterBootstrapRequest,
+    ) -> Result<ClusterMembers, ClientError> {
+        self.change(Method::POST, paths::CLUSTER_BOOTSTRAP, Some(to_json(request)?), StatusCode::OK).await
     }
 
     /// `POST /api/v1/dwcp/cluster/invitations`.

@@ -1,6 +1,7 @@
 //! Tests of a fleet: several real nodes on loopback that form a cluster. Only [`campaign`] and [`nat`] need root.
 //!
 //! [`data`], [`shops`] and [`router`] are the support code, and each other module tests one feature.
+mod bootstrap;
 mod campaign;
 mod candidates;
 mod convergence;

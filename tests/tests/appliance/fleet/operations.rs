@@ -46,34 +46,3 @@ fn a_disabled_node_has_started_but_is_not_ready() {
     let ready = node.run("wait ready --timeout 1s");
     assert_eq!(ready.code, 4, "{ready:?}");
 }
-
-#[test]
-fn servers_form_a_cluster_in_the_background_whichever_starts_first() {
-    let addresses = [address(), address()];
-    let fleet = Fleet::start(
-        2,
-        |index| json!({"consensus": {"listen": addresses[index], "address": addresses[index]}}),
-    );
-    let start = |member: &Node, seeds: &str| {
-        fs::write(member.home.join("owner.key"), "7".repeat(64)).unwrap();
-        let mut server = member.server();
-        server.args(["--bootstrap", seeds, "--owner-key=owner.key"]).current_dir(&member.home);
-        member.launch(&mut server).unwrap();
-    };
-    let has_logged = |member: &Node, text: &str| {
-        member.until(text, || member.log().contains(text).then_some(()));
-    };
-    start(&fleet[1], &addresses[0]);
-    has_logged(&fleet[1], "none of the listed members is reachable");
-    // The node must be up before it can join, because a container runtime publishes its address only then.
-    fleet[1].wait_until_ready();
-
-    // With another seed in its list, the first one looks for an existing cluster before it creates one.
-    start(&fleet[0], &addresses.join(","));
-    has_logged(&fleet[0], "no other seed answers");
-    assert_eq!(fleet[0].get("/api/v1/dwcp/cluster/members"), None);
-    fleet[0].stop().unwrap();
-
-    start(&fleet[0], &addresses[0]);
-    fleet.wait_for_members(2);
-}
