@@ -3,7 +3,8 @@
 #   DOCKER_BUILDKIT=1 docker build -t dwcp -f deployments/docker/dwcp-manager.Dockerfile .
 #
 # With --build-arg PROGRAMS=prebuilt, the context is an unpacked release tarball and nothing is compiled. The builder
-# must skip unused stages, as BuildKit and buildah do.
+# must skip unused stages, as BuildKit and buildah do. BASE=IMAGE replaces the Debian base, and must have the
+# certificate authorities.
 ARG BUILDER=rust:1-bookworm
 ARG BASE=standard
 ARG PROGRAMS=compiled
@@ -11,6 +12,7 @@ ARG PROGRAMS=compiled
 # Docker's legacy builder runs every stage. This one is first, so that such a build fails before it compiles.
 FROM scratch AS prebuilt
 COPY bin/ /bin/
+COPY doc/configs/ /configs/
 
 # Webhooks, trace collectors and PostgreSQL are verified against the system's certificate authorities.
 FROM debian:bookworm-slim AS standard
@@ -26,6 +28,7 @@ RUN cargo build --locked --release --package dwcp-cli --package dwcp-control --p
 
 FROM scratch AS compiled
 COPY --from=builder /programs/ /bin/
+COPY configs/ /configs/
 
 FROM ${PROGRAMS} AS programs
 # An empty directory, from which the last stage makes the volumes' mount points without running a command.
@@ -36,11 +39,16 @@ LABEL org.opencontainers.image.title="dwcp" \
       org.opencontainers.image.description="Moves data between sites" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=programs /bin/ /usr/local/bin/
+# The dashboards and alert rules of this version, which `dwcp validate` checks.
+COPY --from=programs /configs/grafana/ /usr/local/share/doc/dwcp/configs/grafana/
+COPY --from=programs /configs/prometheus/dwcp.rules.yml /usr/local/share/doc/dwcp/configs/prometheus/
 COPY --from=programs --chown=10001:10001 /empty /var/lib/dwcp
 COPY --from=programs --chown=10001:10001 /empty /srv/dwcp
 USER 10001:10001
 # `dwcp validate` and `dwcp report` write into the working directory, and the root may be read-only.
 WORKDIR /var/lib/dwcp
+# The log file is on the state volume, because that is writable in every deployment. It rotates by itself.
+ENV LOGS_DIRECTORY=/var/lib/dwcp
 VOLUME ["/var/lib/dwcp", "/srv/dwcp"]
 # Members, HTTP API, HTTPS API, peers, metrics.
 EXPOSE 6000 8080 8443 9000 9090

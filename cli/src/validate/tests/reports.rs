@@ -132,7 +132,9 @@ fn three_reports_are_written_or_the_error_names_the_option() {
 #[test]
 fn the_guide_describes_every_check() {
     let guide = include_str!("../../../../docs/guide/validation.md");
+    let first_cells = guide.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
+    let described: Vec<&str> = first_cells.flat_map(|cell| cell.split(", ")).collect();
     for check in &CHECKS {
-        assert!(guide.contains(&format!("\n| {} | ", check.id)), "{}", check.id);
+        assert!(described.contains(&check.id), "{}", check.id);
     }
 }
