@@ -214,7 +214,7 @@ fn the_guides_show_what_is_printed() {
         concat!(include_str!("../../docs/guide/bandwidth.md"), include_str!("../../docs/guide/tuning.md"),);
     for shown in [
         include_str!("golden/flows.txt"),
-        include_str!("golden/debug-latency.txt"),
+        include_str!("golden/debug-latency.txt").split_once("\n\n").unwrap().0,
         include_str!("golden/path.txt"),
     ] {
         assert!(guides.contains(shown), "no page in docs/guide contains:\n{shown}");

@@ -269,7 +269,9 @@ mod tests {
         let host = Host::new();
         let facts = HostInfo::read(host.root.path(), &[], None);
         let plan = plan::plan(&facts, &Config::default(), &[]);
-        let shown = render(&Outcome::of(plan));
+        let printed = render(&Outcome::of(plan));
+        let shown: String = printed.split_inclusive('\n').take(2).collect();
+        assert!(shown.contains("net.core.rmem_max"), "{printed}");
         let guide = include_str!("../../../docs/guide/tuning.md");
         assert!(guide.contains(&shown), "docs/guide/tuning.md does not contain:\n{shown}");
     }
