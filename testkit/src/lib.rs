@@ -15,6 +15,7 @@ mod budget;
 mod fleet;
 pub mod fuse;
 pub mod logs;
+pub mod mount;
 mod needs;
 mod node;
 mod ports;

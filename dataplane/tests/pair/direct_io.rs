@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 
 use dwcp_abi::shm::NodeCounter;
+use dwcp_testkit::mount::{EXT4_NEEDS, Mount};
 use dwcp_testkit::{FaultProxy, address, require};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use crate::data::bytes;
 use crate::node::{CLEAR, Node, Shape, pair, pair_over};
-use crate::stalled_storage::{EXT4_NEEDS, Mount};
 
 const SIZE: u64 = 24 << 20;
 

@@ -3,15 +3,12 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
 
 use dwcp_abi::ipc::{Outcome, TunnelState};
 use dwcp_abi::wire::TreeOptions;
-use dwcp_testkit::{Need, address, require, until};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use dwcp_testkit::mount::{EXT4_NEEDS, FUSE_NEEDS, Mount};
+use dwcp_testkit::{Need, address, require};
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes, tree};
@@ -23,70 +20,6 @@ use crate::tunnels::echo;
 const EPOLL: Shape = Shape { backend: 2, ..CLEAR };
 /// A size that exceeds a worker's buffers and socket buffers combined.
 const LARGE_BYTES: usize = 64 << 20;
-pub(crate) const EXT4_NEEDS: &[Need] =
-    &[Need::LoopDevices, Need::Program("mkfs.ext4"), Need::Program("fsfreeze")];
-const FUSE_NEEDS: &[Need] = &[Need::Fuse, Need::Program("bindfs")];
-
-/// A file system of the test's own. Dropping it thaws and unmounts it.
-pub(crate) struct Mount {
-    path: PathBuf,
-    /// None for ext4.
-    server: Option<Child>,
-}
-
-impl Mount {
-    pub(crate) fn ext4(image: &Path, path: PathBuf) -> Self {
-        fs::File::create(image).unwrap().set_len(256 << 20).unwrap();
-        fs::create_dir_all(&path).unwrap();
-        run(Command::new("mkfs.ext4").arg("-q").arg(image));
-        run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&path));
-        Self { path, server: None }
-    }
-
-    fn fuse(backing: &Path, path: PathBuf) -> Self {
-        fs::create_dir_all(backing).unwrap();
-        fs::create_dir_all(&path).unwrap();
-        let device = |path: &Path| fs::metadata(path).unwrap().dev();
-        let before = device(&path);
-        let server = Command::new("bindfs").arg("-f").arg(backing).arg(&path).spawn().expect("bindfs");
-        let mount = Self { path, server: Some(server) };
-        until("bindfs has mounted", || device(&mount.path) != before);
-        mount
-    }
-
-    fn freeze(&self) {
-        match &self.server {
-            Some(server) => kill(Pid::from_raw(server.id() as i32), Signal::SIGSTOP).unwrap(),
-            None => run(Command::new("fsfreeze").arg("--freeze").arg(&self.path)),
-        }
-    }
-
-    fn thaw(&self) {
-        // Thawing fails if the file system is not frozen.
-        match &self.server {
-            Some(server) => drop(kill(Pid::from_raw(server.id() as i32), Signal::SIGCONT)),
-            None => drop(Command::new("fsfreeze").arg("--unfreeze").arg(&self.path).output()),
-        }
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        self.thaw();
-        // Errors are ignored: a panic here would hide the test's own.
-        drop(Command::new("umount").arg("--lazy").arg(&self.path).status());
-        if let Some(server) = &mut self.server {
-            drop(server.kill());
-            drop(server.wait());
-        }
-    }
-}
-
-#[track_caller]
-fn run(command: &mut Command) {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-}
 
 /// Two nodes with a tunnelled connection. Transfers are slow until [`Fixture::set_rate`] lifts the limit.
 struct Fixture {
