@@ -152,8 +152,8 @@ impl ReceiveSide {
             return;
         }
         if let Err(limit) = cx.jobs.admit(job, &cx.peers) {
-            // Refuse with `Draining`, which makes the job wait. Several `Busy` refusals would make it fail.
-            return self.refuse_job(cx, AttemptId { job, attempt }, Cause::new(ErrorCode::Draining, limit));
+            // This kind has the code `Draining`, which makes the job wait. Several `Busy` refusals would make it fail.
+            return self.refuse_job(cx, AttemptId { job, attempt }, Cause::new(CauseKind::Queued, limit));
         }
         if open.packs > 0 {
             return self.refuse_job(cx, AttemptId { job, attempt }, Cause::new(ErrorCode::Again, PACKS_LOST));

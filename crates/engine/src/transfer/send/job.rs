@@ -11,9 +11,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
 use dwcp_abi::wire::hello::FEATURE_WATCH;
-use dwcp_abi::wire::{
-    ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions, WatchJob,
-};
+use dwcp_abi::wire::{FetchRequest, FrameKind, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions, WatchJob};
 use dwcp_outcome::{Cause, CauseKind, Side, list, released};
 
 use super::SendSide;
@@ -124,9 +122,8 @@ impl SendSide {
             None => {}
         }
         if let Err(limit) = cx.jobs.admit(job, &cx.peers) {
-            // Refuse with `Draining`, which makes the job wait. Several `Busy` refusals would make it fail.
-            let refusal = JobAbort { code: ErrorCode::Draining, text: limit.as_bytes() };
-            return cx.send_frame(AttemptId { job, attempt }, FrameKind::JobAbort, &refusal);
+            // This kind has the code `Draining`, which makes the job wait. Several `Busy` refusals would make it fail.
+            return cx.send_abort(AttemptId { job, attempt }, &Cause::new(CauseKind::Queued, limit));
         }
         self.insert(cx, job, attempt, SendSpec::default(), 0, fetch.options);
         let spec = Some(FetchSpec { sources: fetch.sources.to_vec(), filters: fetch.filters.to_vec() });
