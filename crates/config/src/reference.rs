@@ -102,17 +102,48 @@ pub(crate) fn record<T>(keys: &[Key<T>], value: &T) -> serde_json::Value {
 }
 
 fn table<T>(page: &mut String, keys: &[Key<T>], defaults: &T) {
-    page.push_str("| key | type | default | meaning | restart |\n|---|---|---|---|---|\n");
+    let mut rows: Vec<Row> = Vec::new();
     for key in keys {
         let default = match (key.show)(defaults) {
             text if text.is_empty() || text.ends_with(&"0".repeat(64)) => "–".to_owned(),
             text => format!("`{text}`"),
         };
-        let (kind, restart) = ((key.kind)(defaults), key.applies.as_str());
-        writeln!(page, "| `{}` | {kind} | {default} | {} | {restart} |", key.name, key.meaning)
-            .expect("writing to a String cannot fail");
+        let restart = match key.applies.as_str() {
+            "no" => String::new(),
+            daemon => format!(" *Restart {daemon}.*"),
+        };
+        let cells =
+            format!("{} | {default} | {}{restart}", (key.kind)(defaults), without_repetition(key, keys));
+        match rows.iter_mut().find(|row| row.cells == cells) {
+            Some(row) => row.names.push(key.name),
+            None => rows.push(Row { names: vec![key.name], cells }),
+        }
+    }
+    page.push_str("| key | type | default | meaning |\n|---|---|---|---|\n");
+    for Row { names, cells } in rows {
+        writeln!(page, "| `{}` | {cells} |", names.join("`, `")).expect("writing to a String cannot fail");
     }
 }
+
+/// Keys that differ only in their names, as those of the traffic classes do.
+struct Row {
+    names: Vec<&'static str>,
+    cells: String,
+}
+
+/// A key's meaning. If a long explanation follows its first sentence and an earlier key has the same, it refers to that key.
+fn without_repetition<T>(key: &Key<T>, keys: &[Key<T>]) -> String {
+    let mut earlier = keys.iter().take_while(|other| other.name != key.name);
+    if let Some((first, rest)) = key.meaning.split_once(". ")
+        && rest.len() > REPEATED_BYTES_MAX
+        && let Some(other) = earlier.find(|other| other.meaning.ends_with(rest))
+    {
+        return format!("{first}. See `{}`.", other.name);
+    }
+    key.meaning.to_owned()
+}
+
+const REPEATED_BYTES_MAX: usize = 200;
 
 const HEAD: &str = "\
 # Configuration
@@ -176,8 +207,7 @@ within one file, up to the [limits](limits.md). Top-level keys that begin with `
 
 ## Keys
 
-The *type* column includes the valid range. The *restart* column names the daemon that must be restarted after a change;
-`no` means that `SIGHUP` is enough.
+The *type* column includes the valid range. A reload applies a change, unless the row names a daemon to restart.
 
 ";
 const SHAREABLE: &str = "
