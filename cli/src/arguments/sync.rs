@@ -118,4 +118,4 @@ seconds. An option of rsync that DWCP cannot honour is refused by name.
 
 Exit codes, besides those of `dwcp --help`:
   23 some entries failed   24 source files vanished   25 --max-delete stopped the deletion   30 timed out
-Through a link named rsync, all exit codes are rsync's.";
+In rsync mode, through a link named rsync, all exit codes are rsync's.";

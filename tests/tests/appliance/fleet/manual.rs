@@ -13,8 +13,9 @@ fn the_readme_copies_and_sends_a_directory() {
     let [paris, berlin] = &fleet[..] else { unreachable!() };
     write_tree(&paris.home.join("src"), 1000, 1);
     write_tree(&paris.home.join("srv/images"), 1000, 2);
-    let mut reader = Reader::new("README.md", "If you use rsync", &[("paris", paris), ("berlin", berlin)]);
-    reader.run_at(&[paris, berlin, berlin, berlin, berlin, paris, paris]);
+    let hosts = [("paris", paris), ("berlin", berlin)];
+    Reader::new("README.md", "## Send data", &hosts).run_at(&[berlin, berlin, berlin, berlin, paris, paris]);
+    Reader::new("README.md", "If you use rsync", &hosts).run_at(&[paris]);
     assert_same(&paris.home.join("src"), &paris.home.join("dst"));
     assert_same(&paris.home.join("srv/images"), &berlin.home.join("srv/backups/images"));
 }

@@ -40,7 +40,7 @@ pub(super) fn large_tree() -> Scenario {
     }
 }
 
-/// The link named `rsync` renames its files in a separate step, after their batch.
+/// Rsync mode renames its files in a separate step, after their batch.
 pub(super) fn in_order() -> Scenario {
     let tree = large_tree();
     Scenario {
