@@ -39,6 +39,7 @@ mod upgrade;
 mod usage;
 mod validate;
 mod view;
+mod work;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -68,11 +68,12 @@ impl App {
         let gossip = Arc::default();
         let http = Arc::default();
         let listeners = Arc::default();
-        let arrivals: Arc<hooks::Arrivals> = Arc::default();
+        let work = crate::work::WorkLog::default();
+        let arrivals = Arc::new(hooks::Arrivals::new(work.clone()));
         let traces: Arc<traces::Traces> = Arc::default();
         let subscribers =
             subscribe(node_id(config), traces.clone(), rollouts.clone(), arrivals.clone(), models.clone());
-        let node = Arc::new(Node::new(parts, subscribers));
+        let node = Arc::new(Node::new(parts, subscribers, work.clone()));
 
         let selector = handle!(selector::SelectorHandle: node, models; selector: selector::Selector::new());
         let rollout = handle!(rollout::RolloutHandle: node, cluster, gossip, log_buffer, rollouts);
@@ -81,7 +82,7 @@ impl App {
         let health =
             handle!(health::HealthHandle: node, cluster, gossip, models, http; cache: Default::default());
         let fleet = handle!(fleet::Fleet: node, cluster, gossip, predictions;
-            orders: fleet::state::orders::Orders::new(&directory), swarms: Default::default(),
+            orders: fleet::state::orders::Orders::new(&directory, work), swarms: Default::default(),
             deadlines: Default::default(), pools: Default::default(), recent_rates: Default::default());
         let cluster = handle!(cluster::ClusterHandle: node, cluster, gossip);
         let scheduler = handle!(scheduler::SchedulerHandle: node, fleet, models, predictions;

@@ -30,9 +30,11 @@ mod tasks;
 mod traces;
 mod transfers;
 mod tunnels;
+mod unattended;
 mod util;
 mod validation;
 mod watches;
+mod work;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use super::{Check, Verdict, paths, shown, tunnels};
 use crate::exit::{CliError, Code};
 use crate::output::plain;
+use crate::work;
 
 /// Checks the configuration. A file that this user cannot read is only a warning.
 pub(crate) fn config(config: &Result<Loaded, Diagnostics>, is_closed: bool) -> Check {
@@ -167,6 +168,10 @@ impl Daemon {
             transfers(status.enabled, self.is_draining),
             dataplane(status),
         ];
+        for report in &status.blocked {
+            let id = plain(&format!("blocked.{}.{}", report.kind, report.cause.kind.name()));
+            checks.push(Check::warn(id, work::describe(report), "see DWCPWorkBlocked in the runbook"));
+        }
         for feature in &status.dataplane.features {
             let id = format!("feature.{}", feature.name);
             checks.push(match feature.state {

@@ -13,7 +13,7 @@ use crate::cores::{self, Column};
 use crate::exit::{CliError, Code};
 use crate::output::{self, Colour, Tone, plain};
 use crate::table::Align;
-use crate::{incoming, progress, units};
+use crate::{incoming, progress, units, work};
 
 pub(super) async fn run(context: &Context, watch: Option<Duration>) -> Result<Code, CliError> {
     let client = context.client()?;
@@ -148,6 +148,8 @@ fn render(snapshot: &Snapshot, context: &Context) -> String {
     let node = format!("{name} ({}, {})", status.environment, status.build_version);
     line("Node", &plain(&node));
     line("Health", &health_text(status, health, colour));
+    work::blocked(status).for_each(|text| line("Blocked", &text));
+    work::failed(status).for_each(|text| line("Failed", &text));
     let peers = details.peers.as_ref();
     let rows = peers.map(|list| peer_rows(list, colour)).unwrap_or_default();
     line("Peers", &(peers_text(status.peers, peers) + &listed(&rows, "dwcp peers")));
@@ -296,6 +298,9 @@ fn health_text(status: &Status, health: &Health, colour: Colour) -> String {
     }
     if status.drained {
         text.push_str(", drained");
+    }
+    if !status.blocked.is_empty() {
+        text.push_str(&format!("; {}", colour.paint(Tone::Odd, "work is blocked")));
     }
     text
 }

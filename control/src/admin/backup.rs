@@ -10,6 +10,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use dwcp_api::{BackupCheck, ConfigChangeQuery, Problem, paths};
+use dwcp_outcome::CauseKind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::http::{ApiError, changed, json, run_blocking};
 use crate::node::Node;
 use crate::store::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, stage_restore};
+use crate::work::Work;
 
 /// Returns a consistent backup of the transfer database as an SQLite file. It contains neither the configuration nor
 /// the node's identity.
@@ -24,10 +26,13 @@ use crate::store::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, stage_re
     responses((status = 200, content_type = "application/vnd.sqlite3", body = Vec<u8>), (status = 507, body = Problem)))]
 pub(crate) async fn backup(State(node): State<Arc<Node>>) -> Result<Response, ApiError> {
     let temp = TempFile::next_to(&node.files.store);
-    node.store.copy(temp.path().to_owned()).await.map_err(|error| write_failed(&error.to_string()))?;
-    let copy = run_blocking(move || BackupFile::open(&temp))
-        .await?
-        .map_err(|error| write_failed(&error.to_string()))?;
+    let failed = |reason: String| {
+        node.work.fail(Work::State.trouble(CauseKind::Io, format!("cannot make a backup: {reason}")));
+        write_failed(&reason)
+    };
+    node.store.copy(temp.path().to_owned()).await.map_err(|error| failed(error.to_string()))?;
+    let copy =
+        run_blocking(move || BackupFile::open(&temp)).await?.map_err(|error| failed(error.to_string()))?;
     tracing::info!(component = "store", bytes = copy.length, "state backed up");
     node.note_backup(copy.length);
     let mut response = Response::new(Body::from_stream(file_stream(copy.file)));

@@ -210,6 +210,7 @@ async fn read(
     }
     let poll = || log_buffer.read(buffer, query.after, query.component.as_deref(), usize::from(limit));
     let Some(wait) = query.wait else { return Ok(poll()) };
+    crate::http::mark_waiting();
     let until = tokio::time::Instant::now() + Duration::from_secs(wait.into());
     loop {
         let appended = log_buffer.wait_for_record();

@@ -17,6 +17,7 @@ pub(crate) async fn ping(
     State(node): State<Arc<Node>>,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let Some(name) = node.mesh().resolve_peer(&name).map(str::to_owned) else {
         let name: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
         let near = node.lock().peers.nearest(&name);

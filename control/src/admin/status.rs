@@ -12,25 +12,25 @@ use dwcp_api::{
     Status, paths,
 };
 
-use crate::cluster::ClusterHandle;
+use crate::fleet::Fleet;
 use crate::http::json;
 use crate::monitoring::stats::pinned;
 use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::prediction::{ForecastLink, Predictions};
+use crate::unattended;
 
 /// Returns a summary of the node's status.
 #[utoipa::path(get, path = paths::STATUS, tag = "node", responses((status = 200, body = Status)))]
-pub(crate) async fn status(
-    State(node): State<Arc<Node>>,
-    State(membership): State<Arc<ClusterHandle>>,
-) -> Response {
+pub(crate) async fn status(State(node): State<Arc<Node>>, State(fleet): State<Arc<Fleet>>) -> Response {
     let settings = node.settings();
     let config = &settings.config;
     let uptime = node.now().uptime;
-    let is_member = membership.cluster.member().is_ok();
+    let is_member = fleet.cluster.member().is_ok();
     let member_name = node.mesh().local().map(|member| member.name.clone());
     let store = std::path::absolute(&node.files.store).unwrap_or_default();
+    let blocked = unattended::blocked(&fleet);
+    let failed = unattended::failed(&node);
     let state = node.lock();
     let document = Status {
         schema: Status::SCHEMA,
@@ -55,6 +55,8 @@ pub(crate) async fn status(
         streams: bounded(usize::try_from(state.dataplane.lanes()).unwrap_or(usize::MAX)),
         transfers_active: state.jobs.active() as u64,
         incoming_active: state.incoming.running().count() as u64,
+        blocked,
+        failed,
         cores: cores(&state),
     };
     drop(state);

@@ -144,6 +144,7 @@ fn validate(node: &Node, tunnel: &Tunnel) -> Result<bool, ApiError> {
 
 /// Waits, with a timeout, for the dataplane to report a new tunnel's state.
 async fn await_status(node: &Node, tunnel: &Tunnel) -> TunnelStats {
+    crate::http::mark_waiting();
     let listen = tunnel.listen.to_string();
     // A tunnel that is `Waiting` with an error was not sent to the dataplane, so no report will come.
     let waits = |stats: &TunnelStats| stats.state == TunnelState::Waiting && stats.last_error.is_none();

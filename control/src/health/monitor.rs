@@ -28,7 +28,7 @@ pub(crate) async fn run(handle: Arc<HealthHandle>, notifier: Arc<Notifier>) {
                 let workers = handle.node.lock().dataplane.stats().cores();
                 cores.handle_workers(workers);
                 if let Some(horizon) = retention.poll(handle.node.now(), &handle.node.settings().config.state) {
-                    handle.node.store.prune(horizon);
+                    handle.node.store.prune(horizon, handle.node.work.clone());
                     handle.node.prune_attachments();
                 }
             }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use dwcp_api::{IncomingDirection, IncomingTransfer, TransferState};
 use dwcp_config::Export;
+use dwcp_outcome::CauseKind;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::AsyncReadExt as _;
@@ -20,6 +21,7 @@ use tokio::process::{ChildStderr, Command};
 use tokio::sync::Notify;
 
 use crate::util::{clean, lock};
+use crate::work::{Work, WorkLog};
 pub(crate) use location::{WritableExport, export_on_path, writable_exports};
 
 /// One run of a hook.
@@ -95,6 +97,15 @@ impl Hook {
         result.map_err(|error| HookFailure { error, output })
     }
 
+    /// Runs a hook whose result no order reports, and counts a failure. Returns whether it has succeeded.
+    pub(crate) async fn run_counted(self, work: &WorkLog) -> bool {
+        let export = self.export.clone();
+        let Err(failure) = self.run().await else { return true };
+        let message = format!("the hook of the export {export} {}", failure.error);
+        work.fail(Work::Hook.trouble(CauseKind::HookFailed, message));
+        false
+    }
+
     /// Runs before each start, because symbolic links can change while the configuration does not.
     async fn check_location(&self) -> Result<(), HookError> {
         let program = self.program.clone();
@@ -157,9 +168,14 @@ async fn read_start(pipe: Option<ChildStderr>, output: &mut Vec<u8>) {
 pub(crate) struct Arrivals {
     queue: Mutex<VecDeque<IncomingTransfer>>,
     added: Notify,
+    work: WorkLog,
 }
 
 impl Arrivals {
+    pub(crate) fn new(work: WorkLog) -> Self {
+        Self { work, ..Self::default() }
+    }
+
     /// Queues an ended transfer if it has delivered everything to an export with a hook.
     pub(crate) fn handle_end(&self, transfer: &IncomingTransfer, exports: &[Export]) {
         let has_arrived = transfer.direction == IncomingDirection::Receive
@@ -174,6 +190,9 @@ impl Arrivals {
         let mut queue = lock(&self.queue);
         if queue.len() == QUEUED_MAX {
             tracing::error!(component = "hooks", transfer = %transfer.id, "the hook is skipped: {QUEUED_MAX} others wait");
+            let message =
+                format!("the hook of transfer {} was skipped, because {QUEUED_MAX} others wait", transfer.id);
+            self.work.fail(Work::Hook.trouble(CauseKind::Busy, message));
             return;
         }
         queue.push_back(transfer.clone());

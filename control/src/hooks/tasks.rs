@@ -13,7 +13,7 @@ pub(crate) async fn run(node: Arc<Node>, arrivals: Arc<super::Arrivals>) {
         let Some(hook) = hook else { continue };
         let hook =
             hook.with("EVENT", "transfer").with("ID", transfer.id.to_string()).with("PEER", &transfer.peer);
-        // The sender has its result already, and the hook has logged a failure.
-        drop(hook.run().await);
+        // The sender has its result already.
+        hook.run_counted(&node.work).await;
     }
 }

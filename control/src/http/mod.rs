@@ -5,6 +5,7 @@ mod caller;
 pub(crate) mod events;
 pub(crate) mod listeners;
 mod problem;
+mod waits;
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ pub(crate) use audit::changed;
 pub(crate) use body::{idempotency_key, json, read_json, read_json_up_to};
 pub(crate) use caller::{AuthMethod, Caller};
 pub(crate) use problem::{ApiError, RateLimited, invalid_config, not_stored, refuse};
+pub(crate) use waits::{mark_waiting, noting_waits};
 
 /// What the server may use to accept, authenticate and count requests. `keyring` is locked while its file is written.
 pub(crate) struct ServerHandle {

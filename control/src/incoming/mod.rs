@@ -16,6 +16,7 @@ use dwcp_outcome::{Cause, CauseKind};
 
 use crate::jobs::RateMeter;
 use crate::util::Now;
+use crate::work::Tally;
 pub(crate) use record::{AUDIT_ROLE, AttemptKey, IncomingRecord};
 
 /// The attempts that are running or whose result is not stored yet, and the totals per peer.
@@ -30,6 +31,7 @@ pub(crate) struct Incoming {
     /// The dataplane that attached last.
     instance: u64,
     totals: BTreeMap<(String, IncomingDirection), PeerTotals>,
+    failed: Tally,
 }
 
 struct ActiveAttempt {
@@ -185,6 +187,9 @@ impl Incoming {
             if *is_new {
                 active.log_end();
                 active.count_end(&mut self.totals);
+                if let Some(failure) = active.record.failure() {
+                    self.failed.add(failure);
+                }
             }
             acknowledgements
                 .extend(active.worker.map(|worker| Acknowledgement { worker, serial: record.key.serial }));
@@ -227,6 +232,10 @@ impl Incoming {
                 matches!(record.transfer.state, TransferState::Connecting | TransferState::Running)
             })
             .map(|record| (record.key.serial, &record.transfer))
+    }
+
+    pub(crate) fn failed(&self) -> &Tally {
+        &self.failed
     }
 
     pub(crate) fn totals(&self, peer: &str, direction: IncomingDirection) -> PeerTotals {

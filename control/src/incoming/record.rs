@@ -4,10 +4,11 @@ use dwcp_abi::wire::TreeOptions;
 use dwcp_api::{
     Counts, IncomingDirection, IncomingId, IncomingTransfer, PathText, Timestamp, TransferState, paths,
 };
-use dwcp_outcome::Cause;
+use dwcp_outcome::{Cause, CauseKind};
 
 use crate::auth::api_keys::AuditRecord;
 use crate::util::clean;
+use crate::work::{Trouble, Work};
 
 /// Identifies an attempt in the dataplane's reports, across restarts of control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,6 +92,21 @@ impl IncomingRecord {
         transfer.state = state;
         transfer.error = cause.map(Cause::to_string);
         transfer.cause = cause.map(Into::into);
+    }
+
+    /// The failure of an attempt that has ended. The peer retries after an interruption, so that counts only if a full
+    /// disk has caused it.
+    pub(super) fn failure(&self) -> Option<Trouble> {
+        let transfer = &self.transfer;
+        let cause = transfer.cause.as_ref()?.kind;
+        let has_failed = matches!(transfer.state, TransferState::Failed | TransferState::Partial)
+            || cause == CauseKind::NoSpace;
+        if !has_failed || transfer.dry_run || cause.is_omission() {
+            return None;
+        }
+        let message =
+            format!("transfer {}, started by {}: {}", transfer.id, transfer.peer, transfer.error.as_deref()?);
+        Some(Work::Incoming.trouble(cause, message).at(transfer.finished_at?.unix_ms()))
     }
 
     /// The audit entry for the end of the attempt. Text that the peer chose is quoted, and appears only at the end of

@@ -63,6 +63,8 @@ pub(super) struct ActiveJob {
     pub(super) is_halted: bool,
     /// This attempt only makes the receiver delete the partial files of earlier attempts.
     pub(super) is_clearing: bool,
+    /// Its deadline has passed, and was counted as missed.
+    pub(super) is_overdue: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +114,7 @@ impl ActiveJob {
             lease: None,
             is_halted: false,
             is_clearing: false,
+            is_overdue: false,
         }
     }
 
@@ -159,7 +162,7 @@ impl ActiveJob {
 
     /// What blocks the job: the store, a breaker or a lack of slots. This reason is not stored, so that the record
     /// keeps the last attempt's error.
-    fn waits_for(&self) -> Option<Cause> {
+    pub(super) fn waits_for(&self) -> Option<Cause> {
         let last = self.record.causes.first();
         match self.phase {
             Phase::Storing | Phase::Ending if self.write_error.is_some() => {

@@ -27,6 +27,7 @@ mod request_errors;
 mod retry;
 mod slots;
 mod timestamps;
+mod troubles;
 mod waits;
 mod wire_bytes;
 
@@ -55,6 +56,7 @@ pub(crate) use retry::FinishedCounts;
 pub(crate) use wire_bytes::{SampledSource, WireBytes};
 
 use crate::util::Now;
+use crate::work::Tally;
 
 /// The jobs that were loaded when the store was opened.
 #[derive(Debug, Default)]
@@ -83,6 +85,7 @@ pub(crate) struct Jobs {
     finished: FinishedCounts,
     /// Failed jobs whose request was at fault.
     request_errors: u64,
+    failed: Tally,
     /// The successes that the predictor has not seen yet.
     completions: Vec<Completion>,
     deadlines: dwcp_api::DeadlineCounts,
@@ -106,6 +109,7 @@ impl Jobs {
             unavailable_reason: None,
             finished: FinishedCounts::default(),
             request_errors: 0,
+            failed: Tally::default(),
             completions: Vec::new(),
             deadlines: dwcp_api::DeadlineCounts::default(),
         }
@@ -247,6 +251,7 @@ impl Jobs {
             self.set_phase(id, Phase::Waiting);
         }
         self.time_out_blocked(now);
+        self.count_overdue(now);
         self.submit_waiting(now);
         self.breakers.log_changes(now);
         self.catch_up();
@@ -265,6 +270,8 @@ impl Jobs {
     }
 }
 
+/// The start of the idempotency key of each job of a stored watch. A client's key cannot contain a colon.
+pub(crate) const WATCH_KEY_PREFIX: &str = "watch:";
 /// The limit of unfinished jobs.
 pub(crate) const JOBS_ACTIVE_MAX: usize = 1000;
 

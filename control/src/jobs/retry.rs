@@ -197,6 +197,12 @@ impl Jobs {
             self.finished.count(state);
             let blames_request = record.blames_request();
             self.request_errors += u64::from(has_failed(state) && blames_request);
+            if has_failed(state)
+                && let Some(cause) = record.failure()
+                && !record.is_retried_by_watch(&cause)
+            {
+                self.failed.add(record.trouble(&cause).at(now.unix_ms));
+            }
         }
         let (peer, bytes) = (record.request.peer.as_str(), record.counts.bytes_done);
         let error = record.error();

@@ -22,7 +22,7 @@ impl Jobs {
 impl ActiveJob {
     /// Whether the last attempt found a full disk or a changed export. Both marks stay during the next attempt, so its
     /// progress ends the wait.
-    fn awaits_storage(&self) -> bool {
+    pub(super) fn awaits_storage(&self) -> bool {
         let was_blocked = self.is_root_changed || !self.no_space_backoff.is_zero();
         let is_advancing = self.phase == Phase::Submitted && self.made_progress();
         was_blocked && !is_advancing

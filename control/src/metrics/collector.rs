@@ -74,6 +74,7 @@ impl Collector for NodeCollector {
         prediction::prediction(&mut page, &handle.scheduler.predictions, now);
         gossip::gossip(&mut page, &handle.fleet.gossip);
         super::orders::orders(&mut page, &handle.fleet);
+        super::work::work(&mut page, &handle.fleet);
         super::deadlines::deadlines(&mut page, &handle.fleet);
         super::swarm::swarm(&mut page, &handle.fleet.swarms);
         super::models::models(&mut page, &handle.scheduler.models);

@@ -206,6 +206,8 @@ families! {
     "dwcp_order_promises_at_risk" Gauge "Unfinished orders of the cluster whose promised deadline is at risk or has passed.";
     "dwcp_order_promises_total" Counter "Promised deadlines of the cluster's orders, by result: kept or broken. Every member counts all orders.";
     "dwcp_order_etas_total" Counter "Finished orders of the cluster, by whether the 95 % interval of their first ETA covered or missed their end.";
+    "dwcp_work_blocked" Gauge "Work that cannot advance, by kind and cause; absent at zero. Paused work, and work that waits for its turn, are not counted.";
+    "dwcp_work_failed_total" Counter "Failures of work, by kind and cause; absent at zero.";
     "dwcp_release_sites" Gauge "Sites of the cluster by destination, and by their state relative to its release.";
     "dwcp_orders" Gauge "Orders that this node knows, by state. Ended orders count for as long as they are in its archive.";
     "dwcp_orders_unrecorded_ends" Gauge "Parts of orders that have ended on this node but are not in the cluster's records, usually for lack of a quorum.";
@@ -237,7 +239,7 @@ families! {
     "dwcp_backup_size_bytes" Gauge "Size of the last state backup.";
     "dwcp_http_requests_total" Counter "Requests to control by route, method and status.";
     "dwcp_http_request_duration_seconds" Histogram "Duration of requests to control by route.";
-    "dwcp_latency_seconds" Histogram "Duration of requests to control, excluding long polls, backups, restores and requests that wait for other hosts.";
+    "dwcp_latency_seconds" Histogram "Duration of requests to control, excluding those that wait on purpose, as for other hosts, a backup or the verdict on a deadline.";
     "dwcp_latency_p99_ms" Gauge "99th percentile of dwcp_latency_seconds over 5 minutes, as the upper bound of its bucket; NaN without requests.";
     "dwcp_http_rate_limited_total" Counter "Requests rejected by the rate limit.";
     "dwcp_tls_certificate_expiry_timestamp_seconds" Gauge "Unix time at which the HTTPS certificate (server) or the first client CA certificate (ca) expires; absent if there is none.";
@@ -302,6 +304,8 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_order_promises_at_risk",
     "dwcp_order_promises_total",
     "dwcp_order_etas_total",
+    "dwcp_work_blocked",
+    "dwcp_work_failed_total",
     "dwcp_release_sites",
     "dwcp_orders",
     "dwcp_orders_unrecorded_ends",

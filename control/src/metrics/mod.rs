@@ -18,6 +18,7 @@ mod rollout;
 mod scheduler;
 mod selector;
 mod swarm;
+mod work;
 
 use std::sync::Arc;
 

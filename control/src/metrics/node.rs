@@ -7,8 +7,8 @@ use dwcp_policy::Component;
 
 use super::page::Page;
 use crate::metrics::MetricsHandle;
-use crate::monitoring::stats::HttpTotals;
 use crate::monitoring::stats::process::{ProcessStats, started_s};
+use crate::monitoring::stats::{HostLimits, HttpTotals};
 use crate::node::state::NodeState;
 use crate::settings::Settings;
 use crate::util::{Now, ToPolicy};
@@ -178,7 +178,7 @@ pub(super) fn resources(
     uptime: Duration,
 ) {
     page.one("dwcp_cpu_limit_cores", handle.host_limits.cores(&config.resources));
-    page.one("dwcp_memory_limit_bytes", handle.host_limits.memory_bytes(&config.resources));
+    page.one("dwcp_memory_limit_bytes", HostLimits::memory_bytes(&config.resources));
     page.one(
         "dwcp_metrics_age_seconds",
         uptime.as_secs().saturating_sub(handle.health.latest().health.uptime_seconds),

@@ -9,7 +9,7 @@
 //!    `await` or disk I/O.
 //! 3. The lock of any other part. Code that holds one takes no other lock. The exception is gossip, which
 //!    reads the cluster member's status under its lock.
-//! 4. The log buffer, because code may log under any lock.
+//! 4. The log buffer and [`Node::work`], because code may report to them under any lock.
 mod attachments;
 mod baselines;
 pub(crate) mod condition;
@@ -38,6 +38,7 @@ use crate::settings::ActiveConfig;
 use crate::store::{LastBackup, Recovered, Store, StoreError};
 use crate::tunnels::Tunnels;
 use crate::util::{Now, lock, unix_ms};
+use crate::work::WorkLog;
 use baselines::PendingBaselineLists;
 use condition::Condition;
 use ipc_signals::IpcSignals;
@@ -56,6 +57,7 @@ pub(crate) struct Node {
     /// Starts a round of the scheduler before its next tick.
     pub(crate) jobs_changed: Notify,
     pub(crate) condition: Condition,
+    pub(crate) work: WorkLog,
     subscribers: Subscribers,
     state: Mutex<NodeState>,
     start: Instant,
@@ -93,7 +95,7 @@ type Subscriber<T> = Box<dyn Fn(&T, &Config) + Send + Sync>;
 
 impl Node {
     /// Builds the state without starting any task.
-    pub(crate) fn new(parts: NodeParts, subscribers: Subscribers) -> Self {
+    pub(crate) fn new(parts: NodeParts, subscribers: Subscribers, work: WorkLog) -> Self {
         let NodeParts { files, config, store, recovered, doorbell } = parts;
         let settings = config.settings();
         let mesh = ActiveMesh::open(&files.state_dir, &settings.config);
@@ -114,6 +116,7 @@ impl Node {
             files,
             jobs_changed: Notify::new(),
             condition: Condition::default(),
+            work,
             subscribers,
             state: Mutex::new(state),
             start: Instant::now(),

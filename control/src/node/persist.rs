@@ -1,10 +1,14 @@
 //! Sends the writes of jobs, incoming transfers and history to the store, and feeds their results back into the state.
 use std::sync::Arc;
 
+use dwcp_outcome::CauseKind;
+
+use crate::auth::api_keys::AuditRecord;
 use crate::incoming::{AttemptKey, IncomingRecord, Written};
 use crate::jobs::{AfterCommit, JobRecord};
 use crate::node::Node;
 use crate::store::{Change, StoreError};
+use crate::work::Work;
 
 impl Node {
     pub(crate) fn write_job(self: &Arc<Self>, record: JobRecord, then: AfterCommit) {
@@ -61,6 +65,17 @@ impl Node {
         if is_changed {
             self.condition.note_change();
         }
+    }
+
+    /// Adds an entry to the audit log, without waiting for the write.
+    pub(crate) fn audit(&self, record: AuditRecord) {
+        let work = self.work.clone();
+        self.store.audit(record, move |result| {
+            if let Err(error) = result {
+                tracing::error!(component = "audit", %error, "cannot write the audit log");
+                work.fail(Work::State.trouble(CauseKind::Io, format!("cannot write the audit log: {error}")));
+            }
+        });
     }
 
     /// Writes pending history to the store. Failed writes are retried later.

@@ -34,6 +34,7 @@ pub(crate) async fn set_percentage(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let RolloutPercentage { percentage } = read_json(&headers, body, "a percentage").await?;
     if let Some(origin) = handle.node.settings().overriding_origin(KEY) {
         return Err(conflict(format!("the percentage is set by {origin}; change it there")));
@@ -56,6 +57,7 @@ pub(crate) async fn start_rollout(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let request: RolloutRequest = read_json(&headers, body, "a rollout").await?;
     let profile = profile(&request).map_err(ApiError::unprocessable)?;
     let changes = request.changes.iter().map(|change| (change.0.clone(), Some(change.1.clone()))).collect();
@@ -83,6 +85,7 @@ pub(crate) async fn resume_rollout(State(handle): State<Arc<RolloutHandle>>) -> 
 pub(crate) async fn roll_back_rollout(
     State(handle): State<Arc<RolloutHandle>>,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     if handle.rollouts.current().is_none_or(|stored| stored.rollout().phase.is_final()) {
         let text =
             format!("no rollout is running; to stop the learned models, run `dwcp config set {KEY}=0`");
@@ -114,6 +117,7 @@ pub(crate) async fn promote_rollout(
     State(handle): State<Arc<RolloutHandle>>,
     query: Result<Query<Promotion>, QueryRejection>,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let Query(Promotion { force }) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let current = handle.rollouts.current().map(|stored| stored.signed.rollout);
     if let Some(rollout) = current.as_ref().filter(|rollout| !force && !rollout.phase.is_final()) {
@@ -152,6 +156,7 @@ pub(crate) async fn rollout_report(
 }
 
 async fn steer(handle: &Arc<RolloutHandle>, action: Action) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     handle.steer_rollout(action, BY_OPERATOR.into(), None).await.map_err(failure)?;
     Ok(json(StatusCode::OK, &describe(handle)))
 }

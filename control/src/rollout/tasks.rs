@@ -7,6 +7,7 @@ use std::time::Duration;
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_api::{RolloutEvent, TransferState};
 use dwcp_fleet::rollout::{Action, Comparison, Controller, Event, MemberReport, Phase};
+use dwcp_outcome::CauseKind;
 use dwcp_policy::BreakerState;
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,7 @@ use crate::monitoring::log_buffer::Buffer;
 use crate::rollout::{Backlog, Progress, Role, RolloutHandle, Stored, Vitals, baseline, report, webhook};
 use crate::store::PageQuery;
 use crate::util::ticks;
+use crate::work::Work;
 
 /// One member's measurements.
 #[derive(Serialize, Deserialize)]
@@ -287,10 +289,14 @@ async fn conclude(handle: &Arc<RolloutHandle>, stored: &Stored) {
     }
     let webhook = config.rollout.webhook.0.clone();
     if rollout.phase == Phase::RolledBack && !webhook.is_empty() {
+        let work = handle.node.work.clone();
         tokio::spawn(async move {
             if let Err(error) = webhook::notify(&webhook, &report::message(&report)).await {
                 let error = format!("{error:#}");
                 tracing::error!(component = "rollout", error, "the webhook failed; check rollout.webhook");
+                work.fail(
+                    Work::Webhook.trouble(CauseKind::Unreachable, format!("the webhook has failed: {error}")),
+                );
             }
         });
     }

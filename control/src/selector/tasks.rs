@@ -2,8 +2,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dwcp_outcome::CauseKind;
+
 use crate::selector::SelectorHandle;
 use crate::selector::training_log::TrainingLog;
+use crate::work::Work;
 
 /// Trials that arrive within this time are written together.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,6 +22,10 @@ pub(crate) async fn run(handle: Arc<SelectorHandle>) {
             tracing::warn!(component = "hde", %directory, %error, "cannot write the selector's training log; transfers are not affected");
         }
         is_failing = error.is_some();
+        if let Some(error) = error {
+            let message = format!("cannot write the selector's training log: {error}");
+            handle.node.work.fail(Work::State.trouble(CauseKind::Io, message));
+        }
         tokio::time::sleep(WRITE_INTERVAL).await;
     }
 }

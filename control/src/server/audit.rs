@@ -48,11 +48,7 @@ pub(crate) fn note(node: &Arc<Node>, request: AuditedRequest<'_>, response: &mut
         // Unauthenticated clients must not be able to fill the store.
         return;
     }
-    node.store.audit(record, |result| {
-        if let Err(error) = result {
-            tracing::error!(component = "audit", %error, "cannot write the audit log");
-        }
-    });
+    node.audit(record);
 }
 
 fn sanitize(text: &str, chars_max: usize) -> String {

@@ -67,13 +67,15 @@ async fn handle_request(server: Arc<ServerHandle>, mut request: Request, next: N
     if let Some(caller) = caller.clone() {
         request.extensions_mut().insert(caller);
     }
-    let result = match admitted {
-        Ok(()) => tokio::time::timeout(timeout_of(&path), next.run(request)).await.map_err(|_| {
+    let timeout = timeout_of(&path);
+    let handler = async {
+        admitted?;
+        tokio::time::timeout(timeout, next.run(request)).await.map_err(|_| {
             let status = StatusCode::SERVICE_UNAVAILABLE;
             ApiError::new(status, "about:blank", "Timed out", "the request took too long")
-        }),
-        Err(failure) => Err(failure),
+        })
     };
+    let (result, has_waited) = crate::http::noting_waits(handler).await;
     let mut response = match result {
         Ok(response) => response,
         Err(failure) => failure.into_response(),
@@ -96,34 +98,11 @@ async fn handle_request(server: Arc<ServerHandle>, mut request: Request, next: N
     }
     let took = begin.elapsed();
     server.http.count(route, &method, response.status(), took);
-    if !is_long_poll(&query) && !is_excluded_from_latency(route) {
+    // A route has a longer timeout only because it waits.
+    if !has_waited && timeout == REQUEST_TIMEOUT {
         server.http.observe(server.node.now().uptime, took);
     }
     response
-}
-
-/// Whether the request is a long poll.
-fn is_long_poll(query: &str) -> bool {
-    query.split('&').any(|pair| pair.starts_with("wait="))
-}
-
-/// Whether the route's latency depends on other hosts or on the size of a backup.
-fn is_excluded_from_latency(route: &str) -> bool {
-    let remote_routes = [
-        paths::PING_PATTERN,
-        paths::ORDER_PATTERN,
-        paths::CLUSTER_ROSTER_MEMBER_PATTERN,
-        paths::CLUSTER_OWNER_KEY,
-        paths::DATASET_CHANGE_PATTERN,
-        paths::DATASET_FETCH_PATTERN,
-        paths::DATASET_REMOVE_PATTERN,
-        paths::DATASET_VERIFY_PATTERN,
-        paths::EVACUATION_PATTERN,
-        paths::REBALANCE,
-        paths::CLUSTER_VALUE_PATTERN,
-        paths::CONSENSUS_PATTERN,
-    ];
-    timeout_of(route) != REQUEST_TIMEOUT || remote_routes.contains(&route)
 }
 
 /// Authorizes the request. Sets `caller` if authentication was needed.
@@ -358,22 +337,6 @@ mod tests {
         assert!(!ok(&[local, ("origin", "http://localhost:8080")]));
         assert!(!ok(&[local, ("sec-fetch-site", "cross-site")]));
         assert!(ok(&[local, ("sec-fetch-site", "none")]) && ok(&[local, ("sec-fetch-site", "same-origin")]));
-    }
-
-    #[test]
-    fn long_polls_are_detected() {
-        assert!(is_long_poll("wait=5") && is_long_poll("after=7&wait=25"));
-        assert!(!is_long_poll("") && !is_long_poll("await=1&after=7"));
-    }
-
-    #[test]
-    fn latency_excludes_routes_that_wait_for_other_hosts() {
-        for route in
-            [paths::PING_PATTERN, paths::CLUSTER_MEMBERS, paths::RESTORE, paths::CLUSTER_VALUE_PATTERN]
-        {
-            assert!(is_excluded_from_latency(route), "{route}");
-        }
-        assert!(!is_excluded_from_latency(paths::STATUS) && !is_excluded_from_latency("other"));
     }
 
     #[test]

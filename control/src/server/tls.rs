@@ -4,10 +4,12 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
+use dwcp_outcome::CauseKind;
 use tokio_rustls::TlsAcceptor;
 
 use crate::auth::certificates::{Files, Loaded, LoadedCertificate};
 use crate::http::ServerHandle;
+use crate::work::{Obstacle, Work};
 
 /// The active TLS configuration.
 pub(super) struct Tls {
@@ -21,13 +23,14 @@ type Stamp = Option<(SystemTime, u64)>;
 /// Certificate files that are not usable yet.
 pub(super) struct PendingTls {
     files: Files,
+    obstacle: Option<Obstacle>,
     /// The stamps at the last poll.
     last_stamps: Option<Vec<Stamp>>,
 }
 
 impl PendingTls {
     pub(super) fn new(files: Files) -> Self {
-        Self { files, last_stamps: None }
+        Self { files, last_stamps: None, obstacle: None }
     }
 
     /// Loads the files if they are now usable. Logs an error once per change of the files.
@@ -37,6 +40,7 @@ impl PendingTls {
             return None;
         }
         self.last_stamps = Some(stamps.clone());
+        self.obstacle = None;
         if !self.files.certificate.exists() {
             let file = self.files.certificate.display().to_string();
             tracing::info!(component = "http", file, "HTTPS is off: there is no certificate");
@@ -45,8 +49,8 @@ impl PendingTls {
         match self.files.read() {
             Ok(loaded) => Some(Tls { files: self.files.clone(), inner: RwLock::new((loaded, stamps)) }),
             Err(error) => {
-                server.node.note_error("control", "certificate", &error.to_string());
                 tracing::error!(component = "http", %error, "HTTPS is off until its certificate files are valid");
+                self.obstacle = Some(unusable(server, &error));
                 None
             }
         }
@@ -63,6 +67,14 @@ impl PendingTls {
     }
 }
 
+fn unusable(server: &ServerHandle, error: &impl std::fmt::Display) -> Obstacle {
+    server.node.note_error("control", "certificate", &error.to_string());
+    server
+        .node
+        .work
+        .block(Work::Certificate.trouble(CauseKind::Io, format!("cannot load the certificate: {error}")))
+}
+
 impl Tls {
     /// The certificates in use.
     pub(super) fn in_use(&self) -> Vec<LoadedCertificate> {
@@ -77,12 +89,14 @@ impl Tls {
 
     /// Polls the files and reloads them when they change.
     pub(super) async fn follow(self: Arc<Self>, server: Arc<ServerHandle>) {
+        let mut obstacle = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let stamps = stamps(&self.files);
             if stamps == self.inner.read().unwrap_or_else(PoisonError::into_inner).1 {
                 continue;
             }
+            drop(obstacle.take());
             match self.files.read() {
                 Ok(loaded) => {
                     let expires_s = loaded.in_use.first().map(|first| first.expires_s);
@@ -93,8 +107,8 @@ impl Tls {
                 Err(error) => {
                     // Remember the stamps, so that the error is logged once per change.
                     self.inner.write().unwrap_or_else(PoisonError::into_inner).1 = stamps;
-                    server.node.note_error("control", "certificate", &error.to_string());
                     tracing::error!(component = "http", %error, "cannot load the new certificate; keeping the previous one");
+                    obstacle = Some(unusable(&server, &error));
                 }
             }
         }

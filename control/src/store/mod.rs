@@ -28,11 +28,13 @@ use std::path::PathBuf;
 use std::sync::mpsc;
 
 use dwcp_api::TransferState;
+use dwcp_outcome::CauseKind;
 use tokio::sync::oneshot;
 
 use crate::auth::api_keys::{ApiKey, AuditRecord};
 use crate::jobs::JobRecord;
 use crate::monitoring::history::{Allocation, Horizon, Sample};
+use crate::work::{self, WorkLog};
 pub(crate) use backup::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, is_in_use, stage_restore};
 use database::{Database, Fault};
 pub(crate) use downgrade::downgrade;
@@ -219,7 +221,7 @@ impl Store {
     }
 
     /// Removes expired rows in the background.
-    pub(crate) fn prune(&self, horizon: Horizon) {
+    pub(crate) fn prune(&self, horizon: Horizon, work: WorkLog) {
         self.run_detached(
             move |database| {
                 let removed = jobs::prune(database, horizon.transfers_ms)?;
@@ -233,9 +235,13 @@ impl Store {
                 performance::prune(database, horizon.performance_ms, horizon.minutes_ms)?;
                 allocations::prune(database, horizon.allocations_ms)
             },
-            |result| {
+            move |result| {
                 if let Err(error) = result {
                     tracing::warn!(component = "store", %error, "cannot remove expired rows");
+                    work.fail(
+                        work::Work::State
+                            .trouble(CauseKind::Io, format!("cannot remove expired rows: {error}")),
+                    );
                 }
             },
         );

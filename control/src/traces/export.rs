@@ -2,9 +2,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dwcp_outcome::CauseKind;
+
 use crate::node::Node;
 use crate::util::http_post::post_json_with_retries;
 use crate::util::ticks;
+use crate::work::Work;
 
 /// Runs until the process ends.
 pub(crate) async fn run(node: Arc<Node>, traces: Arc<super::Traces>) {
@@ -23,6 +26,11 @@ pub(crate) async fn run(node: Arc<Node>, traces: Arc<super::Traces>) {
             );
         }
         is_failing = result.is_err();
+        if let Err(error) = result {
+            node.work.fail(
+                Work::Traces.trouble(CauseKind::Unreachable, format!("cannot export traces: {error:#}")),
+            );
+        }
     }
 }
 

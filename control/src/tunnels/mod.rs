@@ -7,8 +7,10 @@ use std::net::SocketAddr;
 use dwcp_abi::ipc::{TunnelPeerStats, TunnelState as State, TunnelStats as TunnelReport};
 use dwcp_api::{Timestamp, TunnelOrigin, TunnelPeer, TunnelState, TunnelStats};
 use dwcp_config::{Config, Tunnel};
+use dwcp_outcome::CauseKind;
 
 use crate::util::Now;
+use crate::work::{Tally, Work};
 
 /// All tunnels.
 #[derive(Default)]
@@ -17,6 +19,7 @@ pub(crate) struct Tunnels {
     /// The status reported by the dataplane, by listen address.
     statuses: BTreeMap<String, TunnelStatus>,
     peers: BTreeMap<String, TunnelPeer>,
+    failed: Tally,
 }
 
 struct TunnelStatus {
@@ -99,6 +102,14 @@ impl Tunnels {
             // The time is unknown: the error may predate this control process, or the tunnel has recovered.
             _ => None,
         };
+        // The first report includes the refusals that a previous control process has counted.
+        let refused =
+            self.statuses.get(&listen).map_or(0, |status| stats.refused.saturating_sub(status.refused_total));
+        if refused > 0 {
+            let reason = last_error.as_deref().unwrap_or("a connection was refused");
+            let trouble = Work::Tunnel.trouble(CauseKind::Unreachable, format!("tunnel {listen}: {reason}"));
+            self.failed.add(trouble.times(refused).at(now.unix_ms));
+        }
         let status = TunnelStatus {
             peer,
             target,
@@ -158,6 +169,24 @@ impl Tunnels {
             self.all(config).map(|(tunnel, origin)| self.one(tunnel, origin, config)).collect();
         all.sort_by(|a, b| a.listen.cmp(&b.listen));
         all
+    }
+
+    /// The connections that have not reached their targets.
+    pub(crate) fn failed(&self) -> &Tally {
+        &self.failed
+    }
+
+    /// Adds the tunnels of an enabled node that cannot or may not listen.
+    pub(crate) fn add_blocked(&self, config: &Config, blocked: &mut Tally) {
+        for tunnel in self.stats(config).into_iter().filter(|_| config.enabled) {
+            let Some(reason) = tunnel.last_error else { continue };
+            let cause = match tunnel.state {
+                TunnelState::Listening => continue,
+                TunnelState::Failed => CauseKind::Io,
+                TunnelState::Waiting => CauseKind::Forbidden,
+            };
+            blocked.add(Work::Tunnel.trouble(cause, format!("tunnel {}: {reason}", tunnel.listen)));
+        }
     }
 
     /// Open connections, both local and from peers. Some may belong to removed tunnels.

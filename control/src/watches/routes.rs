@@ -109,6 +109,7 @@ async fn table(handle: &WatchesHandle) -> Result<MappedMutexGuard<'_, WatchTable
 
 /// Asks the dataplane for the identity of the sources.
 async fn pin(handle: &WatchesHandle, request: &SafeguardedRequest) -> Result<Vec<u8>, ApiError> {
+    crate::http::mark_waiting();
     let unanswered =
         |why: &str| ApiError::refused(format!("the dataplane must identify the sources, but {why}"));
     let roots = handle.node.files.roots.as_ref().ok_or_else(|| unanswered("it is not running"))?;

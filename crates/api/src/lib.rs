@@ -84,6 +84,7 @@ mod tunnel;
 mod validation;
 mod watch;
 pub mod watcher;
+mod work;
 
 pub use access::{
     AuditEntry, AuditList, AuditQuery, KeyCreated, KeyList, KeyRequest, KeyStats, Role, TokenIssued,
@@ -204,3 +205,4 @@ pub use validation::{
     ValidationRequest, ValidationStatus,
 };
 pub use watch::{ChangeBatch, Watch, WatchList, WatchState};
+pub use work::WorkReport;

@@ -51,6 +51,12 @@ pub struct Status {
     /// Transfers that peers started on this node and that have not ended.
     #[serde(default)]
     pub incoming_active: u64,
+    /// The work that cannot advance. Work that only waits for its turn, or that an operator has paused, is not listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked: Vec<crate::WorkReport>,
+    /// The failures since control started, the latest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed: Vec<crate::WorkReport>,
     /// Per worker, in order.
     pub cores: Vec<CoreStatus>,
 }

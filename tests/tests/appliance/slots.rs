@@ -40,6 +40,13 @@ fn an_urgent_transfer_passes_slow_ones_that_fill_the_receiver() {
     west.until("the receiver is full", || (count(&west, "running") == 44).then_some(()));
     succeed(&directory, &west, "echo x > urgent; $DWCP send urgent east:incoming/ --priority high");
     succeed(&directory, &west, "$DWCP fetch east:incoming/urgent back --priority high");
+    succeed(&directory, &west, "$DWCP fetch east:incoming/urgent later --detach");
+    for id in [50, 53] {
+        west.until("the refusal says that the transfer is queued", || {
+            document(&west, &format!("/api/v1/dwcp/transfers/{id}"))["cause"]["kind"] == "queued"
+        });
+    }
+    assert!(document(&west, "/api/v1/dwcp/status")["blocked"].is_null());
     assert_eq!(count(&west, "running"), 44);
 }
 

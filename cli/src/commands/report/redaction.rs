@@ -32,6 +32,12 @@ impl Redaction {
             names.add("host", peer["address"].as_str().and_then(host));
             names.add("identity", peer["fingerprint"].as_str());
         }
+        // These messages can name files, releases and data sets that no other part lists. The checks repeat them.
+        for work in items(&status["blocked"]).chain(items(&status["failed"])) {
+            let message = work["message"].as_str();
+            names.add("message", message);
+            names.add("message", message.map(crate::output::plain).as_deref());
+        }
         names.configuration(&document("config.json"));
         items(&document("transfers.json")["transfers"]).for_each(|job| names.transfer(job));
         names.add("path", status["state_directory"].as_str().filter(|place| *place != STATE_DIRECTORY));
@@ -267,7 +273,8 @@ mod tests {
         let parts = redacted([
             (
                 "status.json",
-                r#"{"node_id": "berlin-7", "fingerprint": "sha256:aabb", "state_directory": "/mnt/alice/dwcp"}"#,
+                r#"{"node_id": "berlin-7", "fingerprint": "sha256:aabb", "state_directory": "/mnt/alice/dwcp",
+                "blocked": [{"message": "order 3: secret.txt is busy"}], "failed": [{"message": "the copy of secret-2"}]}"#,
             ),
             (
                 "peers.json",

@@ -87,6 +87,11 @@ function* ofNode({ health, status, fleet, fleetProblem, datasets }) {
   if (health.circuit_breaker !== "closed") {
     yield { key: "breaker", tone: "warning", title: `The circuit breaker is ${health.circuit_breaker}` };
   }
+  // Releases have banners of their own.
+  for (const { kind, cause, count, message } of status.blocked?.filter(work => work.kind !== "release") ?? []) {
+    const detail = count > 1 ? `${message} (and ${count - 1} more)` : message;
+    yield { key: `blocked ${kind} ${cause.kind}`, tone: "warning", title: "Work is blocked", detail };
+  }
   if (status.drained) yield { key: "drained", tone: "warning", title: "This node is drained" };
   if (!status.enabled) yield { key: "disabled", tone: "warning", title: "This node is disabled" };
   for (const state of ["unavailable", "degraded"]) {

@@ -61,6 +61,7 @@ pub(crate) async fn invite(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let request: ClusterInvitationRequest = read_json(&headers, body, "a request for invitations").await?;
     let (count, lifetime_s) =
         (request.count.unwrap_or(1), request.expires_in_seconds.unwrap_or(LIFETIME_DEFAULT_S));
@@ -93,6 +94,7 @@ pub(crate) async fn invite(
 #[utoipa::path(get, path = paths::CLUSTER_CONTACT, tag = "cluster",
     responses((status = 200, body = ClusterContact), (status = 503, body = Problem)))]
 pub(crate) async fn contact(State(handle): State<Arc<ClusterHandle>>) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     // The reason would reveal a path to an unauthenticated client.
     let fingerprint =
         handle.cluster.fingerprint().map_err(|_| ApiError::refused("the node's identity is unusable"))?;

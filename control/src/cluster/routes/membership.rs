@@ -45,6 +45,7 @@ pub(crate) async fn create(
     key: Option<&OwnerKey>,
     attributes: &Attributes,
 ) -> Result<Arc<LocalMember>, ApiError> {
+    crate::http::mark_waiting();
     let settings = handle.node.settings();
     let peers: Vec<&str> = settings.config.peers.iter().map(|peer| peer.address.as_str()).collect();
     // The founder has the owner key, so it signs its region below instead of stating it.
@@ -343,6 +344,7 @@ pub(crate) async fn await_decision<T>(
     headers: &HeaderMap,
     deciding: impl Future<Output = Result<T, SubmitError>>,
 ) -> Result<T, ApiError> {
+    crate::http::mark_waiting();
     let decided = tokio::time::timeout(client_timeout(headers), deciding).await;
     decided.unwrap_or_else(|_| Err(local.timeout_error())).map_err(|error| failure(error.into()))
 }

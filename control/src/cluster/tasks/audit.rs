@@ -80,11 +80,7 @@ pub(super) fn note(handle: &ClusterHandle, detail: &str) {
         request_id: String::new(),
         detail: detail.chars().take(DETAIL_CHARS_MAX).collect(),
     };
-    handle.node.store.audit(record, |result| {
-        if let Err(error) = result {
-            tracing::error!(component = "audit", %error, "cannot write the audit log");
-        }
-    });
+    handle.node.audit(record);
 }
 
 const WHO: &str = "cluster";

@@ -21,15 +21,13 @@ pub(crate) fn audit(fleet: &Fleet, id: Option<OrderId>, author: &str, status: u1
     };
     let AuditRecord { who, path, detail, .. } = &record;
     tracing::info!(component = "audit", who, path, status, detail, "order");
-    fleet.node.store.audit(record, |result| {
-        if let Err(error) = result {
-            tracing::error!(component = "audit", %error, "cannot write the audit log");
-        }
-    });
+    fleet.node.audit(record);
 }
 
-/// Records the end of this node's part.
+/// Records the end of this node's part, and counts it if it is a failure.
 pub(crate) fn audit_end(fleet: &Fleet, ledger: &Ledger, end: &End) {
+    let name = fleet.orders.lock().name.clone();
+    super::troubles::count_end(fleet, ledger, &name, end);
     let status = match end.outcome {
         Outcome::Done => 200,
         Outcome::Denied => 403,

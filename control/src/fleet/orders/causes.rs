@@ -1,6 +1,6 @@
 //! Describes the causes in the end of an order's part for the API.
 use dwcp_api::{Cause, CauseKind, CauseSide, PathText, TransferFailure};
-use dwcp_fleet::order::{End, Omission, Outcome, Report, Role};
+use dwcp_fleet::order::{End, Ledger, Omission, Outcome, Report, Role};
 use dwcp_outcome::released;
 
 /// The cause of an end's error.
@@ -26,6 +26,11 @@ pub(super) fn of_end(end: &End, role: Role) -> Option<Cause> {
         Outcome::Missed => CauseKind::DeadlineMissed,
         Outcome::Failed => released::failure(error).kind,
     }))
+}
+
+/// The role of a participant.
+pub(super) fn role_of(ledger: &Ledger, name: &str) -> Role {
+    if ledger.order.sources.iter().any(|source| source == name) { Role::Source } else { Role::Receiver }
 }
 
 /// The notes of a report, each with its cause.

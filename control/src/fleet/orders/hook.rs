@@ -14,7 +14,7 @@ pub(crate) fn hook(fleet: &Fleet, ledger: &Ledger) -> Option<Hook> {
 /// Runs the hook after this node has undone an order's switch by itself, and returns whether it has succeeded.
 pub(crate) async fn run_revert_hook(fleet: &Fleet, ledger: &Ledger) -> bool {
     let Some(hook) = hook_for(fleet, ledger, "revert") else { return true };
-    hook.run().await.is_ok()
+    hook.run_counted(&fleet.node.work).await
 }
 
 fn hook_for(fleet: &Fleet, ledger: &Ledger, event: &str) -> Option<Hook> {

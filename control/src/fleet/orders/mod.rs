@@ -18,6 +18,7 @@ mod standing;
 mod status;
 mod submit;
 mod support;
+mod troubles;
 mod versions;
 
 pub(crate) use access::{Access, access};
@@ -39,4 +40,5 @@ pub(crate) use standing::{
 pub(crate) use status::{list, listing, status};
 pub(crate) use submit::{Submission, Submitted, prepare_with_warnings, replayed, submit, unless_in_doubt};
 pub(crate) use support::{announce_support, announcers};
+pub(crate) use troubles::{add_blocked, count_overdue};
 pub(crate) use versions::part_versions;

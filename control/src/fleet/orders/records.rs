@@ -32,6 +32,7 @@ pub(crate) async fn refresh(fleet: &Fleet, local: &LocalMember) -> bool {
             break (name, reading);
         }
     };
+    super::troubles::count_recorded_ends(fleet, &name, &fleet.orders.all(), releases.ledgers());
     let known = {
         let mut book = fleet.orders.lock();
         book.name = name;

@@ -75,6 +75,25 @@ impl Listed<'_> {
     }
 }
 
+/// Why each of the named participants waits, if it does.
+pub(super) fn waits<'a>(fleet: &Fleet, recorded: &Ledger, names: &[&'a String]) -> Vec<(&'a str, Cause)> {
+    let ledger = with_unrecorded_ends(fleet, recorded);
+    let view = View {
+        state: ledger.state(),
+        ledger: &ledger,
+        recorded,
+        progress: &progress(fleet, ledger.id),
+        ages: &absences(fleet),
+        etas: &BTreeMap::new(),
+        announcers: is_in_force(fleet, ledger.id).then(|| announcers(fleet)),
+    };
+    let wait = |name: &&'a String| {
+        let (state, cause) = view.unfinished(name, causes::role_of(&ledger, name));
+        Some((name.as_str(), cause.filter(|_| !state.is_final())?))
+    };
+    names.iter().filter(|name| !ledger.ends.contains_key(**name)).filter_map(wait).collect()
+}
+
 fn absences(fleet: &Fleet) -> BTreeMap<String, Duration> {
     let reached = fleet.cluster.member().map(|local| local.reached()).unwrap_or_default();
     fleet.gossip.absences(&reached)

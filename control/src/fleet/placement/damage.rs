@@ -1,7 +1,10 @@
 //! Takes note of damage in this node's copies. The holder then records it, and another holder repairs the copy.
+use dwcp_outcome::CauseKind;
+
 use crate::fleet::Fleet;
 use crate::fleet::orders::audit;
 use crate::swarm::FoundDamage;
+use crate::work::Work;
 
 /// Notes the damage that the dataplane has found while it served copies.
 pub(crate) fn note_damage_of_parts(fleet: &Fleet) {
@@ -29,6 +32,10 @@ pub(crate) fn note_damage(fleet: &Fleet, id: &str, found: FoundDamage) {
         return;
     }
     tracing::error!(component = "itp", dataset, damage = damage.text, "this node's copy is damaged");
+    fleet.node.work.fail(
+        Work::DataSet
+            .trouble(CauseKind::Integrity, format!("the copy of {dataset} is damaged: {}", damage.text)),
+    );
     let node = fleet.orders.lock().name.clone();
     audit(fleet, None, &node, 500, &format!("pool: the copy of {dataset} is damaged: {}", damage.text));
     fleet.pools.wake.notify_one();

@@ -10,6 +10,7 @@ mod site;
 mod status;
 mod store;
 mod switch;
+mod troubles;
 mod view;
 mod words;
 
@@ -21,4 +22,5 @@ pub(crate) use site::{Assigned, Checked, SiteRelease, assigned_here, note_assign
 pub(crate) use status::of_order;
 pub(crate) use store::{Snapshot, add_submission, check_nesting, report_write};
 pub(crate) use switch::switch;
+pub(crate) use troubles::add_blocked;
 pub(crate) use view::list;

@@ -162,6 +162,7 @@ async fn apply(
     id: OrderId,
     mut change: OrderChange,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let current = |id| orders::current_version(fleet, id).map_or(id, |ledger| ledger.id);
     let mut id = current(id);
     let is_author = find(fleet, id)?.author == fleet.orders.lock().name;
@@ -218,6 +219,7 @@ pub(crate) async fn withdraw(
     State(fleet): State<Arc<Fleet>>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let id = parse_id(&id)?;
     orders::withdraw(&fleet, id).await?;
     Ok(json(StatusCode::OK, &find(&fleet, id)?))
@@ -255,6 +257,7 @@ pub(crate) async fn revert(
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let id = parse_id(&id)?;
     let rollback = releases::revert(&fleet, id, stored_owner_key(&fleet, &caller).as_ref()).await?;
     created(&fleet, rollback, &format!("revert of order {id}"))

@@ -70,6 +70,7 @@ pub(crate) async fn fetch(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let request: ExtendedDatasetFetch = read_json(&headers, body, "a request to fetch").await?;
     let id = placement::fetch(&fleet, &find(&fleet, &name)?.1, &request).await?;
     let order = orders::status(&fleet, id).ok_or(OrderError::Unknown(id))?;
@@ -89,6 +90,7 @@ pub(crate) async fn change(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let mut change: DatasetChange = read_json(&headers, body, "a change of a data set").await?;
     let (_, set) = find(&fleet, &name)?;
     placement::change(&fleet, &set, &change).await?;
@@ -111,6 +113,7 @@ pub(crate) async fn remove(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let request: DatasetRemoval = read_json(&headers, body, "a request to remove").await?;
     let (view, set) = find(&fleet, &name)?;
     placement::remove(&fleet, &set, request.owner_key.as_deref()).await?;
@@ -133,6 +136,7 @@ pub(crate) async fn verify(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let request: DatasetVerifyRequest = read_json(&headers, body, "a request to verify").await?;
     let (_, set) = find(&fleet, &name)?;
     Ok(json(StatusCode::OK, &placement::verify_dataset(&fleet, &set, request.id).await?))
@@ -160,6 +164,7 @@ pub(crate) async fn evacuate(
     State(fleet): State<Arc<Fleet>>,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     placement::evacuate(&fleet, &name, placement::Evacuation::Start).await?;
     Ok(pools(State(fleet)).await)
 }
@@ -173,6 +178,7 @@ pub(crate) async fn cancel_evacuation(
     State(fleet): State<Arc<Fleet>>,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     placement::evacuate(&fleet, &name, placement::Evacuation::Cancel).await?;
     Ok(pools(State(fleet)).await)
 }
@@ -186,6 +192,7 @@ pub(crate) async fn rebalance(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let request: RebalanceRequest = read_json(&headers, body, "a request to rebalance").await?;
     let plan = placement::rebalance(&fleet, request).await?;
     let detail =
@@ -206,6 +213,7 @@ pub(crate) async fn prepare_leave(fleet: &Fleet, local: &Arc<LocalMember>) -> Re
 
 /// Refuses an entry of `exports`, given in JSON, whose pool belongs to another node.
 pub(crate) async fn check_export(fleet: &Fleet, entry: &str) -> Result<(), ApiError> {
+    crate::http::mark_waiting();
     let entry: serde_json::Value = serde_json::from_str(entry).unwrap_or_default();
     let is_pool = !entry["pool"].is_null() && entry["pool"] != 0;
     let Some(path) = entry["path"].as_str().filter(|path| is_pool && path.starts_with('/')) else {

@@ -39,6 +39,7 @@ pub(crate) async fn change_member(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let change: ClusterMemberChange = read_json(&headers, body, "a change of a member").await?;
     let local = fleet.cluster.member().map_err(failure)?;
     let key = owner_key(&fleet.cluster, change.owner_key.as_ref())?;
@@ -136,6 +137,7 @@ pub(crate) async fn set_owner_key(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let request: ClusterOwnerKeyRequest = read_json(&headers, body, "a request for an owner key").await?;
     let local = fleet.cluster.member().map_err(failure)?;
     let CreatedOwnerKey { public, pending } = match &request.approve {

@@ -22,6 +22,15 @@ fn running(options: JobOptions, due_in_s: u64) -> (Fixture, u64) {
 }
 
 #[test]
+fn a_deadline_counts_as_failed_once_while_its_job_still_runs() {
+    let mut fixture = running(JobOptions::default(), 10).0;
+    for expected in [0, 1, 1] {
+        fixture.advance(9);
+        assert_eq!(fixture.jobs.failed().reports().iter().map(|report| report.count).sum::<u64>(), expected);
+    }
+}
+
+#[test]
 fn a_promise_is_stored_and_scored_when_the_job_ends() {
     let kept = DeadlineCounts { met: 1, promises_kept: 1, ..DeadlineCounts::default() };
     let broken = DeadlineCounts { missed: 1, promises_broken: 1, ..DeadlineCounts::default() };

@@ -1,5 +1,6 @@
-//! Tests of which waiting jobs count as postponed.
+//! Tests of which waiting jobs count as postponed, or as blocked.
 use dwcp_abi::ipc::Outcome;
+use dwcp_outcome::CauseKind;
 
 use super::Fixture;
 
@@ -38,4 +39,30 @@ fn a_job_whose_peer_was_removed_is_postponed() {
     let id = bench.create_job();
     bench.jobs.handle_config(&dwcp_config::Config::default(), bench.now);
     assert!(is_postponed(&bench, id));
+}
+
+#[test]
+fn a_blocked_job_keeps_its_cause_during_a_retry_until_it_advances() {
+    let causes = |bench: &Fixture| {
+        let mut blocked = crate::work::Tally::default();
+        bench.jobs.add_blocked(&mut blocked);
+        Vec::from_iter(blocked.reports().iter().map(|report| report.cause.kind))
+    };
+    for (outcome, kind) in [
+        (Outcome::Postponed, CauseKind::Postponed),
+        (Outcome::NoSpace, CauseKind::NoSpace),
+        (Outcome::Interrupted, CauseKind::Unreachable),
+    ] {
+        let mut bench = Fixture::attached();
+        let id = bench.create_job();
+        assert_eq!(causes(&bench), []);
+        bench.elapsed_ns = 5;
+        bench.finish(id, 1, outcome);
+        assert_eq!(causes(&bench), [kind]);
+        bench.advance(31);
+        assert_eq!(causes(&bench), [kind]);
+        bench.bytes_done = 1000;
+        bench.progress(id, 2);
+        assert_eq!(causes(&bench), []);
+    }
 }

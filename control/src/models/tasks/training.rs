@@ -9,10 +9,12 @@ use anyhow::Context as _;
 use dwcp_api::{TrainingJob, TrainingResult};
 use dwcp_learn::model::Component;
 use dwcp_models::{Progress, TRAINER_ADVICE, TRAINER_NAME, Trained, Training};
+use dwcp_outcome::CauseKind;
 
 use crate::models::arrivals::{ARRIVALS_MAX, arrivals_csv};
 use crate::models::{ModelsHandle, StartError};
 use crate::store::PageQuery;
+use crate::work::Work;
 
 /// The parameters of a job.
 pub(crate) struct Request {
@@ -44,6 +46,12 @@ pub(crate) fn start(handle: &Arc<ModelsHandle>, request: Request) -> Result<Trai
     // The trainer dies with the thread that starts it, so that thread cannot come from a pool.
     let spawned = std::thread::Builder::new().name("training".into()).spawn(move || {
         let outcome = run(&owner, &request).map_err(|error| format!("{error:#}"));
+        if let Err(error) = &outcome {
+            owner
+                .node
+                .work
+                .fail(Work::Training.trouble(CauseKind::Unknown, format!("training job {id}: {error}")));
+        }
         owner.models.training.finish(id, outcome);
     });
     if let Err(error) = spawned {

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use dwcp_learn::gate::Source;
 use dwcp_learn::model::Component;
+use dwcp_outcome::CauseKind;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::fleet::deadlines::{order_rates, order_sends};
 use crate::prediction::{ActiveModel, IncomingFlow, Observation, TickResult};
 use crate::scheduler::SchedulerHandle;
+use crate::work::Work;
 
 /// Runs until the process ends.
 pub(crate) async fn run(handle: Arc<SchedulerHandle>) {
@@ -85,6 +87,7 @@ pub(crate) fn save(handle: &SchedulerHandle) {
         let message = format!("cannot store the bandwidth measurements in {directory}: {error}");
         tracing::warn!(component = "prediction", "{message}");
         handle.node.note_error("pba", "store", &message);
+        handle.node.work.fail(Work::State.trouble(CauseKind::Io, message));
     }
 }
 

@@ -45,6 +45,7 @@ pub(crate) async fn prune(
 }
 
 async fn respond(node: &Arc<Node>, baselines: BaselinesQuery<'_>) -> Result<Response, ApiError> {
+    crate::http::mark_waiting();
     let Some(response) = node.request_baselines(baselines) else {
         return Err(ApiError::refused(
             "the dataplane is not attached, or the limit of 16 concurrent baseline requests is reached; retry",

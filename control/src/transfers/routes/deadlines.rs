@@ -91,6 +91,7 @@ pub(crate) fn parse(request: &SafeguardedRequest, now_ms: u64) -> Result<Option<
 /// Waits briefly until the job's source is sampled and the scheduler has judged its deadline, so that the response can
 /// include the verdict.
 pub(crate) async fn await_outlook(handle: &TransfersHandle, id: u64, deadline: Deadline) {
+    crate::http::mark_waiting();
     let Some(mut changed) = handle.node.lock().jobs.watch(id) else { return };
     handle.sampler_wake.notify_one();
     let judged = async {

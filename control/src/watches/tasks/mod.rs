@@ -8,17 +8,18 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, ensure};
 use dwcp_api::watcher::{BatchOutcome, Event, Watcher};
 use dwcp_api::{ChangeBatch, Timestamp, TransferId, TransferState, WatchState};
-use dwcp_outcome::CauseKind;
+use dwcp_outcome::{Cause, CauseKind};
 use dwcp_policy::{Admission, Refusal};
 
-use crate::jobs::{JOBS_ACTIVE_MAX, JobOptions, JobRequest, LiveStats};
+use crate::jobs::{JOBS_ACTIVE_MAX, JobOptions, JobRequest, LiveStats, WATCH_KEY_PREFIX};
 use crate::node::roots::Roots;
 use crate::store::StoredWatch;
 use crate::util::{lock, unix_ms};
 use crate::watches::{ActiveWatch, KeyFile, WatchesHandle};
+use crate::work::{Obstacle, Work};
 
 /// Starts a task for each watch.
 pub(crate) async fn run(handle: Arc<WatchesHandle>) {
@@ -39,7 +40,16 @@ pub(crate) async fn run(handle: Arc<WatchesHandle>) {
             if !started.get(id).is_some_and(|known| Arc::ptr_eq(known, watch)) {
                 let (handle, watch) = (Arc::clone(&handle), Arc::clone(watch));
                 tokio::spawn(
-                    WatchTask { handle, watch, last_full: None, last_done: None, last_failed: None }.run(),
+                    WatchTask {
+                        handle,
+                        watch,
+                        last_full: None,
+                        last_done: None,
+                        last_failed: None,
+                        failure: None,
+                        obstacle: None,
+                    }
+                    .run(),
                 );
             }
         }
@@ -59,6 +69,10 @@ struct WatchTask {
     last_full: Option<u64>,
     last_done: Option<u64>,
     last_failed: Option<u64>,
+    /// Why the last unsuccessful batch has failed.
+    failure: Option<Cause>,
+    /// Set while the watch is suspended, or waits to retry changes.
+    obstacle: Option<Obstacle>,
 }
 
 /// How the transfer of a batch ended.
@@ -108,9 +122,22 @@ impl WatchTask {
         loop {
             let Err(error) = self.follow_watcher(&roots).await;
             // The dataplane may start later than control, or be restarting.
-            self.watch.suspend(&format!("{error:#}"));
+            let has_dataplane = self.handle.node.lock().dataplane.is_attached();
+            let kind = if has_dataplane { kind_of(&error) } else { CauseKind::NoDataplane };
+            self.suspend(&Cause::new(kind, format!("{error:#}")));
             tokio::time::sleep(RECONNECT_PAUSE).await;
         }
+    }
+
+    fn suspend(&mut self, cause: &Cause) {
+        self.watch.suspend(&cause.to_string());
+        self.set_obstacle(Some(cause));
+    }
+
+    fn set_obstacle(&mut self, cause: Option<&Cause>) {
+        let trouble =
+            |cause: &Cause| Work::Watch.trouble(cause.kind, format!("watch {}: {cause}", self.watch.id));
+        self.obstacle = cause.map(|cause| self.handle.node.work.block(trouble(cause)));
     }
 
     async fn follow_watcher(&mut self, roots: &Roots) -> anyhow::Result<Infallible> {
@@ -131,7 +158,7 @@ impl WatchTask {
         loop {
             let event = match (watcher.next().await, suspension.take()) {
                 // A watcher that cannot start reports the reason and ends.
-                (Err(_), Some(reason)) => bail!("{reason}"),
+                (Err(_), Some(cause)) => return Err(anyhow::Error::new(cause)),
                 (event, _) => event.context(NO_WATCHER)?,
             };
             match event {
@@ -140,8 +167,11 @@ impl WatchTask {
                     watcher.answer(BatchOutcome::Done).await.context(NO_WATCHER)?;
                 }
                 Event::Batch(batch) => {
+                    // A batch may take hours, and its transfer or order reports its own waits.
+                    self.obstacle = None;
                     let ended = self.run_batch(&batch, key_file.key).await.unwrap_or_else(|error| {
                         watch.note_error(&format!("{error:#}"));
+                        self.failure = Some(Cause::new(kind_of(&error), format!("{error:#}")));
                         Ended::With(BatchOutcome::Failed)
                     });
                     watch.update(|status| status.transfer = None);
@@ -167,8 +197,14 @@ impl WatchTask {
                         (false, false) => WatchState::Watching,
                     };
                     watch.update(|status| status.state = state);
+                    if state == WatchState::Watching {
+                        self.failure = None;
+                    }
+                    self.set_obstacle(self.failure.clone().as_ref());
                 }
-                Event::Suspended(reason) => watch.suspend(suspension.insert(reason)),
+                Event::Suspended(reason) => {
+                    self.suspend(suspension.insert(Cause::new(CauseKind::FileSystemChanged, reason)))
+                }
                 Event::Warning(warning) => watch.note_error(&warning),
             }
         }
@@ -221,6 +257,7 @@ impl WatchTask {
         if outcome != BatchOutcome::Done {
             let error = transfer.error.as_deref().unwrap_or(transfer.state.name());
             self.watch.note_error(error);
+            self.failure = record.failure();
         }
         let previous = match outcome {
             BatchOutcome::Done if *batch == ChangeBatch::EVERYTHING => self.last_full.replace(job),
@@ -262,11 +299,12 @@ impl WatchTask {
             admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), now))
         });
         let (job, durable) = admitted.map_err(|refusal| match refusal {
-            Refusal::Disabled => anyhow!("the node is disabled"),
-            Refusal::Draining => anyhow!("the node is draining"),
-            Refusal::Full { active_max } => {
-                anyhow!("{active_max} transfers are unfinished, which is the limit")
-            }
+            Refusal::Disabled => Cause::new(CauseKind::Postponed, "the node is disabled"),
+            Refusal::Draining => Cause::new(CauseKind::Postponed, "the node is draining"),
+            Refusal::Full { active_max } => Cause::new(
+                CauseKind::Busy,
+                format!("{active_max} transfers are unfinished, which is the limit"),
+            ),
         })?;
         watch.update(|status| {
             (status.state, status.transfer) = (WatchState::Sending, Some(TransferId(job)));
@@ -292,10 +330,14 @@ impl WatchTask {
         self.watch.update(|status| status.transfer = None);
     }
 
-    /// The start of the idempotency keys of this watch's jobs. A client's key cannot contain a colon.
+    /// The start of the idempotency keys of this watch's jobs.
     fn key_prefix(&self) -> String {
-        format!("watch:{}:", self.watch.id)
+        format!("{WATCH_KEY_PREFIX}{}:", self.watch.id)
     }
+}
+
+fn kind_of(error: &anyhow::Error) -> CauseKind {
+    error.downcast_ref::<Cause>().map_or(CauseKind::Unknown, |cause| cause.kind)
 }
 
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);

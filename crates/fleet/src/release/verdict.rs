@@ -76,27 +76,30 @@ impl Verdict<'_> {
 impl Catalog {
     /// The sites that follow a group. If its releases have ended, these are the sites that they have left in a bad state.
     pub fn verdicts<'a>(&'a self, group: &'a Group, now_ms: u64) -> Vec<Verdict<'a>> {
+        group.sites.iter().filter_map(|site| self.verdict(group, site, now_ms)).collect()
+    }
+
+    /// The verdict on one site, if [`Self::verdicts`] has one.
+    pub fn verdict<'a>(&'a self, group: &'a Group, site: &str, now_ms: u64) -> Option<Verdict<'a>> {
         if group.record.desired().is_none() && group.origin != Origin::Stored {
-            return Vec::new();
+            return None;
         }
-        let verdict = |site: &'a String| {
-            let trees = self.trees(&group.record.path, site);
-            // Another author hides this group only from the sites that have accepted its release.
-            let counts = |offer: &Offer<'_>| is_trusted(offer, &group.author, site);
-            let Some(assignment) = self.assign(site, &trees, now_ms, counts) else {
-                return left_over(group, site, trees);
-            };
-            let mut verdict = assignment.desired.group.is(group).then(|| judge(site, trees, &assignment))?;
-            // An older site answers only about its newest order.
-            if verdict.checked_order != Some(assignment.desired.release.id)
-                && self.is_older(&group.record.path, site)
-            {
-                verdict.checked_order = None;
-                verdict.advice.take_if(|advice| matches!(advice, Advice::Repair | Advice::RerunHook));
-            }
-            Some(verdict)
+        let site = group.sites.get(site)?;
+        let trees = self.trees(&group.record.path, site);
+        // Another author hides this group only from the sites that have accepted its release.
+        let counts = |offer: &Offer<'_>| is_trusted(offer, &group.author, site);
+        let Some(assignment) = self.assign(site, &trees, now_ms, counts) else {
+            return left_over(group, site, trees);
         };
-        group.sites.iter().filter_map(verdict).collect()
+        let mut verdict = assignment.desired.group.is(group).then(|| judge(site, trees, &assignment))?;
+        // An older site answers only about its newest order.
+        if verdict.checked_order != Some(assignment.desired.release.id)
+            && self.is_older(&group.record.path, site)
+        {
+            verdict.checked_order = None;
+            verdict.advice.take_if(|advice| matches!(advice, Advice::Repair | Advice::RerunHook));
+        }
+        Some(verdict)
     }
 }
 

@@ -7,11 +7,13 @@ use std::time::Instant;
 
 use dwcp_fleet::order::{Ledger, Ledgers, OrderId};
 use dwcp_fleet::release::Catalog;
+use dwcp_outcome::CauseKind;
 use dwcp_sys::fs::Durability;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{ARCHIVE_MAX, Book, Own};
+use crate::work::{Obstacle, Work, WorkLog};
 
 /// The directory, and what it is known to contain.
 pub(super) struct Files {
@@ -19,7 +21,8 @@ pub(super) struct Files {
     /// `None` outside a cluster, when nothing is written.
     journal: Option<Journal>,
     archive: Ledgers,
-    has_failed: bool,
+    obstacle: Option<Obstacle>,
+    work: WorkLog,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,12 +43,13 @@ pub(super) struct Changes {
 }
 
 impl Files {
-    pub(super) fn new(state_dir: &Path) -> Self {
+    pub(super) fn new(state_dir: &Path, work: WorkLog) -> Self {
         Self {
             directory: state_dir.join("orders"),
             journal: None,
             archive: Ledgers::new(),
-            has_failed: false,
+            obstacle: None,
+            work,
         }
     }
 
@@ -88,18 +92,21 @@ impl Files {
 
     pub(super) async fn write(&mut self, changes: Changes) {
         if changes.journal.is_none() && changes.archived.is_empty() && changes.evicted.is_empty() {
+            self.obstacle = None;
             return;
         }
         let (directory, copy) = (self.directory.clone(), changes.clone());
         let written = tokio::task::spawn_blocking(move || write(&directory, &copy)).await;
         if let Err(error) = written.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            if !std::mem::replace(&mut self.has_failed, true) {
+            let trouble =
+                Work::State.trouble(CauseKind::Io, format!("cannot store the state of the orders: {error}"));
+            if self.obstacle.replace(self.work.block(trouble)).is_none() {
                 let directory = self.directory.display();
                 tracing::error!(component = "fleet", %directory, %error, "cannot store the state of the orders; retrying");
             }
             return;
         }
-        self.has_failed = false;
+        self.obstacle = None;
         self.journal = changes.journal.or(self.journal.take());
         self.archive.retain(|id, _| !changes.evicted.contains(id));
         self.archive.extend(changes.archived);

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use crate::util::lock;
+use crate::work::WorkLog;
 use files::Files;
 
 /// The orders, and the files that preserve this node's part in them.
@@ -119,10 +120,10 @@ impl Own {
 }
 
 impl Orders {
-    pub(crate) fn new(state_dir: &Path) -> Self {
+    pub(crate) fn new(state_dir: &Path, work: WorkLog) -> Self {
         Self {
             book: Mutex::default(),
-            files: tokio::sync::Mutex::new(Files::new(state_dir)),
+            files: tokio::sync::Mutex::new(Files::new(state_dir, work)),
             reading: tokio::sync::Mutex::default(),
             changed: watch::Sender::new(()),
             wake: Notify::new(),

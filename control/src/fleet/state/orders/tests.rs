@@ -39,7 +39,7 @@ fn ledger(id: OrderId, receiver: &str) -> (OrderId, Arc<Ledger>) {
 }
 
 async fn opened(directory: &Path, cluster: Option<[u8; 32]>) -> Orders {
-    let orders = Orders::new(directory);
+    let orders = Orders::new(directory, WorkLog::default());
     orders.open(cluster).await;
     orders
 }

@@ -19,6 +19,8 @@ pub(super) struct Watcher {
 struct Counted {
     /// The deadline of the promise that was counted last.
     promise_ms: Option<u64>,
+    /// The deadline that was last counted as missed.
+    overdue_ms: Option<u64>,
     end: bool,
 }
 
@@ -30,7 +32,8 @@ impl Watcher {
         for (&id, ledger) in fleet.orders.ledgers().iter() {
             // An earlier process has counted the orders that ended before this one started.
             let is_old = ledger.state().is_final() && ledger.last_end_ms().unwrap_or(0) < start_ms;
-            let mut counted = before.get(&id).copied().unwrap_or(Counted { promise_ms: None, end: is_old });
+            let mut counted =
+                before.get(&id).copied().unwrap_or(Counted { end: is_old, ..Counted::default() });
             if !counted.end {
                 count(fleet, &orders::with_unrecorded_ends(fleet, ledger), &mut counted, now.unix_ms);
             }
@@ -60,6 +63,11 @@ fn count(fleet: &Fleet, ledger: &Ledger, counted: &mut Counted, now_ms: u64) {
     }
     counted.promise_ms = outcome.and(ledger.terms.deadline_ms).or(counted.promise_ms);
     counted.end = ledger.state().is_final();
+    let passed_ms = ledger.terms.deadline_ms.filter(|at_ms| *at_ms < now_ms && !counted.end);
+    if passed_ms.is_some() && passed_ms != counted.overdue_ms {
+        counted.overdue_ms = passed_ms;
+        orders::count_overdue(fleet, ledger);
+    }
     // A change of terms, such as a pause, makes the first ETA void.
     let first_eta =
         ledger.order.terms.quote.eta.filter(|_| ledger.state() == State::Done && ledger.revision == 0);

@@ -6,12 +6,14 @@ use std::time::{Duration, Instant};
 use dwcp_cluster::{LocalMember, RecordId, RecordWrite, WriteError};
 use dwcp_fleet::order::{Intent, OrderId};
 use dwcp_fleet::release::{Candidate, Event, Group, Origin, Pause, Record, TABLE, Tick};
+use dwcp_outcome::CauseKind;
 use tokio::task::JoinSet;
 
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::fleet::releases::{self, Presences, Snapshot};
 use crate::util::ticks;
+use crate::work::Work;
 
 pub(super) async fn run(fleet: &Arc<Fleet>, local: &Arc<LocalMember>) {
     let mut changed = fleet.orders.watch();
@@ -214,6 +216,10 @@ async fn store(fleet: &Fleet, local: &LocalMember, write: RecordWrite) -> bool {
         Ok(_) | Err(WriteError::Conflict) => drop(orders::refresh(fleet, local).await),
         Err(error) => {
             tracing::warn!(component = "fleet", %error, "cannot write the record of a release; retrying");
+            if matches!(error, WriteError::Rejected(_)) {
+                let message = format!("cannot write the record of a release: {error}");
+                fleet.node.work.fail(Work::State.trouble(CauseKind::Busy, message));
+            }
             tokio::time::sleep(super::TICK).await;
         }
     }

@@ -211,10 +211,10 @@ impl<'a> Parts<'a> {
         progress.end = ledger.ends.get(round.name).cloned();
         if is_receiving && action == Action::Run && run.is_some() && observation.result.is_none() {
             let stalled = Duration::from_millis(observation.stalled_ms);
-            // Before the first arrival, a stall may only mean that the source is still hashing.
-            let starved = if ledger.delivered.is_some() { stalled } else { Duration::ZERO };
-            let obstacle =
-                || run.as_ref().filter(|_| ledger.order.options.atomic.is_some())?.obstacle(starved);
+            // Before the first arrival, a stall may only mean that the source is still hashing. Only a release
+            // outlasts its source.
+            let can_starve = ledger.delivered.is_some() && ledger.order.options.atomic.is_some();
+            let obstacle = || run.as_ref()?.obstacle(if can_starve { stalled } else { Duration::ZERO });
             let no_route = orders::route_error(fleet, &ledger, stalled)
                 .map(|text| Cause::new(CauseKind::Unreachable, text));
             let wait = no_route.or_else(obstacle).filter(|_| !progress.is_ready);
@@ -223,7 +223,7 @@ impl<'a> Parts<'a> {
         }
         // The orders of the author that holds the site leave it out. Those of others must not wait for it in a wave.
         if is_receiving && assigned.is_some_and(|it| it.is_held && it.target != Some(id)) {
-            progress.route_error_kind = Some(CauseKind::Postponed.name().to_owned());
+            progress.route_error_kind = Some(CauseKind::Paused.name().to_owned());
             progress.route_error = Some("an operator holds it on its present tree".to_owned());
         }
         if action == Action::Wait {

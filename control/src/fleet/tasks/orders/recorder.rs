@@ -8,10 +8,12 @@ use dwcp_fleet::order::{
     Ledger, Ledgers, ORDERS, OrderId, PARTS, PartRecord, archivable, expired_receivers, part_key,
     skipped_receivers,
 };
+use dwcp_outcome::CauseKind;
 
 use crate::cluster::gossip::facts::SILENT_AFTER;
 use crate::fleet::{Fleet, releases};
 use crate::util::ticks;
+use crate::work::Work;
 
 pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
     let (mut changed, mut quorum_since) = (fleet.orders.watch(), None);
@@ -39,6 +41,11 @@ pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
             {
                 was_rejected = matches!(error, WriteError::Rejected(_));
                 tracing::warn!(component = "fleet", %error, "cannot write the records of orders; retrying");
+                // A missing quorum has its own alerts, but full records have none.
+                if was_rejected {
+                    let message = format!("cannot write the records of orders: {error}");
+                    fleet.node.work.fail(Work::State.trouble(CauseKind::Busy, message));
+                }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }

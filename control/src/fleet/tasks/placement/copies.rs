@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use crate::fleet::state::pools::{DiskCopy, PoolsState, Subject};
 use crate::fleet::{Fleet, orders, placement};
 use crate::util::ticks;
+use crate::work::{Obstacle, Work};
 
 pub(super) async fn run(fleet: &Arc<Fleet>, local: &Arc<LocalMember>) {
     let (mut records, mut ledgers) = (local.watch_records(), fleet.orders.watch());
@@ -78,6 +79,7 @@ struct Lister {
     failing_since: Option<Instant>,
     /// Whether the directory is another node's pool.
     is_foreign: bool,
+    obstacle: Option<Obstacle>,
 }
 
 impl Lister {
@@ -99,6 +101,7 @@ impl Lister {
             *self = Self { directory, ..Self::default() };
             let mut state = fleet.pools.lock();
             (state.listing, state.pool_error) = (None, None);
+            self.obstacle = None;
         }
         let Some(directory) = &self.directory else { return Some(Disk::new()) };
         if self.due.is_none_or(|due| due <= Instant::now()) || !received.is_subset(&self.received) {
@@ -107,6 +110,11 @@ impl Lister {
             self.due = Some(Instant::now() + if result.is_ok() { LIST_INTERVAL } else { LIST_RETRY });
             self.failing_since = result.is_err().then(|| self.failing_since.unwrap_or_else(Instant::now));
             self.is_foreign = result.as_ref().is_err_and(|error| error.code == ErrorCode::Changed);
+            self.obstacle = result.as_ref().err().map(|error| {
+                fleet.node.work.block(
+                    Work::DataSet.trouble(error.code.into(), format!("the pool cannot be used: {error}")),
+                )
+            });
             let mut state = fleet.pools.lock();
             match result {
                 Ok(listing) => {
@@ -205,6 +213,9 @@ async fn delete(
     let Some(pool) = placement::own_pool(&mesh) else { return Outcome::Postponed };
     if let Err(error) = fleet.swarms.remove_copy(&placement::copy_path(&pool.path, &set.rule)).await {
         tracing::error!(component = "itp", dataset, %error, "cannot delete a copy");
+        fleet.node.work.fail(
+            Work::DataSet.trouble(error.code.into(), format!("cannot delete the copy of {dataset}: {error}")),
+        );
         return Outcome::Postponed;
     }
     let holders: Vec<&str> = witnesses.iter().map(|witness| witness.holder.as_str()).collect();

@@ -6,12 +6,14 @@ use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::placement::Verification;
+use dwcp_outcome::CauseKind;
 use dwcp_sys::clock::monotonic_ns;
 
 use crate::fleet::state::pools::Listing;
 use crate::fleet::{Fleet, placement};
 use crate::swarm::{VerifyResult, VerifyStep};
 use crate::util::ticks;
+use crate::work::Work;
 
 pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
     tokio::join!(answer_requests(fleet, local), check_entries(fleet), scrub(fleet, local));
@@ -138,6 +140,13 @@ async fn verify(fleet: &Fleet, id: &str, depth: Depth, on_progress: impl Fn(u64)
             }
             Err(error) => {
                 tracing::warn!(component = "itp", id, %error, "cannot verify a copy");
+                // The other errors follow from a deletion of the copy or a restart of the dataplane.
+                if let kind @ (CauseKind::Io | CauseKind::Forbidden) = error.code.into() {
+                    fleet
+                        .node
+                        .work
+                        .fail(Work::DataSet.trouble(kind, format!("cannot verify a copy: {error}")));
+                }
                 // The copy may be gone, which only a listing can show.
                 fleet.pools.wake.notify_one();
                 return Verification::Failed(error.text);
