@@ -391,3 +391,93 @@ tests:
               summary: "Orders that may miss their promised deadline: 1"
               runbook_url: docs/runbook.md#dwcppromiseatrisk
       - {eval_time: 2m, alertname: DWCPPromiseAtRisk, exp_alerts: []}
+  - name: blocked work raises one alert, also across a retry
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_work_blocked{job="dwcp",instance="full",kind="transfer",cause="no_space"}', values: '1x10 stale 1x15 stale'}
+      - {series: 'dwcp_work_blocked{job="dwcp",instance="brief",kind="transfer",cause="unreachable"}', values: '_x14 1x10 stale'}
+      - {series: 'dwcp_work_blocked{job="dwcp",instance="drained",kind="watch",cause="postponed"}', values: '1x26 stale'}
+      - {series: 'dwcp_draining{job="dwcp",instance="drained"}', values: '1x26 0x30'}
+      - {series: 'dwcp_work_blocked{job="dwcp",instance="frozen",kind="storage",cause="timeout"}', values: '1x26 stale'}
+      - {series: 'dwcp_component_state{job="dwcp",instance="frozen",component="amst",state="degraded"}', values: '1x26 0x30'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="DWCPWorkBlocked", instance="full"}', value: 1}
+          - {labels: '{alertname="DWCPLeftDraining", instance="drained"}', value: 1}
+          - {labels: '{alertname="DWCPWorkBlocked", instance="frozen"}', value: 1}
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 16m
+        exp_samples: []
+  - name: the first failure of its kind is seen, and an old one is not
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_manager_uptime_seconds{job="dwcp",instance="first"}', values: '5000+30x60'}
+      - {series: 'dwcp_work_failed_total{job="dwcp",instance="first",kind="order",cause="hook_failed"}', values: '_x4 1x56'}
+      - {series: 'dwcp_manager_uptime_seconds{job="dwcp",instance="second"}', values: '5000+30x60'}
+      - {series: 'dwcp_work_failed_total{job="dwcp",instance="second",kind="order",cause="hook_failed"}', values: '1x3 2x56'}
+      - {series: 'dwcp_manager_uptime_seconds{job="dwcp",instance="old"}', values: '5000+30x60'}
+      - {series: 'dwcp_work_failed_total{job="dwcp",instance="old",kind="order",cause="hook_failed"}', values: '3x60'}
+      - {series: 'dwcp_manager_uptime_seconds{job="dwcp",instance="restarted"}', values: '5000+30x3 10+30x56'}
+      - {series: 'dwcp_work_failed_total{job="dwcp",instance="restarted",kind="order",cause="hook_failed"}', values: '1x60'}
+      - {series: 'dwcp_manager_uptime_seconds{job="dwcp",instance="mistyped"}', values: '5000+30x60'}
+      - {series: 'dwcp_work_failed_total{job="dwcp",instance="mistyped",kind="incoming",cause="no_export"}', values: '1+1x60'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="DWCPWorkFailed", instance="first"}', value: 1}
+          - {labels: '{alertname="DWCPWorkFailed", instance="second"}', value: 1}
+          - {labels: '{alertname="DWCPWorkFailed", instance="restarted"}', value: 1}
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 18m
+        exp_samples: []
+  - name: one slow request in five minutes does not page
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_latency_p99_ms{job="dwcp",instance="one"}', values: '2000x60'}
+      - {series: 'dwcp_latency_seconds_count{job="dwcp",instance="one"}', values: '0+2x60'}
+      - {series: 'dwcp_latency_seconds_bucket{job="dwcp",instance="one",le="0.1"}', values: '0+1.9x60'}
+      - {series: 'dwcp_latency_seconds_bucket{job="dwcp",instance="one",le="0.5"}', values: '0+1.9x60'}
+      - {series: 'dwcp_latency_p99_ms{job="dwcp",instance="many"}', values: '2000x60'}
+      - {series: 'dwcp_latency_seconds_count{job="dwcp",instance="many"}', values: '0+2x60'}
+      - {series: 'dwcp_latency_seconds_bucket{job="dwcp",instance="many",le="0.1"}', values: '0+1x60'}
+      - {series: 'dwcp_latency_seconds_bucket{job="dwcp",instance="many",le="0.5"}', values: '0+1x60'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="DWCPHighLatencyCritical", instance="many"}', value: 1}
+  - name: a wrong clock, a lost RDMA port and a Byzantine member
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_component_state{job="dwcp",instance="a",component="ass",state="degraded"}', values: '1x60'}
+      - {series: 'dwcp_rdma_up{job="dwcp",instance="b",device="mlx5_0",port="1"}', values: '1 0x60'}
+      - {series: 'dwcp_rdma_up{job="dwcp",instance="without",device="",port="1"}', values: '0x60'}
+      - {series: 'dwcp_acp_byzantine_suspects{job="dwcp",instance="a"}', values: '1x60'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="DWCPComponentDegraded", instance="a"}', value: 1}
+          - {labels: '{alertname="DWCPRdmaDown", instance="b"}', value: 1}
+          - {labels: '{alertname="DWCPByzantineMember"}', value: 1}
+  - name: a failure during an outage of the scrapes is seen afterwards
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_manager_uptime_seconds{job="dwcp",instance="first"}', values: '5000x3 _x40 7000x40'}
+      - {series: 'dwcp_work_failed_total{job="dwcp",instance="first",kind="order",cause="hook_failed"}', values: '_x44 1x40'}
+      - {series: 'dwcp_manager_uptime_seconds{job="dwcp",instance="second"}', values: '5000x3 _x40 7000x40'}
+      - {series: 'dwcp_work_failed_total{job="dwcp",instance="second",kind="order",cause="hook_failed"}', values: '1x3 _x40 2x40'}
+      - {series: 'dwcp_manager_uptime_seconds{job="dwcp",instance="old"}', values: '5000x3 _x40 7000x40'}
+      - {series: 'dwcp_work_failed_total{job="dwcp",instance="old",kind="order",cause="hook_failed"}', values: '1x3 _x40 1x40'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="DWCPWorkFailed", instance="first"}', value: 1}
+          - {labels: '{alertname="DWCPWorkFailed", instance="second"}', value: 1}
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 40m
+        exp_samples: []

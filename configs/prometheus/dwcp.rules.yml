@@ -74,7 +74,10 @@ groups:
           summary: "More than 0.5 % of the transfers of {{ $labels.instance }} fail"
           runbook_url: docs/runbook.md#dwcperrorratio
       - alert: DWCPHighLatencyCritical
-        expr: dwcp_latency_p99_ms > 500
+        # Below 100 requests, the p99 is the slowest one. Both rules therefore need five slow requests.
+        expr: >-
+          dwcp_latency_p99_ms > 500
+          unless increase(dwcp_latency_seconds_count[5m]) - ignoring (le) increase(dwcp_latency_seconds_bucket{le="0.5"}[5m]) < 4.5
         for: 5m
         labels: {severity: critical, priority: P0}
         annotations:
@@ -83,6 +86,7 @@ groups:
       - alert: DWCPHighLatency
         expr: >-
           dwcp_latency_p99_ms > 100
+          unless increase(dwcp_latency_seconds_count[5m]) - ignoring (le) increase(dwcp_latency_seconds_bucket{le="0.1"}[5m]) < 4.5
           unless on (instance, job) ALERTS{alertstate="firing", alertname="DWCPHighLatencyCritical"}
         for: 10m
         labels: {severity: warning, priority: P1}
@@ -345,6 +349,79 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} detected digest or checksum mismatches; the affected data was discarded"
           runbook_url: docs/runbook.md#dwcpdatacorruption
+      - alert: DWCPLeftDraining
+        expr: dwcp_draining == 1
+        for: 10m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "{{ $labels.instance }} has been draining for ten minutes, and accepts no work"
+          runbook_url: docs/runbook.md#dwcpleftdraining
+      # The window bridges the moments in which blocked work makes another attempt.
+      - record: dwcp:work_blocked:max1m
+        expr: max_over_time(dwcp_work_blocked[1m]) or dwcp_work_blocked
+      - alert: DWCPWorkBlocked
+        expr: >-
+          dwcp:work_blocked:max1m
+          unless (dwcp:work_blocked:max1m{cause="postponed"} and on (instance, job) (dwcp_draining == 1 or dwcp_enabled == 0))
+          unless (dwcp:work_blocked:max1m{kind="transfer", cause="unreachable"} and on (instance, job) ALERTS{alertstate="firing", alertname=~"DWCPPeerHeldBack|DWCPNoActiveStreams"})
+          unless (dwcp:work_blocked:max1m{kind="tunnel", cause="io"} and on (instance, job) ALERTS{alertstate="firing", alertname="DWCPTunnelDown"})
+          unless (dwcp:work_blocked:max1m{kind="release", cause=~"hook_failed|release_differs|cancelled|source_ended"} and on (job) ALERTS{alertstate="firing", alertname="DWCPReleaseFailed"})
+          unless on (instance, job) ALERTS{alertstate="firing", alertname=~"DWCPTransportFailed|DWCPCircuitBreakerOpen"}
+        for: 10m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "Work of {{ $labels.instance }} is blocked: {{ $labels.kind }}, {{ $labels.cause }}"
+          runbook_url: docs/runbook.md#dwcpworkblocked
+      # A series starts with its first failure, which `increase` cannot see. All its failures are recent if a scrape in
+      # the window lacked the series, or if control is younger than the window. The last two lines find the failures that
+      # happened while the node could not be scraped.
+      - record: dwcp:work_failed:increase15m
+        expr: >-
+          (dwcp_work_failed_total and count_over_time(dwcp_work_failed_total[15m]) < on (instance, job) group_left () count_over_time(dwcp_manager_uptime_seconds[15m]))
+          or (dwcp_work_failed_total and on (instance, job) dwcp_manager_uptime_seconds < 900)
+          or increase(dwcp_work_failed_total[15m]) > 0
+          or dwcp_work_failed_total - last_over_time(dwcp_work_failed_total[1d] offset 15m) > 0
+          or ((dwcp_work_failed_total unless last_over_time(dwcp_work_failed_total[1d] offset 15m)) and on (instance, job) last_over_time(dwcp_manager_uptime_seconds[1d] offset 15m))
+      - alert: DWCPWorkFailed
+        # The peer that has started a transfer reports its failure, so only faults of storage count for incoming ones.
+        expr: >-
+          dwcp:work_failed:increase15m
+          unless dwcp:work_failed:increase15m{kind="incoming", cause!~"no_space|io"}
+          unless dwcp:work_failed:increase15m{kind=~"tunnel|traces"} < 2.5
+          unless (dwcp:work_failed:increase15m{kind="transfer", cause!="deadline_missed"} and on (instance, job) ALERTS{alertname=~"DWCPHighErrorRate|DWCPErrorRatio.*"})
+          unless (dwcp:work_failed:increase15m{kind="release", cause="hook_failed"} and on (job) ALERTS{alertname="DWCPReleaseFailed"})
+        for: 1m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "Work of {{ $labels.instance }} has failed: {{ $labels.kind }}, {{ $labels.cause }}"
+          runbook_url: docs/runbook.md#dwcpworkblocked
+      - alert: DWCPComponentDegraded
+        # Each cause that degrades one of the other components has an alert of its own.
+        expr: >-
+          (dwcp_component_state{state="degraded", component="amst"} == 1
+            unless on (instance, job) (dwcp_work_blocked{kind="storage"} or dwcp_peer_circuit_breaker_state > 0))
+          or (dwcp_component_state{state="degraded", component="ass"} == 1
+            unless on (instance, job) ALERTS{alertstate="firing", alertname="DWCPConsensusDegraded"})
+        for: 10m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "Component {{ $labels.component }} of {{ $labels.instance }} is degraded"
+          runbook_url: docs/runbook.md#dwcpcomponentunhealthy
+      - alert: DWCPRdmaDown
+        # One configuration may enable RDMA on hosts with and without a device, so the port must have worked.
+        expr: dwcp_rdma_up == 0 and on (instance, job) max_over_time(dwcp_rdma_up[7d]) == 1
+        for: 5m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "{{ $labels.instance }} has lost its RDMA port, and uses TCP"
+          runbook_url: docs/runbook.md#dwcprdmadown
+      - alert: DWCPByzantineMember
+        # The members share the proof, so one alert stands for all of them.
+        expr: max by (job) (dwcp_acp_byzantine_suspects) > 0
+        labels: {severity: critical, priority: P0}
+        annotations:
+          summary: "Members that have signed conflicting messages: {{ $value }}"
+          runbook_url: docs/runbook.md#dwcpbyzantinemember
       - alert: DWCPCpuHigh
         expr: >-
           (rate(process_cpu_seconds_total[5m]) + rate(dwcp_dataplane_cpu_seconds_total[5m])) / dwcp_cpu_limit_cores > 0.8
