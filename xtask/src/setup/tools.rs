@@ -11,8 +11,9 @@ use anyhow::{Context as _, Result};
 use super::{Report, apt};
 use crate::shell;
 
-/// Each package, and the program that the tests need from it.
-const TOOLS: &[(&str, &str)] = &[("prometheus", "promtool"), ("sslscan", "sslscan")];
+/// Each package, and a program that the tests need from it.
+const TOOLS: &[(&str, &str)] =
+    &[("prometheus", "promtool"), ("prometheus", "prometheus"), ("sslscan", "sslscan")];
 
 /// Downloads and unpacks the missing tools, and records any failure in `report`.
 pub(super) fn fetch(report: &mut Report) {

@@ -74,7 +74,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 22] = [
+const OPTIONS: [(&str, Steps); 23] = [
     ("--workspace", |session| suite(session, Scope::Workspace)),
     // The earlier name of `--workspace`.
     ("--quick", |session| suite(session, Scope::Workspace)),
@@ -99,6 +99,7 @@ const OPTIONS: [(&str, Steps); 22] = [
         session.step("binaries", binaries);
         callers(session);
     }),
+    ("--alerts", |session| with_binaries(session, alerts)),
     ("--storage", |session| with_binaries(session, file_systems)),
     ("--power", |session| with_binaries(session, power_failures)),
     ("--campaigns", |session| with_binaries(session, |session| campaigns(session, &[]))),
@@ -205,6 +206,7 @@ fn all(session: &mut Session) {
     session.step("documentation tests", doc_tests);
     session.step(LOOM_STEP, static_checks::loom);
     campaigns(session, &seeds::exploring());
+    alerts(session);
     session.step(MIXED_STEP, last_release::mixed);
     confined(session);
     callers(session);
@@ -298,6 +300,20 @@ fn campaigns(session: &mut Session, variables: &[(&str, String)]) {
     session.step("the watch campaign", || run("watch::campaign", "100"));
     session.step("the fleet campaign", || run("fleet::campaign", "30"));
     session.step("releases to 32 sites", || run("fleet::convergence::thirty_two", "1"));
+}
+
+fn alerts(session: &mut Session) {
+    session.step("alerts and dashboards under Prometheus", || {
+        let prometheus =
+            shell::find("prometheus").unwrap_or_else(|| shell::target().join("tools/prometheus"));
+        if !prometheus.is_file() {
+            return Ok(Tally::skipped("Prometheus is not installed (cargo xtask setup --for test)"));
+        }
+        let mut cargo = Variant::Complete.cargo("test");
+        // The tests wait silently for the rules' delays, so all run at once and without the watchdog.
+        cargo.args(["--test", "appliance", "--", "fleet::unattended", "--show-output", "--test-threads=16"]);
+        checked(cargo.env("DWCP_TEST_PROMETHEUS", prometheus).env("DWCP_TEST_DAEMONS", "64"))
+    });
 }
 
 fn callers(session: &mut Session) {

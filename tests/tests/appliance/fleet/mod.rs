@@ -34,5 +34,6 @@ mod shops;
 mod standby;
 mod standing;
 mod traffic;
+mod unattended;
 mod validation;
 mod verdicts;
