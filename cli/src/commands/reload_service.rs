@@ -53,9 +53,12 @@ fn inherited_listener() -> io::Result<UnixListener> {
 
 /// Also starts a service that is not running, because a rollback must revive one that a bad release has stopped.
 fn reload(name: &str) -> String {
-    let mut systemctl = Command::new("systemctl");
-    systemctl.args(["reload-or-restart", "--", &format!("{name}.service")]).stdin(Stdio::null());
-    match systemctl.output() {
+    let unit = format!("{name}.service");
+    let systemctl = |verb| Command::new("systemctl").args([verb, "--", &unit]).stdin(Stdio::null()).output();
+    // systemd refuses to start a unit that has hit its start limit. The reset fails if the unit is not loaded, but such a
+    // unit needs none.
+    drop(systemctl("reset-failed"));
+    match systemctl("reload-or-restart") {
         Ok(output) if output.status.success() => SUCCESS.to_owned(),
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "),
         Err(error) => format!("cannot run systemctl: {error}"),
