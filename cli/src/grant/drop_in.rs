@@ -15,7 +15,7 @@ pub(super) struct Access {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Grants {
-    /// Canonical paths without control characters.
+    /// Canonical paths or the links of volumes, without control characters.
     pub(super) paths: BTreeMap<String, Access>,
     pub(super) owners: bool,
 }

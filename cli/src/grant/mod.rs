@@ -4,7 +4,7 @@ mod drop_in;
 use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
 use serde_json::json;
@@ -31,12 +31,17 @@ pub(crate) fn run(context: &Context, arguments: &Grant) -> Result<Code, CliError
     if arguments.owners {
         grants.owners = !arguments.revoke;
     }
+    let mut names_device = false;
     for path in &arguments.paths {
         let name = resolve(path)?;
+        names_device |= is_below(&name, "/dev");
+        // Versions up to 0.4.0 stored the target of a volume's link, and that grant must not stay behind.
+        let target = path.canonicalize().ok();
+        let replaced = target.and_then(|target| grants.paths.remove(target.to_str()?));
         if !arguments.revoke {
             let access = check(&name, arguments.write, user.uid.as_raw())?;
             grants.paths.insert(name, access);
-        } else if grants.paths.remove(&name).is_none() {
+        } else if grants.paths.remove(&name).or(replaced).is_none() {
             return Err(
                 CliError::usage(format!("{name} is not granted")).with_hint("`dwcp grant` lists the grants")
             );
@@ -49,8 +54,10 @@ pub(crate) fn run(context: &Context, arguments: &Grant) -> Result<Code, CliError
     if arguments.write {
         arguments.paths.iter().filter(|path| !path.exists()).try_for_each(|path| create(path, &user))?;
     }
-    if grants != before {
-        context.note("restarting the dataplane; transfers will resume");
+    // systemd resolves a device's name when the unit starts, and a volume that was created again may have another number.
+    if grants != before || names_device {
+        context
+            .note("restarting the dataplane after its streams and hooks have ended; transfers will resume");
         if let Err(error) = apply(&grants) {
             apply(&before)?;
             let message =
@@ -66,10 +73,11 @@ pub(crate) fn exposure_tenths(drop_in: &str) -> u8 {
     Grants::parse(drop_in).map_or(0, |grants| grants.exposure_tenths())
 }
 
-/// The canonical form of a path whose last component may be missing.
+/// The canonical form of a path whose last component may be missing. A volume keeps its name.
 fn resolve(path: &Path) -> Result<String, CliError> {
     let absolute = std::path::absolute(path).map_err(file_error(path))?;
-    let resolved = match (absolute.canonicalize(), absolute.parent().zip(absolute.file_name())) {
+    let canonical = volume_link(&absolute).map_or_else(|| absolute.canonicalize(), Ok);
+    let resolved = match (canonical, absolute.parent().zip(absolute.file_name())) {
         (Err(error), Some((parent, name)))
             if error.kind() == ErrorKind::NotFound && !absolute.is_symlink() =>
         {
@@ -82,6 +90,19 @@ fn resolve(path: &Path) -> Result<String, CliError> {
             .with_hint("grant a directory above it")
     })?;
     Ok(name.to_owned())
+}
+
+/// The canonical location of a link such as `/dev/vg0/data`, whose target `/dev/dm-N` may be another volume after a
+/// reboot. Returns `None` for other paths, and for a link that a user other than root could redirect.
+fn volume_link(path: &Path) -> Option<PathBuf> {
+    let link = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
+    let is_protected = |directory: &Path| {
+        directory.metadata().is_ok_and(|found| found.uid() == 0 && found.mode() & 0o022 == 0)
+    };
+    // The link of a removed volume may dangle, and its grant must still be revocable.
+    let is_volume = link.metadata().map_or(true, |found| found.file_type().is_block_device());
+    let is_stable = link.starts_with("/dev") && link.ancestors().skip(1).all(is_protected);
+    (link.is_symlink() && is_volume && is_stable).then_some(link)
 }
 
 /// Decides what a path needs, or refuses a grant that would expose the system itself.
