@@ -65,6 +65,8 @@ pub(crate) struct Locations {
     /// The default socket. It is set if `socket` comes from `api.socket`, as a fallback in case that path is unusable.
     pub(crate) fallback_socket: Option<PathBuf>,
     pub(crate) dataplane_socket: PathBuf,
+    /// The socket through which the service manager announces a stop.
+    pub(crate) stop_socket: PathBuf,
     pub(crate) listen: std::net::SocketAddr,
     pub(crate) tls_listen: std::net::SocketAddr,
 }
@@ -75,10 +77,12 @@ impl Locations {
         create_directory(&arguments.state_dir, STATE_MODE)?;
         let runtime_dir = runtime_dir(arguments.runtime_dir.as_deref())?;
         let from_config = Some(&config.api.socket).filter(|path| !path.as_os_str().is_empty()).cloned();
-        let is_reserved =
-            |path: &PathBuf| DATAPLANE_SOCKETS.iter().any(|name| *path == runtime_dir.join(name));
+        let stop_socket = runtime_dir.join("stop.sock");
+        let is_reserved = |path: &PathBuf| {
+            *path == stop_socket || DATAPLANE_SOCKETS.iter().any(|name| *path == runtime_dir.join(name))
+        };
         if from_config.as_ref().is_some_and(is_reserved) {
-            tracing::error!(component = "http", "api.socket is ignored because the dataplane uses that path");
+            tracing::error!(component = "http", "api.socket is ignored because the node uses that path");
         }
         let from_config = from_config.filter(|path| !is_reserved(path));
         let default_socket = runtime_dir.join("control.sock");
@@ -95,6 +99,7 @@ impl Locations {
             socket,
             fallback_socket,
             dataplane_socket,
+            stop_socket,
             listen,
             tls_listen,
         })

@@ -240,6 +240,11 @@ async fn serve(
     let bootstrap =
         bootstrap.map(|request| cluster::tasks::bootstrap::prepare(Arc::clone(&app.cluster), request));
     let _listeners = server::start(app, locations).await?;
+    if let Err(error) =
+        admin::stop::start(Arc::clone(&app.node), Arc::clone(&app.arrivals), &locations.stop_socket)
+    {
+        tracing::error!(component = "control", %error, "cannot listen on stop.sock; a stop will not wait for streams or hooks");
+    }
     app.node.config.save_last_good();
     tasks::start(app, &notifier).await;
     if let Some(bootstrap) = bootstrap {

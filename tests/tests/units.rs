@@ -32,7 +32,7 @@ fn installed(directory: &Path) -> Vec<PathBuf> {
             continue;
         }
         let text = fs::read_to_string(&source).unwrap();
-        let lines = text.lines().map(|line| match line.split_once("=@") {
+        let lines = text.lines().map(|line| match line.split_once("=@").or_else(|| line.split_once("=-@")) {
             Some(("ExecStart", _)) => "ExecStart=/bin/true",
             Some(("ExecReload", _)) => "ExecReload=/bin/true",
             Some(("ExecStop", _)) => "ExecStop=/bin/true",

@@ -294,6 +294,12 @@ pub(crate) enum Command {
     /// Execute a daemon so that it terminates when its parent process does
     #[command(hide = true, alias = "half")]
     Child(Child),
+    /// Wait for the work that cannot resume; the caller must stop the dataplane afterwards
+    #[command(hide = true)]
+    PrepareStop {
+        /// The node's runtime directory
+        directory: PathBuf,
+    },
     /// Run a temporary node for `dwcp sync`, which controls it through standard input and output
     #[command(hide = true)]
     TemporaryNode(TemporaryNode),

@@ -123,6 +123,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Completion { shell } => generate::completion(shell),
         Command::Man { directory } => generate::man(&directory),
         Command::Child(arguments) => server::run_child(&context, &arguments),
+        Command::PrepareStop { directory } => Ok(server::prepare_stop(&context, &directory).await),
         Command::TemporaryNode(node) => crate::temporary::run_node(&node.options).await,
     }
 }

@@ -1,11 +1,13 @@
 //! `dwcp server`: runs both daemons in the foreground, for hosts without a service manager. [`supervisor`] makes the
-//! decisions, and this file owns the processes. It relays no data, and sends no requests to control.
+//! decisions, and this file owns the processes. It relays no data, and only [`stop`] sends a request to control.
 //! [`fd_store`] holds the dataplane's listening sockets across restarts.
 mod bootstrap;
 mod child;
 mod fd_store;
 pub(crate) mod locate;
 mod log;
+mod orphans;
+mod stop;
 mod supervisor;
 
 use std::ffi::OsString;
@@ -33,6 +35,7 @@ use crate::output;
 pub(crate) use bootstrap::Bootstrap;
 pub(crate) use child::run_child;
 use fd_store::DataplaneStore;
+pub(crate) use stop::prepare_stop;
 use supervisor::{Backoff, Daemon, Input, Output, Reason, Supervisor};
 
 /// Runs until SIGTERM or SIGINT.
@@ -84,6 +87,7 @@ fn pauses(config: &Config) -> Backoff {
 
 struct Driver {
     ourselves: PathBuf,
+    runtime: PathBuf,
     dataplane: Process,
     control: Process,
     supervisor: Supervisor,
@@ -120,6 +124,7 @@ impl Driver {
             dataplane: process(Daemon::Dataplane)?,
             control: process(Daemon::Control)?,
             ourselves,
+            runtime: directories.runtime.clone(),
             supervisor: Supervisor::new(pauses),
             store: DataplaneStore::new(&directories.runtime)?,
             started: Instant::now(),
@@ -129,7 +134,12 @@ impl Driver {
     async fn run(mut self, mut hangup: unix::Signal) -> Result<Code, CliError> {
         let mut terminate = signal(SignalKind::terminate()).map_err(no_signals)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(no_signals)?;
+        let mut child_exited = signal(SignalKind::child()).map_err(no_signals)?;
+        let runtime = self.runtime.clone();
+        // The drain begins when it is first polled.
+        let mut drain = std::pin::pin!(stop::drain(&runtime));
         loop {
+            orphans::reap(&[&self.dataplane, &self.control].map(|process| process.child.as_ref()?.id()));
             if let Some(reason) = self.act() {
                 return finish(reason);
             }
@@ -141,10 +151,17 @@ impl Driver {
                 _ = interrupt.recv() => Input::Stop,
                 _ = hangup.recv() => Input::Reload,
                 () = elapsed(self.started, due) => Input::Elapsed,
+                () = &mut drain, if self.supervisor.is_draining() => Input::Drained,
+                _ = child_exited.recv() => continue,
                 () = self.store.keep() => continue,
             };
             if input == Input::Stop {
-                tracing::info!("stopping");
+                let manner = if self.supervisor.is_stopping() {
+                    " at once"
+                } else {
+                    "; a second signal skips the drain"
+                };
+                tracing::info!("stopping{manner}");
             }
             self.supervisor.handle(self.started.elapsed(), input);
         }

@@ -32,8 +32,10 @@ pub(crate) enum Input {
     Started(Daemon),
     /// The daemon exited or could not be started, with its exit code if any.
     Ended(Daemon, Option<i32>),
-    /// A request to stop the node. A second request kills the daemons immediately.
+    /// A request to stop the node. Another request ends the drain, and one after the drain kills the daemons.
     Stop,
+    /// The drain has ended; see [`Supervisor::is_draining`].
+    Drained,
     /// A request to reload the configuration.
     Reload,
     /// The deadline from [`Supervisor::poll_timeout`] has passed.
@@ -72,6 +74,7 @@ pub(crate) struct Supervisor {
     dataplane: Child,
     control: Child,
     stopping: Option<Reason>,
+    is_draining: bool,
     outputs: VecDeque<Output>,
     pauses: Backoff,
 }
@@ -132,6 +135,7 @@ impl Supervisor {
             dataplane: Child::default(),
             control: Child::default(),
             stopping: None,
+            is_draining: false,
             outputs: VecDeque::new(),
         };
         for daemon in Daemon::ALL {
@@ -149,8 +153,14 @@ impl Supervisor {
                 }
             }
             Input::Ended(daemon, code) => self.handle_ended(now, daemon, code),
+            Input::Drained => self.is_draining = false,
+            Input::Stop if self.is_draining => self.is_draining = false,
             Input::Stop if self.stopping.is_some() => self.kill_all(),
-            Input::Stop => self.stop(Reason::Stopped),
+            Input::Stop => {
+                // Only control knows which work cannot resume.
+                self.is_draining = matches!(self.control.phase, Phase::Running { .. });
+                self.stop(Reason::Stopped);
+            }
             Input::Reload => self.handle_reload(),
             Input::Elapsed => self.handle_elapsed(now),
         }
@@ -174,6 +184,11 @@ impl Supervisor {
     /// Whether the node is shutting down, so that its processes are expected to exit.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.is_some()
+    }
+
+    /// Whether the driver must wait for the work that cannot resume, and then report [`Input::Drained`].
+    pub(crate) fn is_draining(&self) -> bool {
+        self.is_draining
     }
 
     /// Only control reads the configuration. If control is not running, it reads the configuration when it starts.
@@ -234,9 +249,9 @@ impl Supervisor {
         }
     }
 
-    /// Stops control first, so that it stops submitting work and saves its state, and then the dataplane.
+    /// After the drain, stops control first, so that it stops submitting work and saves its state, and then the dataplane.
     fn advance_stop(&mut self, now: Duration) {
-        let Some(reason) = self.stopping else { return };
+        let Some(reason) = self.stopping.filter(|_| !self.is_draining) else { return };
         for daemon in [Daemon::Control, Daemon::Dataplane] {
             match self.child(daemon).phase {
                 Phase::Down => {}
@@ -352,7 +367,8 @@ mod tests {
     #[test]
     fn control_stops_first_and_each_has_its_own_deadline() {
         let mut supervisor = running();
-        assert_eq!(step(&mut supervisor, seconds(9), Input::Stop), [Output::Terminate(Daemon::Control)]);
+        assert_eq!(step(&mut supervisor, seconds(5), Input::Stop), []);
+        assert_eq!(step(&mut supervisor, seconds(9), Input::Drained), [Output::Terminate(Daemon::Control)]);
         assert_eq!(supervisor.poll_timeout(), Some(seconds(19)));
         let outputs = step(&mut supervisor, seconds(10), Input::Ended(Daemon::Control, Some(0)));
         assert_eq!(outputs, [Output::Terminate(Daemon::Dataplane)]);
@@ -363,9 +379,10 @@ mod tests {
     }
 
     #[test]
-    fn a_second_stop_kills() {
+    fn a_second_stop_ends_the_drain_and_a_third_kills() {
         let mut supervisor = running();
         step(&mut supervisor, seconds(1), Input::Stop);
+        assert_eq!(step(&mut supervisor, seconds(1), Input::Stop), [Output::Terminate(Daemon::Control)]);
         let outputs = step(&mut supervisor, seconds(2), Input::Stop);
         assert_eq!(outputs, [Output::Kill(Daemon::Dataplane), Output::Kill(Daemon::Control)]);
         assert_eq!(step(&mut supervisor, seconds(2), Input::Stop), []);

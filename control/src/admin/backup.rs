@@ -67,7 +67,7 @@ pub(crate) async fn restore(
     // Transfers started by peers do not have to finish first.
     let is_drained = {
         let state = node.lock();
-        state.jobs.is_draining() && state.jobs.in_progress() == 0
+        state.jobs.is_drain_requested() && state.jobs.in_progress() == 0
     };
     if !query.dry_run && !is_drained {
         return Err(ApiError::refused("the node must be drained first: `dwcp shutdown --drain`"));
@@ -91,7 +91,7 @@ fn take(node: &Node, temp: &TempFile, dry_run: bool) -> Result<BackupCheck, ApiE
     stage_restore(temp, &node.files.store).map_err(|error| write_failed(&error.to_string()))?;
     // The drain may have been cancelled during the upload. Cancelling first clears the draining flag and then deletes
     // any staged backup. So either it deletes this backup, or this check sees the cleared flag.
-    if !node.lock().jobs.is_draining() {
+    if !node.lock().jobs.is_drain_requested() {
         delete_staged(&node.files.store)?;
         return Err(ApiError::refused("the drain was cancelled: nothing is restored"));
     }

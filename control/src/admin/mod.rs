@@ -12,4 +12,5 @@ pub(crate) mod peers_exports;
 pub(crate) mod ping;
 pub(crate) mod rdma;
 pub(crate) mod status;
+pub(crate) mod stop;
 pub(crate) mod tunnels;

@@ -147,10 +147,8 @@ pub(crate) async fn undrain(State(node): State<Arc<Node>>) -> Result<Response, A
 fn set_draining(node: &Arc<Node>, is_draining: bool) {
     node.files.drain_mark.set(is_draining);
     node.change(|state, now| state.jobs.set_draining(is_draining, now));
-    // The dataplane must defer transfers that peers start.
-    node.ipc.resend_config();
     tracing::warn!(component = "control", is_draining, "draining changed");
-    node.condition.note_change();
+    node.announce_drain_change();
 }
 
 fn drain_response(node: &Node) -> DrainStatus {

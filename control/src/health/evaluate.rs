@@ -315,7 +315,9 @@ pub(super) fn readiness(is_enabled: bool, evaluation: &Evaluation) -> Ready {
         reasons.push("disabled by the configuration (enabled: false)".to_owned());
     }
     if evaluation.is_draining {
-        reasons.push("the node is draining (`dwcp undrain` cancels the drain)".to_owned());
+        reasons.push(
+            "the node is draining (`dwcp undrain` cancels the drain, unless the node is stopping)".to_owned(),
+        );
     }
     if evaluation.breaker == BreakerState::Open {
         reasons.push("the circuit breaker is open: transfers are waiting".into());

@@ -11,7 +11,7 @@ use std::process::Stdio;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dwcp_api::{IncomingDirection, IncomingTransfer, TransferState};
+use dwcp_api::{IncomingDirection, IncomingId, IncomingTransfer, TransferState};
 use dwcp_config::Export;
 use dwcp_outcome::CauseKind;
 use nix::sys::signal::{Signal, killpg};
@@ -197,6 +197,11 @@ impl Arrivals {
         }
         queue.push_back(transfer.clone());
         self.added.notify_one();
+    }
+
+    /// The queued transfers, oldest first.
+    pub(crate) fn queued(&self) -> Vec<IncomingId> {
+        lock(&self.queue).iter().map(|transfer| transfer.id).collect()
     }
 
     /// Waits for the oldest queued transfer.

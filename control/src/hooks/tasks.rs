@@ -7,6 +7,7 @@ use crate::node::Node;
 pub(crate) async fn run(node: Arc<Node>, arrivals: Arc<super::Arrivals>) {
     loop {
         let transfer = arrivals.next().await;
+        let _inhibitor = node.stop_inhibitors.take(format!("the hook of transfer {}", transfer.id));
         let mesh = node.mesh();
         let found = transfer.paths.first().and_then(|path| crate::mesh::covering(&mesh, path.as_bytes()));
         let hook = found.and_then(|(export, below)| Hook::of(export, below, &mesh.config.exports));

@@ -223,6 +223,13 @@ impl Incoming {
         self.active.values().filter(|active| !active.record.has_ended()).map(|active| &active.record.transfer)
     }
 
+    /// The ended attempts whose result is being stored, after which a hook may be due. An attempt is omitted once a write
+    /// has failed, because the store may not recover.
+    pub(crate) fn storing(&self) -> impl Iterator<Item = IncomingId> {
+        let storing = self.active.values().filter(|active| active.record.has_ended() && !active.is_logged);
+        storing.map(|active| active.record.transfer.id)
+    }
+
     /// The attempts that move data in the attached dataplane, with their serial numbers.
     pub(crate) fn moving(&self) -> impl Iterator<Item = (u64, &IncomingTransfer)> {
         let records = self.active.values().map(|active| &active.record);

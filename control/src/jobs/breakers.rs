@@ -163,19 +163,22 @@ impl Jobs {
     /// Whether a job for this peer would start immediately.
     pub(super) fn would_start(&mut self, peer: &str, now: Now) -> bool {
         let in_flight = InFlight::count(self.active.values());
-        !self.is_draining && self.breakers.permit(peer, &in_flight, now) == Permit::Start
+        !self.is_draining() && self.breakers.permit(peer, &in_flight, now) == Permit::Start
     }
 
     /// The waiting jobs that may start now, by priority and then by age. The others record why they wait.
     pub(super) fn take_permitted(&mut self, now: Now) -> Vec<u64> {
-        if self.is_draining {
+        if self.is_drain_requested {
             return Vec::new();
         }
         let mut in_flight = InFlight::count(self.active.values());
         let mut permitted = Vec::new();
         let queue = self.queue(now);
+        let is_stopping = self.is_stopping();
         let mut waiting: Vec<_> =
             self.active.iter_mut().filter(|(_, job)| job.phase == Phase::Waiting).collect();
+        // Other jobs can start after the stop, but an accepted stream would be lost.
+        waiting.retain(|(_, job)| !is_stopping || job.record.request.is_stream());
         waiting.sort_by_key(|(_, job)| job.queue_position());
         for (id, job) in waiting {
             let peer = job.record.request.peer.as_str();
@@ -184,7 +187,8 @@ impl Jobs {
                     CauseKind::NotFound,
                     format!("waiting: peer {peer} is not in the configuration; add it with `dwcp peers add`"),
                 ),
-                Permit::Start if queue.outranks(&job.record) => {
+                // During a stop, a stream must not yield its slot to a job that cannot start.
+                Permit::Start if !is_stopping && queue.outranks(&job.record) => {
                     if job.held_by.as_ref().is_none_or(|wait| wait.kind != CauseKind::Queued) {
                         job.held_by = Some(Cause::new(CauseKind::Queued, OUTRANKED));
                         job.changed.send_replace(());
@@ -218,7 +222,7 @@ impl Jobs {
 
     /// Counts the hours for which jobs have been blocked, and fails those that exceed the limit.
     pub(super) fn time_out_blocked(&mut self, now: Now) {
-        if self.is_draining || self.dataplane.is_none() {
+        if self.is_draining() || self.dataplane.is_none() {
             // Time during which this node itself blocks the jobs does not count.
             let held = self.active.values_mut().filter_map(|job| job.held_since.as_mut());
             return held.for_each(|since| *since = now.uptime);

@@ -79,7 +79,7 @@ pub(crate) struct Jobs {
     unix_seconds: u64,
     /// The circuit breakers.
     pub(crate) breakers: CircuitBreakers,
-    is_draining: bool,
+    is_drain_requested: bool,
     /// Why no dataplane is attached.
     unavailable_reason: Option<String>,
     finished: FinishedCounts,
@@ -105,7 +105,7 @@ impl Jobs {
             tokens: 0,
             unix_seconds: 0,
             breakers,
-            is_draining: false,
+            is_drain_requested: false,
             unavailable_reason: None,
             finished: FinishedCounts::default(),
             request_errors: 0,
@@ -167,14 +167,44 @@ impl Jobs {
         self.request_errors
     }
 
-    /// Whether the node is draining, and so starts no jobs.
+    /// Whether the node is draining, at an operator's request or for a stop, and so accepts no jobs.
     pub(crate) fn is_draining(&self) -> bool {
-        self.is_draining
+        self.is_drain_requested || self.is_stopping()
     }
 
-    /// Starts or ends a drain. Ending it starts the waiting jobs.
+    /// Whether an operator has requested a drain, during which no job starts.
+    pub(crate) fn is_drain_requested(&self) -> bool {
+        self.is_drain_requested
+    }
+
+    /// Drains the node for as long as the current dataplane is attached, so that the next one starts in service.
+    pub(crate) fn begin_stop(&mut self) {
+        if let Some(dataplane) = &mut self.dataplane {
+            dataplane.is_stopping = true;
+        }
+    }
+
+    /// Whether the node drains for a stop.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.dataplane.as_ref().is_some_and(|dataplane| dataplane.is_stopping)
+    }
+
+    /// The IDs and peers of the streams that can still finish, oldest first.
+    pub(crate) fn live_streams(&self) -> impl Iterator<Item = (u64, &str)> {
+        let is_live = |job: &&ActiveJob| match job.phase {
+            Phase::Submitted => true,
+            // The store may not recover from a failed write.
+            Phase::Creating | Phase::Storing | Phase::Ending => job.unstored.is_empty(),
+            Phase::Waiting | Phase::Backoff(_) => !self.is_drain_requested,
+            Phase::Paused => false,
+        };
+        let streams = self.active.values().filter(|job| job.record.request.is_stream());
+        streams.filter(is_live).map(|job| (job.record.id, job.record.request.peer.as_str()))
+    }
+
+    /// Starts or ends an operator's drain. Ending it starts the waiting jobs.
     pub(crate) fn set_draining(&mut self, is_draining: bool, now: Now) {
-        self.is_draining = is_draining;
+        self.is_drain_requested = is_draining;
         self.submit_waiting(now);
     }
 

@@ -24,6 +24,8 @@ use crate::util::Now;
 /// The attached dataplane.
 pub(crate) struct AttachedDataplane {
     pub(crate) instance: u64,
+    /// The node drains, because this dataplane is about to be stopped.
+    pub(super) is_stopping: bool,
     workers: Vec<Worker>,
 }
 
@@ -63,7 +65,7 @@ impl Jobs {
             return;
         }
         let workers = (0..workers.max(1)).map(|_| Worker::default()).collect();
-        self.dataplane = Some(AttachedDataplane { instance, workers });
+        self.dataplane = Some(AttachedDataplane { instance, is_stopping: false, workers });
         self.unavailable_reason = None;
         let ids: Vec<u64> = self.active.keys().copied().collect();
         for id in ids {

@@ -106,7 +106,7 @@ impl Jobs {
     /// Retries the next job after an attempt that held a slot has ended. A refusal wakes no other job, so this causes
     /// at most one round of retries for each job that ends.
     pub(super) fn hand_over_slot(&mut self, id: u64, now: Now) {
-        if self.is_draining {
+        if self.is_drain_requested {
             return;
         }
         let next = self.next_for_slot_of(id);

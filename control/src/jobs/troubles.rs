@@ -50,7 +50,7 @@ impl Jobs {
             _ if self.dataplane.is_none() => {
                 Some(Cause::new(CauseKind::NoDataplane, "the dataplane is not running"))
             }
-            Phase::Waiting if self.is_draining => {
+            Phase::Waiting if self.is_draining() => {
                 Some(Cause::new(CauseKind::Postponed, "this node is draining"))
             }
             Phase::Waiting if job.held_by.is_some() => {

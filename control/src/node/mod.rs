@@ -20,6 +20,7 @@ mod persist;
 mod pings;
 pub(crate) mod roots;
 pub(crate) mod state;
+mod stop_inhibitors;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -43,6 +44,7 @@ use baselines::PendingBaselineLists;
 use condition::Condition;
 use ipc_signals::IpcSignals;
 use pings::PendingPings;
+use stop_inhibitors::StopInhibitors;
 
 /// The handle of the node itself.
 pub(crate) struct Node {
@@ -58,6 +60,7 @@ pub(crate) struct Node {
     pub(crate) jobs_changed: Notify,
     pub(crate) condition: Condition,
     pub(crate) work: WorkLog,
+    pub(crate) stop_inhibitors: StopInhibitors,
     subscribers: Subscribers,
     state: Mutex<NodeState>,
     start: Instant,
@@ -117,6 +120,7 @@ impl Node {
             jobs_changed: Notify::new(),
             condition: Condition::default(),
             work,
+            stop_inhibitors: StopInhibitors::default(),
             subscribers,
             state: Mutex::new(state),
             start: Instant::now(),
@@ -126,6 +130,12 @@ impl Node {
     /// The current monotonic and wall-clock time.
     pub(crate) fn now(&self) -> Now {
         Now { uptime: self.start.elapsed(), unix_ms: unix_ms() }
+    }
+
+    /// Updates the node's readiness, and tells the dataplane whether to postpone the transfers that peers start.
+    pub(crate) fn announce_drain_change(&self) {
+        self.ipc.resend_config();
+        self.condition.note_change();
     }
 
     /// Locks the state. Use [`Self::change`] for a change that may cause a store write or a command.

@@ -129,7 +129,8 @@ impl Node {
         drop(self.supervisor.lock().unwrap().take());
     }
 
-    /// Shuts the node down with SIGTERM, and waits for its end. Does nothing if it is not running.
+    /// Shuts the node down with SIGTERM, and waits for its end, which follows that of its streams and hooks. Does nothing
+    /// if it is not running.
     pub fn stop(&self) -> Result<()> {
         let supervisor = self.supervisor.lock().unwrap().take();
         supervisor.map_or(Ok(()), |mut supervisor| supervisor.stop().map(drop))

@@ -23,6 +23,7 @@ mod selector;
 mod signals;
 mod slots;
 mod ssh;
+mod stopping;
 mod streams;
 mod sync;
 mod uplinks;

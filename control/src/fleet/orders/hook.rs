@@ -28,6 +28,7 @@ fn hook_for(fleet: &Fleet, ledger: &Ledger, event: &str) -> Option<Hook> {
 
 /// Runs the hook if there is one, and returns the end of a part whose tree is in place, with the hook's result.
 pub(crate) async fn run_hook(fleet: &Fleet, ledger: &Ledger, arrived: End) -> End {
+    let _inhibitor = fleet.node.stop_inhibitors.take(format!("the hook of order {}", ledger.id));
     let failure = match hook(fleet, ledger) {
         Some(hook) => hook.run().await.err(),
         None => None,

@@ -14,6 +14,8 @@ use crate::swarm::{Release, ReleaseReport, SwarmError, SwitchRequest};
 /// Returns the end of this node's part, or `None` if the call must be repeated.
 pub(crate) async fn switch(fleet: &Fleet, ledger: &Ledger, release: &Release) -> Option<End> {
     let steps = Steps { fleet, ledger, release, path: ledger.release_path()? };
+    // A stop between the exchange and its hook would leave the application with files that it has not loaded.
+    let _inhibitor = fleet.node.stop_inhibitors.take(format!("the switch to release {}", ledger.id));
     let interrupted = fleet.orders.lock().own.returning.get(&ledger.id).cloned();
     match interrupted {
         Some(returning) => steps.go_back(returning).await,

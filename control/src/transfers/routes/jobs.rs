@@ -200,9 +200,9 @@ fn resolve_peer(handle: &TransfersHandle, peer: &str) -> Result<String, ApiError
 fn refused(refusal: Refusal) -> ApiError {
     match refusal {
         Refusal::Disabled => ApiError::refused("the node is disabled (enabled: false in the configuration)"),
-        Refusal::Draining => {
-            ApiError::refused("the node is draining: `dwcp undrain` makes it accept transfers again")
-        }
+        Refusal::Draining => ApiError::refused(
+            "the node is draining: unless it is stopping, `dwcp undrain` makes it accept transfers again",
+        ),
         Refusal::Full { active_max } => {
             ApiError::refused(format!("{active_max} transfers are unfinished, which is the limit"))
         }

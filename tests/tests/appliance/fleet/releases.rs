@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 use super::data::{assert_same, names, write_random, write_tree};
 use super::orders::{part, wait_for_part};
 use super::placement::assert_fails;
+use crate::stopping::{await_exit, begin_stop};
 
 #[test]
 fn a_next_version_travels_as_a_delta_also_to_a_write_only_export() {
@@ -81,6 +82,23 @@ fn a_release_waits_for_all_receivers_survives_a_crash_and_is_reverted() {
     let again = tokyo.run("orders revert 2");
     assert!(again.code == 1 && again.stderr.contains("no longer the current one"), "{again:?}");
     assert_live("one");
+}
+
+#[test]
+fn a_stopping_site_completes_its_switch_and_does_not_repeat_the_hook() {
+    let fleet = Fleet::form(2);
+    let [paris, lyon] = [&fleet[0], &fleet[1]];
+    write_random(&paris.export("builds", "--members all").join("one/file"), 1000, 1);
+    let hook = write_hook(lyon, "until [ -e go ]; do sleep 0.05; done");
+    lyon.export("data", &format!("--access write --members all --hook {}", hook.display()));
+    paris.ok("replicate paris:builds/one/ --to all --into data/live --atomic --detach");
+    lyon.until("the hook runs", || calls(lyon).len() == 1);
+    begin_stop(lyon, "the switch to release 1");
+    fs::write(lyon.home.join("go"), "").unwrap();
+    await_exit(lyon);
+    lyon.restart();
+    paris.ok("orders follow 1");
+    assert_eq!(calls(lyon).len(), 1);
 }
 
 #[test]

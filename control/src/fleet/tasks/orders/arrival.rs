@@ -81,6 +81,8 @@ impl Arrival {
         };
         // A cancelled, paused or denied order leaves the current release in place.
         let may_switch = ledger.state() == State::Running && observation.clearance == Clearance::Granted;
+        // A stopping node switches after its next start, because its host may be shutting the application down.
+        let may_switch = may_switch && !fleet.node.lock().jobs.is_stopping();
         let release = access?
             .release
             .clone()
