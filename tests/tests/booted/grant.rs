@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::DATAPLANE;
 use crate::far::RemoteNode;
-use crate::system::{capabilities, dwcp, main_pid, run};
+use crate::system::{capabilities, dwcp, main_pid, run, show};
 
 /// The name has characters that are special in unit files.
 const HOME: &str = "/home/a %h:\"b";
@@ -37,6 +37,25 @@ pub(crate) fn backup_and_restore() {
 
     grant(&["--revoke", "--owners", HOME, DATABASE, "/var/lib/restored"]);
     assert_eq!(capabilities(main_pid(DATAPLANE)), hardened);
+}
+
+/// The major number 240 is reserved for local use, and the test never opens the devices.
+pub(crate) fn keeps_the_name_of_a_volume() {
+    let volume = "/dev/vg-test/snap";
+    fs::create_dir("/dev/vg-test").unwrap();
+    for minor in ["1", "2"] {
+        let device = format!("/dev/dm-test{minor}");
+        run("mknod", &[&device, "b", "240", minor]);
+        run("ln", &["-sfn", &device, volume]);
+        let before = main_pid(DATAPLANE);
+        grant(&[volume]);
+        assert_ne!(main_pid(DATAPLANE), before, "systemd must resolve the name again");
+        let allowed = show(DATAPLANE, "DeviceAllow");
+        assert!(allowed.contains(volume) && !allowed.contains("dm-test"), "{allowed}");
+        fs::remove_file(device).unwrap();
+    }
+    grant(&["--revoke", volume]);
+    assert!(!show(DATAPLANE, "DeviceAllow").contains(volume));
 }
 
 fn grant(arguments: &[&str]) {

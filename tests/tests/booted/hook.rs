@@ -4,11 +4,14 @@ use std::process::Command;
 
 use crate::CONTROL;
 use crate::far::RemoteNode;
-use crate::system::{WAIT, dwcp, journal, run};
+use crate::system::{WAIT, dwcp, journal, run, show};
 
 const HOOK: &str = "/usr/local/bin/reload-shop";
 /// Its reload succeeds only if the delivered file is good.
 const SERVICE: &str = "[Service]\nExecStart=sleep infinity\nExecReload=grep -q good /srv/shop/version\n";
+/// It starts only if the delivered file is good, and one failure exhausts its start limit.
+const FRAGILE_SERVICE: &str = "[Unit]\nStartLimitIntervalSec=1h\nStartLimitBurst=1\n\
+                               [Service]\nExecStartPre=grep -q good /srv/shop/version\nExecStart=sleep infinity\n";
 
 pub(crate) fn reloads_a_service(far: &RemoteNode) {
     fs::write("/etc/systemd/system/shop.service", SERVICE).unwrap();
@@ -26,6 +29,19 @@ pub(crate) fn reloads_a_service(far: &RemoteNode) {
     let other_user =
         ["--reuid=1234", "--regid=dwcp", "--clear-groups", "/usr/bin/dwcp", "reload-service", "shop"];
     assert_eq!(Command::new("setpriv").args(other_user).status().unwrap().code(), Some(7));
+}
+
+/// Uses the export and the socket of [`reloads_a_service`].
+pub(crate) fn revives_a_service(far: &RemoteNode) {
+    run("systemctl", &["stop", "shop"]);
+    fs::write("/etc/systemd/system/shop.service", FRAGILE_SERVICE).unwrap();
+    run("systemctl", &["daemon-reload"]);
+    deliver(far, "bad", &["has failed"]);
+    fs::write("/srv/shop/version", "good").unwrap();
+    let start = Command::new("systemctl").args(["start", "shop"]).output().unwrap();
+    assert!(!start.status.success(), "the service has not hit its start limit");
+    deliver(far, "good again", &["has run"]);
+    assert_eq!(show("shop.service", "ActiveState"), "active");
 }
 
 /// Sends a file, and checks the log line of the hook that follows.

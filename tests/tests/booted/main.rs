@@ -4,6 +4,7 @@
 mod far;
 mod grant;
 mod hook;
+mod stop;
 mod system;
 mod upgrade;
 mod validation;
@@ -73,8 +74,12 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     upgrade::in_mid_transfer(package);
     step("grant");
     grant::backup_and_restore();
+    grant::keeps_the_name_of_a_volume();
     step("a hook reloads a service");
     hook::reloads_a_service(&far);
+    hook::revives_a_service(&far);
+    step("restart during a stream");
+    stop::waits_for_a_stream();
     drop(far);
     step("stop");
     let pids = DAEMONS.map(main_pid);
