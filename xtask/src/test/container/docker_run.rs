@@ -7,7 +7,7 @@ use std::fs;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 
-use super::lab::{Container, Lab};
+use super::lab::{Container, Lab, NO_CAPABILITIES, NO_NEW_PRIVILEGES};
 use crate::shell;
 
 pub(super) fn check(lab: &mut Lab) -> Result<()> {
@@ -23,18 +23,22 @@ pub(super) fn check(lab: &mut Lab) -> Result<()> {
     shell::run_quietly(install.current_dir(shell::root()))?;
 
     let container = translate(lab, arguments_of("docker run ")?)?;
-    check_unreadable_configuration(lab, container.clone())?;
     lab.start(&container, &["server"])?;
     lab.dwcp(&container, &["wait", "ready", "--timeout=100s"])?;
-    check_validation(lab, &container)
+    check_validation(lab, &container)?;
+    // This comes last, because it logs an error that the validation would find.
+    check_unreadable_configuration(lab, container)
 }
 
 /// Converts the arguments of `docker run`. An unknown flag is an error, so the guide cannot gain an untested one.
 fn translate(lab: &Lab, arguments: &str) -> Result<Container> {
     let cgroup = lab.volume("cgroup")?;
     fs::write(cgroup.join("cgroup.controllers"), "cpu memory")?;
-    let options = vec![format!("--volume={}:/sys/fs/cgroup:ro", cgroup.display())];
-    let mut container = Container { options, ..Container::default() };
+    // buildah must create a file in /run. The directory belongs to root, so the node cannot use it, as under Docker.
+    let run = lab.volume(HOST)?.join("run");
+    fs::create_dir(&run)?;
+    let options = vec![format!("--volume={}:/run", run.display())];
+    let mut container = Container { options, cgroup: Some(cgroup.clone()), ..Container::default() };
     let mut words = arguments.split_whitespace();
     while let Some(flag) = words.next().filter(|word| word.starts_with('-')) {
         let mut value = || words.next().with_context(|| format!("{flag} lacks its value"));
@@ -44,8 +48,10 @@ fn translate(lab: &Lab, arguments: &str) -> Result<Container> {
             "--network" | "--restart" | "--stop-timeout" => value().map(drop)?,
             "--name" => value()?.clone_into(&mut container.name),
             "--read-only" => container.is_read_only = true,
-            "--cap-drop" => container.options.push(format!("--cap-drop={}", value()?)),
-            "--security-opt" => container.has_no_new_privileges = value()? == "no-new-privileges",
+            "--cap-drop" if value()? == "all" => container.restrictions.push(NO_CAPABILITIES),
+            "--security-opt" if value()? == "no-new-privileges" => {
+                container.restrictions.push(NO_NEW_PRIVILEGES)
+            }
             "--cpus" => {
                 let cpus: u64 = value()?.parse()?;
                 fs::write(cgroup.join("cpu.max"), format!("{} 100000", cpus * 100_000))?;
@@ -70,7 +76,7 @@ fn translate(lab: &Lab, arguments: &str) -> Result<Container> {
 
 /// A container whose user cannot read the host's configuration must name the flag that fixes that.
 fn check_unreadable_configuration(lab: &Lab, mut container: Container) -> Result<()> {
-    container.options.push("--user=10001:10002".to_owned());
+    container.group = Some(10002);
     let server = shell::capture(&mut lab.exec(&container, &["server"]))?;
     ensure!(!server.is_success && server.text.contains("docker run --user"), "no hint: {}", server.text);
     Ok(())

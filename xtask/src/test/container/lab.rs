@@ -18,13 +18,18 @@ pub(super) struct Lab {
 }
 
 /// The mounts, variables and restrictions of one container.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Container {
     pub(super) name: String,
     /// Options of `buildah run`.
     pub(super) options: Vec<String>,
+    /// Options of setpriv(1).
+    pub(super) restrictions: Vec<&'static str>,
+    /// The group, if it is not the image's.
+    pub(super) group: Option<u32>,
+    /// A directory that replaces `/sys/fs/cgroup`.
+    pub(super) cgroup: Option<PathBuf>,
     pub(super) is_read_only: bool,
-    pub(super) has_no_new_privileges: bool,
 }
 
 impl Lab {
@@ -50,17 +55,17 @@ impl Lab {
         buildah
     }
 
-    /// The base image has only the programs' shared libraries, so no registry is needed.
+    /// The base image has only setpriv and the programs' shared libraries, so no registry is needed.
     fn build(&self) -> Result<()> {
         let context = tarball::stage(&shell::target().join("debug"), &self.directory)?;
         let base = self.directory.join("base");
         fs::create_dir_all(&base)?;
         let programs = ["dwcp", "dwcp-control", "dwcp-dataplane"].map(|name| context.join("bin").join(name));
-        let libraries = shell::run_quietly(Command::new("ldd").args(programs))?;
-        for library in
-            libraries.split_whitespace().filter(|word| word.starts_with('/') && word.contains(".so"))
-        {
-            shell::run_quietly(Command::new("cp").args(["--parents", "--dereference", library]).arg(&base))?;
+        let listing = shell::run_quietly(Command::new("ldd").args(programs).arg(SETPRIV))?;
+        let libraries =
+            listing.split_whitespace().filter(|word| word.starts_with('/') && word.contains(".so"));
+        for file in libraries.chain([SETPRIV]) {
+            shell::run_quietly(Command::new("cp").args(["--parents", "--dereference", file]).arg(&base))?;
         }
         fs::write(base.join("Dockerfile"), "FROM scratch\nCOPY . /\n")?;
         let build = ["build", "--quiet", "--pull-never", "--isolation=chroot", "--format=docker"];
@@ -151,11 +156,19 @@ impl Lab {
     }
 
     fn add_dwcp(&self, command: &mut Command, container: &Container) {
-        if container.has_no_new_privileges {
-            command.args(["setpriv", "--no-new-privs"]);
+        // buildah ignores a volume below /sys, but passes on its own mounts there.
+        if let Some(cgroup) = &container.cgroup {
+            command.args(["sh", "-c", CGROUP]).arg(cgroup);
         }
-        command.arg("buildah").args(self.storage()).args(["run", "--isolation=chroot"]);
-        command.args(&container.options).args(["pod", "/usr/local/bin/dwcp"]);
+        command
+            .arg("buildah")
+            .args(self.storage())
+            .args(["run", "--isolation=chroot"])
+            .args(&container.options);
+        // If buildah changed the user, it would leave CAP_SETUID in the bounding set, which Docker does not.
+        command.args(["--user=0:0", "pod", SETPRIV, "--clear-groups"]);
+        command.arg(format!("--reuid={USER}")).arg(format!("--regid={}", container.group.unwrap_or(USER)));
+        command.args(&container.restrictions).arg("/usr/local/bin/dwcp");
     }
 }
 
@@ -178,4 +191,8 @@ const USER: u32 = 10001;
 pub(super) const ADDRESS: &str = "192.0.2.1";
 /// `ip netns exec` has made a private mount namespace.
 const READ_ONLY: &str = "mount --bind -o ro \"$0\" \"$0\" && exec \"$@\"";
+const CGROUP: &str = "mount --bind \"$0\" /sys/fs/cgroup && exec \"$@\"";
+const SETPRIV: &str = "/usr/bin/setpriv";
+pub(super) const NO_CAPABILITIES: &str = "--bounding-set=-all";
+pub(super) const NO_NEW_PRIVILEGES: &str = "--no-new-privs";
 const LIMIT: Duration = Duration::from_secs(150);

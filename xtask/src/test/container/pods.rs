@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::lab::{ADDRESS, Container, Lab};
+use super::lab::{ADDRESS, Container, Lab, NO_CAPABILITIES, NO_NEW_PRIVILEGES};
 use crate::shell;
 
 pub(super) fn check(lab: &mut Lab) -> Result<()> {
@@ -36,7 +36,7 @@ pub(super) fn check(lab: &mut Lab) -> Result<()> {
 
 fn pod(lab: &Lab, index: u16, files: &Path) -> Result<Container> {
     let name = format!("dwcp-{index}");
-    let mut options = vec!["--cap-drop=all".to_owned(), format!("--volume={}:/etc/dwcp:ro", files.display())];
+    let mut options = vec![format!("--volume={}:/etc/dwcp:ro", files.display())];
     for (volume, target) in [("runtime", "/run"), ("state", "/var/lib/dwcp"), ("data", "/srv/dwcp")] {
         let source = lab.volume(&format!("{volume}-{index}"))?;
         options.push(format!("--volume={}:{target}", source.display()));
@@ -51,5 +51,6 @@ fn pod(lab: &Lab, index: u16, files: &Path) -> Result<Container> {
         format!("MONITORING__METRICS_PORT={}", 9190 + index),
     ];
     options.extend(variables.map(|variable| format!("--env=DWCP__{variable}")));
-    Ok(Container { name, options, is_read_only: true, has_no_new_privileges: true })
+    let restrictions = vec![NO_CAPABILITIES, NO_NEW_PRIVILEGES];
+    Ok(Container { name, options, restrictions, is_read_only: true, ..Container::default() })
 }
