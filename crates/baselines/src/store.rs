@@ -302,12 +302,13 @@ impl Store {
         removed.into_iter().for_each(|content| self.delete(content));
     }
 
-    /// Deletes the files of a version whose record is gone.
+    /// Deletes the files and the index of a version whose record is gone.
     fn delete(&self, content: ContentId) {
         if self.lock().record(content).is_some() {
             // The version was stored again in the meantime.
             return;
         }
+        self.maps.forget(content);
         self.notes.remove(content);
         match fs::remove_file(self.path(content)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -446,5 +447,28 @@ mod tests {
         let all = Discard { object: b"", unused_since: Duration::MAX, keep_bytes: 0 };
         assert_eq!(store.discard(all), (1, 1000));
         assert_eq!(files(space.path()), 0);
+    }
+
+    #[test]
+    fn an_index_is_freed_with_the_full_copy_of_its_version() {
+        let space = tempfile::tempdir().unwrap();
+        let store = Store::open(space.path()).unwrap();
+        let path = space.path().join("source");
+        let [old, new] = [300_000, 300_001].map(|length| {
+            let bytes = vec![7; length];
+            fs::write(&path, &bytes).unwrap();
+            let file = OwnedFd::from(File::open(&path).unwrap());
+            let content = dwcp_hde::content_id(&bytes);
+            store
+                .keep(&file, &Arc::from(&b"/source"[..]), &FileStamp::of_file(&file).unwrap(), content)
+                .unwrap();
+            assert!(store.open_version(BaselineRef { content, length: length as u64 }).unwrap().is_some());
+            content
+        });
+        assert_eq!(store.maps.count(), 2);
+        assert!(store.pack(old, new).unwrap());
+        assert_eq!(store.maps.count(), 1);
+        store.remove(new);
+        assert_eq!(store.maps.count(), 0);
     }
 }

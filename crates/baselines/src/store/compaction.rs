@@ -55,6 +55,8 @@ impl Store {
         }
         self.notes.finish(&out, content, version.used_at)?;
         versions.insert(VersionRecord { parent: Some(newest), stored_bytes, ..version });
+        // The index is valid only for this file, not for a later expansion of the delta.
+        self.maps.forget(content);
         fs::remove_file(self.path(content))?;
         Ok(true)
     }
