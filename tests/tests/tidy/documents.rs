@@ -288,7 +288,7 @@ fn the_manual_stays_short() {
         let pages = files.iter().filter(|file| is_page(&file.path)).filter_map(File::text);
         let words = pages.flat_map(str::split_whitespace).count();
         Vec::from_iter(
-            (words >= 90_000).then(|| format!("the manual has {words} words: cut what repeats the code")),
+            (words >= 80_000).then(|| format!("the manual has {words} words: cut what repeats the code")),
         )
     });
 }
