@@ -77,7 +77,8 @@ fn translate(lab: &Lab, arguments: &str) -> Result<Container> {
 /// A container whose user cannot read the host's configuration must name the flag that fixes that.
 fn check_unreadable_configuration(lab: &Lab, mut container: Container) -> Result<()> {
     container.group = Some(10002);
-    let server = shell::capture(&mut lab.exec(&container, &["server"]))?;
+    // With the state of the running node, the server would fall back to the last good configuration.
+    let server = shell::capture(&mut lab.exec(&container, &["server", "--state-dir=/var/lib/dwcp/new"]))?;
     ensure!(!server.is_success && server.text.contains("docker run --user"), "no hint: {}", server.text);
     Ok(())
 }
