@@ -251,6 +251,8 @@ tests:
       - {series: 'dwcp_peer_circuit_breaker_failures_total{job="dwcp-manager",instance="a",peer="c"}', values: '5x3 6x3 7x3 8x3 9x3 10x3 11x3 12x3 13x3 14x3 15x3 16x3 17x3 18x3 19x3 20x3'}
       - {series: 'dwcp_transport_backlogged{job="dwcp-manager",instance="a"}', values: '0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1'}
       - {series: 'dwcp_amst_active_streams{job="dwcp-manager",instance="a"}', values: '0x63'}
+      - {series: 'dwcp_transport_backlogged{job="dwcp-manager",instance="d"}', values: '0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1 0 0 1 1'}
+      - {series: 'dwcp_amst_active_streams{job="dwcp-manager",instance="d"}', values: '0x63'}
       - {series: 'dwcp_errors_total{job="dwcp-manager",instance="a"}', values: '0x63'}
       - {series: 'dwcp_requests_total{job="dwcp-manager",instance="a"}', values: '0x63'}
       - {series: 'dwcp_manager_circuit_breaker_state{job="dwcp-manager",instance="b"}', values: '2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1 2 2 1'}
@@ -259,7 +261,7 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="DWCPPeerHeldBack", instance="a", peer="c"}', value: 1}
-          - {labels: '{alertname="DWCPNoActiveStreams", instance="a"}', value: 1}
+          - {labels: '{alertname="DWCPNoActiveStreams", instance="d"}', value: 1}
           - {labels: '{alertname="DWCPCircuitBreakerOpen", instance="b"}', value: 1}
   - name: scraped once a minute, a peer of which only probes are seen, and one that is back
     interval: 1m

@@ -74,10 +74,11 @@ groups:
           summary: "More than 0.5 % of the transfers of {{ $labels.instance }} fail"
           runbook_url: docs/runbook.md#dwcperrorratio
       - alert: DWCPHighLatencyCritical
-        # Below 100 requests, the p99 is the slowest one. Both rules therefore need five slow requests.
+        # Below 100 requests, the p99 is the slowest one. Both rules therefore need three slow requests, in a window
+        # that is too short for one burst to last through their delay.
         expr: >-
           dwcp_latency_p99_ms > 500
-          unless increase(dwcp_latency_seconds_count[5m]) - ignoring (le) increase(dwcp_latency_seconds_bucket{le="0.5"}[5m]) < 4.5
+          unless increase(dwcp_latency_seconds_count[3m]) - ignoring (le) increase(dwcp_latency_seconds_bucket{le="0.5"}[3m]) < 2.5
         for: 5m
         labels: {severity: critical, priority: P0}
         annotations:
@@ -86,7 +87,7 @@ groups:
       - alert: DWCPHighLatency
         expr: >-
           dwcp_latency_p99_ms > 100
-          unless increase(dwcp_latency_seconds_count[5m]) - ignoring (le) increase(dwcp_latency_seconds_bucket{le="0.1"}[5m]) < 4.5
+          unless increase(dwcp_latency_seconds_count[3m]) - ignoring (le) increase(dwcp_latency_seconds_bucket{le="0.1"}[3m]) < 2.5
           unless on (instance, job) ALERTS{alertstate="firing", alertname="DWCPHighLatencyCritical"}
         for: 10m
         labels: {severity: warning, priority: P1}
@@ -101,7 +102,9 @@ groups:
           summary: "The p99 latency of the data path of {{ $labels.instance }} exceeds 100 ms"
           runbook_url: docs/runbook.md#dwcphighdatalatency
       - alert: DWCPNoActiveStreams
-        expr: dwcp_amst_active_streams == 0 and on (instance, job) max_over_time(dwcp_transport_backlogged[2m]) == 1
+        expr: >-
+          dwcp_amst_active_streams == 0 and on (instance, job) max_over_time(dwcp_transport_backlogged[2m]) == 1
+          unless on (instance, job) ALERTS{alertstate="firing", alertname="DWCPPeerHeldBack"}
         for: 3m
         labels: {severity: warning, priority: P1}
         annotations:

@@ -70,11 +70,12 @@ impl<'a> Workload<'a> {
         let target_address = target.local_addr().unwrap();
         let second_path = FaultProxy::new(tokyo.listen());
         tokyo.configure(&json!({"fleet": {"data_addresses": [second_path.address]}}));
-        // The models score their decisions only on a link that limits the transfers, and need 100 of them.
-        hub.configure(&json!({
-            "transport": {"pacing_rate": "8Mbps"},
-            "prediction": {"update_interval": "1s", "prediction_horizon": "2s"},
-        }));
+        // A limit makes transfers last, so that scrapes see them running.
+        hub.configure(&json!({"transport": {"pacing_rate": "8Mbps"}}));
+        // Only voters exchange gossip in rounds.
+        for shop in [lyon, tokyo] {
+            hub.ok(&format!("cluster promote {}", shop.name));
+        }
         lyon.ok(&format!("config set tunnels.allow=paris:{target_address}"));
         for shop in [lyon, tokyo] {
             shop.export("shared", "--access read-write --members paris");

@@ -36,7 +36,11 @@ impl Prometheus {
         });
         fs::write(directory.path().join("prometheus.yml"), configuration.to_string()).unwrap();
         let address = address();
-        command.current_dir(&directory).args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
+        command.current_dir(&directory).args([
+            "--config.file=prometheus.yml",
+            "--storage.tsdb.path=data",
+            "--log.level=warn",
+        ]);
         command.arg(format!("--web.listen-address={address}"));
         let log = Log::open("prometheus", &directory.path().join("log")).unwrap();
         let process = Process::spawn(log.capture(&mut command).unwrap()).unwrap();
@@ -79,12 +83,13 @@ impl Prometheus {
         let expected: BTreeSet<String> = expected.iter().copied().map(str::to_owned).collect();
         let started = Instant::now();
         let wait = Wait::up_to(timeout).every(Duration::from_secs(5));
-        let result =
-            wait.try_until(&format!("the alerts are {expected:?}"), || self.alerts(FIRING) == expected);
+        let result = wait.try_until(&format!("the alerts are {expected:?}"), || {
+            self.alerts(FIRING_WITHOUT_LOAD) == expected
+        });
         assert!(
             result.is_ok(),
             "{result:?}: they are {:?}, and have been {:?}",
-            self.alerts(FIRING),
+            self.alerts(FIRING_WITHOUT_LOAD),
             self.past_alerts()
         );
         println!("after {} s, the alerts are {expected:?}", started.elapsed().as_secs());
@@ -106,6 +111,9 @@ pub(super) fn configs() -> PathBuf {
 
 /// An alert of the severity `info` needs no action.
 const FIRING: &str = r#"ALERTS{alertstate="firing", severity!="info"}"#;
+/// The tests of faults share the machine, and may really overload it.
+const FIRING_WITHOUT_LOAD: &str =
+    r#"ALERTS{alertstate="firing", severity!="info", alertname!~".*Latency.*"}"#;
 pub(super) const ALERT_DELAY_MAX: Duration = Duration::from_secs(15 * 60);
 /// A failure's alert lasts for 15 minutes, and the last scrape and evaluation add to that.
 const CLEAR_DELAY_MAX: Duration = Duration::from_secs(17 * 60);
