@@ -120,7 +120,7 @@ impl Variant {
     /// # Errors
     /// The build fails.
     pub(crate) fn build_node(self) -> Result<()> {
-        self.build(&["dwcp", "dwcp-control", "dwcp-dataplane", "dwcp-wan"])
+        self.build(&NODE_PROGRAMS)
     }
 
     /// Builds some of the workspace's programs.
@@ -143,6 +143,9 @@ pub(crate) fn trainer(subcommand: &str) -> Command {
     cargo.env("CARGO_TARGET_DIR", shell::target());
     cargo
 }
+
+/// A node's programs and the link emulator.
+pub(crate) const NODE_PROGRAMS: [&str; 4] = ["dwcp", "dwcp-control", "dwcp-dataplane", "dwcp-wan"];
 
 /// The package that trains models. It takes minutes to compile, and a node runs without it.
 pub(crate) const TRAINER: &str = "dwcp-train";

@@ -292,10 +292,9 @@ fn interface(session: &mut Session) {
 
 fn campaigns(session: &mut Session, variables: &[(&str, String)]) {
     let run = |filter, rounds| {
-        let mut cargo = Variant::Complete.cargo("test");
-        cargo.args(["--test", "appliance", "--", filter, "--show-output"]);
+        let mut tests = suites::command("appliance")?;
         // A campaign prints nothing until it ends, so the watchdog for silent tests would kill a long one.
-        checked(cargo.env("DWCP_CAMPAIGN_ROUNDS", rounds).envs(variables.iter().cloned()))
+        checked(tests.arg(filter).env("DWCP_CAMPAIGN_ROUNDS", rounds).envs(variables.iter().cloned()))
     };
     session.step("the watch campaign", || run("watch::campaign", "100"));
     session.step("the fleet campaign", || run("fleet::campaign", "30"));
@@ -303,24 +302,26 @@ fn campaigns(session: &mut Session, variables: &[(&str, String)]) {
 }
 
 fn alerts(session: &mut Session) {
-    session.step("alerts and dashboards under Prometheus", || {
+    let run = |filter| {
         let prometheus =
             shell::find("prometheus").unwrap_or_else(|| shell::target().join("tools/prometheus"));
         if !prometheus.is_file() {
             return Ok(Tally::skipped("Prometheus is not installed (cargo xtask setup --for test)"));
         }
-        let mut cargo = Variant::Complete.cargo("test");
         // The tests wait silently for the rules' delays, so all run at once and without the watchdog.
-        cargo.args(["--test", "appliance", "--", "fleet::unattended", "--show-output", "--test-threads=16"]);
-        checked(cargo.env("DWCP_TEST_PROMETHEUS", prometheus).env("DWCP_TEST_DAEMONS", "64"))
-    });
+        let mut tests = suites::command("appliance")?;
+        tests.args([filter, "--test-threads=16"]);
+        checked(tests.env("DWCP_TEST_PROMETHEUS", prometheus).env("DWCP_TEST_DAEMONS", "64"))
+    };
+    session.step("faults under Prometheus", || run("fleet::unattended::faults"));
+    // An overloaded machine raises the alerts on latency, so this test runs alone.
+    session.step("ordinary work under Prometheus", || run("fleet::unattended::ordinary"));
 }
 
 fn callers(session: &mut Session) {
     setup::prepare(&[Group::Callers]);
     session.step("backup programs that call rsync", || {
-        let mut cargo = Variant::Complete.cargo("test");
-        tallied(cargo.args(["--test", "callers", "--", "--show-output"]).env("DWCP_TEST_CALLERS", "1"))
+        tallied(suites::command("callers")?.env("DWCP_TEST_CALLERS", "1"))
     });
 }
 

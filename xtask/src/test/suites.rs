@@ -3,13 +3,16 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     path::{Path, PathBuf},
-    process::Stdio,
+    process::{Command, Stdio},
 };
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use crate::{build::Variant, shell};
+use crate::{
+    build::{self, Variant},
+    shell,
+};
 
 /// One run of a test binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,15 +54,30 @@ pub(super) struct Queues {
 /// # Errors
 /// The build fails.
 pub(super) fn build() -> Result<Vec<Suite>> {
-    build_only(&[])
+    build_targets(Variant::Complete, &[])
 }
 
-/// Builds the named integration tests, or everything if none is named.
+/// Builds the named integration tests.
 ///
 /// # Errors
 /// The build fails.
 pub(super) fn build_only(tests: &[&str]) -> Result<Vec<Suite>> {
-    build_targets(Variant::Complete, &Vec::from_iter(tests.iter().flat_map(|test| ["--test", test])))
+    // Cargo shares a library between build scripts and programs only if a selected target links it. Without the
+    // programs, it would therefore compile the build dependencies again, and all that depends on them.
+    let mut targets = Vec::from_iter(build::NODE_PROGRAMS.iter().flat_map(|program| ["--bin", program]));
+    targets.extend(tests.iter().flat_map(|test| ["--test", test]));
+    compile(Variant::Complete, "build", &targets)
+}
+
+/// Builds one integration test, and returns the command that runs it.
+///
+/// # Errors
+/// The build fails.
+pub(super) fn command(test: &str) -> Result<Command> {
+    let suite = build_only(&[test])?.pop().with_context(|| format!("the test binary {test} is not built"))?;
+    let mut command = shell::command(suite.program);
+    command.current_dir(suite.directory).args(suite.arguments);
+    Ok(command)
 }
 
 /// Builds the test binaries that cargo's options in `targets` select.
@@ -67,9 +85,13 @@ pub(super) fn build_only(tests: &[&str]) -> Result<Vec<Suite>> {
 /// # Errors
 /// The build fails.
 pub(super) fn build_targets(variant: Variant, targets: &[&str]) -> Result<Vec<Suite>> {
+    compile(variant, "test", &[targets, &["--no-run"]].concat())
+}
+
+fn compile(variant: Variant, subcommand: &str, options: &[&str]) -> Result<Vec<Suite>> {
     let mut cargo = shell::command("nice");
-    cargo.args(["-n", "19", "cargo"]).args(variant.cargo("test").get_args()).args(targets);
-    cargo.args(["--no-run", "--message-format=json-render-diagnostics"]);
+    cargo.args(["-n", "19", "cargo"]).args(variant.cargo(subcommand).get_args()).args(options);
+    cargo.arg("--message-format=json-render-diagnostics");
     // A newcomer waits for this build and should see its progress. In other runs, it would interrupt the output of steps.
     if variant == Variant::Complete {
         cargo.arg("--quiet");
