@@ -62,11 +62,23 @@ impl Redaction {
         match value {
             Value::String(text) => *text = self.text(text),
             Value::Array(items) => items.iter_mut().for_each(|item| self.values(item)),
-            Value::Object(members) => members.iter_mut().for_each(|(name, member)| match name.as_str() {
-                // A path that is not UTF-8.
-                "base64" => *member = Value::from("<path>"),
-                _ => self.values(member),
-            }),
+            Value::Object(members) => {
+                for (name, mut member) in std::mem::take(members) {
+                    match name.as_str() {
+                        // A path that is not UTF-8.
+                        "base64" => member = Value::from("<path>"),
+                        // A hook may print anything.
+                        "output" if member.is_string() => member = Value::from("<output>"),
+                        _ => self.values(&mut member),
+                    }
+                    // The origins of the configuration have a key for each peer and export.
+                    let name = match name.split_once('.') {
+                        Some((list @ ("peers" | "exports"), entry)) => format!("{list}.{}", self.text(entry)),
+                        _ => name,
+                    };
+                    members.insert(name, member);
+                }
+            }
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
     }
@@ -176,6 +188,7 @@ impl Names {
         for export in items(&config["exports"]) {
             self.add("export", export["name"].as_str());
             self.add("path", export["path"].as_str());
+            self.add("path", export["hook"].as_str());
         }
         let usual = dwcp_config::effective(&dwcp_config::Config::default());
         for (key, value) in config.as_object().into_iter().flatten() {
@@ -285,7 +298,8 @@ mod tests {
                 r#"{"source": "/home/alice/node.yaml", "config": {"consensus.address": "[2001:db8:77::5]:6000",
                 "tunnels.allow": ["paris:intranet.corp.example:22", "*:vault:*"], "api.socket": "/opt/secret/c.sock",
                 "state.postgres_url": "postgres://dwcp@store.corp.example:5432/state",
-                "exports": [{"name": "data", "path": "/srv/hidden"}]}}"#,
+                "exports": [{"name": "data", "path": "/srv/hidden", "hook": "/opt/secret/hook"}]},
+                "origins": {"peers.paris": "file"}, "output": "secret"}"#,
             ),
             (
                 "events.json",
