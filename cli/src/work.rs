@@ -23,7 +23,7 @@ pub(crate) fn failed(status: &Status) -> impl Iterator<Item = String> {
 pub(crate) fn describe(report: &WorkReport) -> String {
     let more = match report.count {
         0 | 1 => String::new(),
-        count => format!(", and {} more", count - 1),
+        count => format!(", {count} in all"),
     };
     format!("{} ({}{more})", plain(&report.message), report.cause.kind.name())
 }

@@ -71,6 +71,7 @@ struct Details {
     transfers: Vec<Transfer>,
     incoming: Vec<IncomingTransfer>,
     roster: Option<ClusterRoster>,
+    is_draining: bool,
 }
 
 async fn query(context: &Context, client: &Client) -> Result<Snapshot, ClientError> {
@@ -83,6 +84,7 @@ async fn query(context: &Context, client: &Client) -> Result<Snapshot, ClientErr
     if health.error.as_ref().is_some_and(|error| error.ends_with('…')) {
         health = client.health_verbose().await.unwrap_or(health);
     }
+    details.is_draining = client.drain_status().await.is_ok_and(|drain| drain.draining);
     details.peers = client.peers().await.ok();
     if status.transfers_active > 0 {
         details.transfers = unfinished(client).await.unwrap_or_default();
@@ -147,7 +149,7 @@ fn render(snapshot: &Snapshot, context: &Context) -> String {
     let name = status.member_name.as_ref().unwrap_or(&status.node_id);
     let node = format!("{name} ({}, {})", status.environment, status.build_version);
     line("Node", &plain(&node));
-    line("Health", &health_text(status, health, colour));
+    line("Health", &health_text(snapshot, colour));
     work::blocked(status).for_each(|text| line("Blocked", &text));
     work::failed(status).for_each(|text| line("Failed", &text));
     let peers = details.peers.as_ref();
@@ -280,7 +282,8 @@ fn peers_text(total: PeersTotal, list: Option<&PeerList>) -> String {
     if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }
 }
 
-fn health_text(status: &Status, health: &Health, colour: Colour) -> String {
+fn health_text(snapshot: &Snapshot, colour: Colour) -> String {
+    let Snapshot { status, health, details } = snapshot;
     let tone = match health.status {
         HealthStatus::Healthy => Tone::Good,
         HealthStatus::Degraded => Tone::Odd,
@@ -298,6 +301,8 @@ fn health_text(status: &Status, health: &Health, colour: Colour) -> String {
     }
     if status.drained {
         text.push_str(", drained");
+    } else if details.is_draining {
+        text.push_str(", draining");
     }
     if !status.blocked.is_empty() {
         text.push_str(&format!("; {}", colour.paint(Tone::Odd, "work is blocked")));

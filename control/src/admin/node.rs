@@ -137,8 +137,13 @@ pub(crate) async fn drain(State(node): State<Arc<Node>>) -> Response {
 /// Cancels the drain. Also deletes a staged backup, because restoring it would lose the transfers that the node accepts
 /// from now on.
 #[utoipa::path(delete, path = paths::DRAIN, tag = "node",
-    responses((status = 200, body = DrainStatus), (status = 507, body = Problem)))]
+    responses((status = 200, body = DrainStatus), (status = 503, body = Problem), (status = 507, body = Problem)))]
 pub(crate) async fn undrain(State(node): State<Arc<Node>>) -> Result<Response, ApiError> {
+    if node.lock().jobs.is_stopping() {
+        return Err(ApiError::refused(
+            "the node is stopping; it accepts transfers again after its next start",
+        ));
+    }
     set_draining(&node, false);
     let restore_given_up = crate::admin::backup::cancel_restore(&node).await?;
     Ok(json(StatusCode::OK, &DrainStatus { restore_given_up, ..drain_response(&node) }))

@@ -168,8 +168,8 @@ fn explain(mut refusals: Vec<Refusal>) -> ApiError {
         }
         Some(Refusal { stage: Stage::Connection, .. }) | None => {
             let detail = format!(
-                "no seed is reachable ({reasons}); start the first one, and check that its consensus.address is \
-                 spelled as in the list"
+                "no seed is reachable ({reasons}); the first one answers only after it has founded the cluster. \
+                 Check that it runs, and that its consensus.address is spelled as in the list"
             );
             ApiError::new(StatusCode::GATEWAY_TIMEOUT, Problem::NO_SEED, "No seed", detail)
         }

@@ -101,7 +101,8 @@ impl IncomingRecord {
         let cause = transfer.cause.as_ref()?.kind;
         let has_failed = matches!(transfer.state, TransferState::Failed | TransferState::Partial)
             || cause == CauseKind::NoSpace;
-        if !has_failed || transfer.dry_run || cause.is_omission() {
+        // A watch rebuilds a destination that has changed, or else reports itself as blocked.
+        if !has_failed || cause == CauseKind::DestinationChanged || transfer.dry_run || cause.is_omission() {
             return None;
         }
         let message =

@@ -86,9 +86,9 @@ impl JobRecord {
         self.causes.iter().find(|cause| !cause.kind.is_omission() && !cause.kind.is_note()).cloned()
     }
 
-    /// Whether a watch will send the file again, and report it if that keeps failing.
+    /// Whether a watch will try again, and report itself as blocked if that keeps failing.
     pub(super) fn is_retried_by_watch(&self, failure: &Cause) -> bool {
-        failure.kind == CauseKind::Changed
+        matches!(failure.kind, CauseKind::Changed | CauseKind::DestinationChanged)
             && self.key.as_ref().is_some_and(|key| key.starts_with(super::WATCH_KEY_PREFIX))
     }
 

@@ -97,6 +97,8 @@ fn running_and_queued_hooks_finish() {
     export_with_hook(&pair.b, "until [ -e go ]; do sleep 0.05; done; echo ran >> runs");
     pair.must("touch one two; dwcp send one b:hooked/; dwcp send two b:hooked/");
     begin_stop(&pair.b, "the hook of transfer");
+    let undrain = pair.b.run("undrain");
+    assert!(undrain.code != 0 && undrain.stderr.contains("the node is stopping"), "{undrain:?}");
     fs::write(pair.b.home.join("go"), "").unwrap();
     await_exit(&pair.b);
     assert_eq!(fs::read_to_string(pair.b.home.join("runs")).unwrap(), "ran\nran\n");
@@ -145,6 +147,8 @@ pub(crate) fn begin_stop(node: &Node, work: &str) {
     node.until("it is not ready", || {
         node.request("GET", "/ready", None).is_some_and(|response| response.0 == 503)
     });
+    let status = node.run("status").stdout;
+    assert!(status.contains(", drain"), "{status}");
 }
 
 pub(crate) fn await_exit(node: &Node) {
