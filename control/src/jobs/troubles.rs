@@ -68,7 +68,9 @@ impl Jobs {
                 // The last error stays in the record until an attempt has a lane. Attempts to reach a dead peer
                 // alternate between connection errors and timeouts.
                 None => match last?.kind.general() {
-                    CauseKind::Timeout | CauseKind::Interrupted => last_error_as(CauseKind::Unreachable),
+                    CauseKind::Timeout | CauseKind::Interrupted | CauseKind::Unknown => {
+                        last_error_as(CauseKind::Unreachable)
+                    }
                     _ => last.cloned(),
                 },
             },

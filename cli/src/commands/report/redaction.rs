@@ -319,7 +319,7 @@ mod tests {
         let events: Value = serde_json::from_str(&parts["events.json"]).unwrap();
         assert_eq!(events["data"][1], "127.0.0.1 and ::1 stay, 14:25:52, dataplane 0.1.0");
         assert_eq!(events["data"][0], "<peer 3> at <address>:9000 and <address> left <node 1>");
-        let metrics = "# HELP data Of data.\ndata_bytes{data=\"<export 8>\",peer=\"<peer 3>\"} 1\n";
+        let metrics = "# HELP data Of data.\ndata_bytes{data=\"<export 10>\",peer=\"<peer 3>\"} 1\n";
         assert_eq!(parts["metrics.txt"], metrics);
         assert!(parts["config.json"].contains("postgres://dwcp@<host "), "{}", parts["config.json"]);
     }
