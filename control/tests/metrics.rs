@@ -18,8 +18,9 @@ const ALLOWED: &[&str] = &[
     "dwcp_transport_latency_milliseconds use base unit \"seconds\" instead of \"milliseconds\"",
 ];
 
-/// Metric families that the alert tests use but this node lacks. The node has no cluster, certificate, tunnel or scored
-/// forecast, and the machine may have no interface that reports its speed.
+/// Metric families that the alert tests use but this node lacks. The node has no cluster, certificate, tunnel, RDMA port
+/// or scored forecast, and the machine may have no interface that reports its speed. The appliance tests check the labels
+/// of blocked and failed work.
 const EXTERNAL_SERIES: &[&str] = &[
     "dwcp_acp_",
     "dwcp_ass_",
@@ -28,6 +29,8 @@ const EXTERNAL_SERIES: &[&str] = &[
     "dwcp_release_",
     "dwcp_tls_",
     "dwcp_tunnel_",
+    "dwcp_rdma_up",
+    "dwcp_work_",
     "dwcp_link_capacity_",
     "dwcp_pba_prediction_",
 ];
