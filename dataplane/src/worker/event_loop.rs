@@ -92,6 +92,7 @@ impl Worker {
         cx.engine.flush();
         let mut has_more = parts.dispatch_outputs(cx);
         has_more |= parts.lanes.advance_decoding(cx, &mut parts.codec);
+        cx.stats.add(Counter::DeltaChunksUndecodable, cx.engine.take_undecodable_chunks());
         has_more |= parts.lanes.send_pieces(cx, &mut parts.codec);
         cx.control.ring();
         cx.stats.add(Counter::LoopIterations, 1);

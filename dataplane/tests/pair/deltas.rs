@@ -2,10 +2,13 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::{BaselinesQuery, Command};
 use dwcp_abi::shm::WorkerCounter;
+use dwcp_abi::wire::{FrameHeader, FrameKind};
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
@@ -323,6 +326,29 @@ fn baseline_change_in_mid_transfer_falls_back_to_a_full_send() {
     assert_same(&source, &fixture.receiver.export().join("source"));
     assert!(fixture.undecodable_chunks() > 0, "differences were of no use");
     assert!(end.counts.bytes_wire < end.counts.bytes_total / 4 * 5, "as it is once: {:?}", end.counts);
+}
+
+/// The sender repeats a delayed lane's chunks on other lanes. The first copies then arrive after the file is complete
+/// and its baseline is closed.
+#[test]
+fn late_duplicate_is_not_counted_as_undecodable() {
+    let mut fixture = Fixture::new(CLEAR);
+    next_version(&fixture.source().join("large"));
+    let chunks = AtomicU32::new(0);
+    let (release, released) = mpsc::channel();
+    fixture.proxy.tamper(move |segment| {
+        let header = segment.bytes.first_chunk().and_then(|bytes| FrameHeader::from_bytes(bytes).ok());
+        let is_chunk = header.is_some_and(|header| header.kind == FrameKind::Chunk);
+        if is_chunk && chunks.fetch_add(1, Ordering::Relaxed) == 0 {
+            std::thread::sleep(Duration::from_secs(2));
+            release.send(()).unwrap();
+        }
+    });
+    fixture.send();
+    released.recv_timeout(TIMEOUT).unwrap();
+    // The receiver reads the late chunks during this job.
+    fixture.send();
+    assert_eq!(fixture.undecodable_chunks(), 0);
 }
 
 #[test]

@@ -181,6 +181,12 @@ impl Engine {
         self.forwarded_bytes
     }
 
+    /// Returns the number of chunks that were requested in full since the last call, because their delta could not be
+    /// decoded. Late duplicates and chunks that were returned to the sender do not count.
+    pub fn take_undecodable_chunks(&mut self) -> u64 {
+        core::mem::take(&mut self.receive.undecodable_chunks)
+    }
+
     /// The deadline for the next `Tick`, or `None` while nothing can time out.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Time> {

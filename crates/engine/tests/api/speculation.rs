@@ -96,6 +96,7 @@ fn undecodable_chunk_is_returned_or_requested_in_full() {
             expected,
             "{emitted:?}"
         );
+        assert_eq!(engine.take_undecodable_chunks(), u64::from(changed));
     }
 }
 

@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use dwcp_abi::codec::Reader;
-use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
 use dwcp_abi::wire::{BlockCodec, BlockHeader, CONTENT_ID_BYTES, DeltaHead, FLAG_OWNER, Stream};
 use dwcp_engine::{FileId, JobKey, LaneId, MissingInput, Owner};
@@ -15,7 +14,7 @@ use dwcp_sys::payload_counters::{COPIED, copy_payload};
 
 use super::deferred_chunks::DeferredChunks;
 use super::delta_queue::{DeltaQueue, Request};
-use super::{BASELINE_IDLE_MAX, count_failed_delta};
+use super::{BASELINE_IDLE_MAX, missing_input};
 use crate::baselines::{FileBaseline, FilePrefix};
 use crate::files::open_file::OpenFile;
 use crate::worker::buffer_layout;
@@ -171,7 +170,7 @@ impl DeltaDecoding {
             Err(DecodeError::Early) => Err(MissingInput::Parts),
             Err(error) => {
                 self.log_failure(cx, &request, &error);
-                Err(count_failed_delta(cx, &error))
+                Err(missing_input(&error))
             }
         };
         Some(self.complete(request, result))
@@ -196,10 +195,9 @@ impl DeltaDecoding {
     }
 
     /// Lets a chunk wait for the pages of its own file that it copies from. Returns false if it must not wait.
-    fn defer(&mut self, cx: &mut Context, request: Request<IncomingChunk>) -> bool {
+    fn defer(&mut self, cx: &Context, request: Request<IncomingChunk>) -> bool {
         let Some(file) = self.files.get_mut(&request.file) else { return false };
         file.must_not_wait = file.must_not_wait || !self.deferred.admit(request, cx.now);
-        cx.stats.add(Counter::DeltaChunksUndecodable, u64::from(file.must_not_wait));
         !file.must_not_wait
     }
 

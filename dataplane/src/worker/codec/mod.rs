@@ -15,7 +15,7 @@ mod selection;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::Transport;
-use dwcp_abi::shm::{Algorithm, AlgorithmStats, WorkerCounter as Counter};
+use dwcp_abi::shm::{Algorithm, AlgorithmStats};
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CHUNK_BYTES};
 use dwcp_engine::{BufferId, FileId, Input, JobKey, LaneId, MissingInput, PeerId, UnchangedPages};
 use dwcp_hde::{DecodeError, Decoder, EmptyResolver, Encoded, Encoder, Limits, Resolver};
@@ -256,7 +256,7 @@ impl Codec {
             ReceivedBlock { buffer, length: chunk.payload().length, plain_length: head.length as u32 };
         match self.decode_in_place(cx, block, &EmptyResolver) {
             Ok(()) => Ok(Decoding::Done(Ok(()))),
-            Err(error) if is_delta => Ok(Decoding::Done(Err(count_failed_delta(cx, &error)))),
+            Err(error) if is_delta => Ok(Decoding::Done(Err(missing_input(&error)))),
             Err(error) => {
                 let path = file.map_or_else(|| "nothing open".to_owned(), |file| cx.node.files.path(file));
                 Err(format!("{path}: the chunk at {}: {error}", head.offset))
@@ -374,9 +374,8 @@ fn count_block(cx: &mut Context, bytes_in: u64, block: Option<Block>, took: Dura
     block.map(|block| block.length)
 }
 
-/// Counts a delta whose baseline is missing or has changed, and returns which of the two it is.
-fn count_failed_delta(cx: &mut Context, error: &DecodeError) -> MissingInput {
-    cx.stats.add(Counter::DeltaChunksUndecodable, 1);
+/// Whether the baseline of an undecodable delta is missing or has changed.
+fn missing_input(error: &DecodeError) -> MissingInput {
     if matches!(error, DecodeError::BaselineMissing(_)) {
         MissingInput::Baseline
     } else {

@@ -40,6 +40,8 @@ pub(super) struct ReceiveSide {
     signature_replies: VecDeque<SignatureReply>,
     /// Replies to comparison requests that wait for space on the lanes.
     compare_replies: VecDeque<QueuedReply>,
+    /// The number of chunks that were requested in full because their delta could not be decoded.
+    pub(super) undecodable_chunks: u64,
 }
 
 impl ReceiveSide {
@@ -52,6 +54,7 @@ impl ReceiveSide {
             awaiting_buffer: VecDeque::new(),
             stores: StorageQueue::new(buffers.len()),
             recent_writes: RecentWrites::new(),
+            undecodable_chunks: 0,
             signature_replies: VecDeque::new(),
             compare_replies: VecDeque::new(),
         }

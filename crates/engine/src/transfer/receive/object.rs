@@ -97,6 +97,7 @@ impl ReceiveSide {
         };
         let chunks = ChunkRanges::of_bytes([part], state.size);
         cx.send_frame(AttemptId { job, attempt }, FrameKind::ObjectPlain, &ObjectPlain { object, chunks });
+        self.undecodable_chunks += 1;
     }
 
     /// Repeats the request for undecodable chunks that have not arrived since.
