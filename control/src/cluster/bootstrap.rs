@@ -10,8 +10,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::cluster::ClusterHandle;
-use crate::cluster::routes::invitations::{LIFETIME_DEFAULT_S, terms};
-use crate::cluster::routes::membership::{create, failure};
+use crate::cluster::errors::failure;
+use crate::cluster::operations::{LIFETIME_DEFAULT_S, create, terms};
 use crate::http::ApiError;
 
 /// The cluster to create or join.

@@ -1,11 +1,17 @@
-//! This node's entry into a cluster: the name and addresses that it publishes, and the join itself.
+//! This node's entry into a cluster: the name and addresses that it publishes, and creating or joining the cluster.
 use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_api::ClusterNode;
-use dwcp_cluster::{ClusterError, JoinPermit, LocalMember, NodeInfo, address_towards, advertise_address};
+use dwcp_cluster::{
+    Attributes, ClusterError, JoinPermit, LocalMember, NodeInfo, OwnerKey, Terms, address_towards,
+    advertise_address,
+};
+use dwcp_consensus::{ProtocolKind, Rotation};
 
 use crate::cluster::ClusterHandle;
+use crate::cluster::errors::failure;
+use crate::http::ApiError;
 
 impl ClusterHandle {
     /// This node's advertised name, address and region, from the request and the configuration. `others` are the
@@ -105,6 +111,66 @@ impl ClusterHandle {
         format!("{host}:{}", config.peer_listen.port())
     }
 }
+
+/// Creates a cluster that has `key` as its owner key, or else a new key that this node stores.
+pub(super) async fn create(
+    handle: &ClusterHandle,
+    node: ClusterNode,
+    key: Option<&OwnerKey>,
+    attributes: &Attributes,
+) -> Result<Arc<LocalMember>, ApiError> {
+    crate::http::mark_waiting();
+    let settings = handle.node.settings();
+    let peers: Vec<&str> = settings.config.peers.iter().map(|peer| peer.address.as_str()).collect();
+    // The founder has the owner key, so it signs its region below instead of stating it.
+    let about = handle.node_info(ClusterNode { region: None, ..node }, &peers).await.map_err(failure)?;
+    let consensus = &settings.config.consensus;
+    let (protocol, rotation) = algorithm(handle, consensus.algorithm.as_str())?;
+    handle.cluster.init(&about, consensus.listen, protocol, rotation).await.map_err(failure)?;
+    let finish = async {
+        let local = handle.cluster.member()?;
+        local.announce(&handle.data_address(&about.address)).await?;
+        match key {
+            Some(key) => drop(local.set_owner_key(None, key.public()).await?),
+            None => drop(handle.cluster.create_owner_key(None).await?),
+        }
+        local.restrict_membership().await?;
+        if *attributes != Attributes::default() {
+            let key = key.cloned().map_or_else(|| handle.cluster.owner_key(None), Ok)?;
+            local.set_attributes(&key, local.fingerprint(), attributes).await?;
+        }
+        Ok(local)
+    };
+    let finished: Result<_, ClusterError> = finish.await;
+    if finished.is_err() {
+        // No other node knows this cluster yet, so the next attempt can create a new one.
+        handle.cluster.forget().await.map_err(failure)?;
+    }
+    finished.map_err(failure)
+}
+
+/// The consensus protocol with this name, and its configured rotation.
+pub(super) fn algorithm(
+    handle: &ClusterHandle,
+    name: &str,
+) -> Result<(ProtocolKind, Option<Rotation>), ApiError> {
+    let protocol = ProtocolKind::ALL.into_iter().find(|kind| kind.name() == name);
+    let protocol = protocol
+        .ok_or_else(|| ApiError::invalid("algorithm must be one of raft, pbft, bullshark, tpbft, probft"))?;
+    let settings = handle.node.settings();
+    let consensus = &settings.config.consensus;
+    let rotation =
+        Rotation { positions: u64::from(consensus.epoch_positions), seats: consensus.committee_size };
+    Ok((protocol, (protocol == ProtocolKind::TPbft).then_some(rotation)))
+}
+
+/// The terms of an invitation for any node.
+pub(super) fn terms(handle: &ClusterHandle, attributes: Attributes, lifetime_s: u64) -> Terms {
+    Terms { attributes, expires_at: handle.node.now().unix_ms / 1000 + lifetime_s, node: None }
+}
+
+/// How long an invitation is valid by default.
+pub(super) const LIFETIME_DEFAULT_S: u64 = 3600;
 
 /// Gives both reasons if a node can join neither with its address, because of `reason`, nor without one.
 fn explain_failed_fallback(reason: &str, error: ClusterError) -> ClusterError {

@@ -8,9 +8,10 @@ use axum::response::Response;
 use dwcp_api::{ClusterBootstrapRequest, ClusterMembers, Problem, paths};
 use dwcp_cluster::ClusterError;
 
-use super::membership::{failure, members};
+use super::membership::members;
 use crate::cluster::ClusterHandle;
 use crate::cluster::bootstrap::{Bootstrap, Joined};
+use crate::cluster::errors::failure;
 use crate::http::{ApiError, changed, json, read_json};
 
 /// Tries once to join the cluster of the seeds. The first seed creates that cluster if no other seed answers. A member

@@ -15,8 +15,10 @@ use dwcp_api::{
 use dwcp_cluster::{Attributes, ClusterError, Invitee, JoinPermit, OwnerKey, Terms};
 use dwcp_config::Identity;
 
-use super::membership::{create, failure, members, owner_key};
+use super::membership::{members, owner_key};
 use crate::cluster::ClusterHandle;
+use crate::cluster::errors::failure;
+use crate::cluster::operations::{LIFETIME_DEFAULT_S, create, terms};
 use crate::http::{ApiError, changed, json, read_json};
 
 /// Creates a cluster, or joins one with its owner key instead of an invitation.
@@ -209,13 +211,8 @@ fn validate(attributes: ClusterAttributes) -> Result<Attributes, ApiError> {
     Ok(attributes)
 }
 
-pub(crate) fn terms(handle: &ClusterHandle, attributes: Attributes, lifetime_s: u64) -> Terms {
-    Terms { attributes, expires_at: handle.node.now().unix_ms / 1000 + lifetime_s, node: None }
-}
-
 /// Bounds the size of a response.
 const COUNT_MAX: u16 = 127;
-pub(crate) const LIFETIME_DEFAULT_S: u64 = 3600;
 const LIFETIME_MAX_S: u64 = 30 * 24 * 3600;
 /// Shorter than the caller's `CONTACT_TIMEOUT`.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(4);

@@ -13,14 +13,14 @@ use dwcp_api::{
     ClusterValue, ConsensusChange, ConsensusMessages, ConsensusStatus, ConsensusSuspects, Problem, paths,
 };
 use dwcp_cluster::{
-    Attributes, Cluster, ClusterError, CommandResponse, Invitation, JoinPermit, Latency, LocalMember,
-    MemberStatus, Outcome, OwnerKey, ROLLOUT_PERCENT, Roster, RosterMember, SETTINGS, SubmitError,
-    WriteError, is_key,
+    Attributes, Cluster, CommandResponse, Invitation, JoinPermit, Latency, LocalMember, MemberStatus,
+    Outcome, OwnerKey, ROLLOUT_PERCENT, Roster, RosterMember, SETTINGS, SubmitError, is_key,
 };
 use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 
-use super::invitations::{LIFETIME_DEFAULT_S, terms};
 use crate::cluster::ClusterHandle;
+use crate::cluster::errors::failure;
+use crate::cluster::operations::{LIFETIME_DEFAULT_S, algorithm, create, terms};
 use crate::http::{ApiError, changed, json, read_json};
 
 /// Creates a cluster with this node as its only member, and stores a new owner key on this node.
@@ -36,43 +36,6 @@ pub(crate) async fn init(
     let attributes = Attributes { region: node.region.clone().unwrap_or_default(), ..Attributes::default() };
     let local = create(&handle, node, None, &attributes).await?;
     Ok(json(StatusCode::CREATED, &members(&local)))
-}
-
-/// Creates a cluster that has `key` as its owner key, or else a new key that this node stores.
-pub(crate) async fn create(
-    handle: &ClusterHandle,
-    node: ClusterNode,
-    key: Option<&OwnerKey>,
-    attributes: &Attributes,
-) -> Result<Arc<LocalMember>, ApiError> {
-    crate::http::mark_waiting();
-    let settings = handle.node.settings();
-    let peers: Vec<&str> = settings.config.peers.iter().map(|peer| peer.address.as_str()).collect();
-    // The founder has the owner key, so it signs its region below instead of stating it.
-    let about = handle.node_info(ClusterNode { region: None, ..node }, &peers).await.map_err(failure)?;
-    let consensus = &settings.config.consensus;
-    let (protocol, rotation) = algorithm(handle, consensus.algorithm.as_str())?;
-    handle.cluster.init(&about, consensus.listen, protocol, rotation).await.map_err(failure)?;
-    let finish = async {
-        let local = handle.cluster.member()?;
-        local.announce(&handle.data_address(&about.address)).await?;
-        match key {
-            Some(key) => drop(local.set_owner_key(None, key.public()).await?),
-            None => drop(handle.cluster.create_owner_key(None).await?),
-        }
-        local.restrict_membership().await?;
-        if *attributes != Attributes::default() {
-            let key = key.cloned().map_or_else(|| handle.cluster.owner_key(None), Ok)?;
-            local.set_attributes(&key, local.fingerprint(), attributes).await?;
-        }
-        Ok(local)
-    };
-    let finished: Result<_, ClusterError> = finish.await;
-    if finished.is_err() {
-        // No other node knows this cluster yet, so the next attempt can create a new one.
-        handle.cluster.forget().await.map_err(failure)?;
-    }
-    finished.map_err(failure)
 }
 
 /// Lists the members of this node's cluster.
@@ -296,17 +259,6 @@ pub(crate) fn unknown_member<'a>(name: &str, names: impl Iterator<Item = &'a str
     failure.with_nearest(dwcp_config::nearest(&name, names))
 }
 
-fn algorithm(handle: &ClusterHandle, name: &str) -> Result<(ProtocolKind, Option<Rotation>), ApiError> {
-    let protocol = ProtocolKind::ALL.into_iter().find(|kind| kind.name() == name);
-    let protocol = protocol
-        .ok_or_else(|| ApiError::invalid("algorithm must be one of raft, pbft, bullshark, tpbft, probft"))?;
-    let settings = handle.node.settings();
-    let consensus = &settings.config.consensus;
-    let rotation =
-        Rotation { positions: u64::from(consensus.epoch_positions), seats: consensus.committee_size };
-    Ok((protocol, (protocol == ProtocolKind::TPbft).then_some(rotation)))
-}
-
 /// Converts a protocol to its wire representation.
 fn wire_protocol(protocol: ProtocolKind, rotation: Option<Rotation>) -> ReplicatedProtocol {
     let rotation = rotation.unwrap_or(Rotation { positions: 0, seats: 0 });
@@ -465,41 +417,6 @@ fn status(local: &LocalMember) -> ConsensusStatus {
         latency_ms_p50: milliseconds(500),
         latency_ms_p99: milliseconds(990),
         trouble: view.error,
-    }
-}
-
-pub(crate) fn failure(error: ClusterError) -> ApiError {
-    let detail = error.to_string();
-    match error {
-        ClusterError::NotMember => {
-            ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "No cluster", detail)
-        }
-        ClusterError::Member => {
-            ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already a member", detail)
-        }
-        ClusterError::Write(WriteError::Conflict | WriteError::Unsupported(_)) => {
-            ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Conflict", detail)
-        }
-        ClusterError::Impossible(_)
-        | ClusterError::Refused(_)
-        | ClusterError::NotReachable(_)
-        | ClusterError::Write(WriteError::Rejected(_)) => ApiError::unprocessable(detail),
-        ClusterError::Submit(SubmitError::TooLarge) => {
-            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
-        }
-        ClusterError::StartFailed(..)
-        | ClusterError::Identity(_)
-        | ClusterError::Store(_)
-        | ClusterError::Listen { .. }
-        | ClusterError::Peer { .. }
-        | ClusterError::Foreign(_)
-        | ClusterError::NoContact(_)
-        | ClusterError::OwnerKeyFile { .. }
-        | ClusterError::Write(WriteError::NoQuorum(_) | WriteError::InDoubt(_))
-        | ClusterError::Submit(_)
-        | ClusterError::LeaveFailed(_)
-        | ClusterError::Random(_)
-        | ClusterError::Tls(_) => ApiError::refused(detail),
     }
 }
 

@@ -8,8 +8,9 @@ use axum::response::Response;
 use dwcp_api::{ClusterLeaveQuery, ClusterMembers, Problem, paths};
 use dwcp_consensus::ReplicaId;
 
+use crate::cluster::errors::failure;
 use crate::cluster::routes::membership::{
-    applied_position, await_decision, client_timeout, failure, members, stored_owner_key, unknown_member,
+    applied_position, await_decision, client_timeout, members, stored_owner_key, unknown_member,
 };
 use crate::fleet::Fleet;
 use crate::http::{ApiError, json};

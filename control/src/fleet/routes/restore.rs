@@ -9,7 +9,7 @@ use axum::response::Response;
 use dwcp_api::{ClusterRestore, ClusterRestoreRequest, Problem, paths};
 use dwcp_cluster::{ClusterError, RestoreOptions, Restored};
 
-use crate::cluster::routes::membership::failure;
+use crate::cluster::errors::failure;
 use crate::fleet::Fleet;
 use crate::http::{ApiError, changed, json, read_json};
 

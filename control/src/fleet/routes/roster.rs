@@ -16,7 +16,8 @@ use dwcp_cluster::{
     TABLES, WRITE_OPERATIONS_MAX, owner_key_text,
 };
 
-use crate::cluster::routes::membership::{failure, members, owner_key, unknown_member};
+use crate::cluster::errors::failure;
+use crate::cluster::routes::membership::{members, owner_key, unknown_member};
 use crate::fleet::Fleet;
 use crate::http::{ApiError, changed, json, read_json};
 

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_api::{FleetView, Problem, paths};
 
-use crate::cluster::routes::membership::failure;
+use crate::cluster::errors::failure;
 use crate::fleet::{Fleet, view};
 use crate::http::{ApiError, json};
 
