@@ -120,16 +120,16 @@ impl Variant {
     /// # Errors
     /// The build fails.
     pub(crate) fn build_node(self) -> Result<()> {
-        self.build(&NODE_PROGRAMS)
+        self.build(&[])
     }
 
-    /// Builds some of the workspace's programs.
+    /// Builds some of the workspace's programs in addition to [`NODE_PROGRAMS`].
     ///
     /// # Errors
     /// The build fails.
     pub(crate) fn build(self, programs: &[&str]) -> Result<()> {
         let mut cargo = self.cargo("build");
-        cargo.args(programs.iter().flat_map(|program| ["--bin", program]));
+        cargo.args(NODE_PROGRAMS.iter().chain(programs).flat_map(|program| ["--bin", program]));
         // An example makes cargo select the features of dev-dependencies, as it does for the tests. This one is the
         // demo's Byzantine member.
         shell::run(cargo.args(["--example", "liar"]))
@@ -144,7 +144,9 @@ pub(crate) fn trainer(subcommand: &str) -> Command {
     cargo
 }
 
-/// A node's programs and the link emulator.
+/// A node's programs and the link emulator. Every build selects them, because cargo shares a library between build
+/// scripts and programs only if a selected target links it. Without them, cargo would compile the build dependencies
+/// again, and all that depends on them.
 pub(crate) const NODE_PROGRAMS: [&str; 4] = ["dwcp", "dwcp-control", "dwcp-dataplane", "dwcp-wan"];
 
 /// The package that trains models. It takes minutes to compile, and a node runs without it.

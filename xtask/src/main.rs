@@ -117,7 +117,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "test",
-        arguments: "[FILTER] [--full | --all | --workspace | --callers | --campaigns | --checks | --confined | --demo | --end-to-end | --image | --interface | --links | --lints | --loom | --machine | --mixed | --package | --page | --power | --storage | --trainer]",
+        arguments: "[FILTER] [--full | --all | --workspace | --aarch64 | --alerts | --callers | --campaigns | --checks | --confined | --demo | --dependencies | --doc | --end-to-end | --hwloc | --image | --interface | --links | --lints | --loom | --machine | --mixed | --package | --page | --power | --seeds | --storage | --trainer]",
         summary: "unit, simulator and tree tests, and one end-to-end test of each system; --full is what CI runs, and --all runs every check; FILTER selects tests by name; docs/testing.md describes the other options",
         run: test::run,
     },

@@ -49,8 +49,11 @@ impl Release {
         let source = self.unpack()?;
         let mut cargo = shell::cargo(["build", "--locked", "--profile", profile]);
         cargo.args(["--package", "dwcp-cli", "--package", "dwcp-control", "--package", "dwcp-dataplane"]);
-        shell::run(cargo.current_dir(&source).env("CARGO_TARGET_DIR", source.join("target")))?;
-        store(&source.join("target").join(profile), &cached).with_context(|| cached.display().to_string())?;
+        // The releases have most dependencies in common, so they share a target directory.
+        let target = shell::target().join("released");
+        cargo.env("CARGO_TARGET_DIR", &target).env("CARGO_INCREMENTAL", "0");
+        shell::run(cargo.current_dir(&source))?;
+        store(&target.join(profile), &cached).with_context(|| cached.display().to_string())?;
         fs::remove_dir_all(&source).with_context(|| source.display().to_string())?;
         Ok(cached)
     }
@@ -62,8 +65,9 @@ impl Release {
         let archive = source.join("source.tar");
         shell::run_quietly(shell::command("git").args(["archive", self.commit, "--output"]).arg(&archive))
             .context("the release is not in this clone; run `git fetch --unshallow`")?;
+        // With the commit's modification times, cargo would take another release's crates to be up to date.
         shell::run_quietly(
-            shell::command("tar").arg("--extract").arg("--file").arg(&archive).current_dir(&source),
+            shell::command("tar").args(["--extract", "--touch", "--file"]).arg(&archive).current_dir(&source),
         )?;
         Ok(source)
     }

@@ -41,7 +41,7 @@ pub(super) fn far_end() -> Result<Tally> {
     let Some(far) = remote::build_one("aarch64", "emulated")? else {
         return Ok(Tally::skipped(NO_TOOLCHAIN));
     };
-    Variant::Complete.build(&["dwcp"])?;
+    Variant::Complete.build_node()?;
     exchange(&shell::target().join("debug/dwcp"), &far, &shell::target().join("aarch64-sync"))?;
     Ok(Tally::passed())
 }

@@ -1,17 +1,17 @@
 //! Runs the programs of the last releases together with those of this build.
 use anyhow::Result;
 
-use super::{tally::Tally, watchdog::tallied};
-use crate::{build::Variant, released::RELEASES};
+use super::{suites, tally::Tally, watchdog::tallied};
+use crate::released::RELEASES;
 
 pub(super) fn mixed() -> Result<Tally> {
     let mut tally = Tally::default();
     for release in RELEASES {
         println!("with release {}", release.version);
-        let mut cargo = Variant::Complete.cargo("test");
-        cargo.args(["--test", "compat", "--", "mixed::", "--show-output"]);
+        let mut tests = suites::command("compat")?;
+        tests.arg("mixed::");
         // In these releases, the profile `demo` is the quickest to build.
-        tally.add(tallied(cargo.env("DWCP_MIXED_WITH", release.programs("demo")?))?);
+        tally.add(tallied(tests.env("DWCP_MIXED_WITH", release.programs("demo")?))?);
     }
     Ok(tally)
 }

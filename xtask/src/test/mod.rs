@@ -74,7 +74,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 23] = [
+const OPTIONS: [(&str, Steps); 28] = [
     ("--workspace", |session| suite(session, Scope::Workspace)),
     // The earlier name of `--workspace`.
     ("--quick", |session| suite(session, Scope::Workspace)),
@@ -104,6 +104,11 @@ const OPTIONS: [(&str, Steps); 23] = [
     ("--power", |session| with_binaries(session, power_failures)),
     ("--campaigns", |session| with_binaries(session, |session| campaigns(session, &[]))),
     ("--mixed", |session| with_binaries(session, |session| session.step(MIXED_STEP, last_release::mixed))),
+    ("--seeds", new_seeds),
+    ("--doc", |session| session.step(DOC_STEP, doc_tests)),
+    ("--aarch64", other_architecture),
+    ("--hwloc", hwloc),
+    ("--dependencies", dependency_checks),
     ("--links", |session| session.step(LINKS_STEP, vm::long_links)),
 ];
 
@@ -200,10 +205,9 @@ fn set_up_and_build(session: &mut Session, scope: Scope) {
 
 /// Every check that the project has.
 fn all(session: &mut Session) {
-    seeds::print_replay();
-    suite(session, Scope::All);
+    new_seeds(session);
     // rustdoc analyses every library to find the few examples, which takes minutes.
-    session.step("documentation tests", doc_tests);
+    session.step(DOC_STEP, doc_tests);
     session.step(LOOM_STEP, static_checks::loom);
     campaigns(session, &seeds::exploring());
     alerts(session);
@@ -215,14 +219,33 @@ fn all(session: &mut Session) {
     power_failures(session);
     session.step(LINKS_STEP, vm::long_links);
     session.step(TRAINER_TESTS_STEP, trainer::tests);
+    other_architecture(session);
+    hwloc(session);
+    dependency_checks(session);
+    // Long logs are often truncated to their tail, which lists the failures.
+    seeds::print_replay();
+}
+
+fn new_seeds(session: &mut Session) {
+    seeds::print_replay();
+    suite(session, Scope::All);
+}
+
+fn other_architecture(session: &mut Session) {
     setup::prepare(&[Group::All]);
     session.step("aarch64", aarch64::check);
     session.step("the aarch64 far end", aarch64::far_end);
+}
+
+fn hwloc(session: &mut Session) {
+    setup::prepare(&[Group::All]);
     session.step("the feature hwloc", static_checks::hwloc);
+}
+
+fn dependency_checks(session: &mut Session) {
+    setup::prepare(&[Group::All]);
     session.step("licences and sources of dependencies", dependencies::terms);
     session.step("security advisories of dependencies", dependencies::advisories);
-    // Long logs are often truncated to their tail, which lists the failures.
-    seeds::print_replay();
 }
 
 /// Clippy on all three workspaces, and the checks of the web page's scripts.
@@ -384,6 +407,7 @@ const PACKAGE_STEP: &str = "the package under systemd";
 const MACHINE_STEP: &str = "eBPF programs and RDMA in the virtual machine";
 const POWER_STEP: &str = "power failures";
 const MIXED_STEP: &str = "released nodes beside this build";
+const DOC_STEP: &str = "documentation tests";
 const LOOM_STEP: &str = "memory-order models";
 const IMAGE_STEP: &str = "container image";
 const LINKS_STEP: &str = "long links in virtual time";

@@ -14,6 +14,8 @@ const EXPECTED: &[&str] = &[
     "it wants a system of its own",
     // `test --all` builds the last release and runs these tests.
     "it needs the programs of a release",
+    // Waves came with 0.4.0, and the same tests also run with older releases.
+    "this release has no waves",
     // `test --all` installs these programs and runs their tests.
     "it needs root and the backup programs",
     // The CPU and the kernel of a CI machine cannot be changed.

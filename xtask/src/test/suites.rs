@@ -62,8 +62,6 @@ pub(super) fn build() -> Result<Vec<Suite>> {
 /// # Errors
 /// The build fails.
 pub(super) fn build_only(tests: &[&str]) -> Result<Vec<Suite>> {
-    // Cargo shares a library between build scripts and programs only if a selected target links it. Without the
-    // programs, it would therefore compile the build dependencies again, and all that depends on them.
     let mut targets = Vec::from_iter(build::NODE_PROGRAMS.iter().flat_map(|program| ["--bin", program]));
     targets.extend(tests.iter().flat_map(|test| ["--test", test]));
     compile(Variant::Complete, "build", &targets)

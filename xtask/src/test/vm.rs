@@ -70,7 +70,7 @@ pub(super) fn script_without_skips(commands: &[String]) -> String {
 
 /// Compares an RDMA stream with perftest. The clock counts instructions, so the ratio does not depend on host load.
 pub(super) fn against_perftest() -> Result<Tally> {
-    Variant::Complete.build(&["rdma", "dwcp-dataplane"])?;
+    Variant::Complete.build(&["rdma"])?;
     let program = shell::target().join("debug/rdma").display().to_string();
     let machine = ["--rdma", "--counted", "--timeout", "600", "--"];
     let bench = ["env", "DWCP_BENCH_ROUNDS=3", "DWCP_BENCH_MIB=16", &program];
