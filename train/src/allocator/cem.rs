@@ -23,16 +23,30 @@ pub(super) struct Search {
 pub(super) const START: YieldRule = YieldRule([1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0]);
 
 impl Search {
-    /// Fits a diagonal Gaussian to the best quarter of each generation, and returns its last mean.
+    /// Searches for the rule that meets the most deadlines.
     pub(super) fn run(&self, corpus: &Corpus, rng: &mut StdRng, budget: Budget) -> YieldRule {
+        self.maximise(rng, budget, |rng| {
+            let scenarios = scenarios::draw_many(corpus, self.scenarios, rng);
+            move |rule| scenarios::score(&scenarios, Policy::Searched(rule))
+        })
+    }
+
+    /// Fits a diagonal Gaussian to the best quarter of each generation, and returns its last mean. Each generation draws
+    /// the function that scores its candidates.
+    pub(super) fn maximise<Objective: Fn(YieldRule) -> f64>(
+        &self,
+        rng: &mut StdRng,
+        budget: Budget,
+        draw_objective: impl Fn(&mut StdRng) -> Objective,
+    ) -> YieldRule {
         let mut mean = self.start.0;
         let mut deviation = [1.0; COEFFICIENTS];
         for _ in 0..self.generations {
-            let scenarios = scenarios::draw_many(corpus, self.scenarios, rng);
+            let objective = draw_objective(rng);
             let scored = |_| {
                 let noise: [f32; COEFFICIENTS] = std::array::from_fn(|_| rng.sample(StandardNormal));
                 let weights = std::array::from_fn(|at| mean[at] + deviation[at] * noise[at]);
-                (scenarios::score(&scenarios, Policy::Searched(YieldRule(weights))), weights)
+                (objective(YieldRule(weights)), weights)
             };
             let mut candidates: Vec<_> =
                 (0..self.population).take_while(|_| !budget.is_spent()).map(scored).collect();

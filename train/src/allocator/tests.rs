@@ -55,19 +55,16 @@ fn maddpg_finds_the_rewarded_action_and_inference_agrees_with_burn() {
     }
 }
 
+/// The objective is synthetic, because a few simulated scenarios cannot tell a better rule from noise. `dwcp-evaluate`
+/// tests the shipped rule in the simulator.
 #[test]
-fn a_small_search_improves_on_its_starting_rule() {
-    let (corpus, mut rng) = (corpus(400), StdRng::seed_from_u64(1));
-    // Every path yields as much as it may.
-    let start = YieldRule([0.0; COEFFICIENTS]);
-    let found = Search { start, generations: 3, population: 8, scenarios: 3 }.run(
-        &corpus,
-        &mut rng,
-        Budget::new(None),
-    );
-    let unseen = scenarios::draw_many(&corpus, 9, &mut rng);
-    let [before, after] = [start, found].map(|rule| scenarios::score(&unseen, Policy::Searched(rule)));
-    assert!(after > before, "{after} is not above {before}");
+fn the_search_approaches_a_known_optimum() {
+    let distance = |rule: YieldRule| rule.0.iter().map(|weight| (weight + 1.0).powi(2)).sum::<f32>().sqrt();
+    for seed in 0..20 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let found = FULL.search.maximise(&mut rng, Budget::new(None), |_| |rule| -f64::from(distance(rule)));
+        assert!(distance(found) < distance(cem::START) / 3.0, "seed {seed}: {:?}", found.0);
+    }
 }
 
 #[test]
