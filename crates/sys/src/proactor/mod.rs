@@ -24,6 +24,7 @@ mod wake_state;
 mod waker;
 
 use std::fmt;
+use std::marker::PhantomData;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
@@ -70,6 +71,7 @@ pub struct Proactor {
     table: OpTable,
     features: Features,
     waker: Waker,
+    _not_send: PhantomData<*const ()>,
 }
 
 #[expect(clippy::large_enum_variant, reason = "there is one per thread, and it never moves")]
@@ -96,7 +98,8 @@ impl Proactor {
         let mut table = OpTable::new(pool, options);
         let first = table.listen(fd, Ring::Wakes);
         assert!(first.is_ok(), "an empty table has room for the waker");
-        Ok(Proactor { driver, pairs: Pairs::new(&waker, options.bulk_start), table, features, waker })
+        let pairs = Pairs::new(&waker, options.bulk_start);
+        Ok(Proactor { driver, pairs, table, features, waker, _not_send: PhantomData })
     }
 
     /// The kernel features that are in use or unavailable.
