@@ -18,7 +18,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 360
     container:
       image: rust:1.95.0-bookworm
       # The tests create namespaces, mounts and loop devices, and load eBPF programs.

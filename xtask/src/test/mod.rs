@@ -156,6 +156,9 @@ fn suite(session: &mut Session, scope: Scope) {
         });
         suites
     });
+    if scope >= Scope::Full {
+        session.step(DOC_STEP, doc_tests);
+    }
     // These checks use the CPUs while the tests wait for timers and disks. They hold cargo's lock on the target
     // directory, so nothing else may call cargo until they have ended.
     let checks = (scope >= Scope::Full)
@@ -206,8 +209,6 @@ fn set_up_and_build(session: &mut Session, scope: Scope) {
 /// Every check that the project has.
 fn all(session: &mut Session) {
     new_seeds(session);
-    // rustdoc analyses every library to find the few examples, which takes minutes.
-    session.step(DOC_STEP, doc_tests);
     session.step(LOOM_STEP, static_checks::loom);
     campaigns(session, &seeds::exploring());
     alerts(session);
@@ -391,8 +392,10 @@ fn ebpf_programs() -> Result<Tally> {
     }
 }
 
+/// Selects the examples by their names, which end in `(line N)`. Cargo's `--doc` would deselect the
+/// [programs](crate::build::NODE_PROGRAMS), and so build the workspace again.
 fn doc_tests() -> Result<Tally> {
-    tallied(Variant::Complete.cargo("test").args(["--doc", "--no-fail-fast", "--", "--show-output"]))
+    filtered_tests("(line")
 }
 
 /// Runs the matching tests through cargo, one binary at a time.

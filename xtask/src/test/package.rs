@@ -39,7 +39,8 @@ pub(super) fn test(suites: &[Suite], system: System) -> Result<Tally> {
     match system {
         System::Namespaces => namespaces::run(&command).map(|()| Tally::passed()),
         System::Machine => {
-            let options = ["--systemd", "--timeout", "1500", "--"].map(String::from);
+            // The test takes up to half an hour on a 2 GHz host.
+            let options = ["--systemd", "--timeout", "3000", "--"].map(String::from);
             vm::in_machine(&[options.as_slice(), &command].concat())
         }
     }
