@@ -37,8 +37,10 @@ fn concurrent_direct_and_buffered_writes_all_arrive_while_the_file_is_read() {
     let blocks: Vec<(u64, &[u8])> = (0..).step_by(BLOCK).zip(content[..SIZE].chunks(BLOCK)).collect();
     for filling in [Filling::Whole, Filling::Partly, Filling::InPlace] {
         let (file, shared) = file_on_disk();
-        let writer =
-            BulkWriter::new(&shared, SIZE as u64, filling).expect("the target directory is on a local disk");
+        // A container's overlayfs has no bulk writes. CI does not accept this skip.
+        let Some(writer) = BulkWriter::new(&shared, SIZE as u64, filling) else {
+            return println!("skipped: the target directory is not on a local disk");
+        };
         let mut found = vec![0; SIZE];
         std::thread::scope(|scope| {
             scope.spawn(|| writer.write_all(&blocks.iter().copied().step_by(2).collect::<Vec<_>>()).unwrap());
