@@ -96,7 +96,10 @@ impl Setting {
         let target = shell::target();
         let directory = target.join("confined").join(self.name());
         let logs = directory.join("test-logs");
-        for path in [&logs, &directory.join("scratch"), &target.join("tmp"), &target.join("test-logs")] {
+        let permits = directory.join("permits");
+        for path in
+            [&logs, &permits, &directory.join("scratch"), &target.join("tmp"), &target.join("test-logs")]
+        {
             fs::create_dir_all(path)?;
         }
         fs::set_permissions(logs, Permissions::from_mode(0o1777))?;
@@ -123,6 +126,8 @@ impl Setting {
         if self.is_container() {
             command.args(CONTAINER_OPTIONS.split_whitespace());
             command.arg("--bind").arg(directory.join("scratch/tmp")).arg("/tmp");
+            // Each command has its own `/tmp`, but all share one core, so they must share the budget of daemons too.
+            command.arg("--bind").arg(directory.join("permits")).arg("/tmp/dwcp-test-permits-0");
         } else {
             command.args(["--setenv", "PATH", "/usr/local/bin:/usr/bin:/bin"]);
             command.args(["--setenv", "HOME"]).arg(target.join("tmp"));
@@ -238,10 +243,11 @@ const DOCKER_CAPABILITY_MASK: u64 = 0xa804_25fb;
 mod tests {
     use super::*;
 
+    const IS_INSIDE: &str = "DWCP_TEST_IS_CONFINED";
+
     /// The test runs itself in each setting, and there prints the needs that are met.
     #[test]
     fn probes_find_the_restrictions_of_each_setting() {
-        const IS_INSIDE: &str = "DWCP_TEST_IS_CONFINED";
         if std::env::var_os(IS_INSIDE).is_some() {
             let mut needs = vec![Need::Mounts, Need::NetworkNamespaces, Need::Ebpf, Need::OtherUsers];
             needs.extend([Need::DeviceNodes, Need::PermissionChecks]);
@@ -268,6 +274,27 @@ mod tests {
             };
             assert!(output.contains(expected), "{setting:?}: {output}");
         }
+    }
+
+    /// The test runs itself in a container, and there takes a permit that must be locked in the setting's directory.
+    #[test]
+    fn commands_in_a_container_share_the_budget_of_daemons() {
+        if let Some(permits) = std::env::var_os(IS_INSIDE) {
+            let _permit = dwcp_testkit::Permits::take(1);
+            let mut files =
+                fs::read_dir(permits).unwrap().map(|entry| fs::File::open(entry.unwrap().path()).unwrap());
+            return println!("is locked: {}", files.any(|file| file.try_lock().is_err()));
+        }
+        if let Some(reason) = Setting::unavailable() {
+            return println!("skipped: {reason}");
+        }
+        let permits = Setting::Container.prepare().unwrap().join("permits").canonicalize().unwrap();
+        let mut inner = Command::new(std::env::current_exe().unwrap());
+        inner
+            .args(["commands_in_a_container_share_the_budget_of_daemons", "--show-output"])
+            .env(IS_INSIDE, permits);
+        let output = shell::run_quietly(&mut Setting::Container.wrap(&inner).unwrap()).unwrap();
+        assert!(output.contains("is locked: true"), "{output}");
     }
 
     #[test]
