@@ -93,6 +93,8 @@ const STEPS_MAX: u64 = 3_000_000;
 const DEADLINE: Time = 900 * SECOND;
 /// The peers must have released all job state by this time.
 const QUIET_DEADLINE: Time = DEADLINE + 100 * SECOND;
+/// The longest time until an end notices that its connection is broken.
+const NOTICE_DELAY_MAX: Time = 25 * SECOND;
 /// Probability that a crash is a power failure.
 const POWER_LOSSES_PER_MILLE: u64 = 350;
 
@@ -155,7 +157,8 @@ impl World {
             self.kill(connection, 10 * MS);
         }
         self.stop_dialling();
-        let end = self.now + 20 * SECOND;
+        // One end of a connection that broke earlier may not have noticed it yet.
+        let end = self.now + NOTICE_DELAY_MAX + 5 * SECOND;
         while self.now < end && !self.events.is_empty() {
             self.step();
         }

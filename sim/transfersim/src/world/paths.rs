@@ -10,7 +10,7 @@ use dwcp_engine::paths::{
 };
 use dwcp_engine::{Input, PathRole, PathUse, PeerId, Time};
 
-use super::{Event, World};
+use super::{Event, NOTICE_DELAY_MAX, World};
 use crate::node::Dial;
 use crate::op::Completion;
 use crate::scenario::{MS, SECOND};
@@ -170,7 +170,10 @@ impl World {
             let decision = self.nodes[node].paths.decision(now, ticket);
             if !matches!(decision, LaneDecision::Use | LaneDecision::Hold) {
                 self.notice(connection, side);
-                self.kill(connection, if decision == LaneDecision::Failed { 25 * SECOND } else { SECOND });
+                self.kill(
+                    connection,
+                    if decision == LaneDecision::Failed { NOTICE_DELAY_MAX } else { SECOND },
+                );
                 continue;
             }
             let usage = self.path_use(connection, decision);

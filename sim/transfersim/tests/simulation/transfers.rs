@@ -137,6 +137,11 @@ fn a_run_ends_cleanly_if_a_hostile_node_is_down_after_the_last_job() {
 }
 
 #[test]
+fn a_run_ends_cleanly_if_a_peer_notices_a_failed_path_late() {
+    assert!(catch_unwind(|| sim::run(4_014_248_296)).is_ok());
+}
+
+#[test]
 fn simulator_replay() {
     let seed = std::env::var("DWCP_SIM_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
     let first = sim::run(seed);
