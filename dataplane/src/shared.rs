@@ -396,6 +396,12 @@ impl SharedState {
         self.has(peer, dwcp_abi::wire::hello::FEATURE_REUSE)
     }
 
+    /// Whether a peer takes part in attempts that only free space. False before the first handshake.
+    #[must_use]
+    pub fn has_passes(&self, peer: PeerId) -> bool {
+        self.has(peer, dwcp_abi::wire::hello::FEATURE_PASSES)
+    }
+
     /// Whether the peer has [`dwcp_abi::wire::hello::FEATURE_SYNC_4`].
     pub fn has_sync_4(&self, peer: PeerId) -> bool {
         self.has(peer, dwcp_abi::wire::hello::FEATURE_SYNC_4)

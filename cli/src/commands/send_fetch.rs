@@ -11,10 +11,10 @@ use crate::arguments::{Fetch, Job, Send};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::remote_path::{Remote, local};
-use crate::rsync_options::{Resolved, deletion_pass};
+use crate::rsync_options::Resolved;
 use crate::sync::{self, Ended, Flow, Origin, Printer};
 use crate::view::DataplaneView;
-use crate::{bwlimit, deadline, deletion_limit, output, progress};
+use crate::{bwlimit, deadline, older_node, output, progress};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
     let request = send_request(arguments)?;
@@ -170,21 +170,9 @@ async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) ->
     DataplaneView::open(context).check(&paths, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
     let flow = if request.direction == Direction::Send { Flow::Push } else { Flow::Pull };
     let printer = Printer::new(&job.rsync.0, 0, flow)?;
-    if let Some(pass) = deletion_pass(&job.rsync.0, &request) {
-        if job.detach {
-            return Err(CliError::usage(
-                "--delete-before takes two transfers, so it cannot be combined with --detach",
-            ));
-        }
-        let id = client.create_safeguarded_transfer(&pass, None).await.map_err(uncertain)?.id;
-        let code = follow(context, &pass, id, job, &printer).await?;
-        // The main transfer meets the same failed entries, and reports them.
-        if !matches!(code, Code::Ok | Code::Partial) {
-            return Ok(code);
-        }
-        deletion_limit::deduct(context, &mut request, &client.transfer(id).await?);
-    }
-    let created = client.create_safeguarded_transfer(&request, job.idempotency_key.as_deref()).await;
+    let key = job.idempotency_key.as_deref();
+    let create = async |request: &_| client.create_safeguarded_transfer(request, key).await;
+    let created = older_node::submit(&request, create).await;
     let mut transfer = created.map_err(uncertain)?;
     if job.following.strict_deadline {
         transfer = strict_deadline::cancel_if_infeasible(&client, transfer).await?;

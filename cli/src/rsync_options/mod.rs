@@ -24,7 +24,7 @@ use dwcp_abi::options::{Kind, Row};
 
 use compatibility::{IGNORED, REFUSED, SYNONYMS};
 pub(crate) use prepare::{prepare, subcommand};
-pub(crate) use request::{Resolved, deletion_pass, only_deleting};
+pub(crate) use request::Resolved;
 pub(crate) use super_user::without_fake_super;
 pub(crate) use values::bandwidth_limit;
 

@@ -183,7 +183,14 @@ impl Settings {
         let omits_implied = self.was_negated(ImpliedDirs) && !has(ImpliedDirs);
         // rsync trusts the sender whenever there are per-directory rules.
         let trusts_sender = self.has_with_rsync_default(TrustSender);
+        let deletes_first = has(Delete) && has(DeleteBefore);
+        let can_free = has(RemoveSourceFiles) || has(Delete) && !has(DeleteAfter);
+        // `--delay-updates` promises that nothing changes until everything has arrived.
+        let frees_when_full = self.is_sync && can_free && !has(DelayUpdates) && !has(DryRun);
         let flags = [
+            // Only rsync mode lets a move delete, because a second run of the command deletes the moved files.
+            (DeleteBefore, deletes_first && (!has(RemoveSourceFiles) || multicall::is_rsync())),
+            (FreeWhenFull, frees_when_full),
             // In rsync, --size-only takes precedence over --ignore-times.
             (SkipUnchanged, needs_quick_check && (!has(IgnoreTimes) || has(SizeOnly))),
             (Rsync, self.is_sync),
@@ -274,27 +281,4 @@ fn plain_filters(rules: &[SyncRule]) -> Option<Vec<Filter>> {
     };
     (rules.len() <= FILTERS_MAX && bytes <= FILTER_LIST_BYTES_MAX)
         .then(|| rules.iter().map(filter).collect())?
-}
-
-/// The first transfer of `--delete-before`, which deletes and changes nothing else. A dry run needs none.
-pub(crate) fn deletion_pass(settings: &Settings, request: &SafeguardedRequest) -> Option<SafeguardedRequest> {
-    settings.has(Opt::DeleteBefore).then(|| only_deleting(request))?
-}
-
-/// A transfer that makes only the deletions of `request`, if that makes any.
-pub(crate) fn only_deleting(request: &SafeguardedRequest) -> Option<SafeguardedRequest> {
-    if !request.options.delete || request.options.dry_run {
-        return None;
-    }
-    let mut pass = request.clone();
-    let (options, sync) = (&mut pass.options, &mut pass.sync);
-    (options.checksum, options.owner, options.group, options.xattrs, options.acls) =
-        (false, false, false, false, false);
-    (sync.user, sync.group, sync.link_dest) = (None, None, Vec::new());
-    sync.usermap.clear();
-    sync.groupmap.clear();
-    sync.flags.extend([SyncFlag::Existing, SyncFlag::IgnoreExisting, SyncFlag::NoPerms, SyncFlag::NoTimes]);
-    sync.extra_flags.extend([SyncExtraFlag::Intermediate]);
-    (pass.deadline, pass.expected_bytes) = (None, None);
-    Some(pass)
 }

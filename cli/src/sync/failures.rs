@@ -159,8 +159,17 @@ pub(crate) fn marked(message: &str, cause: Option<&Cause>, code: Code) -> String
 /// rsync's exit code for the outcome.
 pub(super) fn exit_code(ended: &Ended) -> Code {
     let summary = ended.report.as_ref().and_then(|report| report.summary);
+    let causes = || ended.transfer.failure_causes.iter().chain(&ended.transfer.cause);
+    let has = |kind| causes().any(|cause| cause.kind == kind);
     match (ended.transfer.state, summary) {
         (TransferState::Done, _) => Code::Ok,
+        _ if has(CauseKind::CannotMakeRoom) => Code::FileIo,
+        // A move that deletes first counts the limit as an error, so that its sender keeps the sources.
+        (_, Some(summary))
+            if summary.errors == 1 && !summary.over_max_delete && has(CauseKind::MaxDelete) =>
+        {
+            Code::MaxDelete
+        }
         _ if multicall::is_rsync() && is_disk_failure(ended) => Code::FileIo,
         (TransferState::Partial | TransferState::Failed, Some(summary)) => {
             // The removal of source files can fail after the summary is written.
@@ -190,16 +199,7 @@ fn is_disk_failure(ended: &Ended) -> bool {
 /// comes from no system call.
 fn errno_of(cause: &Cause) -> Option<Errno> {
     let errno = cause.errno.map(|errno| Errno::from_raw(errno.into()));
-    errno.or((cause.kind == CauseKind::NoSpace).then_some(Errno::ENOSPC))
-}
-
-/// Whether a transfer has failed for lack of space, and for no other reason that it has reported.
-pub(super) fn only_lacks_space(transfer: &Transfer) -> bool {
-    let failures = of(transfer);
-    // The line that counts the unnamed failures has no path.
-    let is_other =
-        |failure: &Failure| failure.path.is_some() && !failure.is_left_out && !failure.is_lack_of_space();
-    failures.iter().any(Failure::is_lack_of_space) && !failures.iter().any(is_other)
+    errno.or(matches!(cause.kind, CauseKind::NoSpace | CauseKind::CannotMakeRoom).then_some(Errno::ENOSPC))
 }
 
 #[cfg(test)]

@@ -3,8 +3,7 @@ use std::time::Duration;
 
 use dwcp_api::client::{Client, TransferEvent};
 use dwcp_api::{
-    CauseKind, DetailedReport, ItemAction, ReportItem, SafeguardedRequest, SyncFlag, Transfer, TransferId,
-    TransferState,
+    CauseKind, DetailedReport, SafeguardedRequest, SyncFlag, Transfer, TransferId, TransferState,
 };
 use tokio::time::Instant;
 
@@ -29,15 +28,6 @@ pub(super) struct Following<'a> {
     pub(super) keeps_partial: bool,
     /// The transfer is stopped at this time, as by an interrupt.
     pub(super) stop_at: Option<Instant>,
-    /// This transfer runs once if the followed one waits for space.
-    pub(super) when_full: Option<&'a SafeguardedRequest>,
-}
-
-impl Following<'_> {
-    /// How a transfer is followed that only prepares this one.
-    pub(super) fn silently(self) -> Self {
-        Self { stop_at: self.stop_at, ..Self::default() }
-    }
 }
 
 /// A transfer that has ended.
@@ -56,21 +46,6 @@ impl Ended {
     ) -> Result<Self, CliError> {
         let id = transfer.id;
         Self::with_report(transfer, request, async { Ok(client.detailed_report(id).await?) }).await
-    }
-
-    /// Adds the changes that a transfer has reported which made room for this one.
-    pub(super) fn add_deletions(&mut self, deletion: Self) {
-        if let Some((changes, mut early)) = self.transfer.changes.as_mut().zip(deletion.transfer.changes) {
-            changes.deleted = changes.deleted.saturating_add(early.deleted);
-            changes.names.append(&mut early.names);
-        }
-        if let Some(early) = deletion.report {
-            let report = self.report.get_or_insert_default();
-            // That transfer leaves the other entries alone, so its items about them say nothing.
-            let is_change =
-                |item: &ReportItem| item.action != ItemAction::Updated || !item.changes.is_empty();
-            report.items.splice(..0, early.items.into_iter().filter(is_change));
-        }
     }
 
     async fn with_report(
@@ -108,7 +83,6 @@ pub(super) async fn run(
         (tokio::time::interval(TICK), Some(Instant::now()), None);
     let mut tail = Tail::default();
     let mut latest = None;
-    let mut deletion = None;
     let mut loss_check = LossCheck::default();
     let started = Instant::now();
     let failure = loop {
@@ -116,11 +90,14 @@ pub(super) async fn run(
             report = reports.recv() => match report {
                 Some(Ok(Some(TransferEvent::Finished(transfer)))) => {
                     display.clear();
-                    let mut ended = Ended::with_report(*transfer, request, route.report(id)).await?;
-                    deletion.into_iter().for_each(|deletion| ended.add_deletions(deletion));
-                    return Ok(ended);
+                    return Ended::with_report(*transfer, request, route.report(id)).await;
                 }
                 Some(Ok(Some(TransferEvent::Progress(transfer)))) => {
+                    // The node would wait for space that only this transfer's own deletions can free.
+                    if let Some(cause) = transfer.cause.as_ref().filter(|cause| cause.kind == CauseKind::CannotMakeRoom) {
+                        let message = plain(transfer.error.as_deref().unwrap_or_default());
+                        break CliError::new(Code::FileIo, message).with_cause(Some(cause));
+                    }
                     let is_moving = matches!(transfer.state, TransferState::Running | TransferState::Finishing);
                     waiting_since = (!is_moving).then(|| waiting_since.unwrap_or_else(Instant::now));
                     if transfer.state == TransferState::Interrupted && transfer.error != reason {
@@ -132,13 +109,6 @@ pub(super) async fn run(
                     // A temporary node prints this note itself.
                     if !matches!(route, Route::Temporary(_)) {
                         loss_check.handle_progress(context, &display, &transfer).await;
-                    }
-                    let is_full = transfer.cause.as_ref().is_some_and(|cause| cause.kind == CauseKind::NoSpace);
-                    if let Some(pass) = following.when_full.filter(|_| is_full && deletion.is_none()) {
-                        match Box::pin(run(route, pass, following.silently())).await {
-                            Ok(ended) => deletion = Some(ended),
-                            Err(failure) => break failure,
-                        }
                     }
                     latest = Some(transfer);
                 }

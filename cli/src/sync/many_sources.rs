@@ -29,7 +29,7 @@ pub(super) async fn run(
         let is_intermediate = has_failed || parts.peek().is_some();
         part.sync.extra_flags.extend(is_intermediate.then_some(SyncExtraFlag::Intermediate));
         part.safeguards.max_delete = deletions_left;
-        let mut ended = follow::run(route, &part, Following { when_full: None, ..following }).await?;
+        let mut ended = follow::run(route, &part, following).await?;
         let deleted = ended.transfer.changes.as_ref().map_or(u64::MAX, |changes| changes.deleted);
         deletions_left = deletions_left.map(|limit| limit.saturating_sub(deleted));
         // Without a summary, the destination or the connection has failed, and later parts would fail too.

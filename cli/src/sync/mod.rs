@@ -20,12 +20,10 @@ mod live;
 mod log_file;
 mod many_sources;
 mod meter;
-mod mirrored_move;
 mod old_args;
 mod outcome;
 mod places;
 mod remote_list;
-mod room;
 mod route;
 mod stats;
 mod stop_time;
@@ -36,15 +34,15 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::FileTypeExt as _;
 
-use dwcp_api::{Direction, ItemAction, SOURCES_MAX, SafeguardedRequest, SyncFlag};
+use dwcp_api::{Direction, SOURCES_MAX, SafeguardedRequest, SyncFlag};
 use tokio::time::Instant;
 
 use crate::arguments::Sync;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
-use crate::rsync_options::{Opt, Settings, bandwidth_limit, deletion_pass};
-use crate::{deletion_limit, signals};
+use crate::rsync_options::{Opt, Settings, bandwidth_limit};
+use crate::{older_node, signals};
 use failures::Failure;
 pub(crate) use failures::marked;
 pub(crate) use follow::Ended;
@@ -96,9 +94,6 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
     let mut resolved = settings.resolve()?;
     resolved.sync.flags.extend(printer.needs_items().then_some(SyncFlag::Itemize));
     resolved.set(Opt::ItemizeUnchanged, printer.needs_unchanged_items());
-    if mirrored_move::is_requested(settings) && !arguments.watch {
-        resolved.sync.flags.remove(&SyncFlag::RemoveSourceFiles);
-    }
     if arguments.watch && operands.is_pull {
         return Err(CliError::usage("--watch needs a local source; run the command on the host that has it"));
     }
@@ -111,11 +106,9 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
     let is_local = operands.host.is_none();
     let local_destination = is_local.then(|| OsString::from_vec(operands.destination.clone()));
     let peer = configured_peer(context, operands.host.as_ref()).await?;
-    if arguments.detach && (peer.is_none() || settings.has(Opt::DeleteBefore)) {
-        return Err(CliError::usage(
-            "--detach needs a configured peer, and cannot be combined with --delete-before",
-        )
-        .with_hint("`dwcp peers` lists the peers; temporary nodes end with the command"));
+    if arguments.detach && peer.is_none() {
+        return Err(CliError::usage("--detach needs a configured peer")
+            .with_hint("`dwcp peers` lists the peers; temporary nodes end with the command"));
     }
     resolved.options.streams = arguments.streams.unwrap_or(0);
     resolved.options.priority = arguments.priority;
@@ -136,7 +129,7 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
             Ok(()) if arguments.detach => watch::store(route.context(), &request).await,
             Ok(()) => {
                 watch::run(&route, request, async |request| {
-                    run_once(&route, request, settings, &printer, stop_at, is_local).await
+                    run_once(&route, request, settings, &printer, stop_at).await
                 })
                 .await
             }
@@ -144,7 +137,7 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
     } else if arguments.detach {
         detach(route.context(), request).await
     } else {
-        run_once(&route, request, settings, &printer, stop_at, is_local).await
+        run_once(&route, request, settings, &printer, stop_at).await
     };
     route.close().await;
     result
@@ -162,7 +155,9 @@ async fn detach(context: &Context, request: SafeguardedRequest) -> Result<Code, 
     let [request] = &many_sources::split(request)?[..] else {
         return Err(CliError::usage("these sources need several transfers, which --detach does not allow"));
     };
-    let transfer = context.client()?.create_safeguarded_transfer(request, None).await?;
+    let client = context.client()?;
+    let create = async |request: &_| client.create_safeguarded_transfer(request, None).await;
+    let transfer = older_node::submit(request, create).await?;
     if context.json { output::json(&transfer) } else { output::result(&format!("{}\n", transfer.id)) }?;
     Ok(Code::Ok)
 }
@@ -170,11 +165,10 @@ async fn detach(context: &Context, request: SafeguardedRequest) -> Result<Code, 
 /// Runs a request to its end and prints the outcome.
 async fn run_once(
     route: &Route,
-    mut request: SafeguardedRequest,
+    request: SafeguardedRequest,
     settings: &Settings,
     printer: &Printer,
     stop_at: Option<Instant>,
-    is_local: bool,
 ) -> Result<Code, CliError> {
     let context = route.context();
     let following = Following {
@@ -183,29 +177,11 @@ async fn run_once(
         shows_progress: printer.shows_progress(),
         keeps_partial: settings.has(Opt::Partial),
         stop_at,
-        when_full: None,
     };
-    let mut deleted = Vec::new();
-    let mut own_failures = Vec::new();
-    if let Some(pass) = deletion_pass(settings, &request) {
-        // The main transfer meets the same failures, and reports them.
-        let Ended { transfer, report } = many_sources::run(route, &pass, following.silently()).await?;
-        deletion_limit::deduct(context, &mut request, &transfer);
-        deleted.extend(
-            report
-                .into_iter()
-                .flat_map(|report| report.items)
-                .filter(|item| item.action == ItemAction::Deleted),
-        );
-        if mirrored_move::is_requested(settings) {
-            own_failures.extend(mirrored_move::prepare(&mut request, &transfer).err());
-        }
-        printer.print_without_progress(context, &transfer, deleted.clone())?;
-    }
-    let mut ended = room::run(route, request.clone(), settings, is_local, following).await?;
+    let mut ended = many_sources::run(route, &request, following).await?;
     watch::check_destination(&ended.transfer)?;
-    ended.report.iter_mut().for_each(|report| report.items.append(&mut deleted));
     printer.print_report(context, &mut ended)?;
+    let mut own_failures = Vec::new();
     if settings.super_user()?.is_required(request.direction) {
         own_failures.extend(failures::lost_owners(&ended.transfer));
     }

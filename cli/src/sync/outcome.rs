@@ -158,7 +158,7 @@ impl Printer {
     }
 
     /// Prints and logs items for which no data has arrived.
-    pub(super) fn print_without_progress(
+    fn print_without_progress(
         &self,
         context: &Context,
         transfer: &Transfer,

@@ -43,7 +43,8 @@ impl Route {
         match self {
             Self::Configured(context) => {
                 let client = context.client_with_timeout(REQUEST_TIMEOUT)?;
-                let id = client.create_safeguarded_transfer(request, None).await?.id;
+                let create = async |request: &_| client.create_safeguarded_transfer(request, None).await;
+                let id = crate::older_node::submit(request, create).await?.id;
                 Ok((id, progress::reports(&client, id, Client::RETURN_TIMEOUT)))
             }
             Self::Temporary(pair) => pair.start_transfer(request).await,

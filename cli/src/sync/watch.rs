@@ -45,7 +45,9 @@ fn check_outside(request: &SafeguardedRequest, what: &str, written: &Path) -> Re
 
 /// Stores the watch in the configured node and prints its ID.
 pub(super) async fn store(context: &Context, request: &SafeguardedRequest) -> Result<Code, CliError> {
-    let watch = context.client()?.create_watch(request).await?;
+    let client = context.client()?;
+    let watch =
+        crate::older_node::submit(request, async |request| client.create_watch(request).await).await?;
     if context.json { output::json(&watch) } else { output::result(&format!("{}\n", watch.id)) }?;
     if watch.state == WatchState::Suspended {
         let reason = plain(watch.last_error.as_deref().unwrap_or_default());

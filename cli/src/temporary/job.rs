@@ -8,9 +8,9 @@ use dwcp_api::{Counts, PathText, SafeguardedRequest, Transfer, TransferState};
 use dwcp_job::check::{Invalid, check_request, check_size};
 use dwcp_job::document::Status;
 use dwcp_job::outcome::{causes, final_state, running_state};
-use dwcp_job::progress::accumulate;
+use dwcp_job::progress::{accumulate, after_freeing};
 use dwcp_job::share::share_at;
-use dwcp_job::{JobRequest, RateMeter, encode};
+use dwcp_job::{JobRequest, PassEnd, Passes, RateMeter, encode};
 use dwcp_outcome::{Cause, CauseKind};
 
 use crate::exit::CliError;
@@ -36,6 +36,7 @@ pub(super) struct Job {
     created: Now,
     state: TransferState,
     attempt: u32,
+    passes: Passes,
     /// When the next attempt starts; `None` during an attempt and after the end.
     due: Option<Duration>,
     /// Consecutive attempts that got no further than the earlier ones.
@@ -63,6 +64,7 @@ impl Job {
     pub(super) fn new(id: u64, request: JobRequest, now: Now) -> Self {
         Self {
             id,
+            passes: Passes::new(&request, 0),
             request,
             created: now,
             state: TransferState::Queued,
@@ -113,7 +115,7 @@ impl Job {
         }
         if self.due.take_if(|due| *due <= now.uptime).is_some() {
             self.begin_attempt();
-            commands.push(encode::start(&self.request, self.id, self.attempt));
+            commands.push(encode::start(&self.request, self.id, self.attempt, &self.passes));
         }
         // The limit may depend on the time of day.
         let share = share_at(&self.request.options, now.unix_ms / 1000);
@@ -183,6 +185,14 @@ impl Job {
         self.lanes = finished.lanes;
         self.changes = finished.changes.to_vec();
         self.causes = causes(finished.outcome, finished.text);
+        if let Some(end) = self.passes.handle_end(finished.outcome, &mut self.causes) {
+            if end == PassEnd::Freeing {
+                self.counts = after_freeing(&self.counts, &self.counts_before);
+            }
+            self.causes.clear();
+            self.due = Some(now.uptime);
+            return;
+        }
         if let Some(state) = final_state(finished) {
             self.state = state;
             return;

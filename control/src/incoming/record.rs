@@ -23,6 +23,8 @@ pub(crate) struct AttemptKey {
 pub(crate) struct IncomingRecord {
     pub(crate) key: AttemptKey,
     pub(crate) transfer: IncomingTransfer,
+    /// The attempt has ended, and the job can free space itself if the disk was full. The store does not keep this.
+    pub(crate) may_free_space: bool,
     /// The attempt has ended, and has [`TreeOptions::INTERMEDIATE`]. The store does not keep this.
     pub(crate) is_intermediate: bool,
 }
@@ -40,7 +42,7 @@ impl IncomingRecord {
         (transfer.paths, transfer.path_count) = (path_list(job.paths), job.path_count);
         transfer.stream = job.options.has(TreeOptions::STREAM);
         transfer.dry_run = job.options.has(TreeOptions::DRY_RUN);
-        Self { key, transfer, is_intermediate: false }
+        Self { key, transfer, is_intermediate: false, may_free_space: false }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -78,6 +80,7 @@ impl IncomingRecord {
             Outcome::Cancelled => TransferState::Cancelled,
             Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace => TransferState::Interrupted,
         };
+        self.may_free_space = end.job.options.has(TreeOptions::FREES_WHEN_FULL);
         self.finish(state, dwcp_job::outcome::causes(end.outcome, end.text).first());
     }
 
@@ -100,7 +103,7 @@ impl IncomingRecord {
         let transfer = &self.transfer;
         let cause = transfer.cause.as_ref()?.kind;
         let has_failed = matches!(transfer.state, TransferState::Failed | TransferState::Partial)
-            || cause == CauseKind::NoSpace;
+            || cause == CauseKind::NoSpace && !self.may_free_space;
         // A watch rebuilds a destination that has changed, or else reports itself as blocked.
         if !has_failed || cause == CauseKind::DestinationChanged || transfer.dry_run || cause.is_omission() {
             return None;

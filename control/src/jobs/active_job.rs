@@ -16,6 +16,7 @@ use super::{JobRecord, LiveStats, RateMeter};
 pub(super) struct ActiveJob {
     pub(super) record: JobRecord,
     pub(super) phase: Phase,
+    pub(super) passes: dwcp_job::Passes,
     pub(super) rate: RateMeter,
     pub(super) eta: Option<DatedEta>,
     /// The predictor's ticks for which the job has been running without interruption.
@@ -89,6 +90,7 @@ impl ActiveJob {
     pub(super) fn new(record: JobRecord, phase: Phase) -> Self {
         Self {
             before: record.counts,
+            passes: dwcp_job::Passes::new(&record.request, record.attempt),
             record,
             phase,
             rate: RateMeter::new(RATE_WINDOW),
@@ -238,6 +240,7 @@ impl ActiveJob {
         self.record.is_paused = false;
         self.record.causes.clear();
         self.is_clearing = true;
+        self.passes = dwcp_job::Passes::default();
     }
 }
 

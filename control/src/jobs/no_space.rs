@@ -1,17 +1,36 @@
-//! Jobs whose receiver is out of disk space. The partial files stay, and the job retries with exponential backoff. Part
-//! of the jobs' state machine.
+//! Jobs whose receiver is out of disk space. A job frees space itself if [it may](dwcp_job::Passes). Otherwise the partial
+//! files stay, and it retries with exponential backoff. Part of the jobs' state machine.
 use std::time::Duration;
 
-use dwcp_api::Direction;
-use dwcp_outcome::Cause;
+use dwcp_api::{Direction, TransferState};
+use dwcp_job::PassEnd;
+use dwcp_job::progress::after_freeing;
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::Jobs;
-use super::active_job::ActiveJob;
+use super::active_job::{ActiveJob, Phase};
 use super::persist::AfterCommit;
 use super::retry::Backoff;
 use crate::util::Now;
 
 impl Jobs {
+    /// Handles an attempt that has ended as planned, so that the job's next pass can start.
+    pub(super) fn start_next_pass(&mut self, id: u64, end: PassEnd, reason: &Cause, now: Now) {
+        if let Some(job) = self.active.get_mut(&id).filter(|_| end == PassEnd::Freeing) {
+            job.record.counts = after_freeing(&job.record.counts, &job.before);
+        }
+        if self.stop_unless_retryable(id, reason, Backoff::None, now) {
+            return;
+        }
+        let Some(job) = self.active.get_mut(&id) else { return };
+        tracing::info!(component = "jobs", job = id, %reason, "transfer continues with its next pass");
+        job.exempt_attempts = job.record.attempt;
+        job.record.state = TransferState::Queued;
+        job.record.causes.clear();
+        job.phase = Phase::Backoff(now.uptime);
+        self.store(id, AfterCommit::Forget);
+    }
+
     /// Handles an attempt that found the receiver's disk full. This is not a failure: the job waits until space is
     /// freed or it is cancelled, and times out like a job that waits for its peer.
     pub(super) fn wait_for_space(&mut self, id: u64, reason: &Cause, now: Now) {
@@ -31,6 +50,8 @@ impl Jobs {
             "waiting for disk space on {receiver}; the partial files use space there until the transfer is \
              cancelled: "
         );
+        // `dwcp sync` prints this cause and cancels the transfer, so the cause must not announce a wait.
+        let text = if reason.kind == CauseKind::CannotMakeRoom { String::new() } else { text };
         if job.no_space_backoff == PAUSE_FIRST {
             tracing::warn!(component = "jobs", job = id, %reason, "transfer is waiting for disk space");
         } else {

@@ -267,14 +267,15 @@ impl Jobs {
             self.hand_over_slot(id, now);
             return Ok(());
         }
-        let causes = causes(finished.outcome, finished.text);
+        let mut causes = causes(finished.outcome, finished.text);
+        let pass_end = job.passes.handle_end(finished.outcome, &mut causes);
         let reason = causes.first().cloned().unwrap_or_else(|| Cause::new(CauseKind::Interrupted, ""));
         let is_root_changed = reason.kind == CauseKind::FileSystemChanged;
         // Zero elapsed time means that the local worker refused the job: it is full, or has no runtime configuration
         // yet.
         let is_refused = match finished.outcome {
             Outcome::Interrupted => finished.elapsed_ns == 0,
-            outcome => outcome == Outcome::Postponed && !is_root_changed,
+            outcome => outcome == Outcome::Postponed && !is_root_changed && pass_end.is_none(),
         };
         job.count(&finished.counts, job.record.is_scanned);
         job.record.lanes = finished.lanes;
@@ -291,6 +292,7 @@ impl Jobs {
         }
         match (final_state(finished), finished.outcome) {
             (Some(state), _) => self.end(id, state, causes, now),
+            (None, _) if let Some(end) = pass_end => self.start_next_pass(id, end, &reason, now),
             (None, Outcome::NoSpace) => self.wait_for_space(id, &reason, now),
             (None, Outcome::Postponed) if is_root_changed => self.wait_for_root(id, &reason, now),
             (None, Outcome::Postponed) => self.interrupt(id, &reason, Backoff::Peer, now),
@@ -374,7 +376,7 @@ impl Jobs {
         let Some(job) = self.active.get(&id).filter(|job| job.record.instance == home.instance) else {
             return;
         };
-        match encode::start(&job.record.request, id, job.record.attempt) {
+        match encode::start(&job.record.request, id, job.record.attempt, &job.passes) {
             Ok(bytes) => {
                 self.push(self.home_of(id), bytes);
                 self.begin_share(id);

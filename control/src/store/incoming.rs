@@ -54,7 +54,7 @@ impl Store {
 pub(super) fn recover(database: &mut dyn Database) -> Result<RecoveredIncoming, Fault> {
     let record = |row: &Row| {
         let key = AttemptKey { instance: row.number("instance")?, serial: row.number("serial")? };
-        Ok(IncomingRecord { key, transfer: document(row)?, is_intermediate: false })
+        Ok(IncomingRecord { key, transfer: document(row)?, is_intermediate: false, may_free_space: false })
     };
     let rows = database.query("SELECT * FROM incoming WHERE finished_ms IS NULL", &[])?;
     let running = rows.iter().map(record).collect::<Result<_, Fault>>()?;
@@ -152,6 +152,7 @@ mod tests {
             key: AttemptKey { instance: u64::MAX, serial: id },
             transfer,
             is_intermediate: false,
+            may_free_space: false,
         }
     }
 

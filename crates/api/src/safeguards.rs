@@ -140,7 +140,7 @@ impl SafeguardedRequest {
                 "--chown cannot be combined with --usermap or --groupmap; end the map with *:NAME instead",
             ),
             (
-                sync.has(RemoveSourceFiles) && options.delete,
+                sync.has(RemoveSourceFiles) && options.delete && !sync.has_extra(SyncExtraFlag::DeleteBefore),
                 "--remove-source-files cannot be combined with --delete, because a retry would delete the files that \
                  were moved; omit one of them",
             ),

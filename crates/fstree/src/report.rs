@@ -4,11 +4,13 @@ use std::io::Write as _;
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{
-    FileIdentity, REPORT_BYTES_MAX, REPORT_RECORD_BYTES_MAX, RemarkKind, ReportFailure, ReportRecord,
-    ReportRemark, ReportSummary,
+    FileIdentity, REPORT_BYTES_MAX, REPORT_RECORD_BYTES_MAX, RemarkKind, ReportFailure, ReportItem,
+    ReportRecord, ReportRemark, ReportSummary,
 };
 use dwcp_outcome::{Cause, Side, list, released};
 use nix::sys::stat::FileStat;
+
+use crate::spill::Spill;
 
 /// A report. By default there is no file, and records are dropped.
 #[derive(Debug)]
@@ -24,6 +26,9 @@ pub(crate) struct Report {
     /// The reader is release 0.4.0, which cannot read causes.
     pub(crate) has_text_failures: bool,
     pub(crate) matched_bytes: u64,
+    /// The current entry gets its name only at the end of the job, so its item waits in `held_items`.
+    pub(crate) holds_items: bool,
+    pub(crate) held_items: Spill,
 }
 
 impl Default for Report {
@@ -36,6 +41,8 @@ impl Default for Report {
             detailed_attempt: None,
             has_text_failures: false,
             matched_bytes: 0,
+            holds_items: false,
+            held_items: Spill::default(),
         }
     }
 }
@@ -48,12 +55,33 @@ impl Report {
     }
 
     pub(crate) fn push(&mut self, record: &ReportRecord<'_>) {
+        if self.holds_items && matches!(record, ReportRecord::Item(_)) {
+            let mut encoded = Vec::new();
+            encode(record, &mut encoded);
+            // Without space to wait in, an early item is better than none.
+            if self.held_items.push(&[&encoded]).is_some() {
+                return;
+            }
+        }
         if self.has_space(REPORT_RECORD_BYTES_MAX) {
             encode(record, &mut self.buffer);
             if self.buffer.len() >= BUFFER_BYTES {
                 self.flush();
             }
         }
+    }
+
+    /// Reports the held items whose entries have their names, and drops the others.
+    pub(crate) fn release_items(&mut self, mut has_name: impl FnMut(&ReportItem<'_>) -> bool) {
+        let held = std::mem::take(&mut self.held_items);
+        let released = held.for_each(|record| {
+            if let Ok(ReportRecord::Item(item)) = ReportRecord::decode(record)
+                && has_name(&item)
+            {
+                self.push(&ReportRecord::Item(item));
+            }
+        });
+        self.summary.is_truncated |= released.is_err();
     }
 
     pub(crate) fn is_detailed(&self) -> bool {

@@ -5,7 +5,8 @@ use dwcp_abi::shm::RECORD_BYTES_MAX;
 use dwcp_abi::wire::{self, FilterAction, JobChanges, TreeOptions, changed_names};
 use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, Safeguards};
 
-use crate::JobRequest;
+use crate::passes::owner_flags;
+use crate::{JobRequest, Passes};
 
 /// Encodes paths for the IPC and the store, each prefixed with a `u16` length.
 pub fn join_paths(paths: &[PathText]) -> Vec<u8> {
@@ -63,16 +64,16 @@ pub(crate) fn changes(bytes: &[u8]) -> Option<Changes> {
 
 /// Whether the request fits in one dataplane command.
 pub fn fits_the_ring(request: &JobRequest) -> bool {
-    join_paths(&request.sources).len() <= SHORT_BYTES_MAX && start(request, 0, 0).is_ok()
+    join_paths(&request.sources).len() <= SHORT_BYTES_MAX && start(request, 0, 0, &Passes::default()).is_ok()
 }
 
 /// The command that starts an attempt of a job.
 ///
 /// # Errors
 /// The command exceeds the size limit.
-pub fn start(request: &JobRequest, job: u64, attempt: u32) -> Result<Vec<u8>, CodecError> {
+pub fn start(request: &JobRequest, job: u64, attempt: u32, passes: &Passes) -> Result<Vec<u8>, CodecError> {
     let mut options = request.options.clone();
-    let moved = options.sync.take_tree_options().unwrap_or_default();
+    let moved = options.sync.take_tree_options(owner_flags(request, attempt)).unwrap_or_default();
     // A fetch runs no hook.
     let is_intermediate = moved.has(TreeOptions::INTERMEDIATE) && request.direction == Direction::Send;
     let (tree, filters) = options.to_wire(&[]);
@@ -81,6 +82,7 @@ pub fn start(request: &JobRequest, job: u64, attempt: u32) -> Result<Vec<u8>, Co
     let tree = tree.with(TreeOptions::STREAM, request.is_stream());
     let tree = tree.with(TreeOptions::INTERMEDIATE, is_intermediate);
     let tree = tree.with(moved.without(TreeOptions::INTERMEDIATE), true);
+    let tree = tree.with(passes.options(), true);
     let is_urgent = request.options.priority == dwcp_api::Priority::High;
     let options = ipc::JobOptions { streams: request.options.streams, is_urgent, tree };
     let (peer, destination) = (request.peer.as_bytes(), request.destination.as_bytes());

@@ -10,6 +10,7 @@ pub mod encode;
 mod loss_advice;
 pub mod options;
 pub mod outcome;
+mod passes;
 pub mod progress;
 mod rate;
 pub mod report;
@@ -23,6 +24,7 @@ use dwcp_api::{Direction, PathText, SafeguardedRequest};
 
 pub use loss_advice::LossAdvice;
 pub use options::JobOptions;
+pub use passes::{PassEnd, Passes};
 pub use rate::RateMeter;
 pub use sync_options::SyncRecord;
 

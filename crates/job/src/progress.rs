@@ -18,6 +18,12 @@ pub fn accumulate(counts: &mut Counts, before: &Counts, counted: &ipc::Counts) -
     shows_attempt
 }
 
+/// A job's counts after a pass that only freed space. That pass has skipped every file, which is no progress.
+#[must_use]
+pub fn after_freeing(counts: &Counts, before: &Counts) -> Counts {
+    Counts { bytes_wire: counts.bytes_wire, bytes_resent: counts.bytes_resent, ..*before }
+}
+
 /// The counts of one attempt as the API shows them. The caller sets `bytes_moved`.
 pub fn api_counts(counts: &ipc::Counts) -> Counts {
     Counts {

@@ -43,7 +43,7 @@ pub fn page(file: File, start: u64) -> io::Result<DetailedReport> {
                     PathText::new(found.name).map(|path| ReportRemark { kind: found.kind.into(), path }),
                 );
             }
-            Ok(ReportRecord::NotStored(_) | ReportRecord::Found(_)) => {}
+            Ok(ReportRecord::NotStored(_) | ReportRecord::Found(_) | ReportRecord::Arrived(_)) => {}
             Err(_) => break,
         }
     }

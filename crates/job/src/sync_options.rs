@@ -50,8 +50,16 @@ impl SyncRecord {
         Ok((Self(record), is_attached.then_some(lists)))
     }
 
-    /// Removes the flags that travel as [`TreeOptions`], and returns them as such. Returns `None` without a record.
-    pub(crate) fn take_tree_options(&mut self) -> Option<TreeOptions> {
+    /// The flags; none without a record.
+    pub(crate) fn flags(&self) -> wire::SyncFlags {
+        let record = WatchJob::split(TreeOptions::SYNC, &self.0).ok();
+        let options = record.and_then(|(_, encoded)| wire::SyncOptions::decode(encoded).ok());
+        options.map_or(wire::SyncFlags::NONE, |options| options.flags)
+    }
+
+    /// Removes the flags that travel as [`TreeOptions`], and returns them as such. It also removes those in `dropped`.
+    /// Returns `None` without a record.
+    pub(crate) fn take_tree_options(&mut self, dropped: &[wire::SyncFlag]) -> Option<TreeOptions> {
         use wire::SyncFlag::{InOrder, Inplace, Intermediate, MakeRoom, WriteDevices};
         let (_, encoded) = WatchJob::split(TreeOptions::SYNC, &self.0).ok()?;
         let mut options = wire::SyncOptions::decode(encoded).ok()?;
@@ -66,6 +74,7 @@ impl SyncRecord {
         }
         options.flags =
             options.flags.without(Intermediate).without(WriteDevices).without(InOrder).without(MakeRoom);
+        options.flags = dropped.iter().copied().fold(options.flags, wire::SyncFlags::without);
         let mut record = self.0.clone();
         options.encode(&mut record[self.0.len() - encoded.len()..]).ok()?;
         self.0 = record;

@@ -130,6 +130,12 @@ pub fn is_unknown_field(message: &str, field: &str) -> bool {
     message.contains(&format!("unknown field `{field}`, expected"))
 }
 
+/// Whether a daemon has refused a request because its version does not know this value of an enum.
+#[must_use]
+pub fn is_unknown_variant(message: &str, variant: &str) -> bool {
+    message.contains(&format!("unknown variant `{variant}`, expected"))
+}
+
 /// Writes failures, one in each line.
 #[must_use]
 pub fn write(causes: &[Cause]) -> String {

@@ -52,7 +52,7 @@ fn run(queue: &Receiver<(Instant, JobFiles)>) {
     }
 }
 
-/// Keeps the newest `files_max` files of a class, and removes backup journals that were not used for
+/// Keeps the newest `files_max` files of a class, and removes journals that were not used for
 /// [`JOURNAL_AGE_MAX`].
 fn prune(directory: &Path, class: &str, files_max: usize) {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
@@ -64,7 +64,8 @@ fn prune(directory: &Path, class: &str, files_max: usize) {
         .collect();
     files.sort();
     for (rank, (age, path)) in files.iter().enumerate() {
-        let is_old_journal = *age > JOURNAL_AGE_MAX && path.extension().is_some_and(|end| end == "backups");
+        let is_old_journal = *age > JOURNAL_AGE_MAX
+            && path.extension().is_some_and(|end| end == "backups" || end == "rules" || end == "moves");
         if (rank >= files_max || is_old_journal)
             && let Err(error) = fs::remove_file(path)
         {

@@ -1,9 +1,7 @@
 //! The steps that rsync's options add to a job's threads: obtaining the lists before the job starts, and passing the
 //! receiver's report to the sender at its end.
-use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -132,16 +130,14 @@ impl ReportFile {
         self.may_join_result = true;
     }
 
-    /// Records this report as the latest one of a temporary node, and returns the previous one if that was not delivered.
-    /// A job that runs out of space ends before its sender has all items, so the job that makes room repeats them.
-    pub(super) fn succeed_previous(&self, state: &Path) -> Option<Vec<u8>> {
-        if self.is_kept {
-            return None;
-        }
-        let pointer = state.join("latest-report");
-        let previous = state_files::read(&pointer).ok().map(|path| PathBuf::from(OsString::from_vec(path)));
-        state_files::write(&pointer, self.path.as_os_str().as_encoded_bytes()).ok()?;
-        state_files::read(&previous.filter(|previous| *previous != self.path)?).ok()
+    /// Sends the report as it is after a pass, and keeps it for the next one.
+    ///
+    /// # Errors
+    /// The sender's answer, such as the reason why it has removed no source.
+    pub(super) fn deliver_so_far(mut self) -> Result<(), String> {
+        self.is_kept = true;
+        self.may_join_result = false;
+        self.deliver(&[]).map(drop)
     }
 
     /// Sends the complete report to the sender if it needs it. If the report is to travel in `JobDone` beside

@@ -2,6 +2,7 @@
 //! signed are read incrementally between commands, so that they delay nothing else.
 mod comparison;
 mod flushing;
+mod freeing;
 mod lent_pack;
 mod objects;
 mod opening;
@@ -424,6 +425,7 @@ impl Store {
                 drop(receiver);
                 Err(failure)
             }
+            None if receiver.freeing().is_some() => Err(self.finish_freeing(receiver)),
             None => receiver.finish().map_err(Refusal::from),
         };
         // The next job may start as soon as the reply is sent, and needs the same tag to resume an earlier run.

@@ -91,6 +91,7 @@ fn open(
     limits.objects_per_pack_max = descriptors_within(limits.objects_per_pack_max, open_files(node));
     let mut scanner = Scanner::new(sources, plan, limits).inventing(exports).spilling_to(state);
     pins.verify(&mut scanner)?;
+    scanner.resume_move(pinning.files(node).moves(), scan.attempt)?;
     Ok((scanner, pins, policies))
 }
 
@@ -267,6 +268,9 @@ impl Scan {
         self.scanner.may_link_nodes(!self.node.lacks(self.job.peer, FEATURE_SYNC_2));
         self.scanner.may_send_implied_root(self.node.takes_implied_root(self.job.peer));
         self.scanner.may_offer_copies(self.copies.is_enabled && self.node.reuses_files(self.job.peer));
+        if self.node.has_passes(self.job.peer) {
+            self.scanner.rely_on_passes();
+        }
         let is_supported = self.node.accepts_sparse_digests(self.job.peer);
         self.scanner.set_sparse_digests(if is_supported {
             SparseDigests::Supported

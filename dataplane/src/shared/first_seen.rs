@@ -4,7 +4,8 @@
 //! that this job wrote it. An older file may match by chance, so it is replaced.
 //!
 //! A second file records that a patch for a small file failed to apply, after which small files are sent in full. A
-//! third carries the change counts from one attempt to the next, and a fourth the deletions for `--max-delete`.
+//! third carries the change counts from one attempt to the next, a fourth the deletions for `--max-delete`, and a fifth
+//! the findings of the job's passes.
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -77,7 +78,10 @@ impl FirstSeen {
     /// first attempt may, so that a job cannot be retried forever.
     pub(crate) fn takes_patches(&self, tag: [u8; 8], attempt: u32) -> bool {
         let exists = |path: &Path| state_files::open(path, Access::Read).is_ok();
-        let is_known = |path: PathBuf| exists(&path) && !exists(&path.with_extension(MISMATCH));
+        let is_known = |path: PathBuf| {
+            let has_record = exists(&path) || exists(&path.with_extension(dwcp_fstree::HISTORY_EXTENSION));
+            has_record && !exists(&path.with_extension(MISMATCH))
+        };
         attempt <= 1 || self.path(tag).is_some_and(is_known)
     }
 
@@ -92,6 +96,7 @@ impl FirstSeen {
             drop_file(&path.with_extension(MISMATCH));
             drop_file(&path.with_extension(CHANGES));
             drop_file(&path.with_extension(dwcp_fstree::DELETIONS_EXTENSION));
+            drop_file(&path.with_extension(dwcp_fstree::HISTORY_EXTENSION));
             drop_file(&path);
         }
     }

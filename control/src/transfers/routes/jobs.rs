@@ -142,7 +142,7 @@ async fn replay(
     first.options.bandwidth_limit.clone_from(&request.options.bandwidth_limit);
     // A relative deadline resolves to a different time in each request, so it is not compared either.
     first.deadline = request.deadline;
-    // `--delete-before` lowers `max_delete` by the deletions of its first transfer, which differ between runs.
+    // With `--delete-before`, commands up to 0.5.0 lower `max_delete` by a number that differs between runs.
     if first.options.safeguards.max_delete.is_some() && request.options.safeguards.max_delete.is_some() {
         first.options.safeguards.max_delete = request.options.safeguards.max_delete;
     }

@@ -4,6 +4,7 @@
 mod encrypted;
 mod orders;
 mod partial;
+mod passes;
 mod pins;
 mod version;
 
@@ -19,5 +20,6 @@ pub use partial::{
     CHUNK_WRITTEN, PARTIAL_CHUNKS_MAX, PARTIAL_CHUNKS_MIN, PARTIAL_HEADER_BYTES, PARTIAL_VERSION,
     PartialHeader, PartialLayout, written_runs,
 };
+pub use passes::{PassRecord, RuleFileRecord};
 pub use pins::{PINS_MAGIC, PinRecord, PinnedLocation, PinnedMount, PinnedRoot};
 pub use version::{VERSION_METADATA_BYTES_MAX, VersionMetadata};

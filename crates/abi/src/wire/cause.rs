@@ -90,6 +90,8 @@ kinds! {
     Superseded = 41, "superseded", Cancelled;
     /// No source of the order remains.
     SourceEnded = 42, "source_ended", NotFound;
+    /// A disk is full, and the receiver's version cannot delete early to make room.
+    CannotMakeRoom = 47, "cannot_make_room", NoSpace;
 
     /// The other node does not answer.
     Unreachable = 64, "unreachable", Timeout;
@@ -101,6 +103,10 @@ kinds! {
     Paused = 67, "paused", Interrupted;
     /// A site has the whole release, and waits for its turn to switch.
     Ready = 68, "ready", Postponed;
+    /// A pass has deleted entries or removed moved sources, and the job continues.
+    SpaceFreed = 72, "space_freed", Postponed;
+    /// A pass could not do that, and the job continues.
+    NothingFreed = 73, "nothing_freed", Postponed;
 
     /// An entry was left out, which is not an error.
     LeftOut = 96, "left_out", LeftOut;

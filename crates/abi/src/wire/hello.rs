@@ -187,6 +187,10 @@ pub const FEATURE_REUSE: u64 = 1 << 47;
 /// temporary node, it reads [`super::JobDone::report`].
 pub const FEATURE_SYNC_4: u64 = 1 << 56;
 
+/// Feature bit: this end honours [`super::TreeOptions::ONLY_FREES`] and [`super::TreeOptions::FREES_WHEN_FULL`], and reads
+/// [`super::ReportRecord::Arrived`].
+pub const FEATURE_PASSES: u64 = 1 << 57;
+
 /// Feature bit: this end reads a [list of causes](super::CauseRecord) in place of the text of [`super::JobDone`],
 /// [`super::JobAbort`], [`super::JobChanges::notes`] and [`super::ReportFailure`].
 pub const FEATURE_CAUSES: u64 = 1 << 58;

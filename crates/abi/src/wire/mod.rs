@@ -136,7 +136,7 @@ pub use pattern::{ByteClass, PatternError, PatternText, PatternToken};
 pub use ranges::{CHUNK_RANGES_MAX, ChunkRanges};
 pub use report::{
     FileIdentity, ItemAction, ItemChange, ItemKind, REPORT_BYTES_MAX, REPORT_RECORD_BYTES_MAX, RemarkKind,
-    ReportFailure, ReportItem, ReportRecord, ReportRemark, ReportSummary,
+    ReportArrival, ReportFailure, ReportItem, ReportRecord, ReportRemark, ReportSummary,
 };
 pub use rule_text::{CVS_IGNORED, Modifier, Modifiers, RuleError, RuleKind, RuleText};
 pub use safeguards::{ROOT_CHANGED, Safeguards};

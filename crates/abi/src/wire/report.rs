@@ -21,6 +21,9 @@ messages! {
         Matched(u64) = 6,
         /// A fact about an entry that its item cannot express.
         Remark(ReportRemark<'a>) = 7,
+        /// The receiver has the file durably, so a move may remove its source before the job ends. Only for a sender with
+        /// [`super::hello::FEATURE_PASSES`].
+        Arrived(ReportArrival<'a>) = 8,
     }
 }
 
@@ -141,6 +144,14 @@ records! {
         pub attempt: u32,
         /// The [cause](super::CauseRecord), or its line as in [`super::FailedEntry`].
         pub line: &'a [u8],
+    }
+
+    /// A file that has arrived.
+    pub struct ReportArrival<'a> {
+        /// The attempt that has checked the file. The record says nothing about any other attempt.
+        pub attempt: u32,
+        /// The file's path below the destination.
+        pub name: &'a [u8],
     }
 
     /// A remark in a report.

@@ -35,6 +35,7 @@ fn sync_records() {
     for record in [
         ReportRecord::Item(item),
         ReportRecord::NotStored(b"n"),
+        ReportRecord::Arrived(dwcp_abi::wire::ReportArrival { attempt: 2, name: b"a" }),
         ReportRecord::Found(found),
         ReportRecord::Summary(summary),
     ] {
@@ -78,4 +79,18 @@ fn report_details() {
     }
     writeln!(text, "{:?}", RemarkKind::ALL).unwrap();
     assert_golden("report_details.txt", &text);
+}
+
+#[test]
+fn pass_files() {
+    use dwcp_abi::disk::{PassRecord, RuleFileRecord};
+    let pass = PassRecord {
+        has_failed: true,
+        has_deleted_all: true,
+        files: 2,
+        total_bytes: 3,
+        ..PassRecord::NOTHING
+    };
+    let rules = RuleFileRecord { key: [7; 16], exists: true, text_bytes: 5 };
+    assert_golden("pass_files.txt", &format!("{}\n{}\n", hex(&pass), hex(&rules)));
 }

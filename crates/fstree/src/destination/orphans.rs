@@ -40,6 +40,8 @@ pub(crate) struct Orphans {
     /// The expiry time for files that no other attempt can find.
     unresumable_before: Option<SystemTime>,
     superseded_before: Option<SystemTime>,
+    /// A later pass of the job resumes its temporary files.
+    pub(crate) spares_own: bool,
 }
 
 impl Orphans {

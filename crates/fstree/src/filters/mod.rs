@@ -5,6 +5,7 @@ mod index;
 mod list;
 mod pattern;
 mod per_directory;
+mod rule_file_names;
 
 use std::cell::LazyCell;
 use std::sync::Arc;
@@ -16,10 +17,12 @@ use dwcp_abi::wire::{
 
 use crate::paths::temp_name::Escaped;
 use crate::sync_spec::SyncSpec;
+pub(crate) use first_versions::FirstVersions;
 pub(crate) use list::Parent;
 use list::{ListBuilder, Name, Segment};
 pub(crate) use pattern::Pattern;
 pub(crate) use per_directory::{DirectoryRules, MergeFiles};
+pub(crate) use rule_file_names::RuleFileNames;
 
 /// An ordered list of rules, empty by default.
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@ use nix::sys::stat::fstatat;
 
 use super::first_versions::FirstVersions;
 use super::list::{ListBuilder, Name, Segment};
-use super::{Audience, Filters};
+use super::{Audience, Filters, RuleFileNames};
 use crate::error::EntryError;
 use crate::paths::beneath::open_inside;
 use crate::paths::export::{Cursor, ExportDirectory};
@@ -37,6 +37,8 @@ pub(crate) struct DirectoryRules {
     before_job: Option<Arc<Self>>,
     /// Set in the rules of `before_job`.
     first_versions: Option<FirstVersions>,
+    /// Set at the sender of a move.
+    file_names: Option<RuleFileNames>,
 }
 
 /// Which merge files of a directory are read.
@@ -86,6 +88,11 @@ struct FileParser<'a> {
 }
 
 impl Filters {
+    /// Returns a set that collects the names of the merge files that are read from now on.
+    pub(crate) fn collect_file_names(&mut self) -> RuleFileNames {
+        self.unread.file_names.get_or_insert_default().clone()
+    }
+
     /// The rules of the directories above the root of a transfer. `root` has the root's components, below the export
     /// if there is one.
     pub(crate) fn rules_above(
@@ -128,8 +135,8 @@ impl Filters {
 
 impl DirectoryRules {
     /// Rules that, in the directories below, also apply each file as it was when it was first read.
-    pub(crate) fn remembering(self) -> Self {
-        let before_job = Self { first_versions: Some(FirstVersions::default()), ..self.clone() };
+    pub(crate) fn remembering(self, first_versions: FirstVersions) -> Self {
+        let before_job = Self { first_versions: Some(first_versions), ..self.clone() };
         Self { before_job: self.has_merges().then(|| Arc::new(before_job)), ..self }
     }
 
@@ -258,6 +265,7 @@ impl FileParser<'_> {
             (Some(_), Location::Above(_)) | (None, _) => read()?,
         };
         let Some(text) = text else { return Ok(None) };
+        self.rules.file_names.iter().for_each(|names| names.insert(path));
         // Each file has a minimum cost, so that many empty files cannot take unlimited time.
         self.rules.bytes += text.len().max(FILE_BYTES_MIN);
         if self.rules.bytes > BYTES_MAX {

@@ -11,7 +11,7 @@ use super::{receive_policies, scan};
 use crate::error::EntryError;
 use crate::filters::{Filters, Side};
 use crate::paths::selection::Selection;
-use crate::policies::Policies;
+use crate::policies::{Freeing, Policies};
 
 /// Everything that a [`crate::Receiver`] needs to know about its job.
 #[derive(Debug)]
@@ -157,10 +157,16 @@ impl Plan {
         })
     }
 
-    /// Whether any file can be written. The first pass of `--delete-before` writes none.
+    /// Whether this attempt can write any file.
     #[must_use]
     pub fn writes_files(&self) -> bool {
-        self.policies.update.writes_files()
+        self.policies.update.writes_files() && self.freeing().is_none()
+    }
+
+    /// How this attempt frees space, if it does nothing else.
+    #[must_use]
+    pub fn freeing(&self) -> Option<Freeing> {
+        self.policies.space.freeing
     }
 
     /// Whether the result must not depend on what the destination has.

@@ -39,9 +39,11 @@ pub(super) fn requested(request: &Request, job: &Job) -> Policies {
                     || sync.has(Flag::Rsync) && transfer.has_patient_sender,
                 waits_for_descriptors: true,
                 gives_up_partial_files: transfer.is_temporary,
+                ..SpacePolicy::default()
             };
             policies.report.counts |= policies.deletion.extraneous;
             policies.report.resent_files = !compares && !policies.inspects_entries && transfer.attempt <= 1;
+            super::passes::restrict(request, &mut policies);
         }
         Job::Order { is_dry_run, .. } => {
             // The packs never leave the process, so the cheapest digest suffices.
@@ -84,6 +86,7 @@ fn of_options(request: &Request, is_simulated: bool) -> Policies {
         metadata: metadata(request),
         deletion: DeletionPolicy {
             extraneous: tree.has(TreeOptions::DELETE),
+            only_before: false,
             obstacles: tree.has(TreeOptions::DELETE) || sync.has(Flag::Force),
             declined_obstacles: tree.has(TreeOptions::MAKE_ROOM),
             missing_paths: sync.has(Flag::DeleteMissing),

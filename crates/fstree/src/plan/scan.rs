@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use dwcp_abi::wire::{SyncFlag as Flag, TreeOptions};
 use dwcp_outcome::Cause;
 
+use super::passes;
 use super::request::{Request, invalid};
 use crate::digest::DigestKind;
 use crate::filters::{Filters, Side};
@@ -50,9 +51,10 @@ impl ScanPlan {
     /// file, so none is offered. This is only a hint: the receiver still compares each file that it gets.
     #[must_use]
     pub fn for_empty_destination(mut self, request: &Request, attempt: u32) -> Self {
-        // An earlier attempt has stored files, a basis may have them, and `--existing` declines all of them.
+        // An earlier attempt has stored files, a basis may have them, or the receiver declines all of them.
         let sync = &request.sync;
-        self.policies.content.offers &= attempt > 1 || !sync.link_dest.is_empty() || sync.has(Flag::Existing);
+        let declines_all = sync.has(Flag::Existing) || self.policies.content.freeing.is_some();
+        self.policies.content.offers &= attempt > 1 || !sync.link_dest.is_empty() || declines_all;
         self
     }
 
@@ -142,6 +144,9 @@ fn content(request: &Request, attempt: u32) -> ContentPolicy {
         makes_holes: sync.has(Flag::Sparse),
         allows_change: allows_changing_files(sync),
         removes_sources: sync.has(Flag::RemoveSourceFiles) && !is_dry_run,
+        freeing: passes::freeing(request),
+        is_mirrored: tree.has(TreeOptions::DELETE),
+        keeps_directory_times: !sync.flags.has_any(&[Flag::NoTimes, Flag::OmitDirTimes]),
         // rsync sends the node, unless the user asks to write in place.
         reads_named_volumes: !sync.has(Flag::Rsync) || sync.has(Flag::Inplace),
         reads_all_volumes: sync.has(Flag::CopyDevices),
@@ -151,6 +156,7 @@ fn content(request: &Request, attempt: u32) -> ContentPolicy {
 
 fn may_skip_files(request: &Request, attempt: u32) -> bool {
     attempt > 1
+        || request.tree.has(TreeOptions::ONLY_FREES)
         || request.tree.has(TreeOptions::SKIP_UNCHANGED)
         || request.tree.has(TreeOptions::CHECKSUM)
         || request.sync.may_decline()

@@ -3,6 +3,7 @@
 mod receive;
 mod scan;
 
+pub use receive::Freeing;
 pub(crate) use receive::{
     BasisUse, Comparison, DeletionPolicy, MetadataPolicy, MetadataRules, NamingPolicy, OnExisting, Policies,
     QuickCheck, ReportPolicy, ReusePolicy, Run, SpacePolicy, UpdatePolicy, Writing,

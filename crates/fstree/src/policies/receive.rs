@@ -189,6 +189,21 @@ pub(crate) struct SpacePolicy {
     pub(crate) waits_for_descriptors: bool,
     /// The job does not wait for space, so its partial files and those of earlier runs give way.
     pub(crate) gives_up_partial_files: bool,
+    /// If this attempt runs out of space, the next one frees some.
+    pub(crate) frees_when_full: bool,
+    /// Set if this attempt writes no file.
+    pub(crate) freeing: Option<Freeing>,
+}
+
+/// How an attempt that writes no file frees space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Freeing {
+    /// It deletes the extraneous entries before anything is copied.
+    DeleteBefore,
+    /// It deletes them because the disk is full, and also empties the directories that files will replace.
+    DeleteWhenFull,
+    /// It reports the files that have arrived, so that the sender of a move can remove their sources.
+    RemoveSources,
 }
 
 /// What is deleted.
@@ -196,6 +211,8 @@ pub(crate) struct SpacePolicy {
 pub(crate) struct DeletionPolicy {
     /// Entries that the source does not have, after everything else has arrived.
     pub(crate) extraneous: bool,
+    /// The job is a move, so only its first pass deletes those entries. A later one would delete the moved files.
+    pub(crate) only_before: bool,
     /// A non-empty directory whose name an entry needs.
     pub(crate) obstacles: bool,
     /// The contents of such a directory, even if the entry is declined.
@@ -231,6 +248,17 @@ impl Policies {
     /// Whether a dry run must not look at the destination.
     pub(crate) fn is_blind(&self) -> bool {
         self.is_dry_run() && self.hides_destination
+    }
+
+    /// The same policies for an entry that an earlier attempt has stored. No option declines it for existing, and its time
+    /// does not matter, because the job may not preserve times.
+    pub(crate) fn for_own_entry(mut self) -> Self {
+        self.update.on_existing = OnExisting::Replace;
+        self.update.appends = false;
+        if !self.quick_check.reads_content() {
+            self.quick_check.method = Comparison::Size;
+        }
+        self
     }
 
     /// The same policies for an entry that is written whatever has its name.

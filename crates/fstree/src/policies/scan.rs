@@ -127,6 +127,12 @@ pub struct ContentPolicy {
     /// A file that changes while it is read is delivered.
     pub allows_change: bool,
     pub(crate) removes_sources: bool,
+    /// Set if the receiver is asked to write no file in this attempt.
+    pub(crate) freeing: Option<super::Freeing>,
+    /// The receiver deletes what the sources do not have.
+    pub(crate) is_mirrored: bool,
+    /// The receiver gives directories the times of their sources.
+    pub(crate) keeps_directory_times: bool,
     /// A block device that is itself a source stands for its content.
     pub(crate) reads_named_volumes: bool,
     pub(crate) reads_all_volumes: bool,

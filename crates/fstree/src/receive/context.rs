@@ -57,7 +57,11 @@ impl Context {
             sent.spill_to(state);
             shared_inodes.spill_to(state);
         }
-        let roots = std::mem::take(&mut resources.bases);
+        let mut roots = std::mem::take(&mut resources.bases);
+        if plan.space.freeing.is_some() {
+            // A file from a basis would be written like any other.
+            roots.clear();
+        }
         Ok(Self {
             plan,
             policy: real_policy(metadata),

@@ -12,6 +12,14 @@ use directories::finish_directories;
 
 pub(crate) use directories::Pass;
 
+/// The result of the steps that follow the last pack.
+pub(super) struct Completion {
+    /// The failures of those steps.
+    failures: Failures,
+    /// The number of failures in the whole attempt.
+    pub(super) errors: u64,
+}
+
 impl Receiver {
     /// Deletes if the job asks for it, gives directories their final metadata, and makes everything durable. Objects
     /// that were not committed are removed.
@@ -20,14 +28,42 @@ impl Receiver {
     /// [`TreeError::Destination`] if the flush fails, because the state on disk is then unknown. The same error is
     /// returned if there was no space for one entry but others have arrived, so that another attempt can keep the
     /// entries that arrived.
+    ///
+    /// # Panics
+    /// If the attempt only [frees space](Receiver::freeing).
     pub fn finish(mut self) -> Result<Totals, TreeError> {
         self.writer.check_losses()?;
         if let Some(lack) = self.cx.ledger.take_lack_of_space() {
             self.stop_for_space();
             return Err(TreeError::Destination(lack));
         }
-        let Self { cx, writer, deletion, .. } = &mut self;
+        assert!(self.freeing().is_none(), "a pass that frees space must not end its job");
+        self.cx.ledger.check_early_deletion();
+        let Completion { failures, errors } = self.complete()?;
+        self.decider.arrivals.forget();
+        let ledger = &mut self.cx.ledger;
+        failures.causes.iter().for_each(|cause| ledger.report_failure(cause));
+        ledger.close_report(errors);
+        Ok(Totals {
+            failed_at_end: failures.count,
+            failures: failures.kept,
+            ..std::mem::take(&mut ledger.totals)
+        })
+    }
+
+    /// Runs the steps that follow the last pack.
+    pub(super) fn complete(&mut self) -> Result<Completion, TreeError> {
+        let Self { cx, writer, deletion, .. } = self;
         let mut failures = writer.place_remaining(cx, deletion)?;
+        cx.ledger.report.release_items(|_| true);
+        // Backups, links and delayed files are made only now, and may lack space too.
+        cx.ledger.note_no_space(&failures.kept);
+        if cx.plan.space.frees_when_full
+            && let Some(lack) = cx.ledger.take_lack_of_space()
+        {
+            failures.causes.iter().for_each(|cause| cx.ledger.report_failure(cause));
+            return Err(TreeError::Destination(lack));
+        }
         let counted = failures.count;
         writer.placer.count_last_changes(cx);
         report_root(cx);
@@ -47,14 +83,7 @@ impl Receiver {
         cx.ledger.totals.failed += failures.count - counted;
         report_missing_metadata(cx, writer.placer.dir_metadata_list.dropped, &mut failures);
         cx.tree.flush()?;
-        let ledger = &mut cx.ledger;
-        failures.causes.iter().for_each(|cause| ledger.report_failure(cause));
-        ledger.close_report(ledger.errors + failures.count - before_deletion);
-        Ok(Totals {
-            failed_at_end: failures.count,
-            failures: failures.kept,
-            ..std::mem::take(&mut ledger.totals)
-        })
+        Ok(Completion { errors: cx.ledger.errors + failures.count - before_deletion, failures })
     }
 }
 

@@ -5,7 +5,9 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, ItemAction, ItemKind, NodeKind, RemarkKind, ReportRecord};
 use dwcp_outcome::{Cause, CauseKind, Notes};
+use nix::errno::Errno;
 
+use super::history::History;
 use super::receiver::{Totals, error};
 use super::resources::Resources;
 use super::sync::details::copied_bytes;
@@ -31,6 +33,7 @@ pub(crate) struct Ledger {
     /// Failures that the end of the job reports.
     pub(super) late_failures: Failures,
     pub(super) report: Report,
+    pub(super) history: History,
     pub(super) link_changes: LinkChanges,
     /// The number of files whose source changed while it was read.
     pub(super) changed_sources: u64,
@@ -49,6 +52,12 @@ impl Ledger {
         ledger.report.has_text_failures = resources.report_format.has_text_failures;
         resources.report.take().into_iter().for_each(|file| ledger.report.write_to(file));
         resources.state.iter().for_each(|state| ledger.link_changes.spill_to(state));
+        resources.state.iter().for_each(|state| ledger.report.held_items.spill_to(state));
+        ledger.history = resources.counts.as_deref().map(History::load).unwrap_or_default();
+        if plan.space.freeing.is_none() {
+            // This attempt tries every entry again.
+            ledger.history.record.has_failed = false;
+        }
         ledger
     }
 
@@ -59,21 +68,69 @@ impl Ledger {
 
     /// Counts a failure that no current call can return.
     pub(super) fn fail_at_end(&mut self, failure: Failure) {
+        self.classify(&failure.cause);
         self.late_failures.push(failure);
         self.errors += 1;
         self.totals.failed += 1;
     }
 
-    /// The first lack of space, if it ends the attempt instead of failing only its entry. It does if another attempt can keep
-    /// what has arrived, or if the entries after it must not get their names.
+    /// The first lack of space, if it ends the attempt instead of failing only its entry. It does if the job can free
+    /// space, if another attempt can keep what has arrived, or if the entries after it must not get their names.
     pub(super) fn take_lack_of_space(&mut self) -> Option<Failure> {
-        let has_received = self.totals.bytes > 0 || self.plan.quick_check.placed_since.is_some();
-        self.no_space.take_if(|_| has_received || self.plan.naming.in_order)
+        let lack = self.no_space.take()?;
+        let record = &mut self.history.record;
+        let has_received_before = self.plan.quick_check.placed_since.is_some() && !record.has_stored_nothing;
+        record.has_stored_nothing = self.totals.bytes == 0 && !has_received_before;
+        let ends_attempt =
+            self.plan.space.frees_when_full || !record.has_stored_nothing || self.plan.naming.in_order;
+        ends_attempt.then_some(lack)
     }
 
     pub(crate) fn note_no_space(&mut self, failures: &[Failure]) {
         if self.no_space.is_none() {
             self.no_space = failures.iter().find(|failure| failure.code == ErrorCode::NoSpace).cloned();
+        }
+        failures.iter().for_each(|failure| self.classify(&failure.cause));
+    }
+
+    /// Records whether a failure is a reason to free space, or forbids that.
+    fn classify(&mut self, cause: &Cause) {
+        if !self.plan.space.frees_when_full || cause.kind.is_omission() {
+            return;
+        }
+        // A backup that lacks space has the kind `Io`, because a mere retry would not help it.
+        let is_full = cause.code() == ErrorCode::NoSpace || cause.errno == Some(Errno::ENOSPC as u16);
+        if is_full && !cause.is_relayed {
+            let lack =
+                || Failure::new(Cause { kind: CauseKind::NoSpace, ..cause.clone() }, &cause.path, None);
+            self.no_space.get_or_insert_with(lack);
+        } else {
+            self.history.record.has_failed = true;
+        }
+    }
+
+    /// Fails a move whose first pass has not deleted everything. The user will repeat the command, and that run would
+    /// delete the copy of each source that is gone.
+    pub(super) fn check_early_deletion(&mut self) {
+        let record = self.history.record;
+        if !self.plan.deletion.only_before || record.has_deleted_all {
+            return;
+        }
+        let (kind, why) = match record.is_over_max_delete {
+            true => (CauseKind::MaxDelete, "would exceed --max-delete; check the source, or raise the limit"),
+            false => (CauseKind::Io, "has not succeeded; fix any other failure, and run the command again"),
+        };
+        let text = format!("the source files stay, because the deletion {why}");
+        self.fail_at_end(EntryError::new(kind, b"destination", &text).of(b"", None));
+    }
+
+    /// Saves the findings if another pass may follow.
+    pub(super) fn save_history(&self) {
+        if self.plan.space.frees_when_full
+            || self.plan.space.freeing.is_some()
+            || self.history.has_earlier_pass
+        {
+            self.history.save();
         }
     }
 
@@ -125,11 +182,21 @@ impl Ledger {
         }
     }
 
+    /// Moves the records of the deletions into the report.
+    pub(super) fn report_deletions(&mut self) {
+        let changes = &mut self.totals.changes;
+        self.report.extend(&std::mem::take(&mut changes.deletion_records));
+        self.report.summary.is_truncated |= changes.lacks_deletion_records;
+        self.report.flush();
+    }
+
     /// Completes the report. `errors` is the number of failures, including the one for exceeding `--max-delete`.
     pub(crate) fn close_report(&mut self, errors: u64) {
-        let (report, changes) = (&mut self.report, &mut self.totals.changes);
-        report.extend(&std::mem::take(&mut changes.deletion_records));
-        report.summary.is_truncated |= changes.lacks_deletion_records;
+        self.report_deletions();
+        let report = &mut self.report;
+        // The last pass of a move no longer lists the sources that earlier ones have removed.
+        report.summary.files = report.summary.files.max(self.history.record.files);
+        report.summary.total_bytes = report.summary.total_bytes.max(self.history.record.total_bytes);
         report.summary.errors = errors.saturating_sub(report.summary.is_over_max_delete.into());
         report.close();
     }
@@ -140,6 +207,7 @@ impl Ledger {
     }
 
     pub(crate) fn report_failure(&mut self, cause: &Cause) {
+        self.classify(cause);
         self.report.push_failure(cause);
     }
 

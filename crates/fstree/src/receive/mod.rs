@@ -6,6 +6,8 @@ pub(crate) mod compare;
 mod context;
 pub(crate) mod deletion;
 pub(crate) mod finalize;
+mod freeing;
+pub(crate) mod history;
 mod ledger;
 mod number_set;
 mod placer;

@@ -54,6 +54,7 @@ impl Placer {
             orphans: Orphans::new(resources.abandoned_before).superseding(superseded_before),
             tally: Tally::default(),
         };
+        placer.orphans.spares_own = cx.plan.space.freeing.is_some();
         if let Some(state) = &resources.state {
             placer.waiting.spill_to(state);
             placer.dir_metadata_list.records.spill_to(state);

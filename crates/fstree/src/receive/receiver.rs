@@ -86,7 +86,7 @@ pub struct Totals {
 pub struct Receiver {
     pub(super) cx: Context,
     gate: Gate,
-    decider: Decider,
+    pub(super) decider: Decider,
     pub(super) writer: Writer,
     pub(super) deletion: Deletion,
 }
@@ -246,6 +246,7 @@ impl Receiver {
         unpacked: &mut Unpacked,
     ) -> Result<(), TreeError> {
         self.writer.staged.start_writes();
+        self.writer.placer.protection.first_versions.sync();
         unpacked.offered.close();
         self.cx.ledger.totals.failed += unpacked.failures.len() as u64;
         self.cx.ledger.errors += unpacked.failures.len() as u64 - unpacked.omitted;

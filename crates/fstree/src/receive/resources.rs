@@ -31,6 +31,10 @@ pub struct Resources {
     pub backup_dir: Option<BackupDir>,
     /// As in [`BackupDir`], for backups beside their originals.
     pub backup_journal: PathBuf,
+    /// Carries the destination's rule files to later attempts, as this job first found them.
+    pub rules_journal: Option<PathBuf>,
+    /// Tells later attempts of a move which entries this one has stored.
+    pub moves_journal: Option<PathBuf>,
     /// The directories of [`crate::SyncSpec::link_dest`].
     pub bases: Vec<Root>,
     /// The directory of `--temp-dir`.
@@ -39,7 +43,8 @@ pub struct Resources {
     pub report: Option<File>,
     /// What the report's reader understands.
     pub report_format: ReportFormat,
-    /// Carries the change counts to the next attempt. `--max-delete` adds a file with [`crate::DELETIONS_EXTENSION`].
+    /// Carries the change counts to the next attempt. `--max-delete` adds a file with [`crate::DELETIONS_EXTENSION`], and a
+    /// job with several passes one with [`crate::HISTORY_EXTENSION`].
     pub counts: Option<PathBuf>,
     /// The limits on memory and open files.
     pub limits: ReceiverLimits,

@@ -58,6 +58,8 @@ pub(super) struct Name {
     pub(super) origin: Origin,
     /// The user has listed the name, with `--relative` or `--files-from`.
     pub(super) is_listed: bool,
+    /// Another source has the same path, and would be sent if this name were gone.
+    pub(super) has_rival: bool,
     /// A small file is offered if it has this size, provided that the receiver replies to offers.
     pub(super) offered_bytes_min: u64,
     pub(super) demand: Demand,
@@ -215,6 +217,7 @@ impl Name {
             source_index: 0,
             origin,
             is_listed: false,
+            has_rival: false,
             offered_bytes_min: u64::MAX,
             demand: Demand::Speculative,
             examined: None,

@@ -18,7 +18,6 @@ use super::source_file::{FileStamp, FoundObject, verify_unchanged};
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::{header, kind_of};
-use crate::paths::beneath::Links;
 use crate::paths::regular::number;
 use crate::window::{Operation, Window};
 
@@ -179,8 +178,7 @@ impl Scanner {
     /// Records an entry for `--remove-source-files`. A followed link is removed, and its target stays.
     fn note_sent(&mut self, item: &Item<'_>) {
         if let Some(sent) = self.sent_files.as_mut().filter(|_| item.name.offer().is_none()) {
-            let last = if item.name.followed.is_some() { Links::Follow } else { Links::Refuse };
-            sent.push(item.name.source_index, item.path, item.stat, last);
+            sent.push(item.name, item.path, item.stat);
         }
     }
 

@@ -11,7 +11,7 @@
 //! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;
 //! - the paths of up to 16384 hard-linked files that are offered again after the walk.
 use std::fmt::Debug;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{
@@ -39,6 +39,7 @@ use crate::metadata::dir_metadata::DirMetadata;
 use crate::metadata::xattr::AttributeReader;
 use crate::paths::temp_name::split;
 use crate::plan::ScanPlan;
+use crate::policies::Freeing;
 
 /// The limits of a scan.
 #[derive(Debug, Clone, Copy)]
@@ -147,7 +148,7 @@ const SEEN_MEMORY_MAX: usize = 16 << 20;
 impl Scanner {
     /// Creates a scanner that walks `sources` as planned. It opens nothing yet.
     #[must_use]
-    pub fn new(sources: Vec<Source>, plan: ScanPlan, mut limits: Limits) -> Self {
+    pub fn new(sources: Vec<Source>, mut plan: ScanPlan, mut limits: Limits) -> Self {
         let policies = plan.policies;
         if policies.content.attaches_digests {
             // Each file is hashed before it is announced, so packs are kept small, or the first file would wait until
@@ -157,7 +158,10 @@ impl Scanner {
         let mut attributes =
             AttributeReader::new(sources.iter().all(Source::is_privileged), plan.filters.attributes());
         attributes.select(policies.records);
-        let sent_files = policies.content.removes_sources.then(|| SentFiles::new(sources.clone()));
+        let sent_files = policies
+            .content
+            .removes_sources
+            .then(|| SentFiles::new(sources.clone(), policies.content, plan.filters.collect_file_names()));
         let mut examiner = Examiner::new(&plan, attributes, limits.inline_bytes_max);
         examiner.may_read_volumes = sources.iter().all(|source| matches!(source.base, Base::Local));
         Self {
@@ -196,6 +200,20 @@ impl Scanner {
     pub fn inventing(mut self, directories: Vec<(Vec<u8>, u32)>) -> Self {
         self.walk.invented = directories.into_iter();
         self
+    }
+
+    /// Lets this attempt of a move continue the earlier ones, which have recorded their removals in `journal`.
+    ///
+    /// # Errors
+    /// The journal is unreadable, or the sources have lost files without which the job would do something else.
+    pub fn resume_move(&mut self, journal: PathBuf, attempt: u32) -> Result<(), Cause> {
+        self.sent_files.as_mut().map_or(Ok(()), |sent| sent.resume(journal, attempt))
+    }
+
+    /// Tells the scanner that the receiver honours passes. In a pass that only deletes, it then hashes no file.
+    pub fn rely_on_passes(&mut self) {
+        let content = &mut self.examiner.plan.content;
+        content.attaches_digests &= matches!(content.freeing, None | Some(Freeing::RemoveSources));
     }
 
     /// The files to remove once the receiver has them. Call this after the last pack.
@@ -317,6 +335,10 @@ impl Scanner {
                 break;
             };
             let visited = self.visit(&mut entry, &mut pack).unwrap_or_else(|entry_error| {
+                let is_missing = entry_error.cause.code() == ErrorCode::NotFound;
+                if is_missing && self.sent_files.as_ref().is_some_and(|sent| sent.has_removed(&entry.path)) {
+                    return Visited::Packed(0);
+                }
                 let visited = fail(&entry.path, &entry_error, &mut pack, &mut filled);
                 entry.subject = Subject::Broken(entry_error);
                 visited

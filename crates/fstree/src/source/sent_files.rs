@@ -1,164 +1,213 @@
 //! `--remove-source-files`: remembers the files that a scan has sent, and removes them once the receiver's report shows
 //! that they are durable there, as [other files](crate::same_file).
+//!
+//! That happens at the end of the job, or earlier if the receiver's disk is full. The job scans the sources again after an
+//! early removal, and so does a repeated command. An early removal must therefore not change what the rest of the scan
+//! yields. It spares the *deciding* files, which are rule files and those that hide a file of another source. It also
+//! spares a file that is reached under a name that has not arrived, and it restores the times of directories.
+mod receipt;
+mod sent_file;
+
 use std::collections::HashSet;
+use std::io;
+use std::path::PathBuf;
 
-use dwcp_abi::codec::{Encoded as _, Reader};
-use dwcp_abi::wire::{FileIdentity, ReportRecord};
-use nix::errno::Errno;
+use dwcp_abi::wire::ErrorCode;
+use dwcp_outcome::Cause;
 use nix::sys::stat::FileStat;
-use nix::unistd::{UnlinkatFlags, unlinkat};
 
+use super::entry::Name;
 use super::roots::Source;
-use crate::paths::beneath::Links;
-use crate::paths::temp_name::Escaped;
-use crate::report::identity;
-use crate::same_file::{Verdict, Verdicts};
+use crate::filters::RuleFileNames;
+use crate::journal::Journal;
+use crate::policies::{ContentPolicy, Freeing};
 use crate::spill::Spill;
-use crate::storage::caches::fresh_stat;
+use receipt::Receipt;
+use sent_file::{DirectoryTime, SentFile};
 
 /// The sent files, links and special files.
 #[derive(Debug)]
 pub struct SentFiles {
     sources: Vec<Source>,
-    /// For each: whether it is a followed link, its source's index, its [`Version`], ctime, link count and path.
+    policy: ContentPolicy,
+    rule_files: RuleFileNames,
+    /// Each is a [`SentFile`].
     pub(super) records: Spill,
     /// The number of files that could not be recorded.
     dropped: u64,
+    attempt: u32,
+    /// The journal has the named and listed paths that were removed early, and [`CONCLUDED`].
+    journal_path: Option<PathBuf>,
+    earlier: Option<Journal>,
 }
 
-/// The device, inode, size and mtime. The ctime is left out, because removing another name of the file changes it.
-type Version = [u8; 40];
-
-fn version(stat: &FileStat) -> Version {
-    let (size, seconds, nanoseconds) = (stat.st_size, stat.st_mtime, stat.st_mtime_nsec);
-    let words = [stat.st_dev, stat.st_ino, size as u64, seconds as u64, nanoseconds as u64];
-    std::array::from_fn(|at| words[at / 8].to_le_bytes()[at % 8])
-}
-
-fn link_count(stat: &FileStat) -> u16 {
-    u16::try_from(stat.st_nlink).unwrap_or(u16::MAX)
+/// The groups in which files are removed at the end of a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    /// A followed link is checked through its target, which may be removed too.
+    FollowedLinks,
+    Plain,
+    /// A command that is killed before this turn can be repeated with the same result.
+    Deciding,
 }
 
 impl SentFiles {
-    pub(super) fn new(sources: Vec<Source>) -> Self {
-        Self { sources, records: Spill::new(MEMORY_MAX), dropped: 0 }
+    pub(super) fn new(sources: Vec<Source>, policy: ContentPolicy, rule_files: RuleFileNames) -> Self {
+        let records = Spill::new(MEMORY_MAX);
+        Self {
+            sources,
+            policy,
+            rule_files,
+            records,
+            dropped: 0,
+            attempt: 1,
+            journal_path: None,
+            earlier: None,
+        }
+    }
+
+    pub(super) fn resume(&mut self, journal: PathBuf, attempt: u32) -> Result<(), Cause> {
+        self.earlier = Journal::open_existing(&journal)
+            .map_err(|error| Cause::new(ErrorCode::Io, unrecorded(&error)))?;
+        self.journal_path = Some(journal);
+        self.attempt = attempt;
+        if self.has_removed(CONCLUDED) { Err(Cause::new(ErrorCode::Io, NOT_REPEATED)) } else { Ok(()) }
+    }
+
+    /// Whether a path that the user has named or listed is missing because this job has moved it.
+    pub(super) fn has_removed(&self, path: &[u8]) -> bool {
+        self.earlier.as_ref().is_some_and(|journal| journal.contains(path))
     }
 
     /// Records an entry with the status that it had before it was read.
-    pub(super) fn push(&mut self, source: usize, path: &[u8], stat: &FileStat, last: Links) {
-        let (source, ctime) = ((source as u16).to_le_bytes(), identity(stat).ctime_ns.to_le_bytes());
-        let links = link_count(stat).to_le_bytes();
-        self.dropped += u64::from(
-            self.records.push(&[&[last as u8], &source, &version(stat), &ctime, &links, path]).is_none(),
-        );
+    pub(super) fn push(&mut self, name: &Name, path: &[u8], stat: &FileStat) {
+        self.dropped += u64::from(!SentFile::of(name, path, stat).store(&mut self.records));
     }
 
     /// Removes the files that the receiver has stored and that have not changed since they were read.
     ///
     /// # Errors
-    /// A message that names the first file that stays, or the reason why all stay.
+    /// At the end of a job, a message that names the first file that stays, or the reason why all stay. After a pass that
+    /// frees space, the reason why it has freed none.
     pub fn remove(self, report: &[u8]) -> Result<(), String> {
-        let mut receiver = ReceiverState::parse(report)?;
-        let (mut record, mut kept, mut first) = (Vec::new(), self.dropped, None);
-        // A followed link is checked through its target, which may be removed too. Links therefore go first.
-        for last in [Links::Follow, Links::Refuse] {
-            let mut next = 0;
-            while next < self.records.length() {
-                next = self
-                    .records
-                    .read(next, &mut record)
-                    .map_err(|error| format!("source files remain: {error}"))?;
-                if let Some(record) = record.strip_prefix(&[last as u8])
-                    && let Err(why) = self.remove_one(record, last, &mut receiver)
+        let mut receipt = Receipt::parse(report, self.attempt);
+        if receipt.is_complete {
+            self.remove_all(&mut receipt)
+        } else if self.policy.freeing == Some(Freeing::RemoveSources) && !receipt.has_summary {
+            self.remove_arrived(&mut receipt)
+        } else {
+            Err(NONE_REMOVED.to_owned())
+        }
+    }
+
+    fn remove_all(&self, receipt: &mut Receipt<'_>) -> Result<(), String> {
+        // If the job's last message is lost, its owner starts another attempt. That one would send the files that were
+        // hidden or excluded, or delete the moved ones.
+        let mut is_repeatable = !self.policy.is_mirrored;
+        self.for_each(|file| is_repeatable &= !self.is_deciding(file))?;
+        if !is_repeatable {
+            self.record(&[CONCLUDED.to_vec()])?;
+        }
+        let mut kept = self.dropped;
+        let mut first = None;
+        for turn in [Turn::FollowedLinks, Turn::Plain, Turn::Deciding] {
+            self.for_each(|file| {
+                if self.turn_of(file) == turn
+                    && let Err(why) = file.remove(&self.sources, receipt, DirectoryTime::Updated)
                 {
                     kept += 1;
                     first.get_or_insert(why);
                 }
-            }
+            })?;
         }
-        match (kept, first.as_deref().unwrap_or("the sender's state directory is full")) {
+        match (kept, first.as_deref().unwrap_or(STATE_FULL)) {
             (0, _) => Ok(()),
             (kept, why) => Err(format!("source files that were not removed: {kept}; {why}")),
         }
     }
 
-    fn remove_one(&self, record: &[u8], last: Links, receiver: &mut ReceiverState<'_>) -> Result<(), String> {
-        let mut reader = Reader::new(record);
-        let (Ok(source), Ok(sent), Ok(ctime_ns), Ok(links)) =
-            (reader.u16(), reader.array(), reader.i64(), reader.u16())
-        else {
-            return Err("the list of sent files is damaged".to_owned());
-        };
-        let path = reader.rest();
-        if receiver.not_stored.contains(path) {
-            return Ok(());
+    fn remove_arrived(&self, receipt: &mut Receipt<'_>) -> Result<(), String> {
+        // A file without a record may be another name of one that has arrived.
+        if self.dropped > 0 {
+            return Err(STATE_FULL.to_owned());
         }
-        let failed = |why: &str| format!("{}: {why}", Escaped(path));
-        let source = &self.sources[usize::from(source)];
-        let found = source.locate(path, last).and_then(|(parent, leaf)| {
-            let stat = fresh_stat(&parent, &leaf)?;
-            Ok((parent, leaf, stat))
-        });
-        let (parent, leaf, stat) = match found {
-            Err(Errno::ENOENT) => return Ok(()),
-            found => found.map_err(|errno| failed(errno.desc()))?,
-        };
-        let verdict = receiver.verdicts.judge(&parent, path, FileIdentity { inode: stat.st_ino, ctime_ns });
-        // Removing one name of a file changes the ctime of its other names.
-        let is_untouched = identity(&stat).ctime_ns == ctime_ns || link_count(&stat) < links;
-        match verdict {
-            Verdict::Same => return Err(failed(SAME)),
-            Verdict::Unknown => return Err(failed(UNPROVEN)),
-            Verdict::DifferentIfUntouched if !is_untouched => return Err(failed(TOUCHED)),
-            Verdict::DifferentIfUntouched | Verdict::Different => {}
-        }
-        if version(&stat) != sent {
-            return Err(failed("it has changed since it was sent; send it again"));
-        }
-        let (parent, leaf) = match last {
-            Links::Follow => source.locate(path, Links::Refuse).map_err(|errno| failed(errno.desc()))?,
-            Links::Refuse => (parent, leaf),
-        };
-        unlinkat(&parent, &leaf[..], UnlinkatFlags::NoRemoveDir).map_err(|errno| failed(errno.desc()))
-    }
-}
-
-/// What the receiver's report says about the sent files.
-struct ReceiverState<'a> {
-    not_stored: HashSet<&'a [u8]>,
-    verdicts: Verdicts,
-}
-
-impl<'a> ReceiverState<'a> {
-    fn parse(report: &'a [u8]) -> Result<Self, String> {
-        let mut state = Self { not_stored: HashSet::new(), verdicts: Verdicts::default() };
-        let (mut reader, mut is_clean) = (Reader::new(report), false);
-        while reader.remaining() > 0 {
-            is_clean = false;
-            match ReportRecord::read(&mut reader) {
-                Ok(ReportRecord::NotStored(path)) => _ = state.not_stored.insert(path),
-                Ok(ReportRecord::Found(found)) => state.verdicts.insert(found),
-                Ok(ReportRecord::Summary(summary)) => is_clean = summary.errors == 0 && !summary.is_truncated,
-                Ok(
-                    ReportRecord::Item(_)
-                    | ReportRecord::Failure(_)
-                    | ReportRecord::Matched(_)
-                    | ReportRecord::Remark(_),
-                ) => {}
-                Err(_) => break,
+        let is_free =
+            |file: &SentFile<'_>| self.turn_of(file) == Turn::Plain && receipt.has_arrived(file.path);
+        let mut inodes = HashSet::new();
+        self.for_each(|file| inodes.extend(is_free(file).then_some(file.inode())))?;
+        self.for_each(|file| {
+            if !is_free(file) {
+                inodes.remove(&file.inode());
             }
-        }
-        is_clean.then_some(state).ok_or_else(|| NONE_REMOVED.to_owned())
+        })?;
+        let mut named = Vec::new();
+        self.for_each(|file| {
+            named.extend((file.is_named && inodes.contains(&file.inode())).then(|| file.path.to_vec()))
+        })?;
+        self.record(&named)?;
+
+        let time =
+            if self.policy.keeps_directory_times { DirectoryTime::Kept } else { DirectoryTime::Updated };
+        let mut result = Err(NONE_FREE.to_owned());
+        self.for_each(|file| {
+            if inodes.contains(&file.inode()) {
+                let removed = file.remove(&self.sources, receipt, time);
+                // One removal is enough for another round. The end of the job reports the files that stay.
+                if result.is_err() {
+                    result = removed;
+                }
+            }
+        })?;
+        result
     }
+
+    fn is_deciding(&self, file: &SentFile<'_>) -> bool {
+        file.has_rival || self.rule_files.may_contain(file.path)
+    }
+
+    fn turn_of(&self, file: &SentFile<'_>) -> Turn {
+        if file.is_followed {
+            Turn::FollowedLinks
+        } else if self.is_deciding(file) {
+            Turn::Deciding
+        } else {
+            Turn::Plain
+        }
+    }
+
+    fn for_each(&self, mut visit: impl FnMut(&SentFile<'_>)) -> Result<(), String> {
+        let mut is_damaged = false;
+        let read = self.records.for_each(|record| match SentFile::parse(record) {
+            Ok(file) => visit(&file),
+            Err(_) => is_damaged = true,
+        });
+        read.map_err(|error| format!("source files remain: {error}"))?;
+        if is_damaged { Err("the list of sent files is damaged".to_owned()) } else { Ok(()) }
+    }
+
+    /// Adds paths to the journal durably.
+    fn record(&self, paths: &[Vec<u8>]) -> Result<(), String> {
+        let Some(file) = self.journal_path.as_ref().filter(|_| !paths.is_empty()) else { return Ok(()) };
+        let recorded = Journal::open(file).and_then(|mut journal| {
+            paths.iter().for_each(|path| journal.insert(path));
+            journal.write()?;
+            journal.sync()
+        });
+        recorded.map_err(|error| unrecorded(&error))
+    }
+}
+
+fn unrecorded(error: &io::Error) -> String {
+    format!("the journal of the move in the sender's state directory cannot be used: {error}")
 }
 
 /// Further records spill to a file.
 const MEMORY_MAX: usize = 16 << 20;
-const SAME: &str = "the source and the destination are the same file; choose a destination that does not show the \
-    source, such as another branch of the pool";
-const UNPROVEN: &str = "the destination already had such a file, and the source's file system cannot show that it is \
-    another one; check that, and remove the source yourself";
-const TOUCHED: &str = "it has changed since it was sent, perhaps because the destination shows \
-    the source's own files; check that";
+/// The journal's record of a job that must have no further attempt. No path has a NUL.
+const CONCLUDED: &[u8] = b"\0concluded";
+const STATE_FULL: &str = "the sender's state directory is full";
+const NONE_FREE: &str = "no further source can be removed before the others have arrived";
 const NONE_REMOVED: &str =
     "no source file is removed, because the transfer has failures or its report is incomplete";
+const NOT_REPEATED: &str = "all files have arrived, but the transfer was interrupted while it removed their sources; \
+    another attempt could replace or delete them, so check what remains in the sources yourself";

@@ -56,6 +56,8 @@ pub(crate) struct Walk {
     path: Vec<u8>,
     /// The current item is a directory that an earlier source also has, so their contents are merged.
     is_merged: bool,
+    /// Another source has the current path too.
+    has_rival: bool,
     /// The number of skipped temporary files of other transfers.
     pub(crate) incomplete: u64,
     /// The first name that a merge file includes, but that a fetch leaves out.
@@ -113,6 +115,7 @@ impl Walk {
             rival_rules: None,
             path: Vec::new(),
             is_merged: false,
+            has_rival: false,
             incomplete: 0,
             first_overruled: None,
             first_blank_rule: None,
@@ -166,6 +169,7 @@ impl Walk {
         let mut rivals = self.sources.rivals(&self.path);
         rivals.retain(|rival| self.reaches_in_source(rival.source));
         rivals.retain(|rival| !self.is_excluded_in_source(rival.source, is_directory(&rival.stat)));
+        self.has_rival = !rivals.is_empty();
         if rivals.is_empty() {
             return Some(item);
         }

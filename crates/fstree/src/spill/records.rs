@@ -110,6 +110,17 @@ impl Spill {
         Ok(content + u64::from(length))
     }
 
+    /// Calls `visit` with each record, in order.
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
+        let mut record = Vec::new();
+        let mut next = 0;
+        while next < self.length() {
+            next = self.read(next, &mut record)?;
+            visit(&record);
+        }
+        Ok(())
+    }
+
     fn read_bytes(&self, start: u64, length: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
         let mut block = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         let found = if let Some(file) = self.file.as_ref().filter(|file| start < file.length()) {

@@ -1,6 +1,6 @@
 //! The files that a node stores for a job in the `jobs` subdirectory of its state directory. One holds the pins (the
-//! recorded identities of the job's roots) in the format of [`dwcp_abi::disk::PinRecord`]. The others are the journal of
-//! `--backup` and the report of a peer's job.
+//! recorded identities of the job's roots) in the format of [`dwcp_abi::disk::PinRecord`]. The others are the journals of
+//! `--backup`, of rule files and of a move, and the report of a peer's job.
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -73,6 +73,18 @@ impl JobFiles {
         self.directory.join(format!("{}.backups", self.stem))
     }
 
+    /// The path of the destination's rule files as the job first found them.
+    #[must_use]
+    pub fn rules(&self) -> PathBuf {
+        self.directory.join(format!("{}.rules", self.stem))
+    }
+
+    /// The path of the journal of a move: what the sender has removed, or what the receiver has stored.
+    #[must_use]
+    pub fn moves(&self) -> PathBuf {
+        self.directory.join(format!("{}.moves", self.stem))
+    }
+
     /// The path of the report that the receiver of a peer's job writes.
     #[must_use]
     pub fn report(&self) -> PathBuf {
@@ -132,7 +144,8 @@ impl JobFiles {
     /// # Errors
     /// As [`JobFiles::remove_pins`].
     pub fn remove(&self) -> io::Result<()> {
-        self.remove_pins().and(remove(&self.journal())).and(remove(&self.report()))
+        let others = [self.journal(), self.report(), self.rules(), self.moves()];
+        others.map(|path| remove(&path)).into_iter().fold(self.remove_pins(), Result::and)
     }
 
     fn pins(&self) -> PathBuf {

@@ -2,14 +2,13 @@
 //! directories and files that the plan needs.
 use std::ffi::OsStr;
 use std::fs;
-use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::SystemTime;
 
 use dwcp_abi::wire::{SyncFlag, TreeOptions};
 use dwcp_fstree::{
-    Capabilities, Job, Plan, Receiver, ReportFormat, Request, Resources, Rights, Root, Transfer,
+    Capabilities, Freeing, Job, Plan, Receiver, ReportFormat, Resources, Rights, Root, Transfer,
 };
 use dwcp_sys::roots::JobRoot;
 
@@ -45,6 +44,11 @@ pub(super) fn open(
     let may_read = rights.may_read();
     watch.idle(|| tree.sync.exchange_lists(node.streams.state(), job))?;
     tree.request.sync = std::mem::take(&mut tree.sync.spec);
+    let moves = tree.request.sync.has(SyncFlag::RemoveSourceFiles);
+    if moves && tree.request.tree.has(TreeOptions::FREES_WHEN_FULL) && !node.has_passes(job.peer) {
+        // An older sender removes its files only at the end of the job.
+        tree.request.tree = tree.request.tree.without(TreeOptions::PASSES);
+    }
     let plan = Plan::resolve(&tree.request, &describe(node, &tree), rights, Capabilities::of_process())?;
 
     let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
@@ -65,6 +69,8 @@ pub(super) fn open(
         abandoned_before: node.clock.abandoned_before(),
         missing_mounts,
         backup_journal: files.journal(),
+        rules_journal: Some(files.rules()),
+        moves_journal: Some(files.moves()),
         report_format: report_format(node, &tree),
         counts: node.first_seen.changes_path(tag),
         ..Resources::default()
@@ -75,7 +81,12 @@ pub(super) fn open(
     if let Some(time) = resources.abandoned_before {
         node.first_seen.forget_before(time);
     }
-    resources.placed_since = node.first_seen.attempt(tag, tree.attempt);
+    if plan.freeing() != Some(Freeing::DeleteBefore) {
+        resources.placed_since = node.first_seen.attempt(tag, tree.attempt);
+    } else if tree.attempt <= 1 {
+        // This pass places nothing, so the start of the job is recorded by the next one.
+        node.first_seen.forget(tag);
+    }
     resources.is_destination_link =
         tree.fetched.is_some() && resources.placed_since.is_some_and(|since| is_link_since(name, since));
     find_directories(node, &tree, &plan, &destination, &mut resources)?;
@@ -85,13 +96,12 @@ pub(super) fn open(
         .has_report()
         .then(|| ReportFile::open(node.streams.state(), job, &files, tree.sync.report));
     let mut report = report.transpose()?;
-    if let Some((report, file)) = &mut report
+    if let Some((report, _)) = &mut report
         && node.config().temporary.is_some()
+        && node.has_sync_4(job.peer)
+        && !moves
     {
-        if node.has_sync_4(job.peer) && !tree.request.sync.has(SyncFlag::RemoveSourceFiles) {
-            report.allow_joining_result();
-        }
-        repeat_undelivered_items(node, &tree.request, report, file);
+        report.allow_joining_result();
     }
     let (report, report_file) = report.unzip();
     let receiver = Receiver::open(root, plan, Resources { report: report_file, ..resources })?;
@@ -130,16 +140,6 @@ fn report_format(node: &SharedState, tree: &ReceiveTree) -> ReportFormat {
     ReportFormat {
         detailed_attempt: (!is_sent || node.reads_detailed_reports(tree.job.peer)).then_some(tree.attempt),
         has_text_failures: is_sent && !node.reads_causes(tree.job.peer),
-    }
-}
-
-fn repeat_undelivered_items(node: &SharedState, request: &Request, report: &ReportFile, mut file: &fs::File) {
-    if request.sync.has(SyncFlag::Itemize)
-        && let Some(records) = report.succeed_previous(node.streams.state())
-        && request.tree.has(TreeOptions::MAKE_ROOM)
-        && let Err(error) = file.write_all(&records)
-    {
-        tracing::warn!(%error, "cannot repeat the report of the job that ran out of space");
     }
 }
 

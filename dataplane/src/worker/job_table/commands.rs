@@ -1,7 +1,7 @@
 //! Starts and stops jobs at control's command.
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, Outcome, SendJob, strings};
-use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_4};
+use dwcp_abi::wire::hello::{FEATURE_PASSES, FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_4};
 use dwcp_abi::wire::{Safeguards, SyncFlag, SyncOptions, TreeOptions, WatchJob};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 use dwcp_outcome::{Cause, CauseKind, list};
@@ -23,6 +23,8 @@ pub(super) struct LocalJob {
     /// The safeguards of a fetch, which the peer does not get.
     pub(super) max_delete: u64,
     pub(super) backup_dir: Vec<u8>,
+    /// The job sends, and expects the peer to delete before the end.
+    pub(super) needs_early_deletion: bool,
     /// The operator stopped the job, so its end is not a failure.
     pub(super) is_stopped: bool,
     /// Its files are compared with the content that they overwrite, however fast the path is.
@@ -53,9 +55,11 @@ impl LocalJob {
             destination: spec.destination.to_vec(),
             needed_features: spec.receiver_features
                 | if spec.tree.has(TreeOptions::SYNC) { FEATURE_SYNC } else { 0 }
+                | if sync.flags.has(SyncFlag::DeleteBefore) { FEATURE_PASSES } else { 0 }
                 | sync.flags.needed_features(),
             max_delete: safeguards.max_delete,
             backup_dir: safeguards.backup_dir.to_vec(),
+            needs_early_deletion: false,
             is_stopped: false,
             compares_in_place: sync.flags.has(SyncFlag::Inplace) && !sync.flags.has(SyncFlag::WholeFile),
             share: LocalShare::default(),
@@ -71,6 +75,10 @@ impl JobTable {
         let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, receiver_features };
         let Some(job) = self.accept(cx, &spec) else { return };
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
+        let has_passes = tree.has(TreeOptions::ONLY_FREES) || tree.has(TreeOptions::FREES_WHEN_FULL);
+        if let Some(local) = self.local.get_mut(&job) {
+            local.needs_early_deletion = has_passes && tree.has(TreeOptions::DELETE);
+        }
         let tree = with_digest(cx, policy, job.peer, tree, &self.local[&job]);
         cx.input(Input::Send { job, attempt, destination, filters, streams: options.streams, options: tree });
         self.check_features(cx, job);

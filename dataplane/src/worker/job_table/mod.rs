@@ -18,7 +18,7 @@ use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::hello::{
-    FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4,
+    FEATURE_PASSES, FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4,
 };
 use dwcp_engine::{Input, JobKey, Output, PeerId};
 use dwcp_outcome::{Cause, CauseKind, list};
@@ -86,7 +86,8 @@ impl JobTable {
         // If all lanes belong to other workers, the peer's own refusal arrives first. It is less specific, so replace
         // its message.
         let unsupported = self.unsupported(cx, job).filter(|_| outcome == Outcome::Failed);
-        let causes = self.with_failures(job, unsupported.map_or(causes, |refusal| vec![refusal]));
+        let mut causes = self.with_failures(job, unsupported.map_or(causes, |refusal| vec![refusal]));
+        self.explain_full_disk(cx, job, &mut causes);
         self.attachments.close(job);
         let was_stopped = self.local.remove(&job).is_some_and(|local| local.is_stopped);
         if !(was_stopped && outcome == Outcome::Interrupted) {
@@ -166,11 +167,22 @@ impl JobTable {
             (FEATURE_SYNC_3, NO_SYNC_3),
             (FEATURE_SYNC_4, NO_SYNC_4),
             (FEATURE_SAFEGUARDS, NO_SAFEGUARDS),
+            (FEATURE_PASSES, NO_PASSES),
         ]
         .into_iter();
         refusals
             .find(|(feature, _)| needed & feature != 0 && cx.node.lacks(job.peer, *feature))
             .map(|(_, text)| Refusal::new(CauseKind::NeedsUpgrade, text))
+    }
+
+    /// Marks a lack of space that a newer receiver would have met by deleting early.
+    fn explain_full_disk(&self, cx: &Context, job: JobKey, causes: &mut [Cause]) {
+        if self.local.get(&job).is_some_and(|local| local.needs_early_deletion)
+            && let Some(lack) = causes.iter_mut().find(|cause| cause.kind == CauseKind::NoSpace)
+            && cx.node.lacks(job.peer, FEATURE_PASSES)
+        {
+            *lack = Cause { kind: CauseKind::CannotMakeRoom, ..lack.clone() }.suffixed(CANNOT_MAKE_ROOM);
+        }
     }
 
     /// Appends those failures of the job's scanner that the receiver has not relayed.
@@ -239,6 +251,10 @@ fn no_thread(error: std::io::Error) -> Refusal {
     )
 }
 
+const CANNOT_MAKE_ROOM: &str = "; the receiver's version of DWCP cannot safely delete before the end: upgrade it to 0.6.0, \
+    or first run the command with --existing --ignore-existing, which only deletes";
+const NO_PASSES: &str = "the peer's version of DWCP cannot safely resume a move that deletes: upgrade the peer, or move \
+    the remaining files without --delete-before";
 const NO_SAFEGUARDS: &str = "the peer's version of DWCP supports neither --max-delete nor --backup-dir, so nothing \
     was sent: upgrade the peer, or omit these options";
 const NO_SYNC_4: &str = "the peer's version of DWCP does not support --write-devices into a directory, so nothing was \

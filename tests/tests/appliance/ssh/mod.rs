@@ -10,6 +10,7 @@ mod named_paths;
 mod options;
 mod output;
 mod packet_loss;
+mod passes;
 mod paths;
 mod privilege;
 mod resources;

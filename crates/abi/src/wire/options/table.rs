@@ -114,9 +114,9 @@ super::options! {
          --exclude are kept. Also lets a file replace a non-empty directory";
     DeleteAfter = switch("delete-after").means(&[Delete, DeleteAfter]).orders(WRITING),
         "Like --delete, but do not delete early to make room on a full disk";
-    DeleteBefore = switch("delete-before").means(&[Delete, DeleteBefore]).needs(FEATURE_SYNC)
+    DeleteBefore = switch("delete-before").means(&[Delete, DeleteBefore])
         .no_orders("receivers build new files from their old ones, and delete at the end; use --delete"),
-        "Delete in a first transfer, to make room";
+        extra(63, FEATURE_SYNC), "Like --delete, but delete before anything is copied";
     DeleteExcluded = switch("delete-excluded").means(&[Delete, DeleteExcluded]).orders(WRITING), flag(19),
         "Like --delete, and also delete excluded entries";
     IgnoreErrors = switch("ignore-errors"), extra(35, FEATURE_SYNC_2),
@@ -246,6 +246,9 @@ super::options! {
     MakeRoom = derived(), extra(62, FEATURE_SYNC),
         "With `delete` and `ignore_existing`: also empty the directories whose names belong to other types at the \
          source. Peers up to 0.4.0 ignore it";
+    FreeWhenFull = derived(), extra(59, FEATURE_SYNC),
+        "If the receiver's disk fills up, a job with `delete` deletes early, and a move removes the sources that have \
+         arrived. The job then continues";
 }
 
 const ALL: u8 = SYNC | SEND | CHECK;

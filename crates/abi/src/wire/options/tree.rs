@@ -1,7 +1,7 @@
 //! A job's tree options, one bit each. The same word is used in commands to the dataplane, in [`crate::wire::JobOpen`] and
 //! [`crate::wire::FetchRequest`], and in control's store. New options are appended.
 use crate::codec::{CodecError, Encoded, Reader, Writer};
-use crate::wire::hello::{FEATURE_SYNC_3, FEATURE_SYNC_4};
+use crate::wire::hello::{FEATURE_PASSES, FEATURE_SYNC_3, FEATURE_SYNC_4};
 
 /// A set of options.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -58,9 +58,16 @@ impl TreeOptions {
     /// As [`crate::wire::SyncFlag::MakeRoom`], with the same exception.
     pub const MAKE_ROOM: Self = Self(1 << 24);
     const SYNC_4: Self = Self(Self::WRITE_DEVICES.0 | Self::IN_ORDER.0 | Self::MAKE_ROOM.0);
+    /// This attempt writes no file. It only frees space, and ends with [`crate::wire::CauseKind::SpaceFreed`] or
+    /// [`crate::wire::CauseKind::NothingFreed`]. Without the next bit, it is the first pass of `--delete-before`.
+    pub const ONLY_FREES: Self = Self(1 << 25);
+    /// If the disk fills up, the job's owner starts an attempt that has both this bit and the previous one.
+    pub const FREES_WHEN_FULL: Self = Self(1 << 26);
+    /// The bits that select a pass. A peer without [`FEATURE_PASSES`] does not get them, and runs an ordinary attempt.
+    pub const PASSES: Self = Self(Self::ONLY_FREES.0 | Self::FREES_WHEN_FULL.0);
 
     /// Every bit that has a meaning.
-    const KNOWN: u32 = 65535 | Self::SYNC.0 | Self::INTERMEDIATE.0 | Self::SYNC_4.0;
+    const KNOWN: u32 = 65535 | Self::SYNC.0 | Self::INTERMEDIATE.0 | Self::SYNC_4.0 | Self::PASSES.0;
 
     /// Whether all of `options` are set.
     #[must_use]
@@ -85,6 +92,7 @@ impl TreeOptions {
     pub const fn for_peer(self, features: u64) -> Self {
         let unknown = Self::NONE
             .with(Self::INTERMEDIATE, features & FEATURE_SYNC_3 == 0)
+            .with(Self::PASSES, features & FEATURE_PASSES == 0)
             .with(Self::SYNC_4, features & FEATURE_SYNC_4 == 0);
         self.without(unknown)
     }

@@ -23,13 +23,13 @@ use nix::fcntl::{AtFlags, renameat};
 use nix::sys::stat::{FileStat, fstatat};
 use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 
-use super::journal::Journal;
 use super::spellings::Usage;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::destination::folding::{fold, ignores_case, is_exact};
 use crate::destination::target::{Destination, Root};
 use crate::error::{EntryError, TreeError, refused};
+use crate::journal::Journal;
 use crate::metadata::{kind_of, mode};
 use crate::paths::beneath::{Links, open_directory, open_inside};
 use crate::paths::regular::{open_leaf, open_node};

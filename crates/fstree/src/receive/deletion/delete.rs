@@ -122,7 +122,7 @@ impl Deleter<'_> {
     ) -> Result<Step, EntryError> {
         if is_temporary(&candidate.leaf) {
             candidate.is_counted = false;
-            let is_orphan = self.names.is_own(&candidate.leaf)
+            let is_orphan = self.names.is_own(&candidate.leaf) && !self.orphans.spares_own
                 || self.orphans.is_abandoned(&parent.descriptor, &candidate.leaf);
             return Ok(if is_orphan { Step::Unlink } else { Step::Kept });
         }

@@ -228,7 +228,7 @@ impl Deletion {
         Ok(EntryOutcome::Skipped)
     }
 
-    /// Lets a job that makes room empty a directory that the next job will replace with this entry.
+    /// Lets a pass that makes room empty a directory that the next pass will replace with this entry.
     pub(crate) fn note_replaced(
         &mut self,
         cx: &Context,

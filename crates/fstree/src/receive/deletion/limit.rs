@@ -1,6 +1,6 @@
 //! `--max-delete` across the attempts of a job. A killed attempt cannot report what it has deleted, so each attempt
 //! stores the paths that it is about to delete. The limit applies to the union of these paths.
-use super::journal::Journal;
+use crate::journal::Journal;
 use std::io;
 use std::path::PathBuf;
 

@@ -4,7 +4,6 @@ mod boundary;
 pub(crate) mod delete;
 pub(crate) mod deleting;
 mod extraneous;
-mod journal;
 pub(crate) mod limit;
 mod log;
 pub(crate) mod protection;

@@ -1,11 +1,12 @@
 //! The filter rules that protect entries from deletion, including those of the destination's per-directory merge files.
 use std::fmt::Debug;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::target::Destination;
 use crate::error::EntryError;
-use crate::filters::{DirectoryRules, Filters, MergeFiles, Parent};
+use crate::filters::{DirectoryRules, Filters, FirstVersions, MergeFiles, Parent};
 
 /// A receiver's rules.
 #[derive(Debug)]
@@ -17,6 +18,7 @@ pub(crate) struct Protection {
     pub(crate) root_files: MergeFiles,
     /// The rules of the directory of the latest entry.
     arriving: RuleCache,
+    pub(crate) first_versions: FirstVersions,
 }
 
 /// The rules of the last directory and its ancestors, with their paths. Deletion visits siblings one after the other.
@@ -24,9 +26,15 @@ pub(crate) struct Protection {
 pub(crate) struct RuleCache(Vec<(Vec<u8>, DirectoryRules)>);
 
 impl Protection {
-    pub(crate) fn new(filters: Filters, root_files: MergeFiles, destination: &Destination) -> Self {
-        let above = destination.rules_above(&filters).map(DirectoryRules::remembering);
-        Self { filters, above, root_files, arriving: RuleCache::default() }
+    pub(crate) fn new(
+        filters: Filters,
+        root_files: MergeFiles,
+        destination: &Destination,
+        journal: Option<PathBuf>,
+    ) -> Self {
+        let first_versions = FirstVersions::new(journal);
+        let above = destination.rules_above(&filters).map(|rules| rules.remembering(first_versions.clone()));
+        Self { filters, above, root_files, arriving: RuleCache::default(), first_versions }
     }
 
     /// Reads the merge files of a directory before an entry can replace one of them. The job then deletes no more than

@@ -81,7 +81,7 @@ impl Placer {
             // Every attempt counts all entries, so there is nothing to carry over.
             return;
         }
-        if cx.plan.quick_check.placed_since.is_some() {
+        if cx.plan.quick_check.placed_since.is_some() || cx.ledger.history.has_earlier_pass {
             let saved = state_files::read(&file).ok().and_then(|bytes| Changes::from_bytes(&bytes));
             // If this attempt is killed, the next one must not treat the old counts as complete.
             let is_removed = state_files::remove(&file).is_ok();

@@ -31,7 +31,8 @@ impl Receiver {
         cx.attributes.filter = filters.attributes();
         let gate = Gate::new(scope, &mut resources);
         let decider = Decider::open(&cx, &owners, chmod, &resources)?;
-        let protection = Protection::new(filters, root_files, &cx.tree.destination);
+        let rules_journal = resources.rules_journal.take().filter(|_| !policies.is_dry_run());
+        let protection = Protection::new(filters, root_files, &cx.tree.destination, rules_journal);
         let placer = Placer::open(&mut cx, protection, backups, &mut resources)?;
         let mut writer = Writer::open(&mut cx, placer, search, &mut resources)?;
         // This consumes the previous attempt's file, so nothing may fail after it.

@@ -142,6 +142,17 @@ impl Writer {
         self.reuse.moves.candidates.contains_key(&object)
     }
 
+    /// Whether an entry may get its name only at the end of the job: it is moved, or takes its turn after one that is.
+    pub(crate) fn waits_for_moves(&self, cx: &Context, entry: &Entry<'_>) -> bool {
+        let Moves { candidates, pending } = &self.reuse.moves;
+        if candidates.is_empty() && pending.is_empty() {
+            return false;
+        }
+        cx.plan.naming.in_order
+            || pending.contains(entry.name)
+            || self.is_open(entry) && self.may_move(entry.header.object)
+    }
+
     pub(crate) fn begin_move(
         &mut self,
         cx: &mut Context,

@@ -1,5 +1,6 @@
 //! The receiver's part of rsync's options. Before an entry takes the ordinary path, it is compared with what the
 //! destination has. That decides whether it is skipped, linked or written in place, and which metadata it asks for.
+mod arrivals;
 mod changed;
 pub(super) mod details;
 pub(super) mod fake_super;
@@ -41,6 +42,7 @@ use crate::plan::OwnerChoices;
 use crate::policies::{BasisUse, OnExisting, Run};
 use crate::same_file::Backings;
 use crate::spill::SpillMap;
+use arrivals::Arrivals;
 use details::report_declined;
 use fake_super::stored_entry;
 use from_basis::{use_identical_basis, write_from_basis};
@@ -59,6 +61,7 @@ pub(crate) struct Decider {
     chmod: Vec<ModeChange>,
     default_acl: DefaultAclCache,
     backings: Backings,
+    pub(super) arrivals: Arrivals,
     /// With `--write-devices`: the paths of the symbolic links and special files that have arrived.
     received_nodes: SpillMap<0>,
 }
@@ -72,7 +75,8 @@ impl Decider {
     ) -> Result<Self, TreeError> {
         let owner_ids = requested::owner_ids(owners, cx.plan.metadata)
             .map_err(|text| refused(ErrorCode::NotFound, b"destination", &text))?;
-        let mut decider = Self { owner_ids, chmod, ..Self::default() };
+        let mut decider =
+            Self { owner_ids, chmod, arrivals: Arrivals::open(&cx.plan, resources), ..Self::default() };
         resources.state.iter().for_each(|state| decider.received_nodes.spill_to(state));
         Ok(decider)
     }
@@ -106,6 +110,9 @@ impl Decider {
         } else {
             writer.write_and_count(cx, entry, sole)
         }?;
+        if cx.plan.space.freeing.is_some() {
+            return Ok(outcome);
+        }
         Ok(outcome.and_then(|outcome| writer.links.defer_node_link(cx, entry).map(|()| outcome)))
     }
 
@@ -141,12 +148,30 @@ impl Decider {
             }
             return Ok(Ok(EntryOutcome::Skipped));
         }
-        if let Some(outcome) = self.volume_entry(cx, writer, entry, sole).transpose() {
+        if cx.plan.space.freeing.is_none()
+            && let Some(outcome) = self.volume_entry(cx, writer, entry, sole).transpose()
+        {
             return Ok(outcome);
         }
         // The result must not reveal anything about the destination of a write-only peer.
         let existing = if cx.plan.hides_destination { None } else { cx.tree.existing(entry, sole)? };
         let existing = existing.map(|existing| cx.apparent(existing));
+        if cx.plan.update.is_only_copy {
+            return self.moved_entry(cx, writer, deletion, entry, sole, existing);
+        }
+        self.update_entry(cx, writer, deletion, entry, sole, existing)
+    }
+
+    /// Declines, keeps, links or writes an entry, given what has its name.
+    fn update_entry(
+        &mut self,
+        cx: &mut Context,
+        writer: &mut Writer,
+        deletion: &mut Deletion,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+        existing: Option<Existing>,
+    ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
         if is_declined(cx, writer, entry, existing.as_ref()) {
             report_declined(cx, entry, existing.as_ref());
             deletion.note_replaced(cx, entry, sole, existing.as_ref());
@@ -198,7 +223,10 @@ impl Decider {
         } else {
             writer.write_and_count(cx, written, sole)?
         };
-        Ok(result.inspect(|outcome| report_change(cx, entry, &comparison, outcome)))
+        cx.ledger.report.holds_items = cx.plan.report.changes && writer.waits_for_moves(cx, entry);
+        result.iter().for_each(|outcome| report_change(cx, entry, &comparison, outcome));
+        cx.ledger.report.holds_items = false;
+        Ok(result)
     }
 }
 

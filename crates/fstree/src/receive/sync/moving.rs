@@ -1,18 +1,85 @@
 //! The receiver's part of `--remove-source-files`: it reports what the sender needs to [prove](crate::same_file) that
 //! removing a source leaves the destination's file in place.
-use dwcp_abi::wire::{Entry, EntryKind, ReportRecord};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemKind, ReportArrival, ReportRecord};
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
 use super::Decider;
+use super::itemize::{item_kind, kind_of_stat};
+use crate::destination::target::IsOnlyEntry;
+use crate::error::{EntryError, TreeError};
 use crate::metadata::kind_of;
 use crate::receive::context::Context;
+use crate::receive::deletion::deleting::Deletion;
 use crate::receive::tree::Existing;
+use crate::receive::write::write_entry::EntryOutcome;
+use crate::receive::write::writer::Writer;
 use crate::report::identity;
 use crate::same_file::{Backing, Evidence};
 use crate::storage::caches::fresh_stat;
 
 impl Decider {
+    /// Handles an entry of a move.
+    pub(super) fn moved_entry(
+        &mut self,
+        cx: &mut Context,
+        writer: &mut Writer,
+        deletion: &mut Deletion,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+        existing: Option<Existing>,
+    ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
+        let plan = cx.plan;
+        let found = existing.as_ref().map(|existing| &existing.stat);
+        if found.is_some_and(|found| self.arrivals.contains(entry, found) || is_placed(cx, entry, found)) {
+            cx.plan = plan.for_own_entry();
+        } else if plan.space.freeing.is_none() && sole == IsOnlyEntry::No {
+            self.arrivals.expect(entry, found);
+        }
+        let result = match plan.space.freeing {
+            Some(_) => self.report_if_arrived(cx, writer, deletion, entry, sole, existing),
+            None => self.update_entry(cx, writer, deletion, entry, sole, existing),
+        };
+        cx.plan = plan;
+        result
+    }
+
+    /// Handles an entry in a pass that frees the sources, which creates and replaces nothing.
+    fn report_if_arrived(
+        &mut self,
+        cx: &mut Context,
+        writer: &mut Writer,
+        deletion: &mut Deletion,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+        existing: Option<Existing>,
+    ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
+        let Some(existing) = existing else { return Ok(Ok(writer.keep(cx, entry))) };
+        let kind = kind_of(&existing.stat);
+        if item_kind(entry) == ItemKind::Directory && kind == Some(Type::Directory) {
+            // The directory gets its metadata now, because the sender may prune it once its files are gone.
+            return self.update_entry(cx, writer, deletion, entry, sole, Some(existing));
+        }
+        if !has_size(entry) || kind != Some(Type::File) {
+            return Ok(Ok(writer.keep(cx, entry)));
+        }
+        // An offer passes the usual comparison and updates the metadata, but writes no content.
+        let offer = Entry {
+            header: EntryHeader { kind: EntryKind::Offered, ..entry.header },
+            content: &[],
+            ..*entry
+        };
+        let parent = std::sync::Arc::clone(&existing.parent);
+        let outcome = self.update_entry(cx, writer, deletion, &offer, sole, Some(existing))?;
+        // A declined file is skipped too, but its record `NotStored` takes precedence at the sender.
+        if let (Ok(EntryOutcome::Skipped), Some(attempt)) = (&outcome, cx.ledger.report.detailed_attempt) {
+            // The attempt that renamed the file has ended without a flush.
+            cx.tree.directories.volumes.mark(&parent);
+            cx.ledger.report.push(&ReportRecord::Arrived(ReportArrival { attempt, name: entry.name }));
+        }
+        Ok(outcome.map(|_| writer.keep(cx, entry)))
+    }
+
     /// Reports the file that has an entry's name. Returns whether it must be replaced even if it looks unchanged.
     pub(super) fn report_existing(
         &mut self,
@@ -48,10 +115,22 @@ impl Decider {
 
 /// Whether a file has the size and mtime of an entry's source, as far as a view preserves them.
 fn may_be_source(entry: &Entry<'_>, stat: &FileStat) -> bool {
-    let has_size =
-        matches!(entry.header.kind, EntryKind::InlineFile | EntryKind::Offered | EntryKind::Object);
-    let has_other_size = has_size && u64::try_from(stat.st_size) != Ok(entry.header.size);
+    let has_other_size = has_size(entry) && u64::try_from(stat.st_size) != Ok(entry.header.size);
     !has_other_size && stat.st_mtime.abs_diff(entry.header.mtime_s) <= COARSEST_TIME_S
+}
+
+/// Whether the times show that this job has stored an entry. A killed attempt leaves no other record.
+fn is_placed(cx: &Context, entry: &Entry<'_>, found: &FileStat) -> bool {
+    let header = &entry.header;
+    let is_recent =
+        cx.plan.quick_check.placed_since.is_some_and(|since| (found.st_ctime, found.st_ctime_nsec) > since);
+    let has_time = (found.st_mtime, found.st_mtime_nsec) == (header.mtime_s, header.mtime_ns.into());
+    is_recent && has_time && kind_of_stat(found) == item_kind(entry) && may_be_source(entry, found)
+}
+
+/// Whether an entry is a file whose header has the size of its content.
+pub(super) fn has_size(entry: &Entry<'_>) -> bool {
+    matches!(entry.header.kind, EntryKind::InlineFile | EntryKind::Offered | EntryKind::Object)
 }
 
 /// The granularity of FAT.

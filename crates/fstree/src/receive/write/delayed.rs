@@ -76,9 +76,14 @@ impl Writer {
         let (parent, leaf) = split(path);
         let directory = cx.tree.directories.open(root, parent, MkdirPolicy::Refuse)?;
         if cx.plan.update.overwrites() {
-            let existing =
-                Existing::find(directory, path, None).ok().filter(|existing| is_regular(&existing.stat));
-            return self.overwrite_file(cx, entry, &existing.ok_or_else(gone)?).map(drop);
+            match Existing::find(std::sync::Arc::clone(&directory), path, None) {
+                Ok(existing) if is_regular(&existing.stat) => {
+                    return self.overwrite_file(cx, entry, &existing).map(drop);
+                }
+                // A move also holds new files.
+                Err(Errno::ENOENT) => {}
+                Ok(_) | Err(_) => return Err(gone()),
+            }
         }
         let job = JobSettings {
             names: &mut cx.names,

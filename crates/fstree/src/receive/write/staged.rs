@@ -85,7 +85,8 @@ impl Staged {
         // As in rsync, a link to a basis does not wait for the files that are transferred.
         let has_turn = !plan.naming.in_order || matches!(kind, NewKind::Link(..));
         let may_skip_rename = is_first && plan.naming.is_plain() && has_turn;
-        if matches!(kind, NewKind::File { was_missing: false }) {
+        // A file frees space once it has its name: that of its old version, or in a move that of its source.
+        if matches!(kind, NewKind::File { was_missing } if !was_missing || plan.update.is_only_copy) {
             let usage = &self.filling.usage;
             let budget = self.room.budget(&directory, entry.header.size + BLOCK_BYTES);
             self.lacks_room = usage.bytes + usage.files as u64 * BLOCK_BYTES > budget;

@@ -119,21 +119,26 @@ impl Store<'_> {
     ) -> Result<EntryOutcome, EntryError> {
         self.reclaim_space(&parent, entry.header.size);
         let was_missing = self.examined.is_some_and(|examined| examined.status.is_err());
-        if was_missing || !self.hold_for_room(&parent, entry) {
+        if !self.hold_for_room(&parent, entry, was_missing) {
             self.stage(NewEntry { directory: parent, leaf, entry, kind: NewKind::File { was_missing } })?;
         }
         Ok(EntryOutcome::Stored(entry.header.size))
     }
 
-    /// Keeps a replacement off a nearly full disk until its turn. Returns whether it does.
-    fn hold_for_room(&mut self, parent: &Directory, entry: &Entry<'_>) -> bool {
-        let frees_at_turn = !self.plan.naming.at_end && !self.plan.update.overwrites();
+    /// Keeps a file off a nearly full disk until its turn, if the files before it free space when they get their names.
+    /// Returns whether it does.
+    fn hold_for_room(&mut self, parent: &Directory, entry: &Entry<'_>, was_missing: bool) -> bool {
+        // A replacement frees its old version. A new file frees only its source, in a move within the disk.
+        let frees_space = if was_missing { self.removes_sources } else { !self.plan.update.overwrites() };
+        let frees_at_turn = frees_space && !self.plan.naming.at_end;
         let Some(order) = self.waiting.order.as_mut().filter(|_| frees_at_turn) else { return false };
         if order.is_idle() {
             self.held_writes.early_bytes = 0;
         }
         self.held_writes.early_bytes += entry.header.size + BLOCK_BYTES;
-        self.held_writes.early_bytes > self.staged.room.budget(parent, 0)
+        // A move frees nothing until its open objects are complete, so they may need all the space.
+        let reserved_bytes = if self.removes_sources { self.objects.total_bytes() } else { 0 };
+        self.held_writes.early_bytes.saturating_add(reserved_bytes) > self.staged.room.budget(parent, 0)
             && self.held_writes.hold(order, entry)
     }
 

@@ -89,6 +89,7 @@ impl Walk {
         });
         let mut name = Box::new(Name::new(Holder::Open(Arc::clone(self.parent())), kind, origin));
         name.source_index = self.sources.index();
+        name.has_rival = self.has_rival;
         name.is_listed = self.place.naming == Naming::Listed && self.plan.names_listed_paths();
         name.followed = self.followed.take().map(|(_, leaf)| leaf);
         name.stat = self.known_stat.take().and_then(Result::ok).filter(|_| name.followed.is_none());

@@ -1,5 +1,5 @@
-//! A set of paths that a job keeps across its attempts, as an append-only file of 16-byte hashes. Backups and
-//! `--max-delete` have one each.
+//! A set of paths that a job keeps across its attempts, as an append-only file of 16-byte hashes. Backups,
+//! `--max-delete` and both ends of a move have one each.
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::spill::{Key, Spill, SpillMap};
 
 /// The journal of one job.
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     file: File,
     paths: SpillMap<0>,
     /// The number of records, which is the number of paths if none was inserted twice.
@@ -26,7 +26,7 @@ type PathHash = [u8; 16];
 
 impl Journal {
     /// Opens the file, or creates it durably.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let directory = path.parent().unwrap_or(path);
         state_files::create_directory(directory)?;
         let file = state_files::open(path, Access::Append)?;
@@ -52,19 +52,29 @@ impl Journal {
         Ok(Self { file, paths, count, unwritten, is_incomplete: AtomicBool::new(false) })
     }
 
+    /// Opens the file if an earlier attempt has created it.
+    pub(crate) fn open_existing(path: &Path) -> io::Result<Option<Self>> {
+        match state_files::open(path, Access::Read) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                Ok(None)
+            }
+            Ok(_) | Err(_) => Self::open(path).map(Some),
+        }
+    }
+
     /// A negative answer is valid only if [`Journal::check`] succeeds afterwards.
-    pub(super) fn contains(&self, path: &[u8]) -> bool {
+    pub(crate) fn contains(&self, path: &[u8]) -> bool {
         let found = self.paths.get(key(hash(path)));
         self.is_incomplete.fetch_or(found.is_err(), Ordering::Relaxed);
         matches!(found, Ok(Some([])))
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count
     }
 
     /// Adds a path; [`Journal::write`] stores it.
-    pub(super) fn insert(&mut self, path: &[u8]) {
+    pub(crate) fn insert(&mut self, path: &[u8]) {
         let hash = hash(path);
         let is_stored = self.paths.insert(key(hash), []) && self.unwritten.push(&[&hash]).is_some();
         *self.is_incomplete.get_mut() |= !is_stored;
@@ -72,14 +82,14 @@ impl Journal {
     }
 
     /// Fails if the journal has lost a path.
-    pub(super) fn check(&self) -> io::Result<()> {
+    pub(crate) fn check(&self) -> io::Result<()> {
         if self.is_incomplete.load(Ordering::Relaxed) {
             return Err(io::Error::other("the state directory is full or unreadable"));
         }
         Ok(())
     }
 
-    pub(super) fn write(&mut self) -> io::Result<()> {
+    pub(crate) fn write(&mut self) -> io::Result<()> {
         let written = self.check().and_then(|()| self.copy_unwritten());
         self.unwritten.clear();
         written
@@ -96,7 +106,7 @@ impl Journal {
         writer.flush()
     }
 
-    pub(super) fn sync(&self) -> io::Result<()> {
+    pub(crate) fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 }

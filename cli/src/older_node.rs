@@ -1,0 +1,29 @@
+//! Submits a request to a node that may be older than this command, as it is between an installation and the restart.
+use dwcp_api::client::ClientError;
+use dwcp_api::{SafeguardedRequest, SyncExtraFlag};
+use dwcp_outcome::released;
+
+/// Calls `create`. A node up to 0.5.0 refuses the flags that free space early, and creates nothing. It then gets the
+/// request without them, and deletes at the end.
+pub(crate) async fn submit<T>(
+    request: &SafeguardedRequest,
+    create: impl AsyncFn(&SafeguardedRequest) -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    let result = create(request).await;
+    let lacks_flags = result.as_ref().is_err_and(|error| {
+        let message = error.to_string();
+        released::is_unknown_field(&message, "extra_flags")
+            || ["delete_before", "free_when_full"]
+                .iter()
+                .any(|flag| released::is_unknown_variant(&message, flag))
+    });
+    if !lacks_flags {
+        return result;
+    }
+    let mut plain = request.clone();
+    plain
+        .sync
+        .extra_flags
+        .retain(|flag| !matches!(flag, SyncExtraFlag::DeleteBefore | SyncExtraFlag::FreeWhenFull));
+    create(&plain).await
+}
