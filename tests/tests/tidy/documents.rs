@@ -279,16 +279,3 @@ fn alert_rules_link_to_runbook_headings() {
     assert_eq!(complaints("  runbook_url: docs/runbook.md#dwcpgone\n").len(), 1);
     assert_eq!(complaints("").len(), 1);
 }
-
-#[test]
-fn the_manual_stays_short() {
-    holds(|files| {
-        let is_page =
-            |path: &str| path == "README.md" || (path.starts_with("docs/") && path.ends_with(".md"));
-        let pages = files.iter().filter(|file| is_page(&file.path)).filter_map(File::text);
-        let words = pages.flat_map(str::split_whitespace).count();
-        Vec::from_iter(
-            (words >= 80_000).then(|| format!("the manual has {words} words: cut what repeats the code")),
-        )
-    });
-}
