@@ -37,7 +37,8 @@ jobs:
           rustup component add clippy rustfmt
       - name: Test a change
         if: github.event_name == 'push' || github.event_name == 'pull_request'
-        timeout-minutes: 45
+        # This is twice the longest time in docs/benchmarks/build.md, because the job has no build cache.
+        timeout-minutes: 120
         run: .ci/run
       - name: Run every check
         if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

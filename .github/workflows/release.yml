@@ -8,10 +8,10 @@ permissions:
   contents: read
 
 jobs:
-  package:
+  test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
-    # Debian 12 determines the oldest glibc on which the programs start.
+    # GitHub allows no more for a hosted job.
+    timeout-minutes: 360
     container:
       image: rust:1.95.0-bookworm
       options: --privileged --volume /dev:/dev
@@ -26,14 +26,32 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup override set 1.95.0
           rustup component add clippy rustfmt
+      - name: Run every check
+        run: cargo xtask test --all
+
+  package:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    # Debian 12 determines the oldest glibc on which the programs start.
+    container:
+      image: rust:1.95.0-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Select the toolchain
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          rustup override set 1.95.0
+          rustup component add clippy rustfmt
       - name: Check the version, and extract its changelog
         run: |
           version=${GITHUB_REF_NAME#v}
           grep -Fx "version = \"$version\"" Cargo.toml
           awk -v version="$version" '/^## / { wanted = ($2 == version); next } wanted' CHANGELOG.md > notes.md
           test -s notes.md
-      - name: Run every check
-        run: cargo xtask test --all
+      - name: Install the toolchains of the far-end programs
+        run: cargo xtask setup --for all
       - name: Build the Debian package and the tarball
         run: |
           cargo xtask dist
@@ -48,7 +66,7 @@ jobs:
           if-no-files-found: error
 
   draft:
-    needs: package
+    needs: [test, package]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
