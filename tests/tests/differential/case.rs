@@ -15,7 +15,7 @@ use crate::tree::{Features, Kind, Tree};
 use crate::volumes::Volume;
 
 /// The remote shell runs the far end on this host.
-const HOST: &str = "127.0.0.1:";
+pub(crate) const HOST: &str = "127.0.0.1:";
 
 /// Groups of options that exclude each other, each with its chance in thousandths.
 const OPTIONS: &[(u64, &[&str])] = &[
@@ -114,7 +114,7 @@ pub(crate) struct Case {
     pub(crate) lists: Vec<(&'static str, Vec<u8>)>,
     /// The paths below `src` that `-R` or `--files-from` names.
     pub(crate) selected: Vec<PathBuf>,
-    mounts: BTreeSet<PathBuf>,
+    pub(crate) mounts: BTreeSet<PathBuf>,
     pub(crate) trouble: Option<Trouble>,
     /// A dry run precedes the real one.
     pub(crate) has_dry_run: bool,
@@ -143,7 +143,7 @@ impl Case {
         let rng = &mut Rng::new(seed);
         let user = (rng.chance(500) || !may_be_root).then_some(user);
         let mut case = Self { user, arguments: vec!["-i".into()], ..Self::default() };
-        case.choose_options(rng);
+        case.choose_options(rng, OPTIONS);
         let features = Features { owner: user, hard_links: case.has("-pH"), acls: case.has("-A") };
         let mut source = Tree::generate(rng, features);
         let is_remote = [(false, false), (false, true), (true, false)];
@@ -303,8 +303,8 @@ impl Case {
         ["--link-dest", "--compare-dest", "--copy-dest"].iter().any(|option| self.has(option))
     }
 
-    fn choose_options(&mut self, rng: &mut Rng) {
-        for (chance, group) in OPTIONS {
+    pub(crate) fn choose_options(&mut self, rng: &mut Rng, groups: &[(u64, &[&str])]) {
+        for (chance, group) in groups {
             let option = rng.pick(group);
             let conflicts = |(first, second): &(&str, &str)| {
                 let is_chosen = |options: &str| options.split(' ').all(|option| self.has(option));
@@ -325,7 +325,7 @@ impl Case {
         text.replace('\n', if self.has("--from0") { "\0" } else { "\n" })
     }
 
-    fn choose_filters(&mut self, rng: &mut Rng) {
+    pub(crate) fn choose_filters(&mut self, rng: &mut Rng) {
         for name in &["rules1", "rules2", "rules3"][..rng.pick(&[0, 0, 0, 1, 1, 2, 3])] {
             let (pattern, other) = (rng.pick(PATTERNS), rng.pick(PATTERNS));
             let argument = match rng.below(8) {

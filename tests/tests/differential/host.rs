@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dwcp_testkit::until;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::Signal;
@@ -12,6 +13,7 @@ use nix::sys::statvfs::statvfs;
 
 /// The free space of a full disk. It holds the generated files, but not one of [`LARGE_BYTES`].
 const FREE_BYTES: u64 = 3 << 20;
+pub(crate) const AMPLE_BYTES: u64 = 1 << 30;
 pub(crate) const LARGE_BYTES: usize = 6 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,15 +65,28 @@ pub(crate) fn isolate(scratch: &Path) {
 
 /// Runs `action` while the file system at `point` is nearly full.
 pub(crate) fn while_full<T>(point: &Path, action: impl FnOnce() -> T) -> T {
-    let status = statvfs(point).unwrap();
-    let used = (status.blocks() - status.blocks_free()) * status.block_size();
-    let resize = |bytes: u64| {
-        mount(NONE, point, NONE, MsFlags::MS_REMOUNT, Some(format!("size={bytes}").as_str())).unwrap()
-    };
-    resize(used + FREE_BYTES);
+    leave_free(point, FREE_BYTES);
     let result = action();
-    resize(1 << 30);
+    leave_free(point, AMPLE_BYTES);
     result
+}
+
+/// Resizes the tmpfs at `point`.
+pub(crate) fn leave_free(point: &Path, free_bytes: u64) {
+    // The kernel refuses the size if a write has exceeded it in the meantime.
+    until("the disk is resized", || {
+        let status = statvfs(point).unwrap();
+        let used = (status.blocks() - status.blocks_free()) * status.block_size();
+        // A size of 0 would mean no limit.
+        let size = format!("size={}", (used + free_bytes).max(1));
+        mount(NONE, point, NONE, MsFlags::MS_REMOUNT, Some(size.as_str())).is_ok()
+    });
+}
+
+/// Attaches a file system and its inner mounts at `to`, and detaches them from `from` as `umount --lazy` does.
+pub(crate) fn reattach(from: &Path, to: &Path) {
+    mount(Some(from), to, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE).unwrap();
+    umount2(from, MntFlags::MNT_DETACH).unwrap();
 }
 
 fn mount_tmpfs(point: &Path) {

@@ -1,8 +1,9 @@
 //! Runs `dwcp sync` and rsync on the same generated trees with the same options, and compares the files, the itemized
 //! output and the exit code. `DWCP_SEEDS=FIRST..END` selects other seeds, and `DWCP_KEEP=1` keeps failed cases.
-//! `DWCP_PROGRAM` names another `dwcp`.
+//! `DWCP_PROGRAM` names another `dwcp`. The test in [`faults`] crosses the destructive options with routes and faults.
 mod accounts;
 mod case;
+mod faults;
 mod host;
 mod operands;
 mod outcome;
@@ -12,6 +13,7 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Mutex;
@@ -51,6 +53,14 @@ enum Verdict {
     Different,
     RsyncFailed,
     Skipped,
+}
+
+fn seeds() -> Range<u64> {
+    let first: u64 = std::env::var("DWCP_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    std::env::var("DWCP_SEEDS").map_or(first..first + SEEDS, |text| {
+        let (first, end) = text.split_once("..").expect("DWCP_SEEDS is FIRST..END");
+        first.parse().unwrap()..end.parse().unwrap()
+    })
 }
 
 /// Prints the differences of one seed.
@@ -100,7 +110,9 @@ fn compare(seed: u64, programs: &Path, may_mount: bool) -> Verdict {
     report.extend(differences.iter().map(|line| format!("  {line}\n")));
     report.extend(rsync_errors.lines().chain(found.errors.lines()).map(|line| format!("  stderr: {line}\n")));
     let end = seed + 1;
-    println!("{report}  replay: DWCP_SEEDS={seed}..{end} cargo test -p dwcp-tests --test differential");
+    println!(
+        "{report}  replay: DWCP_SEEDS={seed}..{end} cargo test -p dwcp-tests --test differential sync_does"
+    );
     Verdict::Different
 }
 
@@ -109,13 +121,8 @@ fn sync_does_what_rsync_does() {
     if !require(&[Need::Program("rsync")]) {
         return;
     }
-    let first: u64 = std::env::var("DWCP_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
-    let seeds = std::env::var("DWCP_SEEDS").map_or(first..first + SEEDS, |text| {
-        let (first, end) = text.split_once("..").expect("DWCP_SEEDS is FIRST..END");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
     let programs = install();
-    let seeds = Mutex::new(seeds);
+    let seeds = Mutex::new(seeds());
     let verdicts = Mutex::new(BTreeMap::<Verdict, BTreeSet<u64>>::new());
     // Each command runs a dataplane at both ends.
     let _permits = Permits::take(2 * THREADS);

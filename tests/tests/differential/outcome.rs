@@ -123,7 +123,7 @@ pub(crate) fn damaged(
         .collect()
 }
 
-fn is_partial(path: &Path) -> bool {
+pub(crate) fn is_partial(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".dwcp."))
 }
 
@@ -151,7 +151,7 @@ fn is_compared(case: &Case, line: &str) -> bool {
 }
 
 /// The entries below `path`, in order.
-fn entries(root: &Path, path: &Path) -> Vec<(PathBuf, Metadata)> {
+pub(crate) fn entries(root: &Path, path: &Path) -> Vec<(PathBuf, Metadata)> {
     let names: BTreeSet<_> =
         fs::read_dir(root.join(path)).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     let with_contents = |path: PathBuf| {
@@ -162,7 +162,7 @@ fn entries(root: &Path, path: &Path) -> Vec<(PathBuf, Metadata)> {
     names.iter().map(|name| path.join(name)).flat_map(with_contents).collect()
 }
 
-fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
+pub(crate) fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
     if let Some(volume) = volumes::describe(path) {
         return volume;
     }

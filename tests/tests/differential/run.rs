@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use dwcp_testkit::{Need, OutputInTime as _};
@@ -18,17 +18,23 @@ use crate::{accounts, outcome};
 /// A directory that every user may enter, with `dwcp` and a remote shell that runs its command on this host.
 pub(crate) fn install() -> TempDir {
     let space = TempDir::new().unwrap();
-    let built = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("dwcp");
-    let from = std::env::var_os("DWCP_PROGRAM").map_or(built, Into::into);
-    let to = space.path().join("dwcp");
-    assert!(from.exists(), "{} is missing: run `cargo build` first", from.display());
-    fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop)).unwrap();
+    install_program(&tested_program(), &space.path().join("dwcp"));
     fs::write(space.path().join("shell"), "#!/bin/sh\nshift\nexec sh -c \"$*\"\n").unwrap();
     accounts::install(space.path());
     for path in [space.path(), &space.path().join("shell"), &space.path().join(accounts::SHELL)] {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
     space
+}
+
+pub(crate) fn tested_program() -> PathBuf {
+    let built = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("dwcp");
+    std::env::var_os("DWCP_PROGRAM").map_or(built, Into::into)
+}
+
+pub(crate) fn install_program(from: &Path, to: &Path) {
+    assert!(from.exists(), "{} is missing: run `cargo build` first", from.display());
+    fs::hard_link(from, to).or_else(|_| fs::copy(from, to).map(drop)).unwrap();
 }
 
 pub(crate) struct Run<'a> {
@@ -96,7 +102,7 @@ impl Run<'_> {
         }
     }
 
-    fn command(&self, options: &[&str]) -> Command {
+    pub(crate) fn command(&self, options: &[&str]) -> Command {
         let mut command = Command::new(self.program[0]);
         command.args(&self.program[1..]).args(options);
         for argument in &self.case.arguments {

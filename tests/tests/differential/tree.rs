@@ -50,8 +50,8 @@ pub(crate) enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) kind: Kind,
-    mode: u32,
-    seconds: i64,
+    pub(crate) mode: u32,
+    pub(crate) seconds: i64,
     owner: (u32, u32),
     attribute: Option<u8>,
     acl: Option<Acl>,
