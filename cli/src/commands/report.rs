@@ -1,5 +1,5 @@
 //! `dwcp report`: writes a support archive with the node's status, the findings of `doctor`, and versions. It contains
-//! no secrets, because no API response does. `--redact` also removes names, addresses and paths.
+//! no keys or passwords, because no API response does. `--redact` also removes names, addresses, URLs and paths.
 mod redaction;
 
 use std::collections::BTreeMap;

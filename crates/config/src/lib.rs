@@ -58,7 +58,7 @@ pub use discover::{
 pub use fleet::{Fleet, OwnerKey};
 pub use ignored_keys::instead;
 pub use key_names::{entry_of, is_shareable_key, similar_keys};
-pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
+pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS, Privacy};
 pub use learning::{Confidence, Ml, MlMode, Prediction, PredictionModel, SelectorService};
 pub use list::{Addresses, List};
 pub use loaded::{Loaded, Origin};

@@ -1,8 +1,9 @@
 //! Redaction for `dwcp report --redact`: removes site-specific names, collected from the report's own JSON, and
 //! addresses of other hosts. Only values are changed; field and metric names are the same at every site.
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
+use dwcp_config::Privacy;
 use dwcp_sys::identity::STATE_DIRECTORY;
 use serde_json::Value;
 
@@ -41,6 +42,8 @@ impl Redaction {
         names.configuration(&document("config.json"));
         items(&document("transfers.json")["transfers"]).for_each(|job| names.transfer(job));
         names.add("path", status["state_directory"].as_str().filter(|place| *place != STATE_DIRECTORY));
+        items(&document("events.json")["events"]).for_each(|record| names.log_record(record));
+        items(&document("logs.json")["lines"]).for_each(|record| names.log_record(record));
         let mut words = names.0;
         words.sort_by_key(|(name, _)| std::cmp::Reverse(name.len()));
         Self { words }
@@ -63,6 +66,16 @@ impl Redaction {
             Value::String(text) => *text = self.text(text),
             Value::Array(items) => items.iter_mut().for_each(|item| self.values(item)),
             Value::Object(members) => {
+                // An audit record names its caller, and quotes requests that were refused or cut short.
+                if members.get("component").is_some_and(|component| component == "audit") {
+                    let fields =
+                        members.get_mut("fields").and_then(Value::as_object_mut).into_iter().flatten();
+                    for (name, field) in
+                        fields.filter(|(name, _)| !PUBLIC_AUDIT_FIELDS.contains(&name.as_str()))
+                    {
+                        *field = Value::from(format!("<{name}>"));
+                    }
+                }
                 for (name, mut member) in std::mem::take(members) {
                     match name.as_str() {
                         // A path that is not UTF-8.
@@ -109,7 +122,8 @@ impl Redaction {
         let mut clean = String::with_capacity(text.len());
         let (mut rest, mut is_in_word) = (text, false);
         while let Some(next) = rest.chars().next() {
-            let found = self.name(rest, is_in_word).or_else(|| address(rest, is_in_word));
+            let found =
+                url(rest).or_else(|| self.name(rest, is_in_word)).or_else(|| address(rest, is_in_word));
             let (length, word) = found.unwrap_or((next.len_utf8(), &rest[..next.len_utf8()]));
             clean.push_str(word);
             is_in_word = rest[..length].ends_with(is_of_word);
@@ -131,6 +145,12 @@ impl Redaction {
 
 fn is_of_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
+}
+
+/// If `rest` starts with an HTTP URL, returns its length and placeholder. Any part of a URL may be a credential.
+fn url(rest: &str) -> Option<(usize, &'static str)> {
+    let is_url = rest.starts_with("http://") || rest.starts_with("https://");
+    is_url.then(|| (rest.find(char::is_whitespace).unwrap_or(rest.len()), "<url>"))
 }
 
 /// If `rest` starts with the address of another host, returns its length and placeholder.
@@ -181,31 +201,54 @@ impl Names {
         }
     }
 
-    /// Adds the exports, and every path and host that differs from the default.
+    /// Adds every setting that differs from its default and is not public.
     fn configuration(&mut self, document: &Value) {
         self.add("path", document["source"].as_str());
         let config = &document["config"];
-        for export in items(&config["exports"]) {
-            self.add("export", export["name"].as_str());
-            self.add("path", export["path"].as_str());
-            self.add("path", export["hook"].as_str());
-        }
-        let usual = dwcp_config::effective(&dwcp_config::Config::default());
+        items(&config["exports"]).for_each(|export| self.add("export", export["name"].as_str()));
+        let defaults = dwcp_config::effective(&dwcp_config::Config::default());
         for (key, value) in config.as_object().into_iter().flatten() {
-            if usual[key] == *value {
-                continue;
-            }
-            let one = std::slice::from_ref(value);
-            let texts = value.as_array().map_or(one, Vec::as_slice).iter().filter_map(Value::as_str);
-            for text in texts {
-                if text.starts_with('/') {
-                    self.add("path", Some(text));
-                } else if HOST_KEYS.contains(&key.as_str()) {
-                    text.split([' ', ',', '=', '@', '/']).for_each(|field| self.add("host", host(field)));
-                    plain_hosts(text).into_iter().for_each(|name| self.add("host", Some(name)));
-                }
+            if defaults[key] != *value {
+                self.setting(key, value);
             }
         }
+    }
+
+    /// Adds the settings and the peer of a log record, which the configuration may no longer have.
+    fn log_record(&mut self, record: &Value) {
+        let fields = &record["fields"];
+        self.add("peer", fields["peer"].as_str());
+        if let Some(key) = fields["key"].as_str() {
+            self.setting(key, &fields["from"]);
+            self.setting(key, &fields["to"]);
+        }
+    }
+
+    fn setting(&mut self, key: &str, value: &Value) {
+        match value {
+            Value::Array(items) => items.iter().for_each(|item| self.setting(key, item)),
+            Value::Object(entry) => {
+                entry.iter().for_each(|(name, value)| self.setting(&format!("{key}.{name}"), value))
+            }
+            Value::String(text) => match Privacy::of(key) {
+                Privacy::Public => {}
+                Privacy::Identifying if text.starts_with('/') => self.add("path", Some(text)),
+                Privacy::Identifying => text.split(',').for_each(|item| self.with_hosts("name", item.trim())),
+                Privacy::Secret => self.with_hosts("secret", text),
+            },
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
+    /// Adds a value and the hosts in it, because a message may name only the host.
+    fn with_hosts(&mut self, kind: &str, text: &str) {
+        // IP addresses are matched separately, which keeps their ports and the local ones.
+        if ["all", "none"].contains(&text) || text.parse::<SocketAddr>().is_ok() {
+            return;
+        }
+        self.add(kind, Some(text));
+        text.split([' ', ',', '=', '@', '/']).for_each(|field| self.add("host", host(field)));
+        plain_hosts(text).into_iter().for_each(|name| self.add("host", Some(name)));
     }
 }
 
@@ -254,22 +297,10 @@ fn subjects(text: &str) -> impl Iterator<Item = &str> {
     parts.filter(|(part, next)| part.contains('/') || next.starts_with("cannot ")).map(|(part, _)| part)
 }
 
+const PUBLIC_AUDIT_FIELDS: [&str; 3] = ["role", "method", "status"];
+
 /// Keys that are followed by `=` and a host.
 const PLAIN: [&str; 3] = ["host", "CN", "DNS"];
-
-/// Keys whose values name hosts.
-const HOST_KEYS: [&str; 10] = [
-    "api.listen",
-    "api.tls_listen",
-    "consensus.address",
-    "consensus.listen",
-    "fleet.data_address",
-    "peer.listen",
-    "security.authentication.allowed_subjects",
-    "state.postgres_url",
-    "tunnels.allow",
-    "tunnels.listen",
-];
 
 #[cfg(test)]
 mod tests {
@@ -321,7 +352,33 @@ mod tests {
         assert_eq!(events["data"][0], "<peer 3> at <address>:9000 and <address> left <node 1>");
         let metrics = "# HELP data Of data.\ndata_bytes{data=\"<export 10>\",peer=\"<peer 3>\"} 1\n";
         assert_eq!(parts["metrics.txt"], metrics);
-        assert!(parts["config.json"].contains("postgres://dwcp@<host "), "{}", parts["config.json"]);
+        assert!(!all.contains("dwcp@"), "{all}");
+    }
+
+    #[test]
+    fn only_public_settings_stay_in_the_configuration_and_the_log() {
+        let private = dwcp_config::KEYS.iter().filter(|key| key.privacy != Privacy::Public);
+        let mut config: Value =
+            private.enumerate().map(|(index, key)| (key.name, format!("acme{index}"))).collect();
+        config["mode"] = "datacenter".into();
+        config["key.of_a_later_version"] = "acme_later".into();
+        config["rollout.webhook"] = "https://chat.acme.example/acme_token".into();
+        config["peers"] = serde_json::json!([{"addresses": ["acme_lte:9000"], "bandwidth_limit": "7Mbps"}]);
+        config["exports"] = serde_json::json!([{"members": "acme_shop,site=acme_east", "access": "write"}]);
+        config["transport.uplinks"] = serde_json::json!([{"name": "acme_dsl", "bandwidth_limit": "9Mbps"}]);
+        let log = r#"{"lines": [
+            {"component": "audit", "fields": {"key": "fleet.data_address", "from": "old.acme.example:1", "to": ""}},
+            {"component": "audit", "fields": {"who": "key acme_ci", "detail": "node.name: acme_cu", "method": "PATCH"}},
+            {"message": "old.acme.example, acme_lte and chat.acme.example redirect to https://x.example/acme_other"}]}"#;
+        let parts = redacted([
+            ("config.json", &serde_json::json!({"config": config}).to_string()),
+            ("logs.json", log),
+        ]);
+        let all: String = parts.values().cloned().collect();
+        assert!(!all.contains("acme"), "{all}");
+        for public in ["datacenter", "7Mbps", "9Mbps", "write", "PATCH", "redirect to"] {
+            assert!(all.contains(public), "{public} is not in {all}");
+        }
     }
 
     #[test]
