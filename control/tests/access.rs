@@ -10,7 +10,7 @@ use crate::support::{Control, Site, TRANSFER};
 
 const KEYS: &str = "/api/v1/auth/keys";
 
-fn key(control: &Control, role: &str) -> (String, String) {
+pub(crate) fn key(control: &Control, role: &str) -> (String, String) {
     let response = control.request("POST", KEYS, &format!(r#"{{"name": "a test", "role": "{role}"}}"#));
     assert_eq!(response.status, 201, "{}", response.text());
     let text = |name: &str| response.json()[name].as_str().unwrap().to_owned();

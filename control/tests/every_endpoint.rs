@@ -5,7 +5,7 @@ use crate::support::https::{request, secure};
 use crate::support::{Control, Site};
 
 /// The method, path and description of each endpoint, with sample values for the parameters.
-fn endpoints(control: &Control) -> Vec<(String, String, Value)> {
+pub(crate) fn endpoints(control: &Control) -> Vec<(String, String, Value)> {
     let description = control.get("/openapi.json").json();
     let mut endpoints = Vec::new();
     for (path, methods) in description["paths"].as_object().unwrap() {

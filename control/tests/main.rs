@@ -22,6 +22,7 @@ mod paths;
 mod ports;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod roles;
 mod selector;
 mod store;
 mod support;

@@ -110,7 +110,7 @@ pub(crate) async fn patch(
     let change = set(node, &caller, changes, expected, persist).await?;
     if persist == Persist::Yes {
         for KeyText { key, from, to } in change.changes.iter().map(KeyText::from) {
-            tracing::info!(component = "control", key, from, to, "configuration set");
+            tracing::info!(component = "audit", key, from, to, "configuration set");
         }
     }
     Ok(respond(&change))

@@ -4,19 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Extension, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_abi::shm::{Algorithm, WorkerCounter};
 use dwcp_api::{
     ActiveTransfer, AlgorithmStats, ComponentHealth, ComponentList, ComponentStats, Components,
-    CompressionStats, DrainStatus, EventList, EventQuery, LogLines, NodeEvent, Problem, TransferId, paths,
+    CompressionStats, DrainStatus, EventList, EventQuery, LogLines, NodeEvent, Problem, Role, TransferId,
+    paths,
 };
 use dwcp_policy::Component;
 
 use crate::cluster::routes::membership;
 use crate::health::HealthHandle;
-use crate::http::{ApiError, json};
+use crate::http::{ApiError, Caller, json};
 use crate::monitoring::log_buffer::{Buffer, LogBuffer};
 use crate::monitoring::stats::DataplaneStats;
 use crate::node::Node;
@@ -176,30 +177,33 @@ fn drain_response(node: &Node) -> DrainStatus {
     }
 }
 
-/// Lists node events: log records of level info, warn and error.
+/// Lists node events: log records of level info, warn and error. Only the role `admin` gets the component `audit`.
 #[utoipa::path(get, path = paths::EVENTS, tag = "node", params(EventQuery),
     responses((status = 200, body = EventList), (status = 400, body = Problem)))]
 pub(crate) async fn events(
     State(log_buffer): State<Arc<LogBuffer>>,
+    Extension(caller): Extension<Caller>,
     query: Result<Query<EventQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
-    let events = read(&log_buffer, Buffer::Events, query).await?;
+    let events = read(&log_buffer, &caller, Buffer::Events, query).await?;
     Ok(json(StatusCode::OK, &EventList { schema: EventList::SCHEMA, events }))
 }
 
-/// Lists control's recent log records.
+/// Lists control's recent log records. Only the role `admin` gets the component `audit`.
 #[utoipa::path(get, path = paths::LOGS, tag = "node", params(EventQuery),
     responses((status = 200, body = LogLines), (status = 400, body = Problem)))]
 pub(crate) async fn logs(
     State(log_buffer): State<Arc<LogBuffer>>,
+    Extension(caller): Extension<Caller>,
     query: Result<Query<EventQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
-    let lines = read(&log_buffer, Buffer::Lines, query).await?;
+    let lines = read(&log_buffer, &caller, Buffer::Lines, query).await?;
     Ok(json(StatusCode::OK, &LogLines { schema: LogLines::SCHEMA, lines }))
 }
 
 async fn read(
     log_buffer: &LogBuffer,
+    caller: &Caller,
     buffer: Buffer,
     query: Result<Query<EventQuery>, QueryRejection>,
 ) -> Result<Vec<NodeEvent>, ApiError> {
@@ -211,7 +215,11 @@ async fn read(
     if query.wait.is_some_and(|wait| wait == 0 || wait > EventQuery::WAIT_MAX) {
         return Err(ApiError::invalid(format!("wait must be from 1 to {} seconds", EventQuery::WAIT_MAX)));
     }
-    let poll = || log_buffer.read(buffer, query.after, query.component.as_deref(), usize::from(limit));
+    let is_wanted = |event: &NodeEvent| {
+        let may_read = event.component != "audit" || caller.role == Some(Role::Admin);
+        may_read && query.component.as_ref().is_none_or(|component| event.component == *component)
+    };
+    let poll = || log_buffer.read(buffer, query.after, is_wanted, usize::from(limit));
     let Some(wait) = query.wait else { return Ok(poll()) };
     crate::http::mark_waiting();
     let until = tokio::time::Instant::now() + Duration::from_secs(wait.into());

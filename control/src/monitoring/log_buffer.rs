@@ -40,13 +40,13 @@ impl LogBuffer {
         Self { inner: Mutex::new(inner), appended: Notify::new() }
     }
 
-    /// Returns at most `limit` records, oldest first, optionally of one component. With `after`, returns the first
+    /// Returns at most `limit` records, oldest first, that satisfy `is_wanted`. With `after`, returns the first
     /// records above that number, so that a client can page through all of them; without it, the newest.
     pub(crate) fn read(
         &self,
         buffer: Buffer,
         after: Option<u64>,
-        component: Option<&str>,
+        is_wanted: impl Fn(&NodeEvent) -> bool,
         limit: usize,
     ) -> Vec<NodeEvent> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
@@ -54,7 +54,7 @@ impl LogBuffer {
             Buffer::Lines => &inner.lines,
             Buffer::Events => &inner.events,
         };
-        let is_selected = |event: &&NodeEvent| component.is_none_or(|component| event.component == component);
+        let is_selected = |event: &&NodeEvent| is_wanted(event);
         if let Some(after) = after {
             // A cursor above our highest number was issued while the clock was ahead. No record would ever match it, so
             // start from the beginning.
@@ -139,12 +139,12 @@ mod tests {
             log(&log_buffer, Level::DEBUG, "link", "noise");
         }
         log(&log_buffer, Level::INFO, "jobs", "last");
-        assert_eq!(log_buffer.read(Buffer::Lines, None, None, 5000).len(), LINES_MAX);
-        let events = log_buffer.read(Buffer::Events, None, None, 10);
+        assert_eq!(log_buffer.read(Buffer::Lines, None, |_| true, 5000).len(), LINES_MAX);
+        let events = log_buffer.read(Buffer::Events, None, |_| true, 10);
         assert_eq!(messages(&events), ["first", "last"]);
-        assert_eq!(log_buffer.read(Buffer::Events, Some(events[0].number), None, 10).len(), 1);
-        assert_eq!(log_buffer.read(Buffer::Events, None, Some("health"), 10).len(), 1);
-        assert_eq!(log_buffer.read(Buffer::Events, None, None, 1)[0].message, "last");
+        assert_eq!(log_buffer.read(Buffer::Events, Some(events[0].number), |_| true, 10).len(), 1);
+        assert_eq!(log_buffer.read(Buffer::Events, None, |event| event.component == "health", 10).len(), 1);
+        assert_eq!(log_buffer.read(Buffer::Events, None, |_| true, 1)[0].message, "last");
     }
 
     #[test]
@@ -153,15 +153,19 @@ mod tests {
         for message in ["first", "second", "third"] {
             log(&log_buffer, Level::INFO, "jobs", message);
         }
-        let page = log_buffer.read(Buffer::Events, Some(0), None, 2);
+        let page = log_buffer.read(Buffer::Events, Some(0), |_| true, 2);
         assert_eq!(messages(&page), ["first", "second"]);
-        let rest = log_buffer.read(Buffer::Events, Some(page[1].number), None, 2);
+        let rest = log_buffer.read(Buffer::Events, Some(page[1].number), |_| true, 2);
         assert_eq!(messages(&rest), ["third"]);
 
         let next = LogBuffer::new(Timestamp::from_unix_ms(6000));
         log(&next, Level::INFO, "jobs", "fourth");
         for cursor in [rest[0].number, 9000] {
-            assert_eq!(messages(&next.read(Buffer::Events, Some(cursor), None, 2)), ["fourth"], "{cursor}");
+            assert_eq!(
+                messages(&next.read(Buffer::Events, Some(cursor), |_| true, 2)),
+                ["fourth"],
+                "{cursor}"
+            );
         }
     }
 

@@ -270,7 +270,10 @@ async fn conclude(handle: &Arc<RolloutHandle>, stored: &Stored) {
     let (rollout, config) = (stored.rollout(), &handle.node.settings().config);
     let keys = dwcp_config::KEYS.iter().filter(|key| stored.changes(0).contains_key(key.name));
     let values = keys.map(|key| (key.name.to_owned(), key.text(config))).collect();
-    let log = handle.log_buffer.read(Buffer::Events, None, None, LOG_LINES).into_iter();
+    let log = handle
+        .log_buffer
+        .read(Buffer::Events, None, |event| event.component != "audit", LOG_LINES)
+        .into_iter();
     let log = log.map(|event| RolloutEvent {
         at: event.timestamp,
         member: stored.member.clone(),

@@ -125,6 +125,10 @@ fn admit(
             PeerKind::Unix { .. } | PeerKind::Remote { .. } => {}
         }
     }
+    // Only browsers are checked on the socket, because scripts send any name there, such as `http://unix/`.
+    if matches!(info.kind, PeerKind::Unix { .. }) && is_from_browser(headers) {
+        reject_foreign_host(headers)?;
+    }
     // A web page cannot forge a request that needs a key or token. It can forge one that relies on a client
     // certificate, because the browser presents that automatically.
     let is_bare = !headers.contains_key(header::AUTHORIZATION);
@@ -206,6 +210,13 @@ fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Resul
         }
     };
     refuse(&format!("this needs the role {}, {} has {}: {hint}", needed.name(), caller.name, role.name()))
+}
+
+/// A browser sends `Sec-Fetch-*` only to HTTPS and local names, and so not to a rebound name in plaintext. There it still
+/// sends `Accept-Language`. Node.js sends that header too, but with `Sec-Fetch-Mode`, which a page cannot set.
+fn is_from_browser(headers: &HeaderMap) -> bool {
+    headers.contains_key("sec-fetch-site")
+        || headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode")
 }
 
 fn reject_foreign_host(headers: &HeaderMap) -> Result<(), ApiError> {
