@@ -83,7 +83,8 @@ impl App {
             handle!(health::HealthHandle: node, cluster, gossip, models, http; cache: Default::default());
         let fleet = handle!(fleet::Fleet: node, cluster, gossip, predictions;
             orders: fleet::state::orders::Orders::new(&directory, work), swarms: Default::default(),
-            deadlines: Default::default(), pools: Default::default(), recent_rates: Default::default());
+            deadlines: Default::default(), pools: Default::default(), recent_rates: Default::default(),
+            restoring: Default::default());
         let cluster = handle!(cluster::ClusterHandle: node, cluster, gossip);
         let scheduler = handle!(scheduler::SchedulerHandle: node, fleet, models, predictions;
             scheduler: Default::default());

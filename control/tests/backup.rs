@@ -165,3 +165,34 @@ fn restore_does_not_revive_a_revoked_key() {
         assert_eq!(ids, [&kept]);
     }
 }
+
+#[test]
+fn a_restore_starts_no_transfer() {
+    check_restored_transfers(&Site::new());
+}
+
+/// Restores a backup with three unfinished transfers, of which one was cancelled afterwards and one is a stream.
+pub(crate) fn check_restored_transfers(site: &Site) {
+    let mut control = site.start();
+    let unfinished = control.submit();
+    let cancelled = control.submit();
+    let request = r#"{"direction": "send", "peer": "paris", "sources": ["-"], "destination": "in/x"}"#;
+    let stream = control.request("POST", "/api/v1/dwcp/transfers", request).json()["id"].as_u64().unwrap();
+    let copy = backup_of(&control);
+    assert_eq!(control.request("DELETE", &format!("/api/v1/dwcp/transfers/{cancelled}"), "").status, 202);
+    // The second time, the previous state is itself a restored backup.
+    for _ in 0..2 {
+        control.kill();
+        let restored = run_offline(site, &["--backup", "restore"], &copy);
+        let check: serde_json::Value = serde_json::from_slice(&restored.stdout).unwrap();
+        assert_eq!(check["paused_transfers"][0]["summary"], "send /srv/a and 1 more to paris:in/x");
+        control = site.start();
+        let paused = control.wait_for_state(unfinished, "paused");
+        assert_eq!(paused["cause"]["kind"], "restored", "{paused}");
+        assert_eq!(control.transfer(cancelled)["state"], "cancelled");
+        assert_eq!(control.transfer(stream)["state"], "failed");
+        let resumed = control.request("POST", &format!("/api/v1/dwcp/transfers/{unfinished}/resume"), "");
+        assert_eq!(resumed.json()["state"], "queued");
+        assert!(!resumed.text().contains("restored"), "{}", resumed.text());
+    }
+}

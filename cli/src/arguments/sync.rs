@@ -70,6 +70,11 @@ pub(crate) struct Watches {
 pub(crate) enum WatchesCommand {
     /// List the stored watches with their state, last change and last error (the default)
     List,
+    /// Start a watch that a restore has paused
+    Resume {
+        /// Watch ID
+        id: u64,
+    },
     /// Remove a watch and cancel its transfer; the destination stays as it is
     Remove {
         /// Watch ID

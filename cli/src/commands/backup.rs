@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use dwcp_api::client::ClientError;
-use dwcp_api::{BackupCheck, Timestamp};
+use dwcp_api::{BackupCheck, PausedWork, Timestamp};
 use dwcp_sys::encrypted_file::{self, Sealer};
 use dwcp_sys::fs::{Durability, PRIVATE, Replacement};
 
@@ -90,6 +90,9 @@ pub(super) async fn restore(context: &Context, command: Restore) -> Result<Code,
         (false, _) => offer(context, &input, copy, dry_run).await?,
     };
     show(context, &input, &check)?;
+    if !context.json {
+        output::result(&paused_work(&check))?;
+    }
     if check.waits_for_restart {
         let when = if is_stopped {
             "the node is not running; the backup takes effect at its next start"
@@ -99,6 +102,23 @@ pub(super) async fn restore(context: &Context, command: Restore) -> Result<Code,
         context.note(&format!("{when}; the previous state is kept as control.db.pre-restore-*"));
     }
     Ok(Code::Ok)
+}
+
+/// Lists the work that a restore pauses, with the commands that resume it.
+fn paused_work(check: &BackupCheck) -> String {
+    let line = |noun: &str, work: &PausedWork| {
+        format!("  dwcp {noun} resume {}   # {}\n", work.id, plain(&work.summary))
+    };
+    let transfers = check.paused_transfers.iter().map(|transfer| line("transfers", transfer));
+    let watches = check.paused_watches.iter().map(|watch| line("watches", watch));
+    let lines: String = transfers.chain(watches).collect();
+    if lines.is_empty() {
+        return lines;
+    }
+    format!(
+        "This work comes back paused, except for transfers that are known to have ended.\n\
+         Resume it only if its sources are complete, and its destination has no newer data:\n{lines}"
+    )
 }
 
 /// Uploads a backup to the daemon. An unusable backup is reported under its local file name, and not as a usage error.

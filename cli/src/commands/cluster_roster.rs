@@ -130,6 +130,11 @@ pub(super) async fn restore(context: &Context, request: &ClusterRestoreRequest) 
         format!("standing orders in force: {}\n", listed(&restore.standing_orders)),
     ];
     output::result(&lines.concat())?;
+    for id in &restore.paused_orders {
+        output::result(&format!(
+            "order {id} is paused; once its source is complete, run `dwcp orders resume {id}`\n"
+        ))?;
+    }
     if !restore.reused_orders.is_empty() {
         let ids = listed(&restore.reused_orders);
         context.note(&format!(

@@ -1,4 +1,4 @@
-//! `dwcp watches`: lists and removes the watches that `dwcp sync --watch --detach` has stored.
+//! `dwcp watches`: lists, resumes and removes the watches that `dwcp sync --watch --detach` has stored.
 use std::time::SystemTime;
 
 use dwcp_api::{Timestamp, WatchList};
@@ -16,10 +16,14 @@ pub(super) async fn run(context: &Context, arguments: Watches) -> Result<Code, C
     let command = arguments.command.unwrap_or(WatchesCommand::List);
     let list = match command {
         WatchesCommand::List => client.watches().await?,
+        WatchesCommand::Resume { id } => client.resume_watch(id).await?,
         WatchesCommand::Remove { id } => client.remove_watch(id).await?,
     };
     match command {
         _ if context.json => output::json(&list)?,
+        WatchesCommand::Resume { id } => {
+            context.note(&format!("watch {id} is resumed; `dwcp watches` shows its state"))
+        }
         WatchesCommand::Remove { id } => {
             context.note(&format!("watch {id} removed; its destination stays as it is"))
         }

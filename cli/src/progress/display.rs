@@ -235,13 +235,12 @@ pub(crate) fn waits_for(transfer: &Transfer) -> Option<String> {
         TransferState::Queued
         | TransferState::Connecting
         | TransferState::Finishing
+        | TransferState::Paused
         | TransferState::Interrupted => true,
         TransferState::Running => transfer.lanes == 0,
-        TransferState::Paused
-        | TransferState::Done
-        | TransferState::Partial
-        | TransferState::Failed
-        | TransferState::Cancelled => false,
+        TransferState::Done | TransferState::Partial | TransferState::Failed | TransferState::Cancelled => {
+            false
+        }
     };
     transfer.error.as_deref().filter(|_| waits).map(plain)
 }

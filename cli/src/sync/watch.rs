@@ -82,7 +82,7 @@ pub(super) async fn run(
 ) -> Result<Code, CliError> {
     let (context, mut interrupts) = (route.context(), Interrupts::new()?);
     let mut watcher = start(&request).await.map_err(stopped)?;
-    let mut key = Some(new_key());
+    let mut marks = Marks { key: new_key(), pins: Vec::new(), support: Support::KeyAndPins };
     let mut has_started = false;
     let mut is_announced = false;
     let mut suspension = Suspension(None);
@@ -93,19 +93,19 @@ pub(super) async fn run(
             failure = route.lost() => return Err(failure),
         };
         match event {
-            Event::Pinned(_) => watcher.answer(BatchOutcome::Done).await.map_err(stopped)?,
+            Event::Pinned(pins) => {
+                marks.pins = pins;
+                watcher.answer(BatchOutcome::Done).await.map_err(stopped)?;
+            }
             Event::Batch(batch) => {
                 let mut unmarked = if has_started { request.for_batch(&batch) } else { request.clone() };
                 unmarked.rescan_interval_seconds = None;
-                let marked = key.map_or_else(|| unmarked.clone(), |key| unmarked.clone().in_watch(key));
-                let mut result = run_once(marked).await;
-                // A configured node of version 0.2.0 does not know the mark, and creates no transfer.
-                if result.as_ref().is_err_and(|failure| {
-                    failure.kind.is_some() && released::is_unknown_field(&failure.message, "watch")
-                }) {
-                    key = None;
-                    result = run_once(unmarked).await;
-                }
+                let result = loop {
+                    let result = run_once(marks.apply(unmarked.clone())).await;
+                    if !result.as_ref().is_err_and(|failure| marks.reduce(failure)) {
+                        break result;
+                    }
+                };
                 if let Err(failure) = &result
                     && is_destination_changed(failure.cause.as_deref())
                 {
@@ -141,6 +141,45 @@ pub(super) async fn run(
             Event::Suspended(reason) => suspension.begin(&reason),
             Event::Warning(warning) => output::error(&format!("dwcp: {}", plain(&warning))),
         }
+    }
+}
+
+/// The identity that all transfers of the watch share.
+struct Marks {
+    key: u64,
+    pins: Vec<u8>,
+    support: Support,
+}
+
+/// The marks that the node accepts. A configured node may be older than the command.
+enum Support {
+    KeyAndPins,
+    /// Releases 0.3.0 to 0.5.0.
+    Key,
+    /// Release 0.2.0.
+    Nothing,
+}
+
+impl Marks {
+    fn apply(&self, request: SafeguardedRequest) -> SafeguardedRequest {
+        match self.support {
+            Support::KeyAndPins => request.in_watch(self.key).with_watch_pins(&self.pins),
+            Support::Key => request.in_watch(self.key),
+            Support::Nothing => request,
+        }
+    }
+
+    /// Omits one more mark if the node has refused an unknown one, and so has created no transfer. Returns whether to
+    /// repeat the request.
+    fn reduce(&mut self, failure: &CliError) -> bool {
+        let is_unknown =
+            |field| failure.kind.is_some() && released::is_unknown_field(&failure.message, field);
+        self.support = match self.support {
+            Support::KeyAndPins if is_unknown("watch_pins") => Support::Key,
+            Support::KeyAndPins | Support::Key if is_unknown("watch") => Support::Nothing,
+            Support::KeyAndPins | Support::Key | Support::Nothing => return false,
+        };
+        true
     }
 }
 

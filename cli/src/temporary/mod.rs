@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use dwcp_api::{DetailedReport, PathText, SafeguardedRequest, TransferId};
-use dwcp_sys::roots::Attachments;
+use dwcp_sys::roots::{Attachments, JobFiles};
 use dwcp_sys::state_files;
 use dwcp_temporary::Failure;
 pub(crate) use dwcp_temporary::{SUBCOMMAND, has_wildcard, protecting_rules};
@@ -120,6 +120,13 @@ impl Pair {
         &self,
         request: &SafeguardedRequest,
     ) -> Result<(TransferId, mpsc::Receiver<Report>), CliError> {
+        if let Some((key, pins)) = request.watch_key_and_pins() {
+            JobFiles::of_watched_sources(&self.started.state, key).replace_encoded(&pins).map_err(
+                |error| {
+                    CliError::general(format!("cannot store the identity of the watch's sources: {error}"))
+                },
+            )?;
+        }
         let (request, lists) = job::checked(request)?;
         let attachments = Attachments::of(&self.started.state);
         attachments.release();

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::http::{ApiError, changed, json, run_blocking};
 use crate::node::Node;
-use crate::store::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, stage_restore};
+use crate::store::{BACKUP_BYTES_MAX, TempFile, check_backup, forget_pending, stage_restore};
 use crate::work::Work;
 
 /// Returns a consistent backup of the transfer database as an SQLite file. It contains neither the configuration nor
@@ -84,9 +84,9 @@ pub(crate) async fn restore(
 
 /// Verifies a backup and, unless this is a dry run, stages it. Runs to completion even if the client disconnects.
 fn take(node: &Node, temp: &TempFile, dry_run: bool) -> Result<BackupCheck, ApiError> {
-    let summary = inspect(temp.path()).map_err(|error| ApiError::unprocessable(error.to_string()))?;
+    let check = check_backup(temp).map_err(|error| ApiError::unprocessable(error.to_string()))?;
     if dry_run {
-        return Ok(summary.check(false));
+        return Ok(check);
     }
     stage_restore(temp, &node.files.store).map_err(|error| write_failed(&error.to_string()))?;
     // The drain may have been cancelled during the upload. Cancelling first clears the draining flag and then deletes
@@ -97,10 +97,10 @@ fn take(node: &Node, temp: &TempFile, dry_run: bool) -> Result<BackupCheck, ApiE
     }
     tracing::warn!(
         component = "store",
-        transfers = summary.transfers,
+        transfers = check.transfers,
         "backup staged; it will be restored when control next starts"
     );
-    Ok(summary.check(true))
+    Ok(BackupCheck { waits_for_restart: true, ..check })
 }
 
 /// Deletes a staged backup. Returns whether one existed.

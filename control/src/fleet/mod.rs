@@ -33,4 +33,6 @@ pub(crate) struct Fleet {
     pub(crate) deadlines: Deadlines,
     pub(crate) pools: Pools,
     pub(crate) recent_rates: RecentRates,
+    /// Locked while the cluster is being restored.
+    pub(crate) restoring: tokio::sync::Mutex<()>,
 }

@@ -105,7 +105,11 @@ impl IncomingRecord {
         let has_failed = matches!(transfer.state, TransferState::Failed | TransferState::Partial)
             || cause == CauseKind::NoSpace && !self.may_free_space;
         // A watch rebuilds a destination that has changed, or else reports itself as blocked.
-        if !has_failed || cause == CauseKind::DestinationChanged || transfer.dry_run || cause.is_omission() {
+        if !has_failed
+            || matches!(cause, CauseKind::DestinationChanged | CauseKind::SourceChanged)
+            || transfer.dry_run
+            || cause.is_omission()
+        {
             return None;
         }
         let message =

@@ -31,6 +31,8 @@ pub(super) struct ActiveJob {
     pub(super) before: Counts,
     /// Failed writes to retry, at most one of each kind.
     pub(super) unstored: Vec<AfterCommit>,
+    /// The record has a change that the next tick stores.
+    pub(super) is_write_deferred: bool,
     /// The error of the last write, if it failed.
     pub(super) write_error: Option<String>,
     /// When the current attempt was submitted; zero if a previous control submitted it.
@@ -101,6 +103,7 @@ impl ActiveJob {
             changed: watch::Sender::new(()),
             counted: ipc::Counts::NOTHING,
             unstored: Vec::new(),
+            is_write_deferred: false,
             write_error: None,
             started_at: Duration::ZERO,
             is_proven: false,

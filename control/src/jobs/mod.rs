@@ -19,6 +19,7 @@ mod lease;
 mod no_space;
 mod operations;
 mod persist;
+mod pinning;
 mod priority;
 mod progress;
 mod reconcile;
@@ -49,9 +50,10 @@ pub(crate) use eta::{Completion, RunningJob};
 pub(crate) use lease::{Fetching, LEASE, RENEWAL, leased_rate, wire_bytes};
 pub(crate) use operations::CommandResult;
 pub(crate) use persist::{AfterCommit, Effect};
+pub(crate) use pinning::PinnedAt;
 pub(crate) use priority::priority_class;
 pub(crate) use reconcile::AttachedDataplane;
-pub(crate) use record::{JobRecord, LiveStats};
+pub(crate) use record::{JobRecord, LiveStats, summary};
 pub(crate) use retry::FinishedCounts;
 pub(crate) use wire_bytes::{SampledSource, WireBytes};
 
@@ -285,6 +287,7 @@ impl Jobs {
         self.submit_waiting(now);
         self.breakers.log_changes(now);
         self.catch_up();
+        self.store_deferred();
         let unstored: Vec<(u64, Vec<AfterCommit>)> =
             self.active.iter_mut().map(|(id, job)| (*id, std::mem::take(&mut job.unstored))).collect();
         for (id, all) in unstored {

@@ -145,7 +145,7 @@ impl Jobs {
 }
 
 impl ActiveJob {
-    fn enter_paused(&mut self) {
+    pub(super) fn enter_paused(&mut self) {
         self.phase = Phase::Paused;
         self.record.state = TransferState::Paused;
         self.record.causes.clear();
@@ -157,6 +157,7 @@ impl ActiveJob {
     }
 
     fn leave_paused(&mut self) {
+        self.record.causes.clear();
         let is_new = self.record.attempt == 0;
         self.record.state = if is_new { TransferState::Queued } else { TransferState::Interrupted };
         self.phase = Phase::Waiting;

@@ -31,6 +31,8 @@ pub(crate) enum AfterCommit {
     Forget,
     /// Tell the dataplane to forget the job, and remove it here.
     End,
+    /// No action depends on the write.
+    Nothing,
 }
 
 impl Jobs {
@@ -38,6 +40,7 @@ impl Jobs {
     pub(super) fn store(&mut self, id: u64, then: AfterCommit) {
         let Some(job) = self.active.get_mut(&id) else { return };
         job.changed.send_replace(());
+        job.is_write_deferred = false;
         let mut record = job.record.clone();
         if job.phase == Phase::Submitted && record.state == TransferState::Interrupted {
             // Only the IPC connection is lost, so a restarted control must ask the dataplane about the attempt.
@@ -88,6 +91,7 @@ impl Jobs {
                 reply(done, true);
                 self.send_share(id);
             }
+            AfterCommit::Nothing => {}
             AfterCommit::Forget => self.command_forget(id),
             AfterCommit::End => {
                 let ended = self.active.remove(&id);
@@ -113,7 +117,9 @@ impl Jobs {
             AfterCommit::Pause(done) => (done, AfterCommit::Pause(None)),
             AfterCommit::Resume(done) => (done, AfterCommit::Resume(None)),
             AfterCommit::Change(done) => (done, AfterCommit::Change(None)),
-            AfterCommit::Submit | AfterCommit::Forget | AfterCommit::End => (None, then),
+            AfterCommit::Submit | AfterCommit::Forget | AfterCommit::End | AfterCommit::Nothing => {
+                (None, then)
+            }
         };
         reply(done, false);
         let Some(job) = self.active.get_mut(&id) else { return };

@@ -11,13 +11,14 @@ use dwcp_abi::wire::JobShare;
 use dwcp_api::{PathText, TransferState};
 use dwcp_outcome::{Cause, CauseKind};
 
-use dwcp_job::encode;
 use dwcp_job::outcome::{causes, final_state, running_state};
+use dwcp_job::{JobRequest, encode};
 
 use super::Jobs;
 use super::active_job::Phase;
 use super::breakers::PeerSignal;
 use super::persist::AfterCommit;
+use super::pinning::PinnedAt;
 use super::retry::{Backoff, dataplane_restarted};
 use crate::util::Now;
 
@@ -194,6 +195,11 @@ impl Jobs {
             self.command(worker, &Command::Cancel(CancelJob { job: progress.job }));
             return Ok(());
         };
+        if job.phase == Phase::Paused {
+            // A restore has paused the job while the dataplane kept running.
+            self.command_pause(progress.job);
+            return Ok(());
+        }
         let record = &mut job.record;
         if job.phase != Phase::Submitted || record.attempt != progress.attempt || job.is_clearing {
             return Ok(());
@@ -216,6 +222,7 @@ impl Jobs {
             self.store(progress.job, AfterCommit::Change(None));
         }
         if progress.state != JobState::Connecting {
+            self.handle_pinned(progress.job, PinnedAt::Both);
             self.handle_taken(progress.job, now);
         }
         if made_progress && progress.state != JobState::Connecting && progress.lanes > 0 {
@@ -271,11 +278,12 @@ impl Jobs {
         let pass_end = job.passes.handle_end(finished.outcome, &mut causes);
         let reason = causes.first().cloned().unwrap_or_else(|| Cause::new(CauseKind::Interrupted, ""));
         let is_root_changed = reason.kind == CauseKind::FileSystemChanged;
+        let are_pins_lost = reason.kind == CauseKind::PinsLost;
         // Zero elapsed time means that the local worker refused the job: it is full, or has no runtime configuration
         // yet.
         let is_refused = match finished.outcome {
             Outcome::Interrupted => finished.elapsed_ns == 0,
-            outcome => outcome == Outcome::Postponed && !is_root_changed && pass_end.is_none(),
+            outcome => outcome == Outcome::Postponed && !is_root_changed && !are_pins_lost && pass_end.is_none(),
         };
         job.count(&finished.counts, job.record.is_scanned);
         job.record.lanes = finished.lanes;
@@ -290,10 +298,15 @@ impl Jobs {
         if finished.outcome == Outcome::Done {
             self.note_completion(id, now);
         }
+        // An attempt can be interrupted before its first report of progress.
+        if final_state(finished).is_none() && (finished.counts.bytes_done > 0 || pass_end.is_some()) {
+            self.handle_pinned(id, PinnedAt::Both);
+        }
         match (final_state(finished), finished.outcome) {
             (Some(state), _) => self.end(id, state, causes, now),
             (None, _) if let Some(end) = pass_end => self.start_next_pass(id, end, &reason, now),
             (None, Outcome::NoSpace) => self.wait_for_space(id, &reason, now),
+            (None, Outcome::Postponed) if are_pins_lost => self.handle_lost_pins(id, reason, now),
             (None, Outcome::Postponed) if is_root_changed => self.wait_for_root(id, &reason, now),
             (None, Outcome::Postponed) => self.interrupt(id, &reason, Backoff::Peer, now),
             (None, _) if is_refused => self.interrupt(id, &reason, Backoff::LocalRefusal, now),
@@ -376,7 +389,9 @@ impl Jobs {
         let Some(job) = self.active.get(&id).filter(|job| job.record.instance == home.instance) else {
             return;
         };
-        match encode::start(&job.record.request, id, job.record.attempt, &job.passes) {
+        let mut request = JobRequest::clone(&job.record.request);
+        request.options.tree = job.record.pinned_at.restrict(request.options.tree);
+        match encode::start(&request, id, job.record.attempt, &job.passes) {
             Ok(bytes) => {
                 self.push(self.home_of(id), bytes);
                 self.begin_share(id);

@@ -1,13 +1,14 @@
 //! The job record, as held in memory and in the store. Shared by the job table, the store and the HTTP API.
 use std::sync::Arc;
 
-use dwcp_api::{Counts, Transfer, TransferState};
+use dwcp_api::{Counts, Direction, PathText, Transfer, TransferState};
 use dwcp_job::JobRequest;
 use dwcp_job::document::Status;
 use dwcp_outcome::Cause;
 
 use super::deadline::Outlook;
 use super::eta::DatedEta;
+use super::pinning::PinnedAt;
 
 /// One job.
 #[derive(Debug, Clone, PartialEq)]
@@ -25,6 +26,7 @@ pub(crate) struct JobRecord {
     pub(crate) is_cancelled: bool,
     /// A pause was requested.
     pub(crate) is_paused: bool,
+    pub(crate) pinned_at: PinnedAt,
     /// Whole hours that the job has been blocked since its last progress. Stored so that the count survives a restart.
     pub(crate) held_hours: u64,
     pub(crate) is_scanned: bool,
@@ -45,7 +47,7 @@ pub(crate) struct JobRecord {
 /// Statistics of a running job, which are not stored.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct LiveStats {
-    pub(crate) current_file: Option<dwcp_api::PathText>,
+    pub(crate) current_file: Option<PathText>,
     pub(crate) rate_bytes_per_s: u64,
     pub(crate) eta: Option<DatedEta>,
 }
@@ -68,6 +70,7 @@ impl JobRecord {
             instance: 0,
             is_cancelled: false,
             is_paused: false,
+            pinned_at: PinnedAt::Neither,
             held_hours: 0,
             is_scanned: false,
             lanes: 0,
@@ -104,5 +107,23 @@ impl JobRecord {
             eta: live.eta.filter(|_| self.state == TransferState::Running).map(|eta| eta.at(now_ms)),
             ..status.document(&self.request, now_ms)
         }
+    }
+}
+
+/// Describes the direction and the paths of a transfer in one line.
+pub(crate) fn summary(
+    direction: Direction,
+    peer: &str,
+    sources: &[PathText],
+    destination: &PathText,
+) -> String {
+    let first = sources.first().map(ToString::to_string).unwrap_or_default();
+    let more = match sources.len() {
+        0 | 1 => String::new(),
+        count => format!(" and {} more", count - 1),
+    };
+    match direction {
+        Direction::Send => format!("send {first}{more} to {peer}:{destination}"),
+        Direction::Fetch => format!("fetch {peer}:{first}{more} into {destination}"),
     }
 }

@@ -16,11 +16,11 @@ impl Jobs {
         &self.failed
     }
 
-    /// Adds the jobs that wait for anything but their turn or an operator's `resume`.
+    /// Adds the jobs that wait for anything but their turn, unless an operator has paused them.
     pub(crate) fn add_blocked(&self, blocked: &mut Tally) {
         let running = self.active.values().filter(|job| job.phase == Phase::Submitted && job.is_proven);
         let serving_peers = running.map(|job| job.record.request.peer.as_str()).collect();
-        for job in self.active.values().filter(|job| !job.record.is_paused) {
+        for job in self.active.values().filter(|job| !job.record.is_paused || job.phase == Phase::Paused) {
             if let Some(cause) = self.obstacle(job, &serving_peers) {
                 blocked.add(job.record.trouble(&cause));
             }
@@ -44,7 +44,9 @@ impl Jobs {
         let last_error_as =
             |kind| Some(Cause::new(kind, last.map_or_else(|| "it is trying again".into(), Cause::to_string)));
         match job.phase {
-            Phase::Creating | Phase::Paused => None,
+            Phase::Creating => None,
+            // An operator's own pause has no cause.
+            Phase::Paused => last.cloned(),
             Phase::Storing | Phase::Ending if job.write_error.is_some() => job.waits_for(),
             Phase::Ending => None,
             _ if self.dataplane.is_none() => {
@@ -90,7 +92,7 @@ impl JobRecord {
 
     /// Whether a watch will try again, and report itself as blocked if that keeps failing.
     pub(super) fn is_retried_by_watch(&self, failure: &Cause) -> bool {
-        matches!(failure.kind, CauseKind::Changed | CauseKind::DestinationChanged)
+        matches!(failure.kind, CauseKind::Changed | CauseKind::DestinationChanged | CauseKind::SourceChanged)
             && self.key.as_ref().is_some_and(|key| key.starts_with(super::WATCH_KEY_PREFIX))
     }
 

@@ -3,6 +3,7 @@
 //! meanwhile.
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use dwcp_api::{Direction, PathText};
 use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, PathClient, Role, Storing};
 use tokio::sync::oneshot;
 
-use crate::jobs::{JobRequest, join_paths};
+use crate::jobs::{JobRequest, PinnedAt, join_paths};
+use crate::node::Node;
 
 /// The directories of the node.
 #[derive(Debug, Clone)]
@@ -20,11 +22,32 @@ pub(crate) struct Roots {
     pub(crate) runtime: PathBuf,
 }
 
+impl Node {
+    /// Pins the local roots of a job that an operator has submitted or confirmed.
+    pub(crate) async fn pin_roots(self: &Arc<Self>, job: u64, request: &JobRequest) {
+        let Some(roots) = &self.files.roots else { return };
+        if roots.pin(job, request).await {
+            self.change(|state, _| state.jobs.handle_pinned(job, PinnedAt::Owner));
+        }
+        if self.lock().jobs.watch(job).is_none() {
+            // The job ended before its roots were pinned, so release them here.
+            roots.release(job);
+        }
+    }
+
+    /// Stores the pins of a watch's sources for the dataplane. This must precede the creation of each of its jobs.
+    pub(crate) async fn store_watch_pins(&self, key: u64, pins: Vec<u8>) -> io::Result<()> {
+        let files = JobFiles::of_watched_sources(&self.files.state_dir, key);
+        tokio::task::spawn_blocking(move || files.replace_encoded(&pins)).await?
+    }
+}
+
 impl Roots {
     /// Pins the roots, or gives up waiting after [`PIN_TIMEOUT`]. Roots without a pin get one at their first attempt.
-    pub(crate) async fn pin(&self, job: u64, request: &JobRequest) {
+    /// Returns whether the job has stored pins.
+    async fn pin(&self, job: u64, request: &JobRequest) -> bool {
         if request.is_stream() {
-            return;
+            return false;
         }
         let (paths, role) = match request.direction {
             Direction::Send => (request.sources.clone(), Role::Source),
@@ -35,9 +58,11 @@ impl Roots {
         let (done, result) = oneshot::channel();
         // Use a separate thread. The runtime waits for its own threads when control stops, so a hung mount must not
         // block one of them.
-        let spawned = thread::Builder::new()
-            .name("pin".to_owned())
-            .spawn(move || drop(done.send(roots.pin_now(job, &paths, role, deletes))));
+        let spawned = thread::Builder::new().name("pin".to_owned()).spawn(move || {
+            let pinned = roots.pin_now(job, &paths, role, deletes);
+            // Nothing is stored if no root can be examined.
+            drop(done.send(pinned.and_then(|()| JobFiles::local(&roots.state, job).load())));
+        });
         let pinned = match spawned {
             Ok(_) => match tokio::time::timeout(PIN_TIMEOUT, result).await {
                 Ok(Ok(pinned)) => pinned,
@@ -45,9 +70,10 @@ impl Roots {
             },
             Err(error) => Err(error),
         };
-        if let Err(error) = pinned {
+        if let Err(error) = &pinned {
             tracing::warn!(component = "jobs", job, %error, "the paths of a transfer are not pinned yet");
         }
+        matches!(pinned, Ok(Some(_)))
     }
 
     /// Prefers the dataplane's view of the paths, and falls back to control's own.

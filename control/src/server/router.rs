@@ -171,5 +171,6 @@ pub(super) fn documented() -> OpenApiRouter<App> {
         .routes(routes!(transfers::routes::breakers::reset))
         .routes(routes!(admin::tunnels::list, admin::tunnels::add, admin::tunnels::remove))
         .routes(routes!(watches::routes::list, watches::routes::create))
+        .routes(routes!(watches::routes::resume_watch))
         .routes(routes!(watches::routes::remove))
 }

@@ -11,7 +11,7 @@ use rusqlite::{Connection, OpenFlags};
 use super::database::{Database, Fault, atomically};
 use super::sqlite::Sqlite;
 use super::writer::operation;
-use super::{StoreError, access, schema};
+use super::{StoreError, access, restored_work, schema};
 
 /// A temporary backup file, which is deleted on drop unless it was renamed.
 #[derive(Debug)]
@@ -49,13 +49,31 @@ pub(crate) struct BackupSummary {
     pub(crate) unfinished: u64,
 }
 
-impl BackupSummary {
-    /// Converts the summary for the API.
-    pub(crate) fn check(self, waits_for_restart: bool) -> BackupCheck {
-        let Self { layout, transfers, unfinished } = self;
-        let (schema, layout) = (BackupCheck::SCHEMA, layout.unsigned_abs());
-        BackupCheck { schema, layout, transfers, unfinished, waits_for_restart }
-    }
+/// Verifies a received backup and describes it for the API, as one that is not staged.
+///
+/// # Errors
+/// As [`inspect`].
+pub(crate) fn check_backup(backup: &TempFile) -> Result<BackupCheck, StoreError> {
+    let BackupSummary { layout, transfers, unfinished } = inspect(backup.path())?;
+    // The rows can be read only in the newest schema. The backup keeps its own, because an earlier version may be the
+    // one that starts next.
+    let migrated = TempFile::next_to(backup.path());
+    let mut database = if layout == schema::newest() {
+        Sqlite { connection: open_read_only(backup.path())? }
+    } else {
+        std::fs::copy(backup.path(), migrated.path())
+            .map_err(|error| StoreError::Operation(error.to_string()))?;
+        Sqlite::open(migrated.path())?
+    };
+    Ok(BackupCheck {
+        schema: BackupCheck::SCHEMA,
+        layout: layout.unsigned_abs(),
+        transfers,
+        unfinished,
+        waits_for_restart: false,
+        paused_transfers: restored_work::list_transfers(&mut database).map_err(unusable)?,
+        paused_watches: restored_work::list_watches(&mut database).map_err(unusable)?,
+    })
 }
 
 /// Writes a consistent backup to `target`, which must not exist.
@@ -110,9 +128,13 @@ pub(super) fn import_pending(
     let imported = inspect(&pending).and_then(|_| {
         copy(database, &kept)?;
         let mut file = Sqlite::open(&pending)?;
-        let replaced = access::copy_revocations(database, &mut file)
-            .and_then(|()| atomically(database, |database| replace_rows(&mut file, database)));
-        replaced.map_err(|fault| StoreError::Copy(fault.to_string()))
+        access::copy_revocations(database, &mut file).map_err(unusable)?;
+        // A damaged row may be the reason for the restore, and the jobs are paused in any case.
+        if let Err(error) = restored_work::copy_job_states(database, &mut file) {
+            tracing::warn!(component = "store", %error, "cannot read the previous states of the transfers");
+        }
+        restored_work::pause(&mut file, now_ms).map_err(unusable)?;
+        atomically(database, |database| replace_rows(&mut file, database)).map_err(unusable)
     });
     let name = if imported.is_ok() { "db.restored" } else { "db.rejected" };
     std::fs::rename(&pending, store.with_extension(name)).map_err(install_error)?;
@@ -138,9 +160,7 @@ fn replace_rows(from: &mut dyn Database, to: &mut dyn Database) -> Result<(), Fa
 /// # Errors
 /// It is corrupt, from a later version, or not a job store.
 pub(crate) fn inspect(file: &Path) -> Result<BackupSummary, StoreError> {
-    let unusable = |error: rusqlite::Error| StoreError::Copy(error.to_string());
-    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags(file, flags).map_err(unusable)?;
+    let connection = open_read_only(file)?;
     let query = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
     let check = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0));
     let check = check.map_err(unusable)?;
@@ -230,12 +250,12 @@ pub(super) fn adopt_pending(store: &Path, now_ms: u64) -> Result<Option<PathBuf>
     if !pending.exists() {
         return Ok(None);
     }
-    if let Err(error) = inspect(&pending) {
-        std::fs::rename(&pending, store.with_extension("db.rejected")).map_err(install_error)?;
-        return Err(error);
-    }
+    let reject = |error: StoreError| {
+        std::fs::rename(&pending, store.with_extension("db.rejected")).map_or_else(install_error, |()| error)
+    };
+    inspect(&pending).map_err(reject)?;
     if store.exists()
-        && let Err(error) = apply_revocations(store, &pending)
+        && let Err(error) = carry_over(store, &pending)
     {
         if matches!(error, StoreError::Owned { .. }) {
             // Another control is using the store, so do not move it.
@@ -245,6 +265,8 @@ pub(super) fn adopt_pending(store: &Path, now_ms: u64) -> Result<Option<PathBuf>
         let next = "API keys revoked since the backup may be valid again; check `dwcp auth key list`";
         tracing::warn!(component = "store", %error, next, "cannot read the previous store");
     }
+    // This precedes the rename, so that no crash can leave a store whose work would start.
+    pause_work(&pending, now_ms).map_err(reject)?;
     let kept = store.with_extension(format!("db.pre-restore-{now_ms}"));
     for suffix in ["", "-wal", "-shm"] {
         let from = with_suffix(store, suffix);
@@ -263,14 +285,31 @@ fn install_error(error: std::io::Error) -> StoreError {
     StoreError::Copy(format!("it cannot be moved into place: {error}"))
 }
 
-fn apply_revocations(store: &Path, copy: &Path) -> Result<(), StoreError> {
+/// Copies from the previous store what a restore must not undo.
+fn carry_over(store: &Path, copy: &Path) -> Result<(), StoreError> {
     let mut previous = match Sqlite::open(store) {
         Err(StoreError::Newer { .. }) => Sqlite::open_without_migrating(store)?,
         opened => opened?,
     };
     let mut copy = Sqlite::open(copy)?;
     access::copy_revocations(&mut previous, &mut copy).map_err(operation)?;
+    restored_work::copy_job_states(&mut previous, &mut copy).map_err(operation)?;
     copy.checkpoint_and_close().map_err(operation)
+}
+
+fn pause_work(backup: &Path, now_ms: u64) -> Result<(), StoreError> {
+    let mut backup = Sqlite::open(backup)?;
+    restored_work::pause(&mut backup, now_ms).map_err(unusable)?;
+    backup.checkpoint_and_close().map_err(unusable)
+}
+
+fn open_read_only(file: &Path) -> Result<Connection, StoreError> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    Connection::open_with_flags(file, flags).map_err(unusable)
+}
+
+fn unusable(error: impl ToString) -> StoreError {
+    StoreError::Copy(error.to_string())
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

@@ -1,6 +1,10 @@
 //! Reverts migrations, so that an earlier version can open the database with every transfer that it has accepted.
-use super::database::{Database, Fault};
-use super::{Location, StoreError, postgres, schema, sqlite};
+use dwcp_abi::wire::{SyncFlag, TreeOptions, WatchJob};
+use dwcp_api::TransferState;
+use dwcp_outcome::{Cause, CauseKind};
+
+use super::database::{Database, Fault, atomically};
+use super::{Location, StoreError, jobs, now_ms, postgres, schema, sqlite, watches};
 
 /// Converts the database to the schema `target`, and returns the number of transfers that had to be ended.
 ///
@@ -21,10 +25,67 @@ fn revert(database: &mut dyn Database, target: usize) -> Result<u64, Fault> {
         )));
     };
     let before = unfinished(database)?;
+    if target <= SCHEMA_OF_0_5 {
+        atomically(database, |database| {
+            convert_jobs(database, target)?;
+            convert_watches(database, target)
+        })?;
+    }
     for (index, step) in REVERSALS.iter().enumerate().skip(kept).rev() {
         database.migrate(step, RELEASED + index)?;
     }
     Ok(before - unfinished(database)?)
+}
+
+/// An earlier version refuses a job that has an unknown flag.
+fn convert_jobs(database: &mut dyn Database, target: usize) -> Result<(), Fault> {
+    for mut job in jobs::unfinished(database)? {
+        let mut sync = job.request.options.sync.0.clone();
+        let Some(word) = flags_of(&mut sync) else { continue };
+        let flags = u64::from_le_bytes(*word);
+        if target < SCHEMA_OF_0_5 && flags & bit(SyncFlag::WriteDevices) != 0 {
+            // Without the flag, the job could replace a device with a regular file.
+            let reason = "the node was rolled back to a version without a safe --write-devices";
+            job.state = TransferState::Failed;
+            job.finished_ms = Some(now_ms());
+            job.causes = vec![Cause::new(CauseKind::NeedsUpgrade, reason)];
+            jobs::update(database, &job)?;
+        } else {
+            *word = (flags & !dropped_flags(target)).to_le_bytes();
+            database.execute("UPDATE jobs SET sync = $1 WHERE id = $2", &[sync.into(), job.id.into()])?;
+        }
+    }
+    Ok(())
+}
+
+/// An earlier version skips a watch that has an unknown flag.
+fn convert_watches(database: &mut dyn Database, target: usize) -> Result<(), Fault> {
+    for mut watch in watches::all(database)? {
+        watch.request.sync.extra_flags.retain(|flag| bit((*flag).into()) & dropped_flags(target) == 0);
+        if watch.is_paused {
+            // An earlier version cannot pause a watch, but it suspends one whose pins it cannot decode.
+            watch.pins = b"paused".to_vec();
+        }
+        watches::write(database, watch)?;
+    }
+    Ok(())
+}
+
+/// The word of flags in a job's column `sync`; `None` if the job has no such options.
+fn flags_of(sync: &mut [u8]) -> Option<&mut [u8; 8]> {
+    let (_, options) = WatchJob::split(TreeOptions::SYNC, sync).ok()?;
+    let start = sync.len() - options.len();
+    sync[start..].first_chunk_mut()
+}
+
+/// The flags that the version with this schema lacks, and without which a transfer destroys nothing more.
+fn dropped_flags(target: usize) -> u64 {
+    let added_in_0_5 = bit(SyncFlag::InOrder) | bit(SyncFlag::MakeRoom);
+    if target < SCHEMA_OF_0_5 { DELETE_BEFORE | added_in_0_5 } else { DELETE_BEFORE }
+}
+
+fn bit(flag: SyncFlag) -> u64 {
+    1 << flag as u8
 }
 
 fn unfinished(database: &mut dyn Database) -> Result<u64, Fault> {
@@ -33,6 +94,9 @@ fn unfinished(database: &mut dyn Database) -> Result<u64, Fault> {
 
 /// The schema of release 0.1.0.
 const RELEASED: usize = 15;
+const SCHEMA_OF_0_5: usize = 21;
+/// The flag of `--delete-before`. Without it, a job deletes at its end.
+const DELETE_BEFORE: u64 = 1 << 63;
 
 /// The inverse of each later migration, in the order of the migrations. A transfer must not continue without its
 /// safeguards or other options, so it fails instead.
@@ -51,6 +115,7 @@ const REVERSALS: [&str; schema::NEWEST - RELEASED] = [
     ALTER TABLE jobs DROP COLUMN sync",
     "DROP TABLE watches",
     "ALTER TABLE jobs DROP COLUMN causes; ALTER TABLE jobs DROP COLUMN notes",
+    "ALTER TABLE jobs DROP COLUMN pinned_at; ALTER TABLE watches DROP COLUMN is_paused",
 ];
 
 #[cfg(test)]
@@ -67,6 +132,46 @@ mod tests {
     }
 
     #[test]
+    fn an_earlier_release_finds_only_flags_that_it_knows_and_starts_no_paused_watch() {
+        let word = |bits: &[u8]| bits.iter().fold(0_u64, |word, bit| word | 1 << bit).to_le_bytes().to_vec();
+        let batch = |bits: &[u8]| [word(&[63]), vec![0xff; 8], vec![1], word(bits)].concat();
+        let watch = r#"{"direction": "send", "peer": "b", "sources": ["/s/"], "destination": "d",
+            "sync": {"extra_flags": ["safe_links", "in_order"]}}"#;
+        for (target, kept, ended) in [(21, &[2, 61, 62][..], 0), (20, &[2], 1)] {
+            let directory = tempfile::tempdir().unwrap();
+            let file = directory.path().join("control.db");
+            let mut database = sqlite::Sqlite::open(&file).unwrap();
+            for sync in [word(&[2, 61, 62, 63]), batch(&[2, 61, 62, 63]), word(&[55])] {
+                let insert =
+                    "INSERT INTO jobs (direction, peer, sources, destination, streams, created_ms, sync)
+                    VALUES ('send', 'a', x'', x'61', 0, 1, $1)";
+                database.execute(insert, &[sync.into()]).unwrap();
+            }
+            database
+                .execute("INSERT INTO watches VALUES (1, $1, x'', 0), (2, $1, x'', 1)", &[watch.into()])
+                .unwrap();
+            drop(database);
+
+            assert_eq!(downgrade(&Location::File(file.clone()), target).unwrap(), ended);
+            let mut database = sqlite::Sqlite::open_without_migrating(&file).unwrap();
+            let jobs = database.query("SELECT * FROM jobs ORDER BY id", &[]).unwrap();
+            assert_eq!(jobs[0].bytes("sync").unwrap(), word(kept));
+            assert_eq!(jobs[1].bytes("sync").unwrap(), batch(kept));
+            assert_eq!(
+                jobs[2].text("error").is_ok_and(|error| error.contains("--write-devices")),
+                ended == 1
+            );
+            let watches = database.query("SELECT * FROM watches ORDER BY id", &[]).unwrap();
+            let request = watches[0].text("request").unwrap();
+            assert!(request.contains("safe_links"), "{request}");
+            assert_eq!(request.contains("in_order"), target == 21, "{request}");
+            assert!(watches[0].bytes("pins").unwrap().is_empty());
+            let pins = watches[1].bytes("pins").unwrap();
+            assert!(!pins.is_empty() && dwcp_sys::roots::decode_pins(&pins).is_err());
+        }
+    }
+
+    #[test]
     fn each_earlier_schema_is_restored_with_its_transfers() {
         for target in RELEASED..=schema::NEWEST {
             let directory = tempfile::tempdir().unwrap();
@@ -74,7 +179,7 @@ mod tests {
             drop(sqlite::Sqlite::open(&file).unwrap());
             let insert =
                 "INSERT INTO jobs (direction, peer, sources, destination, streams, created_ms, safeguards)
-                VALUES ('send', 'a', x'', x'61', 0, 1, x''), ('send', 'a', x'', x'61', 0, 1, x'01')";
+                VALUES ('send', 'a', x'', x'61', 0, 1, x''), ('send', 'a', x'', x'61', 0, 1, x'01000000000000000000')";
             Connection::open(&file).unwrap().execute(insert, []).unwrap();
             assert_eq!(downgrade(&Location::File(file.clone()), target).unwrap(), u64::from(target < 17));
             let expected = Connection::open_in_memory().unwrap();

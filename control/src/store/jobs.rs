@@ -10,13 +10,13 @@ use dwcp_outcome::{Cause, Notes, list, released};
 use super::database::{Database, Fault, Row, Value};
 use super::{PageQuery, Recovered};
 use crate::jobs::{
-    Deadline, JobOptions, JobRecord, JobRequest, SyncRecord, join_filters, join_paths, join_safeguards,
+    Deadline, JobOptions, JobRecord, JobRequest, PinnedAt, SyncRecord, join_filters, join_paths,
+    join_safeguards,
 };
 
 /// Loads the unfinished jobs and the other state that control keeps in memory.
 pub(super) fn recover(database: &mut dyn Database) -> Result<Recovered, Fault> {
-    let rows = database.query("SELECT * FROM jobs WHERE finished_ms IS NULL ORDER BY id", &[])?;
-    let unfinished = rows.iter().map(record).collect::<Result<Vec<_>, _>>()?;
+    let unfinished = unfinished(database)?;
     // The newest job is never pruned, so no ID is reused.
     let rows = database.query("SELECT max(id) AS last FROM jobs", &[])?;
     let last = rows.first().map(|row| row.optional_integer("last")).transpose()?.flatten();
@@ -28,6 +28,15 @@ pub(super) fn recover(database: &mut dyn Database) -> Result<Recovered, Fault> {
         tunnels: super::tunnels::all(database)?,
         backup: super::access::last_backup(database)?,
     })
+}
+
+/// The unfinished jobs, oldest first.
+pub(super) fn unfinished(database: &mut dyn Database) -> Result<Vec<JobRecord>, Fault> {
+    database
+        .query("SELECT * FROM jobs WHERE finished_ms IS NULL ORDER BY id", &[])?
+        .iter()
+        .map(record)
+        .collect()
 }
 
 /// Removes jobs that ended before `before_ms`, and the oldest beyond the limit. Returns how many.
@@ -90,6 +99,7 @@ pub(super) fn update(database: &mut dyn Database, record: &JobRecord) -> Result<
         record.is_promised.into(),
         list::encode(&record.causes, SHORT_BYTES_MAX).into(),
         Notes::of_changes(&record.changes).to_bytes().into(),
+        Value::Integer(record.pinned_at as i64),
         record.id.into(),
     ];
     database.execute(UPDATE, &values)?;
@@ -166,6 +176,8 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
         instance: row.number("instance")?,
         is_cancelled: row.flag("is_cancelled")?,
         is_paused: row.flag("is_paused")?,
+        pinned_at: PinnedAt::from_number(row.integer("pinned_at")?)
+            .ok_or_else(|| Fault::Damaged("pinned_at is unknown".to_owned()))?,
         held_hours: row.number("held_hours")?,
         is_scanned: row.flag("is_scanned")?,
         lanes: row.small("lanes")?,
@@ -247,7 +259,7 @@ const UPDATE: &str =
     lanes = $7, entries_done = $8, entries_total = $9, bytes_done = $10, bytes_total = $11, bytes_wire = $12,
     bytes_resent = $13, bytes_resumed = $14, failures = $15, started_ms = $16, finished_ms = $17, error = $18,
     changes = $19, priority = $20, bandwidth_limit = $21, held_hours = $22, bytes_moved = $23, is_promised = $24,
-    causes = $25, notes = $26 WHERE id = $27";
+    causes = $25, notes = $26, pinned_at = $27 WHERE id = $28";
 const PRUNE_OLD: &str = "DELETE FROM jobs WHERE finished_ms < $1 AND id < (SELECT max(id) FROM jobs)";
 const PRUNE_MANY: &str = "DELETE FROM jobs WHERE finished_ms IS NOT NULL AND id <= (SELECT id FROM jobs
     WHERE finished_ms IS NOT NULL ORDER BY id DESC LIMIT 1 OFFSET $1)";

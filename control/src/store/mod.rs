@@ -15,6 +15,7 @@ mod open;
 mod performance;
 #[cfg_attr(not(feature = "postgres"), path = "postgres/absent.rs")]
 mod postgres;
+mod restored_work;
 mod schema;
 mod sqlite;
 #[cfg(test)]
@@ -35,7 +36,9 @@ use crate::auth::api_keys::{ApiKey, AuditRecord};
 use crate::jobs::JobRecord;
 use crate::monitoring::history::{Allocation, Horizon, Sample};
 use crate::work::{self, WorkLog};
-pub(crate) use backup::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, is_in_use, stage_restore};
+pub(crate) use backup::{
+    BACKUP_BYTES_MAX, TempFile, check_backup, forget_pending, inspect, is_in_use, stage_restore,
+};
 use database::{Database, Fault};
 pub(crate) use downgrade::downgrade;
 pub(crate) use open::Location;

@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use dwcp_api::BackupCheck;
 
 use crate::arguments::{BackupCommand, STORE_NAME};
-use crate::store::{BACKUP_BYTES_MAX, TempFile, inspect, is_in_use, stage_restore};
+use crate::store::{BACKUP_BYTES_MAX, TempFile, check_backup, is_in_use, stage_restore};
 
 /// Reads and verifies a backup, and stages it if requested.
 ///
@@ -27,11 +27,11 @@ pub(crate) fn take(command: BackupCommand, state_dir: &Path) -> anyhow::Result<B
         );
     }
     receive(temp.path()).with_context(|| format!("{} cannot be written", temp.path().display()))?;
-    let summary = inspect(temp.path())?;
+    let check = check_backup(&temp)?;
     if command == BackupCommand::Restore {
         stage_restore(&temp, &store)?;
     }
-    Ok(summary.check(command == BackupCommand::Restore))
+    Ok(BackupCheck { waits_for_restart: command == BackupCommand::Restore, ..check })
 }
 
 fn receive(target: &Path) -> std::io::Result<()> {

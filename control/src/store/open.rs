@@ -114,7 +114,7 @@ fn report(adopted: Result<Option<PathBuf>, StoreError>) {
             tracing::warn!(
                 component = "store",
                 kept,
-                "state restored from a backup; the previous state is kept"
+                "state restored from a backup, with its transfers and watches paused; the previous state is kept"
             );
         }
         Err(error) => {

@@ -42,7 +42,7 @@ pub(super) const TABLES: [&str; 8] =
     ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming", "watches"];
 
 /// The number of migrations. Each new one needs its inverse in `downgrade`.
-pub(super) const NEWEST: usize = 21;
+pub(super) const NEWEST: usize = 22;
 
 pub(super) const MIGRATIONS: [&str; NEWEST] = [
     JOBS,
@@ -66,7 +66,12 @@ pub(super) const MIGRATIONS: [&str; NEWEST] = [
     SYNC,
     super::watches::TABLE,
     CAUSES,
+    CONFIRMATION,
 ];
+
+/// The nodes that have pinned a job's roots, and the mark of a watch that waits for an operator.
+const CONFIRMATION: &str = "ALTER TABLE jobs ADD COLUMN pinned_at INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE watches ADD COLUMN is_paused INTEGER NOT NULL DEFAULT 0";
 
 /// Two lists of causes. The columns `error` and `changes` have their messages, which are all that an older row has, and all
 /// that a downgrade keeps.

@@ -20,6 +20,8 @@ pub(crate) struct StoredWatch {
     /// For the watch of a standing order, the order of its first version.
     pub(crate) first_order: Option<u64>,
     pub(crate) pins: Vec<u8>,
+    /// The watch sends nothing until an operator resumes it.
+    pub(crate) is_paused: bool,
 }
 
 /// The column `request` of a standing order's watch. Release 0.2.0 cannot parse it, and so never sends it as a transfer.
@@ -35,21 +37,9 @@ impl Store {
         self.run(all).await
     }
 
-    /// Stores a new watch, or the new pins of an existing one.
+    /// Stores a new watch, or the changes of an existing one.
     pub(crate) async fn write_watch(&self, watch: StoredWatch) -> Result<(), StoreError> {
-        self.run(move |database| {
-            let request = match watch.first_order {
-                Some(first_order) => {
-                    serde_json::to_string(&OrderWatch { first_order, request: watch.request })
-                }
-                None => serde_json::to_string(&watch.request),
-            };
-            let request = request.map_err(|error| Fault::Refused(error.to_string()))?;
-            let sql = "INSERT INTO watches (id, request, pins) VALUES ($1, $2, $3)
-                ON CONFLICT (id) DO UPDATE SET request = excluded.request, pins = excluded.pins";
-            database.execute(sql, &[watch.id.into(), Value::Text(request), watch.pins.into()]).map(drop)
-        })
-        .await
+        self.run(move |database| write(database, watch)).await
     }
 
     /// Deletes a watch.
@@ -68,18 +58,33 @@ impl Store {
     }
 }
 
+pub(super) fn write(database: &mut dyn Database, watch: StoredWatch) -> Result<(), Fault> {
+    let StoredWatch { id, request, first_order, pins, is_paused } = watch;
+    let request = match first_order {
+        Some(first_order) => serde_json::to_string(&OrderWatch { first_order, request }),
+        None => serde_json::to_string(&request),
+    };
+    let request = request.map_err(|error| Fault::Refused(error.to_string()))?;
+    let sql = "INSERT INTO watches (id, request, pins, is_paused) VALUES ($1, $2, $3, $4) ON CONFLICT (id)
+        DO UPDATE SET request = excluded.request, pins = excluded.pins, is_paused = excluded.is_paused";
+    database.execute(sql, &[id.into(), Value::Text(request), pins.into(), is_paused.into()]).map(drop)
+}
+
 /// A row that this version cannot parse is logged and skipped.
-fn all(database: &mut dyn Database) -> Result<Vec<StoredWatch>, Fault> {
+pub(super) fn all(database: &mut dyn Database) -> Result<Vec<StoredWatch>, Fault> {
     let mut watches = Vec::new();
     for row in database.query("SELECT * FROM watches ORDER BY id", &[])? {
         let (id, pins) = (row.number("id")?, row.bytes("pins")?);
+        let is_paused = row.flag("is_paused")?;
         let text = row.text("request")?;
         let parsed = match serde_json::from_str(&text) {
             Ok(OrderWatch { first_order, request }) => Ok((request, Some(first_order))),
             Err(_) => serde_json::from_str(&text).map(|request| (request, None)),
         };
         match parsed {
-            Ok((request, first_order)) => watches.push(StoredWatch { id, request, first_order, pins }),
+            Ok((request, first_order)) => {
+                watches.push(StoredWatch { id, request, first_order, pins, is_paused })
+            }
             Err(error) => {
                 tracing::error!(component = "store", id, %error, "a watch cannot be read: create it again")
             }

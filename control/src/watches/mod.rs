@@ -42,6 +42,8 @@ pub(crate) struct ActiveWatch {
     /// Set if the watch's batches become next versions of this standing order, and not transfers.
     pub(crate) first_order: Option<u64>,
     pub(crate) pins: Mutex<Vec<u8>>,
+    /// Set from a restore until an operator resumes the watch.
+    pub(crate) is_paused: tokio::sync::watch::Sender<bool>,
     /// Tells the watch's task to stop.
     pub(crate) removed: Notify,
     status: Mutex<Watch>,
@@ -72,7 +74,7 @@ impl Watches {
 }
 
 impl ActiveWatch {
-    pub(crate) fn new(StoredWatch { id, request, first_order, pins }: StoredWatch) -> Arc<Self> {
+    pub(crate) fn new(StoredWatch { id, request, first_order, pins, is_paused }: StoredWatch) -> Arc<Self> {
         let status = Watch {
             schema: Watch::SCHEMA,
             id,
@@ -94,9 +96,21 @@ impl ActiveWatch {
             request,
             first_order,
             pins: Mutex::new(pins),
+            is_paused: tokio::sync::watch::Sender::new(is_paused),
             removed: Notify::new(),
             status: Mutex::new(status),
         })
+    }
+
+    /// The watch's row in the store.
+    pub(crate) fn stored(&self) -> StoredWatch {
+        StoredWatch {
+            id: self.id,
+            request: self.request.clone(),
+            first_order: self.first_order,
+            pins: lock(&self.pins).clone(),
+            is_paused: *self.is_paused.borrow(),
+        }
     }
 
     pub(crate) fn status(&self) -> Watch {

@@ -1,4 +1,4 @@
-//! Routes to list, create and remove stored watches.
+//! Routes to list, create, resume and remove stored watches.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ pub(crate) async fn create(
     // IDs are reused, and a crash or a restored backup may have left the file of another watch.
     remove_key(&handle, id)
         .map_err(|error| ApiError::refused(format!("cannot remove an old watch's key: {error}")))?;
-    let stored = StoredWatch { id, request, first_order: None, pins };
+    let stored = StoredWatch { id, request, first_order: None, pins, is_paused: false };
     handle.node.store.write_watch(stored.clone()).await.map_err(not_stored)?;
     let watch = ActiveWatch::new(stored);
     table.insert(id, Arc::clone(&watch));
@@ -73,6 +73,23 @@ pub(crate) async fn create(
     Ok(changed(json(StatusCode::CREATED, &describe(&handle, &watch)), detail))
 }
 
+/// Starts a watch that a restore has paused. It keeps the identity of its sources, if the backup had that.
+#[utoipa::path(post, path = paths::WATCH_RESUME_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Watch ID")),
+    responses((status = 200, body = WatchList), (status = 404, body = Problem), (status = 503, body = Problem),
+        (status = 507, body = Problem)))]
+pub(crate) async fn resume_watch(
+    State(handle): State<Arc<WatchesHandle>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let table = table(&handle).await?;
+    let watch = find(&table, &id)?;
+    let resumed = StoredWatch { is_paused: false, ..watch.stored() };
+    handle.node.store.write_watch(resumed).await.map_err(not_stored)?;
+    watch.is_paused.send_replace(false);
+    drop(table);
+    Ok(changed(list(State(handle)).await?, summary(&watch)))
+}
+
 /// Removes a watch and cancels its unfinished transfer. The destination stays as it is.
 #[utoipa::path(delete, path = paths::WATCH_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Watch ID")),
     responses((status = 200, body = WatchList), (status = 404, body = Problem), (status = 422, body = Problem),
@@ -82,10 +99,7 @@ pub(crate) async fn remove(
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let mut table = table(&handle).await?;
-    let Some(watch) = id.parse().ok().and_then(|id| table.get(&id)).cloned() else {
-        let detail = "no watch has this ID: `dwcp watches` lists them";
-        return Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_WATCH, "Unknown watch", detail));
-    };
+    let watch = find(&table, &id)?;
     if let Some(order) = describe(&handle, &watch).order {
         let text =
             format!("this watch belongs to a standing order; end both with `dwcp orders cancel {order}`");
@@ -101,6 +115,13 @@ pub(crate) async fn remove(
     let detail = summary(&watch);
     tracing::info!(component = "watches", detail, "watch removed");
     Ok(changed(list(State(handle)).await?, detail))
+}
+
+fn find(table: &WatchTable, id: &str) -> Result<Arc<ActiveWatch>, ApiError> {
+    id.parse().ok().and_then(|id| table.get(&id)).cloned().ok_or_else(|| {
+        let detail = "no watch has this ID: `dwcp watches` lists them";
+        ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_WATCH, "Unknown watch", detail)
+    })
 }
 
 async fn table(handle: &WatchesHandle) -> Result<MappedMutexGuard<'_, WatchTable>, ApiError> {

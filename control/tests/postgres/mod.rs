@@ -178,7 +178,7 @@ fn backups_move_state_between_sqlite_and_postgres() {
     std::fs::write(site.path("state/control.db.pending"), &copy).unwrap();
     let mut control = site.start();
     for id in ids {
-        assert_eq!(control.transfer(id)["state"], "queued");
+        assert_eq!(control.transfer(id)["state"], "paused");
     }
     let third = control.submit();
     assert_eq!(third, ids[1] + 1, "IDs continue");
@@ -191,8 +191,14 @@ fn backups_move_state_between_sqlite_and_postgres() {
 
     std::fs::write(embedded.path("state/control.db.pending"), &copy).unwrap();
     let control = embedded.start();
-    assert_eq!(control.transfer(third)["state"], "queued");
+    assert_eq!(control.transfer(third)["state"], "paused");
     assert_eq!(control.submit(), third + 1);
+}
+
+#[test]
+fn a_restore_into_postgres_starts_no_transfer() {
+    let Some(server) = Server::new() else { return };
+    crate::backup::check_restored_transfers(&site(&server, "restored"));
 }
 
 #[test]

@@ -92,7 +92,7 @@ pub use access::{
 };
 #[doc(hidden)]
 pub use aliases::*;
-pub use backup::BackupCheck;
+pub use backup::{BackupCheck, PausedWork};
 pub use baselines::{BaselineList, BaselineObject, BaselineQuery};
 pub use breaker::{BreakerReset, BreakerResetQuery, BreakerStats, CircuitBreakers, PeerBreaker};
 pub use cause::{Cause, CauseKind, CauseSide};

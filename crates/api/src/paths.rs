@@ -147,6 +147,8 @@ pub const TRANSFER_RESUME_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/resume";
 pub const WATCHES: &str = "/api/v1/dwcp/watches";
 /// Route pattern of one stored watch.
 pub const WATCH_PATTERN: &str = "/api/v1/dwcp/watches/{id}";
+/// Route pattern that resumes a restored watch (POST).
+pub const WATCH_RESUME_PATTERN: &str = "/api/v1/dwcp/watches/{id}/resume";
 /// Route pattern of one transfer's report.
 pub const TRANSFER_REPORT_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/report";
 /// Route pattern of one transfer's server-sent events.

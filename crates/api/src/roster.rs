@@ -331,6 +331,9 @@ pub struct ClusterRestore {
     pub standing_orders: Vec<u64>,
     /// The IDs that name different orders on different members. Such orders must be submitted again.
     pub reused_orders: Vec<u64>,
+    /// The orders that the restore has paused, because they would mirror whatever this node's sources now hold.
+    #[serde(default)]
+    pub paused_orders: Vec<u64>,
 }
 
 /// Body of `POST /api/v1/dwcp/cluster/purge`.

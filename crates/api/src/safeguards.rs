@@ -64,6 +64,10 @@ pub struct SafeguardedRequest {
     /// For a watch: the seconds between periodic comparisons of everything. The default is 3600, and 0 disables them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rescan_interval_seconds: Option<u32>,
+    /// With `sync.watch`: the identity of the watch's sources as its watcher has reported it, in hexadecimal. The
+    /// transfer fails if it finds other directories.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch_pins: Option<String>,
 }
 
 impl TransferRequest {
@@ -83,6 +87,7 @@ impl TransferRequest {
             deadline,
             expected_bytes,
             rescan_interval_seconds: None,
+            watch_pins: None,
         }
     }
 }
@@ -106,6 +111,9 @@ impl SafeguardedRequest {
             Backup, DeleteExcluded, DeleteMissing, Inplace, List, ListExports, RemoveSourceFiles,
         };
         let Self { sync, options, safeguards, .. } = self;
+        if self.watch_pins.is_some() && self.watch_key_and_pins().is_none() {
+            return Err("watch_pins must be hexadecimal, and needs sync.watch".to_owned());
+        }
         let is_compared = sync.has_extra(SyncExtraFlag::CompareDest);
         let is_copied = sync.has_extra(SyncExtraFlag::CopyDest);
         let conflicts = [

@@ -176,6 +176,19 @@ impl SafeguardedRequest {
         self.sync.watch = Some(WatchMark { key, is_full: self.sync.paths.is_empty() });
         self
     }
+
+    /// Makes a batch use the pins of [`crate::watcher::Event::Pinned`]. Nodes up to 0.5.0 refuse such a request.
+    #[must_use]
+    pub fn with_watch_pins(mut self, pins: &[u8]) -> Self {
+        self.watch_pins = Some(hex::encode(pins));
+        self
+    }
+
+    /// The key of a batch's watch and the pins of its sources, if the request has both.
+    #[must_use]
+    pub fn watch_key_and_pins(&self) -> Option<(u64, Vec<u8>)> {
+        Some((self.sync.watch?.key, hex::decode(self.watch_pins.as_ref()?).ok()?))
+    }
 }
 
 /// The directory to send in place of a source, and the paths to list for it. Each source lists every path that it could

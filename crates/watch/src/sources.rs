@@ -1,5 +1,4 @@
-//! The sources of a watch, with their filters and pins. Each batch is a new job that pins whatever it finds, so only
-//! these pins notice that a source was removed, replaced or unmounted between two batches.
+//! The sources of a watch, with their filters and pins. The client passes these pins to the transfer of each batch.
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
@@ -110,7 +109,7 @@ impl Sources {
     }
 
     /// Opens the sources of a watch that deletes. umount(2) fails while they are open, so it cannot succeed between the
-    /// last check and the moment at which a batch's job pins its sources.
+    /// last check and the moment at which an order, or a transfer at a node up to 0.5.0, takes its own pins.
     pub(crate) fn hold(&self) -> Vec<File> {
         let held = self.roots.iter().filter(|_| self.deletes);
         held.filter_map(|source| File::open(source.path().join(".")).ok()).collect()

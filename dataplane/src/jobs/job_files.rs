@@ -16,6 +16,11 @@ pub(super) fn of_peer(state: &Path, tag: [u8; 8], deletes: bool) -> JobFiles {
     JobFiles::named(state, format!("{class}{:016x}", u64::from_be_bytes(tag)))
 }
 
+/// The pins of a peer's job that has ended here.
+pub(super) fn of_ended(state: &Path, tag: [u8; 8]) -> JobFiles {
+    JobFiles::named(state, format!("{ENDED}{:016x}", u64::from_be_bytes(tag)))
+}
+
 /// The files of a peer's watch, which has this tag.
 pub(super) fn of_watch(state: &Path, tag: &str) -> JobFiles {
     JobFiles::named(state, format!("{WATCHING}{tag}"))
@@ -45,9 +50,10 @@ fn run(queue: &Receiver<(Instant, JobFiles)>) {
             tracing::warn!(%error, "the pins of a job cannot be synced");
         }
         if count % PRUNE_EVERY == 0 {
-            [DELETING, COPYING, WATCHING]
+            [DELETING, COPYING, WATCHING, JobFiles::WATCHED_SOURCES]
                 .into_iter()
                 .for_each(|class| prune(files.directory(), class, FILES_MAX));
+            prune(files.directory(), ENDED, ENDED_FILES_MAX);
         }
     }
 }
@@ -76,12 +82,14 @@ fn prune(directory: &Path, class: &str, files_max: usize) {
 
 const DELETING: &str = "mirror-";
 const COPYING: &str = "copy-";
+const ENDED: &str = "ended-";
 const WATCHING: &str = "watch-";
 const SYNC_DELAY: Duration = Duration::from_millis(500);
 const QUEUE_MAX: usize = 4096;
 /// Attempts between two prunings.
 const PRUNE_EVERY: usize = 64;
 const FILES_MAX: usize = 4096;
+const ENDED_FILES_MAX: usize = 256;
 const JOURNAL_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 #[cfg(test)]

@@ -5,16 +5,20 @@
 //! Each node pins its own side of the job. Control removes the pin files of local jobs. The pin files of a peer's job
 //! may be needed after the job has ended here, because the peer retries it if the last message is lost;
 //! [`super::job_files`] prunes them later.
+//!
+//! A node cannot distinguish lost pins from a job that has never reached it. The job's owner therefore states in each
+//! attempt which nodes have pinned before, and such a node takes no new pins.
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
-use dwcp_abi::wire::{ErrorCode, ROOT_CHANGED, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, ROOT_CHANGED, TreeOptions, WatchJob};
 use dwcp_engine::{JobKey, Owner};
 use dwcp_outcome::CauseKind;
 use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, Role, Storing};
 
 use super::job_files;
+use super::watched_sources::WatchedSources;
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
 use dwcp_fstree::{Base, Escaped, ExportDirectory, Root, Scanner, Source, refusal};
@@ -24,7 +28,7 @@ use dwcp_fstree::{Base, Escaped, ExportDirectory, Root, Scanner, Source, refusal
 pub(super) struct Attempt {
     pub(super) job: JobKey,
     pub(super) number: u32,
-    pub(super) deletes: bool,
+    pub(super) tree: TreeOptions,
 }
 
 /// The sources of a job with their pins.
@@ -32,6 +36,8 @@ pub(super) struct Attempt {
 pub(super) struct SourcePins {
     /// Each with its index among the job's sources.
     sources: Vec<(usize, JobRoot, Pin)>,
+    /// Set if the job is a batch of a watch.
+    watched: Option<WatchedSources>,
     tree: TreeOptions,
     /// The job cannot wait until an operator has restored a mount.
     is_temporary: bool,
@@ -42,7 +48,7 @@ impl Attempt {
         let state = node.streams.state();
         match self.job.owner {
             Owner::Local => JobFiles::local(state, self.job.id),
-            Owner::Remote => job_files::of_peer(state, node.job_tag(self.job), self.deletes),
+            Owner::Remote => job_files::of_peer(state, node.job_tag(self.job), self.deletes()),
         }
     }
 
@@ -65,29 +71,76 @@ impl Attempt {
 
     fn pin(self, node: &SharedState, roots: &[JobRoot]) -> Result<(Pinned, MountTable), Refusal> {
         let files = self.files(node);
-        if self.job.owner == Owner::Remote && self.number <= 1 {
-            // A peer that has lost its state reuses job ids.
-            files.remove().unwrap_or_else(|error| tracing::debug!(%error, "files of an old job remain"));
+        if self.job.owner == Owner::Remote {
+            let ended = job_files::of_ended(node.streams.state(), node.job_tag(self.job));
+            let prepared = if self.number <= 1 {
+                // A peer that has lost its state reuses job ids.
+                files.remove().and(ended.remove_pins())
+            } else {
+                // The previous attempt may have ended here, and its result may not have reached the peer.
+                ended.move_pins(&files)
+            };
+            prepared.unwrap_or_else(|error| tracing::debug!(%error, "files of an old job remain"));
         }
         let table = MountTable::read().map_err(unverifiable)?;
-        let pinned = pin(files, roots, &table, self.deletes).map_err(unverifiable)?;
+        if self.has_pinned_before() {
+            require_pins(&files, roots, &table)?;
+        }
+        let pinned = pin(files, roots, &table, self.deletes()).map_err(unverifiable)?;
         Ok((pinned, table))
     }
+
+    fn deletes(self) -> bool {
+        self.tree.has(TreeOptions::DELETE)
+    }
+
+    fn has_pinned_before(self) -> bool {
+        self.tree.has(match self.job.owner {
+            Owner::Local => TreeOptions::OWNER_PINNED,
+            Owner::Remote => TreeOptions::PEER_PINNED,
+        })
+    }
+}
+
+/// Fails if the job's pins are missing or damaged.
+fn require_pins(files: &JobFiles, roots: &[JobRoot], table: &MountTable) -> Result<(), Refusal> {
+    match files.load() {
+        Ok(Some(_)) => return Ok(()),
+        Ok(None) => {}
+        // The damaged file would also stop the attempt that the operator confirms.
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            files.remove_pins().map_err(unverifiable)?
+        }
+        Err(error) => return Err(unverifiable(error)),
+    }
+    // A root that cannot be examined never gets a pin, and the job reports why it cannot use that root.
+    let Some(root) = roots.iter().find(|root| Pin::take(root, table).is_some()) else { return Ok(()) };
+    let reason = "its node has lost the record of which directory the transfer began with";
+    Err(Refusal::new(CauseKind::PinsLost, reason).with_path(&root.name))
 }
 
 impl SourcePins {
     /// Pins the sources that have no pin yet.
     pub(super) fn take(
         node: &SharedState,
-        attempt: Attempt,
+        mut attempt: Attempt,
         sources: &[Source],
-        tree: TreeOptions,
+        watch: Option<WatchJob>,
     ) -> Result<Self, Refusal> {
+        let tree = attempt.tree;
+        // A peer must not be able to name the pins of this node's watches.
+        let watch = watch.filter(|_| attempt.job.owner == Owner::Local);
+        let watched = watch.map(|watch| WatchedSources::load(node, watch.key, tree)).transpose()?.flatten();
+        if let Some(watched) = &watched {
+            watched.verify(&MountTable::read().map_err(unverifiable)?)?;
+            // The watch's pins have identified the sources. The job's own only add the mounts that the watch ignores.
+            attempt.tree = tree.without(TreeOptions::OWNER_PINNED);
+        }
         let roots: Vec<JobRoot> =
             sources.iter().enumerate().map(|(index, source)| source_root(index, source)).collect();
         let (Pinned { pins, stored }, _) = attempt.pin(node, &roots)?;
         match stored {
-            Err(error) if attempt.deletes && !tree.has(TreeOptions::DRY_RUN) => {
+            Err(error) if attempt.deletes() && !tree.has(TreeOptions::DRY_RUN) => {
                 let text = format!(
                     "--delete needs to store the identity of its sources in the sender's state directory: {error}"
                 );
@@ -102,13 +155,14 @@ impl SourcePins {
             .enumerate()
             .filter_map(|(index, (root, pin))| Some((index, root, pin?)))
             .collect();
-        Ok(Self { sources, tree, is_temporary: node.config().temporary.is_some() })
+        Ok(Self { sources, watched, tree, is_temporary: node.config().temporary.is_some() })
     }
 
     /// Fails if a source, or a mount inside it that the job needs, is not what was pinned. On a temporary node, the
     /// scanner protects the copy of such a mount instead, and the rest of the job continues.
     pub(super) fn verify(&self, scanner: &mut Scanner) -> Result<(), Refusal> {
         let table = MountTable::read().map_err(unverifiable)?;
+        self.watched.iter().try_for_each(|watched| watched.verify(&table))?;
         let mut unmounted = Vec::new();
         for (index, root, pin) in &self.sources {
             let missing =
@@ -153,12 +207,15 @@ fn sent_path(root: &JobRoot, mount: &MissingMount) -> Vec<u8> {
     }
 }
 
-/// Removes the pins of a peer's job that has ended at its receiver, unless the job deletes.
+/// Sets aside the pins of a peer's job that has ended at its receiver, unless the job deletes. They then cost no flush,
+/// and do not evict the pins of unfinished jobs.
 pub(super) fn release_destination(node: &SharedState, job: JobKey) {
+    let state = node.streams.state();
+    let tag = node.job_tag(job);
     if job.owner == Owner::Remote
-        && let Err(error) = job_files::of_peer(node.streams.state(), node.job_tag(job), false).remove_pins()
+        && let Err(error) = job_files::of_peer(state, tag, false).move_pins(&job_files::of_ended(state, tag))
     {
-        tracing::debug!(%error, "the pins of a finished job cannot be removed");
+        tracing::debug!(%error, "the pins of a finished job cannot be set aside");
     }
 }
 

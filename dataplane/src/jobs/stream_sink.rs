@@ -34,7 +34,7 @@ impl Sink {
             Destination::Exported(path) => {
                 let (config, peer) = (node.config(), node.peer_name(job.peer));
                 let (root, is_privileged) = config.destination(&peer, &path)?;
-                let pinning = Attempt { job, number: attempt, deletes: false };
+                let pinning = Attempt { job, number: attempt, tree: dwcp_abi::wire::TreeOptions::STREAM };
                 pinning.verify_destination(node, &destination_root(&path, &root)?)?;
                 let may_read = config.source(&peer, &path).is_ok();
                 let options = StreamOptions {

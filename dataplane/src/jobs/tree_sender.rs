@@ -85,8 +85,8 @@ fn open(
     let is_empty = node.config().temporary.as_deref().is_some_and(Temporary::take_empty_destination);
     let plan = if is_empty { plan.for_empty_destination(&request, scan.attempt) } else { plan };
     let policies = plan.policies;
-    let pinning = Attempt { job, number: scan.attempt, deletes: tree.has(TreeOptions::DELETE) };
-    let pins = SourcePins::take(node, pinning, &sources, tree)?;
+    let pinning = Attempt { job, number: scan.attempt, tree };
+    let pins = SourcePins::take(node, pinning, &sources, scan.sync.watch)?;
     let mut limits = Limits::default();
     limits.objects_per_pack_max = descriptors_within(limits.objects_per_pack_max, open_files(node));
     let mut scanner = Scanner::new(sources, plan, limits).inventing(exports).spilling_to(state);

@@ -16,6 +16,7 @@ mod pair;
 mod path;
 mod prediction;
 mod programs;
+mod restore;
 mod resume_maps;
 mod retention;
 mod safeguards;

@@ -31,12 +31,12 @@ impl Pair {
         disk
     }
 
-    fn until_transfer(&self, what: &str, predicate: impl Fn(&Value) -> bool) {
+    pub(crate) fn until_transfer(&self, what: &str, predicate: impl Fn(&Value) -> bool) {
         self.a.until(what, || self.a.transfer().filter(&predicate));
     }
 
     /// Starts a transfer that is too slow to finish during the test, and pauses it once it is running on both nodes.
-    fn begin_and_pause(&self, command: &str) {
+    pub(crate) fn begin_and_pause(&self, command: &str) {
         self.must(&format!("{command} --delete --detach --bwlimit 64kbps"));
         self.until_transfer("it runs", |transfer| transfer["state"] == "running");
         self.must("dwcp pause 1");
@@ -44,7 +44,7 @@ impl Pair {
         self.must("dwcp limit 1 off");
     }
 
-    fn until_it_waits(&self) {
+    pub(crate) fn until_it_waits(&self) {
         self.until_transfer("it waits for its file system", |transfer| {
             assert!(transfer["finished_at"].is_null(), "{transfer}");
             transfer["error"].as_str().is_some_and(|error| error.contains("original file system"))
@@ -98,8 +98,8 @@ fn unmount_between_attempts(command: &str, source: &str, mirror: &str, point: &s
     pair.a.until("its pins are removed", || (fs::read_dir(&files).unwrap().count() == 0).then_some(()));
 }
 
-const SEND: &str = "dwcp send from/ b:incoming/m/";
-const FETCH: &str = "dwcp fetch b:incoming/m/ to/";
+pub(crate) const SEND: &str = "dwcp send from/ b:incoming/m/";
+pub(crate) const FETCH: &str = "dwcp fetch b:incoming/m/ to/";
 
 #[test]
 fn a_send_waits_for_its_source() {

@@ -1,6 +1,7 @@
 //! End-to-end tests of `dwcp sync --watch`, in the foreground and stored in a node.
 mod campaign;
 mod convergence;
+mod sharing;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -30,7 +31,7 @@ fn listing(root: &Path, path: &Path) -> Vec<String> {
 
 impl Pair {
     /// Runs a script, and waits until `mirror` at the peer equals the directory `source`.
-    fn mirrors(&self, script: &str, mirror: &str) {
+    pub(crate) fn mirrors(&self, script: &str, mirror: &str) {
         self.must(script);
         let expected = listing(&self.space.path().join("source"), Path::new(""));
         let mirror = self.b.incoming().join(mirror);
@@ -39,7 +40,7 @@ impl Pair {
         });
     }
 
-    fn until_watch(&self, state: &str) -> Value {
+    pub(crate) fn until_watch(&self, state: &str) -> Value {
         self.a.until(&format!("the watch is {state}"), || {
             let list = self.a.get("/api/v1/dwcp/watches")?;
             Some(list["watches"][0].clone()).filter(|watch| watch["state"] == state)

@@ -33,9 +33,17 @@ pub(crate) async fn restore_cluster(
         wait: Duration::from_secs(wait_s),
         from: request.from.as_deref(),
     };
+    let guard = fleet.restoring.lock().await;
     let restoring = fleet.cluster.restore(fleet.node.settings().config.consensus.listen, &options);
     let Restored { source, answered, absent, reused_orders } = restoring.await.map_err(failure)?;
     let standing_orders = await_members(&fleet, answered.len()).await.map_err(failure)?;
+    let paused_orders = crate::fleet::orders::pause_mirrors(&fleet).await.map_err(|error| {
+        ApiError::refused(format!(
+            "the cluster is restored, but its orders with --delete or --watch are not all paused: {error}; pause them \
+             with `dwcp orders pause ID` unless their sources are complete"
+        ))
+    })?;
+    drop(guard);
     let detail = format!("source={source} answered={} absent={}", answered.len(), absent.len());
     let document = ClusterRestore {
         schema: ClusterRestore::SCHEMA,
@@ -44,6 +52,7 @@ pub(crate) async fn restore_cluster(
         absent,
         standing_orders,
         reused_orders,
+        paused_orders,
     };
     Ok(changed(json(StatusCode::OK, &document), detail))
 }

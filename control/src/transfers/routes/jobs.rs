@@ -9,14 +9,13 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use dwcp_abi::wire::LISTS_BYTES_MAX;
 use dwcp_api::{
-    Direction, Problem, SafeguardedRequest, Transfer, TransferChange, TransferId, TransferList,
-    TransferQuery, paths,
+    Problem, SafeguardedRequest, Transfer, TransferChange, TransferId, TransferList, TransferQuery, paths,
 };
 use dwcp_job::check::{Invalid, check_limit, check_paths, check_request, check_size};
 use dwcp_policy::{Admission, Refusal};
 
 use crate::http::{ApiError, changed, idempotency_key, json, read_json, read_json_up_to};
-use crate::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats};
+use crate::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, PinnedAt};
 use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::store::PageQuery;
@@ -38,6 +37,8 @@ pub(crate) async fn create(
     let request: SafeguardedRequest =
         read_json_up_to(REQUEST_BYTES_MAX, &headers, body, "a transfer request").await?;
     let (job, lists) = check_request(&request)?;
+    let watch_pins = request.watch_key_and_pins();
+    let has_watch_pins = watch_pins.is_some();
     let parsed = super::deadlines::parse(&request, handle.node.now().unix_ms);
     let deadline = parsed.as_ref().ok().copied().flatten();
     let request = Arc::new(JobRequest { deadline, peer: resolve_peer(&handle, &job.peer)?, ..job });
@@ -50,6 +51,14 @@ pub(crate) async fn create(
     // A repeated request gets its transfer even if the deadline has passed since.
     parsed?;
     super::attachments::store(&handle.node, &request.options.sync, lists).await?;
+    if let Some((watch_key, pins)) = watch_pins {
+        handle.node.store_watch_pins(watch_key, pins).await.map_err(|error| match error.kind() {
+            std::io::ErrorKind::InvalidData => {
+                ApiError::unprocessable(format!("watch_pins is damaged: {error}"))
+            }
+            _ => ApiError::refused(format!("cannot store the identity of the watch's sources: {error}")),
+        })?;
+    }
     let is_enabled = handle.node.settings().config.enabled;
     let admitted = handle.node.change(|state, now| {
         if !state.jobs.is_recovered() {
@@ -66,12 +75,10 @@ pub(crate) async fn create(
     if durable.await != Ok(true) {
         return Err(not_stored(&handle.node.lock()));
     }
-    if let Some(roots) = &handle.node.files.roots {
-        roots.pin(id, &request).await;
-        if handle.node.lock().jobs.watch(id).is_none() {
-            // The job ended before its roots were pinned, so release them here.
-            roots.release(id);
-        }
+    if has_watch_pins {
+        handle.node.change(|state, _| state.jobs.handle_pinned(id, PinnedAt::Owner));
+    } else {
+        handle.node.pin_roots(id, &request).await;
     }
     if let Some(deadline) = deadline {
         super::deadlines::await_outlook(&handle, id, deadline).await;
@@ -113,15 +120,7 @@ async fn created(handle: &TransfersHandle, id: u64) -> Result<Response, ApiError
 /// Describes a transfer for the audit log.
 fn summary(transfer: &Transfer) -> String {
     let Transfer { id, peer, sources, destination, .. } = transfer;
-    let first = sources.first().map(ToString::to_string).unwrap_or_default();
-    let more = match sources.len() {
-        0 | 1 => String::new(),
-        count => format!(" and {} more", count - 1),
-    };
-    match transfer.direction {
-        Direction::Send => format!("transfer {id}: send {first}{more} to {peer}:{destination}"),
-        Direction::Fetch => format!("transfer {id}: fetch {peer}:{first}{more} into {destination}"),
-    }
+    format!("transfer {id}: {}", crate::jobs::summary(transfer.direction, peer, sources, destination))
 }
 
 /// Replays the response to an earlier request with the same key.
@@ -327,6 +326,13 @@ pub(crate) async fn resume(
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
+    let job = handle.node.lock().jobs.show(id);
+    // The operator confirms the directories as they are now, but the next attempt may be hours away.
+    if let Some((record, _)) =
+        job.filter(|(record, _)| record.is_paused && record.pinned_at == PinnedAt::Neither)
+    {
+        handle.node.pin_roots(id, &record.request).await;
+    }
     let outcome = handle.node.change(|state, _| state.jobs.resume(id));
     respond_when_durable(&handle, id, outcome).await
 }

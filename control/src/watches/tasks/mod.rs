@@ -14,7 +14,7 @@ use dwcp_api::{ChangeBatch, Timestamp, TransferId, TransferState, WatchState};
 use dwcp_outcome::{Cause, CauseKind};
 use dwcp_policy::{Admission, Refusal};
 
-use crate::jobs::{JOBS_ACTIVE_MAX, JobOptions, JobRequest, LiveStats, WATCH_KEY_PREFIX};
+use crate::jobs::{JOBS_ACTIVE_MAX, JobOptions, JobRequest, LiveStats, PinnedAt, WATCH_KEY_PREFIX};
 use crate::node::roots::Roots;
 use crate::store::StoredWatch;
 use crate::util::{lock, unix_ms};
@@ -104,6 +104,7 @@ impl WatchTask {
 
     async fn keep_running(&mut self) {
         let Some(roots) = self.handle.node.files.roots.clone() else { return };
+        self.await_resume().await;
         // Cancelling the job of the previous control process would discard its partial files.
         let prefix = self.key_prefix();
         let jobs: Vec<_> =
@@ -127,6 +128,26 @@ impl WatchTask {
             self.suspend(&Cause::new(kind, format!("{error:#}")));
             tokio::time::sleep(RECONNECT_PAUSE).await;
         }
+    }
+
+    async fn await_resume(&mut self) {
+        let mut is_paused = self.watch.is_paused.subscribe();
+        if !*is_paused.borrow() {
+            return;
+        }
+        let id = self.watch.id;
+        let reason = format!(
+            "paused by a restore; run `dwcp watches resume {id}` if its sources are complete and its destination has no \
+             newer data"
+        );
+        self.suspend(&Cause::new(CauseKind::Restored, reason));
+        // The watch owns the sender, so the channel stays open.
+        drop(is_paused.wait_for(|is_paused| !is_paused).await);
+        self.obstacle = None;
+        self.watch.update(|status| {
+            status.last_error = None;
+            status.last_error_at = None;
+        });
     }
 
     fn suspend(&mut self, cause: &Cause) {
@@ -221,16 +242,7 @@ impl WatchTask {
         // The lock keeps this write from restoring a watch that is being removed.
         let table = handle.watches.table(&handle.node.store).await?;
         ensure!(table.get(&watch.id).is_some_and(|known| Arc::ptr_eq(known, watch)), "the watch was removed");
-        handle
-            .node
-            .store
-            .write_watch(StoredWatch {
-                id: watch.id,
-                request: watch.request.clone(),
-                first_order: watch.first_order,
-                pins: pins.clone(),
-            })
-            .await?;
+        handle.node.store.write_watch(StoredWatch { pins: pins.clone(), ..watch.stored() }).await?;
         *lock(&watch.pins) = pins;
         Ok(())
     }
@@ -291,6 +303,12 @@ impl WatchTask {
             .store_lists(&request.options.sync, lists)
             .await
             .context("cannot store the lists of a transfer")?;
+        let pins = lock(&watch.pins).clone();
+        handle
+            .node
+            .store_watch_pins(watch_key, pins)
+            .await
+            .context("cannot store the identity of the sources")?;
         let (request, is_enabled) = (Arc::new(request), handle.node.settings().config.enabled);
         let key = format!("{}{}:{}", self.key_prefix(), unix_ms(), watch.status().transfers);
         let admitted = handle.node.change(|state, now| {
@@ -312,13 +330,7 @@ impl WatchTask {
             status.full_comparisons += u64::from(*batch == ChangeBatch::EVERYTHING);
         });
         ensure!(durable.await == Ok(true), "the job store rejected a transfer; see `dwcp status`");
-        if let Some(roots) = &handle.node.files.roots {
-            roots.pin(job, &request).await;
-            if handle.node.lock().jobs.watch(job).is_none() {
-                // The job ended before its roots were pinned, so release them here.
-                roots.release(job);
-            }
-        }
+        handle.node.change(|state, _| state.jobs.handle_pinned(job, PinnedAt::Owner));
         Ok(job)
     }
 

@@ -50,7 +50,11 @@ async fn try_reconcile(handle: &WatchesHandle) -> anyhow::Result<()> {
         let id = table.keys().next_back().map_or(1, |last| last + 1);
         // IDs are reused, and a crash may have left the file of another watch.
         remove_key(handle, id)?;
-        let stored = StoredWatch { id, request, first_order: Some(first), pins: Vec::new() };
+        // If the order is older than this process, the store has lost its watch, and with it the pins of the source.
+        let now = handle.node.now();
+        let is_paused =
+            Duration::from_millis(now.unix_ms.saturating_sub(ledger.order.created_ms)) > now.uptime;
+        let stored = StoredWatch { id, request, first_order: Some(first), pins: Vec::new(), is_paused };
         handle.node.store.write_watch(stored.clone()).await?;
         table.insert(id, ActiveWatch::new(stored));
     }

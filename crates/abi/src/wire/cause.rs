@@ -92,6 +92,10 @@ kinds! {
     SourceEnded = 42, "source_ended", NotFound;
     /// A disk is full, and the receiver's version cannot delete early to make room.
     CannotMakeRoom = 47, "cannot_make_room", NoSpace;
+    /// A node no longer knows which directories the job began with, so an operator must confirm the present ones.
+    PinsLost = 48, "pins_lost", Postponed;
+    /// A source of a watch was unmounted, removed or replaced.
+    SourceChanged = 49, "source_changed", Forbidden;
 
     /// The other node does not answer.
     Unreachable = 64, "unreachable", Timeout;
@@ -103,6 +107,8 @@ kinds! {
     Paused = 67, "paused", Interrupted;
     /// A site has the whole release, and waits for its turn to switch.
     Ready = 68, "ready", Postponed;
+    /// The work comes from a backup, and waits until an operator resumes it.
+    Restored = 69, "restored", Postponed;
     /// A pass has deleted entries or removed moved sources, and the job continues.
     SpaceFreed = 72, "space_freed", Postponed;
     /// A pass could not do that, and the job continues.

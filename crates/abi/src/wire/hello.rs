@@ -163,6 +163,9 @@ pub const FEATURE_SYNC: u64 = 1 << 27;
 /// Feature bit: as a receiver, this end pins the destination of a [watch](super::WatchJob).
 pub const FEATURE_WATCH: u64 = 1 << 30;
 
+/// Feature bit: this end honours [`super::TreeOptions::PEER_PINNED`].
+pub const FEATURE_PINS: u64 = 1 << 59;
+
 /// Feature bit: this end accepts [`super::Urgency`] and [`super::RateGrant`].
 pub const FEATURE_SCHEDULE: u64 = 1 << 40;
 

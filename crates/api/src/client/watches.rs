@@ -22,6 +22,14 @@ impl Client {
         check(reply.parse_with(&[StatusCode::CREATED, StatusCode::OK])?)
     }
 
+    /// `POST /api/v1/dwcp/watches/{id}/resume`: starts a watch that a restore has paused, and returns all watches.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn resume_watch(&self, id: u64) -> Result<WatchList, ClientError> {
+        self.change(Method::POST, &format!("{}/{id}/resume", paths::WATCHES), None, StatusCode::OK).await
+    }
+
     /// `DELETE /api/v1/dwcp/watches/{id}`: returns the remaining watches.
     ///
     /// # Errors

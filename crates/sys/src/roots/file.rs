@@ -42,10 +42,19 @@ pub struct Pinned {
 }
 
 impl JobFiles {
+    /// The start of the names of [`Self::of_watched_sources`].
+    pub const WATCHED_SOURCES: &str = "sources-";
+
     /// The files of a job that this node's control has accepted.
     #[must_use]
     pub fn local(state: &Path, job: u64) -> Self {
         Self::named(state, format!("{LOCAL}{job}"))
+    }
+
+    /// The pins of the sources of the watch with this key, which all of its jobs share.
+    #[must_use]
+    pub fn of_watched_sources(state: &Path, key: u64) -> Self {
+        Self::named(state, format!("{}{key:016x}", Self::WATCHED_SOURCES))
     }
 
     /// The files whose names start with `stem`.
@@ -139,6 +148,20 @@ impl JobFiles {
         remove(&self.pins())
     }
 
+    /// Moves the pins to `target`, if there are any on disk. The move is not durable.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn move_pins(&self, target: &Self) -> io::Result<()> {
+        if state_files::is_in_memory(&self.directory) {
+            return Ok(());
+        }
+        match fs::rename(self.pins(), target.pins()) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            moved => moved,
+        }
+    }
+
     /// Removes all files of the job.
     ///
     /// # Errors
@@ -158,6 +181,18 @@ impl JobFiles {
     /// The system's error.
     pub fn replace_pin(&self, pin: &Pin) -> io::Result<()> {
         self.store(&[Some(pin.clone())], Storing::Synced, true)
+    }
+
+    /// Stores the result of [`encode_pins`] durably, in place of all other pins. Unchanged pins cost no write.
+    ///
+    /// # Errors
+    /// The system's error, or `InvalidData` if the bytes are damaged.
+    pub fn replace_encoded(&self, bytes: &[u8]) -> io::Result<()> {
+        if state_files::read(&self.pins()).is_ok_and(|stored| stored == bytes) {
+            return Ok(());
+        }
+        let pins = decode_pins(bytes).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
+        self.store(&Vec::from_iter(pins.into_iter().map(Some)), Storing::Synced, true)
     }
 
     /// The stored pins, if there are any.

@@ -72,6 +72,12 @@ impl Pin {
         Some(Self { name: root.name.clone(), location, depth: anchor.depth, directory, mounts })
     }
 
+    /// The [name](JobRoot::name) of the root.
+    #[must_use]
+    pub fn name(&self) -> &[u8] {
+        &self.name
+    }
+
     /// Whether the pin identifies the root itself, not an ancestor.
     #[must_use]
     pub fn is_of_directory(&self, root: &JobRoot) -> bool {
@@ -117,7 +123,8 @@ impl Pin {
     }
 
     /// Whether the pinned directory was removed while its file system stayed.
-    pub(super) fn is_removed(&self, root: &JobRoot, table: &MountTable) -> bool {
+    #[must_use]
+    pub fn is_removed(&self, root: &JobRoot, table: &MountTable) -> bool {
         self.find(root, table).is_ok_and(|anchor| anchor.depth < self.depth)
     }
 

@@ -52,7 +52,7 @@ pub(super) fn open(
     let plan = Plan::resolve(&tree.request, &describe(node, &tree), rights, Capabilities::of_process())?;
 
     let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
-    let attempt = Attempt { job, number: tree.attempt, deletes: tree.request.tree.has(TreeOptions::DELETE) };
+    let attempt = Attempt { job, number: tree.attempt, tree: tree.request.tree };
     let destination = destination_root(name, &root)?;
     let mut watch_pin =
         tree.sync.watch.map(|batch| WatchPin::new(node, job.peer, batch, destination.clone(), may_read));

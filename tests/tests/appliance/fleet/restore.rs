@@ -77,6 +77,38 @@ fn a_hub_that_returns_to_a_snapshot_refuses_changes_until_it_is_restored() {
 }
 
 #[test]
+fn a_new_hub_mirrors_its_sources_only_after_the_operator_resumes() {
+    for mode in ["--watch", "--keep"] {
+        let fleet = start(3);
+        let [paris, lyon, late] = &fleet[..] else { unreachable!() };
+        enrol(paris, lyon);
+        let source = paris.home.join("builds/site");
+        fs::create_dir(&source).unwrap();
+        fs::write(source.join("VERSION"), "v1").unwrap();
+        let submit = format!("replicate paris:builds/site/ --to tier=edge --into data/live --delete {mode}");
+        paris.until("it knows the site", || paris.run(&submit).code == 0);
+        paris.kill();
+        fs::remove_file(source.join("VERSION")).unwrap();
+        keep_only_the_backup(paris);
+
+        assert_eq!(paris.json("cluster restore")["paused_orders"], json!([1]));
+        late.export("data", "--access write --members all");
+        late.ok(&format!("cluster join --token {}", paris.ok("cluster token --label tier=edge").trim()));
+        paris.until("the late site waits", || paris.json("orders show 1")["state"] == "paused");
+        assert!(lyon.home.join("data/live/VERSION").exists());
+        fs::write(source.join("VERSION"), "v1").unwrap();
+        paris.ok("orders resume 1");
+        wait_for_release(late, "v1");
+        if mode == "--watch" {
+            paris.until("the watch waits", || paris.ok("watches").contains("watches resume 1"));
+            fs::write(source.join("VERSION"), "v2").unwrap();
+            paris.ok("watches resume 1");
+            wait_for_release(lyon, "v2");
+        }
+    }
+}
+
+#[test]
 fn a_cloned_site_is_named_until_the_clone_stops() {
     let fleet = start(3);
     let [paris, lyon, clone] = &fleet[..] else { unreachable!() };

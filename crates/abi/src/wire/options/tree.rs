@@ -1,7 +1,7 @@
 //! A job's tree options, one bit each. The same word is used in commands to the dataplane, in [`crate::wire::JobOpen`] and
 //! [`crate::wire::FetchRequest`], and in control's store. New options are appended.
 use crate::codec::{CodecError, Encoded, Reader, Writer};
-use crate::wire::hello::{FEATURE_PASSES, FEATURE_SYNC_3, FEATURE_SYNC_4};
+use crate::wire::hello::{FEATURE_PASSES, FEATURE_PINS, FEATURE_SYNC_3, FEATURE_SYNC_4};
 
 /// A set of options.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -66,8 +66,15 @@ impl TreeOptions {
     /// The bits that select a pass. A peer without [`FEATURE_PASSES`] does not get them, and runs an ordinary attempt.
     pub const PASSES: Self = Self(Self::ONLY_FREES.0 | Self::FREES_WHEN_FULL.0);
 
+    /// The job's owner has pinned its roots before this attempt, so it must refuse the attempt if it lacks those pins.
+    /// A peer without [`FEATURE_PINS`] does not get this bit.
+    pub const OWNER_PINNED: Self = Self(1 << 27);
+    /// As [`Self::OWNER_PINNED`], for the owner's peer.
+    pub const PEER_PINNED: Self = Self(1 << 28);
+    const PINNED: Self = Self(Self::OWNER_PINNED.0 | Self::PEER_PINNED.0);
+
     /// Every bit that has a meaning.
-    const KNOWN: u32 = 65535 | Self::SYNC.0 | Self::INTERMEDIATE.0 | Self::SYNC_4.0 | Self::PASSES.0;
+    const KNOWN: u32 = 65535 | Self::SYNC.0 | Self::INTERMEDIATE.0 | Self::SYNC_4.0 | Self::PINNED.0 | Self::PASSES.0;
 
     /// Whether all of `options` are set.
     #[must_use]
@@ -91,6 +98,7 @@ impl TreeOptions {
     #[must_use]
     pub const fn for_peer(self, features: u64) -> Self {
         let unknown = Self::NONE
+            .with(Self::PINNED, features & FEATURE_PINS == 0)
             .with(Self::INTERMEDIATE, features & FEATURE_SYNC_3 == 0)
             .with(Self::PASSES, features & FEATURE_PASSES == 0)
             .with(Self::SYNC_4, features & FEATURE_SYNC_4 == 0);

@@ -1,0 +1,54 @@
+//! Verifies the sources of a watch's job against the pins of the watch. A source may be unmounted or replaced after the
+//! watcher's last check, and a pin that the job took itself would accept that.
+use std::os::unix::ffi::OsStrExt as _;
+
+use dwcp_abi::wire::TreeOptions;
+use dwcp_fstree::Escaped;
+use dwcp_outcome::CauseKind;
+use dwcp_sys::roots::{JobFiles, JobRoot, Mismatch, MountTable, Pin, Role};
+
+use super::pins::unverifiable;
+use crate::runtime_config::Refusal;
+use crate::shared::SharedState;
+
+/// The pins of all sources of a watch. A batch of paths may name fewer sources, or their parents.
+#[derive(Debug)]
+pub(super) struct WatchedSources {
+    pins: Vec<Pin>,
+    deletes: bool,
+}
+
+impl WatchedSources {
+    /// Returns `None` if the node has no pins for this key. A command up to 0.5.0 supplies none.
+    pub(super) fn load(node: &SharedState, key: u64, tree: TreeOptions) -> Result<Option<Self>, Refusal> {
+        let pins = JobFiles::of_watched_sources(node.streams.state(), key).load().map_err(unverifiable)?;
+        Ok(pins.map(|pins| Self { pins, deletes: tree.has(TreeOptions::DELETE) }))
+    }
+
+    /// Fails the job without a retry, because the watch decides what to send when the source is back.
+    pub(super) fn verify(&self, table: &MountTable) -> Result<(), Refusal> {
+        for pin in &self.pins {
+            if let Some(change) = self.change(pin, table) {
+                let reason = format!("{change}; restore it, or create the watch again");
+                return Err(Refusal::new(CauseKind::SourceChanged, reason).with_path(pin.name()));
+            }
+        }
+        Ok(())
+    }
+
+    fn change(&self, pin: &Pin, table: &MountTable) -> Option<String> {
+        let root = JobRoot::local(pin.name(), Role::Source);
+        match pin.verify(&root, table) {
+            Err(Mismatch::Location) => Some("its file system was unmounted or replaced".to_owned()),
+            Err(Mismatch::Directory) => Some("it was replaced by another directory".to_owned()),
+            Err(Mismatch::Unreadable(error)) => Some(error.to_string()),
+            // A batch that starts at the source's parent would delete the copies of its listed paths.
+            Ok(_) if pin.is_removed(&root, table) => Some("it was removed, or is not accessible".to_owned()),
+            // Without deletions, a bare mount point does no harm.
+            Ok(missing) => missing.first().filter(|_| self.deletes).map(|mount| {
+                let point = Escaped(mount.point.as_os_str().as_bytes());
+                format!("the file system that was mounted at {point} inside it is gone")
+            }),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Work that comes from a backup, or whose pins a node has lost, changes nothing until an operator resumes it.
+use crate::pair::Pair;
+use crate::safeguards::{FETCH, SEND};
+
+impl Pair {
+    fn fill(&self, source: &str, mirror: &str) {
+        self.must(&format!("mkdir -p {source} {mirror}; echo 1 > {mirror}/last; head -c 4000000 /dev/urandom > {source}/large"));
+    }
+
+    /// Stops `a`, runs the script, restores the file `backup`, and starts `a`. Returns the output of the restore.
+    fn restore(&self, script: &str) -> String {
+        self.a.stop().unwrap();
+        let output = self.must(&format!("{script}; dwcp restore state --input backup --state-dir a/state"));
+        self.a.restart();
+        output
+    }
+
+    fn until_paused_by(&self, cause: &str) {
+        self.until_transfer("it waits for the operator", |transfer| {
+            assert!(transfer["finished_at"].is_null(), "{transfer}");
+            transfer["state"] == "paused" && transfer["cause"]["kind"] == cause
+        });
+        assert!(self.must("dwcp transfers").contains("transfers resume 1"));
+    }
+}
+
+fn back_up_a_running_mirror() -> Pair {
+    let pair = Pair::start();
+    pair.fill("from", "b/incoming/m");
+    pair.must(&format!("{SEND} --delete --detach --bwlimit 64kbps"));
+    pair.until_transfer("it runs", |transfer| transfer["state"] == "running");
+    pair.must("dwcp backup state --output backup");
+    pair
+}
+
+#[test]
+fn a_rebuilt_node_mirrors_its_source_only_after_the_operator_resumes() {
+    let pair = back_up_a_running_mirror();
+    let output = pair.restore("rm -r a/state/control.* a/state/jobs; mv from saved; mkdir from");
+    assert!(output.contains("transfers resume 1") && output.contains("--delete"), "{output}");
+    pair.until_paused_by("restored");
+    pair.must("test -f b/incoming/m/last; cp saved/large from; dwcp limit 1 off; dwcp transfers resume 1");
+    pair.must("dwcp transfers follow 1; cmp from/large b/incoming/m/large");
+}
+
+#[test]
+fn a_restored_transfer_keeps_the_pins_that_still_exist() {
+    let pair = back_up_a_running_mirror();
+    pair.restore("mv from saved; mkdir empty; ln -s empty from");
+    pair.until_paused_by("restored");
+    pair.must("dwcp transfers resume 1");
+    pair.until_it_waits();
+    pair.must("test -f b/incoming/m/last");
+}
+
+#[test]
+fn neither_end_replaces_lost_or_damaged_pins_without_the_operator() {
+    for (command, source, mirror) in [(SEND, "from", "b/incoming/m"), (FETCH, "b/incoming/m", "to")] {
+        for loss in ["rm -r a/state/jobs", "rm -r b/state/jobs", "truncate -s 3 b/state/jobs/*.pins"] {
+            let pair = Pair::start();
+            pair.fill(source, mirror);
+            pair.begin_and_pause(command);
+            pair.must(loss);
+            pair.a.restart();
+            pair.must("dwcp transfers resume 1");
+            pair.until_paused_by("pins_lost");
+            pair.must(&format!("test -f {mirror}/last; dwcp transfers resume 1; dwcp transfers follow 1"));
+            pair.must(&format!("diff -r {source} {mirror}"));
+        }
+    }
+}
+
+/// A node with PostgreSQL is in this situation after it has lost its state directory.
+#[test]
+fn a_transfer_that_never_reached_its_peer_also_needs_its_pins() {
+    let pair = Pair::start();
+    pair.fill("from", "b/incoming/m");
+    pair.b.stop().unwrap();
+    pair.must(&format!("{SEND} --delete --detach"));
+    pair.a.stop().unwrap();
+    pair.must("rm -r a/state/jobs from; mkdir from");
+    pair.b.restart();
+    pair.a.restart();
+    pair.until_paused_by("pins_lost");
+    pair.must("test -f b/incoming/m/last");
+}
+
+#[test]
+fn a_restored_watch_stays_paused_until_the_operator_resumes() {
+    let pair = Pair::start();
+    pair.mirrors(
+        "mkdir source; echo 1 > source/f; dwcp sync -a --delete --watch --detach source/ b:incoming/m",
+        "m",
+    );
+    pair.until_watch("watching");
+    pair.must("dwcp backup state --output backup; dwcp watches remove 1");
+    let output = pair.restore("rm source/f");
+    assert!(output.contains("watches resume 1"), "{output}");
+    pair.a.restart();
+    pair.until_watch("suspended");
+    assert!(pair.must("test -f b/incoming/m/f; dwcp watches").contains("watches resume 1"));
+    pair.mirrors("dwcp watches resume 1", "m");
+    pair.a.restart();
+    pair.mirrors("echo 2 > source/g", "m");
+}

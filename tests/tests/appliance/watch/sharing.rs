@@ -1,0 +1,60 @@
+//! All transfers of a watch use the watch's pins, and the rules with which it started.
+use std::os::unix::ffi::OsStrExt as _;
+
+use dwcp_api::SafeguardedRequest;
+use dwcp_sys::roots::{JobRoot, MountTable, Pin, Role, encode_pins};
+use serde_json::json;
+
+use crate::pair::Pair;
+
+/// The test takes the watcher's place, so that the source changes exactly between the check and the transfer.
+#[test]
+fn a_batch_refuses_a_source_that_has_changed_since_the_watchers_check() {
+    let Some(pair) = Pair::start_for_mounts() else { return };
+    let mut disk = pair.disk("source/inner");
+    pair.must("echo 1 > source/inner/f");
+    let source = pair.space.path().join("source");
+    let root = JobRoot::local(source.as_os_str().as_bytes(), Role::Source);
+    let pins = encode_pins(Pin::take(&root, &MountTable::read().unwrap()).iter()).unwrap();
+    let full = (source, json!({}));
+    let listed =
+        (pair.space.path().join(""), json!({"flags": ["delete_missing"], "paths": [["source/inner/f"]]}));
+    let check_batches = |cause: Option<&str>| {
+        for (source, sync) in [&full, &listed] {
+            let request = json!({"direction": "send", "peer": "b", "sources": [source], "destination": "incoming/",
+                "options": {"delete": true}, "sync": sync});
+            let request: SafeguardedRequest = serde_json::from_value(request).unwrap();
+            let body = json!(request.in_watch(7).with_watch_pins(&pins));
+            let (status, text) = pair.a.request("POST", "/api/v1/dwcp/transfers", Some(&body)).unwrap();
+            assert_eq!(status, 201, "{text}");
+            let ended =
+                pair.a.until("it ends", || pair.a.transfer().filter(|it| it["finished_at"].is_string()));
+            assert_eq!(ended["cause"]["kind"].as_str(), cause, "{ended}");
+            pair.must("test -f b/incoming/source/inner/f");
+        }
+    };
+    check_batches(None);
+    disk.detach();
+    for change in ["true", "mv source saved", "mkdir source"] {
+        pair.must(change);
+        check_batches(Some("source_changed"));
+    }
+    pair.must("rmdir source; mv saved source");
+    disk.attach();
+    check_batches(None);
+}
+
+#[test]
+fn a_watch_passes_its_pins_and_its_first_rules_to_later_transfers() {
+    for mode in ["--detach", "--verbose"] {
+        let pair = Pair::start();
+        pair.must("mkdir source; echo cache > rules");
+        let home = pair.space.path().display();
+        let _command = pair.a.spawn(&format!(
+            "sync -a --watch {mode} --exclude-from={home}/rules {home}/source/ b:incoming/m"
+        ));
+        pair.mirrors("echo 1 > source/f", "m");
+        pair.mirrors("echo g > rules; echo 2 > source/cache; echo 2 > source/g", "m");
+        pair.must("test ! -e b/incoming/m/cache; test -s a/state/jobs/sources-*.pins");
+    }
+}
