@@ -11,6 +11,7 @@ use crate::{
 
 /// Spawns the tasks that run on the async runtime until the process exits. The IPC thread is started separately.
 pub(crate) async fn start(app: &App, notifier: &Arc<Notifier>) {
+    app.node.publish_peer_names();
     let fleet = Arc::clone(&app.fleet);
     let is_busy = move || {
         let has_order = fleet.orders.ledgers().values().any(|ledger| !ledger.state().is_final());

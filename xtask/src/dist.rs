@@ -168,7 +168,7 @@ const POSTRM: &str = "\
 #!/bin/sh
 set -e
 if [ \"$1\" = purge ]; then
-    rm -rf /var/lib/dwcp /var/log/dwcp /var/log/dwcp.log /var/backups/dwcp /run/dwcp /sys/fs/bpf/dwcp
+    rm -rf /var/lib/dwcp /var/cache/dwcp /var/log/dwcp /var/log/dwcp.log /var/backups/dwcp /run/dwcp /sys/fs/bpf/dwcp
     rm -f /etc/systemd/system/dwcp-dataplane.service.d/grants.conf
     rmdir /etc/systemd/system/dwcp-dataplane.service.d 2>/dev/null || true
     rm -rf /etc/systemd/system/sockets.target.wants/dwcp-reload@*.socket /run/dwcp-reload

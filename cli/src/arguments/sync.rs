@@ -21,7 +21,7 @@ use crate::units::parse_duration;
 )]
 pub(crate) struct Sync {
     /// The sources, then the destination. HOST is a configured peer if there is one of that name, and otherwise is
-    /// reached with ssh. SRC/ means the contents of SRC. A source without a destination is listed
+    /// reached with ssh; see --route. SRC/ means the contents of SRC. A source without a destination is listed
     #[arg(value_name = "SRC|DEST", value_hint = clap::ValueHint::AnyPath)]
     pub(crate) places: Vec<OsString>,
     /// Bandwidth limit in KiB/s, or with a unit of bytes as in 10M; also a rate such as 10Mbps, or a schedule

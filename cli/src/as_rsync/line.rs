@@ -107,7 +107,8 @@ fn classify(word: &OsStr, valued: &[&Arg]) -> (Kind, bool) {
 }
 
 const NEED_DWCP: [&str; 4] = ["json", "watch", "detach", "install-remote"];
-const ONLY_DWCP: [&str; 10] = [
+const ONLY_DWCP: [&str; 11] = [
+    "route",
     "rsync-fallback",
     "no-rsync-fallback",
     "dwcp-path",

@@ -17,7 +17,7 @@ pub(super) async fn run(context: &Context, command: Option<Peers>) -> Result<Cod
     match command {
         None => list(context).await,
         Some(Peers::Add(peer)) => add(context, &peer).await,
-        Some(Peers::Remove { name }) => config::set_entry(context, paths::PEER_PATTERN, &name, None).await,
+        Some(Peers::Remove { name }) => remove(context, &name).await,
     }
 }
 
@@ -31,6 +31,9 @@ async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
         entry["addresses"] = json!(address[1..]);
     }
     let code = config::set_entry(context, paths::PEER_PATTERN, name, Some(entry)).await?;
+    context.note(&format!(
+        "in `dwcp sync`, {name}:PATH now means an export; a script that reaches {name} with ssh needs --route=ssh"
+    ));
     // The peer has been added, even if this node's own details are unavailable.
     if !context.json
         && let Some((own, command)) = at_the_peer(context, peer).await
@@ -41,6 +44,14 @@ async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
         context.note(&format!("  {command}"));
         context.note(&format!("  dwcp exports add incoming /srv/incoming --access write --peer {own}"));
     }
+    Ok(code)
+}
+
+async fn remove(context: &Context, name: &str) -> Result<Code, CliError> {
+    let code = config::set_entry(context, paths::PEER_PATTERN, name, None).await?;
+    context.note(&format!(
+        "unless {name} is a member of the cluster, `dwcp sync` now reaches it with ssh; --route=peer prevents that"
+    ));
     Ok(code)
 }
 

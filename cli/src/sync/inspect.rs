@@ -13,8 +13,9 @@ use super::console::Console;
 use super::follow::{Ended, Following};
 use super::format::{Notation, modification_time, permissions};
 use super::outcome::Printer;
+use super::peer_choice::configured_peer;
 use super::places::{Operands, Place};
-use super::route::{RouteRequest, configured_peer};
+use super::route::RouteRequest;
 use super::{failures, items, many_sources};
 use crate::arguments::{Check, Ls};
 use crate::context::Context;
@@ -32,7 +33,8 @@ pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliErr
         .with_hint("write PEER: for its exports, or PEER:EXPORT/PATH; `dwcp peers` lists the peers"));
     }
     let settings = &arguments.rsync.0.clone().with(&LISTING);
-    let (peer, mut resolved) = (configured_peer(context, host.as_ref()).await?, settings.resolve()?);
+    let (peer, mut resolved) =
+        (configured_peer(context, settings, host.as_ref()).await?, settings.resolve()?);
     let lists_exports = peer.is_some() && path.is_empty();
     resolved.set(Opt::List, true);
     resolved.set(Opt::ListExports, lists_exports);
@@ -80,7 +82,7 @@ pub(super) async fn list_only(
     let mut settings = typed.clone().with(&LISTING);
     settings.remote_list = super::remote_list::read(context, typed, operands.host.as_ref()).await?;
     let settings = &settings;
-    let peer = configured_peer(context, operands.host.as_ref()).await?;
+    let peer = configured_peer(context, settings, operands.host.as_ref()).await?;
     let mut resolved = settings.resolve()?;
     // The receiver must not examine or refuse anything because of the options that describe the destination.
     resolved.safeguards = Safeguards::default();
@@ -197,7 +199,8 @@ pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, 
         .with(&[Opt::Devices, Opt::Specials])
         .with(volumes)
         .with(links);
-    let (peer, resolved) = (configured_peer(context, operands.host.as_ref()).await?, settings.resolve()?);
+    let (peer, resolved) =
+        (configured_peer(context, settings, operands.host.as_ref()).await?, settings.resolve()?);
     let (route, request) = RouteRequest { operands, peer, settings, resolved }.open(context).await?;
     let mut ended = many_sources::run(
         &route,

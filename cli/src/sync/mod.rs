@@ -22,6 +22,7 @@ mod many_sources;
 mod meter;
 mod old_args;
 mod outcome;
+mod peer_choice;
 mod places;
 mod remote_list;
 mod route;
@@ -51,9 +52,10 @@ pub(crate) use inspect::{check, ls};
 pub(crate) use items::Flow;
 pub(crate) use log_file::LogFile;
 pub(crate) use outcome::Printer;
+use peer_choice::configured_peer;
 use places::Operands;
 pub(crate) use places::{Origin, Place};
-use route::{Route, RouteRequest, configured_peer};
+use route::{Route, RouteRequest};
 pub(crate) use route::{refuse_home, select};
 
 pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, CliError> {
@@ -105,7 +107,7 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
     let destination = operands.destination.clone();
     let is_local = operands.host.is_none();
     let local_destination = is_local.then(|| OsString::from_vec(operands.destination.clone()));
-    let peer = configured_peer(context, operands.host.as_ref()).await?;
+    let peer = configured_peer(context, settings, operands.host.as_ref()).await?;
     if arguments.detach && peer.is_none() {
         return Err(CliError::usage("--detach needs a configured peer")
             .with_hint("`dwcp peers` lists the peers; temporary nodes end with the command"));

@@ -9,8 +9,8 @@ use dwcp_api::LISTS_BYTES_MAX;
 use tokio::io::AsyncReadExt as _;
 
 use super::far_program::{login, within_timeout};
+use super::peer_choice::configured_peer;
 use super::places::{Host, Place};
-use super::route::configured_peer;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::plain;
@@ -35,7 +35,7 @@ pub(super) async fn read(
         )
         .with_hint("write ./NAME for a local name with a colon"));
     };
-    if configured_peer(context, Some(host)).await?.is_some() {
+    if configured_peer(context, settings, Some(host)).await?.is_some() {
         return Err(CliError::usage("--files-from cannot read a list from a configured peer")
             .with_hint("fetch the list first"));
     }

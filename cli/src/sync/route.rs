@@ -1,11 +1,11 @@
-//! Chooses the nodes that carry a command's transfers: the configured node if the host is one of its peers, and
+//! Opens the nodes that carry a command's transfer: the configured node if the host is one of its peers, and
 //! otherwise a pair of temporary nodes.
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use dwcp_api::client::{Client, ClientError};
+use dwcp_api::client::Client;
 use dwcp_api::{DetailedReport, Direction, PathText, SafeguardedRequest, TransferId};
 use tokio::sync::mpsc;
 
@@ -15,6 +15,8 @@ use super::far_program;
 use super::places::{Host, Operands, Origin, Selections, split_at_marker};
 use crate::context::Context;
 use crate::exit::CliError;
+use crate::multicall;
+use crate::output::{self, plain};
 use crate::progress::{self, Report};
 use crate::remote_path::local;
 use crate::rsync_options::{Opt, Resolved, Settings};
@@ -92,25 +94,10 @@ impl Route {
 /// A request can carry long lists.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The name of the configured peer that `host` stands for, if there is one. A user name always means ssh.
-pub(super) async fn configured_peer(
-    context: &Context,
-    host: Option<&Host>,
-) -> Result<Option<String>, CliError> {
-    let name = host.filter(|host| host.user.is_none()).and_then(|host| host.name.to_str());
-    let Some(name) = name.filter(|_| context.has_socket() || context.has_address()) else { return Ok(None) };
-    match context.client()?.peers().await {
-        Ok(list) => Ok(list.peers.into_iter().map(|peer| peer.name).find(|peer| peer == name)),
-        // This user cannot create transfers at the node either.
-        Err(ClientError::Permission { .. }) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
 /// What a command asks for, before the nodes are known.
 pub(super) struct RouteRequest<'a> {
     pub(super) operands: Operands,
-    /// See [`configured_peer`].
+    /// See [`super::peer_choice`].
     pub(super) peer: Option<String>,
     pub(super) settings: &'a Settings,
     pub(super) resolved: Resolved,
@@ -126,6 +113,7 @@ struct Endpoints {
 impl RouteRequest<'_> {
     /// Starts temporary nodes if they are needed, and returns the request as the near node needs it.
     pub(super) async fn open(mut self, context: &Context) -> Result<(Route, SafeguardedRequest), CliError> {
+        self.announce(context);
         let Some(peer) = self.peer.take() else { return self.open_temporary(context).await };
         if self.settings.has(Opt::CopyAs) {
             return Err(CliError::usage("--copy-as cannot change the user of the service")
@@ -158,6 +146,25 @@ impl RouteRequest<'_> {
         let (paths, safeguards) = request.clone().into_parts();
         DataplaneView::open(context).check(&paths, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
         Ok((Route::Configured(context.clone()), request))
+    }
+
+    /// With `-v`, names the route on standard error.
+    fn announce(&self, context: &Context) {
+        // A program that calls rsync may take any text there for an error. It gets the line only if the route is not
+        // the one that rsync would take.
+        let is_unexpected = multicall::is_rsync() && self.peer.is_none() && !output::stderr_is_terminal();
+        if context.verbosity == 0 || self.settings.has(Opt::NotVerbose) || is_unexpected {
+            return;
+        }
+        let route = match (&self.peer, &self.operands.host) {
+            (Some(peer), _) => format!("peer {peer}, through this host's node"),
+            (None, Some(Host { user: Some(user), name })) => {
+                format!("ssh to {}@{}", user.display(), name.display())
+            }
+            (None, Some(Host { user: None, name })) => format!("ssh to {}", name.display()),
+            (None, None) => "local".to_owned(),
+        };
+        context.note(&format!("dwcp: route: {}", plain(&route)));
     }
 
     async fn open_temporary(mut self, context: &Context) -> Result<(Route, SafeguardedRequest), CliError> {

@@ -31,6 +31,21 @@ impl Node {
     fn apply_mesh(self: &Arc<Self>, mesh: Mesh) {
         self.change(|state, now| state.handle_config(&mesh.config, now));
         self.mesh.replace(mesh);
+        self.publish_peer_names();
+    }
+
+    /// Stores the names of the peers for the commands that cannot ask this node. It blocks on disk.
+    pub(crate) fn publish_peer_names(&self) {
+        let Some(roots) = &self.files.roots else { return };
+        let mesh = self.mesh();
+        let names = Vec::from_iter(mesh.config.peers.iter().map(|peer| peer.name.as_str()));
+        // A command may know only the socket, a reboot empties the runtime directory, and both are closed to most users.
+        let public = std::env::var_os("CACHE_DIRECTORY").map(std::path::PathBuf::from);
+        for directory in [&roots.runtime, &roots.state].into_iter().chain(&public) {
+            if let Err(error) = dwcp_sys::peer_names::publish(directory, &names) {
+                tracing::warn!(component = "control", ?directory, %error, "cannot publish the names of the peers");
+            }
+        }
     }
 
     /// Reloads and applies the configuration.

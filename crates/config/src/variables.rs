@@ -35,7 +35,7 @@ fn intended(variable: &str) -> Option<String> {
 }
 
 /// Variables that one of the programs reads.
-const KNOWN: [&str; 11] = [
+const KNOWN: [&str; 12] = [
     "DWCP_CONFIG",
     "DWCP_CREDENTIALS",
     "DWCP_ENV",
@@ -45,6 +45,7 @@ const KNOWN: [&str; 11] = [
     "DWCP_SOCKET",
     "DWCP_STATE_DIR",
     "DWCP_SYNC_PORTS",
+    "DWCP_SYNC_ROUTE",
     "DWCP_SYNC_STORAGE_CONCURRENCY",
     "DWCP_TRUST",
 ];

@@ -26,6 +26,7 @@ pub mod loan;
 mod netlink;
 pub mod nss;
 pub mod payload_counters;
+pub mod peer_names;
 pub mod proactor;
 pub mod process;
 pub mod qdisc;

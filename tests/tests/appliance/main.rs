@@ -19,6 +19,7 @@ mod programs;
 mod restore;
 mod resume_maps;
 mod retention;
+mod routes;
 mod safeguards;
 mod selector;
 mod signals;

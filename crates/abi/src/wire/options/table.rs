@@ -184,6 +184,8 @@ super::options! {
     ListOnly = switch("list-only").of(SYNC).no_watch(PREVIEWS), "List the sources instead of transferring them";
 
     // The remote shell and the process.
+    Route = value("route", "ROUTE").of(SYNC | CHECK),
+        "How HOST is reached: peer, ssh, or auto, which prefers a configured peer [default: $DWCP_SYNC_ROUTE, else auto]";
     Shell = value("e rsh", "COMMAND").of(SYNC | CHECK), "The remote shell [default: $RSYNC_RSH, else ssh]";
     Program = value("dwcp-path", "PROGRAM").of(SYNC | CHECK), "The dwcp program at the far end of the remote shell";
     RsyncPath = value("rsync-path", "COMMAND").of(SYNC | CHECK),

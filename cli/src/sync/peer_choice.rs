@@ -1,0 +1,166 @@
+//! Decides whether a host in an operand is a configured peer or an ssh host. `NAME:backups` is an export in the first
+//! case and lies in a home directory in the second, so the answer must not depend on whether the node is available.
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use dwcp_config::{Layer, OVERRIDES_NAME, Overrides};
+use dwcp_sys::identity::STATE_DIRECTORY;
+use dwcp_sys::peer_names;
+
+use super::places::Host;
+use crate::configuration;
+use crate::context::Context;
+use crate::endpoint::{RUNTIME_DIRECTORIES, SOCKET_NAME, is_served};
+use crate::exit::{CliError, Code};
+use crate::output::plain;
+use crate::rsync_options::{Opt, Settings};
+
+/// The name of the configured peer that `host` stands for. `None` means ssh, or two local paths.
+pub(super) async fn configured_peer(
+    context: &Context,
+    settings: &Settings,
+    host: Option<&Host>,
+) -> Result<Option<String>, CliError> {
+    let choice = Choice::of(settings)?;
+    let Some(host) = host else {
+        // Without its colon, a remote operand is a valid local path.
+        if choice != Choice::Auto && settings.has(Opt::Route) {
+            return Err(CliError::usage("--route needs an operand of the form HOST:PATH"));
+        }
+        return Ok(None);
+    };
+    let name = host.name.to_str().filter(|name| host.user.is_none() && !name.is_empty());
+    match (choice, name) {
+        (Choice::Ssh, _) | (Choice::Auto, None) => Ok(None),
+        (Choice::Auto, Some(name)) => Ok(is_peer(context, name).await?.then(|| name.to_owned())),
+        // The node refuses a name that it does not know.
+        (Choice::Peer, Some(name)) => Ok(Some(name.to_owned())),
+        (Choice::Peer, None) => Err(CliError::usage("the route `peer` needs a peer's name without a user")
+            .with_hint("write PEER:EXPORT/PATH, or pass --route=ssh")),
+    }
+}
+
+/// The value of `--route`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Choice {
+    Auto,
+    Peer,
+    Ssh,
+}
+
+impl Choice {
+    fn of(settings: &Settings) -> Result<Self, CliError> {
+        let default = std::env::var_os("DWCP_SYNC_ROUTE").filter(|value| !value.is_empty());
+        let Some(value) = settings.value(Opt::Route).or(default.as_deref()) else { return Ok(Self::Auto) };
+        match &*value.to_string_lossy() {
+            "auto" => Ok(Self::Auto),
+            "peer" => Ok(Self::Peer),
+            "ssh" => Ok(Self::Ssh),
+            other => Err(CliError::usage(format!("'{}' is not a route", plain(other)))
+                .with_hint("--route and DWCP_SYNC_ROUTE take peer, ssh or auto")),
+        }
+    }
+}
+
+async fn is_peer(context: &Context, name: &str) -> Result<bool, CliError> {
+    if !context.has_socket() && !context.has_address() {
+        return rule_out_peer(context, name, Obstacle::Stopped).map(|()| false);
+    }
+    let list = match context.client()?.peers().await {
+        Err(dwcp_api::client::ClientError::Permission { .. }) => {
+            return rule_out_peer(context, name, Obstacle::Forbidden).map(|()| false);
+        }
+        list => list?,
+    };
+    // If the node of `DWCP_RUNTIME_DIR` is stopped, the host's default node has answered in its place.
+    let is_substitute = !context.has_address()
+        && context.sockets().first().is_some_and(|socket| {
+            let published = peer_names::read(dwcp_sys::fs::parent(socket)).unwrap_or_default();
+            published.iter().any(|peer| peer == name) && !is_served(&socket.with_file_name(SOCKET_NAME))
+        });
+    if is_substitute {
+        return Err(Obstacle::Stopped.refuse(name, "is"));
+    }
+    Ok(list.peers.iter().any(|peer| peer.name == name))
+}
+
+/// The reason why the node cannot be asked.
+#[derive(Debug, Clone, Copy)]
+enum Obstacle {
+    Stopped,
+    Forbidden,
+}
+
+impl Obstacle {
+    fn refuse(self, name: &str, verb: &str) -> CliError {
+        let (code, state, fix) = match self {
+            Self::Stopped => (Code::Unreachable, "which is not running", "start the node"),
+            Self::Forbidden => (Code::Permission, "which this user may not use", "use sudo"),
+        };
+        let name = plain(name);
+        CliError::new(code, format!("{name} {verb} a peer of this host's node, {state}")).with_hint(format!(
+            "{fix}; to log in with ssh instead, write USER@{name}, pass --route=ssh, or set DWCP_SYNC_ROUTE=ssh"
+        ))
+    }
+}
+
+/// Fails unless the node's files show that it has no peer of this name, or that this host has no node.
+fn rule_out_peer(context: &Context, name: &str, obstacle: Obstacle) -> Result<(), CliError> {
+    let files = NodeFiles::locate(context);
+    let lists = Vec::from_iter(files.directories.iter().map(|directory| peer_names::read(directory)));
+    let configured = files.configured_peers();
+    if lists.iter().flatten().chain(&configured).flatten().any(|peer| peer == name) {
+        return Err(obstacle.refuse(name, "is"));
+    }
+    // A published list is complete. A configuration file lacks the peers that commands have added.
+    if lists.iter().any(Result::is_ok) {
+        return Ok(());
+    }
+    let is_closed = lists
+        .iter()
+        .any(|list| list.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied));
+    if is_closed || configured.is_none() || matches!(obstacle, Obstacle::Forbidden) {
+        return Err(obstacle.refuse(name, "may be"));
+    }
+    Ok(())
+}
+
+/// The files of the node that the command would use.
+struct NodeFiles {
+    /// The directories in which it may have published the names of its peers.
+    directories: Vec<PathBuf>,
+    state: Option<PathBuf>,
+    configuration: Option<PathBuf>,
+}
+
+impl NodeFiles {
+    fn locate(context: &Context) -> Self {
+        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let mut directories =
+            Vec::from_iter(context.sockets().iter().filter_map(|socket| socket.parent()).map(Path::to_owned));
+        directories.sort();
+        directories.dedup();
+        let mut state = variable("DWCP_STATE_DIR");
+        let mut configuration = variable("DWCP_CONFIG");
+        // The default paths do not belong to a node that `--socket` names elsewhere.
+        if RUNTIME_DIRECTORIES.iter().any(|default| directories.contains(&PathBuf::from(default))) {
+            state.get_or_insert_with(|| STATE_DIRECTORY.into());
+            configuration = configuration::locate(None);
+            directories.push(peer_names::PUBLIC_DIRECTORY.into());
+        }
+        directories.extend(state.clone());
+        Self { directories, state, configuration }
+    }
+
+    /// The peers that the node will have at its next start. Returns `None` if its configuration cannot be loaded.
+    fn configured_peers(&self) -> Option<Vec<String>> {
+        let overrides = match &self.state {
+            Some(state) => dwcp_config::read_overrides(&state.join(OVERRIDES_NAME)).ok()?,
+            None => Overrides::default(),
+        };
+        let layers = [Layer { values: &overrides, name: OVERRIDES_NAME }];
+        let file = self.configuration.as_deref().filter(|file| file.try_exists().unwrap_or(true));
+        let loaded = dwcp_config::load_with(file, &layers, []).ok()?;
+        Some(loaded.config.peers.into_iter().map(|peer| peer.name).collect())
+    }
+}
