@@ -266,7 +266,14 @@ fn access(paths: &NamedPaths) -> Temporary {
     if paths.removes_sources {
         write.splice(..0, read.drain(..));
     }
-    Temporary { read, write, confinement: paths.confinement.clone(), ..Temporary::default() }
+    Temporary {
+        read,
+        write,
+        sources: paths.read.iter().map(|path| path.as_path().to_owned()).collect(),
+        removes_sources: paths.removes_sources,
+        confinement: paths.confinement.clone(),
+        ..Temporary::default()
+    }
 }
 
 /// The default settings, without those that need state from earlier runs.

@@ -86,7 +86,7 @@ impl NamedPaths {
         Ok(named)
     }
 
-    /// The paths that the peer may read. If there are more than one transfer can name, the client names their directories
+    /// The paths that the peer may read. If there are more than a command can name, the client may name their directories
     /// instead, with lists of the entries.
     pub(crate) fn served_sources(&self) -> Vec<Vec<u8>> {
         let paths = self.read.iter().map(PathText::as_bytes);

@@ -2,8 +2,9 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
+use dwcp_abi::wire::JOB_SOURCES_MAX;
 use dwcp_api::client::ClientError;
-use dwcp_api::{Direction, PathText, SOURCES_MAX, STREAM_PATH, SafeguardedRequest, SyncFlag, TransferId};
+use dwcp_api::{Direction, PathText, STREAM_PATH, SafeguardedRequest, SyncFlag, TransferId};
 
 use super::stream::{self, Source};
 use super::strict_deadline;
@@ -142,9 +143,9 @@ fn check_paths(
     destination: &PathText,
 ) -> Result<(), CliError> {
     let count = sources.len();
-    if count > SOURCES_MAX {
+    if count > JOB_SOURCES_MAX {
         return Err(CliError::usage(format!(
-            "{count} sources exceed the limit of {SOURCES_MAX} per transfer"
+            "{count} sources exceed the limit of {JOB_SOURCES_MAX} per transfer"
         ))
         .with_hint("specify their directory, or list them with --files-from"));
     }
@@ -336,7 +337,7 @@ mod tests {
 
     #[test]
     fn sources_have_a_bound() {
-        let names: Vec<String> = (0..=SOURCES_MAX).map(|number| format!("f{number}")).collect();
+        let names: Vec<String> = (0..=JOB_SOURCES_MAX).map(|number| format!("f{number}")).collect();
         let mut arguments = vec!["dwcp", "send"];
         arguments.extend(names.iter().map(String::as_str));
         arguments.push("berlin:x");

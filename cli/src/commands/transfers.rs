@@ -230,6 +230,8 @@ fn what(transfer: &Transfer) -> String {
     }
     match transfer.sources.len() {
         0 | 1 => format!("{}{marker}", transfer.title()),
+        // The node reports no further sources.
+        dwcp_api::SOURCES_MAX => format!("{} and many more{marker}", transfer.title()),
         count => format!("{} and {} more{marker}", transfer.title(), count - 1),
     }
 }

@@ -27,13 +27,28 @@ pub(super) fn check_sources(
             "if the source starts with ~, write its absolute path; otherwise the host may be compromised",
         ))
     };
-    if let Some(foreign) = answered.iter().find(|answer| !typed.iter().any(|source| fits(source, answer))) {
+    if let Some(foreign) = first_unmatched(answered, typed, |answer, source| fits(source, answer)) {
         return refused(format!("offered '{}', which was not requested", shown(foreign.as_bytes())));
     }
-    if let Some(omitted) = typed.iter().find(|source| !answered.iter().any(|answer| fits(source, answer))) {
+    if let Some(omitted) = first_unmatched(typed, answered, |source, answer| fits(source, answer)) {
         return refused(format!("left out the source '{}'", shown(omitted)));
     }
     Ok(())
+}
+
+/// The first item that matches none of `others`. Both lists usually have the same order, so each search starts at the
+/// previous match.
+fn first_unmatched<'a, T, U>(
+    items: &'a [T],
+    others: &[U],
+    matches: impl Fn(&T, &U) -> bool,
+) -> Option<&'a T> {
+    let mut start = 0;
+    items.iter().find(|item| {
+        let found = (start..others.len()).chain(0..start).find(|index| matches(item, &others[*index]));
+        start = found.unwrap_or(start);
+        found.is_none()
+    })
 }
 
 /// Requires that the far end writes to the only match of a destination with wildcards. As in a shell, a pattern without

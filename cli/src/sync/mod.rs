@@ -154,10 +154,8 @@ fn reads_device(request: &SafeguardedRequest) -> bool {
 }
 
 async fn detach(context: &Context, request: SafeguardedRequest) -> Result<Code, CliError> {
-    let [request] = &many_sources::split(request)?[..] else {
-        return Err(CliError::usage("these sources need several transfers, which --detach does not allow"));
-    };
-    let client = context.client()?;
+    let request = &many_sources::shortened(request)?;
+    let client = context.client_with_timeout(route::REQUEST_TIMEOUT)?;
     let create = async |request: &_| client.create_safeguarded_transfer(request, None).await;
     let transfer = older_node::submit(request, create).await?;
     if context.json { output::json(&transfer) } else { output::result(&format!("{}\n", transfer.id)) }?;

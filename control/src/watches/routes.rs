@@ -40,7 +40,14 @@ pub(crate) async fn create(
     request.check_watch().map_err(ApiError::unprocessable)?;
     // No client reads the reports.
     request.sync.flags.retain(|flag| !matches!(flag, SyncFlag::Report | SyncFlag::Itemize));
-    request.peer = check_send(&handle.transfers, &request)?.peer;
+    let job = check_send(&handle.transfers, &request)?;
+    if job.options.sync.lists_sources() {
+        return Err(ApiError::unprocessable(format!(
+            "a watch takes at most {} sources, of 16 KiB together; name their directory",
+            dwcp_api::SOURCES_MAX
+        )));
+    }
+    request.peer = job.peer;
     let pins = pin(&handle, &request).await?;
     let mut table = table(&handle).await?;
     if let Some(existing) =

@@ -233,7 +233,7 @@ pub struct Transfer {
     pub direction: Direction,
     /// Name of the peer.
     pub peer: String,
-    /// Source paths, as requested.
+    /// The first 256 source paths, as requested.
     pub sources: Vec<PathText>,
     /// Destination path, as requested.
     pub destination: PathText,

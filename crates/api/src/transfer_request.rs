@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{PathText, STREAM_PATH};
 
-/// Maximum number of sources in one transfer.
+/// Maximum number of sources of a watch, and of a transfer that involves a node up to 0.5.0.
 pub const SOURCES_MAX: usize = 256;
 
 /// Direction of a transfer.
@@ -40,7 +40,7 @@ pub struct TransferRequest {
     pub direction: Direction,
     /// Name of the peer.
     pub peer: String,
-    /// 1 to 256 paths. For a send, they are absolute local paths. For a fetch, they are paths at the peer, either
+    /// 1 to 65,535 paths. For a send, they are absolute local paths. For a fetch, they are paths at the peer, either
     /// absolute or in the form `EXPORT/subdir`. A single `-` sends a stream that a program on this host supplies.
     pub sources: Vec<PathText>,
     /// A path at the peer to send to, or an absolute local path to fetch into. `-` passes one fetched file to a program

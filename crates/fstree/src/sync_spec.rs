@@ -96,6 +96,13 @@ impl SyncSpec {
             .find_map(|record| if let ListRecord::TempDir(path) = record { Some(path) } else { None })
     }
 
+    /// The sources that follow those in the job's command.
+    pub fn listed_sources(&self) -> impl Iterator<Item = &[u8]> {
+        // The lists of other jobs can be long too, and need not be read.
+        let records = self.has(SyncFlag::ListedSources).then(|| self.records()).into_iter().flatten();
+        records.filter_map(|record| if let ListRecord::Source(path) = record { Some(path) } else { None })
+    }
+
     /// Whether a source directory is itself among the listed paths.
     pub(crate) fn lists_root(&self) -> bool {
         let is_root = |path: &[u8]| path.split(|byte| *byte == b'/').all(|name| matches!(name, b"" | b"."));

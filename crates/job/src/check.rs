@@ -1,12 +1,12 @@
 //! Validates a request before it becomes a job.
 use dwcp_abi::wire::{
-    FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, TreeOptions, filter_rules,
+    FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, JOB_SOURCES_MAX, TreeOptions, filter_rules,
 };
-use dwcp_api::{Direction, Filter, PathText, SOURCES_MAX, SafeguardedRequest};
+use dwcp_api::{Direction, Filter, PathText, SafeguardedRequest};
 use dwcp_config::Schedule;
 
-use crate::encode::{fits_the_ring, join_filters};
-use crate::{JobOptions, JobRequest};
+use crate::encode::{fits_the_ring, fits_without_lists, join_filters};
+use crate::{JobOptions, JobRequest, SyncRecord};
 
 /// Why a request cannot become a job. The message names the field and the fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,10 +24,15 @@ pub enum Invalid {
 pub fn check_request(request: &SafeguardedRequest) -> Result<(JobRequest, Option<Vec<u8>>), Invalid> {
     request.check_sync().map_err(unprocessable)?;
     let (options, lists) = JobOptions::new(request).map_err(unprocessable)?;
-    let job = JobRequest::new(request, options);
+    let mut job = JobRequest::new(request, options);
     check_options(&job)?;
     check_safeguards(&job)?;
     if job.is_stream() { check_stream(&job) } else { check_paths(&job) }?;
+    if fits_without_lists(&job) {
+        return Ok((job, lists));
+    }
+    let (sync, lists) = SyncRecord::encode(&request.sync, &job.sources[1..]).map_err(unprocessable)?;
+    job.options.sync = sync;
     Ok((job, lists))
 }
 
@@ -40,7 +45,7 @@ pub fn check_size(request: &JobRequest) -> Result<(), Invalid> {
         return Ok(());
     }
     Err(unprocessable(
-        "the sources and filters are too long for one transfer (16 KiB together): split it into several transfers",
+        "the first source, the destination and the options are too long for one transfer (16 KiB together): shorten them",
     ))
 }
 
@@ -50,8 +55,8 @@ fn check_options(request: &JobRequest) -> Result<(), Invalid> {
             "options.streams must be at most {STREAMS_MAX}; 0 = as configured"
         )));
     }
-    if request.sources.is_empty() || request.sources.len() > SOURCES_MAX {
-        return Err(unprocessable(format!("sources must be 1 to {SOURCES_MAX} paths")));
+    if request.sources.is_empty() || request.sources.len() > JOB_SOURCES_MAX {
+        return Err(unprocessable(format!("sources must be 1 to {JOB_SOURCES_MAX} paths")));
     }
     check_limit(&request.options.bandwidth_limit)?;
     check_patterns(&request.options.filters)?;

@@ -101,7 +101,8 @@ impl Status<'_> {
             id: TransferId(self.id),
             direction: request.direction,
             peer: request.peer.to_owned(),
-            sources: request.sources.to_vec(),
+            // Every progress event and every row of a list repeats this document.
+            sources: request.sources.iter().take(dwcp_api::SOURCES_MAX).cloned().collect(),
             destination: request.destination.clone(),
             options: request.options.to_json(),
             safeguards: request.options.safeguards.clone(),

@@ -3,7 +3,7 @@ use dwcp_abi::codec::{CodecError, Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{self, Command, FetchJob, SendJob};
 use dwcp_abi::shm::RECORD_BYTES_MAX;
 use dwcp_abi::wire::{self, FilterAction, JobChanges, TreeOptions, changed_names};
-use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, Safeguards};
+use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, SOURCES_MAX, Safeguards};
 
 use crate::passes::owner_flags;
 use crate::{JobRequest, Passes};
@@ -64,7 +64,23 @@ pub(crate) fn changes(bytes: &[u8]) -> Option<Changes> {
 
 /// Whether the request fits in one dataplane command.
 pub fn fits_the_ring(request: &JobRequest) -> bool {
-    join_paths(&request.sources).len() <= SHORT_BYTES_MAX && start(request, 0, 0, &Passes::default()).is_ok()
+    command_sources(request).len() <= SHORT_BYTES_MAX && start(request, 0, 0, &Passes::default()).is_ok()
+}
+
+/// Whether a job works without sources in its lists, which a peer up to 0.5.0 does not understand.
+pub(crate) fn fits_without_lists(request: &JobRequest) -> bool {
+    let fetch_bytes = || command_sources(request).len() + request.options.to_wire(&[]).1.len();
+    request.sources.len() <= SOURCES_MAX
+        && fits_the_ring(request)
+        && (request.direction == Direction::Send || fetch_bytes() <= wire::JOB_PATHS_BYTES_MAX)
+}
+
+/// The encoded sources that the command itself carries.
+fn command_sources(request: &JobRequest) -> Vec<u8> {
+    match request.sources.first() {
+        Some(first) if request.options.sync.lists_sources() => join_paths(std::slice::from_ref(first)),
+        Some(_) | None => join_paths(&request.sources),
+    }
 }
 
 /// The command that starts an attempt of a job.
@@ -78,7 +94,7 @@ pub fn start(request: &JobRequest, job: u64, attempt: u32, passes: &Passes) -> R
     let is_intermediate = moved.has(TreeOptions::INTERMEDIATE) && request.direction == Direction::Send;
     let (tree, filters) = options.to_wire(&[]);
     let filters = &filters;
-    let sources = &join_paths(&request.sources);
+    let sources = &command_sources(request);
     let tree = tree.with(TreeOptions::STREAM, request.is_stream());
     let tree = tree.with(TreeOptions::INTERMEDIATE, is_intermediate);
     let tree = tree.with(moved.without(TreeOptions::INTERMEDIATE), true);

@@ -13,12 +13,15 @@ use super::encode::join_paths;
 pub struct SyncRecord(pub Vec<u8>);
 
 impl SyncRecord {
-    /// Returns the record, and the lists if they are too long to be part of it.
-    pub(crate) fn encode(sync: &SyncOptions) -> Result<(Self, Option<Vec<u8>>), String> {
-        if sync.is_empty() {
+    /// Returns the record, and the lists if they are too long to be part of it. The lists include `sources`.
+    pub(crate) fn encode(
+        sync: &SyncOptions,
+        sources: &[PathText],
+    ) -> Result<(Self, Option<Vec<u8>>), String> {
+        if sync.is_empty() && sources.is_empty() {
             return Ok((Self::default(), None));
         }
-        let (lists, link_dest) = (lists(sync)?, join_paths(&sync.link_dest));
+        let (lists, link_dest) = (lists(sync, sources)?, join_paths(&sync.link_dest));
         let is_attached = lists.len() > INLINE_LISTS_BYTES_MAX;
         let mut options = wire::SyncOptions {
             flags: flags(sync),
@@ -32,6 +35,9 @@ impl SyncRecord {
             link_dest: &link_dest,
             ..wire::SyncOptions::NONE
         };
+        if !sources.is_empty() {
+            options.flags = options.flags.with(wire::SyncFlag::ListedSources);
+        }
         if is_attached {
             (options.attached_bytes, options.attached_digest) =
                 (lists.len() as u32, blake3::hash(&lists).into());
@@ -83,9 +89,19 @@ impl SyncRecord {
 
     /// The digest of the attached lists, if there are any.
     pub fn attached_digest(&self) -> Option<[u8; 32]> {
-        let (_, record) = WatchJob::split(TreeOptions::SYNC, &self.0).ok()?;
-        let options = wire::SyncOptions::decode(record).ok()?;
+        let options = self.decode()?;
         (options.attached_bytes > 0).then_some(options.attached_digest)
+    }
+
+    /// Whether the lists have all sources of the job except the first.
+    #[must_use]
+    pub fn lists_sources(&self) -> bool {
+        self.decode().is_some_and(|options| options.flags.has(wire::SyncFlag::ListedSources))
+    }
+
+    fn decode(&self) -> Option<wire::SyncOptions<'_>> {
+        let (_, record) = WatchJob::split(TreeOptions::SYNC, &self.0).ok()?;
+        wire::SyncOptions::decode(record).ok()
     }
 }
 
@@ -97,12 +113,12 @@ fn flags(sync: &SyncOptions) -> wire::SyncFlags {
     basic.chain(extra).chain(extended).collect()
 }
 
-fn lists(sync: &SyncOptions) -> Result<Vec<u8>, String> {
+fn lists(sync: &SyncOptions, sources: &[PathText]) -> Result<Vec<u8>, String> {
     let rules = sync.rules.iter().map(|rule| {
         let (action, pattern) = (rule.action.into(), rule.pattern.as_bytes());
         ListRecord::Rule(SyncRule { action, is_negated: rule.negated, pattern })
     });
-    let selections = (0..).zip(&sync.paths).flat_map(|(source, paths)| {
+    let selections = (0..=u16::MAX).zip(&sync.paths).flat_map(|(source, paths)| {
         let paths =
             paths.iter().map(move |path| ListRecord::Path(ListedPath { source, path: path.as_bytes() }));
         std::iter::once(ListRecord::Selection(source)).chain(paths)
@@ -113,7 +129,8 @@ fn lists(sync: &SyncOptions) -> Result<Vec<u8>, String> {
         (!sync.usermap.is_empty()).then_some(ListRecord::UserMap(sync.usermap.as_bytes())),
         (!sync.groupmap.is_empty()).then_some(ListRecord::GroupMap(sync.groupmap.as_bytes())),
     ];
-    let records = rules.chain(texts).chain(selections).chain(values.into_iter().flatten());
+    let sources = sources.iter().map(|source| ListRecord::Source(source.as_bytes()));
+    let records = rules.chain(texts).chain(sources).chain(selections).chain(values.into_iter().flatten());
     let (mut lists, mut buffer) = (Vec::new(), vec![0; 2 * PATH_BYTES_MAX]);
     for (count, record) in records.enumerate() {
         let length = record.encode(&mut buffer).map_err(|error| error.to_string())?;

@@ -16,6 +16,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{
     PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, strings,
 };
+use dwcp_abi::wire::LISTS_BYTES_MAX;
 use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, Role};
 use nix::errno::Errno;
 
@@ -60,18 +61,24 @@ fn start(connection: UnixStream, state: &Arc<Path>) -> io::Result<()> {
 fn serve(mut connection: UnixStream, state: &Path) -> io::Result<()> {
     connection.set_read_timeout(Some(IDLE_TIMEOUT))?;
     connection.set_write_timeout(Some(IDLE_TIMEOUT))?;
-    let mut buffer = vec![0; PATH_REQUEST_BYTES_MAX];
     loop {
         let mut length = [0; 4];
         connection.read_exact(&mut length)?;
-        let request = buffer.get_mut(..u32::from_le_bytes(length) as usize).ok_or(Errno::EMSGSIZE)?;
-        connection.read_exact(request)?;
+        let length = u32::from_le_bytes(length) as usize;
+        if length > PATH_REQUEST_BYTES_MAX + LISTS_BYTES_MAX {
+            return Err(Errno::EMSGSIZE.into());
+        }
+        let mut request = vec![0; length];
+        connection.read_exact(&mut request)?;
         let mut body = None;
         let result =
-            match PathRequest::decode(request).map_err(io::Error::other)? {
+            match PathRequest::decode(&request).map_err(io::Error::other)? {
                 PathRequest::Stat(stat) => fs::metadata(OsStr::from_bytes(stat.path))
                     .map(|found| PathStatus { device: found.dev(), inode: found.ino(), ..SUCCESS }),
                 PathRequest::Pin(paths) => pin(&paths, state).map(|()| SUCCESS),
+                PathRequest::PinMany(many) => {
+                    pin(&PinPaths { paths: many.paths.0, ..many.request }, state).map(|()| SUCCESS)
+                }
                 PathRequest::Watch(id) => return watch(connection, id),
                 PathRequest::Sample(paths) => super::source_sample::sample(&paths).map(|sampled| {
                     body = Some(sampled);

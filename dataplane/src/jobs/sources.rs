@@ -1,12 +1,15 @@
 //! The sources of a sending job before they are opened. A worker passes them to the job's thread, because opening an
 //! export's directory can wait for storage.
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use dwcp_abi::ipc::strings;
-use dwcp_abi::wire::ErrorCode;
+use dwcp_abi::wire::{ErrorCode, JOB_SOURCES_MAX, SyncFlag};
 use dwcp_engine::JobKey;
 
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
-use dwcp_fstree::{Base, Source};
+use dwcp_fstree::{Base, Source, SyncSpec};
 
 /// The paths that a job sends.
 #[derive(Debug)]
@@ -18,29 +21,51 @@ pub enum SourcePaths {
 }
 
 impl SourcePaths {
-    /// Checks a peer's permission and opens the directories of its exports. A job that `removes` its sources must also be
+    /// The paths in the job's command, and then those in its lists.
+    pub(super) fn all(&self, sync: &SyncSpec) -> Result<Vec<Vec<u8>>, Refusal> {
+        let mut paths = match self {
+            Self::Local(paths) => paths.clone(),
+            Self::Exported(list) => strings(list)
+                .map(|path| path.map(<[u8]>::to_vec))
+                .collect::<Result<_, _>>()
+                .map_err(|error| Refusal::new(ErrorCode::Protocol, error.to_string()))?,
+        };
+        paths.extend(sync.listed_sources().map(<[u8]>::to_vec));
+        if paths.len() > JOB_SOURCES_MAX {
+            let text = format!("the job exceeds the limit of {JOB_SOURCES_MAX} sources");
+            return Err(Refusal::new(ErrorCode::Protocol, text));
+        }
+        Ok(paths)
+    }
+
+    /// Checks a peer's permission and opens the directories of its exports. A job that removes its sources must also be
     /// allowed to write there.
     pub(super) fn open(
         &self,
         node: &SharedState,
         job: JobKey,
-        removes: bool,
+        sync: &SyncSpec,
     ) -> Result<Vec<Source>, Refusal> {
-        let list = match self {
-            Self::Local(paths) => {
-                return Ok(paths.iter().cloned().map(|path| Source { base: Base::Local, path }).collect());
-            }
-            Self::Exported(list) => list,
-        };
-        let (config, peer) = (node.config(), node.peer_name(job.peer));
+        let paths = self.all(sync)?;
+        if let Self::Local(_) = self {
+            return Ok(paths.into_iter().map(|path| Source { base: Base::Local, path }).collect());
+        }
+        let config = node.config();
+        let peer = node.peer_name(job.peer);
         config.admit_job()?;
         let mut sources = Vec::new();
-        for path in strings(list) {
-            let path = path.map_err(|error| Refusal::new(ErrorCode::Protocol, error.to_string()))?;
-            if removes {
+        let mut exports = HashMap::new();
+        for path in &paths {
+            if sync.has(SyncFlag::RemoveSourceFiles) {
                 config.destination(&peer, path)?;
             }
-            sources.push(config.source(&peer, path)?);
+            let mut source = config.source(&peer, path)?;
+            // The sources of one export share a descriptor, because they can outnumber the limit on open files.
+            if let Base::Export(export) | Base::PrivilegedExport(export) = &mut source.base {
+                let prefix = &path[..path.len() - source.path.len()];
+                *export = Arc::clone(exports.entry(prefix).or_insert_with(|| Arc::clone(export)));
+            }
+            sources.push(source);
         }
         if sources.is_empty() {
             return Err(Refusal::new(ErrorCode::NotFound, "the fetch specifies no path"));

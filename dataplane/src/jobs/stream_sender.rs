@@ -96,7 +96,8 @@ fn open(
         })?;
         return Ok((Arc::clone(intake.spool.file()), new_stream_header(), Origin::Program(intake)));
     }
-    let Ok([source]) = <[Source; 1]>::try_from(sources.open(node, job, false)?) else {
+    let Ok([source]) = <[Source; 1]>::try_from(sources.open(node, job, &dwcp_fstree::SyncSpec::default())?)
+    else {
         return Err(Refusal::new(ErrorCode::Forbidden, "only one file can be fetched as a stream"));
     };
     let (file, header, seen) = source.open_file()?;

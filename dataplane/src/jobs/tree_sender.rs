@@ -70,15 +70,20 @@ fn open(
     node: &SharedState,
     scan: &mut ScanTree,
     watch: &ThreadWatch,
+    reply: impl Fn(TreeReply),
 ) -> Result<(Scanner, SourcePins, ScanPolicies), Refusal> {
     let (job, tree, state) = (scan.job, scan.tree, node.streams.state());
     watch.idle(|| scan.sync.exchange_lists(state, job))?;
     let request =
         Request { tree, sync: take(&mut scan.sync.spec), rules: take(&mut scan.rules), ..Request::default() };
     let spec = &request.sync;
+    // A temporary node's permissions never change, so its worker need not track them.
+    if spec.has(SyncFlag::ListedSources) && job.owner == Owner::Remote && node.config().temporary.is_none() {
+        reply(TreeReply::SourcesListed { job, paths: scan.sources.all(spec)? });
+    }
     let (sources, exports) = match spec.has(SyncFlag::ListExports) {
         true => (Vec::new(), node.config().exports_of(&node.peer_name(job.peer))),
-        false => (scan.sources.open(node, job, spec.has(SyncFlag::RemoveSourceFiles))?, Vec::new()),
+        false => (scan.sources.open(node, job, spec)?, Vec::new()),
     };
     let plan = ScanPlan::resolve(&request, sources.len(), scan.attempt)?;
     let plan = if job.owner == Owner::Remote { plan.for_fetch(&request) } else { plan };
@@ -102,7 +107,7 @@ fn open_files(node: &SharedState) -> u64 {
     dwcp_sys::limits::open_files().min(of_peer.unwrap_or(u64::MAX))
 }
 
-/// Starts a job's thread. Its first reply is `ScannerOpened`.
+/// Starts a job's thread. It replies with `ScannerOpened` before it takes any command.
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
@@ -115,12 +120,10 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
         let _hold = hold;
         dwcp_sys::topology::unpin_current_thread();
         let watch = node.stalls.watch_thread(job);
-        let (scanner, pins, policies) = match open(&node, &mut scan, &watch) {
+        let reply = |reply| node.post(worker, Inbox::Tree { serial, reply });
+        let (scanner, pins, policies) = match open(&node, &mut scan, &watch, reply) {
             Ok(opened) => opened,
-            Err(refusal) => {
-                let reply = TreeReply::ScannerOpened { job, result: Err(refusal) };
-                return node.post(worker, Inbox::Tree { serial, reply });
-            }
+            Err(refusal) => return reply(TreeReply::ScannerOpened { job, result: Err(refusal) }),
         };
 
         let mut thread = Scan {

@@ -96,6 +96,8 @@ impl PackBytes {
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]
 #[derive(Debug)]
 pub enum TreeReply {
+    /// The lists of a peer's fetch have arrived, and these are all its sources.
+    SourcesListed { job: JobKey, paths: Vec<Vec<u8>> },
     /// The scanner is ready or has failed.
     ScannerOpened { job: JobKey, result: Result<(), Refusal> },
     /// A pack is filled.

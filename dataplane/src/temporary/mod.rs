@@ -3,10 +3,11 @@
 mod local_sources;
 mod partial_tag;
 
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -25,7 +26,11 @@ pub struct Temporary {
     pub read: Vec<Vec<u8>>,
     /// Absolute paths that the peer may read and write. They need not exist.
     pub write: Vec<Vec<u8>>,
-    /// If it is set, it replaces `read` and `write`.
+    /// The sources themselves. If they are numerous, `read` or `write` has only their directories.
+    pub sources: HashSet<PathBuf>,
+    /// The peer may also write to `sources`.
+    pub removes_sources: bool,
+    /// If it is set, it replaces all paths above.
     pub confinement: Option<Confinement>,
     /// Both nodes of a local copy have the same value here.
     pub local_sources: Option<Arc<LocalSources>>,
@@ -68,13 +73,19 @@ impl Temporary {
 
     /// Whether `path` is exactly one of the named paths.
     pub(crate) fn names(&self, path: &[u8]) -> bool {
-        self.names_for_writing(path)
+        self.is_source(path)
+            || self.names_for_writing(path)
             || self.confinement.is_none() && self.read.iter().any(|named| is_same(named, path))
     }
 
     /// Whether `path` is exactly one of the writable paths.
     pub(crate) fn names_for_writing(&self, path: &[u8]) -> bool {
-        self.confinement.is_none() && self.write.iter().any(|named| is_same(named, path))
+        self.removes_sources && self.is_source(path)
+            || self.confinement.is_none() && self.write.iter().any(|named| is_same(named, path))
+    }
+
+    fn is_source(&self, path: &[u8]) -> bool {
+        self.confinement.is_none() && self.sources.contains(Path::new(OsStr::from_bytes(path)))
     }
 }
 

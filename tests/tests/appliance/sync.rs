@@ -201,6 +201,37 @@ fn ls_and_check_stay_within_what_the_peer_may_read() {
 }
 
 #[test]
+fn sources_that_exceed_a_command_are_one_job_within_the_peers_rights() {
+    let pair = Pair::start();
+    export(&pair, &[("public", "read"), ("drop", "write")]);
+    pair.must(
+        "for n in $(seq -f %060g 300); do mkdir public/$n; echo $n > public/$n/$n; done; touch drop/hidden",
+    );
+    let id = pair.must("dwcp sync -rH --delete --detach public/*/ b:incoming/all");
+    pair.a.until("the job is done", || {
+        pair.a.transfer().filter(|transfer| transfer["state"] == "done" && transfer["direction"] == "send")
+    });
+    assert_eq!(pair.must("ls b/incoming/all | wc -l"), "300\n", "transfer {id}");
+    let sources = "$(printf 'b:%s ' public/*/*)";
+    pair.must(&format!("dwcp sync {sources} back; diff -r back b/incoming/all"));
+    pair.fails(&format!("dwcp sync {sources} b:drop/hidden refused"), "may not read");
+    pair.must("test ! -e refused");
+}
+
+#[test]
+fn the_last_of_many_sources_is_pinned_when_the_job_is_accepted() {
+    let pair = Pair::start();
+    pair.must("mkdir -p $(seq -f src/%060g 300) last; touch last/only b/incoming/only");
+    pair.b.stop().unwrap();
+    pair.must("dwcp sync -r --delete --detach src/*/ last/ b:incoming/; mv last away; mkdir last");
+    pair.b.restart();
+    pair.a.until("the job notices", || {
+        pair.a.transfer().filter(|transfer| transfer["error"].to_string().contains("another directory"))
+    });
+    pair.must("test -e b/incoming/only");
+}
+
+#[test]
 fn inplace_keeps_the_inode_and_writes_to_a_block_device() {
     let pair = Pair::start();
     pair.must("head -c 3000000 /dev/urandom > image; truncate -s 6M image; echo small > small");

@@ -35,8 +35,8 @@ pub use network::{
     UPLINKS_MAX, Uplink,
 };
 pub use paths::{
-    PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, SamplePaths,
-    SampledPaths, StatPath,
+    PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinManyPaths, PinPaths,
+    SamplePaths, SampledPaths, StatPath,
 };
 pub use schedule::{IncomingLease, IncomingUrgency, LocalGrant, LocalUrgency};
 pub use setup::{

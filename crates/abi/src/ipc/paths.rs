@@ -18,6 +18,8 @@ messages! {
         /// Walk and sample the sources of a send. A status of success is followed by a `u32` length and a
         /// [`SampledPaths`].
         Sample(SamplePaths<'a>) = 4,
+        /// As `Pin`, for paths that exceed the size of its field.
+        PinMany(PinManyPaths<'a>) = 8,
     }
 }
 
@@ -38,6 +40,14 @@ records! {
         pub deletes: bool,
         /// Absolute paths, each prefixed with a `u16` length.
         pub paths: &'a [u8],
+    }
+
+    /// The local roots of a job that has many sources.
+    pub struct PinManyPaths<'a> {
+        /// The request without its paths.
+        pub request: PinPaths<'a>,
+        /// As [`PinPaths::paths`].
+        pub paths: super::LongBytes<'a>,
     }
 
     /// The sources of a send, and how to sample them.
@@ -82,7 +92,7 @@ records! {
 /// Bytes of a [`PathStatus`].
 pub const PATH_STATUS_BYTES: usize = 20;
 
-/// Maximum size of a [`PathRequest`].
+/// Maximum size of a [`PathRequest`], without [`PinManyPaths::paths`].
 pub const PATH_REQUEST_BYTES_MAX: usize = 2 * crate::codec::SHORT_BYTES_MAX + 32;
 
 /// Name of the socket in the runtime directory.

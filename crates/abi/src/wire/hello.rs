@@ -202,6 +202,9 @@ pub const FEATURE_CAUSES: u64 = 1 << 58;
 /// [`FEATURE_TUNNEL`].
 pub const FEATURE_SIGNALLING: u64 = 1 << 52;
 
+/// Feature bit: this end accepts [`super::ListRecord::Source`].
+pub const FEATURE_LISTED_SOURCES: u64 = 1 << 60;
+
 /// [`Refuse`] code: there is no common version.
 pub const REFUSE_VERSION: u16 = 1;
 

@@ -197,6 +197,9 @@ records! {
     }
 }
 
+/// The maximum size of the paths and filters in a [`JobOpen`] or a [`FetchRequest`].
+pub const JOB_PATHS_BYTES_MAX: usize = 15 * 1024;
+
 /// Bytes of a signature in one frame.
 pub const SIGNATURE_PART_BYTES: usize = 15 * 1024;
 

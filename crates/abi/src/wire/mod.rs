@@ -120,9 +120,9 @@ pub use frame::{
     FrameKind, checksum, combine_checksums, frame,
 };
 pub use job::{
-    BaselineRef, Close, ErrorCode, FetchRequest, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare,
-    ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Ping, SIGNATURE_PART_BYTES, Signature,
-    SignatureRequest,
+    BaselineRef, Close, ErrorCode, FetchRequest, JOB_PATHS_BYTES_MAX, JobAbort, JobAccept, JobDone, JobEnd,
+    JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Ping,
+    SIGNATURE_PART_BYTES, Signature, SignatureRequest,
 };
 pub use options::TreeOptions;
 pub use owner_map::{InvalidOwnerMapping, MappedOwners, OwnerMapping, owner_mappings};
@@ -143,8 +143,8 @@ pub use safeguards::{ROOT_CHANGED, Safeguards};
 pub use schedule::{Consent, Promise, RateGrant, Urgency};
 pub use stream::{PART_BYTES, PARTS_MAX, STREAM_CHECKPOINT, StreamPart};
 pub use sync::{
-    INLINE_LISTS_BYTES_MAX, LINK_DEST_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX, ListRecord, ListedPath,
-    RuleAction, SyncFlag, SyncFlags, SyncOptions, SyncRule, list_records,
+    INLINE_LISTS_BYTES_MAX, JOB_SOURCES_MAX, LINK_DEST_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX, ListRecord,
+    ListedPath, RuleAction, SyncFlag, SyncFlags, SyncOptions, SyncRule, list_records,
 };
 pub use tunnel::{
     TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_COMPRESSED, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES,

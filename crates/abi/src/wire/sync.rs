@@ -154,6 +154,8 @@ messages! {
         UserMap(&'a [u8]) = 6,
         /// The same for groups.
         GroupMap(&'a [u8]) = 7,
+        /// The next source after those in the job's command. It needs [`SyncFlag::ListedSources`].
+        Source(&'a [u8]) = 10,
     }
 }
 
@@ -165,6 +167,9 @@ pub const LISTS_BYTES_MAX: usize = 32 << 20;
 
 /// The maximum number of records in a job's lists.
 pub const LIST_RECORDS_MAX: usize = 1_000_000;
+
+/// The maximum number of a job's sources, including those in its lists. The index of a source is a `u16`.
+pub const JOB_SOURCES_MAX: usize = u16::MAX as usize;
 
 /// The maximum number of `link_dest` directories, as in rsync.
 pub const LINK_DEST_MAX: usize = 20;

@@ -51,6 +51,7 @@ fn sync_records() {
         ListRecord::TempDir(b"t"),
         ListRecord::UserMap(b"a:b"),
         ListRecord::GroupMap(b"1:2"),
+        ListRecord::Source(b"/s"),
     ] {
         writeln!(text, "{}", hex(&record)).unwrap();
     }

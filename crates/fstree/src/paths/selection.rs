@@ -57,6 +57,7 @@ impl Selection {
                 match record.map_err(|error| format!("the job's lists cannot be used: {error}"))? {
                     ListRecord::Rule(_)
                     | ListRecord::RuleText(_)
+                    | ListRecord::Source(_)
                     | ListRecord::TempDir(_)
                     | ListRecord::UserMap(_)
                     | ListRecord::GroupMap(_) => continue,

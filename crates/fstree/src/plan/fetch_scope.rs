@@ -82,6 +82,7 @@ impl FetchScope {
             return Ok(Self::default());
         }
         let filters = request.filters(Side::Sender)?.for_fetch(sync);
+        let sources = &sources.followed_by(sync.listed_sources());
         let lists = Selection::parse(&sync.lists, sources.paths().len()).map_err(invalid)?;
         Ok(Self(Some(Requested { filters, walk: scan::walk(request), ..Requested::new(sources, lists) })))
     }
@@ -129,6 +130,13 @@ impl FetchScope {
 }
 
 impl FetchSources {
+    fn followed_by<'a>(&self, further: impl Iterator<Item = &'a [u8]>) -> Self {
+        let mut all = self.clone();
+        let (Self::Exported(paths) | Self::Plain(paths)) = &mut all;
+        paths.extend(further.map(<[u8]>::to_vec));
+        all
+    }
+
     fn paths(&self) -> &[Vec<u8>] {
         let (Self::Exported(paths) | Self::Plain(paths)) = self;
         paths

@@ -18,6 +18,7 @@ pub(crate) mod sent_files;
 pub(crate) mod similar;
 pub(crate) mod source_file;
 pub(crate) mod source_merge;
+mod top_names;
 mod walk;
 
 pub(crate) use duplicates::COPIED_BYTES_MIN;

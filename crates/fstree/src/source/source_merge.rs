@@ -1,6 +1,6 @@
 //! Finds out whether other sources of a job contain the same path. As in rsync, directories merge, a directory takes
 //! precedence over any other type, and otherwise the first source takes precedence. The walk queries every name; the
-//! answer is looked up in the other sources' directories, so no names are stored.
+//! answer is looked up in the other sources' directories.
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::os::fd::OwnedFd;
@@ -12,6 +12,7 @@ use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstat, fstatat};
 
 use super::roots::{OpenedSource, Source};
+use super::top_names::TopNames;
 use crate::metadata::kind_of;
 use crate::paths::beneath;
 use crate::paths::beneath::Links;
@@ -29,6 +30,9 @@ pub(crate) struct Sources {
     order: Vec<usize>,
     /// The number of sources that were started, including the current one.
     begun: usize,
+    /// Whether each source was started, by index.
+    is_begun: Vec<bool>,
+    top_names: TopNames,
     /// First component of the last queried path; empty if there was no query since the current source started.
     first: Vec<u8>,
     /// The other sources that can contain that component. Usually there are none, and nothing is looked up.
@@ -62,8 +66,16 @@ struct Opened {
 const OPENED_MAX: usize = 16;
 
 impl Sources {
-    pub(crate) fn new(all: Vec<Source>) -> Self {
-        Self { order: (0..all.len()).collect(), all, ..Self::default() }
+    pub(crate) fn new(all: Vec<Source>, selections: Vec<Option<Selection>>) -> Self {
+        let selections = Vec::from_iter(selections.into_iter().map(|selection| selection.map(Arc::new)));
+        Self {
+            order: (0..all.len()).collect(),
+            is_begun: vec![false; all.len()],
+            top_names: TopNames::new(&all, &selections),
+            all,
+            selections,
+            ..Self::default()
+        }
     }
 
     /// Walks the sources in rsync's order. Sources without a name keep their order, and come first.
@@ -79,10 +91,11 @@ impl Sources {
 
     /// Starts the next source.
     pub(crate) fn begin_next(&mut self) -> Option<Source> {
-        let source = self.all[*self.order.get(self.begun)?].clone();
+        let index = *self.order.get(self.begun)?;
+        self.is_begun[index] = true;
         self.begun += 1;
         self.first.clear();
-        Some(source)
+        Some(self.all[index].clone())
     }
 
     /// The source that is being walked.
@@ -115,12 +128,11 @@ impl Sources {
     /// Finds a sent path in the first source that has it, as [`Source::locate`] does.
     pub(crate) fn locate(&self, path: &[u8], last: Links) -> Result<(OwnedFd, Vec<u8>), Errno> {
         let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
-        let sources = self.all.iter().enumerate();
-        let sources = sources.filter(|(index, source)| may_have(source, first) && self.selects(*index, path));
+        let sources = self.candidates(first).filter(|index| self.selects(*index, path));
         let exists = |(parent, leaf): &(OwnedFd, Vec<u8>)| {
             fstatat(parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW).is_ok()
         };
-        sources.filter_map(|(_, source)| source.locate(path, last).ok()).find(exists).ok_or(Errno::ENOENT)
+        sources.filter_map(|index| self.all[index].locate(path, last).ok()).find(exists).ok_or(Errno::ENOENT)
     }
 
     /// The entries that the other sources have under a path, in the order of the sources.
@@ -131,14 +143,15 @@ impl Sources {
         let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
         if self.first != first {
             self.first = first.to_vec();
-            let is_rival = |source: &usize| *source != self.index() && may_have(&self.all[*source], first);
-            self.rivals = (0..self.all.len()).filter(is_rival).collect();
+            let current = self.index();
+            self.top_names.note(current, first);
+            self.rivals = self.candidates(first).filter(|source| *source != current).collect();
         }
         let ((parent, leaf), indices) = (split(path), 0..self.rivals.len());
         let lookup = |index: usize| {
             let source = Some(self.rivals[index]).filter(|source| self.selects(*source, path))?;
             let stat = fstatat(self.directory(source, parent)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
-            Some(Duplicate { source, is_earlier: self.order[..self.begun].contains(&source), stat })
+            Some(Duplicate { source, is_earlier: self.is_begun[source], stat })
         };
         indices.filter_map(lookup).collect()
     }
@@ -149,8 +162,13 @@ impl Sources {
         let (parent, leaf) = split(path);
         let open = |source| open(source, parent, None);
         let lookup = |source| fstatat(open(source)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
-        let mut sources = self.all.iter().filter(|source| may_have(source, first));
+        let mut sources = self.candidates(first).map(|index| &self.all[index]);
         sources.any(|source| lookup(source).is_some_and(|found| is_same(&found, file)))
+    }
+
+    /// The indexes of the sources that can contain a path that starts with this component.
+    fn candidates(&self, first: &[u8]) -> impl Iterator<Item = usize> {
+        self.top_names.candidates(first).into_iter().filter(move |index| may_have(&self.all[*index], first))
     }
 
     /// The directory that the user has named in a source, at or above the directory `path`.

@@ -97,8 +97,7 @@ impl Walk {
     /// Creates a walk over `sources`. It opens nothing yet.
     pub(crate) fn new(sources: Vec<Source>, plan: ScanPlan, depth_max: usize) -> Self {
         let ScanPlan { policies, filters, unpruned, selections, .. } = plan;
-        let mut sources = Sources::new(sources);
-        sources.selections = selections.into_iter().map(|selection| selection.map(Arc::new)).collect();
+        let mut sources = Sources::new(sources, selections);
         sources.stays_on_file_systems = policies.walk.stays_on_file_systems;
         if policies.walk.sorting == Sorting::Complete {
             sources.sort_as_rsync();

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{
-    PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, SamplePaths,
-    StatPath,
+    LongBytes, PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus,
+    PinManyPaths, PinPaths, SamplePaths, StatPath,
 };
 use nix::errno::Errno;
 
@@ -45,7 +45,15 @@ impl PathClient {
     /// # Errors
     /// The system's error if the dataplane does not respond or cannot store the pins.
     pub fn pin(&mut self, paths: PinPaths<'_>) -> io::Result<()> {
-        match self.request(&PathRequest::Pin(paths))?.errno {
+        let request = if paths.paths.len() <= SHORT_BYTES_MAX {
+            PathRequest::Pin(paths)
+        } else {
+            PathRequest::PinMany(PinManyPaths {
+                request: PinPaths { paths: &[], ..paths },
+                paths: LongBytes(paths.paths),
+            })
+        };
+        match self.request(&request)?.errno {
             0 => Ok(()),
             errno => Err(io::Error::from_raw_os_error(errno.cast_signed())),
         }
@@ -68,7 +76,8 @@ impl PathClient {
     }
 
     fn request(&mut self, request: &PathRequest<'_>) -> io::Result<PathStatus> {
-        let mut bytes = vec![0; 4 + PATH_REQUEST_BYTES_MAX];
+        let long_bytes = if let PathRequest::PinMany(many) = request { many.paths.0.len() } else { 0 };
+        let mut bytes = vec![0; 4 + PATH_REQUEST_BYTES_MAX + long_bytes];
         let length = request.encode(&mut bytes[4..]).map_err(io::Error::other)?;
         bytes[..4].copy_from_slice(&(length as u32).to_le_bytes());
         self.0.write_all(&bytes[..4 + length])?;

@@ -1,6 +1,7 @@
 //! The files that a node stores for a job in the `jobs` subdirectory of its state directory. One holds the pins (the
 //! recorded identities of the job's roots) in the format of [`dwcp_abi::disk::PinRecord`]. The others are the journals of
 //! `--backup`, of rule files and of a move, and the report of a peer's job.
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -107,9 +108,10 @@ impl JobFiles {
     /// The system's error if stored pins exist and cannot be read, or `InvalidData` if they are damaged.
     pub fn pin(&self, roots: &[JobRoot], table: &MountTable, storing: Storing) -> io::Result<Pinned> {
         let known = self.load()?;
+        let known_by_name = by_name(known.as_deref().unwrap_or_default());
         let mut is_changed = false;
         let mut pin = |root: &JobRoot| {
-            let pin = known.iter().flatten().find(|pin| pin.name == root.name);
+            let pin = known_by_name.get(&root.name[..]).copied();
             // If the destination was removed, discard its pin, because the job is about to create the destination
             // again.
             let pin = pin.filter(|pin| root.role == Role::Source || !pin.is_removed(root, table));
@@ -123,7 +125,8 @@ impl JobFiles {
         if stored.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists)
             && let Some(first) = self.load()?
         {
-            let pin = |root: &JobRoot| first.iter().find(|pin| pin.name == root.name).cloned();
+            let first = by_name(&first);
+            let pin = |root: &JobRoot| first.get(&root.name[..]).copied().cloned();
             return Ok(Pinned { pins: roots.iter().map(pin).collect(), stored: Ok(()) });
         }
         Ok(Pinned { pins, stored })
@@ -236,6 +239,10 @@ impl JobFiles {
         written.and(remove(&temporary))?;
         if storing == Storing::Synced { File::open(&self.directory)?.sync_all() } else { Ok(()) }
     }
+}
+
+fn by_name(pins: &[Pin]) -> HashMap<&[u8], &Pin> {
+    pins.iter().map(|pin| (&pin.name[..], pin)).collect()
 }
 
 fn remove(path: &Path) -> io::Result<()> {

@@ -50,6 +50,17 @@ impl Grants {
         }
     }
 
+    /// Records all sources of a fetch whose request had only the first one.
+    pub(super) fn record_listed(&mut self, cx: &mut Context, job: JobKey, paths: Vec<Vec<u8>>) {
+        let access = Access::Read;
+        let directories = cx.node.config().directories(&cx.node.peer_name(job.peer), &paths, access);
+        match directories {
+            Ok(directories) => drop(self.0.insert(job, Grant { access, paths, directories })),
+            // The job's thread may have opened the sources under the previous configuration.
+            Err(refusal) => cx.input(Input::ScannerOpened { job, result: Err(refusal) }),
+        }
+    }
+
     /// Stops the jobs that the configuration no longer allows.
     pub(super) fn review(&mut self, cx: &mut Context, config: &RuntimeConfig) {
         let refusal = |job: &JobKey, grant: &Grant| -> Option<Refusal> {

@@ -27,6 +27,7 @@ impl JobTable {
         }
         let current = match &reply {
             TreeReply::ScannerOpened { job, .. }
+            | TreeReply::SourcesListed { job, .. }
             | TreeReply::Filled { job, .. }
             | TreeReply::Offers { job, .. }
             | TreeReply::DirMetadataFilled { job, .. }
@@ -59,6 +60,7 @@ impl JobTable {
 
     pub(super) fn apply_reply(&mut self, cx: &mut Context, reply: TreeReply) {
         match reply {
+            TreeReply::SourcesListed { job, paths } => self.grants.record_listed(cx, job, paths),
             TreeReply::ScannerOpened { job, result } => {
                 cx.input(Input::ScannerOpened { job, result });
             }

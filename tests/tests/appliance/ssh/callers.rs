@@ -128,7 +128,7 @@ fn changes_are_printed_while_the_transfer_runs() {
 }
 
 #[test]
-fn there_may_be_more_sources_than_one_transfer_takes() {
+fn hundreds_of_sources_are_one_transfer() {
     run(
         &host(),
         "mkdir m; (cd m; seq 260 | xargs touch); mv s/sub m; mkdir -p d/sub; touch d/kept d/sub/extra
@@ -136,7 +136,12 @@ fn there_may_be_more_sources_than_one_transfer_takes() {
          rsync -aH 'far:m/*' pulled; diff -r m pulled
          mkdir -p $(seq -f n/%g 260); for n in $(seq 260); do printf %${n}s > n/$n/same; : > n/$n/$n; done
          rsync -a n/*/* merged; test $(ls merged | wc -l) = 261; cmp n/1/same merged/same
-         exits 1 rsync -a --delete n/*/ merged",
+         ln -f n/1/1 n/260/260; touch merged/extra
+         exits 23 rsync -a --delete n/*/ missing/ merged; test -e merged/extra
+         rsync -aH --delete n/*/ far:merged; test $(ls merged | wc -l) = 261; test merged/1 -ef merged/260
+         ln -s ../../s/a n/99/link
+         rsync -aL --remove-source-files 'far:n/*/*' moved; cmp s/a moved/link; cmp merged/same moved/same
+         test $(find n -type f | wc -l) = 259; test ! -e n/1/same",
     );
 }
 

@@ -194,6 +194,8 @@ macro_rules! options {
             pub enum SyncFlag: u8 {
                 /// The lists have records after [`crate::wire::ListRecord::Path`].
                 Extended = 32,
+                /// The lists have [`crate::wire::ListRecord::Source`]s.
+                ListedSources = 56,
                 $($(#[doc = $help] $name = $bit,)? $(#[doc = $help] $name = $extra_bit,)?)*
             }
         }
@@ -203,6 +205,7 @@ macro_rules! options {
             pub const fn needed_feature(self) -> u64 {
                 match self {
                     Self::Extended => FEATURE_SYNC_2,
+                    Self::ListedSources => crate::wire::hello::FEATURE_LISTED_SOURCES,
                     $($(Self::$name => $feature,)?)*
                     _ => 0,
                 }

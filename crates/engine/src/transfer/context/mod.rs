@@ -83,4 +83,4 @@ impl Context {
 }
 
 /// Maximum bytes of paths and filters in one frame.
-const PATHS_BYTES_MAX: usize = 15 * 1024;
+const PATHS_BYTES_MAX: usize = dwcp_abi::wire::JOB_PATHS_BYTES_MAX;
