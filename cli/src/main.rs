@@ -48,6 +48,7 @@ use crate::exit::{CliError, Code};
 use crate::help::Intent;
 
 fn main() -> ExitCode {
+    dwcp_sys::process::survive_file_size_limit();
     dwcp_temporary::grow_descriptor_table();
     let arguments = multicall::rewrite(std::env::args_os().collect());
     let sync = as_rsync::Call::of(&arguments);

@@ -57,6 +57,7 @@ use crate::node::{NodeFiles, NodeParts};
 use crate::settings::{ActiveConfig, Sources};
 
 fn main() -> ExitCode {
+    dwcp_sys::process::survive_file_size_limit();
     let arguments = Arguments::parse();
     if let Some(command) = arguments.backup {
         return run_backup_command(command, &arguments);

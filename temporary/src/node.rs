@@ -318,8 +318,9 @@ fn cannot_start(error: impl std::fmt::Display) -> Failure {
 /// The dataplane's own advice follows a semicolon. It names settings that a temporary node does not read.
 fn cannot_start_dataplane(error: impl std::fmt::Display) -> Failure {
     let text = error.to_string();
-    cannot_start(text.split_once("; ").map_or(text.as_str(), |(cause, _)| cause))
-        .with_hint("check the limits on tasks, memory and open files (`ulimit -u`, `-d`, `-v`, `-n`)")
+    cannot_start(text.split_once("; ").map_or(text.as_str(), |(cause, _)| cause)).with_hint(
+        "check the limits on tasks, memory, open files and file size (`ulimit -u`, `-d`, `-v`, `-n`, `-f`)",
+    )
 }
 
 /// Below this limit, the descriptors of further workers are better spent on files.

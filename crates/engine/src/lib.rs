@@ -25,8 +25,8 @@ pub use dwcp_outcome::Cause;
 pub use io::{
     BufferId, ComparedSegment, Digest, FetchSpec, FileId, Files, FinalCheck, FoundObject, Hash, Input,
     JobKey, JobSummary, LaneEnd, LaneId, MissingInput, Offers, OpenedObject, Output, Owner, PackId,
-    PartialFilePolicy, PathId, PathRole, PathUse, PeerId, SegmentHashes, SegmentRange, SegmentTag, SendSpec,
-    Source, TargetState, TaskId, Time, UnchangedPages, WorkerMessage,
+    PartialFilePolicy, PathId, PathRole, PathUse, PeerId, ReadError, SegmentHashes, SegmentRange, SegmentTag,
+    SendSpec, Source, TargetState, TaskId, Time, UnchangedPages, WorkerMessage,
 };
 pub use range::RangeSet;
 pub use rate_control::{

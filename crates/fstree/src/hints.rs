@@ -10,7 +10,8 @@ pub fn mention_service() {
 }
 
 /// The fix for a failed system call, starting with a semicolon; empty if there is none.
-pub(crate) fn hint(errno: Errno, path: &[u8]) -> &'static str {
+#[must_use]
+pub fn hint(errno: Errno, path: &[u8]) -> &'static str {
     let for_service = service_hint(errno, path).filter(|_| IS_SERVICE.load(Ordering::Relaxed));
     for_service.unwrap_or_else(|| general_hint(errno))
 }
@@ -56,7 +57,9 @@ fn general_hint(errno: Errno) -> &'static str {
         }
         Errno::ENAMETOOLONG => "; shorten the name or choose a file system that allows it",
         Errno::EMFILE | Errno::ENFILE => "; raise the limit of open files (`ulimit -n`)",
-        Errno::EFBIG => "; choose a file system that allows files of this size",
+        Errno::EFBIG => {
+            "; raise `ulimit -f` on that host, or choose a file system that allows files of this size"
+        }
         Errno::ENOENT => "; check the path, or choose another one",
         Errno::EOPNOTSUPP | Errno::ENOSYS => "; its file system does not support this: choose another one",
         Errno::EIO => "; its disk may be failing: check the kernel log on that host (`dmesg`)",

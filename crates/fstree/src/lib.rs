@@ -36,7 +36,7 @@ pub use digest::DigestKind;
 pub use error::refusal;
 pub use error::{Failure, TreeError};
 pub use filters::{Filters, Side};
-pub use hints::mention_service;
+pub use hints::{hint, mention_service};
 pub use paths::beneath::open_inside;
 pub use paths::export::ExportDirectory;
 pub use paths::inode_search::{find_moved, open_placed};

@@ -167,6 +167,12 @@ pub(crate) fn write_notes(notes: &[Cause]) -> String {
     text
 }
 
+/// The number of the system's error that a message describes, if it is a known one.
+#[must_use]
+pub fn errno_in(message: &str) -> Option<u16> {
+    classified(Cause::new(CauseKind::Unknown, message)).errno
+}
+
 /// Derives the kind, the errno and a missing path from the reason of a failure.
 pub(crate) fn classified(cause: Cause) -> Cause {
     let clause = last_clause(&cause.reason);

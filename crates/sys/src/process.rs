@@ -1,12 +1,12 @@
 //! Process-level settings and memory statistics. Used by the supervisor's children, the node's statistics and the link
 //! emulator.
-#![expect(unsafe_code, reason = "a scheduling class and an allocator that nix does not wrap")]
+#![expect(unsafe_code, reason = "a signal handler, and calls that nix does not wrap")]
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use nix::errno::Errno;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 use nix::sys::stat::{self, Mode};
 use nix::unistd::{Pid, SysconfVar, getppid, sysconf};
 
@@ -19,6 +19,16 @@ pub fn die_with_parent(parent: Pid, signal: Signal) -> io::Result<()> {
     nix::sys::prctl::set_pdeathsig(signal)?;
     // If the parent died before the call above, no signal will come and this process has been reparented.
     if getppid() == parent { Ok(()) } else { Err(Errno::ESRCH.into()) }
+}
+
+/// Makes a write beyond `ulimit -f` fail with `EFBIG`. By default, `SIGXFSZ` kills the process (setrlimit(2)).
+pub fn survive_file_size_limit() {
+    // Unlike `SIG_IGN`, a handler is not inherited by the programs that this process runs.
+    extern "C" fn ignore(_signal: std::ffi::c_int) {}
+    let action = SigAction::new(SigHandler::Handler(ignore), SaFlags::SA_RESTART, SigSet::empty());
+    // SAFETY: the handler does nothing, so it is async-signal-safe. The previous handler is never called.
+    let installed = unsafe { sigaction(Signal::SIGXFSZ, &action) };
+    debug_assert!(installed.is_ok(), "the signal is valid and can be caught");
 }
 
 /// Makes the kernel send `signal` to the process of `command` when the thread that started it exits.

@@ -6,6 +6,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 /// Adapts this process to a dataplane. Call it before the dataplane starts.
 pub fn prepare_process() {
+    dwcp_sys::process::survive_file_size_limit();
     // Return large allocations, such as baselines, to the kernel when they are freed. Pack buffers are smaller and
     // reused.
     dwcp_sys::process::return_allocations_from(2 << 20);

@@ -17,7 +17,9 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::ErrorCode;
-use dwcp_engine::{BufferId, Digest, FileId, Hash, Input, Source, SubtreeDigests, TaskId, ZERO_CHUNK, ZEROS};
+use dwcp_engine::{
+    BufferId, Digest, FileId, Hash, Input, ReadError, Source, SubtreeDigests, TaskId, ZERO_CHUNK, ZEROS,
+};
 use dwcp_outcome::Cause;
 use dwcp_sys::payload_counters::DIRECT_READ;
 use dwcp_sys::proactor::{Backend, Errno, Handle, Proactor, Span, read_cached};
@@ -154,7 +156,14 @@ impl FileIo {
             }
             // The file is shorter than it was when it was scanned.
             Ok(_) => Err(ErrorCode::Changed),
-            Err(_) => Err(ErrorCode::Io),
+            Err(errno) => {
+                let error = ReadError {
+                    code: ErrorCode::Io,
+                    description: errno.desc(),
+                    hint: dwcp_fstree::hint(errno, b""),
+                };
+                return cx.input(Input::ReadFailed { task, error });
+            }
         };
         cx.input(Input::Read { task, result });
     }

@@ -108,6 +108,8 @@ pub enum Input<'a> {
 
     /// A chunk of a source file was read and hashed.
     Read { task: TaskId, result: Result<Hash, ErrorCode> },
+    /// The system has failed to read a chunk of a source file. This replaces `Read`.
+    ReadFailed { task: TaskId, error: ReadError },
     /// A chunk was written and hashed.
     Written { task: TaskId, result: Result<Hash, Cause> },
 
@@ -205,4 +207,22 @@ pub enum MissingInput {
     Parts,
     /// The baseline's storage is stalled. Only reported for a lane that supports deferrals.
     Stalled,
+}
+
+/// The reason why a source file cannot be sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReadError {
+    /// The code for the receiver.
+    pub code: ErrorCode,
+    /// The description of the system's error.
+    pub description: &'static str,
+    /// The fix, starting with a semicolon; empty if there is none.
+    pub hint: &'static str,
+}
+
+impl From<ErrorCode> for ReadError {
+    fn from(code: ErrorCode) -> Self {
+        let description = if code == ErrorCode::Protocol { "Protocol error" } else { "I/O error" };
+        Self { code, description, hint: "" }
+    }
 }

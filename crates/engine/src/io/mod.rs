@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use dwcp_abi::wire::{BaselineRef, ErrorCode};
 
 pub use comparison::{ComparedSegment, SegmentHashes, SegmentRange, SegmentTag, UnchangedPages};
-pub use input::{Input, JobSummary, MissingInput};
+pub use input::{Input, JobSummary, MissingInput, ReadError};
 pub use output::Output;
 pub(crate) use work::{Extent, FullPack, ObjectRange, PackTotals, Slice, floor_power_of_two};
 pub use worker_message::WorkerMessage;

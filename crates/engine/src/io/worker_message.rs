@@ -1,11 +1,12 @@
 //! Messages between the engines of one node.
 use alloc::{boxed::Box, vec::Vec};
 
-use dwcp_abi::wire::{ErrorCode, FrameHeader, JobShare, PackHead};
+use dwcp_abi::wire::{FrameHeader, JobShare, PackHead};
 use dwcp_outcome::Cause;
 
 use super::{
-    Digest, Extent, FileId, FullPack, Hash, JobKey, ObjectRange, OpenedObject, PackTotals, PeerId, Source,
+    Digest, Extent, FileId, FullPack, Hash, JobKey, ObjectRange, OpenedObject, PackTotals, PeerId, ReadError,
+    Source,
 };
 
 /// A message between workers. A job's state lives on its home worker, `id % workers`. The other workers, called
@@ -37,7 +38,7 @@ pub enum WorkerMessage {
     /// From the home: no work is left. `Work` follows when there is more.
     NoWork { job: JobKey, attempt: u32 },
     /// From a carrier: the part was read and is being sent.
-    PartRead { part: ObjectRange, result: Result<Hash, ErrorCode> },
+    PartRead { part: ObjectRange, result: Result<Hash, ReadError> },
     /// From a carrier: the part was acknowledged. It took `wire` bytes on the wire.
     PartDone { part: ObjectRange, wire: u64 },
     /// From a carrier: the pack was acknowledged. It took `wire` bytes on the wire.

@@ -121,7 +121,8 @@ impl Engine {
             Input::Pack { lane, header, head, buffer } => {
                 receive.pack_received(cx, lane, header, head, buffer)
             }
-            Input::Read { task, result } => send.read(cx, task, result),
+            Input::Read { task, result } => send.read(cx, task, result.map_err(Into::into)),
+            Input::ReadFailed { task, error } => send.read(cx, task, Err(error)),
             Input::Written { task, result } => receive.written(cx, task, result),
             Input::ScannerOpened { job, result } => send.scanner_opened(cx, job, result),
             Input::Filled { job, pack, entries, bytes, objects, failures, end } => {

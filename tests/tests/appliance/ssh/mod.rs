@@ -4,6 +4,7 @@ mod callers;
 mod causes;
 mod delivery;
 mod environment;
+mod file_errors;
 mod lanes;
 mod local;
 mod named_paths;

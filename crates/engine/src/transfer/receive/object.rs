@@ -223,7 +223,10 @@ impl ReceiveSide {
                     _ => CauseKind::Io,
                 };
                 let reason = String::from_utf8_lossy(&done.text[..done.text.len().min(OBJECT_TEXT_MAX)]);
-                self.refuse_object(cx, job, done.object, Cause::new(kind, reason).at(Side::Sender));
+                // In every release, this frame has a message instead of a typed cause.
+                let errno = dwcp_outcome::released::errno_in(&reason);
+                let cause = Cause { errno, ..Cause::new(kind, reason) };
+                self.refuse_object(cx, job, done.object, cause.at(Side::Sender));
             }
             None if receive.finished_objects.contains(done.object) => {
                 self.resend_object_done(cx, job, done.object)

@@ -114,7 +114,7 @@ impl SendSide {
                 send.counts.bytes_wire +=
                     batch.send(cx, AttemptId { job, attempt: send.attempt }, range.seed);
             }
-            Err(code) => self.abandon_object(cx, job, range.object, code),
+            Err(code) => self.abandon_object(cx, job, range.object, code.into()),
         }
     }
 

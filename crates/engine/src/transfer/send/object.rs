@@ -13,7 +13,7 @@ use super::signatures::PendingSignature;
 use crate::digest::SubtreeDigests;
 use crate::invariant::Invariant as _;
 use crate::io::{
-    AttemptId, Extent, FileId, FinalCheck, FoundObject, Hash, JobKey, ObjectRange, Output, Source,
+    AttemptId, Extent, FileId, FinalCheck, FoundObject, Hash, JobKey, ObjectRange, Output, ReadError, Source,
 };
 use crate::range::RangeSet;
 use crate::transfer::context::Context;
@@ -95,7 +95,7 @@ impl SendObject {
 pub(super) enum End {
     Checking,
     Sent(Hash),
-    Abandoned(ErrorCode),
+    Abandoned(ReadError),
 }
 
 impl SendSide {
@@ -221,7 +221,7 @@ impl SendSide {
     }
 
     /// A chunk was read here or by a carrier.
-    pub(crate) fn part_read(&mut self, cx: &mut Context, part: ObjectRange, result: Result<Hash, ErrorCode>) {
+    pub(crate) fn part_read(&mut self, cx: &mut Context, part: ObjectRange, result: Result<Hash, ReadError>) {
         let ObjectRange { job, attempt, object, offset, length } = part;
         let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
         let Some(state) = send.objects.get_mut(&object) else { return };
@@ -231,7 +231,7 @@ impl SendSide {
                 if new > 0 && new < length {
                     // A repeated read covers more than the first read only if the peer requested data that it does not
                     // need.
-                    return self.abandon_object(cx, job, object, ErrorCode::Protocol);
+                    return self.abandon_object(cx, job, object, ErrorCode::Protocol.into());
                 }
                 if new > 0 {
                     state.digests.insert(offset, length, hash);
@@ -240,7 +240,7 @@ impl SendSide {
                     }
                 }
             }
-            Err(code) => self.abandon_object(cx, job, object, code),
+            Err(error) => self.abandon_object(cx, job, object, error),
         }
     }
 
@@ -275,20 +275,20 @@ impl SendSide {
                 self.send_object_end(cx, job, object);
             }
             (FinalCheck::Changed, _) | (FinalCheck::Unchanged, None) => {
-                self.abandon_object(cx, job, object, ErrorCode::Changed)
+                self.abandon_object(cx, job, object, ErrorCode::Changed.into())
             }
-            (FinalCheck::Removed, _) => self.abandon_object(cx, job, object, ErrorCode::NotFound),
+            (FinalCheck::Removed, _) => self.abandon_object(cx, job, object, ErrorCode::NotFound.into()),
         }
     }
 
     /// Abandons an object that cannot be sent, and asks the receiver to discard it and confirm.
-    pub(super) fn abandon_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: ErrorCode) {
+    pub(super) fn abandon_object(&mut self, cx: &mut Context, job: JobKey, object: u64, error: ReadError) {
         let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         let Some(state) = send.objects.get_mut(&object).asserted() else { return };
         if matches!(state.end, Some(End::Abandoned(_))) {
             return;
         }
-        state.end = Some(End::Abandoned(code));
+        state.end = Some(End::Abandoned(error));
         state.waiting.clear();
         send.comparisons.remove(&object);
         send.resumed_extents.retain(|extent| extent.object != object);
@@ -307,14 +307,15 @@ impl SendSide {
             }
             // The failure is sent once the receiver has opened the object.
             Some(End::Abandoned(_)) if !state.opened => {}
-            Some(End::Abandoned(code)) => {
-                let text: &[u8] = match code {
+            Some(End::Abandoned(ReadError { code, description, hint })) => {
+                let text = match code {
                     ErrorCode::Changed => {
-                        b"it changed while it was read; send it again when nothing writes to it"
+                        "it changed while it was read; send it again when nothing writes to it"
                     }
-                    ErrorCode::NotFound => b"it was removed while it was read",
-                    _ => b"it could not be read at the sender",
+                    ErrorCode::NotFound => "it was removed while it was read",
+                    _ => &alloc::format!("cannot read it: {description}{hint} (at the sender)"),
                 };
+                let text = text.as_bytes();
                 cx.send_frame(
                     AttemptId { job, attempt },
                     FrameKind::ObjectDone,

@@ -7,7 +7,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode};
 
 use super::SendSide;
 use crate::invariant::Invariant as _;
-use crate::io::{BufferId, Hash, JobKey, LaneId, PeerId, Slice, Source, TaskId};
+use crate::io::{BufferId, Hash, JobKey, LaneId, PeerId, ReadError, Slice, Source, TaskId};
 use crate::transfer::buffers::BUFFER_HOGGED;
 use crate::transfer::context::Context;
 use crate::transfer::lanes::{Lane, LaneRef, Sending};
@@ -155,7 +155,7 @@ impl SendSide {
     }
 
     /// A resumed part was read and hashed.
-    pub(super) fn resumed_read(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, ErrorCode>) {
+    pub(super) fn resumed_read(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, ReadError>) {
         let Some(Task::Resumed { job, attempt, slice, buffer }) = cx.tasks.remove(task.0).asserted() else {
             return;
         };

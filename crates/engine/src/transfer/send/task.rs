@@ -4,8 +4,8 @@ use dwcp_abi::wire::{Ack, ErrorCode};
 use super::SendSide;
 use crate::invariant::Invariant as _;
 use crate::io::{
-    AttemptId, BufferId, Digest, FullPack, Hash, JobKey, LaneId, ObjectRange, Output, PeerId, Slice, Source,
-    TaskId, WorkerMessage,
+    AttemptId, BufferId, Digest, FullPack, Hash, JobKey, LaneId, ObjectRange, Output, PeerId, ReadError,
+    Slice, Source, TaskId, WorkerMessage,
 };
 use crate::transfer::context::Context;
 use crate::transfer::context::credit::DEFERRED;
@@ -112,7 +112,7 @@ impl SendSide {
     }
 
     /// A chunk was read and hashed.
-    pub(crate) fn read(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, ErrorCode>) {
+    pub(crate) fn read(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, ReadError>) {
         if let Some(
             &Task::Resumed { job, buffer: Some(_), .. }
             | &Task::Chunk { job, buffer: Some(_), read: false, .. },
@@ -358,7 +358,7 @@ impl SendSide {
         }
     }
 
-    fn report_read(&mut self, cx: &mut Context, part: ObjectRange, result: Result<Hash, ErrorCode>) {
+    fn report_read(&mut self, cx: &mut Context, part: ObjectRange, result: Result<Hash, ReadError>) {
         if cx.config.is_home(part.job) {
             self.part_read(cx, part, result);
         } else {
