@@ -102,6 +102,9 @@ pub(crate) struct Check {
     /// The directory or file to compare it with. At least one of the two is local
     #[arg(value_name = "SECOND", value_hint = clap::ValueHint::AnyPath)]
     pub(crate) second: OsString,
+    /// Accept a block device that is larger than the other operand, if it starts with that operand's content
+    #[arg(long)]
+    pub(crate) allow_larger_device: bool,
     #[command(flatten)]
     pub(crate) rsync: RsyncOptions<CHECK>,
 }

@@ -35,7 +35,7 @@ impl Failure {
         }
     }
 
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         self.path.as_ref().map_or_else(|| self.message.clone(), |path| format!("{path}: {}", self.message))
     }
 

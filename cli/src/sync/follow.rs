@@ -54,7 +54,9 @@ impl Ended {
         report: impl Future<Output = Result<DetailedReport, CliError>>,
     ) -> Result<Self, CliError> {
         causes::complete_transfer(&mut transfer);
-        if !request.sync.has(SyncFlag::Report) {
+        // A report with digests has every entry of a tree, so `dwcp diff` reads it page by page.
+        if !request.sync.has(SyncFlag::Report) || request.sync.has_extra(dwcp_api::SyncExtraFlag::ListDigests)
+        {
             return Ok(Self { transfer, report: None });
         }
         let mut report = match report.await {

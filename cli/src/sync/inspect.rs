@@ -1,13 +1,8 @@
-//! `dwcp ls`, `dwcp sync --list-only` and `dwcp check`. They are dry runs that read from the remote end, so they need only read access there.
+//! `dwcp ls` and `dwcp sync --list-only`. They are dry runs that read from the remote end, so they need only read access there.
 use std::collections::HashMap;
-use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::FileTypeExt as _;
-use std::path::Path;
+use std::ffi::OsString;
 
-use dwcp_api::{
-    DetailedReport, ItemAction, ItemChange, ItemKind, PathText, RemarkKind, ReportItem, Safeguards,
-};
+use dwcp_api::{DetailedReport, ItemKind, PathText, RemarkKind, ReportItem, Safeguards};
 
 use super::console::Console;
 use super::follow::{Ended, Following};
@@ -17,7 +12,7 @@ use super::peer_choice::configured_peer;
 use super::places::{Operands, Place};
 use super::route::RouteRequest;
 use super::{failures, items, many_sources};
-use crate::arguments::{Check, Ls};
+use crate::arguments::Ls;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
@@ -66,7 +61,6 @@ pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliErr
             Some(line).filter(|_| item.path.as_bytes() != b".")
         }
     })
-    .map(|(code, _)| code)
 }
 
 /// Lists the sources of `dwcp sync`. A destination is ignored, as in rsync.
@@ -159,84 +153,12 @@ fn type_letter(item: &ReportItem, remark: Option<RemarkKind>) -> char {
     }
 }
 
-pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, CliError> {
-    // The remote end is the source.
-    let is_swapped = Place::parse(&arguments.second)?.host.is_some();
-    let (source, local) = if is_swapped {
-        (&arguments.second, &arguments.first)
-    } else {
-        (&arguments.first, &arguments.second)
-    };
-    let mut operands = Operands::parse(&[source.clone(), local.clone()])?;
-    let shown = |operand: &OsStr| plain(&operand.to_string_lossy());
-    let found = Path::new(local)
-        .metadata()
-        .map_err(|error| CliError::general(format!("cannot compare {}: {error}", shown(local))))?;
-    if found.is_dir() {
-        operands.sources.iter_mut().filter(|path| !path.is_empty()).for_each(|path| path.push(b'/'));
-    }
-    // Two links with the same text can lead to different images, so named links are followed, as in diff(1).
-    let has_content = found.is_file() || found.file_type().is_block_device();
-    if has_content && let Ok(target) = Path::new(local).canonicalize() {
-        operands.destination = target.as_os_str().as_bytes().to_vec();
-    }
-    let links: &[Opt] = if has_content { &[Opt::CopyLinks] } else { &[] };
-    let compared = [Opt::DryRun, Opt::Checksum, Opt::Itemize, Opt::Delete, Opt::Recursive, Opt::Links];
-    // The comparison is the dry run of a transfer, so it finds the same volumes as that transfer.
-    let volumes: &[Opt] = if found.file_type().is_block_device() || arguments.rsync.0.has(Opt::CopyDevices) {
-        &[Opt::Inplace, Opt::WriteDevices]
-    } else if found.is_file() {
-        // The file may be the image of a volume at the other end.
-        &[Opt::Inplace]
-    } else {
-        &[]
-    };
-    let settings = &arguments
-        .rsync
-        .0
-        .clone()
-        .with(&compared)
-        .with(&[Opt::Devices, Opt::Specials])
-        .with(volumes)
-        .with(links);
-    let (peer, resolved) =
-        (configured_peer(context, settings, operands.host.as_ref()).await?, settings.resolve()?);
-    let (route, request) = RouteRequest { operands, peer, settings, resolved }.open(context).await?;
-    let mut ended = many_sources::run(
-        &route,
-        &request,
-        Following { shows_progress: output::stderr_is_terminal(), ..Following::default() },
-    )
-    .await?;
-    route.close().await;
-    ended.report.iter_mut().for_each(|report| report.items.retain(|item| item.action != ItemAction::Updated));
-    let exists_here = |item: &ReportItem| {
-        !found.is_dir()
-            || Path::new(local).join(OsStr::from_bytes(item.path.as_bytes())).symlink_metadata().is_ok()
-    };
-    let (code, differences) = print(context, ended, |item| {
-        let path = items::escaped(&item.path);
-        Some(match item.action {
-            ItemAction::Deleted => format!("only in {}: {path}", shown(local)),
-            ItemAction::Skipped => format!("not compared: {path}"),
-            _ if item.changes.contains(&ItemChange::New) && !exists_here(item) => {
-                format!("only in {}: {path}", shown(source))
-            }
-            _ => format!("differs: {path}"),
-        })
-    })?;
-    if code == Code::Ok && differences == 0 {
-        context.note("no differences");
-    }
-    Ok(if code == Code::Ok && differences > 0 { Code::General } else { code })
-}
-
-/// Prints the failures and a line for each item. Returns the exit code and the number of items.
+/// Prints the failures and a line for each item.
 fn print(
     context: &Context,
     ended: Ended,
     line: impl Fn(&ReportItem) -> Option<String>,
-) -> Result<(Code, usize), CliError> {
+) -> Result<Code, CliError> {
     let Ended { transfer, report } = ended;
     let failures = failures::of(&transfer);
     let is_complete = |report: &DetailedReport| report.summary.is_some_and(|summary| !summary.truncated);
@@ -253,7 +175,7 @@ fn print(
     } else {
         output::result(&report.items.iter().filter_map(line).map(|line| line + "\n").collect::<String>())?;
     }
-    Ok((if failures.is_empty() { Code::Ok } else { Code::Partial }, report.items.len()))
+    Ok(if failures.is_empty() { Code::Ok } else { Code::Partial })
 }
 
 const TOO_LONG: &str = "the result exceeds 256 MiB, or the state directory is full; name a subdirectory";

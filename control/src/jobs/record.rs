@@ -119,6 +119,7 @@ pub(crate) fn summary(
 ) -> String {
     let first = sources.first().map(ToString::to_string).unwrap_or_default();
     let more = match sources.len() {
+        dwcp_api::SOURCES_MAX => " and many more".to_owned(),
         0 | 1 => String::new(),
         count => format!(" and {} more", count - 1),
     };

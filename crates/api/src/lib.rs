@@ -189,8 +189,8 @@ pub use transfer::{
     TransferFailure, TransferId, TransferList, TransferQuery, TransferState,
 };
 pub use transfer_report::{
-    DetailedReport, ItemAction, ItemChange, ItemKind, RemarkKind, ReportFailure, ReportItem, ReportRemark,
-    ReportSummary, TransferReport, TransferReportQuery,
+    DetailedReport, ItemAction, ItemChange, ItemKind, RemarkKind, ReportContent, ReportFailure, ReportItem,
+    ReportRemark, ReportSummary, TransferReport, TransferReportQuery,
 };
 pub use transfer_request::{
     Direction, Filter, PatternRefused, Priority, SOURCES_MAX, TransferChange, TransferOptions,

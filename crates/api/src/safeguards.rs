@@ -161,6 +161,15 @@ impl SafeguardedRequest {
                 "the flag list_exports needs list, and list needs options.dry_run",
             ),
             (
+                sync.has_extra(SyncExtraFlag::ListDigests)
+                    && !(sync.has(List) && self.direction == Direction::Fetch),
+                "the flag list_digests needs list, and applies only to a fetch",
+            ),
+            (
+                sync.digest_bytes.is_some() && !sync.has_extra(SyncExtraFlag::ListDigests),
+                "sync.digest_bytes needs the flag list_digests",
+            ),
+            (
                 sync.watch.is_some() && (self.direction == Direction::Fetch || options.dry_run),
                 "sync.watch applies only to a send that is not a dry run",
             ),

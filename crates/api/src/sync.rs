@@ -69,6 +69,9 @@ pub struct SyncOptions {
     /// The same for groups. It needs `options.group`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub groupmap: String,
+    /// With the flag `list_digests`: a digest covers at most this many bytes at the start of its file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub digest_bytes: Option<u64>,
     /// Set if the transfer is a batch of a watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watch: Option<WatchMark>,

@@ -27,6 +27,9 @@ pub struct DetailedReport {
     /// Further facts about entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<ReportRemark>,
+    /// The entries of a transfer with the flag `list_digests`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub contents: Vec<ReportContent>,
     /// Bytes of the transferred files that came from data that the receiver had. Add the values of all pages. A receiver
     /// of release 0.3.0 or older reports none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -45,6 +48,7 @@ impl Default for DetailedReport {
             failures: Vec::new(),
             failure_causes: Vec::new(),
             remarks: Vec::new(),
+            contents: Vec::new(),
             matched_bytes: None,
             summary: None,
             next_cursor: None,
@@ -59,11 +63,22 @@ impl DetailedReport {
         self.failures.extend(page.failures);
         self.failure_causes.extend(page.failure_causes);
         self.remarks.extend(page.remarks);
+        self.contents.extend(page.contents);
         self.matched_bytes =
             self.matched_bytes.into_iter().chain(page.matched_bytes).reduce(u64::saturating_add);
         self.summary = page.summary;
         self.next_cursor = page.next_cursor;
     }
+}
+
+/// A listed entry with its content.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReportContent {
+    /// The entry. Its action is `skipped` if a limit on the size leaves it out.
+    pub item: ReportItem,
+    /// An opaque value that is equal for files with equal content, and for equal special files; otherwise empty.
+    pub digest: String,
 }
 
 /// A failure in a report.

@@ -14,6 +14,7 @@ use dwcp_sys::fs::read_full;
 
 use crate::storage::drop_behind::DropBehind;
 use crate::storage::extents::{Extent, holes};
+use crate::storage::uncached;
 use crate::window::{Operation, Window};
 
 /// The kind of digest that protects a job's objects and packs.
@@ -117,11 +118,22 @@ impl DigestKind {
     /// # Errors
     /// A read fails.
     pub fn of_file(self, file: &OwnedFd, size: u64) -> Result<Option<[u8; 32]>, Errno> {
-        let mut digests = SubtreeDigests::new(size);
         let pages = (size > SMALL_BYTES_MAX).then(|| DropBehind::new(file).for_distant_reads());
-        let input = Input { file, size, pages };
+        self.of_input(&Input { file, size, pages, is_uncached: false })
+    }
+
+    /// As [`DigestKind::of_file`], but the content comes from the storage even if it is cached.
+    pub(crate) fn of_stored_file(self, file: &OwnedFd, size: u64) -> Result<Option<[u8; 32]>, Errno> {
+        uncached::bypassing_cache(file, || {
+            self.of_input(&Input { file, size, pages: None, is_uncached: true })
+        })
+    }
+
+    fn of_input(self, input: &Input<'_>) -> Result<Option<[u8; 32]>, Errno> {
+        let Input { file, size, .. } = *input;
+        let mut digests = SubtreeDigests::new(size);
         if !self.is_sparse() {
-            let is_read = self.add_data(&mut digests, &input, Extent { offset: 0, length: size })?;
+            let is_read = self.add_data(&mut digests, input, Extent { offset: 0, length: size })?;
             return Ok(digests.root().filter(|_| is_read));
         }
         // The range after the last data of a shorter file counts as data, and may be too large to read. Unlike fstat(2),
@@ -134,7 +146,7 @@ impl DigestKind {
             for start in (at..data.offset).step_by(HOLE_BYTES_MAX as usize) {
                 digests.insert(start, (data.offset - start).min(u64::from(HOLE_BYTES_MAX)), ZEROS);
             }
-            if !self.add_data(&mut digests, &input, data)? {
+            if !self.add_data(&mut digests, input, data)? {
                 return Ok(None);
             }
             at = data.offset + data.length;
@@ -172,17 +184,12 @@ impl DigestKind {
     /// Hashes the chunks of a span. Returns `None` if the file ends first.
     fn of_span(self, input: &Input<'_>, span: Range<u64>) -> Result<Option<Vec<Leaf>>, Errno> {
         let length_at = |offset: u64| (span.end - offset).min(u64::from(CHUNK_BYTES));
-        let mut buffer = vec![0; length_at(span.start) as usize];
+        let spare = if input.is_uncached { 2 * uncached::ALIGNMENT } else { 0 };
+        let mut buffer = vec![0; length_at(span.start) as usize + spare];
         let mut leaves = Vec::new();
         for offset in span.clone().step_by(CHUNK_BYTES as usize) {
             let chunk = Extent { offset, length: length_at(offset) };
-            let bytes = &mut buffer[..chunk.length as usize];
-            if let Some(pages) = &input.pages {
-                pages.prepare(offset, bytes.len());
-            }
-            if !fill(input.file, bytes, offset)? {
-                return Ok(None);
-            }
+            let Some(bytes) = input.read(&mut buffer, chunk)? else { return Ok(None) };
             leaves.push(Leaf { chunk, digest: self.of_chunk(bytes, offset, input.size) });
         }
         Ok(Some(leaves))
@@ -194,17 +201,28 @@ struct Input<'a> {
     file: &'a OwnedFd,
     size: u64,
     pages: Option<DropBehind<&'a OwnedFd>>,
+    is_uncached: bool,
+}
+
+impl Input<'_> {
+    /// Reads a chunk into a part of the buffer. Returns `None` if the file ends first.
+    fn read<'b>(&self, buffer: &'b mut [u8], chunk: Extent) -> Result<Option<&'b [u8]>, Errno> {
+        let length = chunk.length as usize;
+        if self.is_uncached {
+            return uncached::fill(self.file, buffer, chunk.offset, length);
+        }
+        if let Some(pages) = &self.pages {
+            pages.prepare(chunk.offset, length);
+        }
+        let count = read_full(self.file, &mut buffer[..length], chunk.offset)?;
+        Ok((count == length).then_some(&buffer[..length]))
+    }
 }
 
 /// One chunk's digest.
 struct Leaf {
     chunk: Extent,
     digest: [u8; 32],
-}
-
-/// Fills the buffer. Returns false if the file ends first.
-fn fill(file: &OwnedFd, buffer: &mut [u8], offset: u64) -> Result<bool, Errno> {
-    Ok(read_full(file, buffer, offset)? == buffer.len())
 }
 
 /// The scanner itself evicts the cold pages of a file that fits into a pack, with fewer calls.

@@ -20,6 +20,7 @@ pub(crate) struct Report {
     /// Only whole records are written, so that the next attempt can append to the file after a crash.
     buffer: Vec<u8>,
     length: u64,
+    pub(crate) bytes_max: u64,
     pub(crate) summary: ReportSummary,
     /// The number of this attempt, if the reader understands failures, matched bytes and remarks.
     pub(crate) detailed_attempt: Option<u32>,
@@ -37,6 +38,7 @@ impl Default for Report {
             file: None,
             buffer: Vec::new(),
             length: 0,
+            bytes_max: REPORT_BYTES_MAX,
             summary: ReportSummary::NOTHING,
             detailed_attempt: None,
             has_text_failures: false,
@@ -132,7 +134,7 @@ impl Report {
 
     fn has_space(&mut self, bytes: usize) -> bool {
         let needed = self.buffer.len() + bytes + REPORT_RECORD_BYTES_MAX;
-        self.summary.is_truncated |= self.length + needed as u64 > REPORT_BYTES_MAX;
+        self.summary.is_truncated |= self.length + needed as u64 > self.bytes_max;
         self.file.is_some() && !self.summary.is_truncated
     }
 

@@ -96,6 +96,12 @@ impl SyncSpec {
             .find_map(|record| if let ListRecord::TempDir(path) = record { Some(path) } else { None })
     }
 
+    /// If the job lists digests: the number of bytes at the start of a file that its digest covers at most.
+    pub(crate) fn digest_bytes(&self) -> Option<u64> {
+        let limit = |record| if let ListRecord::DigestBytes(bytes) = record { Some(bytes) } else { None };
+        self.has(SyncFlag::ListDigests).then(|| self.records().find_map(limit).unwrap_or(u64::MAX))
+    }
+
     /// The sources that follow those in the job's command.
     pub fn listed_sources(&self) -> impl Iterator<Item = &[u8]> {
         // The lists of other jobs can be long too, and need not be read.

@@ -4,7 +4,9 @@ use std::io;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{self, REPORT_RECORD_BYTES_MAX, ReportRecord};
-use dwcp_api::{DetailedReport, PathText, ReportFailure, ReportItem, ReportRemark, ReportSummary};
+use dwcp_api::{
+    DetailedReport, PathText, ReportContent, ReportFailure, ReportItem, ReportRemark, ReportSummary,
+};
 use dwcp_outcome::{list, released};
 
 use crate::document::failure;
@@ -28,6 +30,12 @@ pub fn page(file: File, start: u64) -> io::Result<DetailedReport> {
         }
         match ReportRecord::read(&mut reader) {
             Ok(ReportRecord::Item(found)) => page.items.extend(item(&found)),
+            Ok(ReportRecord::Content(found)) => {
+                // A comparison must not take a list without this entry for complete.
+                let Some(item) = item(&found.item) else { break };
+                let digest = blake3::Hash::from_slice(found.digest).map(|digest| digest.to_string());
+                page.contents.push(ReportContent { item, digest: digest.unwrap_or_default() });
+            }
             Ok(ReportRecord::Summary(found)) => page.summary = Some(summary(&found)),
             Ok(ReportRecord::Failure(found)) => {
                 for cause in list::decode(found.line, released::Origin::Failures) {

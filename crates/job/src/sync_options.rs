@@ -125,6 +125,7 @@ fn lists(sync: &SyncOptions, sources: &[PathText]) -> Result<Vec<u8>, String> {
     });
     let texts = sync.rule_texts.iter().map(|text| ListRecord::RuleText(text.as_bytes()));
     let values = [
+        sync.digest_bytes.map(ListRecord::DigestBytes),
         sync.temp_dir.as_ref().map(|path| ListRecord::TempDir(path.as_bytes())),
         (!sync.usermap.is_empty()).then_some(ListRecord::UserMap(sync.usermap.as_bytes())),
         (!sync.groupmap.is_empty()).then_some(ListRecord::GroupMap(sync.groupmap.as_bytes())),

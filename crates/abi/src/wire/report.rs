@@ -24,6 +24,8 @@ messages! {
         /// The receiver has the file durably, so a move may remove its source before the job ends. Only for a sender with
         /// [`super::hello::FEATURE_PASSES`].
         Arrived(ReportArrival<'a>) = 8,
+        /// An entry of a job with [`super::SyncFlag::ListDigests`].
+        Content(ReportContent<'a>) = 12,
     }
 }
 
@@ -138,6 +140,14 @@ records! {
         pub target: &'a [u8],
     }
 
+    /// A listed entry with its content.
+    pub struct ReportContent<'a> {
+        /// The entry.
+        pub item: ReportItem<'a>,
+        /// The sparse digest of a file, or the hash of a special file's [`super::Node`]; otherwise empty.
+        pub digest: &'a [u8],
+    }
+
     /// A failure in a report.
     pub struct ReportFailure<'a> {
         /// The attempt in which it occurred. A later attempt may succeed.
@@ -218,6 +228,9 @@ impl ItemChange {
 
 /// The maximum size of a report, enough for about three million entries.
 pub const REPORT_BYTES_MAX: u64 = 256 << 20;
+
+/// The maximum size of a report with [`ReportContent`]s, which has every entry of a tree and never leaves its node.
+pub const CONTENT_REPORT_BYTES_MAX: u64 = 4 << 30;
 
 /// The maximum size of a record.
 pub const REPORT_RECORD_BYTES_MAX: usize = 64 + super::NAME_BYTES_MAX + super::TEXT_BYTES_MAX;

@@ -156,6 +156,8 @@ messages! {
         GroupMap(&'a [u8]) = 7,
         /// The next source after those in the job's command. It needs [`SyncFlag::ListedSources`].
         Source(&'a [u8]) = 10,
+        /// With [`SyncFlag::ListDigests`]: a digest covers at most this many bytes at the start of its file.
+        DigestBytes(u64) = 11,
     }
 }
 

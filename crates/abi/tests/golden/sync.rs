@@ -38,6 +38,7 @@ fn sync_records() {
         ReportRecord::Arrived(dwcp_abi::wire::ReportArrival { attempt: 2, name: b"a" }),
         ReportRecord::Found(found),
         ReportRecord::Summary(summary),
+        ReportRecord::Content(ReportContent { item, digest: b"d" }),
     ] {
         writeln!(text, "{}", hex(&record)).unwrap();
     }
@@ -52,6 +53,7 @@ fn sync_records() {
         ListRecord::UserMap(b"a:b"),
         ListRecord::GroupMap(b"1:2"),
         ListRecord::Source(b"/s"),
+        ListRecord::DigestBytes(9),
     ] {
         writeln!(text, "{}", hex(&record)).unwrap();
     }

@@ -102,6 +102,7 @@ impl Filters {
                 ListRecord::Selection(_)
                 | ListRecord::Path(_)
                 | ListRecord::Source(_)
+                | ListRecord::DigestBytes(_)
                 | ListRecord::TempDir(_)
                 | ListRecord::UserMap(_)
                 | ListRecord::GroupMap(_) => continue,

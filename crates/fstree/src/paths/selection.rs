@@ -58,6 +58,7 @@ impl Selection {
                     ListRecord::Rule(_)
                     | ListRecord::RuleText(_)
                     | ListRecord::Source(_)
+                    | ListRecord::DigestBytes(_)
                     | ListRecord::TempDir(_)
                     | ListRecord::UserMap(_)
                     | ListRecord::GroupMap(_) => continue,

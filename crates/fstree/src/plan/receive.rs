@@ -196,6 +196,10 @@ fn check_consistency(request: &Request, job: &Job) -> Result<(), Cause> {
     {
         return refuse(b"destination", "the job's options contradict each other");
     }
+    // A peer must not make this node store the large report of such a job.
+    if sync.has(Flag::ListDigests) && !matches!(job, Job::Transfer(Transfer { fetched: Some(_), .. })) {
+        return refuse(b"destination", "only a fetch can list digests");
+    }
     if sync.has(Flag::Backup) && sync.suffix.is_empty() && request.backup_dir.is_empty() {
         return refuse(b"--backup", "it needs a --suffix or a --backup-dir");
     }

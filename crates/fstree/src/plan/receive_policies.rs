@@ -99,6 +99,7 @@ fn of_options(request: &Request, is_simulated: bool) -> Policies {
             changes: sync.has(Flag::Itemize),
             unchanged: sync.has(Flag::ItemizeUnchanged),
             counts: is_dry_run,
+            digests: sync.has(Flag::ListDigests),
             resent_files: false,
         },
         ..Policies::default()

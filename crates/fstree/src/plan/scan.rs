@@ -100,6 +100,7 @@ pub(super) fn walk(request: &Request) -> WalkPolicy {
         omits_unused_parents: follows_rsync && listed_paths == ListedPaths::Named,
         sends_named_root: follows_rsync && !sync.has(Flag::NoImpliedDirs),
         only_shows: sync.has(Flag::List)
+            && !sync.has(Flag::ListDigests)
             && !sync.has(Flag::FakeSuperSender)
             && tree.has(TreeOptions::DRY_RUN),
     }
@@ -130,7 +131,8 @@ fn content(request: &Request, attempt: u32) -> ContentPolicy {
     ContentPolicy {
         digest_kind: DigestKind::of(*tree),
         only_announces: is_dry_run,
-        attaches_digests: tree.has(TreeOptions::CHECKSUM),
+        attaches_digests: tree.has(TreeOptions::CHECKSUM) || sync.has(Flag::ListDigests),
+        verified_bytes: sync.digest_bytes().filter(|_| is_dry_run),
         is_skipped_by_time: tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM),
         offers: may_skip_files(request, attempt) && !is_dry_run,
         // A receiver of 0.4.0 ends an attempt if a copy fails, and no receiver can copy from a volume.

@@ -236,6 +236,8 @@ pub(crate) struct ReportPolicy {
     pub(crate) unchanged: bool,
     /// The numbers of created, replaced and updated entries. Other jobs do not pay for the comparison.
     pub(crate) counts: bool,
+    /// A listing has the digest of each entry.
+    pub(crate) digests: bool,
     /// A note if the job writes files again that look unchanged.
     pub(crate) resent_files: bool,
 }

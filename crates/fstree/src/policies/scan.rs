@@ -108,6 +108,8 @@ pub struct ContentPolicy {
     pub(crate) only_announces: bool,
     /// Each entry has the digest of its content.
     pub(crate) attaches_digests: bool,
+    /// If it is set, every digest is sparse, is read from the storage, and covers at most this many bytes.
+    pub(crate) verified_bytes: Option<u64>,
     /// The receiver may skip a file because of its mtime.
     pub(crate) is_skipped_by_time: bool,
     /// The receiver may not need a small file, so it is asked first.

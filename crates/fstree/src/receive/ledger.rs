@@ -50,6 +50,9 @@ impl Ledger {
         ledger.totals.changes.records_deletions = plan.report.changes;
         ledger.report.detailed_attempt = resources.report_format.detailed_attempt;
         ledger.report.has_text_failures = resources.report_format.has_text_failures;
+        if plan.report.digests {
+            ledger.report.bytes_max = dwcp_abi::wire::CONTENT_REPORT_BYTES_MAX;
+        }
         resources.report.take().into_iter().for_each(|file| ledger.report.write_to(file));
         resources.state.iter().for_each(|state| ledger.link_changes.spill_to(state));
         resources.state.iter().for_each(|state| ledger.report.held_items.spill_to(state));

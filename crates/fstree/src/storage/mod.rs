@@ -12,4 +12,5 @@ pub(crate) mod file_system;
 pub(crate) mod flusher;
 pub(crate) mod free_space;
 pub(crate) mod resume_map;
+pub(crate) mod uncached;
 pub(crate) mod zero_pages;

@@ -3,6 +3,7 @@ mod accounts;
 mod callers;
 mod causes;
 mod delivery;
+mod diff;
 mod environment;
 mod file_errors;
 mod lanes;

@@ -70,7 +70,12 @@ fn diff_compares_the_contents_of_volumes() {
         }
         dd if=a.img of=b.img conv=notrunc; each env
         echo changed | dd of=b.img bs=1 seek=1000000 conv=notrunc; each refused differs:
-        head -c 4096 b.img > start; refused differs: dwcp diff host:start $b"#);
+        head -c 5000 b.img > start
+        for ends in "host:start $b" "host:$b start" "$b start"; do
+            refused 'first 5000 bytes are equal' dwcp diff $ends; dwcp diff --allow-larger-device $ends
+        done
+        noise 9 start; refused differs: dwcp diff --allow-larger-device start $b
+        cat b.img start > longer; refused differs: dwcp diff --allow-larger-device longer $b"#);
 }
 
 #[test]

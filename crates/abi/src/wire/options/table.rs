@@ -2,7 +2,9 @@
 use self::Opt::*;
 use super::{CHECK, COPY, FETCH_DATASET, Orders, Row, SEND, STORE, SYNC, derived, marker, switch, value};
 use crate::wire::TreeOptions as Tree;
-use crate::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3};
+use crate::wire::hello::{
+    FEATURE_LIST_DIGESTS, FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3,
+};
 
 super::options! {
     // Metadata.
@@ -227,6 +229,8 @@ super::options! {
     List = derived(), flag(28),
         "With `report`, in a dry run: report the source's entries without inspecting the destination";
     ListExports = derived(), flag(29), "With `list`, in a fetch: report the peer's exports";
+    ListDigests = derived(), extra(57, FEATURE_LIST_DIGESTS),
+        "With `list`, in a fetch: read every file from its storage, and report `contents` instead of `items`";
     NoImpliedLinks = derived(), flag(30), "A listed path counts as missing if a symbolic link is on the way to it";
     NoImpliedDirs = derived(), extra(41, FEATURE_SYNC_2),
         "The directories on the way to a listed path keep their type and metadata, or get the default mode";

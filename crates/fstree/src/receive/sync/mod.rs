@@ -9,6 +9,7 @@ pub(super) mod implied;
 pub(super) mod itemize;
 pub(super) mod itemize_links;
 pub(super) mod link_dest;
+mod listing;
 mod moving;
 mod requested;
 pub(super) mod volumes;
@@ -46,7 +47,7 @@ use arrivals::Arrivals;
 use details::report_declined;
 use fake_super::stored_entry;
 use from_basis::{use_identical_basis, write_from_basis};
-use itemize::{compare_for_report, is_file, item, item_kind, report_change};
+use itemize::{compare_for_report, is_file, item_kind, report_change};
 use link_dest::find_basis;
 use requested::DefaultAclCache;
 
@@ -142,11 +143,7 @@ impl Decider {
     ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
         cx.ledger.add_to_summary(entry);
         if cx.plan.run == Run::List {
-            if entry.header.kind != EntryKind::DirectoryFinal {
-                cx.ledger.report.push(&ReportRecord::Item(item(ItemAction::Listed, entry)));
-                cx.ledger.report_node_kind(entry);
-            }
-            return Ok(Ok(EntryOutcome::Skipped));
+            return Ok(listing::report_entry(cx, entry).map(|()| EntryOutcome::Skipped));
         }
         if cx.plan.space.freeing.is_none()
             && let Some(outcome) = self.volume_entry(cx, writer, entry, sole).transpose()
@@ -241,7 +238,10 @@ pub(crate) fn skipped_by_sender(
         protect_name(cx, entry.name);
     }
     let kind = match reason {
-        SkipReason::Unselected => return Ok(EntryOutcome::Skipped),
+        SkipReason::Unselected => {
+            listing::report_unselected(cx, entry);
+            return Ok(EntryOutcome::Skipped);
+        }
         SkipReason::Missing => return deletion.delete_later(cx, entry.name),
         SkipReason::NotRegular => ItemKind::Special,
         SkipReason::Directory => ItemKind::Directory,

@@ -1,6 +1,6 @@
 //! Decides for each entry whether its name at the destination stands for a volume: a block device, or a symbolic link to
-//! one. Such an entry is compared with the volume's content, written into it, or refused. Dry runs, and therefore
-//! `dwcp diff`, make the same decisions.
+//! one. Such an entry is compared with the volume's content, written into it, or refused. Dry runs
+//! make the same decisions.
 //!
 //! `--write-devices` applies this to all entries, and `--inplace` only to a file that is its job's only entry.
 use std::fmt::Debug;

@@ -116,6 +116,11 @@ impl Examination<'_> {
         if is_hashed && size > HASHED_AHEAD_BYTES_MAX && self.name.demand < Demand::Complete {
             return Ok(Content::Unread(Demand::Complete));
         }
+        // Equal files must get the same kind of digest, even if only one of them has holes.
+        if examiner.plan.content.verified_bytes.is_some() {
+            list.push(&EntryExtension::Sparse(&self.digest(&file, stat, DigestKind::SparseBlake3)?));
+            return Ok(Content::Readable);
+        }
         let file = Arc::new(file);
         // This precedes the hashing, so that a cold file is read from its storage only once.
         let pages = (!examiner.plan.content.only_announces).then(|| DropBehind::new(Arc::clone(&file)));
@@ -165,6 +170,9 @@ impl Examination<'_> {
     fn digest(&self, file: &OwnedFd, stat: &FileStat, kind: DigestKind) -> Result<[u8; 32], EntryError> {
         self.examiner.settle();
         let read = || {
+            if let Some(bytes) = self.examiner.plan.content.verified_bytes {
+                return kind.of_stored_file(file, bytes.min(stat.st_size.unsigned_abs()));
+            }
             let cold = self.cold_pages(file, stat);
             let digest = kind.of_file(file, stat.st_size.unsigned_abs());
             cold.evict(file);

@@ -42,6 +42,7 @@ impl<'a> Receipt<'a> {
                         summary.errors == 0 && !summary.is_truncated && !summary.is_over_max_delete;
                 }
                 ReportRecord::Item(_)
+                | ReportRecord::Content(_)
                 | ReportRecord::Summary(_)
                 | ReportRecord::Failure(_)
                 | ReportRecord::Matched(_)
