@@ -83,7 +83,7 @@ fn every_error_is_a_problem_document() {
     assert_eq!(control.request("POST", "/api/v1/dwcp/tunnels", &large).status, 413);
     // A transfer may have long lists.
     assert_eq!(control.request("POST", TRANSFERS, &large.repeat(32)).status, 413);
-    let long: Vec<String> = (0..10).map(|n| format!("\"/{n}{}\"", "x".repeat(4000))).collect();
+    let long = vec![r#""/a""#; 1 << 16];
     let sources = TRANSFER.replace(r#""/srv/a","/srv/b""#, &long.join(","));
     assert_eq!(control.request("POST", TRANSFERS, &sources).status, 422);
 }

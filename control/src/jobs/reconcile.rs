@@ -283,7 +283,9 @@ impl Jobs {
         // yet.
         let is_refused = match finished.outcome {
             Outcome::Interrupted => finished.elapsed_ns == 0,
-            outcome => outcome == Outcome::Postponed && !is_root_changed && !are_pins_lost && pass_end.is_none(),
+            outcome => {
+                outcome == Outcome::Postponed && !is_root_changed && !are_pins_lost && pass_end.is_none()
+            }
         };
         job.count(&finished.counts, job.record.is_scanned);
         job.record.lanes = finished.lanes;

@@ -30,7 +30,7 @@ fn a_stopped_nodes_peer_is_not_reached_with_ssh() {
 
 #[test]
 fn a_forbidden_nodes_peer_is_not_reached_with_ssh() {
-    if !require(&[Need::Root, Need::Program("setpriv")]) {
+    if !require(&[Need::OtherUsers, Need::Program("setpriv")]) {
         return;
     }
     let pair = start();

@@ -136,8 +136,8 @@ pub use pattern::{ByteClass, PatternError, PatternText, PatternToken};
 pub use ranges::{CHUNK_RANGES_MAX, ChunkRanges};
 pub use report::{
     CONTENT_REPORT_BYTES_MAX, FileIdentity, ItemAction, ItemChange, ItemKind, REPORT_BYTES_MAX,
-    REPORT_RECORD_BYTES_MAX, RemarkKind, ReportArrival, ReportContent, ReportFailure, ReportItem, ReportRecord,
-    ReportRemark, ReportSummary,
+    REPORT_RECORD_BYTES_MAX, RemarkKind, ReportArrival, ReportContent, ReportFailure, ReportItem,
+    ReportRecord, ReportRemark, ReportSummary,
 };
 pub use rule_text::{CVS_IGNORED, Modifier, Modifiers, RuleError, RuleKind, RuleText};
 pub use safeguards::{ROOT_CHANGED, Safeguards};

@@ -18,7 +18,8 @@ use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::hello::{
-    FEATURE_LIST_DIGESTS, FEATURE_LISTED_SOURCES, FEATURE_PASSES, FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4,
+    FEATURE_LIST_DIGESTS, FEATURE_LISTED_SOURCES, FEATURE_PASSES, FEATURE_SAFEGUARDS, FEATURE_SYNC,
+    FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4,
 };
 use dwcp_engine::{Input, JobKey, Output, PeerId};
 use dwcp_outcome::{Cause, CauseKind, list};

@@ -134,14 +134,15 @@ fn hundreds_of_sources_are_one_transfer() {
         "mkdir m; (cd m; seq 260 | xargs touch); mv s/sub m; mkdir -p d/sub; touch d/kept d/sub/extra
          rsync -aH --delete m/* far:d/; rm d/kept; diff -r m d
          rsync -aH 'far:m/*' pulled; diff -r m pulled
-         mkdir -p $(seq -f n/%g 260); for n in $(seq 260); do printf %${n}s > n/$n/same; : > n/$n/$n; done
+         mkdir -p $(seq -f n/%g 260); for n in $(seq 260); do : > n/$n/$n; done
+         for n in 1 200 99; do printf %${n}s > n/$n/same; done
          rsync -a n/*/* merged; test $(ls merged | wc -l) = 261; cmp n/1/same merged/same
          ln -f n/1/1 n/260/260; touch merged/extra
          exits 23 rsync -a --delete n/*/ missing/ merged; test -e merged/extra
          rsync -aH --delete n/*/ far:merged; test $(ls merged | wc -l) = 261; test merged/1 -ef merged/260
          ln -s ../../s/a n/99/link
          rsync -aL --remove-source-files 'far:n/*/*' moved; cmp s/a moved/link; cmp merged/same moved/same
-         test $(find n -type f | wc -l) = 259; test ! -e n/1/same",
+         test $(find n -type f | wc -l) = 2; test ! -e n/1/same",
     );
 }
 

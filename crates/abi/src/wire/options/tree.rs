@@ -74,7 +74,8 @@ impl TreeOptions {
     const PINNED: Self = Self(Self::OWNER_PINNED.0 | Self::PEER_PINNED.0);
 
     /// Every bit that has a meaning.
-    const KNOWN: u32 = 65535 | Self::SYNC.0 | Self::INTERMEDIATE.0 | Self::SYNC_4.0 | Self::PINNED.0 | Self::PASSES.0;
+    const KNOWN: u32 =
+        65535 | Self::SYNC.0 | Self::INTERMEDIATE.0 | Self::SYNC_4.0 | Self::PINNED.0 | Self::PASSES.0;
 
     /// Whether all of `options` are set.
     #[must_use]
