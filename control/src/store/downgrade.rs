@@ -43,9 +43,8 @@ fn convert_jobs(database: &mut dyn Database, target: usize) -> Result<(), Fault>
         let mut sync = job.request.options.sync.0.clone();
         let Some(word) = flags_of(&mut sync) else { continue };
         let flags = u64::from_le_bytes(*word);
-        if target < SCHEMA_OF_0_5 && flags & bit(SyncFlag::WriteDevices) != 0 {
-            // Without the flag, the job could replace a device with a regular file.
-            let reason = "the node was rolled back to a version without a safe --write-devices";
+        if let Some(feature) = missing_feature(flags, target) {
+            let reason = format!("the node was rolled back to a version without {feature}");
             job.state = TransferState::Failed;
             job.finished_ms = Some(now_ms());
             job.causes = vec![Cause::new(CauseKind::NeedsUpgrade, reason)];
@@ -81,7 +80,22 @@ fn flags_of(sync: &mut [u8]) -> Option<&mut [u8; 8]> {
 /// The flags that the version with this schema lacks, and without which a transfer destroys nothing more.
 fn dropped_flags(target: usize) -> u64 {
     let added_in_0_5 = bit(SyncFlag::InOrder) | bit(SyncFlag::MakeRoom);
-    if target < SCHEMA_OF_0_5 { DELETE_BEFORE | added_in_0_5 } else { DELETE_BEFORE }
+    let added_in_0_6 = bit(SyncFlag::DeleteBefore) | bit(SyncFlag::FreeWhenFull);
+    if target < SCHEMA_OF_0_5 { added_in_0_6 | added_in_0_5 } else { added_in_0_6 }
+}
+
+/// What a job with these flags cannot do without, if the version with this schema lacks it.
+fn missing_feature(flags: u64, target: usize) -> Option<&'static str> {
+    let has = |flag| flags & bit(flag) != 0;
+    let needs = [
+        // Without the flag, the job could replace a device with a regular file.
+        (target < SCHEMA_OF_0_5 && has(SyncFlag::WriteDevices), "a safe --write-devices"),
+        // The job would delete the files that it has already moved.
+        (has(SyncFlag::DeleteBefore) && has(SyncFlag::RemoveSourceFiles), "moves that delete first"),
+        (has(SyncFlag::ListedSources), "long lists of sources"),
+        (has(SyncFlag::ListDigests), "listings with digests"),
+    ];
+    needs.into_iter().find_map(|(is_needed, feature)| is_needed.then_some(feature))
 }
 
 fn bit(flag: SyncFlag) -> u64 {
@@ -95,8 +109,6 @@ fn unfinished(database: &mut dyn Database) -> Result<u64, Fault> {
 /// The schema of release 0.1.0.
 const RELEASED: usize = 15;
 const SCHEMA_OF_0_5: usize = 21;
-/// The flag of `--delete-before`. Without it, a job deletes at its end.
-const DELETE_BEFORE: u64 = 1 << 63;
 
 /// The inverse of each later migration, in the order of the migrations. A transfer must not continue without its
 /// safeguards or other options, so it fails instead.
@@ -137,11 +149,17 @@ mod tests {
         let batch = |bits: &[u8]| [word(&[63]), vec![0xff; 8], vec![1], word(bits)].concat();
         let watch = r#"{"direction": "send", "peer": "b", "sources": ["/s/"], "destination": "d",
             "sync": {"extra_flags": ["safe_links", "in_order"]}}"#;
-        for (target, kept, ended) in [(21, &[2, 61, 62][..], 0), (20, &[2], 1)] {
+        for (target, kept, ended) in [(21, &[2, 61, 62][..], 2), (20, &[2], 3)] {
             let directory = tempfile::tempdir().unwrap();
             let file = directory.path().join("control.db");
             let mut database = sqlite::Sqlite::open(&file).unwrap();
-            for sync in [word(&[2, 61, 62, 63]), batch(&[2, 61, 62, 63]), word(&[55])] {
+            for sync in [
+                word(&[2, 58, 59, 61, 62]),
+                batch(&[2, 58, 59, 61, 62]),
+                word(&[55]),
+                word(&[56]),
+                word(&[58, SyncFlag::RemoveSourceFiles as u8]),
+            ] {
                 let insert =
                     "INSERT INTO jobs (direction, peer, sources, destination, streams, created_ms, sync)
                     VALUES ('send', 'a', x'', x'61', 0, 1, $1)";
@@ -159,7 +177,7 @@ mod tests {
             assert_eq!(jobs[1].bytes("sync").unwrap(), batch(kept));
             assert_eq!(
                 jobs[2].text("error").is_ok_and(|error| error.contains("--write-devices")),
-                ended == 1
+                target == 20
             );
             let watches = database.query("SELECT * FROM watches ORDER BY id", &[]).unwrap();
             let request = watches[0].text("request").unwrap();

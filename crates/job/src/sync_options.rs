@@ -58,9 +58,7 @@ impl SyncRecord {
 
     /// The flags; none without a record.
     pub(crate) fn flags(&self) -> wire::SyncFlags {
-        let record = WatchJob::split(TreeOptions::SYNC, &self.0).ok();
-        let options = record.and_then(|(_, encoded)| wire::SyncOptions::decode(encoded).ok());
-        options.map_or(wire::SyncFlags::NONE, |options| options.flags)
+        self.decode().map_or(wire::SyncFlags::NONE, |options| options.flags)
     }
 
     /// Removes the flags that travel as [`TreeOptions`], and returns them as such. It also removes those in `dropped`.
@@ -96,7 +94,7 @@ impl SyncRecord {
     /// Whether the lists have all sources of the job except the first.
     #[must_use]
     pub fn lists_sources(&self) -> bool {
-        self.decode().is_some_and(|options| options.flags.has(wire::SyncFlag::ListedSources))
+        self.flags().has(wire::SyncFlag::ListedSources)
     }
 
     fn decode(&self) -> Option<wire::SyncOptions<'_>> {

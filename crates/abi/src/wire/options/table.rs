@@ -118,7 +118,7 @@ super::options! {
         "Like --delete, but do not delete early to make room on a full disk";
     DeleteBefore = switch("delete-before").means(&[Delete, DeleteBefore])
         .no_orders("receivers build new files from their old ones, and delete at the end; use --delete"),
-        extra(63, FEATURE_SYNC), "Like --delete, but delete before anything is copied";
+        extra(58, FEATURE_SYNC), "Like --delete, but delete before anything is copied";
     DeleteExcluded = switch("delete-excluded").means(&[Delete, DeleteExcluded]).orders(WRITING), flag(19),
         "Like --delete, and also delete excluded entries";
     IgnoreErrors = switch("ignore-errors"), extra(35, FEATURE_SYNC_2),
