@@ -191,6 +191,19 @@ impl SourcePins {
         Ok(())
     }
 
+    /// Fails if a source or any mount inside it is not what was pinned.
+    pub(super) fn verify_all_mounts(&self) -> Result<(), String> {
+        let table = MountTable::read().map_err(|error| unverifiable(error).to_string())?;
+        let is_intact = |(_, root, pin): &(usize, JobRoot, Pin)| {
+            pin.verify(root, &table).is_ok_and(|missing| missing.is_empty())
+        };
+        if self.sources.iter().all(is_intact) {
+            return Ok(());
+        }
+        Err("a file system of the sources was unmounted or replaced; restore it, and run the command again"
+            .to_owned())
+    }
+
     fn needs(&self, mount: &MissingMount) -> bool {
         // With --one-file-system a mount is not read, but it protects its counterpart at the receiver from --delete.
         let protects = self.tree.has(TreeOptions::DELETE) && !mount.is_nested && !mount.is_removed;

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_abi::wire::{ErrorCode, JobDone, REPORT_BYTES_MAX, SyncFlag, SyncOptions, WatchJob};
@@ -13,6 +14,7 @@ use dwcp_sys::roots::{Attachments, JobFiles};
 use dwcp_sys::state_files::{self, Access};
 
 use super::mailbox::Mailbox;
+use super::pins::SourcePins;
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
 
@@ -171,7 +173,7 @@ pub(super) fn await_report(
     state: &Path,
     job: JobKey,
     mailbox: Mailbox,
-    sent: Option<SentFiles>,
+    sent: Option<(SentFiles, Arc<SourcePins>)>,
 ) -> io::Result<()> {
     let attachments = Attachments::of(state);
     let thread = std::thread::Builder::new().name(format!("report-{}", job.id)).spawn(move || {
@@ -187,7 +189,7 @@ pub(super) fn await_report(
                     format!("cannot store the report in the sender's state directory: {error}")
                 })?;
             }
-            sent.map_or(Ok(()), |sent| sent.remove(&report))
+            sent.map_or(Ok(()), |(sent, pins)| sent.remove(&report, || pins.verify_all_mounts()))
         });
     });
     thread.map(drop).inspect_err(|_| dwcp_sys::threads::note_failure())

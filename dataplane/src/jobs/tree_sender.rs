@@ -147,7 +147,7 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
             policies,
             report: scan.sync.report,
             scanner,
-            pins,
+            pins: Arc::new(pins),
             is_pack_requested: false,
         };
         thread.reply(TreeReply::ScannerOpened { job, result: Ok(()) });
@@ -162,7 +162,7 @@ struct Scan {
     job: JobKey,
     serial: u64,
     scanner: Scanner,
-    pins: SourcePins,
+    pins: Arc<SourcePins>,
     current_file: Option<FileTracker>,
     policies: ScanPolicies,
     /// The channel on which the receiver's report will arrive.
@@ -323,12 +323,11 @@ impl Scan {
     fn end_scan(&mut self) -> Result<(), Refusal> {
         self.pins.verify(&mut self.scanner)?;
         let Some(mailbox) = self.report.take() else { return Ok(()) };
-        await_report(self.node.streams.state(), self.job, mailbox, self.scanner.take_sent_files()).map_err(
-            |error| {
-                Refusal::new(ErrorCode::Busy, format!("cannot start a thread for the job: {error}"))
-                    .with_errno(error.raw_os_error())
-            },
-        )
+        let sent = self.scanner.take_sent_files().map(|sent| (sent, Arc::clone(&self.pins)));
+        await_report(self.node.streams.state(), self.job, mailbox, sent).map_err(|error| {
+            Refusal::new(ErrorCode::Busy, format!("cannot start a thread for the job: {error}"))
+                .with_errno(error.raw_os_error())
+        })
     }
 
     fn found(&mut self, Inspected { found, content, extents, source }: Inspected) -> FoundObject {

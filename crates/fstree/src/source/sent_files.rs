@@ -84,23 +84,34 @@ impl SentFiles {
         self.dropped += u64::from(!SentFile::of(name, path, stat).store(&mut self.records));
     }
 
-    /// Removes the files that the receiver has stored and that have not changed since they were read.
+    /// Removes the files that the receiver has stored and that have not changed since they were read. If one is missing,
+    /// `verify_sources` must confirm that no file system of the sources has changed.
     ///
     /// # Errors
     /// At the end of a job, a message that names the first file that stays, or the reason why all stay. After a pass that
     /// frees space, the reason why it has freed none.
-    pub fn remove(self, report: &[u8]) -> Result<(), String> {
+    pub fn remove(
+        self,
+        report: &[u8],
+        verify_sources: impl FnOnce() -> Result<(), String>,
+    ) -> Result<(), String> {
+        let verified = std::cell::LazyCell::new(verify_sources);
+        let verify_sources = &|| (*verified).clone();
         let mut receipt = Receipt::parse(report, self.attempt);
         if receipt.is_complete {
-            self.remove_all(&mut receipt)
+            self.remove_all(&mut receipt, verify_sources)
         } else if self.policy.freeing == Some(Freeing::RemoveSources) && !receipt.has_summary {
-            self.remove_arrived(&mut receipt)
+            self.remove_arrived(&mut receipt, verify_sources)
         } else {
             Err(NONE_REMOVED.to_owned())
         }
     }
 
-    fn remove_all(&self, receipt: &mut Receipt<'_>) -> Result<(), String> {
+    fn remove_all(
+        &self,
+        receipt: &mut Receipt<'_>,
+        verify_sources: &dyn Fn() -> Result<(), String>,
+    ) -> Result<(), String> {
         // If the job's last message is lost, its owner starts another attempt. That one would send the files that were
         // hidden or excluded, or delete the moved ones.
         let mut is_repeatable = !self.policy.is_mirrored;
@@ -113,7 +124,8 @@ impl SentFiles {
         for turn in [Turn::FollowedLinks, Turn::Plain, Turn::Deciding] {
             self.for_each(|file| {
                 if self.turn_of(file) == turn
-                    && let Err(why) = file.remove(&self.sources, receipt, DirectoryTime::Updated)
+                    && let Err(why) =
+                        file.remove(&self.sources, receipt, DirectoryTime::Updated, verify_sources)
                 {
                     kept += 1;
                     first.get_or_insert(why);
@@ -126,7 +138,11 @@ impl SentFiles {
         }
     }
 
-    fn remove_arrived(&self, receipt: &mut Receipt<'_>) -> Result<(), String> {
+    fn remove_arrived(
+        &self,
+        receipt: &mut Receipt<'_>,
+        verify_sources: &dyn Fn() -> Result<(), String>,
+    ) -> Result<(), String> {
         // A file without a record may be another name of one that has arrived.
         if self.dropped > 0 {
             return Err(STATE_FULL.to_owned());
@@ -151,7 +167,7 @@ impl SentFiles {
         let mut result = Err(NONE_FREE.to_owned());
         self.for_each(|file| {
             if inodes.contains(&file.inode()) {
-                let removed = file.remove(&self.sources, receipt, time);
+                let removed = file.remove(&self.sources, receipt, time, verify_sources);
                 // One removal is enough for another round. The end of the job reports the files that stay.
                 if result.is_err() {
                     result = removed;

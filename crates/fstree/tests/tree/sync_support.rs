@@ -107,7 +107,8 @@ impl Space {
         let failures =
             report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text());
         let sent = scanner.take_sent_files();
-        let removal = sent.and_then(|sent| sent.remove(&fs::read(self.path("report")).unwrap()).err());
+        let removal =
+            sent.and_then(|sent| sent.remove(&fs::read(self.path("report")).unwrap(), || Ok(())).err());
         failures.chain(removal).collect()
     }
 }

@@ -125,3 +125,13 @@ fn an_interrupted_mirror_has_not_listed_the_moves_that_it_undoes() {
         rm -rf m/a; rsync -a --delete --out-format=%n ${from}s/ ${to}m > listed; test $(grep -c ^a/. listed) = 4",
     );
 }
+
+#[test]
+fn a_move_whose_source_is_unmounted_does_not_succeed_with_its_files_left() {
+    on_each_route(
+        "mkdir disk; mount -t tmpfs disk disk; mount --bind disk s; head -c 2M /dev/urandom > s/file
+        rsync -a --remove-source-files --bwlimit=1000 ${from}s/ ${to}m & job=$!
+        until ls -A m | grep .; do sleep 0.02; done
+        umount -l s; if wait $job; then test ! -e disk/file; fi",
+    );
+}

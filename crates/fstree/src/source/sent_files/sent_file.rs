@@ -90,12 +90,14 @@ impl<'a> SentFile<'a> {
         std::array::from_fn(|at| self.version[at])
     }
 
-    /// Removes the file, unless the receiver has declined it. The error names the file, and says why it stays.
+    /// Removes the file, unless the receiver has declined it. `verify_sources` decides if it is missing. The error
+    /// names the file, and says why it stays.
     pub(super) fn remove(
         &self,
         sources: &[Source],
         receipt: &mut Receipt<'_>,
         time: DirectoryTime,
+        verify_sources: &dyn Fn() -> Result<(), String>,
     ) -> Result<(), String> {
         let Self { path, ctime_ns, .. } = *self;
         let failed = |why: &str| format!("{}: {why}", Escaped(path));
@@ -112,7 +114,8 @@ impl<'a> SentFile<'a> {
             Ok((parent, leaf, stat))
         });
         let (parent, leaf, stat) = match found {
-            Err(Errno::ENOENT) => return Ok(()),
+            // Either another program has removed the file, or its file system was unmounted.
+            Err(Errno::ENOENT) => return verify_sources().map_err(|why| failed(&why)),
             found => found.map_err(|errno| failed(errno.desc()))?,
         };
         let verdict = receipt.verdicts.judge(&parent, path, FileIdentity { inode: stat.st_ino, ctime_ns });
