@@ -234,7 +234,7 @@ impl Names {
                 Privacy::Public => {}
                 Privacy::Identifying if text.starts_with('/') => self.add("path", Some(text)),
                 Privacy::Identifying => text.split(',').for_each(|item| self.with_hosts("name", item.trim())),
-                Privacy::Secret => self.with_hosts("secret", text),
+                Privacy::Secret => self.with_hosts("credential", text),
             },
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
