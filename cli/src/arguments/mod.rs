@@ -125,7 +125,7 @@ pub(crate) enum Command {
     /// Compare two directories or files by content
     #[command(visible_alias = "diff", after_help = CHECK_NOTES)]
     Check(Check),
-    /// List and remove the watches that `dwcp sync --watch --detach` has stored
+    /// List, resume and remove the watches that `dwcp sync --watch --detach` has stored
     Watches(Watches),
     /// List, follow, pause, limit and cancel transfers
     Transfers(Transfers),
