@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use dwcp_api::client::Client;
 use dwcp_api::{NetworkPath, PathFault, PathRoute, PathState, PeerStats};
 use dwcp_config::Uplink;
-use dwcp_sys::route::{Flow, is_unroutable, lookup, source_routing_commands};
+use dwcp_sys::route::{Flow, is_unroutable, lookup, only_holds_addresses, source_routing_commands};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
@@ -19,11 +19,14 @@ pub(crate) fn uplinks(uplinks: &[Uplink], peers: &[PeerStats]) -> Vec<Check> {
     let check = |uplink: &Uplink| {
         let id = format!("uplink.{}", uplink.name);
         match entries.as_ref().map(|entries| find_uplink(uplink, entries)) {
-            Ok(Ok(evidence)) => match find_wrong_reply(uplink, entries.as_deref().unwrap_or_default(), peers)
-            {
-                None => Check::ok(id, evidence),
-                Some(WrongReply { cause, fix }) => Check::warn(id, format!("{evidence}, but {cause}"), fix),
-            },
+            Ok(Ok(evidence)) => {
+                match find_wrong_reply(uplink, uplinks, entries.as_deref().unwrap_or_default(), peers) {
+                    None => Check::ok(id, evidence),
+                    Some(WrongReply { cause, fix }) => {
+                        Check::warn(id, format!("{evidence}, but {cause}"), fix)
+                    }
+                }
+            }
             Ok(Err(evidence)) => Check::fail(
                 id,
                 evidence,
@@ -48,10 +51,17 @@ fn find_uplink(uplink: &Uplink, entries: &[InterfaceAddress]) -> Result<String, 
         let entry = entries.iter().find(|entry| ip_of(entry).is_some_and(is_source));
         found.push((format!("address {source}"), entry));
     }
+    // A service address works without a carrier, because its packets use other interfaces.
+    let is_service_address = uplink.interface.is_empty()
+        && uplink.source.zip(owner(uplink, entries)).is_some_and(|(source, owner)| {
+            only_holds_addresses(interface_of(owner), (internet(source), 0).into())
+        });
     let describe = |(what, entry): (String, Option<&InterfaceAddress>)| match entry.map(|entry| entry.flags) {
         None => Err(format!("this host has no {what}")),
         Some(flags) if !flags.contains(InterfaceFlags::IFF_UP) => Err(format!("{what} is down")),
-        Some(flags) if !flags.contains(InterfaceFlags::IFF_RUNNING) => Err(format!("{what} has no carrier")),
+        Some(flags) if !flags.contains(InterfaceFlags::IFF_RUNNING) && !is_service_address => {
+            Err(format!("{what} has no carrier"))
+        }
         Some(_) => Ok(format!("{what} is up")),
     };
     Ok(found.into_iter().map(describe).collect::<Result<Vec<_>, _>>()?.join(", "))
@@ -65,14 +75,15 @@ struct WrongReply {
 
 fn find_wrong_reply(
     uplink: &Uplink,
+    configured: &[Uplink],
     entries: &[InterfaceAddress],
     peers: &[PeerStats],
 ) -> Option<WrongReply> {
-    let owner = entries.iter().find(|entry| match uplink.interface.as_str() {
-        "" => ip_of(entry) == uplink.source,
-        interface => interface_of(entry) == interface,
-    });
-    let interface = interface_of(owner.filter(|entry| !entry.flags.contains(InterfaceFlags::IFF_LOOPBACK))?);
+    let is_uplink =
+        |name: &str| configured.iter().any(|other| owner(other, entries).map(interface_of) == Some(name));
+    let interface = interface_of(
+        owner(uplink, entries).filter(|entry| !entry.flags.contains(InterfaceFlags::IFF_LOOPBACK))?,
+    );
     let addresses = entries.iter().filter(|entry| interface_of(entry) == interface).filter_map(ip_of);
     let is_link_local =
         |address: &IpAddr| matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
@@ -83,13 +94,16 @@ fn find_wrong_reply(
     let dialled_in = paths.clone().filter(|path| path.route == PathRoute::DialledIn);
     let mut remotes: Vec<IpAddr> = dialled_in.filter_map(|path| path.remote.as_ref()?.parse().ok()).collect();
     if paths.count() == 0 && peers.iter().any(|peer| peer.address.is_none()) {
-        remotes.push(if sources.first()?.is_ipv4() { INTERNET_V4.into() } else { INTERNET_V6.into() });
+        remotes.push(internet(*sources.first()?));
     }
     remotes.into_iter().filter(|remote| !is_link_local(remote)).find_map(|remote| {
         let source = *sources.iter().find(|source| source.is_ipv4() == remote.is_ipv4())?;
         let flow =
             Flow { destination: (remote, 0).into(), source: Some((source, 0).into()), interface: None };
+        let is_service_address =
+            uplink.interface.is_empty() && only_holds_addresses(interface, flow.destination);
         let result = match lookup(flow) {
+            Ok(egress) if is_service_address && !is_uplink(&egress.interface) => return None,
             Ok(egress) if egress.interface != interface => format!("leave through {}", egress.interface),
             Err(error) if is_unroutable(&error) => "have no route".to_owned(),
             Ok(_) | Err(_) => return None,
@@ -97,6 +111,18 @@ fn find_wrong_reply(
         let cause = format!("replies to peers that dial {source} {result}");
         Some(WrongReply { cause, fix: format!("run {}", source_routing_commands(interface, source)) })
     })
+}
+
+/// An entry of the interface that an uplink names, or else the entry of its source address.
+fn owner<'a>(uplink: &Uplink, entries: &'a [InterfaceAddress]) -> Option<&'a InterfaceAddress> {
+    entries.iter().find(|entry| match uplink.interface.as_str() {
+        "" => ip_of(entry) == uplink.source,
+        interface => interface_of(entry) == interface,
+    })
+}
+
+fn internet(source: IpAddr) -> IpAddr {
+    if source.is_ipv4() { INTERNET_V4.into() } else { INTERNET_V6.into() }
 }
 
 /// An IPv4 address may have a label, such as `eth0:1`, in place of its interface's name.

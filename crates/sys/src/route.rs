@@ -6,12 +6,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::{if_indextoname, if_nametoindex};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, send, socket,
 };
 
 use crate::netlink::{HEADER_BYTES, NLMSG_ERROR, read_u16, read_u32, write_header};
+use crate::socket::ip_of;
 
 /// A TCP connection that exists or is planned. A port of 0 is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,10 +70,27 @@ pub struct TableEntry {
 /// # Errors
 /// As for [`lookup`].
 pub fn table_entry(flow: Flow<'_>) -> io::Result<TableEntry> {
-    let route = exchange(flow, libc::RTM_F_FIB_MATCH)?;
+    let route = exchange(&request(flow, libc::RTM_F_FIB_MATCH)?, RTMSG_BYTES)?;
     let is_multipath = find_attribute(&route[RTMSG_BYTES..], libc::RTA_MULTIPATH).is_some();
     // These bytes are `rtm_dst_len` and `rtm_protocol` (rtnetlink(7)).
     Ok(TableEntry { prefix_bits: route[1], is_multipath, is_connected: route[5] == libc::RTPROT_KERNEL })
+}
+
+/// The name of the VRF device to which an interface belongs. A lookup that is bound to that device searches the VRF's table.
+#[must_use]
+pub fn vrf_of(interface: &str) -> Option<String> {
+    let index = vrf_index(&link_attributes(interface).ok()?)?;
+    Some(if_indextoname(index).ok()?.to_string_lossy().into_owned())
+}
+
+/// Whether an interface has neither a subnet, a peer address nor a route to `remote`, as is usual for a dummy interface.
+#[must_use]
+pub fn only_holds_addresses(interface: &str, remote: SocketAddr) -> bool {
+    let bound = Flow { destination: remote, source: None, interface: Some(interface) };
+    // An IPv4 address may have a label, such as `eth0:1`, in place of its interface's name.
+    let is_own = |entry: &InterfaceAddress| entry.interface_name.split(':').next() == Some(interface);
+    table_entry(bound).is_err_and(|error| is_unroutable(&error))
+        && getifaddrs().is_ok_and(|entries| !entries.filter(is_own).any(|entry| has_neighbours(&entry)))
 }
 
 /// Whether a lookup has failed because of the routes, and not because the kernel could not be asked.
@@ -121,22 +140,49 @@ fn open_socket() -> nix::Result<OwnedFd> {
 }
 
 fn query(flow: Flow<'_>) -> io::Result<Egress> {
-    let route = exchange(flow, 0)?;
+    let route = exchange(&request(flow, 0)?, RTMSG_BYTES)?;
     let attribute = |kind| find_attribute(&route[RTMSG_BYTES..], kind);
     let index = attribute(libc::RTA_OIF).and_then(|value| read_u32(value, 0)).ok_or(Errno::ENETUNREACH)?;
     let given_source = flow.source.map(|source| source.ip().to_canonical());
+    // A next hop of the other family (RFC 8950) comes as a `struct rtvia`, in which the address follows its family.
+    let gateway = attribute(libc::RTA_GATEWAY).or_else(|| attribute(RTA_VIA)?.get(2..));
     Ok(Egress {
         interface: if_indextoname(index)?.to_string_lossy().into_owned(),
         source: given_source.or_else(|| attribute(libc::RTA_PREFSRC).and_then(parse_address)),
-        gateway: attribute(libc::RTA_GATEWAY).and_then(parse_address),
+        gateway: gateway.and_then(parse_address),
     })
 }
 
-/// Sends one request, and returns the route: a whole `struct rtmsg`, and its attributes.
-fn exchange(flow: Flow<'_>, flags: u32) -> io::Result<Vec<u8>> {
-    let request = request(flow, flags)?;
+fn has_neighbours(entry: &InterfaceAddress) -> bool {
+    let Some(local) = entry.address.as_ref().and_then(ip_of) else { return false };
+    let host_mask = match local {
+        IpAddr::V4(_) => IpAddr::from([u8::MAX; 4]),
+        // The kernel gives such an address to every interface.
+        IpAddr::V6(local) if local.is_unicast_link_local() => return false,
+        IpAddr::V6(_) => IpAddr::from([u8::MAX; 16]),
+    };
+    let has_peer = entry.destination.as_ref().and_then(ip_of).is_some_and(|peer| peer != local);
+    has_peer || entry.netmask.as_ref().and_then(ip_of) != Some(host_mask)
+}
+
+fn link_attributes(interface: &str) -> io::Result<Vec<u8>> {
+    let mut request = vec![0; HEADER_BYTES + IFINFOMSG_BYTES];
+    push_attribute(&mut request, libc::IFLA_IFNAME, format!("{interface}\0").as_bytes());
+    write_header(&mut request, libc::RTM_GETLINK, 0);
+    Ok(exchange(&request, IFINFOMSG_BYTES)?.split_off(IFINFOMSG_BYTES))
+}
+
+fn vrf_index(link_attributes: &[u8]) -> Option<u32> {
+    let master = read_u32(find_attribute(link_attributes, libc::IFLA_MASTER)?, 0)?;
+    let info = find_attribute(link_attributes, libc::IFLA_LINKINFO)?;
+    // A bridge or a bond is a master too, but has no routing table.
+    (find_attribute(info, libc::IFLA_INFO_SLAVE_KIND)? == b"vrf\0").then_some(master)
+}
+
+/// Sends one request, and returns the response's payload: a whole struct of `struct_bytes`, and its attributes.
+fn exchange(request: &[u8], struct_bytes: usize) -> io::Result<Vec<u8>> {
     let socket = open_socket()?;
-    send(socket.as_raw_fd(), &request, MsgFlags::empty())?;
+    send(socket.as_raw_fd(), request, MsgFlags::empty())?;
     let mut response = [0; RESPONSE_BYTES_MAX];
     // The kernel queues the response before `send` returns.
     let length = recv(socket.as_raw_fd(), &mut response, MsgFlags::MSG_DONTWAIT)?;
@@ -145,8 +191,8 @@ fn exchange(flow: Flow<'_>, flags: u32) -> io::Result<Vec<u8>> {
         let code = read_u32(response, HEADER_BYTES).ok_or(Errno::EBADMSG)?;
         return Err(io::Error::from_raw_os_error(code.cast_signed().wrapping_neg()));
     }
-    let route = response.get(HEADER_BYTES..).filter(|route| route.len() >= RTMSG_BYTES);
-    Ok(route.ok_or(Errno::EBADMSG)?.to_vec())
+    let payload = response.get(HEADER_BYTES..).filter(|payload| payload.len() >= struct_bytes);
+    Ok(payload.ok_or(Errno::EBADMSG)?.to_vec())
 }
 
 /// `struct rtmsg` of include/uapi/linux/rtnetlink.h, and its attributes.
@@ -213,6 +259,8 @@ fn parse_address(value: &[u8]) -> Option<IpAddr> {
 
 /// include/uapi/linux/rtnetlink.h
 const RTMSG_BYTES: usize = 12;
+const IFINFOMSG_BYTES: usize = 16;
+const RTA_VIA: u16 = 18;
 const RTA_IP_PROTO: u16 = 27;
 const RTA_SPORT: u16 = 28;
 const RTA_DPORT: u16 = 29;
@@ -255,6 +303,21 @@ mod tests {
         let code = |flow| lookup(flow).unwrap_err().raw_os_error();
         assert_eq!(code(Flow { interface: Some("no-such-link"), ..to_loopback() }), Some(libc::ENODEV));
         assert_eq!(code(Flow { source: "[::1]:1".parse().ok(), ..to_loopback() }), Some(libc::EAFNOSUPPORT));
+    }
+
+    #[test]
+    fn only_a_master_of_the_kind_vrf_is_a_vrf() {
+        let loopback = link_attributes("lo").unwrap();
+        assert_eq!(find_attribute(&loopback, libc::IFLA_IFNAME), Some(&b"lo\0"[..]));
+        assert_eq!(vrf_index(&loopback), None);
+        for (kind, expected) in [("vrf\0", Some(7)), ("bridge\0", None)] {
+            let mut info = Vec::new();
+            push_attribute(&mut info, libc::IFLA_INFO_SLAVE_KIND, kind.as_bytes());
+            let mut link = loopback.clone();
+            push_attribute(&mut link, libc::IFLA_MASTER, &7_u32.to_ne_bytes());
+            push_attribute(&mut link, libc::IFLA_LINKINFO, &info);
+            assert_eq!(vrf_index(&link), expected);
+        }
     }
 
     #[test]

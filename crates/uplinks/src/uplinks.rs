@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 
 use dwcp_engine::paths::Uplink;
-use dwcp_sys::route::{Egress, Flow, is_unroutable, lookup, table_entry};
+use dwcp_sys::route::{Egress, Flow, is_unroutable, lookup, only_holds_addresses, table_entry, vrf_of};
 use nix::sys::socket::{getsockopt, sockopt};
 
 use crate::error::{Attempted, RouteError};
@@ -52,7 +52,9 @@ impl<'a> Uplinks<'a> {
     pub fn of_dialled(&self, endpoints: &Endpoints, intended: Option<&Uplink>) -> Option<&'a Uplink> {
         let egress = self.egress(endpoints)?;
         let intended = self.configured.iter().find(|uplink| Some(*uplink) == intended);
-        intended.filter(|uplink| self.carries(uplink, &egress)).or_else(|| self.owner(&egress))
+        intended
+            .filter(|uplink| self.carries(uplink, &egress, endpoints.remote))
+            .or_else(|| self.owner(&egress, endpoints.remote))
     }
 
     /// The uplink of a connection that the peer has dialled.
@@ -61,7 +63,7 @@ impl<'a> Uplinks<'a> {
         let outgoing = self.of_dialled(endpoints, None);
         // The peer's packets arrive on the uplink that has the local address, whichever route the replies take. Standby
         // applies to both directions.
-        let incoming = self.owner(&self.egress_by_address(endpoints));
+        let incoming = self.owner(&self.egress_by_address(endpoints), endpoints.remote);
         [outgoing, incoming].into_iter().flatten().find(|uplink| uplink.is_standby).or(outgoing)
     }
 
@@ -119,7 +121,7 @@ impl<'a> Uplinks<'a> {
     pub(crate) fn check_table(&self, remote: SocketAddr) -> Result<(), RouteError> {
         let remote_ip = remote.ip().to_canonical();
         match table_egress(remote) {
-            Ok(egress) => self.owner(&egress).map_or(Ok(()), |uplink| {
+            Ok(egress) => self.owner(&egress, remote).map_or(Ok(()), |uplink| {
                 Err(RouteError::TableUsesUplink { uplink: uplink.clone(), remote: remote_ip })
             }),
             Err(error) if is_unroutable(&error) => Err(RouteError::NoTableRoute { remote: remote_ip }),
@@ -137,7 +139,7 @@ impl<'a> Uplinks<'a> {
         if self.interfaces.of_uplink(uplink).is_none_or(|interface| interface == egress.interface) {
             return false;
         }
-        let has_owner = self.owner(&egress).is_some();
+        let has_owner = self.owner(&egress, remote).is_some();
         // The routes of a PPP uplink have no gateway, however far they lead.
         let is_distant =
             has_owner && !entry.is_connected && self.interfaces.is_point_to_point(&egress.interface);
@@ -160,7 +162,7 @@ impl<'a> Uplinks<'a> {
     /// If the kernel cannot be asked, the flow passes, and the dial shows whether it works.
     fn check_flow(&self, uplink: &Uplink, flow: Flow<'_>, attempted: Attempted) -> Result<(), RouteError> {
         match lookup(flow) {
-            Ok(egress) if !self.carries(uplink, &egress) => {
+            Ok(egress) if !self.carries(uplink, &egress, flow.destination) => {
                 return Err(RouteError::OtherInterface(attempted, egress.interface));
             }
             Err(error) if is_unroutable(&error) => return Err(RouteError::NoRoute(attempted)),
@@ -188,22 +190,34 @@ impl<'a> Uplinks<'a> {
     }
 
     /// If uplinks share an interface, the source address tells them apart.
-    fn owner(&self, egress: &Egress) -> Option<&'a Uplink> {
-        let candidates = self.configured.iter().filter(|uplink| self.carries(uplink, egress));
+    fn owner(&self, egress: &Egress, remote: SocketAddr) -> Option<&'a Uplink> {
+        let candidates = self.configured.iter().filter(|uplink| self.carries(uplink, egress, remote));
         candidates
             .min_by_key(|uplink| (uplink.source != egress.source, uplink.source.is_some(), uplink.is_standby))
     }
 
-    fn carries(&self, uplink: &Uplink, egress: &Egress) -> bool {
+    fn carries(&self, uplink: &Uplink, egress: &Egress, remote: SocketAddr) -> bool {
         let has_source = uplink.source.is_some() && uplink.source == egress.source;
         match (&uplink.interface, self.interfaces.of_uplink(uplink)) {
             (Some(interface), _) => *interface == egress.interface,
-            // A router keeps its own address on the loopback interface, and sends from it through any other.
             (None, Some(interface)) => {
-                interface == egress.interface || has_source && self.interfaces.is_loopback(interface)
+                interface == egress.interface
+                    || has_source && self.holds_service_address(interface, egress, remote)
             }
             (None, None) => has_source,
         }
+    }
+
+    /// A router keeps its own address on the loopback interface or on a dummy one, and sends from it through any other.
+    fn holds_service_address(&self, interface: &str, egress: &Egress, remote: SocketAddr) -> bool {
+        if self.interfaces.is_loopback(interface) {
+            return true;
+        }
+        // A modem that has lost its route looks like a dummy interface. Its traffic must not pass through another
+        // uplink, because it would escape that uplink's limit and its standby rule.
+        let uses_other_uplink =
+            self.configured.iter().any(|other| self.interfaces.of_uplink(other) == Some(&egress.interface));
+        !uses_other_uplink && only_holds_addresses(interface, remote)
     }
 }
 
@@ -257,7 +271,9 @@ fn filters_replies(interface: &str, flow: Flow<'_>) -> bool {
     };
     // The higher of the two settings applies (ip-sysctl in the kernel's documentation).
     let mode = setting("all").max(setting(interface)).unwrap_or(0);
-    let reverse = Flow { interface: None, ..flow };
+    // The filter searches the table of the incoming interface's VRF (`__fib_validate_source` in Linux).
+    let vrf = vrf_of(interface);
+    let reverse = Flow { interface: vrf.as_deref(), ..flow };
     match lookup(reverse) {
         // The filter accepts any of several next hops, but a lookup shows only one.
         Ok(egress) => {

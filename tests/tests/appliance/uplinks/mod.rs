@@ -82,6 +82,41 @@ fn a_route_through_a_ppp_uplink_leaves_the_other_uplink_in_use() {
 }
 
 #[test]
+fn a_route_with_an_ipv6_next_hop_leaves_the_other_uplink_in_use() {
+    let Some(site) = recipe() else { return };
+    site.add_ipv6(FIBRE);
+    site.ip("route add 10.99.9.0/24 via inet6 fd00::2 dev wan0");
+    site.set_uplinks(&by_source());
+    site.introduce(&site.near, &[V4.far()]);
+    assert!(site.transfer(&site.near, &site.near).sent[FIBRE] > FILE_BYTES);
+    wait_for_check(&site, "peer.far", "ok", &["lte to 10.99.9.1:9000 is standby: RTT"]);
+}
+
+#[test]
+fn a_service_address_is_used_through_an_interface_that_is_no_other_uplink() {
+    for (family, holder) in [(V4, "tuntap add own0 mode tun"), (V6, "link add own0 type bridge")] {
+        let Some(site) = recipe() else { return };
+        site.add_ipv6(FIBRE);
+        site.default_route("add", FIBRE, V6);
+        let service = family.address(7, 1);
+        let fibre = family.address(FIBRE, 1);
+        site.ip(&format!("{holder}; link set own0 up; address add {service} dev own0 nodad"));
+        site.router.ip(&format!("route add {service} via {fibre}")).unwrap();
+        site.router.ip(&format!("{} rule add from {fibre} blackhole", family.flag())).unwrap();
+        let own = json!({"name": "own", "source": service});
+        site.set_uplinks(&json!([own]));
+        site.introduce(&site.near, &[family.far()]);
+        assert!(site.transfer(&site.near, &site.near).sent[FIBRE] > FILE_BYTES);
+        wait_for_check(&site, "uplink.own", "ok", &[]);
+
+        site.set_uplinks(&json!([own, {"name": "metered", "interface": "wan0", "standby": true}]));
+        site.near.until("the path is down", || {
+            site.paths().iter().any(|path| path["uplink"] == "own" && path["fault"] == "no_route")
+        });
+    }
+}
+
+#[test]
 fn naming_an_uplink_keeps_a_named_peer_behind_a_vpn_reachable() {
     let Some(site) = recipe() else { return };
     site.set_uplinks(&json!([{"name": "fibre", "interface": "wan0", "bandwidth_limit": "50Mbps"}]));
