@@ -15,6 +15,7 @@ use nix::errno::Errno;
 use nix::sys::uio::{pread, pwrite};
 
 use crate::buffers::Region;
+use crate::limits::is_locked_memory_limited;
 use crate::proactor::errno_of;
 
 /// The most operations that one thread has in flight.
@@ -54,10 +55,11 @@ pub fn run<'a, E>(
     Ok(())
 }
 
-/// Makes this thread's ring use a region as a registered buffer, if `RLIMIT_MEMLOCK` allows that. The ring is opened,
+/// Makes this thread's ring use a region as a registered buffer, unless `RLIMIT_MEMLOCK` applies. The ring is opened,
 /// and the region is pinned, at the next access.
 pub fn register(region: Region) {
-    THREAD.set(State::Unopened(Some(region)));
+    // Linux charges each ring for the whole region again (io_uring/rsrc.c), which could leave nothing for RDMA.
+    THREAD.set(State::Unopened((!is_locked_memory_limited()).then_some(region)));
 }
 
 /// Makes the process do without further rings.

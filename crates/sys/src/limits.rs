@@ -1,7 +1,9 @@
 //! The resource limits of this process (getrlimit(2)), for the queues and batches that must shrink to fit them.
 use std::sync::LazyLock;
 
-use nix::sys::resource::{Resource, getrlimit};
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
+
+use crate::process::effective_capabilities;
 
 /// The limit on open files. It is read once, so a process that raises it must do that first.
 #[must_use]
@@ -30,10 +32,18 @@ pub fn mapped_bytes() -> u64 {
     soft(Resource::RLIMIT_AS).min(soft(Resource::RLIMIT_DATA))
 }
 
+/// Whether `RLIMIT_MEMLOCK` is finite and applies to the calling thread.
+pub(crate) fn is_locked_memory_limited() -> bool {
+    let is_exempt = effective_capabilities().is_ok_and(|capabilities| capabilities & CAP_IPC_LOCK != 0);
+    !is_exempt && soft(Resource::RLIMIT_MEMLOCK) != RLIM_INFINITY
+}
+
 pub(crate) fn soft(resource: Resource) -> u64 {
     getrlimit(resource).map_or(u64::MAX, |(soft, _)| soft)
 }
 
+/// include/uapi/linux/capability.h
+const CAP_IPC_LOCK: u32 = 1 << 14;
 /// With this limit, all usual bounds of one transfer can be reached at the same time.
 const OPEN_FILES_AMPLE: u64 = 2048;
 /// The descriptors that a transfer needs regardless of its bounds.
