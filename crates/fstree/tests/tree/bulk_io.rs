@@ -2,10 +2,13 @@
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
+use std::process::Command;
 use std::sync::Arc;
 
 use dwcp_fstree::{BulkReader, BulkWriter, DropBehind, Filling};
 use dwcp_sys::buffers::{BufferMemory, Class, Preference};
+use dwcp_testkit::mount::{EXT4_NEEDS, Mount};
+use dwcp_testkit::require;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 const SIZE: usize = (16 << 20) + 5000;
@@ -53,6 +56,21 @@ fn concurrent_direct_and_buffered_writes_all_arrive_while_the_file_is_read() {
         file.read_exact_at(&mut found, 0).unwrap();
         assert!(found == content[..SIZE], "{filling:?}");
         assert_eq!(file.metadata().unwrap().len(), SIZE as u64);
+    }
+}
+
+#[test]
+fn a_file_whose_data_is_journalled_is_not_taken_for_direct() {
+    if !require(EXT4_NEEDS) {
+        return;
+    }
+    let space = tempfile::tempdir().unwrap();
+    let disk = Mount::ext4(&space.path().join("image"), space.path().join("disk"));
+    for (attribute, is_direct) in [("-j", true), ("+j", false)] {
+        let path = disk.path.join(attribute);
+        let file = Arc::new(File::create_new(&path).unwrap().into());
+        assert!(Command::new("chattr").arg(attribute).arg(&path).status().unwrap().success());
+        assert_eq!(BulkWriter::new(&file, SIZE as u64, Filling::Whole).unwrap().is_direct(), is_direct);
     }
 }
 

@@ -8,6 +8,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::sys::stat::{Mode, SFlag, fstat};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC};
+use rustix::fs::{AtFlags, StatxFlags, statx};
 
 use super::trial::{Direction, Trial};
 use crate::storage::file_system::FileSystem;
@@ -33,6 +34,9 @@ impl DirectFile {
         if !is_device
             && !matches!(FileSystem::with_device(file, stat.st_dev).kind, EXT4_SUPER_MAGIC | XFS_SUPER_MAGIC)
         {
+            return None;
+        }
+        if is_always_buffered(file) {
             return None;
         }
         let inherited = OFlag::from_bits_truncate(fcntl(file, FcntlArg::F_GETFL).ok()?)
@@ -63,6 +67,14 @@ impl DirectFile {
 pub(super) fn suits(offset: u64, bytes: &[u8]) -> bool {
     let values = [offset as usize, bytes.as_ptr().addr(), bytes.len()];
     bytes.len() >= REQUEST_BYTES_MIN && values.iter().all(|value| value.is_multiple_of(ALIGNMENT))
+}
+
+/// ext4 accepts `O_DIRECT` but uses the page cache for some files, as with `data=journal`. Since Linux 6.1, statx(2)
+/// reports an alignment of 0 for those.
+fn is_always_buffered(file: &OwnedFd) -> bool {
+    statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).is_ok_and(|found| {
+        found.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && found.stx_dio_offset_align == 0
+    })
 }
 
 /// The largest logical block size of common disks.
