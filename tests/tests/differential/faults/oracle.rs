@@ -40,7 +40,7 @@ impl Oracle<'_> {
             let present = found.version(path);
             if !surviving.contains(&version) {
                 losses.push(format!("lost: the version that rsync leaves in {path:?}"));
-            } else if old == Some(version) && present != old {
+            } else if self.before.description(path) == entry.description && present != old {
                 // The first rule misses an emptied mirror, because its source still has every version.
                 losses.push(format!("removed or changed: {path:?}, which rsync leaves as it is"));
             } else if ![None, old, Some(version)].contains(&present) && !self.scenario.writes_in_place() {
@@ -125,6 +125,9 @@ impl Snapshot {
             let description = if is_backup(&path) {
                 // The metadata of rsync's backups depends on whether it has renamed or copied them.
                 format!("backup {version:?}")
+            } else if status.is_dir() && !path.starts_with("dst") {
+                // A move that makes room preserves the times of the source's directories for its later attempts.
+                format!("directory with the mode {:o}", status.mode())
             } else {
                 let first = first_names.entry((status.dev(), status.ino())).or_insert_with(|| path.clone());
                 format!("{} inode of {first:?}", describe(case, &absolute, &status))

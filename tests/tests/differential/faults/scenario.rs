@@ -53,6 +53,8 @@ pub(super) struct Scenario {
     pub(super) is_rsync_mode: bool,
     /// Each moment counts from the previous fault.
     pub(super) faults: Vec<(Moment, Fault)>,
+    /// Whether the command runs again if it has failed.
+    pub(super) has_rerun: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,10 +96,13 @@ impl Scenario {
             route,
             is_rsync_mode: rng.chance(400),
             faults: Vec::new(),
+            has_rerun: false,
         };
         scenario.choose_trees(rng);
         scenario.choose_disks(rng);
         scenario.choose_faults(rng);
+        // A rerun nearly doubles the cost of a seed, and a kill leaves the most unusual states.
+        scenario.has_rerun = matches!(scenario.faults.last(), Some((_, Fault::Kill(_)))) || rng.chance(250);
         scenario
     }
 

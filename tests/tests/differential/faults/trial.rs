@@ -52,7 +52,7 @@ impl Trial<'_> {
                 peers.lose_state();
             }
             self.restore(peers, report);
-        } else if !output.status.success() && report.violations.is_empty() {
+        } else if scenario.has_rerun && !output.status.success() && report.violations.is_empty() {
             self.rerun(oracle, report);
         }
     }
