@@ -190,7 +190,13 @@ impl Scenario {
         if self.faults.is_empty() || rng.chance(600) {
             let fault = self.choose_change(rng);
             let is_early = matches!(fault, Fault::Unreadable(_)) && rng.chance(400);
-            self.faults.push((if is_early { Moment::Start } else { Moment::generate(rng) }, fault));
+            let drawn = if is_early { Moment::Start } else { Moment::generate(rng) };
+            let moment = match drawn {
+                // The sender starts to read before the receiver has opened the destination.
+                Moment::Read(count) if fault == Fault::Unmount("dst".into()) => Moment::Write(count),
+                other => other,
+            };
+            self.faults.push((moment, fault));
         }
         if self.route.has_peer() && rng.chance(200) {
             self.faults.push((Moment::Read(1), Fault::Restore { loses_state: rng.chance(500) }));
@@ -215,9 +221,15 @@ impl Scenario {
         if self.case.user.is_none() || rng.chance(450) {
             return Fault::Growth { choice: rng.below(1000) as usize };
         }
-        let (name, tree) = &mut self.case.trees[rng.below(self.sources.len() as u64) as usize];
+        let index = rng.below(self.sources.len() as u64) as usize;
+        // If a directory cannot be listed, the files of later sources take the place of its own, as in rsync.
+        let is_last = index + 1 == self.sources.len();
+        let (name, tree) = &mut self.case.trees[index];
         let path = tree
-            .any(rng, |kind| matches!(kind, Kind::Directory | Kind::File { .. } | Kind::Text(_)))
+            .any(rng, |kind| {
+                matches!(kind, Kind::File { .. })
+                    || is_last && matches!(kind, Kind::Directory | Kind::Text(_))
+            })
             .unwrap();
         tree.0.get_mut(&path).unwrap().mode = 0o700;
         Fault::Unreadable(Path::new(name).join(path))
