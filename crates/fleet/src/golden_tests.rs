@@ -9,13 +9,14 @@ use crate::order::{
     read_ledgers,
 };
 use crate::placement::{CopyRecord, Entry, Rule};
-use crate::release::Catalog;
+use crate::release::{Catalog, RECORD_PREFIX, Record, TREES_PREFIX, Trees};
 use crate::rollout::{Rollout, RolloutPlan};
 
 const GOLDEN: &str = concat!(
     include_str!("../golden/0.2.0.txt"),
     include_str!("../golden/0.3.0.txt"),
-    include_str!("../golden/0.4.0.txt")
+    include_str!("../golden/0.4.0.txt"),
+    include_str!("../golden/0.5.0.txt")
 );
 const SIGNATURE: [u8; 64] = [7; 64];
 const ID: u64 = 9;
@@ -105,6 +106,19 @@ fn records_keep_their_bytes() {
     assert_no_field_is_lost::<CopyRecord>("copy");
     assert_no_field_is_lost::<CopyRecord>("copy.damaged");
     assert_no_field_is_lost::<Rollout>("rollout");
+}
+
+/// A member ignores a record whose key differs from the one that it derives from the value.
+#[test]
+fn release_records_and_tree_reports_keep_their_keys_and_bytes() {
+    for (key, value) in lines(RECORD_PREFIX) {
+        let record = Record::decode(key, value.as_bytes()).expect(key);
+        assert_eq!(String::from_utf8(record.encode()).unwrap(), value);
+    }
+    for (key, value) in lines(TREES_PREFIX) {
+        let trees = Trees::decode(key, value.as_bytes()).expect(key);
+        assert_eq!(serde_json::to_string(&trees).unwrap(), value);
+    }
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod peer_addresses;
 mod record;
 mod recording;
 mod relay_state;
+mod release_records;
 mod release_state;
 mod releases;
 mod signalling;

@@ -11,8 +11,8 @@ use std::path::Path;
 use crate::node::sandboxed;
 use crate::releases::Release;
 use crate::{
-    api_listing, binaries_in, fleet_state, peer_addresses, relay_state, release_state, repository,
-    signalling, ssh_startup, state, surface, swarm, transfer,
+    api_listing, binaries_in, fleet_state, peer_addresses, relay_state, release_records, release_state,
+    repository, signalling, ssh_startup, state, surface, swarm, transfer,
 };
 
 #[test]
@@ -38,6 +38,7 @@ fn a_release_is_recorded_on_request() {
     record_once(state::FIXTURE, state::record);
     record_once(peer_addresses::FIXTURE, peer_addresses::record);
     record_once(release_state::FIXTURE, release_state::record);
+    record_once(release_records::FIXTURE, release_records::record);
     record_once(fleet_state::FIXTURE, fleet_state::record);
     record_once(relay_state::FIXTURE, relay_state::record);
     // These recordings start from the previous two.

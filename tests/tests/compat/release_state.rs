@@ -80,14 +80,7 @@ fn sites_repair_their_release_and_roll_back_to_each_kept_tree() {
 fn a_lost_hub_is_restored_from_its_backup_and_its_sites() {
     check_each_image_since("0.4.0", |release| {
         let expected = restore(release);
-        fs::remove_dir_all(path("a/state")).unwrap();
-        fs::rename(path("backup/state"), path("a/state")).unwrap();
-        let a = Node::start('a', &current_binaries());
-        a.run("backup verify backup/database");
-        a.run("drain");
-        a.run("restore state --input backup/database");
-        drop(a);
-
+        replace_hub();
         let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, &current_binaries()));
         // Only the records of `b` contain the rollback.
         assert_contains(
@@ -205,12 +198,12 @@ pub(crate) fn record(release: &Release, binaries: &Path) {
 }
 
 /// No command shows when the members have parked their parts and written their journals.
-fn wait_for_journals() {
+pub(crate) fn wait_for_journals() {
     std::thread::sleep(std::time::Duration::from_secs(5));
 }
 
 /// Saves the database and the files that the backup guide lists.
-fn back_up(hub: &Node) {
+pub(crate) fn back_up(hub: &Node) {
     fs::create_dir_all(path("backup/state")).unwrap();
     fs::set_permissions(path("backup/state"), Permissions::from_mode(0o700)).unwrap();
     hub.run("backup state --output backup/database");
@@ -222,8 +215,18 @@ fn back_up(hub: &Node) {
     }
 }
 
+/// Gives the stopped hub only the files of [`back_up`].
+pub(crate) fn replace_hub() {
+    fs::remove_dir_all(path("a/state")).unwrap();
+    fs::rename(path("backup/state"), path("a/state")).unwrap();
+    let a = Node::start('a', &current_binaries());
+    a.run("backup verify backup/database");
+    a.run("drain");
+    a.run("restore state --input backup/database");
+}
+
 /// Joins a site as a non-voter, with the write-only export `apps` and its hook.
-fn enrol(site: &Node, hub: &Node) {
+pub(crate) fn enrol(site: &Node, hub: &Node) {
     site.run("config set fleet.previous_releases=2");
     let invitation = hub.run("cluster token --non-voter --label tier=edge");
     site.run(&format!("cluster join --token {}", invitation.trim()));
@@ -233,12 +236,12 @@ fn enrol(site: &Node, hub: &Node) {
     site.add_export("apps", &format!("--access write --members a --hook {hook}"));
 }
 
-fn send(hub: &Node, build: Build) {
+pub(crate) fn send(hub: &Node, build: Build) {
     hub.run(&format!("{} --name {}", build.prepare(), build.version));
 }
 
 #[track_caller]
-fn wait_until_current(hub: &Node, sites: &[&Node], build: Build) {
+pub(crate) fn wait_until_current(hub: &Node, sites: &[&Node], build: Build) {
     for site in sites {
         wait_for_site(
             hub,
@@ -251,7 +254,7 @@ fn wait_until_current(hub: &Node, sites: &[&Node], build: Build) {
 
 /// Waits until the hub lists a site with all the fields of `expected`.
 #[track_caller]
-fn wait_for_site(hub: &Node, destination: &str, expected: &Value) {
+pub(crate) fn wait_for_site(hub: &Node, destination: &str, expected: &Value) {
     let matches =
         |site: &Value| expected.as_object().unwrap().iter().all(|(field, value)| site[field] == *value);
     until(&format!("{destination} has the site {expected}"), || {
@@ -262,12 +265,12 @@ fn wait_for_site(hub: &Node, destination: &str, expected: &Value) {
 }
 
 /// The entry of `dwcp releases` for one destination, or null.
-fn listed(hub: &Node, destination: &str) -> Value {
+pub(crate) fn listed(hub: &Node, destination: &str) -> Value {
     hub.try_json(&format!("releases {destination}")).unwrap_or_default()["destinations"][0].clone()
 }
 
 /// The event and the version of each call of a site's hook for one destination.
-fn hook_calls(site: &Node, destination: &str) -> Vec<String> {
+pub(crate) fn hook_calls(site: &Node, destination: &str) -> Vec<String> {
     let calls = fs::read_to_string(path(&format!("{}/calls", site.name))).unwrap();
     let prefix = path(&format!("{}/{destination} ", site.name));
     calls.lines().filter_map(|call| call.strip_prefix(&prefix)).map(str::to_owned).collect()

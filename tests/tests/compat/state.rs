@@ -79,6 +79,9 @@ fn check(release: &Release, binaries: &Path) {
         let transfers = a.json("transfers --limit 500")["transfers"].clone();
         assert_eq!(transfers[0]["id"], expected["last_in_backup"], "{backup}");
         assert_contains(&stored_state(&a)["keys"], &expected["a"]["keys"], backup);
+        if let Some(recorded) = expected.get("causes_in_backup") {
+            assert_contains(&json!(causes(&a)), recorded, backup);
+        }
     }
 }
 
@@ -99,6 +102,12 @@ pub(crate) fn record(release: &Release, binaries: &Path) {
     a.run("send --idempotency-key first tree b:data/");
     a.run("fetch -a --exclude *.tmp b:data/tree a/data/");
     assert!(!a.output("send tree b:not-exported/").status.success());
+    write("obstructed/directory", "a file cannot replace a directory");
+    write("obstructed/other", "content");
+    assert!(!a.output("send obstructed/ b:data/tree/").status.success());
+    // The export is not privileged, so this transfer ends with a note about the owner.
+    std::os::unix::fs::chown(path("obstructed/other"), Some(1), Some(1)).unwrap();
+    a.run("send -a obstructed/other b:data/");
     write("image", random_bytes("image", IMAGE_BYTES));
     a.run("send image b:data/");
     let mut number = 0;
@@ -109,6 +118,10 @@ pub(crate) fn record(release: &Release, binaries: &Path) {
         fs::read_dir(path("a/state/dictionaries")).is_ok_and(|mut entries| entries.next().is_some())
     });
     let last_in_backup = a.json("transfers")["transfers"][0]["id"].clone();
+    let causes_in_backup = causes(&a);
+    for field in ["cause", "failure_causes", "note_causes"] {
+        assert!(causes_in_backup.iter().any(|entry| !entry[field].is_null()), "no transfer has {field}");
+    }
     write("passphrase", "only for this test\n");
     fs::set_permissions(path("passphrase"), std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     a.run("backup state --output plain.backup");
@@ -121,7 +134,7 @@ pub(crate) fn record(release: &Release, binaries: &Path) {
     // The receiver marks chunks as flushed about once a second.
     std::thread::sleep(Duration::from_secs(3));
     a.run(&format!("pause {paused}"));
-    let expected = json!({"a": stored_state(&a), "b": stored_state(&b), "paused": paused, "last_in_backup": last_in_backup});
+    let expected = json!({"a": stored_state(&a), "b": stored_state(&b), "paused": paused, "last_in_backup": last_in_backup, "causes_in_backup": causes_in_backup});
     write("expected.json", expected.to_string());
     drop((a, b));
     fs::remove_file(path("large")).unwrap();
@@ -140,11 +153,20 @@ fn stored_state(node: &Node) -> Value {
         "audit": node.json("audit --lines 500")["entries"],
         "members": pick(&node.json("cluster list")["members"], "name address region identity"),
         "baselines": pick(&node.json("baseline list")["objects"], "path versions bytes"),
+        "causes": causes(node),
         "transfers": pick(
             &node.json("transfers --limit 500")["transfers"],
             "id direction peer sources destination options state created_at finished_at"
         ),
     })
+}
+
+/// The causes of failures and notes, which the database stores since schema 21.
+fn causes(node: &Node) -> Vec<Value> {
+    let mut causes =
+        pick(&node.json("transfers --limit 500")["transfers"], "id cause failure_causes note_causes");
+    causes.retain(|entry| !entry["cause"].is_null() || !entry["note_causes"].is_null());
+    causes
 }
 
 /// The entries of `list`, each with only the space-separated `fields`.
