@@ -9,6 +9,7 @@ mod early_report;
 mod failure_log;
 mod job_files;
 mod mailbox;
+mod mount_changes;
 mod path_server;
 pub(crate) mod pins;
 mod source_sample;

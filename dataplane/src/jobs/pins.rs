@@ -8,6 +8,7 @@
 //!
 //! A node cannot distinguish lost pins from a job that has never reached it. The job's owner therefore states in each
 //! attempt which nodes have pinned before, and such a node takes no new pins.
+use std::collections::HashSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use dwcp_outcome::CauseKind;
 use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, Role, Storing};
 
 use super::job_files;
+use super::mount_changes::MountChanges;
 use super::watched_sources::WatchedSources;
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
@@ -41,6 +43,8 @@ pub(super) struct SourcePins {
     tree: TreeOptions,
     /// The job cannot wait until an operator has restored a mount.
     is_temporary: bool,
+    /// Set if two sources can have the same path.
+    mount_changes: Option<MountChanges>,
 }
 
 impl Attempt {
@@ -149,17 +153,20 @@ impl SourcePins {
             Err(error) => tracing::warn!(%error, "the identity of a source cannot be stored"),
             Ok(()) => {}
         }
+        let names: HashSet<_> = sources.iter().map(Source::arrives_as).collect();
+        let may_overlap = sources.len() > 1 && (names.len() < sources.len() || names.contains(&b""[..]));
+        let mount_changes = may_overlap.then(MountChanges::observe).flatten();
         let sources = roots
             .into_iter()
             .zip(pins)
             .enumerate()
             .filter_map(|(index, (root, pin))| Some((index, root, pin?)))
             .collect();
-        Ok(Self { sources, watched, tree, is_temporary: node.config().temporary.is_some() })
+        Ok(Self { sources, watched, tree, is_temporary: node.config().temporary.is_some(), mount_changes })
     }
 
     /// Fails if a source, or a mount inside it that the job needs, is not what was pinned. On a temporary node, the
-    /// scanner protects the copy of such a mount instead, and the rest of the job continues.
+    /// scanner protects the copy of such a mount instead, and the rest of the job continues, unless the sources overlap.
     pub(super) fn verify(&self, scanner: &mut Scanner) -> Result<(), Refusal> {
         let table = MountTable::read().map_err(unverifiable)?;
         self.watched.iter().try_for_each(|watched| watched.verify(&table))?;
@@ -177,7 +184,9 @@ impl SourcePins {
                 if !is_needed {
                     continue;
                 }
-                if is_source || !self.is_temporary {
+                let may_hide_files =
+                    self.mount_changes.is_some() && !self.tree.has(TreeOptions::ONE_FILE_SYSTEM);
+                if is_source || may_hide_files || !self.is_temporary {
                     let point = Escaped(mount.point.as_os_str().as_bytes());
                     return Err(changed(
                         root,
@@ -189,6 +198,16 @@ impl SourcePins {
         }
         scanner.protect_unmounted(unmounted);
         Ok(())
+    }
+
+    /// Checks a pack before it is sent. If a source was unmounted, the pack may have files that this source would have
+    /// hidden, and those would replace its own at the destination.
+    pub(super) fn verify_pack(&self, scanner: &mut Scanner) -> Result<(), Refusal> {
+        if self.mount_changes.as_ref().is_some_and(MountChanges::take) {
+            self.verify(scanner)
+        } else {
+            Ok(())
+        }
     }
 
     /// Fails if a source or any mount inside it is not what was pinned.

@@ -283,9 +283,8 @@ impl Scan {
         let (pack, filled) = self.scanner.next_pack(CHUNK_BYTES as usize);
         // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last
         // pack.
-        if filled.end
-            && let Err(refusal) = self.end_scan()
-        {
+        let verified = if filled.end { self.end_scan() } else { self.pins.verify_pack(&mut self.scanner) };
+        if let Err(refusal) = verified {
             return self.reply(TreeReply::ScannerOpened { job: self.job, result: Err(refusal) });
         }
         if let Some(tracker) = &mut self.current_file {
