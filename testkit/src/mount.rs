@@ -33,10 +33,15 @@ impl Mount {
 
     /// Creates an image of 256 MiB, and mounts it.
     pub fn ext4(image: &Path, path: PathBuf) -> Self {
+        Self::ext4_with(image, path, "defaults")
+    }
+
+    /// Like [`Self::ext4`], with these mount options.
+    pub fn ext4_with(image: &Path, path: PathBuf, options: &str) -> Self {
         fs::File::create(image).unwrap().set_len(256 << 20).unwrap();
         fs::create_dir_all(&path).unwrap();
         run(Command::new("mkfs.ext4").arg("-q").arg(image));
-        run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&path));
+        run(Command::new("mount").args(["-o", &format!("loop,{options}")]).arg(image).arg(&path));
         Self { path, server: None }
     }
 

@@ -2,7 +2,6 @@
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
-use std::process::Command;
 use std::sync::Arc;
 
 use dwcp_fstree::{BulkReader, BulkWriter, DropBehind, Filling};
@@ -65,11 +64,10 @@ fn a_file_whose_data_is_journalled_is_not_taken_for_direct() {
         return;
     }
     let space = tempfile::tempdir().unwrap();
-    let disk = Mount::ext4(&space.path().join("image"), space.path().join("disk"));
-    for (attribute, is_direct) in [("-j", true), ("+j", false)] {
-        let path = disk.path.join(attribute);
-        let file = Arc::new(File::create_new(&path).unwrap().into());
-        assert!(Command::new("chattr").arg(attribute).arg(&path).status().unwrap().success());
+    for (mode, is_direct) in [("ordered", true), ("journal", false)] {
+        let point = space.path().join(mode);
+        let disk = Mount::ext4_with(&point.with_extension("img"), point, &format!("data={mode}"));
+        let file = Arc::new(tempfile::tempfile_in(&disk.path).unwrap().into());
         assert_eq!(BulkWriter::new(&file, SIZE as u64, Filling::Whole).unwrap().is_direct(), is_direct);
     }
 }
