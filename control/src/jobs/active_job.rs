@@ -90,9 +90,11 @@ pub(super) enum Phase {
 
 impl ActiveJob {
     pub(super) fn new(record: JobRecord, phase: Phase) -> Self {
+        // A new record may already have the number of its first attempt.
+        let earlier_attempts = if phase == Phase::Creating { 0 } else { record.attempt };
         Self {
             before: record.counts,
-            passes: dwcp_job::Passes::new(&record.request, record.attempt),
+            passes: dwcp_job::Passes::new(&record.request, earlier_attempts),
             record,
             phase,
             rate: RateMeter::new(RATE_WINDOW),
