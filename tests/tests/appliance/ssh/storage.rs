@@ -67,8 +67,8 @@ fn a_busy_file_arrives_with_a_warning_and_is_sent_again() {
 fn a_file_that_grows_arrives_and_is_not_moved() {
     let host = Host::new();
     host.must("mkdir source; touch source/quiet; head -c 12M /dev/urandom > source/table");
-    let warnings =
-        while_resizing(&host, &format!("{CHANGING} --remove-source-files source/ host:copy/"), 13 << 20);
+    let script = format!("{CHANGING} --remove-source-files source/ host:copy/ && exit 1; test $? = 23");
+    let warnings = while_resizing(&host, &script, 13 << 20);
     assert!(warnings.contains("table") && warnings.contains("changed while"), "{warnings}");
     host.must("cmp -n 12M source/table copy/table; test ! -e source/quiet");
 }
