@@ -1,6 +1,6 @@
 //! Edits a backup before it becomes the store, so that it starts no transfer and no watch. Its work may have ended or
 //! been cancelled since, and the files at either end may no longer be the ones for which it was meant.
-use dwcp_abi::wire::TreeOptions;
+use dwcp_abi::wire::{SyncFlag, TreeOptions};
 use dwcp_api::{PausedWork, SafeguardedRequest, TransferState};
 use dwcp_outcome::{Cause, CauseKind};
 
@@ -49,7 +49,11 @@ pub(super) fn list_transfers(backup: &mut dyn Database) -> Result<Vec<PausedWork
     let describe = |job: &JobRecord| {
         let JobRequest { direction, peer, sources, destination, options, .. } = &*job.request;
         let warning = if options.tree.has(TreeOptions::DELETE) { DELETES } else { "" };
-        PausedWork { id: job.id, summary: summary(*direction, peer, sources, destination) + warning }
+        let removal = if options.sync.flags().has(SyncFlag::RemoveSourceFiles) { MOVES } else { "" };
+        PausedWork {
+            id: job.id,
+            summary: summary(*direction, peer, sources, destination) + warning + removal,
+        }
     };
     Ok(jobs::unfinished(backup)?.iter().filter(|job| forced_end(job).is_none()).map(describe).collect())
 }
@@ -78,3 +82,4 @@ fn forced_end(job: &JobRecord) -> Option<(TransferState, &'static str)> {
 }
 
 const DELETES: &str = ", with --delete";
+const MOVES: &str = ", with --remove-source-files";

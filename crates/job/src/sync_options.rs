@@ -57,7 +57,8 @@ impl SyncRecord {
     }
 
     /// The flags; none without a record.
-    pub(crate) fn flags(&self) -> wire::SyncFlags {
+    #[must_use]
+    pub fn flags(&self) -> wire::SyncFlags {
         self.decode().map_or(wire::SyncFlags::NONE, |options| options.flags)
     }
 
