@@ -23,6 +23,8 @@ pub struct Passes {
     current: Pass,
     /// How often the job may still free space after its disk has filled up.
     rounds_left: u32,
+    /// The number of consecutive rounds that have freed nothing.
+    fruitless_rounds: u32,
     /// An attempt that a previous owner has started may end as any pass.
     is_inherited: bool,
     /// Why the job could not free space.
@@ -65,7 +67,7 @@ impl Passes {
             (true, false) => deletes.into(),
         };
         let current = if deletes_first { Pass::DeleteBefore } else { Pass::Copy };
-        Self { current, rounds_left, is_inherited: attempts > 0, obstacle: None }
+        Self { current, rounds_left, is_inherited: attempts > 0, ..Self::default() }
     }
 
     /// The bits that tell both nodes what the current attempt does.
@@ -85,9 +87,11 @@ impl Passes {
         let first = causes.first()?;
         match (outcome, first.kind) {
             (Outcome::Postponed, CauseKind::SpaceFreed | CauseKind::NothingFreed) if may_have_freed => {
-                if self.current == Pass::Free && first.kind == CauseKind::NothingFreed {
+                let is_fruitless = self.current == Pass::Free && first.kind == CauseKind::NothingFreed;
+                self.obstacle = is_fruitless.then(|| first.reason.clone());
+                self.fruitless_rounds = if is_fruitless { self.fruitless_rounds + 1 } else { 0 };
+                if self.fruitless_rounds == FRUITLESS_ROUNDS_MAX {
                     self.rounds_left = 0;
-                    self.obstacle = Some(first.reason.clone());
                 }
                 self.current = Pass::Copy;
                 return Some(PassEnd::Freeing);
@@ -127,6 +131,9 @@ pub(crate) fn owner_flags(request: &JobRequest, attempt: u32) -> &'static [SyncF
 
 /// Enough to move a disk's whole content through 0.01 % of its space.
 const MOVE_ROUNDS_MAX: u32 = 10_000;
+/// A small file can end a pass by filling the disk just before a large one is complete. That round frees nothing, but the
+/// next one resumes the large file.
+const FRUITLESS_ROUNDS_MAX: u32 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -172,9 +179,11 @@ mod tests {
     }
 
     #[test]
-    fn a_move_continues_until_a_round_frees_nothing() {
+    fn a_move_continues_until_three_rounds_in_a_row_free_nothing() {
         let mut passes = Passes::new(&request(true), 1);
-        for kind in [CauseKind::SpaceFreed, CauseKind::SpaceFreed, CauseKind::NothingFreed] {
+        for kind in
+            [CauseKind::NothingFreed, CauseKind::SpaceFreed].into_iter().chain([CauseKind::NothingFreed; 3])
+        {
             assert_eq!(end(&mut passes, CauseKind::NoSpace), Some(PassEnd::Copying));
             assert_eq!(end(&mut passes, kind), Some(PassEnd::Freeing));
         }
