@@ -129,7 +129,8 @@ fn record_rollouts(a: &Node, b: &Node) {
 /// Leaves a cancelled order, a paused one with a partial file, and a running one that has not moved any data.
 fn record_unfinished_orders(a: &Node, b: &Node) -> Value {
     a.run("config set transport.pacing_rate=128kbps");
-    write("a/shared/paused", random_bytes("paused", 256 << 10));
+    // The file must outlast the pieces that are in flight when the order is paused.
+    write("a/shared/paused", random_bytes("paused", 1 << 20));
     let cancelled = a.json("copy a:shared/paused b:shared/cancelled --detach")["id"].take();
     a.run(&format!("orders cancel {cancelled}"));
     let paused = b.json("copy a:shared/paused b:shared/ --detach")["id"].take();
