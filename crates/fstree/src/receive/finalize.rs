@@ -41,6 +41,9 @@ impl Receiver {
         self.cx.ledger.check_early_deletion();
         let Completion { failures, errors } = self.complete()?;
         self.decider.arrivals.forget();
+        if errors == 0 {
+            self.decider.arrivals.conclude();
+        }
         let ledger = &mut self.cx.ledger;
         failures.causes.iter().for_each(|cause| ledger.report_failure(cause));
         ledger.close_report(errors);

@@ -56,6 +56,23 @@ impl Arrivals {
         }
     }
 
+    /// Whether an earlier attempt has let the sender remove all its sources.
+    pub(super) fn is_concluded(&self) -> bool {
+        self.earlier.as_ref().is_some_and(|journal| journal.contains(CONCLUDED))
+    }
+
+    /// Records that the sender may now remove all its sources. The sender keeps a record too, but loses it with its state.
+    pub(crate) fn conclude(&self) {
+        let Some(file) = &self.file else { return };
+        let recorded = Journal::open(file).and_then(|mut journal| {
+            journal.insert(CONCLUDED);
+            journal.write()
+        });
+        if let Err(error) = recorded {
+            tracing::warn!(%error, "cannot record the end of a move");
+        }
+    }
+
     /// Drops this attempt's entries, because no other attempt follows.
     pub(crate) fn forget(&mut self) {
         self.expected.clear();
@@ -109,5 +126,7 @@ fn record(source_version: &[u8], copy: &FileStat) -> Vec<u8> {
     [words.as_flattened(), source_version].concat()
 }
 
+/// It is shorter than the record of any entry.
+const CONCLUDED: &[u8] = b"concluded";
 /// Stands for the size of a link or a special file.
 const NO_SIZE: u64 = u64::MAX;

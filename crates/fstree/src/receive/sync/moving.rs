@@ -1,6 +1,6 @@
 //! The receiver's part of `--remove-source-files`: it reports what the sender needs to [prove](crate::same_file) that
 //! removing a source leaves the destination's file in place.
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemKind, ReportArrival, ReportRecord};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, ItemKind, ReportArrival, ReportRecord};
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
@@ -31,6 +31,15 @@ impl Decider {
     ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
         let plan = cx.plan;
         let found = existing.as_ref().map(|existing| &existing.stat);
+        // A restored sender may repeat a move that has ended. It then sends the files that the moved ones had hidden.
+        let differs = |found: &FileStat| {
+            let kind = kind_of_stat(found);
+            let is_same_version = may_be_source(entry, found) && found.st_mtime == entry.header.mtime_s;
+            kind != item_kind(entry) || kind != ItemKind::Directory && !is_same_version
+        };
+        if self.arrivals.is_concluded() && found.is_some_and(differs) {
+            return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, CONCLUDED)));
+        }
         if found.is_some_and(|found| self.arrivals.contains(entry, found) || is_placed(cx, entry, found)) {
             cx.plan = plan.for_own_entry();
         } else if plan.space.freeing.is_none() && sole == IsOnlyEntry::No {
@@ -133,5 +142,7 @@ pub(super) fn has_size(entry: &Entry<'_>) -> bool {
     matches!(entry.header.kind, EntryKind::InlineFile | EntryKind::Offered | EntryKind::Object)
 }
 
+const CONCLUDED: &str = "not replaced, because this move has already ended once, and the entry at the destination may be \
+    the only copy; compare the two, and start a new transfer if it should be replaced";
 /// The granularity of FAT.
 const COARSEST_TIME_S: u64 = 2;
