@@ -88,6 +88,7 @@ async fn return_to_previous(steps: &mut impl Steps) -> Result<(), CliError> {
     ));
     steps.stop_control()?;
     steps.restore_backup()?;
+    steps.note("if `dwcp transfers` or `dwcp watches` lists paused work, continue it with their `resume ID`");
     steps.await_health().await
 }
 

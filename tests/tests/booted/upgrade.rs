@@ -53,7 +53,9 @@ pub(crate) fn in_mid_transfer(package: &str) {
     assert_eq!(fs::read_to_string("/etc/dwcp/config.yaml").unwrap(), configuration);
 
     for (id, name) in [(before, "before"), (after, "after")] {
+        assert_eq!(transfer(&id)["state"], "paused", "a restore starts nothing");
         dwcp(&["limit", &id, "off"]);
+        dwcp(&["transfers", "resume", &id]);
         WAIT.until("it has arrived", || transfer(&id)["state"] == "done");
         assert!(RemoteNode::received(name) == fs::read(format!("/srv/{name}")).unwrap());
     }
