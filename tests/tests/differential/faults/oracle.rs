@@ -79,6 +79,13 @@ impl Oracle<'_> {
         !(skips_half_written || scenario.is_move() || scenario.has_rule_files() || case.has("-b"))
     }
 
+    /// Lets a resumed move remove the sources that its first run should have removed. With `--ignore-existing`, a new run
+    /// of rsync keeps those whose copies have arrived. Their versions must still survive.
+    pub(super) fn allow_removals_of(&mut self, first: &Oracle<'_>) {
+        let is_source = |path: &Path| SOURCES.iter().any(|source| path.starts_with(source));
+        self.before.0.retain(|path, _| !is_source(path) || first.expected.0.contains_key(path));
+    }
+
     pub(super) fn allows_failure(&self, output: &Output) -> bool {
         let errors = String::from_utf8_lossy(&output.stderr);
         !self.has_succeeded

@@ -51,7 +51,7 @@ impl Trial<'_> {
             if *loses_state {
                 peers.lose_state();
             }
-            self.restore(peers, report);
+            self.restore(peers, &oracle, report);
         } else if scenario.has_rerun && !output.status.success() && report.violations.is_empty() {
             self.rerun(oracle, report);
         }
@@ -72,14 +72,15 @@ impl Trial<'_> {
     }
 
     /// The node returns before its data, so its sources are empty. The operator resumes once they are back.
-    fn restore(&self, peers: &Peers, report: &mut Report) {
-        let oracle = self.ask_rsync();
+    fn restore(&self, peers: &Peers, first: &Oracle<'_>, report: &mut Report) {
+        let mut oracle = self.ask_rsync();
         let empty = Mounts::new(self.scenario.sources.iter().map(|source| self.directory().join(source)));
         peers.restore();
         peers.wait_until_idle();
         drop(empty);
         let changes = oracle.before.differences(&self.snapshot());
         report.violations.extend(changes.iter().map(|change| format!("restore: {change}")));
+        oracle.allow_removals_of(first);
         peers.resume();
         self.release();
         report
