@@ -27,7 +27,7 @@ fn an_unreadable_sector_is_an_io_error() {
     }
     Host::new().must_with_mounts(
         "mkdir content disk; yes | head -c 24M > content/large; mkfs.ext4 -q -b 4096 -d content image 48M
-         mount -o loop,ro image disk; stat disk/large; truncate -s 16M image; losetup -c $(findmnt -no SOURCE disk)
+         mount -o loop,ro image disk; stat disk/large; truncate -s 16M image; losetup -c $(findmnt -no SOURCE -M disk)
          if dwcp sync disk/large host:copy 2> errors; then exit 1; fi
          grep 'large: cannot read it: I/O error; its disk may be failing' errors; test ! -e copy",
     );
