@@ -116,17 +116,16 @@ fn data_travels_inside_ssh_if_the_port_is_filtered_or_behind_a_jump_host() {
 fn a_killed_command_or_a_lost_connection_leaves_only_a_file_that_the_next_run_resumes() {
     let Some(rig) = Rig::new() else { return };
     fill(&rig.path("local/source"), 24 << 20);
-    let await_partial = |bytes: u64| {
-        let is_partial = |entry: fs::DirEntry| {
+    let partial_bytes = || -> u64 {
+        let written = |entry: fs::DirEntry| {
             // The file's blocks include preallocated space.
             let content = fs::read(entry.path()).unwrap_or_default();
-            let written = content.chunks(4096).filter(|page| *page != [0; 4096]).count() as u64 * 4096;
-            entry.file_name().as_bytes().ends_with(b".part") && written >= bytes
+            content.chunks(4096).filter(|page| *page != [0; 4096]).count() as u64 * 4096
         };
-        until("data arrives", || {
-            fs::read_dir(rig.path("home/copy")).into_iter().flatten().flatten().any(is_partial)
-        });
+        let entries = fs::read_dir(rig.path("home/copy")).into_iter().flatten().flatten();
+        entries.filter(|entry| entry.file_name().as_bytes().ends_with(b".part")).map(written).sum()
     };
+    let await_partial = |bytes: u64| until("data arrives", || partial_bytes() >= bytes);
     let slow = ["-a", "--bwlimit=2000", "source/", "far:copy"];
 
     let mut command = rig.spawn(&slow);
@@ -143,8 +142,10 @@ fn a_killed_command_or_a_lost_connection_leaves_only_a_file_that_the_next_run_re
     // The next run removes the near node's directory.
     until("all processes have ended", || rig.processes().is_empty());
 
+    // On a busy machine, the first run gets further before it is killed.
+    let left_bytes = partial_bytes();
     let command = rig.spawn(&slow);
-    await_partial(5 << 20);
+    await_partial(left_bytes + (3 << 20));
     let (ssh, _) = rig.processes().into_iter().find(|(_, line)| line.starts_with("ssh\0")).unwrap();
     kill(Pid::from_raw(ssh), Signal::SIGKILL).unwrap();
     let errors = errors_of(command);

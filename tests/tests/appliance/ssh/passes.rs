@@ -84,13 +84,19 @@ fn a_move_keeps_the_files_that_decide_about_others() {
 
 #[test]
 fn a_move_within_a_full_disk_finishes_with_any_selection() {
+    for options in ["-a --ignore-existing", "-r", "-ru", "-ac", "-am", "-a --del", "-t --files-from=list"] {
+        on_each_route(&format!(
+            "fill s/sub; ls s/sub | sed s,^,sub/, > list; cp -a s m/from
+            rsync {options} --stats --remove-source-files ${{from}}m/from/ ${{to}}m/to > stats
+            diff -r s m/to; rmdir m/from/sub m/from; grep 'Total file size: 4,194,304' stats"
+        ));
+    }
+}
+
+#[test]
+fn small_files_do_not_block_a_move_within_a_full_disk() {
     on_each_route(
-        "fill s/sub; ls s/sub | sed s,^,sub/, > list
-        for options in '-a --ignore-existing' -r -ru -ac -am '-a --del' '-t --files-from=list'; do
-            cp -a s m/from; rsync $options --stats --remove-source-files ${from}m/from/ ${to}m/to > stats
-            diff -r s m/to; rmdir m/from/sub m/from; rm -r m/to; grep 'Total file size: 4,194,304' stats
-        done
-        fill mixed 64K; head -c 960K /dev/urandom > mixed/A; cp -a mixed m/from
+        "fill mixed 64K; head -c 960K /dev/urandom > mixed/A; cp -a mixed m/from
         rsync -a --remove-source-files ${from}m/from/ ${to}m/to; diff -r mixed m/to; rmdir m/from; rm -r m/to
         fill small 32K; cp -a small m/from
         dwcp sync -a --remove-source-files ${from}m/from/* ${to}m/to/; diff -r small m/to; rmdir m/from",
