@@ -141,7 +141,9 @@ fn filters_and_changes_survive_kill_9_of_control() {
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 2);
     assert_eq!(dataplane.next(), start(id, 1));
     assert_eq!(dataplane.filters, b"\x01\x06\0keep.o\x02\x03\0*.\xff");
-    assert_eq!(dataplane.tree, TreeOptions::DELETE.with(TreeOptions::DRY_RUN, true));
+    // The kill may precede the record that the sources are pinned.
+    let requested = dataplane.tree.without(TreeOptions::OWNER_PINNED);
+    assert_eq!(requested, TreeOptions::DELETE.with(TreeOptions::DRY_RUN, true));
 
     // The change report also survives a restart, and malformed entries from a peer are dropped.
     let names = b"\x03\x01\0a\x07";
