@@ -118,8 +118,12 @@ impl Trial<'_> {
         }
         let run = Run { case, programs: self.programs, program: &["rsync"], directory: &copy };
         // With incremental recursion, rsync applies the rule files of one source to the others.
-        let output =
-            run.command(&["--no-inc-recursive"]).args(&self.scenario.sources).arg("dst/").output_in_time();
+        let mut options = vec!["--no-inc-recursive"];
+        // rsync protects older backups with its last rule, so it deletes those that an include rule matches.
+        if case.has("-b") && !case.has("--backup-dir") && !case.has("--delete-excluded") {
+            options.push("--filter=P *~");
+        }
+        let output = run.command(&options).args(&self.scenario.sources).arg("dst/").output_in_time();
         Oracle {
             scenario: self.scenario,
             before: self.snapshot(),
