@@ -133,8 +133,13 @@ impl Deletion {
     /// earlier attempts.
     pub(crate) fn delete_extraneous(&self, cx: &mut Context, placer: &mut Placer, failures: &mut Failures) {
         if cx.plan.deletion.extraneous && has_failed(cx, placer) {
-            cx.ledger
-                .note(CauseKind::NothingDeleted, "nothing is deleted, because the transfer has failures");
+            // An earlier pass or attempt may have deleted entries before the failure.
+            let text = if cx.ledger.totals.changes.deleted > 0 {
+                "nothing is deleted at the end, because the transfer has failures; its earlier deletions are not undone"
+            } else {
+                "nothing is deleted, because the transfer has failures"
+            };
+            cx.ledger.note(CauseKind::NothingDeleted, text);
         }
         let delete_mode = if cx.plan.is_dry_run() { DeleteMode::DryRun } else { DeleteMode::Delete };
         let delete_mode = (cx.plan.deletion.extraneous && !has_failed(cx, placer)).then_some(delete_mode);
