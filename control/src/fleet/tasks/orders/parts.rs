@@ -221,6 +221,13 @@ impl<'a> Parts<'a> {
             progress.route_error_kind = wait.as_ref().map(|wait| wait.kind.name().to_owned());
             progress.route_error = wait.map(|wait| wait.reason);
         }
+        // Until one receiver has the tree, the order cannot progress without its source, which may be unmounted.
+        let is_only_supplier = role == Role::Source && ledger.delivered.is_none();
+        if is_only_supplier && observation.result.is_none() {
+            let wait = run.as_ref().and_then(|run| run.obstacle(Duration::ZERO));
+            progress.route_error_kind = wait.as_ref().map(|wait| wait.kind.name().to_owned());
+            progress.route_error = wait.map(|wait| wait.reason);
+        }
         // The orders of the author that holds the site leave it out. Those of others must not wait for it in a wave.
         if is_receiving && assigned.is_some_and(|it| it.is_held && it.target != Some(id)) {
             progress.route_error_kind = Some(CauseKind::Paused.name().to_owned());

@@ -188,7 +188,7 @@ impl Run {
         }
     }
 
-    /// Why a receiver makes no progress, if its phase does not tell.
+    /// Why the part makes no progress, if its phase does not tell.
     pub(super) fn obstacle(&self, stalled: Duration) -> Option<Cause> {
         let status = self.status.as_ref().filter(|status| status.age < STATUS_AGE_MAX)?;
         if let Some(failure) = &status.failure {
