@@ -258,12 +258,14 @@ impl Jobs {
         &mut self,
         request: Arc<JobRequest>,
         key: Option<String>,
+        pinned_at: PinnedAt,
         now: Now,
     ) -> (u64, oneshot::Receiver<bool>) {
         let id = self.next_id;
         self.next_id += 1;
         let mut record = JobRecord::new(id, request, now.unix_ms);
         record.key = key;
+        record.pinned_at = pinned_at;
         let starts = self.would_start(&record.request.peer, now) && !self.queue(now).outranks(&record);
         if let Some(dataplane) = self.dataplane.as_ref().filter(|_| starts) {
             // One write makes the job and its first attempt durable.

@@ -59,6 +59,7 @@ pub(super) fn declare(part: &DeclaredPart) -> Result<Vec<u8>, SwarmError> {
             restored_order: part.versions.restored_order.unwrap_or_default(),
             keeps_copy: part.versions.keeps_copy,
             is_repair: part.versions.is_repair,
+            watch_key: part.versions.watch_key.unwrap_or_default(),
         },
     }))
 }

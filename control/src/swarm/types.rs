@@ -55,6 +55,7 @@ pub(crate) struct Versions {
     pub(crate) restored_order: Option<OrderKey>,
     pub(crate) keeps_copy: bool,
     pub(crate) is_repair: bool,
+    pub(crate) watch_key: Option<u64>,
 }
 
 /// The entry that an atomic order replaces.

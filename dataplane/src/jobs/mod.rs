@@ -24,7 +24,7 @@ mod sync_job;
 mod tree_receiver;
 mod tree_sender;
 mod watch_pin;
-mod watched_sources;
+pub(crate) mod watched_sources;
 
 pub use crate::runtime_config::Refusal;
 pub use crate::shared::{ArrivedPack, PackAdmission, PackBytes, ReceiveCommand, ScanCommand, TreeReply};

@@ -98,7 +98,7 @@ impl Attempt {
         self.tree.has(TreeOptions::DELETE)
     }
 
-    fn has_pinned_before(self) -> bool {
+    pub(super) fn has_pinned_before(self) -> bool {
         self.tree.has(match self.job.owner {
             Owner::Local => TreeOptions::OWNER_PINNED,
             Owner::Remote => TreeOptions::PEER_PINNED,
@@ -107,7 +107,7 @@ impl Attempt {
 }
 
 /// Fails if the job's pins are missing or damaged.
-fn require_pins(files: &JobFiles, roots: &[JobRoot], table: &MountTable) -> Result<(), Refusal> {
+pub(super) fn require_pins(files: &JobFiles, roots: &[JobRoot], table: &MountTable) -> Result<(), Refusal> {
     match files.load() {
         Ok(Some(_)) => return Ok(()),
         Ok(None) => {}
@@ -134,7 +134,8 @@ impl SourcePins {
         let tree = attempt.tree;
         // A peer must not be able to name the pins of this node's watches.
         let watch = watch.filter(|_| attempt.job.owner == Owner::Local);
-        let watched = watch.map(|watch| WatchedSources::load(node, watch.key, tree)).transpose()?.flatten();
+        let load = |watch: WatchJob| WatchedSources::load(node.streams.state(), watch.key, attempt.deletes());
+        let watched = watch.map(load).transpose()?.flatten();
         if let Some(watched) = &watched {
             watched.verify(&MountTable::read().map_err(unverifiable)?)?;
             // The watch's pins have identified the sources. The job's own only add the mounts that the watch ignores.

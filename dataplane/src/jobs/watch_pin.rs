@@ -11,7 +11,7 @@ use dwcp_outcome::CauseKind;
 use dwcp_sys::roots::{JobFiles, JobRoot, Mismatch, MountTable, Pin};
 
 use super::job_files;
-use super::pins::unverifiable;
+use super::pins::{Attempt, require_pins, unverifiable};
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
 
@@ -46,8 +46,12 @@ impl WatchPin {
 
     /// Verifies the destination, and pins it if the job may adopt it. Returns the mount points below it that are
     /// missing: they matter only if an entry arrives for one of them.
-    pub(super) fn verify(&mut self) -> Result<Vec<Vec<u8>>, Refusal> {
+    pub(super) fn verify(&mut self, attempt: Attempt) -> Result<Vec<Vec<u8>>, Refusal> {
         let table = MountTable::read().map_err(unverifiable)?;
+        // Only a full comparison takes a pin, so that is the job that the operator must confirm.
+        if self.job.is_full && attempt.has_pinned_before() {
+            require_pins(&self.files, std::slice::from_ref(&self.root), &table)?;
+        }
         let pinned = self.load()?;
         // The new pin is taken first, so that the checks below also cover it.
         self.found = Pin::take(&self.root, &table);
@@ -111,7 +115,7 @@ impl WatchPin {
 
     fn store(&self, pin: &Pin) {
         // The state directory may share a full disk with the destination, which this job may be about to free. Without
-        // the pin, each batch of paths is refused and causes a full comparison.
+        // the pin, the next batch is refused, and a full comparison follows.
         if let Err(error) = self.files.replace_pin(pin) {
             tracing::warn!(%error, "the identity of a watch's destination cannot be stored");
         }

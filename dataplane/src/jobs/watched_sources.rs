@@ -1,39 +1,47 @@
-//! Verifies the sources of a watch's job against the pins of the watch. A source may be unmounted or replaced after the
-//! watcher's last check, and a pin that the job took itself would accept that.
+//! Verifies the sources of a watch's job or order against the pins of the watch. A source may be unmounted or replaced
+//! after the watcher's last check, and a pin that the job took itself would accept that.
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 
-use dwcp_abi::wire::TreeOptions;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_fstree::Escaped;
 use dwcp_outcome::CauseKind;
 use dwcp_sys::roots::{JobFiles, JobRoot, Mismatch, MountTable, Pin, Role};
 
 use super::pins::unverifiable;
 use crate::runtime_config::Refusal;
-use crate::shared::SharedState;
 
 /// The pins of all sources of a watch. A batch of paths may name fewer sources, or their parents.
 #[derive(Debug)]
-pub(super) struct WatchedSources {
+pub(crate) struct WatchedSources {
     pins: Vec<Pin>,
     deletes: bool,
 }
 
 impl WatchedSources {
     /// Returns `None` if the node has no pins for this key. A command up to 0.5.0 supplies none.
-    pub(super) fn load(node: &SharedState, key: u64, tree: TreeOptions) -> Result<Option<Self>, Refusal> {
-        let pins = JobFiles::of_watched_sources(node.streams.state(), key).load().map_err(unverifiable)?;
-        Ok(pins.map(|pins| Self { pins, deletes: tree.has(TreeOptions::DELETE) }))
+    pub(crate) fn load(state: &Path, key: u64, deletes: bool) -> Result<Option<Self>, Refusal> {
+        let pins = JobFiles::of_watched_sources(state, key).load().map_err(unverifiable)?;
+        Ok(pins.map(|pins| Self { pins, deletes }))
     }
 
     /// Fails the job without a retry, because the watch decides what to send when the source is back.
     pub(super) fn verify(&self, table: &MountTable) -> Result<(), Refusal> {
-        for pin in &self.pins {
-            if let Some(change) = self.change(pin, table) {
-                let reason = format!("{change}; restore it, or create the watch again");
-                return Err(Refusal::new(CauseKind::SourceChanged, reason).with_path(pin.name()));
-            }
-        }
-        Ok(())
+        let Some((pin, change)) = self.first_change(table) else { return Ok(()) };
+        let reason = format!("{change}; restore it, or create the watch again");
+        Err(Refusal::new(CauseKind::SourceChanged, reason).with_path(pin.name()))
+    }
+
+    /// Makes an order wait until the source is back, as its own pin does.
+    pub(crate) fn verify_for_order(&self) -> Result<(), Refusal> {
+        let table = MountTable::read().map_err(unverifiable)?;
+        let Some((pin, change)) = self.first_change(&table) else { return Ok(()) };
+        let reason = format!("{change}; restore it, or cancel the order");
+        Err(Refusal::new(ErrorCode::Again, reason).with_path(pin.name()))
+    }
+
+    fn first_change(&self, table: &MountTable) -> Option<(&Pin, String)> {
+        self.pins.iter().find_map(|pin| Some((pin, self.change(pin, table)?)))
     }
 
     fn change(&self, pin: &Pin, table: &MountTable) -> Option<String> {

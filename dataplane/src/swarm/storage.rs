@@ -8,7 +8,7 @@ use dwcp_abi::ipc::strings;
 use dwcp_abi::ipc::swarm::{self as ipc, Role};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::Item;
-use dwcp_fstree::Operation;
+use dwcp_fstree::{Operation, Source};
 use dwcp_pieces::{
     CopyHolder, Damage, Deltas, Demand, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin,
     OriginSpec, Sink, SinkSpec, Status, StoredCopy, Summary, Tree,
@@ -25,6 +25,8 @@ use super::releases::ReleaseLocation;
 use super::versions::Versions;
 use crate::identity::{Fingerprint, Identity};
 use crate::jobs::pins::{destination_root, source_root};
+use crate::jobs::watched_sources::WatchedSources;
+use crate::runtime_config::Refusal;
 use crate::shared::PieceBuffer;
 
 pub(super) struct Storage {
@@ -165,8 +167,7 @@ impl Spec {
             options: self.options,
             filters: self.filters.clone(),
         };
-        verify_root(&directory, &source_root(0, &tree.source), self.options.has(TreeOptions::DELETE))
-            .map_err(failed)?;
+        self.verify_source(&directory, &tree.source).map_err(failed)?;
         let spec = OriginSpec { order: self.order, identity, directory, tree, deltas };
         let archive = self.versions.state_directory.join("release-manifests");
         Ok(match self.versions.restored_order {
@@ -176,6 +177,20 @@ impl Spec {
                 .for_receivers(self.partners)
                 .with_archive(self.versions.is_archived.then_some(archive)),
         })
+    }
+
+    /// Fails if the source is not the one that the order, or the watch that submitted it, began with.
+    fn verify_source(&self, directory: &Path, source: &Source) -> Result<(), Refusal> {
+        let deletes = self.options.has(TreeOptions::DELETE);
+        // A release replaces the whole tree, so it also drops the files of a missing mount.
+        let drops_files = deletes || self.versions.is_archived;
+        let load = |key| WatchedSources::load(&self.versions.state_directory, key, drops_files);
+        let watched = self.versions.watch_key.map(load).transpose()?.flatten();
+        // This check precedes the order's own pin, because the order would keep a pin of the wrong directory.
+        watched.iter().try_for_each(WatchedSources::verify_for_order)?;
+        verify_root(directory, &source_root(0, source), deletes)?;
+        // The source may have changed while the order pinned it.
+        watched.iter().try_for_each(WatchedSources::verify_for_order)
     }
 
     fn sink(self, directory: PathBuf) -> Result<Opened, Error> {
@@ -539,7 +554,7 @@ pub(super) fn directory_name(order: &[u8; 16]) -> String {
     format!("{:032x}", u128::from_be_bytes(*order))
 }
 
-fn failed(refusal: crate::runtime_config::Refusal) -> Error {
+fn failed(refusal: Refusal) -> Error {
     Error::Failed(refusal)
 }
 

@@ -20,6 +20,7 @@ pub(super) struct Versions {
     pub(super) restored_order: Option<[u8; 16]>,
     pub(super) keeps_copy: bool,
     pub(super) is_repair: bool,
+    pub(super) watch_key: Option<u64>,
     pub(super) copies: Arc<ReleaseCopies>,
     pub(super) state_directory: PathBuf,
 }
@@ -37,6 +38,7 @@ impl Versions {
             restored_order: unless_zero(versions.restored_order),
             keeps_copy: versions.keeps_copy,
             is_repair: versions.is_repair,
+            watch_key: Some(versions.watch_key).filter(|key| *key != 0),
             copies: Arc::clone(&cx.release_copies),
             state_directory: cx.state_directory.clone(),
         }

@@ -103,3 +103,43 @@ fn a_restored_watch_stays_paused_until_the_operator_resumes() {
     pair.a.restart();
     pair.mirrors("echo 2 > source/g", "m");
 }
+
+/// After the move, `two/same` is no longer hidden by `one/same`, whose only copy is at the destination.
+#[test]
+fn a_restored_move_that_has_ended_replaces_nothing() {
+    let pair = Pair::start();
+    pair.fill("one", "b/incoming/m");
+    pair.must("mkdir two; echo first > one/same; echo second one > two/same");
+    pair.must("dwcp sync -a --remove-source-files --detach --bwlimit=8 one/ two/ b:incoming/m");
+    pair.until_transfer("it runs", |transfer| transfer["state"] == "running");
+    pair.must(
+        "dwcp backup state --output backup; dwcp limit 1 off; dwcp transfers follow 1; test ! -e one/same",
+    );
+    pair.restore("rm -r a/state/control.* a/state/jobs");
+    pair.until_paused_by("restored");
+    pair.fails("dwcp transfers resume 1; dwcp transfers follow 1", "has already ended once");
+    pair.must("grep first b/incoming/m/same; grep second two/same");
+}
+
+#[test]
+fn a_receiver_that_has_lost_the_pin_of_a_watch_waits_for_the_operator() {
+    let pair = Pair::start();
+    pair.mirrors(
+        "mkdir source; echo 1 > source/f; dwcp sync -a --delete --watch --detach source/ b:incoming/m",
+        "m",
+    );
+    let causes_of_a_comparison: [&dyn Fn(); 2] =
+        [&|| drop(pair.must("echo 2 > source/g")), &|| pair.a.restart()];
+    for cause_comparison in causes_of_a_comparison {
+        pair.until_watch("watching");
+        pair.must("rm b/state/jobs/watch-*.pins; echo 3 > b/incoming/m/foreign");
+        cause_comparison();
+        // After a restart, the watch may first be suspended because the dataplane is not attached yet.
+        let paused =
+            pair.a.until("its transfer is paused", || pair.until_watch("suspended")["transfer"].as_u64());
+        let resume = format!("transfers resume {paused}");
+        let listed = pair.must("dwcp watches");
+        assert!(listed.contains(&resume), "{listed}");
+        pair.mirrors(&format!("test -f b/incoming/m/foreign; dwcp {resume}"), "m");
+    }
+}

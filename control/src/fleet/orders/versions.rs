@@ -51,6 +51,7 @@ pub(crate) fn part_versions(
         restores: restores.map(Into::into),
         restored_order: None,
         is_repair: false,
+        watch_key: order.watched().and_then(|watched| watched.first).filter(|_| restores.is_none()),
         keeps_copy: is_archived && order.options.keep.is_some(),
     }
 }

@@ -15,7 +15,7 @@ fn running(options: JobOptions, due_in_s: u64) -> (Fixture, u64) {
         options,
         deadline: Some(Deadline { at_ms: fixture.now.unix_ms + 1000 * due_in_s, expected_bytes: Some(900) }),
     };
-    let (id, _durable) = fixture.jobs.create(Arc::new(request), None, fixture.now);
+    let (id, _durable) = fixture.jobs.create(Arc::new(request), None, PinnedAt::Neither, fixture.now);
     fixture.settle();
     fixture.commands();
     (fixture, id)

@@ -75,7 +75,7 @@ impl Fixture {
             options: JobOptions::default(),
             deadline: None,
         };
-        let (id, _durable) = self.jobs.create(Arc::new(request), None, self.now);
+        let (id, _durable) = self.jobs.create(Arc::new(request), None, PinnedAt::Neither, self.now);
         self.settle();
         id
     }

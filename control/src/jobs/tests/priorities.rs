@@ -13,7 +13,7 @@ fn submit(bench: &mut Fixture, peer: &str, options: JobOptions) -> u64 {
         destination: PathText::new("in/a").unwrap(),
         options,
     };
-    let (id, _durable) = bench.jobs.create(Arc::new(request), None, bench.now);
+    let (id, _durable) = bench.jobs.create(Arc::new(request), None, PinnedAt::Neither, bench.now);
     bench.settle();
     id
 }

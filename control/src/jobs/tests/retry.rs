@@ -8,7 +8,7 @@ use dwcp_api::{Direction, PathText, TransferFailure, TransferState};
 use dwcp_job::JobOptions;
 
 use super::{Fixture, config, state};
-use crate::jobs::{JobRequest, Jobs, LiveStats};
+use crate::jobs::{JobRequest, Jobs, LiveStats, PinnedAt};
 
 #[test]
 fn an_interrupted_job_is_tried_five_times_with_growing_pauses() {
@@ -299,7 +299,7 @@ fn submit_stream(bench: &mut Fixture, direction: Direction) -> u64 {
         options: JobOptions::default(),
         deadline: None,
     };
-    let (id, _durable) = bench.jobs.create(Arc::new(request), None, bench.now);
+    let (id, _durable) = bench.jobs.create(Arc::new(request), None, PinnedAt::Neither, bench.now);
     bench.settle();
     id
 }

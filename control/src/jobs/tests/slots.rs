@@ -5,7 +5,7 @@ use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
 use super::{Fixture, config};
-use crate::jobs::JobRequest;
+use crate::jobs::{JobRequest, PinnedAt};
 
 /// The peer refuses the attempt.
 fn refuse(bench: &mut Fixture, id: u64, attempt: u32) {
@@ -55,7 +55,7 @@ fn slot_goes_to_another_peer_only_if_its_job_will_fit() {
         let request = (*bench.jobs.active[&like].record.request).clone();
         let request = JobRequest { peer: "berlin".into(), ..request };
         bench.finish(like, 1, Outcome::Cancelled);
-        let (id, _durable) = bench.jobs.create(Arc::new(request), None, bench.now);
+        let (id, _durable) = bench.jobs.create(Arc::new(request), None, PinnedAt::Neither, bench.now);
         bench.settle();
         id
     };

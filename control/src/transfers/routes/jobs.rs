@@ -69,15 +69,14 @@ pub(crate) async fn create(
         }
         let admission = Admission { active_max: JOBS_ACTIVE_MAX };
         admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active()).map_err(refused)?;
-        Ok(state.jobs.create(Arc::clone(&request), key, now))
+        let pinned_at = if has_watch_pins { PinnedAt::Owner } else { PinnedAt::Neither };
+        Ok(state.jobs.create(Arc::clone(&request), key, pinned_at, now))
     });
     let (id, durable) = admitted?;
     if durable.await != Ok(true) {
         return Err(not_stored(&handle.node.lock()));
     }
-    if has_watch_pins {
-        handle.node.change(|state, _| state.jobs.handle_pinned(id, PinnedAt::Owner));
-    } else {
+    if !has_watch_pins {
         handle.node.pin_roots(id, &request).await;
     }
     if let Some(deadline) = deadline {

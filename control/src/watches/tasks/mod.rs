@@ -164,7 +164,7 @@ impl WatchTask {
     async fn follow_watcher(&mut self, roots: &Roots) -> anyhow::Result<Infallible> {
         let watch = Arc::clone(&self.watch);
         let pins = lock(&watch.pins).clone();
-        let key_file = self.open_key_file(roots).await.context("cannot store the key of the watch")?;
+        let mut key_file = self.open_key_file(roots).await.context("cannot store the key of the watch")?;
         let resumed = Watcher::resume_in_dataplane(
             &roots.runtime,
             watch.id,
@@ -190,7 +190,7 @@ impl WatchTask {
                 Event::Batch(batch) => {
                     // A batch may take hours, and its transfer or order reports its own waits.
                     self.obstacle = None;
-                    let ended = self.run_batch(&batch, key_file.key).await.unwrap_or_else(|error| {
+                    let ended = self.run_batch(&batch, &mut key_file).await.unwrap_or_else(|error| {
                         watch.note_error(&format!("{error:#}"));
                         self.failure = Some(Cause::new(kind_of(&error), format!("{error:#}")));
                         Ended::With(BatchOutcome::Failed)
@@ -247,13 +247,18 @@ impl WatchTask {
         Ok(())
     }
 
-    async fn run_batch(&mut self, batch: &ChangeBatch, key: u64) -> anyhow::Result<Ended> {
+    async fn run_batch(&mut self, batch: &ChangeBatch, key_file: &mut KeyFile) -> anyhow::Result<Ended> {
+        // The versions of an order identify their watch by the ID of the first one.
+        let pins_key = self.watch.first_order.unwrap_or(key_file.key);
+        let pins = lock(&self.watch.pins).clone();
+        let stored = self.handle.node.store_watch_pins(pins_key, pins).await;
+        stored.context("cannot store the identity of the sources")?;
         if let Some(first) = self.watch.first_order {
             return standing::send_version(&self.handle, &self.watch, first)
                 .await
                 .map(|()| Ended::With(BatchOutcome::Done));
         }
-        let job = self.submit(batch, key).await?;
+        let job = self.submit(batch, key_file).await?;
         self.await_end(job).await;
         let record =
             self.handle.node.store.one(job).await?.context("the transfer is missing from the history")?;
@@ -265,6 +270,9 @@ impl WatchTask {
         };
         if outcome != BatchOutcome::Failed {
             self.watch.update(|status| status.last_change_at = Some(Timestamp::from_unix_ms(unix_ms())));
+            if let Err(error) = key_file.mark_destination_pinned() {
+                tracing::warn!(component = "watches", watch = self.watch.id, %error, "the receiver's pin is not recorded");
+            }
         }
         if outcome != BatchOutcome::Done {
             let error = transfer.error.as_deref().unwrap_or(transfer.state.name());
@@ -287,10 +295,10 @@ impl WatchTask {
     }
 
     /// Creates the job of a batch.
-    async fn submit(&self, batch: &ChangeBatch, watch_key: u64) -> anyhow::Result<u64> {
+    async fn submit(&self, batch: &ChangeBatch, key_file: &KeyFile) -> anyhow::Result<u64> {
         let Self { handle, watch, .. } = self;
         let encode = |batch: &ChangeBatch| {
-            let request = watch.request.for_batch(batch).in_watch(watch_key);
+            let request = watch.request.for_batch(batch).in_watch(key_file.key);
             let (options, lists) = JobOptions::new(&request).ok()?;
             let job = JobRequest::new(&request, options);
             dwcp_job::encode::fits_the_ring(&job).then_some((job, lists))
@@ -303,18 +311,13 @@ impl WatchTask {
             .store_lists(&request.options.sync, lists)
             .await
             .context("cannot store the lists of a transfer")?;
-        let pins = lock(&watch.pins).clone();
-        handle
-            .node
-            .store_watch_pins(watch_key, pins)
-            .await
-            .context("cannot store the identity of the sources")?;
+        let pinned_at = if key_file.is_destination_pinned { PinnedAt::Both } else { PinnedAt::Owner };
         let (request, is_enabled) = (Arc::new(request), handle.node.settings().config.enabled);
         let key = format!("{}{}:{}", self.key_prefix(), unix_ms(), watch.status().transfers);
         let admitted = handle.node.change(|state, now| {
             let admission = Admission { active_max: JOBS_ACTIVE_MAX };
             let admitted = admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active());
-            admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), now))
+            admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), pinned_at, now))
         });
         let (job, durable) = admitted.map_err(|refusal| match refusal {
             Refusal::Disabled => Cause::new(CauseKind::Postponed, "the node is disabled"),
@@ -330,16 +333,29 @@ impl WatchTask {
             status.full_comparisons += u64::from(*batch == ChangeBatch::EVERYTHING);
         });
         ensure!(durable.await == Ok(true), "the job store rejected a transfer; see `dwcp status`");
-        handle.node.change(|state, _| state.jobs.handle_pinned(job, PinnedAt::Owner));
         Ok(job)
     }
 
     async fn await_end(&self, job: u64) {
         let changed = self.handle.node.lock().jobs.watch(job);
         if let Some(mut changed) = changed {
-            while changed.changed().await.is_ok() {}
+            self.show_state_of(job);
+            while changed.changed().await.is_ok() {
+                self.show_state_of(job);
+            }
         }
         self.watch.update(|status| status.transfer = None);
+    }
+
+    /// Shows the watch as suspended while its transfer waits for the operator to confirm the directories.
+    fn show_state_of(&self, job: u64) {
+        let shown = self.handle.node.lock().jobs.show(job);
+        let paused = shown.map(|(record, _)| record).filter(|record| record.is_paused);
+        match paused.iter().flat_map(|record| &record.causes).find(|cause| cause.kind == CauseKind::PinsLost)
+        {
+            Some(cause) => self.watch.suspend(&cause.to_string()),
+            None => self.watch.update(|status| status.state = WatchState::Sending),
+        }
     }
 
     /// The start of the idempotency keys of this watch's jobs.

@@ -159,6 +159,8 @@ records! {
         pub keeps_copy: bool,
         /// 1 = the receiver of a release overwrites and deletes the local data in its current tree.
         pub is_repair: bool,
+        /// The key of the watch whose pins the source must match; zero = the order is no next version of a watch.
+        pub watch_key: u64,
     }
 
     /// A query about one order's release.
@@ -504,6 +506,7 @@ impl Versions<'_> {
         restored_order: [0; 16],
         keeps_copy: false,
         is_repair: false,
+        watch_key: 0,
     };
 }
 

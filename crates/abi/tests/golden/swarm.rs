@@ -93,6 +93,7 @@ fn swarm_messages() {
                 restored_order: [0x55; 16],
                 keeps_copy: true,
                 is_repair: true,
+                watch_key: 7,
             },
         }),
         ipc::Command::Retain(&ORDER),

@@ -57,7 +57,7 @@ pub(super) fn open(
     let mut watch_pin =
         tree.sync.watch.map(|batch| WatchPin::new(node, job.peer, batch, destination.clone(), may_read));
     let missing_mounts = match &mut watch_pin {
-        Some(pin) => pin.verify()?,
+        Some(pin) => pin.verify(attempt)?,
         None => attempt.verify_destination(node, &destination)?,
     };
 

@@ -3,6 +3,8 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 
 use dwcp_testkit::{Fleet, Node};
+use nix::sys::signal::Signal;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::{Value, json};
 
 use super::data::{assert_same, write_tree};
@@ -98,6 +100,39 @@ fn a_watched_source_sends_each_change_once() {
     paris.ok("orders cancel 1");
     paris.until("the watch is removed", || watches(paris)?.is_empty().then_some(()));
     assert!(in_force(paris).is_empty());
+}
+
+#[test]
+fn a_next_version_waits_if_its_source_is_replaced_after_the_watchers_check() {
+    let fleet = Fleet::form(2);
+    let [paris, lyon] = [&fleet[0], &fleet[1]];
+    let source = paris.export("builds", "--members all").join("site");
+    let copy = lyon.export("data", "--access write --members all").join("site");
+    write_tree(&source, 200_000, 1);
+    paris.ok("replicate paris:builds/site --to all --into data/ --delete --watch");
+    wait_for_version(paris, 1);
+
+    // The watch stores its pins after the check, and cannot record the version until the other voter answers.
+    let pins = paris.home.join("state/jobs/sources-0000000000000001.pins");
+    fs::remove_file(&pins).unwrap();
+    lyon.signal("dwcp-control", Signal::SIGSTOP);
+    fs::rename(source.join("small"), source.join("renamed")).unwrap();
+    paris.until("the watcher has checked the source", || pins.exists().then_some(()));
+    let saved = source.with_file_name("saved");
+    fs::create_dir(&saved).unwrap();
+    let exchange = || renameat_with(CWD, &source, CWD, &saved, RenameFlags::EXCHANGE).unwrap();
+    exchange();
+    lyon.signal("dwcp-control", Signal::SIGCONT);
+
+    paris.until("the replacement is reported", || {
+        assert!(copy.join("large").exists(), "the empty replacement is mirrored");
+        // If the proposal has timed out, the watcher itself finds the replacement.
+        let reports = json!([paris.get("/api/v1/dwcp/orders/2"), watches(paris)]);
+        reports.to_string().contains("replaced by another directory").then_some(())
+    });
+    exchange();
+    paris.until("the change has arrived", || (!copy.join("small").exists()).then_some(()));
+    assert_same(&source, &copy);
 }
 
 /// Waits until the only watch is idle, and the order `id` is the version in force and has arrived.
