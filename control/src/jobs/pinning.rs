@@ -30,6 +30,13 @@ impl PinnedAt {
 }
 
 impl JobRecord {
+    /// The nodes that may take no new pin in the next attempt.
+    pub(super) fn required_pins(&self) -> PinnedAt {
+        // The attempt of a cancelled job only removes partial files. A pin that it took would confirm the directories
+        // that the operator has just declined, and a watch would go on to use it.
+        if self.is_cancelled && !self.request.is_stream() { PinnedAt::Both } else { self.pinned_at }
+    }
+
     /// Pauses the job until an operator confirms its directories by resuming it. Pins that still exist stay in force.
     pub(crate) fn await_confirmation(&mut self, reason: Cause) {
         let id = self.id;

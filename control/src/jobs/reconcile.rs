@@ -392,7 +392,7 @@ impl Jobs {
             return;
         };
         let mut request = JobRequest::clone(&job.record.request);
-        request.options.tree = job.record.pinned_at.restrict(request.options.tree);
+        request.options.tree = job.record.required_pins().restrict(request.options.tree);
         match encode::start(&request, id, job.record.attempt, &job.passes) {
             Ok(bytes) => {
                 self.push(self.home_of(id), bytes);

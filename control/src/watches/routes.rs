@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::watcher::{Event, Watcher};
 use dwcp_api::{Problem, SafeguardedRequest, SyncFlag, Watch, WatchList, WatchState, paths};
+use dwcp_outcome::CauseKind;
 use tokio::sync::MappedMutexGuard;
 
 use crate::fleet::orders::current_version;
@@ -93,6 +94,10 @@ pub(crate) async fn resume_watch(
     let resumed = StoredWatch { is_paused: false, ..watch.stored() };
     handle.node.store.write_watch(resumed).await.map_err(not_stored)?;
     watch.is_paused.send_replace(false);
+    // If the receiver has lost its pin, the watch waits because its transfer is paused.
+    if let Some(transfer) = watch.status().transfer {
+        handle.node.change(|state, _| drop(state.jobs.resume(transfer.0)));
+    }
     drop(table);
     Ok(changed(list(State(handle)).await?, summary(&watch)))
 }
@@ -159,11 +164,18 @@ fn describe(handle: &WatchesHandle, watch: &ActiveWatch) -> Watch {
     status.order =
         watch.first_order.and_then(|first| current_version(&handle.fleet, first)).map(|ledger| ledger.id);
     let job = status.transfer.and_then(|id| handle.node.lock().jobs.show(id.0));
-    if let Some(error) = job.and_then(|(record, live)| record.document(live, handle.node.now().unix_ms).error)
-    {
-        (status.last_error, status.last_error_at) = (Some(error), None);
+    let Some((record, live)) = job else { return status };
+    let Some(mut error) = record.document(live, handle.node.now().unix_ms).error else { return status };
+    // The transfer's own advice does not fit, because the watch replaces a cancelled transfer with another.
+    if record.is_paused && record.causes.iter().any(|cause| cause.kind == CauseKind::PinsLost) {
+        let id = watch.id;
+        status.state = WatchState::Suspended;
+        error = format!(
+            "a node has lost the record of which directory the watch began with; check that the destination has no newer \
+             data, then run `dwcp watches resume {id}`, or else `dwcp watches remove {id}`"
+        );
     }
-    status
+    Watch { last_error: Some(error), last_error_at: None, ..status }
 }
 
 /// Describes a watch for the logs.

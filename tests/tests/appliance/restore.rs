@@ -135,11 +135,12 @@ fn a_receiver_that_has_lost_the_pin_of_a_watch_waits_for_the_operator() {
         pair.must("rm b/state/jobs/watch-*.pins; echo 3 > b/incoming/m/foreign");
         cause_comparison();
         // After a restart, the watch may first be suspended because the dataplane is not attached yet.
-        let paused =
-            pair.a.until("its transfer is paused", || pair.until_watch("suspended")["transfer"].as_u64());
-        let resume = format!("transfers resume {paused}");
-        let listed = pair.must("dwcp watches");
-        assert!(listed.contains(&resume), "{listed}");
-        pair.mirrors(&format!("test -f b/incoming/m/foreign; dwcp {resume}"), "m");
+        let paused = || pair.until_watch("suspended")["transfer"].as_u64();
+        let declined = pair.a.until("its transfer is paused", paused);
+        pair.must(&format!("dwcp transfers cancel {declined}"));
+        pair.a.until("the next transfer is paused too", || paused().filter(|id| *id != declined));
+        let listed = pair.must("test -f b/incoming/m/foreign; dwcp watches");
+        assert!(listed.contains("watches resume 1"), "{listed}");
+        pair.mirrors("dwcp watches resume 1", "m");
     }
 }
