@@ -3,7 +3,6 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use dwcp_abi::wire::ErrorCode;
 use dwcp_fstree::Escaped;
 use dwcp_outcome::CauseKind;
 use dwcp_sys::roots::{JobFiles, JobRoot, Mismatch, MountTable, Pin, Role};
@@ -32,15 +31,8 @@ impl WatchedSources {
         Err(Refusal::new(CauseKind::SourceChanged, reason).with_path(pin.name()))
     }
 
-    /// Makes an order wait until the source is back, as its own pin does.
-    pub(crate) fn verify_for_order(&self) -> Result<(), Refusal> {
-        let table = MountTable::read().map_err(unverifiable)?;
-        let Some((pin, change)) = self.first_change(&table) else { return Ok(()) };
-        let reason = format!("{change}; restore it, or cancel the order");
-        Err(Refusal::new(ErrorCode::Again, reason).with_path(pin.name()))
-    }
-
-    fn first_change(&self, table: &MountTable) -> Option<(&Pin, String)> {
+    /// The first source that does not match its pin, and how it differs.
+    pub(crate) fn first_change(&self, table: &MountTable) -> Option<(&Pin, String)> {
         self.pins.iter().find_map(|pin| Some((pin, self.change(pin, table)?)))
     }
 

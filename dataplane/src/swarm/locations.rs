@@ -1,21 +1,16 @@
 //! Resolves the local paths that control names for orders. Every function may block on the file system.
 use std::ffi::OsStr;
-use std::fmt::Display;
-use std::fs::DirBuilder;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path};
 use std::sync::Arc;
 
 use dwcp_abi::ipc::swarm::LocalPath;
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fstree::{Base, Escaped, ExportDirectory, Root, Source, refusal};
-use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, Pinned};
+use dwcp_fstree::{Base, ExportDirectory, Root, Source, refusal};
 use nix::errno::Errno;
 use nix::sys::statvfs::{Statvfs, statvfs};
 
 use crate::identity::Fingerprint;
-use crate::jobs::pins::pin;
 use crate::runtime_config::{Refusal, RuntimeConfig};
 
 /// An owned [`LocalPath`].
@@ -122,29 +117,6 @@ impl Location {
             (false, _) => self.config.open_export(&self.export, &self.path).map(Some),
         }
     }
-}
-
-/// Fails if a root, or a mount inside it, is not the one that the part's first attempt pinned in `directory`. An
-/// unmounted source looks empty, and `--delete` would mirror that. An unmounted destination fills the wrong disk.
-pub(super) fn verify_root(directory: &Path, root: &JobRoot, deletes: bool) -> Result<(), Refusal> {
-    let again = |why: &dyn Display| {
-        Refusal::new(ErrorCode::Again, format!("{why}; restore it, or cancel the order"))
-            .with_path(&root.name)
-    };
-    let unverifiable =
-        |error: std::io::Error| again(&format_args!("its identity cannot be verified: {error}"));
-    DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(unverifiable)?;
-    let (table, files) =
-        (MountTable::read().map_err(unverifiable)?, JobFiles::named(directory, "part".into()));
-    let Pinned { pins, stored } =
-        pin(files, std::slice::from_ref(root), &table, deletes).map_err(unverifiable)?;
-    stored.map_err(unverifiable)?;
-    let Some(pin) = pins.into_iter().flatten().next() else { return Ok(()) };
-    let missing = pin.verify(root, &table).map_err(|mismatch| again(&mismatch))?;
-    missing.first().map_or(Ok(()), |mount| {
-        let point = Escaped(mount.point.as_os_str().as_bytes());
-        Err(again(&format_args!("the file system that was mounted at {point} inside it is gone")))
-    })
 }
 
 /// Converts an error of the storage into the code and text for control.

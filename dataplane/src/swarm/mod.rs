@@ -16,6 +16,7 @@ mod lane;
 mod link;
 mod locations;
 mod part;
+mod pins;
 mod pool;
 mod probe;
 mod queries;

@@ -6,7 +6,8 @@ use dwcp_abi::ipc::swarm::{self as ipc, KEPT_DIGESTS_MAX, ReleaseCondition, Rele
 use dwcp_pieces::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec};
 
 use super::context::Context;
-use super::locations::{Location, refusal_of, verify_root};
+use super::locations::{Location, refusal_of};
+use super::pins::PinnedRoot;
 use super::queries::{Answer, Queries};
 use super::storage::part_directory;
 use super::versions::unless_zero;
@@ -52,7 +53,8 @@ impl ReleaseLocation {
         if !part.exists() {
             return Ok(());
         }
-        verify_root(&part, &destination_root(b"the destination", &self.directory.root()?)?, false)
+        PinnedRoot::open(&part, destination_root(b"the destination", &self.directory.root()?)?, false)
+            .map(drop)
     }
 }
 

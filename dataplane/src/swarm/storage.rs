@@ -8,7 +8,7 @@ use dwcp_abi::ipc::strings;
 use dwcp_abi::ipc::swarm::{self as ipc, Role};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::Item;
-use dwcp_fstree::{Operation, Source};
+use dwcp_fstree::Operation;
 use dwcp_pieces::{
     CopyHolder, Damage, Deltas, Demand, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin,
     OriginSpec, Sink, SinkSpec, Status, StoredCopy, Summary, Tree,
@@ -19,13 +19,13 @@ use super::arrivals::{Arrival, Arrivals};
 use super::context::Context;
 use super::destination::backup_dir;
 use super::inbox::{Message, Swarms};
-use super::locations::{Location, verify_root};
+use super::locations::Location;
+use super::pins::{PinnedRoot, PinnedSource};
 use super::pool::Pool;
 use super::releases::ReleaseLocation;
 use super::versions::Versions;
 use crate::identity::{Fingerprint, Identity};
-use crate::jobs::pins::{destination_root, source_root};
-use crate::jobs::watched_sources::WatchedSources;
+use crate::jobs::pins::destination_root;
 use crate::runtime_config::Refusal;
 use crate::shared::PieceBuffer;
 
@@ -167,30 +167,18 @@ impl Spec {
             options: self.options,
             filters: self.filters.clone(),
         };
-        self.verify_source(&directory, &tree.source).map_err(failed)?;
+        let deletes = self.options.has(TreeOptions::DELETE);
+        let pinned = PinnedSource::open(&directory, &tree.source, deletes, &self.versions).map_err(failed)?;
         let spec = OriginSpec { order: self.order, identity, directory, tree, deltas };
         let archive = self.versions.state_directory.join("release-manifests");
         Ok(match self.versions.restored_order {
             Some(order) => Origin::restore(OriginSpec { order, ..spec }, &archive)?,
             None => Origin::open(spec)?
+                .with_source_check(move || pinned.verify().map_err(failed))
                 .with_cache()
                 .for_receivers(self.partners)
                 .with_archive(self.versions.is_archived.then_some(archive)),
         })
-    }
-
-    /// Fails if the source is not the one that the order, or the watch that submitted it, began with.
-    fn verify_source(&self, directory: &Path, source: &Source) -> Result<(), Refusal> {
-        let deletes = self.options.has(TreeOptions::DELETE);
-        // A release replaces the whole tree, so it also drops the files of a missing mount.
-        let drops_files = deletes || self.versions.is_archived;
-        let load = |key| WatchedSources::load(&self.versions.state_directory, key, drops_files);
-        let watched = self.versions.watch_key.map(load).transpose()?.flatten();
-        // This check precedes the order's own pin, because the order would keep a pin of the wrong directory.
-        watched.iter().try_for_each(WatchedSources::verify_for_order)?;
-        verify_root(directory, &source_root(0, source), deletes)?;
-        // The source may have changed while the order pinned it.
-        watched.iter().try_for_each(WatchedSources::verify_for_order)
     }
 
     fn sink(self, directory: PathBuf) -> Result<Opened, Error> {
@@ -199,7 +187,7 @@ impl Spec {
         let root =
             if self.rule.is_some() { location.whole().root() } else { location.root() }.map_err(failed)?;
         let pinned = destination_root(b"the destination", &root).map_err(failed)?;
-        verify_root(&directory, &pinned, self.options.has(TreeOptions::DELETE)).map_err(failed)?;
+        PinnedRoot::open(&directory, pinned, self.options.has(TreeOptions::DELETE)).map_err(failed)?;
         let backup_dir =
             backup_dir(location, self.options, &self.filters, directory.join("backups")).map_err(failed)?;
         let destination = match self.rule {

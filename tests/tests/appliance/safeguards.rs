@@ -23,12 +23,7 @@ pub(crate) struct Disk {
 impl Pair {
     /// Attaches a new disk at this path below the test's directory.
     pub(crate) fn disk(&self, point: &str) -> Disk {
-        let (store, point) = (self.space.path().join("disk"), self.space.path().join(point));
-        [&store, &point].into_iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
-        mount(Some("disk"), &store, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
-        let mut disk = Disk { attached: None, point, store: Mounted(store) };
-        disk.attach();
-        disk
+        Disk::new(self.space.path().join("disk"), self.space.path().join(point))
     }
 
     pub(crate) fn until_transfer(&self, what: &str, predicate: impl Fn(&Value) -> bool) {
@@ -53,6 +48,15 @@ impl Pair {
 }
 
 impl Disk {
+    /// Mounts a new file system at `store`, and attaches it at `point`.
+    pub(crate) fn new(store: PathBuf, point: PathBuf) -> Self {
+        [&store, &point].into_iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
+        mount(Some("disk"), &store, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        let mut disk = Self { attached: None, point, store: Mounted(store) };
+        disk.attach();
+        disk
+    }
+
     pub(crate) fn attach(&mut self) {
         mount(Some(&self.store.0), &self.point, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
         self.attached = Some(Mounted(self.point.clone()));

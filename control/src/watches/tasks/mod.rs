@@ -4,7 +4,6 @@
 mod standing;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -117,16 +116,30 @@ impl WatchTask {
             });
             self.await_end(*job).await;
         }
-        if let Some(first) = self.watch.first_order {
-            standing::await_delivery(&self.handle, &self.watch, first).await;
+        // A new watch pins its source first, because a file system may be unmounted during the first delivery.
+        if self.has_pins() {
+            self.await_delivery().await;
         }
         loop {
-            let Err(error) = self.follow_watcher(&roots).await;
+            let Err(error) = self.follow_watcher(&roots).await else {
+                self.await_delivery().await;
+                continue;
+            };
             // The dataplane may start later than control, or be restarting.
             let has_dataplane = self.handle.node.lock().dataplane.is_attached();
             let kind = if has_dataplane { kind_of(&error) } else { CauseKind::NoDataplane };
             self.suspend(&Cause::new(kind, format!("{error:#}")));
             tokio::time::sleep(RECONNECT_PAUSE).await;
+        }
+    }
+
+    fn has_pins(&self) -> bool {
+        !lock(&self.watch.pins).is_empty()
+    }
+
+    async fn await_delivery(&self) {
+        if let Some(first) = self.watch.first_order {
+            standing::await_delivery(&self.handle, &self.watch, first).await;
         }
     }
 
@@ -161,7 +174,9 @@ impl WatchTask {
         self.obstacle = cause.map(|cause| self.handle.node.work.block(trouble(cause)));
     }
 
-    async fn follow_watcher(&mut self, roots: &Roots) -> anyhow::Result<Infallible> {
+    /// Runs a watcher until it fails. The first watcher of an order only pins the source, and then this returns `Ok`,
+    /// because no batch may replace the first version while that is being delivered.
+    async fn follow_watcher(&mut self, roots: &Roots) -> anyhow::Result<()> {
         let watch = Arc::clone(&self.watch);
         let pins = lock(&watch.pins).clone();
         let mut key_file = self.open_key_file(roots).await.context("cannot store the key of the watch")?;
@@ -184,7 +199,11 @@ impl WatchTask {
             };
             match event {
                 Event::Pinned(pins) => {
+                    let is_new = !self.has_pins();
                     self.store_pins(pins).await?;
+                    if is_new && watch.first_order.is_some() {
+                        return Ok(());
+                    }
                     watcher.answer(BatchOutcome::Done).await.context(NO_WATCHER)?;
                 }
                 Event::Batch(batch) => {
@@ -339,23 +358,9 @@ impl WatchTask {
     async fn await_end(&self, job: u64) {
         let changed = self.handle.node.lock().jobs.watch(job);
         if let Some(mut changed) = changed {
-            self.show_state_of(job);
-            while changed.changed().await.is_ok() {
-                self.show_state_of(job);
-            }
+            while changed.changed().await.is_ok() {}
         }
         self.watch.update(|status| status.transfer = None);
-    }
-
-    /// Shows the watch as suspended while its transfer waits for the operator to confirm the directories.
-    fn show_state_of(&self, job: u64) {
-        let shown = self.handle.node.lock().jobs.show(job);
-        let paused = shown.map(|(record, _)| record).filter(|record| record.is_paused);
-        match paused.iter().flat_map(|record| &record.causes).find(|cause| cause.kind == CauseKind::PinsLost)
-        {
-            Some(cause) => self.watch.suspend(&cause.to_string()),
-            None => self.watch.update(|status| status.state = WatchState::Sending),
-        }
     }
 
     /// The start of the idempotency keys of this watch's jobs.

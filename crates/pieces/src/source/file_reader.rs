@@ -11,6 +11,7 @@ use nix::errno::Errno;
 use super::delta::{Shared, Version, Versions};
 use super::large_file::LargeFile;
 use super::scan::Listed;
+use super::source_check::SourceCheck;
 use crate::manifest::Head;
 
 /// The settings and resources with which an order's files are read.
@@ -20,6 +21,7 @@ pub(super) struct FileReader {
     /// `None` disables deltas.
     pub(super) versions: Option<Versions>,
     pub(super) head: Arc<Head>,
+    pub(super) source_check: Arc<SourceCheck>,
 }
 
 /// A listed entry whose file has been opened.
@@ -47,7 +49,10 @@ impl FileReader {
         }
         let (file, read) = match self.read_if_small(tree, &listed.name) {
             Ok(opened) => opened,
-            Err(errno) => return Opened::Bare(unreadable(listed, errno)),
+            Err(errno) => {
+                self.source_check.run();
+                return Opened::Bare(unreadable(listed, errno));
+            }
         };
         let stamp = match read {
             SmallRead::Whole(_, stamp) => stamp,

@@ -13,6 +13,7 @@ mod piece_cache;
 mod read_ahead;
 mod scan;
 mod second_read;
+mod source_check;
 mod span;
 mod stage;
 
@@ -46,6 +47,7 @@ use self::hasher::Hasher;
 use self::piece_cache::PieceCache;
 use self::scan::{Listing, Scan, Totals};
 use self::second_read::OpenFiles;
+use self::source_check::SourceCheck;
 use crate::block::{self, Withdrawn};
 use crate::buffers::PieceBuffer;
 use crate::copies::{ReleaseCopies, ReleaseCopy};
@@ -84,6 +86,7 @@ pub struct Origin {
     pending_baselines: Arc<PendingBaselines>,
     cache: Option<PieceCache>,
     open_files: OpenFiles,
+    source_check: Arc<SourceCheck>,
     phase: Mutex<Phase>,
     /// The directory that keeps the complete manifest for a rollback.
     archive: Option<PathBuf>,
@@ -127,6 +130,7 @@ impl Origin {
             pending_baselines: Arc::default(),
             cache: None,
             open_files: OpenFiles::default(),
+            source_check: Arc::new(SourceCheck::new(|| Ok(()))),
             phase: Mutex::new(Phase::Idle),
             archive: None,
             copy: None,
@@ -150,6 +154,13 @@ impl Origin {
             return Err(Error::Unavailable);
         }
         Ok(Self { manifest, is_restored: true, ..Self::open(spec)? })
+    }
+
+    /// Calls `verify` after the scan, and before a file is reported as unreadable or changed. If it fails, this origin
+    /// publishes nothing more, and a new one continues the order.
+    #[must_use]
+    pub fn with_source_check(self, verify: impl Fn() -> Result<(), Error> + Send + Sync + 'static) -> Self {
+        Self { source_check: Arc::new(SourceCheck::new(verify)), ..self }
     }
 
     /// Keeps the manifest in `archive`, for [`Origin::restore`].
@@ -301,6 +312,9 @@ impl Origin {
                 .map_err(Error::state)?;
             return Ok(Phase::Scanning(scan, listing));
         }
+        // The scan lists a bare mount point as an empty directory.
+        self.source_check.run();
+        self.source_check.result()?;
         let directory = File::open(&self.spec.directory).map_err(Error::state)?;
         let written = listing.write_all(&Listing::END).and_then(|()| listing.sync_data());
         written.and_then(|()| directory.sync_all()).map_err(Error::state)?;
@@ -344,6 +358,7 @@ impl Origin {
             self.end_pacing();
         }
         let end = hasher.fill(&mut builder)?;
+        self.source_check.result()?;
         let at = tail.position.entries * CONTENT_ID_BYTES;
         self.content_ids.write_all_at(builder.content_ids.as_flattened(), at).map_err(Error::state)?;
         self.checksums.store(tail.position.pieces, &builder.checksums)?;
@@ -382,6 +397,7 @@ impl Origin {
             window: self.window.clone(),
             versions: self.versions(),
             head: Arc::clone(head),
+            source_check: Arc::clone(&self.source_check),
         })
     }
 
@@ -453,6 +469,9 @@ impl Holder for Origin {
         if self.is_restored {
             return Err(Error::Unavailable);
         }
+        // A withdrawal is final, but the files of an unmounted file system may return.
+        self.source_check.run();
+        self.source_check.result()?;
         let has_changed = |extent: &Extent<'_>| !self.is_unchanged(extent, &plain[extent.range.clone()]);
         let changed: Vec<bool> = piece.extents.iter().map(has_changed).collect();
         for (extent, _) in piece.extents.iter().zip(&changed).filter(|(_, changed)| **changed) {

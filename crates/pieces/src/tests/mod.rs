@@ -11,6 +11,7 @@ mod resuming;
 mod reuse;
 mod samples;
 mod trees;
+mod unmounted;
 mod versions;
 
 use std::collections::BTreeMap;

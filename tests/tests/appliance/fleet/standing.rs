@@ -2,7 +2,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 
-use dwcp_testkit::{Fleet, Node};
+use dwcp_testkit::{Fleet, Need, Node, require};
 use nix::sys::signal::Signal;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::{Value, json};
@@ -11,6 +11,7 @@ use super::data::{assert_same, write_tree};
 use super::orders::{part, wait_for_part};
 use super::placement::assert_fails;
 use super::releases::{calls, write_hook};
+use crate::safeguards::Disk;
 
 #[test]
 fn a_later_member_gets_the_release_in_force_from_a_neighbour() {
@@ -132,6 +133,45 @@ fn a_next_version_waits_if_its_source_is_replaced_after_the_watchers_check() {
     });
     exchange();
     paris.until("the change has arrived", || (!copy.join("small").exists()).then_some(()));
+    assert_same(&source, &copy);
+}
+
+#[test]
+fn an_order_and_its_watch_wait_for_a_disk_that_is_unmounted_during_the_first_delivery() {
+    if !require(&[Need::Mounts]) {
+        return;
+    }
+    let fleet = Fleet::form(2);
+    let [paris, lyon] = [&fleet[0], &fleet[1]];
+    let source = paris.export("builds", "--members all").join("site");
+    let copy = lyon.export("data", "--access write --members all").join("site");
+    let mut disk = Disk::new(paris.home.join("disk"), source.join("volume"));
+    // The large file exceeds the source's cache, so the disk's files are read only after it has been sent.
+    write_tree(&source, 80 << 20, 1);
+    write_tree(&source.join("volume"), 200_000, 2);
+    write_tree(&copy.join("volume"), 200_000, 3);
+    paris.ok("config set transport.pacing_rate=1Mbps");
+    paris.ok("replicate paris:builds/site --to all --into data/ --delete --watch --detach");
+    paris.until("the watch has pinned the source", || {
+        watches(paris)?.pop().filter(|it| it["state"] == "sending")
+    });
+    paris.until("a piece has arrived", || {
+        part(paris, 1, "lyon").filter(|it| it["bytes_done"].as_u64() > Some(0))
+    });
+    disk.detach();
+    // The cache keeps a piece for 3 s, and could otherwise serve the files of the disk.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    paris.ok("config unset transport.pacing_rate");
+
+    paris.until("the order names the mount", || {
+        paris
+            .get("/api/v1/dwcp/orders/1")
+            .filter(|order| order["sources"].to_string().contains("mounted at volume"))
+    });
+    paris.until("the watch is suspended", || watches(paris)?.pop().filter(|it| it["state"] == "suspended"));
+    assert!(copy.join("volume/large").exists());
+    disk.attach();
+    wait_for_version(paris, 1);
     assert_same(&source, &copy);
 }
 

@@ -1,0 +1,98 @@
+//! Makes a part wait if its source or destination is not the one that its first attempt pinned. An unmounted source looks
+//! empty, and `--delete` would mirror that. An unmounted destination fills the wrong disk.
+use std::fmt::Display;
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use dwcp_abi::wire::ErrorCode;
+use dwcp_fstree::{Escaped, Source};
+use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, Pin, Pinned};
+
+use super::versions::Versions;
+use crate::jobs::pins::{pin, source_root};
+use crate::jobs::watched_sources::WatchedSources;
+use crate::runtime_config::Refusal;
+
+/// A part's source or destination.
+pub(super) struct PinnedRoot {
+    root: JobRoot,
+    /// `None` if the root cannot be examined. The storage then reports why.
+    pin: Option<Pin>,
+}
+
+impl PinnedRoot {
+    /// Loads the pin from the part's `directory` or takes it, and verifies it.
+    pub(super) fn open(directory: &Path, root: JobRoot, deletes: bool) -> Result<Self, Refusal> {
+        let load = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            let files = JobFiles::named(directory, "part".into());
+            let Pinned { pins, stored } =
+                pin(files, std::slice::from_ref(&root), &MountTable::read()?, deletes)?;
+            stored.map(|()| pins.into_iter().flatten().next())
+        };
+        let pin = load().map_err(|error| unverifiable(&root, &error))?;
+        let pinned = Self { root, pin };
+        pinned.verify()?;
+        Ok(pinned)
+    }
+
+    fn verify(&self) -> Result<(), Refusal> {
+        let Self { root, pin: Some(pin) } = self else { return Ok(()) };
+        let table = MountTable::read().map_err(|error| unverifiable(root, &error))?;
+        let missing = pin.verify(root, &table).map_err(|mismatch| wait_for(&root.name, mismatch))?;
+        let Some(mount) = missing.first() else { return Ok(()) };
+        let point = Escaped(mount.point.as_os_str().as_bytes());
+        Err(wait_for(
+            &root.name,
+            format_args!("the file system that was mounted at {point} inside it is gone"),
+        ))
+    }
+}
+
+/// A source, with the pins of the watch that has submitted its order, if there is one.
+pub(super) struct PinnedSource {
+    own: PinnedRoot,
+    watched: Option<WatchedSources>,
+}
+
+impl PinnedSource {
+    /// As [`PinnedRoot::open`].
+    pub(super) fn open(
+        directory: &Path,
+        source: &Source,
+        deletes: bool,
+        versions: &Versions,
+    ) -> Result<Self, Refusal> {
+        // A release replaces the whole tree, so it also drops the files of a missing mount.
+        let drops_files = deletes || versions.is_archived;
+        let load = |key| WatchedSources::load(&versions.state_directory, key, drops_files);
+        let watched = versions.watch_key.map(load).transpose()?.flatten();
+        let root = source_root(0, source);
+        // This check precedes the order's own pin, because the order would keep a pin of the wrong directory.
+        verify_watched(watched.as_ref(), &root)?;
+        Ok(Self { own: PinnedRoot::open(directory, root, deletes)?, watched })
+    }
+
+    /// Fails if the source, or a mount inside it, has changed.
+    pub(super) fn verify(&self) -> Result<(), Refusal> {
+        verify_watched(self.watched.as_ref(), &self.own.root)?;
+        self.own.verify()
+    }
+}
+
+fn verify_watched(watched: Option<&WatchedSources>, root: &JobRoot) -> Result<(), Refusal> {
+    let Some(watched) = watched else { return Ok(()) };
+    let table = MountTable::read().map_err(|error| unverifiable(root, &error))?;
+    watched.first_change(&table).map_or(Ok(()), |(_, change)| Err(wait_for(&root.name, change)))
+}
+
+fn unverifiable(root: &JobRoot, error: &io::Error) -> Refusal {
+    wait_for(&root.name, format_args!("its identity cannot be verified: {error}"))
+}
+
+fn wait_for(name: &[u8], why: impl Display) -> Refusal {
+    Refusal::new(ErrorCode::Again, format!("{why}; restore it, or cancel the order")).with_path(name)
+}
