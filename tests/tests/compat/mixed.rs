@@ -4,6 +4,8 @@
 //! ```sh
 //! DWCP_MIXED_WITH=DIR cargo test -p dwcp-tests --test compat mixed::
 //! ```
+mod jobs;
+
 use std::fs;
 use std::path::Path;
 
@@ -252,10 +254,15 @@ fn version(binaries: &Path) -> Vec<u8> {
     dwcp(binaries).arg("--version").output().unwrap().stdout
 }
 
-fn upgrade(node: Node) -> Node {
+/// Upgrades a node without waiting for a cluster.
+fn upgrade_alone(node: Node) -> Node {
     let name = node.name;
     drop(node);
-    let node = Node::start(name, &current_binaries());
+    Node::start(name, &current_binaries())
+}
+
+fn upgrade(node: Node) -> Node {
+    let node = upgrade_alone(node);
     until("the upgraded member takes part", || node.output("cluster set upgraded yes").status.success());
     node
 }
