@@ -45,7 +45,7 @@ pub struct Progress {
     /// Why a receiver of a standing order does not grant its author the right so far.
     #[serde(rename = "d", skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
-    /// Why a stalled receiver has no working route to the other participants.
+    /// Why the part waits, such as a missing route or an unmounted source.
     #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
     pub route_error: Option<String>,
     /// The name of the kind of `route_error`. A member up to 0.4.0 reports none.
