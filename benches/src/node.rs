@@ -59,7 +59,7 @@ impl NodeConfig {
     }
 }
 
-/// The default settings (`crates/config`), except for the log level.
+/// The default settings (`crates/base/config`), except for the log level.
 #[must_use]
 pub fn defaults() -> Transport {
     Transport {

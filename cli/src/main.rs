@@ -29,8 +29,8 @@ mod server;
 mod service;
 mod signals;
 mod sync;
+mod sync_node;
 mod table;
-mod temporary;
 #[cfg_attr(not(feature = "top"), path = "top/absent.rs")]
 mod top;
 mod tune;

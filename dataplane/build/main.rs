@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut object = Vec::new();
     if is_wanted && cfg!(feature = "ebpf") {
         println!("cargo::rerun-if-changed=../ebpf");
-        println!("cargo::rerun-if-changed=../crates/abi");
+        println!("cargo::rerun-if-changed=../crates/base/abi");
         // A build script runs in its package's directory.
         match Toolchain::find().and_then(|toolchain| toolchain.build(Path::new(".."), &directory.join("bpf")))
         {

@@ -25,7 +25,7 @@ pub mod process;
 pub mod runtime_config;
 pub mod shared;
 pub mod swarm;
-pub mod temporary;
+pub mod sync_node;
 pub mod tls_record;
 pub mod tunnel;
 pub mod worker;

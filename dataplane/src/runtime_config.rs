@@ -17,7 +17,7 @@ use crate::connector::Routing;
 use crate::identity::Fingerprint;
 use crate::network::peer::PeerName;
 use crate::pacing::PathLimits;
-use crate::temporary::{LocalSources, Temporary};
+use crate::sync_node::{LocalSources, Temporary};
 use dwcp_fstree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 
 /// An error code with a human-readable message.

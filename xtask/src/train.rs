@@ -190,4 +190,4 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
     })
 }
 
-const MODELS: &str = "crates/learn/models";
+const MODELS: &str = "crates/learning/inference/models";

@@ -124,6 +124,6 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Man { directory } => generate::man(&directory),
         Command::Child(arguments) => server::run_child(&context, &arguments),
         Command::PrepareStop { directory } => Ok(server::prepare_stop(&context, &directory).await),
-        Command::TemporaryNode(node) => crate::temporary::run_node(&node.options).await,
+        Command::TemporaryNode(node) => crate::sync_node::run_node(&node.options).await,
     }
 }

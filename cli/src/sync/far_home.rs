@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::temporary::{Access, Login, Pair};
+use crate::sync_node::{Access, Login, Pair};
 
 /// Starts a pair whose far end expands `~` as the login shell does.
 pub(super) async fn start(context: &Context, login: &Login, access: &Access) -> Result<Pair, CliError> {

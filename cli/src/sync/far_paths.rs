@@ -5,7 +5,7 @@ use dwcp_api::PathText;
 use super::places::split_at_marker;
 use crate::exit::CliError;
 use crate::output::plain;
-use crate::temporary::has_wildcard;
+use crate::sync_node::has_wildcard;
 
 /// The part of a source's path that appears in the destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use crate::exit::{CliError, Code};
 use crate::output::plain;
 use crate::rsync_options::{Opt, Settings, without_fake_super};
 use crate::signals::Interrupts;
-use crate::temporary::{Access, Login, Pair};
+use crate::sync_node::{Access, Login, Pair};
 
 /// How the options say that `host` is reached.
 pub(super) fn login(settings: &Settings, host: Host) -> Login {

@@ -23,7 +23,7 @@ use tokio::process::{Child, ChildStdout};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{plain, quoted};
-use crate::temporary::{Login, RemoteShell, SUBCOMMAND};
+use crate::sync_node::{Login, RemoteShell, SUBCOMMAND};
 
 /// Installs the program unless the far end has it already. Returns its path there, quoted for the remote shell.
 pub(super) async fn run(context: &Context, login: &Login) -> Result<OsString, CliError> {

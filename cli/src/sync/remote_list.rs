@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::plain;
 use crate::rsync_options::{Opt, Settings};
-use crate::temporary::RemoteShell;
+use crate::sync_node::RemoteShell;
 
 /// Returns the list if it is remote. `host` is that of the operands.
 pub(super) async fn read(

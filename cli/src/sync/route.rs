@@ -20,7 +20,7 @@ use crate::output::{self, plain};
 use crate::progress::{self, Report};
 use crate::remote_path::local;
 use crate::rsync_options::{Opt, Resolved, Settings};
-use crate::temporary::{Access, Pair, has_wildcard, protecting_rules};
+use crate::sync_node::{Access, Pair, has_wildcard, protecting_rules};
 use crate::view::DataplaneView;
 
 /// The node at which transfers are created.

@@ -23,7 +23,7 @@ use crate::network::recv_mode::RecvMode;
 use crate::pipes::Streams;
 use crate::runtime_config::{Peer, RuntimeConfig};
 use crate::shared::Stores;
-use crate::temporary::Temporary;
+use crate::sync_node::Temporary;
 
 /// A running dataplane with at most one peer.
 pub struct Embedded {

@@ -29,7 +29,7 @@ use crate::files::current_file::FileTracker;
 use crate::files::stalls::ThreadWatch;
 use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, PackBytes, ReceiveCommand, SharedState, TreeReply};
-use crate::temporary::PartialTag;
+use crate::sync_node::PartialTag;
 use comparison::Comparisons;
 use dwcp_fstree::{
     DigestKind, Failure, FetchSources, Offered, Receiver, Request, Totals, TreeError, Unpacked,

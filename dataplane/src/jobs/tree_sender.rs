@@ -25,7 +25,7 @@ use super::{FAILURES_LISTED, Mailbox, Refusal, SourcePaths};
 use crate::files::current_file::FileTracker;
 use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
-use crate::temporary::Temporary;
+use crate::sync_node::Temporary;
 use copies::Copies;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
 use dwcp_fstree::{DigestKind, Filled, Limits, Request, ScanPlan, ScanPolicies, Scanner, SparseDigests};

@@ -1,5 +1,5 @@
 //! Lanes over RDMA queue pairs, between the ports `rxe0` and `rxe1` of the virtual machine (see
-//! `crates/sys/tests/rdma.rs`); their TCP connections go over loopback, so that the wire can be cut without them.
+//! `crates/base/sys/tests/rdma.rs`); their TCP connections go over loopback, so that the wire can be cut without them.
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

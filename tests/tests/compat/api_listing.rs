@@ -52,7 +52,7 @@ pub struct Request {
 
 pub(crate) fn record(release: &Release, checkout: &Path) {
     let mut listing = Listing::default();
-    listing.add_directory(&checkout.join("crates/api/src"));
+    listing.add_directory(&checkout.join("crates/base/api/src"));
     // A macro declares the flags from the table of options. Release 0.2.0 has already pinned the exhaustive `SyncFlag`.
     let flags = Opt::ALL.iter().filter_map(|option| SyncExtraFlag::try_from(*option).ok());
     listing.open_enums.push(format!("SyncExtraFlag {:?}", BTreeSet::from_iter(flags)));

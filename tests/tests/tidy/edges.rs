@@ -69,40 +69,43 @@ const MAP: &[(&str, &[&str])] = &[
     ("tests", ALL),
     ("benches", ALL),
     ("fuzz", &["abi", "consensus", "crdt", "evaluate", "hde", "learn"]),
-    ("crates/abi", &[]),
+    ("crates/base/abi", &[]),
     // Clients validate filter patterns with the parser that the dataplane uses.
-    ("crates/api", &["abi", "outcome"]),
-    ("crates/baselines", &["abi", "engine", "fstree", "hde", "sys"]),
+    ("crates/base/api", &["abi", "outcome"]),
+    ("crates/files/baselines", &["abi", "engine", "fstree", "hde", "sys"]),
     // The cluster's connections run the engine's path table.
-    ("crates/cluster", &["abi", "config", "consensus", "engine", "sys", "uplinks"]),
-    ("crates/config", &[]),
+    ("crates/fleet/cluster", &["abi", "config", "consensus", "engine", "sys", "uplinks"]),
+    ("crates/base/config", &[]),
     // The crate depends on itself, so that its tests get the feature that enables Byzantine replicas.
-    ("crates/consensus", &["consensus"]),
+    ("crates/fleet/consensus", &["consensus"]),
     // The crate depends on itself, so that its tests get the feature that injects bugs.
-    ("crates/crdt", &["abi", "crdt"]),
-    ("crates/engine", &["abi", "outcome"]),
-    ("crates/evaluate", &["abi", "hde", "learn", "scheduler"]),
-    ("crates/fleet", &["learn", "scheduler"]),
+    ("crates/fleet/crdt", &["abi", "crdt"]),
+    ("crates/transport/engine", &["abi", "outcome"]),
+    ("crates/learning/evaluate", &["abi", "hde", "learn", "scheduler"]),
+    ("crates/fleet/orchestration", &["learn", "scheduler"]),
     ("sim/fleetsim", &["evaluate", "fleet", "learn", "scheduler", "swarm"]),
-    ("crates/fstree", &["abi", "engine", "hde", "outcome", "sys"]),
-    ("crates/hde", &["abi"]),
-    ("crates/job", &["abi", "api", "config", "outcome", "sys"]),
-    ("crates/learn", &["hde"]),
-    ("crates/log", &[]),
-    ("crates/models", &["api", "learn", "sys"]),
-    ("crates/outcome", &["abi"]),
-    ("crates/pieces", &["abi", "baselines", "engine", "fstree", "hde", "outcome", "swarm", "sys"]),
-    ("crates/policy", &[]),
-    ("crates/scheduler", &["abi", "learn"]),
-    ("crates/swarm", &["abi"]),
-    ("crates/sys", &["abi"]),
-    ("temporary", &["abi", "api", "config", "dataplane", "job", "sys", "version"]),
+    ("crates/files/fstree", &["abi", "engine", "hde", "outcome", "sys"]),
+    ("crates/transport/compression", &["abi"]),
+    ("crates/base/job-adapter", &["abi", "api", "config", "outcome", "sys"]),
+    ("crates/learning/inference", &["hde"]),
+    ("crates/base/log", &[]),
+    ("crates/learning/models", &["api", "learn", "sys"]),
+    ("crates/base/outcome", &["abi"]),
+    (
+        "crates/fleet/order-storage",
+        &["abi", "baselines", "engine", "fstree", "hde", "outcome", "swarm", "sys"],
+    ),
+    ("crates/base/resilience", &[]),
+    ("crates/transport/scheduler", &["abi", "learn"]),
+    ("crates/fleet/swarm", &["abi"]),
+    ("crates/base/sys", &["abi"]),
+    ("sync-node", &["abi", "api", "config", "dataplane", "job", "sys", "version"]),
     ("sim/ratesim", &["abi", "engine", "wan"]),
     ("sim/transfersim", &["abi", "consensus", "crdt", "engine", "evaluate", "hde", "learn"]),
-    ("crates/uplinks", &["abi", "engine", "sys"]),
-    ("crates/version", &[]),
+    ("crates/transport/uplinks", &["abi", "engine", "sys"]),
+    ("crates/base/version", &[]),
     ("sim/wan", &["sys"]),
-    ("crates/watch", &["abi", "fstree", "sys"]),
+    ("crates/files/watch", &["abi", "fstree", "sys"]),
 ];
 
 const ALL: &[&str] = &[
@@ -195,7 +198,7 @@ fn libraries_depend_only_on_libraries() {
     let libraries = || MAP.iter().filter(|row| row.0.starts_with("crates/"));
     for (library, dependencies) in libraries() {
         for used in *dependencies {
-            assert!(libraries().any(|row| row.0 == format!("crates/{used}")), "{library} may use {used}");
+            assert!(libraries().any(|row| row.0.ends_with(&format!("/{used}"))), "{library} may use {used}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Rules for source files: the allowed locations of `unsafe`, module headers, file length and forbidden markers.
 use crate::{File, holds, tokens};
 
-const UNSAFE_PLACES: &[&str] = &["crates/sys/", "ebpf/", "crates/abi/src/bpf/"];
+const UNSAFE_PLACES: &[&str] = &["crates/base/sys/", "ebpf/", "crates/base/abi/src/bpf/"];
 const LINES_MAX: usize = 900;
 /// The markers are split, so that this file does not violate its own rule.
 const UNFINISHED: [&str; 2] = [concat!("TO", "DO"), concat!("FIX", "ME")];
@@ -59,8 +59,8 @@ fn unsafe_is_only_in_allowed_directories() {
     holds(no_unsafe_elsewhere);
     let code = "//! x\nfn a() {\n    unsafe { b() }\n}\n";
     assert_eq!(no_unsafe_elsewhere(&[File::new("dataplane/src/a.rs", code)]).len(), 1);
-    assert_eq!(no_unsafe_elsewhere(&[File::new("crates/abi/src/wire/a.rs", code)]).len(), 1);
-    assert!(no_unsafe_elsewhere(&[File::new("crates/sys/src/a.rs", code)]).is_empty());
+    assert_eq!(no_unsafe_elsewhere(&[File::new("crates/base/abi/src/wire/a.rs", code)]).len(), 1);
+    assert!(no_unsafe_elsewhere(&[File::new("crates/base/sys/src/a.rs", code)]).is_empty());
     assert!(no_unsafe_elsewhere(&[File::new("cli/src/a.rs", "//! no unsafe\n// unsafe\n")]).is_empty());
 }
 

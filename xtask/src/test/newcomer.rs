@@ -148,7 +148,7 @@ const SAMPLE: [(&str, &[&str]); 4] = [
 
 /// The suites that need other programs, a virtual machine or the complete build.
 const OMITTED: [&str; 12] = [
-    "crates/sys/rdma",
+    "crates/base/sys/rdma",
     "dataplane/bpf",
     "tests/acceptance",
     "tests/alerts",
@@ -168,8 +168,13 @@ mod tests {
 
     #[test]
     fn only_an_unlisted_integration_test_is_reported() {
-        let names =
-            ["crates/fstree/tree", "tests/appliance", "tests/compat", "crates/new/lib", "crates/new/wire"];
+        let names = [
+            "crates/files/fstree/tree",
+            "tests/appliance",
+            "tests/compat",
+            "crates/new/lib",
+            "crates/new/wire",
+        ];
         let mut workspace = names.map(Suite::named);
         workspace[3].is_integration = false;
         assert!(check_names(&workspace[..4]).is_ok());

@@ -186,8 +186,10 @@ pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
 pub(super) const STORAGE: &str = "tests/storage";
 
 /// Suites and filters of tests that take a minute of CPU time, and check the simulator or a published figure.
-const LONG_TESTS: [(&str, &str); 2] =
-    [("crates/consensus/simulation", "mutants::"), ("crates/consensus/simulation", "performance::")];
+const LONG_TESTS: [(&str, &str); 2] = [
+    ("crates/fleet/consensus/simulation", "mutants::"),
+    ("crates/fleet/consensus/simulation", "performance::"),
+];
 
 const END_TO_END: [&str; 8] = [
     "tests/appliance",
@@ -207,17 +209,17 @@ const EXTRA_THREADS: usize = 2;
 
 /// Prefixes of the names of suites that run in virtual time or do not use a clock.
 const SIMULATIONS: [&str; 13] = [
-    "crates/fleet/",
+    "crates/fleet/orchestration/",
     "sim/fleetsim/",
-    "crates/swarm/",
-    "crates/consensus/",
-    "crates/crdt/",
-    "crates/engine/",
-    "crates/evaluate/",
-    "crates/hde/",
-    "crates/learn/",
-    "crates/policy/",
-    "crates/scheduler/",
+    "crates/fleet/swarm/",
+    "crates/fleet/consensus/",
+    "crates/fleet/crdt/",
+    "crates/transport/engine/",
+    "crates/learning/evaluate/",
+    "crates/transport/compression/",
+    "crates/learning/inference/",
+    "crates/base/resilience/",
+    "crates/transport/scheduler/",
     "sim/ratesim/",
     "sim/transfersim/",
 ];
@@ -233,7 +235,7 @@ const LONGEST_FIRST: [&str; 11] = [
     "tests/recipes",
     "tests/acceptance",
     "tests/differential",
-    "crates/consensus/simulation",
+    "crates/fleet/consensus/simulation",
     "sim/transfersim/simulation",
 ];
 
@@ -252,22 +254,28 @@ mod tests {
     fn only_test_binaries_become_suites() {
         let name = |kind: &str, is_test: bool| {
             let message = serde_json::json!({
-                "manifest_path": "/w/crates/sys/Cargo.toml", "target": {"kind": [kind], "name": "ipc"},
+                "manifest_path": "/w/crates/base/sys/Cargo.toml", "target": {"kind": [kind], "name": "ipc"},
                 "profile": {"test": is_test}, "executable": "/w/target/debug/deps/ipc-1",
             });
             parse(&message.to_string(), Path::new("/w")).map(|suite| suite.name)
         };
-        assert_eq!(name("test", true).unwrap(), "crates/sys/ipc");
-        assert_eq!(name("lib", true).unwrap(), "crates/sys/lib");
+        assert_eq!(name("test", true).unwrap(), "crates/base/sys/ipc");
+        assert_eq!(name("lib", true).unwrap(), "crates/base/sys/lib");
         assert_eq!(name("bin", false), None);
     }
 
     #[test]
     fn every_test_is_in_one_queue_and_long_suites_come_first() {
-        let suites = ["cli/admin", "crates/hde/delta", "tests/appliance", "tests/wan", "dataplane/pair"];
+        let suites = [
+            "cli/admin",
+            "crates/transport/compression/delta",
+            "tests/appliance",
+            "tests/wan",
+            "dataplane/pair",
+        ];
         let queues = Queues::new(suites.map(Suite::named).into());
         assert_eq!(names(&queues.waiting), ["tests/appliance", "dataplane/pair", "cli/admin", "tests/wan"]);
-        assert_eq!(names(&queues.simulations), ["crates/hde/delta"]);
+        assert_eq!(names(&queues.simulations), ["crates/transport/compression/delta"]);
     }
 
     #[test]

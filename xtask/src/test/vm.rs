@@ -17,7 +17,7 @@ pub(super) fn essential(suites: &[Suite]) -> Result<Tally> {
 /// All eBPF and RDMA tests.
 pub(super) fn all(suites: &[Suite]) -> Result<Tally> {
     let ebpf_tests = ["departure", "guard", "pinning"];
-    run(suites, &[(EBPF_SUITE, &ebpf_tests), ("crates/sys/rdma", &[]), ("dataplane/pair", &["rdma::"])])
+    run(suites, &[(EBPF_SUITE, &ebpf_tests), ("crates/base/sys/rdma", &[]), ("dataplane/pair", &["rdma::"])])
 }
 
 const EBPF_SUITE: &str = "dataplane/bpf";

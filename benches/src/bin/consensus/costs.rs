@@ -1,5 +1,5 @@
 //! Measures the CPU cost of a replica's basic operations. The simulator uses these values under the same names
-//! (`crates/consensus/tests/simulation/cluster.rs`).
+//! (`crates/fleet/consensus/tests/simulation/cluster.rs`).
 use std::hint::black_box;
 use std::io::{BufWriter, Write as _};
 use std::net::TcpListener;

@@ -21,7 +21,7 @@ use crate::jobs::sync_job::ReportFile;
 use crate::jobs::watch_pin::WatchPin;
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
-use crate::temporary::PartialTag;
+use crate::sync_node::PartialTag;
 
 pub(super) struct Opened {
     pub(super) receiver: Receiver,

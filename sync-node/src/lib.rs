@@ -1,0 +1,26 @@
+//! A temporary node, which `dwcp sync` runs for one command at each end. It is a dataplane inside the process that needs
+//! it, without control. This crate has the node, the protocol between the ends, and all of the far end. The near end's
+//! part is in `cli/src/sync_node`.
+mod confinement;
+mod descriptor_table;
+mod directory;
+mod failure;
+mod home;
+mod host;
+mod join;
+pub mod link;
+pub mod message;
+mod node;
+mod paths;
+pub mod relay;
+mod rings;
+pub mod storage_concurrency;
+
+pub use descriptor_table::grow_descriptor_table;
+pub use directory::protecting_rules;
+pub use failure::Failure;
+pub use home::HOME_OPTION;
+pub use host::{NO_TERMINAL, SUBCOMMAND, serve};
+pub use node::{Node, Setup};
+pub use paths::{NamedPaths, has_wildcard};
+pub use rings::Rings;
