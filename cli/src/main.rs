@@ -49,7 +49,7 @@ use crate::help::Intent;
 
 fn main() -> ExitCode {
     dwcp_sys::process::survive_file_size_limit();
-    dwcp_temporary::grow_descriptor_table();
+    dwcp_sync_node::grow_descriptor_table();
     let arguments = multicall::rewrite(std::env::args_os().collect());
     let sync = as_rsync::Call::of(&arguments);
     let arguments = rsync_options::prepare(arguments);

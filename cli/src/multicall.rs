@@ -2,7 +2,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use dwcp_temporary::{HOME_OPTION, SUBCOMMAND};
+use dwcp_sync_node::{HOME_OPTION, SUBCOMMAND};
 
 /// Whether this process was called through a link named `rsync`.
 pub(crate) fn is_rsync() -> bool {

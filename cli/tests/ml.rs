@@ -2,8 +2,8 @@
 use std::fs;
 use std::path::Path;
 
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::{Card, Component, ModelFile};
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::{Card, Component, ModelFile};
 use serde_json::Value;
 
 use crate::support::{Ran, dwcp};

@@ -1,7 +1,7 @@
 //! The life cycle of models in a running control daemon.
 use dwcp_api::{ModelBytes, ModelExport};
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::{Card, Component, MODEL_BYTES_MAX, ModelFile, encode};
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::{Card, Component, MODEL_BYTES_MAX, ModelFile, encode};
 use dwcp_testkit::until;
 use serde_json::{Value, json};
 

@@ -19,8 +19,8 @@ use dwcp_abi::wire::hello::{
     FEATURE_COMPARE, FEATURE_EARLY_REPORT, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SPARSE,
     FEATURE_SPECULATION, FEATURE_STREAM_RESUME,
 };
+use dwcp_compression::VersionRules;
 use dwcp_engine::{JobKey, LaneId, Owner, PathId, PeerId, WorkerMessage};
-use dwcp_hde::VersionRules;
 use dwcp_sys::proactor::Waker;
 
 use crate::connector::LaneReady;
@@ -42,7 +42,7 @@ use dwcp_baselines::dictionaries::Dictionaries;
 use dwcp_baselines::{HashCache, PruneResult, ReceivedCatalog, SenderCache};
 use dwcp_fstree::Flusher;
 
-pub use dwcp_pieces::PieceBuffer;
+pub use dwcp_order_storage::PieceBuffer;
 pub use first_seen::FirstSeen;
 pub use job_messages::{ArrivedPack, PackBytes, ReceiveCommand, ScanCommand, TreeReply};
 pub use piece_lane::{PartShare, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp};

@@ -2,11 +2,11 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use dwcp_compression::selector::Features;
 use dwcp_evaluate::traces::{self, Content};
-use dwcp_hde::selector::Features;
-use dwcp_learn::allocator::OBSERVATIONS;
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::{Component, Tensor, encode};
+use dwcp_inference::allocator::OBSERVATIONS;
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::{Component, Tensor, encode};
 
 /// The largest number of edits in one input.
 const EDITS_MAX: usize = 16;

@@ -13,13 +13,13 @@ use std::sync::LazyLock;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, ContentId};
 use dwcp_abi::{disk, ipc, wire};
+use dwcp_compression::{
+    ArchiveIndex, Baseline, Chunker, Copies, Decoder, Dictionary, Encoder, Limits, MemoryBaseline,
+    ObjectHistory, PreparedDictionary, Repeats, Resolver,
+};
 use dwcp_consensus::{ProtocolKind, reencoded};
 use dwcp_crdt::{
     Entry, Message, NodeContext, NodeId, Offer, Section, Source, Spans, Stamp, SyncRequest, SyncResponse,
-};
-use dwcp_hde::{
-    ArchiveIndex, Baseline, Chunker, Copies, Decoder, Dictionary, Encoder, Limits, MemoryBaseline,
-    ObjectHistory, PreparedDictionary, Repeats, Resolver,
 };
 use miniz_oxide::deflate::compress_to_vec;
 
@@ -297,7 +297,7 @@ impl Resolver for FixedResolver<'_> {
 static DICTIONARY: LazyLock<Dictionary> = LazyLock::new(|| {
     let samples: Vec<Vec<u8>> = (0..700).map(sample).collect();
     let samples: Vec<&[u8]> = samples.iter().map(Vec::as_slice).collect();
-    dwcp_hde::train(&samples, None).expect("the inputs are similar")
+    dwcp_compression::train(&samples, None).expect("the inputs are similar")
 });
 
 /// One of many small, similar objects.
@@ -369,14 +369,15 @@ fn block_seeds() -> Vec<Vec<u8>> {
     plain.splice(2000..2100, *b"something that is new");
     (500..5000).step_by(333).for_each(|at| plain[at] ^= 1);
     let mut encoder = Encoder::new(limits());
-    let index = dwcp_hde::Index::new(&base);
+    let index = dwcp_compression::Index::new(&base);
     let baseline = MemoryBaseline::new(&base);
     let mut seeds = Vec::new();
     for (number, (codec, names)) in CODECS.into_iter().enumerate() {
         let mut out = vec![0; 2 * PLAIN_MAX];
         let length = match codec {
             BlockCodec::Delta | BlockCodec::Same => {
-                let against = dwcp_hde::MatchContext::whole(&baseline, &index).expect("it is in memory");
+                let against =
+                    dwcp_compression::MatchContext::whole(&baseline, &index).expect("it is in memory");
                 let exact = &base[4000..8000];
                 let plain = if codec == BlockCodec::Same { exact } else { &plain };
                 encoder
@@ -389,7 +390,7 @@ fn block_seeds() -> Vec<Vec<u8>> {
                 unpacked(&mut encoder, &deflated(5), &mut out).expect("the archives are similar")
             }
             BlockCodec::Reference => {
-                let choice = dwcp_hde::Choice::new(BlockCodec::Zstd, 3).expect("it has that level");
+                let choice = dwcp_compression::Choice::new(BlockCodec::Zstd, 3).expect("it has that level");
                 let encoded = encoder.encode_after(&plain, &baseline, choice, &mut out);
                 encoded.expect("the buffer is large enough").length
             }
@@ -402,7 +403,7 @@ fn block_seeds() -> Vec<Vec<u8>> {
             }
             BlockCodec::Raw | BlockCodec::Lz4 | BlockCodec::Snappy | BlockCodec::Zstd => {
                 let level = *codec.levels().start();
-                let choice = dwcp_hde::Choice::new(codec, level).expect("it has that level");
+                let choice = dwcp_compression::Choice::new(codec, level).expect("it has that level");
                 encoder.encode(&plain, choice, &mut out).expect("the buffer is large enough").length
             }
         };
@@ -442,7 +443,7 @@ fn unpacked(encoder: &mut Encoder, plain: &[u8], out: &mut [u8]) -> Option<usize
     let encoded = encoder.encode_archive(
         plain,
         Some(&baseline),
-        dwcp_hde::ArchiveBaseline { baseline: &baseline, index: &map },
+        dwcp_compression::ArchiveBaseline { baseline: &baseline, index: &map },
         1,
         usize::MAX,
         out,
@@ -493,7 +494,7 @@ fn signature(bytes: &[u8]) {
         end = part.target + part.length;
     }
     assert!(end <= file.len() as u64, "copies extend past the end of the file");
-    let known = dwcp_hde::RemoteBaseline { id: ContentId([0; 16]), copied: &copied };
+    let known = dwcp_compression::RemoteBaseline { id: ContentId([0; 16]), copied: &copied };
     let plain = &file[..PLAIN_MAX];
     let encoded = Encoder::new(limits()).encode_copies(0, plain, None, known, 1, &mut vec![0; 2 * PLAIN_MAX]);
     assert!(encoded.is_ok());
@@ -512,18 +513,18 @@ fn signature_seeds() -> Vec<Vec<u8>> {
 /// factor and length.
 fn patch(bytes: &[u8]) {
     let file = base();
-    if let Ok(Some(patched)) = dwcp_hde::apply_patch(bytes, &file) {
+    if let Ok(Some(patched)) = dwcp_compression::apply_patch(bytes, &file) {
         assert!(
-            bytes.starts_with(&dwcp_hde::content_id(&patched).0),
+            bytes.starts_with(&dwcp_compression::content_id(&patched).0),
             "the result does not match the patch's content ID"
         );
     }
     let Some((factor, request)) = bytes.split_first_chunk() else { return };
     let Some((length, sums)) = request.split_first_chunk() else { return };
     let (factor, length) = (u64::from_le_bytes(*factor), u32::from_le_bytes(*length));
-    if let Some(patch) = dwcp_hde::make_patch(&file, factor, length, sums) {
+    if let Some(patch) = dwcp_compression::make_patch(&file, factor, length, sums) {
         assert!(patch.len() < file.len());
-        assert!(dwcp_hde::apply_patch(&patch, &file).is_ok(), "a generated patch is valid");
+        assert!(dwcp_compression::apply_patch(&patch, &file).is_ok(), "a generated patch is valid");
     }
 }
 
@@ -532,10 +533,10 @@ fn patch_seeds() -> Vec<Vec<u8>> {
     let mut old = file.clone();
     old.splice(9000..9100, *b"something that was there");
     let factor = 0x1234_5678_9abc_def0_u64;
-    let (length, sums) = (old.len() as u32, dwcp_hde::block_sums(&old, factor));
+    let (length, sums) = (old.len() as u32, dwcp_compression::block_sums(&old, factor));
     let request = [&factor.to_le_bytes()[..], &length.to_le_bytes(), &sums].concat();
-    let (length, sums) = (file.len() as u32, dwcp_hde::block_sums(&file, factor));
-    vec![request, dwcp_hde::make_patch(&old, factor, length, &sums).expect("the inputs are similar")]
+    let (length, sums) = (file.len() as u32, dwcp_compression::block_sums(&file, factor));
+    vec![request, dwcp_compression::make_patch(&old, factor, length, &sums).expect("the inputs are similar")]
 }
 
 /// A protocol byte followed by a replica message. Encodings must be canonical, or two replicas would sign different

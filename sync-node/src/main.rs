@@ -3,7 +3,7 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use dwcp_temporary::{Failure, SUBCOMMAND, serve};
+use dwcp_sync_node::{Failure, SUBCOMMAND, serve};
 
 const USAGE: &str = "\
 usage: dwcp-remote temporary-node [--restrict DIR [--read-only] [--privileged]]
@@ -12,7 +12,7 @@ usage: dwcp-remote temporary-node [--restrict DIR [--read-only] [--privileged]]
 The far end of `dwcp sync`, which starts it through ssh. Name its location with `dwcp sync --dwcp-path`.";
 
 fn main() -> ExitCode {
-    dwcp_temporary::grow_descriptor_table();
+    dwcp_sync_node::grow_descriptor_table();
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match &arguments[..] {
         [first, options @ ..] if first == SUBCOMMAND => return run(options),

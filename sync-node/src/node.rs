@@ -308,7 +308,7 @@ fn transport(route: Route, workers: usize, open_files: u64) -> Transport {
     for count in [&mut lanes.min_streams, &mut lanes.initial_streams, &mut lanes.max_streams] {
         *count = lanes_max.min(*count);
     }
-    dwcp_job::transport::transport(&config, 0)
+    dwcp_job_adapter::transport::transport(&config, 0)
 }
 
 fn cannot_start(error: impl std::fmt::Display) -> Failure {

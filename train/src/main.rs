@@ -11,7 +11,7 @@ use std::{fs, io::Write, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use dwcp_learn::model::{Component, DataSource, ModelFile};
+use dwcp_inference::model::{Component, DataSource, ModelFile};
 use request::{Request, Trained};
 
 /// Trains a DWCP model. Use `dwcp ml retrain` to train a model and install it on a node.

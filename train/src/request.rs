@@ -1,7 +1,7 @@
 //! The input and the result of one training run, which are the same for every component.
 use std::{path::PathBuf, time::Duration};
 
-use dwcp_learn::model::{DataSource, ModelFile};
+use dwcp_inference::model::{DataSource, ModelFile};
 use serde::Serialize;
 
 /// The parameters of one training run.

@@ -39,7 +39,7 @@ pub(crate) fn build(directory: &Path) -> Result<Outcome> {
 pub(crate) fn build_one(architecture: &str, profile: &str) -> Result<Option<PathBuf>> {
     let Some((target, mut cargo)) = cargo_for(architecture) else { return Ok(None) };
     let target_directory = shell::target().join("static");
-    cargo.args(["--package", "dwcp-temporary", "--bin", "dwcp-remote", "--profile", profile]);
+    cargo.args(["--package", "dwcp-sync-node", "--bin", "dwcp-remote", "--profile", profile]);
     cargo.args(["--target", &target, "--target-dir"]).arg(&target_directory);
     // With `--target`, the flag does not apply to build scripts and procedural macros, which cannot be static.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static").env_remove("RUSTFLAGS");

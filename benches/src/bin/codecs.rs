@@ -11,10 +11,10 @@ use anyhow::{Result, ensure};
 use dwcp_benches::data;
 use dwcp_benches::measure::{median, thread_cpu_s};
 use dwcp_benches::setting;
-use dwcp_hde::selector::{
+use dwcp_compression::selector::{
     CodecSelector, Conditions, Configured, ObjectState, Outcome, candidate_index, reference_ns_per_byte,
 };
-use dwcp_hde::{BlockCodec, Choice, Decoder, Encoder, Limits, encoded_length_max};
+use dwcp_compression::{BlockCodec, Choice, Decoder, Encoder, Limits, encoded_length_max};
 use serde_json::json;
 
 const BLOCK_BYTES: usize = 512 * 1024;

@@ -3,8 +3,8 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use dwcp_learn::allocator::{Model, OBSERVATIONS, SHIPPED};
-use dwcp_learn::model::ModelFile;
+use dwcp_inference::allocator::{Model, OBSERVATIONS, SHIPPED};
+use dwcp_inference::model::ModelFile;
 use dwcp_scheduler::steering::Steering;
 use dwcp_scheduler::{
     Deadline, Job, LinkCapacity, Path, Priority, Queue, Rule, Weights, allocate, check_deadline,

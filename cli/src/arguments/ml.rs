@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use dwcp_learn::model::Component;
+use dwcp_inference::model::Component;
 
 use super::StateDirectory;
 use crate::units::parse_duration;

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use dwcp_hde::{
+use dwcp_compression::{
     ArchiveBaseline, ArchiveIndex, BlockCodec, Choice, Decoder, Encoder, Index, Limits, MatchContext,
     MemoryBaseline, ObjectHistory, Repeats, SingleBaseline, encoded_length_max,
 };
@@ -199,7 +199,7 @@ fn measure_delta(
     method: Method,
 ) -> Result<Row, CliError> {
     let block_bytes = if method == Method::LongBlocks { LONG_BLOCK_BYTES } else { BLOCK_BYTES };
-    let limits = limits(dwcp_hde::BLOCK_PLAIN_MAX as usize)?;
+    let limits = limits(dwcp_compression::BLOCK_PLAIN_MAX as usize)?;
     let mut encoder = Encoder::new(limits);
     let mut decoder = Decoder::new(limits);
     let mut block = vec![0; encoded_length_max(block_bytes)];

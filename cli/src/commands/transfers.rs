@@ -253,7 +253,7 @@ fn details(transfer: &Transfer) -> String {
     }
     line("To", &format!("{to}{}", transfer.destination));
     let options = &transfer.options;
-    let flags = dwcp_job::options::tree_flags(options);
+    let flags = dwcp_job_adapter::options::tree_flags(options);
     let mut texts: Vec<String> = flags.map(|option| option.row().long.replace('-', " ")).collect();
     texts.extend(transfer.safeguards.max_delete.map(|max| format!("max delete {max}")));
     texts.extend(transfer.safeguards.backup_dir.as_ref().map(|path| format!("backup dir {path}")));

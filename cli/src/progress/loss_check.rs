@@ -2,7 +2,7 @@
 use std::time::{Duration, Instant};
 
 use dwcp_api::{Direction, PeerPath, Timestamp, Transfer, TransferState};
-use dwcp_job::LossAdvice;
+use dwcp_job_adapter::LossAdvice;
 
 use super::Display;
 use crate::context::Context;

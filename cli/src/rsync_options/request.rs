@@ -7,7 +7,7 @@ use dwcp_api::{
     Safeguards, SyncExtraFlag, SyncFlag, SyncOptions, SyncRule, TransferOptions, TransferRequest,
     chmod_grants_set_id,
 };
-use dwcp_job::options::tree_fields;
+use dwcp_job_adapter::options::tree_fields;
 
 use super::super_user::SuperUser;
 use super::{Opt, Settings, lists, rules, values};

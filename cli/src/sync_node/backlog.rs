@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use dwcp_temporary::link::MessageSender;
-use dwcp_temporary::message::Message;
+use dwcp_sync_node::link::MessageSender;
+use dwcp_sync_node::message::Message;
 use tokio::sync::watch;
 
 use super::jobs::Activity;

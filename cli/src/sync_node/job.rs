@@ -5,12 +5,12 @@ use std::time::Duration;
 use dwcp_abi::ipc::{Command, Event, ForgetJob, JobFinished, JobProgress, Outcome, ShareJob};
 use dwcp_abi::wire::JobShare;
 use dwcp_api::{Counts, PathText, SafeguardedRequest, Transfer, TransferState};
-use dwcp_job::check::{Invalid, check_request, check_size};
-use dwcp_job::document::Status;
-use dwcp_job::outcome::{causes, final_state, running_state};
-use dwcp_job::progress::{accumulate, after_freeing};
-use dwcp_job::share::share_at;
-use dwcp_job::{JobRequest, PassEnd, Passes, RateMeter, encode};
+use dwcp_job_adapter::check::{Invalid, check_request, check_size};
+use dwcp_job_adapter::document::Status;
+use dwcp_job_adapter::outcome::{causes, final_state, running_state};
+use dwcp_job_adapter::progress::{accumulate, after_freeing};
+use dwcp_job_adapter::share::share_at;
+use dwcp_job_adapter::{JobRequest, PassEnd, Passes, RateMeter, encode};
 use dwcp_outcome::{Cause, CauseKind};
 
 use crate::exit::CliError;
@@ -231,7 +231,7 @@ mod tests {
     use dwcp_abi::codec::Encoded as _;
     use dwcp_abi::ipc;
     use dwcp_api::Direction;
-    use dwcp_job::JobOptions;
+    use dwcp_job_adapter::JobOptions;
 
     use super::*;
 

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant, SystemTime};
 use dwcp_abi::ipc::{Event, LaneChange};
 use dwcp_api::client::TransferEvent;
 use dwcp_api::{Timestamp, Transfer};
-use dwcp_job::text::clean;
+use dwcp_job_adapter::text::clean;
+use dwcp_sync_node::{Node, Rings};
 use dwcp_sys::roots::JobFiles;
-use dwcp_temporary::{Node, Rings};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
@@ -19,7 +19,7 @@ use crate::progress::Report;
 /// A transfer that the command has started.
 pub(super) struct Submission {
     pub(super) id: u64,
-    pub(super) request: dwcp_job::JobRequest,
+    pub(super) request: dwcp_job_adapter::JobRequest,
     /// The channel must have room for at least two reports.
     pub(super) reports: mpsc::Sender<Report>,
 }

@@ -12,9 +12,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::time::Duration;
 
-use dwcp_temporary::Node;
-use dwcp_temporary::message::{LaneOffer, Listen, Peer, Prepared, Route};
-use dwcp_temporary::relay::Relay;
+use dwcp_sync_node::Node;
+use dwcp_sync_node::message::{LaneOffer, Listen, Peer, Prepared, Route};
+use dwcp_sync_node::relay::Relay;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};

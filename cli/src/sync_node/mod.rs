@@ -6,7 +6,7 @@
 //!             └────────── lanes: inside ssh, or direct ───────────┘
 //! ```
 //!
-//! For two local paths, both nodes run in the command's process. [`dwcp_temporary`] has the node and the far end.
+//! For two local paths, both nodes run in the command's process. [`dwcp_sync_node`] has the node and the far end.
 mod backlog;
 mod empty_destination;
 mod held_errors;
@@ -27,10 +27,10 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use dwcp_api::{DetailedReport, PathText, SafeguardedRequest, TransferId};
+use dwcp_sync_node::Failure;
+pub(crate) use dwcp_sync_node::{SUBCOMMAND, has_wildcard, protecting_rules};
 use dwcp_sys::roots::{Attachments, JobFiles};
 use dwcp_sys::state_files;
-use dwcp_temporary::Failure;
-pub(crate) use dwcp_temporary::{SUBCOMMAND, has_wildcard, protecting_rules};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::context::Context;
@@ -43,7 +43,7 @@ pub(crate) use ssh::{Login, RemoteShell};
 
 /// The hidden subcommand `dwcp temporary-node`.
 pub(crate) async fn run_node(options: &[OsString]) -> Result<Code, CliError> {
-    dwcp_temporary::serve(options).await?;
+    dwcp_sync_node::serve(options).await?;
     Ok(Code::Ok)
 }
 
@@ -147,7 +147,7 @@ impl Pair {
     /// Reads one page of a transfer's report, which may still grow.
     pub(crate) fn report_page(&self, id: TransferId, start: u64) -> io::Result<DetailedReport> {
         let path = Attachments::of(&self.started.state).report(id.0);
-        dwcp_job::report::page(state_files::open(&path, state_files::Access::Read)?, start)
+        dwcp_job_adapter::report::page(state_files::open(&path, state_files::Access::Read)?, start)
     }
 
     /// Reads the whole report of the latest transfer.

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use dwcp_api::PathText;
-use dwcp_temporary::message::Message;
+use dwcp_sync_node::message::Message;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

@@ -2,9 +2,9 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use dwcp_temporary::NO_TERMINAL;
-use dwcp_temporary::link::{self, End, Event, LinkEnd};
-use dwcp_temporary::message::{Message, Prepared};
+use dwcp_sync_node::NO_TERMINAL;
+use dwcp_sync_node::link::{self, End, Event, LinkEnd};
+use dwcp_sync_node::message::{Message, Prepared};
 use tokio::process::Child;
 use tokio::time::timeout;
 

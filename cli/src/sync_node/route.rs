@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
-use dwcp_temporary::message::Listen;
+use dwcp_sync_node::message::Listen;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_api::PathText;
-use dwcp_temporary::message::{Listen, Message, Peer, Prepare, Route};
-use dwcp_temporary::{NamedPaths, Node, Setup, storage_concurrency};
+use dwcp_sync_node::message::{Listen, Message, Peer, Prepare, Route};
+use dwcp_sync_node::{NamedPaths, Node, Setup, storage_concurrency};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::backlog::Backlog;

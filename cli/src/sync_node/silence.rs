@@ -1,8 +1,8 @@
 //! Applies `--timeout` to a far end that has stopped answering. Lanes take much longer to notice an outage.
 use std::time::Duration;
 
-use dwcp_temporary::link::HEARTBEAT_INTERVAL;
-use dwcp_temporary::message::Prepared;
+use dwcp_sync_node::link::HEARTBEAT_INTERVAL;
+use dwcp_sync_node::message::Prepared;
 use tokio::sync::watch;
 
 use super::jobs::Activity;

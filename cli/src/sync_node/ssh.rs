@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dwcp_temporary::{HOME_OPTION, SUBCOMMAND};
+use dwcp_sync_node::{HOME_OPTION, SUBCOMMAND};
 use nix::sys::signal::Signal;
 use tokio::process::Command;
 use tokio::time::timeout;

@@ -3,7 +3,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dwcp_config::{Config, Hugepages};
-use dwcp_job::startup;
+use dwcp_job_adapter::startup;
 use dwcp_sys::buffers::HUGEPAGE_BYTES;
 use dwcp_sys::topology::Topology;
 use dwcp_sys::worker_layout::WorkerLayout;

@@ -13,7 +13,7 @@ use dwcp_api::{
     CompressionStats, DrainStatus, EventList, EventQuery, LogLines, NodeEvent, Problem, Role, TransferId,
     paths,
 };
-use dwcp_policy::Component;
+use dwcp_resilience::Component;
 
 use crate::cluster::routes::membership;
 use crate::health::HealthHandle;

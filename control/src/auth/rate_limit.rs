@@ -1,6 +1,6 @@
 //! The per-client request rate limits of the HTTP API.
 use dwcp_config::Config;
-use dwcp_policy::RateLimiter;
+use dwcp_resilience::RateLimiter;
 
 /// Two limiters with the same rate, so that unauthenticated clients cannot evict authenticated ones.
 pub(crate) struct RateLimits {

@@ -5,8 +5,8 @@ use dwcp_abi::shm::{NodeCounter, WorkerCounter};
 use dwcp_api::{BreakerState, ComponentState, PartHealth, Ready};
 use dwcp_cluster::ClusterHealth;
 use dwcp_config::Config;
-use dwcp_learn::model::Component as Learned;
-use dwcp_policy::{Component, Overall, RecoveryState, Report};
+use dwcp_inference::model::Component as Learned;
+use dwcp_resilience::{Component, Overall, RecoveryState, Report};
 
 use crate::cluster::gossip::GossipHealth;
 use crate::models::Models;
@@ -169,7 +169,7 @@ pub(crate) fn evaluate(
     let plain =
         reports.iter().map(|(component, state, _)| Report { component: *component, state: state.policy() });
     let breaker = state.jobs.breakers.node().state(now.uptime);
-    let overall = dwcp_policy::overall(&plain.collect::<Vec<_>>(), breaker);
+    let overall = dwcp_resilience::overall(&plain.collect::<Vec<_>>(), breaker);
     let mut parts = vec![
         PartHealth {
             name: "store".into(),
@@ -301,7 +301,7 @@ pub(crate) fn is_stuck(state: &NodeState) -> bool {
 /// Describes the peer circuit breakers that are not closed.
 fn open_breakers(state: &mut NodeState, now: Now) -> Option<String> {
     let stats = state.jobs.breakers.peer_stats(now);
-    let blocked = stats.iter().filter(|(_, breaker)| breaker.state != dwcp_policy::BreakerState::Closed);
+    let blocked = stats.iter().filter(|(_, breaker)| breaker.state != dwcp_resilience::BreakerState::Closed);
     let blocked: Vec<String> = blocked
         .map(|(name, breaker)| format!("circuit breaker of {name} is {}", breaker.state.name()))
         .collect();

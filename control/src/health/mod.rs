@@ -1,5 +1,5 @@
 //! Node health. The monitor evaluates and renders it once a second and after changes, and HTTP serves the
-//! cached result. The rules are in `dwcp_policy`.
+//! cached result. The rules are in `dwcp_resilience`.
 mod evaluate;
 pub(crate) mod monitor;
 pub(crate) mod operations;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use dwcp_api::{BreakerState, ComponentState, Health, PartHealth, Ready};
 use dwcp_cluster::Cluster;
 use dwcp_config::Config;
-use dwcp_policy::{Component, Overall};
+use dwcp_resilience::{Component, Overall};
 
 use crate::cluster::gossip::Gossip;
 use crate::models::Models;

@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use dwcp_api::{ComponentHealth, ComponentState, Components, Health, HealthStatus};
-use dwcp_policy::{Component, Overall};
+use dwcp_resilience::{Component, Overall};
 
 use super::evaluate::Evaluation;
 use crate::util::ToPolicy;

@@ -81,7 +81,7 @@ impl IncomingRecord {
             Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace => TransferState::Interrupted,
         };
         self.may_free_space = end.job.options.has(TreeOptions::FREES_WHEN_FULL);
-        self.finish(state, dwcp_job::outcome::causes(end.outcome, end.text).first());
+        self.finish(state, dwcp_job_adapter::outcome::causes(end.outcome, end.text).first());
     }
 
     /// Ends the attempt at the time of its latest report.

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use dwcp_abi::bpf;
 use dwcp_abi::ipc::{Class, Ebpf, GuardMode, Selector, SelectorKind, Setup};
 use dwcp_config::{Config, Protocol};
-use dwcp_job::transport::congestion;
+use dwcp_job_adapter::transport::congestion;
 use dwcp_sys::ipc::{LinkError, send_message};
 
 /// Sends the eBPF configuration. It must come after the exports and before `ConfigEnd`.

@@ -8,7 +8,7 @@ use dwcp_abi::ipc::{
     TunnelAllow, Uplink,
 };
 use dwcp_config::ExportPeers;
-use dwcp_job::transport::transport;
+use dwcp_job_adapter::transport::transport;
 use dwcp_sys::ipc::{LinkError, send_message};
 
 use super::bandwidth_schedule::Limits;

@@ -5,11 +5,11 @@ use dwcp_abi::codec::SHORT_BYTES_MAX;
 use dwcp_abi::ipc::{
     CANDIDATE_RAW, CodecResult, CodecTrial, ModelEnd, ModelPart, ModelRole, SelectorCounts, Setup,
 };
-use dwcp_hde::selector::Features;
-use dwcp_learn::gate::{Fallback, Mode, Source};
-use dwcp_learn::model::Component;
-use dwcp_learn::selector::Model;
-use dwcp_learn::selector::log::{Measurement, TrialRecord};
+use dwcp_compression::selector::Features;
+use dwcp_inference::gate::{Fallback, Mode, Source};
+use dwcp_inference::model::Component;
+use dwcp_inference::selector::Model;
+use dwcp_inference::selector::log::{Measurement, TrialRecord};
 use dwcp_sys::ipc::{LinkError, send_message};
 
 use crate::models::Choice;
@@ -105,7 +105,7 @@ pub(super) fn handle_counts(handle: &SelectorHandle, counts: &SelectorCounts) {
 #[cfg(test)]
 mod tests {
     use dwcp_abi::codec::Encoded;
-    use dwcp_hde::selector::Forest;
+    use dwcp_compression::selector::Forest;
     use dwcp_sys::ipc::receive_message;
 
     use super::*;

@@ -16,7 +16,7 @@ use super::{JobRecord, LiveStats, RateMeter};
 pub(super) struct ActiveJob {
     pub(super) record: JobRecord,
     pub(super) phase: Phase,
-    pub(super) passes: dwcp_job::Passes,
+    pub(super) passes: dwcp_job_adapter::Passes,
     pub(super) rate: RateMeter,
     pub(super) eta: Option<DatedEta>,
     /// The predictor's ticks for which the job has been running without interruption.
@@ -94,7 +94,7 @@ impl ActiveJob {
         let earlier_attempts = if phase == Phase::Creating { 0 } else { record.attempt };
         Self {
             before: record.counts,
-            passes: dwcp_job::Passes::new(&record.request, earlier_attempts),
+            passes: dwcp_job_adapter::Passes::new(&record.request, earlier_attempts),
             record,
             phase,
             rate: RateMeter::new(RATE_WINDOW),
@@ -245,7 +245,7 @@ impl ActiveJob {
         self.record.is_paused = false;
         self.record.causes.clear();
         self.is_clearing = true;
-        self.passes = dwcp_job::Passes::default();
+        self.passes = dwcp_job_adapter::Passes::default();
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dwcp_outcome::{Cause, CauseKind};
-use dwcp_policy::{Breaker, BreakerLimits, BreakerState, Breakers, Permit, Unproven};
+use dwcp_resilience::{Breaker, BreakerLimits, BreakerState, Breakers, Permit, Unproven};
 
 use super::Jobs;
 use super::active_job::{ActiveJob, Phase};

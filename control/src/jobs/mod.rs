@@ -37,15 +37,15 @@ use std::sync::Arc;
 
 use dwcp_api::TransferState;
 use dwcp_outcome::{Cause, CauseKind};
-use dwcp_policy::RetryPolicy;
+use dwcp_resilience::RetryPolicy;
 use tokio::sync::{oneshot, watch};
 
 use active_job::{ActiveJob, Phase};
 pub(crate) use breakers::{BreakerStats, CircuitBreakers};
 pub(crate) use deadline::{Outgoing, Outlook};
-pub(crate) use dwcp_job::encode::{join_filters, join_paths, join_safeguards};
-pub(crate) use dwcp_job::progress::api_counts;
-pub(crate) use dwcp_job::{Deadline, JobOptions, JobRequest, RateMeter, SyncRecord};
+pub(crate) use dwcp_job_adapter::encode::{join_filters, join_paths, join_safeguards};
+pub(crate) use dwcp_job_adapter::progress::api_counts;
+pub(crate) use dwcp_job_adapter::{Deadline, JobOptions, JobRequest, RateMeter, SyncRecord};
 pub(crate) use eta::{Completion, RunningJob};
 pub(crate) use lease::{Fetching, LEASE, RENEWAL, leased_rate, wire_bytes};
 pub(crate) use operations::CommandResult;

@@ -1,10 +1,10 @@
-//! Jobs whose receiver is out of disk space. A job frees space itself if [it may](dwcp_job::Passes). Otherwise the partial
+//! Jobs whose receiver is out of disk space. A job frees space itself if [it may](dwcp_job_adapter::Passes). Otherwise the partial
 //! files stay, and it retries with exponential backoff. Part of the jobs' state machine.
 use std::time::Duration;
 
 use dwcp_api::{Direction, TransferState};
-use dwcp_job::PassEnd;
-use dwcp_job::progress::after_freeing;
+use dwcp_job_adapter::PassEnd;
+use dwcp_job_adapter::progress::after_freeing;
 use dwcp_outcome::{Cause, CauseKind};
 
 use super::Jobs;

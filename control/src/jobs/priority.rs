@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::JobShare;
 use dwcp_api::{Priority, TransferChange};
-pub(super) use dwcp_job::share::share_at;
+pub(super) use dwcp_job_adapter::share::share_at;
 use tokio::sync::oneshot;
 
 use super::active_job::{ActiveJob, Phase};

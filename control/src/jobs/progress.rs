@@ -1,7 +1,7 @@
 //! A job's progress over all its attempts. The dataplane counts each attempt from zero.
 use dwcp_abi::ipc;
 use dwcp_api::Counts;
-use dwcp_job::progress::accumulate;
+use dwcp_job_adapter::progress::accumulate;
 
 use super::active_job::ActiveJob;
 

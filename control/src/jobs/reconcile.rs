@@ -11,8 +11,8 @@ use dwcp_abi::wire::JobShare;
 use dwcp_api::{PathText, TransferState};
 use dwcp_outcome::{Cause, CauseKind};
 
-use dwcp_job::outcome::{causes, final_state, running_state};
-use dwcp_job::{JobRequest, encode};
+use dwcp_job_adapter::outcome::{causes, final_state, running_state};
+use dwcp_job_adapter::{JobRequest, encode};
 
 use super::Jobs;
 use super::active_job::Phase;

@@ -2,8 +2,8 @@
 use std::sync::Arc;
 
 use dwcp_api::{Counts, Direction, PathText, Transfer, TransferState};
-use dwcp_job::JobRequest;
-use dwcp_job::document::Status;
+use dwcp_job_adapter::JobRequest;
+use dwcp_job_adapter::document::Status;
 use dwcp_outcome::Cause;
 
 use super::deadline::Outlook;

@@ -4,7 +4,7 @@ use std::time::Duration;
 use dwcp_api::{Priority, TransferState};
 use dwcp_outcome::{Cause, CauseKind};
 
-use dwcp_policy::RetryDecision;
+use dwcp_resilience::RetryDecision;
 
 use super::Jobs;
 use super::active_job::Phase;

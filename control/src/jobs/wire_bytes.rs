@@ -3,8 +3,8 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::TreeOptions;
 use dwcp_api::{Counts, Direction};
-use dwcp_hde::{SizeSample, WireRatio};
-use dwcp_job::JobOptions;
+use dwcp_compression::{SizeSample, WireRatio};
+use dwcp_job_adapter::JobOptions;
 
 use super::active_job::{ActiveJob, Phase};
 use super::{JobRequest, Jobs};

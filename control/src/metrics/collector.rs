@@ -108,7 +108,7 @@ fn encode(gathered: &[MetricFamily]) -> String {
 #[cfg(test)]
 mod tests {
     use dwcp_api::ComponentState;
-    use dwcp_policy::Component;
+    use dwcp_resilience::Component;
 
     use super::*;
     use crate::metrics::families::MAY_BE_EMPTY;

@@ -1,6 +1,6 @@
 //! The metrics that all learned components share: their gates, models and fallbacks.
-use dwcp_learn::gate::{Fallback, Mode, Source};
-use dwcp_learn::model::Component;
+use dwcp_inference::gate::{Fallback, Mode, Source};
+use dwcp_inference::model::Component;
 
 use super::page::Page;
 use crate::models::Models;

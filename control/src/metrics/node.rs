@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_api::{ComponentState, PeerState, TunnelPeer, TunnelState, TunnelStats};
-use dwcp_policy::Component;
+use dwcp_resilience::Component;
 
 use super::page::Page;
 use crate::metrics::MetricsHandle;
@@ -141,7 +141,7 @@ pub(super) fn components(page: &mut Page, reports: &[(Component, ComponentState)
     }
     page.family("dwcp_component_state");
     for (component, state) in reports {
-        for candidate in dwcp_policy::ComponentState::ALL {
+        for candidate in dwcp_resilience::ComponentState::ALL {
             let labels = [("component", component.metric_name()), ("state", candidate.name())];
             page.sample(&labels, state.policy() == candidate);
         }

@@ -1,5 +1,5 @@
 //! Metrics of the rollout, and the latency of the data path.
-use dwcp_fleet::rollout::Phase;
+use dwcp_orchestration::rollout::Phase;
 
 use super::page::Page;
 use crate::rollout::RolloutHandle;

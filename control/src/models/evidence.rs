@@ -3,8 +3,8 @@
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use dwcp_learn::gate::Evidence;
-use dwcp_learn::model::Component;
+use dwcp_inference::gate::Evidence;
+use dwcp_inference::model::Component;
 use dwcp_sys::fs::Durability;
 use serde::{Deserialize, Serialize};
 

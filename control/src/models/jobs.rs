@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use dwcp_api::{Timestamp, TrainingJob, TrainingResult, TrainingState};
-use dwcp_learn::model::Component;
+use dwcp_inference::model::Component;
 use dwcp_sys::fs::Durability;
 
 use crate::util::{lock, unix_ms};

@@ -15,10 +15,10 @@ use std::time::Instant;
 
 use dwcp_api::LearnedComponent;
 use dwcp_config::{Config, MlMode};
-use dwcp_learn::catalog::{AnyModel, Loaded};
-use dwcp_learn::gate::{Fallback, Losses, Mode, Source};
-use dwcp_learn::model::Component;
-use dwcp_learn::{allocator, predictor, selector};
+use dwcp_inference::catalog::{AnyModel, Loaded};
+use dwcp_inference::gate::{Fallback, Losses, Mode, Source};
+use dwcp_inference::model::Component;
+use dwcp_inference::{allocator, predictor, selector};
 use dwcp_models::{ModelDirectory, Stored, Version};
 
 use crate::node::Node;

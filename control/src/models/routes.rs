@@ -9,8 +9,8 @@ use axum::response::Response;
 use dwcp_api::{
     ModelBytes, ModelExport, ModelImport, ModelList, Problem, RetrainRequest, TrainingJob, paths,
 };
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::{Component, MODEL_BYTES_MAX, UnknownComponent};
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::{Component, MODEL_BYTES_MAX, UnknownComponent};
 use dwcp_models::{BUDGET_DEFAULT, BUDGET_MAX, ChangeError, ModelDirectory};
 
 use crate::http::{ApiError, changed, json, read_json, read_json_up_to, run_blocking};

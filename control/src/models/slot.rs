@@ -2,9 +2,9 @@
 //! appears in the node's events.
 use std::time::Duration;
 
-use dwcp_learn::catalog::{self, AnyModel};
-use dwcp_learn::gate::{Change, Fallback, Gate, Losses, Mode, Prior, SCORED_MIN, Source};
-use dwcp_learn::model::Component;
+use dwcp_inference::catalog::{self, AnyModel};
+use dwcp_inference::gate::{Change, Fallback, Gate, Losses, Mode, Prior, SCORED_MIN, Source};
+use dwcp_inference::model::Component;
 use dwcp_models::Stored;
 
 use super::evidence::StoredEvidence;

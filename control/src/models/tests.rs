@@ -1,6 +1,6 @@
 //! Tests of the gates' connection to the model files and the configuration, and of the job list.
 use dwcp_api::TrainingState;
-use dwcp_learn::model::{Card, ModelFile};
+use dwcp_inference::model::{Card, ModelFile};
 
 use super::*;
 

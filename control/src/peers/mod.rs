@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use dwcp_abi::ipc::{LaneChange, PathDecision, PathReport, PathStats, TunnelPeerStats};
 use dwcp_api::{BreakerState, PathLimit, PathMode, PeerPath, PeerState, PeerStats, Timestamp};
 use dwcp_config::Config;
-use dwcp_job::LossAdvice;
+use dwcp_job_adapter::LossAdvice;
 
 use crate::jobs::BreakerStats;
 use crate::monitoring::history::{Allocation, Scope};
@@ -235,7 +235,7 @@ impl Peers {
     /// The status of every peer, for the API.
     pub(crate) fn stats(&self, breakers: &BTreeMap<String, BreakerStats>) -> Vec<PeerStats> {
         let state = |name: &String| {
-            breakers.get(name).map_or(dwcp_policy::BreakerState::Closed, |breaker| breaker.state)
+            breakers.get(name).map_or(dwcp_resilience::BreakerState::Closed, |breaker| breaker.state)
         };
         let one = |(name, status): (&String, &PeerStatus)| {
             status.stats(name, BreakerState::from_policy(state(name)))

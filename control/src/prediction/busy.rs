@@ -1,6 +1,6 @@
 //! Follows a link while it has traffic, and decides which seconds may count as its capacity. This is the one place that
 //! keeps ramp-up, the node's own caps and its other traffic from lowering a forecast.
-use dwcp_learn::predictor::{RecentRate, Sample};
+use dwcp_inference::predictor::{RecentRate, Sample};
 
 use super::sampling::{Load, Reading};
 

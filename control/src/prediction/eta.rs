@@ -8,7 +8,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use dwcp_api::{EtaBasis, TransferEta};
-use dwcp_learn::predictor::{Backlog, Eta, Forecast, RecentRate};
+use dwcp_inference::predictor::{Backlog, Eta, Forecast, RecentRate};
 
 use super::busy::BusyLink;
 use super::link::ForecastLink;

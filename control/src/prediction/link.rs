@@ -3,7 +3,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fmt::{self, Write};
 
 use dwcp_api::{Direction, RateTrace};
-use dwcp_learn::predictor::{Event, Model, Sample, Series, Settings};
+use dwcp_inference::predictor::{Event, Model, Sample, Series, Settings};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::usage::{PathUsage, PeerUsage};

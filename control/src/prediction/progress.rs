@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_api::{Counts, IncomingDirection, IncomingTransfer};
-use dwcp_learn::predictor::RecentRate;
+use dwcp_inference::predictor::RecentRate;
 
 use super::link::ForecastLink;
 use super::sampling::{Load, Traffic};

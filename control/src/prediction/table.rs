@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use dwcp_api::{ForecastScores, LinkForecast, PeerPath, PredictionStats, RateForecast, TransferEta};
 use dwcp_config::Config;
-use dwcp_learn::gate::{Fallback, Losses, Source};
-use dwcp_learn::predictor::{Event, Evidence, Forecast, Model, Prediction, Sample, Scores, Signal, Summary};
+use dwcp_inference::gate::{Fallback, Losses, Source};
+use dwcp_inference::predictor::{
+    Event, Evidence, Forecast, Model, Prediction, Sample, Scores, Signal, Summary,
+};
 
 use super::busy::BusyLink;
 use super::eta::{self, Etas};

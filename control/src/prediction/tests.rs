@@ -6,9 +6,9 @@ use dwcp_api::{
     Counts, Direction, EtaBasis, PathLimit, PathMode, PathText, PeerPath, Timestamp, TransferEta,
 };
 use dwcp_config::Config;
-use dwcp_learn::gate::{Fallback, Source};
-use dwcp_learn::model::ModelFile;
-use dwcp_learn::predictor::{Model, SHIPPED};
+use dwcp_inference::gate::{Fallback, Source};
+use dwcp_inference::model::ModelFile;
+use dwcp_inference::predictor::{Model, SHIPPED};
 use tempfile::TempDir;
 
 use super::*;
@@ -75,7 +75,7 @@ impl Node {
             peer: peer.to_owned(),
             sources: vec![PathText::new("/a").unwrap()],
             destination: PathText::new("/b").unwrap(),
-            options: dwcp_job::JobOptions::default(),
+            options: dwcp_job_adapter::JobOptions::default(),
             deadline: None,
         };
         let id = 10 * self.second + self.jobs.len() as u64;

@@ -1,5 +1,5 @@
 //! This node's part in a progressive rollout: its copy of the state, its measurements and its reports. The decisions are
-//! in `dwcp_fleet::rollout`, and [`tasks`] drives them.
+//! in `dwcp_orchestration::rollout`, and [`tasks`] drives them.
 mod observer;
 pub(crate) mod operations;
 pub(crate) mod report;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dwcp_cluster::Cluster;
-use dwcp_fleet::rollout::Comparison;
+use dwcp_orchestration::rollout::Comparison;
 
 use crate::cluster::gossip::Gossip;
 use crate::monitoring::log_buffer::LogBuffer;
@@ -85,7 +85,7 @@ impl Rollouts {
     }
 
     /// The analysis of the rollout's current step, or the final one if the rollout has ended.
-    pub(crate) fn progress(&self, rollout: &dwcp_fleet::rollout::Rollout) -> Progress {
+    pub(crate) fn progress(&self, rollout: &dwcp_orchestration::rollout::Rollout) -> Progress {
         let step = (rollout.plan.id, rollout.step);
         let latest = Some(*lock(&self.progress)).filter(|latest| latest.step == step).unwrap_or_default();
         if rollout.phase.is_final() { Progress { comparison: rollout.evidence, ..latest } } else { latest }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dwcp_abi::ipc::is_in_rollout;
 use dwcp_abi::shm::TraceRecord;
 use dwcp_api::TransferState;
-use dwcp_fleet::rollout::{
+use dwcp_orchestration::rollout::{
     Baseline, Comparison, GoodputSample, GoodputStrata, StallDetector, Tally, WatchedTransfer,
 };
 

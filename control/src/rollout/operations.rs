@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dwcp_cluster::{ClusterError, Condition, LocalMember, RecordId, RecordPut, RecordWrite, WriteError};
 use dwcp_config::{Changes, Overrides};
-use dwcp_fleet::rollout::{Action, Event, Phase, Profile, Rollout, RolloutPlan};
+use dwcp_orchestration::rollout::{Action, Event, Phase, Profile, Rollout, RolloutPlan};
 
 use crate::cluster::gossip::facts::SILENT_AFTER;
 use crate::rollout::{KEY, RolloutHandle, Signed, Stored, TABLE};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use dwcp_api::{RolloutEvent, RolloutGroup, RolloutReport, Timestamp};
-use dwcp_fleet::rollout::{Rollout, Tally, Verdict};
+use dwcp_orchestration::rollout::{Rollout, Tally, Verdict};
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 use serde_json::{Value, json};
 
@@ -146,7 +146,7 @@ pub(crate) fn read(state_dir: &Path, id: u64) -> Option<RolloutReport> {
 
 #[cfg(test)]
 mod tests {
-    use dwcp_fleet::rollout::{Profile, RolloutPlan};
+    use dwcp_orchestration::rollout::{Profile, RolloutPlan};
 
     use super::*;
 

@@ -9,7 +9,7 @@ use axum::response::Response;
 use dwcp_api::{Problem, RolloutPercentage, RolloutReport, RolloutRequest, RolloutStatus, paths};
 use dwcp_cluster::WriteError;
 use dwcp_config::{Changes, parse_step};
-use dwcp_fleet::rollout::{Action, Phase, Profile, Step, Verdict};
+use dwcp_orchestration::rollout::{Action, Phase, Profile, Step, Verdict};
 use serde::Deserialize;
 
 use crate::http::{ApiError, json, read_json};

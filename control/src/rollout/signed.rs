@@ -6,7 +6,7 @@
 //! The signature covers the bytes of `PLAN`, and every member passes them on unchanged. Serialising the parsed plan again
 //! would give other bytes if the author's version has other fields.
 use dwcp_cluster::{OwnerKey, Records, Roster};
-use dwcp_fleet::rollout::Rollout;
+use dwcp_orchestration::rollout::Rollout;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +90,7 @@ const PREFIX: &str = r#"{"rollout":{"plan":"#;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_fleet::rollout::{Profile, RolloutPlan};
+    use dwcp_orchestration::rollout::{Profile, RolloutPlan};
 
     use super::*;
 

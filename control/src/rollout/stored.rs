@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use dwcp_config::{Changes, Overrides};
-use dwcp_fleet::rollout::{Phase, Rollout};
+use dwcp_orchestration::rollout::{Phase, Rollout};
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 use serde::{Deserialize, Serialize};
 
@@ -117,7 +117,7 @@ const PERIODS_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_fleet::rollout::{Profile, RolloutPlan};
+    use dwcp_orchestration::rollout::{Profile, RolloutPlan};
 
     use super::*;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_api::{RolloutEvent, TransferState};
-use dwcp_fleet::rollout::{Action, Comparison, Controller, Event, MemberReport, Phase};
+use dwcp_orchestration::rollout::{Action, Comparison, Controller, Event, MemberReport, Phase};
 use dwcp_outcome::CauseKind;
-use dwcp_policy::BreakerState;
+use dwcp_resilience::BreakerState;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::gossip::facts::SILENT_AFTER;

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use dwcp_api::{DeadlineCounts, TransferAllocation};
-use dwcp_learn::gate::SCORED_MIN;
+use dwcp_inference::gate::SCORED_MIN;
 use dwcp_scheduler::PairedScore;
 
 pub(crate) use claims::{OrderPart, PartLoad, PeerJob, Traffic};

@@ -1,5 +1,5 @@
 //! This node's parts in the running orders, as the scheduler takes them.
-use dwcp_fleet::order::{Ledger, State};
+use dwcp_orchestration::order::{Ledger, State};
 use dwcp_scheduler::{Deadline, Priority};
 
 use crate::fleet::Fleet;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use dwcp_api::DeadlineState::{AtRisk, Feasible, Infeasible, Unknown};
 use dwcp_api::{DeadlineState, Direction, PathText, TransferState};
 use dwcp_config::Config;
-use dwcp_job::JobOptions;
-use dwcp_learn::allocator::{Model, SHIPPED};
-use dwcp_learn::model::ModelFile;
+use dwcp_inference::allocator::{Model, SHIPPED};
+use dwcp_inference::model::ModelFile;
+use dwcp_job_adapter::JobOptions;
 use dwcp_scheduler::replay;
 
 use super::links::{Estimate, Links};

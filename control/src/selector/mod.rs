@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use dwcp_hde::selector::CodecSelector;
-use dwcp_learn::gate::SCORED_MIN;
-use dwcp_learn::selector::log::{TOLERANCE, TrialRecord};
+use dwcp_compression::selector::CodecSelector;
+use dwcp_inference::gate::SCORED_MIN;
+use dwcp_inference::selector::log::{TOLERANCE, TrialRecord};
 use tokio::sync::Notify;
 
 use crate::models::Models;
@@ -112,7 +112,7 @@ const UNWRITTEN_MAX: usize = 4096;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_learn::selector::log::Measurement;
+    use dwcp_inference::selector::log::Measurement;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{CodecRequest, CodecSelection, HealthStatus, Problem, SelectorHealth, paths};
-use dwcp_learn::gate::Mode;
+use dwcp_inference::gate::Mode;
 
 use crate::http::{ApiError, json, read_json, run_blocking};
 use crate::selector::SelectorHandle;

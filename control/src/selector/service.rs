@@ -5,11 +5,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use dwcp_abi::wire::{BlockCodec, CHUNK_BYTES};
 use dwcp_api::{CodecRequest, CodecSelection};
-use dwcp_hde::selector::{
+use dwcp_compression::selector::{
     CostModel, FEATURE_NAMES, Features, MODEL_BYTES_MIN, ModelRole, ObjectState, Resources, Rule,
 };
-use dwcp_learn::gate::{Fallback, Mode, Source};
-use dwcp_learn::selector::Model;
+use dwcp_inference::gate::{Fallback, Mode, Source};
+use dwcp_inference::selector::Model;
 
 use super::Selector;
 use crate::models::Choice;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use dwcp_learn::selector::log::TrialRecord;
+use dwcp_inference::selector::log::TrialRecord;
 
 /// The limit of both files together.
 const LOG_BYTES_MAX: u64 = 64 << 20;

@@ -3,7 +3,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dwcp_api::{Counts, Direction, PathText, TransferState};
-use dwcp_job::JobOptions;
+use dwcp_job_adapter::JobOptions;
 use dwcp_outcome::{Cause, CauseKind, Notes, Side};
 
 use super::database::{Database, Fault, atomically};

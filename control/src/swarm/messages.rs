@@ -6,7 +6,7 @@ use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::LongBytes;
 use dwcp_abi::ipc::swarm::{self as ipc, Command, MESSAGE_BYTES_MAX};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::{Omission, Report};
+use dwcp_orchestration::order::{Omission, Report};
 use dwcp_outcome::{Cause, list, released};
 
 use super::{

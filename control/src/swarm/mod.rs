@@ -15,7 +15,7 @@ use std::time::Duration;
 use dwcp_abi::ipc::LongBytes;
 use dwcp_abi::ipc::swarm::{self as ipc, Command};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::Order;
+use dwcp_orchestration::order::Order;
 use tokio::sync::{Notify, watch};
 
 use crate::util::lock;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::pool::{Damaged, Verified, Verify};
 use dwcp_abi::ipc::swarm::{Command, PathQuery};
-use dwcp_fleet::placement::Damage;
+use dwcp_orchestration::placement::Damage;
 use dwcp_sys::clock::monotonic_ns;
 
 use super::messages::{local_path, milliseconds};

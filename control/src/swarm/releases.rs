@@ -2,8 +2,8 @@
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::swarm::{self as ipc, Command, KEPT_DIGESTS_MAX, PINNED_DIGESTS_MAX, ReleaseCondition};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::Ledger;
-use dwcp_fleet::release::Found;
+use dwcp_orchestration::order::Ledger;
+use dwcp_orchestration::release::Found;
 
 use super::messages::{local_path, root};
 use super::table::Results;

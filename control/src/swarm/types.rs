@@ -4,7 +4,7 @@ use std::time::Duration;
 
 pub(crate) use dwcp_abi::ipc::swarm::{PARTS_MAX, PartState, Role, Totals};
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
-use dwcp_fleet::order::{End, Outcome, ReportedCause};
+use dwcp_orchestration::order::{End, Outcome, ReportedCause};
 use dwcp_outcome::{Cause, Side, list, released};
 
 /// Identifies an order in the dataplanes of all its participants. It is never reused.
@@ -137,7 +137,7 @@ pub(crate) struct PartStatus {
     pub(crate) blocked_links: u16,
     pub(crate) partners: Vec<PartnerStatus>,
     /// What a finished receiver has deleted and left out.
-    pub(crate) report: dwcp_fleet::order::Report,
+    pub(crate) report: dwcp_orchestration::order::Report,
     /// The time since the report. It grows while the dataplane is down.
     pub(crate) age: Duration,
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::{SamplePaths, SampledPaths};
+use dwcp_compression::SizeSample;
 use dwcp_config::{Algorithm, Config};
-use dwcp_hde::SizeSample;
 use dwcp_sys::roots::PathClient;
 use tokio::sync::oneshot;
 

@@ -1,4 +1,4 @@
-//! Conversions between the state enums of `dwcp_api` and `dwcp_policy`.
+//! Conversions between the state enums of `dwcp_api` and `dwcp_resilience`.
 use dwcp_api::{BreakerState, ComponentState};
 
 /// Converts an API type to the corresponding policy type.
@@ -9,30 +9,30 @@ pub(crate) trait ToPolicy {
 }
 
 impl ToPolicy for ComponentState {
-    type Policy = dwcp_policy::ComponentState;
+    type Policy = dwcp_resilience::ComponentState;
     fn policy(self) -> Self::Policy {
         match self {
-            Self::Healthy => dwcp_policy::ComponentState::Healthy,
-            Self::Degraded => dwcp_policy::ComponentState::Degraded,
-            Self::Unhealthy => dwcp_policy::ComponentState::Unhealthy,
-            Self::Recovering => dwcp_policy::ComponentState::Recovering,
-            Self::Starting => dwcp_policy::ComponentState::Starting,
-            Self::Disabled => dwcp_policy::ComponentState::Disabled,
+            Self::Healthy => dwcp_resilience::ComponentState::Healthy,
+            Self::Degraded => dwcp_resilience::ComponentState::Degraded,
+            Self::Unhealthy => dwcp_resilience::ComponentState::Unhealthy,
+            Self::Recovering => dwcp_resilience::ComponentState::Recovering,
+            Self::Starting => dwcp_resilience::ComponentState::Starting,
+            Self::Disabled => dwcp_resilience::ComponentState::Disabled,
         }
     }
 }
 
 /// Converts the policy's circuit breaker state to the API type.
 pub(crate) trait FromPolicy {
-    fn from_policy(state: dwcp_policy::BreakerState) -> Self;
+    fn from_policy(state: dwcp_resilience::BreakerState) -> Self;
 }
 
 impl FromPolicy for BreakerState {
-    fn from_policy(state: dwcp_policy::BreakerState) -> Self {
+    fn from_policy(state: dwcp_resilience::BreakerState) -> Self {
         match state {
-            dwcp_policy::BreakerState::Closed => Self::Closed,
-            dwcp_policy::BreakerState::HalfOpen => Self::HalfOpen,
-            dwcp_policy::BreakerState::Open => Self::Open,
+            dwcp_resilience::BreakerState::Closed => Self::Closed,
+            dwcp_resilience::BreakerState::HalfOpen => Self::HalfOpen,
+            dwcp_resilience::BreakerState::Open => Self::Open,
         }
     }
 }

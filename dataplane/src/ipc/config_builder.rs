@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::{self, CONGESTION_AUTO, ModelEnd, PEER_ADDRESSES_MAX, Setup, UPLINKS_MAX};
+use dwcp_compression::selector::{FOREST_BYTES_MAX, Forest, ModelRole};
 use dwcp_engine::paths::Uplink;
-use dwcp_hde::selector::{FOREST_BYTES_MAX, Forest, ModelRole};
 
 use crate::connector::{Payload, PeerEntry, SocketOptions};
 use crate::identity::Fingerprint;
@@ -208,7 +208,7 @@ mod tests {
             assert_eq!(config.selector.role, ModelRole::Acting);
             config.selector.forest.is_some()
         };
-        let valid = Forest::new(dwcp_hde::selector::ForestParts::default()).unwrap().to_bytes();
+        let valid = Forest::new(dwcp_compression::selector::ForestParts::default()).unwrap().to_bytes();
         assert!(send(Some(&valid)) && send(None));
         assert!(!send(Some(&valid[1..])) && !send(None));
         assert!(!send(Some(&vec![0; 2 * FOREST_BYTES_MAX])) && send(Some(&valid)));

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::{Encoded as _, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{SamplePaths, SampledPaths, strings};
+use dwcp_compression::Choice;
 use dwcp_fstree::{Base, Source};
-use dwcp_hde::Choice;
-use dwcp_pieces::{Tree, estimate_all};
+use dwcp_order_storage::{Tree, estimate_all};
 
 /// Returns an encoded [`SampledPaths`].
 pub(super) fn sample(request: &SamplePaths<'_>) -> io::Result<Vec<u8>> {

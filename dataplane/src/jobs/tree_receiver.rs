@@ -15,8 +15,8 @@ use std::thread;
 
 use crossbeam_channel::{Receiver as Orders, Select, TryRecvError, unbounded};
 use dwcp_abi::wire::{BaselineRef, ErrorCode, JobSavings, ObjectEnd, TreeOptions};
+use dwcp_compression::id_of_digest;
 use dwcp_engine::{FileId, Hash, JobKey, JobSummary, OpenedObject, TargetState, TaskId};
-use dwcp_hde::id_of_digest;
 use dwcp_outcome::{Cause, Side, list};
 
 use super::FAILURES_LISTED;

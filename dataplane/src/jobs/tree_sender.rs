@@ -14,8 +14,8 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::hello::{FEATURE_REUSE, FEATURE_SYNC_2};
 use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ErrorCode, ObjectEnd, Signature, SyncFlag, TreeOptions};
+use dwcp_compression::{id_of_digest, parts_of};
 use dwcp_engine::{FileId, FoundObject, Hash, JobKey, Offers, Owner};
-use dwcp_hde::{id_of_digest, parts_of};
 use dwcp_outcome::list;
 use dwcp_sys::limits::descriptors_within;
 

@@ -2,8 +2,8 @@
 use std::time::Instant;
 
 use dwcp_abi::ipc::PathLimit;
+use dwcp_compression::FAST_PATH_BYTES_PER_S;
 use dwcp_engine::{PathId, PathMode, PathRole, PeerId};
-use dwcp_hde::FAST_PATH_BYTES_PER_S;
 
 use super::{FlowId, Path, PathStatus, Paths, STALE};
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use dwcp_abi::wire::swarm::Item;
-use dwcp_pieces::{Accepted, Block, Error, Holder as _, Sink};
+use dwcp_order_storage::{Accepted, Block, Error, Holder as _, Sink};
 use dwcp_swarm::Member;
 
 use super::storage::{Completion, Step};

@@ -52,7 +52,7 @@ impl Audit {
         self.upstream.receive(now, &mut self.sample)
     }
 
-    pub(super) fn handle_checked(&mut self, result: Result<(), dwcp_pieces::Error>) {
+    pub(super) fn handle_checked(&mut self, result: Result<(), dwcp_order_storage::Error>) {
         self.sample.checking = self.sample.checking.saturating_sub(1);
         if let Err(error) = result {
             self.sample.fail(error.code(), error.to_string());

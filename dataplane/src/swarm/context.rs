@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::ipc::swarm::Totals;
-use dwcp_pieces::ReleaseCopies;
+use dwcp_order_storage::ReleaseCopies;
 
 use super::inbox::Swarms;
 use crate::identity::Identity;

@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use dwcp_abi::ipc::swarm::{PathQuery, Scan};
 use dwcp_abi::wire::{ErrorCode, Safeguards, TreeOptions};
 use dwcp_fstree::{BackupDir, Root};
-use dwcp_pieces::{DryRun, Release};
+use dwcp_order_storage::{DryRun, Release};
 
 use super::context::Context;
 use super::locations::{Location, refusal_of};
@@ -25,7 +25,7 @@ pub(super) fn locate(queries: &Queries, query: &Scan<'_>, cx: &Context) {
     queries.start(query.token, cx, move || {
         if options != TreeOptions::NONE {
             let spec = dry_run_at(&location, options, &filters, &spill)?;
-            dwcp_pieces::dry_run(spec, &[]).map_err(|error| refusal_of(&error))?;
+            dwcp_order_storage::dry_run(spec, &[]).map_err(|error| refusal_of(&error))?;
         }
         Ok(Answer::Bytes(canonical(&location.root()?)?.into_os_string().into_encoded_bytes()))
     });

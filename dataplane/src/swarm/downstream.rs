@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use dwcp_abi::wire::swarm::{Frame, Item, PIPELINE_MAX, RequestFrame};
 use dwcp_engine::LaneWait;
-use dwcp_pieces::Encoding;
+use dwcp_order_storage::Encoding;
 use dwcp_swarm::Member;
 
 use super::lane::Traffic;

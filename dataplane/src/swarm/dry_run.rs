@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use dwcp_abi::ipc::swarm::{LISTING_PAGE_BYTES, ListingPage};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_pieces::{LISTING_BYTES_MAX, Tree};
+use dwcp_order_storage::{LISTING_BYTES_MAX, Tree};
 
 use super::context::Context;
 use super::destination::dry_run_at;
@@ -28,7 +28,7 @@ pub(super) fn list(queries: &Queries, page: &ListingPage<'_>, cx: &Context) {
     queries.start(tree.token, cx, move || {
         let listing = if offset == 0 {
             let tree = Tree { source: location.source()?, options, filters };
-            dwcp_pieces::list(&tree, &spill).map_err(|error| refusal_of(&error))?
+            dwcp_order_storage::list(&tree, &spill).map_err(|error| refusal_of(&error))?
         } else {
             listings.take(id)?
         };
@@ -61,7 +61,7 @@ pub(super) fn compare(queries: &Queries, page: &ListingPage<'_>, cx: &Context) {
             return Ok(Answer::Bytes(Vec::new()));
         }
         let spec = dry_run_at(&location, options, &filters, &spill)?;
-        let changes = dwcp_pieces::dry_run(spec, &listing).map_err(|error| refusal_of(&error))?;
+        let changes = dwcp_order_storage::dry_run(spec, &listing).map_err(|error| refusal_of(&error))?;
         Ok(Answer::Bytes(changes.to_bytes()))
     });
 }

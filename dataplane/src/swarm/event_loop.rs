@@ -60,7 +60,9 @@ impl EventLoop {
             node: resources.node,
             identity: resources.identity.clone(),
             state_directory: resources.state.to_owned(),
-            release_copies: Arc::new(dwcp_pieces::ReleaseCopies::new(resources.state.join("release-copies"))),
+            release_copies: Arc::new(dwcp_order_storage::ReleaseCopies::new(
+                resources.state.join("release-copies"),
+            )),
             inbox: inbox.handle,
 
             totals: Totals::default(),
@@ -152,8 +154,8 @@ impl EventLoop {
             Command::Lease(lease) => {
                 parts.by_order.entry(lease.order).and_modify(|part| part.set_lease(&lease, cx.now));
             }
-            Command::Scan(scan) => self.queries.scan(&scan, dwcp_pieces::estimate, cx),
-            Command::ScanRelease(scan) => self.queries.scan(&scan, dwcp_pieces::estimate_release, cx),
+            Command::Scan(scan) => self.queries.scan(&scan, dwcp_order_storage::estimate, cx),
+            Command::ScanRelease(scan) => self.queries.scan(&scan, dwcp_order_storage::estimate_release, cx),
             Command::Locate(query) => super::destination::locate(&self.queries, &query, cx),
             Command::List(page) => super::dry_run::list(&self.queries, &page, cx),
             Command::DryRun(page) => super::dry_run::compare(&self.queries, &page, cx),

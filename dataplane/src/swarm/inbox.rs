@@ -42,7 +42,7 @@ pub(super) enum Message {
     /// A piece of an audit has been checked.
     Checked {
         token: u64,
-        result: Result<(), dwcp_pieces::Error>,
+        result: Result<(), dwcp_order_storage::Error>,
     },
     Answered {
         token: u64,

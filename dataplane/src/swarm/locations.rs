@@ -63,7 +63,7 @@ impl Location {
     }
 
     /// Opens the pool for its owner `node`, and claims it if it has no owner.
-    pub(super) fn pool(&self, node: &Fingerprint) -> Result<dwcp_pieces::Pool, Refusal> {
+    pub(super) fn pool(&self, node: &Fingerprint) -> Result<dwcp_order_storage::Pool, Refusal> {
         let pool = self.unclaimed_pool()?;
         pool.claim(node).map_err(|error| refusal_of(&error))?;
         Ok(pool)
@@ -71,7 +71,7 @@ impl Location {
 
     /// Like [`Self::pool`], to list or serve copies. A pool without an owner stays readable if it cannot be claimed,
     /// because its file system is full or read-only.
-    pub(super) fn readable_pool(&self, node: &Fingerprint) -> Result<dwcp_pieces::Pool, Refusal> {
+    pub(super) fn readable_pool(&self, node: &Fingerprint) -> Result<dwcp_order_storage::Pool, Refusal> {
         self.pool(node).or_else(|_| self.check_pool(node).and_then(|()| self.unclaimed_pool()))
     }
 
@@ -80,9 +80,9 @@ impl Location {
         self.unclaimed_pool()?.is_owned_by(node).map(drop).map_err(|error| refusal_of(&error))
     }
 
-    fn unclaimed_pool(&self) -> Result<dwcp_pieces::Pool, Refusal> {
+    fn unclaimed_pool(&self) -> Result<dwcp_order_storage::Pool, Refusal> {
         let outside = || Refusal::new(ErrorCode::Forbidden, "a stored copy must be inside a pool");
-        Ok(dwcp_pieces::Pool::new(Arc::new(self.directory()?.ok_or_else(outside)?)))
+        Ok(dwcp_order_storage::Pool::new(Arc::new(self.directory()?.ok_or_else(outside)?)))
     }
 
     /// The name of a copy in its pool.
@@ -120,6 +120,6 @@ impl Location {
 }
 
 /// Converts an error of the storage into the code and text for control.
-pub(super) fn refusal_of(error: &dwcp_pieces::Error) -> Refusal {
+pub(super) fn refusal_of(error: &dwcp_order_storage::Error) -> Refusal {
     error.cause()
 }

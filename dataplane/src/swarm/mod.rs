@@ -1,5 +1,5 @@
 //! The swarm thread decides which pieces of orders this node requests and sends, with one [`dwcp_swarm::Swarm`] per
-//! order. It moves no data. The workers run its lanes, and each part has threads that call [`dwcp_pieces`], so a stalled
+//! order. It moves no data. The workers run its lanes, and each part has threads that call [`dwcp_order_storage`], so a stalled
 //! disk stops only its own order.
 //!
 //! Control declares the parts on a Unix socket ([`dwcp_abi::ipc::swarm`]), and they keep running without it.

@@ -12,8 +12,8 @@ use dwcp_abi::ipc::strings;
 use dwcp_abi::ipc::swarm::{self as ipc, PartReport, PartState, Report, Role};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::swarm::{Item, Join, LinkKind};
+use dwcp_order_storage::{Demand, Error, Summary};
 use dwcp_outcome::{Cause, list};
-use dwcp_pieces::{Demand, Error, Summary};
 use dwcp_swarm::{Config, Input, Member, Output, Swarm};
 
 use super::context::Context;

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use dwcp_abi::ipc::pool::{Verified, Verify};
 use dwcp_abi::ipc::swarm::{PathQuery, QUERIES_MAX, Scan, Scanned, Space};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_pieces::{CopyInfo, Damage, Estimate, Fault, Tree};
+use dwcp_order_storage::{CopyInfo, Damage, Estimate, Fault, Tree};
 
 use super::context::Context;
 use super::inbox::Message;
@@ -38,7 +38,7 @@ impl Queries {
     pub(super) fn scan(
         &self,
         scan: &Scan<'_>,
-        estimate: fn(&Tree, &AtomicBool) -> Result<Estimate, dwcp_pieces::Error>,
+        estimate: fn(&Tree, &AtomicBool) -> Result<Estimate, dwcp_order_storage::Error>,
         cx: &Context,
     ) {
         let Scan { token, options, .. } = *scan;
@@ -108,7 +108,9 @@ impl Queries {
         &self,
         query: &PathQuery<'_>,
         cx: &Context,
-        action: impl FnOnce(&dwcp_pieces::Pool, String) -> Result<Answer, dwcp_pieces::Error> + Send + 'static,
+        action: impl FnOnce(&dwcp_order_storage::Pool, String) -> Result<Answer, dwcp_order_storage::Error>
+        + Send
+        + 'static,
     ) {
         let location = Location::new(&query.path, &cx.config);
         let node = cx.identity.fingerprint();

@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::swarm::{self as ipc, KEPT_DIGESTS_MAX, ReleaseCondition, ReleaseReport};
-use dwcp_pieces::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec};
+use dwcp_order_storage::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec};
 
 use super::context::Context;
 use super::locations::{Location, refusal_of};

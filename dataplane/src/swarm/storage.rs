@@ -1,4 +1,4 @@
-//! A part's storage ([`dwcp_pieces`]) and the threads that use it. Each method queues a job, whose [`Completion`]
+//! A part's storage ([`dwcp_order_storage`]) and the threads that use it. Each method queues a job, whose [`Completion`]
 //! arrives in the swarm thread's inbox. Reads have their own threads, so that serving never waits for a write.
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -9,7 +9,7 @@ use dwcp_abi::ipc::swarm::{self as ipc, Role};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::Item;
 use dwcp_fstree::Operation;
-use dwcp_pieces::{
+use dwcp_order_storage::{
     CopyHolder, Damage, Deltas, Demand, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin,
     OriginSpec, Sink, SinkSpec, Status, StoredCopy, Summary, Tree,
 };

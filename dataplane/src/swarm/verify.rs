@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::pool::{Verified, Verify};
 use dwcp_abi::wire::ErrorCode;
+use dwcp_order_storage::{Error, Fault, Holder as _, Pool};
 use dwcp_outcome::Cause;
-use dwcp_pieces::{Error, Fault, Holder as _, Pool};
 
 /// An owned [`Verify`].
 pub(super) struct VerifyStep {

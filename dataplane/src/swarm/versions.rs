@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use dwcp_abi::ipc::swarm as ipc;
-use dwcp_pieces::{Base, Receipts, ReleaseCopies};
+use dwcp_order_storage::{Base, Receipts, ReleaseCopies};
 
 use super::context::Context;
 use super::locations::Location;

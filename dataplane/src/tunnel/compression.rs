@@ -10,7 +10,7 @@ use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, TUNNEL_FLAG_COMPRESSED, TUNNEL_FLAG_OPENER,
     TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame, TunnelHeader, TunnelKind, write_tunnel_header,
 };
-use dwcp_hde::{
+use dwcp_compression::{
     Baseline, Choice, DecodeError, Decoder, Encoded, Encoder, Limits, MemoryBaseline, SingleBaseline,
     encoded_length_max,
 };

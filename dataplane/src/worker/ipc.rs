@@ -12,7 +12,7 @@ use dwcp_abi::ipc::{
 use dwcp_abi::shm::{Consumer, Producer, PushError, RECORD_BYTES_MAX};
 use dwcp_abi::shm::{TraceBuffer, TracesWriter, WorkerCounter as Counter, WorkerStats, WorkerStatsWriter};
 use dwcp_abi::wire::JOB_CHANGES_BYTES_MAX;
-use dwcp_hde::ObjectStats;
+use dwcp_compression::ObjectStats;
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::ipc::WorkerLink;
 use dwcp_sys::proactor::Proactor;

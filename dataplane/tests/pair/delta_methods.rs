@@ -12,7 +12,7 @@ use crate::node::{CLEAR, Node, Shape, pair_over};
 
 const MIB: usize = 1 << 20;
 /// Too fast for unpacking archives, but every sent file is still stored.
-const FAST: u64 = dwcp_hde::FAST_PATH_BYTES_PER_S - 1;
+const FAST: u64 = dwcp_compression::FAST_PATH_BYTES_PER_S - 1;
 const SLOW: u64 = 10_000_000;
 
 struct Fixture {

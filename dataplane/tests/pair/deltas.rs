@@ -130,7 +130,7 @@ fn on_a_fast_path_only_a_file_with_an_earlier_version_is_stored() {
         fs::write(&source, &content).unwrap();
         sender.send(job, &[&source], "data/");
         sender.end_of(job).assert_done();
-        store.join(format!("{:032x}", u128::from_be_bytes(dwcp_hde::content_id(&content).0)))
+        store.join(format!("{:032x}", u128::from_be_bytes(dwcp_compression::content_id(&content).0)))
     };
     // This job opens the lanes, which gives the path an estimate.
     send(1, "first");
@@ -164,7 +164,7 @@ fn baseline_survives_a_restart_and_a_corrupt_one_is_replaced() {
     assert!(wire < LARGE / 100, "the receiver has said what it has of the large one: {wire}");
     fixture.wait_for_kept(3);
     for entry in fs::read_dir(&kept).unwrap().map(Result::unwrap) {
-        let content = u128::from_be_bytes(dwcp_hde::content_id(&fs::read(entry.path()).unwrap()).0);
+        let content = u128::from_be_bytes(dwcp_compression::content_id(&fs::read(entry.path()).unwrap()).0);
         assert_eq!(entry.file_name().to_str().unwrap(), format!("{content:032x}"));
     }
 }

@@ -7,9 +7,9 @@ use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockHeader, BlockReference, ContentId, DictionaryMessage, FrameKind,
     PACK_HEAD_BYTES, PackHead,
 };
+use dwcp_compression::Dictionary;
 use dwcp_dataplane::connector::Payload;
 use dwcp_dataplane::identity::Fingerprint;
-use dwcp_hde::Dictionary;
 use dwcp_testkit::address;
 use tempfile::TempDir;
 
@@ -30,7 +30,7 @@ pub(crate) fn document(number: u32) -> String {
 pub(crate) fn learned() -> Dictionary {
     let documents: Vec<String> = (0..400).map(document).collect();
     let samples: Vec<&[u8]> = documents.iter().map(String::as_bytes).collect();
-    dwcp_hde::train(&samples, None).unwrap()
+    dwcp_compression::train(&samples, None).unwrap()
 }
 
 /// Restarts a node with a dictionary for a peer, as if it had sent such documents before.

@@ -11,8 +11,8 @@ use dwcp_abi::wire::{
     EARLY_PACKS_MAX, EntryHeader, EntryKind, FrameKind, JobEnd, JobOpen, ObjectDone, ObjectOpened,
     PACK_HEAD_BYTES, PackHead, PackWriter, TreeOptions, checksum,
 };
+use dwcp_compression::{Choice, Encoder, Limits, PreparedDictionary};
 use dwcp_dataplane::connector::Payload;
-use dwcp_hde::{Choice, Encoder, Limits, PreparedDictionary};
 use dwcp_testkit::address;
 use tempfile::TempDir;
 

@@ -254,7 +254,7 @@ impl Node {
     /// Enables deltas, and limits the rate so that they are worthwhile and every sent file is stored.
     pub(crate) fn enable_deltas(&mut self) {
         self.transport.deltas = true;
-        self.transport.pacing_bytes_per_s = dwcp_hde::FAST_PATH_BYTES_PER_S - 1;
+        self.transport.pacing_bytes_per_s = dwcp_compression::FAST_PATH_BYTES_PER_S - 1;
     }
 
     /// Applies a configuration with these peers and one export, `data`, for all of them.

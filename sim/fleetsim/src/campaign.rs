@@ -1,8 +1,8 @@
 //! A campaign: hours of orders between twelve sites, each quoted when it arrives and run if it is accepted.
 use std::collections::BTreeMap;
 
-use dwcp_fleet::calendar::{Calendar, Demand, Member, Rank};
-use dwcp_fleet::quote::{Eta, Risk, Verdict, Watch, outlooks, quote};
+use dwcp_orchestration::calendar::{Calendar, Demand, Member, Rank};
+use dwcp_orchestration::quote::{Eta, Risk, Verdict, Watch, outlooks, quote};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -168,7 +168,7 @@ fn is_oversold(members: &[Member], running: &[Demand], now_ms: u64) -> bool {
         let from_here = due().filter(|demand| demand.sources.contains(name));
         let sent: u64 = from_here.filter_map(|demand| demand.bytes_left.values().min()).sum();
         let received: u64 = due().filter_map(|demand| demand.bytes_left.get(name)).sum();
-        let capacity = |link: &dwcp_fleet::calendar::AccessLink| {
+        let capacity = |link: &dwcp_orchestration::calendar::AccessLink| {
             link.forecast.map_or(0, |it| it.median * (deadline_ms - now_ms) / 1000)
         };
         new.sources.contains(name) && sent > capacity(&report.uplink)

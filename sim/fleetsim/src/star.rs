@@ -1,5 +1,5 @@
 //! One order from one site to all others, over steady links.
-use dwcp_fleet::calendar::Demand;
+use dwcp_orchestration::calendar::Demand;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -1,7 +1,7 @@
 //! One order: the real forwarding core of each participant, and the links between them. Pieces have no payload.
 use std::collections::{BTreeMap, VecDeque};
 
-use dwcp_fleet::planner::{self, Node};
+use dwcp_orchestration::planner::{self, Node};
 use dwcp_swarm::{Config, Input, Item, Member, Output, Role, Swarm};
 
 /// The participants of one order. They are numbered from 0, which is the source.

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Instant;
 
-use dwcp_fleet::calendar::{Calendar, Demand};
-use dwcp_fleet::quote::quote;
+use dwcp_orchestration::calendar::{Calendar, Demand};
+use dwcp_orchestration::quote::quote;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};

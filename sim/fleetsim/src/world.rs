@@ -1,8 +1,8 @@
 //! The sites and their running orders, advanced in steps. Once a second it does what each node's control does: it
 //! meters the links, plans the partners and schedules the links. All nodes see the same facts without delay.
-use dwcp_fleet::calendar::{Calendar, Demand, LinkReport, Member, Meter};
-use dwcp_fleet::planner::Node;
-use dwcp_fleet::quote::{Direction, LinkProbe, probe_rounds};
+use dwcp_orchestration::calendar::{Calendar, Demand, LinkReport, Member, Meter};
+use dwcp_orchestration::planner::Node;
+use dwcp_orchestration::quote::{Direction, LinkProbe, probe_rounds};
 use dwcp_scheduler::steering::{CAP_MIN_BYTES_PER_S, Steering};
 use dwcp_scheduler::{Deadline, Job, Path, Priority, Queue, Rule, Weights};
 
@@ -224,7 +224,7 @@ impl World {
                 uplink_bytes_per_s: node.report.uplink.planning_bytes_per_s,
                 downlink_bytes_per_s: node.report.downlink.planning_bytes_per_s,
                 forwards: node.report.forwards,
-                reach: dwcp_fleet::planner::Reach::Dialable,
+                reach: dwcp_orchestration::planner::Reach::Dialable,
                 is_complete: false,
             })
         };

@@ -1,7 +1,7 @@
 //! Searches for the coefficients of the linear yield rule with the cross-entropy method (CEM).
 
 use dwcp_evaluate::allocator::Corpus;
-use dwcp_learn::allocator::{COEFFICIENTS, YieldRule};
+use dwcp_inference::allocator::{COEFFICIENTS, YieldRule};
 use dwcp_scheduler::simulator::Policy;
 use rand::{RngExt, rngs::StdRng};
 use rand_distr::StandardNormal;

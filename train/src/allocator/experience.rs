@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dwcp_learn::allocator::{ACTIONS, Action, Model, Observation};
+use dwcp_inference::allocator::{ACTIONS, Action, Model, Observation};
 use dwcp_scheduler::simulator::{Policy, SCHEDULER, Scenario, Simulation};
 use rand::{RngExt, rngs::StdRng};
 use rand_distr::StandardNormal;

@@ -4,7 +4,7 @@
 use burn::module::Module;
 use burn::optim::{AdamConfig, GradientsParams, ModuleOptimizer};
 use burn::tensor::{Device, Tensor};
-use dwcp_learn::allocator::{ACTIONS, OBSERVATIONS};
+use dwcp_inference::allocator::{ACTIONS, OBSERVATIONS};
 use rand::{RngExt, rngs::StdRng};
 use rand_distr::StandardNormal;
 

@@ -6,8 +6,8 @@ use burn::module::{Module, Param};
 use burn::nn::Linear;
 use burn::tensor::activation::relu;
 use burn::tensor::{Device, Tensor, TensorData};
-use dwcp_learn::allocator::{ACTIONS, COEFFICIENTS, HIDDEN, OBSERVATIONS, YieldRule};
-use dwcp_learn::model;
+use dwcp_inference::allocator::{ACTIONS, COEFFICIENTS, HIDDEN, OBSERVATIONS, YieldRule};
+use dwcp_inference::model;
 use rand::{RngExt, rngs::StdRng};
 
 /// The policy that all sites share.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use dwcp_evaluate::allocator::Corpus;
-use dwcp_learn::allocator::{Model, OBSERVATION_NAMES, SCHEMA, YieldRule};
-use dwcp_learn::model::{Card, Component, FeatureRange, ModelFile};
+use dwcp_inference::allocator::{Model, OBSERVATION_NAMES, SCHEMA, YieldRule};
+use dwcp_inference::model::{Card, Component, FeatureRange, ModelFile};
 use dwcp_scheduler::simulator::{Policy, Scenario};
 use rand::{SeedableRng, rngs::StdRng};
 

@@ -2,7 +2,7 @@
 
 use burn::tensor::Device;
 use dwcp_evaluate::allocator::CapacityTrace;
-use dwcp_learn::allocator::{ACTIONS, OBSERVATIONS, Observation};
+use dwcp_inference::allocator::{ACTIONS, OBSERVATIONS, Observation};
 use rand::RngExt;
 
 use super::experience::Batch;

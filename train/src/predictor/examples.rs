@@ -5,7 +5,7 @@ use dwcp_evaluate::{
     predictor::generated,
     traces::{Quantity, Series},
 };
-use dwcp_learn::{
+use dwcp_inference::{
     model::FeatureRange,
     predictor::{
         features::{Features, Input, NAMES},

@@ -24,7 +24,7 @@ use dwcp_evaluate::{
     report::Set,
     traces::{self, Trace},
 };
-use dwcp_learn::{
+use dwcp_inference::{
     gate::Prior,
     model::{Card, Component, DataSource, ModelFile},
     predictor::{Model, model::SCHEMA},

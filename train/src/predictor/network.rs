@@ -8,7 +8,7 @@ use burn::{
     prelude::{Device, Tensor, TensorData},
     tensor::activation::{relu, sigmoid, tanh},
 };
-use dwcp_learn::{
+use dwcp_inference::{
     model::{self, ModelFile},
     predictor::{
         features::NAMES,
@@ -61,7 +61,7 @@ impl Network {
         Some(Self { gates, output: linear(weight.to_vec(), bias.to_vec(), device) })
     }
 
-    /// The tensors that `dwcp_learn::predictor::Model` reads.
+    /// The tensors that `dwcp_inference::predictor::Model` reads.
     pub(super) fn tensors(&self) -> Result<BTreeMap<String, model::Tensor>> {
         let mut tensors = BTreeMap::new();
         for (name, layers) in [("gates", &self.gates[..]), ("output", std::slice::from_ref(&self.output))] {

@@ -2,7 +2,7 @@
 use std::{fmt::Write, fs};
 
 use dwcp_evaluate::{predictor::generated, traces::Series};
-use dwcp_learn::predictor::{SHIPPED, model::OUTPUTS};
+use dwcp_inference::predictor::{SHIPPED, model::OUTPUTS};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Gradient boosting (Friedman 2001) with the Huber loss, on smartcore's regression trees. smartcore's own booster does not
 //! expose its trees, and a single tree exposes its nodes only through serde.
 use anyhow::{Result, anyhow, ensure};
-use dwcp_hde::selector::{CANDIDATES, FEATURES, Features, PerCandidate, Trees};
+use dwcp_compression::selector::{CANDIDATES, FEATURES, Features, PerCandidate, Trees};
 use serde::Deserialize;
 use smartcore::linalg::basic::matrix::DenseMatrix;
 use smartcore::tree::decision_tree_regressor::{DecisionTreeRegressor, DecisionTreeRegressorParameters};

@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use anyhow::Result;
 use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_compression::selector::{FeatureProbe, MODEL_BYTES_MIN};
 use dwcp_evaluate::selector::measure::{Chunk, MeasuredRun, Meter, Speeds};
 use dwcp_evaluate::selector::{sampling::sample, synthetic::FAMILIES};
 use dwcp_evaluate::walk::walk;
-use dwcp_hde::selector::{FeatureProbe, MODEL_BYTES_MIN};
-use dwcp_learn::selector::log::{HEAD_BYTES, TrialRecord, is_log};
+use dwcp_inference::selector::log::{HEAD_BYTES, TrialRecord, is_log};
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
 /// Only this many trials are used, the newest ones.

@@ -15,15 +15,15 @@ use anyhow::{Context, Result, ensure};
 use boost::Row;
 use data::{Collector, FileRun};
 use dwcp_abi::wire::CHUNK_BYTES;
-use dwcp_evaluate::selector::measure::{Chunk, MeasuredRun};
-use dwcp_evaluate::selector::replay::{self, RunResult};
-use dwcp_hde::selector::{
+use dwcp_compression::selector::{
     FEATURES, Features, Forest, ForestParts, MODEL_BYTES_MIN, Outcome, PerCandidate, Prediction, Trees,
     candidate_index,
 };
-use dwcp_learn::gate::{Gate, Mode};
-use dwcp_learn::model::{Card, Component, DataSource, ModelFile};
-use dwcp_learn::selector::{Model, SCHEMA, feature_ranges, log::TrialRecord, tensors};
+use dwcp_evaluate::selector::measure::{Chunk, MeasuredRun};
+use dwcp_evaluate::selector::replay::{self, RunResult};
+use dwcp_inference::gate::{Gate, Mode};
+use dwcp_inference::model::{Card, Component, DataSource, ModelFile};
+use dwcp_inference::selector::{Model, SCHEMA, feature_ranges, log::TrialRecord, tensors};
 use rand::{SeedableRng, rngs::StdRng};
 
 use crate::request::{Request, Trained, Validation};

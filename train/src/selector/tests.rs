@@ -1,9 +1,9 @@
 //! Tiny training runs.
 use std::{fs, path::Path};
 
+use dwcp_compression::selector::{FeatureProbe, reference_ns_per_byte};
 use dwcp_evaluate::selector::synthetic::FAMILIES;
-use dwcp_hde::selector::{FeatureProbe, reference_ns_per_byte};
-use dwcp_learn::selector::log::Measurement;
+use dwcp_inference::selector::log::Measurement;
 
 use super::*;
 

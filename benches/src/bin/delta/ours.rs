@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_hde::{
+use dwcp_compression::{
     BLOCK_PLAIN_MAX, Decoder, Encoder, Index, Limits, MatchContext, MemoryBaseline, SingleBaseline,
     encoded_length_max,
 };

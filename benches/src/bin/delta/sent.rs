@@ -8,8 +8,8 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, ensure};
 use dwcp_abi::wire::{CHUNK_BYTES, CHUNK_HEAD_BYTES, FRAME_HEADER_BYTES};
 use dwcp_baselines::{BaselineIndex, DeltaOptions, FileBaseline, FilePrefix, PreparedBaseline, Search};
-use dwcp_hde::selector::{CodecSelector, Conditions, Configured, ObjectState, Outcome};
-use dwcp_hde::{
+use dwcp_compression::selector::{CodecSelector, Conditions, Configured, ObjectState, Outcome};
+use dwcp_compression::{
     BlockCodec, Choice, Decoder, Encoded, Encoder, Limits, SingleBaseline, WINDOW_BYTES, content_id,
     encoded_length_max,
 };

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use dwcp_evaluate::report::{Gain, Report, Set, Skipped};
 use dwcp_evaluate::request::{EvalError, Request};
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::Component;
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::Component;
 use dwcp_models::ModelDirectory;
 
 use super::files;

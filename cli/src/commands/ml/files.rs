@@ -3,8 +3,8 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::Component;
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::Component;
 use dwcp_models::{ReadError, read_model};
 use dwcp_sys::fs::{Durability, Replacement};
 use serde_json::json;

@@ -2,7 +2,7 @@
 use std::path::Path;
 
 use dwcp_api::{LearnedComponent, ModelInfo, ModelList};
-use dwcp_learn::model::Component;
+use dwcp_inference::model::Component;
 use dwcp_models::{Role, Stored};
 use serde_json::json;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use dwcp_api::client::Client;
 use dwcp_api::{LearnedComponent, ModelBytes, ModelImport, ModelList};
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::Component;
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::Component;
 use dwcp_models::{ChangeError, ModelDirectory};
 
 use crate::context::Context;

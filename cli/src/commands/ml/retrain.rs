@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{RetrainRequest, TrainingJob, TrainingResult, TrainingState, ValidationLosses};
-use dwcp_learn::catalog::AnyModel;
+use dwcp_inference::catalog::AnyModel;
 use dwcp_models::{BUDGET_DEFAULT, Progress, TRAINER_ADVICE, TRAINER_NAME, Trained, Training};
 use serde_json::json;
 

@@ -1,8 +1,8 @@
 //! Checks P1 to P6: baselines of throughput and compression, the error rate, and the latency of the HTTP API.
 use std::time::Duration;
 
+use dwcp_compression::{BlockCodec, Choice, Encoder, Limits, encoded_length_max};
 use dwcp_config::Algorithm;
-use dwcp_hde::{BlockCodec, Choice, Encoder, Limits, encoded_length_max};
 
 use super::milliseconds;
 use crate::checks::finding::{Finding, Outcome, fail, skip};

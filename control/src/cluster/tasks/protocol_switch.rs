@@ -7,7 +7,7 @@ use dwcp_abi::wire::{ReplicatedCommand, ReplicatedProtocol};
 use dwcp_cluster::LocalMember;
 use dwcp_config::Mode;
 use dwcp_consensus::ProtocolKind;
-use dwcp_policy::{ClusterSample, FaultAssumption, ProtocolChoice, ProtocolLimits, ProtocolSelector};
+use dwcp_resilience::{ClusterSample, FaultAssumption, ProtocolChoice, ProtocolLimits, ProtocolSelector};
 
 use crate::cluster::ClusterHandle;
 

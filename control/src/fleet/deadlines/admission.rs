@@ -7,9 +7,9 @@ use std::sync::Arc;
 use dwcp_api::{OrderQuote, QuoteVerdict, Timestamp};
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite};
 use dwcp_config::LocalClock;
-use dwcp_fleet::calendar::Demand;
-use dwcp_fleet::order::{Ledger, Order, Purpose, Quoted, Terms};
-use dwcp_fleet::quote::{Quote, Verdict, quote};
+use dwcp_orchestration::calendar::Demand;
+use dwcp_orchestration::order::{Ledger, Order, Purpose, Quoted, Terms};
+use dwcp_orchestration::quote::{Quote, Verdict, quote};
 
 use super::describe;
 use super::probe::{needs_probes, probe_links};

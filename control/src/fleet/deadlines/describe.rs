@@ -2,9 +2,9 @@
 use std::collections::BTreeMap;
 
 use dwcp_api::{OrderEta, OrderOutlook, PromiseState, Timestamp};
-use dwcp_fleet::calendar::Bottleneck;
-use dwcp_fleet::order::{Intent, Ledger, OrderId, Outcome};
-use dwcp_fleet::quote::Eta;
+use dwcp_orchestration::calendar::Bottleneck;
+use dwcp_orchestration::order::{Intent, Ledger, OrderId, Outcome};
+use dwcp_orchestration::quote::Eta;
 
 use super::probation::lacks_promise;
 use crate::fleet::Fleet;
@@ -45,7 +45,8 @@ pub(crate) fn promise_outcome(ledger: &Ledger, now_ms: u64) -> Option<PromiseSta
         ledger.terms.deadline_ms.filter(|_| ledger.terms.quote.is_promised || is_on_probation)?;
     let ends = ledger.order.receivers.iter().map(|name| ledger.ends.get(name));
     let ends: Vec<_> = ends.filter(|end| end.is_none_or(|end| end.outcome != Outcome::Withdrawn)).collect();
-    let is_in_time = |end: &&dwcp_fleet::order::End| end.outcome == Outcome::Done && end.at_ms <= deadline_ms;
+    let is_in_time =
+        |end: &&dwcp_orchestration::order::End| end.outcome == Outcome::Done && end.at_ms <= deadline_ms;
     let in_time = ends.iter().flatten().copied().filter(is_in_time).count();
     if in_time == ends.len() {
         return (in_time > 0).then_some(PromiseState::Kept);
@@ -73,7 +74,7 @@ const GOSSIP_DELAY_MS: u64 = 5000;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_fleet::order::{End, Location, Order, Purpose, Quoted, Terms};
+    use dwcp_orchestration::order::{End, Location, Order, Purpose, Quoted, Terms};
 
     use super::*;
 

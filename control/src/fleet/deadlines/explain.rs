@@ -2,9 +2,9 @@
 use std::collections::BTreeMap;
 
 use dwcp_api::{ExplainedParticipant, LinkCapacity, OrderExplanation};
-use dwcp_fleet::calendar::{AccessLink, Demand, Member, Rank};
-use dwcp_fleet::order::{Ledger, OrderId};
-use dwcp_fleet::planner::{PARTNERS_MAX, PartnerPlan};
+use dwcp_orchestration::calendar::{AccessLink, Demand, Member, Rank};
+use dwcp_orchestration::order::{Ledger, OrderId};
+use dwcp_orchestration::planner::{PARTNERS_MAX, PartnerPlan};
 
 use super::describe::outlook;
 use super::snapshot::Snapshot;

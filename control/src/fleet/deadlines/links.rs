@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dwcp_config::{Config, Rate, Schedule, WeekTime};
-use dwcp_fleet::calendar::{
+use dwcp_orchestration::calendar::{
     Forecast, INCOMING_MAX, Limit, LinkReport, Member, PromisedTransfer, TRANSFERS_MAX,
 };
 
@@ -133,7 +133,7 @@ const WEEK_MINUTES: u64 = 7 * 24 * 60;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_fleet::calendar::AccessLink;
+    use dwcp_orchestration::calendar::AccessLink;
 
     use super::*;
 

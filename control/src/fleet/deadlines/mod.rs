@@ -1,4 +1,4 @@
-//! Quotes, promises and ETAs of orders. The rules are in `dwcp_fleet::{calendar, planner, quote}`; this module gives
+//! Quotes, promises and ETAs of orders. The rules are in `dwcp_orchestration::{calendar, planner, quote}`; this module gives
 //! them the members' links and the orders' progress. `fleet::tasks::deadlines` runs the periodic work.
 mod admission;
 mod describe;

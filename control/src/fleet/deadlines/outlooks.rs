@@ -2,8 +2,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dwcp_fleet::order::OrderId;
-use dwcp_fleet::quote::{Outlook, outlooks};
+use dwcp_orchestration::order::OrderId;
+use dwcp_orchestration::quote::{Outlook, outlooks};
 
 use super::snapshot::Snapshot;
 use crate::fleet::{Fleet, orders};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_fleet::order::{Intent, Ledger, OrderId, State};
+use dwcp_orchestration::order::{Intent, Ledger, OrderId, State};
 
 use super::admission::can_promise;
 use crate::fleet::Fleet;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::calendar::{Demand, LinkReport};
-use dwcp_fleet::quote::{Direction, LinkProbe, PROBE_PARTNERS_MAX, probe_rounds};
+use dwcp_orchestration::calendar::{Demand, LinkReport};
+use dwcp_orchestration::quote::{Direction, LinkProbe, PROBE_PARTNERS_MAX, probe_rounds};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 

@@ -1,10 +1,10 @@
 //! One consistent view of the members and the unfinished orders, in the form that the planner and the calendar take.
 use std::collections::{BTreeMap, BTreeSet};
 
-use dwcp_fleet::calendar::{Calendar, Demand, Member};
-use dwcp_fleet::order::{Intent, Ledger, Order, OrderId, Outcome, Terms};
-use dwcp_fleet::planner::{self, Node, PartnerPlan, Reach};
-use dwcp_fleet::quote::Direction;
+use dwcp_orchestration::calendar::{Calendar, Demand, Member};
+use dwcp_orchestration::order::{Intent, Ledger, Order, OrderId, Outcome, Terms};
+use dwcp_orchestration::planner::{self, Node, PartnerPlan, Reach};
+use dwcp_orchestration::quote::Direction;
 
 use crate::cluster::gossip::facts::SILENT_AFTER;
 use crate::fleet::{Fleet, orders};

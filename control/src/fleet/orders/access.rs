@@ -1,6 +1,6 @@
 //! Checks the author's right to this node's part of an order, and finds the part's local paths. The same check runs at
 //! submission and for as long as the part does.
-use dwcp_fleet::order::{Location, Order, OrderId, Role};
+use dwcp_orchestration::order::{Location, Order, OrderId, Role};
 
 use super::options::part_options;
 use super::versions::{resolve_base, resolve_release};

@@ -1,6 +1,6 @@
 //! Audit entries for what orders do at this node. Requests to this node's own API are audited by the middleware.
 use dwcp_api::paths;
-use dwcp_fleet::order::{End, Ledger, OrderId, Outcome};
+use dwcp_orchestration::order::{End, Ledger, OrderId, Outcome};
 
 use crate::auth::api_keys::AuditRecord;
 use crate::fleet::Fleet;

@@ -1,6 +1,6 @@
 //! Describes the causes in the end of an order's part for the API.
 use dwcp_api::{Cause, CauseKind, CauseSide, PathText, TransferFailure};
-use dwcp_fleet::order::{End, Ledger, Omission, Outcome, Report, Role};
+use dwcp_orchestration::order::{End, Ledger, Omission, Outcome, Report, Role};
 use dwcp_outcome::released;
 
 /// The cause of an end's error.

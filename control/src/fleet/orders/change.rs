@@ -2,7 +2,9 @@
 use std::sync::Arc;
 
 use dwcp_cluster::{Condition, OwnerKey, RecordId, RecordPut, RecordWrite, WriteError};
-use dwcp_fleet::order::{Change, End, Ledger, OrderId, Outcome, PARTS, SIGNATURE_DOMAIN, Terms, change_key};
+use dwcp_orchestration::order::{
+    Change, End, Ledger, OrderId, Outcome, PARTS, SIGNATURE_DOMAIN, Terms, change_key,
+};
 
 use super::audit::audit_end;
 use super::error::OrderError;

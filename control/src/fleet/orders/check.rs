@@ -6,7 +6,7 @@ use std::time::Duration;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_cluster::LocalMember;
 use dwcp_consensus::ReplicaId;
-use dwcp_fleet::order::{Location, Order, Role};
+use dwcp_orchestration::order::{Location, Order, Role};
 use dwcp_outcome::released::MEMBER_DRAINING;
 use serde::{Deserialize, Serialize};
 

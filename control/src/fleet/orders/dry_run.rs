@@ -12,7 +12,7 @@ use dwcp_abi::wire::{Change, JobChanges, changed_names};
 use dwcp_api::{OrderDeletions, PathText};
 use dwcp_cluster::{CallError, LocalMember};
 use dwcp_consensus::ReplicaId;
-use dwcp_fleet::order::{Order, Role};
+use dwcp_orchestration::order::{Order, Role};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 

@@ -1,6 +1,6 @@
 //! The reasons why an order, or a change of one, is refused or has no result.
 use dwcp_cluster::{ClusterError, WriteError};
-use dwcp_fleet::order::{Invalid, OrderId};
+use dwcp_orchestration::order::{Invalid, OrderId};
 
 /// Why a request about an order did not succeed. Each text names the cause and the fix.
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +22,7 @@ pub(crate) enum OrderError {
     NoSpace(Vec<String>),
     /// The deadline cannot be promised, because of this link if it is known.
     #[error("{0}")]
-    Deadline(String, Option<dwcp_fleet::calendar::Bottleneck>),
+    Deadline(String, Option<dwcp_orchestration::calendar::Bottleneck>),
     /// The quorum or a necessary participant is missing at present.
     #[error("{0}")]
     Unavailable(String),

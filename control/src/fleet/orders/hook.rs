@@ -1,5 +1,5 @@
 //! Runs the hook of the export that holds an order's destination.
-use dwcp_fleet::order::{End, Ledger, Outcome, Report};
+use dwcp_orchestration::order::{End, Ledger, Outcome, Report};
 
 use crate::fleet::Fleet;
 use crate::hooks::Hook;

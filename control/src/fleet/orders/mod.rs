@@ -1,4 +1,4 @@
-//! Submits, changes and describes orders. The rules are in `dwcp_fleet::order`, the state is in `crate::fleet::state::orders`, and
+//! Submits, changes and describes orders. The rules are in `dwcp_orchestration::order`, the state is in `crate::fleet::state::orders`, and
 //! `fleet::tasks::orders` runs this node's parts.
 mod access;
 mod audit;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::order::{END_DOMAIN, Ledger, OrderId, Progress, Report, SignedEnd};
+use dwcp_orchestration::order::{END_DOMAIN, Ledger, OrderId, Progress, Report, SignedEnd};
 
 use crate::fleet::Fleet;
 

@@ -3,10 +3,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dwcp_cluster::{ClusterHealth, LocalMember, Record, Records, Roster, SubmitError, WriteError};
-use dwcp_fleet::order::{
+use dwcp_orchestration::order::{
     Ledgers, Membership, ORDERS, PARTS, RawRecord, Rejected, SIGNATURE_DOMAIN, read_ledgers,
 };
-use dwcp_fleet::release::{self, Catalog, Stored};
+use dwcp_orchestration::release::{self, Catalog, Stored};
 
 use super::audit::audit;
 use super::error::OrderError;

@@ -2,10 +2,10 @@
 use dwcp_api::{ReleaseOptions, SafeguardedOrderRequest};
 use dwcp_cluster::Roster;
 use dwcp_config::{LocalClock, MemberSelector};
-use dwcp_fleet::order::{
+use dwcp_orchestration::order::{
     Atomic, Intent, Keep, Location, OnMiss, Options, Order, Priority, Purpose, ReleasePlan, Terms, Watched,
 };
-use dwcp_fleet::rollout::Step;
+use dwcp_orchestration::rollout::Step;
 
 use super::error::OrderError;
 use super::options::{recorded_options, recorded_safeguards};

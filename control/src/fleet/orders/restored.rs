@@ -2,7 +2,7 @@
 //! the hub is a new machine or has returned to a snapshot.
 use std::sync::Arc;
 
-use dwcp_fleet::order::{Intent, Ledger, OrderId, Role};
+use dwcp_orchestration::order::{Intent, Ledger, OrderId, Role};
 
 use super::change::change;
 use super::error::OrderError;

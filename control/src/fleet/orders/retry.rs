@@ -1,6 +1,6 @@
 //! Derives the order that retries an ended one for its failed receivers. The new order is this node's, and runs with this
 //! node's rights.
-use dwcp_fleet::order::{Ledger, Options, Order, OrderId, Purpose, Terms, retryable_receivers};
+use dwcp_orchestration::order::{Ledger, Options, Order, OrderId, Purpose, Terms, retryable_receivers};
 
 use super::error::OrderError;
 use super::progress::with_unrecorded_ends;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::Roster;
-use dwcp_fleet::order::{Ledger, Order, Role};
+use dwcp_orchestration::order::{Ledger, Order, Role};
 
 use super::error::OrderError;
 use crate::cluster::gossip::facts::SILENT_AFTER;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_api::{Direction, PathText, SafeguardedRequest, Safeguards, TransferOptions, TransferRequest};
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite};
-use dwcp_fleet::order::{
+use dwcp_orchestration::order::{
     Change, Intent, Ledger, Order, OrderId, PARTS, Role, State, Terms, Watched, change_key, replaced_by,
     replacement,
 };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_api::{OrderEta, OrderOutlook, OrderPart, OrderPartState, OrderPurpose, OrderState, Timestamp};
-use dwcp_fleet::order::{
+use dwcp_orchestration::order::{
     End, Ledger, Location, OnMiss, OrderId, Outcome, Phase, Priority, Progress, Purpose, Role, State,
 };
 use dwcp_outcome::{Cause, CauseKind};
@@ -144,7 +144,8 @@ impl View<'_> {
                 .path()
                 .map_or_else(|| format!("@{}", dataset.as_deref().unwrap_or_default()), str::to_owned)
         };
-        let has_ended_by_parts = state.is_final() && terms.intent != dwcp_fleet::order::Intent::Cancel;
+        let has_ended_by_parts =
+            state.is_final() && terms.intent != dwcp_orchestration::order::Intent::Cancel;
         dwcp_api::Order {
             schema: dwcp_api::Order::SCHEMA,
             id: *id,

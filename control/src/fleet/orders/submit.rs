@@ -2,7 +2,9 @@
 use std::sync::Arc;
 
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite, Roster, WriteError};
-use dwcp_fleet::order::{Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX, Role, Terms};
+use dwcp_orchestration::order::{
+    Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX, Role, Terms,
+};
 use ring::rand::SecureRandom;
 
 use super::check::{Answer, ask};
@@ -306,7 +308,7 @@ const ATTEMPTS_MAX: u32 = 5;
 #[cfg(test)]
 mod tests {
     use dwcp_cluster::RosterMember;
-    use dwcp_fleet::order::Purpose;
+    use dwcp_orchestration::order::Purpose;
 
     use super::*;
     use dwcp_outcome::released::MEMBER_DRAINING;

@@ -1,6 +1,6 @@
 //! Refuses an order with safeguards or options unless every participant understands them. Release 0.2.0 would ignore
 //! the order, which would then never end.
-use dwcp_fleet::order::Order;
+use dwcp_orchestration::order::Order;
 use dwcp_outcome::{CauseKind, released};
 
 use super::check::Answer;

@@ -1,6 +1,6 @@
 //! Tells which parts of orders are blocked, and counts those that fail. A node reports its own parts. An order's author
 //! reports all others too, because Prometheus often cannot reach the sites.
-use dwcp_fleet::order::{End, Ledger, Ledgers, OnMiss, Outcome, Purpose, Role, State, WAIT_MS_MAX};
+use dwcp_orchestration::order::{End, Ledger, Ledgers, OnMiss, Outcome, Purpose, Role, State, WAIT_MS_MAX};
 use dwcp_outcome::CauseKind;
 
 use super::causes;

@@ -2,14 +2,14 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use dwcp_fleet::order::{Order, Role};
+use dwcp_orchestration::order::{Order, Role};
 
 use super::access::Access;
 use crate::fleet::rights::{self, Grant, Operation};
 use crate::mesh::{Member, Mesh};
 use crate::swarm::{LocalPath, Release, Versions};
 
-/// Describes a part's versions for the dataplane. `base` is the result of [`dwcp_fleet::order::base_path`].
+/// Describes a part's versions for the dataplane. `base` is the result of [`dwcp_orchestration::order::base_path`].
 pub(crate) fn part_versions(
     mesh: &Mesh,
     author: &Member,

@@ -1,7 +1,7 @@
 //! Decides whether this node's pool takes part in an order. The order is only a request: the node checks the data set's
 //! rule and its own configuration, at submission and for as long as the part runs.
-use dwcp_fleet::order::{Location, Order, OrderId, Role};
-use dwcp_fleet::placement::{DataSet, Denial, Transfer, View};
+use dwcp_orchestration::order::{Location, Order, OrderId, Role};
+use dwcp_orchestration::placement::{DataSet, Denial, Transfer, View};
 
 use super::pool::{copy_path, local_pool, own_pool};
 use super::view::{set_of, view};

@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::placement::{Catalog, Entry, Policy};
+use dwcp_orchestration::placement::{Catalog, Entry, Policy};
 use dwcp_sys::fs::Durability;
 
 use super::datasets::replace_entry;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dwcp_cluster::LocalMember;
 use dwcp_consensus::ReplicaId;
-use dwcp_fleet::order::{Order, Role};
-use dwcp_fleet::placement::{COPIES, DATASETS, POOLS, Verification};
+use dwcp_orchestration::order::{Order, Role};
+use dwcp_orchestration::placement::{COPIES, DATASETS, POOLS, Verification};
 use dwcp_outcome::released;
 use ring::rand::{SystemRandom, generate};
 use serde::de::DeserializeOwned;

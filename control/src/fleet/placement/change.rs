@@ -4,7 +4,7 @@ use std::sync::Arc;
 use dwcp_api::DatasetChange;
 use dwcp_cluster::LocalMember;
 use dwcp_config::MemberSelector;
-use dwcp_fleet::placement::{COPIES_MAX, DataSet, Entry, Policy, View};
+use dwcp_orchestration::placement::{COPIES_MAX, DataSet, Entry, Policy, View};
 
 use super::clocks::read_clocks;
 use super::datasets::replace_entry;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dwcp_cluster::{LocalMember, Role};
 use dwcp_consensus::ReplicaId;
-use dwcp_fleet::placement::Clocks;
+use dwcp_orchestration::placement::Clocks;
 use dwcp_outcome::{CauseKind, released};
 use tokio::task::JoinSet;
 

@@ -3,8 +3,8 @@ use std::sync::Arc;
 
 use dwcp_api::ExtendedDatasetFetch;
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite};
-use dwcp_fleet::order::{Dataset, Ledger, Location, Order, OrderId, Purpose, Terms};
-use dwcp_fleet::placement::{COPIES_MAX, DATASETS, DataSet, Entry, Node, Obstacle, View, hex};
+use dwcp_orchestration::order::{Dataset, Ledger, Location, Order, OrderId, Purpose, Terms};
+use dwcp_orchestration::placement::{COPIES_MAX, DATASETS, DataSet, Entry, Node, Obstacle, View, hex};
 
 use super::pool::own_pool;
 use super::view::{set_of, view};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::{Condition, LocalMember, RecordWrite, WriteError};
-use dwcp_fleet::placement::{COPIES, LEAVING_KEY, POOLS, Verification, View};
+use dwcp_orchestration::placement::{COPIES, LEAVING_KEY, POOLS, Verification, View};
 
 use super::datasets::put;
 use super::pool::own_pool;

@@ -1,4 +1,4 @@
-//! Stores, fetches, removes and moves data sets. The rules are in `dwcp_fleet::placement`, the state is in
+//! Stores, fetches, removes and moves data sets. The rules are in `dwcp_orchestration::placement`, the state is in
 //! `crate::fleet::state::pools`, and `fleet::tasks::placement` maintains this node's copies. All data moves as orders.
 mod access;
 mod amendments;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dwcp_api::{CopyMove, PoolChange, PoolRescan, Rebalance, RebalanceRequest, RebalanceStrategy};
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite, WriteError};
-use dwcp_fleet::placement::{
+use dwcp_orchestration::placement::{
     COPIES, CopyRecord, DATASETS, EVACUATE_KEY, Entry, Move, POOLS, Strategy, View, plan_rebalance,
 };
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_config::Export;
-use dwcp_fleet::placement::{LocalPool, Names, Rule, hex};
+use dwcp_orchestration::placement::{LocalPool, Names, Rule, hex};
 
 use crate::fleet::Fleet;
 use crate::fleet::state::pools::{DiskCopy, Listing};

@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_cluster::{LocalMember, RosterMember};
-use dwcp_fleet::placement::{DataSet, Outcome};
+use dwcp_orchestration::placement::{DataSet, Outcome};
 
 use super::calls::{Request, call, random_nonce};
 use super::pool::{copy_path, own_pool};

@@ -2,8 +2,8 @@
 use dwcp_api::{
     CopyState, Dataset, DatasetCopy, DatasetList, DatasetState, PoolState, PoolStatus, Timestamp,
 };
-use dwcp_fleet::order::Purpose;
-use dwcp_fleet::placement::{DataSet, Policy, RecordedCopy, Rule, SILENT_MS, Spread, View};
+use dwcp_orchestration::order::Purpose;
+use dwcp_orchestration::placement::{DataSet, Policy, RecordedCopy, Rule, SILENT_MS, Spread, View};
 
 use super::view::{set_of, view};
 use crate::fleet::{Fleet, orders};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use dwcp_api::ExtendedStoreRequest;
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite, WriteError};
 use dwcp_config::MemberSelector;
-use dwcp_fleet::calendar::Bottleneck;
-use dwcp_fleet::order::{Location, Options, Order, OrderId, Priority, Purpose, Terms};
-use dwcp_fleet::placement::{
+use dwcp_orchestration::calendar::Bottleneck;
+use dwcp_orchestration::order::{Location, Options, Order, OrderId, Priority, Purpose, Terms};
+use dwcp_orchestration::placement::{
     COPIES_MAX, DATASETS, DataSet, Entry, Names, Outcome, Policy, Rule, Spread, View, hex, is_valid_name,
 };
 

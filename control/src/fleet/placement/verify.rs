@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dwcp_api::{CopyVerification, CopyVerificationState, DatasetVerification};
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::placement::{DataSet, Verification};
+use dwcp_orchestration::placement::{DataSet, Verification};
 use dwcp_outcome::{CauseKind, released};
 use tokio::task::JoinSet;
 

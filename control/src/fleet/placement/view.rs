@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_cluster::{LocalMember, Records, Roster, RosterMember};
 use dwcp_config::MemberSelector;
-use dwcp_fleet::order::{Ledger, Ledgers, Location, Order, Outcome};
-use dwcp_fleet::placement::{
+use dwcp_orchestration::order::{Ledger, Ledgers, Location, Order, Outcome};
+use dwcp_orchestration::placement::{
     COPIES, Catalog, DATASETS, DataSet, Node, POOLS, RawRecord, Tables, Transfer, View, hex,
 };
 use serde::{Deserialize, Serialize};

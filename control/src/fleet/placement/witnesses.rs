@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::placement::{DataSet, Verification, Witness};
+use dwcp_orchestration::placement::{DataSet, Verification, Witness};
 use tokio::task::JoinSet;
 
 use super::calls::random_nonce;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dwcp_api::{ReleaseAction, ReleaseChange};
 use dwcp_cluster::{LocalMember, OwnerKey};
-use dwcp_fleet::order::{Intent, OrderId};
-use dwcp_fleet::release::{Event, Group, Origin, Presence, Record, Refusal};
+use dwcp_orchestration::order::{Intent, OrderId};
+use dwcp_orchestration::release::{Event, Group, Origin, Presence, Record, Refusal};
 
 use super::choice::Choices;
 use super::presence::Presences;

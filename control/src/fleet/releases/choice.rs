@@ -1,7 +1,7 @@
 //! Finds the group that an operator means by a path and an optional selector.
 use dwcp_config::MemberSelector;
-use dwcp_fleet::order::normalized;
-use dwcp_fleet::release::{Group, Origin, canonical};
+use dwcp_orchestration::order::normalized;
+use dwcp_orchestration::release::{Group, Origin, canonical};
 
 use super::store::Snapshot;
 use super::words::shell_word;

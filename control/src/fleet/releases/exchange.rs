@@ -1,7 +1,7 @@
 //! The exchange, by which version 0.3.0 undoes a release. It also serves if no earlier release is known for the whole group.
 use std::time::Duration;
 
-use dwcp_fleet::order::{Atomic, Ledger, Options, Order, OrderId, Reverted, State, Terms};
+use dwcp_orchestration::order::{Atomic, Ledger, Options, Order, OrderId, Reverted, State, Terms};
 
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};

@@ -1,5 +1,5 @@
 //! Releases: stores their records, acts on an operator's commands, switches this node's trees, and lists the sites. The rules
-//! are in `dwcp_fleet::release`, and orders move all the data. `docs/design/releases.md` has the design.
+//! are in `dwcp_orchestration::release`, and orders move all the data. `docs/design/releases.md` has the design.
 mod change;
 mod choice;
 mod exchange;

@@ -2,8 +2,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dwcp_fleet::order::{OrderId, Phase, Progress};
-use dwcp_fleet::release::Presence;
+use dwcp_orchestration::order::{OrderId, Phase, Progress};
+use dwcp_orchestration::release::Presence;
 
 use crate::cluster::gossip::facts::SILENT_AFTER;
 use crate::fleet::{Fleet, orders};

@@ -7,8 +7,8 @@ use dwcp_api::{ReleaseSite, ReleaseSiteState, RepairAction, RepairRequest};
 use dwcp_cluster::{CallError, LocalMember};
 use dwcp_config::MemberSelector;
 use dwcp_consensus::ReplicaId;
-use dwcp_fleet::order::{Ledger, OrderId, Role, normalized};
-use dwcp_fleet::release::{Advice, Condition, Trial, Trigger, Verdict};
+use dwcp_orchestration::order::{Ledger, OrderId, Role, normalized};
+use dwcp_orchestration::release::{Advice, Condition, Trial, Trigger, Verdict};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 

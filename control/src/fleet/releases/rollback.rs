@@ -4,8 +4,8 @@ use std::sync::Arc;
 use dwcp_api::RollbackRequest;
 use dwcp_cluster::{LocalMember, OwnerKey};
 use dwcp_config::MemberSelector;
-use dwcp_fleet::order::{Intent, Keep, Order, OrderId};
-use dwcp_fleet::release::{Condition, DIGEST_DIGITS_MIN, Event, Group, Origin, Release};
+use dwcp_orchestration::order::{Intent, Keep, Order, OrderId};
+use dwcp_orchestration::release::{Condition, DIGEST_DIGITS_MIN, Event, Group, Origin, Release};
 
 use super::choice::{Choices, unknown_path};
 use super::exchange::{exchange_order, has_failed_everywhere};

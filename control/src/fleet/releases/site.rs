@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::{End, Ledger, Order, OrderId, Role};
-use dwcp_fleet::release::{Check, Found, Offer, Origin, Remedy, Tree, Trigger};
+use dwcp_orchestration::order::{End, Ledger, Order, OrderId, Role};
+use dwcp_orchestration::release::{Check, Found, Offer, Origin, Remedy, Tree, Trigger};
 use serde::{Deserialize, Serialize};
 
 use super::store::Snapshot;

@@ -1,7 +1,7 @@
 //! Describes one release and the state of its waves, for the list of releases and for the release's order.
 use dwcp_api::{ReleaseCandidate, ReleaseHalt, ReleaseHaltCause, ReleaseOutcome, ReleaseStep, Timestamp};
-use dwcp_fleet::order::{Intent, Ledger};
-use dwcp_fleet::release::{Candidate, Fate, Group, Halt, HaltCause, Origin, Release};
+use dwcp_orchestration::order::{Intent, Ledger};
+use dwcp_orchestration::release::{Candidate, Fate, Group, Halt, HaltCause, Origin, Release};
 
 use super::store::Snapshot;
 use super::words::{command, listed};

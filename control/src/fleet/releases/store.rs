@@ -2,8 +2,10 @@
 use std::sync::Arc;
 
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite, Records, WriteError};
-use dwcp_fleet::order::{Order, PARTS, change_key};
-use dwcp_fleet::release::{Catalog, Event, Group, Record, Release, TABLE, TREES_PREFIX, Trees, Update};
+use dwcp_orchestration::order::{Order, PARTS, change_key};
+use dwcp_orchestration::release::{
+    Catalog, Event, Group, Record, Release, TABLE, TREES_PREFIX, Trees, Update,
+};
 
 use super::words::{command, shell_word};
 use crate::fleet::Fleet;

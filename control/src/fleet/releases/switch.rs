@@ -1,8 +1,8 @@
 //! Switches this node to a complete tree and runs the hook. If that fails, the node may return to the tree that worked. It
 //! needs no other member for that, because the release may have cut it off.
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::{End, Ledger, Outcome};
-use dwcp_fleet::release::{Fallback, Origin, Tree, are_nested};
+use dwcp_orchestration::order::{End, Ledger, Outcome};
+use dwcp_orchestration::release::{Fallback, Origin, Tree, are_nested};
 use dwcp_outcome::CauseKind;
 
 use super::site::assigned_here;

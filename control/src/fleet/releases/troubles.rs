@@ -1,6 +1,6 @@
 //! Tells which releases are halted, and which sites need an operator. As with orders, a site reports on itself, and the
 //! author on all sites.
-use dwcp_fleet::release::{Condition, HaltCause};
+use dwcp_orchestration::release::{Condition, HaltCause};
 use dwcp_outcome::CauseKind;
 
 use super::words::{label, listed};

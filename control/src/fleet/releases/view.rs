@@ -6,8 +6,8 @@ use dwcp_api::{
     OrderPart, OrderPartState, ReleaseDestination, ReleaseList, ReleaseSite, ReleaseSiteState as SiteState,
     ReleaseState, Timestamp,
 };
-use dwcp_fleet::order::{End, OrderId, Progress};
-use dwcp_fleet::release::{Advice, Condition, Group, Origin, Release, Tree, Verdict};
+use dwcp_orchestration::order::{End, OrderId, Progress};
+use dwcp_orchestration::release::{Advice, Condition, Group, Origin, Release, Tree, Verdict};
 
 use super::status::{describe, describe_candidate, notice};
 use super::store::Snapshot;

@@ -1,6 +1,6 @@
 //! Names releases, sites and commands in messages.
-use dwcp_fleet::order::OrderId;
-use dwcp_fleet::release::{Catalog, Group, Origin, Release};
+use dwcp_orchestration::order::OrderId;
+use dwcp_orchestration::release::{Catalog, Group, Origin, Release};
 
 use crate::util::clean;
 

@@ -15,7 +15,7 @@ use dwcp_api::{
     SafeguardedOrderRequest, paths,
 };
 use dwcp_cluster::OwnerKey;
-use dwcp_fleet::order::{Intent, OrderId, Terms};
+use dwcp_orchestration::order::{Intent, OrderId, Terms};
 use tokio::sync::mpsc;
 
 use crate::fleet::orders::{self, OrderError, Submission, Submitted};

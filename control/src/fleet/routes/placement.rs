@@ -11,7 +11,7 @@ use dwcp_api::{
     RebalanceRequest, paths,
 };
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::placement::{DataSet, View};
+use dwcp_orchestration::placement::{DataSet, View};
 
 use crate::fleet::orders::{self, OrderError};
 use crate::fleet::{Fleet, placement};

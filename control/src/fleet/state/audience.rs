@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_cluster::{Readers, Record, Records};
-use dwcp_fleet::order::{ORDERS, PARTS};
+use dwcp_orchestration::order::{ORDERS, PARTS};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use dwcp_fleet::calendar::{Limit, LinkReport, Meter, PromisedTransfer};
-use dwcp_fleet::order::OrderId;
-use dwcp_fleet::quote::{Outlook, Watch};
+use dwcp_orchestration::calendar::{Limit, LinkReport, Meter, PromisedTransfer};
+use dwcp_orchestration::order::OrderId;
+use dwcp_orchestration::quote::{Outlook, Watch};
 
 use crate::util::lock;
 

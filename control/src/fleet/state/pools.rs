@@ -1,4 +1,4 @@
-//! This node's state in the placement of data sets. The rules are in `dwcp_fleet::placement`, the operations are in
+//! This node's state in the placement of data sets. The rules are in `dwcp_orchestration::placement`, the operations are in
 //! `fleet::placement`, and `fleet::tasks::placement` drives them.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use dwcp_api::{CopyStats, PlacementCounts};
 use dwcp_cluster::Roster;
-use dwcp_fleet::order::{Ledgers, OrderId};
-use dwcp_fleet::placement::{Holder, Names, Policy, Rule, Verifier, View};
+use dwcp_orchestration::order::{Ledgers, OrderId};
+use dwcp_orchestration::placement::{Holder, Names, Policy, Rule, Verifier, View};
 use tokio::sync::{Notify, watch};
 
 use crate::swarm::{DeclaredPart, FoundDamage, OrderKey};

@@ -8,7 +8,7 @@ use super::{Fixture, config};
 use crate::jobs::{Jobs, RecoveredJobs};
 
 /// The state of the breaker for paris.
-fn state(bench: &mut Fixture) -> dwcp_policy::BreakerState {
+fn state(bench: &mut Fixture) -> dwcp_resilience::BreakerState {
     bench.jobs.breakers.peer_stats(bench.now)["paris"].state
 }
 
@@ -44,7 +44,7 @@ fn jobs_wait_for_a_peer_whose_breaker_is_open_and_probes_go_one_by_one() {
     bench.progress(second, 1);
     assert_eq!(bench.commands(), ["start 1"]);
     assert!(bench.jobs.show(third).unwrap().0.error().is_none());
-    assert_eq!(state(&mut bench), dwcp_policy::BreakerState::Closed);
+    assert_eq!(state(&mut bench), dwcp_resilience::BreakerState::Closed);
     bench.finish(first, 6, Outcome::Done);
     assert_eq!(bench.stored[&first].state, TransferState::Done);
 }
@@ -59,9 +59,9 @@ fn one_completed_transfer_closes_the_breaker() {
         bench.advance(30);
     }
     bench.progress(id, 6);
-    assert_eq!(state(&mut bench), dwcp_policy::BreakerState::HalfOpen);
+    assert_eq!(state(&mut bench), dwcp_resilience::BreakerState::HalfOpen);
     bench.finish(id, 6, Outcome::Done);
-    assert_eq!(state(&mut bench), dwcp_policy::BreakerState::Closed);
+    assert_eq!(state(&mut bench), dwcp_resilience::BreakerState::Closed);
 }
 
 /// A peer's restart interrupts all jobs for it at once.
@@ -74,7 +74,7 @@ fn simultaneous_interruptions_count_as_one_failure() {
         bench.finish(id, 1, Outcome::Interrupted);
     }
     let stats = &bench.jobs.breakers.peer_stats(bench.now)["paris"];
-    assert_eq!((stats.state, stats.failures_total), (dwcp_policy::BreakerState::Closed, 1));
+    assert_eq!((stats.state, stats.failures_total), (dwcp_resilience::BreakerState::Closed, 1));
 }
 
 /// A job starts without waiting for a tick, and its first attempt counts like any other.
@@ -94,7 +94,7 @@ fn a_job_waits_for_a_peer_that_has_failed_before() {
     bench.finish(id, 5, Outcome::Interrupted);
     assert_eq!(bench.stored[&id].state, TransferState::Interrupted);
     let stats = &bench.jobs.breakers.peer_stats(bench.now)["paris"];
-    assert_eq!(stats.state, dwcp_policy::BreakerState::Open);
+    assert_eq!(stats.state, dwcp_resilience::BreakerState::Open);
 }
 
 /// Failing jobs open the breaker while another job for that peer is still making progress.
@@ -108,7 +108,7 @@ fn progress_of_a_running_job_unblocks_waiting_jobs() {
         bench.finish(fails, 1, Outcome::Interrupted);
     }
     let waits = bench.create_job();
-    assert_eq!(state(&mut bench), dwcp_policy::BreakerState::Open);
+    assert_eq!(state(&mut bench), dwcp_resilience::BreakerState::Open);
     assert!(bench.jobs.show(waits).unwrap().0.error().is_some());
     bench.commands();
     bench.progress(works, 1);
@@ -116,9 +116,9 @@ fn progress_of_a_running_job_unblocks_waiting_jobs() {
     bench.bytes_done += 1;
     bench.progress(works, 1);
     assert_eq!(bench.commands(), ["start 1"]);
-    assert_eq!(state(&mut bench), dwcp_policy::BreakerState::HalfOpen);
+    assert_eq!(state(&mut bench), dwcp_resilience::BreakerState::HalfOpen);
     bench.progress(waits, 1);
-    assert_eq!(state(&mut bench), dwcp_policy::BreakerState::Closed);
+    assert_eq!(state(&mut bench), dwcp_resilience::BreakerState::Closed);
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn local_refusals_do_not_affect_the_peer_breaker() {
         bench.finish(id, 1, Outcome::Interrupted);
     }
     let state = bench.jobs.breakers.peer_stats(bench.now)["paris"].state;
-    assert_eq!(state, dwcp_policy::BreakerState::Closed);
+    assert_eq!(state, dwcp_resilience::BreakerState::Closed);
 }
 
 /// The job waits for hours, even though the breaker stays closed.
@@ -183,7 +183,10 @@ fn job_waits_for_a_draining_peer_and_shows_why() {
         assert_eq!((document.state, document.error().as_deref()), (TransferState::Queued, waits));
         bench.advance(15);
     }
-    assert_eq!(bench.jobs.breakers.peer_stats(bench.now)["paris"].state, dwcp_policy::BreakerState::Closed);
+    assert_eq!(
+        bench.jobs.breakers.peer_stats(bench.now)["paris"].state,
+        dwcp_resilience::BreakerState::Closed
+    );
     bench.finish(id, 501, Outcome::Done);
     assert_eq!(bench.stored[&id].state, TransferState::Done);
 }

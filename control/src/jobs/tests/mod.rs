@@ -17,7 +17,7 @@ use std::time::Duration;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Command, Counts, Event, JobFinished, JobProgress, JobState, Outcome};
 use dwcp_api::{Direction, PathText, TransferState};
-use dwcp_job::JobOptions;
+use dwcp_job_adapter::JobOptions;
 
 use super::*;
 

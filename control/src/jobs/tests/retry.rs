@@ -5,7 +5,7 @@ use std::time::Duration;
 use dwcp_abi::ipc::{Counts, Event, JobProgress, JobState, Outcome};
 use dwcp_abi::wire::FailedEntry;
 use dwcp_api::{Direction, PathText, TransferFailure, TransferState};
-use dwcp_job::JobOptions;
+use dwcp_job_adapter::JobOptions;
 
 use super::{Fixture, config, state};
 use crate::jobs::{JobRequest, Jobs, LiveStats, PinnedAt};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use dwcp_api::{TrainingJob, TrainingResult};
-use dwcp_learn::model::Component;
+use dwcp_inference::model::Component;
 use dwcp_models::{Progress, TRAINER_ADVICE, TRAINER_NAME, Trained, Training};
 use dwcp_outcome::CauseKind;
 

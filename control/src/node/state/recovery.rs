@@ -1,9 +1,9 @@
-//! Schedules recovery attempts for the dataplane and the store, each independently. `dwcp_policy` decides the timing
+//! Schedules recovery attempts for the dataplane and the store, each independently. `dwcp_resilience` decides the timing
 //! and the monitor drives it.
 use std::time::Duration;
 
 use dwcp_config::Config;
-use dwcp_policy::{Recovery, RecoveryLimits, RecoveryState};
+use dwcp_resilience::{Recovery, RecoveryLimits, RecoveryState};
 
 use crate::util::Now;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dwcp_learn::gate::Source;
-use dwcp_learn::model::Component;
+use dwcp_inference::gate::Source;
+use dwcp_inference::model::Component;
 use dwcp_outcome::CauseKind;
 use tokio::time::{Instant, MissedTickBehavior};
 

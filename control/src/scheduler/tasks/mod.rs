@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_api::{Direction, IncomingDirection, IncomingTransfer, TransferAllocation, TransferId};
-use dwcp_fleet::calendar::PromisedTransfer;
-use dwcp_learn::gate::{Losses, Source};
-use dwcp_learn::model::Component;
+use dwcp_inference::gate::{Losses, Source};
+use dwcp_inference::model::Component;
+use dwcp_orchestration::calendar::PromisedTransfer;
 use dwcp_scheduler::steering::Share;
 use dwcp_scheduler::{History, Job, replay};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dwcp_api::{Direction, PeerPath};
-use dwcp_learn::allocator::Observation;
-use dwcp_learn::gate::{Fallback, Source};
-use dwcp_learn::model::Component;
+use dwcp_inference::allocator::Observation;
+use dwcp_inference::gate::{Fallback, Source};
+use dwcp_inference::model::Component;
 use dwcp_scheduler::{DECISION_INTERVAL_S, Deadline, Job, Measurement, PathYield, Priority};
 
 use crate::jobs::Outgoing;

@@ -8,7 +8,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_api::{DetailedReport, Problem, TransferReportQuery, paths};
-use dwcp_job::report::page;
+use dwcp_job_adapter::report::page;
 use dwcp_sys::roots::Attachments;
 
 use crate::http::{ApiError, json};

@@ -11,8 +11,8 @@ use dwcp_abi::wire::LISTS_BYTES_MAX;
 use dwcp_api::{
     Problem, SafeguardedRequest, Transfer, TransferChange, TransferId, TransferList, TransferQuery, paths,
 };
-use dwcp_job::check::{Invalid, check_limit, check_paths, check_request, check_size};
-use dwcp_policy::{Admission, Refusal};
+use dwcp_job_adapter::check::{Invalid, check_limit, check_paths, check_request, check_size};
+use dwcp_resilience::{Admission, Refusal};
 
 use crate::http::{ApiError, changed, idempotency_key, json, read_json, read_json_up_to};
 use crate::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, PinnedAt};

@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use dwcp_api::watcher::{BatchOutcome, Event, Watcher};
 use dwcp_api::{ChangeBatch, Timestamp, TransferId, TransferState, WatchState};
 use dwcp_outcome::{Cause, CauseKind};
-use dwcp_policy::{Admission, Refusal};
+use dwcp_resilience::{Admission, Refusal};
 
 use crate::jobs::{JOBS_ACTIVE_MAX, JobOptions, JobRequest, LiveStats, PinnedAt, WATCH_KEY_PREFIX};
 use crate::node::roots::Roots;
@@ -320,7 +320,7 @@ impl WatchTask {
             let request = watch.request.for_batch(batch).in_watch(key_file.key);
             let (options, lists) = JobOptions::new(&request).ok()?;
             let job = JobRequest::new(&request, options);
-            dwcp_job::encode::fits_the_ring(&job).then_some((job, lists))
+            dwcp_job_adapter::encode::fits_the_ring(&job).then_some((job, lists))
         };
         // The paths may not fit next to very long filters.
         let encoded = encode(batch).or_else(|| encode(&ChangeBatch::EVERYTHING));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use dwcp_api::{OrderPartState, OrderState, Timestamp, WatchState};
-use dwcp_fleet::order::{Ledger, OrderId};
+use dwcp_orchestration::order::{Ledger, OrderId};
 
 use crate::fleet::orders;
 use crate::store::StoredWatch;

@@ -2,7 +2,7 @@
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::Receiver;
-use dwcp_hde::{Discard, ObjectStats};
+use dwcp_compression::{Discard, ObjectStats};
 
 use crate::metadata::since_epoch;
 use crate::store::Store;

@@ -8,9 +8,9 @@ mod shift;
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{ErrorCode, SEGMENT_BYTES};
+use dwcp_compression::PageHasher;
 use dwcp_engine::{Hash, SegmentHashes, SegmentRange};
 use dwcp_fstree::{DigestKind, DropBehind};
-use dwcp_hde::PageHasher;
 use dwcp_sys::fs::read_full;
 
 pub use copier::{SegmentCopier, SegmentTarget};

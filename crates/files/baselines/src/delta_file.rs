@@ -1,8 +1,8 @@
-//! The on-disk format of a version stored as a delta: a sequence of length-prefixed [`dwcp_hde`] blocks.
+//! The on-disk format of a version stored as a delta: a sequence of length-prefixed [`dwcp_compression`] blocks.
 use std::io::{self, Read, Write};
 
 use dwcp_abi::wire::CHUNK_BYTES;
-use dwcp_hde::{
+use dwcp_compression::{
     Baseline, Choice, Decoder, Encoder, Limits, SingleBaseline, WINDOW_BYTES, encoded_length_max,
 };
 
@@ -102,7 +102,7 @@ mod tests {
     fn baseline(bytes: &[u8]) -> FileBaseline {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(bytes).unwrap();
-        FileBaseline::new(file.into(), dwcp_hde::content_id(bytes), bytes.len() as u64)
+        FileBaseline::new(file.into(), dwcp_compression::content_id(bytes), bytes.len() as u64)
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_compression::{Encoded, Encoder, ObjectHistory, Repeats};
 use dwcp_engine::RangeSet;
-use dwcp_hde::{Encoded, Encoder, ObjectHistory, Repeats};
 
 use crate::prepared::Chunk;
 use crate::{FilePrefix, PreparedBaseline, SearchCursor};

@@ -4,8 +4,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 
 use dwcp_abi::wire::BlockCodec;
+use dwcp_compression::{Encoder, Limits};
 use dwcp_fstree::DropBehind;
-use dwcp_hde::{Encoder, Limits};
 
 use crate::prepared::Chunk;
 use crate::{PreparedBaseline, SearchCursor};
@@ -113,7 +113,7 @@ mod tests {
             let baseline = || {
                 FileBaseline::new(
                     open("former", &previous_version),
-                    dwcp_hde::content_id(&previous_version),
+                    dwcp_compression::content_id(&previous_version),
                     length as u64,
                 )
             };

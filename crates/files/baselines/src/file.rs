@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dwcp_abi::wire::{BaselineHint, BaselineRef, ContentId};
-use dwcp_hde::{Baseline, BaselineError, compound, id_of_digest};
+use dwcp_compression::{Baseline, BaselineError, compound, id_of_digest};
 use nix::sys::uio::pread;
 
 use dwcp_fstree::{DropBehind, FileStamp};
@@ -157,7 +157,7 @@ impl FileBaseline {
         let are_same = self.parts.iter().all(|part| {
             let Some((own, behind)) = rest.split_at_checked(part.held.length as usize) else { return false };
             rest = behind;
-            dwcp_hde::content_id(own) == part.held.content
+            dwcp_compression::content_id(own) == part.held.content
         });
         are_same && rest.is_empty()
     }

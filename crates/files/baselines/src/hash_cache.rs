@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::{Mutex, PoisonError};
 
 use dwcp_abi::wire::{BaselineRef, ContentId};
-use dwcp_hde::id_of_digest;
+use dwcp_compression::id_of_digest;
 
 use crate::FileBaseline;
 use crate::file::ReadCursor;
@@ -199,7 +199,7 @@ impl HashCache {
 mod tests {
     use super::*;
     use crate::SignatureBuilder;
-    use dwcp_hde::Baseline as _;
+    use dwcp_compression::Baseline as _;
     use std::io::Write as _;
     use std::sync::Arc;
 
@@ -212,11 +212,11 @@ mod tests {
         let name = || contents.hash(&mut PendingHash::new(open()).unwrap()).unwrap().unwrap();
         std::fs::write(&path, b"content").unwrap();
         let held = name();
-        assert_eq!(held, BaselineRef { content: dwcp_hde::content_id(b"content"), length: 7 });
+        assert_eq!(held, BaselineRef { content: dwcp_compression::content_id(b"content"), length: 7 });
         assert_eq!(contents.lock().len(), 1);
         assert_eq!(name(), held);
         std::fs::write(&path, b"changed").unwrap();
-        assert_eq!(name().content, dwcp_hde::content_id(b"changed"));
+        assert_eq!(name().content, dwcp_compression::content_id(b"changed"));
         contents.note(&open(), ContentId([1; 16]));
         assert_eq!(name().content, ContentId([1; 16]), "it is not hashed again");
     }
@@ -226,7 +226,7 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("f");
         std::fs::write(&path, b"content").unwrap();
-        let known = dwcp_hde::content_id(b"content");
+        let known = dwcp_compression::content_id(b"content");
         let baseline = |content| {
             let mut pending = PendingHash::new(File::open(&path).unwrap().into()).unwrap().only(content);
             let held = HashCache::default().hash(&mut pending).unwrap().unwrap();
@@ -257,9 +257,11 @@ mod tests {
         let mut parts = BaselineParts::new(files.map(open));
         assert!(parts.left() == 12 && HashCache::default().hash_all(&mut parts));
         let baseline = parts.into_baseline().unwrap();
-        let held =
-            |bytes: &[u8]| BaselineRef { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
-        assert_eq!(baseline.held(), dwcp_hde::compound(&[held(b"first "), held(b"second")]));
+        let held = |bytes: &[u8]| BaselineRef {
+            content: dwcp_compression::content_id(bytes),
+            length: bytes.len() as u64,
+        };
+        assert_eq!(baseline.held(), dwcp_compression::compound(&[held(b"first "), held(b"second")]));
         assert!(baseline.verify().unwrap() && baseline.load().unwrap() == b"first second");
         assert!(!baseline.is(b"first second and more"));
         let mut bytes = [0; 8];
@@ -278,7 +280,7 @@ mod tests {
         let open =
             |text: &str| PendingHash::new(File::open(space.path().join(text)).unwrap().into()).unwrap();
         let held = |text: &&str| BaselineRef {
-            content: dwcp_hde::content_id(text.as_bytes()),
+            content: dwcp_compression::content_id(text.as_bytes()),
             length: text.len() as u64,
         };
         for (bytes, expected) in [(12, &files[1..3]), (4, &files[1..2]), (100, &files[..])] {
@@ -288,7 +290,11 @@ mod tests {
             contents.apply_read_budget(&mut parts, bytes);
             assert!(contents.hash_all(&mut parts));
             let expected: Vec<BaselineRef> = expected.iter().map(held).collect();
-            assert_eq!(parts.into_baseline().unwrap().held(), dwcp_hde::compound(&expected), "{bytes}");
+            assert_eq!(
+                parts.into_baseline().unwrap().held(),
+                dwcp_compression::compound(&expected),
+                "{bytes}"
+            );
         }
     }
 
@@ -307,7 +313,7 @@ mod tests {
             if changes {
                 File::options().append(true).open(&path).unwrap().write_all(b"more").unwrap();
             }
-            let named = dwcp_hde::content_id(&bytes);
+            let named = dwcp_compression::content_id(&bytes);
             let held = BaselineRef { content: named, length: bytes.len() as u64 };
             let expected = if changes { BaselineRef::NOTHING } else { held };
             assert_eq!(contents.hash(&mut pending).unwrap(), Some(expected));

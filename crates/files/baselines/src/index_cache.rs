@@ -93,7 +93,7 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let (path, bytes) = (space.path().join("version"), [7_u8; 10_000]);
         fs::write(&path, bytes).unwrap();
-        let (maps, content) = (IndexCache::default(), dwcp_hde::content_id(&bytes));
+        let (maps, content) = (IndexCache::default(), dwcp_compression::content_id(&bytes));
         for second in [1, 2] {
             let file = File::open(&path).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(second)).unwrap();

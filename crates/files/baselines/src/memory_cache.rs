@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use dwcp_abi::wire::ContentId;
-use dwcp_hde::{Baseline as _, Index};
+use dwcp_compression::{Baseline as _, Index};
 
 use crate::FileBaseline;
 use crate::metadata::name;

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{BaselineHint, BaselineRef};
-use dwcp_hde::quick_hash;
+use dwcp_compression::quick_hash;
 use nix::sys::uio::pread;
 
 use crate::sample::Sample;

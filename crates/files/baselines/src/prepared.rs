@@ -6,11 +6,11 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use dwcp_engine::ZERO_CHUNK;
-use dwcp_hde::{
+use dwcp_compression::{
     Baseline, BaselineError, Choice, CoarseIndex, ContentId, EncodedDelta, Encoder, Index, MemoryBaseline,
     ObjectHistory, Window,
 };
+use dwcp_engine::ZERO_CHUNK;
 
 use self::archive_index::LazyArchiveIndex;
 use crate::metadata::name;
@@ -313,7 +313,7 @@ impl PreparedBaseline {
                     offset,
                     plain,
                     own,
-                    dwcp_hde::RemoteBaseline { id: *content, copied },
+                    dwcp_compression::RemoteBaseline { id: *content, copied },
                     level,
                     out,
                 )
@@ -396,7 +396,7 @@ impl PreparedBaseline {
                 if let Some(book) = memory_cache::take(baseline, draw) {
                     let (bytes, index) = book.content()?;
                     let whole = MemoryBaseline::with_id(baseline.id(), bytes);
-                    let against = dwcp_hde::MatchContext::whole(&whole, index)?;
+                    let against = dwcp_compression::MatchContext::whole(&whole, index)?;
                     return encoder.encode_delta_in(plain, own, &against, hint, level, out).ok();
                 }
                 let draw = || {
@@ -470,7 +470,7 @@ impl Drop for PreparedBaseline {
 
 #[cfg(test)]
 mod tests {
-    use dwcp_hde::BlockCodec;
+    use dwcp_compression::BlockCodec;
 
     use super::*;
 
@@ -480,7 +480,8 @@ mod tests {
     fn against(bytes: &[u8]) -> (PreparedBaseline, BaselineIndex) {
         let file = tempfile::tempfile().unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, bytes, 0).unwrap();
-        let baseline = FileBaseline::new(file.into(), dwcp_hde::content_id(bytes), bytes.len() as u64);
+        let baseline =
+            FileBaseline::new(file.into(), dwcp_compression::content_id(bytes), bytes.len() as u64);
         let map = BaselineIndex::build(&baseline).unwrap().unwrap();
         (PreparedBaseline::new(baseline, map.clone()), map)
     }
@@ -491,8 +492,8 @@ mod tests {
         offset: usize,
         plain: &[u8],
     ) -> EncodedDelta {
-        let mut encoder = Encoder::new(dwcp_hde::Limits::new(CHUNK as u32, 1000).unwrap());
-        let mut out = vec![0; dwcp_hde::encoded_length_max(CHUNK)];
+        let mut encoder = Encoder::new(dwcp_compression::Limits::new(CHUNK as u32, 1000).unwrap());
+        let mut out = vec![0; dwcp_compression::encoded_length_max(CHUNK)];
         against.encode(&mut encoder, cursor, Chunk { offset: offset as u64, plain }, 3, &mut out).unwrap()
     }
 

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dwcp_abi::wire::{ContentId, EntryExtension, extension_records};
-use dwcp_hde::PARTS_MAX;
+use dwcp_compression::PARTS_MAX;
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
 use crate::sent_catalog::Tag;
@@ -294,7 +294,7 @@ mod tests {
     fn note(catalog: &ReceivedCatalog, path: &Path, bytes: &[u8]) -> (i64, i64) {
         fs::write(path, bytes).unwrap();
         let file = OwnedFd::from(File::open(path).unwrap());
-        catalog.note(PEER, &file, Some(dwcp_hde::content_id(bytes)));
+        catalog.note(PEER, &file, Some(dwcp_compression::content_id(bytes)));
         FileStamp::of_file(&file).unwrap().mtime
     }
 
@@ -330,7 +330,7 @@ mod tests {
         assert_eq!(found(&again, "db-2024-2-2.dump", 1050, other), series, "it survives a restart");
         let mut listed = [0; 34];
         for (record, like) in listed.chunks_exact_mut(17).zip([&[9][..], &[1; 1100]]) {
-            EntryExtension::Similar(dwcp_hde::content_id(like)).encode(record).unwrap();
+            EntryExtension::Similar(dwcp_compression::content_id(like)).encode(record).unwrap();
         }
         let listed = found_with(&again, "renamed", 7, other, &listed);
         assert_eq!(listed, [(MatchKind::Listed, series[0].1.clone())]);
@@ -354,7 +354,7 @@ mod tests {
         let (catalog, other) = (ReceivedCatalog::open(&directory), identity::Fingerprint([2; 32]));
         let modified = note(&catalog, &path, b"content");
         let open = |path: &Path| OwnedFd::from(File::open(path).unwrap());
-        let content = dwcp_hde::content_id(b"content");
+        let content = dwcp_compression::content_id(b"content");
         assert_eq!(catalog.content_from(PEER, &open(&path)), Some(content));
         assert!(catalog.content_from(other, &open(&path)).is_none());
         assert!(catalog.untouched_from(PEER, &open(&path)).is_some());

@@ -3,8 +3,8 @@
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{BaselineHint, SAMPLED_WINDOWS};
+use dwcp_compression::{Chunker, SignedChunk};
 use dwcp_fstree::{DropBehind, FileStamp};
-use dwcp_hde::{Chunker, SignedChunk};
 use nix::sys::uio::pread;
 
 use crate::FileBaseline;

@@ -9,7 +9,7 @@ use std::{io, thread};
 
 use crossbeam_channel::{Sender, bounded};
 use dwcp_abi::wire::{BaselineRef, ContentId};
-use dwcp_hde::VersionRules;
+use dwcp_compression::VersionRules;
 use nix::libc::{S_IFMT, S_IFREG};
 use nix::sys::stat::{fstat, stat};
 
@@ -288,7 +288,7 @@ mod tests {
         fs::write(path, bytes).unwrap();
         let file = Arc::new(OwnedFd::from(File::open(path).unwrap()));
         let seen = FileStamp::of_file(&file).unwrap();
-        let content = dwcp_hde::content_id(bytes);
+        let content = dwcp_compression::content_id(bytes);
         kept.keep(PEER, file, seen, content, ());
         BaselineRef { content, length: bytes.len() as u64 }
     }
@@ -352,7 +352,7 @@ mod tests {
             fs::write(space.path().join(name), &bytes).unwrap();
             let file = Arc::new(OwnedFd::from(File::open(space.path().join(name)).unwrap()));
             let seen = FileStamp::of_file(&file).unwrap();
-            kept.keep_if_updated(PEER, file, seen, dwcp_hde::content_id(&bytes), ());
+            kept.keep_if_updated(PEER, file, seen, dwcp_compression::content_id(&bytes), ());
             kept.stop();
             wait_for(&kept, stored);
         }
@@ -389,7 +389,7 @@ mod tests {
         drop(kept);
         let kept = SenderCache::open(space.path()).unwrap();
         let against = kept.find_all(&parts).unwrap();
-        assert_eq!(against.content(), Some(dwcp_hde::compound(&parts).content));
+        assert_eq!(against.content(), Some(dwcp_compression::compound(&parts).content));
         assert_eq!((kept.stats().named, kept.stats().found), (1, 1));
         assert_eq!(kept.store.as_ref().unwrap().maps.count(), 1, "the parts need no separate indexes");
         let last = space.path().join("baselines").join(name(parts[1].content));
@@ -469,7 +469,7 @@ mod tests {
         for held in &versions {
             assert!(kept.find(*held).is_some(), "{held:?}");
             let whole = fs::read(space.path().join("baselines").join(name(held.content))).unwrap();
-            assert_eq!(dwcp_hde::content_id(&whole), held.content);
+            assert_eq!(dwcp_compression::content_id(&whole), held.content);
         }
         assert!(kept.find(BaselineRef { length: 7, ..versions[0] }).is_none());
         assert_eq!(kept.stats().kept, 8);

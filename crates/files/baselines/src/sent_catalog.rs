@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use dwcp_abi::wire::{BaselineRef, ContentId};
-use dwcp_hde::features;
+use dwcp_compression::features;
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
 use crate::file::each_part;
@@ -294,7 +294,7 @@ mod tests {
         }
 
         fn note(&self, peer: &[u8], name: &str, bytes: &[u8]) -> ContentId {
-            let (file, content) = (self.file(name, bytes), dwcp_hde::content_id(bytes));
+            let (file, content) = (self.file(name, bytes), dwcp_compression::content_id(bytes));
             self.sent.note(Tag::of(peer), &file, &path_of(&file), bytes.len() as u64, content).unwrap();
             content
         }

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::{BaselineRef, ContentId, SIGNATURE_PART_BYTES, Signature};
-use dwcp_hde::{Baseline as _, Chunker, Copied, Copies, SIGNATURE_BYTES_MAX, SignedChunk};
+use dwcp_compression::{Baseline as _, Chunker, Copied, Copies, SIGNATURE_BYTES_MAX, SignedChunk};
 
 use crate::FileBaseline;
 use crate::file::{ReadCursor, each_part};
@@ -262,7 +262,8 @@ mod tests {
         let remote = random_bytes(6_000_000, 1);
         let path = space.path().join("there");
         std::fs::write(&path, &remote).unwrap();
-        let held = BaselineRef { content: dwcp_hde::content_id(&remote), length: remote.len() as u64 };
+        let held =
+            BaselineRef { content: dwcp_compression::content_id(&remote), length: remote.len() as u64 };
         let baseline = FileBaseline::new(File::open(path).unwrap().into(), held.content, held.length);
         let baseline = Arc::new(baseline);
         let own = [&remote[3_000_000..], &remote[..2_000_000]].concat();

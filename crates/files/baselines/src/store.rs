@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use dwcp_abi::wire::{BaselineRef, ContentId};
-use dwcp_hde::{ChainError, Discard, Eviction, VersionRecord, VersionRules, Versions};
+use dwcp_compression::{ChainError, Discard, Eviction, VersionRecord, VersionRules, Versions};
 use dwcp_sys::fs::has_room;
 use nix::sys::statvfs::statvfs;
 
@@ -369,7 +369,7 @@ mod tests {
     fn keep(store: &Store, space: &Path) -> io::Result<ContentId> {
         let (path, bytes) = (space.join("source"), [7_u8; 1000]);
         fs::write(&path, bytes)?;
-        let (file, content) = (OwnedFd::from(File::open(path)?), dwcp_hde::content_id(&bytes));
+        let (file, content) = (OwnedFd::from(File::open(path)?), dwcp_compression::content_id(&bytes));
         store.keep(&file, &Arc::from(&b"/source"[..]), &FileStamp::of_file(&file)?, content)?;
         Ok(content)
     }
@@ -407,7 +407,7 @@ mod tests {
             fs::write(&path, [7; 1000]).unwrap();
             File::open(&path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
             let file = OwnedFd::from(File::open(&path).unwrap());
-            let content = dwcp_hde::content_id(&[7; 1000]);
+            let content = dwcp_compression::content_id(&[7; 1000]);
             let seen = FileStamp::of_file(&file).unwrap();
             act(&path);
             store.keep(&file, &Arc::from(&b"/source"[..]), &seen, content).unwrap();
@@ -458,7 +458,7 @@ mod tests {
             let bytes = vec![7; length];
             fs::write(&path, &bytes).unwrap();
             let file = OwnedFd::from(File::open(&path).unwrap());
-            let content = dwcp_hde::content_id(&bytes);
+            let content = dwcp_compression::content_id(&bytes);
             store
                 .keep(&file, &Arc::from(&b"/source"[..]), &FileStamp::of_file(&file).unwrap(), content)
                 .unwrap();

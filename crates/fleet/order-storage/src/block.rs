@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::manifest::{PIECE_BYTES_MAX, PieceEncoding, WITHDRAWAL_DOMAIN, Withdrawal};
 use dwcp_abi::wire::{BlockCodec, BlockHeader, BlockReference};
-use dwcp_hde::Choice;
+use dwcp_compression::Choice;
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::identity::Identity;
 

@@ -3,7 +3,7 @@ use std::cell::RefCell;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::manifest::PIECE_BYTES_MAX;
-use dwcp_hde::{
+use dwcp_compression::{
     Baseline, Choice, CompressibilityProbe, ContentId, Decoder, EmptyResolver, Encoder, Limits, Resolver,
     encoded_length_max,
 };
@@ -85,7 +85,7 @@ const FIXED_BYTES_MAX: usize = 128;
 
 /// The first half of a BLAKE3 hash.
 pub(crate) fn half(hash: blake3::Hash) -> [u8; 16] {
-    dwcp_hde::id_of_digest(hash.as_bytes()).0
+    dwcp_compression::id_of_digest(hash.as_bytes()).0
 }
 
 /// Whether all bytes are zero.

@@ -1,6 +1,6 @@
 //! The listing that a source gives to the receivers of a dry run. It is a sequence of runs of tree entries. Each run is
 //! its decoded length and its encoded length as little-endian `u32`s, and then one compressed block.
-use dwcp_hde::Choice;
+use dwcp_compression::Choice;
 
 use crate::codec::{append_block, decode};
 

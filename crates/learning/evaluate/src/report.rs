@@ -1,7 +1,7 @@
 //! The result of an evaluation, as `dwcp ml eval --json` prints it.
 use std::collections::BTreeMap;
 
-use dwcp_learn::model::{Component, ModelFile};
+use dwcp_inference::model::{Component, ModelFile};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Serialize;
 

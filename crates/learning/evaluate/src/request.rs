@@ -1,7 +1,7 @@
 //! The input of an evaluation, and the ways in which it can fail.
 use std::{io, path::PathBuf, time::Duration};
 
-use dwcp_learn::model::{ModelError, ModelFile};
+use dwcp_inference::model::{ModelError, ModelFile};
 
 use crate::report::Skipped;
 

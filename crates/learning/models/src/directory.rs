@@ -9,8 +9,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::Component;
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::Component;
 use dwcp_sys::fs::Durability;
 
 use crate::stored::{ReadError, Role, Stored, read_model};

@@ -3,8 +3,8 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 
 use dwcp_api::ModelInfo;
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::{Component, MODEL_BYTES_MAX, ModelError};
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::{Component, MODEL_BYTES_MAX, ModelError};
 
 /// What a model file is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::{Card, Component, MODEL_BYTES_MAX, ModelFile};
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::{Card, Component, MODEL_BYTES_MAX, ModelFile};
 
 use crate::{ChangeError, ModelDirectory, Progress, Role, TrainError, Trained, Training};
 

@@ -6,8 +6,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use dwcp_api::TrainingResult;
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::model::Component;
+use dwcp_inference::catalog::AnyModel;
+use dwcp_inference::model::Component;
 
 use crate::stored::{ReadError, read_model};
 

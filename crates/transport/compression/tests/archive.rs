@@ -1,5 +1,5 @@
 //! Archive deltas with different compression levels, arbitrary chunk boundaries, and input that is not an archive.
-use dwcp_hde::{
+use dwcp_compression::{
     ArchiveIndex, ArchiveMembers, BLOCK_HEADER_BYTES, Baseline, ChangedMembers, ContentId, DecodeError,
     Decoder, Encoder, MemoryBaseline, Resolver, encoded_length_max,
 };
@@ -34,7 +34,7 @@ fn blocks(target: &[u8], baseline: &[u8], chunk: usize) -> Vec<Option<Vec<u8>>> 
         let encoded = encoder.encode_archive(
             plain,
             Some(&before),
-            dwcp_hde::ArchiveBaseline { baseline: &known, index: &map },
+            dwcp_compression::ArchiveBaseline { baseline: &known, index: &map },
             3,
             usize::MAX,
             &mut block,

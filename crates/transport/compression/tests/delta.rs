@@ -4,7 +4,7 @@ use std::cell::Cell;
 use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CONTENT_ID_BYTES, checksum,
 };
-use dwcp_hde::{
+use dwcp_compression::{
     Baseline, BaselineError, Choice, CoarseIndex, ContentId, Copied, DecodeError, Decoder, Encoder, Index,
     MatchContext, MemoryBaseline, SingleBaseline, Window, encoded_length_max,
 };
@@ -34,7 +34,7 @@ fn encode_reference(plain: &[u8], baseline: &[u8]) -> Vec<u8> {
 }
 
 fn decode(block: &[u8], expected: usize, baseline: &[u8]) -> Result<Vec<u8>, DecodeError> {
-    decode_named(block, expected, dwcp_hde::content_id(baseline), baseline)
+    decode_named(block, expected, dwcp_compression::content_id(baseline), baseline)
 }
 
 fn decode_named(
@@ -229,7 +229,7 @@ fn corrupt_payload_with_valid_header_is_rejected() {
 #[test]
 fn wrong_baseline_is_detected() {
     let baseline = mixed(200_000, 31);
-    let id = dwcp_hde::content_id(&baseline);
+    let id = dwcp_compression::content_id(&baseline);
     for (block, plain) in blocks(&baseline) {
         let missing = decode(&block, plain.len(), &mixed(200_000, 32));
         assert_eq!(missing, Err(DecodeError::BaselineMissing(id)));
@@ -310,7 +310,7 @@ fn baseline_reads_are_coalesced_and_limited() {
         let plain: Vec<u8> = copied.iter().flat_map(bytes).collect();
         let (counting, mut block) =
             (CountingBaseline { reads: Cell::new(0) }, vec![0; encoded_length_max(plain.len())]);
-        let known = dwcp_hde::RemoteBaseline { id: counting.id(), copied: &copied };
+        let known = dwcp_compression::RemoteBaseline { id: counting.id(), copied: &copied };
         let encoded = Encoder::new(limits()).encode_copies(0, &plain, None, known, 3, &mut block).unwrap();
         assert_eq!(encoded.codec, BlockCodec::Delta);
         let (block, mut out) = (&block[..encoded.length], vec![0; plain.len()]);
@@ -340,7 +340,7 @@ fn forged_codec_or_missing_baseline_is_rejected() {
             let level = *codec.levels().start();
             let plain_crc = checksum(plain);
             let header = BlockHeader { codec, level, names: BlockReference::Baseline, plain_crc, ..own };
-            let id = dwcp_hde::content_id(&baseline);
+            let id = dwcp_compression::content_id(&baseline);
             let forged = [&header.to_bytes()[..], &id.0, body].concat();
             assert!(decode(&forged, plain.len(), &baseline).is_err(), "{:?} as {codec:?}", own.codec);
         }
@@ -424,7 +424,7 @@ proptest! {
         let header = BlockHeader {
             codec, level: 3, names: BlockReference::Baseline, plain_length, coded_length, plain_crc: checksum(&zeros),
         };
-        let id = dwcp_hde::content_id(&baseline);
+        let id = dwcp_compression::content_id(&baseline);
         let block = [&header.to_bytes()[..], &id.0, &coded].concat();
         let result = decode(&block, zeros.len(), &baseline);
         prop_assert!(result.is_err() || result == Ok(zeros));

@@ -2,7 +2,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dwcp_hde::{
+use dwcp_compression::{
     Baseline, ChainError, Chunker, ContentId, Copies, DICTIONARY_BYTES_MAX, DecodeError, Decoder, Dictionary,
     DictionaryError, Discard, Encoder, Eviction, MemoryBaseline, PreparedDictionary, Resolver,
     SingleBaseline, VersionRecord, VersionRules, Versions, encoded_length_max, train,
@@ -35,7 +35,7 @@ fn by_signature(old: &[u8], new: &[u8], block_bytes: usize) -> (usize, usize) {
     for (at, plain) in new.chunks(block_bytes).enumerate() {
         let offset = (at * block_bytes) as u64;
         let mut block = vec![0; encoded_length_max(plain.len()) + 16];
-        let known = dwcp_hde::RemoteBaseline { id: baseline.id(), copied: &copied };
+        let known = dwcp_compression::RemoteBaseline { id: baseline.id(), copied: &copied };
         let encoded = encoder.encode_copies(offset, plain, None, known, 3, &mut block).unwrap();
         sent += encoded.length;
         let mut out = vec![0; plain.len()];
@@ -234,9 +234,11 @@ fn history_shrinks_similar_messages() {
         let (mut after, mut alone) = (0, 0);
         for plain in &documents[300..] {
             let mut block = vec![0; encoded_length_max(plain.len())];
-            alone += encoder.encode(plain, dwcp_hde::Choice::ZSTD_3, &mut block).unwrap().length;
-            let length =
-                encoder.encode_after(plain, &baseline, dwcp_hde::Choice::ZSTD_3, &mut block).unwrap().length;
+            alone += encoder.encode(plain, dwcp_compression::Choice::ZSTD_3, &mut block).unwrap().length;
+            let length = encoder
+                .encode_after(plain, &baseline, dwcp_compression::Choice::ZSTD_3, &mut block)
+                .unwrap()
+                .length;
             after += length;
             let mut out = vec![0; plain.len()];
             let known = SingleBaseline(Some(&baseline), None);
@@ -269,7 +271,7 @@ fn trained_dictionary_round_trips() {
     let known = Dictionaries(Some(again));
     for document in &documents[..50] {
         let mut block = vec![0; encoded_length_max(document.len())];
-        without += encoder.encode(document, dwcp_hde::Choice::ZSTD_3, &mut block).unwrap().length;
+        without += encoder.encode(document, dwcp_compression::Choice::ZSTD_3, &mut block).unwrap().length;
         let length = encoder.encode_with_dictionary(document, &prepared, &mut block).unwrap().length;
         with += length;
         let (block, expected) = (&mut block[..length], document.len() as u32);

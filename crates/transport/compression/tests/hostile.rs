@@ -1,6 +1,6 @@
 //! Malformed and forged blocks must yield either an error that names the field, or exactly the original bytes.
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, checksum};
-use dwcp_hde::{Choice, DecodeError, Decoder, Encoder, Limits};
+use dwcp_compression::{Choice, DecodeError, Decoder, Encoder, Limits};
 use proptest::prelude::*;
 
 use crate::common::{choices, decode, encode};

@@ -4,7 +4,7 @@ use dwcp_abi::codec::{CodecError, Encoded as _};
 use dwcp_abi::wire::{
     ContentId, PATCH_HEAD_BYTES, PATCH_STEP_BYTES, PATCHED_BYTES_MAX, PatchHead, PatchStep,
 };
-use dwcp_hde::{
+use dwcp_compression::{
     Choice, Encoder, apply_patch, block_sums, block_sums_bytes, content_id, encoded_length_max, make_patch,
 };
 use proptest::prelude::*;

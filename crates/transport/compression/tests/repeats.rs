@@ -1,5 +1,5 @@
 //! Blocks that repeat earlier content of their own object.
-use dwcp_hde::{
+use dwcp_compression::{
     Baseline, ContentId, DecodeError, Decoder, Encoder, Index, MatchContext, MemoryBaseline, ObjectHistory,
     Repeats, SingleBaseline, encoded_length_max,
 };

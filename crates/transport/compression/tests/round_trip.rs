@@ -1,5 +1,5 @@
 //! Any input round-trips through every codec, and no block exceeds its maximum length.
-use dwcp_hde::{
+use dwcp_compression::{
     BLOCK_HEADER_BYTES, BlockCodec, Choice, ChoiceError, DecodeError, Decoder, EncodeError, Encoder, Limits,
     encoded_length_max,
 };

@@ -1,6 +1,6 @@
 //! The actor's inputs for one path. A node measures all of them itself, and none depends on the scale of the rate.
 
-use dwcp_learn::allocator::Observation;
+use dwcp_inference::allocator::Observation;
 
 use super::queue::{Job, bounded};
 

@@ -3,7 +3,7 @@
 //! A node does not know the jobs of other senders. The score therefore shows what yielding does to the node's own
 //! deadlines, and not what the others would gain.
 
-use dwcp_learn::allocator::Model;
+use dwcp_inference::allocator::Model;
 
 use super::allocation::Rule;
 use super::queue::Priority;

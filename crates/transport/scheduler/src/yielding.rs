@@ -3,7 +3,7 @@
 //!
 //! The guards here hold for every model. Control and the simulator use the same code.
 
-use dwcp_learn::allocator::Observation;
+use dwcp_inference::allocator::Observation;
 
 use super::observation::{Measurement, PathView, required_rate};
 use super::queue::{Job, bounded};

@@ -272,6 +272,9 @@ mod tests {
         let mut store = store(space.path());
         let baseline_parts = [READ_ANYWAY_BYTES + 1, 5].map(|length| PendingHash::new(hole(length)).unwrap());
         let opened = store.hash_baseline(1, 5, partly(), BaselineParts::new(baseline_parts)).unwrap();
-        assert_eq!(opened.baseline, BaselineRef { content: dwcp_hde::content_id(&[0; 5]), length: 5 });
+        assert_eq!(
+            opened.baseline,
+            BaselineRef { content: dwcp_compression::content_id(&[0; 5]), length: 5 }
+        );
     }
 }

@@ -3,9 +3,9 @@ use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{BaselineHint, BaselineRef, ErrorCode, JobSavings, ObjectEnd};
 use dwcp_baselines::{BaselineParts, FileBaseline, SegmentCopier, guessed_baseline};
+use dwcp_compression::id_of_digest;
 use dwcp_engine::Hash;
 use dwcp_fstree::{FileStamp, OtherFiles};
-use dwcp_hde::id_of_digest;
 
 use super::{Store, verify_file};
 use crate::runtime_config::Refusal;

@@ -99,7 +99,7 @@ impl Parts {
         let receive_share = BUDGET_BYTES / parts().filter(|part| part.is_receiving()).count().max(1);
         // Beside the budgets of both directions, the node has no memory for the hashed pieces of sources.
         let is_receiving = parts().any(|part| part.in_flight_bytes() > 0);
-        let cached_bytes = if is_receiving { dwcp_pieces::cached_bytes() } else { 0 };
+        let cached_bytes = if is_receiving { dwcp_order_storage::cached_bytes() } else { 0 };
         let send_budget = BUDGET_BYTES.saturating_sub(cached_bytes).max(RESERVE_BYTES);
         let send_share = send_budget / parts().filter(|part| !part.serving.is_empty()).count().max(1);
         let spare = |used: usize| (BUDGET_BYTES + RESERVE_BYTES).saturating_sub(used);

@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_abi::wire::swarm::{Frame, Item, LinkKind, Notice, Request, RequestFrame};
-use dwcp_pieces::{Encoding, PIECE_BYTES_MAX};
+use dwcp_order_storage::{Encoding, PIECE_BYTES_MAX};
 use dwcp_swarm::{Input, Member, PARTNERS_MAX, Swarm, Time};
 
 use super::partner::Partners;

@@ -2,7 +2,7 @@
 use std::time::Instant;
 
 use dwcp_abi::wire::swarm::{Frame, Item, Notice, Request, RequestFrame};
-use dwcp_pieces::{Encoding, Error};
+use dwcp_order_storage::{Encoding, Error};
 use dwcp_swarm::{Input, Member};
 
 use super::partner::Partners;

@@ -8,8 +8,8 @@ use std::time::Instant;
 use dwcp_abi::codec::Reader;
 use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
 use dwcp_abi::wire::{BlockCodec, BlockHeader, CONTENT_ID_BYTES, DeltaHead, FLAG_OWNER, Stream};
+use dwcp_compression::{DecodeError, Decoder, Limits, SingleBaseline};
 use dwcp_engine::{FileId, JobKey, LaneId, MissingInput, Owner};
-use dwcp_hde::{DecodeError, Decoder, Limits, SingleBaseline};
 use dwcp_sys::payload_counters::{COPIED, copy_payload};
 
 use super::deferred_chunks::DeferredChunks;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_compression::{Encoded, Encoder, Limits, WINDOW_BYTES};
 use dwcp_engine::{FileId, LaneId};
-use dwcp_hde::{Encoded, Encoder, Limits, WINDOW_BYTES};
 use dwcp_sys::payload_counters::{COPIED, copy_payload};
 
 use super::delta_queue::{DeltaQueue, Request};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::shm::Algorithm;
 use dwcp_abi::wire::{CONTENT_ID_BYTES, ContentId, DictionaryMessage, FrameKind};
+use dwcp_compression::{Dictionary, Encoder, Resolver};
 use dwcp_engine::Input;
-use dwcp_hde::{Dictionary, Encoder, Resolver};
 use dwcp_sys::payload_counters::COPIED;
 use dwcp_sys::proactor::Span;
 

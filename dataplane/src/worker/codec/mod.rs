@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::{Algorithm, AlgorithmStats};
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CHUNK_BYTES};
+use dwcp_compression::{DecodeError, Decoder, EmptyResolver, Encoded, Encoder, Limits, Resolver};
 use dwcp_engine::{BufferId, FileId, Input, JobKey, LaneId, MissingInput, PeerId, UnchangedPages};
-use dwcp_hde::{DecodeError, Decoder, EmptyResolver, Encoded, Encoder, Limits, Resolver};
 use dwcp_sys::payload_counters::copy_payload;
 
 pub(super) use delta_decoding::{Decode, DecodedChunk};

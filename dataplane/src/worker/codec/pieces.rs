@@ -3,9 +3,9 @@ use std::time::Instant;
 
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::WorkerCounter as Counter;
+use dwcp_compression::{Encoder, Limits, encoded_length_max};
 use dwcp_engine::PeerId;
-use dwcp_hde::{Encoder, Limits, encoded_length_max};
-use dwcp_pieces::{BLOCK_PREFIX, PIECE_BYTES_MAX, content_bytes, uncompressed_content};
+use dwcp_order_storage::{BLOCK_PREFIX, PIECE_BYTES_MAX, content_bytes, uncompressed_content};
 
 use super::selection::ObjectKey;
 use super::{Block, Codec, count_block, limits_for};

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use dwcp_abi::ipc::{PathClassification, Transport};
 use dwcp_abi::wire::BlockCodec;
 use dwcp_abi::wire::hello::{FEATURE_ARCHIVES, FEATURE_REPEATS};
+use dwcp_compression::selector::{Conditions, Configured};
+use dwcp_compression::{Choice, Encoded, PathEstimate};
 use dwcp_engine::PeerId;
-use dwcp_hde::selector::{Conditions, Configured};
-use dwcp_hde::{Choice, Encoded, PathEstimate};
 
 use crate::baselines::DeltaOptions;
 
@@ -178,7 +178,7 @@ const BACKLOG_MAX: Duration = Duration::from_millis(500);
 mod tests {
     use dwcp_abi::wire::CHUNK_BYTES;
 
-    use dwcp_hde::Encoder;
+    use dwcp_compression::Encoder;
 
     use super::super::selection::{ObjectKey, Selection};
     use super::*;

@@ -3,11 +3,11 @@ use std::collections::HashMap;
 use std::time::Instant;
 
 use dwcp_abi::ipc::{CANDIDATE_RAW, CodecResult, CodecTrial, Event, SelectorCounts, is_in_rollout};
-use dwcp_hde::selector::{
+use dwcp_compression::selector::{
     Abstention, CodecSelector, Conditions, Decision, ModelRole, ObjectState, Outcome, Rule, Trial,
     candidate_index,
 };
-use dwcp_hde::{Choice, Encoded, Encoder};
+use dwcp_compression::{Choice, Encoded, Encoder};
 
 use crate::runtime_config::SelectorModel;
 
@@ -170,8 +170,8 @@ mod tests {
     use std::sync::Arc;
 
     use dwcp_abi::wire::CHUNK_BYTES;
-    use dwcp_hde::selector::{Configured, ENSEMBLES, FEATURES, Forest, ForestParts, Trees};
-    use dwcp_hde::{BlockCodec, Decoder, Limits};
+    use dwcp_compression::selector::{Configured, ENSEMBLES, FEATURES, Forest, ForestParts, Trees};
+    use dwcp_compression::{BlockCodec, Decoder, Limits};
 
     use super::*;
 

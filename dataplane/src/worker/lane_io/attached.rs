@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::SLICE_BYTES;
+use dwcp_compression::PathEstimate;
 use dwcp_engine::{Input, PathId, PathRole, PathUse};
-use dwcp_hde::PathEstimate;
 
 use super::lane::LaneTable;
 use crate::worker::codec::CodecPolicy;

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::CONGESTION_AUTO;
+use dwcp_compression::PathEstimate;
 use dwcp_engine::{BURST_BYTES_PER_S, Input, PathId, PathRole, PathUse};
-use dwcp_hde::PathEstimate;
 
 use super::attached::AttachedPath;
 use super::lane::{Lane, LaneTable};

@@ -1,6 +1,6 @@
 //! Runs placement under seeded faults: crashes, lost and damaged copies, a lost quorum, writes in doubt, a Byzantine
 //! member, and rebalances, evacuations and removals of members at the same time.
-use dwcp_fleet::placement::{
+use dwcp_orchestration::placement::{
     CopyRecord, EVACUATE_KEY, Entry, LEAVING_KEY, Names, Spread, Strategy, Transfer,
 };
 use rand::RngExt;

@@ -4,7 +4,7 @@ mod faults;
 mod records;
 mod world;
 
-use dwcp_fleet::placement::{Spread, Strategy};
+use dwcp_orchestration::placement::{Spread, Strategy};
 use rand::RngExt;
 
 pub use faults::faults;

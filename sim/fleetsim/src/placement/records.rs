@@ -1,7 +1,7 @@
 //! The cluster's replicated records, as one store with versions.
 use std::collections::BTreeMap;
 
-use dwcp_fleet::placement::RawRecord;
+use dwcp_orchestration::placement::RawRecord;
 
 /// One table. Members are identified by their number.
 #[derive(Debug, Default)]

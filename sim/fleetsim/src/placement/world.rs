@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use dwcp_fleet::placement::{
+use dwcp_orchestration::placement::{
     Action, Catalog, CopyRecord, Damage, Disk, Entry, Holder, LocalPool, Names, Node, OnDisk, Outcome, Rule,
     Spread, Step, Strategy, Tables, Transfer, View, Witness, hex, plan_rebalance,
 };

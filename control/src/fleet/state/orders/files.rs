@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use dwcp_fleet::order::{Ledger, Ledgers, OrderId};
-use dwcp_fleet::release::Catalog;
+use dwcp_orchestration::order::{Ledger, Ledgers, OrderId};
+use dwcp_orchestration::release::Catalog;
 use dwcp_outcome::CauseKind;
 use dwcp_sys::fs::Durability;
 use serde::de::DeserializeOwned;

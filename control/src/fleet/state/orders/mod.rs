@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use dwcp_cluster::Records;
-use dwcp_fleet::order::{End, Intent, Ledger, Ledgers, OrderId, Rejected};
-use dwcp_fleet::release::{Catalog, Fallback, Trees};
+use dwcp_orchestration::order::{End, Intent, Ledger, Ledgers, OrderId, Rejected};
+use dwcp_orchestration::release::{Catalog, Fallback, Trees};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 

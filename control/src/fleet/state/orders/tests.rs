@@ -1,5 +1,5 @@
 //! Tests of the archive and of the files that survive a restart.
-use dwcp_fleet::order::{Location, Order, Outcome, Purpose, State, Terms};
+use dwcp_orchestration::order::{Location, Order, Outcome, Purpose, State, Terms};
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dwcp_api::PromiseState;
-use dwcp_fleet::order::{Ledger, OrderId, State};
+use dwcp_orchestration::order::{Ledger, OrderId, State};
 
 use crate::fleet::deadlines::{Snapshot, promise_outcome, update_outlooks};
 use crate::fleet::{Fleet, orders};

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_fleet::order::{Clearance, End, Ledger, Observation, Outcome, Readiness, State, readiness};
+use dwcp_orchestration::order::{Clearance, End, Ledger, Observation, Outcome, Readiness, State, readiness};
 use dwcp_outcome::CauseKind;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::{LocalMember, RecordId, RecordWrite, WriteError};
-use dwcp_fleet::order::{Intent, OrderId};
-use dwcp_fleet::release::{Candidate, Event, Group, Origin, Pause, Record, TABLE, Tick};
+use dwcp_orchestration::order::{Intent, OrderId};
+use dwcp_orchestration::release::{Candidate, Event, Group, Origin, Pause, Record, TABLE, Tick};
 use dwcp_outcome::CauseKind;
 use tokio::task::JoinSet;
 

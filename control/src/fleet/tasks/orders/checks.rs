@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_fleet::order::OrderId;
-use dwcp_fleet::release::Trigger;
+use dwcp_orchestration::order::OrderId;
+use dwcp_orchestration::release::Trigger;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::fleet::Fleet;

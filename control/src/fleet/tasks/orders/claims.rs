@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::{Claim, Footprint, Ledger, Ledgers, Location, OrderId, Outcome, Role, Stage};
+use dwcp_orchestration::order::{Claim, Footprint, Ledger, Ledgers, Location, OrderId, Outcome, Role, Stage};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::fleet::{Fleet, orders};

@@ -1,7 +1,7 @@
 //! Describes this node's part in an order for the dataplane.
 use std::collections::{BTreeMap, BTreeSet};
 
-use dwcp_fleet::order::{Ledger, Location, Restored, Role, State};
+use dwcp_orchestration::order::{Ledger, Location, Restored, Role, State};
 
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, Access};

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::order::{ORDERS, PARTS};
-use dwcp_fleet::release;
+use dwcp_orchestration::order::{ORDERS, PARTS};
+use dwcp_orchestration::release;
 use tokio::task::JoinSet;
 
 use crate::fleet::Fleet;

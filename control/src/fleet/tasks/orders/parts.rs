@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::order::{
+use dwcp_orchestration::order::{
     Action, Claim, Clearance, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Progress, Role,
     Stage, State, base_path, clearance, next_action,
 };

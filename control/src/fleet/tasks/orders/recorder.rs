@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::{LocalMember, Record, RecordId, RecordPut, RecordWrite, Records, WriteError};
-use dwcp_fleet::order::{
+use dwcp_orchestration::order::{
     Ledger, Ledgers, ORDERS, OrderId, PARTS, PartRecord, archivable, expired_receivers, part_key,
     skipped_receivers,
 };

@@ -5,7 +5,9 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::{End, Ledger, Location, Observation, Outcome, Phase, Progress, Report, Role, Terms};
+use dwcp_orchestration::order::{
+    End, Ledger, Location, Observation, Outcome, Phase, Progress, Report, Role, Terms,
+};
 use dwcp_outcome::{Cause, CauseKind};
 
 use super::arrival::Arrival;

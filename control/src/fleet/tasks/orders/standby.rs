@@ -2,7 +2,7 @@
 //! the dataplane keeps its directory with the manifest, but it has no open files, threads or links.
 use std::time::{Duration, Instant};
 
-use dwcp_fleet::order::{Ledger, Observation, Phase, Progress, Role};
+use dwcp_orchestration::order::{Ledger, Observation, Phase, Progress, Role};
 
 use crate::cluster::gossip::facts::SILENT_AFTER;
 use crate::fleet::{Fleet, orders};

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::placement::Catalog;
+use dwcp_orchestration::placement::Catalog;
 
 use crate::fleet::{Fleet, placement};
 

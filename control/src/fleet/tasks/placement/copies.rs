@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite};
-use dwcp_fleet::order::{self, Location, OrderId, Purpose};
-use dwcp_fleet::placement::{
+use dwcp_orchestration::order::{self, Location, OrderId, Purpose};
+use dwcp_orchestration::placement::{
     Action, COPIES, DataSet, Disk, Holder, Names, OnDisk, Outcome, POOLS, Step, View, Witness,
 };
 use tokio::task::JoinSet;

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::placement::{DataSet, View};
+use dwcp_orchestration::placement::{DataSet, View};
 
 use crate::fleet::{Fleet, placement};
 use crate::util::ticks;

@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use dwcp_fleet::order::{End, Ledger, OrderId, Outcome, State};
+use dwcp_orchestration::order::{End, Ledger, OrderId, Outcome, State};
 use dwcp_outcome::CauseKind;
 
 use crate::fleet::{Fleet, orders, placement};

@@ -3,8 +3,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::order::{Ledgers, OrderId, Outcome, State};
-use dwcp_fleet::placement::{DataSet, SILENT_MS, View};
+use dwcp_orchestration::order::{Ledgers, OrderId, Outcome, State};
+use dwcp_orchestration::placement::{DataSet, SILENT_MS, View};
 
 use crate::fleet::state::pools::PoolsState;
 use crate::fleet::{Fleet, orders, placement};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite};
-use dwcp_fleet::order::{Intent, Ledger, Ledgers, Location, OrderId, Outcome, Purpose, State};
-use dwcp_fleet::placement::{COPIES, DATASETS, DataSet, Entry, LEAVING_KEY, POOLS, View, hex};
+use dwcp_orchestration::order::{Intent, Ledger, Ledgers, Location, OrderId, Outcome, Purpose, State};
+use dwcp_orchestration::placement::{COPIES, DATASETS, DataSet, Entry, LEAVING_KEY, POOLS, View, hex};
 
 use crate::fleet::{Fleet, orders, placement};
 use crate::util::ticks;

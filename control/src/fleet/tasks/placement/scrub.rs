@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::placement::Verification;
+use dwcp_orchestration::placement::Verification;
 use dwcp_outcome::CauseKind;
 use dwcp_sys::clock::monotonic_ns;
 

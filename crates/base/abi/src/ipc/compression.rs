@@ -14,7 +14,7 @@ codes! {
 }
 
 records! {
-    /// The next bytes of the selector's trees, as `dwcp_hde::selector::Forest` encodes them.
+    /// The next bytes of the selector's trees, as `dwcp_compression::selector::Forest` encodes them.
     pub struct ModelPart<'a> {
         /// At most [`crate::codec::SHORT_BYTES_MAX`] bytes.
         pub bytes: &'a [u8],

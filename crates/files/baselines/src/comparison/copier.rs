@@ -9,9 +9,9 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::SEGMENT_BYTES;
+use dwcp_compression::{Baseline as _, PageHasher};
 use dwcp_engine::{ComparedSegment, Hash, SegmentRange, SegmentTag, ZERO_CHUNK};
 use dwcp_fstree::{DigestKind, FileStamp, OpenedVersion};
-use dwcp_hde::{Baseline as _, PageHasher};
 use dwcp_sys::reflink::clone_range;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};

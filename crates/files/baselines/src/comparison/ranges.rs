@@ -4,8 +4,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use dwcp_abi::wire::{PAGE_BYTES, SEGMENT_BYTES};
+use dwcp_compression::Copied;
 use dwcp_engine::UnchangedPages;
-use dwcp_hde::Copied;
 
 /// The unchanged pages of recently compared segments, and the ranges that a signature found at other offsets.
 #[derive(Debug, Default)]

@@ -1,8 +1,8 @@
 //! Follows the data of a compared file after an insertion or a deletion. All later segments are then at one distance from
 //! their old offsets, so one search for a segment's first bytes saves the second read that a signature costs.
 use dwcp_abi::wire::{PAGE_BYTES, SEGMENT_BYTES};
+use dwcp_compression::{Baseline as _, PageHasher};
 use dwcp_engine::{Hash, SegmentRange, SegmentTag};
-use dwcp_hde::{Baseline as _, PageHasher};
 use memchr::memmem;
 
 use super::leaf;

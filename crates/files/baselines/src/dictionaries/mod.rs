@@ -20,7 +20,7 @@ use std::{io, thread};
 
 use crossbeam_channel::{Sender, bounded};
 use dwcp_abi::wire::{ContentId, DICTIONARIES_CACHED_MAX, DictionaryMessage};
-use dwcp_hde::{Dictionary, DictionaryError};
+use dwcp_compression::{Dictionary, DictionaryError};
 
 pub use table::TrainedDictionary;
 

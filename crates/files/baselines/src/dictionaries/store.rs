@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use dwcp_abi::wire::ContentId;
-use dwcp_hde::{DICTIONARY_BYTES_MAX, Dictionary};
+use dwcp_compression::{DICTIONARY_BYTES_MAX, Dictionary};
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
 use super::key::{Class, DictionaryKey};

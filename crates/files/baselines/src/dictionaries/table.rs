@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{CONTROL_PAYLOAD_MAX, ContentId, DICTIONARIES_CACHED_MAX, DictionaryMessage};
-use dwcp_hde::{Dictionary, PreparedDictionary};
+use dwcp_compression::{Dictionary, PreparedDictionary};
 
 use super::key::DictionaryKey;
 use super::{Holder, SelectedDictionary};

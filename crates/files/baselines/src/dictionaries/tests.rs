@@ -44,7 +44,7 @@ fn learn(space: &TempDir) -> ContentId {
     let packs = (0..).map(|number| pack("a.json", document(number).as_bytes()));
     let samples = packs.take(1000).find_map(|pack| learner.note(kind, &pack)).expect("that is enough");
     let samples: Vec<&[u8]> = samples.iter().map(Vec::as_slice).collect();
-    let better = dwcp_hde::train(&samples, None).unwrap();
+    let better = dwcp_compression::train(&samples, None).unwrap();
     let id = better.id();
     learner.keep(kind, TrainedDictionary::new(better), None);
     let previous = shared.learned(kind);

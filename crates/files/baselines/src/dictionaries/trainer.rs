@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use crossbeam_channel::Receiver;
 use dwcp_abi::wire::PACK_DIGEST_BYTES;
-use dwcp_hde::{Dictionary, SAMPLE_BYTES_MAX, train};
+use dwcp_compression::{Dictionary, SAMPLE_BYTES_MAX, train};
 use dwcp_sys::scheduling::lower_priority;
 
 use super::key::DictionaryKey;

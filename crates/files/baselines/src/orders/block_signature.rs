@@ -7,7 +7,7 @@
 //! alignment. Collisions can be prepared, so the caller must verify what it builds from the copies.
 use std::collections::HashMap;
 
-use dwcp_hde::{Chunker, Copied, SIGNATURE_BYTES_MAX};
+use dwcp_compression::{Chunker, Copied, SIGNATURE_BYTES_MAX};
 
 /// Computes a signature incrementally.
 pub struct BlockSigner {

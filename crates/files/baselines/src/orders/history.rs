@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::disk::{HISTORY_MAGIC, HISTORY_SLOT_BYTES, HISTORY_TABLE_AT, HistoryHeader, HistorySlot};
+use dwcp_compression::{SIGNATURE_BYTES_MAX, content_id};
 use dwcp_fstree::Source;
-use dwcp_hde::{SIGNATURE_BYTES_MAX, content_id};
 use nix::sys::statvfs::statvfs;
 
 use super::retention::{evict, remove};

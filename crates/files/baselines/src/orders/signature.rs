@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{PATCHED_BYTES_MAX, PatchHead, PatchStep};
-use dwcp_hde::{Chunker, Copied, Copies, block_sums, make_patch};
+use dwcp_compression::{Chunker, Copied, Copies, block_sums, make_patch};
 use dwcp_sys::fs::read_full;
 use dwcp_sys::payload_counters::COPIED;
 

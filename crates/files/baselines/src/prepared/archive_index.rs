@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::{OnceLock, PoisonError, RwLock};
 
-use dwcp_hde::{ArchiveBaseline, ArchiveIndex, ArchiveMembers, ChangedMembers};
+use dwcp_compression::{ArchiveBaseline, ArchiveIndex, ArchiveMembers, ChangedMembers};
 
 use super::PreparedBaseline;
 use crate::FilePrefix;

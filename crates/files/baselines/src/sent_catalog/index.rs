@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use dwcp_abi::wire::{BaselineRef, ContentId};
-use dwcp_hde::PARTS_MAX;
+use dwcp_compression::PARTS_MAX;
 
 use super::entry::SentFile;
 use super::{FILES_MAX, Features, LIKE_MAX, Tag, spacing};

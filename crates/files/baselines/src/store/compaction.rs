@@ -4,7 +4,7 @@ use std::io::{self, BufWriter, Write as _};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{BaselineRef, ContentId};
-use dwcp_hde::VersionRecord;
+use dwcp_compression::VersionRecord;
 
 use super::Store;
 use crate::delta_file::{pack, unpack};
@@ -121,7 +121,7 @@ fn is_damage(error: &io::Error) -> bool {
 mod tests {
     use std::time::Duration;
 
-    use dwcp_hde::VersionRules;
+    use dwcp_compression::VersionRules;
 
     use super::*;
     use crate::store::EVERYTHING;
@@ -133,7 +133,7 @@ mod tests {
             let store = Store::open(space.path()).unwrap();
             let versions = [1_u8, 2, 3].map(|number| {
                 let bytes = [number; 50_000];
-                let (content, object) = (dwcp_hde::content_id(&bytes), Arc::from(&b"/srv/a"[..]));
+                let (content, object) = (dwcp_compression::content_id(&bytes), Arc::from(&b"/srv/a"[..]));
                 store.create().unwrap().write_all(&bytes).unwrap();
                 store.put(content, 50_000, object, Duration::from_secs(number.into())).unwrap();
                 content

@@ -10,8 +10,8 @@ use std::fmt::Debug;
 use std::sync::{Arc, Weak};
 
 use dwcp_abi::wire::OLD_VERSION_SIGNATURE_BYTES;
+use dwcp_compression::block_sums_bytes;
 use dwcp_engine::Offers;
-use dwcp_hde::block_sums_bytes;
 use nix::dir::Type;
 
 use super::directory::{Directory, Holder, Reopened};

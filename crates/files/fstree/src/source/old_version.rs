@@ -2,7 +2,7 @@
 //! deltas.
 use dwcp_abi::codec::{Encoded, Reader};
 use dwcp_abi::wire::{OldVersionSignature, OldVersionsHead};
-use dwcp_hde::make_patch;
+use dwcp_compression::make_patch;
 use std::collections::HashMap;
 
 /// The sender's information about the receiver's old version of a file.

@@ -233,8 +233,8 @@ fn write_only_peer_gets_no_signatures_and_cannot_guess() {
     let setup = with_patches().write_only();
     assert_eq!(send(&from, &to, setup).unwrap(), [1, 1, 0]);
     let content = text(20_000, 1);
-    let sums = dwcp_hde::block_sums(&content, 1 << 50);
-    let guess = dwcp_hde::make_patch(&content, 1 << 50, content.len() as u32, &sums).unwrap();
+    let sums = dwcp_compression::block_sums(&content, 1 << 50);
+    let guess = dwcp_compression::make_patch(&content, 1 << 50, content.len() as u32, &sums).unwrap();
     for existing in [&content[..], b"another"] {
         fs::write(to.join("pin"), existing).unwrap();
         let guess = pack(&[(header(EntryKind::Patched), b"pin", &guess)]);

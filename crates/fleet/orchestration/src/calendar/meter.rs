@@ -3,7 +3,7 @@
 //! A forwarder cannot tell whether its link or its partners limit it. Traffic is therefore a lower bound, which can raise
 //! or confirm the estimate but never lowers it. Only a probe can lower it. A few seconds of traffic give the first lower
 //! bound, so an order on an unmeasured link needs no probe if its own rate meets its deadline.
-use dwcp_learn::predictor::RecentRate;
+use dwcp_inference::predictor::RecentRate;
 
 use super::report::{AccessLink, Forecast, Limit};
 

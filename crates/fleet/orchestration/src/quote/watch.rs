@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use dwcp_learn::predictor::{self, Backlog, RecentRate};
+use dwcp_inference::predictor::{self, Backlog, RecentRate};
 
 use super::{Eta, Outlook, Span};
 use crate::calendar::Demand;

@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt as _;
 
 use dwcp_abi::wire::Entry;
 use dwcp_abi::wire::manifest::{OLD_FILE_SHIFT, PieceContent};
+use dwcp_compression::{Baseline, BaselineError, ContentId};
 use dwcp_fstree::{Operation, TreeReader};
-use dwcp_hde::{Baseline, BaselineError, ContentId};
 
 use super::assembler::Shared;
 use crate::error::Error;

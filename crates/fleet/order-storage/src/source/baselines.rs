@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use dwcp_baselines::SenderCache;
+use dwcp_compression::ContentId;
 use dwcp_fstree::{FileStamp, TreeReader};
-use dwcp_hde::ContentId;
 use dwcp_sys::identity::Fingerprint;
 
 use super::delta::Version;
@@ -78,7 +78,7 @@ impl PendingBaselines {
 
 /// Whether a delivery shows a fast path. Less than a second's worth of bytes may have been a burst.
 fn proves_fast(bytes: u64, elapsed: Duration) -> bool {
-    bytes as f64 >= dwcp_hde::FAST_PATH_BYTES_PER_S as f64 * elapsed.as_secs_f64().max(1.0)
+    bytes as f64 >= dwcp_compression::FAST_PATH_BYTES_PER_S as f64 * elapsed.as_secs_f64().max(1.0)
 }
 
 /// The store's queue holds this many files.

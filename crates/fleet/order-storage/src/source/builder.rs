@@ -3,8 +3,8 @@ use dwcp_abi::wire::Entry;
 use dwcp_abi::wire::manifest::{
     ManifestHead, PieceContent, PieceDigest, PieceRecord, SEGMENT_DOMAIN, SegmentHeader,
 };
+use dwcp_compression::{BlockCodec, Choice, Copied};
 use dwcp_fstree::{Operation, Window};
-use dwcp_hde::{BlockCodec, Choice, Copied};
 use dwcp_sys::identity::Identity;
 use dwcp_sys::payload_counters::copy_payload;
 

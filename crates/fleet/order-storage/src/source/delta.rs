@@ -8,8 +8,8 @@ use dwcp_abi::wire::manifest::OLD_FILE_SHIFT;
 use dwcp_abi::wire::{BaselineRef, BlockCodec, ContentId};
 use dwcp_baselines::orders::{History, Record, Search, Signer, find_copies};
 use dwcp_baselines::{Chunk, PreparedBaseline, SearchCursor, SenderCache};
+use dwcp_compression::{Copied, Encoded, RemoteBaseline, WINDOW_BYTES, encoded_length_max};
 use dwcp_fstree::FileStamp;
-use dwcp_hde::{Copied, Encoded, RemoteBaseline, WINDOW_BYTES, encoded_length_max};
 
 use super::baselines::PendingBaselines;
 use crate::codec::with_encoder;

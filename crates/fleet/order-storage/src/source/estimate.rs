@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, Pack};
+use dwcp_compression::{Choice, SizeSample};
 use dwcp_fstree::{Operation, TreeReader, Window, without_caching};
-use dwcp_hde::{Choice, SizeSample};
 
 use super::scan::{Scan, Tree, data_bytes};
 use crate::block;

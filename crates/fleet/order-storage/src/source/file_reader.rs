@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_ONLY_ENTRY};
 use dwcp_baselines::orders::{Record, Signer};
+use dwcp_compression::{ContentId, content_id};
 use dwcp_fstree::{Escaped, FileStamp, SmallRead, TreeReader, Window, read_small_file, refusal};
-use dwcp_hde::{ContentId, content_id};
 use nix::errno::Errno;
 
 use super::delta::{Shared, Version, Versions};

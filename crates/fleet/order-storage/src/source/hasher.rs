@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::manifest::{OLD_FILE_SHIFT, PIECE_FILES_MAX};
 use dwcp_baselines::orders::{History, Record};
-use dwcp_hde::Copied;
+use dwcp_compression::Copied;
 
 use super::builder::{Builder, End, NewPiece, Payload};
 use super::file_reader::{FileReader, Opened, SmallFile};

@@ -159,7 +159,7 @@ impl LargeFile {
             return None;
         }
         if let Some((versions, signer)) = reader.versions.as_ref().zip(reading.signer) {
-            let content = reading.content_id.root().map(|digest| dwcp_hde::id_of_digest(&digest));
+            let content = reading.content_id.root().map(|digest| dwcp_compression::id_of_digest(&digest));
             let version = Version {
                 name: &self.listed.name,
                 stamp: reading.spans.content.stamp(),

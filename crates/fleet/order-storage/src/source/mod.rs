@@ -29,8 +29,8 @@ use dwcp_abi::wire::manifest::{
     MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN, SEGMENTS_MAX,
 };
 use dwcp_baselines::orders::{Deltas, Lineage, evict};
+use dwcp_compression::content_id;
 use dwcp_fstree::{Content, Request, TreeReader, Window};
-use dwcp_hde::content_id;
 use dwcp_sys::identity::Identity;
 
 pub use estimate::{Estimate, estimate, estimate_all, estimate_release};

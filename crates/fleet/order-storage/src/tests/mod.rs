@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
+use dwcp_compression::Choice;
 use dwcp_fstree::{Base, ExportDirectory, Root, Source};
-use dwcp_hde::Choice;
 use dwcp_sys::identity::Identity;
 
 use crate::{

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, CHUNK_HEAD_BYTES, FRAME_HEADER_BYTES};
 use dwcp_baselines::{BaselineIndex, Chunk, FileBaseline, PreparedBaseline, SearchCursor, SenderCache};
+use dwcp_compression::{VersionRules, WINDOW_BYTES, content_id};
 use dwcp_fstree::{
     Capabilities, Job, Limits, Plan, Receiver, Resources, Rights, ScanPlan, Scanner, Transfer,
 };
-use dwcp_hde::{VersionRules, WINDOW_BYTES, content_id};
 
 use super::*;
 use crate::{Deltas, Encoding, block, codec};

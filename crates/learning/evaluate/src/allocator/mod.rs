@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub use corpus::{CapacityTrace, Corpus, STEP_S};
-use dwcp_learn::allocator::Model;
-use dwcp_learn::gate::{Gate, Losses, Mode, Source};
+use dwcp_inference::allocator::Model;
+use dwcp_inference::gate::{Gate, Losses, Mode, Source};
 use dwcp_scheduler::simulator::{Outcome, Policy, Promise, simulate};
 use dwcp_scheduler::{DECISION_INTERVAL_S, Rule};
 use rand::{RngExt, SeedableRng, rngs::StdRng};

@@ -2,8 +2,8 @@
 
 use std::{fs, path::Path};
 
-use dwcp_learn::allocator::SHIPPED;
-use dwcp_learn::model::ModelFile;
+use dwcp_inference::allocator::SHIPPED;
+use dwcp_inference::model::ModelFile;
 
 use super::*;
 

@@ -1,5 +1,5 @@
 //! Compares the predictor's drift detector with the labelled change points of an RTT trace.
-use dwcp_learn::predictor::{Cusum, Signal};
+use dwcp_inference::predictor::{Cusum, Signal};
 
 use crate::traces::Series;
 

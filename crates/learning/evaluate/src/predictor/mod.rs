@@ -1,6 +1,6 @@
 //! Scores the bandwidth predictor and its baselines on traces.
 //!
-//! Each trace is replayed through a new [`dwcp_learn::predictor::Series`]. The scores of a set are means over its traces.
+//! Each trace is replayed through a new [`dwcp_inference::predictor::Series`]. The scores of a set are means over its traces.
 mod baselines;
 mod changes;
 pub mod generated;
@@ -12,9 +12,9 @@ mod tests;
 
 use std::{borrow::Cow, collections::BTreeMap, time::Duration};
 
-use dwcp_learn::catalog;
-use dwcp_learn::gate::Prior;
-use dwcp_learn::predictor::{Model, Settings};
+use dwcp_inference::catalog;
+use dwcp_inference::gate::Prior;
+use dwcp_inference::predictor::{Model, Settings};
 use replay::{Replay, Totals};
 use resolution::Resolution;
 pub use resolution::Timing;

@@ -1,7 +1,7 @@
 //! Replays one series through the predictor and the gate, and sums the errors of every rule.
 use std::time::Duration;
 
-use dwcp_learn::{
+use dwcp_inference::{
     gate::{Gate, Mode, Prior, Source},
     predictor::{self, Event, Forecast, Model, Sample},
 };

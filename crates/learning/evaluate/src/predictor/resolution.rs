@@ -1,7 +1,7 @@
 //! Chooses the bin, the history and the horizon for a trace.
 use std::fmt;
 
-use dwcp_learn::predictor::Settings;
+use dwcp_inference::predictor::Settings;
 
 use crate::traces::{Content, Series, Trace};
 

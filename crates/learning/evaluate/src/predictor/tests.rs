@@ -1,7 +1,7 @@
 //! Tests of the predictor's evaluation on generated traces.
 use std::{fmt::Write, fs, path::Path};
 
-use dwcp_learn::{model::ModelFile, predictor::SHIPPED};
+use dwcp_inference::{model::ModelFile, predictor::SHIPPED};
 
 use super::*;
 

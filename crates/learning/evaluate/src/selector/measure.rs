@@ -2,10 +2,10 @@
 use std::time::Duration;
 
 use dwcp_abi::wire::CHUNK_BYTES;
-use dwcp_hde::selector::{
+use dwcp_compression::selector::{
     CANDIDATES, FeatureProbe, Features, Outcome, PerCandidate, candidate_index, reference_ns_per_byte,
 };
-use dwcp_hde::{Choice, CompressibilityProbe, Encoder, Estimate, Limits, encoded_length_max};
+use dwcp_compression::{Choice, CompressibilityProbe, Encoder, Estimate, Limits, encoded_length_max};
 use nix::time::{ClockId, clock_gettime};
 
 use super::sampling::Run;

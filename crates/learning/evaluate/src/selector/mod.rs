@@ -8,8 +8,8 @@ pub mod synthetic;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dwcp_learn::gate::{Gate, Mode, Prior};
-use dwcp_learn::{catalog, selector::Model};
+use dwcp_inference::gate::{Gate, Mode, Prior};
+use dwcp_inference::{catalog, selector::Model};
 use measure::{MeasuredRun, Speeds, measure_all};
 use replay::{RATES_MBIT_PER_S, RunResult};
 use sampling::{Sampled, sample};
@@ -87,7 +87,7 @@ pub fn score(runs: &[MeasuredRun], model: &Model, prior: Prior, seed: u64) -> Ve
 mod tests {
     use std::{fs, path::Path};
 
-    use dwcp_learn::{model::ModelFile, selector::SHIPPED};
+    use dwcp_inference::{model::ModelFile, selector::SHIPPED};
 
     use super::*;
 

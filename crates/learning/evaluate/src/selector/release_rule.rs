@@ -1,7 +1,7 @@
 //! The baseline `release_0_1`: the cost model of release 0.1.0. It estimates a chunk from two samples, and keeps one speed
 //! and one size factor per codec for all data.
-use dwcp_hde::Choice;
-use dwcp_hde::selector::{CANDIDATES, PerCandidate, Resources};
+use dwcp_compression::Choice;
+use dwcp_compression::selector::{CANDIDATES, PerCandidate, Resources};
 
 use super::measure::Chunk;
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dwcp_hde::Choice;
-use dwcp_hde::selector::{
+use dwcp_compression::Choice;
+use dwcp_compression::selector::{
     CANDIDATES, CodecSelector, Forest, ModelRole, ObjectState, Resources, TRIAL_ONE_IN,
 };
-use dwcp_learn::gate::{Gate, Mode, Source};
-use dwcp_learn::selector::log::{TOLERANCE, relative_losses};
+use dwcp_inference::gate::{Gate, Mode, Source};
+use dwcp_inference::selector::log::{TOLERANCE, relative_losses};
 
 use super::measure::{Chunk, MeasuredRun};
 use super::release_rule::ReleaseRule;

@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use dwcp_abi::wire::CHUNK_BYTES;
-use dwcp_learn::selector::log;
+use dwcp_inference::selector::log;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 

@@ -1,6 +1,6 @@
 //! The result of a trial, in which a worker encoded one chunk with the choices of both rules. Control scores it for the
 //! gate and appends it to the node's training log as one line of JSON. It contains no payload and no names.
-use dwcp_hde::{
+use dwcp_compression::{
     Choice,
     selector::{CANDIDATES, FEATURES, Features, Outcome, Resources},
 };

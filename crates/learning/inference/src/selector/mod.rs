@@ -1,13 +1,15 @@
 //! The compression selector's model file, and the scoring and logging of the workers' trials.
 //!
-//! The tree walk is in `dwcp_hde::selector`, because the dataplane runs it and does not link this crate. A file has three
+//! The tree walk is in `dwcp_compression::selector`, because the dataplane runs it and does not link this crate. A file has three
 //! tensors for each of `size` and `time`: `features` and `thresholds` of shape `[ensembles, trees, 2^depth - 1]`, and
 //! `leaves` of shape `[ensembles, trees, 2^depth]`.
 pub mod log;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use dwcp_hde::selector::{Abstention, ENSEMBLES, FEATURE_NAMES, Forest, ForestError, ForestParts, Trees};
+use dwcp_compression::selector::{
+    Abstention, ENSEMBLES, FEATURE_NAMES, Forest, ForestError, ForestParts, Trees,
+};
 
 use crate::{
     gate::{Fallback, Mode},

@@ -1,5 +1,5 @@
 //! Helpers for the tests of blocks without a baseline.
-use dwcp_hde::{BlockCodec, Choice, Decoder, Encoded, Encoder, encoded_length_max};
+use dwcp_compression::{BlockCodec, Choice, Decoder, Encoded, Encoder, encoded_length_max};
 
 /// Every codec, zstd at a level of each of its strategies.
 pub(crate) fn choices() -> Vec<Choice> {
@@ -20,7 +20,7 @@ pub(crate) fn decode(
     decoder: &mut Decoder,
     block: &[u8],
     expected: u32,
-) -> Result<Vec<u8>, dwcp_hde::DecodeError> {
+) -> Result<Vec<u8>, dwcp_compression::DecodeError> {
     let room = 64;
     let mut out = vec![0xcd; expected as usize + room];
     let result = decoder.decode(block, expected, &mut out);

@@ -1,5 +1,5 @@
 //! Data that all tests share.
-use dwcp_hde::Limits;
+use dwcp_compression::Limits;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 

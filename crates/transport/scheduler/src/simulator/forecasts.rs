@@ -3,9 +3,9 @@
 
 use std::sync::LazyLock;
 
-use dwcp_learn::gate::Source;
-use dwcp_learn::model::ModelFile;
-use dwcp_learn::predictor::{self, Sample, Series, Settings};
+use dwcp_inference::gate::Source;
+use dwcp_inference::model::ModelFile;
+use dwcp_inference::predictor::{self, Sample, Series, Settings};
 
 use crate::queue::{Forecast, Queue};
 

@@ -8,8 +8,8 @@ mod node;
 mod outcome;
 mod scenario;
 
-use dwcp_learn::allocator::Observation;
-use dwcp_learn::allocator::{Model, YieldRule};
+use dwcp_inference::allocator::Observation;
+use dwcp_inference::allocator::{Model, YieldRule};
 use node::Node;
 pub use outcome::Outcome;
 use rand::{RngExt, SeedableRng, rngs::StdRng};

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use dwcp_learn::allocator::Observation;
+use dwcp_inference::allocator::Observation;
 
 use super::forecasts::{Forecasts, Traffic};
 use super::outcome::Outcome;

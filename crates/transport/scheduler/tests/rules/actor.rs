@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dwcp_learn::allocator::{Model, Observation, SHIPPED};
-use dwcp_learn::gate::Fallback;
-use dwcp_learn::model::{Card, ModelError, ModelFile};
+use dwcp_inference::allocator::{Model, Observation, SHIPPED};
+use dwcp_inference::gate::Fallback;
+use dwcp_inference::model::{Card, ModelError, ModelFile};
 use dwcp_scheduler::Priority::{High, Normal};
 use dwcp_scheduler::{FACTOR_MIN, Measurement, PathYield};
 

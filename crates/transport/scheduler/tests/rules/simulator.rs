@@ -1,6 +1,6 @@
 //! Tests of the simulator and the replay, on cases that can be computed by hand.
 
-use dwcp_learn::allocator::YieldRule;
+use dwcp_inference::allocator::YieldRule;
 use dwcp_scheduler::simulator::{
     Capacity, Compression, Policy, Promise, Request, Scenario, SharedLink, Simulation, Site, simulate,
 };

@@ -15,7 +15,7 @@ use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::swarm::Frame;
 use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode};
 use dwcp_engine::{BURST_BYTES_PER_S, LaneId, LaneWait};
-use dwcp_pieces::content_bytes;
+use dwcp_order_storage::content_bytes;
 use dwcp_sys::proactor::Span;
 
 use super::LaneIo;

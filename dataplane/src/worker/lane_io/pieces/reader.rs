@@ -3,7 +3,7 @@
 //! there, such as that of release 0.3.0, whose frames straddle records.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::swarm::{Begin, DATA_BYTES_MAX, Frame, Item};
-use dwcp_pieces::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
+use dwcp_order_storage::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
 use dwcp_sys::payload_counters::COPIED;
 
 use super::writer::{DATA_HEADER_BYTES, DATA_TAG, data_header};

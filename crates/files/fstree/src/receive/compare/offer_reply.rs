@@ -8,8 +8,8 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     OLD_VERSION_SIGNATURE_BYTES, OLD_VERSIONS_HEAD_BYTES, OldVersionSignature, OldVersionsHead,
 };
+use dwcp_compression::block_sums;
 use dwcp_engine::Files;
-use dwcp_hde::block_sums;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 
 /// The reply to a pack that offers files.

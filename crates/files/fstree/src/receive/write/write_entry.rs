@@ -2,7 +2,7 @@
 use std::sync::Arc;
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, JobSavings};
-use dwcp_hde::apply_patch;
+use dwcp_compression::apply_patch;
 use nix::sys::stat::FileStat;
 
 use super::deferred_rename::DeferredRenames;

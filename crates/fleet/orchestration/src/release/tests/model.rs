@@ -25,7 +25,7 @@ fn sequences_of_commands_and_faults_break_no_invariant() {
         if catch_unwind(AssertUnwindSafe(|| model.run())).is_err() {
             let steps = model.log.join("\n");
             panic!(
-                "{steps}\nreplay: DWCP_FIRST_SEED={seed} DWCP_RELEASE_SEEDS=1 cargo test -p dwcp-fleet sequences_of"
+                "{steps}\nreplay: DWCP_FIRST_SEED={seed} DWCP_RELEASE_SEEDS=1 cargo test -p dwcp-orchestration sequences_of"
             );
         }
         for (situation, times) in model.oracle.seen {
