@@ -2,6 +2,7 @@
 //! product's crates, so it can run the programs of any release.
 //!
 //! - A [`Node`] is both daemons under `dwcp server`, and a [`Fleet`] is several nodes in a cluster.
+//! - [`data`] generates bytes, text and trees from a seed, and a [`mount::Mount`] is a file system for them.
 //! - [`until`] and [`Wait`] poll a condition with a timeout.
 //! - A [`FaultProxy`] stalls, cuts or damages the TCP connections between two nodes.
 //! - A [`Browser`] uses the web page in headless Chromium.
@@ -12,6 +13,7 @@
 //! Functions that return no `Result` panic on failure, as tests expect. Benchmarks and the demo use the others.
 mod browser;
 mod budget;
+pub mod data;
 mod fleet;
 pub mod fuse;
 pub mod logs;

@@ -1,48 +1,89 @@
 //! File systems that a test can fill, freeze and unmount.
+use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use anyhow::{Context as _, Result, ensure};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
 
 use crate::needs::Need;
-use crate::wait::until;
+use crate::process::{Process, Signal, send, signal};
+use crate::wait::{or_panic, until};
 
 /// What [`Mount::ext4`] needs.
 pub const EXT4_NEEDS: &[Need] = &[Need::LoopDevices, Need::Program("mkfs.ext4"), Need::Program("fsfreeze")];
 /// What [`Mount::fuse`] needs.
 pub const FUSE_NEEDS: &[Need] = &[Need::Fuse, Need::Program("bindfs")];
 
-/// A file system of the test's own. Dropping it thaws and unmounts it.
+/// A mounted file system. Each constructor creates the mount point. Dropping the value thaws and unmounts it.
+#[derive(Debug)]
+#[must_use]
 pub struct Mount {
     /// The mount point.
     pub path: PathBuf,
-    /// Only FUSE has one.
-    server: Option<Child>,
+    freezer: Freezer,
+}
+
+/// The means by which a file system is frozen.
+#[derive(Debug)]
+enum Freezer {
+    /// A tmpfs cannot be frozen, and freezing a bind mount would freeze the machine's own file system.
+    None,
+    Fsfreeze,
+    FuseServer(Process),
 }
 
 impl Mount {
-    /// Mounts a tmpfs of 8 MiB, which cannot be frozen.
+    /// Runs `mount -t KIND -o OPTIONS SOURCE PATH`.
+    pub fn new(kind: &str, source: impl AsRef<OsStr>, path: PathBuf, options: &str) -> Result<Self> {
+        // The mount point of a file's bind mount is a file.
+        if !path.exists() {
+            fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        }
+        run(Command::new("mount").args(["-t", kind, "-o", options]).arg(source).arg(&path))?;
+        Ok(Self { path, freezer: Freezer::None })
+    }
+
+    /// Mounts a tmpfs with options such as `size=1M,ro`.
+    #[track_caller]
+    pub fn tmpfs(path: PathBuf, options: &str) -> Self {
+        or_panic(Self::new("tmpfs", "dwcp-test", path, options))
+    }
+
+    /// Mounts a tmpfs of 8 MiB.
+    #[track_caller]
     pub fn small(path: PathBuf) -> Self {
-        fs::create_dir_all(&path).unwrap();
-        run(Command::new("mount").args(["-t", "tmpfs", "-o", "size=8M", "small"]).arg(&path));
-        Self { path, server: None }
+        Self::tmpfs(path, "size=8M")
+    }
+
+    /// Makes a directory or a file appear at a second path.
+    #[track_caller]
+    pub fn bind(source: &Path, path: PathBuf) -> Self {
+        or_panic(Self::new("none", source, path, "bind"))
+    }
+
+    /// Mounts an image, such as one from [`create_image`], through a loop device.
+    #[track_caller]
+    pub fn image(image: &Path, path: PathBuf, options: &str) -> Self {
+        let mut mount = or_panic(Self::new("auto", image, path, &format!("loop,{options}")));
+        mount.freezer = Freezer::Fsfreeze;
+        mount
     }
 
     /// Creates an image of 256 MiB, and mounts it.
+    #[track_caller]
     pub fn ext4(image: &Path, path: PathBuf) -> Self {
         Self::ext4_with(image, path, "defaults")
     }
 
     /// Like [`Self::ext4`], with these mount options.
+    #[track_caller]
     pub fn ext4_with(image: &Path, path: PathBuf, options: &str) -> Self {
-        fs::File::create(image).unwrap().set_len(256 << 20).unwrap();
-        fs::create_dir_all(&path).unwrap();
-        run(Command::new("mkfs.ext4").arg("-q").arg(image));
-        run(Command::new("mount").args(["-o", &format!("loop,{options}")]).arg(image).arg(&path));
-        Self { path, server: None }
+        create_image(image, 256 << 20, "mkfs.ext4");
+        Self::image(image, path, options)
     }
 
     /// Mounts a directory through bindfs.
@@ -51,26 +92,40 @@ impl Mount {
         fs::create_dir_all(&path).unwrap();
         let device = |path: &Path| fs::metadata(path).unwrap().dev();
         let before = device(&path);
-        let server = Command::new("bindfs").arg("-f").arg(backing).arg(&path).spawn().expect("bindfs");
-        let mount = Self { path, server: Some(server) };
+        let server = or_panic(Process::spawn(Command::new("bindfs").arg("-f").arg(backing).arg(&path)));
+        let mount = Self { path, freezer: Freezer::FuseServer(server) };
         until("bindfs has mounted", || device(&mount.path) != before);
         mount
     }
 
+    /// Changes options, such as the size of a tmpfs.
+    #[track_caller]
+    pub fn remount(&self, options: &str) {
+        or_panic(run(Command::new("mount").args(["-o", &format!("remount,{options}")]).arg(&self.path)));
+    }
+
+    /// Leaves the file system mounted. After [`enter_private_namespace`], it ends with the namespace.
+    pub fn keep(self) {
+        std::mem::forget(self);
+    }
+
     /// Makes writes block until [`Self::thaw`]. With FUSE, all other calls block too.
+    #[track_caller]
     pub fn freeze(&self) {
-        match &self.server {
-            Some(server) => kill(Pid::from_raw(server.id() as i32), Signal::SIGSTOP).unwrap(),
-            None => run(Command::new("fsfreeze").arg("--freeze").arg(&self.path)),
+        match &self.freezer {
+            Freezer::None => panic!("only an image or a FUSE mount can be frozen"),
+            Freezer::Fsfreeze => or_panic(run(Command::new("fsfreeze").arg("--freeze").arg(&self.path))),
+            Freezer::FuseServer(server) => signal(server.id(), Signal::SIGSTOP),
         }
     }
 
     /// Lets the blocked calls continue.
     pub fn thaw(&self) {
         // Thawing fails if the file system is not frozen.
-        match &self.server {
-            Some(server) => drop(kill(Pid::from_raw(server.id() as i32), Signal::SIGCONT)),
-            None => drop(Command::new("fsfreeze").arg("--unfreeze").arg(&self.path).output()),
+        match &self.freezer {
+            Freezer::None => {}
+            Freezer::Fsfreeze => drop(run(Command::new("fsfreeze").arg("--unfreeze").arg(&self.path))),
+            Freezer::FuseServer(server) => drop(send(server.id(), Signal::SIGCONT)),
         }
     }
 }
@@ -78,17 +133,40 @@ impl Mount {
 impl Drop for Mount {
     fn drop(&mut self) {
         self.thaw();
-        // Errors are ignored: a panic here would hide the test's own.
-        drop(Command::new("umount").arg("--lazy").arg(&self.path).status());
-        if let Some(server) = &mut self.server {
-            drop(server.kill());
-            drop(server.wait());
+        // A panic here would hide the test's own.
+        if let Err(errno) = umount2(&self.path, MntFlags::MNT_DETACH) {
+            eprintln!("cannot unmount {}: {errno}", self.path.display());
         }
     }
 }
 
+/// Creates a sparse image, and formats it with a command such as `mkfs.ext4 -I 128`.
 #[track_caller]
-fn run(command: &mut Command) {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+pub fn create_image(image: &Path, bytes: u64, mkfs: &str) {
+    fs::File::create(image).unwrap().set_len(bytes).unwrap();
+    let mut words = mkfs.split_whitespace();
+    or_panic(run(Command::new(words.next().expect("a program")).args(words).arg(image)));
+}
+
+/// Waits until no process uses the file system at this path, and unmounts it. Its image is then complete, which the
+/// lazy unmount of a dropped [`Mount`] does not promise.
+#[track_caller]
+pub fn unmount_when_unused(path: &Path) {
+    // The kernel closes the files of a killed process's io_uring in the background.
+    until("the file system is unused", || umount2(path, MntFlags::empty()).is_ok());
+}
+
+/// Moves this thread to a new mount namespace. Only the thread and its later children see its mounts.
+pub fn enter_private_namespace() -> Result<()> {
+    const NONE: Option<&str> = None;
+    unshare(CloneFlags::CLONE_NEWNS).context("cannot create a mount namespace")?;
+    // New mounts would otherwise propagate back to the previous namespace.
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)
+        .context("cannot make the mounts private")
+}
+
+fn run(command: &mut Command) -> Result<()> {
+    let output = command.output().with_context(|| format!("cannot start {command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
 }
