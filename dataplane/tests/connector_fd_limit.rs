@@ -1,13 +1,14 @@
 //! The connector when the process runs out of descriptors. The test has its own binary because the limit is
 //! process-wide.
 #[expect(dead_code, reason = "shared with the other connector tests")]
-mod connector_support;
+#[path = "connector/support.rs"]
+mod support;
 
 use std::io::Write as _;
 
-use connector_support::{Node, Seen, peer_config};
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use support::{Node, Seen, peer_config};
 
 #[test]
 fn connector_pauses_and_recovers_when_out_of_descriptors() {
@@ -17,7 +18,7 @@ fn connector_pauses_and_recovers_when_out_of_descriptors() {
     far.until(|seen: Seen| seen.stats.half_open == 1);
 
     // Create the client's socket before the shortage, so that only `accept` fails.
-    let socket = connector_support::unconnected();
+    let socket = support::unconnected();
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("limit");
     setrlimit(Resource::RLIMIT_NOFILE, soft.min(128), hard).expect("limit");
     let mut hoard = Vec::new();
@@ -28,7 +29,7 @@ fn connector_pauses_and_recovers_when_out_of_descriptors() {
         }
     };
     assert_eq!(full, Errno::EMFILE);
-    let mut late = connector_support::connect(socket, far.address());
+    let mut late = support::connect(socket, far.address());
     far.until(|seen: Seen| seen.stats.pauses >= 2);
 
     // Existing connections are still served, and new ones as soon as descriptors are free.

@@ -5,7 +5,7 @@ use std::{env, fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Co
 use dwcp_abi::bpf::Class;
 use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Programs};
 
-use crate::{
+use crate::bpf::{
     pacing::policy,
     support::{Pair, object_or_skip, options},
 };
@@ -38,7 +38,7 @@ fn three_capabilities_are_enough_and_needed() {
             .args([format!("--inh-caps={capabilities}"), format!("--ambient-caps={capabilities}")])
             .arg(format!("--bounding-set={capabilities}"))
             .arg(&program)
-            .args(["--exact", "capabilities::as_unprivileged_user", "--nocapture"])
+            .args(["--exact", "bpf::capabilities::as_unprivileged_user", "--nocapture"])
             .env(EXPECTED, expected)
             .env(OBJECT, &copy)
             .output()

@@ -9,7 +9,7 @@ use dwcp_abi::bpf::{Class, ClassPolicy};
 use dwcp_dataplane::bpf::{Policy, Programs, Selector};
 use dwcp_testkit::until;
 
-use crate::{
+use crate::bpf::{
     pacing::{Stream, listen_at},
     support::{Pair, inside, ip, object_or_skip, options},
 };

@@ -9,7 +9,7 @@ use dwcp_abi::bpf::{Class, GuardDecision};
 use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Policy, Programs};
 use dwcp_sys::socket::tcp_stats;
 
-use crate::support::{Pair, inside, object_or_skip, options};
+use crate::bpf::support::{Pair, inside, object_or_skip, options};
 
 const TRIES: usize = 20;
 /// Connect timeout for attempts that are expected to succeed.

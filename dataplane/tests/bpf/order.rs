@@ -17,7 +17,7 @@ use nix::{
     sched::{CloneFlags, unshare},
 };
 
-use crate::support::{Pair, inside, object_or_skip, options};
+use crate::bpf::support::{Pair, inside, object_or_skip, options};
 
 /// An ELF object (elf(5)) with one classifier, `accept_all`: `r0 = TC_ACT_OK; exit`.
 fn accepting_object() -> Vec<u8> {

@@ -20,7 +20,7 @@ use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, SockaddrIn, connect, getsockopt, setsockopt, socket, sockopt,
 };
 
-use crate::support::{Pair, inside, object_or_skip, options};
+use crate::bpf::support::{Pair, inside, object_or_skip, options};
 
 /// A connection that sends as fast as it can until it is dropped.
 pub(crate) struct Stream {

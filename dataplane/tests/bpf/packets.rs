@@ -16,7 +16,7 @@ use dwcp_abi::bpf::{
 
 use dwcp_dataplane::bpf::tick_ns;
 
-use crate::{
+use crate::bpf::{
     frames::{Case, DSCP, Expected, cases},
     support::object_or_skip,
 };

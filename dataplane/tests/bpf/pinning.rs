@@ -16,7 +16,7 @@ use aya::{
 use dwcp_abi::bpf::{Class, LAYOUT_VERSION};
 use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Interfaces, Options, PinLocation, Policy, Programs};
 
-use crate::{
+use crate::bpf::{
     pacing::{Stream, listen, policy},
     support::{Pair, inside, object_or_skip, options},
 };
@@ -281,7 +281,7 @@ fn killed_process_leaves_only_pinned_objects() {
         Err(reason) => return println!("skipped: {reason}"),
     };
     let mut killed = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "pinning::until_it_is_killed", "--nocapture"])
+        .args(["--exact", "bpf::pinning::until_it_is_killed", "--nocapture"])
         .env(PINS, bpffs.0.path())
         .stdout(Stdio::piped())
         .spawn()

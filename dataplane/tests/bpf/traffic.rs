@@ -17,7 +17,7 @@ use nix::{
     sched::{CloneFlags, unshare},
 };
 
-use crate::support::{Pair, inside, ip, object_or_skip, options};
+use crate::bpf::support::{Pair, inside, ip, object_or_skip, options};
 
 /// Sends `length` bytes from near to far and waits until the far side has them all.
 fn send(near: &str, listener: TcpListener, length: usize) {

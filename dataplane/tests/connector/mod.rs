@@ -1,17 +1,17 @@
 //! The connector over loopback: two nodes, unauthenticated clients, and connection failures.
-mod connector_support;
+mod support;
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv6Addr, Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use connector_support::{Event, Node, Seen, TIMEOUT, deaf_address, peer_config};
 use dwcp_abi::wire::hello::VersionRange;
 use dwcp_dataplane::connector::{
     ConnectorConfig, ConnectorLimits, DialFailure, Direction, LaneReady, Payload, PeerConfig,
 };
 use dwcp_dataplane::identity::Identity;
 use dwcp_dataplane::tls_record::{Opened, Opener, Sealer, sealed_length};
+use support::{Event, Node, Seen, TIMEOUT, deaf_address, peer_config};
 
 /// Sends frames in both directions, through the record layer or in plaintext.
 fn exchange(dialled: LaneReady, accepted: LaneReady) {
@@ -146,7 +146,7 @@ fn unresponsive_address_does_not_block_the_next_one() {
     let (near, far) = (Node::open(), Node::open());
     far.knows("near", &near, Payload::Encrypted);
     let port = far.address().port();
-    let _full = connector_support::full_listener(SocketAddr::from((Ipv6Addr::LOCALHOST, port)));
+    let _full = support::full_listener(SocketAddr::from((Ipv6Addr::LOCALHOST, port)));
     let peer_config = peer_config(&[("far", far.fingerprint(), &format!("localhost:{port}"))]);
     near.set_config(PeerConfig { connect_timeout: 10 * TIMEOUT, ..peer_config });
     near.dial("far", 2, 0);
@@ -253,7 +253,7 @@ fn removing_a_peer_ends_its_running_and_queued_dials() {
 
 /// Requests three lanes to `far` at an address that never answers, and returns the first connection that arrives there.
 fn dial_silent_address(near: &Node, far: &Node) -> TcpStream {
-    let (address, listener) = connector_support::silent_listener();
+    let (address, listener) = support::silent_listener();
     let peer_config = peer_config(&[("far", far.fingerprint(), &address.to_string())]);
     near.set_config(PeerConfig { connect_timeout: 10 * TIMEOUT, ..peer_config });
     near.dial("far", 3, 7);
@@ -266,7 +266,7 @@ fn dial_silent_address(near: &Node, far: &Node) -> TcpStream {
 fn a_peer_that_never_answers_costs_no_more_than_the_timeout() {
     let near = Node::open();
     let peer = Identity::generate().expect("identity").fingerprint();
-    let (address, _listener) = connector_support::silent_listener();
+    let (address, _listener) = support::silent_listener();
     let peer_config = peer_config(&[("far", peer, &address.to_string())]);
     near.set_config(PeerConfig { connect_timeout: Duration::from_millis(150), ..peer_config });
     near.dial("far", 1, 1);
@@ -321,7 +321,7 @@ fn handshakes_cut_short_at_any_byte_leave_nothing_behind() {
     let far = Node::open();
     let near = Node::open();
     far.knows("near", &near, Payload::Encrypted);
-    let hello = connector_support::client_hello(b"dwcp/1");
+    let hello = support::client_hello(b"dwcp/1");
     for (before, end) in (0..hello.len()).step_by(23).enumerate() {
         let mut stream = far.connect();
         stream.write_all(&hello[..end]).expect("sent");
@@ -340,7 +340,7 @@ fn another_application_is_refused() {
         let far = Node::open();
         far.set_config(peer_config(&[]));
         let mut stream = far.connect();
-        stream.write_all(&connector_support::client_hello(alpn)).expect("sent");
+        stream.write_all(&support::client_hello(alpn)).expect("sent");
         if alpn.is_empty() {
             // TLS allows a missing ALPN. The DWCP handshake would be refused, but this client never authenticates.
             stream.shutdown(Shutdown::Write).expect("shutdown");
@@ -395,7 +395,7 @@ fn removed_peer_gets_no_lane() {
 fn closing_fails_all_pending_dials() {
     let near = Node::open();
     let peer = Identity::generate().expect("identity").fingerprint();
-    let (address, listener) = connector_support::silent_listener();
+    let (address, listener) = support::silent_listener();
     near.set_config(peer_config(&[("far", peer, &address.to_string())]));
     near.dial("far", 20, 1);
     let _connection = listener.accept().expect("a dial");
@@ -418,11 +418,11 @@ fn an_address_in_use_is_named() {
     let far = Node::open();
     let config = ConnectorConfig::new(vec![far.address()], 1, 1);
     let identity = Identity::generate().expect("identity");
-    let sink = Box::new(connector_support::Forward(crossbeam_channel::unbounded().0));
+    let sink = Box::new(support::Forward(crossbeam_channel::unbounded().0));
     let failed = dwcp_dataplane::connector::Connector::open(config, &identity, sink).expect_err("in use");
     assert!(failed.to_string().contains(&format!("{} is taken", far.address())), "{failed}");
     let elsewhere = ConnectorConfig::new(vec![SocketAddr::from(([192, 0, 2, 1], 9000))], 1, 1);
-    let sink = Box::new(connector_support::Forward(crossbeam_channel::unbounded().0));
+    let sink = Box::new(support::Forward(crossbeam_channel::unbounded().0));
     let failed =
         dwcp_dataplane::connector::Connector::open(elsewhere, &identity, sink).expect_err("no address here");
     assert!(failed.to_string().contains("192.0.2.1:9000 is not an address of this host"), "{failed}");

@@ -2,10 +2,10 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use crate::data::{assert_same, tree};
-use crate::node::{CLEAR, Node, TIMEOUT, pair};
-use crate::swarms::member::{Declaration, SOURCE, members, receiver};
-use crate::tunnels::{Fixture, echo};
+use crate::pair::data::{assert_same, tree};
+use crate::pair::node::{CLEAR, Node, TIMEOUT, pair};
+use crate::pair::swarms::member::{Declaration, SOURCE, members, receiver};
+use crate::pair::tunnels::{Fixture, echo};
 
 /// The connector's limit on concurrent dials to one peer.
 const DIAL_SLOTS: usize = 16;

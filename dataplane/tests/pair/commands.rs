@@ -5,7 +5,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Command, FetchJob, JobOptions, SendJob, Snapshot};
 use dwcp_abi::shm::RECORD_BYTES_MAX;
 
-use crate::node::Node;
+use crate::pair::node::Node;
 
 impl Node {
     pub(crate) fn submit(&mut self, worker: usize, command: &Command<'_>) {

@@ -3,8 +3,8 @@ use std::fs;
 
 use dwcp_testkit::address;
 
-use crate::data::{assert_same, bytes};
-use crate::node::{CLEAR, Node, Shape};
+use crate::pair::data::{assert_same, bytes};
+use crate::pair::node::{CLEAR, Node, Shape};
 
 #[test]
 fn every_codec_saves_wire_bytes_and_changes_none() {

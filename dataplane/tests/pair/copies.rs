@@ -4,8 +4,8 @@ use std::fs;
 use dwcp_abi::shm::{NodeCounter, WorkerCounter};
 use dwcp_dataplane::tls_record::cipher_copies;
 
-use crate::data::{assert_same, tree};
-use crate::node::{CLEAR, Node, Shape, pair};
+use crate::pair::data::{assert_same, tree};
+use crate::pair::node::{CLEAR, Node, Shape, pair};
 
 /// Asserts that a node has copied at most `bytes_max`, apart from the copy that the cipher makes on some CPUs.
 #[track_caller]

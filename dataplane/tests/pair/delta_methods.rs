@@ -7,8 +7,8 @@ use dwcp_abi::shm::WorkerCounter;
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
-use crate::data::{assert_same, bytes};
-use crate::node::{CLEAR, Node, Shape, pair_over};
+use crate::pair::data::{assert_same, bytes};
+use crate::pair::node::{CLEAR, Node, Shape, pair_over};
 
 const MIB: usize = 1 << 20;
 /// Too fast for unpacking archives, but every sent file is still stored.

@@ -12,9 +12,9 @@ use dwcp_abi::wire::{FrameHeader, FrameKind};
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
-use crate::data::{assert_same, bytes};
-use crate::events::{End, ObservedEvent};
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair, pair_over};
+use crate::pair::data::{assert_same, bytes};
+use crate::pair::events::{End, ObservedEvent};
+use crate::pair::node::{CLEAR, Node, Shape, TIMEOUT, pair, pair_over};
 
 /// Larger than a baseline that is searched in memory.
 const LARGE: usize = 40_000_000;

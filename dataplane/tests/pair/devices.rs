@@ -9,8 +9,8 @@ use dwcp_abi::wire::TreeOptions;
 use dwcp_testkit::{Need, require};
 use nix::sys::stat::{Mode, SFlag, mknod};
 
-use crate::data::bytes;
-use crate::node::{CLEAR, Shape, pair};
+use crate::pair::data::bytes;
+use crate::pair::node::{CLEAR, Shape, pair};
 
 /// A loop device, detached on drop.
 struct Loop(PathBuf);

@@ -13,9 +13,9 @@ use dwcp_dataplane::identity::Fingerprint;
 use dwcp_testkit::address;
 use tempfile::TempDir;
 
-use crate::data::assert_same;
-use crate::hostile_peer::{HostilePeer, frame};
-use crate::node::{CLEAR, Named, Node, Shape, whole};
+use crate::pair::data::assert_same;
+use crate::pair::hostile_peer::{HostilePeer, frame};
+use crate::pair::node::{CLEAR, Named, Node, Shape, whole};
 
 /// One of many documents that differ in their numbers.
 pub(crate) fn document(number: u32) -> String {

@@ -8,8 +8,8 @@ use dwcp_testkit::mount::{EXT4_NEEDS, Mount};
 use dwcp_testkit::{FaultProxy, address, require};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-use crate::data::bytes;
-use crate::node::{CLEAR, Node, Shape, pair, pair_over};
+use crate::pair::data::bytes;
+use crate::pair::node::{CLEAR, Node, Shape, pair, pair_over};
 
 const SIZE: u64 = 24 << 20;
 

@@ -4,8 +4,8 @@ use std::fs;
 use dwcp_abi::ipc::Outcome;
 use dwcp_testkit::{FaultProxy, address};
 
-use crate::data::{assert_same, tree};
-use crate::node::{CLEAR, pair_over};
+use crate::pair::data::{assert_same, tree};
+use crate::pair::node::{CLEAR, pair_over};
 
 #[test]
 fn draining_node_postpones_new_jobs_and_finishes_running_ones() {

@@ -8,8 +8,8 @@ use dwcp_abi::ipc::Access;
 use dwcp_abi::wire::{Change, ChangedName, JobChanges, TreeOptions};
 use tempfile::TempDir;
 
-use crate::data::bytes;
-use crate::node::{CLEAR, Node, pair};
+use crate::pair::data::bytes;
+use crate::pair::node::{CLEAR, Node, pair};
 
 const SIZE: usize = 3_000_001;
 

@@ -6,7 +6,7 @@ use dwcp_abi::ipc::{BaselineObject, Counts, Event, JobProgress, Outcome, TunnelS
 use dwcp_abi::shm::{Consumer, RECORD_BYTES_MAX};
 use dwcp_outcome::{list, released};
 
-use crate::node::{Control, Node, TIMEOUT};
+use crate::pair::node::{Control, Node, TIMEOUT};
 
 /// How a job ended.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,8 +3,8 @@ use std::fs;
 
 use dwcp_abi::ipc::{Access, Outcome};
 
-use crate::data::{bytes, files, is_temporary};
-use crate::node::{CLEAR, pair};
+use crate::pair::data::{bytes, files, is_temporary};
+use crate::pair::node::{CLEAR, pair};
 
 /// Slow enough that a file of [`SIZE`] bytes does not finish during the test.
 const BYTES_PER_S: u64 = 5_000_000;

@@ -3,8 +3,8 @@ use std::fs;
 
 use dwcp_abi::ipc::Outcome;
 
-use crate::data::{assert_same, files, tree};
-use crate::node::{CLEAR, Shape, pair};
+use crate::pair::data::{assert_same, files, tree};
+use crate::pair::node::{CLEAR, Shape, pair};
 
 #[test]
 fn a_tree_is_fetched() {

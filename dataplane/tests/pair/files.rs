@@ -11,8 +11,8 @@ use dwcp_testkit::{FaultProxy, Need, address, require};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use tempfile::TempDir;
 
-use crate::data::{assert_no_corrupt_file, bytes, files, is_temporary, tree};
-use crate::node::{CLEAR, Node, pair, pair_over};
+use crate::pair::data::{assert_no_corrupt_file, bytes, files, is_temporary, tree};
+use crate::pair::node::{CLEAR, Node, pair, pair_over};
 
 const REST: [usize; 3] = [50, 100_000, 700_000];
 
@@ -209,7 +209,7 @@ impl Drop for Mounted {
     }
 }
 
-fn send_into(at: &str, flags: MsFlags, sizes: &[usize]) -> Option<(crate::events::End, Vec<PathBuf>)> {
+fn send_into(at: &str, flags: MsFlags, sizes: &[usize]) -> Option<(crate::pair::events::End, Vec<PathBuf>)> {
     let (directory, mut sender, receiver) = pair(CLEAR);
     let mounted = Mounted::new(receiver.export().join(at), flags, "size=4m")?;
     let source = directory.path().join("source");

@@ -6,8 +6,8 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::{FilterAction, FilterRule};
 
-use crate::data::{assert_same, tree};
-use crate::node::{CLEAR, pair};
+use crate::pair::data::{assert_same, tree};
+use crate::pair::node::{CLEAR, pair};
 
 fn rules(rules: &[(FilterAction, &[u8])]) -> Vec<u8> {
     let mut list = Vec::new();

@@ -16,11 +16,11 @@ use dwcp_dataplane::connector::Payload;
 use dwcp_testkit::address;
 use tempfile::TempDir;
 
-use crate::data::{assert_same, bytes, files, tree};
-use crate::dictionaries::{document, learned};
-use crate::events::ObservedEvent;
-use crate::hostile_peer::{HostilePeer, Line, answer, frame, header};
-use crate::node::{CLEAR, Named, Node, Shape};
+use crate::pair::data::{assert_same, bytes, files, tree};
+use crate::pair::dictionaries::{document, learned};
+use crate::pair::events::ObservedEvent;
+use crate::pair::hostile_peer::{HostilePeer, Line, answer, frame, header};
+use crate::pair::node::{CLEAR, Named, Node, Shape};
 
 /// A malicious peer, its victim and an honest node.
 struct Fixture {

@@ -15,7 +15,7 @@ use dwcp_dataplane::connector::{
 use dwcp_dataplane::identity::{Fingerprint, Identity};
 use dwcp_dataplane::network::peer::PeerName;
 
-use crate::node::{Named, Node, TIMEOUT};
+use crate::pair::node::{Named, Node, TIMEOUT};
 
 /// The malicious peer.
 pub(crate) struct HostilePeer {

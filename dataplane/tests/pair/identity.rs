@@ -5,8 +5,8 @@ use dwcp_abi::ipc::Outcome;
 use dwcp_abi::shm::NodeCounter;
 use dwcp_testkit::address;
 
-use crate::events::{End, ObservedEvent};
-use crate::node::{CLEAR, Named, Node, Shape, pair, whole};
+use crate::pair::events::{End, ObservedEvent};
+use crate::pair::node::{CLEAR, Named, Node, Shape, pair, whole};
 
 /// Runs a job to `peer` at the address `dial`. `plans` configures the receiver and returns the fingerprint that the
 /// sender expects.
@@ -28,7 +28,7 @@ fn end_of_job(listen: &str, dial: &str, plans: impl FnOnce(&mut Node, &Node) -> 
     sender.transport.connect_timeout_ms = 1000;
     sender.know(&[peer]);
     let end = sender.end_of(1);
-    assert!(crate::data::files(&receiver.export()).is_empty());
+    assert!(crate::pair::data::files(&receiver.export()).is_empty());
     end
 }
 

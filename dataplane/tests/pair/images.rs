@@ -10,8 +10,8 @@ use dwcp_fstree::holes;
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
-use crate::data::{files, is_temporary};
-use crate::node::{CLEAR, Node, Shape, pair_over};
+use crate::pair::data::{files, is_temporary};
+use crate::pair::node::{CLEAR, Node, Shape, pair_over};
 
 /// The last segment is short and ends within a page.
 const SIZE: usize = COMPARED_BYTES_MIN as usize + 70_005;
@@ -218,7 +218,7 @@ fn holes_are_neither_read_nor_hashed() {
 
 #[test]
 fn holes_are_skipped_with_checksum_digests_too() {
-    let (directory, mut sender, receiver) = crate::node::pair(CLEAR);
+    let (directory, mut sender, receiver) = crate::pair::node::pair(CLEAR);
     let source = receiver.export().join("image");
     create_sparse(&source, TIB);
     write_at(&source, &noise(PAGE, 1), TIB / 3);

@@ -8,10 +8,10 @@ use dwcp_abi::shm::WorkerCounter;
 use dwcp_testkit::address;
 use tempfile::TempDir;
 
-use crate::data::{assert_same, tree};
-use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, TIMEOUT, pair};
-use crate::tunnels::{echo, exchange};
+use crate::pair::data::{assert_same, tree};
+use crate::pair::events::ObservedEvent;
+use crate::pair::node::{CLEAR, Node, TIMEOUT, pair};
+use crate::pair::tunnels::{echo, exchange};
 
 /// A site that cannot be dialled, and the hub that it stays connected to.
 struct Fixture {

@@ -5,9 +5,9 @@ use dwcp_abi::ipc::Outcome;
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
-use crate::data::{assert_no_corrupt_file, assert_same, files, is_temporary, tree};
-use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, pair_over};
+use crate::pair::data::{assert_no_corrupt_file, assert_same, files, is_temporary, tree};
+use crate::pair::events::ObservedEvent;
+use crate::pair::node::{CLEAR, Node, pair_over};
 
 const SIZES: [usize; 7] = [100, 70_000, 300_000, 5_000_000, 5_000_001, 3_000_000, 12];
 /// Enough for the handshakes, the pack and a few chunks.

@@ -7,9 +7,9 @@ use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_testkit::address;
 
-use crate::copies::assert_copied_at_most;
-use crate::data::{assert_same, files, tree};
-use crate::node::{CLEAR, Node, Shape, pair};
+use crate::pair::copies::assert_copied_at_most;
+use crate::pair::data::{assert_same, files, tree};
+use crate::pair::node::{CLEAR, Node, Shape, pair};
 
 /// The limit on a dataplane's resident memory under any load.
 const RESIDENT_MAX: u64 = 256 << 20;

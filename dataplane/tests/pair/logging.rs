@@ -7,7 +7,7 @@ use dwcp_abi::shm::NodeCounter;
 use dwcp_sys::ipc::{DaemonLink, send_message};
 use dwcp_testkit::until;
 
-use crate::node::{CLEAR, connect, program, transport};
+use crate::pair::node::{CLEAR, connect, program, transport};
 
 #[test]
 fn log_level_follows_the_configuration() {

@@ -9,10 +9,10 @@ use dwcp_outcome::Notes;
 use dwcp_testkit::fuse::{Mock, Quirks};
 use nix::errno::Errno;
 
-use crate::data::{assert_same, bytes, files, tree};
-use crate::events::End;
-use crate::node::{CLEAR, Node, Shape, pair};
-use crate::streams::{connect, send_bytes};
+use crate::pair::data::{assert_same, bytes, files, tree};
+use crate::pair::events::End;
+use crate::pair::node::{CLEAR, Node, Shape, pair};
+use crate::pair::streams::{connect, send_bytes};
 
 fn stream(sender: &mut Node, job: u64, destination: &str, data: &[u8]) -> End {
     sender.tree = TreeOptions::STREAM;

@@ -18,7 +18,7 @@ use dwcp_sys::shm::MappedSection;
 use dwcp_testkit::{Log, Permits, Process, Wait, address};
 use tempfile::TempDir;
 
-use crate::events::End;
+use crate::pair::events::End;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Reading shared memory is cheap, and some tests must act while a transfer still runs.

@@ -6,8 +6,8 @@ use dwcp_abi::ipc::{Command, Counts, Outcome, PauseJob};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_testkit::{FaultProxy, address};
 
-use crate::data::{assert_same, bytes, files, is_temporary};
-use crate::node::{CLEAR, pair, pair_over};
+use crate::pair::data::{assert_same, bytes, files, is_temporary};
+use crate::pair::node::{CLEAR, pair, pair_over};
 
 const DIRECTORIES: usize = 20;
 const FILES: usize = 20;

@@ -11,10 +11,10 @@ use dwcp_dataplane::connector::Payload;
 use dwcp_outcome::{CauseKind, Notes};
 use dwcp_testkit::Need;
 
-use crate::data::{assert_same, files, tree};
-use crate::events::End;
-use crate::hostile_peer::HostilePeer;
-use crate::node::{CLEAR, Named, Node, Shape, pair};
+use crate::pair::data::{assert_same, files, tree};
+use crate::pair::events::End;
+use crate::pair::hostile_peer::HostilePeer;
+use crate::pair::node::{CLEAR, Named, Node, Shape, pair};
 
 fn exclude(pattern: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0; 3 + pattern.len()];

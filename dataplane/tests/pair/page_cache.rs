@@ -5,8 +5,8 @@ use dwcp_sys::residency::cached_pages;
 use dwcp_testkit::until;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-use crate::data::bytes;
-use crate::node::{CLEAR, Shape, pair};
+use crate::pair::data::bytes;
+use crate::pair::node::{CLEAR, Shape, pair};
 
 /// More than two regions.
 const SIZE: usize = 17 << 20;

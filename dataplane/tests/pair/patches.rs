@@ -6,8 +6,8 @@ use dwcp_abi::wire::TreeOptions;
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
-use crate::data::{assert_same, bytes};
-use crate::node::{CLEAR, Node, pair_over};
+use crate::pair::data::{assert_same, bytes};
+use crate::pair::node::{CLEAR, Node, pair_over};
 
 const FILES: u64 = 50;
 const LENGTH: usize = 60_000;

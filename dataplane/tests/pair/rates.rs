@@ -8,8 +8,8 @@ use std::time::Instant;
 use dwcp_abi::ipc::{Command, LeaseShare, ShareJob};
 use dwcp_abi::wire::JobShare;
 
-use crate::data::{assert_same, bytes};
-use crate::node::{CLEAR, Node, Shape, pair};
+use crate::pair::data::{assert_same, bytes};
+use crate::pair::node::{CLEAR, Node, Shape, pair};
 
 #[test]
 fn the_node_limit_is_never_exceeded() {

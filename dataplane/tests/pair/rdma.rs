@@ -11,10 +11,10 @@ use dwcp_abi::wire::JobShare;
 use dwcp_testkit::address;
 use tempfile::TempDir;
 
-use crate::copies::assert_copied_at_most;
-use crate::data::{assert_no_corrupt_file, assert_same, bytes, tree};
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair_over, whole};
-use crate::swarms::member::{Declaration, SOURCE, members, receiver};
+use crate::pair::copies::assert_copied_at_most;
+use crate::pair::data::{assert_no_corrupt_file, assert_same, bytes, tree};
+use crate::pair::node::{CLEAR, Node, Shape, TIMEOUT, pair_over, whole};
+use crate::pair::swarms::member::{Declaration, SOURCE, members, receiver};
 
 const SIZES: [usize; 8] = [0, 1, 4096, 131_073, 524_287, 524_289, 3 << 20, 6_000_001];
 /// This takes at least three seconds at [`LONG_BYTES_PER_S`], so the link is cut in mid-transfer on any machine.

@@ -5,9 +5,9 @@ use std::fs;
 use dwcp_abi::ipc::Outcome;
 use nix::mount::MsFlags;
 
-use crate::data::{assert_same, bytes, tree};
-use crate::files::Mounted;
-use crate::node::{CLEAR, Node, pair};
+use crate::pair::data::{assert_same, bytes, tree};
+use crate::pair::files::Mounted;
+use crate::pair::node::{CLEAR, Node, pair};
 
 /// Counts the log lines that contain the peer, its destination and this reason.
 fn lines(node: &Node, path: &str, reason: &str) -> usize {

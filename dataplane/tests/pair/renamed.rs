@@ -3,8 +3,8 @@ use std::fs;
 
 use dwcp_abi::wire::TreeOptions;
 
-use crate::data::{assert_same, bytes};
-use crate::node::{CLEAR, pair};
+use crate::pair::data::{assert_same, bytes};
+use crate::pair::node::{CLEAR, pair};
 
 const FILES: usize = 300;
 

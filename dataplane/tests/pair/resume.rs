@@ -10,9 +10,9 @@ use dwcp_abi::wire::{CHUNK_BYTES, JobChanges};
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
-use crate::data::{assert_no_corrupt_file, assert_same, bytes, files, is_temporary, tree};
-use crate::events::End;
-use crate::node::{CLEAR, Node, pair_over};
+use crate::pair::data::{assert_no_corrupt_file, assert_same, bytes, files, is_temporary, tree};
+use crate::pair::events::End;
+use crate::pair::node::{CLEAR, Node, pair_over};
 
 const SIZES: [usize; 4] = [100, 70_000, 1_500_000, 24_000_001];
 const TOTAL: u64 = 100 + 70_000 + 1_500_000 + 24_000_001;

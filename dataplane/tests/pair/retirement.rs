@@ -8,10 +8,10 @@ use dwcp_abi::shm::{NodeCounter, WorkerCounter};
 use dwcp_testkit::address;
 use tempfile::TempDir;
 
-use crate::data::bytes;
-use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair, whole};
-use crate::tunnels::echo;
+use crate::pair::data::bytes;
+use crate::pair::events::ObservedEvent;
+use crate::pair::node::{CLEAR, Node, Shape, TIMEOUT, pair, whole};
+use crate::pair::tunnels::echo;
 
 const FILE_BYTES: usize = 48 << 20;
 

@@ -7,9 +7,9 @@ use dwcp_abi::ipc::{Command, Ping};
 use dwcp_abi::shm::{COMMAND_RING, EVENT_RING, RING_HEADER_BYTES, Section, WorkerCounter};
 use tempfile::TempDir;
 
-use crate::data::{assert_same, bytes, tree};
-use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, pair};
+use crate::pair::data::{assert_same, bytes, tree};
+use crate::pair::events::ObservedEvent;
+use crate::pair::node::{CLEAR, Node, pair};
 
 /// Byte offsets in a ring's header; the golden files pin them.
 const TAIL: u64 = 0;

@@ -6,8 +6,8 @@ use std::process::Command;
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_testkit::{Need, require};
 
-use crate::data::bytes;
-use crate::node::{CLEAR, pair};
+use crate::pair::data::bytes;
+use crate::pair::node::{CLEAR, pair};
 
 /// The bytes that each connection to `address` has sent.
 fn sent_bytes(address: &str) -> Vec<u64> {

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use dwcp_abi::wire::CHUNK_BYTES;
 
-use crate::data::bytes;
-use crate::node::{CLEAR, Shape, pair};
+use crate::pair::data::bytes;
+use crate::pair::node::{CLEAR, Shape, pair};
 
 const CHUNK: u64 = CHUNK_BYTES as u64;
 /// The last chunk is smaller, and ends within a page.

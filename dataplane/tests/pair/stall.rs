@@ -3,8 +3,8 @@ use std::fs;
 
 use dwcp_testkit::{FaultProxy, address};
 
-use crate::data::bytes;
-use crate::node::{CLEAR, Shape, pair_over};
+use crate::pair::data::bytes;
+use crate::pair::node::{CLEAR, Shape, pair_over};
 
 fn send_past_a_lane_that_stalls(shape: Shape) {
     let listen = address();

@@ -11,11 +11,11 @@ use dwcp_testkit::mount::{EXT4_NEEDS, FUSE_NEEDS, Mount};
 use dwcp_testkit::{Need, address, require};
 use tempfile::TempDir;
 
-use crate::data::{assert_same, bytes, tree};
-use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair, whole};
-use crate::swarms::member::{Declaration, SOURCE, members, receiver};
-use crate::tunnels::echo;
+use crate::pair::data::{assert_same, bytes, tree};
+use crate::pair::events::ObservedEvent;
+use crate::pair::node::{CLEAR, Node, Shape, TIMEOUT, pair, whole};
+use crate::pair::swarms::member::{Declaration, SOURCE, members, receiver};
+use crate::pair::tunnels::echo;
 
 const EPOLL: Shape = Shape { backend: 2, ..CLEAR };
 /// A size that exceeds a worker's buffers and socket buffers combined.

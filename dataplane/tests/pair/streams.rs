@@ -11,9 +11,9 @@ use dwcp_abi::shm::WorkerCounter;
 use dwcp_abi::wire::{PART_BYTES, TreeOptions};
 use dwcp_testkit::{FaultProxy, address};
 
-use crate::data::{bytes, files, is_temporary};
-use crate::events::End;
-use crate::node::{CLEAR, Node, Shape, pair, pair_over};
+use crate::pair::data::{bytes, files, is_temporary};
+use crate::pair::events::End;
+use crate::pair::node::{CLEAR, Node, Shape, pair, pair_over};
 
 const PART: usize = PART_BYTES as usize;
 

@@ -13,9 +13,9 @@ use dwcp_abi::ipc::swarm::{
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
 use nix::mount::MsFlags;
 
-use crate::data::{assert_same, bytes, files, tree};
-use crate::files::Mounted;
-use crate::node::{CLEAR, Shape};
+use crate::pair::data::{assert_same, bytes, files, tree};
+use crate::pair::files::Mounted;
+use crate::pair::node::{CLEAR, Shape};
 use member::{Declaration, Member, SOURCE, local_path, members, receiver};
 
 const SIZES: [usize; 5] = [0, 1, 70_000, 300_000, 6 << 20];

@@ -15,9 +15,9 @@ use dwcp_abi::shm::NodeCounter;
 use dwcp_testkit::{FaultProxy, address};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use crate::data::bytes;
-use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, whole};
+use crate::pair::data::bytes;
+use crate::pair::events::ObservedEvent;
+use crate::pair::node::{CLEAR, Node, Shape, TIMEOUT, whole};
 
 /// A pair with a tunnel from the first node to `target` at the second, and the proxy that their lanes go through.
 pub(crate) struct Fixture {

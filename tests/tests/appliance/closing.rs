@@ -1,7 +1,7 @@
 //! When a command returns, its transfer keeps no mount or volume busy.
 use dwcp_testkit::{Need, require};
 
-use crate::pair::Pair;
+use crate::appliance::pair::Pair;
 
 /// `on_disks COMMAND...` runs a command with a file in each of two new mounts, and unmounts them directly afterwards.
 const ON_DISKS: &str = r#"

@@ -1,5 +1,5 @@
 //! Passes that free space between configured peers, and `--max-delete`, which limits all passes together.
-use crate::pair::Pair;
+use crate::appliance::pair::Pair;
 
 #[test]
 fn the_copying_pass_gets_only_the_rest_of_the_limit() {

@@ -3,7 +3,7 @@ use std::fs;
 
 use dwcp_testkit::Node;
 
-use crate::incoming::{document, pair, shell, succeed};
+use crate::appliance::incoming::{document, pair, shell, succeed};
 
 #[test]
 fn the_current_file_is_named_in_both_directions_and_status_lists_the_transfer() {

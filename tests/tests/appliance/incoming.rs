@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::Fixture;
+use crate::appliance::Fixture;
 
 /// Starts the nodes west and east as each other's peers.
 pub(crate) fn pair() -> (TempDir, Node, Node) {

@@ -87,7 +87,7 @@ fn port(address: &str) -> &str {
 /// Creates files of several sizes.
 fn fill(directory: &Path) {
     for (index, size) in [0, 17, 4000, 300_000, 5_000_000].into_iter().enumerate() {
-        fs::write(directory.join(format!("{index}.bin")), crate::pattern(size)).unwrap();
+        fs::write(directory.join(format!("{index}.bin")), crate::appliance::pattern(size)).unwrap();
     }
 }
 

@@ -1,6 +1,6 @@
 //! Work that comes from a backup, or whose pins a node has lost, changes nothing until an operator resumes it.
-use crate::pair::Pair;
-use crate::safeguards::{FETCH, SEND};
+use crate::appliance::pair::Pair;
+use crate::appliance::safeguards::{FETCH, SEND};
 
 impl Pair {
     fn fill(&self, source: &str, mirror: &str) {

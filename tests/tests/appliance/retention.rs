@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::json;
 
-use crate::pair::Pair;
+use crate::appliance::pair::Pair;
 
 #[test]
 fn an_idle_node_removes_a_report_after_the_retention_period_of_transfers() {

@@ -1,7 +1,7 @@
 //! A host in an operand of `dwcp sync` means the same whether or not the local node is available.
 use dwcp_testkit::{Need, require};
 
-use crate::pair::Pair;
+use crate::appliance::pair::Pair;
 
 /// The remote shell only records that it was started.
 const SHELL: &str = "-e 'sh shell'";

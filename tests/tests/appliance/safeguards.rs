@@ -8,7 +8,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::pair::Pair;
+use crate::appliance::pair::Pair;
 
 /// A mount that is unmounted on drop.
 struct Mounted(PathBuf);

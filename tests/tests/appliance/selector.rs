@@ -5,7 +5,7 @@ use dwcp_testkit::{Node, Setup};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::incoming::succeed;
+use crate::appliance::incoming::succeed;
 
 /// The limit gives the selector a link rate from the first chunk on. Deltas would bypass the selector.
 fn settings() -> Value {

@@ -5,7 +5,7 @@ use dwcp_testkit::{Node, Setup};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::incoming::{document, pair, succeed};
+use crate::appliance::incoming::{document, pair, succeed};
 
 /// Each of these transfers would take more than half an hour.
 const SLOW: &str = "head -c 16M /dev/urandom > slow; for i in $(seq 50); do \

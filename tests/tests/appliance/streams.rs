@@ -44,7 +44,7 @@ impl Fixture {
     }
 
     fn data(&self, size: usize) -> Vec<u8> {
-        let data = crate::pattern((size / 4 + 1) * 4);
+        let data = crate::appliance::pattern((size / 4 + 1) * 4);
         fs::write(self.directory.path().join("data"), &data).unwrap();
         data
     }

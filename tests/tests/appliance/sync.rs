@@ -6,7 +6,7 @@ use std::process::Command;
 use dwcp_testkit::{Need, process, require};
 use nix::sys::signal::Signal;
 
-use crate::pair::Pair;
+use crate::appliance::pair::Pair;
 
 const TREE: &str =
     "mkdir -p src/sub; echo one > src/a; head -c 600000 /dev/urandom > src/sub/large; ln -s a src/link";

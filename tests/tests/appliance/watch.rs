@@ -12,7 +12,7 @@ use dwcp_testkit::{Process, process};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::pair::Pair;
+use crate::appliance::pair::Pair;
 
 /// Every entry below a directory with its mode and its content or target, except those named `cache`.
 fn listing(root: &Path, path: &Path) -> Vec<String> {

@@ -5,7 +5,7 @@ use std::path::Path;
 use dwcp_testkit::{Host, Node, Setup};
 use serde_json::json;
 
-use crate::system::dwcp;
+use crate::booted::system::dwcp;
 
 const HOME: &str = "/run/far";
 const LISTEN: &str = "127.0.0.1:6100";

@@ -3,9 +3,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
-use crate::DATAPLANE;
-use crate::far::RemoteNode;
-use crate::system::{capabilities, dwcp, main_pid, run, show};
+use crate::booted::DATAPLANE;
+use crate::booted::far::RemoteNode;
+use crate::booted::system::{capabilities, dwcp, main_pid, run, show};
 
 /// The name has characters that are special in unit files.
 const HOME: &str = "/home/a %h:\"b";

@@ -2,9 +2,9 @@
 use std::fs;
 use std::process::Command;
 
-use crate::CONTROL;
-use crate::far::RemoteNode;
-use crate::system::{WAIT, dwcp, journal, run, show};
+use crate::booted::CONTROL;
+use crate::booted::far::RemoteNode;
+use crate::booted::system::{WAIT, dwcp, journal, run, show};
 
 const HOOK: &str = "/usr/local/bin/reload-shop";
 /// Its reload succeeds only if the delivered file is good.

@@ -4,9 +4,9 @@ use std::process::{Command, Stdio};
 
 use dwcp_testkit::OutputInTime as _;
 
-use crate::far::RemoteNode;
-use crate::system::{WAIT, dwcp, main_pid, ready, run};
-use crate::{CONTROL, DAEMONS, DATAPLANE};
+use crate::booted::far::RemoteNode;
+use crate::booted::system::{WAIT, dwcp, main_pid, ready, run};
+use crate::booted::{CONTROL, DAEMONS, DATAPLANE};
 
 pub(crate) fn waits_for_a_stream() {
     for unit in [DATAPLANE, "dwcp.service"] {

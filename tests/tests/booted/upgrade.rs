@@ -7,9 +7,9 @@ use std::process::{Command, Output};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
-use crate::far::RemoteNode;
-use crate::system::{DATABASE, WAIT, dwcp, main_pid, run};
-use crate::{DAEMONS, DATAPLANE, PROGRAM, step};
+use crate::booted::far::RemoteNode;
+use crate::booted::system::{DATABASE, WAIT, dwcp, main_pid, run};
+use crate::booted::{DAEMONS, DATAPLANE, PROGRAM, step};
 
 pub(crate) fn in_mid_transfer(package: &str) {
     // A trailing byte distinguishes the installed dataplane from the package's.
@@ -30,13 +30,13 @@ pub(crate) fn in_mid_transfer(package: &str) {
     a_busy_or_refusing_dpkg_changes_nothing(package);
 
     step("upgrade");
-    let (pids, handovers) = (DAEMONS.map(main_pid), crate::socket_handovers());
+    let (pids, handovers) = (DAEMONS.map(main_pid), crate::booted::socket_handovers());
     assert_success(&command(&["upgrade", package]));
     assert_eq!(size(), packaged);
     for (unit, pid) in DAEMONS.into_iter().zip(pids) {
         assert!(![0, pid].contains(&main_pid(unit)), "{unit} still runs the old version");
     }
-    assert_eq!(crate::socket_handovers(), handovers + 1);
+    assert_eq!(crate::booted::socket_handovers(), handovers + 1);
     let after = send("after");
 
     step("rollback");

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::system::run;
+use crate::booted::system::run;
 
 /// The node needs exactly the two commands that the guide lists. Then every blocking check passes.
 pub(crate) fn reaches_go() {

@@ -1,5 +1,5 @@
 //! Back In Time, which finds changes and errors in rsync's output.
-use crate::machine::{HOME, USER, compare_with_rsync, write};
+use crate::callers::machine::{HOME, USER, compare_with_rsync, write};
 
 #[test]
 fn back_in_time_behaves_as_with_rsync() {

@@ -4,7 +4,7 @@ use std::process::Stdio;
 use dwcp_testkit::postgres::Server;
 use dwcp_testkit::{Process, until};
 
-use crate::machine::{Failures, HOME, Machine, USER, compare_with_rsync, shrink_backup_disk, write};
+use crate::callers::machine::{Failures, HOME, Machine, USER, compare_with_rsync, shrink_backup_disk, write};
 
 #[test]
 fn barman_behaves_as_with_rsync() {

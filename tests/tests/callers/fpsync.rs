@@ -1,5 +1,5 @@
 //! fpsync, which runs several copies at once, each with a list of files or, with `-E`, of directories.
-use crate::machine::{Failures, Machine, compare_with_rsync};
+use crate::callers::machine::{Failures, Machine, compare_with_rsync};
 
 #[test]
 fn fpsync_by_files_behaves_as_with_rsync() {

@@ -1,5 +1,5 @@
 //! rsnapshot with `one_fs`, whose source is a file system with another one inside.
-use crate::machine::{HOME, compare_with_rsync, write};
+use crate::callers::machine::{HOME, compare_with_rsync, write};
 
 #[test]
 fn rsnapshot_behaves_as_with_rsync() {

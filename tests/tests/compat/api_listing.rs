@@ -1,4 +1,4 @@
-//! Lists the public items of `dwcp-api` as calls of the macros in [`crate::api_signatures`].
+//! Lists the public items of `dwcp-api` as calls of the macros in [`crate::compat::api_signatures`].
 //!
 //! It reads the crate's source line by line, and relies on the layout that rustfmt gives it. The compiler checks the
 //! result, so a misread item fails the build.
@@ -9,7 +9,7 @@ use std::path::Path;
 use dwcp_abi::options::Opt;
 use dwcp_api::SyncExtraFlag;
 
-use crate::releases::{self, Release};
+use crate::compat::releases::{self, Release};
 
 pub(crate) const FIXTURE: &str = "api.txt";
 

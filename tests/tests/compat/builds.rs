@@ -3,7 +3,7 @@ use std::fs;
 
 use dwcp_testkit::until;
 
-use crate::node::{Node, path, random_bytes, read, write};
+use crate::compat::node::{Node, path, random_bytes, read, write};
 
 /// One version of the tree at a destination.
 #[derive(Clone, Copy)]

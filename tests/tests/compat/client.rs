@@ -7,8 +7,8 @@ use dwcp_api::{
 };
 use dwcp_testkit::TIMEOUT;
 
-use crate::current_binaries;
-use crate::node::{Node, path, read, sandboxed, write};
+use crate::compat::current_binaries;
+use crate::compat::node::{Node, path, read, sandboxed, write};
 
 async fn program(socket: String) -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::new(Endpoint::Unix(socket.into()), TIMEOUT);

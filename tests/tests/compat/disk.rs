@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
-use crate::node::{ROOT, bind, path};
+use crate::compat::node::{ROOT, bind, path};
 
 /// Mounts an empty file system at [`ROOT`], and gives the sandbox a boot ID that no later run has. Only flushed chunks
 /// of a partial file count after a reboot, so the checks then cover that case.

@@ -9,10 +9,10 @@ use std::path::Path;
 use dwcp_testkit::until;
 use serde_json::{Value, json};
 
-use crate::node::{Node, RELAY, path, random_bytes, read, write};
-use crate::releases::{Release, check_each_image_since};
-use crate::state::{assert_contains, pick};
-use crate::{current_binaries, disk};
+use crate::compat::node::{Node, RELAY, path, random_bytes, read, write};
+use crate::compat::releases::{Release, check_each_image_since};
+use crate::compat::state::{assert_contains, pick};
+use crate::compat::{current_binaries, disk};
 
 pub(crate) const FIXTURE: &str = "fleet.tar.xz";
 

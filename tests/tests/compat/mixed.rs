@@ -2,7 +2,7 @@
 //! versions agree, or that the release accepts what this build sends. The tests run only on request:
 //!
 //! ```sh
-//! DWCP_MIXED_WITH=DIR cargo test -p dwcp-tests --test compat mixed::
+//! DWCP_MIXED_WITH=DIR cargo test -p dwcp-tests compat::mixed::
 //! ```
 mod jobs;
 
@@ -11,12 +11,12 @@ use std::path::Path;
 
 use dwcp_testkit::until;
 
-use crate::builds::Build;
-use crate::node::{Node, dwcp, path, random_bytes, read, sandboxed, write};
-use crate::relay_state::{assert_order_is_relayed, join_dialling_out, wait_until_done};
-use crate::release_state::check_upgrade_during_halt;
-use crate::ssh_startup::sync_through;
-use crate::{binaries_in, current_binaries};
+use crate::compat::builds::Build;
+use crate::compat::node::{Node, dwcp, path, random_bytes, read, sandboxed, write};
+use crate::compat::relay_state::{assert_order_is_relayed, join_dialling_out, wait_until_done};
+use crate::compat::release_state::check_upgrade_during_halt;
+use crate::compat::ssh_startup::sync_through;
+use crate::compat::{binaries_in, current_binaries};
 
 const VARIABLE: &str = "DWCP_MIXED_WITH";
 /// The destination of the standing releases.

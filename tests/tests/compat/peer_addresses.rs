@@ -5,9 +5,9 @@ use std::path::Path;
 
 use dwcp_testkit::until;
 
-use crate::node::{Node, random_bytes, read, write};
-use crate::releases::{Release, check_each_image_since};
-use crate::{current_binaries, disk};
+use crate::compat::node::{Node, random_bytes, read, write};
+use crate::compat::releases::{Release, check_each_image_since};
+use crate::compat::{current_binaries, disk};
 
 pub(crate) const FIXTURE: &str = "addresses.tar.xz";
 

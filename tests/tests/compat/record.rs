@@ -2,15 +2,15 @@
 //! flags of `dwcp sync` come from this build:
 //!
 //! ```sh
-//! DWCP_RECORD_WITH=DIR DWCP_RECORD_SOURCE=CHECKOUT DWCP_RECORD_AS=VERSION cargo test -p dwcp-tests --test compat record::
+//! DWCP_RECORD_WITH=DIR DWCP_RECORD_SOURCE=CHECKOUT DWCP_RECORD_AS=VERSION cargo test -p dwcp-tests compat::record::
 //! ```
 //! `DIR` holds the release's binaries, and `CHECKOUT` its source. A fixture that exists is never replaced.
 use std::fs;
 use std::path::Path;
 
-use crate::node::sandboxed;
-use crate::releases::Release;
-use crate::{
+use crate::compat::node::sandboxed;
+use crate::compat::releases::Release;
+use crate::compat::{
     api_listing, binaries_in, fleet_state, peer_addresses, relay_state, release_records, release_state,
     repository, signalling, ssh_startup, state, surface, swarm, transfer,
 };

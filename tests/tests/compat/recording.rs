@@ -2,7 +2,7 @@
 //! connection sent it, and after `<` otherwise.
 use std::fs;
 
-use crate::releases::Release;
+use crate::compat::releases::Release;
 
 #[derive(Default)]
 pub(crate) struct Recording {

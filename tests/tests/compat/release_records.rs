@@ -1,22 +1,22 @@
 //! This build takes over what only the records of releases say: holds, failure budgets and the sites' reports of their
 //! trees. It also serves a release from the copy that the hub has stored.
 //!
-//! The fixture has the same members and backup as that of [`crate::release_state`], and no source files either.
+//! The fixture has the same members and backup as that of [`crate::compat::release_state`], and no source files either.
 use std::fs;
 use std::path::Path;
 
 use dwcp_testkit::until;
 use serde_json::{Value, json};
 
-use crate::builds::Build;
-use crate::node::{Node, path, read, write};
-use crate::release_state::{
+use crate::compat::builds::Build;
+use crate::compat::node::{Node, path, read, write};
+use crate::compat::release_state::{
     back_up, enrol, hook_calls, listed, replace_hub, send, wait_for_journals, wait_for_site,
     wait_until_current,
 };
-use crate::releases::{Release, check_each_image_since};
-use crate::state::{assert_contains, pick};
-use crate::{current_binaries, disk};
+use crate::compat::releases::{Release, check_each_image_since};
+use crate::compat::state::{assert_contains, pick};
+use crate::compat::{current_binaries, disk};
 
 pub(crate) const FIXTURE: &str = "release-records.tar.xz";
 

@@ -10,11 +10,11 @@ use std::path::Path;
 use dwcp_testkit::until;
 use serde_json::{Value, json};
 
-use crate::builds::Build;
-use crate::node::{Node, path, read, write};
-use crate::releases::{Release, check_each_image_since};
-use crate::state::{assert_contains, pick};
-use crate::{current_binaries, disk};
+use crate::compat::builds::Build;
+use crate::compat::node::{Node, path, read, write};
+use crate::compat::releases::{Release, check_each_image_since};
+use crate::compat::state::{assert_contains, pick};
+use crate::compat::{current_binaries, disk};
 
 pub(crate) const FIXTURE: &str = "releases.tar.xz";
 

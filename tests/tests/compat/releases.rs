@@ -5,7 +5,7 @@ use std::thread::Builder;
 
 use dwcp_testkit::{Need, require};
 
-use crate::node::{SANDBOX_NEEDS, sandboxed};
+use crate::compat::node::{SANDBOX_NEEDS, sandboxed};
 
 pub(crate) struct Release {
     pub(crate) version: String,
@@ -39,7 +39,7 @@ pub(crate) fn check_each_since(first: &str, check: impl Fn(&Release) + Sync) {
     run(&releases, check);
 }
 
-/// Like [`check_each_since`], for a check that restores a [disk image](crate::disk).
+/// Like [`check_each_since`], for a check that restores a [disk image](crate::compat::disk).
 pub(crate) fn check_each_image_since(first: &str, check: impl Fn(&Release) + Sync) {
     if require(&[Need::LoopDevices, Need::Program("xz")]) {
         check_each_since(first, check);

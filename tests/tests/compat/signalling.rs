@@ -8,12 +8,12 @@ use std::path::Path;
 
 use dwcp_testkit::{TIMEOUT, until};
 
-use crate::node::{Node, RELAY, write};
-use crate::recording::{Recording, Side};
-use crate::releases::{Release, check_each_image_since};
-use crate::swarm::identity_of;
-use crate::tls_peer::Lane;
-use crate::{current_binaries, relay_state};
+use crate::compat::node::{Node, RELAY, write};
+use crate::compat::recording::{Recording, Side};
+use crate::compat::releases::{Release, check_each_image_since};
+use crate::compat::swarm::identity_of;
+use crate::compat::tls_peer::Lane;
+use crate::compat::{current_binaries, relay_state};
 
 pub(crate) const FIXTURE: &str = "signalling.txt";
 

@@ -15,12 +15,12 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::node::{ROOT, dwcp, path, read, write};
-use crate::recording::{Recording, Side};
-use crate::releases::{Release, check_each_since};
-use crate::state::assert_contains;
-use crate::tls_peer::Lane;
-use crate::{current_binaries, transfer};
+use crate::compat::node::{ROOT, dwcp, path, read, write};
+use crate::compat::recording::{Recording, Side};
+use crate::compat::releases::{Release, check_each_since};
+use crate::compat::state::assert_contains;
+use crate::compat::tls_peer::Lane;
+use crate::compat::{current_binaries, transfer};
 
 pub(crate) const FIXTURE: &str = "ssh-startup.txt";
 pub(crate) const ATTACHED_FIXTURE: &str = "ssh-attached.txt";

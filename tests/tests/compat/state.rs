@@ -9,9 +9,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use dwcp_testkit::until;
 use serde_json::{Value, json};
 
-use crate::node::{Node, path, random_bytes, read, write};
-use crate::releases::{Release, check_each_image_since};
-use crate::{current_binaries, disk};
+use crate::compat::node::{Node, path, random_bytes, read, write};
+use crate::compat::releases::{Release, check_each_image_since};
+use crate::compat::{current_binaries, disk};
 
 pub(crate) const FIXTURE: &str = "state.tar.xz";
 

@@ -7,9 +7,9 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::current_binaries;
-use crate::node::{Node, dwcp, path, sandboxed, write};
-use crate::releases::Release;
+use crate::compat::current_binaries;
+use crate::compat::node::{Node, dwcp, path, sandboxed, write};
+use crate::compat::releases::Release;
 
 pub(crate) const FIXTURE: &str = "surface.txt";
 

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use dwcp_sys::identity::Identity;
 use dwcp_testkit::{TIMEOUT, until};
 
-use crate::current_binaries;
-use crate::fleet_state::{self, running_files};
-use crate::node::{Node, RELAY, path, read};
-use crate::recording::{Recording, Side};
-use crate::releases::{Release, check_each_image_since};
-use crate::tls_peer::Lane;
+use crate::compat::current_binaries;
+use crate::compat::fleet_state::{self, running_files};
+use crate::compat::node::{Node, RELAY, path, read};
+use crate::compat::recording::{Recording, Side};
+use crate::compat::releases::{Release, check_each_image_since};
+use crate::compat::tls_peer::Lane;
 
 pub(crate) const FIXTURE: &str = "swarm.txt";
 

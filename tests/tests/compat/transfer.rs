@@ -11,11 +11,11 @@ use dwcp_abi::wire::FrameKind;
 use dwcp_sys::identity::Identity;
 use dwcp_testkit::TIMEOUT;
 
-use crate::current_binaries;
-use crate::node::{Node, RELAY, read, write};
-use crate::recording::{Recording, Side};
-use crate::releases::{Release, check_each};
-use crate::tls_peer::Lane;
+use crate::compat::current_binaries;
+use crate::compat::node::{Node, RELAY, read, write};
+use crate::compat::recording::{Recording, Side};
+use crate::compat::releases::{Release, check_each};
+use crate::compat::tls_peer::Lane;
 
 pub(crate) const FIXTURE: &str = "session.txt";
 /// The numbers of the frames that the release can decode.

@@ -10,9 +10,9 @@ use dwcp_testkit::Need;
 use dwcp_transfersim::Rng;
 use nix::sys::signal::Signal;
 
-use crate::host::{LARGE_BYTES, Mounts, Trouble};
-use crate::tree::{Features, Kind, Tree};
-use crate::volumes::Volume;
+use crate::differential::host::{LARGE_BYTES, Mounts, Trouble};
+use crate::differential::tree::{Features, Kind, Tree};
+use crate::differential::volumes::Volume;
 
 /// The remote shell runs the far end on this host.
 pub(crate) const HOST: &str = "127.0.0.1:";

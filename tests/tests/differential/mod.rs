@@ -110,9 +110,7 @@ fn compare(seed: u64, programs: &Path, may_mount: bool) -> Verdict {
     report.extend(differences.iter().map(|line| format!("  {line}\n")));
     report.extend(rsync_errors.lines().chain(found.errors.lines()).map(|line| format!("  stderr: {line}\n")));
     let end = seed + 1;
-    println!(
-        "{report}  replay: DWCP_SEEDS={seed}..{end} cargo test -p dwcp-tests --test differential sync_does"
-    );
+    println!("{report}  replay: DWCP_SEEDS={seed}..{end} cargo test -p dwcp-tests differential::sync_does");
     Verdict::Different
 }
 

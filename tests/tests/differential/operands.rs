@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use dwcp_transfersim::Rng;
 
-use crate::case::Case;
-use crate::tree::{Kind, Tree};
+use crate::differential::case::Case;
+use crate::differential::tree::{Kind, Tree};
 
 impl Case {
     /// Returns the sources, and the directory that corresponds to `src` after the transfer.

@@ -6,11 +6,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use crate::case::Case;
-use crate::host::Trouble;
-use crate::run::Observed;
-use crate::tree::EPOCH;
-use crate::{accounts, volumes};
+use crate::differential::case::Case;
+use crate::differential::host::Trouble;
+use crate::differential::run::Observed;
+use crate::differential::tree::EPOCH;
+use crate::differential::{accounts, volumes};
 
 pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<String> {
     let mut lines = BTreeSet::from([format!("exit code {:?}", output.status.code())]);

@@ -11,9 +11,9 @@ use nix::sys::signal::killpg;
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::case::Case;
-use crate::host::{self, Trouble};
-use crate::{accounts, outcome};
+use crate::differential::case::Case;
+use crate::differential::host::{self, Trouble};
+use crate::differential::{accounts, outcome};
 
 /// A directory that every user may enter, with `dwcp` and a remote shell that runs its command on this host.
 pub(crate) fn install() -> TempDir {

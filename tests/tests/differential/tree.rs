@@ -11,7 +11,7 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, makedev, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 
-use crate::accounts::Acl;
+use crate::differential::accounts::Acl;
 
 /// All generated times lie within a day of this one.
 pub(crate) const EPOCH: i64 = 1_600_000_000;

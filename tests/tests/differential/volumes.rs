@@ -9,8 +9,8 @@ use dwcp_transfersim::Rng;
 use nix::sys::stat::{Mode, SFlag, mknod};
 use tempfile::NamedTempFile;
 
-use crate::case::Case;
-use crate::tree::{Kind, Tree};
+use crate::differential::case::Case;
+use crate::differential::tree::{Kind, Tree};
 
 /// The name of the volume or its image in both trees.
 pub(crate) const NAME: &str = "volume";

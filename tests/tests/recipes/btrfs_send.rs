@@ -1,6 +1,6 @@
 //! A full and an incremental stream restore a subvolume on another btrfs, and a truncated stream is not stored.
-use crate::container::{Container, has_btrfs};
-use crate::page::Recipe;
+use crate::recipes::container::{Container, has_btrfs};
+use crate::recipes::page::Recipe;
 
 /// Makes `btrfs send` fail after a part of its output.
 const TRUNCATE_SEND: &str = r#"

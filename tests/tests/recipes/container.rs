@@ -11,7 +11,7 @@ use dwcp_testkit::{
 };
 use tempfile::TempDir;
 
-use crate::{is_installed, repository};
+use crate::recipes::{is_installed, repository};
 
 pub(crate) struct Container {
     pub(crate) name: &'static str,

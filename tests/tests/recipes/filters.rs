@@ -5,9 +5,9 @@ use std::process::Command;
 use dwcp_testkit::{Host, OutputInTime as _, Permits};
 use tempfile::TempDir;
 
-use crate::container::PATH;
-use crate::page::{blocks, code_spans, rows, section};
-use crate::{is_installed, read};
+use crate::recipes::container::PATH;
+use crate::recipes::page::{blocks, code_spans, rows, section};
+use crate::recipes::{is_installed, read};
 
 #[test]
 fn dwcp_does_what_the_guide_says() {

@@ -1,7 +1,7 @@
 //! A migration preserves all metadata, and its verification finds a change that size and time do not show.
-use crate::container::Container;
-use crate::page::Recipe;
-use crate::{assert_contains, is_installed};
+use crate::recipes::container::Container;
+use crate::recipes::page::Recipe;
+use crate::recipes::{assert_contains, is_installed};
 
 #[test]
 fn the_new_server_gets_an_exact_copy() {

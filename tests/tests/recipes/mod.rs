@@ -43,7 +43,7 @@ fn every_recipe_has_a_test_and_a_link_in_the_readme() {
     for entry in fs::read_dir(repository().join("docs/recipes")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         let module = name.trim_end_matches(".md").replace('-', "_");
-        assert!(include_str!("main.rs").contains(&format!("\nmod {module};")), "{name} has no test");
+        assert!(include_str!("mod.rs").contains(&format!("\nmod {module};")), "{name} has no test");
         let test = read(&format!("tests/tests/recipes/{module}.rs"));
         assert_contains(&test, &format!("Recipe::open(\"{name}\""));
         assert_contains(&read("README.md"), &format!("(docs/recipes/{name})"));

@@ -1,7 +1,7 @@
 //! The timer runs the backup, and each kind of failure reaches the webhook and leaves the mirror intact.
-use crate::assert_contains;
-use crate::container::Container;
-use crate::page::Recipe;
+use crate::recipes::assert_contains;
+use crate::recipes::container::Container;
+use crate::recipes::page::Recipe;
 
 const MIRROR: &str = "/srv/backups/paris/current";
 const WEBHOOK: &str = r#"

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use dwcp_testkit::Finished;
 
-use crate::container::{Container, POLL};
+use crate::recipes::container::{Container, POLL};
 
 /// A page in `docs/recipes`. Each code block starts with a line such as `# On lyon and tokyo`. Dropping the recipe fails
 /// the test unless every block has succeeded at least once.
@@ -16,7 +16,7 @@ pub(crate) struct Recipe<'a> {
 
 impl<'a> Recipe<'a> {
     pub(crate) fn open(name: &str, hosts: &'a [Container]) -> Self {
-        let text = crate::read(&format!("docs/recipes/{name}"));
+        let text = crate::recipes::read(&format!("docs/recipes/{name}"));
         let untested = RefCell::new(blocks(&text).map(str::to_owned).collect());
         Self { text, hosts, untested }
     }
@@ -46,7 +46,7 @@ impl<'a> Recipe<'a> {
         for block in blocks(self.section(heading)) {
             let mut script = block.to_owned();
             for (printed, actual) in replacements {
-                crate::assert_contains(&script, printed);
+                crate::recipes::assert_contains(&script, printed);
                 script = script.replace(printed, actual);
             }
             for host in self.hosts_of(block) {

@@ -1,7 +1,7 @@
 //! A bad release stops at the canary, a shop that was off catches up, and a rollback reaches both shops.
-use crate::assert_contains;
-use crate::container::Container;
-use crate::page::Recipe;
+use crate::recipes::assert_contains;
+use crate::recipes::container::Container;
+use crate::recipes::page::Recipe;
 
 const RELEASE: &str = "Release a version";
 const CHECK: &str = "Check the shops";

@@ -1,6 +1,6 @@
 //! Snapshots share unchanged files, only a complete run rotates them, and an old one restores the tree of its day.
-use crate::container::Container;
-use crate::page::Recipe;
+use crate::recipes::container::Container;
+use crate::recipes::page::Recipe;
 
 #[test]
 fn an_old_snapshot_survives_changes_and_failed_runs() {

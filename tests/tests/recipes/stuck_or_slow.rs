@@ -1,6 +1,6 @@
 //! One transfer meets each fault in the page's first table and two rate limits. The commands name and remove them.
-use crate::container::Container;
-use crate::page::{Recipe, code_spans, rows};
+use crate::recipes::container::Container;
+use crate::recipes::page::{Recipe, code_spans, rows};
 
 const STUCK: &str = "Find out why it waits";
 const SLOW: &str = "Find out why it is slow";

@@ -1,6 +1,6 @@
 //! One transfer uses both uplinks, survives the loss of the default route's link, and returns to it.
-use crate::container::Container;
-use crate::page::Recipe;
+use crate::recipes::container::Container;
+use crate::recipes::page::Recipe;
 
 #[test]
 fn a_transfer_uses_both_uplinks_and_survives_the_loss_of_one() {

@@ -1,7 +1,7 @@
 //! `cargo install` leaves only `~/.cargo/bin/dwcp`. That program is enough for an ordinary user to sync over ssh.
-use crate::container::Container;
-use crate::page::{blocks, section};
-use crate::{assert_contains, read};
+use crate::recipes::container::Container;
+use crate::recipes::page::{blocks, section};
+use crate::recipes::{assert_contains, read};
 
 /// Creates the account, and moves `dwcp` out of the system's `PATH`. The daemons are removed.
 const PREPARE: &str = "

@@ -1,7 +1,7 @@
 //! The standby gets the disk as it was at the snapshot, while QEMU's block layer has the image open and writes to it.
-use crate::container::{Container, has_btrfs};
-use crate::is_installed;
-use crate::page::Recipe;
+use crate::recipes::container::{Container, has_btrfs};
+use crate::recipes::is_installed;
+use crate::recipes::page::Recipe;
 
 #[test]
 fn the_standby_always_has_one_whole_snapshot() {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use dwcp_testkit::{Finished, Fleet, Node, Running, Setup, TIMEOUT, Wait};
 use serde_json::{Value, json};
 
-use crate::disk::{DISKS, Disk, FileSystem, files};
+use crate::storage::disk::{DISKS, Disk, FileSystem, files};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Driver {

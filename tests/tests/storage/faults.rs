@@ -7,8 +7,8 @@ use std::time::Duration;
 use dwcp_testkit::process;
 use nix::fcntl::posix_fallocate;
 
-use crate::disk::files;
-use crate::driver::{Driver, FLEET, Rig, WAIT, create, succeeded};
+use crate::storage::disk::files;
+use crate::storage::driver::{Driver, FLEET, Rig, WAIT, create, succeeded};
 
 const MIB: usize = 1 << 20;
 /// At this rate, a test has seconds in which to interfere.

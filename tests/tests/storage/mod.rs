@@ -24,7 +24,7 @@ fn run(file_system: FileSystem, driver: Driver, scenario: fn(&Rig)) {
 macro_rules! scenarios {
     ($file_system:ident, $($name:ident: $driver:ident),*) => {$(
         mod $name {
-            use crate::{Driver, FileSystem, faults, run, updates};
+            use crate::storage::{Driver, FileSystem, faults, run, updates};
 
             #[test]
             fn updates() {

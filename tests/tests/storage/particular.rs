@@ -1,9 +1,9 @@
 //! Situations that only one kind of storage has.
 use std::fs::{self, File};
 
-use crate::disk::{FileSystem, files, shell};
-use crate::driver::{Driver, FLEET, WAIT, create};
-use crate::run;
+use crate::storage::disk::{FileSystem, files, shell};
+use crate::storage::driver::{Driver, FLEET, WAIT, create};
+use crate::storage::run;
 
 #[test]
 fn smb_keeps_a_version_of_files_that_another_program_has_open() {

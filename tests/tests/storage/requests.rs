@@ -3,9 +3,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use crate::disk::{FileSystem, shell};
-use crate::driver::{Driver, Rig, create, succeeded};
-use crate::run;
+use crate::storage::disk::{FileSystem, shell};
+use crate::storage::driver::{Driver, Rig, create, succeeded};
+use crate::storage::run;
 
 #[test]
 fn nfs3_gets_about_as_many_as_from_rsync() {

@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use crate::disk::files;
-use crate::driver::{Driver, Rig, WAIT, create, succeeded};
+use crate::storage::disk::files;
+use crate::storage::driver::{Driver, Rig, WAIT, create, succeeded};
 
 const LARGE_BYTES: usize = 400_000;
 

@@ -6,8 +6,8 @@
 //! Control must also follow its table of layers in ARCHITECTURE.md.
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::tokens::{Token, skip_group, text_at, tokens};
-use crate::{File, holds};
+use crate::tidy::tokens::{Token, skip_group, text_at, tokens};
+use crate::tidy::{File, holds};
 
 /// For each module, the modules that it uses and the location of the first use.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;

@@ -2,7 +2,7 @@
 //! file and, if they have an anchor, to a heading in that file. Links from alert rules to the runbook are checked too.
 use std::collections::BTreeSet;
 
-use crate::{File, holds};
+use crate::tidy::{File, holds};
 
 const ALERT_RULES: &str = "configs/prometheus/dwcp.rules.yml";
 /// Names of other programs and of the kernel, and names that our code builds at run time.

@@ -1,5 +1,5 @@
 //! Rule: crates may have only the dependencies that are listed here.
-use crate::{File, holds};
+use crate::tidy::{File, holds};
 
 /// Each crate's directory and its allowed dependencies. `tests` and `benches` may use the libraries in `ALL`.
 const MAP: &[(&str, &[&str])] = &[

@@ -1,5 +1,5 @@
 //! Rules for tracked files: no build artifacts, and no shell scripts except the CI entry point.
-use crate::{File, holds};
+use crate::tidy::{File, holds};
 
 const SCRIPT: &str = ".ci/run";
 /// Recorded from a release's binaries, so this build cannot regenerate them.

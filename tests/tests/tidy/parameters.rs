@@ -1,6 +1,6 @@
 //! Rule: no function parameter is a tuple pattern, because a tuple hides the meaning of its fields at the call site.
-use crate::tokens::{Token, skip_group, text_at, tokens};
-use crate::{File, holds};
+use crate::tidy::tokens::{Token, skip_group, text_at, tokens};
+use crate::tidy::{File, holds};
 
 fn check(files: &[File]) -> Vec<String> {
     let mut complaints = Vec::new();

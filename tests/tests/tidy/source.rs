@@ -1,5 +1,5 @@
 //! Rules for source files: the allowed locations of `unsafe`, module headers, file length and forbidden markers.
-use crate::{File, holds, tokens};
+use crate::tidy::{File, holds, tokens};
 
 const UNSAFE_PLACES: &[&str] = &["crates/base/sys/", "ebpf/", "crates/base/abi/src/bpf/"];
 const LINES_MAX: usize = 900;

@@ -1,5 +1,5 @@
 //! Rule: no file uses a word that has a standard replacement and no other meaning in this project.
-use crate::{File, holds};
+use crate::tidy::{File, holds};
 
 /// Each word and its replacement. Plurals are rejected too.
 const RETIRED: &[(&str, &str)] = &[

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use dwcp_sys::socket::tcp_stats;
 use dwcp_wan::Emulator;
 
-use crate::{both_ways, start};
+use crate::wan::{both_ways, start};
 
 /// The kernel measures the RTT in whole microseconds.
 const ROUNDING: Duration = Duration::from_micros(2);

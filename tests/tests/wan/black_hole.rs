@@ -5,7 +5,7 @@ use std::num::NonZeroU8;
 use dwcp_testkit::until;
 use dwcp_wan::{BlackHole, Emulator};
 
-use crate::{both_ways, start};
+use crate::wan::{both_ways, start};
 
 #[test]
 fn a_black_hole_drops_the_selected_packets_of_one_link() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dwcp_wan::{Emulator, LinkSpec, Snapshot};
 
-use crate::{both_ways, start};
+use crate::wan::{both_ways, start};
 
 const REQUESTS: u8 = 20;
 

@@ -8,7 +8,7 @@ use dwcp_wan::emulator::Offload;
 use dwcp_wan::{Emulator, LinkSpec};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use crate::{both_ways, start};
+use crate::wan::{both_ways, start};
 
 const DATAGRAM_BYTES: usize = 300;
 /// Datagrams per send with segmentation offload.

@@ -62,7 +62,7 @@ fn an_unprivileged_user_gets_a_skip_message() {
     }
     // This path works even if the user cannot search the binary's parent directories.
     let mut ourselves = Command::new("/proc/self/exe");
-    ourselves.args(["--exact", "directions::directions_are_configured_independently", "--show-output"]);
+    ourselves.args(["--exact", "wan::directions::directions_are_configured_independently", "--show-output"]);
     let output = ourselves.current_dir("/").uid(65534).gid(65534).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{output:?}");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use dwcp_wan::star::{Hop, Star, Topology};
 use dwcp_wan::unavailable;
 
-use crate::LOCK;
+use crate::wan::LOCK;
 
 const BYTES: usize = 1_000_000;
 

@@ -6,7 +6,7 @@ use dwcp_sys::socket::set_congestion_control;
 use dwcp_wan::emulator::Offload;
 use dwcp_wan::{Emulator, LinkSpec, Snapshot};
 
-use crate::{both_ways, start};
+use crate::wan::{both_ways, start};
 
 const BYTES: usize = 6 << 20;
 

@@ -9,9 +9,9 @@ use dwcp_dataplane::connector::{Payload, Purpose};
 
 use super::member::{Declaration, Member, SOURCE, members, receiver};
 use super::{TO_B, assert_arrived};
-use crate::data::tree;
-use crate::hostile_peer::{HostilePeer, Line};
-use crate::node::CLEAR;
+use crate::pair::data::tree;
+use crate::pair::hostile_peer::{HostilePeer, Line};
+use crate::pair::node::CLEAR;
 
 fn introduce(hostile: &HostilePeer, member: &mut Member, address: String) {
     member.peers.push(("x", hostile.named("").fingerprint, address));

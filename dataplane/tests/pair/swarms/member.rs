@@ -15,7 +15,7 @@ use dwcp_sys::ipc::{receive_message, send_message};
 use dwcp_testkit::address;
 use tempfile::TempDir;
 
-use crate::node::{Named, Node, Shape, TIMEOUT, connect};
+use crate::pair::node::{Named, Node, Shape, TIMEOUT, connect};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 

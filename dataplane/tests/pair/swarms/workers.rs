@@ -7,9 +7,9 @@ use dwcp_abi::wire::JobShare;
 
 use super::member::{Declaration, members, receiver};
 use super::{TO_B, assert_arrived};
-use crate::copies::assert_copied_at_most;
-use crate::data::{bytes, tree};
-use crate::node::{CLEAR, Shape};
+use crate::pair::copies::assert_copied_at_most;
+use crate::pair::data::{bytes, tree};
+use crate::pair::node::{CLEAR, Shape};
 
 #[test]
 fn workers_compress_and_count_pieces_on_both_backends() {

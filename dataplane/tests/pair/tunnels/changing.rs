@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use super::{Fixture, echo, exchange, is_refused, serve};
-use crate::events::ObservedEvent;
-use crate::node::{CLEAR, TIMEOUT};
+use crate::pair::events::ObservedEvent;
+use crate::pair::node::{CLEAR, TIMEOUT};
 
 impl Fixture {
     /// Reapplies both configurations, starting with the node that connects to targets.

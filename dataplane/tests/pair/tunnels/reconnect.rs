@@ -5,7 +5,7 @@ use dwcp_abi::ipc::TunnelState;
 
 use super::changing::begun;
 use super::{Fixture, echo, exchange, is_refused};
-use crate::node::CLEAR;
+use crate::pair::node::CLEAR;
 
 #[test]
 fn a_peer_killed_and_started_again_breaks_connections_and_takes_new_ones() {

@@ -8,9 +8,9 @@ use std::thread;
 use dwcp_abi::ipc::PathClassification;
 
 use super::{Fixture, serve};
-use crate::data::bytes;
-use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Shape, TIMEOUT};
+use crate::pair::data::bytes;
+use crate::pair::events::ObservedEvent;
+use crate::pair::node::{CLEAR, Shape, TIMEOUT};
 
 /// Not a multiple of the frame size, so that misplaced frames are noticed.
 const BLOCK_BYTES: usize = 1_000_003;

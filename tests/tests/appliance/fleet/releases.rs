@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use super::data::{assert_same, names, write_random, write_tree};
 use super::orders::{part, wait_for_part};
 use super::placement::assert_fails;
-use crate::stopping::{await_exit, begin_stop};
+use crate::appliance::stopping::{await_exit, begin_stop};
 
 #[test]
 fn a_next_version_travels_as_a_delta_also_to_a_write_only_export() {

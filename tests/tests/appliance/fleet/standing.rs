@@ -11,7 +11,7 @@ use super::data::{assert_same, write_tree};
 use super::orders::{part, wait_for_part};
 use super::placement::assert_fails;
 use super::releases::{calls, write_hook};
-use crate::safeguards::Disk;
+use crate::appliance::safeguards::Disk;
 
 #[test]
 fn a_later_member_gets_the_release_in_force_from_a_neighbour() {

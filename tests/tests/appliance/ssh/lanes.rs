@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use super::fill;
 use super::local::Host;
 use super::rig::Rig;
-use crate::assert_same;
+use crate::appliance::assert_same;
 
 #[test]
 fn a_transfer_starts_inside_the_remote_shell_and_moves_to_direct_lanes() {

@@ -38,7 +38,7 @@ use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::assert_same;
+use crate::appliance::assert_same;
 use rig::{Rig, listening_ports, program};
 
 const INSIDE_SSH: &str = "the data travels inside ssh";

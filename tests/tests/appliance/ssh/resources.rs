@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::fill;
 use super::local::Host;
 use super::rig::processes_with;
-use crate::assert_same;
+use crate::appliance::assert_same;
 
 #[test]
 fn a_local_copy_needs_no_network_and_little_address_space() {

@@ -8,7 +8,7 @@ use dwcp_testkit::{Need, OutputInTime as _, Permits, Process, dwcp, require, unt
 use dwcp_wan::Namespace;
 use tempfile::TempDir;
 
-use crate::classes::wire;
+use crate::appliance::classes::wire;
 
 pub(super) struct Rig {
     pub(super) near: Namespace,

@@ -95,7 +95,7 @@ fn drawn_topologies_keep_to_standby_and_limits() {
             .map(|&seed| (seed, std::thread::spawn(move || Topology::draw(seed).run())))
             .collect();
         for seed in runs.into_iter().filter_map(|(seed, run)| run.join().is_err().then_some(seed)) {
-            let test = "cargo test -p dwcp-tests --test appliance drawn_topologies";
+            let test = "cargo test -p dwcp-tests drawn_topologies";
             let topology = Topology::draw(seed);
             failures.push(format!("DWCP_FIRST_SEED={seed} DWCP_TOPOLOGY_SEEDS=1 {test}\n{topology:?}"));
         }

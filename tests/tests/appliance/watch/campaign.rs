@@ -23,7 +23,7 @@ use std::{env, fs, thread};
 
 use dwcp_testkit::{Need, OutputInTime as _, Running, dwcp, process, require};
 
-use crate::pair::Pair;
+use crate::appliance::pair::Pair;
 use disks::{Disk, FileSystem};
 use edits::{Editor, Random};
 
@@ -104,7 +104,7 @@ impl Drop for Replay {
             let others: String =
                 ["DWCP_CAMPAIGN_BINARIES", "DWCP_CAMPAIGN_OMIT"].into_iter().filter_map(setting).collect();
             eprintln!(
-                "replay: {others}DWCP_CAMPAIGN_SEED={seed} DWCP_CAMPAIGN_ROUNDS={round} cargo test -p dwcp-tests --test appliance \
+                "replay: {others}DWCP_CAMPAIGN_SEED={seed} DWCP_CAMPAIGN_ROUNDS={round} cargo test -p dwcp-tests \
                  watch::campaign"
             );
         }
@@ -276,7 +276,7 @@ impl Campaign {
     }
 }
 
-const NAME: &str = "watch::campaign::mirrors_converge_under_random_changes_and_faults";
+const NAME: &str = "appliance::watch::campaign::mirrors_converge_under_random_changes_and_faults";
 const IS_CONFINED: &str = "DWCP_CAMPAIGN_IS_CONFINED";
 const PROGRAMS: [&str; 7] =
     ["unshare", "setpriv", "losetup", "mkfs.ext4", "mkfs.exfat", "mount.exfat-fuse", "python3"];

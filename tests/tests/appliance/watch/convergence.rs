@@ -3,7 +3,7 @@ use std::fs;
 
 use dwcp_testkit::{Running, process};
 
-use crate::pair::Pair;
+use crate::appliance::pair::Pair;
 
 #[test]
 fn a_stored_watch_never_writes_to_a_bare_mount_point_or_into_another_directory() {

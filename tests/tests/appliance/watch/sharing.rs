@@ -5,7 +5,7 @@ use dwcp_api::SafeguardedRequest;
 use dwcp_sys::roots::{JobRoot, MountTable, Pin, Role, encode_pins};
 use serde_json::json;
 
-use crate::pair::Pair;
+use crate::appliance::pair::Pair;
 
 /// The test takes the watcher's place, so that the source changes exactly between the check and the transfer.
 #[test]

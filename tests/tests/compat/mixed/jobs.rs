@@ -7,8 +7,8 @@ use dwcp_testkit::{OutputInTime as _, until};
 use nix::mount::{MsFlags, mount};
 
 use super::{VARIABLE, assert_same_tree, upgrade_alone, version, write_tree};
-use crate::node::{Node, path, random_bytes, read, sandboxed, write};
-use crate::{binaries_in, current_binaries};
+use crate::compat::node::{Node, path, random_bytes, read, sandboxed, write};
+use crate::compat::{binaries_in, current_binaries};
 
 #[test]
 fn a_released_peer_with_a_full_disk_deletes_nothing_early() {

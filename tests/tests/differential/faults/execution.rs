@@ -15,7 +15,7 @@ use super::moment::{Moment, Operations};
 use super::oracle::Oracle;
 use super::peers::{Peers, restart};
 use super::trial::{Report, Trial};
-use crate::host::{leave_free, reattach};
+use crate::differential::host::{leave_free, reattach};
 
 /// A transfer that waits has this much time to do harm before the repair. Any time gives a valid run.
 const OUTAGE: Duration = Duration::from_millis(500);

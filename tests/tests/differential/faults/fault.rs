@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use nix::sys::signal::Signal;
 
-use crate::NOBODY;
-use crate::host::{AMPLE_BYTES, leave_free, reattach};
+use crate::differential::NOBODY;
+use crate::differential::host::{AMPLE_BYTES, leave_free, reattach};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Fault {

@@ -18,9 +18,9 @@ use std::sync::Mutex;
 use dwcp_testkit::{Need, Node, Permits, require};
 use tempfile::TempDir;
 
-use crate::host::{self, Mounts};
-use crate::run::{install, install_program, tested_program};
-use crate::{THREADS, seeds};
+use crate::differential::host::{self, Mounts};
+use crate::differential::run::{install, install_program, tested_program};
+use crate::differential::{THREADS, seeds};
 use peers::Peers;
 use scenario::Scenario;
 use trial::{Report, Trial};
@@ -91,7 +91,7 @@ fn work(programs: &Path, next: impl FnMut() -> Option<Scenario>) -> BTreeMap<u64
         if !report.violations.is_empty() {
             let end = seed + 1;
             println!(
-                "{scenario}\n{report}  replay: DWCP_SEEDS={seed}..{end} cargo test -p dwcp-tests --test differential faults::"
+                "{scenario}\n{report}  replay: DWCP_SEEDS={seed}..{end} cargo test -p dwcp-tests differential::faults::"
             );
             if std::env::var_os("DWCP_KEEP").is_some() {
                 let kept = TempDir::new().unwrap().keep();

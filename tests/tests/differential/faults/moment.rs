@@ -8,7 +8,7 @@ use dwcp_transfersim::Rng;
 use nix::poll::{PollFd, PollFlags, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-use crate::outcome::entries;
+use crate::differential::outcome::entries;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Moment {

@@ -8,8 +8,8 @@ use std::process::Output;
 use blake3::Hash;
 
 use super::scenario::{SOURCES, Scenario};
-use crate::case::Case;
-use crate::outcome::{describe, entries, is_partial};
+use crate::differential::case::Case;
+use crate::differential::outcome::{describe, entries, is_partial};
 
 pub(super) struct Oracle<'a> {
     pub(super) scenario: &'a Scenario,

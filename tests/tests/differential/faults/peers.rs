@@ -10,7 +10,7 @@ use dwcp_testkit::{Host, Node, OutputInTime as _, Setup};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::NOBODY;
+use crate::differential::NOBODY;
 
 const TRANSFERS: &str = "/api/v1/dwcp/transfers";
 

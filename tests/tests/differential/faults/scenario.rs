@@ -7,9 +7,9 @@ use nix::sys::signal::Signal;
 
 use super::fault::{Fault, Victim};
 use super::moment::Moment;
-use crate::NOBODY;
-use crate::case::Case;
-use crate::tree::{Features, Kind, Tree};
+use crate::differential::NOBODY;
+use crate::differential::case::Case;
+use crate::differential::tree::{Features, Kind, Tree};
 
 pub(super) const SOURCES: [&str; 3] = ["src", "src2", "src3"];
 

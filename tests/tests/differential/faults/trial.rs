@@ -12,10 +12,10 @@ use super::fault::Fault;
 use super::oracle::{Oracle, Snapshot};
 use super::peers::Peers;
 use super::scenario::{Route, Scenario};
-use crate::case::HOST;
-use crate::host::Mounts;
-use crate::outcome::{entries, is_partial};
-use crate::run::Run;
+use crate::differential::case::HOST;
+use crate::differential::host::Mounts;
+use crate::differential::outcome::{entries, is_partial};
+use crate::differential::run::Run;
 
 /// The end of a file whose overwriting was interrupted.
 const INCOMPLETE: &[u8] = b"DWCP: this file is incomplete.\n";

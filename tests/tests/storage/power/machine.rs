@@ -6,7 +6,7 @@ use std::thread;
 use dwcp_testkit::{Need, require};
 use nix::sched::{CloneFlags, unshare};
 
-use crate::disk::{FileSystem, shell};
+use crate::storage::disk::{FileSystem, shell};
 
 pub(super) struct Machine {
     pub(super) file_system: FileSystem,
@@ -31,6 +31,11 @@ pub(super) enum Journal {
 impl Machine {
     /// Runs a test, unless the host cannot. The mounts and loop devices end with its thread.
     pub(super) fn run<T: Send>(file_system: FileSystem, test: impl FnOnce(&Self) -> T + Send) -> Option<T> {
+        // Another test's sync(2) would flush the file system under test.
+        if std::env::var_os("DWCP_TEST_POWER").is_none_or(|value| value != "1") {
+            println!("skipped: it must run alone");
+            return None;
+        }
         let support = match file_system {
             FileSystem::Xfs => Need::Xfs,
             FileSystem::Btrfs => Need::Btrfs,

@@ -5,6 +5,7 @@
 //!
 //! | Variable | Meaning | Default |
 //! |---|---|---|
+//! | `DWCP_TEST_POWER` | 1 if no other tests run on the machine. Otherwise these tests are skipped. | None |
 //! | `DWCP_CUTS` | The number of cuts for each scenario and file system | 2 |
 //! | `DWCP_CAMPAIGN_SEED` | The seed of the points | 1 |
 //! | `DWCP_CUTS_SKIP` | System calls that succeed without effect, such as `fsync,fdatasync,syncfs` | None |
@@ -20,7 +21,7 @@ use machine::Machine;
 use plan::{Plan, Report};
 use scenarios::Scenario;
 
-use crate::disk::FileSystem;
+use crate::storage::disk::FileSystem;
 
 fn check(file_system: FileSystem, run: impl FnOnce(&Machine, Plan) -> Report + Send) {
     let Some(report) = Machine::run(file_system, |machine| run(machine, Plan::from_environment())) else {

@@ -11,7 +11,7 @@ use super::plan::{Cut, Outcome, Plan, Report};
 use super::scenarios::{LARGE, SMALL};
 use super::tracer::Tracer;
 use super::tree::{Tree, check_none};
-use crate::driver::succeeded;
+use crate::storage::driver::succeeded;
 
 pub(super) fn run(machine: &Machine, plan: Plan) -> Report {
     machine.show_dirty_kib(0);

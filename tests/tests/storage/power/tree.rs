@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::disk::files;
+use crate::storage::disk::files;
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Tree(pub(super) BTreeMap<PathBuf, Version>);

@@ -3,7 +3,7 @@ use std::io::Write;
 
 use dwcp_sys::proactor::Span;
 
-use crate::rig::{LARGE_BYTES, Rig, on_every_backend};
+use crate::proactor::rig::{LARGE_BYTES, Rig, on_every_backend};
 
 on_every_backend!(
     written_buffer_cannot_be_read,

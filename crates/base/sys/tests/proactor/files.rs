@@ -3,7 +3,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 
 use dwcp_sys::proactor::{Backend, Errno};
 
-use crate::rig::{CHUNK_BYTES, Noise, Rig, on_every_backend};
+use crate::proactor::rig::{CHUNK_BYTES, Noise, Rig, on_every_backend};
 
 on_every_backend!(
     files_are_written_and_read,

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 
 use dwcp_sys::proactor::{BufferId, Errno, Proactor, Span, Wait};
 
-use crate::rig::{CHUNK_BYTES, Rig, TIMEOUT, on_every_backend};
+use crate::proactor::rig::{CHUNK_BYTES, Rig, TIMEOUT, on_every_backend};
 
 on_every_backend!(
     remove_cancels_and_closes,

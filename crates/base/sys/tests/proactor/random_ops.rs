@@ -4,7 +4,7 @@ use std::os::unix::net::UnixStream;
 
 use dwcp_sys::proactor::{Errno, Handle, Span};
 
-use crate::rig::{Noise, Rig, SMALL_BYTES, on_every_backend};
+use crate::proactor::rig::{Noise, Rig, SMALL_BYTES, on_every_backend};
 
 on_every_backend!(random_operations);
 

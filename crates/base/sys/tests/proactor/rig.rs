@@ -13,12 +13,12 @@ use dwcp_testkit::{Need, require};
 /// Runs test bodies on every set-up that this host permits.
 macro_rules! on_every_backend {
     ($($name:ident),* $(,)?) => {
-        mod io_uring { $(#[test] fn $name() { $crate::rig::with($crate::rig::Setup::Registered, super::$name); })* }
+        mod io_uring { $(#[test] fn $name() { $crate::proactor::rig::with($crate::proactor::rig::Setup::Registered, super::$name); })* }
         mod io_uring_unregistered {
-            $(#[test] fn $name() { $crate::rig::with($crate::rig::Setup::Unregistered, super::$name); })*
+            $(#[test] fn $name() { $crate::proactor::rig::with($crate::proactor::rig::Setup::Unregistered, super::$name); })*
         }
-        mod zero_copy { $(#[test] fn $name() { $crate::rig::with($crate::rig::Setup::ZeroCopy, super::$name); })* }
-        mod epoll { $(#[test] fn $name() { $crate::rig::with($crate::rig::Setup::Epoll, super::$name); })* }
+        mod zero_copy { $(#[test] fn $name() { $crate::proactor::rig::with($crate::proactor::rig::Setup::ZeroCopy, super::$name); })* }
+        mod epoll { $(#[test] fn $name() { $crate::proactor::rig::with($crate::proactor::rig::Setup::Epoll, super::$name); })* }
     };
 }
 pub(crate) use on_every_backend;

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use dwcp_sys::proactor::{Errno, Proactor, SendMode, Span};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use crate::rig::{CHUNK_BYTES, Noise, Rig, on_every_backend};
+use crate::proactor::rig::{CHUNK_BYTES, Noise, Rig, on_every_backend};
 
 on_every_backend!(
     bulk_both_ways_over_tcp,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use dwcp_sys::proactor::{Errno, Wait};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::rig::{Rig, on_every_backend};
+use crate::proactor::rig::{Rig, on_every_backend};
 
 on_every_backend!(
     waker_ends_sleep,

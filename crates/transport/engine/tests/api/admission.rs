@@ -5,7 +5,7 @@ use dwcp_engine::{
     Config, Engine, Input, JobKey, LaneEnd, LaneId, Output, Owner, PathId, PeerId, WorkerMessage,
 };
 
-use crate::driver::{PEER, config, down, frames, outputs, up};
+use crate::api::driver::{PEER, config, down, frames, outputs, up};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Priority {

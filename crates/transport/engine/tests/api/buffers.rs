@@ -8,7 +8,7 @@ use dwcp_engine::{
     BufferId, Engine, Input, JobKey, LaneEnd, LaneId, LaneWait, Output, PackId, PathId, PeerId,
 };
 
-use crate::driver::{
+use crate::api::driver::{
     JOB, SECOND, down, engine_with, inject, outputs, reads, sending, sent_kinds, task_header,
 };
 
@@ -31,7 +31,7 @@ fn a_lane_reports_its_wait_and_an_exchanged_buffer_is_reused() {
         next.iter().any(|output| matches!(output, Output::Read { buffer, .. } if *buffer == staging)),
         "{next:?}"
     );
-    join(&mut engine, 1, crate::driver::PEER);
+    join(&mut engine, 1, crate::api::driver::PEER);
     assert_eq!(engine.lane_wait(LaneId(1)), LaneWait::Nothing, "the job asked for one lane");
 }
 

@@ -11,7 +11,7 @@ use dwcp_engine::{
 };
 use dwcp_outcome::Cause;
 
-use crate::driver::{
+use crate::api::driver::{
     JOB, PEER, REMOTE_JOB, SECOND, ack, config, down, engine_of, frames, inject, outputs, receiving,
     receiving_as, sending, sending_as, sent_kinds, up,
 };

@@ -5,7 +5,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{Engine, Input, LaneId, Output, PathId};
 
-use crate::driver::{
+use crate::api::driver::{
     BUFFERS, CHUNK, JOB, PEER, ack, down, engine_of, engine_with, fill_pack, outputs, reads, receiving,
     send_all, sending, sent_kinds, up,
 };

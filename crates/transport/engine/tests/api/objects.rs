@@ -7,7 +7,7 @@ use dwcp_abi::wire::{
 use dwcp_engine::{FileId, FinalCheck, Input, LaneId, MissingInput, OpenedObject, Output, TargetState};
 use dwcp_outcome::{Cause, CauseKind, Side};
 
-use crate::driver::{
+use crate::api::driver::{
     BUFFERS, CHUNK, JOB, PEER, REMOTE_JOB, ack, announce, engine_of, frames, inject, outputs, reads,
     receiving, send_all, sending, sending_to, sent_kinds, task_header,
 };

@@ -5,7 +5,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{Engine, FileId, Input, OpenedObject, Output, TargetState};
 
-use crate::driver::{
+use crate::api::driver::{
     CHUNK, JOB, REMOTE_JOB, SECOND, engine_of, inject, outputs, reads, receiving, sending_to, sent_kinds,
 };
 

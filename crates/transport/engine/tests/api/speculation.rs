@@ -6,7 +6,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{Engine, FileId, Input, LaneId, MissingInput, Output, PathId, WorkerMessage};
 
-use crate::driver::{
+use crate::api::driver::{
     CHUNK, JOB, PEER, REMOTE_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, inject,
     outputs, reads, receiving, send_all, send_chunks, sent_kinds, task_header, up,
 };

@@ -5,7 +5,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{Engine, Input, LaneEnd, LaneId, Output, PathId, PeerId, TaskId};
 
-use crate::driver::{
+use crate::api::driver::{
     BUFFERS, CHUNK, JOB, REMOTE_JOB, SECOND, ack, announce, engine_of, engine_with, frames, outputs, reads,
     receiving, send_all, sending, sent_kinds, task_header,
 };
@@ -101,7 +101,7 @@ fn stalled_reads_free_their_lane_and_are_sent_when_storage_answers() {
     outputs(&mut engine);
     assert!(engine.is_retired(LANE));
     engine.handle(1, Input::LaneDown { lane: LANE });
-    let mut actions = crate::driver::up(&mut engine, 0, 7);
+    let mut actions = crate::api::driver::up(&mut engine, 0, 7);
     actions.extend(stuck);
     assert_eq!(send_all(&mut engine, actions), [0, 1, 2]);
     assert_eq!(engine.stalled_jobs().count(), 0);
@@ -142,7 +142,7 @@ fn a_retiring_lane_acknowledges_what_it_stored_and_stores_nothing_else() {
 /// Four packs of one job hold the four buffers; returns the three that were started.
 fn with_all_buffers_taken() -> (Engine, Vec<TaskId>) {
     let mut engine = engine_of(0, 1);
-    crate::driver::up(&mut engine, 0, 7);
+    crate::api::driver::up(&mut engine, 0, 7);
     let started: Vec<TaskId> =
         (0..4).filter_map(|sequence| pack(&mut engine, REMOTE_JOB.id, sequence)).collect();
     assert_eq!((started.len(), engine.buffers_free().1), (3, 0));

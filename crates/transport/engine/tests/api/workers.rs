@@ -2,7 +2,7 @@
 use dwcp_abi::wire::{Ack, FrameKind, JobAccept, TreeOptions};
 use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, PathId, WorkerMessage};
 
-use crate::driver::{
+use crate::api::driver::{
     CHUNK, JOB, PEER, SECOND, engine_of, fill_pack, inject, outputs, sent_kinds, task_header, up,
 };
 

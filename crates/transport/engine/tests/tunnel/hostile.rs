@@ -6,7 +6,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};
 
-use crate::Rng;
+use crate::tunnel::Rng;
 
 const LANE: TunnelLane = TunnelLane(1);
 const STRIPE: TunnelLane = TunnelLane(2);

@@ -69,7 +69,7 @@ fn with_stripes(seed: u64) -> Scenario {
 
 fn run(seed: u64, scenario: Scenario) -> Summary {
     catch_unwind(|| World::new(seed, scenario).run()).unwrap_or_else(|panic| {
-        println!("DWCP_TUNNEL_SEED={seed} cargo test -p dwcp-engine --test tunnel replay -- --nocapture");
+        println!("DWCP_TUNNEL_SEED={seed} cargo test -p dwcp-engine tunnel::replay -- --nocapture");
         resume_unwind(panic)
     })
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use dwcp_abi::wire::{TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame};
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, Striping, TunnelEvent, TunnelLane, TunnelLimits};
 
-use crate::Rng;
+use crate::tunnel::Rng;
 
 const MS: u64 = 1_000_000;
 const DELAY: u64 = 50 * MS;

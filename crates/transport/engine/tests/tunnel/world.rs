@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use dwcp_abi::wire::{ErrorCode, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame};
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, Striping, TunnelEvent, TunnelLane, TunnelLimits};
 
-use crate::Rng;
+use crate::tunnel::Rng;
 
 /// The parameters of a run.
 #[derive(Debug, Clone, Copy)]

@@ -8,7 +8,7 @@ use std::process::Command;
 use dwcp_testkit::{Fleet, Node};
 
 use super::plan::Random;
-use crate::fleet::shops::{
+use crate::appliance::fleet::shops::{
     self, assert_code, build, destination, listed, live, release, replace, wait_until_current,
 };
 

@@ -5,7 +5,7 @@ use std::fs;
 use dwcp_testkit::Node;
 
 use super::plan::Random;
-use crate::fleet::shops::{assert_code, destination, listed, live, release, run_advice, version};
+use crate::appliance::fleet::shops::{assert_code, destination, listed, live, release, run_advice, version};
 
 #[derive(Debug, Clone, Copy)]
 enum Cause {

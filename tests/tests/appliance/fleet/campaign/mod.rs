@@ -77,7 +77,7 @@ impl Drop for Replay {
             self.binaries.as_ref().map(|path| format!("DWCP_CAMPAIGN_BINARIES={} ", path.display()));
         println!(
             "replay with: {}DWCP_CAMPAIGN_SEED={} DWCP_CAMPAIGN_ROUNDS={} \
-             cargo test -p dwcp-tests --test appliance fleet::campaign -- --nocapture",
+             cargo test -p dwcp-tests appliance::fleet::campaign -- --nocapture",
             binaries.unwrap_or_default(),
             self.first_seed,
             self.rounds,

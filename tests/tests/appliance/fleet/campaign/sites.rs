@@ -14,8 +14,8 @@ use serde_json::json;
 use super::oracle::{INBOX, POOL};
 use super::plan::{CHANGING_FILE, Outage};
 use super::release_oracle::{RELEASES, SEEN_BY_HOOK};
-use crate::fleet::releases::write_hook;
-use crate::fleet::router;
+use crate::appliance::fleet::releases::write_hook;
+use crate::appliance::fleet::router;
 
 pub(super) const SITES: usize = 5;
 /// The voters.

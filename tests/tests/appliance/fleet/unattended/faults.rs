@@ -8,8 +8,8 @@ use dwcp_testkit::{Need, Node, TIMEOUT, address, require};
 use serde_json::json;
 
 use super::{Monitored, Report, status};
-use crate::fleet::data::write_random;
-use crate::fleet::shops::{self, assert_code, build, release};
+use crate::appliance::fleet::data::write_random;
+use crate::appliance::fleet::shops::{self, assert_code, build, release};
 
 #[test]
 fn a_full_receiver_blocks_a_transfer_and_an_order() {

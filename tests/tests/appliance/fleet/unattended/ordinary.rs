@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::prometheus::{ALERT_DELAY_MAX, Prometheus, configs};
 use super::{Monitored, sample, status};
-use crate::fleet::data::write_random;
-use crate::fleet::placement::wait_for_pools;
-use crate::fleet::shops::{assert_code, build, release};
+use crate::appliance::fleet::data::write_random;
+use crate::appliance::fleet::placement::wait_for_pools;
+use crate::appliance::fleet::shops::{assert_code, build, release};
 
 #[test]
 fn ordinary_work_reports_nothing_and_fills_the_panels() {
@@ -35,7 +35,7 @@ fn ordinary_work_reports_nothing_and_fills_the_panels() {
 
 #[test]
 fn a_request_that_waits_on_purpose_is_not_counted_as_latency() {
-    let pair = crate::pair::Pair::start();
+    let pair = crate::appliance::pair::Pair::start();
     let file = pair.space.path().join("file");
     write_random(&file, 1000, 1);
     let counted = |method: &str, route: &str, body: Option<&Value>| {

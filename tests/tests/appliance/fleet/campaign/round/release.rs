@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use dwcp_testkit::Node;
 
 use super::Round;
-use crate::fleet::campaign::plan::{CHANGING_FILE, Release, ReleaseKind};
-use crate::fleet::campaign::release_oracle::{LIVE, RELEASES};
-use crate::fleet::campaign::sites::{LABEL, OUTBOX, SITES};
+use crate::appliance::fleet::campaign::plan::{CHANGING_FILE, Release, ReleaseKind};
+use crate::appliance::fleet::campaign::release_oracle::{LIVE, RELEASES};
+use crate::appliance::fleet::campaign::sites::{LABEL, OUTBOX, SITES};
 
 /// Submits the order for all sites but the latecomer, and returns its ID.
 pub(super) fn submit(round: &mut Round<'_>) -> u64 {
