@@ -5,7 +5,7 @@ use std::time::Duration;
 pub(crate) use dwcp_abi::ipc::swarm::{PARTS_MAX, PartState, Role, Totals};
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
 use dwcp_orchestration::order::{End, Outcome, ReportedCause};
-use dwcp_outcome::{Cause, Side, list, released};
+use dwcp_outcome::{Cause, CauseKind, Side, list, released};
 
 /// Identifies an order in the dataplanes of all its participants. It is never reused.
 pub(crate) type OrderKey = [u8; 16];
@@ -244,6 +244,12 @@ impl SwarmError {
         let mut end = End::new(outcome, now_ms, &self.text);
         end.report.cause = Some(self.cause.clone());
         end.sanitized()
+    }
+}
+
+impl From<SwarmError> for Cause {
+    fn from(error: SwarmError) -> Self {
+        Self { errno: error.cause.errno, ..Self::new(CauseKind::from_name(&error.cause.kind), error.text) }
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use dwcp_api::{ExpectedSettings, NodeValidation};
 use dwcp_cluster::Cluster;
+use dwcp_outcome::{Cause, CauseKind};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -44,6 +45,18 @@ pub(crate) enum ValidationError {
     Timeout,
     #[error("`dwcp validate` gave no result ({0}); run it on the node")]
     NoResult(String),
+}
+
+impl From<ValidationError> for Cause {
+    fn from(error: ValidationError) -> Self {
+        let kind = match error {
+            ValidationError::Busy => CauseKind::Busy,
+            ValidationError::NoCommand => CauseKind::NotFound,
+            ValidationError::Timeout => CauseKind::Timeout,
+            ValidationError::NoResult(_) => CauseKind::Io,
+        };
+        Self::new(kind, error.to_string())
+    }
 }
 
 impl Validator {
@@ -103,8 +116,6 @@ async fn run_command(mut command: Command) -> Result<NodeValidation, ValidationE
 
 /// The name under which members call each other for a validation.
 pub(crate) const SERVICE: &str = "validate";
-/// What a member replies: its results, or the reason why it has none.
-pub(crate) type Reply = Result<NodeValidation, String>;
 /// How long a member waits for another's reply.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(RUN_TIMEOUT.as_secs() + 30);
 /// The minimum time between two runs.

@@ -12,10 +12,11 @@ use dwcp_api::{
     paths,
 };
 
+use crate::cluster::calls::{decode_result, encode_request};
 use crate::http::{ApiError, json, read_json, run_blocking};
 use crate::settings;
 use crate::store::{TempFile, inspect};
-use crate::validation::{CALL_TIMEOUT, Reply, SERVICE, ValidationHandle};
+use crate::validation::{CALL_TIMEOUT, SERVICE, ValidationHandle};
 
 /// Describes control's process and listeners, and compares the configuration on disk with the active one.
 #[utoipa::path(get, path = paths::VALIDATION_INSTALLATION, tag = "node",
@@ -100,17 +101,17 @@ async fn call_member(
     let replica = local.roster().by_name(name).map(|member| member.replica).ok_or_else(|| {
         ApiError::unprocessable("the cluster has no member of that name; `dwcp cluster list` shows them")
     })?;
-    let request = serde_json::to_vec(&expected).unwrap_or_default();
+    let request = encode_request(&expected);
     let reply = local.call(replica, SERVICE, request, CALL_TIMEOUT).await;
     let reply = reply.map_err(|error| ApiError::refused(error.to_string()))?;
-    match serde_json::from_slice::<Reply>(&reply) {
+    match decode_result(&reply) {
         // A member cannot answer in another's name.
-        Ok(Ok(results)) => Ok(NodeValidation { node: name.to_owned(), ..results }),
-        Ok(Err(reason)) => {
-            let reason = reason.chars().filter(|character| !character.is_control()).take(REASON_CHARS_MAX);
-            Err(ApiError::refused(reason.collect::<String>()))
+        Some(Ok(results)) => Ok(NodeValidation { node: name.to_owned(), ..results }),
+        Some(Err(cause)) => {
+            let message: String = cause.to_string().chars().take(REASON_CHARS_MAX).collect();
+            Err(ApiError::refused(message))
         }
-        Err(_) => Err(ApiError::refused("the member's reply is malformed; run `dwcp validate` on it")),
+        None => Err(ApiError::refused("the member's reply is malformed; run `dwcp validate` on it")),
     }
 }
 

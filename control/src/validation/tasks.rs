@@ -2,8 +2,10 @@
 use std::sync::Arc;
 
 use dwcp_cluster::Call;
+use dwcp_outcome::{Cause, CauseKind};
 
-use crate::validation::{Reply, SERVICE, ValidationHandle};
+use crate::cluster::calls::encode_result;
+use crate::validation::{SERVICE, ValidationHandle};
 
 /// Serves each cluster that this node joins, until the process exits.
 pub(crate) async fn run(handle: Arc<ValidationHandle>) {
@@ -23,17 +25,15 @@ pub(crate) async fn run(handle: Arc<ValidationHandle>) {
 }
 
 async fn answer(handle: Arc<ValidationHandle>, call: Call) {
-    let reply: Reply = match serde_json::from_slice(&call.request) {
-        Ok(expected) => handle
-            .validator
-            .run(&handle.listeners.socket(), expected)
-            .await
-            .map_err(|error| error.to_string()),
-        Err(_) => Err("the member does not understand the request; upgrade it".to_owned()),
+    let reply = match serde_json::from_slice(&call.request) {
+        Ok(expected) => handle.validator.run(&handle.listeners.socket(), expected).await.map_err(Cause::from),
+        Err(_) => {
+            Err(Cause::new(CauseKind::NeedsUpgrade, "the member does not understand the request; upgrade it"))
+        }
     };
     if reply.is_ok() {
         tracing::info!(component = "control", replica = call.from.0, "validated this node for a member");
     }
     // The caller may have timed out.
-    drop(call.reply.send(serde_json::to_vec(&reply).unwrap_or_default()));
+    drop(call.reply.send(encode_result(&call.request, &reply)));
 }

@@ -6,24 +6,26 @@ use std::time::Duration;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_cluster::LocalMember;
 use dwcp_consensus::ReplicaId;
-use dwcp_orchestration::order::{Location, Order, Role};
+use dwcp_orchestration::order::{Invalid, Location, Order, Role};
+use dwcp_outcome::call::{Reply, encode_reply};
 use dwcp_outcome::released::MEMBER_DRAINING;
+use dwcp_outcome::{Cause, CauseKind};
 use serde::{Deserialize, Serialize};
 
 use super::access::access;
 use super::audit::audit;
 use super::routes::older_partner;
+use crate::cluster::calls::{encode_request, unanswered};
 use crate::fleet::Fleet;
 use crate::swarm::{LocalPath, PartOptions, Release, SwarmError};
-use crate::util::clean;
 
 /// The name of the service. A request is an [`Order`] in JSON, and the caller is its author.
 pub(crate) const CHECK_SERVICE: &str = "order check";
 
-/// A participant's answer.
+/// A participant's answer. In JSON, the refusal `R` is only its message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Answer {
+pub(super) enum Answer<R = Cause> {
     /// A source has scanned the data.
     Scanned { bytes: u64, files: u64, coded_thousandths: u16 },
     /// A source holds the data set, whose size the author knows.
@@ -31,11 +33,46 @@ pub(super) enum Answer {
     /// A receiver would accept the data.
     Accepts { free_bytes: u64 },
     /// The author lacks a right.
-    Denied(String),
-    /// The path cannot be used.
-    Invalid(String),
-    /// The participant cannot start a part at present.
-    Unavailable(String),
+    Denied(R),
+    /// The order or its path cannot be used. With `NeedsUpgrade`, the participant does not understand the order.
+    Invalid(R),
+    /// The participant cannot start a part at present. With `Postponed`, it has understood the order.
+    Unavailable(R),
+}
+
+impl<R> Answer<R> {
+    pub(super) fn refusal(&self) -> Option<&R> {
+        match self {
+            Self::Denied(refusal) | Self::Invalid(refusal) | Self::Unavailable(refusal) => Some(refusal),
+            Self::Scanned { .. } | Self::Holds | Self::Accepts { .. } => None,
+        }
+    }
+
+    fn map_refusal<T>(&self, convert: impl FnOnce(&R) -> T) -> Answer<T> {
+        match self {
+            &Self::Scanned { bytes, files, coded_thousandths } => {
+                Answer::Scanned { bytes, files, coded_thousandths }
+            }
+            Self::Holds => Answer::Holds,
+            &Self::Accepts { free_bytes } => Answer::Accepts { free_bytes },
+            Self::Denied(refusal) => Answer::Denied(convert(refusal)),
+            Self::Invalid(refusal) => Answer::Invalid(convert(refusal)),
+            Self::Unavailable(refusal) => Answer::Unavailable(convert(refusal)),
+        }
+    }
+}
+
+impl Answer {
+    fn encode(&self, request: &[u8]) -> Vec<u8> {
+        let body = serde_json::to_vec(&self.map_refusal(Cause::to_string)).unwrap_or_default();
+        encode_reply(request, body, self.refusal())
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let reply = Reply::decode(bytes);
+        let answer: Answer<String> = serde_json::from_slice(reply.body).ok()?;
+        Some(answer.map_refusal(|message| reply.refusal(message)))
+    }
 }
 
 /// Asks one participant. A member that does not answer is unavailable.
@@ -45,25 +82,25 @@ pub(super) async fn ask(
     name: String,
     order: Arc<Order>,
 ) -> Answer {
-    let unavailable = |reason: &str| Answer::Unavailable(format!("{name} {reason}"));
+    let unavailable =
+        |kind: CauseKind, reason: &str| Answer::Unavailable(Cause::new(kind, format!("{name} {reason}")));
     let Some(replica) = local.roster().by_name(&name).map(|member| member.replica) else {
-        return Answer::Invalid(format!("{name} is not a member (`dwcp cluster list` lists them)"));
+        return Answer::Invalid(Cause::new(
+            CauseKind::NotFound,
+            format!("{name} is not a member (`dwcp cluster list` lists them)"),
+        ));
     };
     let timeout = if order.sources.contains(&name) { SCAN_TIMEOUT } else { SPACE_TIMEOUT };
-    let request = serde_json::to_vec(order.as_ref()).unwrap_or_default();
+    let request = encode_request(order.as_ref());
     let reply = tokio::select! {
         biased;
         reply = local.call_idempotent(replica, CHECK_SERVICE, request, timeout) => reply,
-        () = silence(&fleet, &name) => return unavailable("is unreachable"),
+        () = silence(&fleet, &name) => return unavailable(CauseKind::Unreachable, "is unreachable"),
     };
-    let text = |text: String| clean(text.as_bytes());
-    match reply.map(|reply| serde_json::from_slice(&reply)) {
-        Ok(Ok(Answer::Denied(reason))) => Answer::Denied(text(reason)),
-        Ok(Ok(Answer::Invalid(reason))) => Answer::Invalid(text(reason)),
-        Ok(Ok(Answer::Unavailable(reason))) => Answer::Unavailable(text(reason)),
-        Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => unavailable("sent an answer that this version does not understand"),
-        Err(error) => unavailable(&format!("did not answer: {error}")),
+    match reply.map(|reply| Answer::decode(&reply)) {
+        Ok(Some(answer)) => answer,
+        Ok(None) => unavailable(CauseKind::Protocol, "sent an answer that this version does not understand"),
+        Err(error) => Answer::Unavailable(unanswered(error).prefixed(&format!("{name} did not answer: "))),
     }
 }
 
@@ -84,7 +121,7 @@ pub(crate) async fn answer_check(
     from: ReplicaId,
     request: &[u8],
 ) -> Vec<u8> {
-    serde_json::to_vec(&check(fleet, local, from, request).await).unwrap_or_default()
+    check(fleet, local, from, request).await.encode(request)
 }
 
 /// This node's part in an order that has not been submitted, and to which its author has the right.
@@ -106,25 +143,36 @@ pub(super) fn admit(
     from: ReplicaId,
     request: &[u8],
 ) -> Result<Admitted, Answer> {
-    let (mesh, roster) = (fleet.node.mesh(), local.roster());
+    let mesh = fleet.node.mesh();
+    let roster = local.roster();
     let author = roster.by_replica(from).and_then(|member| mesh.member(&member.fingerprint));
     let (Some(author), Some(node)) = (author, mesh.local().map(|member| &member.name)) else {
-        return Err(Answer::Unavailable(
-            "a participant has not yet learned that the author is a member".into(),
-        ));
+        return Err(Answer::Unavailable(Cause::new(
+            CauseKind::Interrupted,
+            "a participant has not yet learned that the author is a member",
+        )));
     };
-    let order = Order::decode(request, &author.name)
-        .map_err(|invalid| Answer::Invalid(format!("{node}: {invalid}")))?;
-    let role = order.role(node).ok_or_else(|| Answer::Invalid(format!("{node} is not a participant")))?;
+    let order = Order::decode(request, &author.name).map_err(|invalid| {
+        let kind =
+            if matches!(invalid, Invalid::Format) { CauseKind::NeedsUpgrade } else { CauseKind::Protocol };
+        Answer::Invalid(Cause::new(kind, format!("{node}: {invalid}")))
+    })?;
+    let role = order.role(node).ok_or_else(|| {
+        Answer::Invalid(Cause::new(CauseKind::Protocol, format!("{node} is not a participant")))
+    })?;
     let access = access(fleet, author, None, &order, role).map_err(|reason| {
         audit(fleet, None, &author.name, 403, &format!("refused: {reason}"));
-        Answer::Denied(reason)
+        Answer::Denied(Cause::new(CauseKind::Forbidden, reason))
     })?;
     if let Some(reason) = older_partner(fleet, &roster, &order, role) {
-        return Err(Answer::Invalid(reason));
+        // With `NeedsUpgrade`, the author would ask for an upgrade of this node instead of its partner.
+        return Err(Answer::Invalid(Cause::new(CauseKind::Unreachable, reason)));
     }
     if !mesh.config.enabled || fleet.node.lock().jobs.is_draining() {
-        return Err(Answer::Unavailable(format!("{node} {MEMBER_DRAINING}")));
+        return Err(Answer::Unavailable(Cause::new(
+            CauseKind::Postponed,
+            format!("{node} {MEMBER_DRAINING}"),
+        )));
     }
     Ok(Admitted {
         order,
@@ -152,11 +200,12 @@ async fn check(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u
         Role::Receiver => check_destination(fleet, &path, &options, release).await,
     };
     result.unwrap_or_else(|error: SwarmError| {
-        let reason = format!("{node}:{}: {error}", location.path().unwrap_or("pool"));
-        match error.code {
-            ErrorCode::Forbidden => Answer::Denied(reason),
-            ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout => Answer::Unavailable(reason),
-            _ => Answer::Invalid(reason),
+        let code = error.code;
+        let cause = Cause::from(error).prefixed(&format!("{node}:{}: ", location.path().unwrap_or("pool")));
+        match code {
+            ErrorCode::Forbidden => Answer::Denied(cause),
+            ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout => Answer::Unavailable(cause),
+            _ => Answer::Invalid(cause),
         }
     })
 }
@@ -181,3 +230,40 @@ async fn check_destination(
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(9 * 60);
 const SPACE_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_cross_with_released_members() {
+        let answers: [(Answer, &str); 6] = [
+            (
+                Answer::Scanned { bytes: 1, files: 2, coded_thousandths: 3 },
+                r#"{"scanned":{"bytes":1,"files":2,"coded_thousandths":3}}"#,
+            ),
+            (Answer::Holds, r#""holds""#),
+            (Answer::Accepts { free_bytes: 4 }, r#"{"accepts":{"free_bytes":4}}"#),
+            (Answer::Denied(Cause::new(CauseKind::Unknown, "no")), r#"{"denied":"no"}"#),
+            (
+                Answer::Invalid(Cause::new(CauseKind::NeedsUpgrade, format!("oslo: {}", Invalid::Format))),
+                r#"{"invalid":"oslo: the record is not an order that this version understands"}"#,
+            ),
+            (
+                Answer::Unavailable(Cause::new(CauseKind::Postponed, format!("oslo {MEMBER_DRAINING}"))),
+                r#"{"unavailable":"oslo is draining or disabled"}"#,
+            ),
+        ];
+        for (answer, released) in answers {
+            assert_eq!(answer.encode(b"{}"), released.as_bytes());
+            assert_eq!(Answer::decode(released.as_bytes()), Some(answer));
+        }
+    }
+
+    #[test]
+    fn a_refusal_keeps_its_kind_whatever_its_message_is() {
+        let answer = Answer::Unavailable(Cause::new(CauseKind::Postponed, "other words"));
+        let reply = answer.encode(&encode_request(&()));
+        assert_eq!(Answer::decode(&reply), Some(answer));
+    }
+}

@@ -13,12 +13,15 @@ use dwcp_api::{OrderDeletions, PathText};
 use dwcp_cluster::{CallError, LocalMember};
 use dwcp_consensus::ReplicaId;
 use dwcp_orchestration::order::{Order, Role};
+use dwcp_outcome::call::{Reply, encode_reply, encode_request};
+use dwcp_outcome::{Cause, CauseKind};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::check::{Admitted, Answer, SCAN_TIMEOUT, admit, silence};
+use super::check::{Admitted, SCAN_TIMEOUT, admit, silence};
 use super::error::OrderError;
 use super::submit::random_key;
+use crate::cluster::calls::unanswered;
 use crate::fleet::Fleet;
 use crate::swarm::ListingPosition;
 use crate::util::clean;
@@ -40,7 +43,7 @@ pub(crate) async fn deletions(fleet: &Arc<Fleet>, order: &Order) -> Result<Vec<O
     let local = fleet.cluster.member()?;
     let mut cursor = Cursor { run: random_key()?, offset: 0 };
     // Each receiver's latest answer. A receiver that has failed gets no more pages.
-    let mut answers: BTreeMap<String, Result<Vec<u8>, String>> =
+    let mut answers: BTreeMap<String, Result<Vec<u8>, Cause>> =
         order.receivers.iter().map(|name| (name.clone(), Ok(Vec::new()))).collect();
     while answers.values().any(Result::is_ok) {
         let page =
@@ -71,7 +74,7 @@ pub(crate) async fn deletions(fleet: &Arc<Fleet>, order: &Order) -> Result<Vec<O
 fn request(cursor: &Cursor, order: &Order, page: &[u8]) -> Vec<u8> {
     let cursor = serde_json::to_vec(cursor).unwrap_or_default();
     let order = serde_json::to_vec(order).unwrap_or_default();
-    [&cursor[..], &order[..], page].join(&b'\n')
+    encode_request(&[&cursor[..], &order[..], page].join(&b'\n'))
 }
 
 async fn call(
@@ -79,24 +82,26 @@ async fn call(
     local: Arc<LocalMember>,
     name: String,
     request: Vec<u8>,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, Cause> {
     let replica = local.roster().by_name(&name).map(|member| member.replica);
-    let replica = replica.ok_or_else(|| format!("{name} is not a member"))?;
+    let replica =
+        replica.ok_or_else(|| Cause::new(CauseKind::NotFound, format!("{name} is not a member")))?;
     let reply = tokio::select! {
         biased;
         reply = local.call_idempotent(replica, DRY_RUN_SERVICE, request, SCAN_TIMEOUT) => reply,
         () = silence(&fleet, &name) => Err(CallError::Unreachable),
     };
-    match reply.as_deref() {
-        Ok([SUCCESS, result @ ..]) => Ok(result.to_vec()),
-        Ok(reply) => Err(clean(reply.get(1..).unwrap_or_default())),
-        Err(CallError::NoService) => Err(format!("{name} needs a release after 0.2.0 for this")),
-        Err(error) => Err(format!("{name}: {error}")),
+    match reply {
+        Ok(reply) => decode_result(&reply),
+        Err(CallError::NoService) => {
+            Err(Cause::new(CauseKind::NeedsUpgrade, format!("{name} needs a release after 0.2.0 for this")))
+        }
+        Err(error) => Err(unanswered(error).prefixed(&format!("{name}: "))),
     }
 }
 
-fn describe(order: &Order, member: String, answer: Result<Vec<u8>, String>) -> OrderDeletions {
-    let changes = answer.as_deref().map_err(Clone::clone).and_then(|bytes| {
+fn describe(order: &Order, member: String, answer: Result<Vec<u8>, Cause>) -> OrderDeletions {
+    let changes = answer.as_deref().map_err(Cause::to_string).and_then(|bytes| {
         JobChanges::decode(bytes).map_err(|_| "this version does not understand the answer".to_owned())
     });
     let changes = match changes {
@@ -120,9 +125,22 @@ pub(crate) async fn answer_dry_run(
     from: ReplicaId,
     request: &[u8],
 ) -> Vec<u8> {
-    match handle(fleet, local, from, request).await {
-        Ok(result) => [&[SUCCESS], &result[..]].concat(),
-        Err(reason) => [&[FAILURE], reason.as_bytes()].concat(),
+    encode_result(request, &handle(fleet, local, from, request).await)
+}
+
+fn encode_result(request: &[u8], result: &Result<Vec<u8>, Cause>) -> Vec<u8> {
+    let body = match result {
+        Ok(bytes) => [&[SUCCESS], &bytes[..]].concat(),
+        Err(cause) => [&[FAILURE], cause.to_string().as_bytes()].concat(),
+    };
+    encode_reply(request, body, result.as_ref().err())
+}
+
+fn decode_result(bytes: &[u8]) -> Result<Vec<u8>, Cause> {
+    let reply = Reply::decode(bytes);
+    match reply.body {
+        [SUCCESS, result @ ..] => Ok(result.to_vec()),
+        body => Err(reply.refusal(&String::from_utf8_lossy(body.get(1..).unwrap_or_default()))),
     }
 }
 
@@ -131,16 +149,13 @@ async fn handle(
     local: &LocalMember,
     from: ReplicaId,
     request: &[u8],
-) -> Result<Vec<u8>, String> {
-    let malformed = || "the request is malformed".to_owned();
+) -> Result<Vec<u8>, Cause> {
+    let malformed = || Cause::new(CauseKind::Protocol, "the request is malformed");
     let fields: Vec<&[u8]> = request.splitn(3, |byte| *byte == b'\n').collect();
     let [cursor, order_json, page] = fields[..] else { return Err(malformed()) };
     let cursor: Cursor = serde_json::from_slice(cursor).map_err(|_| malformed())?;
-    let Admitted { order, role, path, options, node, .. } =
-        admit(fleet, local, from, order_json).map_err(|refusal| match refusal {
-            Answer::Denied(reason) | Answer::Invalid(reason) | Answer::Unavailable(reason) => reason,
-            Answer::Scanned { .. } | Answer::Holds | Answer::Accepts { .. } => malformed(),
-        })?;
+    let Admitted { order, role, path, options, node, .. } = admit(fleet, local, from, order_json)
+        .map_err(|answer| answer.refusal().cloned().unwrap_or_else(malformed))?;
     if order.dataset.is_some() {
         return Err(malformed());
     }
@@ -160,11 +175,35 @@ async fn handle(
                 .map(|changes| dwcp_outcome::with_text_notes(&changes))
         }
         Role::Receiver => {
-            return Err(format!("the export at {node} is write-only; listing needs --access read-write"));
+            return Err(Cause::new(
+                CauseKind::ExportDenied,
+                format!("the export at {node} is write-only; listing needs --access read-write"),
+            ));
         }
     };
-    result.map_err(|error| format!("{node}: {error}"))
+    result.map_err(|error| Cause::from(error).prefixed(&format!("{node}: ")))
 }
 
 const SUCCESS: u8 = 0;
 const FAILURE: u8 = 1;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_cross_with_released_members() {
+        let results =
+            [(Ok(vec![0xff, 7]), b"\x00\xff\x07"), (Err(Cause::new(CauseKind::Unknown, "no")), b"\x01no")];
+        for (result, released) in results {
+            assert_eq!(encode_result(b"{}", &result), released);
+            assert_eq!(decode_result(released), result);
+        }
+    }
+
+    #[test]
+    fn a_refusal_keeps_its_kind() {
+        let result = Err(Cause::new(CauseKind::ExportDenied, "no"));
+        assert_eq!(decode_result(&encode_result(&encode_request(b"{}"), &result)), result);
+    }
+}

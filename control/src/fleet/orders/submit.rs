@@ -242,14 +242,16 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
     let answers = if is_accepted && !needs_all { sources } else { answers };
     let denied: Vec<String> = answers
         .iter()
-        .filter_map(|answer| if let Answer::Denied(reason) = answer { Some(reason.clone()) } else { None })
+        .filter_map(
+            |answer| if let Answer::Denied(reason) = answer { Some(reason.to_string()) } else { None },
+        )
         .collect();
     if !denied.is_empty() {
         return Err(OrderError::Denied(denied));
     }
     if let Some(Answer::Invalid(reason)) = answers.iter().find(|answer| matches!(answer, Answer::Invalid(_)))
     {
-        return Err(OrderError::Invalid(reason.clone()));
+        return Err(OrderError::Invalid(reason.to_string()));
     }
     let is_ready = |answer: &&Answer| !matches!(answer, Answer::Unavailable(_));
     match sources.iter().find(is_ready).or(sources.first()) {
@@ -268,7 +270,7 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
             (order.bytes, order.entries, order.coded_thousandths) = (bytes, files, coded_thousandths);
         }
         Some(Answer::Holds) => {}
-        Some(Answer::Unavailable(reason)) => return Err(OrderError::Unavailable(reason.clone())),
+        Some(Answer::Unavailable(reason)) => return Err(OrderError::Unavailable(reason.to_string())),
         Some(_) | None => {
             return Err(OrderError::Invalid("the source did not report the size of the data".into()));
         }
@@ -280,7 +282,9 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
     let mut full = Vec::new();
     for (name, answer) in order.receivers.iter().zip(receivers) {
         match answer {
-            Answer::Unavailable(reason) if is_placed => return Err(OrderError::Unavailable(reason.clone())),
+            Answer::Unavailable(reason) if is_placed => {
+                return Err(OrderError::Unavailable(reason.to_string()));
+            }
             Answer::Unavailable(reason) if needs_space => {
                 return Err(OrderError::Deadline(
                     format!(
@@ -309,9 +313,9 @@ const ATTEMPTS_MAX: u32 = 5;
 mod tests {
     use dwcp_cluster::RosterMember;
     use dwcp_orchestration::order::Purpose;
+    use dwcp_outcome::{Cause, CauseKind};
 
     use super::*;
-    use dwcp_outcome::released::MEMBER_DRAINING;
 
     fn order(terms: Terms) -> Order {
         Order {
@@ -336,7 +340,7 @@ mod tests {
     const FULL: Answer = Answer::Accepts { free_bytes: 99 };
 
     fn down() -> Answer {
-        Answer::Unavailable("down".into())
+        Answer::Unavailable(Cause::new(CauseKind::Unreachable, "down"))
     }
 
     #[test]
@@ -355,7 +359,8 @@ mod tests {
     fn options_are_refused_unless_every_participant_is_known_to_support_them() {
         let mut limited = order(Terms::default());
         limited.safeguards.max_delete = Some(1);
-        let older = Answer::Invalid("lima: the record is not an order that this version understands".into());
+        let older = br#"{"invalid":"lima: the record is not an order that this version understands"}"#;
+        let older = Answer::decode(older).unwrap();
         let error = check_understood(&limited, &[SCANNED, older, down()], &[]).unwrap_err().to_string();
         assert!(error.contains("--max-delete") && error.contains("upgrade lima; start oslo"), "{error}");
         let mut filtered = order(Terms::default());
@@ -385,7 +390,7 @@ mod tests {
     fn a_draining_receiver_shows_that_it_understands_the_options() {
         let mut order = order(Terms::default());
         order.safeguards.max_delete = Some(1);
-        let draining = Answer::Unavailable(format!("oslo {MEMBER_DRAINING}"));
+        let draining = Answer::decode(br#"{"unavailable":"oslo is draining or disabled"}"#).unwrap();
         assert!(check_understood(&order, &[SCANNED, FULL, draining], &[]).is_ok());
         assert!(check_understood(&order, &[SCANNED, FULL, down()], &[]).is_err());
         assert!(check_understood(&order, &[SCANNED, FULL, down()], &["oslo".into()]).is_ok());

@@ -1,7 +1,7 @@
 //! Refuses an order with safeguards or options unless every participant understands them. Release 0.2.0 would ignore
 //! the order, which would then never end.
 use dwcp_orchestration::order::Order;
-use dwcp_outcome::{CauseKind, released};
+use dwcp_outcome::CauseKind;
 
 use super::check::Answer;
 use super::error::OrderError;
@@ -51,11 +51,9 @@ pub(super) fn check_understood(
     }
     let options = options.join(", ");
     let fixes = order.participants().zip(answers).filter_map(|(name, answer)| match answer {
-        Answer::Invalid(reason) if released::refusal_kind(reason) == CauseKind::NeedsUpgrade => {
-            Some(format!("upgrade {name}"))
-        }
+        Answer::Invalid(cause) if cause.kind == CauseKind::NeedsUpgrade => Some(format!("upgrade {name}")),
         // The participant has read the order, so its announcement does not need to have arrived.
-        Answer::Unavailable(reason) if released::refusal_kind(reason) == CauseKind::Postponed => None,
+        Answer::Unavailable(cause) if cause.kind == CauseKind::Postponed => None,
         Answer::Unavailable(_) if !announcers.iter().any(|announcer| announcer == name) => {
             Some(format!("start {name}, whose version is not known"))
         }

@@ -7,7 +7,8 @@ use dwcp_cluster::LocalMember;
 use dwcp_consensus::ReplicaId;
 use dwcp_orchestration::order::{Order, Role};
 use dwcp_orchestration::placement::{COPIES, DATASETS, POOLS, Verification};
-use dwcp_outcome::released;
+use dwcp_outcome::call::{Reply, encode_reply};
+use dwcp_outcome::{Cause, CauseKind, released};
 use ring::rand::{SystemRandom, generate};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,9 +17,9 @@ use super::access::{no_pool, pool_access};
 use super::pool::{admitted, free_bytes, own_pool};
 use super::view::view;
 use super::{moves, read_back, verify};
+use crate::cluster::calls::{encode_request, unanswered};
 use crate::fleet::Fleet;
 use crate::fleet::orders::audit;
-use crate::util::clean;
 
 /// The name of the service. Requests and answers are JSON.
 pub(crate) const SERVICE: &str = "placement";
@@ -55,12 +56,12 @@ pub(super) enum Request {
 
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-enum Reply {
+enum Answer {
     Number(u64),
     Verifications(Vec<Verification>),
 }
 
-/// A request, with the versions of the caller's tables. The callee waits until it has seen the same records.
+/// A request or a result, with the versions of its sender's tables. The recipient waits until it has seen those records.
 #[derive(Debug, Serialize, Deserialize)]
 struct Envelope<T> {
     versions: [u64; 3],
@@ -71,8 +72,8 @@ struct Envelope<T> {
 /// count whose meaning depends on the request.
 ///
 /// # Errors
-/// The member refused or did not answer. The text names the member.
-pub(super) async fn call(local: &LocalMember, member: &str, request: Request) -> Result<u64, String> {
+/// The member refused or did not answer. The message names the member.
+pub(super) async fn call(local: &LocalMember, member: &str, request: Request) -> Result<u64, Cause> {
     call_for(local, member, request).await
 }
 
@@ -81,16 +82,20 @@ pub(super) async fn call_for<T: DeserializeOwned>(
     local: &LocalMember,
     member: &str,
     request: Request,
-) -> Result<T, String> {
+) -> Result<T, Cause> {
     let replica = local.roster().by_name(member).map(|member| member.replica);
-    let replica = replica.ok_or_else(|| format!("{member} is not a member"))?;
+    let replica =
+        replica.ok_or_else(|| Cause::new(CauseKind::NotFound, format!("{member} is not a member")))?;
     let timeout = if matches!(request, Request::Rescan) { RESCAN_TIMEOUT } else { TIMEOUT };
-    let reply = local.call(replica, SERVICE, seal(local, request), timeout).await;
-    let reply = reply.map_err(|error| format!("{member} did not answer: {error}"))?;
-    let result: Option<Result<T, String>> = open(local, &reply).await;
-    let result =
-        result.ok_or_else(|| format!("{member} sent an answer that this version does not understand"))?;
-    result.map_err(|reason| clean(reason.as_bytes()))
+    let request = encode_request(&Envelope { versions: versions(&local.records()), body: request });
+    let reply = local.call(replica, SERVICE, request, timeout).await;
+    let reply = reply.map_err(|error| unanswered(error).prefixed(&format!("{member} did not answer: ")))?;
+    let Some(envelope) = decode_result(&reply) else {
+        let message = format!("{member} sent an answer that this version does not understand");
+        return Err(Cause::new(CauseKind::Protocol, message));
+    };
+    await_versions(local, envelope.versions).await;
+    envelope.body
 }
 
 /// Answers the request of the member `from`.
@@ -100,11 +105,14 @@ pub(crate) async fn answer(
     from: ReplicaId,
     request: &[u8],
 ) -> Vec<u8> {
-    let result = match open(local, request).await {
-        Some(request) => dispatch(fleet, local, from, request).await,
-        None => Err(released::REQUEST_NOT_UNDERSTOOD.to_owned()),
+    let result = match serde_json::from_slice::<Envelope<Request>>(request) {
+        Ok(envelope) => {
+            await_versions(local, envelope.versions).await;
+            dispatch(fleet, local, from, envelope.body).await
+        }
+        Err(_) => Err(Cause::new(CauseKind::NeedsUpgrade, released::REQUEST_NOT_UNDERSTOOD)),
     };
-    seal(local, result)
+    encode_result(request, versions(&local.records()), &result)
 }
 
 async fn dispatch(
@@ -112,31 +120,39 @@ async fn dispatch(
     local: &LocalMember,
     from: ReplicaId,
     request: Request,
-) -> Result<Reply, String> {
-    let (mesh, roster) = (fleet.node.mesh(), local.roster());
+) -> Result<Answer, Cause> {
+    let mesh = fleet.node.mesh();
+    let roster = local.roster();
     let (Some(caller), Some(node)) = (roster.by_replica(from), roster.by_replica(local.me)) else {
-        return Err("a member has not yet learned of the caller; retry".into());
+        return Err(Cause::new(CauseKind::Interrupted, "a member has not yet learned of the caller; retry"));
     };
-    let (name, node) = (&caller.name, &node.name);
+    let name = &caller.name;
+    let node = &node.name;
     if !local.records().is_caught_up() {
-        return Err(format!("{node} is still catching up with the cluster; retry"));
+        return Err(Cause::new(
+            CauseKind::Interrupted,
+            format!("{node} is still catching up with the cluster; retry"),
+        ));
     }
     let authorize = |action: &str| {
         let is_admitted = admitted(&mesh).contains(name);
         audit(fleet, None, name, if is_admitted { 202 } else { 403 }, &format!("pool: {action}"));
         match own_pool(&mesh) {
             _ if is_admitted => Ok(()),
-            None => Err(no_pool(node)),
-            Some(_) => Err(format!(
-                "the pool of {node} does not admit {name}; run the command on {node}, or add {name} to the pool's \
+            None => Err(Cause::new(CauseKind::NoExport, no_pool(node))),
+            Some(_) => Err(Cause::new(
+                CauseKind::Forbidden,
+                format!(
+                    "the pool of {node} does not admit {name}; run the command on {node}, or add {name} to the pool's \
                  `--members` there"
+                ),
             )),
         }
     };
     let result = match request {
-        Request::Admit(order) => return admit(fleet, local, name, &order).await.map(|()| Reply::Number(0)),
+        Request::Admit(order) => return admit(fleet, local, name, &order).await.map(|()| Answer::Number(0)),
         Request::Verify { sets, nonce } => {
-            return Ok(Reply::Verifications(verify::serve(fleet, local, name, &sets, nonce).await));
+            return Ok(Answer::Verifications(verify::serve(fleet, local, name, &sets, nonce).await));
         }
         Request::Clock => Ok(fleet.node.now().unix_ms),
         Request::OpenReadBack { set, nonce, asks_witnesses } => {
@@ -169,24 +185,33 @@ async fn dispatch(
             moves::list_again(fleet, local).await
         }
     };
-    result.map(Reply::Number).map_err(|reason| format!("{node}: {reason}"))
+    result.map(Answer::Number).map_err(|cause| cause.prefixed(&format!("{node}: ")))
 }
 
 /// Applies the checks of the order, and those that apply only to new copies.
-async fn admit(fleet: &Fleet, local: &LocalMember, author: &str, order: &Order) -> Result<(), String> {
-    let (path, stored) = pool_access(fleet, author, None, order, Role::Receiver)?;
-    let (mesh, view) = (fleet.node.mesh(), view(fleet, local));
+async fn admit(fleet: &Fleet, local: &LocalMember, author: &str, order: &Order) -> Result<(), Cause> {
+    let (path, stored) = pool_access(fleet, author, None, order, Role::Receiver)
+        .map_err(|denial| Cause::new(CauseKind::Forbidden, denial))?;
+    let mesh = fleet.node.mesh();
+    let view = view(fleet, local);
     let node = mesh.local().map_or("", |member| &member.name);
     if !view.is_accepting(node) {
-        return Err(format!("{node} takes no new copies at present (`dwcp datasets pools` shows why)"));
+        return Err(Cause::new(
+            CauseKind::Postponed,
+            format!("{node} takes no new copies at present (`dwcp datasets pools` shows why)"),
+        ));
     }
     let free = free_bytes(fleet, &path.export.unwrap_or_default())
         .await
-        .map_err(|error| format!("{node}: {error}"))?;
-    let (room, needed) = (free.saturating_sub(view.reserved_bytes(node)), stored.bytes_max);
+        .map_err(|error| Cause::from(error).prefixed(&format!("{node}: ")))?;
+    let room = free.saturating_sub(view.reserved_bytes(node));
+    let needed = stored.bytes_max;
     if room < needed {
-        return Err(format!(
-            "{node}: the pool's file system has room for {room} bytes, but the data set has {needed}"
+        return Err(Cause::new(
+            CauseKind::NoSpace,
+            format!(
+                "{node}: the pool's file system has room for {room} bytes, but the data set has {needed}"
+            ),
         ));
     }
     Ok(())
@@ -202,19 +227,59 @@ fn versions(records: &dwcp_cluster::Records) -> [u64; 3] {
     [DATASETS, COPIES, POOLS].map(|table| records.table_version(table))
 }
 
-fn seal(local: &LocalMember, body: impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(&Envelope { versions: versions(&local.records()), body }).unwrap_or_default()
+fn encode_result(request: &[u8], versions: [u64; 3], result: &Result<Answer, Cause>) -> Vec<u8> {
+    let envelope = Envelope { versions, body: result.as_ref().map_err(Cause::to_string) };
+    encode_reply(request, serde_json::to_vec(&envelope).unwrap_or_default(), result.as_ref().err())
 }
 
-async fn open<T: DeserializeOwned>(local: &LocalMember, bytes: &[u8]) -> Option<T> {
-    let Envelope { versions: wanted, body } = serde_json::from_slice(bytes).ok()?;
+fn decode_result<T: DeserializeOwned>(bytes: &[u8]) -> Option<Envelope<Result<T, Cause>>> {
+    let reply = Reply::decode(bytes);
+    let envelope: Envelope<Result<T, String>> = serde_json::from_slice(reply.body).ok()?;
+    let body = envelope.body.map_err(|message| reply.refusal(&message));
+    Some(Envelope { versions: envelope.versions, body })
+}
+
+async fn await_versions(local: &LocalMember, wanted: [u64; 3]) {
     let mut records = local.watch_records();
-    let has_seen = |records: &Arc<_>| versions(records).iter().zip(wanted).all(|pair| *pair.0 >= pair.1);
+    let has_seen =
+        |records: &Arc<_>| versions(records).iter().zip(wanted).all(|(seen, wanted)| *seen >= wanted);
     // A member that lags for longer proceeds with what it has. No check relies on this wait.
     drop(tokio::time::timeout(CATCH_UP_TIMEOUT, records.wait_for(has_seen)).await);
-    Some(body)
 }
 
 const TIMEOUT: Duration = Duration::from_secs(25);
 const RESCAN_TIMEOUT: Duration = Duration::from_secs(120);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSIONS: [u64; 3] = [1, 2, 3];
+    const RELEASED_REQUEST: &[u8] = br#"{"versions":[1,2,3],"body":"rescan"}"#;
+
+    #[test]
+    fn results_cross_with_released_members() {
+        let not_understood = Cause::new(CauseKind::NeedsUpgrade, released::REQUEST_NOT_UNDERSTOOD);
+        let results = [
+            (Ok(7), r#"{"Ok":7}"#),
+            (Err(not_understood), r#"{"Err":"a member does not understand the request; upgrade it"}"#),
+        ];
+        for (result, body) in results {
+            let released = format!(r#"{{"versions":[1,2,3],"body":{body}}}"#).into_bytes();
+            let decoded = decode_result::<u64>(&released).unwrap();
+            assert_eq!(decoded.versions, VERSIONS);
+            assert_eq!(decoded.body, result);
+            assert_eq!(encode_result(RELEASED_REQUEST, VERSIONS, &result.map(Answer::Number)), released);
+        }
+    }
+
+    #[test]
+    fn a_request_is_the_released_json_and_gets_the_kind_of_a_refusal() {
+        let request = encode_request(&Envelope { versions: VERSIONS, body: Request::Rescan });
+        assert_eq!(request.trim_ascii_start(), RELEASED_REQUEST);
+        let refusal = Cause::new(CauseKind::Forbidden, "no");
+        let reply = encode_result(&request, VERSIONS, &Err(refusal.clone()));
+        assert_eq!(decode_result::<u64>(&reply).unwrap().body, Err(refusal));
+    }
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dwcp_cluster::{LocalMember, Role};
 use dwcp_consensus::ReplicaId;
 use dwcp_orchestration::placement::Clocks;
-use dwcp_outcome::{CauseKind, released};
+use dwcp_outcome::CauseKind;
 use tokio::task::JoinSet;
 
 use super::calls::{Request, call};
@@ -27,9 +27,8 @@ pub(crate) async fn read_clocks(local: &Arc<LocalMember>) -> Clocks {
     for answer in calls.join_all().await.into_iter().flatten() {
         match answer {
             Ok(unix_ms) => clocks.readings_ms.push(unix_ms),
-            Err(reason) => {
-                clocks.abstentions += usize::from(released::refusal_kind(&reason) == CauseKind::NeedsUpgrade)
-            }
+            Err(cause) if cause.kind == CauseKind::NeedsUpgrade => clocks.abstentions += 1,
+            Err(_) => {}
         }
     }
     clocks

@@ -9,6 +9,7 @@ use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite, WriteError};
 use dwcp_orchestration::placement::{
     COPIES, CopyRecord, DATASETS, EVACUATE_KEY, Entry, Move, POOLS, Strategy, View, plan_rebalance,
 };
+use dwcp_outcome::Cause;
 use tokio::task::JoinSet;
 
 use super::amendments::record_amendments;
@@ -16,6 +17,7 @@ use super::calls::{Request, call};
 use super::datasets::put;
 use super::pool::{list_pool, own_pool};
 use super::view::view;
+use crate::cluster::calls::write_failure;
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::util::clean;
@@ -41,7 +43,7 @@ pub(crate) async fn rebalance(fleet: &Fleet, request: RebalanceRequest) -> Resul
         let (local, member) = (Arc::clone(&local), (*member).clone());
         calls.spawn(async move { call(&local, &member, request).await.err() });
     }
-    let errors = calls.join_all().await.into_iter().flatten().collect();
+    let errors = calls.join_all().await.into_iter().flatten().map(|cause| cause.to_string()).collect();
     let pools = members.into_iter().map(|member| pool_change(&view, member, &moves)).collect();
     let moves = moves.into_iter().map(|step| {
         let Move { set, from, to, bytes } = step;
@@ -67,7 +69,7 @@ pub(super) async fn record_moves(
     fleet: &Fleet,
     local: &LocalMember,
     targets: &BTreeMap<String, String>,
-) -> Result<(), String> {
+) -> Result<(), Cause> {
     let (name, mut conflicts) = (fleet.orders.lock().name.clone(), 0);
     // The data sets up to this ID are done.
     let mut done = String::new();
@@ -97,7 +99,7 @@ pub(super) async fn record_moves(
         match local.write_records(write).await {
             Ok(_) => done = last,
             Err(WriteError::Conflict) if conflicts < ATTEMPTS_MAX => conflicts += 1,
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(write_failure(error)),
         }
     }
 }
@@ -133,28 +135,25 @@ pub(crate) async fn evacuate(fleet: &Fleet, member: &str, change: Evacuation) ->
         return Ok(());
     }
     let request = if change == Evacuation::Start { Request::Evacuate } else { Request::CancelEvacuation };
-    call(&local, member, request).await.map(drop).map_err(|reason| {
+    call(&local, member, request).await.map(drop).map_err(|cause| {
+        let reason = cause.to_string();
         let is_admitted = member == name || node.admits.contains(&name);
         if is_admitted { OrderError::Unavailable(reason) } else { OrderError::Denied(vec![reason]) }
     })
 }
 
-pub(super) async fn start_evacuation(local: &LocalMember) -> Result<(), String> {
+pub(super) async fn start_evacuation(local: &LocalMember) -> Result<(), Cause> {
     let puts = vec![put(POOLS, local.fingerprint(), EVACUATE_KEY, &true)];
-    local
-        .write_records(RecordWrite { puts, ..RecordWrite::default() })
-        .await
-        .map(drop)
-        .map_err(|error| error.to_string())
+    local.write_records(RecordWrite { puts, ..RecordWrite::default() }).await.map(drop).map_err(write_failure)
 }
 
-pub(super) async fn end_evacuation(local: &LocalMember) -> Result<(), String> {
+pub(super) async fn end_evacuation(local: &LocalMember) -> Result<(), Cause> {
     let deletes = vec![RecordId::new(POOLS, local.fingerprint(), EVACUATE_KEY)];
     local
         .write_records(RecordWrite { deletes, ..RecordWrite::default() })
         .await
         .map(drop)
-        .map_err(|error| error.to_string())
+        .map_err(write_failure)
 }
 
 /// Has every pool list the data sets that the catalog lacks. This node goes first, so that it lists its own.
@@ -173,7 +172,7 @@ pub(crate) async fn rescan(fleet: &Fleet) -> Result<PoolRescan, OrderError> {
                 (result.pools, result.datasets_added) =
                     (result.pools + 1, result.datasets_added.saturating_add(added))
             }
-            Err(error) => result.errors.push(error),
+            Err(cause) => result.errors.push(cause.to_string()),
         }
     }
     let listed = (view.catalog.sets.len() as u64).saturating_add(result.datasets_added);
@@ -193,10 +192,10 @@ async fn await_listed(fleet: &Fleet, local: &LocalMember, count: u64) {
 }
 
 /// Lists the complete copies in this node's pool whose data sets the catalog lacks. Returns their number.
-pub(super) async fn list_again(fleet: &Fleet, local: &LocalMember) -> Result<u64, String> {
+pub(super) async fn list_again(fleet: &Fleet, local: &LocalMember) -> Result<u64, Cause> {
     let mesh = fleet.node.mesh();
     let Some(pool) = own_pool(&mesh) else { return Ok(0) };
-    let listing = list_pool(fleet, &pool.path).await.map_err(|error| error.text)?;
+    let listing = list_pool(fleet, &pool.path).await?;
     let view = view(fleet, local);
     let unknown = listing
         .copies
@@ -211,10 +210,7 @@ pub(super) async fn list_again(fleet: &Fleet, local: &LocalMember) -> Result<u64
             amendment: None,
         };
         let puts = vec![put(DATASETS, local.fingerprint(), id, &entry)];
-        local
-            .write_records(RecordWrite { puts, ..RecordWrite::default() })
-            .await
-            .map_err(|error| error.to_string())?;
+        local.write_records(RecordWrite { puts, ..RecordWrite::default() }).await.map_err(write_failure)?;
         added += 1;
     }
     fleet.pools.wake.notify_one();

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_cluster::{LocalMember, RosterMember};
 use dwcp_orchestration::placement::{DataSet, Outcome};
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::calls::{Request, call, random_nonce};
 use super::pool::{copy_path, own_pool};
@@ -28,7 +29,7 @@ pub(crate) async fn read_back(
     let peer = part.participants[0].clone();
     // The other member has not shown yet that it has the data, so it must not get any.
     if let Err(error) = open(fleet, DeclaredPart { forwards: false, ..part }, None).await {
-        tracing::warn!(component = "itp", dataset = name, error, "cannot open this node's copy");
+        tracing::warn!(component = "itp", dataset = name, %error, "cannot open this node's copy");
         return Outcome::Postponed;
     }
     let result =
@@ -40,7 +41,8 @@ pub(crate) async fn read_back(
                 Ok(result) => result.map_err(|error| (error.code, error.text)),
                 Err(_) => Err((ErrorCode::Timeout, "the pieces did not arrive in time".to_owned())),
             },
-            Err(error) => Err((ErrorCode::Busy, error)),
+            // Only the pieces can show that a copy is damaged, so the kind of a refusal does not matter.
+            Err(cause) => Err((ErrorCode::Busy, cause.to_string())),
         };
     close(fleet, key);
     // The other part expires if this call fails.
@@ -65,22 +67,30 @@ pub(super) async fn serve(
     reader: &RosterMember,
     id: &str,
     nonce: u64,
-) -> Result<(), String> {
+) -> Result<(), Cause> {
     let view = view(fleet, local);
-    let set = view.catalog.sets.get(id).ok_or("it does not know the data set")?;
+    let set = view
+        .catalog
+        .sets
+        .get(id)
+        .ok_or_else(|| Cause::new(CauseKind::NotFound, "it does not know the data set"))?;
     {
         let state = fleet.pools.lock();
         if !state.holder.as_ref().is_some_and(|holder| holder.may_read_back(set, &reader.name)) {
-            return Err(format!("{} is not known as a holder", reader.name));
+            return Err(Cause::new(
+                CauseKind::Forbidden,
+                format!("{} is not known as a holder", reader.name),
+            ));
         }
         let readers = || state.read_backs.values().filter_map(|read_back| read_back.reader.as_ref());
         if readers().count() >= SERVED_MAX
             || readers().filter(|name| **name == reader.name).count() >= SERVED_TO_ONE_MAX
         {
-            return Err("it serves as many read-backs as it can".into());
+            return Err(Cause::new(CauseKind::Busy, "it serves as many read-backs as it can"));
         }
     }
-    let part = part(fleet, set, key(&reader.fingerprint, nonce), reader).ok_or("it has no copy to serve")?;
+    let part = part(fleet, set, key(&reader.fingerprint, nonce), reader)
+        .ok_or_else(|| Cause::new(CauseKind::NotFound, "it has no copy to serve"))?;
     open(fleet, part, Some(reader.name.clone())).await
 }
 
@@ -120,7 +130,7 @@ fn part(fleet: &Fleet, set: &DataSet, key: OrderKey, other: &RosterMember) -> Op
 }
 
 /// Declares a part and waits until the dataplane has opened it.
-async fn open(fleet: &Fleet, part: DeclaredPart, reader: Option<String>) -> Result<(), String> {
+async fn open(fleet: &Fleet, part: DeclaredPart, reader: Option<String>) -> Result<(), Cause> {
     let (key, mut changes) = (part.key, fleet.swarms.watch());
     fleet
         .pools
@@ -133,7 +143,9 @@ async fn open(fleet: &Fleet, part: DeclaredPart, reader: Option<String>) -> Resu
             match fleet.swarms.status(key) {
                 Some(status) if status.state == PartState::Complete => return Ok(()),
                 Some(status) if status.state == PartState::Failed => {
-                    return Err(status.failure.map(|failure| failure.text).unwrap_or_default());
+                    return Err(status
+                        .failure
+                        .map_or_else(|| Cause::new(CauseKind::Unknown, ""), Cause::from));
                 }
                 // The app owns the sender, so the channel stays open.
                 Some(_) | None => drop(changes.changed().await),
@@ -142,7 +154,9 @@ async fn open(fleet: &Fleet, part: DeclaredPart, reader: Option<String>) -> Resu
     };
     let result = tokio::time::timeout(OPEN_TIMEOUT, opened).await;
     result
-        .unwrap_or_else(|_| Err("the dataplane did not open the copy in time".into()))
+        .unwrap_or_else(|_| {
+            Err(Cause::new(CauseKind::Timeout, "the dataplane did not open the copy in time"))
+        })
         .inspect_err(|_| close(fleet, key))
 }
 

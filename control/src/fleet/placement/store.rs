@@ -9,6 +9,7 @@ use dwcp_orchestration::order::{Location, Options, Order, OrderId, Priority, Pur
 use dwcp_orchestration::placement::{
     COPIES_MAX, DATASETS, DataSet, Entry, Names, Outcome, Policy, Rule, Spread, View, hex, is_valid_name,
 };
+use dwcp_outcome::Cause;
 
 use super::calls::{Request, call};
 use super::clocks::read_clocks;
@@ -222,7 +223,7 @@ async fn place_first_copies(
         }
         for (target, reason) in refused {
             excluded.insert(target);
-            refusals.push(reason);
+            refusals.push(reason.to_string());
         }
     }
 }
@@ -298,7 +299,7 @@ pub(crate) async fn pass_on(
         dataset_order(set, purpose, sources, targets.to_vec(), Terms { priority, ..Terms::default() });
     let (dataset, refused) = (&set.rule.name, ask_targets(local, &order).await);
     for (target, reason) in &refused {
-        tracing::warn!(component = "itp", dataset, target, reason, "a member refuses a copy");
+        tracing::warn!(component = "itp", dataset, target, %reason, "a member refuses a copy");
         fleet.pools.lock().stats.placements.refused += u64::from(counted.contains(target));
     }
     if !refused.is_empty() {
@@ -326,7 +327,7 @@ pub(crate) async fn pass_on(
 }
 
 /// The receivers that would not take the copy, each with its reason.
-async fn ask_targets(local: &Arc<LocalMember>, order: &Order) -> Vec<(String, String)> {
+async fn ask_targets(local: &Arc<LocalMember>, order: &Order) -> Vec<(String, Cause)> {
     let mut calls = tokio::task::JoinSet::new();
     for target in order.receivers.clone() {
         let (local, request) = (Arc::clone(local), Request::Admit(Box::new(order.clone())));

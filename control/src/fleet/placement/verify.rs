@@ -6,7 +6,7 @@ use std::time::Duration;
 use dwcp_api::{CopyVerification, CopyVerificationState, DatasetVerification};
 use dwcp_cluster::LocalMember;
 use dwcp_orchestration::placement::{DataSet, Verification};
-use dwcp_outcome::{CauseKind, released};
+use dwcp_outcome::{Cause, CauseKind};
 use tokio::task::JoinSet;
 
 use super::calls::{Request, call_for, random_nonce};
@@ -63,10 +63,10 @@ pub(super) async fn ask(
     let reason = match call_for::<Vec<Verification>>(local, holder, Request::Verify { sets, nonce }).await {
         Ok(answers) if answers.len() == count => return answers,
         Ok(_) => format!("{holder} sent an incomplete answer"),
-        Err(reason) if released::refusal_kind(&reason) == CauseKind::NeedsUpgrade => {
+        Err(cause) if cause.kind == CauseKind::NeedsUpgrade => {
             format!("{holder} cannot verify a whole copy; upgrade it")
         }
-        Err(reason) => reason,
+        Err(cause) => cause.to_string(),
     };
     vec![Verification::Failed(reason); count]
 }
@@ -129,11 +129,14 @@ pub(super) async fn verify_for_outdated_holder(
     local: &LocalMember,
     caller: &str,
     id: &str,
-) -> Result<(), String> {
+) -> Result<(), Cause> {
     let result = match serve(fleet, local, caller, &[id.to_owned()], OUTDATED_NONCE).await.remove(0) {
-        Verification::Running(_) => return Err("it is still verifying its copy".to_owned()),
+        Verification::Running(_) => {
+            return Err(Cause::new(CauseKind::Busy, "it is still verifying its copy"));
+        }
         Verification::Intact => Ok(()),
-        Verification::Damaged(reason) | Verification::Failed(reason) => Err(reason),
+        Verification::Damaged(reason) => Err(Cause::new(CauseKind::Integrity, reason)),
+        Verification::Failed(reason) => Err(Cause::new(CauseKind::Interrupted, reason)),
     };
     fleet.pools.lock().verifier.forget(caller, id, OUTDATED_NONCE);
     result

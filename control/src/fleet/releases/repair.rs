@@ -9,6 +9,7 @@ use dwcp_config::MemberSelector;
 use dwcp_consensus::ReplicaId;
 use dwcp_orchestration::order::{Ledger, OrderId, Role, normalized};
 use dwcp_orchestration::release::{Advice, Condition, Trial, Trigger, Verdict};
+use dwcp_outcome::{Cause, CauseKind};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -16,11 +17,11 @@ use super::choice::unknown_path;
 use super::site::{Checked, SiteRelease, restart_if_stuck};
 use super::store::Snapshot;
 use super::view::list;
+use crate::cluster::calls::{decode_result, encode_request, encode_result};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
-use crate::util::clean;
 
-/// The name of the service. The answer is a `Result<Checked, String>` in JSON.
+/// The name of the service. A request is a [`Request`], and its result is a [`Checked`].
 pub(crate) const REPAIR_SERVICE: &str = "release repair";
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -40,7 +41,7 @@ enum Failure {
     #[error("it needs version 0.4.0 for this, or is still starting")]
     Unsupported,
     #[error("{0}")]
-    Refused(String),
+    Refused(Cause),
 }
 
 /// Asks the sites of a destination, and returns their new states.
@@ -202,12 +203,12 @@ async fn ask(
     let replica = local.roster().by_name(&name).ok_or(Failure::Unanswered(CallError::UnknownMember))?.replica;
     let reply = tokio::select! {
         biased;
-        reply = local.call(replica, REPAIR_SERVICE, serde_json::to_vec(&request).unwrap_or_default(), CALL_TIMEOUT) => reply,
+        reply = local.call(replica, REPAIR_SERVICE, encode_request(&request), CALL_TIMEOUT) => reply,
         () = orders::silence(&fleet, &name) => Err(CallError::Unreachable),
     };
-    match reply.map(|reply| serde_json::from_slice::<Result<Checked, String>>(&reply)) {
-        Ok(Ok(answer)) => answer.map_err(|refusal| Failure::Refused(clean(refusal.as_bytes()))),
-        Ok(Err(_)) | Err(CallError::NoService | CallError::Unsupported) => Err(Failure::Unsupported),
+    match reply.map(|reply| decode_result(&reply)) {
+        Ok(Some(result)) => result.map_err(Failure::Refused),
+        Ok(None) | Err(CallError::NoService | CallError::Unsupported) => Err(Failure::Unsupported),
         Err(error) => Err(Failure::Unanswered(error)),
     }
 }
@@ -223,22 +224,23 @@ pub(crate) async fn answer_repair(
         // A hook must run to its end even if the caller goes away.
         Ok(request) => tokio::spawn(perform(Arc::clone(fleet), request))
             .await
-            .unwrap_or_else(|error| Err(error.to_string())),
+            .unwrap_or_else(|error| Err(Cause::new(CauseKind::Interrupted, error.to_string()))),
         Err(refusal) => Err(refusal),
     };
-    serde_json::to_vec(&answer).unwrap_or_default()
+    encode_result(request, &answer)
 }
 
 /// The caller needs the right with which it could send the release itself.
-fn admit(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Result<Request, String> {
-    let request: Request =
-        serde_json::from_slice(request).map_err(|_| "it does not understand the request; upgrade it")?;
+fn admit(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Result<Request, Cause> {
+    let request: Request = serde_json::from_slice(request)
+        .map_err(|_| Cause::new(CauseKind::NeedsUpgrade, "it does not understand the request; upgrade it"))?;
     let mesh = fleet.node.mesh();
     let caller = local.roster().by_replica(from).and_then(|member| mesh.member(&member.fingerprint));
     let (Some(caller), Some(ledger)) = (caller, fleet.orders.ledger(request.order)) else {
-        return Err("it is still catching up with the cluster; retry".into());
+        return Err(Cause::new(CauseKind::Interrupted, "it is still catching up with the cluster; retry"));
     };
-    orders::access(fleet, caller, Some(ledger.id), &ledger.order, Role::Receiver)?;
+    orders::access(fleet, caller, Some(ledger.id), &ledger.order, Role::Receiver)
+        .map_err(|denial| Cause::new(CauseKind::Forbidden, denial))?;
     orders::audit(
         fleet,
         Some(ledger.id),
@@ -249,7 +251,7 @@ fn admit(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u8]) ->
     Ok(request)
 }
 
-async fn perform(fleet: Arc<Fleet>, request: Request) -> Result<Checked, String> {
+async fn perform(fleet: Arc<Fleet>, request: Request) -> Result<Checked, Cause> {
     let id = request.order;
     let trigger = match request.action {
         RepairAction::Hook => return await_settled(&fleet, id).await?.rerun_hook(&fleet).await,
@@ -272,7 +274,7 @@ async fn perform(fleet: Arc<Fleet>, request: Request) -> Result<Checked, String>
 }
 
 /// The caller may have learned of this node's end by gossip, before it was recorded.
-async fn await_settled(fleet: &Fleet, id: OrderId) -> Result<SiteRelease, String> {
+async fn await_settled(fleet: &Fleet, id: OrderId) -> Result<SiteRelease, Cause> {
     let deadline = Instant::now() + RECORD_DELAY_MAX;
     loop {
         match SiteRelease::settled(fleet, id) {

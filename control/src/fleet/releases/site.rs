@@ -6,6 +6,7 @@ use std::time::Instant;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_orchestration::order::{End, Ledger, Order, OrderId, Role};
 use dwcp_orchestration::release::{Check, Found, Offer, Origin, Remedy, Tree, Trigger};
+use dwcp_outcome::{Cause, CauseKind};
 use serde::{Deserialize, Serialize};
 
 use super::store::Snapshot;
@@ -96,20 +97,25 @@ pub(crate) enum Checked {
 
 impl SiteRelease {
     /// Fails unless the release is desired here, and nothing is changing this node's part in it.
-    pub(crate) fn settled(fleet: &Fleet, id: OrderId) -> Result<Self, String> {
+    pub(crate) fn settled(fleet: &Fleet, id: OrderId) -> Result<Self, Cause> {
         let ledgers = fleet.orders.ledgers();
         let is_desired = is_checked(fleet, id);
-        let ledger =
-            ledgers.get(&id).filter(|_| is_desired).ok_or("it should have another release by now")?;
+        let ledger = ledgers
+            .get(&id)
+            .filter(|_| is_desired)
+            .ok_or_else(|| Cause::new(CauseKind::Superseded, "it should have another release by now"))?;
         let book = fleet.orders.lock();
         if book.stale_since.is_some() {
-            return Err("it does not reach a quorum of the voters".into());
+            return Err(Cause::new(CauseKind::Unreachable, "it does not reach a quorum of the voters"));
         }
         let is_busy = book.own.ends.contains_key(&id)
             || book.reopened.contains_key(&id)
             || book.rerun_hooks.contains(&id);
-        let end =
-            ledger.ends.get(&book.name).filter(|_| !is_busy).ok_or("it is still busy with the release")?;
+        let end = ledger
+            .ends
+            .get(&book.name)
+            .filter(|_| !is_busy)
+            .ok_or_else(|| Cause::new(CauseKind::Busy, "it is still busy with the release"))?;
         Ok(Self {
             ledger: Arc::clone(ledger),
             path: ledger.release_path().unwrap_or_default(),
@@ -129,7 +135,7 @@ impl SiteRelease {
         fleet: &Fleet,
         trigger: Trigger,
         is_full: bool,
-    ) -> Result<Checked, String> {
+    ) -> Result<Checked, Cause> {
         let found = self.inspect(fleet, is_full).await?;
         let is_held = assigned_here(fleet).get(&self.path).is_some_and(|assigned| assigned.is_held);
         let check = Check { ledger: &self.ledger, end: &self.end, found: &found, trigger, is_held };
@@ -150,19 +156,19 @@ impl SiteRelease {
     }
 
     /// Runs the export's hook again. It changes no file, except that a site that has returned switches again first.
-    pub(super) async fn rerun_hook(self, fleet: &Fleet) -> Result<Checked, String> {
+    pub(super) async fn rerun_hook(self, fleet: &Fleet) -> Result<Checked, Cause> {
         let found = self.inspect(fleet, false).await?;
         if self.end.report.has_returned && self.ledger.keeps_parts() {
             return Ok(reopen(fleet, &self.ledger));
         }
         if !self.end.has_arrived() || !matches!(found, Found::Intact | Found::Edited(_) | Found::Unlisted) {
-            return Err(
-                "it does not have the release, so its hook was not run; `dwcp releases repair` delivers it"
-                    .into(),
-            );
+            return Err(Cause::new(
+                CauseKind::NotFound,
+                "it does not have the release, so its hook was not run; `dwcp releases repair` delivers it",
+            ));
         }
         if !fleet.orders.lock().rerun_hooks.insert(self.ledger.id) {
-            return Err("its hook is running already".into());
+            return Err(Cause::new(CauseKind::Busy, "its hook is running already"));
         }
         let end = orders::run_hook(fleet, &self.ledger, self.end.clone()).await;
         fleet.orders.lock().trees_mut(&self.path).handle_hook(self.ledger.id, &end);
@@ -172,16 +178,13 @@ impl SiteRelease {
         Ok(checked)
     }
 
-    async fn inspect(&self, fleet: &Fleet, is_full: bool) -> Result<Found, String> {
+    async fn inspect(&self, fleet: &Fleet, is_full: bool) -> Result<Found, Cause> {
         let trees = fleet.orders.lock().trees(&self.path);
         let (found, disk) = match access(fleet, &self.ledger.author, self.ledger.id, &self.ledger.order) {
             Ok(Access { release, options, .. }) => {
-                let release = release.ok_or("the order is not a release")?;
-                fleet
-                    .swarms
-                    .inspect(&release, &self.ledger, &options, is_full)
-                    .await
-                    .map_err(|error| error.text)?
+                let release =
+                    release.ok_or_else(|| Cause::new(CauseKind::Protocol, "the order is not a release"))?;
+                fleet.swarms.inspect(&release, &self.ledger, &options, is_full).await?
             }
             Err(refusal) => (Found::Unreadable(refusal), Default::default()),
         };
@@ -195,7 +198,7 @@ impl SiteRelease {
         let has_changed =
             end.is_none_or(|end| end.at_ms != self.end.at_ms) || book.trees(&self.path).runs != trees.runs;
         if !is_desired || is_busy || has_changed {
-            return Err("its state has just changed; repeat the command".into());
+            return Err(Cause::new(CauseKind::Interrupted, "its state has just changed; repeat the command"));
         }
         let runs = match found {
             Found::Intact | Found::Edited(_) | Found::Unlisted => {

@@ -1,12 +1,14 @@
-//! Typed outcomes. Every failure, note and wait of a transfer or an order is a [`Cause`]. Code decides by its kind, errno,
-//! side and path, and never by its message.
+//! Typed outcomes. Every failure, note and wait of a transfer or an order is a [`Cause`], and so is a member's refusal of
+//! a [`call`]. Code decides by its kind, errno, side and path, and never by its message.
 //!
-//! Releases up to 0.4.0 exchange and store only messages. The module [`released`] is the one place that reads them.
+//! Releases up to 0.4.0 exchange and store only messages, and so does 0.5.0 in calls. The module [`released`] is the one
+//! place that reads them.
 #![no_std]
 
 extern crate alloc;
 
 mod bounds;
+pub mod call;
 mod cause;
 pub mod entry;
 pub mod list;

@@ -36,7 +36,7 @@ pub fn decode(bytes: &[u8], origin: Origin) -> Vec<Cause> {
     records.take(CAUSES_MAX).map(|record| cause(&record)).collect()
 }
 
-fn record(cause: &Cause) -> CauseRecord<'_> {
+pub(crate) fn record(cause: &Cause) -> CauseRecord<'_> {
     let flags = [
         (cause.side == Some(Side::Sender), CauseRecord::SENDER),
         (cause.side == Some(Side::Receiver), CauseRecord::RECEIVER),
@@ -55,7 +55,7 @@ fn record(cause: &Cause) -> CauseRecord<'_> {
     }
 }
 
-fn cause(record: &CauseRecord<'_>) -> Cause {
+pub(crate) fn cause(record: &CauseRecord<'_>) -> Cause {
     let has = |flag| record.flags & flag != 0;
     let kind = CauseKind::from_number(record.kind).or(CauseKind::from_number(record.general));
     Cause {

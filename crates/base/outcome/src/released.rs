@@ -112,9 +112,8 @@ pub fn wait_kind(reason: &str) -> CauseKind {
     if is_ready { CauseKind::Ready } else { CauseKind::Unknown }
 }
 
-/// Reads a member's refusal of a call.
-#[must_use]
-pub fn refusal_kind(reason: &str) -> CauseKind {
+/// Reads the refusal of a call by a member up to 0.5.0.
+pub(crate) fn refusal_kind(reason: &str) -> CauseKind {
     if reason == REQUEST_NOT_UNDERSTOOD || reason.ends_with(ORDER_NOT_UNDERSTOOD) {
         CauseKind::NeedsUpgrade
     } else if reason.ends_with(MEMBER_DRAINING) {
@@ -217,9 +216,9 @@ fn by_start(text: &str, phrases: &[(&str, CauseKind)]) -> Option<CauseKind> {
 /// The note about a changed file. Release 0.4.0 parses it.
 pub const MIXED_VERSIONS: &str =
     "changed while it was read, so its copy may mix versions; the next run sends it again";
-/// The end of a draining member's refusal to check an order. Releases 0.3.0 and 0.4.0 parse it.
+/// The end of a draining member's refusal to check an order. Releases 0.3.0 to 0.5.0 parse it.
 pub const MEMBER_DRAINING: &str = "is draining or disabled";
-/// The answer to an unknown request about data sets. Releases 0.3.0 and 0.4.0 parse it.
+/// The answer to an unknown request about data sets. Releases 0.3.0 to 0.5.0 parse it.
 pub const REQUEST_NOT_UNDERSTOOD: &str = "a member does not understand the request; upgrade it";
 const ORDER_NOT_UNDERSTOOD: &str = "the record is not an order that this version understands";
 /// The length of the note about refused owners with a path of 100 bytes.

@@ -49,7 +49,7 @@ async fn monitor(fleet: Arc<Fleet>, id: OrderId) {
             Ok(Checked::Ended(_)) if trigger == Trigger::Retry => retry_delay = INTERVAL_MIN,
             Ok(Checked::Ended(_) | Checked::Unfinished) => {}
             Err(error) => {
-                tracing::debug!(component = "fleet", order = id, error, "cannot check a release; retrying");
+                tracing::debug!(component = "fleet", order = id, %error, "cannot check a release; retrying");
                 continue;
             }
         }

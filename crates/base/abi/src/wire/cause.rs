@@ -240,3 +240,11 @@ impl CauseRecord<'_> {
 
 /// The first byte of a list of causes.
 pub const CAUSES_MARK: u8 = 0;
+
+/// The first byte of a request to another member, if the caller reads causes. Requests start with JSON, which may begin
+/// with a space (RFC 8259, section 2), so releases up to 0.5.0 ignore this byte and never send it.
+pub const CALL_READS_CAUSES: u8 = b' ';
+
+/// The first byte of a refusal to such a caller. A [`CauseRecord`] without text follows, and then the service's own
+/// answer. No service starts an answer with this byte.
+pub const CALL_REFUSAL_MARK: u8 = 0xff;

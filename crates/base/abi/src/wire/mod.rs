@@ -64,7 +64,7 @@ pub use block::{
     BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BLOCK_VERSION, BlockCodec, BlockHeader, BlockReference,
     CONTENT_ID_BYTES, ContentId, REFERENCE_PLAIN_MAX, ZSTD_LEVEL_MAX,
 };
-pub use cause::{CAUSES_MARK, CauseKind, CauseRecord};
+pub use cause::{CALL_READS_CAUSES, CALL_REFUSAL_MARK, CAUSES_MARK, CauseKind, CauseRecord};
 pub use changes::{
     CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, JobSavings,
     NOTES_BYTES_MAX, WARNINGS_BYTES_MAX, changed_names,

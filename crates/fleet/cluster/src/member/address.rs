@@ -12,9 +12,21 @@ use super::LocalMember;
 use super::actions::CHANGE_TIMEOUT;
 use super::calls::Call;
 use crate::encoding::to_vec;
-use crate::error::WriteError;
+use crate::error::{CallError, WriteError};
 use crate::role::is_voter;
 use crate::text::{clean, printable};
+
+/// Why no voter has reached this node at an address.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AddressCheckError {
+    #[error("no other voter is connected")]
+    NoVoter,
+    #[error(transparent)]
+    Unanswered(#[from] CallError),
+    /// The voter's dial has failed with this message.
+    #[error("{0}")]
+    DialFailed(String),
+}
 
 impl LocalMember {
     /// Makes `address` this member's cluster address, if a voter reaches it there.
@@ -40,13 +52,12 @@ impl LocalMember {
         self.act(None, to_vec(&ClusterAction::SetAddress(address.as_bytes())), CHANGE_TIMEOUT).await.map(drop)
     }
 
-    /// Asks another voter to dial this node's cluster port at `address`. The error is the reason for a failure.
-    pub async fn check_address(&self, address: &str) -> Result<(), String> {
+    /// Asks another voter to dial this node's cluster port at `address`.
+    pub(super) async fn check_address(&self, address: &str) -> Result<(), AddressCheckError> {
         let voter = self.neighbours().into_iter().find(|neighbour| is_voter(*neighbour));
-        let voter = voter.ok_or("no other voter is connected")?;
-        let answer = self.call(voter, SERVICE, address.into(), CHANGE_TIMEOUT).await;
-        let reason = answer.map_err(|error| error.to_string())?;
-        if reason.is_empty() { Ok(()) } else { Err(clean(&reason)) }
+        let voter = voter.ok_or(AddressCheckError::NoVoter)?;
+        let answer = self.call(voter, SERVICE, address.into(), CHANGE_TIMEOUT).await?;
+        if answer.is_empty() { Ok(()) } else { Err(AddressCheckError::DialFailed(clean(&answer))) }
     }
 
     /// Dials the members that ask for it, until this member stops. An empty answer means success.

@@ -86,7 +86,7 @@ impl LocalMember {
             return Err(WriteError::Rejected(role::VOTER_NEEDS_ADDRESS.into()));
         }
         let result = if member.replica == self.me {
-            self.check_address(address).await
+            self.check_address(address).await.map_err(|error| error.to_string())
         } else {
             let dialled = self.connections.try_reach(Fingerprint(member.fingerprint), address).await;
             dialled.map_err(|error| error.to_string())
