@@ -46,6 +46,12 @@ impl Version {
         Self { size: header.size, modified: (header.mtime_s, header.mtime_ns.into()) }
     }
 
+    /// Whether the mtime has a fraction of a second. Without one, unrelated files often have the same mtime.
+    pub(super) const fn has_subsecond_mtime(self) -> bool {
+        let (_seconds, nanoseconds) = self.modified;
+        nanoseconds != 0
+    }
+
     pub(super) const fn is_large(self) -> bool {
         self.size > PATCHED_BYTES_MAX as u64
     }

@@ -60,7 +60,7 @@ impl<'a> Store<'a> {
         let search = &mut self.reuse.search;
         let Some(digest) = digest else {
             let candidate = search.find_equal(wanted, Some)?;
-            if wanted.is_taken || self.sent.contains(&candidate.path) {
+            if wanted.replaces_file || self.sent.contains(&candidate.path) {
                 // Its own new version may arrive before the second offer.
                 search.retain(wanted.root, &candidate.path);
             }
@@ -68,7 +68,7 @@ impl<'a> Store<'a> {
         };
         let (content, mut candidate) =
             search.find_equal(wanted, |found| Some((read_verified(&found.file, entry, digest)?, found)))?;
-        search.reward();
+        search.credit_match();
         search.note_use(wanted, Some(&candidate.path));
         self.savings.copied += entry.header.size;
         let is_movable = self.is_movable(wanted, parent, &mut candidate);
@@ -100,7 +100,7 @@ impl<'a> Store<'a> {
         };
         // See `Reuse::check_replaceable`. A name that has arrived may be about to be replaced.
         let is_on_smb = is_smb(wanted.root.capabilities.kind);
-        if is_on_smb && (wanted.is_taken || self.plan.quick_check.placed_since.is_some()) {
+        if is_on_smb && (wanted.replaces_file || self.plan.quick_check.placed_since.is_some()) {
             return false;
         }
         let is_usable = |found: &Candidate| !is_on_smb || !self.sent.contains(&found.path);
@@ -118,7 +118,7 @@ impl<'a> Store<'a> {
         }
         search.note_use(wanted, equal.first().map(|found| &found.path));
         let files = match similar {
-            Some(log) if wanted.is_taken => OtherFiles::Aligned(vec![log.file]),
+            Some(log) if wanted.replaces_file => OtherFiles::Aligned(vec![log.file]),
             Some(similar) => OtherFiles::Guess(similar.file),
             None if equal.is_empty() => return false,
             None => {
@@ -146,7 +146,7 @@ impl<'a> Store<'a> {
         if entry.header.size < BYTES_MIN_ON_SLOW_STORAGE && is_on_slow_server(root) {
             return None;
         }
-        let is_taken = match status(self.examined, parent, leaf) {
+        let replaces_file = match status(self.examined, parent, leaf) {
             // A copy of another file would replace the file that must be overwritten.
             Ok(_) if self.plan.update.overwrites() => return None,
             // A single file that replaces another is no rotation.
@@ -155,7 +155,7 @@ impl<'a> Store<'a> {
             Err(Errno::ENOENT) => false,
             Err(_) => return None,
         };
-        Some(Wanted { root, entry, is_taken })
+        Some(Wanted { root, entry, replaces_file })
     }
 }
 
@@ -175,10 +175,10 @@ impl Writer {
         &mut self,
         cx: &Context,
         entry: &Entry<'_>,
-        is_taken: bool,
+        replaces_file: bool,
     ) -> Option<OwnedFd> {
         let root = cx.searched_tree().filter(|_| !cx.plan.hides_destination)?;
-        let wanted = Wanted { root: &root, entry, is_taken };
+        let wanted = Wanted { root: &root, entry, replaces_file };
         let is_large = Version::of_header(&entry.header).is_large();
         let search = Some(&mut self.reuse.search).filter(|search| is_large || search.has_budget())?;
         let equal = search.find_equal(wanted, Some);
@@ -187,7 +187,7 @@ impl Writer {
     }
 
     pub(crate) const fn confirm_other_file(&mut self) {
-        self.reuse.search.reward();
+        self.reuse.search.credit_match();
     }
 }
 

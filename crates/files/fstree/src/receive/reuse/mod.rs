@@ -112,7 +112,7 @@ impl Writer {
         cx.ledger.totals.changes.savings.add(savings);
         cx.ledger.report_matched(savings.reused.saturating_add(savings.matched));
         if savings.reused > 0 {
-            self.reuse.search.reward();
+            self.reuse.search.credit_match();
         }
     }
 }

@@ -103,7 +103,7 @@ impl Store<'_> {
     ) -> bool {
         let may_be_deleted = self.may_defer
             && self.plan.deletion.extraneous
-            && !wanted.is_taken
+            && !wanted.replaces_file
             && wanted.root.inode == self.root.inode
             && parent.inode.0 == candidate.stat.st_dev
             && !is_smb(parent.capabilities.kind)

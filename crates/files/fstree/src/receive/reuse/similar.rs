@@ -31,7 +31,7 @@ impl Store<'_> {
         {
             return None;
         }
-        let wanted = self.wanted(parent, leaf, entry).filter(|wanted| !wanted.is_taken)?;
+        let wanted = self.wanted(parent, leaf, entry).filter(|wanted| !wanted.replaces_file)?;
         let SimilarFiles { files, memory_bytes } = &mut self.reuse.similar;
         if !files.contains_key(entry.name) && *memory_bytes < MEMORY_MAX {
             let found = self.reuse.search.find_similar(wanted)?;
@@ -55,7 +55,7 @@ impl Store<'_> {
             return SmallFile::examined(self.examined, parent, leaf);
         };
         self.savings.reused += saved;
-        self.reuse.search.reward();
+        self.reuse.search.credit_match();
         Some(stand_in.clone())
     }
 }

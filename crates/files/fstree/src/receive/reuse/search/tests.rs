@@ -50,7 +50,7 @@ impl Space {
 
     /// The path of the best candidate, or an empty string.
     fn find(&mut self, name: &str, time: Duration) -> String {
-        let wanted = Wanted { root: &self.root, entry: &self.entry(name, time), is_taken: false };
+        let wanted = Wanted { root: &self.root, entry: &self.entry(name, time), replaces_file: false };
         let found = self.search.find_equal(wanted, Some).or_else(|| self.search.find_similar(wanted));
         found.map(|found| String::from_utf8_lossy(&found.path).into_owned()).unwrap_or_default()
     }
@@ -78,7 +78,7 @@ fn search_stops_after_1000_misses_and_resumes_after_a_match() {
         assert_eq!(space.find("other", TIME), "");
     }
     assert!(!space.search.has_budget());
-    space.search.reward();
+    space.search.credit_match();
     assert!(space.search.has_budget());
 }
 
@@ -99,7 +99,7 @@ fn file_outside_the_scope_matches_only_by_exact_mtime() {
 fn equal_metadata_gives_few_candidates_and_the_same_name_first() {
     let mut space = Space::new(SMALL);
     (0..300).for_each(|number| space.write(&format!("old/{number}"), TIME));
-    let wanted = Wanted { root: &space.root, entry: &space.entry("new/77", TIME), is_taken: false };
+    let wanted = Wanted { root: &space.root, entry: &space.entry("new/77", TIME), replaces_file: false };
     let mut tried = Vec::new();
     space.search.find_equal(wanted, |candidate| {
         tried.push(candidate.path);
@@ -124,7 +124,8 @@ fn guess_is_the_previous_file_of_the_series() {
 fn rename_is_the_prefix_before_common_components() {
     let of = |new: &str, here: &str| {
         let text = |path| String::from_utf8(path).unwrap();
-        renaming(new.as_bytes(), here.as_bytes()).map(|(new, here)| (text(new), text(here)))
+        directory_rename(new.as_bytes(), here.as_bytes())
+            .map(|rename| (text(rename.at_source), text(rename.local)))
     };
     let both = |new: &str, here: &str| Some((new.to_owned(), here.to_owned()));
     assert_eq!(of("a/new/b/file", "a/old/b/file"), both("a/new", "a/old"));
