@@ -88,9 +88,14 @@ impl FileBaseline {
         self.parts.iter().all(BackingFile::is_usable)
     }
 
-    /// The file in which the baseline starts, and its length.
-    pub(crate) fn first_file(&self) -> (&File, u64) {
-        (&self.parts[0].file, self.parts[0].held.length)
+    /// The file in which the baseline starts.
+    pub(crate) fn first_file(&self) -> &File {
+        &self.parts[0].file
+    }
+
+    /// The length of [`Self::first_file`].
+    pub(crate) fn first_file_bytes(&self) -> u64 {
+        self.parts[0].held.length
     }
 
     /// The content ID and length that are reported to the sender.

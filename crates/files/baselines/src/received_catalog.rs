@@ -94,7 +94,7 @@ impl ReceivedCatalog {
         let path = path_of(beside)
             .zip(Path::new(OsStr::from_bytes(name)).file_name())
             .map(|(path, leaf)| path.with_file_name(leaf));
-        let found = moved.first_file().0.try_clone().ok().and_then(|file| FileIdentity::of(&file.into()));
+        let found = moved.first_file().try_clone().ok().and_then(|file| FileIdentity::of(&file.into()));
         self.add(peer, path, found, content);
     }
 

@@ -4,7 +4,7 @@
 //! If the file system supports it, the new file shares their blocks (a reflink). Otherwise they are written from the
 //! buffer that was hashed. A reflink takes the baseline's current blocks, not the hashed bytes, so it is used only
 //! while the baseline is known to be unmodified.
-use std::fs::File;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -36,18 +36,25 @@ pub trait SegmentTarget {
 #[derive(Debug)]
 pub struct SegmentCopier {
     baseline: Arc<FileBaseline>,
-    /// The baseline's file and its version before the first read, until a reflink has failed.
-    reflink_source: Option<(OwnedFd, OpenedVersion)>,
+    /// `None` once a reflink has failed, or if it would not be safe.
+    reflink_source: Option<ReflinkSource>,
     /// Set while unchanged segments are only recorded, because the baseline itself may become the new file.
     postponed: Option<Postponed>,
     shift: Shift,
 }
 
+/// The baseline's file, and its version before the first read.
+#[derive(Debug)]
+struct ReflinkSource {
+    file: OwnedFd,
+    version: OpenedVersion,
+}
+
 /// The unchanged segments that have not been written.
 #[derive(Debug, Default)]
 struct Postponed {
-    /// The start and end of each run of them.
-    ranges: Vec<(u64, u64)>,
+    /// The bytes of each run of adjacent segments.
+    ranges: Vec<Range<u64>>,
     /// Another segment has differed.
     has_changes: bool,
 }
@@ -66,11 +73,7 @@ impl SegmentCopier {
     /// Must be called before the baseline is read.
     #[must_use]
     pub fn new(baseline: Arc<FileBaseline>) -> Self {
-        let file = baseline.first_file().0.try_clone().ok().map(OwnedFd::from);
-        let reflink_source = file.and_then(|file| {
-            let version = OpenedVersion::new(&file, FileStamp::of_file(&file).ok()?);
-            version.is_untouched(&file).then_some((file, version))
-        });
+        let reflink_source = ReflinkSource::open(&baseline);
         Self { baseline, reflink_source, postponed: None, shift: Shift::new() }
     }
 
@@ -87,12 +90,15 @@ impl SegmentCopier {
         let Some(postponed) = self.postponed.as_ref().filter(|postponed| !postponed.has_changes) else {
             return false;
         };
-        let compared: u64 = postponed.ranges.iter().map(|(start, end)| end - start).sum();
-        let is_untouched =
-            || self.reflink_source.as_ref().is_some_and(|(file, version)| version.is_untouched(file));
-        // Holes and chunks that were sent early have not been compared.
-        let has_digest = |file: File| kind.of_file(&file.into(), size) == Ok(Some(digest));
-        compared == size && is_untouched() || self.baseline.first_file().0.try_clone().is_ok_and(has_digest)
+        let matched_bytes: u64 = postponed.ranges.iter().map(|range| range.end - range.start).sum();
+        let has_matched_everything = matched_bytes == size;
+        if has_matched_everything && self.reflink_source.as_ref().is_some_and(ReflinkSource::is_untouched) {
+            return true;
+        }
+        // The comparison has skipped holes or chunks that were sent early, or the baseline may have changed since. Only
+        // the digest of its present content can decide.
+        let Ok(file) = self.baseline.first_file().try_clone() else { return false };
+        kind.of_file(&file.into(), size) == Ok(Some(digest))
     }
 
     /// Writes the postponed segments, and returns whether there were any. The baseline may have changed since they were
@@ -104,11 +110,12 @@ impl SegmentCopier {
         let Some(Postponed { ranges, .. }) = &self.postponed else { return Ok(false) };
         let segment = u64::from(SEGMENT_BYTES);
         let mut buffer = vec![0; SEGMENT_BYTES as usize];
-        for &(start, end) in ranges {
+        for &Range { start, end } in ranges {
+            // Full segments are reflinked if possible, and the rest is copied.
             let aligned = (end - start) / segment * segment;
-            let shared = clone_range(self.baseline.first_file().0, target.file(), start, aligned)
+            let reflinked = clone_range(self.baseline.first_file(), target.file(), start, aligned)
                 .map_or(0, |()| aligned);
-            for offset in (start + shared..end).step_by(buffer.len()) {
+            for offset in (start + reflinked..end).step_by(buffer.len()) {
                 let bytes = &mut buffer[..segment.min(end - offset) as usize];
                 if self.baseline.read(offset, bytes).is_ok() {
                     target.write(offset, bytes.len() as u32, Some(bytes))?;
@@ -134,19 +141,21 @@ impl SegmentCopier {
         loop {
             match self.try_compare(range, tags, target) {
                 Ok(segments) => {
-                    self.postponed.iter_mut().for_each(|postponed| postponed.record(range, &segments));
+                    if let Some(postponed) = &mut self.postponed {
+                        postponed.record(range, &segments);
+                    }
                     return Ok(segments);
                 }
                 Err(Failure::Write(errno)) => return Err(errno),
                 Err(Failure::Reflink { start, end }) => {
                     // Without a source, the next round cannot fail in this way.
                     self.reflink_source = None;
-                    let requested = range.segments().zip(tags).filter(|(_, tag)| tag.is_some());
-                    for ((offset, length), _) in
-                        requested.filter(|((offset, _), _)| (start..end).contains(offset))
-                    {
-                        // Pages of zeros are not written into a sparse file, so they must be holes again.
-                        fallocate(target.file(), PUNCH_HOLE, offset as i64, i64::from(length))?;
+                    for ((offset, length), tag) in range.segments().zip(tags) {
+                        let may_be_reflinked = tag.is_some() && (start..end).contains(&offset);
+                        if may_be_reflinked {
+                            // Pages of zeros are not written into a sparse file, so they must be holes again.
+                            fallocate(target.file(), PUNCH_HOLE, offset as i64, i64::from(length))?;
+                        }
                     }
                 }
             }
@@ -155,11 +164,9 @@ impl SegmentCopier {
 
     /// Whether the target is written in place, so that it has the unchanged segments already.
     fn is_baseline(&self, target: &OwnedFd) -> bool {
-        let baseline = fstat(self.baseline.first_file().0).ok();
-        let stats = baseline.zip(fstat(target).ok());
-        stats.is_some_and(|(baseline, target)| {
-            (baseline.st_dev, baseline.st_ino) == (target.st_dev, target.st_ino)
-        })
+        let Ok(baseline) = fstat(self.baseline.first_file()) else { return false };
+        let Ok(target) = fstat(target) else { return false };
+        baseline.st_dev == target.st_dev && baseline.st_ino == target.st_ino
     }
 
     fn try_compare(
@@ -168,11 +175,13 @@ impl SegmentCopier {
         tags: &[Option<SegmentTag>],
         target: &impl SegmentTarget,
     ) -> Result<Vec<ComparedSegment>, Failure> {
-        let (hasher, mut buffer) = (PageHasher::new(range.seed), vec![0; SEGMENT_BYTES as usize]);
-        let (mut segments, mut shared) = (Vec::with_capacity(tags.len()), Vec::new());
+        let hasher = PageHasher::new(range.seed);
+        let mut buffer = vec![0; SEGMENT_BYTES as usize];
+        let mut segments = Vec::with_capacity(tags.len());
+        let mut reflink_offsets = Vec::new();
         let writes = self.postponed.is_none() && !self.is_baseline(target.file());
-        let shareable_end =
-            if writes && self.reflink_source.is_some() { self.baseline.first_file().1 } else { 0 };
+        let reflink_end =
+            if writes && self.reflink_source.is_some() { self.baseline.first_file_bytes() } else { 0 };
         for ((offset, length), tag) in range.segments().zip(tags) {
             let bytes = &mut buffer[..length as usize];
             let Some(tag) = *tag else {
@@ -183,6 +192,7 @@ impl SegmentCopier {
             let found = if writes {
                 self.shift.find(&wanted, bytes)
             } else {
+                // A segment that is not written must already be at its offset.
                 wanted.read(0, bytes).map(|leaf| (leaf, 0))
             };
             let Some((leaf, distance)) = found else {
@@ -195,20 +205,20 @@ impl SegmentCopier {
                 });
                 continue;
             };
-            // A short segment does not end at a block boundary. Zeros are written, so that the source and not the
-            // baseline decides whether they are a hole.
-            if distance == 0
-                && offset + u64::from(length) <= shareable_end
-                && length == SEGMENT_BYTES
-                && !ZERO_CHUNK.starts_with(bytes)
-            {
-                shared.push(offset);
+            let is_at_same_offset = distance == 0;
+            let is_in_reflink_source = offset + u64::from(length) <= reflink_end;
+            // A short segment does not end at a block boundary.
+            let is_full_segment = length == SEGMENT_BYTES;
+            let can_reflink = is_at_same_offset && is_in_reflink_source && is_full_segment;
+            // Zeros are written, so that the source and not the baseline decides whether they are a hole.
+            if can_reflink && !ZERO_CHUNK.starts_with(bytes) {
+                reflink_offsets.push(offset);
             } else if writes {
                 target.write(offset, length, Some(bytes)).map_err(Failure::Write)?;
             }
             segments.push(ComparedSegment::Copied(leaf));
         }
-        self.share(&shared, target)?;
+        self.reflink(&reflink_offsets, target)?;
         for ((_, length), segment) in range.segments().zip(&segments) {
             if matches!(segment, ComparedSegment::Copied(_)) {
                 self.baseline.count_matched(length);
@@ -218,14 +228,14 @@ impl SegmentCopier {
     }
 
     /// Reflinks the full segments at these ascending offsets.
-    fn share(&self, offsets: &[u64], target: &impl SegmentTarget) -> Result<(), Failure> {
-        let (Some((file, version)), Some(&start)) = (&self.reflink_source, offsets.first()) else {
-            return Ok(());
-        };
-        let (segment, mut end) = (u64::from(SEGMENT_BYTES), start);
+    fn reflink(&self, offsets: &[u64], target: &impl SegmentTarget) -> Result<(), Failure> {
+        let Some(source) = &self.reflink_source else { return Ok(()) };
+        let Some(&start) = offsets.first() else { return Ok(()) };
+        let segment = u64::from(SEGMENT_BYTES);
+        let mut end = start;
         for run in offsets.chunk_by(|offset, next| offset + segment == *next) {
             let length = run.len() as u64 * segment;
-            match clone_range(file, target.file(), run[0], length) {
+            match clone_range(&source.file, target.file(), run[0], length) {
                 Ok(()) => end = run[0] + length,
                 // These errors leave the target unchanged, and its file system may be unable to punch holes.
                 Err(
@@ -241,7 +251,7 @@ impl SegmentCopier {
                 Err(_) => return Err(Failure::Reflink { start, end: run[0] + length }),
             }
         }
-        if !version.is_untouched(file) {
+        if !source.is_untouched() {
             return Err(Failure::Reflink { start, end });
         }
         offsets
@@ -251,13 +261,25 @@ impl SegmentCopier {
     }
 }
 
+impl ReflinkSource {
+    fn open(baseline: &FileBaseline) -> Option<Self> {
+        let file = OwnedFd::from(baseline.first_file().try_clone().ok()?);
+        let version = OpenedVersion::new(&file, FileStamp::of_file(&file).ok()?);
+        Some(Self { file, version }).filter(Self::is_untouched)
+    }
+
+    fn is_untouched(&self) -> bool {
+        self.version.is_untouched(&self.file)
+    }
+}
+
 impl Postponed {
     fn record(&mut self, range: SegmentRange, segments: &[ComparedSegment]) {
         for ((offset, length), segment) in range.segments().zip(segments) {
             let end = offset + u64::from(length);
             match (segment, self.ranges.last_mut()) {
-                (ComparedSegment::Copied(_), Some(last)) if last.1 == offset => last.1 = end,
-                (ComparedSegment::Copied(_), _) => self.ranges.push((offset, end)),
+                (ComparedSegment::Copied(_), Some(last)) if last.end == offset => last.end = end,
+                (ComparedSegment::Copied(_), _) => self.ranges.push(offset..end),
                 (ComparedSegment::Differs(_), _) => self.has_changes = true,
                 (ComparedSegment::Skipped, _) => {}
             }
