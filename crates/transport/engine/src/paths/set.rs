@@ -17,6 +17,7 @@ pub(super) struct PathSet {
     pub(super) paths: Vec<Path>,
     /// The peer cannot tell paths apart, so it gets one at a time.
     pub(super) is_single_path: bool,
+    /// The peer's process that has assigned the paths' labels.
     instance: u64,
     last_number: u32,
 }
@@ -41,16 +42,18 @@ impl PathSet {
         self.paths.iter_mut().find(|path| path.id == id)
     }
 
-    /// A new address is a new path, so nothing that concerns the previous one can delay it.
+    /// Applies a new plan. A new address gets a new path, so that the failures of the previous one cannot delay it.
     pub(super) fn configure(&mut self, plan: PeerPlan, outputs: &mut Outputs) {
         let was_configured = self.plan.identity.is_some();
         let is_same_peer = !was_configured || self.plan.identity == plan.identity;
         // The peer learns only from a handshake which uplinks are on standby or limited.
-        let keeps_accepted = is_same_peer && (!was_configured || self.plan.uplinks == plan.uplinks);
+        let has_same_uplinks = !was_configured || self.plan.uplinks == plan.uplinks;
+        let keeps_accepted_lanes = is_same_peer && has_same_uplinks;
         let mut previous = core::mem::take(&mut self.paths);
         for route in &plan.routes {
             // An indirect route does not name its uplink, so any change of the uplinks may concern it.
-            let is_kept = if matches!(route, Route::Direct { .. }) { is_same_peer } else { keeps_accepted };
+            let is_kept =
+                if matches!(route, Route::Direct { .. }) { is_same_peer } else { keeps_accepted_lanes };
             match previous.iter().position(|path| is_kept && path.route == *route) {
                 Some(position) => self.paths.push(previous.remove(position)),
                 None => drop(self.add(route.clone())),
@@ -65,7 +68,8 @@ impl PathSet {
                 path.label = None;
             }
             // The lanes that the peer has dialled do not depend on its address.
-            if keeps_accepted && (!was_planned || path.open() > path.dialled) {
+            let serves_accepted_lanes = !was_planned || path.open() > path.dialled;
+            if keeps_accepted_lanes && serves_accepted_lanes {
                 self.paths.push(path);
             } else {
                 outputs.push_back(PathOutput::Forget { path: path.id });
@@ -90,18 +94,13 @@ impl PathSet {
     ///
     /// If both nodes dial over the same link, their lanes must share one path, and thus one rate controller.
     pub(super) fn of_arrival(&mut self, arrival: &Arrival) -> Option<&mut Path> {
-        if core::mem::replace(&mut self.instance, arrival.instance) != arrival.instance {
+        if self.instance != arrival.instance {
+            // A restarted peer numbers its paths again.
+            self.instance = arrival.instance;
             self.paths.iter_mut().for_each(|path| path.label = None);
         }
         let label = arrival.label.unwrap_or_default();
-        let is_only_link = label.number == 0 && self.direct_paths() <= 1;
-        // All lanes of a path share one uplink's limit and standby, whatever the peer takes for one link.
-        let fits = |path: &Path| path.uplink == arrival.uplink || !path.is_direct() && path.open() == 0;
-        let is_only = |path: &Path| is_only_link && path.can_dial() && !path.is_relayed() && fits(path);
-        let only = self.paths.iter().rposition(is_only);
-        let named = || self.paths.iter().position(|path| path.label == Some(label.number) && fits(path));
-        let matching = || self.paths.iter().position(|path| is_same_link(path, arrival, label));
-        let position = match only.or_else(named).or_else(matching) {
+        let position = match self.find_for_arrival(arrival, label) {
             Some(position) => position,
             None if self.paths.len() >= self.plan.routes.len() + INBOUND_MAX => return None,
             None => self.add(Route::Inbound),
@@ -116,13 +115,37 @@ impl PathSet {
         Some(path)
     }
 
-    /// Removes the paths on which the peer no longer dials. The last path stays, because it can hardly have changed.
+    /// The position of the existing path that an incoming lane belongs to.
+    fn find_for_arrival(&self, arrival: &Arrival, label: PathLabel) -> Option<usize> {
+        // If each node has only one way to reach the other, both use the same link, even if a NAT changes the addresses.
+        let is_only_link = label.number == 0 && self.direct_paths() <= 1;
+        if is_only_link {
+            let is_own_way =
+                |path: &Path| path.can_dial() && !path.is_relayed() && accepts_uplink(path, arrival);
+            if let Some(position) = self.paths.iter().rposition(is_own_way) {
+                return Some(position);
+            }
+        }
+        // The peer gives the same label to all lanes of a path, so a lane follows the earlier ones.
+        let has_label = |path: &Path| path.label == Some(label.number) && accepts_uplink(path, arrival);
+        if let Some(position) = self.paths.iter().position(has_label) {
+            return Some(position);
+        }
+        // The first lane with a label can be recognised only by its addresses.
+        self.paths.iter().position(|path| is_same_link(path, arrival, label))
+    }
+
+    /// Removes one path on which the peer no longer dials.
     pub(super) fn expire(&mut self, now: Time, outputs: &mut Outputs) {
-        let is_over = |path: &Path| {
+        // The only path stays, because the peer will probably return on the same link.
+        if self.paths.len() <= 1 {
+            return;
+        }
+        let has_expired = |path: &Path| {
             let is_old = path.label.is_none() || now >= path.ended_at + INBOUND_LIFETIME;
             path.route == Route::Inbound && path.open() == 0 && is_old
         };
-        if let Some(position) = self.paths.iter().position(is_over).filter(|_| self.paths.len() > 1) {
+        if let Some(position) = self.paths.iter().position(has_expired) {
             outputs.push_back(PathOutput::Forget { path: self.paths.remove(position).id });
         }
     }
@@ -132,7 +155,8 @@ impl PathSet {
     }
 
     pub(super) fn label(&self, path: &Path) -> PathLabel {
-        let is_only_link = !path.is_relayed() && (!path.is_direct() || self.direct_paths() == 1);
+        let is_one_of_several = path.is_direct() && self.direct_paths() != 1;
+        let is_only_link = !path.is_relayed() && !is_one_of_several;
         PathLabel {
             number: if is_only_link { 0 } else { path.id.number },
             is_standby: path.is_standby_here(),
@@ -143,12 +167,13 @@ impl PathSet {
     /// The paths that can be dialled, with their ranks.
     pub(super) fn ranked(&self) -> impl Iterator<Item = (Rank, &Path)> + Clone {
         self.paths.iter().enumerate().filter_map(|(position, path)| {
-            let among_equals = if self.is_single_path { position } else { 0 };
+            // Paths of equal rank are used together, so a peer that takes only one needs distinct ranks.
+            let tie_breaker = if self.is_single_path { position } else { 0 };
             let rank = match path.route {
                 Route::Direct { .. } if path.class() == Class::Active => {
-                    Rank::Active { position: among_equals }
+                    Rank::Active { position: tie_breaker }
                 }
-                Route::Direct { .. } => Rank::Standby { position: among_equals },
+                Route::Direct { .. } => Rank::Standby { position: tie_breaker },
                 Route::Reversed => Rank::Reversed,
                 Route::Relay(_) => Rank::Relay { ended_at: path.ended_at, position },
                 Route::Inbound | Route::Attached => return None,
@@ -195,10 +220,19 @@ impl PathSet {
                 return LaneDecision::Replaced;
             }
         }
-        let is_held =
-            self.class_in_use(ticket.usage).is_some_and(|class| class < path.class() || !path.is_alive());
-        if is_held { LaneDecision::Hold } else { LaneDecision::Use }
+        // If no path works, holding this lane back would not move its data to a better one.
+        let Some(class_in_use) = self.class_in_use(ticket.usage) else { return LaneDecision::Use };
+        let has_better_path = class_in_use < path.class() || !path.is_alive();
+        if has_better_path { LaneDecision::Hold } else { LaneDecision::Use }
     }
+}
+
+/// Whether `path` may take a lane on the arrival's uplink. A path has the rate limit and the standby setting of one local
+/// uplink, so lanes on different uplinks need different paths, even if the peer gives them the same label.
+fn accepts_uplink(path: &Path, arrival: &Arrival) -> bool {
+    // A direct path's uplink is configured. Any other path adopts the uplink of its first lane.
+    let can_change_uplink = !path.is_direct() && path.open() == 0;
+    path.uplink == arrival.uplink || can_change_uplink
 }
 
 /// Whether this node's dials on `path` have the same two addresses as the arrival.
@@ -207,9 +241,9 @@ fn is_same_link(path: &Path, arrival: &Arrival, label: PathLabel) -> bool {
     let remote = address.parse().map(|address: SocketAddr| address.ip()).ok().or(path.remote);
     let is_same_local = *uplink == arrival.uplink && (uplink.is_some() || arrival.follows_routing_table);
     // Behind a NAT, different paths and a relay may all appear to come from one address.
-    let is_free = path.label.is_none() || path.open() == path.dialled;
+    let is_unclaimed = path.label.is_none() || path.open() == path.dialled;
     let is_same_class = !label.is_standby || path.class() == Class::Standby;
-    remote == Some(arrival.remote) && is_same_local && is_free && is_same_class
+    remote == Some(arrival.remote) && is_same_local && is_unclaimed && is_same_class
 }
 
 /// The limit on the paths that a peer can add by dialling.
