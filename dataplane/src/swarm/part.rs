@@ -32,8 +32,7 @@ pub(super) struct RunningPart {
     attempt: u32,
     spec: Spec,
     pub(super) storage: Storage,
-    /// Users of the part's directory that must end before it is opened; `None` once opening has started.
-    predecessors: Option<Vec<Weak<()>>>,
+    storage_state: StorageState,
     core: Swarm,
     partners: Partners,
     pulling: Pulling,
@@ -45,16 +44,45 @@ pub(super) struct RunningPart {
     is_paused: bool,
     /// Whether other members may get segments and pieces.
     serves: bool,
-    /// Whether this is the source, and its data has reached the receivers.
-    has_delivered: bool,
-    /// Whether a step or the finish is queued or running.
-    is_busy: bool,
-    is_flushing: bool,
+    /// Whether the storage has been told to keep the delivered data as baselines.
+    has_kept_baselines: bool,
     /// When the oldest piece that has not been flushed was stored.
     unflushed_since: Option<Instant>,
     lease_expires_at: Option<Instant>,
     /// Whether control should get a report before the next periodic one.
     pub(super) is_report_due: bool,
+}
+
+/// The storage jobs that are queued or running. Loads and verifications of single pieces are independent of these.
+enum StorageState {
+    /// The storage is opened once these earlier users of the part's directory have ended.
+    Unopened {
+        predecessors: Vec<Weak<()>>,
+    },
+    Idle,
+    /// The storage is opening, performing a step or finishing. Only one of these runs at a time.
+    Working,
+    Flushing,
+    /// A step runs concurrently with a flush.
+    WorkingAndFlushing,
+}
+
+impl StorageState {
+    fn end_work(&mut self) {
+        match self {
+            Self::Working => *self = Self::Idle,
+            Self::WorkingAndFlushing => *self = Self::Flushing,
+            Self::Unopened { .. } | Self::Idle | Self::Flushing => {}
+        }
+    }
+
+    fn end_flush(&mut self) {
+        match self {
+            Self::Flushing => *self = Self::Idle,
+            Self::WorkingAndFlushing => *self = Self::Working,
+            Self::Unopened { .. } | Self::Idle | Self::Working => {}
+        }
+    }
 }
 
 impl RunningPart {
@@ -65,14 +93,14 @@ impl RunningPart {
     ) -> Self {
         let spec = Spec::new(declared, cx);
         let mut partners = Partners::new(cx.now);
-        let is_pulled = declared.role == Role::Receiver && !declared.source.is_empty();
+        let has_source = declared.role == Role::Receiver && !declared.source.is_empty();
         let core = Swarm::new(Config {
             role: if declared.role == Role::Source {
                 dwcp_swarm::Role::Source
             } else {
                 dwcp_swarm::Role::Receiver
             },
-            source: if is_pulled { partners.add(declared.source) } else { None },
+            source: if has_source { partners.add(declared.source) } else { None },
             rank: declared.rank,
             // A part that does not serve refuses links instead, because that can change within an attempt.
             forwards: true,
@@ -83,7 +111,7 @@ impl RunningPart {
             attempt: declared.attempt,
             storage: Storage::new(&spec, cx),
             spec,
-            predecessors: Some(predecessors),
+            storage_state: StorageState::Unopened { predecessors },
             core,
             partners,
             pulling: Pulling::new(declared.order),
@@ -93,9 +121,7 @@ impl RunningPart {
             summary: Summary::default(),
             is_paused: false,
             serves: false,
-            has_delivered: false,
-            is_busy: false,
-            is_flushing: false,
+            has_kept_baselines: false,
             unflushed_since: None,
             lease_expires_at: None,
             is_report_due: true,
@@ -109,7 +135,8 @@ impl RunningPart {
 
     /// Applies the settings that can change within an attempt.
     pub(super) fn update(&mut self, declared: &ipc::PartDeclaration<'_>, cx: &mut Context) {
-        (self.is_paused, self.serving.weight) = (declared.is_paused, declared.weight);
+        self.is_paused = declared.is_paused;
+        self.serving.weight = declared.weight;
         self.serves = declared.forwards || declared.role == Role::Source;
         self.pulling.set_kind(if declared.forwards { LinkKind::Forwarder } else { LinkKind::Leaf });
         let participants = self.partners.set_participants(strings(declared.participants.0).flatten());
@@ -132,15 +159,26 @@ impl RunningPart {
 
     /// Closes the links and the storage. Returns the users of the part's directory that may still be running.
     pub(super) fn close(self, will_resume: bool) -> Vec<Weak<()>> {
-        let disposal = match (will_resume, self.core.source_can_leave() || self.core.has_delivered()) {
-            (true, _) => Disposal::Keep,
-            (false, true) => Disposal::Remove,
-            (false, false) => Disposal::Cancel,
+        let disposal = if will_resume {
+            Disposal::Keep
+        } else if self.has_reached_receivers() {
+            Disposal::Remove
+        } else {
+            Disposal::Cancel
         };
         tracing::info!(order = directory_name(&self.spec.order), ?disposal, "part of an order ended");
-        let mut users = self.predecessors.unwrap_or_default();
+        let mut users = if let StorageState::Unopened { predecessors } = self.storage_state {
+            predecessors
+        } else {
+            Vec::new()
+        };
         users.push(self.storage.close(disposal));
         users
+    }
+
+    /// Whether this is the source, and its data has reached the receivers.
+    fn has_reached_receivers(&self) -> bool {
+        self.core.has_delivered() || self.core.source_can_leave()
     }
 
     pub(super) fn copied_order(&self) -> Option<[u8; 16]> {
@@ -239,7 +277,8 @@ impl RunningPart {
     /// Drops the links that have failed or are no longer allowed, flushes the others, and starts storage jobs.
     /// Returns whether it has dropped a link.
     pub(super) fn maintain(&mut self, cx: &mut Context) -> bool {
-        let (is_active, partners) = (self.is_active(), &self.partners);
+        let is_active = self.is_active();
+        let partners = &self.partners;
         let is_allowed = |member| is_active && partners.is_participant(member);
         let mut lost = self.pulling.maintain(is_allowed, cx);
         lost.extend(self.serving.maintain(|member| self.serves && is_allowed(member), cx));
@@ -254,8 +293,8 @@ impl RunningPart {
             self.serving.cap = None;
             self.pulling.lease.bytes_per_s = None;
         }
-        if !self.has_delivered && (self.core.has_delivered() || self.core.source_can_leave()) {
-            self.has_delivered = true;
+        if !self.has_kept_baselines && self.has_reached_receivers() {
+            self.has_kept_baselines = true;
             self.storage.keep_baselines();
         }
         let demand = self.demand();
@@ -280,7 +319,7 @@ impl RunningPart {
         }
     }
 
-    /// A holder must not pull while its storage is being opened, and the core cannot know that it will be complete.
+    /// The core gets no tick until the storage is open, because it would otherwise request pieces that a holder has.
     fn tick_core(&mut self, cx: &mut Context) {
         if self.is_active() && self.state != PartState::Starting {
             self.handle(Input::Tick, cx);
@@ -288,37 +327,51 @@ impl RunningPart {
     }
 
     fn start_storage_job(&mut self, cx: &Context) {
-        if self.is_busy || self.is_paused || matches!(self.state, PartState::Complete | PartState::Failed) {
+        let has_ended = matches!(self.state, PartState::Complete | PartState::Failed);
+        if self.is_paused || has_ended {
             return;
         }
-        let is_flush_due = |since: &mut Instant| cx.now >= *since + FLUSH_INTERVAL;
-        if let Some(predecessors) = &self.predecessors {
-            if predecessors.iter().any(|user| user.strong_count() > 0) {
-                return;
+        let is_flush_due = self.unflushed_since.is_some_and(|since| cx.now >= since + FLUSH_INTERVAL);
+        match &self.storage_state {
+            StorageState::Unopened { predecessors } => {
+                if predecessors.iter().all(|user| user.strong_count() == 0) {
+                    self.storage.open(self.spec.clone(), cx);
+                    self.storage_state = StorageState::Working;
+                }
             }
-            self.predecessors = None;
-            self.storage.open(self.spec.clone(), cx);
-        } else if self.core.is_complete() {
-            if self.is_flushing {
-                return;
+            StorageState::Idle if self.core.is_complete() => {
+                self.storage.finish();
+                self.storage_state = StorageState::Working;
             }
-            self.storage.finish();
-        } else if !self.is_flushing && self.unflushed_since.take_if(is_flush_due).is_some() {
-            self.is_flushing = true;
-            self.storage.flush();
-            // A step can run beside the flush.
-            return self.start_storage_job(cx);
-        } else if self.storage.has_work() {
-            self.storage.step();
-        } else {
-            return;
+            StorageState::Idle if is_flush_due => {
+                self.unflushed_since = None;
+                self.storage.flush();
+                self.storage_state = StorageState::Flushing;
+                // A step need not wait for the flush.
+                self.start_storage_job(cx);
+            }
+            StorageState::Idle if self.storage.has_work() => {
+                self.storage.step();
+                self.storage_state = StorageState::Working;
+            }
+            // A complete part has only the finish left, which must wait for the flush.
+            StorageState::Flushing if !self.core.is_complete() && self.storage.has_work() => {
+                self.storage.step();
+                self.storage_state = StorageState::WorkingAndFlushing;
+            }
+            StorageState::Idle
+            | StorageState::Working
+            | StorageState::Flushing
+            | StorageState::WorkingAndFlushing => {}
         }
-        self.is_busy = true;
     }
 
     pub(super) fn handle_completion(&mut self, completion: Completion, cx: &mut Context) {
-        self.is_busy &= !matches!(completion, Completion::Stepped(_) | Completion::Finished(_));
-        self.is_flushing &= !matches!(completion, Completion::Flushed(_));
+        match completion {
+            Completion::Stepped(_) | Completion::Finished(_) => self.storage_state.end_work(),
+            Completion::Flushed(_) => self.storage_state.end_flush(),
+            Completion::Verified { .. } | Completion::Loaded { .. } => {}
+        }
         match completion {
             Completion::Stepped(Ok(step)) => self.handle_step(step, cx),
             Completion::Verified { from, item, result } => self.handle_verified(from, item, result, cx),
@@ -330,7 +383,9 @@ impl RunningPart {
             }
             Completion::Loaded { serial, result } => {
                 // A read-back ends as soon as a piece fails, so the damage cannot wait for the periodic report.
-                self.is_report_due |= result.is_err() && self.spec.role == Role::Holder;
+                if result.is_err() && self.spec.role == Role::Holder {
+                    self.is_report_due = true;
+                }
                 self.serving.handle_loaded(serial, result);
             }
             Completion::Flushed(Ok(())) => {}
@@ -351,7 +406,9 @@ impl RunningPart {
         if status.piece_bytes > 0 {
             self.pulling.piece_bytes = status.piece_bytes as usize;
         }
-        if self.spec.role != Role::Receiver {
+        // A source or a holder has every piece that its manifest lists.
+        let has_all_data = self.spec.role != Role::Receiver;
+        if has_all_data {
             let first = self.core.pieces_held();
             self.handle(Input::Stored { first, count: status.pieces.saturating_sub(first) }, cx);
         }
@@ -367,7 +424,7 @@ impl RunningPart {
             self.set_state(PartState::Running);
             self.tick_core(cx);
         }
-        if self.spec.role != Role::Receiver && status.is_final && self.state == PartState::Running {
+        if has_all_data && status.is_final && self.state == PartState::Running {
             self.set_state(PartState::Complete);
         }
     }
@@ -382,7 +439,8 @@ impl RunningPart {
                 self.handle(Input::Discarded { from, item }, cx);
             }
             Err(error @ (Error::Corrupt(_) | Error::NeedsPlain)) => {
-                let (order, peer) = (directory_name(&self.spec.order), self.partners.ban(from));
+                let order = directory_name(&self.spec.order);
+                let peer = self.partners.ban(from);
                 tracing::warn!(order, %peer, ?item, %error, "a member served wrong data; asking other members");
                 cx.totals.rejected_pieces += 1;
                 self.is_report_due = true;
@@ -418,7 +476,8 @@ impl RunningPart {
     }
 
     fn set_state(&mut self, state: PartState) {
-        (self.state, self.is_report_due) = (state, true);
+        self.state = state;
+        self.is_report_due = true;
     }
 
     fn handle(&mut self, input: Input, cx: &mut Context) {
@@ -455,7 +514,8 @@ impl RunningPart {
         }
         self.partners
             .report(|member| self.pulling.is_connected(member) || self.serving.is_connected(member), control);
-        let (status, (error, text)) = (self.storage.status(), error_fields(self.failure.as_ref()));
+        let status = self.storage.status();
+        let (error, text) = error_fields(self.failure.as_ref());
         let lines = list::encode(&self.summary.causes, SHORT_BYTES_MAX);
         control.report(&Report::Part(PartReport {
             order: self.spec.order,
