@@ -3,7 +3,7 @@
 //!
 //! The command runs [`serve`] for a watch in the foreground. The dataplane runs it for a stored watch, because control
 //! may be unable to see the sources.
-mod case_twins;
+mod case_variants;
 mod change_set;
 mod recheck;
 mod schedule;

@@ -1,5 +1,5 @@
 //! Finds the files whose content may have changed without an event and without a new size or mtime. A full comparison
-//! cannot see such a change, so the watcher lists these *suspects* in batches, which compare content.
+//! cannot see such a change, so the watcher lists these files in batches, which compare content.
 //!
 //! No process can set a ctime, and both a write and a rename update it. The search proceeds in steps, so that the
 //! watcher can read events and send batches in between.
@@ -14,7 +14,7 @@ use crate::sources::{Sources, join};
 
 /// Which files to find. The times are wall-clock seconds.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Suspects {
+pub(crate) enum RecheckScope {
     /// The files that have changed.
     ChangedSince(i64),
     /// Those, and all files below a directory that may have moved.
@@ -24,9 +24,9 @@ pub(crate) enum Suspects {
 /// A search in progress.
 #[derive(Debug)]
 pub(crate) struct Recheck {
-    suspects: Suspects,
+    scope: RecheckScope,
     directories: Vec<Directory>,
-    /// The suspects of the last directory that have not been reported yet.
+    /// The matching files of the last directory that have not been reported yet.
     files: Vec<Vec<u8>>,
 }
 
@@ -40,16 +40,16 @@ struct Directory {
 }
 
 impl Recheck {
-    pub(crate) fn new(sources: &Sources, suspects: Suspects) -> Self {
+    pub(crate) fn new(sources: &Sources, scope: RecheckScope) -> Self {
         let roots = sources.roots.iter().enumerate();
         let directories = roots
             .filter(|(_, root)| !sources.filters.exclude_directory(&root.name))
             .map(|(source, root)| Directory { source, path: root.name.clone(), may_have_moved: false })
             .collect();
-        Self { suspects, directories, files: Vec::new() }
+        Self { scope, directories, files: Vec::new() }
     }
 
-    /// Reports one suspect or reads one directory. Breaks when the search is complete.
+    /// Reports one file or reads one directory. Breaks when the search is complete.
     pub(crate) fn step(&mut self, sources: &Sources, report: impl FnOnce(&[u8])) -> ControlFlow<()> {
         if let Some(path) = self.files.pop() {
             report(&path);
@@ -78,16 +78,16 @@ impl Recheck {
                 continue;
             }
             if status.is_dir() {
-                let may_have_moved = directory.may_have_moved || self.suspects.has_move(&own_status, &status);
+                let may_have_moved = directory.may_have_moved || self.scope.has_move(&own_status, &status);
                 self.directories.push(Directory { source: directory.source, path, may_have_moved });
-            } else if status.is_file() && (directory.may_have_moved || self.suspects.has_file(&status)) {
+            } else if status.is_file() && (directory.may_have_moved || self.scope.has_file(&status)) {
                 self.files.push(path);
             }
         }
     }
 }
 
-impl Suspects {
+impl RecheckScope {
     fn has_file(self, file: &Metadata) -> bool {
         let (Self::ChangedSince(since_s) | Self::ChangedOrMovedSince(since_s)) = self;
         file.ctime() >= since_s - DIRTY_PAGE_AGE_MAX_S

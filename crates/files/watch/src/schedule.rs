@@ -52,8 +52,8 @@ pub(crate) struct Batch {
     pub(crate) kind: BatchKind,
     pub(crate) cause: Cause,
     pub(crate) paths: Vec<(Vec<u8>, Change)>,
-    /// Unchanged paths that must be in the same transfer; see [`crate::case_twins`].
-    pub(crate) case_twins: Vec<Vec<u8>>,
+    /// Unchanged paths that must be in the same transfer; see [`crate::case_variants`].
+    pub(crate) case_variants: Vec<Vec<u8>>,
     created_at: Duration,
 }
 
@@ -115,13 +115,13 @@ impl Schedule {
     }
 
     /// Adds a file that may have been written at some earlier time.
-    pub(crate) fn handle_suspect(&mut self, now: Duration, path: &[u8]) {
+    pub(crate) fn handle_possible_change(&mut self, now: Duration, path: &[u8]) {
         self.fresh_taken_at = None;
         self.handle_change(now, path, Change::Contents);
     }
 
-    /// Whether suspects can be added without the risk of an overflow.
-    pub(crate) fn accepts_suspects(&self) -> bool {
+    /// Whether the files that a recheck finds can be added without the risk of an overflow.
+    pub(crate) fn accepts_possible_changes(&self) -> bool {
         !self.fresh.is_half_full()
     }
 
@@ -321,7 +321,7 @@ impl Schedule {
 
 impl Batch {
     fn new(kind: BatchKind, cause: Cause, paths: Vec<(Vec<u8>, Change)>, now: Duration) -> Self {
-        Self { kind, cause, paths, case_twins: Vec::new(), created_at: now }
+        Self { kind, cause, paths, case_variants: Vec::new(), created_at: now }
     }
 }
 

@@ -12,9 +12,9 @@ use nix::unistd::{Uid, geteuid, setfsuid};
 use rustix::fs::{CWD, RenameFlags, inotify, renameat_with};
 use tempfile::TempDir;
 
-use crate::case_twins::{LARGE_DIRECTORY_ENTRIES, TwinFinder};
+use crate::case_variants::{CaseVariantFinder, LARGE_DIRECTORY_ENTRIES};
 use crate::change_set::{Change, ChangeSet};
-use crate::recheck::{Recheck, Suspects};
+use crate::recheck::{Recheck, RecheckScope};
 use crate::schedule::Schedule;
 use crate::sources::Sources;
 use crate::tree::{Stale, Tree};
@@ -170,8 +170,8 @@ fn directories_are_watched_and_sent_once_they_are_readable() {
 fn a_recheck_finds_files_by_their_ctime() {
     let fixture = Fixture::new("src");
     ["src/a/deep/f", "src/cache/f", "src/g"].into_iter().for_each(|path| fixture.write(path));
-    let find = |suspects| {
-        let mut recheck = Recheck::new(&fixture.sources, suspects);
+    let find = |scope| {
+        let mut recheck = Recheck::new(&fixture.sources, scope);
         let mut found = Vec::new();
         while recheck.step(&fixture.sources, |path| found.push(path.escape_ascii().to_string())).is_continue()
         {
@@ -179,8 +179,8 @@ fn a_recheck_finds_files_by_their_ctime() {
         found.join(" ")
     };
     let now_s = fixture.at("src/g").metadata().unwrap().ctime();
-    assert_eq!(find(Suspects::ChangedSince(now_s)), "src/g src/a/deep/f");
-    assert_eq!(find(Suspects::ChangedOrMovedSince(now_s + 1000)), "");
+    assert_eq!(find(RecheckScope::ChangedSince(now_s)), "src/g src/a/deep/f");
+    assert_eq!(find(RecheckScope::ChangedOrMovedSince(now_s + 1000)), "");
 }
 
 #[test]
@@ -189,11 +189,14 @@ fn a_batch_includes_the_names_that_differ_only_in_case() {
     ["src/a/README", "src/a/readme.txt", "src/\u{c4}"].into_iter().for_each(|path| fixture.write(path));
     fixture.write("src/notes.");
     let paths = ["a/readme", "a\u{308}", "CACHE", "notes"];
-    assert_eq!(twins(&mut TwinFinder::default(), &fixture, &paths), ["notes.", "\u{c4}", "a/README"]);
+    assert_eq!(
+        variants(&mut CaseVariantFinder::default(), &fixture, &paths),
+        ["notes.", "\u{c4}", "a/README"]
+    );
 }
 
 #[test]
-fn a_batch_includes_the_twins_that_differ_in_an_ancestor() {
+fn a_batch_includes_the_case_variants_that_differ_in_an_ancestor() {
     let fixture = Fixture::new("src");
     for directory in ["src/A/DEEP", "src/CACHE"] {
         fs::create_dir_all(fixture.at(directory)).unwrap();
@@ -201,7 +204,7 @@ fn a_batch_includes_the_twins_that_differ_in_an_ancestor() {
     for path in ["src/A/DEEP/f", "src/A/DEEP/other", "src/a/Deep", "src/cache/f"] {
         fixture.write(path);
     }
-    let found = twins(&mut TwinFinder::default(), &fixture, &["src/a/deep/f", "src/CACHE/f"]);
+    let found = variants(&mut CaseVariantFinder::default(), &fixture, &["src/a/deep/f", "src/CACHE/f"]);
     assert_eq!(found, ["src/a/Deep", "src/A/DEEP/f"]);
 }
 
@@ -210,15 +213,15 @@ fn a_large_directory_is_read_again_only_if_it_has_changed_or_lacks_a_name() {
     let fixture = Fixture::new("src/");
     (0..LARGE_DIRECTORY_ENTRIES).for_each(|number| fixture.write(&format!("src/a/f{number}")));
     ["src/a/README", "src/a/readme"].into_iter().for_each(|path| fixture.write(path));
-    let mut finder = TwinFinder::default();
-    assert_eq!(twins(&mut finder, &fixture, &["a/readme"]), ["a/README"]);
+    let mut finder = CaseVariantFinder::default();
+    assert_eq!(variants(&mut finder, &fixture, &["a/readme"]), ["a/README"]);
 
     let observer = inotify::init(inotify::CreateFlags::NONBLOCK).unwrap();
     inotify::add_watch(&observer, fixture.at("src/a"), inotify::WatchFlags::OPEN).unwrap();
     let was_read = || rustix::io::read(&observer, &mut [0_u8; 1024]).is_ok();
-    assert_eq!(twins(&mut finder, &fixture, &["a/f1", "a/readme"]), ["a/README"]);
+    assert_eq!(variants(&mut finder, &fixture, &["a/f1", "a/readme"]), ["a/README"]);
     assert!(!was_read());
-    assert_eq!(twins(&mut finder, &fixture, &["a/F2"]), ["a/f2"]);
+    assert_eq!(variants(&mut finder, &fixture, &["a/F2"]), ["a/f2"]);
     assert!(was_read());
 
     let ctime =
@@ -229,11 +232,11 @@ fn a_large_directory_is_read_again_only_if_it_has_changed_or_lacks_a_name() {
     while ctime() == old_ctime {
         fixture.chmod("src/a", 0o755);
     }
-    assert_eq!(twins(&mut finder, &fixture, &["a/f1"]), ["a/F1"]);
+    assert_eq!(variants(&mut finder, &fixture, &["a/f1"]), ["a/F1"]);
 }
 
-/// The twins of a batch, at a time when all directories are old.
-fn twins(finder: &mut TwinFinder, fixture: &Fixture, paths: &[&str]) -> Vec<String> {
+/// The variants of a batch, at a time when all directories are old.
+fn variants(finder: &mut CaseVariantFinder, fixture: &Fixture, paths: &[&str]) -> Vec<String> {
     let mut schedule = Schedule::new(true, 1 << 20, Duration::ZERO);
     for path in paths {
         schedule.handle_change(Duration::ZERO, path.as_bytes(), Change::Contents);

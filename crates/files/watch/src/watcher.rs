@@ -14,8 +14,8 @@ use dwcp_abi::ipc::{
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::case_twins::TwinFinder;
-use crate::recheck::{Recheck, Suspects};
+use crate::case_variants::CaseVariantFinder;
+use crate::recheck::{Recheck, RecheckScope};
 use crate::schedule::{Batch, Cause, Schedule};
 use crate::sources::Sources;
 use crate::tree::{Stale, Tree};
@@ -50,7 +50,7 @@ pub fn serve(mut client: UnixStream) -> io::Result<()> {
         checkpoint_s: if is_new { unix_s() } else { start.checkpoint_s },
         compared_s: None,
         recheck: None,
-        twins: TwinFinder::default(),
+        variant_finder: CaseVariantFinder::default(),
         start: Instant::now(),
     };
     drop(message);
@@ -65,7 +65,7 @@ struct Watcher {
     client: UnixStream,
     sources: Sources,
     schedule: Schedule,
-    /// `None` if changes may have been missed.
+    /// The inotify watches of all directories; `None` if changes may have been missed.
     tree: Option<Tree>,
     /// The cause of the comparison that follows the next build of the tree.
     rebuild_cause: Cause,
@@ -76,7 +76,7 @@ struct Watcher {
     /// The wall-clock time at which the last full comparison began.
     compared_s: Option<i64>,
     recheck: Option<Recheck>,
-    twins: TwinFinder,
+    variant_finder: CaseVariantFinder,
     start: Instant,
 }
 
@@ -88,40 +88,43 @@ struct Suspension {
 
 impl Watcher {
     fn run(mut self) -> io::Result<Infallible> {
-        let mut reported = None;
+        let mut reported_suspension = None;
         let mut check_at = Duration::ZERO;
         loop {
             let due_at = self.schedule.poll_timeout().map_or(check_at, |due_at| due_at.min(check_at));
             if self.tree.is_some() && self.now() < due_at {
-                let is_busy = self.continue_recheck();
-                if is_busy {
-                    self.drop_displaced_tree();
+                if self.continue_recheck() {
+                    self.drop_tree_if_source_moved();
+                    // The recheck may have more to do, so only the queued events are read.
+                    self.idle(Duration::ZERO)?;
+                } else {
+                    self.idle(due_at.saturating_sub(self.now()))?;
                 }
-                self.idle(if is_busy { Duration::ZERO } else { due_at.saturating_sub(self.now()) })?;
                 continue;
             }
             // Slow work precedes the check of the sources, so that the batch follows the check immediately.
             self.start_rescan_if_due();
             let now = self.now();
-            self.add_case_twins(now);
-            let held = self.sources.hold();
+            self.add_case_variants(now);
+            let open_sources = self.sources.hold();
             if let Some(Suspension { reason, pause }) = self.prepare()? {
-                drop(held);
+                drop(open_sources);
                 self.tree = None;
-                if reported.as_ref() != Some(&reason) {
+                // The client shows the reason, so it needs each new one, but no repetition.
+                if reported_suspension.as_ref() != Some(&reason) {
                     send(&mut self.client, &WatchEvent::Suspended(shortened(&reason)))?;
                 }
-                reported = Some(reason);
+                reported_suspension = Some(reason);
                 self.idle(pause)?;
                 continue;
             }
-            reported = None;
+            reported_suspension = None;
             check_at = self.now() + CHECK_INTERVAL;
             match self.schedule.poll_batch(now) {
-                Some(batch) => self.run_batch(batch, held)?,
-                None => drop(held),
+                Some(batch) => self.run_batch(batch, open_sources)?,
+                None => drop(open_sources),
             }
-            self.drop_displaced_tree();
+            self.drop_tree_if_source_moved();
             // A backlog of due batches must not keep the events from being read.
             let drained_at = self.now();
             self.idle(Duration::ZERO)?;
@@ -129,8 +132,9 @@ impl Watcher {
         }
     }
 
-    /// Must follow all work that finds entries by their paths, because that work is void if a source was absent.
-    fn drop_displaced_tree(&mut self) {
+    /// Drops the watches if a source's path no longer leads to the watched directory, which forces a full comparison.
+    /// This must follow all work that finds entries by their paths, because that work may then have missed some.
+    fn drop_tree_if_source_moved(&mut self) {
         self.tree.take_if(|tree| !tree.is_in_place(&self.sources));
     }
 
@@ -144,23 +148,26 @@ impl Watcher {
         self.schedule.require_comparison(self.now(), Cause::Periodic);
     }
 
-    fn add_case_twins(&mut self, now: Duration) {
+    /// Adds the paths to the next batch that a case-insensitive destination cannot distinguish from the batch's own.
+    fn add_case_variants(&mut self, now: Duration) {
         let Some(batch) = self.schedule.peek_batch(now) else { return };
-        batch.case_twins = self.twins.find(&self.sources, batch, unix_s());
+        batch.case_variants = self.variant_finder.find(&self.sources, batch, unix_s());
     }
 
-    /// Spends a short time on the search for suspects. Returns whether it has done any work.
+    /// Continues the search for files that may have changed without an event, for at most [`RECHECK_SLICE`]. Returns
+    /// whether it has done any work.
     fn continue_recheck(&mut self) -> bool {
         let stop_at = self.now() + RECHECK_SLICE;
         let mut has_worked = false;
-        while self.schedule.accepts_suspects() {
+        while self.schedule.accepts_possible_changes() {
             let Some(recheck) = &mut self.recheck else { break };
             let now = self.start.elapsed();
             if now >= stop_at {
                 break;
             }
             has_worked = true;
-            if recheck.step(&self.sources, |path| self.schedule.handle_suspect(now, path)).is_break() {
+            if recheck.step(&self.sources, |path| self.schedule.handle_possible_change(now, path)).is_break()
+            {
                 self.recheck = None;
             }
         }
@@ -180,15 +187,15 @@ impl Watcher {
 
     /// Starts the search for the changes that a full comparison, which began at `began_s`, could not see.
     fn start_recheck(&mut self, cause: Cause, began_s: i64) {
-        let suspects = match cause {
+        let scope = match cause {
             Cause::Fresh | Cause::Retry => return,
-            Cause::MissedEvents => Some(Suspects::ChangedOrMovedSince(self.checkpoint_s.min(began_s))),
+            Cause::MissedEvents => Some(RecheckScope::ChangedOrMovedSince(self.checkpoint_s.min(began_s))),
             // An unfinished recheck may reach further back.
             Cause::Periodic | Cause::UnknownDestination if self.recheck.is_some() => return,
             // The first comparison of a new watch is exactly the requested transfer.
-            Cause::Periodic | Cause::UnknownDestination => self.compared_s.map(Suspects::ChangedSince),
+            Cause::Periodic | Cause::UnknownDestination => self.compared_s.map(RecheckScope::ChangedSince),
         };
-        self.recheck = suspects.map(|suspects| Recheck::new(&self.sources, suspects));
+        self.recheck = scope.map(|scope| Recheck::new(&self.sources, scope));
         self.compared_s = Some(began_s);
     }
 
@@ -223,10 +230,10 @@ impl Watcher {
         Ok(None)
     }
 
-    fn run_batch(&mut self, batch: Batch, mut held: Vec<std::fs::File>) -> io::Result<()> {
+    fn run_batch(&mut self, batch: Batch, mut open_sources: Vec<std::fs::File>) -> io::Result<()> {
         let began_s = unix_s();
         let mut paths = Vec::new();
-        for path in batch.paths.iter().map(|(path, _)| path).chain(&batch.case_twins) {
+        for path in batch.paths.iter().map(|(path, _)| path).chain(&batch.case_variants) {
             // A watched directory's path is shorter than `PATH_MAX`.
             paths.extend_from_slice(&(path.len() as u16).to_le_bytes());
             paths.extend_from_slice(path);
@@ -238,14 +245,13 @@ impl Watcher {
         let release_at = self.now() + HOLD_MAX;
         while !self.wait(CHECK_INTERVAL)? {
             if self.now() >= release_at {
-                held.clear();
+                open_sources.clear();
             }
         }
-        drop(held);
+        drop(open_sources);
         let outcome = self.receive()?;
-        if batch.kind == BatchKind::Everything
-            && matches!(outcome, BatchOutcome::Done | BatchOutcome::Partial)
-        {
+        let has_completed = matches!(outcome, BatchOutcome::Done | BatchOutcome::Partial);
+        if batch.kind == BatchKind::Everything && has_completed {
             self.start_recheck(batch.cause, began_s);
         }
         self.schedule.handle_outcome(self.now(), batch, outcome);
@@ -272,14 +278,15 @@ impl Watcher {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(errno) => return Err(errno.into()),
         }
-        let [has_answer, has_events] =
-            [0, 1].map(|index| polled.get(index).is_some_and(|polled| polled.any() == Some(true)));
+        let is_ready = |descriptor: &PollFd<'_>| descriptor.any() == Some(true);
+        let has_answer = is_ready(&polled[0]);
+        let has_events = polled.get(1).is_some_and(is_ready);
         self.is_drained = !has_events;
-        if let Some(tree) = self.tree.as_mut().filter(|_| has_events) {
-            let (schedule, start) = (&mut self.schedule, self.start);
-            match tree
-                .read(&self.sources, |path, change| schedule.handle_change(start.elapsed(), path, change))
-            {
+        if has_events && let Some(tree) = &mut self.tree {
+            let result = tree.read(&self.sources, |path, change| {
+                self.schedule.handle_change(self.start.elapsed(), path, change)
+            });
+            match result {
                 Ok(is_drained) => {
                     self.is_drained = is_drained;
                     if is_drained && !has_answer {

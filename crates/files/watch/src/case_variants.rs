@@ -1,8 +1,8 @@
 //! Finds the entries of the sources whose paths a destination may treat as equal to a batch's paths.
 //!
-//! On a destination that [folds](fold) names, such *twins* are one entry. A receiver can protect only the names of its
-//! own transfer. If a twin were not listed, deleting `docs/a` would delete the mirror's `Docs/a`, and sending `readme`
-//! would overwrite its `README` without an error.
+//! On a destination that [folds](fold) names, such case variants are one entry. A receiver can protect only the names of
+//! its own transfer. If a variant were not listed, deleting `docs/a` would delete the mirror's `Docs/a`, and sending
+//! `readme` would overwrite its `README` without an error.
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, Metadata};
 use std::os::unix::ffi::OsStringExt as _;
@@ -15,9 +15,9 @@ use crate::recheck::CLOCK_ERROR_S;
 use crate::schedule::Batch;
 use crate::sources::{Source, Sources, join};
 
-/// Searches for twins. It remembers large directories, so that a write to a file below one does not cost a listing.
+/// Searches for variants. It remembers large directories, so that a write to a file below one does not cost a listing.
 #[derive(Debug, Default)]
-pub(crate) struct TwinFinder {
+pub(crate) struct CaseVariantFinder {
     /// By device and inode number.
     listings: HashMap<(u64, u64), Listing>,
 }
@@ -26,11 +26,11 @@ pub(crate) struct TwinFinder {
 #[derive(Debug)]
 struct Listing {
     ctime: (i64, i64),
-    /// The names that have a twin in the directory. Usually there are none.
+    /// The names that have a variant in the directory. Usually there are none.
     colliding: Vec<Vec<u8>>,
 }
 
-/// The components that a batch's paths have in one directory or in its twins.
+/// The components that a batch's paths have in one directory or in its variants.
 #[derive(Default)]
 struct Components<'a> {
     exact: HashSet<&'a [u8]>,
@@ -39,15 +39,15 @@ struct Components<'a> {
     last: HashSet<Vec<u8>>,
 }
 
-impl TwinFinder {
-    /// The twins that a batch does not list itself. `now_s` is the wall-clock time.
+impl CaseVariantFinder {
+    /// The variants that a batch does not list itself. `now_s` is the wall-clock time.
     pub(crate) fn find(&mut self, sources: &Sources, batch: &Batch, now_s: i64) -> Vec<Vec<u8>> {
         if batch.kind != BatchKind::Paths {
             return Vec::new();
         }
         let directories = components_by_directory(batch);
         let listed: HashSet<&[u8]> = batch.paths.iter().map(|(path, _)| &path[..]).collect();
-        let mut twins = Vec::new();
+        let mut variants = Vec::new();
         for source in &sources.roots {
             let only_device = sources.only_device(source);
             let mut pending = vec![source.name.clone()];
@@ -67,18 +67,18 @@ impl TwinFinder {
                     let may_list_directory = !sources.one_file_system;
                     let is_last = components.last.contains(&fold(&name));
                     if !status.is_dir() || is_last && may_list_directory {
-                        twins.push(path);
+                        variants.push(path);
                     } else if only_device.is_none_or(|device| device == status.dev()) {
-                        // Listing the twin of an ancestor would compare all its files, so the search enters it.
+                        // Listing the variant of an ancestor would compare all its files, so the search enters it.
                         pending.push(path);
                     }
-                    if twins.len() == TWINS_MAX {
-                        return twins;
+                    if variants.len() == VARIANTS_MAX {
+                        return variants;
                     }
                 }
             }
         }
-        twins
+        variants
     }
 
     /// The names in a directory whose folded form is among the components.
@@ -94,7 +94,7 @@ impl TwinFinder {
         let Ok(status) = location.metadata() else { return BTreeSet::new() };
         let is_match = |name: &Vec<u8>| components.folded.contains(&fold(name));
         let exists = |name: &&[u8]| source.locate(&join(directory, name)).symlink_metadata().is_ok();
-        // The summary does not have the twins of a name that the directory lacks.
+        // The summary does not have the variants of a name that the directory lacks.
         if let Some(listing) = self.listings.get(&(status.dev(), status.ino()))
             && listing.ctime == (status.ctime(), status.ctime_nsec())
             && components.exact.iter().all(exists)
@@ -154,7 +154,7 @@ fn components_by_directory(batch: &Batch) -> HashMap<Vec<u8>, Components<'_>> {
     directories
 }
 
-/// A form of a path that is equal for all its twins.
+/// A form of a path that is equal for all its variants.
 fn fold_path(path: &[u8]) -> Vec<u8> {
     split(path).flat_map(|name| [&fold(name)[..], SEPARATOR].concat()).collect()
 }
@@ -165,8 +165,8 @@ fn split(path: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Ends each component of a folded path. Normalisation can put a slash into a folded name.
 const SEPARATOR: &[u8] = b"\0";
-/// With paths of the maximum length, the twins take an eighth of a message.
-const TWINS_MAX: usize = 2048;
+/// With paths of the maximum length, the variants take an eighth of a message.
+const VARIANTS_MAX: usize = 2048;
 /// A smaller directory is read again for each batch, which takes about one getdents(2).
 pub(crate) const LARGE_DIRECTORY_ENTRIES: usize = 256;
 /// These two limits bound the summaries to about 70 MB, which only names of the maximum length would reach.
