@@ -2,9 +2,9 @@
 //! checked before the list is read.
 //!
 //! ```text
-//! SyncRequest:  1 0 request_id:u32 n:u16 { node:u64 asks:u8 spans:u8 { from:u64 to:u64 } }
+//! SyncRequest:  1 0 request_id:u32 n:u16 { node:u64 source:u8 spans:u8 { from:u64 to:u64 } }
 //! SyncResponse: 1 1 request_id:u32 more:u8 n:u16 { node:u64 end:u64 sum:u64 }
-//!         n:u16 { node:u64 from:u64 to:u64 n:u16 { stamp:u64 time:u64 key value over:u8 { node:u64 stamp:u64 } } }
+//!         n:u16 { node:u64 from:u64 to:u64 n:u16 { stamp:u64 time:u64 key value replaces:u8 { node:u64 stamp:u64 } } }
 //! key: length:u16 bytes    value: 0, or 1 length:u16 bytes
 //! ```
 use alloc::vec::Vec;
@@ -79,10 +79,10 @@ impl Message {
     /// The highest timestamp in the message.
     pub(crate) fn end(&self) -> Stamp {
         let end = match self {
-            Self::SyncRequest(hello) => hello.seen.iter().map(|wanted| wanted.spans.end()).max(),
-            Self::SyncResponse(answer) => {
-                let offers = answer.offers.iter().map(|offer| offer.end);
-                let sections = answer.sections.iter().map(|section| section.end());
+            Self::SyncRequest(request) => request.seen.iter().map(|context| context.spans.end()).max(),
+            Self::SyncResponse(response) => {
+                let offers = response.offers.iter().map(|offer| offer.end);
+                let sections = response.sections.iter().map(|section| section.end());
                 offers.chain(sections).max()
             }
         };
@@ -95,30 +95,32 @@ impl Message {
         let mut out = Vec::with_capacity(256);
         out.push(VERSION);
         match self {
-            Self::SyncRequest(hello) => {
-                out.push(HELLO);
-                out.extend(hello.request_id.to_le_bytes());
-                count(&mut out, hello.seen.len());
-                for wanted in &hello.seen {
-                    word(&mut out, wanted.node.0);
-                    out.push(u8::from(wanted.source == Source::Recipient));
-                    out.push(wanted.spans.pairs().len() as u8);
-                    wanted.spans.pairs().iter().for_each(|(from, to)| {
-                        word(&mut out, from.0);
-                        word(&mut out, to.0);
-                    });
+            Self::SyncRequest(request) => {
+                out.push(SYNC_REQUEST);
+                out.extend(request.request_id.to_le_bytes());
+                write_length(&mut out, request.seen.len());
+                for context in &request.seen {
+                    write_u64(&mut out, context.node.0);
+                    out.push(u8::from(context.source == Source::Recipient));
+                    out.push(context.spans.pairs().len() as u8);
+                    for (from, to) in context.spans.pairs() {
+                        write_u64(&mut out, from.0);
+                        write_u64(&mut out, to.0);
+                    }
                 }
             }
-            Self::SyncResponse(answer) => {
-                out.push(ANSWER);
-                out.extend(answer.request_id.to_le_bytes());
-                out.push(u8::from(answer.more));
-                count(&mut out, answer.offers.len());
-                for offer in &answer.offers {
-                    [offer.node.0, offer.end.0, offer.sum].iter().for_each(|value| word(&mut out, *value));
+            Self::SyncResponse(response) => {
+                out.push(SYNC_RESPONSE);
+                out.extend(response.request_id.to_le_bytes());
+                out.push(u8::from(response.more));
+                write_length(&mut out, response.offers.len());
+                for offer in &response.offers {
+                    write_u64(&mut out, offer.node.0);
+                    write_u64(&mut out, offer.end.0);
+                    write_u64(&mut out, offer.sum);
                 }
-                count(&mut out, answer.sections.len());
-                answer.sections.iter().for_each(|section| section.write(&mut out));
+                write_length(&mut out, response.sections.len());
+                response.sections.iter().for_each(|section| section.write(&mut out));
             }
         }
         out
@@ -136,18 +138,18 @@ impl Message {
             return Err(CodecError::Unknown { field: "version", value: version.into() });
         }
         let message = match reader.u8()? {
-            HELLO => {
+            SYNC_REQUEST => {
                 let request_id = reader.u32()?;
-                let seen = list(&mut reader, "nodes", NODES_MAX, NodeContext::read)?;
+                let seen = read_list(&mut reader, "nodes", NODES_MAX, NodeContext::read)?;
                 Self::SyncRequest(SyncRequest { request_id, seen })
             }
-            ANSWER => {
+            SYNC_RESPONSE => {
                 let request_id = reader.u32()?;
-                let more = flag(&mut reader, "more")?;
-                let offers = list(&mut reader, "offers", NODES_MAX, |reader| {
+                let more = read_bool(&mut reader, "more")?;
+                let offers = read_list(&mut reader, "offers", NODES_MAX, |reader| {
                     Ok(Offer { node: NodeId(reader.u64()?), end: Stamp(reader.u64()?), sum: reader.u64()? })
                 })?;
-                let sections = list(&mut reader, "sections", SECTIONS_MAX, Section::read)?;
+                let sections = read_list(&mut reader, "sections", SECTIONS_MAX, Section::read)?;
                 Self::SyncResponse(SyncResponse { request_id, more, offers, sections })
             }
             kind => return Err(CodecError::Unknown { field: "kind", value: kind.into() }),
@@ -160,9 +162,9 @@ impl Message {
 impl NodeContext {
     fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let node = NodeId(reader.u64()?);
-        let source = if flag(reader, "asks")? { Source::Recipient } else { Source::Writer };
+        let source = if read_bool(reader, "source")? { Source::Recipient } else { Source::Writer };
         let length = usize::from(reader.u8()?);
-        bounded("spans", length, Spans::MAX)?;
+        check_length("spans", length, Spans::MAX)?;
         let pairs = (0..length).map(|_| Ok((Stamp(reader.u64()?), Stamp(reader.u64()?))));
         let spans = Spans::from_pairs(pairs.collect::<Result<_, CodecError>>()?);
         let spans = spans.ok_or(CodecError::Unknown { field: "spans", value: length as u64 })?;
@@ -180,49 +182,54 @@ impl Section {
     }
 
     fn write(&self, out: &mut Vec<u8>) {
-        [self.node.0, self.from.0, self.to.0].iter().for_each(|value| word(out, *value));
-        count(out, self.entries.len());
+        write_u64(out, self.node.0);
+        write_u64(out, self.from.0);
+        write_u64(out, self.to.0);
+        write_length(out, self.entries.len());
         for (stamp, entry) in &self.entries {
-            word(out, stamp.0);
-            word(out, entry.time.0);
-            text(out, &entry.key);
+            write_u64(out, stamp.0);
+            write_u64(out, entry.time.0);
+            write_bytes(out, &entry.key);
             out.push(u8::from(entry.value.is_some()));
-            entry.value.iter().for_each(|value| text(out, value));
+            if let Some(value) = &entry.value {
+                write_bytes(out, value);
+            }
             out.push(entry.replaces.len() as u8);
             for (node, stamp) in &entry.replaces {
-                word(out, node.0);
-                word(out, stamp.0);
+                write_u64(out, node.0);
+                write_u64(out, stamp.0);
             }
         }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let node = NodeId(reader.u64()?);
-        let (from, to) = (Stamp(reader.u64()?), Stamp(reader.u64()?));
-        let entries = list(reader, "entries", ENTRIES_MAX, |reader| {
-            let (stamp, time) = (Stamp(reader.u64()?), Stamp(reader.u64()?));
+        let from = Stamp(reader.u64()?);
+        let to = Stamp(reader.u64()?);
+        let entries = read_list(reader, "entries", ENTRIES_MAX, |reader| {
+            let stamp = Stamp(reader.u64()?);
+            let time = Stamp(reader.u64()?);
             let key = reader.short_bytes("key", KEY_BYTES_MAX)?.to_vec();
-            let value = if flag(reader, "value")? {
+            let value = if read_bool(reader, "value")? {
                 Some(reader.short_bytes("value", VALUE_BYTES_MAX)?.to_vec())
             } else {
                 None
             };
-            let others = usize::from(reader.u8()?);
-            bounded("over", others, NODES_MAX)?;
-            let over = (0..others).map(|_| Ok((NodeId(reader.u64()?), Stamp(reader.u64()?))));
-            let over: Vec<(NodeId, Stamp)> = over.collect::<Result<_, CodecError>>()?;
+            let replaced_count = usize::from(reader.u8()?);
+            check_length("replaces", replaced_count, NODES_MAX)?;
+            let replaces = (0..replaced_count).map(|_| Ok((NodeId(reader.u64()?), Stamp(reader.u64()?))));
+            let replaces: Vec<(NodeId, Stamp)> = replaces.collect::<Result<_, CodecError>>()?;
             // A write may replace only earlier writes, so that a peer cannot suppress future ones.
-            if let Some((_, last)) = over.iter().find(|(_, last)| *last >= time) {
-                return Err(CodecError::Unknown { field: "over", value: last.0 });
+            if let Some((_, last)) = replaces.iter().find(|(_, last)| *last >= time) {
+                return Err(CodecError::Unknown { field: "replaces", value: last.0 });
             }
-            Ok((stamp, Entry { time, key, value, replaces: over }))
+            Ok((stamp, Entry { time, key, value, replaces }))
         })?;
         // The store relies on entries being sorted and inside the range.
         let stamps = core::iter::once(from).chain(entries.iter().map(|(stamp, _)| *stamp));
-        if to <= from
-            || !stamps.is_sorted_by(|a, b| a < b)
-            || entries.last().is_some_and(|(last, _)| *last > to)
-        {
+        let is_ascending = stamps.is_sorted_by(|earlier, later| earlier < later);
+        let ends_in_range = entries.last().is_none_or(|(last, _)| *last <= to);
+        if to <= from || !is_ascending || !ends_in_range {
             return Err(CodecError::Unknown { field: "stamps", value: to.0 });
         }
         Ok(Self { node, from, to, entries })
@@ -232,26 +239,29 @@ impl Section {
 impl Entry {
     /// Bytes in a message.
     pub(crate) fn encoded_bytes(&self) -> usize {
-        let value = self.value.as_ref().map_or(0, |value| 2 + value.len());
-        16 + 2 + self.key.len() + 1 + value + 1 + 16 * self.replaces.len()
+        let stamp_and_time = 16;
+        let key = 2 + self.key.len();
+        let value = 1 + self.value.as_ref().map_or(0, |value| 2 + value.len());
+        let replaces = 1 + 16 * self.replaces.len();
+        stamp_and_time + key + value + replaces
     }
 }
 
-fn word(out: &mut Vec<u8>, value: u64) {
+fn write_u64(out: &mut Vec<u8>, value: u64) {
     out.extend(value.to_le_bytes());
 }
 
 /// Every list limit fits in a `u16`.
-fn count(out: &mut Vec<u8>, length: usize) {
+fn write_length(out: &mut Vec<u8>, length: usize) {
     out.extend((length as u16).to_le_bytes());
 }
 
-fn text(out: &mut Vec<u8>, bytes: &[u8]) {
-    count(out, bytes.len());
+fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    write_length(out, bytes.len());
     out.extend(bytes);
 }
 
-fn flag(reader: &mut Reader<'_>, field: &'static str) -> Result<bool, CodecError> {
+fn read_bool(reader: &mut Reader<'_>, field: &'static str) -> Result<bool, CodecError> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
@@ -259,30 +269,32 @@ fn flag(reader: &mut Reader<'_>, field: &'static str) -> Result<bool, CodecError
     }
 }
 
-fn bounded(field: &'static str, length: usize, max: usize) -> Result<(), CodecError> {
-    let (value, limit) = (length as u64, max as u64);
-    if length > max { Err(CodecError::TooLarge { field, value, max: limit }) } else { Ok(()) }
+fn check_length(field: &'static str, length: usize, max: usize) -> Result<(), CodecError> {
+    if length > max {
+        return Err(CodecError::TooLarge { field, value: length as u64, max: max as u64 });
+    }
+    Ok(())
 }
 
 /// The vector grows as items are read, so a forged length allocates nothing.
-fn list<T>(
+fn read_list<T>(
     reader: &mut Reader<'_>,
     field: &'static str,
     max: usize,
-    mut one: impl FnMut(&mut Reader<'_>) -> Result<T, CodecError>,
+    mut read_item: impl FnMut(&mut Reader<'_>) -> Result<T, CodecError>,
 ) -> Result<Vec<T>, CodecError> {
     let length = usize::from(reader.u16()?);
-    bounded(field, length, max)?;
+    check_length(field, length, max)?;
     let mut items = Vec::new();
     for _ in 0..length {
-        items.push(one(reader)?);
+        items.push(read_item(reader)?);
     }
     Ok(items)
 }
 
 const VERSION: u8 = 1;
-const HELLO: u8 = 0;
-const ANSWER: u8 = 1;
+const SYNC_REQUEST: u8 = 0;
+const SYNC_RESPONSE: u8 = 1;
 /// Maximum number of nodes in a cluster.
 pub(crate) const NODES_MAX: usize = 128;
 /// Larger than `NODES_MAX`, because a node can have several ranges.

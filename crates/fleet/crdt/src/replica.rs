@@ -33,7 +33,7 @@ pub struct Replica {
     outputs: VecDeque<Output>,
     next_ns: u64,
     /// The ID of the last request, or 0 if there was none.
-    question: u32,
+    last_request_id: u32,
     stats: Stats,
 }
 
@@ -72,7 +72,7 @@ impl Replica {
             changed_ns: BTreeMap::new(),
             outputs: VecDeque::new(),
             next_ns: now.monotonic_ns,
-            question: 0,
+            last_request_id: 0,
             stats: Stats::default(),
             settings,
         }
@@ -213,14 +213,14 @@ impl Replica {
 
     /// Sends a member this node's causal context.
     fn send_request(&mut self, to: NodeId) {
-        self.question = self.question.wrapping_add(1).max(1);
+        self.last_request_id = self.last_request_id.wrapping_add(1).max(1);
         if let Some(peer) = self.peers.get_mut(&to) {
             peer.requests += 1;
-            peer.waits_for = Some(self.question);
+            peer.waits_for = Some(self.last_request_id);
         }
         let Some(peer) = self.peers.get(&to) else { return };
         let me = self.settings.node;
-        let wanted = |node: NodeId| {
+        let context = |node: NodeId| {
             let full_sync = peer.full_syncs.get(&node);
             // Only peers have the writes of this node's earlier incarnations.
             let relay = node == me || full_sync.is_some() || peer.relays.contains(&node);
@@ -230,9 +230,9 @@ impl Replica {
                 spans: full_sync.cloned().unwrap_or_else(|| self.store.seen_of(node)),
             }
         };
-        let seen = core::iter::once(me).chain(self.peers.keys().copied()).map(wanted).collect();
-        let hello = Message::SyncRequest(SyncRequest { request_id: self.question, seen });
-        self.outputs.push_back(Output::Send { to, bytes: hello.encoded() });
+        let seen = core::iter::once(me).chain(self.peers.keys().copied()).map(context).collect();
+        let request = Message::SyncRequest(SyncRequest { request_id: self.last_request_id, seen });
+        self.outputs.push_back(Output::Send { to, bytes: request.encoded() });
     }
 
     fn message(&mut self, now: Now, from: NodeId, bytes: &[u8]) -> Result<(), RejectReason> {
@@ -245,15 +245,15 @@ impl Replica {
             return Err(RejectReason::Future);
         }
         match message {
-            Message::SyncRequest(hello) => {
-                let me = hello.seen.iter().find(|wanted| wanted.node == self.settings.node);
+            Message::SyncRequest(request) => {
+                let me = request.seen.iter().find(|context| context.node == self.settings.node);
                 if let Some(me) = me {
                     self.handle_clock_regression(now, &me.spans);
                 }
-                self.respond(from, &hello);
+                self.respond(from, &request);
                 Ok(())
             }
-            Message::SyncResponse(answer) => self.handle_response(now, from, answer),
+            Message::SyncResponse(response) => self.handle_response(now, from, response),
         }
     }
 
@@ -276,17 +276,17 @@ impl Replica {
         }
     }
 
-    fn respond(&mut self, to: NodeId, hello: &SyncRequest) {
+    fn respond(&mut self, to: NodeId, request: &SyncRequest) {
         let me = self.settings.node;
         let mut left = self.settings.response_bytes;
         let (mut sections, mut more) = (Vec::new(), false);
-        let requested = hello.seen.iter().filter(|wanted| {
-            wanted.node == me
-                || wanted.source == Source::Recipient && !mutant!(self.settings.mutation, NeverRelays)
+        let requested = request.seen.iter().filter(|context| {
+            context.node == me
+                || context.source == Source::Recipient && !mutant!(self.settings.mutation, NeverRelays)
         });
-        let missing = requested.flat_map(|wanted| {
-            let spans = self.store.seen_of(wanted.node).without(&wanted.spans);
-            spans.into_iter().map(|span| (wanted.node, span))
+        let missing = requested.flat_map(|context| {
+            let spans = self.store.seen_of(context.node).without(&context.spans);
+            spans.into_iter().map(|span| (context.node, span))
         });
         for (node, span) in missing {
             if left < Section::BYTES || sections.len() == SECTIONS_MAX {
@@ -306,15 +306,20 @@ impl Replica {
         let offer =
             |(node, spans): (NodeId, &Spans)| Offer { node, end: spans.end(), sum: self.store.sum(node) };
         let offers = self.store.seen().map(offer).collect();
-        let answer =
-            Message::SyncResponse(SyncResponse { request_id: hello.request_id, more, offers, sections });
-        self.outputs.push_back(Output::Send { to, bytes: answer.encoded() });
+        let response =
+            Message::SyncResponse(SyncResponse { request_id: request.request_id, more, offers, sections });
+        self.outputs.push_back(Output::Send { to, bytes: response.encoded() });
     }
 
-    fn handle_response(&mut self, now: Now, from: NodeId, answer: SyncResponse) -> Result<(), RejectReason> {
+    fn handle_response(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        response: SyncResponse,
+    ) -> Result<(), RejectReason> {
         let me = self.settings.node;
         let mut is_full = false;
-        for section in answer.sections {
+        for section in response.sections {
             let (node, begin, end) = (section.node, section.from, section.to);
             let latest = section.end();
             // A peer cannot have writes that this node has not made yet.
@@ -344,11 +349,11 @@ impl Replica {
         }
         let Some(peer) = self.peers.get_mut(&from) else { return Ok(()) };
         // Merge a duplicate or late response, but do not continue the round from it.
-        if peer.waits_for != Some(answer.request_id) {
+        if peer.waits_for != Some(response.request_id) {
             return Ok(());
         }
         peer.waits_for = None;
-        if answer.more {
+        if response.more {
             if peer.requests < REQUESTS_MAX {
                 self.send_request(from);
             }
@@ -356,7 +361,7 @@ impl Replica {
         }
         let (compared, mut pushed) = (core::mem::take(&mut peer.full_syncs), false);
         peer.relays.clear();
-        self.compare(from, &answer.offers);
+        self.compare(from, &response.offers);
         // If the checksums still differ after a full comparison, the peer has missed a removal.
         for node in compared.into_keys() {
             if self.peers.get(&from).is_some_and(|peer| peer.full_syncs.contains_key(&node)) {
@@ -383,13 +388,13 @@ impl Replica {
             while from < end {
                 let section = self.store.section(node, from, end, self.settings.response_bytes);
                 from = section.to;
-                let answer = SyncResponse {
+                let response = SyncResponse {
                     request_id: 0,
                     more: false,
                     offers: Vec::new(),
                     sections: alloc::vec![section],
                 };
-                self.outputs.push_back(Output::Send { to, bytes: Message::SyncResponse(answer).encoded() });
+                self.outputs.push_back(Output::Send { to, bytes: Message::SyncResponse(response).encoded() });
             }
         }
     }
