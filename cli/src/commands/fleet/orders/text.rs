@@ -1,7 +1,7 @@
 //! Orders as text. Names, paths and errors come from other members, so their control characters are escaped.
 use std::time::SystemTime;
 
-use dwcp_api::{OnMiss, Order, OrderPart, OrderPartState, OrderState, Timestamp};
+use dwcp_api::{CauseKind, OnMiss, Order, OrderPart, OrderPartState, OrderState, Timestamp};
 use serde_json::Value;
 
 use super::{deadlines, entries};
@@ -15,7 +15,8 @@ pub(super) fn accepted(order: &Order) -> String {
         return format!("order {}: {rollback} at {}", order.id, receivers(order));
     }
     let files = units::count(order.entries_total, "file", "files");
-    let (size, quote) = (units::bytes(order.bytes_total), deadlines::accepted(order));
+    let size = units::bytes(order.bytes_total);
+    let quote = deadlines::accepted(order);
     format!("order {}: {size} in {files} to {}{quote}", order.id, receivers(order))
 }
 
@@ -27,7 +28,9 @@ pub(super) fn standing(order: &Order) -> Option<String> {
 
 /// `order 17 running: 44 % of 186 GiB, 3 of 12 receivers done, 120 MiB/s`
 pub(super) fn progress(order: &Order) -> String {
-    let (id, state, total) = (order.id, order.state.name(), units::bytes(order.bytes_total));
+    let id = order.id;
+    let state = order.state.name();
+    let total = units::bytes(order.bytes_total);
     let mut text = format!("order {id} {state}: {} of {total}", percent(order.bytes_done, order.bytes_total));
     if order.receivers.len() > 1 {
         text.push_str(&format!(
@@ -51,11 +54,31 @@ pub(super) fn progress(order: &Order) -> String {
     text
 }
 
-/// It changes if the order makes progress. The numbers of the notice are left out, because they count seconds.
+/// A key that changes if the order makes progress or has a new notice, but not merely because time passes.
 pub(super) fn progress_key(order: &Order) -> String {
     let states: Vec<OrderPartState> = order.receivers.iter().map(|part| part.state).collect();
-    let notice = order.notice.as_ref().map(|notice| notice.replace(char::is_numeric, ""));
+    let parts = order.sources.iter().chain(&order.receivers);
+    let notice = order.notice.as_deref().map(|notice| NoticeKey::of(notice, parts));
     format!("{:?}", (order.state, order.bytes_done, order.outlook.promise, notice, states))
+}
+
+/// What distinguishes one notice from another.
+#[derive(Debug, PartialEq, Eq)]
+enum NoticeKey<'a> {
+    /// The notice quotes why a participant waits. That message may count seconds, so its state and cause stand for it.
+    Part { state: OrderPartState, kind: Option<CauseKind> },
+    /// The notice is about the whole order, such as its wave. The order has no other field with that information.
+    Order(&'a str),
+}
+
+impl<'a> NoticeKey<'a> {
+    fn of(notice: &'a str, parts: impl Iterator<Item = &'a OrderPart>) -> Self {
+        let is_quoted = |part: &&OrderPart| part.error.as_deref().is_some_and(|error| notice.contains(error));
+        match parts.filter(|part| !part.state.is_final()).find(is_quoted) {
+            Some(part) => Self::Part { state: part.state, kind: part.cause.as_ref().map(|cause| cause.kind) },
+            None => Self::Order(notice),
+        }
+    }
 }
 
 /// One line about an order that has ended.
@@ -217,13 +240,11 @@ fn parts_table(order: &Order) -> String {
     });
     for (part, role, progress) in sources.chain(receivers) {
         let is_unrecorded = part.ended_at.is_some() && !part.is_recorded;
-        let notes = part
-            .error
-            .as_deref()
-            .map(plain)
-            .into_iter()
-            .chain(part.deleted.map(|count| format!("deleted {}", units::count(count, "entry", "entries"))))
-            .chain(is_unrecorded.then(|| "not recorded yet".to_owned()));
+        let deletions =
+            part.deleted.map(|count| format!("deleted {}", units::count(count, "entry", "entries")));
+        let mut notes = Vec::from_iter(part.error.as_deref().map(plain));
+        notes.extend(deletions);
+        notes.extend(is_unrecorded.then(|| "not recorded yet".to_owned()));
         table.row([
             plain(&part.name),
             role.to_owned(),
@@ -236,7 +257,7 @@ fn parts_table(order: &Order) -> String {
             },
             units::bytes(part.bytes_sent),
             part.eta.map_or_else(|| "-".to_owned(), |eta| deadlines::short_time(eta.expected_at)),
-            notes.collect::<Vec<_>>().join("; "),
+            notes.join("; "),
         ]);
     }
     table.render()
@@ -272,3 +293,27 @@ fn percent(done: u64, total: u64) -> String {
 
 const NAMES_MAX: usize = 10;
 const CLOCK_SKEW_MS_MAX: u64 = 2000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unreachable_for(seconds: u64) -> [OrderPart; 1] {
+        let part = serde_json::json!({
+            "name": "oslo", "state": "unreachable", "bytes_done": 0, "rate_bytes_per_s": 0, "bytes_sent": 0,
+            "error": format!("no heartbeat for {seconds} s"), "is_recorded": false,
+        });
+        [serde_json::from_value(part).unwrap()]
+    }
+
+    #[test]
+    fn a_longer_absence_is_not_progress_but_the_next_wave_is() {
+        let earlier = unreachable_for(11);
+        let later = unreachable_for(12);
+        assert_eq!(
+            NoticeKey::of("oslo: no heartbeat for 11 s", earlier.iter()),
+            NoticeKey::of("oslo: no heartbeat for 12 s", later.iter())
+        );
+        assert_ne!(NoticeKey::of("wave 1 of 3", earlier.iter()), NoticeKey::of("wave 2 of 3", later.iter()));
+    }
+}
