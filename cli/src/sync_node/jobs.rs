@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use dwcp_abi::ipc::{Event, LaneChange};
 use dwcp_api::client::TransferEvent;
 use dwcp_api::{Timestamp, Transfer};
-use dwcp_job_adapter::text::clean;
+use dwcp_outcome::text::clean;
 use dwcp_sync_node::{Node, Rings};
 use dwcp_sys::roots::JobFiles;
 use tokio::sync::{mpsc, watch};

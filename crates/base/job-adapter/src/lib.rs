@@ -17,7 +17,6 @@ pub mod report;
 pub mod share;
 pub mod startup;
 mod sync_options;
-pub mod text;
 pub mod transport;
 
 use dwcp_api::{Direction, PathText, SafeguardedRequest};

@@ -1,6 +1,5 @@
 //! Bounds lists of causes. Exit codes and alerts depend on which kinds a list contains, so a bound removes repetitions and
 //! shortens texts before it removes a kind.
-use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -66,11 +65,5 @@ fn shrunk(mut cause: Cause, bytes_max: usize) -> Cause {
     cause
 }
 
-/// Bounds untrusted text, and replaces its control characters with spaces.
-pub(crate) fn printable(text: &str) -> String {
-    text.chars().take(TEXT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
-}
-
 /// No version sends a longer list. The limit bounds the quadratic work of [`fit`].
 pub(crate) const CAUSES_MAX: usize = 400;
-const TEXT_CHARS_MAX: usize = 1024;

@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{CALL_READS_CAUSES, CALL_REFUSAL_MARK, CauseRecord};
 
-use crate::bounds::printable;
 use crate::cause::Cause;
+use crate::text::clean;
 use crate::{list, released};
 
 /// Encodes a request that asks for the cause of a refusal. `body` must start with JSON.
@@ -56,7 +56,7 @@ impl<'a> Reply<'a> {
     /// The refusal, given the untrusted message that the caller has found in the body.
     #[must_use]
     pub fn refusal(&self, message: &str) -> Cause {
-        let message = printable(message);
+        let message = clean(message.as_bytes());
         match &self.cause {
             Some(cause) => Cause { errno: cause.errno, ..Cause::new(cause.kind, message) },
             None => Cause::new(released::refusal_kind(&message), message),

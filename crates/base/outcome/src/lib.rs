@@ -15,6 +15,7 @@ pub mod list;
 mod notes;
 mod path;
 pub mod released;
+pub mod text;
 
 pub use cause::{Cause, Side};
 pub use dwcp_abi::wire::CauseKind;

@@ -6,10 +6,11 @@ use alloc::vec::Vec;
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{CAUSES_MARK, CauseKind, CauseRecord};
 
-use crate::bounds::{CAUSES_MAX, printable, size};
+use crate::bounds::{CAUSES_MAX, size};
 pub use crate::bounds::{add, fit};
 use crate::cause::{Cause, Side};
 use crate::released::{self, Origin};
+use crate::text::clean;
 
 /// Encodes a list in at most `bytes_max` bytes. An empty list takes none.
 #[must_use]
@@ -68,7 +69,7 @@ pub(crate) fn cause(record: &CauseRecord<'_>) -> Cause {
         is_entry: has(CauseRecord::ENTRY) && !record.path.is_empty(),
         is_relayed: has(CauseRecord::RELAYED),
         count: record.count.max(1),
-        context: printable(&String::from_utf8_lossy(record.context)).into(),
-        reason: printable(&String::from_utf8_lossy(record.reason)),
+        context: clean(record.context).into(),
+        reason: clean(record.reason),
     }
 }

@@ -11,9 +11,10 @@ use dwcp_abi::wire::{
     CauseKind, DESTINATION_CHANGED, ErrorCode, FailedEntry, ROOT_CHANGED, WARNINGS_BYTES_MAX,
 };
 
-use crate::bounds::{self, CAUSES_MAX, printable};
+use crate::bounds::{self, CAUSES_MAX};
 use crate::cause::{AT_THE_SENDER, Cause, Side};
 use crate::path::Escaped;
+use crate::text::clean;
 
 /// The field from which a text comes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,9 +58,10 @@ pub fn failure(line: &str) -> Cause {
         return Cause { is_relayed: true, side: Some(Side::Sender), ..failure(line) };
     }
     let Some(entry) = FailedEntry::parse(line) else {
-        return classified(Cause::new(CauseKind::Unknown, printable(line)));
+        return classified(Cause::new(CauseKind::Unknown, clean(line.as_bytes())));
     };
-    let cause = Cause::new(CauseKind::Unknown, printable(entry.reason)).with_entry(entry.path.as_bytes());
+    let cause =
+        Cause::new(CauseKind::Unknown, clean(entry.reason.as_bytes())).with_entry(entry.path.as_bytes());
     exact(if entry.is_omitted {
         Cause { kind: omission_kind(entry.reason), ..cause }
     } else {
@@ -74,7 +76,7 @@ pub fn with_code(line: &str, code: ErrorCode) -> Cause {
         [(ROOT_CHANGED, CauseKind::FileSystemChanged), (DESTINATION_CHANGED, CauseKind::DestinationChanged)];
     for (prefix, kind) in prefixes {
         if let Some(rest) = line.strip_prefix(prefix).filter(|_| kind.code() == code) {
-            return Cause::new(kind, printable(rest)).prefixed(prefix);
+            return Cause::new(kind, clean(rest.as_bytes())).prefixed(prefix);
         }
     }
     let cause = failure(line);
@@ -96,7 +98,7 @@ pub fn note(line: &str) -> Cause {
             Cause::new(CauseKind::MixedVersions, MIXED_VERSIONS).with_entry(path.as_bytes()).at(Side::Sender),
         );
     }
-    Cause::new(by_start(line, &NOTES).unwrap_or(CauseKind::Note), printable(line))
+    Cause::new(by_start(line, &NOTES).unwrap_or(CauseKind::Note), clean(line.as_bytes()))
 }
 
 /// Reads the reason for which an entry was left out.

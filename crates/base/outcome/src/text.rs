@@ -1,6 +1,8 @@
 //! Sanitises text that comes from peers, certificates or the dataplane.
+use alloc::string::String;
 
 /// Sanitises untrusted text for display: valid UTF-8, bounded, and without control characters.
+#[must_use]
 pub fn clean(text: &[u8]) -> String {
     printable(&String::from_utf8_lossy(text)).take(TEXT_CHARS_MAX).collect()
 }
