@@ -359,7 +359,10 @@ fn limits() -> Limits {
 
 /// A baseline with repetitions.
 fn base() -> Vec<u8> {
-    (0..20_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 27) as u8 ^ (at / 700) as u8).collect()
+    static BASE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        (0..20_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 27) as u8 ^ (at / 700) as u8).collect()
+    });
+    BASE.clone()
 }
 
 /// The payloads of real blocks.

@@ -217,7 +217,9 @@ impl World {
                     return;
                 }
                 (lane.task, lane.buffer) = (None, None);
-                let payload: Vec<u8> = lane.inbox.drain(..header.length as usize).collect();
+                // `drain` would copy one byte at a time, which takes a fifth of a simulation's time.
+                let mut payload = vec![0; header.length as usize];
+                std::io::Read::read_exact(&mut lane.inbox, &mut payload).expect("the payload has arrived");
                 self.taken(connection, side, u64::from(header.length));
                 if !self.feed_task(node, worker, id, buffer, header, payload) {
                     return self.protocol_error(node, worker, id);
