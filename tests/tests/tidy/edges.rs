@@ -7,6 +7,7 @@ const MAP: &[(&str, &[&str])] = &[
         "cli",
         &[
             "abi",
+            "common-features",
             "api",
             "config",
             "evaluate",
@@ -26,6 +27,7 @@ const MAP: &[(&str, &[&str])] = &[
         "control",
         &[
             "abi",
+            "common-features",
             "api",
             "cluster",
             "config",
@@ -48,6 +50,7 @@ const MAP: &[(&str, &[&str])] = &[
         "dataplane",
         &[
             "abi",
+            "common-features",
             "baselines",
             "engine",
             "fstree",
@@ -75,6 +78,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/files/baselines", &["abi", "engine", "fstree", "compression", "sys"]),
     // The cluster's connections run the engine's path table.
     ("crates/fleet/cluster", &["abi", "config", "consensus", "engine", "sys", "uplinks"]),
+    ("crates/base/common-features", &[]),
     ("crates/base/config", &[]),
     // The crate depends on itself, so that its tests get the feature that enables Byzantine replicas.
     ("crates/fleet/consensus", &["consensus"]),
