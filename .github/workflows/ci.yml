@@ -35,10 +35,17 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup override set 1.95.0
           rustup component add clippy rustfmt
+      # xtask keeps the builds of third-party crates in `dwcp-builds`; see docs/testing.md.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/dwcp-builds
+            /usr/local/cargo/registry/cache
+          key: test-1.95.0-${{ hashFiles('Cargo.*', '*/Cargo.lock') }}
       - name: Test a change
         if: github.event_name == 'push' || github.event_name == 'pull_request'
-        # This is twice the longest time in docs/benchmarks/build.md, because the job has no build cache.
-        timeout-minutes: 120
+        # This is twice the time with an empty cache in docs/benchmarks/build.md.
+        timeout-minutes: 80
         run: .ci/run
       - name: Run every check
         if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

@@ -26,6 +26,13 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup override set 1.95.0
           rustup component add clippy rustfmt
+      # Only the tests use the cache of ci.yml. The packages are built from source.
+      - uses: actions/cache/restore@v4
+        with:
+          path: |
+            ~/.cache/dwcp-builds
+            /usr/local/cargo/registry/cache
+          key: test-1.95.0-${{ hashFiles('Cargo.*', '*/Cargo.lock') }}
       - name: Run every check
         run: cargo xtask test --all
 

@@ -136,7 +136,7 @@ impl Drop for Lock {
 }
 
 /// Most daemons of a test are idle most of the time.
-const DAEMONS_PER_CPU: usize = 12;
+const DAEMONS_PER_CPU: usize = 20;
 const PERMITS_MAX: usize = 10_000;
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(900);
 

@@ -104,6 +104,13 @@ impl Variant {
         if self == Self::Lean {
             cargo.args(["--profile", "demo", "--no-default-features", "--exclude", "dwcp-benches"]);
         }
+        // Any other build is shared with a plain `cargo test`, which has no wrapper.
+        if (self == Self::Lean || shell::is_batch_build())
+            && let Ok(wrapper) = shell::own_path()
+        {
+            // See `compiler.rs`.
+            cargo.env("RUSTC_WORKSPACE_WRAPPER", wrapper);
+        }
         cargo
     }
 

@@ -1,6 +1,7 @@
 //! `cargo xtask COMMAND`: the developer commands. This file dispatches to one module per command. It is not shipped.
 mod bench;
 mod build;
+mod compiler;
 mod dashboards;
 mod demo;
 mod dist;
@@ -30,6 +31,9 @@ use std::{
 use anyhow::Result;
 
 fn main() -> ExitCode {
+    if let Some(failure) = compiler::run_if_wrapper() {
+        return failure;
+    }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let Some((name, rest)) = arguments.split_first() else {
         print_usage();
@@ -75,12 +79,15 @@ impl Termination for Outcome {
         match self {
             Self::Done => ExitCode::SUCCESS,
             // The conventional exit status of a skipped test.
-            Self::Skipped => ExitCode::from(77),
+            Self::Skipped => ExitCode::from(SKIPPED),
             Self::Usage => ExitCode::from(2),
             Self::Failed(status) => ExitCode::from(status.max(1)),
         }
     }
 }
+
+/// The exit code of a command that this machine cannot run, as in Automake.
+const SKIPPED: u8 = 77;
 
 /// One row of the table of commands.
 struct Command {

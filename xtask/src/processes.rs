@@ -69,6 +69,15 @@ pub(crate) fn children_cpu() -> Duration {
     Duration::from_millis(10 * ticks.sum::<u64>())
 }
 
+/// The time for which the machine's CPUs have been busy since it booted.
+pub(crate) fn machine_cpu() -> Duration {
+    let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
+    let fields: Vec<&str> = stat.lines().next().unwrap_or_default().split_whitespace().collect();
+    // proc_stat(5): user, nice, system, irq and softirq, in ticks of 10 ms.
+    let ticks = [1, 2, 3, 6, 7].into_iter().filter_map(|index| fields.get(index)?.parse::<u64>().ok());
+    Duration::from_millis(10 * ticks.sum::<u64>())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -53,20 +53,28 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
             command.env_remove(&name);
         }
     }
-    if IS_BATCH_BUILD.load(Ordering::Relaxed) {
+    if is_batch_build() {
         command.envs(BATCH_BUILD.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
     }
     command
 }
 
-/// Makes all later commands build without debug information and incremental caches, unless the user has set those
-/// variables. Both cost time in a build of the whole workspace, and pay off only while one crate is being edited.
+/// Makes all later commands build without debug information, incremental caches and many codegen units, unless the user
+/// has set those variables. They cost time in a build of the whole workspace, and pay off only while a crate is edited.
 pub(crate) fn use_batch_builds() {
     IS_BATCH_BUILD.store(true, Ordering::Relaxed);
 }
 
+pub(crate) fn is_batch_build() -> bool {
+    IS_BATCH_BUILD.load(Ordering::Relaxed)
+}
+
 static IS_BATCH_BUILD: AtomicBool = AtomicBool::new(false);
-const BATCH_BUILD: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
+const BATCH_BUILD: [(&str, &str); 3] = [
+    ("CARGO_INCREMENTAL", "0"),
+    ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "2"),
+    ("CARGO_PROFILE_DEV_DEBUG", "false"),
+];
 
 /// Cargo of the workspace's own toolchain.
 pub(crate) fn cargo<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Command {

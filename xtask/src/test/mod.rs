@@ -2,16 +2,19 @@
 //! parse: `N passed, N failed, N skipped`.
 mod aarch64;
 mod api_conformance;
+mod cache;
 mod confined;
 mod container;
 mod demo;
 mod dependencies;
+mod features;
 mod last_release;
 mod newcomer;
 mod package;
 mod page;
 mod parallel;
 mod priority;
+mod queues;
 mod runner;
 mod seeds;
 mod session;
@@ -24,14 +27,15 @@ mod trainer;
 mod vm;
 mod watchdog;
 
-use std::{process::Command, thread};
+use std::{process::Command, sync::mpsc, thread};
 
 use anyhow::{Result, anyhow, ensure};
 use confined::Setting;
 use package::System;
+use queues::Queues;
 use runner::Runner;
 use session::Session;
-use suites::{Queues, Suite};
+use suites::Suite;
 use tally::Tally;
 use watchdog::tallied;
 
@@ -138,55 +142,77 @@ fn run_with_first_seeds(queues: Queues) -> Result<Tally> {
 }
 
 fn suite(session: &mut Session, scope: Scope) {
+    let cache = cache::Cache::open();
     set_up_and_build(session, scope);
-    let suites = thread::scope(|threads| {
-        // These steps need only the programs and mostly wait, so the compiler works beside them.
-        let built = threads.spawn(suites::build);
+    let suites = build_tests(session, scope);
+    if scope == Scope::Workspace {
+        workspace_tests(session, scope, &suites);
+    } else {
+        session.step(DOC_STEP, doc_tests);
+        tests_and_checks(session, scope, &suites);
+    }
+    if let Some(cache) = cache {
+        cache.save();
+    }
+}
+
+/// Builds the test binaries at a low priority. The steps that must not run beside other tests run meanwhile, so that they
+/// leave no core idle.
+fn build_tests(session: &mut Session, scope: Scope) -> Vec<Suite> {
+    let mut suites = Vec::new();
+    thread::scope(|threads| {
+        let (sender, divided) = mpsc::channel();
+        let built = threads.spawn(move || {
+            sender.send(suites::build_divided()?)?;
+            suites::build(Variant::Complete)
+        });
         if scope >= Scope::Full {
             demos(session, scope);
             interface(session);
             session.step(IMAGE_STEP, container::image);
         }
-        let mut suites = Vec::new();
+        // `--all` has longer forms of these steps. If the build has failed, the next step reports that.
+        if scope == Scope::Full
+            && let Ok(divided) = divided.recv()
+        {
+            session.step(MACHINE_STEP, || vm::essential(&divided));
+            session.step(POWER_STEP, || storage::few_power_failures(&divided));
+        }
         session.step("test binaries", || {
             suites = joined(built)?;
-            suites::check_names(&suites)?;
+            queues::check_names(&suites)?;
             newcomer::check_names(&suites)?;
-            newcomer::check_sample(&suites).map(|()| Tally::passed())
+            newcomer::select(&suites).map(|_| Tally::passed())
         });
-        suites
     });
-    if scope >= Scope::Full {
-        session.step(DOC_STEP, doc_tests);
-    }
-    // These checks use the CPUs while the tests wait for timers and disks. They hold cargo's lock on the target
-    // directory, so nothing else may call cargo until they have ended.
-    let checks = (scope >= Scope::Full)
-        .then(|| parallel::Run::begin_in_background(&["test", "--checks"], "checks.log"));
+    suites
+}
+
+/// Runs the tests, which often wait for timers and disks. Work without timeouts uses the CPU time that they leave.
+fn tests_and_checks(session: &mut Session, scope: Scope, suites: &[Suite]) {
+    // The checks hold cargo's lock on the target directory, so nothing else may call cargo until they have ended.
+    let checks = parallel::Run::begin_in_background(&["test", "--checks"], "checks.log");
+    let file_systems = (scope == Scope::Full).then(|| storage::begin_short(suites));
     thread::scope(|threads| {
         // This test mostly waits for systemd's timers.
-        let package =
-            (scope >= Scope::Full).then(|| threads.spawn(|| package::test(&suites, System::fastest())));
-        session.step("tests", || {
-            let (variables, suites) = match scope {
-                Scope::All => (seeds::exploring(), suites.clone()),
-                Scope::Workspace | Scope::Full => (seeds::first_tenth(), suites::shortened(suites.clone())),
-            };
-            Runner::from_environment(variables)?.run(Queues::new(suites), &mut std::io::stdout())
-        });
-        if let Some(package) = package {
-            session.step(PACKAGE_STEP, || joined(package));
+        let package = threads.spawn(|| package::test(suites, System::fastest()));
+        workspace_tests(session, scope, suites);
+        session.step(PACKAGE_STEP, || joined(package));
+    });
+    if let Some(machine) = file_systems {
+        session.step("file systems in the virtual machine", || vm::end(machine?));
+    }
+    session.step("background checks", || checks?.end());
+}
+
+fn workspace_tests(session: &mut Session, scope: Scope, suites: &[Suite]) {
+    session.step("tests", || match scope {
+        Scope::All => Runner::from_environment(seeds::exploring())?
+            .run(Queues::new(suites.to_vec()), &mut std::io::stdout()),
+        Scope::Workspace | Scope::Full => {
+            run_with_first_seeds(Queues::new(queues::shortened(suites.to_vec())))
         }
     });
-    // This machine measures rates, so it must not run beside the tests.
-    if scope == Scope::Full {
-        session.step(MACHINE_STEP, || vm::essential(&suites));
-        session.step("file systems in the virtual machine", || storage::short(&suites));
-        session.step(POWER_STEP, || storage::few_power_failures(&suites));
-    }
-    if let Some(checks) = checks {
-        session.step("background checks", || checks?.end());
-    }
 }
 
 /// Downloads use the network and the build uses the CPU, so most of the set-up runs beside the build.
@@ -252,6 +278,7 @@ fn dependency_checks(session: &mut Session) {
 /// Clippy on all three workspaces, and the checks of the web page's scripts.
 fn checks(session: &mut Session) {
     page_scripts(session);
+    session.step("features of shared libraries", features::check);
     session.step("lints", static_checks::lints);
     session.step("lints without the optional features", static_checks::lean_lints);
     session.step("lints of the fuzz targets", || fuzz::check().map(|()| Tally::passed()));
@@ -280,7 +307,7 @@ fn demos(session: &mut Session, scope: Scope) {
 
 fn end_to_end(session: &mut Session) {
     session.step("end-to-end tests", || {
-        let queues = Queues::new(suites::end_to_end(suites::build()?));
+        let queues = Queues::new(queues::end_to_end(suites::build(Variant::Complete)?));
         Runner::from_environment(Vec::new())?.run(queues, &mut std::io::stdout())
     });
 }
@@ -305,7 +332,7 @@ fn confined(session: &mut Session) {
     }
     let strictest = Setting::NoCapabilities;
     session.step_with_any_skips(&format!("all tests ({})", strictest.name()), || {
-        run(strictest, suites::shortened(suites::build()?))
+        run(strictest, queues::shortened(suites::build(Variant::Complete)?))
     });
 }
 
@@ -316,9 +343,9 @@ fn interface(session: &mut Session) {
 
 fn campaigns(session: &mut Session, variables: &[(&str, String)]) {
     let run = |filter, rounds| {
-        let mut tests = suites::command("appliance")?;
+        let mut tests = suites::command("tests/appliance", filter)?;
         // A campaign prints nothing until it ends, so the watchdog for silent tests would kill a long one.
-        checked(tests.arg(filter).env("DWCP_CAMPAIGN_ROUNDS", rounds).envs(variables.iter().cloned()))
+        checked(tests.env("DWCP_CAMPAIGN_ROUNDS", rounds).envs(variables.iter().cloned()))
     };
     session.step("the watch campaign", || run("watch::campaign", "100"));
     session.step("the fleet campaign", || run("fleet::campaign", "30"));
@@ -333,8 +360,8 @@ fn alerts(session: &mut Session) {
             return Ok(Tally::skipped("Prometheus is not installed (cargo xtask setup --for test)"));
         }
         // The tests wait silently for the rules' delays, so all run at once and without the watchdog.
-        let mut tests = suites::command("appliance")?;
-        tests.args([filter, "--test-threads=16"]);
+        let mut tests = suites::command("tests/appliance", filter)?;
+        tests.arg("--test-threads=16");
         checked(tests.env("DWCP_TEST_PROMETHEUS", prometheus).env("DWCP_TEST_DAEMONS", "64"))
     };
     session.step("faults under Prometheus", || run("fleet::unattended::faults"));
@@ -345,29 +372,29 @@ fn alerts(session: &mut Session) {
 fn callers(session: &mut Session) {
     setup::prepare(&[Group::Callers]);
     session.step("backup programs that call rsync", || {
-        tallied(suites::command("callers")?.env("DWCP_TEST_CALLERS", "1"))
+        tallied(suites::command("tests/callers", "callers::")?.env("DWCP_TEST_CALLERS", "1"))
     });
 }
 
 fn package_alone(session: &mut Session) {
-    session.step(PACKAGE_STEP, || package::test(&suites::build_only(&["booted"])?, System::fastest()));
+    session.step(PACKAGE_STEP, || package::test(&suites::build_divided()?, System::fastest()));
 }
 
 fn machine(session: &mut Session) {
-    let build = || suites::build_only(&["booted", "bpf", "pair", "rdma"]);
+    let build = suites::build_divided;
     session.step(MACHINE_STEP, || vm::all(&build()?));
     session.step("the package in the virtual machine", || package::test(&build()?, System::Machine));
     session.step("RDMA against perftest in the virtual machine", vm::against_perftest);
 }
 
 fn file_systems(session: &mut Session) {
-    let run = |kernel| storage::all(&suites::build_only(&["storage"])?, kernel);
+    let run = |kernel| storage::all(&suites::build_divided()?, kernel);
     session.step("file systems under Linux 6.1", || run(Series::Default));
     session.step("file systems under Linux 6.12", || run(Series::Newer));
 }
 
 fn power_failures(session: &mut Session) {
-    session.step(POWER_STEP, || storage::many_power_failures(&suites::build_only(&["storage"])?));
+    session.step(POWER_STEP, || storage::many_power_failures(&suites::build_divided()?));
 }
 
 fn joined<T>(thread: thread::ScopedJoinHandle<'_, Result<T>>) -> Result<T> {

@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 
 use super::{
+    queues,
     suites::{self, Suite},
-    vm,
 };
 use crate::build::Variant;
 
@@ -13,26 +13,18 @@ use crate::build::Variant;
 /// # Errors
 /// The build fails, or a test of the sample does not exist.
 pub(super) fn build() -> Result<Vec<Suite>> {
-    // Cargo cannot omit a target by name, so this selects the others.
-    let mut targets = vec!["--lib", "--bins"];
-    targets.extend(WHOLE.iter().flat_map(|name| ["--test", name]));
-    targets.extend(SAMPLE.iter().flat_map(|(suite, _)| ["--test", target_name(suite)]));
-    let mut built = suites::shortened(suites::build_targets(Variant::Lean, &targets)?);
-    check_sample(&built)?;
-    for (name, tests) in SAMPLE {
-        for suite in built.iter_mut().filter(|suite| suite.name == name) {
-            suite.arguments.extend(tests.iter().map(|test| (*test).to_owned()));
-        }
-    }
-    Ok(built)
+    select(&queues::shortened(suites::build(Variant::Lean)?))
 }
 
-/// Fails if a test of the sample does not exist. A renamed test would otherwise silently drop its system.
+/// The newcomer's share of the suites.
 ///
 /// # Errors
-/// The error names the test.
-pub(super) fn check_sample(built: &[Suite]) -> Result<()> {
-    SAMPLE.iter().try_for_each(|(name, tests)| vm::require_tests(&suites::program(built, name)?, tests))
+/// A test of the sample does not exist.
+pub(super) fn select(built: &[Suite]) -> Result<Vec<Suite>> {
+    let whole =
+        built.iter().filter(|suite| !suite.is_integration || WHOLE.contains(&target_name(&suite.name)));
+    let sampled = SAMPLE.iter().map(|(name, tests)| suites::find(built, name)?.select(tests));
+    whole.cloned().map(Ok).chain(sampled).collect()
 }
 
 /// Fails if an integration test of the workspace is in none of the lists below. Otherwise a new one would silently be
@@ -70,13 +62,13 @@ pub(super) const FULL_ADDS: &str = "\
   - the demo, the container image, the Debian package, and RDMA and seven file systems in a virtual machine.
 As root, it installs about 50 packages, among them LLVM, QEMU, Chromium and two database services.";
 
-/// The integration tests that run whole, by the name of their target. They start no daemon.
-const WHOLE: [&str; 18] = [
-    "api",
+/// The integration tests that run whole, by the last part of their name. They start no daemon.
+const WHOLE: [&str; 16] = [
     "causes",
     "config",
     "connector",
     "connector_fd_limit",
+    "engine",
     "golden",
     "hde",
     "ipc",
@@ -85,11 +77,9 @@ const WHOLE: [&str; 18] = [
     "proactor",
     "reflinks",
     "rules",
-    "share",
     "simulation",
     "tidy",
     "tree",
-    "tunnel",
 ];
 
 /// One end-to-end test for each system. Each runs on loopback without privileges.

@@ -33,9 +33,11 @@ pub(super) fn test(suites: &[Suite], system: System) -> Result<Tally> {
     // The package is not compressed, because that would only cost time.
     let package = dist::package(&shell::target().join("debug"), &shell::target().join("vm/dist"), "none")?;
     let package = format!("DWCP_TEST_PACKAGE={}", package.display());
-    let program = suites::program(suites, "tests/booted")?;
-    vm::require_tests(&program, &[])?;
-    let command = ["env", &package, "RUST_BACKTRACE=0", &program, "--nocapture"].map(String::from);
+    let suite = suites::find(suites, "tests/booted")?;
+    let program = suite.program.to_string_lossy();
+    let mut command =
+        Vec::from(["env", &package, "RUST_BACKTRACE=0", &program, "--nocapture"].map(String::from));
+    command.extend(suite.words());
     match system {
         System::Namespaces => namespaces::run(&command).map(|()| Tally::passed()),
         System::Machine => {

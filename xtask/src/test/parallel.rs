@@ -67,10 +67,10 @@ impl Run {
     ///
     /// # Errors
     /// The log cannot be read.
-    pub(super) fn show(self) -> Result<()> {
-        let (_, output) = self.wait()?;
+    pub(super) fn show(self) -> Result<ExitStatus> {
+        let (status, output) = self.wait()?;
         print!("{output}");
-        Ok(())
+        Ok(status)
     }
 
     fn wait(mut self) -> Result<(ExitStatus, String)> {

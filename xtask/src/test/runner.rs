@@ -17,7 +17,8 @@ use dwcp_testkit::process::{family, kill_family};
 
 use super::{
     priority::{self, Priority},
-    suites::{Queues, Suite},
+    queues::Queues,
+    suites::Suite,
     tally::{Reader, Shown, Tally},
     watchdog::{SAMPLE_INTERVAL, SILENCE_MAX},
 };
@@ -128,7 +129,7 @@ impl Process {
         let create = |path: &Path| File::create(path).with_context(|| path.display().to_string());
         let priority = if class == Class::Simulation { Priority::Idle } else { Priority::Normal };
         let mut command = priority.command(&suite.program);
-        command.args(&suite.arguments).current_dir(&suite.directory).envs(runner.variables.iter().cloned());
+        command.args(suite.words()).current_dir(&suite.directory).envs(runner.variables.iter().cloned());
         command.stdin(Stdio::null()).stdout(create(&stdout)?).stderr(create(&stderr)?);
         let child = command.spawn().with_context(|| format!("{} does not start", suite.name))?;
         Ok(Self {

@@ -18,10 +18,8 @@ const EXPECTED: &[&str] = &[
     "this release has no waves",
     // `test --all` installs these programs and runs their tests.
     "it needs root and the backup programs",
-    // The CPU and the kernel of a CI machine cannot be changed.
+    // The CPU of a CI machine cannot be changed.
     "this CPU lacks the vector instructions",
-    "this kernel has no XFS",
-    "this kernel has no btrfs",
     // The virtual machine has D-Bus only if its host has it installed.
     "this machine has no D-Bus",
     // CI runs as root. The scanner's test of unreadable files drops its privileges and does run.

@@ -5,6 +5,8 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::{
+    parallel,
+    queues::STORAGE,
     seeds,
     suites::{self, Suite},
     tally::Tally,
@@ -13,30 +15,32 @@ use super::{
 };
 use crate::{setup::vm_kernel::Series, shell, vm::image::quoted};
 
-/// The set for `test --full`. It uses the newer kernel, whose SMB client loses an mtime that is set before a flush.
-pub(super) fn short(suites: &[Suite]) -> Result<Tally> {
-    run(
-        suites,
-        Series::Newer,
-        &[&[
-            "sync::updates",
-            "nfs4::sync::source",
-            "smb::sync::source",
-            "smb_keeps_a_version",
-            "btrfs_subvolumes",
-        ]],
-    )
+/// Starts the set for `test --full` in the background. It uses the newer kernel, whose SMB client loses an mtime that is
+/// set before a flush.
+pub(super) fn begin_short(suites: &[Suite]) -> Result<parallel::Run> {
+    let filters = [
+        "sync::updates",
+        "nfs4::sync::source",
+        "smb::sync::source",
+        "smb_keeps_a_version",
+        "btrfs_subvolumes",
+    ];
+    let arguments = machine_arguments(suites, Series::Newer, &[&filters])?;
+    let words: Vec<&str> = ["vm"].into_iter().chain(arguments.iter().map(String::as_str)).collect();
+    parallel::Run::begin_in_background(&words, "file-systems.log")
 }
 
 /// Every test, or those that match one of the words in `DWCP_STORAGE_TESTS`.
 pub(super) fn all(suites: &[Suite], kernel: Series) -> Result<Tally> {
-    match std::env::var("DWCP_STORAGE_TESTS") {
-        Ok(words) => run(suites, kernel, &[&words.split_whitespace().collect::<Vec<_>>()]),
+    let chosen = std::env::var("DWCP_STORAGE_TESTS").unwrap_or_default();
+    let chosen: Vec<&str> = chosen.split_whitespace().collect();
+    let groups: &[&[&str]] = if chosen.is_empty() {
         // The first group needs no daemons, which would take the CPU even while they are idle.
-        Err(_) => {
-            run(suites, kernel, &[&["::sync::", "requests::"], &["::send::", "::order::", "particular::"]])
-        }
-    }
+        &[&["::sync::", "requests::"], &["::send::", "::order::", "particular::"]]
+    } else {
+        &[&chosen]
+    };
+    vm::in_machine(&machine_arguments(suites, kernel, groups)?)
 }
 
 /// Two power failures for each scenario and file system. They must not run beside other tests, whose sync(2) would flush
@@ -51,29 +55,26 @@ pub(super) fn many_power_failures(suites: &[Suite]) -> Result<Tally> {
 }
 
 fn power_failures(suites: &[Suite]) -> Result<Command> {
-    let program = suites::program(suites, suites::STORAGE)?;
-    vm::require_tests(&program, &["power::"])?;
-    let mut command = Command::new(program);
-    command.args(["power::", "--show-output"]);
+    let mut command = suites::find(suites, STORAGE)?.select(&["power::"])?.command();
+    command.env("DWCP_TEST_POWER", "1");
     Ok(command)
 }
 
-/// Runs the test binary once for each group of filters.
-fn run(suites: &[Suite], kernel: Series, groups: &[&[&str]]) -> Result<Tally> {
-    let program = suites::program(suites, suites::STORAGE)?;
+/// The arguments of `xtask vm` that run the test binary once for each group of filters.
+fn machine_arguments(suites: &[Suite], kernel: Series, groups: &[&[&str]]) -> Result<Vec<String>> {
+    let suite = suites::find(suites, STORAGE)?;
     let programs = quoted(&shell::target().join("debug").to_string_lossy());
     // The guest's clock jumps while it waits for the host's files, so the programs are read in advance.
     let mut commands = vec![format!(
         "cat {programs}/dwcp {programs}/dwcp-control {programs}/dwcp-dataplane {} > /dev/null",
-        quoted(&program)
+        quoted(&suite.program.to_string_lossy())
     )];
     for filters in groups {
-        vm::require_tests(&program, filters)?;
-        commands.push(format!("{} {} --test-threads=1", quoted(&program), filters.join(" ")));
+        commands.push(vm::shell_line(&suite.select(filters)?));
     }
     let script = vm::script_without_skips(&commands);
     let mut words = vec!["--storage", "--counted", "--timeout", "5400"];
     words.extend((kernel == Series::Newer).then_some("--newer-kernel"));
     words.extend(["--", "env", "DWCP_TEST_STORAGE=1", "RUST_BACKTRACE=0", "sh", "-c", &script]);
-    vm::in_machine(&words.into_iter().map(String::from).collect::<Vec<_>>())
+    Ok(words.into_iter().map(String::from).collect())
 }

@@ -1,7 +1,6 @@
-//! Builds the workspace's test binaries and sorts them into two queues by what they need from the machine.
-//! [`super::runner`] runs the queues.
+//! Builds the workspace's test binaries, and lists their tests as suites.
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::BTreeMap,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -17,78 +16,104 @@ use crate::{
 /// One run of a test binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Suite {
-    /// The package's directory and the target's name, such as `dataplane/pair`.
+    /// The package's directory, and the name of the target or of a [divided](DIVIDED) target's module, such as
+    /// `dataplane/pair`.
     pub(super) name: String,
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<String>,
+    /// The full names of the tests to run. libtest would run all tests if this were empty.
+    pub(super) tests: Vec<String>,
     /// The package's directory. The suite runs in it, as it does under `cargo test`.
     pub(super) directory: PathBuf,
     /// Whether the tests are in the package's `tests` directory, and not next to the code.
     pub(super) is_integration: bool,
 }
 
-#[cfg(test)]
 impl Suite {
+    /// Keeps the tests whose names contain one of the filters.
+    ///
+    /// # Errors
+    /// A filter matches nothing. A renamed test would otherwise silently stop running.
+    pub(super) fn select(&self, filters: &[&str]) -> Result<Self> {
+        for filter in filters {
+            let matches = self.tests.iter().any(|test| test.contains(filter));
+            ensure!(matches, "the filter '{filter}' matches no test of {}", self.name);
+        }
+        let mut selected = self.clone();
+        selected.tests.retain(|test| filters.iter().any(|filter| test.contains(filter)));
+        Ok(selected)
+    }
+
+    /// All arguments of the program.
+    pub(super) fn words(&self) -> Vec<String> {
+        [&self.arguments[..], &["--exact".to_owned()], &self.tests].concat()
+    }
+
+    pub(super) fn command(&self) -> Command {
+        let mut command = shell::command(&self.program);
+        command.current_dir(&self.directory).args(self.words());
+        command
+    }
+
+    /// Distributes the tests in the output of `--list` over one suite, or over one for each module.
+    fn with_listed_tests(&self, listing: &str) -> Vec<Self> {
+        let (package, _) = self.name.rsplit_once('/').unwrap_or_default();
+        let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for test in listing.lines().filter_map(|line| line.strip_suffix(": test")) {
+            let name = match test.split_once("::") {
+                Some((module, _)) if DIVIDED.contains(&self.name.as_str()) => format!("{package}/{module}"),
+                _ => self.name.clone(),
+            };
+            groups.entry(name).or_default().push(test.to_owned());
+        }
+        groups.into_iter().map(|(name, tests)| Self { name, tests, ..self.clone() }).collect()
+    }
+
+    #[cfg(test)]
     pub(super) fn named(name: &str) -> Self {
         Self {
             name: name.into(),
             program: "test".into(),
             arguments: Vec::new(),
+            tests: Vec::new(),
             directory: ".".into(),
             is_integration: true,
         }
     }
 }
 
-/// The suites, in the order in which they start.
-#[derive(Debug, Default)]
-pub(super) struct Queues {
-    /// These suites start processes and spend much of their time waiting, so several run concurrently.
-    pub(super) waiting: VecDeque<Suite>,
-    /// These suites only compute and have no timeouts, so they can run at idle priority.
-    pub(super) simulations: VecDeque<Suite>,
-}
-
 /// Builds all test binaries, at a low priority because other steps may run meanwhile.
 ///
 /// # Errors
 /// The build fails.
-pub(super) fn build() -> Result<Vec<Suite>> {
-    build_targets(Variant::Complete, &[])
+pub(super) fn build(variant: Variant) -> Result<Vec<Suite>> {
+    compile(variant, "test", &["--no-run"])
 }
 
-/// Builds the named integration tests.
+/// Builds only the [divided](DIVIDED) targets, which have every suite that runs in a step of its own.
 ///
 /// # Errors
 /// The build fails.
-pub(super) fn build_only(tests: &[&str]) -> Result<Vec<Suite>> {
+pub(super) fn build_divided() -> Result<Vec<Suite>> {
     let mut targets = Vec::from_iter(build::NODE_PROGRAMS.iter().flat_map(|program| ["--bin", program]));
-    targets.extend(tests.iter().flat_map(|test| ["--test", test]));
+    targets
+        .extend(DIVIDED.iter().filter_map(|name| name.rsplit('/').next()).flat_map(|test| ["--test", test]));
     compile(Variant::Complete, "build", &targets)
 }
 
-/// Builds one integration test, and returns the command that runs it.
+/// Builds a suite of a divided target, and returns the command that runs its tests that match a filter.
 ///
 /// # Errors
-/// The build fails.
-pub(super) fn command(test: &str) -> Result<Command> {
-    let suite = build_only(&[test])?.pop().with_context(|| format!("the test binary {test} is not built"))?;
-    let mut command = shell::command(suite.program);
-    command.current_dir(suite.directory).args(suite.arguments);
-    Ok(command)
-}
-
-/// Builds the test binaries that cargo's options in `targets` select.
-///
-/// # Errors
-/// The build fails.
-pub(super) fn build_targets(variant: Variant, targets: &[&str]) -> Result<Vec<Suite>> {
-    compile(variant, "test", &[targets, &["--no-run"]].concat())
+/// The build fails, or no test matches.
+pub(super) fn command(name: &str, filter: &str) -> Result<Command> {
+    Ok(find(&build_divided()?, name)?.select(&[filter])?.command())
 }
 
 fn compile(variant: Variant, subcommand: &str, options: &[&str]) -> Result<Vec<Suite>> {
     let mut cargo = shell::command("nice");
-    cargo.args(["-n", "19", "cargo"]).args(variant.cargo(subcommand).get_args()).args(options);
+    let inner = variant.cargo(subcommand);
+    cargo.args(["-n", "19", "cargo"]).args(inner.get_args()).args(options);
+    cargo.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?))));
     cargo.arg("--message-format=json-render-diagnostics");
     // A newcomer waits for this build and should see its progress. In other runs, it would interrupt the output of steps.
     if variant == Variant::Complete {
@@ -97,16 +122,18 @@ fn compile(variant: Variant, subcommand: &str, options: &[&str]) -> Result<Vec<S
     let output = cargo.stdin(Stdio::null()).stderr(Stdio::inherit()).output().context("cargo test")?;
     ensure!(output.status.success(), "the tests do not compile");
     let root = shell::root();
-    Ok(String::from_utf8_lossy(&output.stdout).lines().filter_map(|line| parse(line, &root)).collect())
+    let mut suites = Vec::new();
+    for binary in String::from_utf8_lossy(&output.stdout).lines().filter_map(|line| parse(line, &root)) {
+        let listing = shell::run_quietly(shell::command(&binary.program).args(["--list", "--format=terse"]))?;
+        suites.extend(binary.with_listed_tests(&listing));
+    }
+    Ok(suites)
 }
 
-/// The path of a suite's binary.
-///
 /// # Errors
 /// No suite has this name.
-pub(super) fn program(suites: &[Suite], name: &str) -> Result<String> {
-    let suite = suites.iter().find(|suite| suite.name == name);
-    Ok(suite.with_context(|| format!("the test binary {name} is not built"))?.program.display().to_string())
+pub(super) fn find<'a>(suites: &'a [Suite], name: &str) -> Result<&'a Suite> {
+    suites.iter().find(|suite| suite.name == name).with_context(|| format!("the suite {name} is not built"))
 }
 
 /// Reads one of cargo's JSON messages, and returns a suite if the message reports a test binary.
@@ -123,121 +150,14 @@ fn parse(line: &str, root: &Path) -> Option<Suite> {
         name: format!("{package}/{name}"),
         program: message["executable"].as_str()?.into(),
         arguments: vec![SHOW_OUTPUT.into()],
+        tests: Vec::new(),
         directory: directory.into(),
         is_integration: target["kind"][0] == "test",
     })
 }
 
-impl Queues {
-    /// Sorts the suites. A suite that is not listed as a simulation goes into the waiting queue.
-    pub(super) fn new(mut suites: Vec<Suite>) -> Self {
-        let rank = |suite: &Suite| LONGEST_FIRST.iter().position(|name| *name == suite.name);
-        suites.sort_by_cached_key(|suite| (rank(suite).unwrap_or(usize::MAX), suite.name.clone()));
-        let mut queues = Self::default();
-        for mut suite in suites.into_iter().filter(|suite| suite.name != STORAGE) {
-            if SIMULATIONS.iter().any(|prefix| suite.name.starts_with(prefix)) {
-                queues.simulations.push_back(suite);
-                continue;
-            }
-            if MOSTLY_IDLE.contains(&suite.name.as_str()) {
-                let cores = std::thread::available_parallelism().map_or(1, usize::from);
-                suite.arguments.push(format!("--test-threads={}", cores + EXTRA_THREADS));
-            }
-            queues.waiting.push_back(suite);
-        }
-        queues
-    }
-}
-
-/// Leaves out the tests that only `--all` runs.
-pub(super) fn shortened(mut suites: Vec<Suite>) -> Vec<Suite> {
-    for suite in &mut suites {
-        let skipped = LONG_TESTS.iter().filter(|(name, _)| *name == suite.name);
-        suite.arguments.extend(skipped.map(|(_, filter)| format!("--skip={filter}")));
-    }
-    suites
-}
-
-/// Keeps the suites that start real daemons.
-pub(super) fn end_to_end(mut suites: Vec<Suite>) -> Vec<Suite> {
-    suites.retain(|suite| END_TO_END.contains(&suite.name.as_str()));
-    suites
-}
-
-/// Fails if a listed suite does not exist. Without this check, a renamed suite would silently lose its place.
-///
-/// # Errors
-/// The error names the missing suites.
-pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
-    let listed = LONGEST_FIRST
-        .into_iter()
-        .chain(END_TO_END)
-        .chain(MOSTLY_IDLE)
-        .chain(LONG_TESTS.map(|(name, _)| name));
-    let missing: Vec<_> = BTreeSet::from_iter(listed)
-        .into_iter()
-        .filter(|name| !suites.iter().any(|suite| suite.name == *name))
-        .collect();
-    ensure!(missing.is_empty(), "xtask/src/test/suites.rs lists unknown suites: {}", missing.join(", "));
-    Ok(())
-}
-
-/// This suite runs in steps of its own, mostly in the virtual machine.
-pub(super) const STORAGE: &str = "tests/storage";
-
-/// Suites and filters of tests that take a minute of CPU time, and check the simulator or a published figure.
-const LONG_TESTS: [(&str, &str); 2] = [
-    ("crates/fleet/consensus/simulation", "mutants::"),
-    ("crates/fleet/consensus/simulation", "performance::"),
-];
-
-const END_TO_END: [&str; 8] = [
-    "tests/appliance",
-    "control/control",
-    "dataplane/pair",
-    "tests/compat",
-    "cli/cli",
-    "tests/recipes",
-    "tests/acceptance",
-    "tests/differential",
-];
-
-/// These suites are long and wait for timers most of the time, so they run more than one test per core. The
-/// permits of `dwcp-testkit` limit their total load.
-const MOSTLY_IDLE: [&str; 4] = ["tests/appliance", "control/control", "dataplane/pair", "tests/recipes"];
-const EXTRA_THREADS: usize = 2;
-
-/// Prefixes of the names of suites that run in virtual time or do not use a clock.
-const SIMULATIONS: [&str; 13] = [
-    "crates/fleet/orchestration/",
-    "sim/fleetsim/",
-    "crates/fleet/swarm/",
-    "crates/fleet/consensus/",
-    "crates/fleet/crdt/",
-    "crates/transport/engine/",
-    "crates/learning/evaluate/",
-    "crates/transport/compression/",
-    "crates/learning/inference/",
-    "crates/base/resilience/",
-    "crates/transport/scheduler/",
-    "sim/ratesim/",
-    "sim/transfersim/",
-];
-
-/// The largest suites start first, so that none of them runs alone at the end. The runner prints each suite's duration.
-const LONGEST_FIRST: [&str; 11] = [
-    "tests/appliance",
-    "control/control",
-    "dataplane/pair",
-    "dataplane/bpf",
-    "tests/compat",
-    "cli/cli",
-    "tests/recipes",
-    "tests/acceptance",
-    "tests/differential",
-    "crates/fleet/consensus/simulation",
-    "sim/transfersim/simulation",
-];
+/// Each top-level module of these targets is a suite, because the modules need different things from the machine.
+const DIVIDED: [&str; 3] = ["tests/system", "dataplane/dataplane", "crates/base/sys/sys"];
 
 /// Makes libtest print the output of passed tests, in which a test reports that it was skipped.
 const SHOW_OUTPUT: &str = "--show-output";
@@ -245,10 +165,6 @@ const SHOW_OUTPUT: &str = "--show-output";
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn names(queue: &VecDeque<Suite>) -> Vec<&str> {
-        queue.iter().map(|suite| suite.name.as_str()).collect()
-    }
 
     #[test]
     fn only_test_binaries_become_suites() {
@@ -265,24 +181,22 @@ mod tests {
     }
 
     #[test]
-    fn every_test_is_in_one_queue_and_long_suites_come_first() {
-        let suites = [
-            "cli/admin",
-            "crates/transport/compression/delta",
-            "tests/appliance",
-            "tests/wan",
-            "dataplane/pair",
-        ];
-        let queues = Queues::new(suites.map(Suite::named).into());
-        assert_eq!(names(&queues.waiting), ["tests/appliance", "dataplane/pair", "cli/admin", "tests/wan"]);
-        assert_eq!(names(&queues.simulations), ["crates/transport/compression/delta"]);
+    fn only_a_divided_target_has_a_suite_for_each_module() {
+        let listing = "tidy::edges: test\nwan::loss: test\nwan::rate::low: test\n";
+        let suites = |name, listing| {
+            let suites = Suite::named(name).with_listed_tests(listing);
+            Vec::from_iter(suites.iter().map(|suite| format!("{} {}", suite.name, suite.tests.len())))
+        };
+        assert_eq!(suites("tests/system", listing), ["tests/tidy 1", "tests/wan 2"]);
+        assert_eq!(suites("cli/cli", listing), ["cli/cli 3"]);
+        assert!(suites("cli/cli", "").is_empty());
     }
 
     #[test]
-    fn a_renamed_suite_is_reported() {
-        let mut suites: Vec<_> = LONGEST_FIRST.map(Suite::named).into();
-        assert!(check_names(&suites).is_ok());
-        suites.retain(|suite| suite.name != "tests/compat");
-        assert!(check_names(&suites).unwrap_err().to_string().ends_with("suites: tests/compat"));
+    fn a_filter_that_matches_nothing_is_an_error() {
+        let suite =
+            Suite { tests: vec!["guard::floods".into(), "pinning::kill".into()], ..Suite::named("bpf") };
+        assert_eq!(suite.select(&["guard"]).unwrap().words(), ["--exact", "guard::floods"]);
+        assert!(suite.select(&["guard", "gone"]).unwrap_err().to_string().contains("'gone'"));
     }
 }

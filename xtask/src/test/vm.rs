@@ -1,6 +1,6 @@
 //! The test steps that need the virtual machine. Its kernel has `fq` and RDMA ports and predates tcx. The eBPF and RDMA
 //! tests share one boot.
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use super::{
     suites::{self, Suite},
@@ -17,7 +17,10 @@ pub(super) fn essential(suites: &[Suite]) -> Result<Tally> {
 /// All eBPF and RDMA tests.
 pub(super) fn all(suites: &[Suite]) -> Result<Tally> {
     let ebpf_tests = ["departure", "guard", "pinning"];
-    run(suites, &[(EBPF_SUITE, &ebpf_tests), ("crates/base/sys/rdma", &[]), ("dataplane/pair", &["rdma::"])])
+    run(
+        suites,
+        &[(EBPF_SUITE, &ebpf_tests), ("crates/base/sys/rdma", &["rdma::"]), ("dataplane/pair", &["rdma::"])],
+    )
 }
 
 const EBPF_SUITE: &str = "dataplane/bpf";
@@ -31,11 +34,7 @@ fn run(suites: &[Suite], selections: &[(&str, &[&str])]) -> Result<Tally> {
             total.add(Tally::skipped("the eBPF programs are not built"));
             continue;
         }
-        let program = suites::program(suites, name)?;
-        require_tests(&program, filters)?;
-        // The tests run one at a time, because the machine is emulated and some tests take network interfaces down.
-        let filters = filters.join(" ");
-        commands.push(format!("{} {filters} --test-threads=1 --show-output", vm::image::quoted(&program)));
+        commands.push(shell_line(&suites::find(suites, name)?.select(filters)?));
     }
     let script = script_without_skips(&commands);
     let words = ["--rdma", "--timeout", "700", "--", "env", "DWCP_TEST_DEMANDS=fq,rdma", "RUST_BACKTRACE=0"];
@@ -44,20 +43,10 @@ fn run(suites: &[Suite], selections: &[(&str, &[&str])]) -> Result<Tally> {
     Ok(total)
 }
 
-/// libtest exits with 0 if a filter matches nothing, so a renamed test would silently stop running.
-pub(super) fn require_tests(program: &str, filters: &[&str]) -> Result<()> {
-    let listing = shell::run_quietly(shell::command(program).args(["--list", "--format=terse"]))?;
-    require_matches(&listing, program, filters)
-}
-
-fn require_matches(listing: &str, program: &str, filters: &[&str]) -> Result<()> {
-    let names: Vec<_> = listing.lines().filter_map(|line| line.strip_suffix(": test")).collect();
-    ensure!(!names.is_empty(), "the test binary '{program}' has no tests");
-    for filter in filters {
-        let matches = names.iter().any(|name| name.contains(filter));
-        ensure!(matches, "the filter '{filter}' matches no test of '{program}'");
-    }
-    Ok(())
+/// The tests run one at a time, because the machine is emulated and some tests take network interfaces down.
+pub(super) fn shell_line(suite: &Suite) -> String {
+    let program = vm::image::quoted(&suite.program.to_string_lossy());
+    format!("{program} --test-threads=1 {}", suite.words().join(" "))
 }
 
 /// A shell script that runs every command and fails if one fails or skips a test. A skip is an error because the
@@ -87,6 +76,15 @@ pub(super) fn in_machine(arguments: &[String]) -> Result<Tally> {
     Ok(tally(vm::run(arguments)?))
 }
 
+/// Waits for an `xtask vm` that runs in the background.
+pub(super) fn end(machine: super::parallel::Run) -> Result<Tally> {
+    Ok(match machine.show()?.code() {
+        Some(0) => Tally::passed(),
+        Some(code) if code == i32::from(crate::SKIPPED) => tally(Outcome::Skipped),
+        _ => Tally::failed(),
+    })
+}
+
 fn tally(outcome: Outcome) -> Tally {
     match outcome {
         Outcome::Done => Tally::passed(),
@@ -98,16 +96,6 @@ fn tally(outcome: Outcome) -> Tally {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_filter_that_matches_nothing_is_an_error() {
-        let check = |listing, filters| require_matches(listing, "bpf", filters);
-        assert!(check("guard::floods: test\n", &["guard"]).is_ok());
-        assert!(
-            check("guard::floods: test\n", &["guard", "gone"]).unwrap_err().to_string().contains("'gone'")
-        );
-        assert!(check("", &[]).is_err());
-    }
 
     #[test]
     fn a_failure_or_a_skip_fails_the_script() {
