@@ -11,6 +11,7 @@
 //! - [`require`] skips a test if the machine does not meet a [`Need`].
 //!
 //! Functions that return no `Result` panic on failure, as tests expect. Benchmarks and the demo use the others.
+pub mod bench;
 mod browser;
 mod budget;
 pub mod data;

@@ -1,12 +1,13 @@
-//! `bench [NAME [WORD…]]…`: builds the `benches` crate in release mode and runs its binaries in sequence. Arguments
-//! after a name are passed to that benchmark and select its rows.
-use std::{path::Path, time::Instant};
+//! `bench [NAME [WORD…]]…`: builds the program of the `benches` crate in release mode, and runs it once for each
+//! benchmark. Arguments after a name are passed to that benchmark and select its rows.
+use std::{ffi::OsString, path::Path, time::Instant};
 
 use anyhow::{Context as _, Result};
 
 use crate::{
     Outcome,
     build::{self, Profile},
+    released::RELEASES,
     setup::{self, Group},
     shell, suggest,
 };
@@ -16,7 +17,7 @@ use crate::{
 /// # Errors
 /// A build fails.
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
-    let known = names(&shell::root().join("benches/src/bin"))?;
+    let known = names()?;
     let chosen = match chosen(arguments, &known) {
         Ok(chosen) => chosen,
         Err(name) => {
@@ -25,23 +26,20 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
             return Ok(Outcome::Usage);
         }
     };
-    if known.is_empty() {
-        println!("bench: skipped: benches/src/bin holds no bench");
-        return Ok(Outcome::Skipped);
-    }
+
     setup::prepare(&[Group::Bench]);
-    // These benchmarks take all programs from this directory if it is given.
-    let has_programs = std::env::var_os("DWCP_BENCH_PROGRAMS").is_some()
-        && chosen.iter().all(|(name, _)| ["fleet", "nas", "paths", "soak", "sync"].contains(name));
-    let release =
-        if has_programs { Profile::Release.directory() } else { build::optimised(Profile::Release)? };
-    let mut cargo = shell::cargo(["build", "--release", "--package", "dwcp-benches"]);
-    shell::run(cargo.args(chosen.iter().flat_map(|(name, _)| ["--bin", name])))?;
+    // The benchmarks take all programs from this directory if it is given. Only `kernel` needs the eBPF object too.
+    if std::env::var_os("DWCP_BENCH_PROGRAMS").is_none() || chosen.iter().any(|(name, _)| *name == "kernel") {
+        build::optimised(Profile::Release)?;
+    }
+    build(&[PROGRAM])?;
+    let reference = reference();
     let mut failed = Vec::new();
     for (name, words) in chosen {
         println!("==> bench {name}");
         let started = Instant::now();
-        if let Err(error) = shell::run(shell::command(release.join(name)).args(words)) {
+        let mut command = shell::command(Profile::Release.directory().join(PROGRAM));
+        if let Err(error) = shell::run(command.arg(name).args(words).env(REFERENCE, &reference)) {
             println!("bench {name}: {error:#}");
             failed.push(name);
         }
@@ -54,6 +52,31 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     Ok(Outcome::Failed(1))
 }
 
+/// Builds some programs in release mode. Selecting the node's packages gives the dependencies the features that they
+/// have in [`build::optimised`], so that none is compiled again.
+///
+/// # Errors
+/// The build fails.
+pub(crate) fn build(programs: &[&str]) -> Result<()> {
+    let mut cargo = shell::cargo(["build", "--release", "--package", "dwcp-benches"]);
+    cargo.args(build::PACKAGES.iter().flat_map(|package| ["--package", package]));
+    shell::run(cargo.args(programs.iter().flat_map(|program| ["--bin", program])))
+}
+
+/// The directory with the programs to compare with; empty if there is none. A missing release is not built here, because
+/// that takes longer than most benchmarks.
+fn reference() -> OsString {
+    let last = RELEASES[0];
+    let directory = std::env::var_os(REFERENCE).or_else(|| last.cached("release").map(OsString::from));
+    if directory.is_none() {
+        println!(
+            "bench: to compare with the last release, run `cargo xtask build --released {}`",
+            last.version
+        );
+    }
+    directory.unwrap_or_default()
+}
+
 /// Pairs each named benchmark with its arguments, or lists all if none is named. The error is the unknown name.
 fn chosen<'a>(arguments: &'a [String], known: &'a [String]) -> Result<Vec<(&'a str, Vec<&'a str>)>, &'a str> {
     if arguments.is_empty() {
@@ -62,6 +85,7 @@ fn chosen<'a>(arguments: &'a [String], known: &'a [String]) -> Result<Vec<(&'a s
     let mut chosen: Vec<(&str, Vec<&str>)> = Vec::new();
     for argument in arguments {
         match chosen.last_mut() {
+            Some((name, words)) if AMBIGUOUS_ROWS.contains(&(name, argument)) => words.push(argument),
             _ if known.contains(argument) => chosen.push((argument, Vec::new())),
             Some((_, words)) => words.push(argument),
             None => return Err(argument),
@@ -70,21 +94,42 @@ fn chosen<'a>(arguments: &'a [String], known: &'a [String]) -> Result<Vec<(&'a s
     Ok(chosen)
 }
 
-/// The names of the binaries in `directory`, as cargo derives them.
-fn names(directory: &Path) -> Result<Vec<String>> {
-    if !directory.is_dir() {
-        return Ok(Vec::new());
-    }
+/// The benchmarks are the modules in the folders of the subjects.
+fn names() -> Result<Vec<String>> {
+    let source = shell::root().join("benches/src");
     let mut names = Vec::new();
-    for entry in std::fs::read_dir(directory).with_context(|| directory.display().to_string())? {
-        let path = entry.with_context(|| directory.display().to_string())?.path();
-        let is_bench =
-            path.extension().is_some_and(|extension| extension == "rs") || path.join("main.rs").is_file();
-        names.extend(path.file_stem().filter(|_| is_bench).map(|stem| stem.to_string_lossy().into_owned()));
+    for subject in
+        modules(&source)?.iter().filter(|name| !["main", "harness", "runner"].contains(&name.as_str()))
+    {
+        names.extend(modules(&source.join(subject))?.into_iter().filter(|name| name != "mod"));
     }
     names.sort();
     Ok(names)
 }
+
+fn modules(directory: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in std::fs::read_dir(directory).with_context(|| directory.display().to_string())? {
+        let path = entry?.path();
+        let is_module =
+            path.extension().is_some_and(|extension| extension == "rs") || path.join("mod.rs").is_file();
+        names.extend(path.file_stem().filter(|_| is_module).map(|stem| stem.to_string_lossy().into_owned()));
+    }
+    Ok(names)
+}
+
+/// The program with all benchmarks.
+pub(crate) const PROGRAM: &str = "dwcp-bench";
+const REFERENCE: &str = "DWCP_BENCH_REFERENCE";
+/// Each benchmark, with a row that has the name of another benchmark.
+const AMBIGUOUS_ROWS: [(&str, &str); 6] = [
+    ("disks", "file"),
+    ("disks", "first"),
+    ("disks", "small"),
+    ("sync", "memory"),
+    ("tunnel", "loopback"),
+    ("wan", "file"),
+];
 
 #[cfg(test)]
 mod tests {
@@ -101,9 +146,15 @@ mod tests {
     }
 
     #[test]
-    fn our_own_benches_or_none() {
-        assert!(names(Path::new("/nonexistent")).unwrap().is_empty());
-        let own = names(&shell::root().join("xtask/src")).unwrap();
-        assert!(own.contains(&"bench".to_owned()) && !own.contains(&"vm".to_owned()), "{own:?}");
+    fn a_row_may_have_the_name_of_a_benchmark() {
+        let arguments = ["wan", "file", "small"].map(String::from);
+        assert_eq!(chosen(&arguments, &names().unwrap()), Ok(vec![("wan", vec!["file"]), ("small", vec![])]));
+    }
+
+    #[test]
+    fn shared_modules_are_not_benchmarks() {
+        let names = names().unwrap();
+        let has = |name: &str| names.iter().any(|known| known == name);
+        assert!(has("lab") && has("soak") && !has("mod") && !has("table") && !has("pair"), "{names:?}");
     }
 }

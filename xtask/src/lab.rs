@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result};
 
 use crate::{
-    Outcome,
+    Outcome, bench,
     build::Variant,
     shell,
     vm::{self, Clock, Files, Guest, image},
@@ -27,8 +27,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         Variant::Complete.build(&PROGRAMS)?;
         return start("debug", &words);
     }
-    let build = ["build", "--quiet", "--release", "--package", "dwcp-benches", "--package", "dwcp-dataplane"];
-    shell::run(shell::cargo(build).args(["--bin", "lab", "--bin", "dwcp-dataplane"]))?;
+    bench::build(&PROGRAMS)?;
     start("release", &words)
 }
 
@@ -75,7 +74,7 @@ fn init(insert: &str, words: &[String]) -> String {
          ip link set lo up\n\
          stty -F /dev/ttyS0 raw\n\
          echo booted > /dev/ttyS1\n\
-         {}lab {} < /dev/null > /dev/ttyS0 2>&1\n\
+         {}dwcp-bench lab {} < /dev/null > /dev/ttyS0 2>&1\n\
          echo \"exit $?\" > /dev/ttyS1\n\
          poweroff -f\n",
         environment(std::env::vars()),
@@ -118,7 +117,7 @@ fn find(tool: &str) -> Option<PathBuf> {
     shell::find(tool).or_else(|| elsewhere.into_iter().find(|path| path.is_file()))
 }
 
-const PROGRAMS: [&str; 2] = ["lab", "dwcp-dataplane"];
+const PROGRAMS: [&str; 2] = [bench::PROGRAM, "dwcp-dataplane"];
 const TOOLS: [&str; 2] = ["ip", "tc"];
 /// The run needs about five minutes of CPU time.
 const LIMIT: Duration = Duration::from_secs(2100);

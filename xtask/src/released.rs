@@ -37,16 +37,22 @@ pub(crate) fn find(version: &str) -> Result<Release, String> {
 }
 
 impl Release {
+    /// The directory with the programs in this profile, if they have been built.
+    pub(crate) fn cached(self, profile: &str) -> Option<PathBuf> {
+        let directory = cache_directory().join(self.version).join(profile);
+        PROGRAMS.iter().all(|name| directory.join(name).is_file()).then_some(directory)
+    }
+
     /// Returns the directory with the programs in one of this release's own Cargo profiles, and builds them if they are
     /// missing.
     ///
     /// # Errors
     /// The commit is not in this clone, or the build fails.
     pub(crate) fn programs(self, profile: &str) -> Result<PathBuf> {
-        let cached = cache_directory().join(self.version).join(profile);
-        if PROGRAMS.iter().all(|name| cached.join(name).is_file()) {
+        if let Some(cached) = self.cached(profile) {
             return Ok(cached);
         }
+        let cached = cache_directory().join(self.version).join(profile);
         let source = self.unpack()?;
         let mut cargo = shell::cargo(["build", "--locked", "--profile", profile]);
         cargo.args(["--package", "dwcp-cli", "--package", "dwcp-control", "--package", "dwcp-dataplane"]);

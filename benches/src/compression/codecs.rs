@@ -8,54 +8,25 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dwcp_benches::data;
-use dwcp_benches::measure::{median, thread_cpu_s};
-use dwcp_benches::setting;
 use dwcp_compression::selector::{
     CodecSelector, Conditions, Configured, ObjectState, Outcome, candidate_index, reference_ns_per_byte,
 };
 use dwcp_compression::{BlockCodec, Choice, Decoder, Encoder, Limits, encoded_length_max};
-use serde_json::json;
+use dwcp_testkit::bench::corpus;
+use dwcp_testkit::data::random_bytes;
+
+use crate::harness::measure::thread_cpu_s;
+use crate::runner::{Figures, Runner, Scenario, at_least, at_most, figure, setting};
 
 const BLOCK_BYTES: usize = 512 * 1024;
 
-fn main() -> Result<()> {
-    let only = std::env::args().nth(1).unwrap_or_default();
-    let Some(objects) = data::objects(&only)? else {
-        println!("bench codecs: skipped: {}", data::MISSING);
-        return Ok(());
-    };
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    let objects = super::load(runner, corpus::objects)?;
     let blocks: Vec<&[u8]> = objects.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES)).collect();
-    let plain: usize = blocks.iter().map(|block| block.len()).sum();
-    println!("{:<10} {:>11} {:>9} {:>9} {:>9}", "codec", "reduction %", "slowdown", "encode", "decode");
-    let mut rows = Vec::new();
     for choice in choices()? {
-        let Totals { bytes, encode_s, decode_s, reference_s } = measure(&blocks, choice)?;
-        let reduction = 100.0 - 100.0 * bytes as f64 / plain as f64;
-        let slowdown = if choice == Choice::RAW { 1.0 } else { encode_s / reference_s };
-        let rate = |seconds: f64| plain as f64 * 1e-6 / seconds;
-        let label = format!("{:?} {}", choice.codec(), choice.level());
-        println!(
-            "{label:<10} {reduction:>11.1} {slowdown:>9.3} {:>9.0} {:>9.0}",
-            rate(encode_s),
-            rate(decode_s)
-        );
-        rows.push(json!({ "codec": label, "reduction_percent": reduction,
-            "encode_mb_per_s": rate(encode_s), "decode_mb_per_s": rate(decode_s) }));
+        runner.record(&format!("{:?} {}", choice.codec(), choice.level()), measure(&blocks, choice)?);
     }
-    let Incompressible { mb_per_s, ratio, line_percent } = incompressible()?;
-    println!(
-        "noise: chosen, stored and checksummed at {mb_per_s:.0} MB/s, {ratio:.3} of the rate without \
-         compression (target 0.97); choosing costs {line_percent:.2} % of a line rate of 10 Gbit/s (target 1); \
-         {:.1} MB of data in all",
-        plain as f64 * 1e-6
-    );
-    println!(
-        "{}",
-        json!({ "bench": "codecs", "rows": rows, "noise_mb_per_s": mb_per_s, "noise_ratio": ratio,
-            "noise_line_percent": line_percent })
-    );
-    Ok(())
+    incompressible(runner)
 }
 
 fn choices() -> Result<Vec<Choice>> {
@@ -66,15 +37,7 @@ fn choices() -> Result<Vec<Choice>> {
     [Ok(Choice::RAW), Ok(Choice::LZ4), Ok(Choice::SNAPPY)].into_iter().chain(zstd).collect()
 }
 
-struct Totals {
-    bytes: usize,
-    encode_s: f64,
-    decode_s: f64,
-    /// The encoding time that the selector's reference table predicts.
-    reference_s: f64,
-}
-
-fn measure(blocks: &[&[u8]], choice: Choice) -> Result<Totals> {
+fn measure(blocks: &[&[u8]], choice: Choice) -> Result<Figures> {
     let limits = Limits::new(BLOCK_BYTES as u32, 1000)?;
     let (mut encoder, mut decoder) = (Encoder::new(limits), Decoder::new(limits));
     let mut coded = vec![1; encoded_length_max(BLOCK_BYTES)];
@@ -94,24 +57,18 @@ fn measure(blocks: &[&[u8]], choice: Choice) -> Result<Totals> {
         }
         ensure!(plain[..decoded] == **block, "a block did not round-trip");
     }
-    Ok(Totals { bytes, encode_s, decode_s, reference_s })
-}
-
-/// Results for incompressible data.
-struct Incompressible {
-    /// Throughput of selection plus encoding.
-    mb_per_s: f64,
-    /// Ratio to the throughput with compression off.
-    ratio: f64,
-    /// Percentage of a core spent on selection at [`LINE_MB_PER_S`].
-    line_percent: f64,
+    let plain = blocks.iter().map(|block| block.len()).sum::<usize>() as f64;
+    Ok(figure("% saved", 100.0 - 100.0 * bytes as f64 / plain)
+        .and("slowdown", if choice == Choice::RAW { 1.0 } else { encode_s / reference_s })
+        .and("encode MB/s", plain * 1e-6 / encode_s)
+        .and("decode MB/s", plain * 1e-6 / decode_s))
 }
 
 /// 10 Gbit/s.
 const LINE_MB_PER_S: f64 = 1250.0;
 
-fn incompressible() -> Result<Incompressible> {
-    let incompressible = dwcp_benches::scratch::incompressible(16 << 20, 88_172_645_463_325_252);
+fn incompressible(runner: &Runner) -> Result<()> {
+    let incompressible = random_bytes(16 << 20, 1);
     let limits = Limits::new(BLOCK_BYTES as u32, 1000)?;
     let mut encoder = Encoder::new(limits);
     let mut coded = vec![1; encoded_length_max(BLOCK_BYTES)];
@@ -129,15 +86,17 @@ fn incompressible() -> Result<Incompressible> {
         }
         Ok(incompressible.len() as f64 * 1e-6 / (thread_cpu_s()? - start))
     };
-    let (mut rates, mut ratios, mut line_percents) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..INCOMPRESSIBLE_ROUNDS {
-        let (chosen, stored) = (rate(Configured::Auto)?, rate(Configured::Fixed(Choice::RAW))?);
-        rates.push(chosen);
-        ratios.push(chosen / stored);
-        line_percents.push(100.0 * LINE_MB_PER_S * (1.0 / chosen - 1.0 / stored));
-    }
-    Ok(Incompressible { mb_per_s: median(rates), ratio: median(ratios), line_percent: median(line_percents) })
+    runner.table("Incompressible data");
+    runner.run(Scenario::new("noise").fixed_rounds(INCOMPRESSIBLE_ROUNDS).own("dwcp", || {
+        let chosen = rate(Configured::Auto)?;
+        let stored = rate(Configured::Fixed(Choice::RAW))?;
+        let percent = 100.0 * LINE_MB_PER_S * (1.0 / chosen - 1.0 / stored);
+        let rates =
+            figure("MB/s", chosen).and("rate / no compression", chosen / stored).target(at_least(0.97));
+        Ok(rates.and("selection: % of a core at 10 Gbit/s", percent).target(at_most(1.0)))
+    }));
+    Ok(())
 }
 
 /// The measurement is repeated because one round takes only milliseconds.
-const INCOMPRESSIBLE_ROUNDS: usize = 25;
+const INCOMPRESSIBLE_ROUNDS: u64 = 25;

@@ -5,22 +5,17 @@
 //!
 //! Targets: at most 1.05 times the time of the best fixed codec; 75 % of the bytes saved, including all headers;
 //! incompressible data at 0.97 of the rate without compression.
-use std::cell::Cell;
 use std::fs;
 use std::path::Path;
-use std::time::Instant;
 
 use anyhow::Result;
 use dwcp_abi::ipc::Transport;
-use dwcp_benches::data;
-use dwcp_benches::emulated_link::{EmulatedLink, LINKS, LinkProfile, SLOW_LINK};
-use dwcp_benches::measure::Cost;
-use dwcp_benches::node::defaults;
-use dwcp_benches::report::{Report, Variant};
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
-use dwcp_benches::wan_pair::WanPair;
-use dwcp_wan::{Emulator, unavailable};
+use dwcp_testkit::bench::{Scratch, corpus};
+
+use crate::harness::dataplane::{PairOptions, defaults};
+use crate::harness::link;
+use crate::harness::pair::Pair;
+use crate::runner::{Build, Runner, Scenario, at_least};
 
 /// `Transport::codec` and its level.
 const FIXED: [(&str, u8, u8); 7] = [
@@ -33,90 +28,52 @@ const FIXED: [(&str, u8, u8); 7] = [
     ("zstd 9", 3, 9),
 ];
 
-fn main() -> Result<()> {
-    if let Some(reason) = unavailable() {
-        println!("bench first: skipped: {reason}");
-        return Ok(());
-    }
-    let only = std::env::args().nth(1).unwrap_or_default();
-    let Some(objects) = data::objects(&only)? else {
-        println!("bench first: skipped: {}", data::MISSING);
-        return Ok(());
-    };
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    link::require_emulator()?;
     let scratch = Scratch::new()?;
-    let (warm, source) = (scratch.file("warm", 4_000_000)?, scratch.fresh("source")?);
+    let warm = scratch.file("warm", 4_000_000)?;
+    let send = |build: &Build, spec, transport, source: &Path, bytes| {
+        link::on_link(spec, |wan| {
+            let mut pair =
+                Pair::across_with(build, &scratch, wan, PairOptions { transport, ..PairOptions::default() })?;
+            pair.send(&warm)?;
+            let counted = link::count(wan, || pair.send(source))?;
+            Ok(counted
+                .result
+                .figures(bytes)
+                .and("% saved", 100.0 - 100.0 * counted.there.bytes as f64 / bytes as f64))
+        })
+    };
+
+    let source = scratch.fresh("source")?;
     let mut bytes = 0;
-    for (name, content) in &objects {
-        fs::write(source.join(name), content)?;
+    for (name, content) in super::load(runner, corpus::objects)? {
+        fs::write(source.join(name), &content)?;
         bytes += content.len() as u64;
     }
-    let fixed = FIXED.map(|(label, codec, codec_level)| {
-        (label, Transport { codec, codec_level, codec_adaptive: false, ..defaults() })
-    });
-    let saved = Cell::new(0.0);
-    let mut variants: Vec<Variant<'_>> = Vec::new();
-    for (label, transport) in [("chosen", defaults())].into_iter().chain(fixed) {
-        let (scratch, warm, source, saved) = (&scratch, &warm, &source, &saved);
-        let send = move || {
-            let (cost, carried) = send(scratch, &SLOW_LINK, transport, warm, source, bytes)?;
-            if transport.codec_adaptive {
-                saved.set(100.0 - 100.0 * carried as f64 / bytes as f64);
-            }
-            Ok(Some(cost))
-        };
-        variants.push((label.to_owned(), Box::new(send)));
+    let send_set =
+        |build: &Build, transport| send(build, "rate=200mbit,delay=25ms", transport, &source, bytes);
+    let mut scenario = Scenario::new("the data set").dwcp("chosen", |build| send_set(build, defaults()));
+    for (name, codec, codec_level) in FIXED {
+        let transport = Transport { codec, codec_level, codec_adaptive: false, ..defaults() };
+        scenario = scenario.own(&format!("fixed: {name}"), move || send_set(&runner.build, transport));
     }
-    let report = Report::run("first", setting("DWCP_BENCH_ROUNDS", 3), variants)?;
-    report.print();
-    let best = FIXED.map(|(label, ..)| report.wall_ratio(label)).into_iter().fold(f64::INFINITY, f64::min);
-    println!("chosen: {:.3} of the time of the best fixed codec (target: at most 1.05)", 1.0 / best);
-    println!("chosen: {:.1} % of the bytes saved in the last round (target: 75)", saved.get());
-    if only.is_empty() { incompressible(&scratch, &warm) } else { Ok(()) }
-}
+    runner.run(
+        scenario.rounds(3).warm_up().speed("speed / best fixed", "s", "fixed").target(at_least(1.0 / 1.05)),
+    );
 
-fn incompressible(scratch: &Scratch, warm: &Path) -> Result<()> {
-    let source = scratch.file("noise", INCOMPRESSIBLE_BYTES)?;
-    let uncompressed = Transport { codec: 0, ..defaults() };
-    let variants =
-        [("noise, chosen", defaults()), ("noise, none", uncompressed)].map(|(label, transport)| {
-            let source = &source;
-            let send =
-                move || Ok(Some(send(scratch, &LINKS[0], transport, warm, source, INCOMPRESSIBLE_BYTES)?.0));
-            (label.to_owned(), Box::new(send) as _)
-        });
-    let report = Report::run("first, noise", setting("DWCP_BENCH_ROUNDS", 3), variants.into())?;
-    report.print();
-    let rate = report.wall_ratio("noise, none");
-    println!("noise: {rate:.3} of the rate without compression (target: 0.97)");
+    if runner.words.is_empty() {
+        let noise = scratch.file("noise", INCOMPRESSIBLE_BYTES)?;
+        let send_noise =
+            |build: &Build, transport| send(build, link::GIGABIT, transport, &noise, INCOMPRESSIBLE_BYTES);
+        let scenario = Scenario::new("noise")
+            .dwcp("chosen", |build| send_noise(build, defaults()))
+            .own("fixed: none", || send_noise(&runner.build, Transport { codec: 0, ..defaults() }));
+        runner.run(
+            scenario.rounds(3).warm_up().speed("speed / best fixed", "s", "fixed").target(at_least(0.97)),
+        );
+    }
     Ok(())
 }
 
 const INCOMPRESSIBLE_BYTES: u64 = 250_000_000;
-
-/// Uses new nodes and a new link, so that no state carries over. Also returns the bytes that the link carried to the
-/// receiver.
-fn send(
-    scratch: &Scratch,
-    link: &'static LinkProfile,
-    transport: Transport,
-    warm: &Path,
-    source: &Path,
-    bytes: u64,
-) -> Result<(Cost, u64)> {
-    let wan = EmulatedLink::create(link)?;
-    let mut nodes =
-        WanPair::start_with(scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1], transport, &[], &[])?;
-    nodes.send(warm)?;
-    let before = nodes.cpu()?;
-    let (wall_s, counted) = wan.count(|| {
-        let begun = Instant::now();
-        nodes.send(source)?;
-        Ok(begun.elapsed().as_secs_f64())
-    })?;
-    let cpu_s = (nodes.cpu()? - before).as_secs_f64();
-    drop(nodes);
-    if let Some(reason) = wan.close()?.void() {
-        println!("bench first: {reason}");
-    }
-    Ok((Cost { wall_s, cpu_s, bytes }, counted.all.bytes))
-}

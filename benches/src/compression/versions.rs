@@ -8,168 +8,88 @@
 //! The files are the version pairs of the data set, and an argument selects the pairs whose name contains it.
 //!
 //! Targets, as multiples of rsync's speed over a set: 2 (stored), and 1.2 with no pair below 0.9 (signature).
-use std::fs;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::fs::{self, File};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use dwcp_benches::data::{self, Pair};
-use dwcp_benches::emulated_link::{EmulatedLink, SECOND, VERSIONS_LINK, rsync_daemon, start};
-use dwcp_benches::measure::median;
-use dwcp_benches::reference_tools::installed;
-use dwcp_benches::report::load;
-use dwcp_benches::scratch::{Scratch, same};
-use dwcp_benches::setting;
-use dwcp_benches::wan_pair::WanPair;
-use dwcp_wan::{Emulator, unavailable};
+use anyhow::Result;
+use dwcp_testkit::bench::Scratch;
+use dwcp_testkit::bench::corpus::{self, Versions};
+use dwcp_testkit::bench::payload::same;
 
-/// The result of sending one version by one method.
-#[derive(Debug, Clone, Copy, Default)]
-struct Sent {
-    seconds: f64,
-    /// CPU time of both dataplanes. It is not measured for rsync.
-    cpu_seconds: f64,
-    /// Bytes on the link in the forward direction, including all headers.
-    bytes: u64,
-}
+use crate::harness::link;
+use crate::harness::measure::run_command;
+use crate::harness::pair::Pair;
+use crate::harness::rivals::rsync_daemon;
+use crate::runner::{Build, Figures, Runner, Scenario, at_least, figure};
 
-fn main() -> Result<()> {
-    if let Some(reason) = unavailable() {
-        println!("bench versions: skipped: {reason}");
-        return Ok(());
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    link::require_emulator()?;
+    let mut outcomes = Vec::new();
+    for versions in &super::load(runner, corpus::pairs)? {
+        let scenario = Scenario::new(&versions.name)
+            .dwcp("stored", |build| dwcp(build, versions, Baseline::Stored))
+            .dwcp("signature", |build| dwcp(build, versions, Baseline::Signature))
+            .rival("rsync -z", || rsync(versions));
+        outcomes.push(
+            runner.run(scenario.rounds(3).speed("speed", "s", "rsync").target_of("signature", at_least(0.9))),
+        );
     }
-    let only = std::env::args().nth(1).unwrap_or_default();
-    let Some(pairs) = data::pairs(&only)? else {
-        println!("bench versions: skipped: {}", data::MISSING);
-        return Ok(());
-    };
-    let rounds = setting("DWCP_BENCH_ROUNDS", 3).max(1);
-    ensure!(installed("rsync"), "rsync is not installed; run `cargo xtask setup`");
-    let case =
-        |name: &str| format!("{:>12} {:>7} {:>7} {:>8}", format!("{name} B"), "s", "CPU s", "speed-up");
-    println!(
-        "{:<24} {:>6} {:>10} {:>7} {} {}",
-        "pair",
-        "MB",
-        "rsync B",
-        "s",
-        case("stored"),
-        case("signature")
-    );
-    let (mut all, mut worst, mut rows) = ([Sent::default(); 3], [f64::INFINITY; 2], Vec::new());
-    for pair in &pairs {
-        let measured: Vec<[Sent; 3]> = (0..rounds).map(|_| measure(pair)).collect::<Result<_>>()?;
-        let results = [0, 1, 2].map(|method| Sent {
-            seconds: median(measured.iter().map(|round| round[method].seconds).collect()),
-            cpu_seconds: median(measured.iter().map(|round| round[method].cpu_seconds).collect()),
-            bytes: measured[0][method].bytes,
-        });
-        print(&pair.name, pair.target.len(), results);
-        for (sum, sent) in all.iter_mut().zip(results) {
-            sum.seconds += sent.seconds;
-            sum.cpu_seconds += sent.cpu_seconds;
-            sum.bytes += sent.bytes;
-        }
-        let [rsync, stored, signature] = results;
-        worst =
-            [worst[0].min(rsync.seconds / stored.seconds), worst[1].min(rsync.seconds / signature.seconds)];
-        rows.push(serde_json::json!({
-            "pair": pair.name, "seconds": stored.seconds, "bytes": stored.bytes,
-            "rsync_seconds": rsync.seconds, "rsync_bytes": rsync.bytes,
-            "signature_seconds": signature.seconds, "signature_bytes": signature.bytes,
-        }));
+    let sum = |label, column| outcomes.iter().map(|outcome| outcome.value(label, column)).sum::<f64>();
+    for (label, floor) in [("stored", Some(2.0)), ("signature", Some(1.2)), ("rsync -z", None)] {
+        let sums =
+            figure("s", sum(label, "s")).and("bytes", sum(label, "bytes")).and("CPU s", sum(label, "CPU s"));
+        let speed = sum("rsync -z", "s") / sum(label, "s");
+        runner.record(&format!("all, {label}"), sums.and("speed", speed).target(floor.map(at_least)));
     }
-    print("all", pairs.iter().map(|pair| pair.target.len()).sum(), all);
-    println!(
-        "lowest speed-up: {:.2} stored, {:.2} signature; {rounds} rounds, {}, load {}",
-        worst[0],
-        worst[1],
-        VERSIONS_LINK.name,
-        load()
-    );
-    println!(
-        "{}",
-        serde_json::json!({
-            "bench": "versions", "faster": all[0].seconds / all[1].seconds, "worst_pair": worst[0],
-            "signature_faster": all[0].seconds / all[2].seconds, "signature_worst_pair": worst[1], "rows": rows,
-        })
-    );
     Ok(())
 }
 
-fn print(name: &str, plain: usize, [rsync, stored, signature]: [Sent; 3]) {
-    let case = |Sent { seconds, cpu_seconds, bytes }| {
-        format!("{bytes:>12} {seconds:>7.3} {cpu_seconds:>7.3} {:>8.2}", rsync.seconds / seconds)
-    };
-    let (megabytes, Sent { bytes, seconds, .. }) = (plain as f64 / 1e6, rsync);
-    println!("{name:<24} {megabytes:>6.1} {bytes:>10} {seconds:>7.3} {} {}", case(stored), case(signature));
+enum Baseline {
+    Stored,
+    Signature,
 }
 
-/// Sends the new version over a new link: with rsync, with a stored baseline, and with a signature.
-fn measure(pair: &Pair) -> Result<[Sent; 3]> {
+fn dwcp(build: &Build, versions: &Versions, baseline: Baseline) -> Result<Figures> {
     let scratch = Scratch::new()?;
-    let wan = EmulatedLink::create(&VERSIONS_LINK)?;
-    let source = scratch.path().join(&pair.name);
-    let warm = scratch.file("warm", 4_000_000)?;
-    let connected = || -> Result<WanPair> {
-        let mut nodes = WanPair::start(&scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1])?;
-        nodes.send(&warm)?;
-        nodes.await_baselines(1)?;
-        Ok(nodes)
-    };
-    let update = |mut nodes: WanPair| -> Result<Sent> {
-        fs::write(&source, &pair.target)?;
-        sleep(PAUSE);
-        let before = nodes.cpu()?;
-        let sent = timed(&wan, || nodes.send(&source))?;
-        let cpu_seconds = nodes.cpu()?.saturating_sub(before).as_secs_f64();
-        same(&source, &nodes.export_dir().join(&pair.name))?;
-        Ok(Sent { cpu_seconds, ..sent })
-    };
-
-    let mut nodes = connected()?;
-    fs::write(&source, &pair.baseline)?;
-    nodes.send(&source)?;
-    nodes.await_baselines(2)?;
-    let stored = update(nodes)?;
-
-    let nodes = connected()?;
-    fs::write(nodes.export_dir().join(&pair.name), &pair.baseline)?;
-    let signature = update(nodes)?;
-
-    let rsync = rsync(&wan, &scratch, &source, pair)?;
-    wan.close()?;
-    Ok([rsync, stored, signature])
+    let source = scratch.path().join(&versions.name);
+    let wan = link::emulate(LINK)?;
+    let mut pair = Pair::across(build, &scratch, &wan)?;
+    pair.send(&scratch.file("warm", 4_000_000)?)?;
+    pair.await_baselines(1)?;
+    match baseline {
+        Baseline::Stored => {
+            fs::write(&source, &versions.baseline)?;
+            pair.send(&source)?;
+            pair.await_baselines(2)?;
+        }
+        Baseline::Signature => fs::write(pair.copy_of(&source), &versions.baseline)?,
+    }
+    fs::write(&source, &versions.target)?;
+    sleep(PAUSE);
+    let counted = link::count(&wan, || pair.send(&source))?;
+    pair.verify(&source)?;
+    Ok(figure("s", counted.seconds)
+        .and("bytes", counted.there.bytes as f64)
+        .and("CPU s", counted.result.cpu_s))
 }
 
-fn timed(wan: &EmulatedLink, work: impl FnOnce() -> Result<()>) -> Result<Sent> {
-    let (seconds, counted) = wan.count(|| {
-        let begun = Instant::now();
-        work()?;
-        Ok(begun.elapsed().as_secs_f64())
-    })?;
-    Ok(Sent { seconds, cpu_seconds: 0.0, bytes: counted.all.bytes })
-}
-
-fn rsync(wan: &EmulatedLink, scratch: &Scratch, source: &Path, pair: &Pair) -> Result<Sent> {
-    let (_daemon, to) = rsync_daemon(wan, scratch, PORT)?;
-    let destination = to.join(&pair.name);
-    fs::write(&destination, &pair.baseline)?;
+fn rsync(versions: &Versions) -> Result<Figures> {
+    let scratch = Scratch::new()?;
+    let wan = link::emulate(LINK)?;
+    let daemon = rsync_daemon(wan.second(), &scratch)?;
+    let source = scratch.path().join(&versions.name);
+    let destination = daemon.directory.join(&versions.name);
+    fs::write(&source, &versions.target)?;
+    fs::write(&destination, &versions.baseline)?;
     // Otherwise rsync's quick check may skip a version with the same size and mtime.
-    fs::File::options().write(true).open(&destination)?.set_modified(std::time::UNIX_EPOCH)?;
-    let sent = timed(wan, || {
-        let mut client = Command::new("rsync");
-        client.args(["-a", "-z"]).arg(source).arg(format!("rsync://{SECOND}:{PORT}/data/"));
-        let status = start(wan.first(), client.stdout(Stdio::null()))?.wait()?;
-        ensure!(status.success(), "rsync: {status}");
-        Ok(())
-    })?;
-    same(source, &destination)?;
-    Ok(sent)
+    File::options().write(true).open(&destination)?.set_modified(std::time::UNIX_EPOCH)?;
+    let counted =
+        link::count(&wan, || wan.first().run(|| run_command(daemon.client(&source, "").arg("-z"))))?;
+    same(&source, &destination)?;
+    Ok(figure("s", counted.seconds).and("bytes", counted.there.bytes as f64))
 }
 
-const PORT: u16 = 5_202;
+const LINK: &str = "rate=100mbit,delay=20ms";
 /// Pause between two versions.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -11,74 +11,43 @@
 //! `DWCP_BENCH_RSYNC_S` limits each run of rsync (default 60 s); 0 omits it. `DWCP_BENCH_RSYNC_FSYNC=0` omits its
 //! `--fsync`.
 use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dwcp_benches::emulated_link::{EmulatedLink, LINKS, SECOND, rsync_daemon, start};
-use dwcp_benches::reference_tools::installed;
-use dwcp_benches::report::load;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
-use dwcp_benches::wan_pair::WanPair;
-use dwcp_wan::{Emulator, unavailable};
-use nix::unistd::{Whence, lseek};
+use dwcp_testkit::bench::Scratch;
+use dwcp_testkit::bench::payload::{self, same};
+use dwcp_wan::Emulator;
+
+use crate::harness::link::{self, Counted};
+use crate::harness::pair::Pair;
+use crate::harness::rivals::rsync_daemon;
+use crate::runner::{Build, Figures, Runner, Scenario, Skipped, figure, named, setting};
 
 /// The source file, and the receiver's copy between transfers.
-struct Bench {
-    wan: EmulatedLink,
+struct Image {
+    wan: Emulator,
     scratch: Scratch,
     source: PathBuf,
     copy: PathBuf,
-    random: blake3::OutputReader,
-}
-
-/// The cost of one transfer.
-#[derive(Debug, Clone, Copy)]
-struct Sent {
-    seconds: f64,
-    wire_bytes: u64,
 }
 
 /// Changes the source, and returns the number of new bytes.
-type Change = fn(&mut Bench) -> Result<u64>;
+type Change = fn(&Path) -> Result<u64>;
 
-fn main() -> Result<()> {
-    if let Some(reason) = unavailable() {
-        println!("bench images: skipped: {reason}");
-        return Ok(());
-    }
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let is_chosen = |row: &str| words.is_empty() || words.iter().any(|word| word == row);
-    let scratch = if is_on_disk() { Scratch::on_disk()? } else { Scratch::new()? };
-    let (source, copy) = (scratch.path().join(NAME), scratch.path().join("copy"));
-    let (wan, random) = (EmulatedLink::create(&LINKS[0])?, blake3::Hasher::new().finalize_xof());
-    let mut bench = Bench { wan, scratch, source, copy, random };
-    println!(
-        "{:<14} {:>9} {:>10} {:>10} {:>7} {:>6} {:>7} {:>11} {:>8} {:>10}",
-        "row", "MiB", "changed B", "wire B", "s", "CPU s", "RSS MiB", "rsync B", "rsync s", "time ratio"
-    );
-    if is_chosen("pages") || is_chosen("shifted") {
-        bench.create_image(setting("DWCP_BENCH_MIB", 3072) << 20)?;
-    }
-    let rows: [(&str, Change); 2] = [("pages", Bench::rewrite_pages), ("shifted", Bench::insert_bytes)];
-    for (name, change) in rows.into_iter().filter(|(name, _)| is_chosen(name)) {
-        bench.row(name, change, "-a")?;
-    }
-    if is_chosen("sparse") {
-        File::create(&bench.source)?.set_len(SPARSE_BYTES)?;
-        if bench.copy.exists() {
-            fs::remove_file(&bench.copy)?;
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    for &name in named(&runner.words, &["pages", "shifted", "sparse"], |name| name)? {
+        let image = Image::new()?;
+        match name {
+            "pages" => image.dense(runner, name, |path| {
+                payload::rewrite_blocks(path, path.metadata()?.len() / 4096 / 500, 4096)
+            })?,
+            "shifted" => image.dense(runner, name, |path| {
+                payload::insert(path, [path.metadata()?.len() / 10], 1000).map(|()| 1000)
+            })?,
+            _ => image.sparse(runner)?,
         }
-        bench.row("sparse", Bench::fill_holes, "-aS")?;
-        bench.row("sparse, again", Bench::fill_holes, "-aS")?;
     }
-    println!("{}, load {}", bench.wan.link.name, load());
-    bench.wan.close()?;
     Ok(())
 }
 
@@ -86,162 +55,84 @@ fn is_on_disk() -> bool {
     std::env::var_os("DWCP_BENCH_DISK").is_some()
 }
 
-impl Bench {
-    /// Writes an incompressible image and its copy. It repeats after [`UNIQUE_BYTES`], so that a file system with
-    /// reflinks can hold a large one.
-    fn create_image(&mut self, size: u64) -> Result<()> {
-        let (mut file, mut block) = (File::create(&self.source)?, vec![0; 1 << 20]);
-        for _ in 0..size.min(UNIQUE_BYTES) >> 20 {
-            self.random.fill(&mut block);
-            io::Write::write_all(&mut file, &block)?;
-        }
-        for at in (UNIQUE_BYTES..size).step_by(UNIQUE_BYTES as usize) {
-            io::copy(&mut File::open(&self.source)?.take(UNIQUE_BYTES.min(size - at)), &mut file)?;
-        }
+impl Image {
+    fn new() -> Result<Self> {
+        let scratch = if is_on_disk() { Scratch::on_disk()? } else { Scratch::new()? };
+        let wan = link::emulate(link::GIGABIT)?;
+        Ok(Self { wan, source: scratch.path().join(NAME), copy: scratch.path().join("copy"), scratch })
+    }
+
+    /// The copy is current after each transfer, so each contender gets its own change.
+    fn dense(&self, runner: &Runner, name: &str, change: Change) -> Result<()> {
+        payload::write_image(&self.source, setting("DWCP_BENCH_MIB", 3072) << 20)?;
         fs::copy(&self.source, &self.copy)?;
+        let scenario = Scenario::new(name).dwcp("dwcp", |build| self.dwcp(build, change));
+        runner.run(scenario.rival("rsync", || self.rsync(&[], change)).ratio("time / rsync", "s", "rsync"));
         Ok(())
     }
 
-    fn rewrite_pages(&mut self) -> Result<u64> {
-        let pages = fs::metadata(&self.source)?.len() / PAGE_BYTES;
-        self.write_randomly(pages / 500, PAGE_BYTES)
-    }
-
-    fn fill_holes(&mut self) -> Result<u64> {
-        self.write_randomly(16, 64 << 10)
-    }
-
-    /// Writes `count` blocks of new data at random aligned offsets.
-    fn write_randomly(&mut self, count: u64, bytes: u64) -> Result<u64> {
-        let file = File::options().write(true).open(&self.source)?;
-        let (blocks, mut block, mut index) =
-            (file.metadata()?.len() / bytes, vec![0; bytes as usize], [0; 8]);
-        for _ in 0..count {
-            self.random.fill(&mut block);
-            self.random.fill(&mut index);
-            file.write_all_at(&block, u64::from_le_bytes(index) % blocks * bytes)?;
+    fn sparse(&self, runner: &Runner) -> Result<()> {
+        File::create(&self.source)?.set_len(SPARSE_BYTES)?;
+        for name in ["sparse", "sparse, again"] {
+            // The release is left out, because it would find the copy of the first row.
+            let ours = || self.dwcp(&runner.build, |path| payload::rewrite_blocks(path, 16, 64 << 10));
+            // rsync cannot finish this file, so a change for it would be left for the next row.
+            runner
+                .run(Scenario::new(name).own("dwcp", ours).rival("rsync", || self.rsync(&["-S"], |_| Ok(0))));
         }
-        Ok(count * bytes)
+        Ok(())
     }
 
-    fn insert_bytes(&mut self) -> Result<u64> {
-        let (mut old, mut inserted) = (File::open(&self.source)?, [0; 1000]);
-        fs::remove_file(&self.source)?;
-        let (mut new, front) = (File::create(&self.source)?, old.metadata()?.len() / 10);
-        self.random.fill(&mut inserted);
-        io::copy(&mut (&old).take(front), &mut new)?;
-        io::Write::write_all(&mut new, &inserted)?;
-        old.seek(SeekFrom::Start(front))?;
-        io::copy(&mut old, &mut new)?;
-        Ok(inserted.len() as u64)
+    fn dwcp(&self, build: &Build, change: Change) -> Result<Figures> {
+        let mut pair = Pair::across(build, &self.scratch, &self.wan)?;
+        let changed = change(&self.source)?;
+        let counted = self.transfer(&pair.copy_of(&self.source), || pair.send(&self.source))?;
+        let figures = figure("s", counted.seconds)
+            .and("wire bytes", counted.wire_bytes as f64)
+            .and("changed bytes", changed as f64)
+            .and("CPU s", counted.result.cpu_s)
+            .join(pair.peak_memory(None)?);
+        drop(pair);
+        same(&self.source, &self.copy)?;
+        Ok(figures)
     }
 
-    /// Changes the source and sends it, once for each program.
-    fn row(&mut self, name: &str, change: Change, rsync_options: &str) -> Result<()> {
-        let changed = change(self)?;
-        let (ours, cpu, resident_bytes) = self.dwcp()?;
+    fn rsync(&self, options: &[&str], change: Change) -> Result<Figures> {
         let limit = Duration::from_secs(setting("DWCP_BENCH_RSYNC_S", 60));
-        let mut rsync = format!("{:>11} {:>8} {:>10}", "-", "-", "-");
-        if installed("rsync") && !limit.is_zero() {
-            // The copy is current again, so rsync gets its own change. It cannot finish a sparse file in any case.
-            if fs::metadata(&self.source)?.len() < SPARSE_BYTES {
-                change(self)?;
-            }
-            rsync = match self.rsync(rsync_options, limit)? {
-                Some(Sent { seconds, wire_bytes }) => {
-                    format!("{wire_bytes:>11} {seconds:>8.2} {:>10.2}", ours.seconds / seconds)
-                }
-                None => format!("{:>11} {:>8} {:>10}", "-", format!("> {}", limit.as_secs()), "-"),
-            };
-        }
-        let (mib, cpu_s) = (fs::metadata(&self.source)?.len() >> 20, cpu.as_secs_f64());
-        let (Sent { seconds, wire_bytes }, resident_mib) = (ours, resident_bytes >> 20);
-        println!(
-            "{name:<14} {mib:>9} {changed:>10} {wire_bytes:>10} {seconds:>7.2} {cpu_s:>6.1} {resident_mib:>7} {rsync}"
-        );
-        Ok(())
-    }
-
-    /// Returns the cost, the CPU time of both nodes, and the larger of their peak resident sizes.
-    fn dwcp(&self) -> Result<(Sent, Duration, u64)> {
-        let mut nodes =
-            WanPair::start(&self.scratch, self.wan.first(), self.wan.second(), Emulator::ADDRESSES[1])?;
-        let destination = nodes.export_dir().join(NAME);
-        let ((), sent) = self.timed(&destination, || nodes.send(&self.source))?;
-        let (cpu, (sender, receiver)) = (nodes.cpu()?, nodes.peak_resident_bytes()?);
-        drop(nodes);
-        let (source, copy) = (File::open(&self.source)?, File::open(&self.copy)?);
-        let is_dense = source.metadata()?.len() < SPARSE_BYTES;
-        let is_same = has_data_of(&source, &copy)? && (is_dense || has_data_of(&copy, &source)?);
-        ensure!(is_same, "the copy differs from its source");
-        Ok((sent, cpu, sender.max(receiver)))
-    }
-
-    /// Returns `None` if rsync is killed at the limit.
-    fn rsync(&self, options: &str, limit: Duration) -> Result<Option<Sent>> {
-        let (_daemon, to) = rsync_daemon(&self.wan, &self.scratch, PORT)?;
-        let mut client = Command::new("rsync");
+        ensure!(!limit.is_zero(), Skipped("DWCP_BENCH_RSYNC_S is 0".to_owned()));
+        let daemon = rsync_daemon(self.wan.second(), &self.scratch)?;
+        change(&self.source)?;
+        let mut client = daemon.client(&self.source, "");
         client
-            .args([options, "--ignore-times"])
-            .args((setting("DWCP_BENCH_RSYNC_FSYNC", 1) == 1).then_some("--fsync"))
-            .arg(&self.source)
-            .arg(format!("rsync://{SECOND}:{PORT}/data/"));
-        let (is_done, sent) = self.timed(&to.join(NAME), || {
-            let (mut running, begun) =
-                (start(self.wan.first(), client.stdout(Stdio::null()))?, Instant::now());
-            while begun.elapsed() < limit {
-                if let Some(status) = running.try_wait()? {
-                    ensure!(status.success(), "rsync: {status}");
-                    return Ok(true);
-                }
-                sleep(Duration::from_millis(5));
-            }
-            Ok(false)
+            .args(options)
+            .arg("--ignore-times")
+            .args((setting("DWCP_BENCH_RSYNC_FSYNC", 1) == 1).then_some("--fsync"));
+        let counted = self.transfer(&daemon.directory.join(NAME), || {
+            link::finishes(self.wan.first(), &mut client, limit)
         })?;
-        Ok(is_done.then_some(sent))
+        if !counted.result {
+            return Ok(figure("s", f64::NAN).note(format!("stopped after {} s", limit.as_secs())));
+        }
+        Ok(figure("s", counted.seconds).and("wire bytes", counted.wire_bytes as f64))
     }
 
     /// Moves the copy to `destination` for the duration of a transfer. Both files are flushed first.
-    fn timed<T>(&self, destination: &Path, transfer: impl FnOnce() -> Result<T>) -> Result<(T, Sent)> {
+    fn transfer<T>(&self, destination: &Path, work: impl FnOnce() -> Result<T>) -> Result<Counted<T>> {
         File::open(&self.source)?.sync_all()?;
         if self.copy.exists() {
             File::open(&self.copy)?.sync_all()?;
             fs::rename(&self.copy, destination)?;
         }
-        let size = fs::metadata(&self.source)?.len();
+        let size = self.source.metadata()?.len();
         if !is_on_disk() && size < SPARSE_BYTES {
             self.scratch.keep_free(size + size / 8)?;
         }
-        let ((result, seconds), counted) = self.wan.count(|| {
-            let begun = Instant::now();
-            Ok((transfer()?, begun.elapsed().as_secs_f64()))
-        })?;
-        fs::rename(destination, &self.copy)?;
-        Ok((result, Sent { seconds, wire_bytes: counted.all.bytes + counted.back.bytes }))
+        let counted = link::count(&self.wan, work);
+        // The next contender needs the copy even if this one has failed.
+        let moved = fs::rename(destination, &self.copy);
+        counted.and_then(|counted| Ok(moved.map(|()| counted)?))
     }
-}
-
-/// Whether `second` has the size of `first`, and its bytes outside its holes.
-fn has_data_of(first: &File, second: &File) -> Result<bool> {
-    let (size, mut at) = (first.metadata()?.len(), 0);
-    let (mut own, mut other) = (vec![0; 1 << 20], vec![0; 1 << 20]);
-    if second.metadata()?.len() != size {
-        return Ok(false);
-    }
-    while let Ok(start) = lseek(first, at, Whence::SeekData) {
-        let length = (size - start as u64).min(own.len() as u64) as usize;
-        first.read_exact_at(&mut own[..length], start as u64)?;
-        second.read_exact_at(&mut other[..length], start as u64)?;
-        if own[..length] != other[..length] {
-            return Ok(false);
-        }
-        at = start + length as i64;
-    }
-    Ok(true)
 }
 
 const NAME: &str = "image";
-const PORT: u16 = 5_203;
-const PAGE_BYTES: u64 = 4096;
-const UNIQUE_BYTES: u64 = 3 << 30;
 const SPARSE_BYTES: u64 = 1 << 40;

@@ -4,88 +4,88 @@
 //! Target: every change arrives within 2 s, and the watch compares everything only once.
 use std::fs;
 use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::thread::sleep;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use dwcp_benches::full_node::FullNode;
-use dwcp_benches::http::Connection;
-use dwcp_benches::measure::median;
-use dwcp_benches::reference_tools::installed;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::{report, setting};
+use anyhow::{Context as _, Result, ensure};
 use dwcp_testkit::Wait;
+use dwcp_testkit::bench::{Scratch, payload};
 use serde_json::{Value, json};
 
-const WATCHES: &str = "/api/v1/dwcp/watches";
-const KINDS: [&str; 4] =
-    ["overwrite a file", "create a directory", "delete a file", "overwrite again at once"];
+use crate::harness::full_node::FullNode;
+use crate::harness::measure::{run_command, timed};
+use crate::runner::{Runner, Scenario, at_most, figure, setting, tool};
 
-fn main() -> Result<()> {
-    let (files, rounds) = (setting("DWCP_BENCH_FILES", 200_000), setting("DWCP_BENCH_ROUNDS", 5));
+const WATCHES: &str = "/api/v1/dwcp/watches";
+
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    let files = setting("DWCP_BENCH_FILES", 200_000);
+    let rounds = setting("DWCP_BENCH_ROUNDS", 5).max(1);
     ensure!(files / 100 >= rounds, "DWCP_BENCH_FILES must be at least 100 for each round");
     let scratch = Scratch::new()?;
     let source = scratch.equal_files("source", files, 0)?;
-    let sender = FullNode::start(&scratch.fresh("sender")?, "sender", 0)?;
-    let receiver = FullNode::start(&scratch.fresh("receiver")?, "receiver", 1)?;
+    let sender = FullNode::start(&runner.build, &scratch.fresh("sender")?, "sender", 0)?;
+    let receiver = FullNode::start(&runner.build, &scratch.fresh("receiver")?, "receiver", 1)?;
     sender.set_peers(&[(&receiver, receiver.listen())])?;
     receiver.set_peers(&[(&sender, "")])?;
     let mirror = receiver.incoming();
 
-    let request = json!({"direction": "send", "peer": "receiver", "sources": [source.join("")], "destination": "incoming/",
-        "options": {"skip_unchanged": true, "delete": true}, "sync": {"flags": ["rsync"]}});
-    let mut connection = Connection::open(sender.api())?;
-    let (status, response) = connection.post(WATCHES, &request.to_string())?;
-    ensure!(status == 201, "{}", String::from_utf8_lossy(response));
+    let request = json!({
+        "direction": "send", "peer": "receiver", "sources": [source.join("")], "destination": "incoming/",
+        "options": {"skip_unchanged": true, "delete": true}, "sync": {"flags": ["rsync"]},
+    });
+    let (status, response) =
+        sender.request("POST", WATCHES, Some(&request)).context("control does not answer")?;
+    ensure!(status == 201, "{response}");
     let watch = || sender.get_json(WATCHES).map_or(Value::Null, |list| list["watches"][0].clone());
     let is_idle = || watch()["state"] == "watching";
     wait(Duration::from_millis(100), is_idle)?;
 
-    let mut directories: Vec<_> = fs::read_dir(&source)?.flatten().map(|entry| entry.file_name()).collect();
-    directories.sort();
-    let (mut delays, mut scans) = (KINDS.map(|_| Vec::new()), Vec::new());
-    for directory in directories.iter().step_by(directories.len() / rounds as usize).take(rounds as usize) {
-        let name = fs::read_dir(source.join(directory))?.flatten().next().map(|entry| entry.file_name());
-        let file = Path::new(directory).join(name.unwrap_or_default());
-        let new = Path::new(directory).join("new/file");
-        // The second change follows the first without a pause, so it meets the limit of one batch per second.
-        let changes =
-            [(0, &file, Some("first")), (3, &file, Some("again")), (1, &new, Some("new")), (2, &file, None)];
-        for (kind, path, content) in changes {
-            if kind != 3 {
-                std::thread::sleep(Duration::from_secs(1));
-            }
-            let start = Instant::now();
-            fs::create_dir_all(source.join(path).with_file_name(""))?;
-            content.map_or_else(
-                || fs::remove_file(source.join(path)),
-                |text| fs::write(source.join(path), text),
-            )?;
+    let mut longest_s = f64::NAN;
+    let mut change = |pause_s, path: &Path, content: Option<&str>| {
+        sleep(Duration::from_secs(pause_s));
+        let changed = source.join(path);
+        let delay = timed(|| {
+            fs::create_dir_all(changed.with_file_name(""))?;
+            content.map_or_else(|| fs::remove_file(&changed), |text| fs::write(&changed, text))?;
             wait(Duration::from_millis(2), || {
                 fs::read_to_string(mirror.join(path)).ok().as_deref() == content
-            })?;
-            delays[kind].push(start.elapsed().as_secs_f64());
-        }
-        if installed("rsync") {
-            wait(Duration::from_millis(20), is_idle)?;
-            let start = Instant::now();
-            let status =
-                Command::new("rsync").args(["-an", "--delete"]).arg(source.join("")).arg(&mirror).status()?;
-            ensure!(status.success(), "rsync failed");
-            scans.push(start.elapsed().as_secs_f64());
-        }
-    }
+            })
+        });
+        delay.inspect(|delay_s| longest_s = longest_s.max(*delay_s))
+    };
+    let mut index = 0;
+    let changes = || {
+        let file = payload::name_of(index);
+        index += files / rounds;
+        // The second change follows the first without a pause, so it meets the limit of one batch per second.
+        Ok(figure("overwrite a file, s", change(1, &file, Some("first"))?)
+            .and("overwrite again at once, s", change(0, &file, Some("again"))?)
+            .and("create a directory, s", change(1, &file.with_file_name("new/file"), Some("new"))?)
+            .and("delete a file, s", change(1, &file, None)?))
+    };
+    let scan = || {
+        wait(Duration::from_millis(20), is_idle)?;
+        Ok(figure(
+            "scan, s",
+            run_command(tool("rsync")?.args(["-an", "--delete"]).arg(source.join("")).arg(&mirror))?,
+        ))
+    };
+    runner.run(
+        Scenario::new(format!("{files} files"))
+            .fixed_rounds(rounds)
+            .own("dwcp", changes)
+            .rival("rsync -an --delete", scan),
+    );
 
-    println!("watch: {files} files, {rounds} rounds; {}", report::load());
-    let longest = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
-    for (label, values) in KINDS.into_iter().zip(&delays).chain([("rsync -an --delete", &scans)]) {
-        if !values.is_empty() {
-            println!("{label:<24} median {:.2} s, longest {:.2} s", median(values.clone()), longest(values));
-        }
-    }
-    let watch = watch();
-    println!("{} transfers, of which {} compared everything", watch["transfers"], watch["full_comparisons"]);
-    ensure!(longest(&delays.concat()) <= 2.0 && watch["full_comparisons"] == 1, "the target is missed");
+    runner.table("All rounds");
+    ensure!(
+        watch()["full_comparisons"] == 1,
+        "the watch did not compare everything exactly once: {}",
+        watch()
+    );
+    let longest = figure("longest delay, s", longest_s).target(at_most(2.0).required());
+    runner.record("dwcp", longest.and("transfers", watch()["transfers"].as_f64().unwrap_or(f64::NAN)));
     Ok(())
 }
 

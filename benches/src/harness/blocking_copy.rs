@@ -7,28 +7,24 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::thread;
-use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::topology::pin_current_thread;
 use nix::fcntl::{FcntlArg, SpliceFFlags, fcntl, splice};
-use nix::sys::socket::{setsockopt, sockopt::TcpCongestion};
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::TcpCongestion;
 
-use crate::measure::{Cost, process_cpu};
+use super::measure::{Cost, process_cpu};
+use crate::runner::Figures;
 
 /// Copies a file over one connection into `directory`, with a CRC-32C of each chunk at both ends.
-///
-/// # Errors
-/// Fails on an I/O error or a checksum mismatch.
-pub fn copy(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>> {
-    let (mut near, mut far) = connections(1)?;
-    let (near, far) = near.pop().zip(far.pop()).context("a connection")?;
+pub(crate) fn copy(source: &Path, directory: &Path, bytes: u64) -> Result<Figures> {
     let target = directory.join("plain");
-    let cost = ends(bytes, || send(near, source), || receive(far, &target))?;
+    let figures = over_connection(bytes, |near| send(near, source), |far| receive(far, &target))?;
     ensure!(fs::metadata(&target)?.len() == bytes, "the plain program lost bytes");
-    Ok(Some(cost))
+    Ok(figures)
 }
 
 fn send(mut socket: TcpStream, source: &Path) -> Result<()> {
@@ -64,17 +60,15 @@ fn receive(mut socket: TcpStream, target: &Path) -> Result<()> {
 
 /// Copies a file with splice(2): its pages are passed to the socket by reference and copied only once, into the new
 /// file. Neither end sees the data, so it cannot be checked or encrypted.
-///
-/// # Errors
-/// Fails on an I/O error.
-pub fn splice_copy(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>> {
-    let (mut near, mut far) = connections(1)?;
-    let (near, far) = near.pop().zip(far.pop()).context("a connection")?;
+pub(crate) fn splice_copy(source: &Path, directory: &Path, bytes: u64) -> Result<Figures> {
     let target = directory.join("spliced");
-    let cost =
-        ends(bytes, || splice_all(File::open(source)?, near), || splice_all(far, File::create(&target)?))?;
+    let figures = over_connection(
+        bytes,
+        |near| splice_all(File::open(source)?, near),
+        |far| splice_all(far, File::create(&target)?),
+    )?;
     ensure!(fs::metadata(&target)?.len() == bytes, "splicing lost bytes");
-    Ok(Some(cost))
+    Ok(figures)
 }
 
 /// Splices everything through a pipe, which splice(2) requires on one side.
@@ -92,27 +86,29 @@ fn splice_all(from: impl AsFd, to: impl AsFd) -> Result<()> {
     }
 }
 
+/// Like [`ends`], and gives each its end of a new connection.
+pub(crate) fn over_connection(
+    bytes: u64,
+    send: impl FnOnce(TcpStream) -> Result<()> + Send,
+    receive: impl FnOnce(TcpStream) -> Result<()> + Send,
+) -> Result<Figures> {
+    let (mut near, mut far) = connections(1)?;
+    ends(bytes, || send(near.remove(0)), || receive(far.remove(0)))
+}
+
 /// Runs both ends, each on its own core, until the receiver has everything.
-///
-/// # Errors
-/// Fails if either end fails.
-pub fn ends(
+pub(crate) fn ends(
     bytes: u64,
     send: impl FnOnce() -> Result<()> + Send,
     receive: impl FnOnce() -> Result<()> + Send,
-) -> Result<Cost> {
-    let pid = std::process::id();
-    let (start, before) = (Instant::now(), process_cpu(pid)?);
-    thread::scope(|scope| {
-        let receiver = scope.spawn(|| pinned(1, receive));
-        let sent = scope.spawn(|| pinned(0, send)).join();
-        let received = receiver.join();
-        sent.and_then(|sent| received.map(|received| sent.and(received)))
-    })
-    .ok()
-    .context("a thread panicked")??;
-    let (wall_s, cpu_s) = (start.elapsed().as_secs_f64(), (process_cpu(pid)? - before).as_secs_f64());
-    Ok(Cost { wall_s, cpu_s, bytes })
+) -> Result<Figures> {
+    let both = || {
+        thread::scope(|scope| {
+            let threads = [scope.spawn(|| pinned(1, receive)), scope.spawn(|| pinned(0, send))];
+            threads.into_iter().try_for_each(|end| end.join().ok().context("a thread panicked")?)
+        })
+    };
+    Ok(Cost::of(|| process_cpu(std::process::id()), both)?.figures(bytes))
 }
 
 fn pinned(core: usize, work: impl FnOnce() -> Result<()>) -> Result<()> {
@@ -122,10 +118,7 @@ fn pinned(core: usize, work: impl FnOnce() -> Result<()>) -> Result<()> {
 }
 
 /// Opens `count` loopback connections with CUBIC and returns both ends.
-///
-/// # Errors
-/// Fails if a connection cannot be established.
-pub fn connections(count: usize) -> Result<(Vec<TcpStream>, Vec<TcpStream>)> {
+pub(crate) fn connections(count: usize) -> Result<(Vec<TcpStream>, Vec<TcpStream>)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let (mut near, mut far) = (Vec::new(), Vec::new());
     for _ in 0..count {

@@ -10,14 +10,11 @@ use anyhow::{Result, anyhow};
 use dwcp_wan::Namespace;
 
 /// A backlogged TCP connection.
-pub struct CompetingFlow(JoinHandle<std::io::Result<(u64, f64)>>);
+pub(crate) struct CompetingFlow(JoinHandle<std::io::Result<(u64, f64)>>);
 
 impl CompetingFlow {
     /// Connects and sends for `time` in the background.
-    ///
-    /// # Errors
-    /// Fails if the connection cannot be established.
-    pub fn begin(from: &Namespace, to: &Namespace, address: IpAddr, time: Duration) -> Result<Self> {
+    pub(crate) fn begin(from: &Namespace, to: &Namespace, address: IpAddr, time: Duration) -> Result<Self> {
         let listener = to.run(|| TcpListener::bind((address, 0)))?;
         let listen_address = listener.local_addr()?;
         let mut sender = from.run(|| TcpStream::connect(listen_address))?;
@@ -45,15 +42,17 @@ impl CompetingFlow {
     }
 
     /// Waits for the flow to end. Returns the bytes received and the seconds elapsed.
-    ///
-    /// # Errors
-    /// Fails on a connection error.
-    pub fn end(self) -> Result<(u64, f64)> {
+    pub(crate) fn end(self) -> Result<(u64, f64)> {
         Ok(self.0.join().map_err(|_| anyhow!("the competing flow's thread panicked"))??)
     }
 }
 
+/// Measures a connection beside an earlier flow. Returns its bytes and its seconds.
+pub(crate) fn late_flow(from: &Namespace, to: &Namespace, address: IpAddr) -> Result<(u64, f64)> {
+    CompetingFlow::begin(from, to, address, MEASURED_TIME)?.end()
+}
+
 /// The head start of the first flow.
-pub const HEAD_START: Duration = Duration::from_secs(3);
+pub(crate) const HEAD_START: Duration = Duration::from_secs(3);
 /// How long the second flow is measured.
-pub const MEASURED_TIME: Duration = Duration::from_secs(20);
+pub(crate) const MEASURED_TIME: Duration = Duration::from_secs(20);

@@ -3,10 +3,10 @@ use std::fs;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command as Program, Stdio};
+use std::process::Child;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, bail, ensure};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::{
     Access, Attach, Attached, CONGESTION_AUTO, Command, ConfigEnd, Event, Export, Fairness, IPC_VERSION,
@@ -14,37 +14,53 @@ use dwcp_abi::ipc::{
 };
 use dwcp_abi::shm::{Consumer, NodeCounter, Producer, RECORD_BYTES_MAX, WorkerCounter};
 use dwcp_abi::wire::TreeOptions;
-use dwcp_sys::ipc::{DaemonLink, send_message};
+use dwcp_sys::ipc::{DaemonLink, LinkError, send_message};
 use dwcp_sys::shm::MappedSection;
+use dwcp_testkit::bench::start_dataplane;
 use dwcp_testkit::{Process, try_until};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 
-use crate::measure::{peak_resident_bytes, process_cpu};
+use crate::runner::{Build, Skipped, setting};
 
 /// Timeout for any operation.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A dataplane's configuration.
-#[derive(Debug, Clone, Copy)]
-pub struct NodeConfig {
-    /// Workers.
-    pub workers: u16,
-    /// Lanes of a job.
-    pub lanes: u16,
-    /// Whether payload is encrypted.
-    pub cipher: Cipher,
+/// The settings of both dataplanes of a pair.
+#[derive(Clone, Copy)]
+pub(crate) struct PairOptions<'a> {
+    pub(crate) workers: u16,
+    /// The lanes that a job requests; 0 uses the configured default.
+    pub(crate) lanes: u16,
+    pub(crate) transport: Transport,
+    /// The number of the proactor's backend in the attach request.
+    pub(crate) backend: u8,
+    /// The address at which the sender listens for a tunnel, and the target on the receiver's loopback.
+    pub(crate) tunnel: Option<[&'a str; 2]>,
 }
 
-impl NodeConfig {
+impl Default for PairOptions<'_> {
+    /// One worker with the product's defaults: 32 initial lanes, TLS 1.3 and kernel-sized socket buffers.
+    fn default() -> Self {
+        let lanes = setting("DWCP_BENCH_LANES", 0) as u16;
+        let backend = setting("DWCP_BENCH_BACKEND", 0) as u8;
+        Self { workers: 1, lanes, transport: defaults(), backend, tunnel: None }
+    }
+}
+
+impl PairOptions<'_> {
+    /// Names the cipher, the lanes and the workers.
+    pub(crate) fn label(&self) -> String {
+        let count = |number, noun| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
+        let cipher = if self.transport.encrypt { "tls" } else { "clear" };
+        format!("dwcp {cipher}, {}, {}", count(self.lanes, "lane"), count(self.workers, "worker"))
+    }
+
     /// Settings for short paths, on which many lanes cost more than they gain.
-    #[must_use]
-    pub fn transport(self) -> Transport {
-        Transport {
+    pub(crate) fn short_path(cipher: Cipher, lanes: u16, workers: u16) -> Self {
+        let transport = Transport {
             min_streams: 1,
-            initial_streams: self.lanes,
-            encrypt: self.cipher == Cipher::Tls,
+            initial_streams: lanes,
+            encrypt: cipher == Cipher::Tls,
             congestion: CUBIC,
             connect_timeout_ms: 5_000,
             read_timeout_ms: 30_000,
@@ -55,13 +71,13 @@ impl NodeConfig {
             delta_portfolio: true,
             baseline_store_bytes: 0,
             ..defaults()
-        }
+        };
+        Self { workers, lanes, transport, ..Self::default() }
     }
 }
 
 /// The default settings (`crates/base/config`), except for the log level.
-#[must_use]
-pub fn defaults() -> Transport {
+pub(crate) fn defaults() -> Transport {
     Transport {
         links: PathClassification::Hybrid,
         min_streams: 16,
@@ -99,7 +115,7 @@ pub fn defaults() -> Transport {
 
 /// Whether payload is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cipher {
+pub(crate) enum Cipher {
     /// TLS off after the handshake.
     Plaintext,
     /// TLS 1.3.
@@ -107,9 +123,9 @@ pub enum Cipher {
 }
 
 /// A running dataplane.
-pub struct Node {
+pub(crate) struct Dataplane {
     /// Its directory. The peer may write to `export` in it.
-    pub root: PathBuf,
+    pub(crate) root: PathBuf,
     process: Process,
     socket: UnixStream,
     attached: Attached,
@@ -118,33 +134,17 @@ pub struct Node {
     events: Vec<Consumer<MappedSection>>,
 }
 
-impl Node {
+impl Dataplane {
     /// Starts a dataplane under `root`, on the cores `first_core`, `first_core + 1`, …
-    ///
-    /// # Errors
-    /// Fails if it does not start.
-    pub fn start(root: &Path, config: NodeConfig, first_core: u16, listen: &str) -> Result<Self> {
-        Self::start_program(&binary()?, root, config, first_core, listen)
-    }
-
-    pub(crate) fn start_program(
-        program: &Path,
+    pub(crate) fn start(
+        build: &Build,
         root: &Path,
-        config: NodeConfig,
+        config: PairOptions<'_>,
         first_core: u16,
         listen: &str,
     ) -> Result<Self> {
         fs::create_dir_all(root.join("export"))?;
-        let mut command = Program::new(program);
-        command
-            .arg("--state-dir")
-            .arg(root.join("state"))
-            .arg("--runtime-dir")
-            .arg(root.join("run"))
-            .env("DWCP_LOG_LEVEL", std::env::var("DWCP_LOG_LEVEL").unwrap_or("error".to_owned()))
-            .stdout(Stdio::null());
-        let mut process = Process::spawn(&mut command)
-            .with_context(|| format!("{}: build it first, as cargo xtask bench does", program.display()))?;
+        let mut process = start_dataplane(&build.dataplane, root)?;
         let socket = connect(&root.join("run/dataplane.sock"), &mut process)?;
         let online = std::thread::available_parallelism()?.get() as u16;
         let cores: Vec<u8> =
@@ -153,33 +153,28 @@ impl Node {
             version: IPC_VERSION,
             workers: config.workers,
             cores: &cores,
-            backend: crate::setting("DWCP_BENCH_BACKEND", 0) as u8,
+            backend: config.backend,
             hugepages: true,
             buffer_bytes: BUFFER_BYTES,
             workers_max: 0,
             lanes_max: 0,
             listen: listen.as_bytes(),
         };
-        let (attached, link) = DaemonLink::request(&socket, attach)?;
+        let (attached, link) = match DaemonLink::request(&socket, attach) {
+            // A dataplane starts no workers for a control with another version, and closes the connection.
+            Err(LinkError::Closed | LinkError::Version { .. }) if build.is_release => {
+                bail!(Skipped(format!("its dataplane does not accept IPC version {IPC_VERSION}")))
+            }
+            result => result?,
+        };
         let regions = || link.workers.iter().map(|worker| &worker.region);
         let commands = regions().map(|region| region.command_producer()).collect::<Result<_, _>>()?;
         let events = regions().map(|region| region.event_consumer()).collect::<Result<_, _>>()?;
         Ok(Self { root: root.to_owned(), process, socket, attached, link, commands, events })
     }
 
-    /// Sends a runtime configuration with one peer at `address` (empty if the peer dials us) and an export for it.
-    ///
-    /// # Errors
-    /// Fails if the dataplane has exited.
-    pub fn configure(&self, transport: Transport, peer: &Self, address: &str) -> Result<()> {
-        self.configure_with(transport, peer, address, &[])
-    }
-
-    /// The same with additional messages, such as tunnels.
-    ///
-    /// # Errors
-    /// Fails if the dataplane has exited.
-    pub fn configure_with(
+    /// Configures one peer at `address` (empty if the peer dials us), an export for it, and the messages in `more`.
+    pub(crate) fn configure(
         &self,
         transport: Transport,
         peer: &Self,
@@ -212,30 +207,15 @@ impl Node {
     }
 
     /// Waits until the configuration is applied, because an earlier command would find no peer.
-    ///
-    /// # Errors
-    /// Fails on timeout.
-    pub fn await_config(&self) -> Result<()> {
+    pub(crate) fn await_config(&self) -> Result<()> {
         // A read that races with an update is retried.
         let is_applied =
             || self.link.node.stats().is_ok_and(|values| values.value(NodeCounter::ConfigGeneration) > 0);
         try_until("the configuration is applied", is_applied)
     }
 
-    /// Sends a file or tree to the peer's export and waits until it is durable there.
-    ///
-    /// # Errors
-    /// Fails if the job fails.
-    pub fn send(&mut self, job: u64, source: &Path, lanes: u16) -> Result<()> {
-        self.begin(job, source, lanes)?;
-        self.await_end(job)
-    }
-
-    /// Like [`Self::send`], but does not wait.
-    ///
-    /// # Errors
-    /// Fails if the dataplane does not accept the command.
-    pub fn begin(&mut self, job: u64, source: &Path, lanes: u16) -> Result<()> {
+    /// Starts to send a file or tree to the peer's export.
+    pub(crate) fn begin(&mut self, job: u64, source: &Path, lanes: u16) -> Result<()> {
         let path = source.as_os_str().as_encoded_bytes();
         let mut sources = (path.len() as u16).to_le_bytes().to_vec();
         sources.extend(path);
@@ -258,34 +238,24 @@ impl Node {
     }
 
     /// Stops the dataplane gracefully and waits for it.
-    ///
-    /// # Errors
-    /// Fails if it has already exited or exits with an error.
-    pub fn end(mut self) -> Result<()> {
-        kill(Pid::from_raw(self.process.id() as i32), Signal::SIGTERM)?;
-        let status = self.process.wait()?;
+    pub(crate) fn end(mut self) -> Result<()> {
+        let status = self.process.stop()?;
         ensure!(status.success(), "the dataplane ended: {status}");
         Ok(())
     }
 
     /// Sums a counter over all workers.
-    ///
-    /// # Errors
-    /// Fails if a worker died while publishing its counters.
-    pub fn worker_counter(&self, counter: WorkerCounter) -> Result<u64> {
+    pub(crate) fn worker_counter(&self, counter: WorkerCounter) -> Result<u64> {
         let pages = self.link.workers.iter().map(|worker| worker.region.stats());
         pages.map(|page| Ok(page?.value(counter))).sum()
     }
 
     /// Reads a process-wide counter.
-    ///
-    /// # Errors
-    /// Fails if the dataplane died while publishing its counters.
-    pub fn node_counter(&self, counter: NodeCounter) -> Result<u64> {
+    pub(crate) fn node_counter(&self, counter: NodeCounter) -> Result<u64> {
         Ok(self.link.node.stats()?.value(counter))
     }
 
-    fn await_end(&mut self, wanted: u64) -> Result<()> {
+    pub(crate) fn await_end(&mut self, wanted: u64) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         let mut record = vec![0; RECORD_BYTES_MAX];
         loop {
@@ -318,31 +288,8 @@ impl Node {
         Ok(())
     }
 
-    /// CPU time of all its threads so far.
-    ///
-    /// # Errors
-    /// Fails if it has exited.
-    pub fn cpu(&self) -> Result<Duration> {
-        process_cpu(self.process.id())
-    }
-
-    /// Peak resident bytes so far.
-    ///
-    /// # Errors
-    /// Fails if it has exited.
-    pub fn peak_resident_bytes(&self) -> Result<u64> {
-        peak_resident_bytes(self.process.id())
-    }
-}
-
-/// The dataplane built with this benchmark, unless `DWCP_BENCH_DATAPLANE` selects another.
-///
-/// # Errors
-/// Fails if this process cannot find its own program.
-pub fn binary() -> Result<PathBuf> {
-    match std::env::var_os("DWCP_BENCH_DATAPLANE") {
-        Some(path) => Ok(path.into()),
-        None => Ok(std::env::current_exe()?.with_file_name("dwcp-dataplane")),
+    pub(crate) fn pid(&self) -> u32 {
+        self.process.id()
     }
 }
 
@@ -354,8 +301,8 @@ fn connect(path: &Path, process: &mut Child) -> Result<UnixStream> {
 }
 
 /// The default of `buffer_memory`.
-pub const BUFFER_BYTES: u64 = 64 << 20;
+pub(crate) const BUFFER_BYTES: u64 = 64 << 20;
 /// `Transport::congestion` for cubic.
-pub const CUBIC: u8 = 2;
+pub(crate) const CUBIC: u8 = 2;
 /// `Transport::congestion` for bbr.
-pub const BBR: u8 = 1;
+pub(crate) const BBR: u8 = 1;

@@ -1,39 +1,43 @@
 //! A node with the settings of the benchmarks, and the requests that they make.
-use std::fs;
 use std::ops::Deref;
 use std::path::Path;
+use std::{fmt, fs};
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_testkit::process::{family, threads};
-use dwcp_testkit::{Host, Node, Setup, address, free_port};
+use dwcp_testkit::{Node, Setup, address, free_port};
 use dwcp_wan::Namespace;
 use nix::sched::{sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
+use crate::runner::Build;
+
 /// A running node, which has the methods of a [`Node`] too.
-pub struct FullNode {
+pub(crate) struct FullNode {
     node: Node,
     api: String,
 }
 
-/// The programs that were built with this benchmark, unless `DWCP_BENCH_PROGRAMS` selects others.
-#[must_use]
-pub fn host() -> Host {
-    match std::env::var_os("DWCP_BENCH_PROGRAMS") {
-        // Commands run in the node's directory, from which a relative path would lead elsewhere.
-        Some(directory) => {
-            Host { programs: std::env::current_dir().unwrap_or_default().join(directory), ..Host::default() }
-        }
-        None => Host::default(),
+/// Joins nodes into a cluster. Each listens for the others on its address.
+pub(crate) fn form_cluster(nodes: &[&Node], addresses: &[impl fmt::Display]) -> Result<()> {
+    nodes[0].try_ok(&format!("cluster init --address {}:6000", addresses[0]))?;
+    for (node, address) in nodes.iter().zip(addresses).skip(1) {
+        let token = nodes[0].try_ok("cluster token")?;
+        node.try_ok(&format!("cluster join --token {token} --address {address}:6000"))?;
     }
+    Ok(())
+}
+
+/// Exports a directory to all members. They may read it too, because deltas need that.
+pub(crate) fn export_to_members(node: &Node, name: &str, directory: &Path) -> Result<()> {
+    fs::create_dir_all(directory)?;
+    node.try_ok(&format!("exports add {name} {} --access read-write --members all", directory.display()))
+        .map(drop)
 }
 
 /// Lets every thread run on all CPUs. Nodes that share a machine would all pin their workers to the same one.
-///
-/// # Errors
-/// Fails if the affinity of this process cannot be read.
-pub fn unpin(pid: u32) -> Result<()> {
+pub(crate) fn unpin(pid: u32) -> Result<()> {
     let all = sched_getaffinity(Pid::from_raw(0))?;
     for thread in family(pid).into_iter().flat_map(threads) {
         // A thread may have exited in the meantime.
@@ -44,24 +48,20 @@ pub fn unpin(pid: u32) -> Result<()> {
 
 impl FullNode {
     /// Starts a node on loopback with one worker on `core`, and waits until it is ready.
-    ///
-    /// # Errors
-    /// Fails if it does not start.
-    pub fn start(home: &Path, name: &'static str, core: u16) -> Result<Self> {
+    pub(crate) fn start(build: &Build, home: &Path, name: &'static str, core: u16) -> Result<Self> {
         let settings = json!({
             "security": {"enable_tls": false},
             "transport": {"congestion_algorithm": "cubic"},
             "dataplane": {"workers": 1, "cores": [core]},
         });
-        Self::launch(Setup::new(name, home).on(host()).listening_at(&address()).with(&settings))
+        Self::launch(Setup::new(name, home).on(build.host()).listening_at(&address()).with(&settings))
     }
 
     /// Starts a node that listens for peers on the address `ip` of a namespace, and waits until it is ready.
-    ///
-    /// # Errors
-    /// Fails if it does not start.
-    pub fn start_in(namespace: &Namespace, ip: &str, setup: Setup) -> Result<Self> {
-        Self::launch(setup.on(host().in_network(namespace)).listening_at(&format!("{ip}:{}", free_port())))
+    pub(crate) fn start_in(build: &Build, namespace: &Namespace, ip: &str, setup: Setup) -> Result<Self> {
+        Self::launch(
+            setup.on(build.host().in_network(namespace)).listening_at(&format!("{ip}:{}", free_port())),
+        )
     }
 
     fn launch(setup: Setup) -> Result<Self> {
@@ -74,25 +74,18 @@ impl FullNode {
     }
 
     /// Where its HTTP interface listens.
-    #[must_use]
-    pub fn api(&self) -> &str {
+    pub(crate) fn api(&self) -> &str {
         &self.api
     }
 
     /// Submits a transfer to the peer's export and returns its ID.
-    ///
-    /// # Errors
-    /// Fails if the request is rejected.
-    pub fn submit(&self, peer: &str, source: &Path, lanes: u16) -> Result<u64> {
+    pub(crate) fn submit(&self, peer: &str, source: &Path, lanes: u16) -> Result<u64> {
         let response = self.submit_with(peer, source, json!({ "options": { "streams": lanes } }))?;
         response["id"].as_u64().context("the response has no transfer ID")
     }
 
     /// Submits a transfer whose request also has the fields of the object `body`, and returns the response.
-    ///
-    /// # Errors
-    /// Fails if the request is rejected.
-    pub fn submit_with(&self, peer: &str, source: &Path, mut body: Value) -> Result<Value> {
+    pub(crate) fn submit_with(&self, peer: &str, source: &Path, mut body: Value) -> Result<Value> {
         body["direction"] = json!("send");
         body["peer"] = json!(peer);
         body["sources"] = json!([source]);
@@ -104,18 +97,12 @@ impl FullNode {
     }
 
     /// Returns a transfer's current status.
-    ///
-    /// # Errors
-    /// Fails if the request fails.
-    pub fn transfer(&self, id: u64) -> Result<Value> {
+    pub(crate) fn transfer(&self, id: u64) -> Result<Value> {
         self.get_json(&format!("/api/v1/dwcp/transfers/{id}"))
     }
 
     /// Returns the body of the response to a `GET`.
-    ///
-    /// # Errors
-    /// Fails if the request fails or the body is not JSON.
-    pub fn get_json(&self, path: &str) -> Result<Value> {
+    pub(crate) fn get_json(&self, path: &str) -> Result<Value> {
         let (_, body) = self.request("GET", path, None).context("control does not answer")?;
         Ok(serde_json::from_str(&body)?)
     }

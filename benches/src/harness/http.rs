@@ -6,8 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
+use super::full_node::FullNode;
+use super::measure::{Cost, process_cpu, timed};
+use crate::runner::{Figures, Target, figure};
+
 /// A persistent connection.
-pub struct Connection {
+pub(crate) struct Connection {
     stream: BufReader<TcpStream>,
     line: String,
     body: Vec<u8>,
@@ -15,10 +19,7 @@ pub struct Connection {
 
 impl Connection {
     /// Connects to `host:port`.
-    ///
-    /// # Errors
-    /// Fails if the connection is refused.
-    pub fn open(address: &str) -> Result<Self> {
+    pub(crate) fn open(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address).with_context(|| address.to_owned())?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -26,40 +27,28 @@ impl Connection {
     }
 
     /// Sends a `GET` and returns the status and body.
-    ///
-    /// # Errors
-    /// Fails on a connection error or a malformed response.
-    pub fn get(&mut self, path: &str) -> Result<(u16, &[u8])> {
+    pub(crate) fn get(&mut self, path: &str) -> Result<(u16, &[u8])> {
         self.send("GET", path, "")?;
         self.receive()
     }
 
     /// Sends a `POST` with a JSON body and returns the status and body.
-    ///
-    /// # Errors
-    /// Fails on a connection error or a malformed response.
-    pub fn post(&mut self, path: &str, body: &str) -> Result<(u16, &[u8])> {
+    pub(crate) fn post(&mut self, path: &str, body: &str) -> Result<(u16, &[u8])> {
         self.send("POST", path, body)?;
         self.receive()
     }
 
-    /// Times one `GET`.
-    ///
-    /// # Errors
-    /// As [`Self::get`], or if the status is not 200.
-    pub fn time(&mut self, path: &str) -> Result<Duration> {
-        let start = Instant::now();
-        let (status, _) = self.get(path)?;
-        let took = start.elapsed();
-        ensure!(status == 200, "{path} answered {status}");
-        Ok(took)
+    /// Returns the seconds that one `GET` takes. Its status must be 200.
+    pub(crate) fn time(&mut self, path: &str) -> Result<f64> {
+        timed(|| {
+            let (status, _) = self.get(path)?;
+            ensure!(status == 200, "{path} answered {status}");
+            Ok(())
+        })
     }
 
     /// Writes a request without waiting for the response.
-    ///
-    /// # Errors
-    /// Fails on a connection error.
-    pub fn send(&mut self, method: &str, path: &str, body: &str) -> Result<()> {
+    pub(crate) fn send(&mut self, method: &str, path: &str, body: &str) -> Result<()> {
         let more = match body {
             "" => String::new(),
             body => format!("content-type: application/json\r\ncontent-length: {}\r\n", body.len()),
@@ -70,10 +59,7 @@ impl Connection {
     }
 
     /// Reads the next response.
-    ///
-    /// # Errors
-    /// Fails on a connection error or a malformed response.
-    pub fn receive(&mut self) -> Result<(u16, &[u8])> {
+    pub(crate) fn receive(&mut self) -> Result<(u16, &[u8])> {
         self.read_line()?;
         let status = self.line.split(' ').nth(1).and_then(|text| text.parse().ok());
         let status = status.with_context(|| format!("no status in {:?}", self.line))?;
@@ -101,6 +87,31 @@ impl Connection {
         ensure!(self.stream.read_line(&mut self.line)? > 0, "the connection was closed");
         Ok(())
     }
+}
+
+/// Keeps one request in flight on each connection for three seconds, and returns control's request rate.
+pub(crate) fn saturate(
+    node: &FullNode,
+    connections: usize,
+    target: Target,
+    send: impl Fn(&mut Connection) -> Result<()>,
+) -> Result<Figures> {
+    let mut connections =
+        (0..connections).map(|_| Connection::open(node.api())).collect::<Result<Vec<_>>>()?;
+    let mut count = 0.0;
+    let cpu = || process_cpu(node.control());
+    let cost = Cost::of(cpu, || {
+        let started = Instant::now();
+        while started.elapsed() < Duration::from_secs(3) {
+            connections.iter_mut().try_for_each(&send)?;
+            for connection in &mut connections {
+                ensure!(connection.receive()?.0 == 200, "control does not answer 200");
+                count += 1.0;
+            }
+        }
+        Ok(())
+    })?;
+    Ok(figure("requests/s", count / cost.wall_s).target(target).and("requests per CPU s", count / cost.cpu_s))
 }
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,48 +2,64 @@
 //! includes their own waited-for descendants. Running processes are measured with their CPU clock, which covers all
 //! threads, including io_uring's.
 use std::fs;
+use std::hint::black_box;
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use dwcp_testkit::process::family;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::time::{ClockId, clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
 
-/// Wall time, total CPU time and payload size of one run.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Cost {
-    /// Seconds from start to end.
-    pub wall_s: f64,
-    /// Seconds of user and system time of all processes.
-    pub cpu_s: f64,
-    /// Payload.
-    pub bytes: u64,
+use crate::runner::{Figures, figure};
+
+/// The wall time of one run, and the user and system time of all its processes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Cost {
+    pub(crate) wall_s: f64,
+    pub(crate) cpu_s: f64,
 }
 
 impl Cost {
-    /// Payload per second of wall time, in Gbit/s.
-    #[must_use]
-    pub fn gbit_per_s(&self) -> f64 {
-        self.bytes as f64 * 8e-9 / self.wall_s
+    /// Runs `work`, and reads the clock `cpu` before and after it.
+    pub(crate) fn of(cpu: impl Fn() -> Result<Duration>, work: impl FnOnce() -> Result<()>) -> Result<Self> {
+        let before = cpu()?;
+        let wall_s = timed(work)?;
+        Ok(Self { wall_s, cpu_s: (cpu()? - before).as_secs_f64() })
+    }
+
+    /// The figures of a run that has moved `bytes`.
+    pub(crate) fn figures(self, bytes: u64) -> Figures {
+        figure("s", self.wall_s).and("Gbit/s", bytes as f64 * 8e-9 / self.wall_s).and("CPU s", self.cpu_s)
     }
 }
 
-/// Runs `work` and measures the CPU time of the children that it waits for.
-///
-/// # Errors
-/// Fails if `work` fails.
-pub fn children(bytes: u64, work: impl FnOnce() -> Result<()>) -> Result<Cost> {
-    let (start, before) = (Instant::now(), children_cpu()?);
-    work()?;
-    Ok(Cost { wall_s: start.elapsed().as_secs_f64(), cpu_s: (children_cpu()? - before).as_secs_f64(), bytes })
+/// The wall time of `work` in seconds.
+pub(crate) fn timed<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
+    let started = Instant::now();
+    black_box(work()?);
+    Ok(started.elapsed().as_secs_f64())
+}
+
+/// Runs a command that must succeed, and returns its wall time in seconds.
+pub(crate) fn run_command(command: &mut Command) -> Result<f64> {
+    timed(|| {
+        let output =
+            command.stdin(Stdio::null()).output().with_context(|| format!("cannot start {command:?}"))?;
+        ensure!(output.status.success(), "{command:?}: {output:?}");
+        Ok(())
+    })
+}
+
+/// Compares two files or trees.
+pub(crate) fn same_trees(source: &Path, copy: &Path) -> Result<()> {
+    run_command(Command::new("diff").args(["-rq", "--no-dereference"]).args([source, copy])).map(drop)
 }
 
 /// CPU time of the children that have been waited for.
-///
-/// # Errors
-/// Fails if `getrusage` fails.
-pub fn children_cpu() -> Result<Duration> {
+pub(crate) fn children_cpu() -> Result<Duration> {
     let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
     let microseconds =
         |time: nix::sys::time::TimeVal| time.tv_sec() as u64 * 1_000_000 + time.tv_usec() as u64;
@@ -51,63 +67,66 @@ pub fn children_cpu() -> Result<Duration> {
 }
 
 /// CPU time of all threads of a running process.
-///
-/// # Errors
-/// Fails if the process has exited.
-pub fn process_cpu(pid: u32) -> Result<Duration> {
+pub(crate) fn process_cpu(pid: u32) -> Result<Duration> {
     let clock = clock_getcpuclockid(Pid::from_raw(pid as i32)).context("the process has exited")?;
     Ok(Duration::from(clock_gettime(clock)?))
 }
 
 /// CPU time of a process and its living descendants in seconds.
-#[must_use]
-pub fn family_cpu_s(pid: u32) -> f64 {
+pub(crate) fn family_cpu_s(pid: u32) -> f64 {
     family(pid).into_iter().filter_map(|pid| process_cpu(pid).ok()).map(|time| time.as_secs_f64()).sum()
 }
 
 /// CPU time of the calling thread in seconds.
-///
-/// # Errors
-/// Fails if the clock cannot be read.
-pub fn thread_cpu_s() -> Result<f64> {
+pub(crate) fn thread_cpu_s() -> Result<f64> {
     Ok(Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)?).as_secs_f64())
 }
 
 /// Peak resident bytes of a running process, including huge pages.
-///
-/// # Errors
-/// Fails if the process has exited.
-pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let kib = |key: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(key));
-        line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0)
-    };
-    Ok((kib("VmHWM:") + kib("HugetlbPages:")) * 1024)
+pub(crate) fn peak_resident_bytes(pid: u32) -> Result<u64> {
+    status_bytes(pid, &["VmHWM", "HugetlbPages"])
 }
 
-/// The median; NaN for an empty list.
-#[must_use]
-pub fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    let middle = values.len() / 2;
-    match values.len() {
-        0 => f64::NAN,
-        length if length % 2 == 1 => values[middle],
-        _ => f64::midpoint(values[middle - 1], values[middle]),
+/// The sum of some sizes in proc_pid_status(5).
+pub(crate) fn status_bytes(pid: u32, keys: &[&str]) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let fields = status.lines().filter_map(|line| line.split_once(':')).filter(|(key, _)| keys.contains(key));
+    Ok(fields.filter_map(|(_, value)| value.split_whitespace().next()?.parse::<u64>().ok()).sum::<u64>()
+        << 10)
+}
+
+pub(crate) fn in_mib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
+/// The time of all CPUs since boot, from `/proc/stat`.
+pub(crate) struct CpuTicks {
+    idle: u64,
+    total: u64,
+}
+
+impl CpuTicks {
+    pub(crate) fn read() -> Result<Self> {
+        let text = fs::read_to_string("/proc/stat")?;
+        // The fields are user, nice, system, idle, iowait, irq, softirq and steal.
+        let ticks: Vec<u64> =
+            text.split_whitespace().skip(1).take(8).map(str::parse).collect::<Result<_, _>>()?;
+        Ok(Self {
+            idle: ticks.get(3..5).context("/proc/stat is too short")?.iter().sum(),
+            total: ticks.iter().sum(),
+        })
+    }
+
+    /// The share of the time since `earlier` in which the CPUs were not idle.
+    pub(crate) fn busy_since(&self, earlier: &Self) -> f64 {
+        1.0 - self.idle.saturating_sub(earlier.idle) as f64
+            / self.total.saturating_sub(earlier.total).max(1) as f64
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn medians() {
-        assert_eq!(median(vec![3.0, 1.0, 2.0]), 2.0);
-        assert_eq!(median(vec![4.0, 1.0]), 2.5);
-        assert!(median(Vec::new()).is_nan());
-    }
 
     #[test]
     fn our_own_cpu_time_and_memory() {

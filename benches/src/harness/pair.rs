@@ -1,131 +1,137 @@
-//! Two dataplanes at the ends of a WAN link. Unless overridden, they use the defaults: 32 initial lanes, TLS 1.3 and
-//! kernel-sized socket buffers. Used by the benchmarks over emulated links.
-use std::net::IpAddr;
+//! A sending and a receiving dataplane, on loopback or at the ends of a link.
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use dwcp_abi::ipc::{Setup, Transport};
+use anyhow::Result;
+use dwcp_abi::ipc::{Setup, Tunnel, TunnelAllow};
 use dwcp_abi::shm::{NodeCounter, WorkerCounter};
+use dwcp_testkit::bench::Scratch;
+use dwcp_testkit::bench::payload::same;
 use dwcp_testkit::try_until;
-use dwcp_wan::Namespace;
+use dwcp_wan::{Emulator, Namespace};
 
-use crate::node::{Cipher, Node, NodeConfig, defaults};
-use crate::scratch::Scratch;
-use crate::setting;
+use super::dataplane::{Dataplane, PairOptions};
+use super::link::SECOND;
+use super::measure::{Cost, in_mib, peak_resident_bytes, process_cpu};
+use crate::runner::{Build, Figures, Target, figure};
 
-/// A sender and a receiver.
-pub struct WanPair {
-    sender: Node,
-    receiver: Node,
-    next_job: u64,
+pub(crate) struct Pair {
+    sender: Dataplane,
+    receiver: Dataplane,
+    lanes: u16,
+    last_job: u64,
+    // Declared last, so that the processes end before their files are removed.
+    _directory: Scratch,
 }
 
-impl WanPair {
-    /// Starts both. The receiver listens at `address`.
-    ///
-    /// # Errors
-    /// Fails if a dataplane does not start.
-    pub fn start(scratch: &Scratch, first: &Namespace, second: &Namespace, address: IpAddr) -> Result<Self> {
-        Self::start_with(scratch, first, second, address, defaults(), &[], &[])
+impl Pair {
+    pub(crate) fn on_loopback(build: &Build, scratch: &Scratch, options: PairOptions<'_>) -> Result<Self> {
+        Self::start(build, scratch, None, &dwcp_testkit::address(), options)
     }
 
-    /// Starts both with custom settings, and extra configuration for each, such as tunnels.
-    ///
-    /// # Errors
-    /// Fails if a dataplane does not start.
-    pub fn start_with(
+    /// Starts a pair with default settings at the ends of an emulated link.
+    pub(crate) fn across(build: &Build, scratch: &Scratch, wan: &Emulator) -> Result<Self> {
+        Self::across_with(build, scratch, wan, PairOptions::default())
+    }
+
+    pub(crate) fn across_with(
+        build: &Build,
         scratch: &Scratch,
-        first: &Namespace,
-        second: &Namespace,
-        address: IpAddr,
-        transport: Transport,
-        sender_setup: &[Setup<'_>],
-        receiver_setup: &[Setup<'_>],
+        wan: &Emulator,
+        options: PairOptions<'_>,
     ) -> Result<Self> {
-        let root = scratch.fresh("pair")?;
-        let address = format!("{address}:9000");
-        let config = NodeConfig { workers: 1, lanes: transport.initial_streams, cipher: Cipher::Tls };
-        let sender = first.run(|| Node::start(&root.join("a"), config, 0, ""))?;
-        let receiver = second.run(|| Node::start(&root.join("b"), config, 1, &address))?;
-        sender.configure_with(transport, &receiver, &address, sender_setup)?;
-        receiver.configure_with(transport, &sender, "", receiver_setup)?;
+        Self::start(build, scratch, Some([wan.first(), wan.second()]), &format!("{SECOND}:9000"), options)
+    }
+
+    /// The receiver listens at `address`.
+    pub(crate) fn start(
+        build: &Build,
+        scratch: &Scratch,
+        ends: Option<[&Namespace; 2]>,
+        address: &str,
+        options: PairOptions<'_>,
+    ) -> Result<Self> {
+        let directory = scratch.child()?;
+        let start_at = |end: u16, listen: &str| {
+            let root = directory.path().join(end.to_string());
+            let start = || Dataplane::start(build, &root, options, end * options.workers, listen);
+            ends.map_or_else(start, |ends| ends[usize::from(end)].run(start))
+        };
+        let sender = start_at(0, "")?;
+        let receiver = start_at(1, address)?;
+        let listener = options.tunnel.map(|[listen, target]| {
+            Setup::Tunnel(Tunnel { listen: listen.as_bytes(), peer: b"peer", target: target.as_bytes() })
+        });
+        let any_port = TunnelAllow { peer: b"", host: b"127.0.0.1", port_first: 1, port_last: u16::MAX };
+        let permission = options.tunnel.map(|_| Setup::TunnelAllow(any_port));
+        sender.configure(options.transport, &receiver, address, listener.as_slice())?;
+        receiver.configure(options.transport, &sender, "", permission.as_slice())?;
         sender.await_config()?;
         receiver.await_config()?;
-        Ok(Self { sender, receiver, next_job: 1 })
+        Ok(Self { sender, receiver, lanes: options.lanes, last_job: 0, _directory: directory })
     }
 
-    /// Sends a file or tree and waits until it is durable at the other end.
-    ///
-    /// # Errors
-    /// Fails if the job fails.
-    pub fn send(&mut self, source: &Path) -> Result<()> {
-        let job = self.next_job;
-        self.next_job += 1;
-        self.sender.send(job, source, lanes())
+    /// Measures one file on a new pair on loopback that has sent another file before, and verifies the copy.
+    pub(crate) fn measure_file(
+        build: &Build,
+        scratch: &Scratch,
+        options: PairOptions<'_>,
+        source: &Path,
+    ) -> Result<Figures> {
+        let bytes = source.metadata()?.len();
+        // This frees the memory of a rival's copy.
+        scratch.fresh("to")?;
+        let mut pair = Self::on_loopback(build, scratch, options)?;
+        pair.send(&scratch.file("warm", 64 << 20)?)?;
+        scratch.warm_free(bytes)?;
+        let cost = pair.send(source)?;
+        pair.verify(source)?;
+        Ok(cost.figures(bytes))
+    }
+
+    /// Sends a file or tree until it is durable, and measures both processes, including any lane handshakes.
+    pub(crate) fn send(&mut self, source: &Path) -> Result<Cost> {
+        let pids = [self.sender.pid(), self.receiver.pid()];
+        let cpu = || pids.into_iter().map(process_cpu).sum();
+        Cost::of(cpu, || self.begin(source).and_then(|()| self.sender.await_end(self.last_job)))
     }
 
     /// Starts a transfer without waiting.
-    ///
-    /// # Errors
-    /// Fails if the dataplane does not accept the command.
-    pub fn begin(&mut self, source: &Path) -> Result<()> {
-        let job = self.next_job;
-        self.next_job += 1;
-        self.sender.begin(job, source, lanes())
+    pub(crate) fn begin(&mut self, source: &Path) -> Result<()> {
+        self.last_job += 1;
+        self.sender.begin(self.last_job, source, self.lanes)
     }
 
-    /// Total CPU time of both so far.
-    ///
-    /// # Errors
-    /// Fails if a dataplane has exited.
-    pub fn cpu(&self) -> Result<Duration> {
-        Ok(self.sender.cpu()? + self.receiver.cpu()?)
+    /// The receiver's path for a source.
+    pub(crate) fn copy_of(&self, source: &Path) -> PathBuf {
+        self.receiver.root.join("export").join(source.file_name().unwrap_or_default())
     }
 
-    /// Peak resident bytes of the sender and the receiver.
-    ///
-    /// # Errors
-    /// Fails if a dataplane has exited.
-    pub fn peak_resident_bytes(&self) -> Result<(u64, u64)> {
-        Ok((self.sender.peak_resident_bytes()?, self.receiver.peak_resident_bytes()?))
+    /// Compares a file with its copy.
+    pub(crate) fn verify(&self, source: &Path) -> Result<()> {
+        same(source, &self.copy_of(source))
+    }
+
+    /// The peak resident memory of each end.
+    pub(crate) fn peak_memory(&self, target: Option<Target>) -> Result<Figures> {
+        let sender = figure("sender MiB", in_mib(peak_resident_bytes(self.sender.pid())?)).target(target);
+        Ok(sender.and("receiver MiB", in_mib(peak_resident_bytes(self.receiver.pid())?)).target(target))
     }
 
     /// Uncompressed bytes that the receiver has written so far.
-    ///
-    /// # Errors
-    /// Fails if the receiver has exited.
-    pub fn bytes_written(&self) -> Result<u64> {
+    pub(crate) fn bytes_written(&self) -> Result<u64> {
         self.receiver.worker_counter(WorkerCounter::PlainBytesReceived)
     }
 
-    /// The number of versions in the sender's baseline store.
-    ///
-    /// # Errors
-    /// Fails if the sender has exited.
-    pub fn stored_baselines(&self) -> Result<u64> {
-        self.sender.node_counter(NodeCounter::BaselinesStored)
-    }
-
     /// Waits until the sender has stored `versions` baselines.
-    ///
-    /// # Errors
-    /// Fails on timeout.
-    pub fn await_baselines(&self, versions: u64) -> Result<()> {
+    pub(crate) fn await_baselines(&self, versions: u64) -> Result<()> {
         try_until("the sent file is stored as a baseline", || {
-            ensure!(self.stored_baselines()? >= versions, "too few versions");
-            Ok(())
+            self.sender.node_counter(NodeCounter::BaselinesStored).is_ok_and(|stored| stored >= versions)
         })
     }
 
-    /// The receiver's export directory.
-    #[must_use]
-    pub fn export_dir(&self) -> PathBuf {
-        self.receiver.root.join("export")
+    /// Stops both gracefully.
+    pub(crate) fn end(self) -> Result<()> {
+        self.sender.end()?;
+        self.receiver.end()
     }
-}
-
-/// The number of lanes to request; 0 uses the configured default.
-fn lanes() -> u16 {
-    setting("DWCP_BENCH_LANES", 0) as u16
 }

@@ -8,26 +8,19 @@ use std::collections::HashMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::loopback_pair::Pair;
-use dwcp_benches::node::{Cipher, NodeConfig, defaults};
-use dwcp_benches::reference_tools::installed;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
-use serde_json::json;
+use dwcp_testkit::Need;
+use dwcp_testkit::bench::Scratch;
 
-fn main() -> Result<()> {
-    if std::env::args().nth(1).is_some_and(|word| word == TRANSFER) {
-        return transfer();
-    }
-    if !installed("valgrind") {
-        println!("bench bookkeeping: skipped: valgrind is not installed");
-        return Ok(());
-    }
-    let scratch = Scratch::new()?;
-    let (few, many) = (count(&scratch, FEW)?, count(&scratch, MANY)?);
+use crate::harness::dataplane::PairOptions;
+use crate::harness::pair::Pair;
+use crate::runner::{Build, Runner, at_most, figure, require};
+
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    require(Need::Program("valgrind"))?;
+    let few = count(&runner.build, FEW)?;
+    let many = count(&runner.build, MANY)?;
     // Both runs include the startup cost, so the difference excludes it.
     let grown = |(name, &count): (&String, &u64)| {
         let more = count.saturating_sub(few.get(name).copied().unwrap_or(0));
@@ -36,21 +29,16 @@ fn main() -> Result<()> {
     let (payload, mut rest): (Vec<_>, Vec<_>) =
         many.iter().map(grown).partition(|(name, _)| is_per_byte(name));
     let sum = |functions: &[(String, f64)]| functions.iter().map(|(_, per_byte)| per_byte).sum::<f64>();
-    let (payload_per_byte, rest_per_byte) = (sum(&payload), sum(&rest));
-    let share = rest_per_byte * BYTES_PER_GBIT / CORE;
-    println!(
-        "instructions per byte: {payload_per_byte:.2} for the bytes, {rest_per_byte:.4} for everything else"
+    let percent = 100.0 * sum(&rest) * BYTES_PER_GBIT / CORE;
+    let per_byte = |count| figure("instructions per byte", count);
+    runner.record("the payload", per_byte(sum(&payload)));
+    runner.record(
+        "everything else",
+        per_byte(sum(&rest)).and("% of a core per Gbit/s", percent).target(at_most(2.0)),
     );
-    println!("{:.2} % of a core for each Gbit/s (target: under 2)", share * 100.0);
+    runner.table("The most expensive other functions");
     rest.sort_by(|(_, one), (_, other)| other.total_cmp(one));
-    for (name, per_byte) in rest.iter().take(LISTED) {
-        println!("{per_byte:>8.5} a byte  {name}");
-    }
-    println!(
-        "{}",
-        json!({ "bench": "bookkeeping", "payload_per_byte": payload_per_byte,
-        "rest_per_byte": rest_per_byte, "share_of_core_per_gbit": share, "met": share < 0.02 })
-    );
+    rest.iter().take(LISTED).for_each(|(name, count)| runner.record(&format!("`{name}`"), per_byte(*count)));
     Ok(())
 }
 
@@ -61,24 +49,22 @@ fn is_per_byte(name: &str) -> bool {
     PAYLOAD_NAMES.iter().any(|part| name.contains(part))
 }
 
-/// Sends `mib` MiB in a child process and counts its dataplanes' instructions.
-fn count(scratch: &Scratch, mib: u64) -> Result<Counts> {
+/// Sends `mib` MiB and counts the dataplanes' instructions.
+fn count(build: &Build, mib: u64) -> Result<Counts> {
+    let scratch = Scratch::new()?;
     let directory = scratch.fresh("counts")?;
-    fs::create_dir_all(&directory)?;
-    let program = std::env::current_exe()?;
     let wrapped = directory.join("dataplane");
-    let dataplane = program.with_file_name("dwcp-dataplane");
     let line = format!(
         "#!/bin/sh\nexec valgrind --quiet --tool=callgrind --callgrind-out-file={}/out.%p {} \"$@\"\n",
         directory.display(),
-        dataplane.display()
+        build.dataplane.display()
     );
     fs::write(&wrapped, line)?;
     fs::set_permissions(&wrapped, fs::Permissions::from_mode(0o755))?;
-    let mut inner = Command::new(&program);
-    inner.arg(TRANSFER).env("DWCP_BENCH_DATAPLANE", &wrapped).env("DWCP_BENCH_BACKEND", EPOLL);
-    let status = inner.env("DWCP_BENCH_MIB", mib.to_string()).status()?;
-    ensure!(status.success(), "the transfer under callgrind: {status}");
+    let options = PairOptions { backend: EPOLL, ..PairOptions::default() };
+    let mut pair = Pair::on_loopback(&Build { dataplane: wrapped, ..build.clone() }, &scratch, options)?;
+    pair.send(&scratch.file("large", mib << 20)?)?;
+    pair.end()?;
     let mut counts = Counts::new();
     for entry in fs::read_dir(&directory)? {
         let path = entry?.path();
@@ -88,16 +74,6 @@ fn count(scratch: &Scratch, mib: u64) -> Result<Counts> {
     }
     ensure!(!counts.is_empty(), "callgrind wrote nothing");
     Ok(counts)
-}
-
-fn transfer() -> Result<()> {
-    let scratch = Scratch::new()?;
-    let bytes = setting("DWCP_BENCH_MIB", MANY) << 20;
-    let source = scratch.file("large", bytes)?;
-    let config = NodeConfig { workers: 1, lanes: 0, cipher: Cipher::Tls };
-    let mut pair = Pair::start_with(&scratch, config, defaults())?;
-    pair.send(&source, bytes)?;
-    pair.end()
 }
 
 /// Adds the exclusive counts from a callgrind output file (see "Callgrind Format Specification" in valgrind's manual).
@@ -127,8 +103,6 @@ fn add(counts: &mut Counts, path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The argument that makes this program run the transfer.
-const TRANSFER: &str = "--transfer";
 /// Substrings of the names of per-byte functions. callgrind shows BLAKE3's assembly only as addresses.
 const PAYLOAD_NAMES: [&str; 16] = [
     "0x", "gear", "memcpy", "memmove", "memset", "memcmp", "crc", "blake3", "aes", "gcm", "ghash", "ZSTD",
@@ -142,4 +116,4 @@ const BYTES_PER_GBIT: f64 = 125e6;
 /// Instructions per second: one per cycle at 3 GHz.
 const CORE: f64 = 3e9;
 /// The epoll backend's number in the attach request.
-const EPOLL: &str = "2";
+const EPOLL: u8 = 2;

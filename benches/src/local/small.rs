@@ -1,48 +1,46 @@
 //! `bench small`: sends 10,000 small files (133 MB) from tmpfs to tmpfs on the other node, and compares both sides'
 //! total CPU time with `cp -r` (target: at most 1.6 times) and the rsync daemon.
 use anyhow::Result;
-use dwcp_benches::loopback_pair::Pair;
-use dwcp_benches::node::{Cipher, NodeConfig};
-use dwcp_benches::report::{Report, Variant};
-use dwcp_benches::scratch::{Scratch, same};
-use dwcp_benches::{reference_tools, setting};
+use dwcp_testkit::bench::{Scratch, payload};
+
+use crate::harness::dataplane::Cipher::{self, Plaintext, Tls};
+use crate::harness::dataplane::PairOptions;
+use crate::harness::pair::Pair;
+use crate::harness::rivals;
+use crate::runner::{Build, Runner, Scenario, at_most};
 
 const FILES: u64 = 10_000;
 const BYTES_MEAN: u64 = 13_300;
+/// The cipher, the lanes and the workers.
+const SETTINGS: [(Cipher, u16, u16); 4] =
+    [(Plaintext, 1, 1), (Plaintext, 4, 1), (Plaintext, 4, 2), (Tls, 4, 1)];
 
-const CONFIGS: &[(&str, NodeConfig)] = &[
-    ("dwcp clear, 1 lane, 1 worker", NodeConfig { workers: 1, lanes: 1, cipher: Cipher::Plaintext }),
-    ("dwcp clear, 4 lanes, 1 worker", NodeConfig { workers: 1, lanes: 4, cipher: Cipher::Plaintext }),
-    ("dwcp clear, 4 lanes, 2 workers", NodeConfig { workers: 2, lanes: 4, cipher: Cipher::Plaintext }),
-    ("dwcp tls, 4 lanes, 1 worker", NodeConfig { workers: 1, lanes: 4, cipher: Cipher::Tls }),
-];
-
-fn main() -> Result<()> {
+pub(super) fn run(runner: &Runner) -> Result<()> {
     let scratch = Scratch::new()?;
-    let (warm, warm_bytes) = scratch.tree("warm", 300, BYTES_MEAN)?;
+    let (warm, _) = scratch.tree("warm", 300, BYTES_MEAN)?;
     let (source, bytes) = scratch.tree("source", FILES, BYTES_MEAN)?;
-    println!("bench small: {FILES} files, {:.1} MB", bytes as f64 / 1e6);
     scratch.keep_free(4 * bytes)?;
-    let mut variants: Vec<Variant<'_>> = vec![
-        ("cp -r".to_owned(), Box::new(|| reference_tools::copy(&source, &scratch.fresh("to")?, bytes))),
-        (
-            "rsync daemon".to_owned(),
-            Box::new(|| reference_tools::rsync(&source, &scratch.fresh("to")?, bytes)),
-        ),
-    ];
-    let only = std::env::args().nth(1).unwrap_or_default();
-    for &(label, config) in CONFIGS.iter().filter(|(label, _)| label.contains(&only)) {
-        let (scratch, warm, source) = (&scratch, &warm, &source);
-        let send = move || {
-            let mut pair = Pair::start(scratch, config)?;
-            pair.send(warm, warm_bytes)?;
-            let cost = pair.send(source, bytes)?;
-            let name = "source/042/04242";
-            same(&source.with_file_name(name), &pair.export_dir().join(name))?;
-            Ok(Some(cost))
-        };
-        variants.push((label.to_owned(), Box::new(send)));
+    let send = |build: &Build, options| {
+        let mut pair = Pair::on_loopback(build, &scratch, options)?;
+        pair.send(&warm)?;
+        let cost = pair.send(&source)?;
+        payload::same_files(&source, &pair.copy_of(&source), [4242])?;
+        Ok(cost.figures(bytes))
+    };
+    let mut scenario = Scenario::new(format!("{FILES} files, {} MB", bytes / 1_000_000))
+        .rounds(5)
+        .warm_up()
+        .rival("cp -r", || rivals::cp(&source, &scratch.fresh("to")?, bytes))
+        .rival("rsync daemon", || rivals::rsync(&source, &scratch.fresh("to")?, bytes))
+        .ratio("time / cp", "s", "cp")
+        .ratio("CPU / cp", "CPU s", "cp")
+        .target(at_most(1.6));
+    for (cipher, lanes, workers) in SETTINGS {
+        let options = PairOptions::short_path(cipher, lanes, workers);
+        if runner.selects(&options.label()) {
+            scenario = scenario.dwcp(&options.label(), move |build| send(build, options));
+        }
     }
-    Report::run("small", setting("DWCP_BENCH_ROUNDS", 5), variants)?.print();
+    runner.run(scenario);
     Ok(())
 }

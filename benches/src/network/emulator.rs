@@ -6,20 +6,16 @@ use std::io::{self, Read as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use dwcp_sys::socket::tcp_stats;
-use dwcp_wan::{Emulator, LinkSpec, unavailable};
+use dwcp_wan::Emulator;
 
-fn main() -> Result<()> {
-    if let Some(reason) = unavailable() {
-        println!("bench emulator: skipped: {reason}");
-        return Ok(());
-    }
-    println!("{:<10} {:>12} {:>18} {:>8}", "Mbit/s", "RTT error µs", "goodput over rate", "cores");
+use crate::harness::link;
+use crate::runner::{Runner, figure};
+
+pub(super) fn run(runner: &Runner) -> Result<()> {
     for mbit_per_s in [200, 1000] {
-        let link = LinkSpec::both_ways(&format!("rate={mbit_per_s}mbit,delay=5ms"))
-            .map_err(|error| anyhow!("{error}"))?;
-        let emulator = Emulator::start(&link)?;
+        let emulator = link::emulate(&format!("rate={mbit_per_s}mbit,delay=5ms"))?;
         let listener =
             emulator.second().run(|| TcpListener::bind(SocketAddr::new(Emulator::ADDRESSES[1], 0)))?;
         let address = listener.local_addr()?;
@@ -35,7 +31,9 @@ fn main() -> Result<()> {
         let share = bytes as f64 * 8e3 / span_ns / f64::from(mbit_per_s);
         let cores = (after.cpu_ns - before.cpu_ns) as f64 / span_ns;
         let rtt_error_us = i64::from(tcp_stats(&receiver)?.rtt_min_us) - 10_000;
-        println!("{mbit_per_s:<10} {rtt_error_us:>12} {share:>18.3} {cores:>8.2}");
+        let figures =
+            figure("RTT error µs", rtt_error_us as f64).and("goodput / rate", share).and("cores", cores);
+        runner.record(&format!("{mbit_per_s} Mbit/s"), figures);
     }
     Ok(())
 }

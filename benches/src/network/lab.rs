@@ -9,57 +9,41 @@
 //! - `--first` skips the second transfer.
 //! - `--beside` measures fairness instead. A plain TCP connection starts three seconds after another flow, which is a
 //!   second plain connection in one run and a DWCP transfer in another.
-use std::fs::{self, File};
-use std::io::{ErrorKind, Read as _};
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
-use std::process::{Command, ExitCode};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use dwcp_benches::competing_flow::{CompetingFlow, HEAD_START, MEASURED_TIME};
-use dwcp_benches::scratch::{Scratch, same};
-use dwcp_benches::wan_pair::WanPair;
+use dwcp_testkit::bench::Scratch;
 use dwcp_wan::Namespace;
 
-fn main() -> Result<ExitCode> {
-    let options = Options::parse(std::env::args().skip(1))?;
-    if options.is_competing {
-        return measure_fairness(&options);
-    }
-    println!("{HEAD}");
-    let mut failed = false;
+use crate::harness::competing_flow::{CompetingFlow, HEAD_START, MEASURED_TIME, late_flow};
+use crate::harness::dataplane::PairOptions;
+use crate::harness::link::resent_percent;
+use crate::harness::measure::CpuTicks;
+use crate::harness::pair::Pair;
+use crate::runner::{Runner, Scenario, at_least, figure};
+
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    let options = Options::parse(runner.words.iter().cloned())?;
+    runner.table("Links in Mbit/s, ms and per cent");
+    let mut missed = Vec::new();
     for link in &options.links {
-        let is_missed = misses(link, &options)?;
-        // Without loss the result is not random, so it is not retried.
-        let is_certain = link.loss_percent == 0.0;
-        failed |= options.is_gate
-            && is_missed
-            && (is_certain || misses(link, &options)? || misses(link, &options)?);
+        let is_missed = if options.is_competing {
+            is_unfair(runner, link)
+        } else {
+            let misses = || misses(runner, link, &options);
+            // Without loss the result is not random, so it is not retried.
+            let is_certain = link.loss_percent == 0.0;
+            misses()? && options.is_gate && (is_certain || misses()? || misses()?)
+        };
+        missed.extend(is_missed.then(|| link.to_string()));
     }
-    Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    ensure!(!options.is_gate || missed.is_empty(), "the target is missed on {}", missed.join(" and "));
+    Ok(())
 }
-
-/// Whether a transfer over this link is below its target.
-fn misses(link: &LinkSettings, options: &Options) -> Result<bool> {
-    let mut is_missed = false;
-    for (name, sent) in measure(link, options)? {
-        let share = options.bytes as f64 * 8.0 / sent.seconds / (link.mbit_per_s * 1e6);
-        // The target covers the whole transfer, including lane setup if this is the first transfer.
-        let target = link.target();
-        let result = if share < target { "MISSED" } else { "" };
-        is_missed |= share < target;
-        println!(
-            "{:<18} {name:<6} {:>8.2} {share:>7.3} {target:>7.2} {:>7.2} % {:>6.2} {result}",
-            link.to_string(),
-            sent.seconds,
-            sent.resent * 100.0,
-            sent.busy
-        );
-    }
-    Ok(is_missed)
-}
-
-const HEAD: &str = "link Mbit,ms,%     order   seconds   share  target    resent   busy";
 
 struct Options {
     links: Vec<LinkSettings>,
@@ -132,102 +116,68 @@ impl std::fmt::Display for LinkSettings {
 
 const USAGE: &str = "a link is RATE,RTT,LOSS: Mbit/s, ms and per cent, for example 100,80,0.1";
 
-#[derive(Debug, Clone, Copy)]
-struct Sent {
-    seconds: f64,
-    /// Fraction of segments that were retransmitted.
-    resent: f64,
-    /// CPU utilisation, user and kernel.
-    busy: f64,
-}
-
 /// The first transfer between two new nodes, and another a second later.
 const TRANSFERS: [&str; 2] = ["first", "next"];
 
-fn measure(link: &LinkSettings, options: &Options) -> Result<Vec<(&'static str, Sent)>> {
+/// Whether a transfer over this link is below its target, which includes the lane setup of a first transfer.
+fn misses(runner: &Runner, link: &LinkSettings, options: &Options) -> Result<bool> {
     let scratch = Scratch::new()?;
     let (sender, _router, receiver) = build_topology(link)?;
-    let mut pair = WanPair::start(&scratch, &sender, &receiver, SECOND)?;
-    let mut send = |name: &str| -> Result<Sent> {
-        let source = scratch.path().join(name);
-        std::io::copy(&mut File::open("/dev/urandom")?.take(options.bytes), &mut File::create(&source)?)?;
-        let sent = timed(&sender, || pair.send(&source))?;
-        same(&source, &pair.export_dir().join(name))?;
-        Ok(sent)
-    };
-    let mut measured = Vec::new();
-    for &name in options.transfers {
-        if !measured.is_empty() {
-            std::thread::sleep(Duration::from_secs(1));
-        }
-        measured.push((name, send(name)?));
+    let mut pair = start_pair(runner, &scratch, [&sender, &receiver])?;
+    let mut is_missed = false;
+    for (pause_s, name) in (0..).zip(options.transfers) {
+        sleep(Duration::from_secs(pause_s));
+        let source = scratch.file(name, options.bytes)?;
+        let tcp = sender.tcp_totals()?;
+        let ticks = CpuTicks::read()?;
+        let seconds = pair.send(&source)?.wall_s;
+        let share = options.bytes as f64 * 8e-6 / seconds / link.mbit_per_s;
+        let figures = figure("s", seconds)
+            .and("share", share)
+            .target(at_least(link.target()))
+            .and("% resent", resent_percent(&sender, Some(tcp))?)
+            .and("busy", CpuTicks::read()?.busy_since(&ticks));
+        pair.verify(&source)?;
+        runner.record(&format!("{link} {name}"), figures);
+        is_missed |= share < link.target();
     }
-    Ok(measured)
+    Ok(is_missed)
 }
 
-/// Measures a plain connection for twenty seconds while it competes with an earlier flow. Fails if it gets less against
-/// our transfer than against another plain connection.
-fn measure_fairness(options: &Options) -> Result<ExitCode> {
-    let mut failed = false;
-    let mbit_per_s = |(bytes, seconds): (u64, f64)| bytes as f64 * 8e-6 / seconds;
-    println!("link Mbit,ms,%     beside one like itself, beside dwcp: Mbit/s");
-    for link in &options.links {
-        let alike = {
-            let (sender, _router, receiver) = build_topology(link)?;
-            let first = CompetingFlow::begin(&sender, &receiver, SECOND, HEAD_START + MEASURED_TIME)?;
-            std::thread::sleep(HEAD_START);
-            let second = CompetingFlow::begin(&sender, &receiver, SECOND, MEASURED_TIME)?.end()?;
-            first.end()?;
-            mbit_per_s(second)
-        };
+/// Whether a plain connection gets less beside an earlier transfer than beside an earlier plain connection.
+fn is_unfair(runner: &Runner, link: &LinkSettings) -> bool {
+    let rate = |(bytes, seconds): (u64, f64)| figure("Mbit/s", bytes as f64 * 8e-6 / seconds);
+    let beside_connection = || {
+        let (sender, _router, receiver) = build_topology(link)?;
+        let first = CompetingFlow::begin(&sender, &receiver, SECOND, HEAD_START + MEASURED_TIME)?;
+        sleep(HEAD_START);
+        let second = late_flow(&sender, &receiver, SECOND)?;
+        first.end().map(|_| rate(second))
+    };
+    let beside_dwcp = || {
         let scratch = Scratch::new()?;
         let (sender, _router, receiver) = build_topology(link)?;
-        let mut pair = WanPair::start(&scratch, &sender, &receiver, SECOND)?;
-        let source = scratch.path().join("large");
-        let bytes = (link.mbit_per_s * 1e6 / 8.0 * (HEAD_START + MEASURED_TIME).as_secs_f64()) as u64;
-        std::io::copy(&mut File::open("/dev/urandom")?.take(bytes), &mut File::create(&source)?)?;
-        pair.begin(&source)?;
-        std::thread::sleep(HEAD_START);
+        let mut pair = start_pair(runner, &scratch, [&sender, &receiver])?;
+        let bytes = link.mbit_per_s * 1e6 / 8.0 * (HEAD_START + MEASURED_TIME).as_secs_f64();
+        pair.begin(&scratch.file("large", bytes as u64)?)?;
+        sleep(HEAD_START);
         let before = pair.bytes_written()?;
-        let ours = mbit_per_s(CompetingFlow::begin(&sender, &receiver, SECOND, MEASURED_TIME)?.end()?);
-        let written = mbit_per_s((pair.bytes_written()? - before, MEASURED_TIME.as_secs_f64()));
-        let result = if ours < alike { "MISSED" } else { "" };
-        failed |= ours < alike;
-        println!("{:<18} {alike:>7.1} {ours:>7.1}   dwcp {written:.1} {result}", link.to_string());
-    }
-    Ok(if failed && options.is_gate { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+        let figures = rate(late_flow(&sender, &receiver, SECOND)?);
+        Ok(figures.and(
+            "dwcp's Mbit/s",
+            (pair.bytes_written()? - before) as f64 * 8e-6 / MEASURED_TIME.as_secs_f64(),
+        ))
+    };
+    let target = at_least(1.0);
+    let scenario = Scenario::new(link.to_string())
+        .rival("beside a connection", beside_connection)
+        .own("beside dwcp", beside_dwcp);
+    let outcome = runner.run(scenario.ratio("ratio", "Mbit/s", Scenario::RIVALS).target(target));
+    !target.is_met_by(outcome.value("beside dwcp", "ratio"))
 }
 
-fn timed(sender: &Namespace, work: impl FnOnce() -> Result<()>) -> Result<Sent> {
-    let before = sender.tcp_totals()?;
-    let (begun, idle) = (Instant::now(), Ticks::now()?);
-    work()?;
-    let seconds = begun.elapsed().as_secs_f64();
-    let busy = Ticks::now()?.busy_since(idle);
-    let after = sender.tcp_totals()?;
-    let (sent, resent) = (after.sent - before.sent, after.resent - before.resent);
-    Ok(Sent { seconds, resent: resent as f64 / (sent + resent).max(1) as f64, busy })
-}
-
-/// Clock ticks of all CPUs since boot.
-#[derive(Debug, Clone, Copy)]
-struct Ticks {
-    all: u64,
-    idle: u64,
-}
-
-impl Ticks {
-    fn now() -> Result<Self> {
-        let text = fs::read_to_string("/proc/stat")?;
-        let line = text.lines().next().context("/proc/stat")?;
-        // `cpu user nice system idle iowait …`
-        let ticks: Vec<u64> = line.split_whitespace().skip(1).filter_map(|word| word.parse().ok()).collect();
-        Ok(Self { all: ticks.iter().sum(), idle: ticks.get(3..5).context("/proc/stat")?.iter().sum() })
-    }
-
-    fn busy_since(self, before: Self) -> f64 {
-        1.0 - (self.idle - before.idle) as f64 / (self.all - before.all).max(1) as f64
-    }
+fn start_pair(runner: &Runner, scratch: &Scratch, ends: [&Namespace; 2]) -> Result<Pair> {
+    Pair::start(&runner.build, scratch, Some(ends), &format!("{SECOND}:9000"), PairOptions::default())
 }
 
 /// Creates the sender, router and receiver namespaces.

@@ -1,24 +1,19 @@
-//! Draws charts for `docs/benchmarks`. A benchmark redraws its chart from the results that it has just printed.
-use std::path::{Path, PathBuf};
-
-use anyhow::{Context as _, Result};
+//! Draws the charts of `docs/benchmarks`.
+use anyhow::Result;
 use plotters::coord::Shift;
 use plotters::prelude::*;
 
 /// One bar chart.
 #[derive(Debug)]
-pub struct Panel {
+pub(crate) struct Panel {
     /// What all bars have in common.
-    pub title: String,
+    pub(crate) title: String,
     /// The label and the value of each bar. The first bar is highlighted.
-    pub bars: Vec<(String, f64)>,
+    pub(crate) bars: Vec<(String, f64)>,
 }
 
 /// Draws the panels side by side on one scale, and returns the SVG text. Each bar shows its value with the unit.
-///
-/// # Errors
-/// Fails if the panels do not fit the image.
-pub fn bars(title: &str, unit: &str, panels: &[Panel]) -> Result<String> {
+pub(crate) fn bars(title: &str, unit: &str, panels: &[Panel]) -> Result<String> {
     let highest = panels.iter().flat_map(|panel| &panel.bars).map(|(_, value)| *value).fold(0.0, f64::max);
     let mut svg = String::new();
     let image = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
@@ -54,20 +49,17 @@ fn draw_panel(area: &DrawingArea<SVGBackend<'_>, Shift>, panel: &Panel, unit: &s
 
 /// One line chart over time.
 #[derive(Debug)]
-pub struct Timeline {
+pub(crate) struct Timeline {
     /// The quantity and its unit.
-    pub title: String,
+    pub(crate) title: String,
     /// The highest value on the axis. Higher values are drawn at the top.
-    pub top: f64,
+    pub(crate) top: f64,
     /// The label of each line, and its points of seconds and value. The first is highlighted, and the third is a grey band.
-    pub lines: Vec<(String, Vec<(f64, f64)>)>,
+    pub(crate) lines: Vec<(String, Vec<(f64, f64)>)>,
 }
 
 /// Draws the timelines one above the other, from 0 to `seconds`, and returns the SVG text.
-///
-/// # Errors
-/// Fails if the timelines do not fit the image.
-pub fn timelines(seconds: f64, timelines: &[Timeline]) -> Result<String> {
+pub(crate) fn timelines(seconds: f64, timelines: &[Timeline]) -> Result<String> {
     let mut svg = String::new();
     let size = (SIZE.0, TIMELINE_HEIGHT * timelines.len() as u32);
     let image = SVGBackend::with_string(&mut svg, size).into_drawing_area();
@@ -95,17 +87,6 @@ pub fn timelines(seconds: f64, timelines: &[Timeline]) -> Result<String> {
     image.present()?;
     drop(image);
     Ok(svg)
-}
-
-/// Replaces a chart of the manual, and prints its path.
-///
-/// # Errors
-/// Fails if the file cannot be written.
-pub fn publish(name: &str, svg: &str) -> Result<()> {
-    let file: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/benchmarks").join(name);
-    std::fs::write(&file, svg).with_context(|| file.display().to_string())?;
-    println!("chart: {}", file.canonicalize()?.display());
-    Ok(())
 }
 
 const SIZE: (u32, u32) = (760, 300);

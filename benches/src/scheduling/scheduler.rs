@@ -1,8 +1,7 @@
 //! Times one allocation of 500 jobs to 20 peers, and the other calls that control makes to the scheduler.
 use std::hint::black_box;
-use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use dwcp_inference::allocator::{Model, OBSERVATIONS, SHIPPED};
 use dwcp_inference::model::ModelFile;
 use dwcp_scheduler::steering::Steering;
@@ -10,35 +9,37 @@ use dwcp_scheduler::{
     Deadline, Job, LinkCapacity, Path, Priority, Queue, Rule, Weights, allocate, check_deadline,
 };
 
+use crate::harness::measure::timed;
+use crate::runner::statistics::latency_figures;
+use crate::runner::{Runner, at_most};
+
 const JOBS: usize = 500;
 const PEERS: usize = 20;
 const UPLINK: f64 = 125e6;
-const ROUNDS: usize = 500;
+const CALLS: usize = 500;
 /// The limit on the 99th percentile of one allocation.
 const FLOOR_MS: f64 = 50.0;
 
-fn main() -> Result<()> {
+pub(super) fn run(runner: &Runner) -> Result<()> {
     let (rule, model) = (Rule::Index(Weights::HEURISTIC), Model::from_file(&ModelFile::parse(SHIPPED)?)?);
     let (unpromised, promised) = (queue(0), queue(JOBS / 2));
-    println!("{:<48}{:>10}{:>10}", "call", "median ms", "p99 ms");
-    let allocations = [
-        time("allocation, no promises", || allocate(black_box(&unpromised), &rule)),
-        time("allocation, 250 promises", || allocate(black_box(&promised), &rule)),
-    ];
+    let record = |name: &str, seconds: Vec<f64>| {
+        let target = name.starts_with("allocation").then_some(at_most(FLOOR_MS).required());
+        runner.record(name, latency_figures(&seconds, target));
+    };
+    record("allocation, no promises", time(|| allocate(black_box(&unpromised), &rule))?);
+    record("allocation, 250 promises", time(|| allocate(black_box(&promised), &rule))?);
     let peers: Vec<String> = (0..PEERS).map(|peer| format!("peer{peer}")).collect();
     let (mut steering, mut now_s) = (Steering::default(), 0.0);
-    time("round with weights and caps, 250 promises", || {
+    let step = || {
         now_s += 1.0;
         peers.iter().for_each(|peer| steering.record(peer, UPLINK / PEERS as f64));
         steering.step(now_s, &promised, &peers, &rule)
-    });
-    time("admission of one deadline, 250 promises", || check_deadline(&promised, &promised.jobs[0], 3600.0));
-    time("decision of the actor", || model.action(black_box(&[0.5; OBSERVATIONS])));
-    println!("{}", dwcp_benches::report::load());
-    ensure!(
-        allocations.iter().all(|p99_ms| *p99_ms <= FLOOR_MS),
-        "an allocation took more than {FLOOR_MS} ms"
-    );
+    };
+    record("round with weights and caps, 250 promises", time(step)?);
+    let admit = || check_deadline(&promised, &promised.jobs[0], 3600.0);
+    record("admission of one deadline, 250 promises", time(admit)?);
+    record("decision of the actor", time(|| model.action(black_box(&[0.5; OBSERVATIONS])))?);
     Ok(())
 }
 
@@ -65,16 +66,7 @@ fn queue(promises: usize) -> Queue {
     }
 }
 
-/// Prints the median and the 99th percentile of `call`, and returns the latter in milliseconds.
-fn time<T>(name: &str, mut call: impl FnMut() -> T) -> f64 {
-    let once = |_| {
-        let start = Instant::now();
-        black_box(call());
-        start.elapsed().as_secs_f64() * 1e3
-    };
-    let mut times_ms: Vec<f64> = (0..ROUNDS).map(once).collect();
-    times_ms.sort_by(f64::total_cmp);
-    let p99_ms = times_ms[ROUNDS * 99 / 100];
-    println!("{name:<48}{:>10.3}{p99_ms:>10.3}", times_ms[ROUNDS / 2]);
-    p99_ms
+/// The seconds that each of many calls takes.
+fn time<T>(mut call: impl FnMut() -> T) -> Result<Vec<f64>> {
+    (0..CALLS).map(|_| timed(|| Ok(call()))).collect()
 }

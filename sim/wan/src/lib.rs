@@ -29,6 +29,6 @@ mod units;
 pub use counters::{Counters, Snapshot};
 pub use delay_trace::DelayTrace;
 pub use emulator::{BlackHole, Emulator, LinkSpec, StartError, unavailable};
-pub use namespace::Namespace;
+pub use namespace::{Namespace, TcpTotals};
 pub use spec::{Spec, SpecError};
 pub use trace::{Trace, TraceError};

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::disk;
+use super::disk_image;
 
 /// Why a benchmark that needs the data set is skipped.
 pub const MISSING: &str = "set DWCP_BENCH_DATA to a data set; docs/benchmarks/delta.md has its format";
 
 /// A target and the baseline that the other end has.
 #[derive(Debug)]
-pub struct Pair {
+pub struct Versions {
     /// The name in the manifest.
     pub name: String,
     /// The content to send.
@@ -23,10 +23,7 @@ pub struct Pair {
 
 /// Returns the pairs whose name contains `only`, or `None` if the data set is missing. If `DWCP_BENCH_PAIRS` is set, the
 /// pairs are the files `NAME.a.EXT` (old) and `NAME.b.EXT` (new) in that directory.
-///
-/// # Errors
-/// Fails if the manifest or a file is missing.
-pub fn pairs(only: &str) -> Result<Option<Vec<Pair>>> {
+pub fn pairs(only: &str) -> Result<Option<Vec<Versions>>> {
     if let Some(directory) = std::env::var_os("DWCP_BENCH_PAIRS") {
         return pairs_in(Path::new(&directory), only).map(Some);
     }
@@ -37,23 +34,27 @@ pub fn pairs(only: &str) -> Result<Option<Vec<Pair>>> {
         for part in baselines.split(',') {
             baseline.extend(set.read(part)?);
         }
-        pairs.push(Pair { target: set.read(&name)?, name, baseline });
+        pairs.push(Versions { target: set.read(&name)?, name, baseline });
     }
-    if disk::NAME.contains(only)
-        && let Some([target, baseline]) = disk::images(&set.directory)?
+    if disk_image::NAME.contains(only)
+        && let Some([target, baseline]) = disk_image::images(&set.directory)?
     {
-        pairs.push(Pair { name: disk::NAME.to_owned(), target, baseline });
+        pairs.push(Versions { name: disk_image::NAME.to_owned(), target, baseline });
     }
     Ok(Some(pairs))
 }
 
-fn pairs_in(directory: &Path, only: &str) -> Result<Vec<Pair>> {
+fn pairs_in(directory: &Path, only: &str) -> Result<Vec<Versions>> {
     let read = |name: &str| fs::read(directory.join(name)).with_context(|| format!("cannot read {name}"));
     let mut pairs = Vec::new();
     for entry in fs::read_dir(directory).with_context(|| format!("cannot list {}", directory.display()))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if name.contains(".b.") && name.contains(only) {
-            pairs.push(Pair { target: read(&name)?, baseline: read(&name.replacen(".b.", ".a.", 1))?, name });
+            pairs.push(Versions {
+                target: read(&name)?,
+                baseline: read(&name.replacen(".b.", ".a.", 1))?,
+                name,
+            });
         }
     }
     ensure!(!pairs.is_empty(), "{} has no matching files NAME.a.EXT and NAME.b.EXT", directory.display());
@@ -65,17 +66,11 @@ fn pairs_in(directory: &Path, only: &str) -> Result<Vec<Pair>> {
 pub type Object = (String, Vec<u8>);
 
 /// Returns all targets and objects without a baseline, or `None` if the data set is missing.
-///
-/// # Errors
-/// As [`pairs`].
 pub fn objects(only: &str) -> Result<Option<Vec<Object>>> {
     of_roles(only, &["target", "plain"])
 }
 
 /// Returns the objects without a baseline, or `None` if the data set is missing.
-///
-/// # Errors
-/// As [`pairs`].
 pub fn singles(only: &str) -> Result<Option<Vec<Object>>> {
     of_roles(only, &["plain"])
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::reference_tools::installed;
+use crate::Need;
 
 /// The pair's name in tables.
 pub(crate) const NAME: &str = "disk-ext4.b.img";
@@ -20,14 +20,14 @@ const TIME: &str = "1767225600";
 
 /// Returns the images after and before the upgrade, building them if `data_dir` has none. Returns `None` without
 /// e2fsprogs or the packages.
-///
-/// # Errors
-/// Fails if the images cannot be built or read.
 pub(crate) fn images(data_dir: &Path) -> Result<Option<[Vec<u8>; 2]>> {
     let [after, before] = [NAME, BEFORE].map(|name| data_dir.join(name));
     if !after.is_file() {
         let tars = INSTALLED.iter().flat_map(|name| ["a", "b"].map(|version| tar(data_dir, name, version)));
-        if !installed("mke2fs") || !installed("debugfs") || !tars.into_iter().all(|tar| tar.is_file()) {
+        if !Need::Program("mke2fs").is_met()
+            || !Need::Program("debugfs").is_met()
+            || !tars.into_iter().all(|tar| tar.is_file())
+        {
             return Ok(None);
         }
         make(data_dir, &before, &after)?;

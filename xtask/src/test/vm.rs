@@ -6,7 +6,7 @@ use super::{
     suites::{self, Suite},
     tally::Tally,
 };
-use crate::{Outcome, build::Variant, lab, shell, vm};
+use crate::{Outcome, bench, build::Variant, lab, shell, vm};
 
 /// Runs the subset for `test --full`: pacing with `fq`, and one tree over RDMA. The host's kernel has neither.
 pub(super) fn essential(suites: &[Suite]) -> Result<Tally> {
@@ -59,10 +59,10 @@ pub(super) fn script_without_skips(commands: &[String]) -> String {
 
 /// Compares an RDMA stream with perftest. The clock counts instructions, so the ratio does not depend on host load.
 pub(super) fn against_perftest() -> Result<Tally> {
-    Variant::Complete.build(&["rdma"])?;
-    let program = shell::target().join("debug/rdma").display().to_string();
+    Variant::Complete.build(&[bench::PROGRAM])?;
+    let program = Variant::Complete.directory().join(bench::PROGRAM).display().to_string();
     let machine = ["--rdma", "--counted", "--timeout", "600", "--"];
-    let bench = ["env", "DWCP_BENCH_ROUNDS=3", "DWCP_BENCH_MIB=16", &program];
+    let bench = ["env", "DWCP_BENCH_ROUNDS=3", "DWCP_BENCH_MIB=16", &program, "rdma"];
     let arguments: Vec<String> = machine.into_iter().chain(bench).map(String::from).collect();
     in_machine(&arguments)
 }

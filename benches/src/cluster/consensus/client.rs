@@ -8,30 +8,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use dwcp_benches::measure::process_cpu;
-use dwcp_benches::setting;
 
 use super::row::{Row, Signed};
 use super::{PAYLOAD_BYTES, signatures, wire};
-
-/// Results of one measurement window.
-pub(super) struct WindowStats {
-    pub(super) seconds: f64,
-    /// The transactions that the slowest replica applied within the window.
-    pub(super) transactions: u64,
-    /// CPU time of all replicas and this process.
-    pub(super) cpu_s: f64,
-    /// Transactions in a batch, on average.
-    pub(super) batch: f64,
-    latencies: Vec<Duration>,
-}
-
-impl WindowStats {
-    pub(super) fn latency_ms(&self, per_mille: usize) -> f64 {
-        let index = (self.latencies.len() * per_mille / 1000).min(self.latencies.len().saturating_sub(1));
-        self.latencies.get(index).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
-    }
-}
+use crate::harness::measure::{Cost, process_cpu};
+use crate::runner::statistics::latency_figures;
+use crate::runner::{Figures, setting};
 
 /// The client's view of one replica.
 #[derive(Default)]
@@ -39,7 +21,7 @@ struct Progress {
     applied: AtomicU64,
     batches: AtomicU64,
     refused: AtomicU64,
-    latencies: Mutex<Vec<Duration>>,
+    latencies: Mutex<Vec<f64>>,
 }
 
 /// Drives all replicas for one window, each over its own connection.
@@ -51,7 +33,7 @@ pub(super) fn drive(
     window: Duration,
     connect: impl Fn(u16) -> Result<TcpStream>,
     cpu: impl Fn() -> Result<Duration>,
-) -> Result<WindowStats> {
+) -> Result<Figures> {
     let mut all = Vec::new();
     for number in 0..row.replicas {
         let progress = Arc::new(Progress::default());
@@ -75,14 +57,17 @@ pub(super) fn drive(
         (begin.elapsed().as_secs_f64(), (slowest(), batches()), cpu()? + own()?);
     let refused: u64 = all.iter().map(|progress| progress.refused.load(Ordering::Relaxed)).sum();
     ensure!(refused == 0, "{refused} transactions were refused");
-    let mut latencies: Vec<Duration> = Vec::new();
+    let mut latencies: Vec<f64> = Vec::new();
     for progress in &all {
         latencies.extend(progress.latencies.lock().unwrap_or_else(PoisonError::into_inner).iter());
     }
-    latencies.sort_unstable();
+
     let transactions = after.0 - before.0;
     let batch = transactions as f64 / (after.1 - before.1).max(1) as f64;
-    Ok(WindowStats { seconds, transactions, cpu_s: (cpu_after - cpu_before).as_secs_f64(), batch, latencies })
+    let cost = Cost { wall_s: seconds, cpu_s: (cpu_after - cpu_before).as_secs_f64() };
+    Ok(super::throughput(transactions as f64, cost)?
+        .join(latency_figures(&latencies, None))
+        .and("tx a batch", batch))
 }
 
 /// Transactions in flight per replica: enough to fill three quarters of the allowed batches, but no more than can
@@ -132,7 +117,7 @@ fn serve(mut stream: TcpStream, replica: u16, row: Row, progress: &Progress) -> 
         own = count(2);
         // One author's batches are applied in order, so the applied transactions are a prefix of those sent.
         while times.front().is_some_and(|(last, _)| *last <= own) {
-            let took = times.pop_front().map(|(_, at): (u64, Instant)| at.elapsed());
+            let took = times.pop_front().map(|(_, at): (u64, Instant)| at.elapsed().as_secs_f64());
             progress.latencies.lock().unwrap_or_else(PoisonError::into_inner).extend(took);
         }
     }

@@ -5,17 +5,15 @@ use std::io::{BufWriter, Write as _};
 use std::net::TcpListener;
 
 use anyhow::{Context as _, Result};
-use dwcp_benches::measure::{median, thread_cpu_s};
-use dwcp_consensus::{Buffers, Check, Crypto, Ed25519, ReplicaId, Signature};
+use dwcp_consensus::{Buffers, Check, Crypto as _, Ed25519, ReplicaId, Signature};
 
 use super::row::{members, random, signing};
 use super::wire;
+use crate::harness::link;
+use crate::harness::measure::thread_cpu_s;
+use crate::runner::{Figures, Runner, Scenario, figure};
 
-/// Prints the costs in nanoseconds of CPU time.
-///
-/// # Errors
-/// Fails if loopback is unavailable.
-pub(super) fn print() -> Result<()> {
+pub(super) fn run(runner: &Runner) -> Result<()> {
     let members = members(MANY as u16);
     let keys = (0..MANY as u16).map(|number| {
         let keys = Ed25519::new(&signing(number), &random(number), &members, |_| true);
@@ -30,31 +28,30 @@ pub(super) fn print() -> Result<()> {
         .map(|(signer, signature)| Check { signer: ReplicaId(signer), statement: &statement, signature })
         .collect();
     let me = &keys[0];
-    let together = |count: usize| each(64, || me.verify_all(&checks[..count])).map(|all| all / count as f64);
+
     let (_, proof) = me.random(&statement);
 
-    println!("costs, in nanoseconds of one core");
-    let show = |name: &str, cost: f64| println!("{name:<16} {cost:>8.0}");
-    show("SIGN", each(256, || me.sign(&statement))?);
-    show("VERIFY", each(256, || me.verify(checks[1]))?);
-    show("VERIFY_OF_FEW", together(FEW)?);
-    show("VERIFY_OF_MANY", together(MANY)?);
-    show("PROVE", each(64, || me.random(&statement))?);
-    show("CHECK_PROOF", each(64, || me.check_random(ReplicaId(0), &statement, &proof))?);
-    let (small, large) = (message(SMALL_BYTES, 20_000)?, message(LARGE_BYTES, 500)?);
-    show("MESSAGE", small);
-    println!("{:<16} {:>8.2}", "BYTES_PER_NS", LARGE_BYTES as f64 / (large - small));
+    runner.table("Costs on one core");
+    let scenario = Scenario::new("")
+        .own("SIGN", || each(256, 1, || me.sign(&statement)))
+        .own("VERIFY", || each(256, 1, || me.verify(checks[1])))
+        .own("VERIFY_OF_FEW", || each(64, FEW, || me.verify_all(&checks[..FEW])))
+        .own("VERIFY_OF_MANY", || each(64, MANY, || me.verify_all(&checks)))
+        .own("PROVE", || each(64, 1, || me.random(&statement)))
+        .own("CHECK_PROOF", || each(64, 1, || me.check_random(ReplicaId(0), &statement, &proof)));
+    runner.run(scenario.rounds(9));
+    runner.run(Scenario::new("").own("MESSAGE", || {
+        let small = message(SMALL_BYTES, 20_000)?;
+        Ok(figure("ns", small).and("BYTES_PER_NS", LARGE_BYTES as f64 / (message(LARGE_BYTES, 500)? - small)))
+    }));
     Ok(())
 }
 
-/// The median time of one call of `work`, in nanoseconds.
-fn each<T>(count: u32, work: impl Fn() -> T) -> Result<f64> {
-    let rounds = (0..9).map(|_| {
-        let begun = thread_cpu_s()?;
-        (0..count).for_each(|_| drop(black_box(work())));
-        Ok((thread_cpu_s()? - begun) * 1e9 / f64::from(count))
-    });
-    Ok(median(rounds.collect::<Result<_>>()?))
+/// The CPU time of one operation, if each call of `work` does `operations` of them.
+fn each<T>(calls: usize, operations: usize, work: impl Fn() -> T) -> Result<Figures> {
+    let begun = thread_cpu_s()?;
+    (0..calls).for_each(|_| drop(black_box(work())));
+    Ok(figure("ns", (thread_cpu_s()? - begun) * 1e9 / (calls * operations) as f64))
 }
 
 /// Nanoseconds to seal, send, receive, open and hash a message, averaged over the two ends.
@@ -70,7 +67,7 @@ fn message(bytes: usize, count: usize) -> Result<f64> {
         }
         Ok(thread_cpu_s()? - begun)
     });
-    let mut stream = BufWriter::with_capacity(256 << 10, wire::client(wire::dial(address)?, true)?);
+    let mut stream = BufWriter::with_capacity(256 << 10, wire::client(link::dial(address)?, true)?);
     let payload = vec![7; bytes];
     let begun = thread_cpu_s()?;
     for _ in 0..count {

@@ -16,6 +16,7 @@ use dwcp_consensus::{
 
 use super::row::{Durability, Row, Signed, random, signing};
 use super::{PAYLOAD_BYTES, signatures, wire};
+use crate::harness::link;
 
 enum Event {
     Message {
@@ -60,11 +61,7 @@ impl ReplicaFactory for Keys {
     }
 }
 
-pub(super) fn run(arguments: &[String]) -> Result<()> {
-    let [words @ .., number, directory] = arguments else {
-        bail!("expected a row, a replica number and a directory")
-    };
-    let (row, me): (Row, u16) = (Row::parse(words)?, number.parse()?);
+pub(super) fn run(row: Row, me: u16, directory: &Path) -> Result<()> {
     let tls = row.tls;
     let (sender, events) = sync_channel(4096);
     let (replicas, clients) = (wire::listen(row.address(me, 0))?, wire::listen(row.address(me, 1))?);
@@ -83,7 +80,7 @@ pub(super) fn run(arguments: &[String]) -> Result<()> {
     client.set_nodelay(true)?;
     let reports = client.try_clone()?;
     std::thread::spawn(move || take_transactions(client, me, row.signed, &sender));
-    let log = Log::open(row.durability, Path::new(directory), me)?;
+    let log = Log::open(row.durability, directory, me)?;
     run_replica(Keys { me, row }, &events, &outgoing, log, reports)
 }
 
@@ -99,7 +96,7 @@ fn receive_messages(mut stream: Box<dyn Read + Send>, events: &SyncSender<Event>
 fn spawn_sender(me: u16, to: SocketAddr, tls: bool) -> SyncSender<Bytes> {
     let (sender, queue) = sync_channel::<Bytes>(4096);
     std::thread::spawn(move || -> Result<()> {
-        let stream = wire::client(wire::dial(to)?, tls)?;
+        let stream = wire::client(link::dial(to)?, tls)?;
         let mut stream = BufWriter::with_capacity(256 << 10, stream);
         wire::write_frame(&mut stream, &me.to_le_bytes())?;
         while let Ok(first) = queue.recv() {

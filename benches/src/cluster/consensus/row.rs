@@ -1,8 +1,8 @@
-//! The benchmark's configurations, and their encoding on a replica's command line.
+//! The benchmark's configurations.
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use dwcp_consensus::{Ed25519, EpochConfig, Member, ProtocolKind, ReplicaId, Rotation};
 use dwcp_wan::Emulator;
 
@@ -35,15 +35,6 @@ pub(super) enum Signed {
     Frames,
     /// Every transaction.
     Each,
-}
-
-impl Signed {
-    const ALL: [(Self, &'static str); 3] =
-        [(Self::Nothing, "no"), (Self::Frames, "frames"), (Self::Each, "each")];
-
-    pub(super) fn name(self) -> &'static str {
-        Self::ALL.iter().find(|(known, _)| *known == self).map_or("", |(_, name)| name)
-    }
 }
 
 /// How log records are persisted before messages are sent.
@@ -125,44 +116,17 @@ impl Row {
         ]
     }
 
-    /// Encodes the row as a replica's command-line arguments.
-    pub(super) fn words(&self) -> [String; 9] {
-        [
-            self.protocol.name().into(),
-            self.replicas.to_string(),
-            self.seats.unwrap_or(self.replicas).to_string(),
-            self.tls.to_string(),
-            self.durability.name().into(),
-            self.batch_bytes.to_string(),
-            self.block_batches.to_string(),
-            self.signed.name().into(),
-            self.delay_ms.to_string(),
-        ]
-    }
-
-    pub(super) fn parse(words: &[String]) -> Result<Self> {
-        let [protocol, replicas, seats, tls, durability, batch_bytes, block_batches, signed, delay_ms] =
-            words
-        else {
-            bail!("expected 9 arguments")
+    pub(super) fn label(&self) -> String {
+        let seats = self.seats.map(|seats| format!("{seats} of ")).unwrap_or_default();
+        let cipher = if self.tls { "TLS" } else { "clear" };
+        let signed = match self.signed {
+            Signed::Nothing => "",
+            Signed::Frames => ", signed frames",
+            Signed::Each => ", each signed",
         };
-        let (replicas, seats): (u16, u16) = (replicas.parse()?, seats.parse()?);
-        let durability = Durability::ALL.into_iter().find(|(_, name)| name == durability);
-        let signed = Signed::ALL.into_iter().find(|(_, name)| name == signed);
-        Ok(Self {
-            protocol: ProtocolKind::ALL
-                .into_iter()
-                .find(|kind| kind.name() == protocol)
-                .context("protocol")?,
-            replicas,
-            seats: (seats < replicas).then_some(seats),
-            tls: tls.parse()?,
-            durability: durability.context("durability")?.0,
-            batch_bytes: batch_bytes.parse()?,
-            block_batches: block_batches.parse()?,
-            signed: signed.context("what is signed")?.0,
-            delay_ms: delay_ms.parse()?,
-        })
+        let delay = if self.delay_ms > 0 { format!(", {} ms", self.delay_ms) } else { String::new() };
+        let records = format!("{}, {} kB{signed}{delay}", self.durability.name(), self.batch_bytes / 1000);
+        format!("{}, {seats}{} replicas, {cipher}, {records}", self.protocol.name(), self.replicas)
     }
 
     /// Where a replica listens for replicas (0) and for clients (1).

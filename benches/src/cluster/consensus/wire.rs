@@ -3,7 +3,6 @@
 use std::io::{self, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use dwcp_consensus::{Buffers, Bytes};
@@ -17,21 +16,6 @@ use super::tls::{TlsReader, TlsWriter};
 
 pub(super) fn listen(address: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(address).with_context(|| address.to_string())
-}
-
-/// Connects, retrying for up to ten seconds.
-pub(super) fn dial(address: SocketAddr) -> Result<TcpStream> {
-    let begun = Instant::now();
-    loop {
-        match TcpStream::connect(address) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                return Ok(stream);
-            }
-            Err(error) if begun.elapsed() > Duration::from_secs(10) => return Err(error.into()),
-            Err(_) => std::thread::sleep(Duration::from_millis(20)),
-        }
-    }
 }
 
 /// Wraps the client side.

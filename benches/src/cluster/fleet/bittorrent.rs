@@ -7,7 +7,9 @@ use anyhow::{Context as _, Result, ensure};
 use dwcp_testkit::Process;
 use dwcp_wan::star::Star;
 
-use crate::lab::{Distributor, Lab};
+use super::lab::{Distributor, Lab};
+use crate::harness::measure::run_command;
+use crate::runner::{Skipped, tool};
 
 pub(crate) struct Swarm<'a> {
     lab: &'a Lab,
@@ -16,15 +18,10 @@ pub(crate) struct Swarm<'a> {
     answers: Vec<Option<BufReader<ChildStdout>>>,
 }
 
-pub(crate) fn is_installed() -> bool {
-    Command::new(PYTHON)
-        .args(["-c", "import libtorrent"])
-        .output()
-        .is_ok_and(|output| output.status.success())
-}
-
 impl<'a> Swarm<'a> {
     pub(crate) fn start(lab: &'a Lab) -> Result<Self> {
+        let has_library = run_command(tool(PYTHON)?.args(["-c", "import libtorrent"])).is_ok();
+        ensure!(has_library, Skipped("python3-libtorrent is not installed".to_owned()));
         let mut swarm = Self { lab, peers: Vec::new(), answers: Vec::new() };
         for site in 0..lab.sites() {
             let mut command = Command::new(PYTHON);

@@ -1,12 +1,13 @@
 //! DWCP: one node per site with one worker and otherwise default settings, driven by the `dwcp` command. The nodes are
 //! not told the rates of their links.
-
 use anyhow::{Context as _, Result, bail, ensure};
 use dwcp_testkit::{Node, Setup, try_until};
 use dwcp_wan::star::Star;
 use serde_json::{Value, json};
 
-use crate::lab::{Distributor, Lab, PAYLOAD};
+use super::lab::{Distributor, Lab, PAYLOAD};
+use crate::harness::full_node::{export_to_members, unpin};
+use crate::runner::Build;
 
 pub(crate) struct Fleet<'a> {
     lab: &'a Lab,
@@ -40,8 +41,9 @@ pub(crate) struct Routes {
 
 impl<'a> Fleet<'a> {
     /// Starts the nodes and forms the cluster.
-    pub(crate) fn start(lab: &'a Lab, mode: Mode, routes: Routes) -> Result<Self> {
-        let nodes = dwcp_testkit::Fleet::launch((0..lab.sites()).map(|site| setup(lab, site, routes)))?;
+    pub(crate) fn start(build: &Build, lab: &'a Lab, mode: Mode, routes: Routes) -> Result<Self> {
+        let nodes =
+            dwcp_testkit::Fleet::launch((0..lab.sites()).map(|site| setup(build, lab, site, routes)))?;
         let mut fleet = Self { lab, mode, routes, nodes, invitations: Vec::new(), route: String::new() };
         fleet.nodes[0].try_ok(&format!("cluster init --address {}:6000", Star::address(0)))?;
         fleet.export(0)?;
@@ -58,7 +60,7 @@ impl<'a> Fleet<'a> {
                 try_until("the sites reach each other", || fleet.nodes[from].try_ok(&ping).is_ok())?;
             }
         }
-        fleet.pids().into_iter().try_for_each(dwcp_benches::full_node::unpin)?;
+        fleet.pids().into_iter().try_for_each(unpin)?;
         Ok(fleet)
     }
 
@@ -82,12 +84,8 @@ impl<'a> Fleet<'a> {
         self.export(site)
     }
 
-    /// Deltas need read access.
     fn export(&self, site: usize) -> Result<()> {
-        let directory = self.lab.data(site);
-        self.nodes[site]
-            .try_ok(&format!("exports add data {} --access read-write --members all", directory.display()))
-            .map(drop)
+        export_to_members(&self.nodes[site], "data", &self.lab.data(site))
     }
 
     fn get(&self, site: usize, route: &str) -> Result<Value> {
@@ -95,7 +93,7 @@ impl<'a> Fleet<'a> {
     }
 }
 
-fn setup(lab: &Lab, site: usize, routes: Routes) -> Setup {
+fn setup(build: &Build, lab: &Lab, site: usize, routes: Routes) -> Setup {
     // The nodes share one cgroup, so each node's eBPF programs would also run for the packets of all others.
     let mut settings = json!({"dataplane": {"workers": 1}, "ebpf": {"enabled": false}});
     // Only a site with a role gets these keys, so releases without them can be measured in the other rows.
@@ -105,7 +103,7 @@ fn setup(lab: &Lab, site: usize, routes: Routes) -> Setup {
     if routes.relay == Some(site) {
         settings["fleet"]["relay"] = json!("10Gbps");
     }
-    let host = dwcp_benches::full_node::host().in_network(lab.star.site(site));
+    let host = build.host().in_network(lab.star.site(site));
     Setup::new(format!("site{site}").leak(), &lab.home(site)).on(host).with(&settings)
 }
 

@@ -1,71 +1,54 @@
 //! Forms a large cluster, and measures what its members cost while it is idle.
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
-use dwcp_benches::measure::family_cpu_s;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
+use anyhow::{Result, ensure};
 
-use crate::dwcp::{Fleet, Mode, Routes};
-use crate::lab::{Distributor, Lab, Network, Site};
-
-/// The results for one size of the cluster.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Idle {
-    pub(crate) members: usize,
-    /// The highest costs among the voters.
-    pub(crate) voter: Cost,
-    /// The highest costs among the non-voters.
-    pub(crate) non_voter: Cost,
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Cost {
-    /// Includes the IP and TCP headers.
-    pub(crate) sent_bytes_per_s: f64,
-    /// The share of one core that the node's three processes use.
-    pub(crate) cpu_share: f64,
-}
+use super::dwcp::{Fleet, Mode, Routes};
+use super::lab::{Distributor as _, Lab, Network, Site};
+use crate::harness::measure::family_cpu_s;
+use crate::runner::{Build, Figures, Runner, Scenario, at_most, setting};
 
 /// Measures the smallest cluster that has a non-voter, and one of `DWCP_BENCH_MEMBERS` members.
-pub(crate) fn run() -> Result<Vec<Idle>> {
+pub(crate) fn run(runner: &Runner) -> Result<()> {
     let smallest = VOTERS + 1;
     let largest = setting("DWCP_BENCH_MEMBERS", 32) as usize;
     ensure!((smallest..=64).contains(&largest), "DWCP_BENCH_MEMBERS must be {smallest} to 64");
     let mut sizes = vec![smallest, largest];
     sizes.dedup();
-    let scratch = Scratch::new()?;
-    let run_size = |members| {
-        let site = Site { uplink_mbit_per_s: 50, downlink_mbit_per_s: 100 };
-        let directory = scratch.fresh(&format!("idle-{members}"))?;
-        let lab = Lab::start(Network::new(vec![site; members]), directory)?;
-        measure(&lab).map_err(|error| anyhow!("{error:#}\n{}", lab.log_ends()))
-    };
-    sizes.into_iter().map(run_size).collect()
+    for members in sizes {
+        runner.run(Scenario::new(format!("{members} members")).dwcp("dwcp", |build| {
+            let site = Site { uplink_mbit_per_s: 50, downlink_mbit_per_s: 100 };
+            let lab = Lab::start(Network::new(vec![site; members]))?;
+            measure(build, &lab).inspect_err(|_| eprint!("{}", lab.log_ends()))
+        }));
+    }
+    Ok(())
 }
 
-fn measure(lab: &Lab) -> Result<Idle> {
-    let members = lab.sites();
+/// Returns the highest costs in each role. The bytes include the IP and TCP headers.
+fn measure(build: &Build, lab: &Lab) -> Result<Figures> {
     let started = Instant::now();
-    let fleet = Fleet::start(lab, Mode::Order, Routes::default())?;
-    println!("idle: {members} members started and joined in {:.0} s", started.elapsed().as_secs_f64());
+    let fleet = Fleet::start(build, lab, Mode::Order, Routes::default())?;
+    let joining_s = started.elapsed().as_secs_f64();
     std::thread::sleep(SETTLING_TIME);
     let cpu_before_s: Vec<f64> = fleet.pids().into_iter().map(family_cpu_s).collect();
     let before = lab.star.snapshot()?;
     std::thread::sleep(PERIOD);
     let counters = lab.star.snapshot()?.since(&before);
     let seconds = counters.at_ns as f64 / 1e9;
-    let mut idle = Idle { members, voter: Cost::default(), non_voter: Cost::default() };
-    for (site, pid) in fleet.pids().into_iter().enumerate() {
-        let highest = if site < VOTERS { &mut idle.voter } else { &mut idle.non_voter };
-        let sent_bytes_per_s = counters.sites[site].uplink.delivered_bytes as f64 / seconds;
-        let cpu_share = (family_cpu_s(pid) - cpu_before_s[site]) / seconds;
-        highest.sent_bytes_per_s = highest.sent_bytes_per_s.max(sent_bytes_per_s);
-        highest.cpu_share = highest.cpu_share.max(cpu_share);
+    let pids = fleet.pids();
+    let mut figures = Figures::default();
+    for (role, sites, target) in
+        [("non-voter", VOTERS..lab.sites(), Some(at_most(1.0))), ("voter", 0..VOTERS, None)]
+    {
+        let bytes = sites.clone().map(|site| counters.sites[site].uplink.delivered_bytes).max().unwrap_or(0);
+        let cpu_s = sites.map(|site| family_cpu_s(pids[site]) - cpu_before_s[site]).fold(0.0, f64::max);
+        figures = figures.and(&format!("{role}: kB/s"), bytes as f64 / 1e3 / seconds).target(target);
+        figures = figures.and(&format!("{role}: % of a core"), 100.0 * cpu_s / seconds).target(target);
     }
     // A member that has lost its connection would cost little too.
     fleet.check_all_reached()?;
-    Ok(idle)
+    Ok(figures.and("s to form", joining_s))
 }
 
 /// The number of members that vote by default. They are the first to join.

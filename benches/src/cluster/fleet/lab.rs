@@ -6,13 +6,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
-use dwcp_benches::measure::family_cpu_s;
-use dwcp_benches::setting;
 use dwcp_testkit::Process;
+use dwcp_testkit::bench::Scratch;
+use dwcp_testkit::process::family;
 use dwcp_wan::Counters;
 use dwcp_wan::star::{Star, Topology};
 
-use crate::process;
+use crate::harness::link;
+use crate::harness::measure::{family_cpu_s, peak_resident_bytes};
+use crate::runner::setting;
 
 /// A tool that runs at every site and is ready to copy [`Lab::payload`] from the source to the others.
 pub(crate) trait Distributor {
@@ -34,7 +36,8 @@ pub(crate) trait Distributor {
     }
 
     fn peak_bytes(&mut self) -> u64 {
-        self.pids().into_iter().map(process::peak_bytes).max().unwrap_or(0)
+        let of_site = |pid| family(pid).into_iter().filter_map(|pid| peak_resident_bytes(pid).ok()).sum();
+        self.pids().into_iter().map(of_site).max().unwrap_or(0)
     }
 }
 
@@ -58,7 +61,7 @@ pub(crate) struct Site {
 pub(crate) struct Lab {
     pub(crate) network: Network,
     pub(crate) star: Star,
-    directory: PathBuf,
+    directory: Scratch,
 }
 
 impl Network {
@@ -90,7 +93,8 @@ impl Network {
 }
 
 impl Lab {
-    pub(crate) fn start(network: Network, directory: PathBuf) -> Result<Self> {
+    pub(crate) fn start(network: Network) -> Result<Self> {
+        link::require_emulator()?;
         let mut topology = Topology::new(network.sites.len())?;
         topology.mtu_bytes = network.mtu_bytes;
         topology.apply("path", &format!("delay={}ms,loss={}%", network.rtt_ms / 2, network.loss_percent))?;
@@ -98,7 +102,7 @@ impl Lab {
             topology.apply("up", &format!("{number}:rate={}mbit", site.uplink_mbit_per_s))?;
             topology.apply("down", &format!("{number}:rate={}mbit", site.downlink_mbit_per_s))?;
         }
-        let lab = Self { star: Star::start(&topology)?, network, directory };
+        let lab = Self { star: Star::start(&topology)?, network, directory: Scratch::new()? };
         (0..lab.sites()).try_for_each(|site| fs::create_dir_all(lab.data(site)))?;
         Ok(lab)
     }
@@ -109,7 +113,7 @@ impl Lab {
 
     /// The directory for a site's configuration and state.
     pub(crate) fn home(&self, site: usize) -> PathBuf {
-        self.directory.join(site.to_string())
+        self.directory.path().join(site.to_string())
     }
 
     /// The directory that a site shares.
@@ -143,13 +147,6 @@ impl Lab {
             text.extend(end.iter().map(|line| format!("  site {site}: {line}\n")));
         }
         text
-    }
-}
-
-impl Drop for Lab {
-    fn drop(&mut self) {
-        // The scratch directory is removed at the end in any case.
-        drop(fs::remove_dir_all(&self.directory));
     }
 }
 

@@ -5,27 +5,25 @@
 //! cluster and the MTU. `DWCP_BENCH_SLOW=1` runs every tool in every row at the full size. The simulator also runs on the
 //! capacity traces in the directory `DWCP_BENCH_CAPACITIES`.
 mod bittorrent;
-mod data;
 mod dwcp;
 mod http;
 mod idle;
 mod lab;
-mod process;
 mod rsync;
 mod simulator;
 mod syncthing;
-mod table;
 mod trial;
 
-use std::time::Instant;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
+use anyhow::{Result, ensure};
 
-use crate::trial::{Results, Scenario, Tool, Trial};
+use self::trial::{Case, Measured, Tool, Trial};
+use crate::harness::measure::in_mib;
+use crate::runner::{Build, Figures, Runner, Scenario, at_least, at_most, figure, named, setting};
 
-/// The words that select rows. None of them is the name of a benchmark, which `cargo xtask bench` would start instead.
 const ROWS: [&str; 12] = [
     "single",
     "tree",
@@ -40,144 +38,204 @@ const ROWS: [&str; 12] = [
     "simulator",
     "agreement",
 ];
+const TOOLS: [(&str, Tool); 4] = [
+    ("dwcp", Tool::Dwcp),
+    ("rsync", Tool::Rsync),
+    ("bittorrent", Tool::BitTorrent),
+    ("syncthing", Tool::Syncthing),
+];
 
-/// What the arguments and the environment select.
-struct Selection {
-    rows: Vec<&'static str>,
-    tools: Vec<Tool>,
+struct Bench<'a> {
+    runner: &'a Runner,
+    tools: Vec<&'static (&'static str, Tool)>,
     bytes: u64,
     receivers: usize,
-    /// Run every tool in every row, at the full size.
+    has_update: bool,
+    /// Every tool runs in every row, at the full size.
     is_thorough: bool,
+    /// Several rows use the same trial, which runs only once for each build.
+    trials: RefCell<BTreeMap<TrialKey, Vec<Measured>>>,
 }
 
-fn main() -> Result<()> {
-    let selection = Selection::parse(&std::env::args().skip(1).collect::<Vec<_>>())?;
-    let mut trials = selection.trials();
-    let mut has_idle = selection.rows.contains(&"idle") && selection.tools.contains(&Tool::Dwcp);
-    if let Some(reason) = dwcp_wan::unavailable().filter(|_| has_idle || !trials.is_empty()) {
-        println!("bench fleet: skipped: the rows on the emulator: {reason}");
-        trials.clear();
-        has_idle = false;
+type TrialKey = (Case, Tool, PathBuf);
+
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    let is_tool = |word: &String| TOOLS.iter().any(|(name, _)| name == word);
+    let (tools, rows): (Vec<_>, Vec<_>) = runner.words.iter().cloned().partition(is_tool);
+    let rows = named(&rows, &ROWS, |row| row)?;
+    let mib = setting("DWCP_BENCH_MIB", 256);
+    let receivers = setting("DWCP_BENCH_RECEIVERS", 8) as usize;
+    ensure!((8..=4096).contains(&mib), "DWCP_BENCH_MIB must be 8 to 4096");
+    ensure!((2..=24).contains(&receivers), "DWCP_BENCH_RECEIVERS must be 2 to 24");
+    let bench = Bench {
+        runner,
+        tools: named(&tools, &TOOLS, |tool| tool.0)?,
+        bytes: mib << 20,
+        receivers,
+        has_update: rows.contains(&&"update"),
+        is_thorough: setting("DWCP_BENCH_SLOW", 0) == 1,
+        trials: RefCell::default(),
+    };
+    for row in rows {
+        runner.table(&format!("`{row}`"));
+        runner.attempt(row, || bench.row(row));
     }
-    for tool in &selection.tools {
-        if trials.iter().any(|trial| trial.tool == *tool) && !tool.is_installed() {
-            println!("bench fleet: skipped: {}: its program is not installed", tool.name());
-            trials.retain(|trial| trial.tool != *tool);
-        }
-    }
-    let started = Instant::now();
-    let results = run(&trials)?;
-    let idle = if has_idle { idle::run()? } else { Vec::new() };
-    table::print(&results, &idle, &selection.rows, &selection.tools)?;
-    println!(
-        "{} receivers, {} MiB; the run took {:.0} s",
-        selection.receivers,
-        selection.bytes >> 20,
-        started.elapsed().as_secs_f64()
-    );
-    ensure!(
-        results.iter().all(|((_, tool), result)| result.is_ok() || !tool.is_dwcp()),
-        "a run of DWCP failed"
-    );
     Ok(())
 }
 
-/// Runs the trials that load one uplink in groups, each on its own star, and then the others one at a time.
-fn run(trials: &[Trial]) -> Result<Results> {
-    let scratch = Scratch::new()?;
-    let (light, heavy): (Vec<&Trial>, Vec<&Trial>) = trials.iter().partition(|trial| trial.is_light());
-    let mut results = Results::new();
-    // A larger group would saturate the CPUs, which makes its results void.
-    let group_size = 2 * std::thread::available_parallelism()?.get();
-    for group in light.chunks(group_size) {
-        std::thread::scope(|scope| {
-            let threads: Vec<_> = group.iter().map(|trial| scope.spawn(|| trial.run(&scratch))).collect();
-            results.extend(
-                threads.into_iter().flat_map(|thread| thread.join().expect("a trial does not panic")),
-            );
-        });
-    }
-    results.extend(heavy.into_iter().flat_map(|trial| trial.run(&scratch)));
-    Ok(results)
-}
-
-impl Selection {
-    fn parse(words: &[String]) -> Result<Self> {
-        let (mut rows, mut tools) = (Vec::new(), Vec::new());
-        for word in words {
-            if let Some(row) = ROWS.into_iter().find(|row| row == word) {
-                rows.push(row);
-                continue;
+impl Bench<'_> {
+    fn row(&self, name: &str) -> Result<()> {
+        let scenarios = match name {
+            "single" => vec![self.distribution("one file to all sites", Case::Single)],
+            "tree" => vec![self.distribution("a tree to all sites", Case::Tree)],
+            "update" => vec![self.update()],
+            "slow" => vec![self.fault("one receiver ten times slower", Case::Slow)],
+            "kill" => vec![self.fault("one receiver killed half way", Case::Kill)],
+            // The rsync processes that moved the data have exited when the memory is read.
+            "peak" => vec![
+                self.peak("one file", Case::Single, |tool| tool != Tool::Rsync),
+                self.peak("a tree of 10 S", Case::Large, |tool| tool == Tool::Dwcp),
+            ],
+            // The remaining rows measure only DWCP.
+            _ if self.tools.iter().all(|(_, tool)| *tool != Tool::Dwcp) => Vec::new(),
+            "join" => vec![Scenario::new("from join to first transfer").dwcp("dwcp", |build| {
+                Ok(self.time(build, Case::Join, Tool::Dwcp)?.target(at_most(15.0).goal(5.0)))
+            })],
+            "copy" => vec![
+                self.against_send("1 Gbit/s, 100 ms", Case::Long),
+                self.against_send("200 Mbit/s, 150 ms, 1 % loss", Case::Lossy),
+                self.against_send("small files", Case::Files),
+            ],
+            "nat" => vec![self.routes("copy", Tool::Dwcp), self.routes("send", Tool::Send)],
+            "agreement" => {
+                vec![self.agreement("equal links", Case::Single), self.agreement("mixed links", Case::Mixed)]
             }
-            let names = Tool::COMPARED.map(Tool::name).join(", ");
-            let tool = Tool::COMPARED.into_iter().find(|tool| tool.name() == word);
-            tools.push(tool.with_context(|| {
-                format!("unknown word '{word}'; rows: {}; tools: {names}", ROWS.join(", "))
-            })?);
+            "idle" => return idle::run(self.runner),
+            _ => return simulator::run(self.runner),
+        };
+        for scenario in scenarios {
+            self.runner.run(scenario);
         }
-        let is_selected = |tool: &Tool| tools.is_empty() || tools.contains(tool);
-        let (mib, receivers) = (setting("DWCP_BENCH_MIB", 256), setting("DWCP_BENCH_RECEIVERS", 8));
-        ensure!((8..=4096).contains(&mib), "DWCP_BENCH_MIB must be 8 to 4096");
-        ensure!((2..=24).contains(&receivers), "DWCP_BENCH_RECEIVERS must be 2 to 24");
-        Ok(Self {
-            rows: if rows.is_empty() { ROWS.to_vec() } else { rows },
-            tools: Tool::COMPARED.into_iter().filter(is_selected).collect(),
-            bytes: mib << 20,
-            receivers: receivers as usize,
-            is_thorough: setting("DWCP_BENCH_SLOW", 0) == 1,
+        Ok(())
+    }
+
+    /// T is the physical bound of the time, and S the size of the data.
+    fn distribution(&self, name: &str, case: Case) -> Scenario<'_> {
+        let measure = move |build: &Build, tool| {
+            let run = self.first(build, case, tool)?;
+            let time =
+                figure("time / T", run.over_bound()).target(at_most(1.35).goal(1.15)).and("s", run.seconds);
+            // The bytes depend on timing too, because a starved node makes others repeat their requests.
+            Ok(time
+                .and("source's bytes / S", run.source_share())
+                .target(at_most(1.35).goal(1.1))
+                .void(run.void))
+        };
+        self.with_tools(name, |_| true, measure)
+            .speed("speed", "time / T", Scenario::RIVALS)
+            .target(at_least(1.0))
+    }
+
+    fn update(&self) -> Scenario<'_> {
+        let measure = |build: &Build, tool| {
+            let run = self
+                .trial(build, if tool == Tool::Send { Case::Pair } else { Case::Single }, tool)?
+                .remove(1);
+            Ok(figure("source's bytes / S", run.source_share())
+                .and("time / T", run.over_bound())
+                .void(run.void))
+        };
+        self.with_tools("the next version", |_| true, measure)
+            .dwcp("one send", move |build| measure(build, Tool::Send))
+            .ratio("time / one send", "time / T", "one send")
+            .ratio("bytes / one send", "source's bytes / S", "one send")
+            .target(at_most(2.0).goal(1.3))
+    }
+
+    fn fault(&self, name: &str, case: Case) -> Scenario<'_> {
+        let measure = move |build: &Build, tool| {
+            let usual = self.first(build, Case::Single, tool)?;
+            let run = self.first(build, case, tool)?;
+            let ratio = figure("the others' time / usual", run.seconds / usual.seconds);
+            Ok(ratio.target(at_most(1.2).goal(1.05)).void(run.void.or(usual.void)))
+        };
+        self.with_tools(name, |tool| tool == Tool::Dwcp || self.is_thorough, measure)
+    }
+
+    fn peak(&self, name: &str, case: Case, takes_part: fn(Tool) -> bool) -> Scenario<'_> {
+        self.with_tools(name, takes_part, move |build, tool| {
+            Ok(figure("MiB of a node", in_mib(self.first(build, case, tool)?.peak_bytes))
+                .target(at_most(256.0)))
         })
     }
 
-    /// The trials that the selected rows need, including those that a row is compared with.
-    fn trials(&self) -> Vec<Trial> {
-        let any = |rows: &[&str]| rows.iter().any(|row| self.rows.contains(row));
-        let mut wanted = Vec::new();
-        if any(&["update"]) {
-            wanted.push((Scenario::Pair, Tool::Send));
-        }
-        for (scenario, _) in Scenario::AGAINST_SEND {
-            if any(&["copy"]) && self.tools.contains(&Tool::Dwcp) {
-                wanted.extend([(scenario, Tool::Send), (scenario, Tool::Dwcp)]);
-            }
-        }
-        if any(&["nat"]) && self.tools.contains(&Tool::Dwcp) {
-            for scenario in [Scenario::Pair, Scenario::DialOut, Scenario::Relayed] {
-                let missing = [(scenario, Tool::Send), (scenario, Tool::Dwcp)].into_iter();
-                let missing: Vec<_> = missing.filter(|trial| !wanted.contains(trial)).collect();
-                wanted.extend(missing);
-            }
-        }
-        for &tool in &self.tools {
-            let is_dwcp = tool == Tool::Dwcp;
-            let has_faults = is_dwcp || self.is_thorough;
-            let needs_single = any(&["single", "update", "peak"])
-                || has_faults && any(&["slow", "kill"])
-                || is_dwcp && any(&["agreement"]);
-            let scenarios = [
-                (Scenario::Single, needs_single),
-                (Scenario::Tree, any(&["tree"])),
-                (Scenario::Slow, has_faults && any(&["slow"])),
-                (Scenario::Kill, has_faults && any(&["kill"])),
-                (Scenario::Mixed, is_dwcp && any(&["agreement"])),
-                (Scenario::Join, is_dwcp && any(&["join"])),
-                (Scenario::Large, is_dwcp && any(&["peak"])),
-            ];
-            wanted.extend(
-                scenarios
-                    .into_iter()
-                    .filter(|(_, is_needed)| *is_needed)
-                    .map(|(scenario, _)| (scenario, tool)),
-            );
-        }
-        let trial = |(scenario, tool)| {
-            // Fan-out takes N times as long, so a share of the data keeps the run as long as those of the other tools.
-            let is_reduced = tool == Tool::Rsync && !self.is_thorough;
-            let bytes = if is_reduced { self.bytes / self.receivers as u64 } else { self.bytes };
-            let is_updated = matches!((scenario, tool), (Scenario::Single, _) | (Scenario::Pair, Tool::Send));
-            let has_update = any(&["update"]) && is_updated;
-            Trial { scenario, tool, bytes, receivers: self.receivers, has_update }
+    fn against_send(&self, name: &str, case: Case) -> Scenario<'_> {
+        let measure = move |build: &Build, tool| {
+            Ok(self.time(build, case, tool)?.and("CPU s", self.first(build, case, tool)?.cpu_s))
         };
-        wanted.into_iter().map(trial).collect()
+        Scenario::new(name)
+            .dwcp("send", move |build| measure(build, Tool::Send))
+            .dwcp("copy", move |build| measure(build, Tool::Dwcp))
+            .speed("speed / send", "s", "send")
+            .target(at_least(0.9).goal(1.0))
+            .ratio("CPU / send", "CPU s", "send")
+            .target(at_most(1.3).goal(1.1))
+    }
+
+    fn routes(&self, name: &str, tool: Tool) -> Scenario<'_> {
+        Scenario::new(name)
+            .dwcp("direct", move |build| self.time(build, Case::Pair, tool))
+            .dwcp("one site dials out", move |build| self.time(build, Case::DialOut, tool))
+            .dwcp("through a relay", move |build| self.time(build, Case::Relayed, tool))
+            .speed("speed / direct", "s", "direct")
+            .target_of("one site dials out", at_least(0.9).goal(1.0))
+            .target_of("through a relay", at_least(0.8).goal(0.9))
+    }
+
+    fn agreement(&self, name: &str, case: Case) -> Scenario<'_> {
+        Scenario::new(name).own("dwcp", move || {
+            let run = self.first(&self.runner.build, case, Tool::Dwcp)?;
+            let error = simulator::predicted_seconds(&run.network, run.bytes) / run.seconds - 1.0;
+            Ok(figure("simulator against emulator, %", 100.0 * error.abs())
+                .target(at_most(10.0))
+                .void(run.void))
+        })
+    }
+
+    /// A scenario with the selected tools that take part in it.
+    fn with_tools<'s>(
+        &'s self,
+        name: &str,
+        takes_part: impl Fn(Tool) -> bool,
+        measure: impl Fn(&Build, Tool) -> Result<Figures> + Copy + 's,
+    ) -> Scenario<'s> {
+        let tools = self.tools.iter().filter(|(_, tool)| takes_part(*tool));
+        tools.fold(Scenario::new(name), |scenario, &&(label, tool)| match tool {
+            Tool::Dwcp => scenario.dwcp(label, move |build| measure(build, tool)),
+            _ => scenario.rival(label, move || measure(&self.runner.build, tool)),
+        })
+    }
+
+    fn time(&self, build: &Build, case: Case, tool: Tool) -> Result<Figures> {
+        self.first(build, case, tool).map(|run| figure("s", run.seconds).void(run.void))
+    }
+
+    fn first(&self, build: &Build, case: Case, tool: Tool) -> Result<Measured> {
+        Ok(self.trial(build, case, tool)?.remove(0))
+    }
+
+    fn trial(&self, build: &Build, case: Case, tool: Tool) -> Result<Vec<Measured>> {
+        let key = (case, tool, build.programs.clone());
+        if let Some(runs) = self.trials.borrow().get(&key) {
+            return Ok(runs.clone());
+        }
+        // Fan-out takes N times as long, so a share of the data keeps the run as long as those of the other tools.
+        let is_reduced = tool == Tool::Rsync && !self.is_thorough;
+        let bytes = if is_reduced { self.bytes / self.receivers as u64 } else { self.bytes };
+        let has_update =
+            self.has_update && matches!((case, tool), (Case::Single, _) | (Case::Pair, Tool::Send));
+        let runs = Trial { case, tool, bytes, receivers: self.receivers, has_update }.run(build)?;
+        self.trials.borrow_mut().insert(key, runs.clone());
+        Ok(runs)
     }
 }

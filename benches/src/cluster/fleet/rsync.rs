@@ -1,39 +1,29 @@
 //! rsync fan-out: the source runs one client for each receiver's daemon, all at once and without encryption.
-use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Result, ensure};
-use dwcp_benches::emulated_link::await_listener;
-use dwcp_testkit::Process;
+use dwcp_testkit::bench::RsyncDaemon;
+use dwcp_testkit::{Need, Process};
 use dwcp_wan::star::Star;
 
-use crate::lab::{Distributor, Lab};
+use super::lab::{Distributor, Lab};
+use crate::runner::require;
 
 pub(crate) struct FanOut<'a> {
     lab: &'a Lab,
     /// By site. The source's daemon is idle.
-    daemons: Vec<Process>,
+    daemons: Vec<RsyncDaemon>,
     /// Each receiver's site and its client at the source.
     clients: Vec<(usize, Process)>,
 }
 
 impl<'a> FanOut<'a> {
     pub(crate) fn start(lab: &'a Lab) -> Result<Self> {
-        let mut daemons = Vec::new();
-        for site in 0..lab.sites() {
-            let (path, data) = (lab.home(site).join("rsyncd.conf"), lab.data(site));
-            let head = "use chroot = no\nuid = 0\ngid = 0\nreverse lookup = no\nlog file = /dev/stderr\n";
-            fs::write(&path, format!("{head}[data]\npath = {}\nread only = no\n", data.display()))?;
-            let mut daemon = Command::new("rsync");
-            daemon.args([
-                "--daemon",
-                "--no-detach",
-                &format!("--port={PORT}"),
-                &format!("--config={}", path.display()),
-            ]);
-            daemons.push(lab.spawn(site, daemon.stdin(Stdio::null()))?);
-            await_listener(lab.star.site(site), PORT)?;
-        }
+        require(Need::RsyncDaemon)?;
+        let start = |site| {
+            lab.star.site(site).run(|| RsyncDaemon::start(&lab.data(site), &Star::address(site).to_string()))
+        };
+        let daemons = (0..lab.sites()).map(start).collect::<Result<_>>()?;
         Ok(Self { lab, daemons, clients: Vec::new() })
     }
 }
@@ -42,11 +32,7 @@ impl Distributor for FanOut<'_> {
     fn begin(&mut self) -> Result<()> {
         self.clients.clear();
         for site in 1..self.lab.sites() {
-            let mut client = Command::new("rsync");
-            client
-                .arg("-a")
-                .arg(self.lab.payload(0))
-                .arg(format!("rsync://{}:{PORT}/data/", Star::address(site)));
+            let mut client = self.daemons[site].client(&self.lab.payload(0), "");
             self.clients.push((site, self.lab.spawn(0, client.stdin(Stdio::null()))?));
         }
         Ok(())
@@ -64,13 +50,11 @@ impl Distributor for FanOut<'_> {
     }
 
     fn pids(&self) -> Vec<u32> {
-        self.daemons.iter().map(|process| process.id()).collect()
+        self.daemons.iter().map(|daemon| daemon.process.id()).collect()
     }
 
     fn kill(&mut self, site: usize) {
-        self.daemons[site].kill();
+        self.daemons[site].process.kill();
         self.clients.retain(|(receiver, _)| *receiver != site);
     }
 }
-
-const PORT: u16 = 873;

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use dwcp_fleetsim::{Row, Site, Star, placement};
 
-use crate::lab::RTT_MS;
-use crate::trial::Measured;
+use super::lab::{Network, RTT_MS};
+use crate::runner::{Runner, figure};
 
 /// Runs all simulations. The rows on placement show the worst seed, or the sum over all seeds if they count faults.
-pub(crate) fn rows() -> Result<Vec<Row>> {
+pub(crate) fn run(runner: &Runner) -> Result<()> {
     let traces = std::env::var_os("DWCP_BENCH_CAPACITIES").map(PathBuf::from);
     let mut rows = dwcp_fleetsim::table(traces.as_deref()).context("DWCP_BENCH_CAPACITIES")?;
     let rebalances: Vec<_> = SEEDS.map(placement::rebalance).collect();
@@ -26,19 +26,23 @@ pub(crate) fn rows() -> Result<Vec<Row>> {
         Row::at_most("last copies lost under faults", lost, 0.0, 0.0).with_bound(0.0),
         Row::at_most("bytes sent without a right under faults", leaked, 0.0, 0.0).with_bound(0.0),
     ]);
-    Ok(rows)
+    for Row { measure, value, bound, floor, goal, meets_floor } in rows {
+        let verdict =
+            format!("{} the floor {floor}; goal {goal}", if meets_floor { "meets" } else { "MISSES" });
+        runner
+            .record(&measure, figure("result", value).and("bound", bound.unwrap_or(f64::NAN)).note(verdict));
+    }
+    Ok(())
 }
 
 /// The time that the simulator gives for the links and the size of a measured run.
-pub(crate) fn predicted_seconds(run: &Measured) -> f64 {
-    let goodput = |mbit_per_s| run.network.goodput(mbit_per_s);
-    let sites = run
-        .network
+pub(crate) fn predicted_seconds(network: &Network, bytes: u64) -> f64 {
+    let goodput = |mbit_per_s| network.goodput(mbit_per_s);
+    let sites = network
         .sites
         .iter()
         .map(|site| Site::new(goodput(site.uplink_mbit_per_s), goodput(site.downlink_mbit_per_s)));
-    dwcp_fleetsim::predict(&Star { sites: sites.collect(), rtt_s: RTT_MS as f64 / 1e3, bytes: run.bytes })
-        .seconds
+    dwcp_fleetsim::predict(&Star { sites: sites.collect(), rtt_s: RTT_MS as f64 / 1e3, bytes }).seconds
 }
 
 const SEEDS: Range<u64> = 1000..1005;

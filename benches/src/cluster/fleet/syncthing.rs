@@ -7,13 +7,14 @@ use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::emulated_link::await_listener;
-use dwcp_testkit::{Process, try_until};
+use dwcp_testkit::bench::{await_listener, payload};
+use dwcp_testkit::{Need, Process, try_until};
 use dwcp_wan::star::Star;
 use serde_json::Value;
 
-use crate::lab::{Distributor, Lab, SETUP_TIMEOUT};
-use crate::{data, http};
+use super::http;
+use super::lab::{Distributor, Lab, SETUP_TIMEOUT};
+use crate::runner::require;
 
 pub(crate) struct Mesh<'a> {
     lab: &'a Lab,
@@ -35,6 +36,7 @@ struct Stamp {
 
 impl<'a> Mesh<'a> {
     pub(crate) fn start(lab: &'a Lab) -> Result<Self> {
+        require(Need::Program("syncthing"))?;
         let ids: Vec<String> =
             (0..lab.sites()).map(|site| generate_identity(lab, site)).collect::<Result<_>>()?;
         let mut mesh = Self { lab, devices: Vec::new(), files: Vec::new(), arrived: Vec::new() };
@@ -44,7 +46,7 @@ impl<'a> Mesh<'a> {
             command.args(["--no-browser", "--no-restart", "--no-upgrade"]).stdout(lab.log(site)?);
             // This variable skips the monitor process, which would count as memory.
             mesh.devices.push(lab.spawn(site, command.env("STMONITORED", "1"))?);
-            await_listener(lab.star.site(site), PORT)?;
+            lab.star.site(site).run(|| await_listener(PORT))?;
         }
         for site in 0..lab.sites() {
             try_until("Syncthing is connected to all devices", || {
@@ -72,7 +74,7 @@ impl Distributor for Mesh<'_> {
     fn begin(&mut self) -> Result<()> {
         self.request(0, "POST /rest/db/scan?folder=data")?;
         let stamp = |path: PathBuf| self.stamp(0, path.strip_prefix(self.lab.data(0)).ok()?.to_owned());
-        let files: Option<_> = data::files(&self.lab.payload(0))?.into_iter().map(stamp).collect();
+        let files: Option<_> = payload::files(&self.lab.payload(0))?.into_iter().map(stamp).collect();
         self.files = files.context("a file of the source is unreadable")?;
         self.arrived = vec![0; self.lab.sites()];
         Ok(())

@@ -1,16 +1,16 @@
 //! The three nodes, and timed requests to them. Tokyo restarts periodically; Paris and Lyon must never restart.
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{RwLock, RwLockReadGuard};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::full_node::{host, unpin};
 use dwcp_testkit::{Fleet, Node, Setup, TIMEOUT, address};
 use serde_json::{Value, json};
 
-use crate::latency::Latencies;
+use super::latency::Latencies;
+use crate::harness::full_node::unpin;
+use crate::runner::Build;
 
 pub(crate) struct Cluster {
     fleet: Fleet,
@@ -29,10 +29,10 @@ pub(crate) struct Member<'a> {
 
 impl Cluster {
     /// Starts nodes that keep their history for `retention`, and that export `data` to each other.
-    pub(crate) fn start(directory: &Path, retention: Duration) -> Result<Self> {
+    pub(crate) fn start(build: &Build, directory: &Path, retention: Duration) -> Result<Self> {
         let keep = format!("{}s", retention.as_secs());
         let setups = ["paris", "lyon", "tokyo"].map(|name| {
-            Setup::new(name, &directory.join(name)).on(host()).listening_at(&address()).with(&json!({
+            Setup::new(name, &directory.join(name)).on(build.host()).listening_at(&address()).with(&json!({
                 "consensus": {"listen": address()},
                 "api": {"listen": "127.0.0.1:0"},
                 "monitoring": {"metrics_port": 0},

@@ -14,23 +14,22 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::report;
-use dwcp_benches::scratch::Scratch;
+use dwcp_testkit::bench::Scratch;
 
-use cluster::Cluster;
-use schedule::Schedule;
+use self::cluster::Cluster;
+use self::schedule::Schedule;
+use crate::runner::{Runner, at_least, figure};
 
-fn main() -> Result<()> {
+pub(super) fn run(runner: &Runner) -> Result<()> {
     let minutes: u32 =
-        std::env::args().nth(1).map_or(Ok(60), |word| word.parse()).context("usage: soak [MINUTES]")?;
+        runner.words.first().map_or(Ok(60), |word| word.parse()).context("usage: soak [MINUTES]")?;
     ensure!(minutes >= 2, "the soak needs at least 2 minutes");
     let duration = minutes * MINUTE;
     // Growth is measured between two whole cycles, so that both include the same phases of the restarting node.
     let cycle = MINUTE.max(duration / 12);
     let scratch = Scratch::on_disk()?;
-    let cluster = Cluster::start(scratch.path(), cycle)?;
+    let cluster = Cluster::start(&runner.build, scratch.path(), cycle)?;
     let activities = work::activities(&cluster, cycle)?;
-    println!("soak: {minutes} minutes in {}; {}", scratch.path().display(), report::load());
 
     let schedule = Schedule::start(duration);
     let series = thread::scope(|scope| {
@@ -40,15 +39,13 @@ fn main() -> Result<()> {
         samples::collect(&cluster, &schedule)
     });
 
-    let mut misses = schedule.report();
-    misses.extend(series.iter().flat_map(|series| series.report(duration, cycle)));
-    misses.extend(cluster.latencies.report());
+    schedule.report(runner);
+    runner.table("Resources at the end of each half");
+    series.iter().for_each(|series| series.report(runner, duration, cycle));
+    cluster.latencies.report(runner);
+    runner.table("Deltas");
     let matched_bytes = cluster.lyon().metric("dwcp_hde_matched_bytes_total")?;
-    println!("deltas saved {matched_bytes} bytes; {}", report::load());
-    if matched_bytes == 0.0 {
-        misses.push("no sync used a delta".to_owned());
-    }
-    ensure!(misses.is_empty(), "missed:\n  {}", misses.join("\n  "));
+    runner.record("lyon", figure("bytes saved", matched_bytes).target(at_least(1.0).required()));
     Ok(())
 }
 

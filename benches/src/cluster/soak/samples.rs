@@ -5,11 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use dwcp_benches::measure::family_cpu_s;
 use dwcp_testkit::process::threads;
 
-use crate::cluster::{Cluster, Member};
-use crate::schedule::{Activity, Kind, Schedule};
+use super::cluster::{Cluster, Member};
+use super::schedule::{Activity, Kind, Schedule};
+use crate::harness::measure::{family_cpu_s, status_bytes};
+use crate::runner::statistics::interquartile_mean;
+use crate::runner::{Runner, at_most, figure};
 
 /// The samples of one node.
 pub(crate) struct Series {
@@ -48,23 +50,23 @@ pub(crate) fn collect(cluster: &Cluster, schedule: &Schedule) -> [Series; 3] {
 }
 
 impl Series {
-    /// Compares the last `window` of each half, prints the result with the parts that have changed, and returns the misses.
-    pub(crate) fn report(&self, duration: Duration, window: Duration) -> Vec<String> {
+    /// Compares the last `window` of each half, and lists the parts that have changed.
+    pub(crate) fn report(&self, runner: &Runner, duration: Duration, window: Duration) {
         let level = |end: Duration, amount: &dyn Fn(&Sample) -> f64| {
             let samples = self.samples.iter().filter(|sample| (end - window..end).contains(&sample.at));
+            // This ignores the peaks that running jobs cause. A median of 20 threads could only change in steps of 5 %.
             interquartile_mean(samples.map(amount).collect())
         };
-        let mut misses = Vec::new();
-        println!("\n{:32}{:>11}{:>11}{:>10}", self.node, "middle", "end", "growth");
+
         for resource in RESOURCES {
             let middle = level(duration / 2, &|sample| sample.total(resource));
             let end = level(duration, &|sample| sample.total(resource));
             let percent = (end / middle - 1.0) * 100.0;
-            println!("{resource:32}{middle:11.1}{end:11.1}{percent:+8.1} %");
-            // A window without samples has no level.
-            if percent.is_nan() || percent > GROWTH_PERCENT_MAX {
-                misses.push(format!("{}: {resource} grew by {percent:.1} %", self.node));
-            }
+            let levels = figure("middle", middle).and("end", end).and("% growth", percent);
+            runner.record(
+                &format!("{}: {resource}", self.node),
+                levels.target(at_most(GROWTH_PERCENT_MAX).required()),
+            );
             let parts: BTreeSet<&String> =
                 self.samples.iter().flat_map(|sample| sample.amounts[resource].keys()).collect();
             for part in parts {
@@ -72,11 +74,10 @@ impl Series {
                 let middle = level(duration / 2, &amount);
                 let end = level(duration, &amount);
                 if (end - middle).abs() >= 0.5 {
-                    println!("  {part:30}{middle:11.1}{end:11.1}");
+                    runner.record(&format!("of which {part}"), figure("middle", middle).and("end", end));
                 }
             }
         }
-        misses
     }
 }
 
@@ -124,10 +125,7 @@ impl Sample {
 
 /// Omits the pages of the program's file, which would make a leak look smaller.
 fn memory_kib(pid: u32) -> Result<f64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let fields = status.lines().filter_map(|line| line.split_once(':'));
-    let counted = fields.filter(|(key, _)| ["RssAnon", "RssShmem", "VmSwap", "HugetlbPages"].contains(key));
-    Ok(counted.filter_map(|(_, value)| value.split_whitespace().next()?.parse::<f64>().ok()).sum())
+    Ok((status_bytes(pid, &["RssAnon", "RssShmem", "VmSwap", "HugetlbPages"])? >> 10) as f64)
 }
 
 /// The lengths of a file, or of a directory and its entries. The node may remove any of them meanwhile.
@@ -138,14 +136,6 @@ fn apparent_bytes(path: &Path) -> u64 {
     }
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     metadata.len() + entries.map(|entry| apparent_bytes(&entry.path())).sum::<u64>()
-}
-
-/// Ignores the peaks that running jobs cause. A median of 20 threads could only change in steps of 5 %.
-fn interquartile_mean(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    let quarter = values.len() / 4;
-    let central = &values[quarter..values.len() - quarter];
-    central.iter().sum::<f64>() / central.len() as f64
 }
 
 const MEMORY: &str = "memory (KiB)";

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
+use crate::runner::{Runner, at_least, at_most, figure};
+
 /// Work that one thread repeats.
 pub(crate) struct Activity<'a> {
     kind: Kind,
@@ -81,23 +83,17 @@ impl Schedule {
         counts.iter().filter(|(kind, _)| matches!(kind, Kind::Job(_))).map(|(_, count)| count.verified).sum()
     }
 
-    /// Prints the counts, and returns the misses.
-    pub(crate) fn report(&self) -> Vec<String> {
-        let mut misses = Vec::new();
-        println!("\n{:24}{:>9}{:>9}", "work", "verified", "errors");
+    pub(crate) fn report(&self, runner: &Runner) {
+        runner.table("Work");
         for (Kind::Job(name) | Kind::Other(name), count) in self.counts.lock().unwrap().iter() {
-            println!("{name:24}{:9}{:9}", count.verified, count.errors);
-            if count.errors > 0 {
-                misses.push(format!("{name}: {} errors", count.errors));
-            }
+            let counts = figure("verified", count.verified as f64).and("errors", count.errors as f64);
+            runner.record(name, counts.target(at_most(0.0).required()));
         }
-        let jobs = self.jobs();
-        println!("{:24}{jobs:9}", "all jobs");
         let jobs_min = JOBS_PER_HOUR_MIN * self.duration.as_secs() / 3600;
-        if jobs < jobs_min {
-            misses.push(format!("only {jobs} of {jobs_min} jobs were verified"));
-        }
-        misses
+        runner.record(
+            "all jobs",
+            figure("verified", self.jobs() as f64).target(at_least(jobs_min as f64).required()),
+        );
     }
 }
 

@@ -4,15 +4,13 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::scratch::incompressible;
+use dwcp_testkit::bench::payload;
 
 /// Returns different bytes at each call, so that an old copy never passes a comparison.
 pub(crate) fn unique_bytes(length: usize) -> Vec<u8> {
-    static SEED: AtomicU64 = AtomicU64::new(1);
-    incompressible(length, SEED.fetch_add(1, Ordering::Relaxed))
+    payload::unique().next_bytes(length)
 }
 
 /// Adds a small file with a new name, and deletes the oldest one.

@@ -11,9 +11,9 @@ use anyhow::{Result, ensure};
 use dwcp_testkit::{Process, TIMEOUT, Wait, address};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Member, POLL_INTERVAL};
-use crate::schedule::{Activity, Kind};
-use crate::tree::{self, SMALL_BYTES, unique_bytes};
+use super::cluster::{Cluster, Member, POLL_INTERVAL};
+use super::schedule::{Activity, Kind};
+use super::tree::{self, SMALL_BYTES, unique_bytes};
 
 /// The nodes between which an activity moves data.
 #[derive(Clone, Copy)]

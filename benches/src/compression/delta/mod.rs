@@ -3,10 +3,8 @@
 //! An argument selects the pairs whose name contains it. `DWCP_BENCH_SLOW=1` adds one run each of `zstd -19
 //! --patch-from` and, if installed, xdelta3; these take minutes for the whole set.
 //!
-//! Most columns show the codec's best case, in long blocks. The column `sent` counts the bytes that a worker sends, in
-//! chunks with their headers, and divides them by the output size of `zstd -3 --patch-from`. For that column archives
-//! are unpacked, as on paths below 120 Mbit/s, unless `DWCP_BENCH_ARCHIVES=0`. `DWCP_BENCH_SENT=1` also measures the
-//! speed of encoding and decoding those chunks.
+//! The row `long blocks` is the codec's best case. The row `as sent` counts what a worker sends, in chunks with their
+//! headers. For that row archives are unpacked, as on paths below 120 Mbit/s, unless `DWCP_BENCH_ARCHIVES=0`.
 //!
 //! Targets:
 //! - 0.84 of the bytes of `zstd -3 --patch-from` over the set, no pair above 1.02, and executables at most 0.65;
@@ -17,225 +15,136 @@
 //! - 93 % saved over the whole set, including the objects without a baseline.
 //!
 //! `DWCP_BENCH_LEVEL` sets the Zstandard level.
-mod identical;
 mod ours;
-mod peers;
+mod rivals;
 mod sent;
 
-use std::iter::Sum;
+use std::hint::black_box;
 
-use anyhow::{Result, ensure};
-use dwcp_benches::data::{self, Pair};
-use dwcp_benches::measure::median;
-use dwcp_benches::setting;
-use serde_json::json;
+use anyhow::{Context as _, Result, ensure};
+use dwcp_testkit::bench::corpus::{self, Versions};
+
+use crate::harness::measure::thread_cpu_s;
+use crate::runner::{Figures, Outcome, Runner, Scenario, at_least, figure, once, setting};
 
 /// Size and time of one method on one pair.
-#[derive(Debug, Clone, Copy, Default)]
-struct Row {
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Row {
     bytes: usize,
     encode_s: f64,
     /// Additional time if the index is not cached.
     index_s: f64,
     decode_s: f64,
+    note: String,
 }
 
-/// All results for one pair.
-struct Measured {
-    name: String,
-    plain: usize,
-    ours: Row,
-    sent: Row,
-    patch_3: Row,
-    patch_1: Row,
-    /// This and `xdelta` are set only with `DWCP_BENCH_SLOW`.
-    patch_19: Option<Row>,
-    xdelta: Option<Row>,
-    method: String,
-}
-
-impl Sum for Row {
-    fn sum<I: Iterator<Item = Self>>(rows: I) -> Self {
-        rows.fold(Self::default(), |sum, row| Self {
-            bytes: sum.bytes + row.bytes,
-            encode_s: sum.encode_s + row.encode_s,
-            index_s: sum.index_s + row.index_s,
-            decode_s: sum.decode_s + row.decode_s,
-        })
-    }
-}
-
-fn main() -> Result<()> {
-    let only = std::env::args().nth(1).unwrap_or_default();
+pub(super) fn run(runner: &Runner) -> Result<()> {
     let level = u8::try_from(setting("DWCP_BENCH_LEVEL", 3))?;
-    let rounds = setting("DWCP_BENCH_ROUNDS", 3);
-    let Some(pairs) = data::pairs(&only)? else {
-        println!("bench delta: skipped: {}", data::MISSING);
-        return Ok(());
-    };
-    heading();
-    let mut all = Vec::new();
-    for pair in &pairs {
-        let measured = measure(pair, level, rounds)?;
-        print(&measured);
-        all.push(measured);
+    let pairs = super::load(runner, corpus::pairs)?;
+    let outcomes: Vec<Outcome> = pairs.iter().map(|pair| runner.run(compare(pair, level))).collect();
+
+    let singles = corpus::singles(runner.words.first().map_or("", String::as_str))?.unwrap_or_default();
+    let singles_sent = singles.iter().map(|(_, plain)| sent::alone(plain, level)).sum::<Result<usize>>()?;
+    let singles_plain: usize = singles.iter().map(|(_, plain)| plain.len()).sum();
+    let plain: usize = pairs.iter().map(|pair| pair.target.len()).sum();
+    let sum = |label, column| outcomes.iter().map(|outcome| outcome.value(label, column)).sum::<f64>();
+    let mut all = scenario("all");
+    for label in
+        [BASE, LONG, SENT, FAST, SLOW[0], SLOW[1]].into_iter().filter(|label| !sum(label, "bytes").is_nan())
+    {
+        let encode_s = sum(label, "encode s");
+        let row = Row {
+            bytes: sum(label, "bytes") as usize,
+            encode_s,
+            index_s: sum(label, "cold s") - encode_s,
+            decode_s: sum(label, "decode s"),
+            note: String::new(),
+        };
+        all = all.own(label, move || Ok(row.figures(plain)));
     }
-    let (plain_alone, alone) = singles(&only, level)?;
-    total(&all, plain_alone, alone, level);
-    if let Some(largest) = pairs.iter().max_by_key(|pair| pair.target.len()) {
-        identical::print(largest, level)?;
+    runner.run(all);
+
+    runner.table("The whole set, including the objects without a baseline");
+    for label in [SENT, LONG] {
+        let share = (sum(label, "bytes") + singles_sent as f64) / (plain + singles_plain) as f64;
+        runner.record(label, figure("% saved", 100.0 - 100.0 * share).target(at_least(93.0)));
     }
+    identical(runner, pairs.iter().max_by_key(|pair| pair.target.len()).context("there is no pair")?, level);
+    runner.table("Two threads");
     // Small pairs finish too quickly to measure with two threads.
-    for pair in pairs.iter().filter(|pair| pair.target.len() >= LARGE_BYTES) {
-        println!(
-            "{}: two threads {:.2} times as fast as one",
-            pair.name,
-            ours::two_thread_speedup(pair, level)?
-        );
+    for pair in pairs.iter().filter(|pair| pair.target.len() >= 20 << 20) {
+        runner.record(&pair.name, figure("speed / one thread", ours::two_thread_speedup(pair, level)?));
     }
     Ok(())
 }
 
-const LARGE_BYTES: usize = 20 << 20;
-
-fn measure(pair: &Pair, level: u8, rounds: u64) -> Result<Measured> {
-    let (mut ours, mut sent, mut patch_3, mut patch_1) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let mut method = String::new();
-    for _ in 0..setting("DWCP_BENCH_PROFILE", 0) {
-        ours::measure(pair, level)?;
-    }
-    for _ in 0..rounds.max(1) {
-        patch_3.push(peers::patch_from(pair, 3)?);
-        let (row, how) = ours::measure(pair, level)?;
-        ours.push(row);
-        method = how;
-        sent.push(sent::measure(pair, level)?);
-        patch_1.push(peers::patch_from(pair, 1)?);
-    }
-    let is_slow = setting("DWCP_BENCH_SLOW", 0) > 0;
-    Ok(Measured {
-        name: pair.name.clone(),
-        plain: pair.target.len(),
-        ours: middle(&ours)?,
-        sent: middle(&sent)?,
-        patch_3: middle(&patch_3)?,
-        patch_1: middle(&patch_1)?,
-        patch_19: is_slow.then(|| peers::patch_from(pair, 19)).transpose()?,
-        xdelta: if is_slow { peers::xdelta(pair)? } else { None },
-        method,
-    })
+fn scenario<'a>(name: &str) -> Scenario<'a> {
+    Scenario::new(name).ratio("size", "bytes", BASE).speed("speed", "encode s", BASE).speed(
+        "cold speed",
+        "cold s",
+        BASE,
+    )
 }
 
-fn middle(rows: &[Row]) -> Result<Row> {
-    ensure!(
-        rows.windows(2).all(|pair| pair[0].bytes == pair[1].bytes),
-        "the output size is not deterministic"
-    );
-    let of = |value: fn(&Row) -> f64| median(rows.iter().map(value).collect());
-    Ok(Row {
-        bytes: rows[0].bytes,
-        encode_s: of(|row| row.encode_s),
-        index_s: of(|row| row.index_s),
-        decode_s: of(|row| row.decode_s),
-    })
-}
-
-fn heading() {
-    println!(
-        "{:<22} {:>6} {:>9} {:>9} {:>9} {:>6} {:>6} {:>6} {:>6} {:>6} {:>7} patch's  blocks",
-        "pair", "MB", "ours", "patch -3", "patch -1", "ratio", "sent", "warm", "cold", "MB/s", "decode"
-    );
-}
-
-fn print(row: &Measured) {
-    let rate = |seconds: f64| row.plain as f64 * 1e-6 / seconds;
-    println!(
-        "{:<22} {:>6.1} {:>9} {:>9} {:>9} {:>6.3} {:>6.3} {:>6.2} {:>6.2} {:>6.0} {:>7.0} {:>7.0}  {}",
-        row.name,
-        row.plain as f64 * 1e-6,
-        row.ours.bytes,
-        row.patch_3.bytes,
-        row.patch_1.bytes,
-        row.ours.bytes as f64 / row.patch_3.bytes as f64,
-        row.sent.bytes as f64 / row.patch_3.bytes as f64,
-        row.patch_3.encode_s / row.ours.encode_s,
-        row.patch_3.encode_s / (row.ours.encode_s + row.ours.index_s),
-        rate(row.ours.encode_s),
-        rate(row.ours.decode_s),
-        rate(row.patch_3.decode_s),
-        row.method
-    );
-    if setting("DWCP_BENCH_SENT", 0) > 0 {
-        let Row { bytes, encode_s, index_s, decode_s } = row.sent;
-        println!(
-            "    as sent: {bytes} bytes; encoding {:.2} of patch's speed, {:.2} cold, {:.0} MB/s; decoding {:.0} MB/s",
-            row.patch_3.encode_s / encode_s,
-            row.patch_3.encode_s / (encode_s + index_s),
-            rate(encode_s),
-            rate(decode_s)
-        );
+fn compare(pair: &Versions, level: u8) -> Scenario<'_> {
+    let scenario = scenario(&pair.name)
+        .rounds(3)
+        .rival(BASE, repeated(pair, |pair| rivals::patch_from(pair, 3)))
+        .own(LONG, repeated(pair, move |pair| ours::measure(pair, level)))
+        .own(SENT, repeated(pair, move |pair| sent::measure(pair, level)))
+        .rival(FAST, repeated(pair, |pair| rivals::patch_from(pair, 1)));
+    if setting("DWCP_BENCH_SLOW", 0) == 0 {
+        return scenario;
     }
-    for (name, slow) in [("zstd -19 --patch-from", row.patch_19), ("xdelta3 -9", row.xdelta)] {
-        let Some(slow) = slow else { continue };
-        println!(
-            "    {name}: {} bytes, {:.1} % saved, {:.1} MB/s; ours {:.3} of them, {:.1} %, {:.1} times as fast",
-            slow.bytes,
-            saved_percent(row.plain, slow),
-            rate(slow.encode_s),
-            row.ours.bytes as f64 / slow.bytes as f64,
-            saved_percent(row.plain, row.ours),
-            slow.encode_s / row.ours.encode_s
-        );
+    scenario
+        .rival(SLOW[0], once(repeated(pair, |pair| rivals::patch_from(pair, 19))))
+        .rival(SLOW[1], once(repeated(pair, rivals::xdelta)))
+}
+
+/// Checks that a method gives the same size in every round.
+fn repeated(pair: &Versions, method: impl Fn(&Versions) -> Result<Row>) -> impl FnMut() -> Result<Figures> {
+    let mut bytes = None;
+    move || {
+        let row = method(pair)?;
+        ensure!(*bytes.get_or_insert(row.bytes) == row.bytes, "the output size is not deterministic");
+        Ok(row.figures(pair.target.len()))
     }
 }
 
-fn saved_percent(plain: usize, row: Row) -> f64 {
-    100.0 - 100.0 * row.bytes as f64 / plain as f64
-}
-
-/// Returns the total size of the objects without a baseline, and the bytes sent for them.
-fn singles(only: &str, level: u8) -> Result<(usize, Row)> {
-    let objects = data::singles(only)?.unwrap_or_default();
-    let bytes = objects.iter().map(|(_, plain)| sent::alone(plain, level)).sum::<Result<usize>>()?;
-    Ok((objects.iter().map(|(_, plain)| plain.len()).sum(), Row { bytes, ..Row::default() }))
-}
-
-fn total(all: &[Measured], plain_alone: usize, alone: Row, level: u8) {
-    let plain: usize = all.iter().map(|row| row.plain).sum();
-    let sum = |of: fn(&Measured) -> Row| all.iter().map(of).sum::<Row>();
-    let (ours, sent) = (sum(|row| row.ours), sum(|row| row.sent));
-    let (patch_3, patch_1) = (sum(|row| row.patch_3), sum(|row| row.patch_1));
-    print(&Measured {
-        name: "all".into(),
-        plain,
-        ours,
-        sent,
-        patch_3,
-        patch_1,
-        patch_19: all.iter().map(|row| row.patch_19).sum(),
-        xdelta: all.iter().map(|row| row.xdelta).sum(),
-        method: String::new(),
-    });
-    let worst = |of: fn(&Measured) -> Row| {
-        all.iter().map(|row| of(row).bytes as f64 / row.patch_3.bytes as f64).fold(0.0, f64::max)
+/// Measures how fast unchanged content is detected, compared with a plain comparison of memory.
+fn identical(runner: &Runner, pair: &Versions, level: u8) {
+    let bytes = &pair.target[..pair.target.len().min(50_000_000)];
+    let copies = Versions { name: pair.name.clone(), target: bytes.to_vec(), baseline: bytes.to_vec() };
+    let rate = |seconds: f64| Ok(figure("GB/s", bytes.len() as f64 * 1e-9 / seconds));
+    let compare = || {
+        let start = thread_cpu_s()?;
+        ensure!(black_box(&copies.target) == black_box(&copies.baseline), "copies differ");
+        rate(thread_cpu_s()? - start)
     };
-    let saved = |pairs: Row| saved_percent(plain + plain_alone, [pairs, alone].into_iter().sum());
-    println!(
-        "with {:.1} MB of objects without a baseline: {:.1} % saved as sent (target 93), \
-         {:.1} % with pairs in long blocks",
-        plain_alone as f64 * 1e-6,
-        saved(sent),
-        saved(ours)
-    );
-    println!(
-        "{}",
-        json!({ "bench": "delta", "level": level, "pairs": all.len(),
-            "bytes_ratio": ours.bytes as f64 / patch_3.bytes as f64, "bytes_ratio_worst": worst(|row| row.ours),
-            "sent_ratio": sent.bytes as f64 / patch_3.bytes as f64, "sent_ratio_worst": worst(|row| row.sent),
-            "speed_ratio_warm": patch_3.encode_s / ours.encode_s,
-            "speed_ratio_cold": patch_3.encode_s / (ours.encode_s + ours.index_s),
-            "reduction_percent": saved_percent(plain, ours), "set_reduction_percent": saved(sent),
-            "decode_mb_per_s": plain as f64 * 1e-6 / ours.decode_s,
-            "sent_decode_mb_per_s": plain as f64 * 1e-6 / sent.decode_s })
-    );
+    runner.table("Identical content");
+    let scenario = Scenario::new(&pair.name)
+        .rival("plain comparison", compare)
+        .own(LONG, || rate(ours::measure(&copies, level)?.encode_s))
+        .own(SENT, || rate(sent::measure(&copies, level)?.encode_s));
+    runner.run(scenario.fixed_rounds(5));
 }
+
+impl Row {
+    fn figures(&self, plain: usize) -> Figures {
+        let megabytes = plain as f64 * 1e-6;
+        figure("bytes", self.bytes as f64)
+            .and("% saved", 100.0 - 100.0 * self.bytes as f64 / plain as f64)
+            .and("encode s", self.encode_s)
+            .and("cold s", self.encode_s + self.index_s)
+            .and("decode s", self.decode_s)
+            .and("encode MB/s", megabytes / self.encode_s)
+            .and("decode MB/s", megabytes / self.decode_s)
+            .note(&self.note)
+    }
+}
+
+const BASE: &str = "zstd -3";
+const FAST: &str = "zstd -1";
+const SLOW: [&str; 2] = ["zstd -19", "xdelta3 -9"];
+const LONG: &str = "long blocks";
+const SENT: &str = "as sent";

@@ -7,13 +7,13 @@ use dwcp_compression::{
     BLOCK_PLAIN_MAX, Decoder, Encoder, Index, Limits, MatchContext, MemoryBaseline, SingleBaseline,
     encoded_length_max,
 };
+use dwcp_testkit::bench::corpus::Versions;
 
-use crate::Row;
-use dwcp_benches::data::Pair;
-use dwcp_benches::measure::thread_cpu_s;
+use super::Row;
+use crate::harness::measure::thread_cpu_s;
 
 /// The speedup of two threads over one, if they encode alternate parts of the target with separate encoders.
-pub(crate) fn two_thread_speedup(pair: &Pair, level: u8) -> Result<f64> {
+pub(crate) fn two_thread_speedup(pair: &Versions, level: u8) -> Result<f64> {
     let known = MemoryBaseline::new(&pair.baseline);
     let index = Index::new(&pair.baseline);
     let encode = |first: usize| -> Result<()> {
@@ -42,8 +42,8 @@ pub(crate) fn two_thread_speedup(pair: &Pair, level: u8) -> Result<f64> {
 const PART_BYTES: usize = 1 << 20;
 const BLOCK_BYTES: usize = 4 << 20;
 
-/// Returns the measurements and a summary of the block counts by codec.
-pub(crate) fn measure(pair: &Pair, level: u8) -> Result<(Row, String)> {
+/// The note has the number of blocks of each codec.
+pub(crate) fn measure(pair: &Versions, level: u8) -> Result<Row> {
     let limits = Limits::new(BLOCK_PLAIN_MAX, 1000)?;
     let mut encoder = Encoder::new(limits);
     let mut decoder = Decoder::new(limits);
@@ -75,5 +75,5 @@ pub(crate) fn measure(pair: &Pair, level: u8) -> Result<(Row, String)> {
         kinds.chunk_by(|left, right| left == right).map(|same| format!("{}×{}", same.len(), same[0]));
     let counts = counts.collect::<Vec<_>>().join(" ");
     let bytes = blocks.iter().map(|(_, block)| block.len()).sum();
-    Ok((Row { bytes, encode_s, index_s, decode_s }, counts))
+    Ok(Row { bytes, encode_s, index_s, decode_s, note: counts })
 }

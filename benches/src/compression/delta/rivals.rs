@@ -1,17 +1,18 @@
 //! The reference tools for the delta benchmark.
-use std::process::Command;
-use std::{env, fs};
+use std::fs;
 
 use anyhow::{Result, anyhow, ensure};
-use dwcp_benches::measure::{children, thread_cpu_s};
+use dwcp_testkit::bench::Scratch;
+use dwcp_testkit::bench::corpus::Versions;
 use zstd_safe::{CCtx, CParameter, DCtx, DParameter};
 
-use crate::Row;
-use dwcp_benches::data::Pair;
+use super::Row;
+use crate::harness::measure::{Cost, children_cpu, run_command, thread_cpu_s};
+use crate::runner::tool;
 
 /// `zstd -LEVEL --patch-from`, with the parameters that the command sets (`FIO_adjustParamsForPatchFromMode` in
 /// programs/fileio.c, zstd 1.5.7).
-pub(crate) fn patch_from(pair: &Pair, level: i32) -> Result<Row> {
+pub(crate) fn patch_from(pair: &Versions, level: i32) -> Result<Row> {
     let error = |code| anyhow!("zstd: {}", zstd_safe::get_error_name(code));
     let length = pair.target.len().max(pair.baseline.len());
     let window_log = (usize::BITS - length.leading_zeros()).clamp(10, 31);
@@ -33,27 +34,18 @@ pub(crate) fn patch_from(pair: &Pair, level: i32) -> Result<Row> {
     let length = context.decompress(&mut plain[..], &blocks[..bytes]).map_err(error)?;
     let decode_s = thread_cpu_s()? - start;
     ensure!(length == pair.target.len() && plain == pair.target, "{} did not round-trip", pair.name);
-    Ok(Row { bytes, encode_s, index_s: 0.0, decode_s })
+    Ok(Row { bytes, encode_s, decode_s, ..Row::default() })
 }
 
-/// Runs `xdelta3 -9`. Returns `None` if it is not installed.
-pub(crate) fn xdelta(pair: &Pair) -> Result<Option<Row>> {
-    if Command::new("xdelta3").arg("-V").output().is_err() {
-        return Ok(None);
-    }
-    let directory = env::temp_dir().join(format!("dwcp-bench-delta-{}", std::process::id()));
-    fs::create_dir_all(&directory)?;
-    let [target, baseline, delta] = ["target", "baseline", "delta"].map(|name| directory.join(name));
+/// Encodes with `xdelta3 -9`.
+pub(crate) fn xdelta(pair: &Versions) -> Result<Row> {
+    let mut command = tool("xdelta3")?;
+    let scratch = Scratch::new()?;
+    let [target, baseline, delta] = ["target", "baseline", "delta"].map(|name| scratch.path().join(name));
     fs::write(&target, &pair.target)?;
     fs::write(&baseline, &pair.baseline)?;
-    let cost = children(pair.target.len() as u64, || {
-        let window = format!("{}", pair.baseline.len().next_power_of_two().max(1 << 20));
-        let mut command = Command::new("xdelta3");
-        command.args(["-9", "-f", "-e", "-B"]).arg(window).arg("-s");
-        ensure!(command.args([&baseline, &target, &delta]).status()?.success(), "xdelta3 failed");
-        Ok(())
-    })?;
-    let bytes = fs::metadata(&delta)?.len() as usize;
-    fs::remove_dir_all(&directory)?;
-    Ok(Some(Row { bytes, encode_s: cost.cpu_s, index_s: 0.0, decode_s: 0.0 }))
+    let window = pair.baseline.len().next_power_of_two().max(1 << 20).to_string();
+    command.args(["-9", "-f", "-e", "-B", &window, "-s"]).args([&baseline, &target, &delta]);
+    let encode_s = Cost::of(children_cpu, || run_command(&mut command).map(drop))?.cpu_s;
+    Ok(Row { bytes: delta.metadata()?.len() as usize, encode_s, decode_s: f64::NAN, ..Row::default() })
 }

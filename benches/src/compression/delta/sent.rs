@@ -13,12 +13,12 @@ use dwcp_compression::{
     BlockCodec, Choice, Decoder, Encoded, Encoder, Limits, SingleBaseline, WINDOW_BYTES, content_id,
     encoded_length_max,
 };
+use dwcp_testkit::bench::corpus::Versions;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
-use crate::Row;
-use dwcp_benches::data::Pair;
-use dwcp_benches::measure::thread_cpu_s;
-use dwcp_benches::setting;
+use super::Row;
+use crate::harness::measure::thread_cpu_s;
+use crate::runner::setting;
 
 const CHUNK: usize = CHUNK_BYTES as usize;
 /// The default of `compression.min_compression_ratio`.
@@ -47,7 +47,7 @@ struct Chunk {
 }
 
 /// Measures sending a target whose baseline the receiver has.
-pub(crate) fn measure(pair: &Pair, level: u8) -> Result<Row> {
+pub(crate) fn measure(pair: &Versions, level: u8) -> Result<Row> {
     let [at_sender, at_receiver] = files(&pair.baseline)?;
     let target = Arc::new(OwnedFd::from(file(&pair.target)?));
     let start = thread_cpu_s()?;
@@ -66,7 +66,7 @@ pub(crate) fn measure(pair: &Pair, level: u8) -> Result<Row> {
     sent.receive(&at_receiver, &target, &mut plain)?;
     let decode_s = thread_cpu_s()? - start;
     ensure!(plain == pair.target, "{} did not round-trip in chunks", pair.name);
-    Ok(Row { bytes: sent.bytes(), encode_s, index_s, decode_s })
+    Ok(Row { bytes: sent.bytes(), encode_s, index_s, decode_s, ..Row::default() })
 }
 
 /// Bytes that are sent for an object without a baseline.

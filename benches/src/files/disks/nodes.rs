@@ -8,22 +8,22 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use dwcp_benches::emulated_link::{FIRST, SECOND};
-use dwcp_benches::full_node::{host, unpin};
-use dwcp_benches::measure::{children_cpu, family_cpu_s};
-use dwcp_benches::scratch::Scratch;
 use dwcp_sys::io_calibration;
 use dwcp_sys::proactor::ReceiveMode;
-use dwcp_testkit::{Host, Node, Setup};
-use dwcp_wan::Namespace;
+use dwcp_testkit::bench::Scratch;
+use dwcp_testkit::{Host, NOBODY, Node, Setup};
+use dwcp_wan::{Emulator, Namespace};
 use serde_json::{Value, json};
 
-use crate::ends::Ends;
+use crate::harness::full_node::{export_to_members, form_cluster, unpin};
+use crate::harness::link::{self, FIRST, SECOND};
+use crate::harness::measure::{children_cpu, family_cpu_s, run_command};
+use crate::runner::Build;
 
-/// The settings of both nodes. The default is this build, as root, with one worker.
+/// The settings of both nodes. The default is root, with one worker.
 #[derive(Clone)]
 pub(crate) struct NodeOptions {
-    pub(crate) programs: PathBuf,
+    pub(crate) link: Option<&'static str>,
     pub(crate) workers: u16,
     pub(crate) settings: Value,
     /// The nodes form a cluster, and send with `dwcp copy`.
@@ -34,21 +34,37 @@ pub(crate) struct NodeOptions {
 
 impl Default for NodeOptions {
     fn default() -> Self {
-        Self {
-            programs: host().programs,
-            workers: 1,
-            settings: Value::Null,
-            uses_orders: false,
-            is_unprivileged: false,
-        }
+        Self { link: None, workers: 1, settings: Value::Null, uses_orders: false, is_unprivileged: false }
     }
 }
 
-pub(crate) struct Nodes<'a> {
-    ends: Ends<'a>,
+pub(crate) struct Nodes {
     uses_orders: bool,
     sender: Node,
     receiver: Node,
+    ends: Ends,
+    _home: Scratch,
+}
+
+/// The namespaces of the sender and the receiver.
+pub(crate) struct Ends {
+    pub(crate) namespaces: [Namespace; 2],
+    _link: Option<Emulator>,
+}
+
+impl Ends {
+    /// Connects them by an emulated link, or else by a veth pair.
+    pub(crate) fn new(spec: Option<&str>) -> Result<Self> {
+        let Some(spec) = spec else { return Ok(Self { namespaces: link::veth()?, _link: None }) };
+        let wan = link::emulate(spec)?;
+        Ok(Self { namespaces: [wan.first().try_clone()?, wan.second().try_clone()?], _link: Some(wan) })
+    }
+
+    /// Returns the seconds that a command takes at the sender, after a `sync`.
+    pub(crate) fn time(&self, command: &mut Command) -> Result<f64> {
+        nix::unistd::sync();
+        self.namespaces[0].run(|| run_command(command))
+    }
 }
 
 /// The cost of one command.
@@ -61,41 +77,27 @@ pub(crate) struct Usage {
 
 pub(crate) const SIDES: [&str; 2] = ["sender", "receiver"];
 
-impl<'a> Nodes<'a> {
-    pub(crate) fn start(ends: Ends<'a>, scratch: &Scratch) -> Result<Self> {
-        Self::start_with(ends, scratch, &NodeOptions::default())
-    }
-
-    /// The sources of orders must be in [`crate::data::directory`].
-    pub(crate) fn start_with(ends: Ends<'a>, scratch: &Scratch, options: &NodeOptions) -> Result<Self> {
-        let home = scratch.fresh("nodes")?;
-        let sender = start_node("a", ends.sender, 0, &home, options)?;
-        let receiver = start_node("b", ends.receiver, 1, &home, options)?;
-        let nodes = Self { ends, uses_orders: options.uses_orders, sender, receiver };
-        let sources = crate::data::directory(scratch)?;
+impl Nodes {
+    /// The sources of orders must be in [`super::data::directory`].
+    pub(crate) fn start(build: &Build, scratch: &Scratch, options: &NodeOptions) -> Result<Self> {
+        let home = scratch.child()?;
+        let ends = Ends::new(options.link)?;
+        let host = |end: usize| build.host().in_network(&ends.namespaces[end]);
+        let sender = start_node("a", host(0), 0, home.path(), options)?;
+        let receiver = start_node("b", host(1), 1, home.path(), options)?;
+        let sources = super::data::directory(scratch)?;
         if options.uses_orders {
-            nodes.form_cluster(&sources)?;
+            form_cluster(&[&sender, &receiver], &[FIRST, SECOND])?;
+            export_to_members(&sender, "data", &sources)?;
+            export_to_members(&receiver, "data", &receiver.incoming())?;
         } else {
-            nodes.receiver.set_peers(&[(&nodes.sender, "")])?;
-            nodes.sender.set_peers(&[(&nodes.receiver, &format!("{SECOND}:9000"))])?;
+            receiver.set_peers(&[(&sender, "")])?;
+            sender.set_peers(&[(&receiver, &format!("{SECOND}:9000"))])?;
         }
+        let nodes = Self { uses_orders: options.uses_orders, sender, receiver, ends, _home: home };
         fs::write(sources.join("warm-up"), "opens the lanes")?;
         nodes.send(&sources.join("warm-up"), "", &[])?;
         Ok(nodes)
-    }
-
-    fn form_cluster(&self, sources: &Path) -> Result<()> {
-        self.sender.try_ok(&format!("cluster init --address {FIRST}:6000"))?;
-        let invitation = self.sender.try_ok("cluster token")?;
-        self.receiver
-            .try_ok(&format!("cluster join --token {} --address {SECOND}:6000", invitation.trim()))?;
-        for (node, directory) in [(&self.sender, sources), (&self.receiver, &self.export())] {
-            node.try_ok(&format!(
-                "exports add data {} --access read-write --members all",
-                directory.display()
-            ))?;
-        }
-        Ok(())
     }
 
     /// Sends into a subdirectory of the export, and returns the seconds that the command took.
@@ -151,7 +153,7 @@ impl<'a> Nodes<'a> {
 
 fn start_node(
     name: &'static str,
-    namespace: &Namespace,
+    host: Host,
     core: u16,
     parent: &Path,
     options: &NodeOptions,
@@ -161,7 +163,7 @@ fn start_node(
         if options.workers == 1 { json!({"cores": [core]}) } else { json!({"workers": options.workers}) };
     let settings =
         json!({"dataplane": dataplane, "ebpf": {"enabled": false}, "monitoring": {"log_level": "error"}});
-    let host = Host { programs: options.programs.clone(), ..Host::default() }.in_network(namespace);
+
     let node = Node::create(Setup::new(name, &home).on(host).with(&settings).with(&options.settings))?;
     let state = home.join("state");
     for directory in [&home, &state, &node.incoming()] {
@@ -171,7 +173,7 @@ fn start_node(
     io_calibration::remember(&state, *RECEIVE_MODE)?;
     let mut server = node.server();
     if options.is_unprivileged {
-        server = without_privileges(&server, &options.programs, &home)?;
+        server = without_privileges(&server, &node.host.programs, &home)?;
     }
     node.launch(&mut server)?;
     node.try_wait_until_ready()?;
@@ -202,7 +204,6 @@ fn without_privileges(server: &Command, programs: &Path, home: &Path) -> Result<
 static RECEIVE_MODE: LazyLock<ReceiveMode> =
     LazyLock::new(|| io_calibration::choose_receive_path().ok().flatten().unwrap_or(ReceiveMode::WaitAll));
 
-const NOBODY: u32 = 65_534;
 /// A node is idle if it uses less than [`IDLE_CPU_S`] in this interval.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_CPU_S: f64 = 0.04;

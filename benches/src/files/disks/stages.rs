@@ -6,15 +6,14 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::chart::{self, Panel};
-use dwcp_benches::reference_tools::installed;
-use dwcp_benches::scratch::Scratch;
-use dwcp_testkit::Process;
+use dwcp_testkit::bench::Scratch;
 use dwcp_testkit::process::{Signal, send};
+use dwcp_testkit::{Need, Process};
 
-use crate::data::Source;
-use crate::ends::Veth;
-use crate::nodes::{NodeOptions, Nodes, SIDES};
+use super::data::Source;
+use super::nodes::{NodeOptions, Nodes, SIDES};
+use crate::runner::chart::{self, Panel};
+use crate::runner::{Build, Figures, Runner, figure, require};
 
 /// The samples and the CPU time of one side.
 struct Profile {
@@ -29,79 +28,60 @@ struct Sample {
     stage: &'static str,
 }
 
-pub(crate) fn by_stage(disk: &Scratch) -> Result<()> {
-    if !installed("perf") {
-        println!("stages: skipped: perf is not installed");
-        return Ok(());
-    }
+pub(crate) fn by_stage(runner: &Runner, disk: &Scratch) -> Result<()> {
+    require(Need::Program("perf"))?;
     let source = Source::cold_file(disk)?;
     let mut panels = Vec::new();
-    println!("cold file, {} MiB; CPU seconds per GiB:", source.bytes >> 20);
-    for (side, profile) in SIDES.into_iter().zip(record(disk, &source, &NodeOptions::default())?) {
+    runner.table("CPU seconds per GiB of a cold file");
+    for (side, profile) in
+        SIDES.into_iter().zip(record(&runner.build, disk, &source, &NodeOptions::default())?)
+    {
         let total = profile.cpu_s * GIB / source.bytes as f64;
         let mut bars = vec![("total".to_owned(), total)];
         for stage in STAGES.iter().map(|(stage, _)| *stage).chain([OTHER]) {
             let count = profile.samples.iter().filter(|sample| sample.stage == stage).count();
             bars.push((stage.to_owned(), total * count as f64 / profile.samples.len() as f64));
         }
-        for (stage, seconds) in &bars {
-            println!("  {side:<9} {stage:<8} {seconds:.3}");
-        }
-        let title = format!("{side} (projection: {:.1} cores for 2.4 GB/s)", total * 2.4e9 / GIB);
-        println!("  {title}");
+        let cores = total * 2.4e9 / GIB;
+        let stages = bars.iter().fold(Figures::default(), |all, (stage, seconds)| all.and(stage, *seconds));
+        runner.record(side, stages.and("cores for 2.4 GB/s", cores));
+        let title = format!("{side} (projection: {cores:.1} cores for 2.4 GB/s)");
         panels.push(Panel { title, bars });
     }
-    chart::publish(
-        "stages.svg",
-        &chart::bars("CPU time per GiB, encrypted, from disk to disk", "s", &panels)?,
-    )
+    runner.chart("stages.svg", chart::bars("CPU time per GiB, encrypted, from disk to disk", "s", &panels)?);
+    Ok(())
 }
 
-pub(crate) fn by_thread(memory: &Scratch) -> Result<()> {
-    if !installed("perf") {
-        println!("threads: skipped: perf is not installed");
-        return Ok(());
-    }
+pub(crate) fn by_thread(runner: &Runner, memory: &Scratch) -> Result<()> {
+    require(Need::Program("perf"))?;
     let file = Source::cached_file(memory)?;
     let tree = Source::small_files(memory)?;
     let transfers = NodeOptions { workers: 16, ..NodeOptions::default() };
     let orders = NodeOptions { uses_orders: true, ..transfers.clone() };
-    println!("the busiest thread's share of its dataplane's CPU time with 16 workers:");
+    runner.table("The busiest thread's share of its dataplane's CPU time with 16 workers");
     for (label, source, options) in
         [("file", &file, &transfers), ("tree", &tree, &transfers), ("order", &file, &orders)]
     {
-        for (side, profile) in SIDES.into_iter().zip(record(memory, source, options)?) {
+        for (side, profile) in SIDES.into_iter().zip(record(&runner.build, memory, source, options)?) {
             let mut counts = BTreeMap::<&str, u32>::new();
             for sample in &profile.samples {
                 *counts.entry(&sample.thread).or_default() += 1;
             }
             let (thread, count) = counts.into_iter().max_by_key(|(_, count)| *count).context("no samples")?;
             let percent = 100.0 * f64::from(count) / profile.samples.len() as f64;
-            println!("  {label:<6} {side:<9} {percent:>4.1} % ({thread})");
+            runner.record(&format!("{label}, {side}"), figure("%", percent).note(thread));
         }
     }
     Ok(())
 }
 
-fn record(scratch: &Scratch, source: &Source, options: &NodeOptions) -> Result<[Profile; 2]> {
-    let veth = Veth::create()?;
-    let nodes = Nodes::start_with(veth.ends(), scratch, options)?;
+fn record(build: &Build, scratch: &Scratch, source: &Source, options: &NodeOptions) -> Result<[Profile; 2]> {
+    let nodes = Nodes::start(build, scratch, options)?;
     source.prepare()?;
     let [sender, receiver] = nodes.dataplanes();
     let recording = scratch.path().join("perf.data");
     let mut perf = Command::new("perf");
-    perf.args([
-        "record",
-        "-q",
-        "-g",
-        "--no-buildid",
-        "-e",
-        "cpu-clock",
-        "-F",
-        "1000",
-        "-p",
-        &format!("{sender},{receiver}"),
-    ]);
+    perf.args(format!("record -q -g --no-buildid -e cpu-clock -F 1000 -p {sender},{receiver}").split(' '));
     let mut perf = Process::spawn(perf.arg("-o").arg(&recording).stdout(Stdio::null()))?;
     sleep(PERF_START_TIME);
     let usage = nodes.measure(&source.path)?;

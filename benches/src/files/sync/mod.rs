@@ -7,64 +7,93 @@ mod peers;
 mod reuse;
 mod rivals;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::emulated_link::SECOND;
-use dwcp_benches::measure::median;
-use dwcp_benches::report::load;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::ssh_server::SshServer;
-use dwcp_benches::{reference_program, setting};
-use dwcp_wan::{Emulator, LinkSpec};
+use anyhow::Result;
+use dwcp_testkit::Process;
+use dwcp_testkit::bench::{Scratch, SshServer};
+use dwcp_testkit::process::family;
+use dwcp_wan::Emulator;
 
-fn main() -> Result<()> {
-    if Command::new("rsync").arg("--version").output().is_err() {
-        println!("bench sync: skipped: rsync is not installed");
-        return Ok(());
-    }
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let is_selected = |label: &str| words.iter().all(|word| label.contains(word));
+use crate::harness::link::{self, SECOND};
+use crate::harness::measure::{in_mib, run_command, same_trees, status_bytes, timed};
+use crate::harness::rivals::ssh_server;
+use crate::runner::{Build, Figures, Runner, Scenario, at_least, at_most, figure, setting, tool};
+
+pub(super) fn run(runner: &Runner) -> Result<()> {
     let scratch = Scratch::on_disk()?;
-    println!(
-        "| Route | Work | DWCP | rsync | Speed | Speed, if rsync flushes | Speed against the reference | Floor | Goal | Load |"
-    );
-    println!("|---|---|---|---|---|---|---|---|---|---|");
-    for Row { route, work, floor, goal } in ROWS {
-        let label = format!("{} | {}", route.name, work.name());
-        if !is_selected(&label) {
-            continue;
+    for row in &ROWS {
+        let label = format!("{}, {}", row.route.name, row.work.name());
+        if runner.selects(&label) {
+            runner.attempt(&label, || compare(runner, &label, row, &scratch));
         }
-        let Some(bench) = Bench::new(&scratch, route)? else { continue };
-        let Times { ours, theirs, theirs_flushed, reference_ratio } = bench.measure(work)?;
-        let reference = reference_ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
-        let speeds = format!("{:.2} | {:.2} | {reference}", theirs / ours, theirs_flushed / ours);
-        println!("| {label} | {ours:.3} s | {theirs:.3} s | {speeds} | {floor} | {goal} | {} |", load());
-        bench.close()?;
     }
-    if is_selected("peers") {
-        peers::run(&scratch)?;
+    if runner.selects("peers") {
+        runner.table("One large file through the same sshd");
+        runner.attempt("peers", || peers::run(runner, &scratch));
     }
-    reuse::run(is_selected)?;
-    rivals::run(is_selected)?;
-    if is_selected("memory") {
-        let bench = Bench::new(&scratch, &LOCAL)?.context("a local copy needs no server")?;
-        let source = Work::Unchanged.create(&scratch)?;
-        for tool in [Tool::Dwcp, Tool::Rsync] {
-            let destination = scratch.fresh("to")?;
-            bench.run(tool, &source, &destination)?;
-            let (bytes, processes) = peak_use(&mut bench.command(tool, &source, &destination))?;
-            println!(
-                "memory of a local run without changes, {tool:?}: {:.1} MiB in {processes} processes",
-                bytes as f64 / MIB as f64
-            );
-        }
-        println!("memory: the floor is 40 MiB, and the goal 16 MiB");
+    reuse::run(runner);
+    rivals::run(runner);
+    if runner.selects("memory") {
+        memory(runner, &scratch)?;
     }
     Ok(())
+}
+
+fn compare(runner: &Runner, label: &str, row: &Row, scratch: &Scratch) -> Result<()> {
+    let bench = Bench::new(scratch, row.route)?;
+    let source = row.work.create(scratch)?;
+    let copy = |build: Option<&Build>| {
+        let destination = scratch.fresh("to")?;
+        if row.work == Work::Unchanged {
+            run_command(&mut cp(&source, &destination))?;
+        }
+        flush(&destination)?;
+        let figures = bench.time(&mut bench.command(build, &source, &destination)?)?;
+        let flush_s = timed(|| flush(&destination))?;
+        same_trees(&source, &destination)?;
+        // DWCP's copy is already durable when its command ends.
+        let durable_s = figures.value("s") + if build.is_some() { 0.0 } else { flush_s };
+        Ok(figures.and("s until durable", durable_s))
+    };
+    let scenario = against_rsync(label, &copy)
+        .rounds(3)
+        .speed("speed", "s", "rsync")
+        .target(at_least(row.floor).goal(row.goal));
+    runner.run(scenario.speed("speed, if rsync flushes", "s until durable", "rsync"));
+    Ok(())
+}
+
+/// Samples the processes of a local run without changes. It counts private and shared memory, but no mapped files.
+fn memory(runner: &Runner, scratch: &Scratch) -> Result<()> {
+    let bench = Bench::new(scratch, &LOCAL)?;
+    let source = Work::Unchanged.create(scratch)?;
+    runner.table("The peak memory of a local run without changes");
+    runner.run(against_rsync("memory", &|build| {
+        let mut command = bench.command(build, &source, &scratch.fresh("to")?)?;
+        run_command(&mut command)?;
+        let mut child = Process::spawn(&mut command)?;
+        let mut bytes = 0;
+        let mut processes = 0;
+        while child.try_wait()?.is_none() {
+            let pids = family(child.id());
+            bytes = bytes
+                .max(pids.iter().filter_map(|&pid| status_bytes(pid, &["RssAnon", "RssShmem"]).ok()).sum());
+            processes = processes.max(pids.len());
+            sleep(Duration::from_millis(1));
+        }
+        Ok(figure("MiB", in_mib(bytes)).target(at_most(40.0).goal(16.0)).and("processes", processes as f64))
+    }));
+    Ok(())
+}
+
+/// For rsync, `copy` gets no build.
+fn against_rsync<'a>(name: &str, copy: &'a dyn Fn(Option<&Build>) -> Result<Figures>) -> Scenario<'a> {
+    Scenario::new(name).dwcp("dwcp", |build| copy(Some(build))).rival("rsync", || copy(None))
 }
 
 struct Route {
@@ -106,14 +135,6 @@ impl Work {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
-enum Tool {
-    Dwcp,
-    /// The `dwcp` in `DWCP_BENCH_REFERENCE`.
-    Reference,
-    Rsync,
-}
-
 /// One line of the table. The targets are speeds relative to rsync without a flush.
 struct Row {
     route: &'static Route,
@@ -122,115 +143,39 @@ struct Row {
     goal: f64,
 }
 
-/// Median times in seconds.
-struct Times {
-    ours: f64,
-    theirs: f64,
-    theirs_flushed: f64,
-    /// The median of the reference's time divided by ours in the same round.
-    reference_ratio: Option<f64>,
-}
-
-struct Bench<'a> {
-    scratch: &'a Scratch,
+/// A running route.
+struct Bench {
     remote: Option<(SshServer, Emulator)>,
 }
 
-impl<'a> Bench<'a> {
-    /// Returns `None`, after printing the reason, if this machine cannot provide the route.
-    fn new(scratch: &'a Scratch, route: &Route) -> Result<Option<Self>> {
-        let Some(link) = route.link else { return Ok(Some(Self { scratch, remote: None })) };
-        if let Some(reason) = dwcp_wan::unavailable() {
-            println!("bench sync: skipped: {reason}");
-            return Ok(None);
-        }
-        let emulator = Emulator::start(&LinkSpec::both_ways(link)?)?;
+impl Bench {
+    fn new(scratch: &Scratch, route: &Route) -> Result<Self> {
+        let Some(spec) = route.link else { return Ok(Self { remote: None }) };
+        let wan = link::emulate(spec)?;
         if route.is_filtered {
             // The kernel chooses the far node's port from this range. sshd's port is below it.
-            emulator.second().ip("rule add ipproto tcp sport 32768-65534 blackhole")?;
+            wan.second().ip("rule add ipproto tcp sport 32768-65534 blackhole")?;
         }
-        let Some(server) = SshServer::start_at(emulator.second(), scratch)? else {
-            println!("bench sync: skipped: sshd is not installed");
-            return Ok(None);
-        };
-        Ok(Some(Self { scratch, remote: Some((server, emulator)) }))
-    }
-
-    /// The tools take turns, so that a change of the load affects both.
-    fn measure(&self, work: Work) -> Result<Times> {
-        let source = work.create(self.scratch)?;
-        let copy = |tool| -> Result<[f64; 2]> {
-            let destination = self.scratch.fresh("to")?;
-            if work == Work::Unchanged {
-                ensure!(
-                    Command::new("cp").arg("-aT").arg(&source).arg(&destination).status()?.success(),
-                    "cp failed"
-                );
-            }
-            flush(&destination)?;
-            let started = Instant::now();
-            self.run(tool, &source, &destination)?;
-            let unflushed = started.elapsed();
-            flush(&destination)?;
-            let flushed = started.elapsed();
-            let is_equal = Command::new("diff").arg("-rq").arg(&source).arg(&destination).status()?.success();
-            ensure!(is_equal, "the copy of {tool:?} differs");
-            Ok([unflushed, flushed].map(|time| time.as_secs_f64()))
-        };
-        let has_reference = reference_program("dwcp").is_some();
-        let mut rounds = Vec::new();
-        let mut ratios = Vec::new();
-        for round in 0..setting("DWCP_BENCH_ROUNDS", 3) {
-            // A run pays for the files that the previous one left, so the two builds take turns at running first.
-            let reference_if =
-                |parity| (has_reference && round % 2 == parity).then(|| copy(Tool::Reference)).transpose();
-            let before = reference_if(1)?;
-            let ours = copy(Tool::Dwcp)?;
-            let after = reference_if(0)?;
-            ratios.extend(before.or(after).map(|reference| reference[0] / ours[0]));
-            rounds.push([ours, copy(Tool::Rsync)?]);
-        }
-        let reference_ratio = has_reference.then(|| median(ratios));
-        let median_of =
-            |tool: usize, time: usize| median(rounds.iter().map(|round| round[tool][time]).collect());
-        Ok(Times {
-            ours: median_of(0, 0),
-            theirs: median_of(1, 0),
-            theirs_flushed: median_of(1, 1),
-            reference_ratio,
-        })
-    }
-
-    fn run(&self, tool: Tool, source: &Path, destination: &Path) -> Result<()> {
-        self.run_command(&mut self.command(tool, source, destination))
+        Ok(Self { remote: Some((ssh_server(wan.second(), scratch)?, wan)) })
     }
 
     /// Runs a command at the near end of the route.
-    fn run_command(&self, command: &mut Command) -> Result<()> {
-        let output = match &self.remote {
-            Some((_, emulator)) => emulator.first().run(|| command.output())?,
-            None => command.output()?,
-        };
-        ensure!(output.status.success(), "{command:?}: {output:?}");
-        Ok(())
+    fn time(&self, command: &mut Command) -> Result<Figures> {
+        let Some((_, wan)) = &self.remote else { return Ok(figure("s", run_command(command)?)) };
+        let counted = link::count(wan, || wan.first().run(|| run_command(command)))?;
+        Ok(figure("s", counted.result)
+            .void(wan.snapshot().void())
+            .and("MB on the wire", counted.wire_bytes as f64 / 1e6))
     }
 
-    fn command(&self, tool: Tool, source: &Path, destination: &Path) -> Command {
-        self.command_for(tool, &source.join(""), destination)
-    }
-
-    /// As [`Bench::command`], for a source that need not be a directory.
-    fn command_for(&self, tool: Tool, source: &Path, destination: &Path) -> Command {
-        let dwcp = match tool {
-            Tool::Dwcp => Some(dwcp_benches::full_node::host().programs.join("dwcp")),
-            Tool::Reference => reference_program("dwcp"),
-            Tool::Rsync => None,
-        };
-        let mut command = Command::new(dwcp.as_deref().unwrap_or(Path::new("rsync")));
+    /// The command `dwcp sync -a` of a build, or else `rsync -a`. It copies the content of a directory.
+    fn command(&self, build: Option<&Build>, source: &Path, destination: &Path) -> Result<Command> {
+        let dwcp = build.map(|build| build.programs.join("dwcp"));
+        let mut command = dwcp.as_ref().map_or_else(|| tool("rsync"), |program| Ok(Command::new(program)))?;
         if let Some(program) = dwcp {
             command.arg("sync").arg("--dwcp-path").arg(program);
         }
-        command.arg("-a").arg(source).stdin(Stdio::null());
+        command.arg("-a").arg(if source.is_dir() { source.join("") } else { source.to_owned() });
         match &self.remote {
             Some((server, _)) => {
                 command.arg("-e").arg(format!("ssh {}", server.client_options().join(" ")));
@@ -238,52 +183,18 @@ impl<'a> Bench<'a> {
             }
             None => command.arg(destination),
         };
-        command
+        Ok(command)
     }
+}
 
-    /// Returns whether the results are valid, which they are not if the emulator fell behind.
-    fn close(self) -> Result<bool> {
-        let Some((server, emulator)) = self.remote else { return Ok(true) };
-        drop(server);
-        let Some(reason) = emulator.stop()?.void() else { return Ok(true) };
-        println!("bench sync: {reason}");
-        Ok(false)
-    }
+fn cp(source: &Path, destination: &Path) -> Command {
+    let mut command = Command::new("cp");
+    command.arg("-a").arg(source.join(".")).arg(destination);
+    command
 }
 
 fn flush(directory: &Path) -> Result<()> {
     Ok(nix::unistd::syncfs(File::open(directory)?)?)
-}
-
-/// Runs a command, and samples its process tree. Returns the peaks of its private and shared memory in bytes, without
-/// mapped files, and of its number of processes.
-fn peak_use(command: &mut Command) -> Result<(u64, usize)> {
-    let mut child = command.spawn()?;
-    let mut peak = (0, 0);
-    while child.try_wait()?.is_none() {
-        let tree = process_tree(child.id());
-        let bytes = tree.iter().map(|pid| memory_bytes(*pid)).sum();
-        peak = (peak.0.max(bytes), peak.1.max(tree.len()));
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    Ok(peak)
-}
-
-fn process_tree(pid: u32) -> Vec<u32> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let children: String =
-        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
-    let descendants =
-        children.split_whitespace().filter_map(|child| child.parse().ok()).flat_map(process_tree);
-    descendants.chain([pid]).collect()
-}
-
-/// Zero if the process has exited.
-fn memory_bytes(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let values =
-        status.lines().filter_map(|line| line.strip_prefix("RssAnon:").or(line.strip_prefix("RssShmem:")));
-    values.filter_map(|value| value.trim_end_matches("kB").trim().parse::<u64>().ok()).sum::<u64>() << 10
 }
 
 fn file_count() -> u64 {

@@ -1,147 +1,122 @@
 //! The `reuse` rows: work for which the far end has most of the data already. Wire bytes count both directions, with the
 //! login and all headers. `DWCP_BENCH_IMAGE_MIB` sets the size of the volume and of the shifted image.
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
+use anyhow::Result;
+use dwcp_testkit::bench::{Scratch, Volume, payload};
 
-use super::{Bench, LAN, Route, Tool, WAN};
+use super::{Bench, LAN, Route, WAN, against_rsync, cp};
+use crate::harness::measure::{run_command, same_trees};
+use crate::runner::{Build, Figures, Runner, setting};
 
 struct Row {
     name: &'static str,
     route: &'static Route,
     /// Fills the source `s`, and `old`, which is the destination before the run.
-    script: &'static str,
+    create: fn(&Scratch) -> Result<()>,
     options: &'static [&'static str],
 }
 
-pub(super) fn run(is_selected: impl Fn(&str) -> bool) -> Result<()> {
-    for row in ROWS.iter().filter(|row| is_selected(&format!("reuse {}", row.name))) {
-        let scratch = Scratch::new()?;
-        let Some(bench) = Bench::new(&scratch, row.route)? else { return Ok(()) };
-        shell(scratch.path(), &format!("mkdir s old; {}", row.script))?;
-        for tool in [Tool::Dwcp, Tool::Rsync] {
-            println!("reuse, {}, {tool:?}: {}", row.name, measure(&bench, row, tool)?);
-        }
-        bench.close()?;
-    }
-    Ok(())
-}
-
-fn measure(bench: &Bench<'_>, row: &Row, tool: Tool) -> Result<String> {
-    let directory = bench.scratch.path();
-    let (_, emulator) = bench.remote.as_ref().context("the row needs a link")?;
-    // The second copy makes a virtual machine's host provide the memory for the new files before the clock starts.
-    shell(directory, "rm -rf t; cp -a old t; cp -a old warm; rm -r warm")?;
-    let volumes = if row.options.contains(&"--write-devices") {
-        Some([Volume::over(directory, "s/image")?, Volume::over(directory, "t/image")?])
-    } else {
-        None
-    };
-    let mut command = match &volumes {
-        Some([from, to]) => bench.command_for(tool, &from.0, &to.0),
-        None => bench.command(tool, &directory.join("s"), &directory.join("t")),
-    };
-    let written = || volumes.as_ref().map(|[_, to]| to.written_bytes()).transpose();
-    let written_before = written()?;
-    let before = emulator.snapshot();
-    let started = Instant::now();
-    let output = emulator.first().run(|| command.args(row.options).output())?;
-    let seconds = started.elapsed().as_secs_f64();
-    ensure!(output.status.success(), "{command:?}: {output:?}");
-    let after = emulator.snapshot();
-    let wire_bytes = after.there.since(&before.there).bytes + after.back.since(&before.back).bytes;
-    shell(directory, "diff -rq --no-dereference s t")?;
-    let writes = written()?
-        .zip(written_before)
-        .map(|(after, before)| format!(", {:.2} MB written", (after - before) as f64 / 1e6));
-    Ok(format!("{:.2} MB on the wire, {seconds:.2} s{}", wire_bytes as f64 / 1e6, writes.unwrap_or_default()))
-}
-
-/// A loop device, which is detached when it is dropped.
-struct Volume(PathBuf);
-
-impl Volume {
-    fn over(directory: &Path, image: &str) -> Result<Self> {
-        Ok(Self(shell(directory, &format!("losetup --find --show {image}"))?.trim().into()))
-    }
-
-    /// The seventh field of `stat` counts sectors (Documentation/block/stat.rst).
-    fn written_bytes(&self) -> Result<u64> {
-        let stat =
-            std::fs::read_to_string(Path::new("/sys/block").join(self.0.strip_prefix("/dev")?).join("stat"))?;
-        Ok(stat.split_whitespace().nth(6).context("no count of sectors")?.parse::<u64>()? * 512)
-    }
-}
-
-impl Drop for Volume {
-    fn drop(&mut self) {
-        if !Command::new("losetup").arg("--detach").arg(&self.0).status().is_ok_and(|status| status.success())
-        {
-            eprintln!("bench sync: {} is still attached", self.0.display());
-        }
-    }
-}
-
-fn shell(directory: &Path, script: &str) -> Result<String> {
-    let mut command = Command::new("sh");
-    command.arg("-ec").arg(format!("{FUNCTIONS}\n{script}")).current_dir(directory);
-    let output = command.env("MIB", setting("DWCP_BENCH_IMAGE_MIB", 3072).to_string()).output()?;
-    ensure!(output.status.success(), "{script}: {output:?}");
-    Ok(String::from_utf8(output.stdout)?)
-}
-
-/// `edit FILE COUNT` rewrites random pages.
-const FUNCTIONS: &str = "
-    noise() { head -c $1 /dev/urandom; }
-    seed() { cp -aT s old; }
-    edit() {
-        for page in $(shuf -n $2 -i 0-$(($(stat -c %s $1) / 4096 - 1))); do
-            dd if=/dev/urandom of=$1 bs=4k count=1 seek=$page conv=notrunc status=none
-        done
-    }";
 const DSL: Route =
     Route { name: "50 Mbit/s 30 ms", link: Some("rate=50mbit,delay=15ms"), is_filtered: false };
 const ROWS: [Row; 7] = [
-    Row {
-        name: "renamed",
-        route: &DSL,
-        script: "mkdir s/a; for n in $(seq 60); do noise 500000 > s/a/$n; done; seed; mv s/a s/b",
-        options: &["--delete"],
-    },
-    Row {
-        name: "rotated",
-        route: &DSL,
-        script: "for n in $(seq 7); do noise 400${n}000 > s/log.$n; done; seed
-                 for n in $(seq 6 -1 1); do mv s/log.$n s/log.$((n + 1)); done; noise 1M > s/log.1",
-        options: &[],
-    },
-    Row {
-        name: "dated",
-        route: &DSL,
-        script: "noise 32M > s/dump-0101; seed; cp s/dump-0101 s/dump-0102; edit s/dump-0102 80",
-        options: &[],
-    },
-    Row {
-        name: "clones",
-        route: &DSL,
-        script: "noise 8M > s/0; for n in 1 2 3 4; do cp s/0 s/$n; edit s/$n 20; done",
-        options: &[],
-    },
-    Row { name: "compressed", route: &WAN, script: "cp -aT /usr/include s", options: &["-z"] },
+    Row { name: "renamed", route: &DSL, create: renamed, options: &["--delete"] },
+    Row { name: "rotated", route: &DSL, create: rotated, options: &[] },
+    Row { name: "dated", route: &DSL, create: dated, options: &[] },
+    Row { name: "clones", route: &DSL, create: clones, options: &[] },
+    Row { name: "compressed", route: &WAN, create: |root| copy(root, "/usr/include", "s"), options: &["-z"] },
     Row {
         name: "volume",
         route: &LAN,
-        script: "noise ${MIB}M > s/image; seed; edit s/image $((MIB * 256 / 500))",
+        create: volume,
         options: &["-I", "--copy-devices", "--write-devices"],
     },
-    Row {
-        name: "shifted",
-        route: &LAN,
-        script: "noise ${MIB}M > old/image; (head -c $((MIB / 10))M; noise 1000; cat) < old/image > s/image",
-        options: &[],
-    },
+    Row { name: "shifted", route: &LAN, create: shifted, options: &[] },
 ];
+
+pub(super) fn run(runner: &Runner) {
+    runner.table("Reuse of data at the destination");
+    for row in ROWS.iter().filter(|row| runner.selects(&format!("reuse {}", row.name))) {
+        runner.attempt(row.name, || {
+            let root = Scratch::new()?;
+            let bench = Bench::new(&root, row.route)?;
+            root.fresh("old")?;
+            (row.create)(&root)?;
+            runner.run(against_rsync(row.name, &|build| measure(&bench, &root, row, build)));
+            Ok(())
+        });
+    }
+}
+
+fn measure(bench: &Bench, root: &Scratch, row: &Row, build: Option<&Build>) -> Result<Figures> {
+    let source = root.path().join("s");
+    let destination = root.fresh("t")?;
+    copy(root, "old", "t")?;
+    // The second copy makes a virtual machine's host provide the memory for the new files before the clock starts.
+    copy(root, "old", "warm")?;
+    root.fresh("warm")?;
+    let time = |from: &Path, to: &Path| bench.time(bench.command(build, from, to)?.args(row.options));
+    let figures = if row.options.contains(&"--write-devices") {
+        let from = Volume::over(&source.join("image"))?;
+        let to = Volume::over(&destination.join("image"))?;
+        let before = to.written_bytes()?;
+        time(&from.0, &to.0)?.and("MB written", (to.written_bytes()? - before) as f64 / 1e6)
+    } else {
+        time(&source, &destination)?
+    };
+    same_trees(&source, &destination).map(|()| figures)
+}
+
+fn renamed(root: &Scratch) -> Result<()> {
+    (1..=60).try_for_each(|number| root.file(&format!("old/a/{number}"), 500_000).map(drop))?;
+    root.fresh("s")?;
+    copy(root, "old/a", "s/b")
+}
+
+fn rotated(root: &Scratch) -> Result<()> {
+    let log = |number| format!("s/log.{number}");
+    (1..=7).try_for_each(|number| root.file(&log(number), 4_000_000 + 1000 * number).map(drop))?;
+    copy(root, "s", "old")?;
+    let path = |number| root.path().join(log(number));
+    (1..=6).rev().try_for_each(|number| fs::rename(path(number), path(number + 1)))?;
+    payload::unique().write_file(&path(1), 1 << 20)
+}
+
+fn dated(root: &Scratch) -> Result<()> {
+    let dump = root.file("s/dump-0101", 32 << 20)?;
+    copy(root, "s", "old")?;
+    edited_copy(&dump, "dump-0102", 80)
+}
+
+fn clones(root: &Scratch) -> Result<()> {
+    let first = root.file("s/0", 8 << 20)?;
+    ["1", "2", "3", "4"].iter().try_for_each(|name| edited_copy(&first, name, 20))
+}
+
+fn volume(root: &Scratch) -> Result<()> {
+    let image = image(root)?;
+    payload::rewrite_blocks(&image, image.metadata()?.len() / 4096 / 500, 4096).map(drop)
+}
+
+fn shifted(root: &Scratch) -> Result<()> {
+    let image = image(root)?;
+    let mib = image.metadata()?.len() >> 20;
+    payload::insert(&image, [(mib / 10) << 20], 1000)
+}
+
+/// Creates an image that both ends have.
+fn image(root: &Scratch) -> Result<PathBuf> {
+    let image = root.file("s/image", setting("DWCP_BENCH_IMAGE_MIB", 3072) << 20)?;
+    copy(root, "s", "old").map(|()| image)
+}
+
+fn edited_copy(original: &Path, name: &str, pages: u64) -> Result<()> {
+    let path = original.with_file_name(name);
+    fs::copy(original, &path)?;
+    payload::rewrite_blocks(&path, pages, 4096).map(drop)
+}
+
+fn copy(root: &Scratch, from: &str, to: &str) -> Result<()> {
+    run_command(&mut cp(&root.path().join(from), &root.path().join(to))).map(drop)
+}

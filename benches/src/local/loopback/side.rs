@@ -11,7 +11,6 @@ use dwcp_abi::wire::{
     BaselineRef, CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
     PACK_HEAD_BYTES, PackHead, TreeOptions, checksum,
 };
-use dwcp_benches::setting;
 use dwcp_dataplane::worker::UNSENT_BYTES;
 use dwcp_engine::{
     BufferId as Large, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, JobSummary, LaneEnd,
@@ -20,6 +19,8 @@ use dwcp_engine::{
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BackendChoice, BufferId, Completion, Handle, Options, Proactor, Span, Wait};
 use dwcp_sys::socket::set_unsent_bound;
+
+use crate::runner::setting;
 
 /// The data that a sender sends.
 #[derive(Debug, Clone, Copy)]

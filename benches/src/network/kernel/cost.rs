@@ -1,6 +1,7 @@
 //! Per-packet cost in nanoseconds. `BPF_PROG_TEST_RUN` runs a program a million times on one packet and times it in the
 //! kernel. Rows are interleaved over several rounds, and the median and minimum are reported. The packets are TCP over
 //! IPv4 and IPv6, with and without a class, and packets that the guard drops.
+use std::cell::RefCell;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -13,11 +14,9 @@ use dwcp_abi::bpf::{
     PORTS_MAP, TUPLES_MAP, USES_CGROUPS, USES_DEPARTURE, USES_DSCP, USES_MARKS, USES_TUPLES, fq_slot, gap_ns,
     known_slots, local_slots, mapped, port_position,
 };
-use dwcp_benches::measure::median;
-use dwcp_benches::report::load;
-use dwcp_benches::setting;
 use dwcp_dataplane::bpf::tick_ns;
-use serde_json::json;
+
+use crate::runner::{Runner, Scenario, at_most, figure};
 
 const PORT: u16 = 7000;
 /// A peer's listening port. To classify a packet to this port, the program must also look up the address.
@@ -33,44 +32,31 @@ struct Row {
     /// Tables in use.
     uses: u64,
     most: f64,
-    times: Vec<f64>,
 }
 
-/// Prints the table and a JSON line. Returns the missed targets.
-///
-/// # Errors
-/// Fails if the kernel rejects the object or a test run.
-pub(crate) fn run(object: &Path) -> Result<Vec<String>> {
-    let mut ebpf = prepared(object)?;
-    let mut rows = rows();
-    for _ in 0..setting("DWCP_BENCH_ROUNDS", 9) {
-        for row in &mut rows {
-            set(&mut ebpf, POLICY_STATE_MAP, 0, [row.uses, 1_u64])?;
-            row.times.push(measure(&ebpf, row)?);
-        }
+pub(crate) fn run(runner: &Runner, object: &Path) -> Result<()> {
+    let ebpf = &RefCell::new(prepared(object)?);
+    let mut scenario = Scenario::new("").rounds(9);
+    for row in rows() {
+        let mut least_ns = f64::MAX;
+        scenario = scenario.own(row.what, move || {
+            set(&mut ebpf.borrow_mut(), POLICY_STATE_MAP, 0, [row.uses, 1_u64])?;
+            let ns = measure(&ebpf.borrow(), &row)?;
+            least_ns = least_ns.min(ns);
+            Ok(figure("ns per packet", ns)
+                .target(at_most(row.most).required())
+                .note(format!("minimum {least_ns}")))
+        });
     }
-    println!("{:<32} {:>10} {:>8} {:>8}", "ns per packet", "median", "least", "at most");
-    let (mut json, mut missed) = (Vec::new(), Vec::new());
-    for Row { what, most, times, .. } in rows {
-        let least = times.iter().copied().fold(f64::MAX, f64::min);
-        let middle = median(times);
-        println!("{what:<32} {middle:>10.0} {least:>8.0} {most:>8.0}");
-        if middle >= most {
-            missed.push(what.to_owned());
-        }
-        json.push(json!({ "what": what, "ns": middle, "least_ns": least, "met": middle < most }));
-    }
-    println!("{}", json!({ "bench": "kernel cost", "load": load(), "rows": json }));
-    Ok(missed)
+    runner.run(scenario);
+    Ok(())
 }
 
 fn rows() -> Vec<Row> {
     let (egress, ingress) = (Direction::Egress.program(), Direction::Ingress.program());
     let (bulk, other) = (ipv4([10, 0, 0, 1], PORT), ipv4([10, 0, 0, 1], 80));
-    let row = |what, program, packet: &[u8], most| {
-        let (packet, times) = (packet.to_vec(), Vec::new());
-        Row { what, program, packet, uses: 0, most, times }
-    };
+    let row =
+        |what, program, packet: &[u8], most| Row { what, program, packet: packet.to_vec(), uses: 0, most };
     vec![
         row("egress, IPv4, a class", egress, &bulk, 120.0),
         row("egress, IPv4, none", egress, &other, 120.0),

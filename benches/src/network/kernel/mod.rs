@@ -4,29 +4,21 @@
 mod cost;
 mod pace;
 
-use std::path::PathBuf;
+use anyhow::Result;
+use dwcp_testkit::Need;
 
-use anyhow::{Result, ensure};
+use crate::runner::{Runner, Skipped, named, require};
 
-fn main() -> Result<()> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let wanted = |word: &str| words.is_empty() || words.iter().any(|known| known == word);
-    if !nix::unistd::geteuid().is_root() {
-        println!("bench kernel: skipped: needs root");
-        return Ok(());
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    require(Need::Ebpf)?;
+    let object = dwcp_dataplane::bpf::object_candidates().into_iter().find(|path| path.is_file());
+    let object =
+        object.ok_or_else(|| Skipped("no eBPF object: `cargo xtask build-ebpf --release`".to_owned()))?;
+    for &part in named(&runner.words, &["cost", "pace"], |part| part)? {
+        runner.table(&format!("`{part}`"));
+        runner.attempt(part, || {
+            if part == "cost" { cost::run(runner, &object) } else { pace::run(runner, &object) }
+        });
     }
-    let candidates = dwcp_dataplane::bpf::object_candidates();
-    let Some(object) = candidates.iter().find(|path| path.is_file()).cloned() else {
-        println!("bench kernel: skipped: no eBPF object: `cargo xtask build-ebpf --release`");
-        return Ok(());
-    };
-    let mut missed = Vec::new();
-    if wanted("cost") {
-        missed.extend(cost::run(&object)?);
-    }
-    if wanted("pace") {
-        missed.extend(pace::run(PathBuf::from(&object))?);
-    }
-    ensure!(missed.is_empty(), "missed: {}", missed.join("; "));
     Ok(())
 }

@@ -2,32 +2,26 @@
 //! change. One sender and one receiver use a veth pair between two namespaces, and the rate is set from outside both.
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::path::PathBuf;
-use std::process::Command;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::{JoinHandle, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
 use dwcp_abi::bpf::{Class, ClassPolicy};
-use dwcp_benches::report::load;
-use dwcp_benches::setting;
 use dwcp_dataplane::bpf::{Interfaces, Options, Policy, Programs, Selector};
-use nix::sched::{CloneFlags, setns};
-use serde_json::json;
 
-/// Prints the table and a JSON line. Returns the missed targets.
-///
-/// # Errors
-/// Fails if namespaces are unavailable or the kernel rejects the object.
-pub(crate) fn run(object: PathBuf) -> Result<Vec<String>> {
-    let pair = Pair::new()?;
-    let listener = pair.inside(Pair::FAR, || TcpListener::bind("10.78.0.2:0"))?.join().expect("thread")?;
+use crate::harness::link::{self, SECOND};
+use crate::runner::{Runner, Target, at_most, figure, setting};
+
+pub(crate) fn run(runner: &Runner, object: &Path) -> Result<()> {
+    let [near, far] = link::veth()?;
+    let listener = far.run(|| TcpListener::bind((SECOND, 0)))?;
     let address = listener.local_addr()?;
     let nowhere = Interfaces::Named(Vec::new());
     let options = Options {
-        objects: vec![object],
+        objects: vec![object.to_owned()],
         interfaces: nowhere,
         ports: Vec::new(),
         pins: None,
@@ -39,10 +33,10 @@ pub(crate) fn run(object: PathBuf) -> Result<Vec<String>> {
     let received = Arc::new(AtomicU64::new(0));
     let count = Arc::clone(&received);
     std::thread::spawn(move || receive(&listener, &count));
-    let _sender = pair.inside(Pair::NEAR, move || send(address))?;
+    let mut sender = near.run(|| TcpStream::connect(address))?;
+    std::thread::spawn(move || while sender.write_all(&[7; 1 << 16]).is_ok() {});
     let span = Duration::from_secs(setting("DWCP_BENCH_SECONDS", 5));
-    println!("{:<14} {:>8} {:>16}", "rate", "share", "followed in ms");
-    let (mut rows, mut missed) = (Vec::new(), Vec::new());
+
     let mut before = 10_000_000_u64;
     for rate in [10_000_000_u64, 100_000_000, 1_000_000_000, 2_000_000_000, 5_000_000_000, 50_000_000] {
         set(rate)?;
@@ -53,26 +47,19 @@ pub(crate) fn run(object: PathBuf) -> Result<Vec<String>> {
         let bits = (received.load(Ordering::Relaxed) - bytes) as f64 * 8.0;
         let share = bits / start.elapsed().as_secs_f64() / rate as f64;
         let ms = followed.map_or(f64::NAN, |followed| followed.as_secs_f64() * 1000.0);
-        let what = format!("{} Mbit/s", rate / 1_000_000);
-        println!("{what:<14} {share:>8.3} {ms:>16.0}");
-        let is_soon = followed.is_some_and(|followed| followed < REACTION_TIME_MAX);
-        let met = (share - 1.0).abs() < 0.02 && is_soon;
-        rows.push(json!({ "bits_per_s": rate, "share": (share * 1000.0).round() / 1000.0,
-            "followed_ms": ms.round(), "met": met }));
-        if !met {
-            missed.push(format!("{share:.3} of {what}, followed in {ms:.0} ms"));
-        }
+        let figures =
+            figure("share", share).and("error", (share - 1.0).abs()).target(at_most(0.02).required());
+        runner.record(
+            &format!("{} Mbit/s", rate / 1_000_000),
+            figures.and("followed in ms", ms).target(REACTION_MS),
+        );
         before = rate;
     }
-    println!(
-        "{}",
-        json!({ "bench": "kernel pace", "seconds": span.as_secs(), "load": load(), "rows": rows })
-    );
-    Ok(missed)
+    Ok(())
 }
 
 /// Target for the time until a change takes effect.
-const REACTION_TIME_MAX: Duration = Duration::from_millis(250);
+const REACTION_MS: Target = at_most(250.0).required();
 
 /// Returns the time until the rate, measured over 10 ms, comes within 10 % of the new rate or passes it. Returns `None`
 /// if that takes more than two seconds.
@@ -109,75 +96,4 @@ fn receive(listener: &TcpListener, count: &AtomicU64) {
     while let Ok(length @ 1..) = stream.read(&mut buffer) {
         count.fetch_add(length as u64, Ordering::Relaxed);
     }
-}
-
-fn send(address: std::net::SocketAddr) {
-    let Ok(mut stream) = TcpStream::connect(address) else { return };
-    let block = vec![7; 1 << 16];
-    while stream.write_all(&block).is_ok() {}
-}
-
-/// Two namespaces and a veth pair; removed when dropped.
-struct Pair;
-
-impl Pair {
-    const NEAR: &str = "dwcp-bench-near";
-    const FAR: &str = "dwcp-bench-far";
-
-    fn new() -> Result<Self> {
-        let pair = Self;
-        for namespace in [Self::NEAR, Self::FAR] {
-            // Remove leftovers of a killed run.
-            drop(ip(&["netns", "delete", namespace]));
-            ip(&["netns", "add", namespace])?;
-        }
-        ip(&[
-            "-n",
-            Self::NEAR,
-            "link",
-            "add",
-            "v0",
-            "type",
-            "veth",
-            "peer",
-            "name",
-            "v1",
-            "netns",
-            Self::FAR,
-        ])?;
-        for (namespace, link, host) in [(Self::NEAR, "v0", 1), (Self::FAR, "v1", 2)] {
-            ip(&["-n", namespace, "address", "add", &format!("10.78.0.{host}/24"), "dev", link])?;
-            ip(&["-n", namespace, "link", "set", link, "up"])?;
-        }
-        Ok(pair)
-    }
-
-    /// Runs `body` on a dedicated thread inside a namespace.
-    fn inside<T: Send + 'static>(
-        &self,
-        namespace: &str,
-        body: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<JoinHandle<T>> {
-        let file = std::fs::File::open(format!("/run/netns/{namespace}")).context("namespace")?;
-        Ok(std::thread::spawn(move || {
-            setns(file, CloneFlags::CLONE_NEWNET).expect("root may enter a namespace");
-            body()
-        }))
-    }
-}
-
-impl Drop for Pair {
-    fn drop(&mut self) {
-        for namespace in [Self::NEAR, Self::FAR] {
-            drop(ip(&["netns", "delete", namespace]));
-        }
-    }
-}
-
-fn ip(arguments: &[&str]) -> Result<()> {
-    let output = Command::new("ip").args(arguments).output().context("ip")?;
-    if !output.status.success() {
-        bail!("ip {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(())
 }

@@ -2,7 +2,7 @@
 //! to CUBIC. Every measurement is one run from a cold start. The benchmark fails if a row fails or misses its floor.
 //!
 //! [`options::USAGE`] lists the arguments, and [`table`] the rows.
-mod cpu;
+
 mod failover;
 mod network;
 mod nodes;
@@ -11,56 +11,29 @@ mod sync;
 mod table;
 mod throughput;
 
-use anyhow::{Result, ensure};
-use dwcp_benches::reference_tools::installed;
-use dwcp_benches::report::load;
-use dwcp_benches::scratch::Scratch;
+use anyhow::Result;
+use dwcp_testkit::bench::Scratch;
 use dwcp_wan::LinkSpec;
-use options::Options;
-use table::Row;
 
-fn main() -> Result<()> {
-    let options = Options::parse(std::env::args().skip(1))?;
-    if let Some(reason) = dwcp_wan::unavailable() {
-        println!("bench paths: skipped: {reason}");
-        return Ok(());
+use self::options::Options;
+use self::table::Row;
+use crate::harness::link;
+use crate::runner::{Runner, named};
+
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    let options = Options::parse(runner.words.iter().cloned())?;
+    link::require_emulator()?;
+    for row in named(&options.rows, table::ROWS, |row| row.name)? {
+        runner.attempt(row.name, || row.run(runner, &Trial::new(row, &options)?));
     }
-    println!("| Row | Measurement | Result | Floor | Goal | Details |");
-    println!("|---|---|---|---|---|---|");
-    let mut missed = Vec::new();
-    for row in &options.rows {
-        let Row { name, title, target, .. } = row;
-        if let Some(tool) = row.tool.filter(|tool| !installed(tool)) {
-            println!("| {name} | {title} | skipped | {target} | {tool} is not installed |");
-            continue;
-        }
-        let outcome = (row.measure)(&Trial::new(row, &options)?);
-        match &outcome {
-            Ok(Outcome { value, details }) => {
-                println!("| {name} | {title} | {value:.2} | {target} | {details} |")
-            }
-            Err(error) => println!("| {name} | {title} | failed | {target} | {error:#} |"),
-        }
-        if !outcome.is_ok_and(|outcome| target.is_met_by(outcome.value)) {
-            missed.push(*name);
-        }
-    }
-    println!("load {}", load());
-    ensure!(missed.is_empty(), "these rows failed or missed their floor: {}", missed.join(", "));
     Ok(())
 }
 
 /// The inputs of one row.
-struct Trial<'a> {
+pub(crate) struct Trial<'a> {
     options: &'a Options,
     links: [LinkSpec; 2],
     scratch: Scratch,
-}
-
-/// The result of one row.
-struct Outcome {
-    value: f64,
-    details: String,
 }
 
 impl<'a> Trial<'a> {

@@ -3,10 +3,11 @@ use std::io::ErrorKind;
 use std::num::NonZeroU8;
 
 use anyhow::{Result, ensure};
-use dwcp_benches::emulated_link::{Congestion, FIRST, SECOND};
-use dwcp_benches::setting;
-use dwcp_benches::ssh_server::SshServer;
+use dwcp_testkit::bench::SshServer;
 use dwcp_wan::{BlackHole, Emulator, LinkSpec, Namespace};
+
+use crate::harness::link::{FIRST, SECOND};
+use crate::runner::setting;
 
 pub(crate) struct Network {
     pub(crate) links: [Emulator; 2],
@@ -64,7 +65,7 @@ impl Network {
         Ok(self.receiver().ip(&format!("mptcp endpoint add {address} dev wan1 signal"))?)
     }
 
-    pub(crate) fn set_ssh_congestion(&self, congestion: Congestion) -> Result<()> {
+    pub(crate) fn set_ssh_congestion(&self, congestion: &str) -> Result<()> {
         self.route_ports(SSH_TABLE, &SshServer::PORT.to_string(), &format!("dev wan0 congctl {congestion}"))
     }
 

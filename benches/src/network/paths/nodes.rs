@@ -1,17 +1,18 @@
 //! A sending and a receiving node with one worker each, on a new network.
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::emulated_link::{FIRST, SECOND};
-use dwcp_benches::full_node::{host, unpin};
 use dwcp_testkit::{Fleet, Node, Setup, Wait};
 use dwcp_wan::Namespace;
 use serde_json::{Value, json};
 
-use crate::Trial;
-use crate::network::Network;
+use super::Trial;
+use super::network::Network;
+use crate::harness::full_node::{export_to_members, form_cluster, unpin};
+use crate::harness::link::{FIRST, SECOND};
+use crate::harness::measure::same_trees;
+use crate::runner::Build;
 
 /// The paths that the sender is configured with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,9 +43,9 @@ pub(crate) struct Job {
 
 impl<'a> Nodes<'a> {
     /// Starts two configured peers, which have never connected.
-    pub(crate) fn peers(trial: &'a Trial<'a>, paths: Paths) -> Result<Self> {
+    pub(crate) fn peers(trial: &'a Trial<'a>, build: &Build, paths: Paths) -> Result<Self> {
         let paths = if trial.options.is_single_path { Paths::Single } else { paths };
-        let nodes = Self::launch(trial, Network::start(&trial.links)?, |_, _| Value::Null)?;
+        let nodes = Self::launch(trial, build, |_, _| Value::Null)?;
         let [source, address] = nodes.network.links[1].addresses();
         let identity = nodes.fleet[1].fingerprint().context("the receiver has no identity")?;
         let mut settings =
@@ -68,9 +69,9 @@ impl<'a> Nodes<'a> {
     }
 
     /// Starts two members of a cluster, which publish their addresses on both links unless `paths` is `Single`. The
-    /// sender exports `directory`.
-    pub(crate) fn members(trial: &'a Trial<'a>, directory: &Path, paths: Paths) -> Result<Self> {
-        let nodes = Self::launch(trial, Network::start(&trial.links)?, |network, end| {
+    /// sender exports the directory `from`.
+    pub(crate) fn members(trial: &'a Trial<'a>, build: &Build, paths: Paths) -> Result<Self> {
+        let nodes = Self::launch(trial, build, |network, end| {
             if trial.options.is_single_path || paths == Paths::Single {
                 return Value::Null;
             }
@@ -78,15 +79,9 @@ impl<'a> Nodes<'a> {
             json!({"fleet": {"data_addresses": [format!("{address}:{PORT}")]}})
         })?;
         let fleet = &nodes.fleet;
-        fleet[0].try_ok(&format!("cluster init --address {FIRST}:6000"))?;
-        let token = fleet[0].try_ok("cluster token")?;
-        fleet[1].try_ok(&format!("cluster join --token {} --address {SECOND}:6000", token.trim()))?;
-        let incoming = fleet[1].incoming();
-        std::fs::create_dir_all(&incoming)?;
-        for (node, path) in fleet.iter().zip([directory, &incoming]) {
-            let path = path.display();
-            node.try_ok(&format!("exports add {} {path} --access read-write --members all", Node::EXPORT))?;
-        }
+        form_cluster(&[&fleet[0], &fleet[1]], &[FIRST, SECOND])?;
+        export_to_members(&fleet[0], Node::EXPORT, &trial.scratch.path().join("from"))?;
+        export_to_members(&fleet[1], Node::EXPORT, &fleet[1].incoming())?;
         fleet.try_wait_for_members(2)?;
         if paths != Paths::Single && !trial.options.is_single_path {
             let has_both = || Some(fleet[1].get("/api/v1/dwcp/peers")?["peers"][0]["paths"].get(1)?.clone());
@@ -97,9 +92,10 @@ impl<'a> Nodes<'a> {
 
     fn launch(
         trial: &'a Trial<'a>,
-        network: Network,
+        build: &Build,
         settings: impl Fn(&Network, usize) -> Value,
     ) -> Result<Self> {
+        let network = Network::start(&trial.links)?;
         let directory = trial.scratch.fresh("nodes")?;
         let setup = |name, end: usize, namespace: &Namespace| {
             let common = json!({
@@ -108,7 +104,7 @@ impl<'a> Nodes<'a> {
                 "ebpf": {"enabled": false},
                 "monitoring": {"log_level": trial.options.log_level.as_deref().unwrap_or("info")},
             });
-            let setup = Setup::new(name, &directory.join(name)).on(host().in_network(namespace));
+            let setup = Setup::new(name, &directory.join(name)).on(build.host().in_network(namespace));
             setup.with(&common).with(&settings(&network, end)).with(&trial.options.settings)
         };
         let fleet = Fleet::launch([setup("a", 0, network.sender()), setup("b", 1, network.receiver())])?;
@@ -150,10 +146,7 @@ impl<'a> Nodes<'a> {
         wait_until_done(self.trial, || self.is_done(job))?;
         let seconds = job.started.elapsed().as_secs_f64();
         let copy = self.fleet[1].incoming().join(source.file_name().context("the source has no name")?);
-        ensure!(
-            Command::new("diff").arg("-rq").arg(source).arg(copy).status()?.success(),
-            "the copy differs"
-        );
+        same_trees(source, &copy)?;
         Ok(seconds)
     }
 }

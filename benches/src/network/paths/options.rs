@@ -1,11 +1,9 @@
 //! The command line of the benchmark.
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
 
-use crate::table::{ROWS, Row};
-
 pub(crate) struct Options {
-    pub(crate) rows: Vec<&'static Row>,
+    pub(crate) rows: Vec<String>,
     /// Replacements for the rows' links.
     pub(crate) links: [Option<String>; 2],
     /// The amount of data, as a time at the links' rates.
@@ -39,21 +37,13 @@ impl Options {
                 "--log" => options.log_level = Some(value()?),
                 "--set" => options.settings = value()?.parse().context("--set needs a JSON object")?,
                 "--single-path" => options.is_single_path = true,
-                name => options.rows.push(find_row(name)?),
+                option if option.starts_with('-') => bail!("there is no option {option}\n{USAGE}"),
+                name => options.rows.push(name.to_owned()),
             }
         }
-        if options.rows.is_empty() {
-            options.rows.extend(ROWS);
-        }
+
         Ok(options)
     }
-}
-
-fn find_row(name: &str) -> Result<&'static Row> {
-    ROWS.iter().find(|row| row.name == name).with_context(|| {
-        let names: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
-        format!("there is no row '{name}'; the rows are {}\n{USAGE}", names.join(", "))
-    })
 }
 
 pub(crate) const USAGE: &str = "\

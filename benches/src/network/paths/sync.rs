@@ -4,19 +4,19 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::emulated_link::{Congestion, SECOND, start};
-use dwcp_benches::full_node::host;
-use dwcp_benches::scratch::same;
-use dwcp_benches::setting;
-use dwcp_benches::ssh_server::SshServer;
+use anyhow::{Result, ensure};
 use dwcp_testkit::Process;
+use dwcp_testkit::bench::SshServer;
+use dwcp_testkit::bench::payload::same;
 
-use crate::failover::{CUT_AFTER_S, longest_pause, wait_until_cut_is_due};
-use crate::network::Network;
-use crate::nodes::wait_until_done;
-use crate::throughput::large_file;
-use crate::{Outcome, Trial};
+use super::Trial;
+use super::failover::{CUT_AFTER_S, longest_pause, wait_until_cut_is_due};
+use super::network::Network;
+use super::nodes::wait_until_done;
+use super::throughput::large_file;
+use crate::harness::link::SECOND;
+use crate::harness::rivals::ssh_server;
+use crate::runner::{Build, Figures, figure, setting};
 
 /// The congestion control of both hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,29 +29,26 @@ pub(crate) enum Hosts {
     OnlyCubic,
 }
 
-/// The time for a file of `mib` on these hosts, divided by the time on hosts that default to BBR.
-pub(crate) fn against_bbr(trial: &Trial<'_>, hosts: Hosts, mib: u64) -> Result<Outcome> {
-    let source = large_file(trial, setting("DWCP_BENCH_MIB", mib) << 20)?;
-    let with_bbr = SyncRun::start(trial, Hosts::Bbr, &source)?.finish()?;
-    let mut run = SyncRun::start(trial, hosts, &source)?;
+/// The time for a file of 20 MiB on these hosts.
+pub(crate) fn copy(trial: &Trial<'_>, build: &Build, hosts: Hosts) -> Result<Figures> {
+    let source = large_file(trial, setting("DWCP_BENCH_MIB", 20) << 20)?;
+    let mut run = SyncRun::start(trial, build, hosts, &source)?;
     let seconds = run.finish()?;
     let note = if run.command.messages().contains("BBR") { ", with a note about BBR" } else { "" };
-    let details =
-        format!("{seconds:.2} s, {}{note}; with BBR as the default: {with_bbr:.2} s", run.network.summary());
-    Ok(Outcome { value: seconds / with_bbr, details })
+    Ok(figure("s", seconds).note(run.network.summary() + note))
 }
 
 /// The pause in seconds after the direct lanes start to lose everything, while ssh still works.
-pub(crate) fn cut_direct_lanes(trial: &Trial<'_>) -> Result<Outcome> {
+pub(crate) fn cut_direct_lanes(trial: &Trial<'_>, build: &Build) -> Result<Figures> {
     let source = large_file(trial, trial.bytes_in(0, 2 * CUT_AFTER_S))?;
-    let mut run = SyncRun::start(trial, Hosts::Cubic, &source)?;
+    let mut run = SyncRun::start(trial, build, Hosts::Cubic, &source)?;
     let [link, black_hole] = &run.network.links;
     wait_until_cut_is_due(trial, link, || run.command.is_done())?;
     run.network.drop_direct_lanes()?;
     let pause = longest_pause(trial, link, || run.command.is_done())?;
     ensure!(black_hole.snapshot().there.outage > 0, "the command had no direct lanes");
     let seconds = run.finish()?;
-    Ok(Outcome { value: pause.as_secs_f64(), details: format!("{seconds:.2} s, {}", run.network.summary()) })
+    Ok(figure("pause s", pause.as_secs_f64()).note(format!("{seconds:.2} s, {}", run.network.summary())))
 }
 
 /// One run of the command, with its own network and sshd.
@@ -71,24 +68,24 @@ struct RunningCommand {
 }
 
 impl<'a> SyncRun<'a> {
-    fn start(trial: &'a Trial<'a>, hosts: Hosts, source: &'a Path) -> Result<Self> {
+    fn start(trial: &'a Trial<'a>, build: &Build, hosts: Hosts, source: &'a Path) -> Result<Self> {
         let network = Network::start(&trial.links)?;
-        network.set_ssh_congestion(if hosts == Hosts::Bbr { Congestion::Bbr } else { Congestion::Cubic })?;
+        network.set_ssh_congestion(if hosts == Hosts::Bbr { "bbr" } else { "cubic" })?;
         if hosts == Hosts::OnlyCubic {
             network.deny_bbr()?;
         }
-        let server =
-            SshServer::start_at(network.receiver(), &trial.scratch)?.context("sshd is not installed")?;
+        let server = ssh_server(network.receiver(), &trial.scratch)?;
         let destination = trial.scratch.fresh("to")?.join("file");
         let stderr = trial.scratch.path().join("stderr");
-        let mut command = host().command("dwcp");
-        command.args(["sync", "-a", "--dwcp-path"]).arg(host().programs.join("dwcp"));
+        let mut command = build.host().command("dwcp");
+        command.args(["sync", "-a", "--dwcp-path"]).arg(build.programs.join("dwcp"));
         command.arg("-e").arg(format!("ssh {}", server.client_options().join(" ")));
         command.arg(source).arg(format!("root@{SECOND}:{}", destination.display()));
         command.envs(trial.options.log_level.iter().map(|level| ("DWCP_LOG_LEVEL", level)));
         command.stdin(Stdio::null()).stderr(File::create(&stderr)?);
         let started = Instant::now();
-        let command = RunningCommand { process: start(network.sender(), &mut command)?, stderr };
+        let command =
+            RunningCommand { process: network.sender().run(|| Process::spawn(&mut command))?, stderr };
         Ok(Self { trial, command, started, source, destination, _server: server, network })
     }
 

@@ -1,138 +1,116 @@
-//! The rows that compare the speed of two nodes with the links' rates, with one path, or with iperf3.
-use std::fmt;
+//! The runs that measure the speed or the CPU time of two nodes or of iperf3, and their sources.
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
+use std::thread::sleep;
 
 use anyhow::{Result, ensure};
-use dwcp_benches::competing_flow::HEAD_START;
-use dwcp_benches::iperf3::Iperf3;
-use dwcp_benches::reference_tools::installed;
+use dwcp_testkit::Need;
 use dwcp_wan::BlackHole;
 
-use crate::network::Network;
-use crate::nodes::{Job, Nodes, Paths};
-use crate::{Outcome, Trial};
+use super::Trial;
+use super::network::Network;
+use super::nodes::{Job, Nodes, Paths, wait_until_done};
+use crate::harness::competing_flow::HEAD_START;
+use crate::harness::iperf3::Iperf3;
+use crate::harness::link::PAYLOAD_SHARE;
+use crate::harness::measure::{Cost, family_cpu_s};
+use crate::runner::{Build, Figures, figure, require};
 
-/// A transfer's goodput as a share of the first link's rate.
-pub(crate) fn single(trial: &Trial<'_>) -> Result<Outcome> {
-    let source = large_file(trial, trial.bytes_in(0, trial.options.seconds))?;
-    Ok(Run::transfer(trial, Paths::Single, &source)?.share(trial))
+/// A transfer's goodput as a share of the rates of its paths.
+pub(crate) fn share(trial: &Trial<'_>, build: &Build, paths: Paths) -> Result<Figures> {
+    let bytes =
+        if paths == Paths::Single { trial.bytes_in(0, trial.options.seconds) } else { bytes_of_both(trial) };
+    let source = large_file(trial, bytes)?;
+    let nodes = Nodes::peers(trial, build, paths)?;
+    let seconds = nodes.finish(&nodes.send(&source)?, &source)?;
+    Ok(figure("share", trial.options.seconds as f64 / seconds).note(nodes.network.summary()))
 }
 
-/// A transfer's goodput as a share of the sum of both rates.
-pub(crate) fn sum(trial: &Trial<'_>, paths: Paths) -> Result<Outcome> {
+pub(crate) fn share_of_order(trial: &Trial<'_>, build: &Build) -> Result<Figures> {
     let source = large_file(trial, bytes_of_both(trial))?;
-    Ok(Run::transfer(trial, paths, &source)?.share(trial))
+    let nodes = Nodes::members(trial, build, Paths::Addresses)?;
+    let seconds = nodes.finish(&nodes.order("file")?, &source)?;
+    Ok(figure("share", trial.options.seconds as f64 / seconds).note(nodes.network.summary()))
 }
 
-/// As [`sum`], for an order.
-pub(crate) fn sum_of_order(trial: &Trial<'_>) -> Result<Outcome> {
-    let source = large_file(trial, bytes_of_both(trial))?;
-    let nodes = Nodes::members(trial, &trial.scratch.path().join("from"), Paths::Addresses)?;
-    Ok(Run::finish(&nodes, &nodes.order("file")?, &source)?.share(trial))
-}
-
-/// As [`sum`], for iperf3 over the kernel's MPTCP.
-pub(crate) fn sum_of_mptcp(trial: &Trial<'_>) -> Result<Outcome> {
-    ensure!(installed("iperf3"), "iperf3 is not installed");
+pub(crate) fn share_of_mptcp(trial: &Trial<'_>) -> Result<Figures> {
+    require(Need::Program("mptcpize"))?;
     let network = Network::start(&trial.links)?;
     network.enable_mptcp()?;
     let (bytes, seconds) = Iperf3::Multipath.run(&network.links[0], trial.options.seconds)?;
     let rate = trial.bytes_in(0, 1) + trial.bytes_in(1, 1);
-    Ok(Outcome { value: bytes as f64 / seconds / rate as f64, details: network.summary() })
+    Ok(figure("share", bytes as f64 / seconds / rate as f64).note(network.summary()))
 }
 
-/// The speed of a large file on both paths, divided by that on the first.
-pub(crate) fn large_against_first(trial: &Trial<'_>, second_link: BlackHole) -> Result<Outcome> {
-    let source = large_file(trial, trial.bytes_in(0, trial.options.seconds) / 2)?;
-    against_first(trial, &source, second_link)
+/// Times a transfer. It also gets a path on the second link if a state is given for that link.
+pub(crate) fn transfer(
+    trial: &Trial<'_>,
+    build: &Build,
+    source: &Path,
+    second_link: Option<BlackHole>,
+) -> Result<Figures> {
+    let nodes = Nodes::peers(trial, build, second_link.map_or(Paths::Single, |_| Paths::Addresses))?;
+    nodes.network.links[1].set_black_hole(second_link.unwrap_or(BlackHole::Off));
+    Ok(figure("s", nodes.finish(&nodes.send(source)?, source)?).note(nodes.network.summary()))
 }
 
-/// The same for small files.
-pub(crate) fn small_against_first(trial: &Trial<'_>) -> Result<Outcome> {
-    let files = trial.bytes_in(0, trial.options.seconds) / 4 / SMALL_FILE_BYTES_MEAN;
-    let (source, bytes) = trial.scratch.tree("tree", files, SMALL_FILE_BYTES_MEAN)?;
-    trial.scratch.keep_free(2 * bytes)?;
-    against_first(trial, &source, BlackHole::Off)
-}
-
-fn against_first(trial: &Trial<'_>, source: &Path, second_link: BlackHole) -> Result<Outcome> {
-    let one = Run::transfer(trial, Paths::Single, source)?;
-    let nodes = Nodes::peers(trial, Paths::Addresses)?;
-    nodes.network.links[1].set_black_hole(second_link);
-    let two = Run::finish(&nodes, &nodes.send(source)?, source)?;
-    Ok(Outcome { value: one.seconds / two.seconds, details: format!("two paths: {two}; one: {one}") })
-}
-
-/// The speed of a transfer of as many bytes as tuned iperf3 has delivered, divided by iperf3's.
-pub(crate) fn against_iperf3(trial: &Trial<'_>) -> Result<Outcome> {
+pub(crate) fn tuned_iperf3(trial: &Trial<'_>, delivered: &Cell<Option<u64>>) -> Result<Figures> {
     let network = Network::start(&trial.links)?;
     let (bytes, seconds) = Iperf3::Tuned.run(&network.links[0], trial.options.seconds)?;
-    let theirs = Run { seconds, summary: network.summary() };
-    drop(network);
-    let ours = Run::transfer(trial, Paths::Single, &large_file(trial, bytes)?)?;
-    Ok(Outcome { value: theirs.seconds / ours.seconds, details: format!("{ours}; iperf3: {theirs}") })
+    delivered.set(Some(bytes));
+    Ok(figure("s", seconds).note(network.summary()))
 }
 
-/// The share that two paths take from a CUBIC flow on one link, divided by the share of one path.
-pub(crate) fn shared_bottleneck(trial: &Trial<'_>) -> Result<Outcome> {
+/// The share of the first link that a transfer takes from a CUBIC flow.
+pub(crate) fn beside_cubic(trial: &Trial<'_>, build: &Build, paths: Paths) -> Result<Figures> {
     let seconds = 2 * trial.options.seconds;
     let source = large_file(trial, trial.bytes_in(0, seconds + 2 * HEAD_START.as_secs()))?;
-    let share = |paths| -> Result<f64> {
-        let nodes = Nodes::peers(trial, paths)?;
-        let link = &nodes.network.links[0];
-        let job = nodes.send(&source)?;
-        std::thread::sleep(HEAD_START);
-        let (competing_bytes, competing_seconds) = Iperf3::Cubic.run(link, seconds)?;
-        ensure!(!nodes.is_done(&job)?, "the transfer ended before the competing flow");
-        let capacity = trial.bytes_in(0, 1) as f64 * PAYLOAD_SHARE;
-        Ok(1.0 - competing_bytes as f64 / competing_seconds / capacity)
-    };
-    let one = share(Paths::Single)?;
-    let two = share(Paths::SharedLink)?;
-    Ok(Outcome { value: two / one, details: format!("share of two paths: {two:.2}; of one: {one:.2}") })
+    let nodes = Nodes::peers(trial, build, paths)?;
+    let job = nodes.send(&source)?;
+    sleep(HEAD_START);
+    let (competing_bytes, competing_seconds) = Iperf3::Cubic.run(&nodes.network.links[0], seconds)?;
+    ensure!(!nodes.is_done(&job)?, "the transfer ended before the competing flow");
+    let capacity = trial.bytes_in(0, 1) as f64 * PAYLOAD_SHARE;
+    Ok(figure("share", 1.0 - competing_bytes as f64 / competing_seconds / capacity))
+}
+
+/// The time of a job between new members, and the CPU time of both.
+pub(crate) fn cost(
+    trial: &Trial<'_>,
+    build: &Build,
+    submit: fn(&Nodes<'_>, &Path) -> Result<Job>,
+) -> Result<Figures> {
+    let bytes = trial.bytes_in(0, trial.options.seconds);
+    let source = large_file(trial, bytes)?;
+    let nodes = Nodes::members(trial, build, Paths::Single)?;
+    trial.scratch.warm_free(bytes)?;
+    let total_cpu_s = || nodes.fleet.iter().map(|node| family_cpu_s(node.supervisor())).sum::<f64>();
+    let before_s = total_cpu_s();
+    let job = submit(&nodes, &source)?;
+    wait_until_done(trial, || nodes.is_done(&job))?;
+    // The sender goes on to store a baseline while `finish` verifies the copy.
+    let cpu_s = total_cpu_s() - before_s;
+    Ok(Cost { wall_s: nodes.finish(&job, &source)?, cpu_s }.figures(bytes))
 }
 
 /// Creates an incompressible source, and prepares the memory for its copy.
 pub(crate) fn large_file(trial: &Trial<'_>, bytes: u64) -> Result<PathBuf> {
-    trial.scratch.fresh("from")?;
     let source = trial.scratch.file("from/file", bytes)?;
-    trial.scratch.keep_free(bytes)?;
-    Ok(source)
+    trial.scratch.keep_free(bytes).map(|()| source)
+}
+
+/// A file that the first link carries in half of the row's time.
+pub(crate) fn half_file(trial: &Trial<'_>) -> Result<PathBuf> {
+    large_file(trial, trial.bytes_in(0, trial.options.seconds) / 2)
+}
+
+pub(crate) fn small_files(trial: &Trial<'_>) -> Result<PathBuf> {
+    const BYTES_MEAN: u64 = 8_192;
+    let files = trial.bytes_in(0, trial.options.seconds) / 4 / BYTES_MEAN;
+    let (source, bytes) = trial.scratch.tree("tree", files, BYTES_MEAN)?;
+    trial.scratch.keep_free(2 * bytes).map(|()| source)
 }
 
 fn bytes_of_both(trial: &Trial<'_>) -> u64 {
     trial.bytes_in(0, trial.options.seconds) + trial.bytes_in(1, trial.options.seconds)
 }
-
-/// A finished job.
-struct Run {
-    seconds: f64,
-    summary: String,
-}
-
-impl Run {
-    fn transfer(trial: &Trial<'_>, paths: Paths, source: &Path) -> Result<Self> {
-        let nodes = Nodes::peers(trial, paths)?;
-        Self::finish(&nodes, &nodes.send(source)?, source)
-    }
-
-    fn finish(nodes: &Nodes<'_>, job: &Job, source: &Path) -> Result<Self> {
-        let seconds = nodes.finish(job, source)?;
-        Ok(Self { seconds, summary: nodes.network.summary() })
-    }
-
-    /// The goodput as a share of the rate for which the source was sized.
-    fn share(&self, trial: &Trial<'_>) -> Outcome {
-        Outcome { value: trial.options.seconds as f64 / self.seconds, details: self.to_string() }
-    }
-}
-
-impl fmt::Display for Run {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{:.2} s, {}", self.seconds, self.summary)
-    }
-}
-
-const SMALL_FILE_BYTES_MEAN: u64 = 8_192;
-/// The rest of a packet is the headers of IPv4 and of TCP with timestamps.
-const PAYLOAD_SHARE: f64 = 1448.0 / 1500.0;

@@ -6,54 +6,34 @@
 //! clock. The ratio then compares the CPU cost of both ends, including the kernel's, and does not predict hardware
 //! performance.
 mod ours;
-mod peer;
+mod perftest;
 
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::measure::median;
-use dwcp_benches::setting;
-use serde_json::json;
+use anyhow::{Context as _, Result};
+use dwcp_testkit::Need;
 
-const TARGET: f64 = 0.7;
+use crate::runner::{Runner, Scenario, at_least, figure, require, setting};
 
-fn main() -> Result<()> {
-    if Path::new("/sys/class/infiniband/rxe1").exists() {
-        return run();
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    if !Path::new("/sys/class/infiniband/rxe1").exists() {
+        let mut machine = Command::new("cargo");
+        machine.args(["xtask", "vm", "--rdma", "--counted", "--"]).arg(std::env::current_exe()?).arg("rdma");
+        // The run in the machine prints the table, so it replaces this process.
+        return Err(std::os::unix::process::CommandExt::exec(&mut machine)).context("cargo xtask vm");
     }
-    let own = std::env::current_exe()?;
-    let status = Command::new("cargo").args(["xtask", "vm", "--rdma", "--counted", "--"]).arg(own).status();
-    ensure!(status.context("cargo xtask vm")?.success(), "it failed in the virtual machine");
-    Ok(())
-}
-
-fn run() -> Result<()> {
-    let (rounds, bytes) = (setting("DWCP_BENCH_ROUNDS", 5), setting("DWCP_BENCH_MIB", 64) << 20);
-    if !peer::is_installed() {
-        println!("bench rdma: skipped: perftest is not installed: `cargo xtask setup --for vm`");
-        return Ok(());
-    }
-    let (mut rates, mut theirs, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
-    println!("{:<8} {:>14} {:>14} {:>8}", "round", "stream MB/s", "ib_write_bw", "ratio");
-    for round in 0..=rounds {
-        let (ours, peer) = (ours::megabytes_per_s(bytes)?, peer::megabytes_per_s(bytes)?);
-        // The first round warms the caches. On an overloaded machine, perftest occasionally reports zero.
-        if round == 0 || peer <= 0.0 {
-            continue;
-        }
-        println!("{round:<8} {ours:>14.1} {peer:>14.1} {:>8.2}", ours / peer);
-        rates.push(ours);
-        theirs.push(peer);
-        ratios.push(ours / peer);
-    }
-    let ratio = median(ratios);
-    println!("median ratio {ratio:.2}, target {TARGET}");
-    println!(
-        "{}",
-        json!({ "bench": "rdma", "bytes": bytes, "stream_mb_per_s": median(rates), "ib_write_bw_mb_per_s": median(theirs),
-            "ratio": ratio, "met": ratio >= TARGET })
+    require(Need::Program("ib_write_bw"))?;
+    let bytes = setting("DWCP_BENCH_MIB", 64) << 20;
+    // On an overloaded machine, perftest occasionally reports zero. Such a round has no ratio.
+    let theirs = || {
+        perftest::megabytes_per_s(bytes).map(|rate| figure("MB/s", if rate > 0.0 { rate } else { f64::NAN }))
+    };
+    let scenario = Scenario::new(format!("{} MiB", bytes >> 20))
+        .own("stream", || Ok(figure("MB/s", ours::megabytes_per_s(bytes)?)))
+        .rival("ib_write_bw", theirs);
+    runner.run(
+        scenario.rounds(5).warm_up().ratio("ratio", "MB/s", "ib_write_bw").target(at_least(0.7).required()),
     );
-    ensure!(ratio >= TARGET, "missed: {ratio:.2} of ib_write_bw");
     Ok(())
 }

@@ -11,10 +11,6 @@ use dwcp_testkit::Process;
 const MESSAGE_BYTES: u64 = 64 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) fn is_installed() -> bool {
-    Command::new("ib_write_bw").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
-}
-
 /// Writes `bytes` and returns the average rate that the client reports.
 pub(super) fn megabytes_per_s(bytes: u64) -> Result<f64> {
     let count = bytes.div_ceil(MESSAGE_BYTES);

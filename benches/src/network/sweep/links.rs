@@ -63,12 +63,9 @@ impl fmt::Display for Case {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { number, rtt_ms, loss, buffer_bdp, .. } = self;
         let (there, back) = (self.rate_bits_per_s / 1_000_000, self.back_bits_per_s as f64 / 1e6);
-        write!(formatter, "{number:>4} {there:>6} {back:>7.1} {rtt_ms:>6} {loss:>11} {buffer_bdp:>6.2}")
+        write!(formatter, "{number}: {there}/{back:.1} Mbit/s, {rtt_ms} ms, {loss}, {buffer_bdp} BDP")
     }
 }
-
-/// The header of [`Case`]'s columns.
-pub(crate) const HEADER: &str = "link Mbit/s    back RTT ms        loss buffer";
 
 struct Draws(blake3::OutputReader);
 

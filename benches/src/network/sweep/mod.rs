@@ -1,51 +1,45 @@
 //! `bench sweep`: a first transfer over each of many random links, compared with tuned iperf3 (8 BBR streams). It prints
-//! every link, then the worst ones, and fails if DWCP reaches 0.9 of iperf3 on fewer than nine links in ten.
+//! every link, the worst one first, and fails if DWCP reaches 0.9 of iperf3 on fewer than nine links in ten.
 //!
 //! Arguments are link numbers or ranges such as `7` and `1-40`, or `fat` for 2 Gbit/s and 150 ms. `DWCP_BENCH_SEED`
 //! selects another set of links. Links run concurrently while their rates add up to at most `DWCP_BENCH_MBIT`.
 mod links;
-mod trial;
 
-use std::sync::mpsc;
+use std::cell::Cell;
 
-use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::measure::median;
-use dwcp_benches::reference_tools::installed;
-use dwcp_benches::report::load;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
-use links::Case;
-use trial::Trial;
+use anyhow::{Context as _, Result};
+use dwcp_testkit::Need;
+use dwcp_testkit::bench::Scratch;
+use dwcp_wan::Emulator;
 
-fn main() -> Result<()> {
-    let missing = (!installed("iperf3")).then(|| "iperf3 is not installed".to_owned());
-    if let Some(reason) = dwcp_wan::unavailable().or(missing) {
-        println!("bench sweep: skipped: {reason}");
-        return Ok(());
-    }
-    let seed = setting("DWCP_BENCH_SEED", 1);
-    let cases = select(seed, std::env::args().skip(1).collect())?;
-    let count = cases.len();
-    println!("{}  iperf3  resent    dwcp  resent  ratio", links::HEADER);
-    let trials = measure_all(cases, &Scratch::new()?);
-    let failed = count - trials.len();
-    let (mut valid, void): (Vec<Trial>, Vec<Trial>) =
-        trials.into_iter().partition(|trial| trial.void().is_none());
-    valid.sort_by(|one, other| one.ratio().total_cmp(&other.ratio()));
-    println!("the worst links:");
-    valid.iter().take(WORST).for_each(print);
-    let reached = valid.iter().filter(|trial| trial.ratio() >= RATIO_MIN).count();
-    println!(
-        "seed {seed}, load {}: {reached} of {} links reach {RATIO_MIN} of iperf3 (target: nine in ten), median {:.2}; \
-         {} void, {failed} failed",
-        load(),
-        valid.len(),
-        median(valid.iter().map(Trial::ratio).collect()),
-        void.len(),
+use self::links::Case;
+use crate::harness::iperf3::Iperf3;
+use crate::harness::link::{self, resent_percent};
+use crate::harness::pair::Pair;
+use crate::runner::statistics::median;
+use crate::runner::{Build, Outcome, Runner, Scenario, at_least, concurrently, figure, require, setting};
+
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    link::require_emulator()?;
+    require(Need::Program("iperf3"))?;
+    let mut cases = select(setting("DWCP_BENCH_SEED", 1), runner.words.clone())?;
+    // The longest runs start first, so that they overlap with the others.
+    cases.sort_by_key(|case| std::cmp::Reverse(case.seconds()));
+    let cost = |case: &Case| case.rate_bits_per_s / 1_000_000 + FIXED_COST_MBIT;
+    let mut outcomes =
+        concurrently(&cases, setting("DWCP_BENCH_MBIT", 1000), cost, |case| compare(runner, case));
+    outcomes.sort_by(|one, other| one.value("dwcp", "ratio").total_cmp(&other.value("dwcp", "ratio")));
+    outcomes.iter().for_each(|outcome| runner.add(outcome));
+
+    let ratios: Vec<f64> = outcomes.iter().filter_map(|outcome| outcome.valid("dwcp", "ratio")).collect();
+    let reached = ratios.iter().filter(|&&ratio| ratio >= RATIO_MIN).count();
+    let share = figure("share at 0.9 of iperf3", reached as f64 / ratios.len() as f64)
+        .target(at_least(0.9).required());
+    runner.table("The links with a valid result");
+    runner.record(
+        &format!("{} of {} links", ratios.len(), cases.len()),
+        share.and("median ratio", median(ratios)),
     );
-    ensure!(failed == 0, "some links could not be measured");
-    ensure!(!valid.is_empty(), "every run was void");
-    ensure!(reached * 10 >= valid.len() * 9, "the target was missed");
     Ok(())
 }
 
@@ -68,45 +62,36 @@ fn select(seed: u64, mut words: Vec<String>) -> Result<Vec<Case>> {
     Ok(cases)
 }
 
-/// Measures the links, as many at a time as the CPU budget allows. A link above the budget runs alone.
-fn measure_all(mut waiting: Vec<Case>, scratch: &Scratch) -> Vec<Trial> {
-    let budget = setting("DWCP_BENCH_MBIT", 1000);
-    let cost = |case: &Case| (case.rate_bits_per_s / 1_000_000 + FIXED_COST_MBIT).min(budget);
-    // The longest runs start first, so that they overlap with the others.
-    waiting.sort_by_key(|case| std::cmp::Reverse(case.seconds()));
-    let (sender, results) = mpsc::channel();
-    let (mut trials, mut free) = (Vec::new(), budget);
-    std::thread::scope(|scope| {
-        while !waiting.is_empty() || free < budget {
-            if let Some(position) = waiting.iter().position(|case| cost(case) <= free) {
-                let (case, sender) = (waiting.remove(position), sender.clone());
-                free -= cost(&case);
-                scope.spawn(move || sender.send((Trial::measure(&case, scratch), case)).is_ok());
-                continue;
-            }
-            let Ok((result, case)) = results.recv() else { return };
-            free += cost(&case);
-            match result {
-                Ok(trial) => {
-                    print(&trial);
-                    trials.push(trial);
-                }
-                Err(error) => println!("{case}  failed: {error:#}"),
-            }
-        }
-    });
-    trials
-}
-
-fn print(trial: &Trial) {
-    let Trial { case, iperf3, dwcp } = trial;
-    let [iperf3, dwcp] =
-        [iperf3, dwcp].map(|run| format!("{:>7.2} {:>6.1}%", run.utilisation(case), run.resent * 100.0));
-    println!("{case} {iperf3} {dwcp} {:>6.2} {}", trial.ratio(), trial.void().unwrap_or_default());
+/// Measures tuned iperf3, and then a transfer of as many bytes between nodes that have never connected. Each gets a new
+/// emulator with the same seed.
+fn compare(runner: &Runner, case: &Case) -> Outcome {
+    let measure = |send: &dyn Fn(&Emulator) -> Result<(u64, f64)>| {
+        let wan = Emulator::start(&case.link()?)?;
+        let (bytes, seconds) = send(&wan)?;
+        let share = bytes as f64 * 8.0 / seconds / case.rate_bits_per_s as f64;
+        Ok(figure("share", share)
+            .and("% resent", resent_percent(wan.first(), None)?)
+            .void(wan.stop()?.void()))
+    };
+    let delivered = Cell::new(None);
+    let iperf3 =
+        |wan: &Emulator| Iperf3::Tuned.run(wan, case.seconds()).inspect(|run| delivered.set(Some(run.0)));
+    let dwcp = |build: &Build, wan: &Emulator| {
+        let bytes = delivered.get().context("iperf3 has given no size")?;
+        let scratch = Scratch::new()?;
+        let source = scratch.file("source", bytes)?;
+        scratch.keep_free(bytes)?;
+        let mut pair = Pair::across(build, &scratch, wan)?;
+        let seconds = pair.send(&source)?.wall_s;
+        Ok((pair.copy_of(&source).metadata()?.len(), seconds))
+    };
+    let scenario = Scenario::new(case.to_string())
+        .rival("iperf3", || measure(&iperf3))
+        .dwcp("dwcp", |build| measure(&|wan| dwcp(build, wan)));
+    runner.measure(scenario.ratio("ratio", "share", "iperf3"))
 }
 
 const DEFAULT_LINKS: &str = "1-50";
 const RATIO_MIN: f64 = 0.9;
-const WORST: usize = 5;
 /// The CPU that any link needs for its emulator's timers and its processes, as an equivalent rate.
 const FIXED_COST_MBIT: u64 = 60;

@@ -1,63 +1,53 @@
 //! Throughput over loopback: one client sends, and a sink replies once it has received everything.
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use dwcp_benches::measure::median;
-use dwcp_benches::node::{Cipher, Node, NodeConfig};
-use dwcp_benches::reference_tools::installed;
-use dwcp_benches::scratch::Scratch;
-use dwcp_testkit::free_port;
-use serde_json::{Value, json};
+use dwcp_testkit::bench::{Scratch, serve};
+use dwcp_testkit::{Process, free_port, try_until};
 
-use super::{allowing, listening};
+use crate::harness::dataplane::{Cipher, PairOptions};
+use crate::harness::pair::Pair;
+use crate::runner::{Build, Figures, Runner, Scenario, figure, setting, tool};
 
-/// Measures every row and its ratio to two chained socats.
-pub(crate) fn run(scratch: &Scratch, bytes: u64, rounds: u64) -> Result<Value> {
-    let target = start_sink(bytes)?;
-    let clear = Pair::start(scratch, "clear", Cipher::Plaintext, &target)?;
-    let sealed = Pair::start(scratch, "tls", Cipher::Tls, &target)?;
-    let socats = Socats::start(&target)?;
-    let mut variants = vec![("no tunnel", target.clone())];
-    match &socats {
-        Some(socats) => variants.push(("two socats", socats.listen_address.clone())),
-        None => println!("bench tunnel: two socats: skipped: socat is not installed"),
+pub(crate) fn run(runner: &Runner, scratch: &Scratch) -> Result<()> {
+    let bytes = setting("DWCP_BENCH_MIB", 1024).max(1) << 20;
+    let target = &start_sink(bytes)?;
+    // Two relays are chained, because a tunnel also has two hops.
+    let socats = || {
+        let (_far, middle) = socat(target)?;
+        let (_near, address) = socat(&middle)?;
+        copy(&address, bytes)
+    };
+    let mut scenario = Scenario::new("one connection")
+        .rival("no tunnel", || copy(target, bytes))
+        .rival("two socats", socats);
+    for (label, cipher) in [("tunnel, clear", Cipher::Plaintext), ("tunnel, TLS", Cipher::Tls)] {
+        let start = move |build: &Build| {
+            let address = dwcp_testkit::address();
+            let options =
+                PairOptions { tunnel: Some([&address, target]), ..PairOptions::short_path(cipher, 1, 1) };
+            Ok((Pair::on_loopback(build, scratch, options)?, address))
+        };
+        scenario = scenario.dwcp_with(label, start, |(_, address)| copy(address, bytes));
     }
-    variants.extend([
-        ("tunnel, clear", clear.listen_address.clone()),
-        ("tunnel, TLS", sealed.listen_address.clone()),
-    ]);
-    let mut rates = vec![Vec::new(); variants.len()];
-    for (_, listen_address) in &variants {
-        copy(listen_address, bytes)?;
-    }
-    for _ in 0..rounds.max(1) {
-        for ((_, listen_address), rates) in variants.iter().zip(&mut rates) {
-            rates.push(copy(listen_address, bytes)?);
-        }
-    }
-    println!("{:<24} {:>8} {:>18}", "loopback, one connection", "Gbit/s", "against two socats");
-    let base = variants.iter().position(|(label, _)| *label == "two socats");
-    let mut rows = serde_json::Map::new();
-    for (index, (label, _)) in variants.iter().enumerate() {
-        let ratio =
-            base.map(|base| median(rates[index].iter().zip(&rates[base]).map(|(a, b)| a / b).collect()));
-        let rate = median(rates[index].clone());
-        let shown = ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
-        println!("{label:<24} {rate:>8.2} {shown:>18}");
-        rows.insert((*label).to_owned(), json!({ "gbit_per_s": rate, "against_socats": ratio }));
-    }
-    println!("medians of {} rounds, ratios within a round", rounds.max(1));
-    Ok(rows.into())
+    runner.run(scenario.rounds(3).warm_up().ratio("against two socats", "Gbit/s", "two socats"));
+    Ok(())
+}
+
+/// Starts a relay, and returns it with its address.
+fn socat(target: &str) -> Result<(Process, String)> {
+    let port = free_port();
+    let arguments = format!("-b 131072 TCP-LISTEN:{port},bind=127.0.0.1,reuseaddr,fork TCP:{target}");
+    Ok((serve(tool("socat")?.args(arguments.split(' ')), port)?, format!("127.0.0.1:{port}")))
 }
 
 /// Sends `bytes`, waits for the reply, and returns the rate in Gbit/s.
-fn copy(listen_address: &str, bytes: u64) -> Result<f64> {
+fn copy(listen_address: &str, bytes: u64) -> Result<Figures> {
     let block = vec![5; 128 * 1024];
-    let mut stream = connect(listen_address)?;
+    let mut stream = try_until("the listener accepts", || TcpStream::connect(listen_address))?;
     let begun = Instant::now();
     let mut left = bytes;
     while left > 0 {
@@ -69,19 +59,7 @@ fn copy(listen_address: &str, bytes: u64) -> Result<f64> {
     let mut reply = [0; 8];
     stream.read_exact(&mut reply)?;
     ensure!(u64::from_le_bytes(reply) == bytes, "{} bytes arrived", u64::from_le_bytes(reply));
-    Ok(bytes as f64 * 8e-9 / begun.elapsed().as_secs_f64())
-}
-
-/// Retries, because a listener may take a moment to start.
-fn connect(listen_address: &str) -> Result<TcpStream> {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    loop {
-        match TcpStream::connect(listen_address) {
-            Ok(stream) => return Ok(stream),
-            Err(error) if Instant::now() > deadline => return Err(error.into()),
-            Err(_) => thread::sleep(Duration::from_millis(20)),
-        }
-    }
+    Ok(figure("Gbit/s", bytes as f64 * 8e-9 / begun.elapsed().as_secs_f64()))
 }
 
 /// Starts a server that reads until EOF and replies with the byte count.
@@ -102,59 +80,4 @@ fn start_sink(bytes: u64) -> Result<String> {
         }
     });
     Ok(address)
-}
-
-/// Two dataplanes and a tunnel between them.
-struct Pair {
-    listen_address: String,
-    _nodes: [Node; 2],
-}
-
-impl Pair {
-    fn start(scratch: &Scratch, name: &str, cipher: Cipher, target: &str) -> Result<Self> {
-        let root = scratch.fresh(name)?;
-        let (address, listen_address) = (dwcp_testkit::address(), dwcp_testkit::address());
-        let config = NodeConfig { workers: 1, lanes: 1, cipher };
-        let near = Node::start(&root.join("a"), config, 0, "")?;
-        let far = Node::start(&root.join("b"), config, 1, &address)?;
-        near.configure_with(config.transport(), &far, &address, &[listening(&listen_address, target)])?;
-        far.configure_with(config.transport(), &near, "", &[allowing()])?;
-        near.await_config()?;
-        far.await_config()?;
-        Ok(Self { listen_address, _nodes: [near, far] })
-    }
-}
-
-/// Two chained relays, because a tunnel also has two hops.
-struct Socats {
-    listen_address: String,
-    children: Vec<Child>,
-}
-
-impl Socats {
-    fn start(target: &str) -> Result<Option<Self>> {
-        if !installed("socat") {
-            return Ok(None);
-        }
-        let mut socats = Self { listen_address: target.to_owned(), children: Vec::new() };
-        for _ in 0..2 {
-            let port = free_port();
-            let mut command = Command::new("socat");
-            command.args(["-b", "131072"]).arg(format!("TCP-LISTEN:{port},bind=127.0.0.1,reuseaddr,fork"));
-            let child = command.arg(format!("TCP:{}", socats.listen_address)).stdin(Stdio::null()).spawn()?;
-            socats.children.push(child);
-            socats.listen_address = format!("127.0.0.1:{port}");
-        }
-        Ok(Some(socats))
-    }
-}
-
-impl Drop for Socats {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            // It may already have exited.
-            drop(child.kill());
-            drop(child.wait());
-        }
-    }
 }

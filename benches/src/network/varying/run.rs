@@ -8,20 +8,22 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::emulated_link::Congestion;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::wan_pair::WanPair;
 use dwcp_ratesim::links::Link;
 use dwcp_sys::socket::set_congestion_control;
+use dwcp_testkit::bench::Scratch;
 use dwcp_wan::{Emulator, LinkSpec};
 
-use crate::echo;
+use super::echo;
+use crate::harness::link::resent_percent;
+use crate::harness::pair::Pair;
+use crate::runner::statistics::median;
+use crate::runner::{Build, Figures, figure};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Tool<'a> {
     /// Two new dataplanes, which send this file.
-    Dwcp(&'a Scratch, &'a Path),
-    Tcp(Congestion),
+    Dwcp(&'a Build, &'a Scratch, &'a Path),
+    Tcp(&'static str),
 }
 
 /// The measurements of one run. Each point begins with the seconds since the sender started.
@@ -29,14 +31,16 @@ pub(crate) struct Run {
     /// The Mbit/s of the step that ends at each time.
     pub(crate) goodput: Vec<(f64, f64)>,
     pub(crate) rtts_ms: Vec<(f64, f64)>,
-    /// The fraction of the segments that were retransmissions.
-    pub(crate) resent: f64,
+    pub(crate) resent_percent: f64,
     pub(crate) void: Option<String>,
 }
 
 impl Run {
-    pub(crate) fn mbit_per_s(&self) -> f64 {
-        self.goodput.iter().map(|&(_, rate)| rate).sum::<f64>() / self.goodput.len() as f64
+    pub(crate) fn figures(&self) -> Figures {
+        figure("Mbit/s", self.goodput.iter().map(|&(_, rate)| rate).sum::<f64>() / self.goodput.len() as f64)
+            .and("median RTT ms", median(self.rtts_ms.iter().map(|&(_, rtt_ms)| rtt_ms).collect()))
+            .and("% resent", self.resent_percent)
+            .void(self.void.clone())
     }
 }
 
@@ -50,8 +54,8 @@ pub(crate) fn run(link: &Link, tool: Tool<'_>, seconds: f64) -> Result<Run> {
     let (goodput, rtts_ms) = std::thread::scope(|scope| -> Result<_> {
         let rtts = scope.spawn(|| echo::rtts_ms(&wan, start, end));
         let goodput = match tool {
-            Tool::Dwcp(scratch, source) => {
-                let mut pair = WanPair::start(scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1])?;
+            Tool::Dwcp(build, scratch, source) => {
+                let mut pair = Pair::across(build, scratch, &wan)?;
                 await_start()?;
                 pair.begin(source)?;
                 sample(&wan, start, seconds)?
@@ -60,16 +64,14 @@ pub(crate) fn run(link: &Link, tool: Tool<'_>, seconds: f64) -> Result<Run> {
                 let listener = wan.second().run(|| TcpListener::bind((Emulator::ADDRESSES[1], 0)))?;
                 await_start()?;
                 let sender = wan.first().run(|| TcpStream::connect(listener.local_addr()?))?;
-                set_congestion_control(&sender, congestion.name())?;
+                set_congestion_control(&sender, congestion)?;
                 let (receiver, _) = listener.accept()?;
                 stream(&sender, &receiver, || sample(&wan, start, seconds))?
             }
         };
         Ok((goodput, rtts.join().ok().context("the probes have panicked")??))
     })?;
-    let tcp = wan.first().tcp_totals()?;
-    let resent = tcp.resent as f64 / (tcp.sent + tcp.resent).max(1) as f64;
-    Ok(Run { goodput, rtts_ms, resent, void: wan.stop()?.void() })
+    Ok(Run { goodput, rtts_ms, resent_percent: resent_percent(wan.first(), None)?, void: wan.stop()?.void() })
 }
 
 /// Keeps a connection full while `work` runs.

@@ -10,302 +10,258 @@
 //!
 //! Arguments select the rows whose label contains all of them. `DWCP_BENCH_SECONDS` sets the length of a stream, and
 //! `DWCP_BENCH_ROUNDS` the number of interleaved `fair` rounds.
-mod fair;
 mod ours;
-mod reference_tools;
-mod row;
+mod rivals;
 mod samples;
-mod ssh;
 
 use std::path::{Path, PathBuf};
+use std::thread::sleep;
 
-use anyhow::{Result, bail};
-use dwcp_benches::emulated_link::{
-    Congestion, EmulatedLink, LINK_FOR_TREES, LINKS, LinkProfile, SHARED_LINK, Tuning,
-};
-use dwcp_benches::measure::median;
-use dwcp_benches::report::load;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
-use dwcp_wan::unavailable;
-use reference_tools::Copier;
-use row::{Outcome, Row, print_header};
+use anyhow::{Result, ensure};
+use dwcp_testkit::bench::Scratch;
+use dwcp_wan::Emulator;
 
-fn main() -> Result<()> {
-    if let Some(reason) = unavailable() {
-        println!("bench wan: skipped: {reason}");
-        return Ok(());
-    }
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let scratch = Scratch::new()?;
-    let mut bench =
-        Bench { seconds: setting("DWCP_BENCH_SECONDS", 10).clamp(3, 600), scratch, rows: Vec::new() };
-    let all = all_rows();
-    let selected: Vec<_> =
-        all.iter().filter(|spec| words.iter().all(|word| spec.label().contains(word))).collect();
-    if selected.is_empty() {
-        let labels: Vec<String> = all.iter().map(RowSpec::label).collect();
-        bail!("no row matches {words:?}; the rows are:\n{}", labels.join("\n"));
-    }
-    // Reserve memory for both the source and the received copy.
-    let is_long = |spec: &&RowSpec| matches!(spec.kind, Kind::Stream);
-    let most = if selected.iter().any(is_long) { GBIT_BYTES_PER_S * (bench.seconds + 1) } else { FILE_BYTES };
-    bench.scratch.keep_free(2 * (most + WARM_BYTES))?;
-    print_header();
-    for spec in selected {
-        bench.run(spec)?;
-    }
-    println!(
-        "one run, load {}; shares are of the link's rate, of which TCP can carry 0.965 x (1 - loss)",
-        load()
-    );
-    let (in_time, streams) = bench.ramped_up_in_time();
-    if streams > 0 {
-        println!(
-            "{in_time} of {streams} dwcp streams at 90 % of the final rate after 10 round trips + 2 s (target: all)"
-        );
-    }
-    let left = bench.relative_share();
-    if !left.is_nan() {
-        println!(
-            "beside dwcp a connection gets {left:.2} of what it gets beside another (target: at least 1)"
-        );
-    }
-    let rows: Vec<_> = bench.rows.iter().map(Row::json).collect();
-    println!("{}", serde_json::json!({ "bench": "wan", "seconds": bench.seconds, "rows": rows }));
-    Ok(())
+use self::samples::Sample;
+use crate::harness::competing_flow::{CompetingFlow, HEAD_START, MEASURED_TIME, late_flow};
+use crate::harness::link::{self, Counted, FIRST, SECOND};
+use crate::harness::pair::Pair;
+use crate::runner::{Build, Figures, Runner, Scenario, at_least, setting};
+
+/// A symmetric link with a buffer of one BDP.
+struct Link {
+    name: &'static str,
+    mbit_per_s: u64,
+    /// The one-way delay, and the most that is added to it.
+    delay_ms: u64,
+    jitter_ms: u64,
+    loss_percent: f64,
 }
 
-struct Bench {
-    seconds: u64,
-    scratch: Scratch,
-    rows: Vec<Row>,
-}
+const LONG: Link =
+    Link { name: "1 Gbit/s 100 ms 0%", mbit_per_s: 1000, delay_ms: 50, jitter_ms: 0, loss_percent: 0.0 };
+const SHARED: Link = Link { name: "100 Mbit/s 80 ms 0%", mbit_per_s: 100, delay_ms: 40, ..LONG };
+const LINKS: [Link; 6] = [
+    Link { name: "1 Gbit/s 20 ms 0%", delay_ms: 10, ..LONG },
+    LONG,
+    Link { name: "1 Gbit/s 100 ms 0.1%", loss_percent: 0.1, ..LONG },
+    Link { name: "1 Gbit/s 100 ms 1%", loss_percent: 1.0, ..LONG },
+    Link { name: "100 Mbit/s 200 ms 2%", delay_ms: 100, loss_percent: 2.0, ..SHARED },
+    // As on a radio link, the one-way delay varies between 20 and 40 ms.
+    Link { name: "100 Mbit/s 40-80 ms 0.1%", delay_ms: 20, jitter_ms: 20, loss_percent: 0.1, ..SHARED },
+];
 
-/// A row before it is measured.
-#[derive(Debug, Clone, Copy)]
-struct RowSpec {
-    link: &'static LinkProfile,
-    kind: Kind,
-    tool: Tool,
-}
-
-#[derive(Debug, Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 enum Kind {
     Stream,
     File,
     Tree,
     /// Compressible files taken from this machine.
-    RealTree,
+    Texts,
     Fair,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 enum Tool {
-    Iperf3(u16, Congestion, Tuning),
     /// DWCP with default settings, between nodes that have already transferred something.
-    Ours,
+    Dwcp,
     /// DWCP between nodes that have never connected.
-    OursCold,
+    Cold,
     /// DWCP with one file as large as the tree.
-    OursPacked,
+    Packed,
     /// A plain connection like the measured one.
     Connection,
-    Other(Copier, Congestion, Tuning),
+    Iperf3(u16, Hosts),
+    Copier(&'static str, Hosts),
 }
 
-impl RowSpec {
-    fn label(&self) -> String {
-        let kind = match self.kind {
-            Kind::Stream => "stream",
-            Kind::File => "file",
-            Kind::Tree => "tree",
-            Kind::RealTree => "tree of texts",
-            Kind::Fair => "fair",
-        };
-        let tool = match self.tool {
-            Tool::Iperf3(streams, congestion, tuning) => format!("iperf3 -P{streams}, {congestion}{tuning}"),
-            Tool::Ours => "dwcp".to_owned(),
-            Tool::OursCold => "dwcp at first".to_owned(),
-            Tool::OursPacked => "dwcp, one file".to_owned(),
-            Tool::Connection => "another connection".to_owned(),
-            Tool::Other(copier, congestion, tuning) => format!("{copier}, {congestion}{tuning}"),
-        };
-        format!("{kind}, {}, {tool}", self.link.name)
-    }
+/// The settings of both ends for a rival.
+#[derive(Clone, Copy, PartialEq)]
+struct Hosts {
+    congestion: &'static str,
+    is_tuned: bool,
 }
 
-fn all_rows() -> Vec<RowSpec> {
-    use Congestion::{Bbr, Cubic};
-    let mut all = Vec::new();
-    for link in LINKS {
-        let stream = |tool| RowSpec { link, kind: Kind::Stream, tool };
-        all.extend([Tool::Ours, Tool::OursCold].map(stream));
-        for congestion in [Cubic, Bbr] {
-            let streams = [1, 8, 32];
-            all.extend(streams.map(|count| stream(Tool::Iperf3(count, congestion, Tuning::LargeBuffers))));
-        }
-        all.push(stream(Tool::Iperf3(1, Bbr, Tuning::None)));
-        all.push(stream(Tool::Other(Copier::Rsync, Bbr, Tuning::None)));
-    }
-    for link in LINKS {
-        let file = |tool| RowSpec { link, kind: Kind::File, tool };
-        all.push(file(Tool::Ours));
-        for (congestion, tuning) in
-            [(Bbr, Tuning::None), (Bbr, Tuning::LargeBuffers), (Cubic, Tuning::LargeBuffers)]
-        {
-            all.extend(Copier::ALL.map(|copier| file(Tool::Other(copier, congestion, tuning))));
-        }
-    }
-    let tools = [Tool::Ours, Tool::OursPacked, Tool::Other(Copier::Rsync, Bbr, Tuning::None)];
-    all.extend(tools.map(|tool| RowSpec { link: LINK_FOR_TREES, kind: Kind::Tree, tool }));
-    let tools = [
-        Tool::Ours,
-        Tool::Other(Copier::Rsync, Bbr, Tuning::None),
-        Tool::Other(Copier::RsyncCompressing, Bbr, Tuning::None),
+const BBR: Hosts = Hosts { congestion: "bbr", is_tuned: false };
+const TUNED_BBR: Hosts = Hosts { congestion: "bbr", is_tuned: true };
+const TUNED_CUBIC: Hosts = Hosts { congestion: "cubic", is_tuned: true };
+
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    link::require_emulator()?;
+    let bench = &Bench { seconds: setting("DWCP_BENCH_SECONDS", 10).clamp(3, 600), scratch: Scratch::new()? };
+    let kinds = [
+        ("stream", Kind::Stream, &LINKS[..]),
+        ("file", Kind::File, &LINKS),
+        ("tree", Kind::Tree, &[LONG]),
+        ("tree of texts", Kind::Texts, &[LONG]),
+        ("fair", Kind::Fair, &[SHARED]),
     ];
-    all.extend(tools.map(|tool| RowSpec { link: LINK_FOR_TREES, kind: Kind::RealTree, tool }));
-    for _ in 0..setting("DWCP_BENCH_ROUNDS", 3) {
-        all.extend([Tool::Connection, Tool::Ours].map(fairness_row));
+    for (title, kind, links) in kinds {
+        runner.table(&format!("`{title}`"));
+        for link in links {
+            let mut scenario =
+                Scenario::new(link.name).ratio("share / best rival", "share", Scenario::RIVALS);
+            if kind == Kind::Fair {
+                scenario = scenario.rounds(3).target(at_least(1.0));
+            }
+            for tool in kind.tools() {
+                let label = tool.label();
+                if !runner.selects(&format!("{title}, {}, {label}", link.name)) {
+                    continue;
+                }
+                let measure = move |build: &Build| bench.measure(build, link, kind, tool);
+                scenario = match tool {
+                    Tool::Dwcp | Tool::Cold | Tool::Packed => scenario.dwcp(&label, measure),
+                    Tool::Connection | Tool::Iperf3(..) | Tool::Copier(..) => {
+                        scenario.rival(&label, move || measure(&runner.build))
+                    }
+                };
+            }
+            runner.run(scenario);
+        }
     }
-    all
+    Ok(())
 }
 
-/// A fairness row, in which a plain connection competes with `tool`.
-fn fairness_row(tool: Tool) -> RowSpec {
-    RowSpec { link: &SHARED_LINK, kind: Kind::Fair, tool }
+impl Kind {
+    fn tools(self) -> Vec<Tool> {
+        let rsync = Tool::Copier("rsync", BBR);
+        let iperf3 = |hosts| [1, 8, 32].map(|streams| Tool::Iperf3(streams, hosts));
+        let copiers = |hosts| ["rsync", "rclone", "aria2", "scp"].map(|name| Tool::Copier(name, hosts));
+        match self {
+            Self::Stream => [
+                &[Tool::Dwcp, Tool::Cold][..],
+                &iperf3(TUNED_CUBIC),
+                &iperf3(TUNED_BBR),
+                &[Tool::Iperf3(1, BBR), rsync],
+            ]
+            .concat(),
+            Self::File => {
+                [&[Tool::Dwcp][..], &copiers(BBR), &copiers(TUNED_BBR), &copiers(TUNED_CUBIC)].concat()
+            }
+            Self::Tree => vec![Tool::Dwcp, Tool::Packed, rsync],
+            Self::Texts => vec![Tool::Dwcp, rsync, Tool::Copier("rsync -z", BBR)],
+            Self::Fair => vec![Tool::Connection, Tool::Dwcp],
+        }
+    }
+}
+
+impl Tool {
+    fn label(self) -> String {
+        let on = |hosts: Hosts| {
+            format!("{}, {}", hosts.congestion, if hosts.is_tuned { "tuned" } else { "untuned" })
+        };
+        match self {
+            Self::Dwcp => "dwcp".to_owned(),
+            Self::Cold => "dwcp at first".to_owned(),
+            Self::Packed => "dwcp, one file".to_owned(),
+            Self::Connection => "another connection".to_owned(),
+            Self::Iperf3(streams, hosts) => format!("iperf3 -P{streams}, {}", on(hosts)),
+            Self::Copier(name, hosts) => format!("{name}, {}", on(hosts)),
+        }
+    }
+}
+
+impl Link {
+    fn bytes_per_s(&self) -> u64 {
+        self.mbit_per_s * 125_000
+    }
+}
+
+impl Hosts {
+    /// The route sets the congestion control for programs that do not select one (`congctl` in ip-route(8)).
+    fn apply(self, wan: &Emulator) -> Result<()> {
+        for (end, peer) in [(wan.first(), SECOND), (wan.second(), FIRST)] {
+            end.ip(&format!("route change {peer} dev wan0 congctl {}", self.congestion))?;
+        }
+        if self.is_tuned { link::allow_large_buffers(wan) } else { Ok(()) }
+    }
+}
+
+struct Bench {
+    seconds: u64,
+    scratch: Scratch,
 }
 
 impl Bench {
-    /// Measures a row on a new link, so that no state carries over.
-    fn run(&mut self, spec: &RowSpec) -> Result<()> {
-        let wan = EmulatedLink::create(spec.link)?;
-        let outcome = match spec.kind {
-            Kind::Stream => self.stream(&wan, spec.tool),
-            Kind::File => self.file(&wan, spec.tool),
-            Kind::Tree => self.tree(&wan, spec.tool, &self.small_files()?),
-            Kind::RealTree => self.tree(&wan, spec.tool, &self.texts()?),
-            Kind::Fair => self.fair(&wan, spec.tool),
+    fn measure(&self, build: &Build, link: &Link, kind: Kind, tool: Tool) -> Result<Figures> {
+        let bytes = match kind {
+            // These files are larger than what the link can carry in the time.
+            Kind::Stream => link.bytes_per_s() * (self.seconds + 1),
+            Kind::Fair => link.bytes_per_s() * ((HEAD_START + MEASURED_TIME).as_secs() + 1),
+            Kind::File => FILE_BYTES,
+            Kind::Tree | Kind::Texts => TREE_FILES * TREE_FILE_BYTES,
         };
-        let label = spec.label();
-        let Some(outcome) = outcome? else {
-            println!("{label}: skipped: its program is not installed");
-            return Ok(());
+        let source = &self.source(if tool == Tool::Packed { Kind::File } else { kind }, bytes)?;
+        let Link { mbit_per_s, delay_ms, jitter_ms, loss_percent, .. } = link;
+        let spec =
+            format!("rate={mbit_per_s}mbit,delay={delay_ms}ms,jitter={jitter_ms}ms,loss={loss_percent}%");
+        link::on_link(&spec, |wan| {
+            if let Tool::Iperf3(_, hosts) | Tool::Copier(_, hosts) = tool {
+                hosts.apply(wan)?;
+            }
+            let counted = match (kind, tool) {
+                (Kind::Fair, _) => self.fair(build, wan, tool, source)?,
+                (_, Tool::Iperf3(streams, hosts)) => {
+                    rivals::iperf3(wan, self.seconds, streams, hosts.congestion)?
+                }
+                (Kind::Stream, Tool::Copier(..)) => {
+                    rivals::rsync_for(wan, &self.scratch, source, self.seconds)?
+                }
+                (_, Tool::Copier(name, _)) => rivals::copy(name, wan, &self.scratch, source, bytes)?,
+                (Kind::Stream, _) => {
+                    ours::stream(wan, &mut self.pair(build, wan, tool)?, source, self.seconds)?
+                }
+                _ => ours::send(wan, &mut self.pair(build, wan, tool)?, source, bytes)?,
+            };
+            Ok(samples::figures(link, &counted))
+        })
+    }
+
+    fn pair(&self, build: &Build, wan: &Emulator, tool: Tool) -> Result<Pair> {
+        let mut pair = Pair::across(build, &self.scratch, wan)?;
+        if tool != Tool::Cold {
+            ours::warm_up(&mut pair, &self.scratch.file("warm", WARM_BYTES)?)?;
+        }
+        Ok(pair)
+    }
+
+    /// Measures a plain connection that starts while `tool` saturates the link.
+    fn fair(&self, build: &Build, wan: &Emulator, tool: Tool, source: &Path) -> Result<Counted<Vec<Sample>>> {
+        Hosts { congestion: "cubic", is_tuned: false }.apply(wan)?;
+        let address = Emulator::ADDRESSES[1];
+        let measure = || {
+            sleep(HEAD_START);
+            link::count(wan, || Ok(vec![late_flow(wan.first(), wan.second(), address)?]))
         };
-        let row = Row::new(label, spec.link, outcome, &wan.close()?);
-        row.print();
-        self.rows.push(row);
-        Ok(())
-    }
-
-    fn stream(&self, wan: &EmulatedLink, tool: Tool) -> Result<Option<Outcome>> {
-        match tool {
-            Tool::Iperf3(streams, congestion, tuning) => {
-                wan.tune(tuning)?;
-                reference_tools::iperf3(wan, self.seconds, streams, congestion)
-            }
-            Tool::Other(_, congestion, tuning) => {
-                wan.prepare(congestion, tuning)?;
-                reference_tools::rsync_for(wan, &self.scratch, &self.large(wan, self.seconds)?, self.seconds)
-            }
-            Tool::Ours | Tool::OursCold => {
-                let warm = self.source("warm", WARM_BYTES)?;
-                let before = matches!(tool, Tool::Ours).then_some(warm.as_path());
-                let large = self.large(wan, self.seconds)?;
-                ours::stream(wan, &self.scratch, before, &large, self.seconds).map(Some)
-            }
-            Tool::OursPacked | Tool::Connection => Ok(None),
+        if tool == Tool::Connection {
+            let first = CompetingFlow::begin(wan.first(), wan.second(), address, HEAD_START + MEASURED_TIME)?;
+            let counted = measure()?;
+            return first.end().map(|_| counted);
         }
+        let mut pair = self.pair(build, wan, Tool::Cold)?;
+        pair.begin(source)?;
+        let counted = measure()?;
+        ensure!(pair.bytes_written()? > 0, "the DWCP transfer made no progress");
+        Ok(counted)
     }
 
-    fn file(&self, wan: &EmulatedLink, tool: Tool) -> Result<Option<Outcome>> {
-        let source = self.source("medium", FILE_BYTES)?;
-        match tool {
-            Tool::Ours => {
-                let warm = self.source("warm", WARM_BYTES)?;
-                ours::send(wan, &self.scratch, &warm, &source, FILE_BYTES).map(Some)
-            }
-            Tool::Other(copier, congestion, tuning) => {
-                wan.prepare(congestion, tuning)?;
-                copier.copy(wan, &self.scratch, &source, FILE_BYTES)
-            }
-            Tool::Iperf3(..) | Tool::OursCold | Tool::OursPacked | Tool::Connection => Ok(None),
+    /// Returns the last source if it fits. Otherwise this replaces it, and reserves the memory for its copies.
+    fn source(&self, kind: Kind, bytes: u64) -> Result<PathBuf> {
+        let name = format!("source/{}-{bytes}", kind as u8);
+        let path = self.scratch.path().join(&name);
+        if !path.exists() {
+            self.scratch.fresh("source")?;
+            self.scratch.keep_free(2 * (bytes.max(FILE_BYTES) + WARM_BYTES))?;
+            match kind {
+                Kind::Stream | Kind::File | Kind::Fair => self.scratch.file(&name, bytes)?,
+                Kind::Tree => self.scratch.equal_files(&name, TREE_FILES, TREE_FILE_BYTES)?,
+                Kind::Texts => self.scratch.equal_real_files(&name, TREE_FILES, TREE_FILE_BYTES)?,
+            };
         }
-    }
-
-    fn tree(&self, wan: &EmulatedLink, tool: Tool, tree: &Path) -> Result<Option<Outcome>> {
-        let bytes = TREE_FILES * TREE_FILE_BYTES;
-        let warm = self.source("warm", WARM_BYTES)?;
-        match tool {
-            Tool::Ours => ours::send(wan, &self.scratch, &warm, tree, bytes).map(Some),
-            Tool::OursPacked => {
-                let file = self.source("packed", bytes)?;
-                ours::send(wan, &self.scratch, &warm, &file, bytes).map(Some)
-            }
-            Tool::Other(copier, congestion, tuning) => {
-                wan.prepare(congestion, tuning)?;
-                copier.copy(wan, &self.scratch, tree, bytes)
-            }
-            Tool::Iperf3(..) | Tool::OursCold | Tool::Connection => Ok(None),
-        }
-    }
-
-    fn fair(&self, wan: &EmulatedLink, tool: Tool) -> Result<Option<Outcome>> {
-        wan.prepare(Congestion::Cubic, Tuning::None)?;
-        match tool {
-            Tool::Connection => fair::against_plain(wan).map(Some),
-            Tool::Ours => fair::against_dwcp(wan, &self.scratch, &self.large(wan, fair::SECONDS)?).map(Some),
-            Tool::Iperf3(..) | Tool::OursCold | Tool::OursPacked | Tool::Other(..) => Ok(None),
-        }
-    }
-
-    /// Returns the number of DWCP streams that ramped up in time, and the number of all DWCP streams.
-    fn ramped_up_in_time(&self) -> (usize, usize) {
-        let ours = self.rows.iter().filter(|row| row.void.is_none() && row.label.contains("dwcp"));
-        let results: Vec<bool> = ours.filter_map(|row| row.is_ramp_up_on_target).collect();
-        (results.iter().filter(|&&is_in_time| is_in_time).count(), results.len())
-    }
-
-    /// A connection's throughput against DWCP, relative to that against another connection in the same round; NaN if
-    /// not measured.
-    fn relative_share(&self) -> f64 {
-        let rounds = self.competing_rows(Tool::Ours).zip(self.competing_rows(Tool::Connection));
-        let valid = rounds.filter(|(ours, another)| ours.void.is_none() && another.void.is_none());
-        median(valid.map(|(ours, another)| ours.share / another.share).collect())
-    }
-
-    fn competing_rows(&self, tool: Tool) -> impl Iterator<Item = &Row> {
-        let label = fairness_row(tool).label();
-        self.rows.iter().filter(move |row| row.label == label)
-    }
-
-    /// A file larger than the link can carry in `seconds`.
-    fn large(&self, wan: &EmulatedLink, seconds: u64) -> Result<PathBuf> {
-        self.source("large", wan.link.rate_bits_per_s / 8 * (seconds + 1))
-    }
-
-    /// Returns a file of at least `bytes`, creating it on first use.
-    fn source(&self, name: &str, bytes: u64) -> Result<PathBuf> {
-        let path = self.scratch.path().join(name);
-        let exists = std::fs::metadata(&path).is_ok_and(|metadata| metadata.len() >= bytes);
-        if exists { Ok(path) } else { self.scratch.file(name, bytes) }
-    }
-
-    fn texts(&self) -> Result<PathBuf> {
-        let path = self.scratch.path().join("texts");
-        if path.exists() {
-            return Ok(path);
-        }
-        self.scratch.equal_real_files("texts", TREE_FILES, TREE_FILE_BYTES)
-    }
-
-    fn small_files(&self) -> Result<PathBuf> {
-        let path = self.scratch.path().join("small");
-        if path.exists() { Ok(path) } else { self.scratch.equal_files("small", TREE_FILES, TREE_FILE_BYTES) }
+        Ok(path)
     }
 }
 
-const GBIT_BYTES_PER_S: u64 = 125_000_000;
 const FILE_BYTES: u64 = 200_000_000;
 /// Enough for every lane to carry some data.
 const WARM_BYTES: u64 = 40_000_000;

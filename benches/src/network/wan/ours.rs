@@ -4,30 +4,42 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use dwcp_benches::emulated_link::EmulatedLink;
-use dwcp_benches::scratch::{Scratch, same};
-use dwcp_benches::wan_pair::WanPair;
 use dwcp_wan::Emulator;
 
-use crate::row::Outcome;
-use crate::samples;
+use super::samples::Sample;
+use crate::harness::link::{self, Counted};
+use crate::harness::pair::Pair;
 
-/// Sends a large file for `seconds` and counts the bytes that the receiver writes. Without an earlier transfer
-/// (`before`), the time includes lane setup.
+/// Sends a file, and then idles for so long that TCP resets its congestion window (RFC 2861).
+pub(crate) fn warm_up(pair: &mut Pair, source: &Path) -> Result<()> {
+    pair.send(source)?;
+    sleep(PAUSE);
+    Ok(())
+}
+
+/// Times a file or tree of `bytes` from submission to completion.
+pub(crate) fn send(
+    wan: &Emulator,
+    pair: &mut Pair,
+    source: &Path,
+    bytes: u64,
+) -> Result<Counted<Vec<Sample>>> {
+    let counted = link::count(wan, || Ok(vec![(bytes, pair.send(source)?.wall_s)]))?;
+    if source.is_file() {
+        pair.verify(source)?;
+    }
+    Ok(counted)
+}
+
+/// Sends a large file for `seconds`, and samples the bytes that the receiver writes.
 pub(crate) fn stream(
-    wan: &EmulatedLink,
-    scratch: &Scratch,
-    before: Option<&Path>,
+    wan: &Emulator,
+    pair: &mut Pair,
     source: &Path,
     seconds: u64,
-) -> Result<Outcome> {
-    let mut pair = start(wan, scratch)?;
-    if let Some(before) = before {
-        pair.send(before)?;
-        sleep(PAUSE);
-    }
+) -> Result<Counted<Vec<Sample>>> {
     let written = pair.bytes_written()?;
-    let (samples, counted) = wan.count(|| {
+    link::count(wan, || {
         let begun = Instant::now();
         pair.begin(source)?;
         let mut samples = vec![(0, 0.0)];
@@ -41,38 +53,7 @@ pub(crate) fn stream(
             samples.extend(received.map(|bytes| (bytes, begun.elapsed().as_secs_f64())));
         }
         Ok(samples)
-    })?;
-    let outcome = samples::outcome(&samples, counted);
-    ensure!(outcome.all.0 > 0, "nothing arrived");
-    Ok(outcome)
-}
-
-/// Times a file or tree from submission to completion, after a warm-up transfer.
-pub(crate) fn send(
-    wan: &EmulatedLink,
-    scratch: &Scratch,
-    warm: &Path,
-    source: &Path,
-    bytes: u64,
-) -> Result<Outcome> {
-    let mut pair = start(wan, scratch)?;
-    pair.send(warm)?;
-    // Long enough for TCP to reset its congestion window after idling (RFC 2861).
-    sleep(PAUSE);
-    let (taken, counted) = wan.count(|| {
-        let begun = Instant::now();
-        pair.send(source)?;
-        Ok(begun.elapsed().as_secs_f64())
-    })?;
-    if let (true, Some(name)) = (source.is_file(), source.file_name()) {
-        same(source, &pair.export_dir().join(name))?;
-    }
-    Ok(Outcome { all: (bytes, taken), settled: None, ramp_up_s: None, counted })
-}
-
-/// Starts both dataplanes with default settings.
-pub(crate) fn start(wan: &EmulatedLink, scratch: &Scratch) -> Result<WanPair> {
-    WanPair::start(scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1])
+    })
 }
 
 const PAUSE: Duration = Duration::from_secs(1);

@@ -1,104 +1,101 @@
-//! The reference tools, run at the ends of a link. `None` means that a tool is not installed.
-use std::fmt;
+//! The rivals at the ends of a link.
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::emulated_link::{
-    Congestion, EmulatedLink, FIRST, SECOND, await_listener, rsync_daemon, start,
-};
-use dwcp_benches::reference_tools::installed;
-use dwcp_benches::scratch::{Scratch, same};
+use anyhow::{Context as _, Result};
 use dwcp_testkit::Process;
-use dwcp_wan::Namespace;
+use dwcp_testkit::bench::payload::same;
+use dwcp_testkit::bench::{Scratch, serve};
+use dwcp_wan::Emulator;
 use serde_json::Value;
 
-use crate::row::Outcome;
-use crate::samples::{self, Sample};
-use crate::ssh;
+use super::samples::Sample;
+use crate::harness::iperf3::intervals;
+use crate::harness::link::{self, Counted, FIRST, SECOND};
+use crate::harness::rivals::{rsync_daemon, ssh_server};
+use crate::runner::tool;
 
-/// A program that copies files.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Copier {
-    /// rsync to its daemon.
-    Rsync,
-    /// The same with `-z`.
-    RsyncCompressing,
-    /// rclone over HTTP with 16 streams.
-    Rclone,
-    /// aria2 over HTTP with 16 connections.
-    Aria2,
-    /// scp to a dedicated sshd.
-    Scp,
-}
-
-impl Copier {
-    pub(crate) const ALL: [Self; 4] = [Self::Rsync, Self::Rclone, Self::Aria2, Self::Scp];
-
-    /// Copies a file or tree of `bytes` completely. Only rsync and scp support trees.
-    pub(crate) fn copy(
-        self,
-        wan: &EmulatedLink,
-        scratch: &Scratch,
-        source: &Path,
-        bytes: u64,
-    ) -> Result<Option<Outcome>> {
-        match self {
-            Self::Rsync => rsync(wan, scratch, source, bytes, &[]),
-            Self::RsyncCompressing => rsync(wan, scratch, source, bytes, &["-z"]),
-            Self::Rclone => rclone(wan, scratch, source, bytes),
-            Self::Aria2 => aria2(wan, scratch, source, bytes),
-            Self::Scp => ssh::scp(wan, scratch, source, bytes),
+/// Copies a file or tree of `bytes` with the named tool, and verifies a file. Only rsync and scp support trees. A client
+/// that times out is killed, and the bytes that crossed the link until then are counted.
+pub(crate) fn copy(
+    copier: &str,
+    wan: &Emulator,
+    scratch: &Scratch,
+    source: &Path,
+    bytes: u64,
+) -> Result<Counted<Vec<Sample>>> {
+    let to = scratch.fresh("to")?;
+    let name = source.file_name().context("the source has no name")?.to_string_lossy();
+    let url = format!("http://{FIRST}:{PORT}");
+    let run = |end, client: &mut Command| link::count(wan, || link::finishes(end, client, TIMEOUT));
+    let counted = match copier {
+        "rclone" => {
+            let _server = http_server(wan, source)?;
+            let mut client = tool("rclone")?;
+            client.args([
+                "copyto",
+                "--config=/dev/null",
+                "--multi-thread-streams=16",
+                "--multi-thread-cutoff=1M",
+            ]);
+            run(
+                wan.second(),
+                client.args(["--http-url", &url, &format!(":http:{name}")]).arg(to.join(&*name)),
+            )?
         }
+        "aria2" => {
+            let mut client = tool("aria2c")?;
+            let _server = http_server(wan, source)?;
+            client.args(["-q", "-x16", "-s16", "-k1M", "--file-allocation=none", "-d"]).arg(&to);
+            run(wan.second(), client.arg(format!("{url}/{name}")))?
+        }
+        "scp" => {
+            let server = ssh_server(wan.second(), scratch)?;
+            let destination = format!("root@{SECOND}:{}/", to.display());
+            run(
+                wan.first(),
+                tool("scp")?.arg("-r").args(server.client_options()).arg(source).arg(destination),
+            )?
+        }
+        rsync => {
+            let daemon = rsync_daemon(wan.second(), scratch)?;
+            run(
+                wan.first(),
+                daemon.client(source, "").args(["-W", "--inplace"]).args(rsync.split(' ').skip(1)),
+            )?
+        }
+    };
+    let is_done = counted.result;
+    if is_done && source.is_file() {
+        same(source, &to.join(&*name))?;
     }
+    let total = (if is_done { bytes } else { counted.there.delivered_bytes }, counted.seconds);
+    Ok(counted.with(vec![total]))
 }
 
-impl fmt::Display for Copier {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::Rsync => "rsync",
-            Self::RsyncCompressing => "rsync -z",
-            Self::Rclone => "rclone",
-            Self::Aria2 => "aria2",
-            Self::Scp => "scp",
-        })
-    }
+/// rclone's HTTP server, which supports range requests.
+fn http_server(wan: &Emulator, source: &Path) -> Result<Process> {
+    let mut server = tool("rclone")?;
+    server.args(["serve", "http", "--config=/dev/null", "-q", "--addr", &format!("{FIRST}:{PORT}")]);
+    server.arg(source.parent().context("a file in a directory")?).stderr(Stdio::null());
+    wan.first().run(|| serve(&mut server, PORT))
 }
 
 const PORT: u16 = 5_201;
 
 /// Runs iperf3 with `streams` for `seconds`, counting at the receiver.
 pub(crate) fn iperf3(
-    wan: &EmulatedLink,
+    wan: &Emulator,
     seconds: u64,
     streams: u16,
-    congestion: Congestion,
-) -> Result<Option<Outcome>> {
-    if !installed("iperf3") {
-        return Ok(None);
-    }
-    let mut server = Command::new("iperf3");
-    server.args(["-s", "-1", "-J", "-i", "0.5"]).stdout(Stdio::piped());
-    let mut server = start(wan.second(), &mut server)?;
-    let mut output = server.stdout.take().context("piped")?;
-    let reading = std::thread::spawn(move || std::io::read_to_string(&mut output));
-    await_listener(wan.second(), PORT)?;
-    let ((), counted) = wan.count(|| {
-        let mut client = Command::new("iperf3");
-        client.args(["-c", SECOND, "-C", congestion.name(), "-J", "-P", &streams.to_string()]);
-        client.args(["-t", &seconds.to_string()]).stdout(Stdio::null());
-        let status = start(wan.first(), &mut client)?.wait()?;
-        ensure!(status.success(), "iperf3: {status}");
-        Ok(())
-    })?;
-    server.wait()?;
-    let text = reading.join().ok().context("iperf3's report")??;
-    let report: Value = serde_json::from_str(&text)?;
-    let intervals = report["intervals"].as_array().context("iperf3's intervals")?;
-    Ok(Some(samples::outcome(&samples_of(intervals, seconds), counted)))
+    congestion: &str,
+) -> Result<Counted<Vec<Sample>>> {
+    let counted = intervals(wan, "iperf3 -i 0.5", &format!("-C {congestion} -P {streams}"), seconds)?;
+    let samples = samples_of(&counted.result, seconds);
+    Ok(counted.with(samples))
 }
 
 /// Converts iperf3's half-second intervals to samples. The partial interval after the client ends is dropped.
@@ -118,123 +115,26 @@ fn samples_of(intervals: &[Value], seconds: u64) -> Vec<Sample> {
 
 /// Sends a large file to the rsync daemon for `seconds`.
 pub(crate) fn rsync_for(
-    wan: &EmulatedLink,
+    wan: &Emulator,
     scratch: &Scratch,
     source: &Path,
     seconds: u64,
-) -> Result<Option<Outcome>> {
-    if !installed("rsync") {
-        return Ok(None);
-    }
-    let (_daemon, to) = rsync_daemon(wan, scratch, PORT)?;
-    let arriving = to.join(source.file_name().context("a file")?);
+) -> Result<Counted<Vec<Sample>>> {
+    let daemon = rsync_daemon(wan.second(), scratch)?;
+    let mut client = daemon.client(source, "");
+    client.args(["-W", "--inplace"]).stderr(Stdio::null());
+    let arriving = daemon.directory.join(source.file_name().context("a file")?);
     let size = || fs::metadata(&arriving).map_or(0, |metadata| metadata.len());
-    let (samples, counted) = wan.count(|| {
+    link::count(wan, || {
         let begun = Instant::now();
-        let _client = start(wan.first(), rsync_client(source).stderr(Stdio::null()))?;
+        let _client = wan.first().run(|| Process::spawn(&mut client))?;
         let mut samples = vec![(0, 0.0)];
         while begun.elapsed() < Duration::from_secs(seconds) {
             sleep(POLL_INTERVAL);
             samples.push((size(), begun.elapsed().as_secs_f64()));
         }
         Ok(samples)
-    })?;
-    Ok(Some(samples::outcome(&samples, counted)))
-}
-
-fn rsync(
-    wan: &EmulatedLink,
-    scratch: &Scratch,
-    source: &Path,
-    bytes: u64,
-    more: &[&str],
-) -> Result<Option<Outcome>> {
-    if !installed("rsync") {
-        return Ok(None);
-    }
-    let (_daemon, to) = rsync_daemon(wan, scratch, PORT)?;
-    transfer(wan, wan.first(), rsync_client(source).args(more), source, bytes, &to).map(Some)
-}
-
-fn rsync_client(source: &Path) -> Command {
-    let mut client = Command::new("rsync");
-    client.args(["-a", "-W", "--inplace"]).arg(source).arg(format!("rsync://{SECOND}:{PORT}/data/"));
-    client
-}
-
-fn rclone(wan: &EmulatedLink, scratch: &Scratch, source: &Path, bytes: u64) -> Result<Option<Outcome>> {
-    let Some(_server) = http_server(wan, source)? else { return Ok(None) };
-    let (to, name) = (scratch.fresh("to")?, file_name(source)?);
-    let mut client = Command::new("rclone");
-    client.args(["copyto", "--config=/dev/null", "--multi-thread-streams=16"]);
-    client.args(["--multi-thread-cutoff=1M", &format!("--http-url=http://{FIRST}:{PORT}")]);
-    client.arg(format!(":http:{name}")).arg(to.join(&name));
-    transfer(wan, wan.second(), &mut client, source, bytes, &to).map(Some)
-}
-
-fn aria2(wan: &EmulatedLink, scratch: &Scratch, source: &Path, bytes: u64) -> Result<Option<Outcome>> {
-    if !installed("aria2c") {
-        return Ok(None);
-    }
-    let Some(_server) = http_server(wan, source)? else { return Ok(None) };
-    let (to, name) = (scratch.fresh("to")?, file_name(source)?);
-    let mut client = Command::new("aria2c");
-    client.args(["-q", "-x16", "-s16", "-k1M", "--file-allocation=none", "-d"]).arg(&to);
-    client.arg(format!("http://{FIRST}:{PORT}/{name}"));
-    transfer(wan, wan.second(), &mut client, source, bytes, &to).map(Some)
-}
-
-/// rclone's HTTP server, which supports range requests.
-fn http_server(wan: &EmulatedLink, source: &Path) -> Result<Option<Process>> {
-    if !installed("rclone") {
-        return Ok(None);
-    }
-    let mut server = Command::new("rclone");
-    server.args(["serve", "http", "--config=/dev/null", "-q", "--addr", &format!("{FIRST}:{PORT}")]);
-    server.arg(source.parent().context("a file in a directory")?).stderr(Stdio::null());
-    let server = start(wan.first(), &mut server)?;
-    await_listener(wan.first(), PORT)?;
-    Ok(Some(server))
-}
-
-fn file_name(path: &Path) -> Result<String> {
-    Ok(path.file_name().context("a file")?.to_string_lossy().into_owned())
-}
-
-/// Runs a client at one end and verifies the received file. A client that times out is killed, and the bytes that
-/// crossed the link until then are counted.
-pub(crate) fn transfer(
-    wan: &EmulatedLink,
-    end: &Namespace,
-    client: &mut Command,
-    source: &Path,
-    bytes: u64,
-    to: &Path,
-) -> Result<Outcome> {
-    let ((is_done, taken), counted) = wan.count(|| {
-        let begun = Instant::now();
-        let is_done = finishes(end, client)?;
-        Ok((is_done, begun.elapsed().as_secs_f64()))
-    })?;
-    if is_done && source.is_file() {
-        same(source, &to.join(file_name(source)?))?;
-    }
-    let arrived = if is_done { bytes } else { counted.all.delivered_bytes };
-    Ok(Outcome { all: (arrived, taken), settled: None, ramp_up_s: None, counted })
-}
-
-/// Runs a program to completion. Returns false on timeout.
-fn finishes(end: &Namespace, command: &mut Command) -> Result<bool> {
-    let mut running = start(end, command.stdout(Stdio::null()))?;
-    let deadline = Instant::now() + TIMEOUT;
-    while Instant::now() < deadline {
-        if let Some(status) = running.try_wait()? {
-            ensure!(status.success(), "{command:?}: {status}");
-            return Ok(true);
-        }
-        sleep(Duration::from_millis(2));
-    }
-    Ok(false)
+    })
 }
 
 /// Cubic on a lossy link may take hours.

@@ -14,81 +14,45 @@
 mod set;
 mod trial;
 
-use std::sync::Mutex;
+use anyhow::Result;
+use dwcp_testkit::bench::Scratch;
 
-use anyhow::{Result, bail, ensure};
-use dwcp_benches::report::load;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
+use self::set::{Links, Set};
+use self::trial::Outcome;
+use crate::harness::link;
+use crate::runner::{
+    Build, Figures, Runner, Scenario, Target, at_least, at_most, concurrently, figure, named, setting,
+};
 
-use crate::set::{Links, Set};
-use crate::trial::Outcome;
-
-fn main() -> Result<()> {
-    let mut rows = Vec::new();
-    for word in std::env::args().skip(1) {
-        rows.push(match word.as_str() {
-            "constant" => Links::Constant,
-            "varying" => Links::Varying,
-            _ => bail!("unknown word '{word}'; the rows are constant and varying"),
-        });
-    }
-    if rows.is_empty() {
-        rows = vec![Links::Constant, Links::Varying];
-    }
-    if let Some(reason) = dwcp_wan::unavailable() {
-        println!("bench deadlines: skipped: {reason}");
-        return Ok(());
-    }
-    let scratch = Scratch::new()?;
-    for links in rows {
-        let outcomes = run_row(links, &scratch)?;
-        let jobs = || outcomes.iter().flatten();
-        let met = jobs().filter(|job| job.is_met).count();
-        let promised = jobs().filter(|job| job.is_promised).count();
-        let broken = jobs().filter(|job| job.is_promised && !job.is_met).count();
-        let whole_sets = outcomes.iter().filter(|set| set.iter().all(|job| job.is_met)).count();
-        println!(
-            "{links:?} links: {met} of {} deadlines met, {whole_sets} of {} sets in full; {broken} of {promised} promises \
-             broken\n{}",
-            jobs().count(),
-            outcomes.len(),
-            load()
-        );
-        if links == Links::Constant {
-            ensure!(
-                met as f64 >= MET_SHARE_MIN * jobs().count() as f64,
-                "fewer than 90 % of the deadlines were met"
-            );
-            ensure!(broken == 0, "a promise was broken on a constant link");
-        }
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    let rows = [("constant", Links::Constant), ("varying", Links::Varying)];
+    for &(name, links) in named(&runner.words, &rows, |row| row.0)? {
+        runner.run(Scenario::new(name).dwcp("dwcp", |build| run_sets(build, links)));
     }
     Ok(())
 }
 
 /// Runs the sets of one row, several at a time, and prints each as it ends.
-fn run_row(links: Links, scratch: &Scratch) -> Result<Vec<Vec<Outcome>>> {
-    let first_seed = setting("DWCP_BENCH_SEED", 1);
-    let seeds = Mutex::new(first_seed..first_seed + setting("DWCP_BENCH_SETS", 24).max(1));
-    let next_seed = || seeds.lock().expect("no thread panics with the lock").next();
-    let run_sets = || -> Result<Vec<Vec<Outcome>>> {
-        let run = |seed| {
-            let set = Set::draw(seed, links);
-            let outcomes = trial::run(&set, &scratch.child(&format!("set-{seed}"))?)?;
-            println!("{}", describe(&set, &outcomes));
-            Ok(outcomes)
-        };
-        std::iter::from_fn(next_seed).map(run).collect()
+fn run_sets(build: &Build, links: Links) -> Result<Figures> {
+    link::require_emulator()?;
+    let seeds: Vec<u64> =
+        (setting("DWCP_BENCH_SEED", 1)..).take(setting("DWCP_BENCH_SETS", 24).max(1) as usize).collect();
+    let run_set = |seed: &u64| {
+        let set = Set::draw(*seed, links);
+        trial::run(build, &set, &Scratch::new()?)
+            .inspect(|outcomes| eprintln!("{}", describe(&set, outcomes)))
     };
-    std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            (0..setting("DWCP_BENCH_LINKS", 4).max(1)).map(|_| scope.spawn(run_sets)).collect();
-        let mut outcomes = Vec::new();
-        for thread in threads {
-            outcomes.extend(thread.join().expect("a set does not panic")?);
-        }
-        Ok(outcomes)
-    })
+    let sets = concurrently(&seeds, setting("DWCP_BENCH_LINKS", 4), |_| 1, run_set);
+    let sets = sets.into_iter().collect::<Result<Vec<_>>>()?;
+    let jobs = |counts: fn(&&Outcome) -> bool| sets.iter().flatten().filter(counts).count() as f64;
+    let if_constant = |target: Target| (links == Links::Constant).then_some(target.required());
+    Ok(figure("met", jobs(|job| job.is_met))
+        .target(if_constant(at_least(MET_SHARE_MIN * jobs(|_| true))))
+        .and("deadlines", jobs(|_| true))
+        .and("sets met in full", sets.iter().filter(|set| set.iter().all(|job| job.is_met)).count() as f64)
+        .and("promises", jobs(|job| job.is_promised))
+        .and("broken", jobs(|job| job.is_promised && !job.is_met))
+        .target(if_constant(at_most(0.0))))
 }
 
 fn describe(set: &Set, outcomes: &[Outcome]) -> String {

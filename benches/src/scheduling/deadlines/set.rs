@@ -1,7 +1,8 @@
 //! Draws a set of deadlines, and the links that it runs on, from a seed.
 use std::num::NonZeroU64;
 
-use dwcp_benches::setting;
+use crate::harness::link::PAYLOAD_SHARE;
+use crate::runner::setting;
 
 /// Three jobs between site 0, whose link is the bottleneck, and other sites.
 pub(crate) struct Set {
@@ -121,8 +122,6 @@ const ORDER_SHARE: f64 = 0.4;
 const BULK_SHARE: f64 = 0.4;
 /// The jobs are submitted within this time, so in any order.
 const SUBMISSION_S: f64 = 0.5;
-/// IPv4 and TCP with timestamps take 52 of 1,500 bytes.
-const PAYLOAD_SHARE: f64 = 1448.0 / 1500.0;
 /// The logarithm of a varying rate is an AR(1) process with a time constant of 20 s and a standard deviation of a quarter.
 const PERSISTENCE: f64 = 0.9;
 const LEVEL_STEP_MAX: f64 = 0.2;

@@ -3,14 +3,14 @@ use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::full_node::FullNode;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
-use dwcp_testkit::Setup;
+use dwcp_testkit::bench::Scratch;
+use dwcp_testkit::{Node, Setup};
 use dwcp_wan::star::{Hop, Star, Topology};
 use serde_json::{Value, json};
 
-use crate::set::{Job, SITES, STEP_S, Set, Shape};
+use super::set::{Job, SITES, STEP_S, Set, Shape};
+use crate::harness::full_node::{FullNode, export_to_members, form_cluster};
+use crate::runner::{Build, setting};
 
 /// What became of one job.
 pub(crate) struct Outcome {
@@ -28,7 +28,7 @@ struct Trial<'a> {
 }
 
 /// Returns the outcome of each of the set's jobs.
-pub(crate) fn run(set: &Set, scratch: &Scratch) -> Result<Vec<Outcome>> {
+pub(crate) fn run(build: &Build, set: &Set, scratch: &Scratch) -> Result<Vec<Outcome>> {
     let mut topology = Topology::new(SITES)?;
     topology.mtu_bytes = 1500;
     topology.apply("path", &format!("delay={}us", setting("DWCP_BENCH_RTT_MS", 40) * 500))?;
@@ -43,31 +43,22 @@ pub(crate) fn run(set: &Set, scratch: &Scratch) -> Result<Vec<Outcome>> {
         }
     }
     let mut trial = Trial { set, scratch, star: &star, nodes: Vec::new() };
-    trial.start_cluster().and_then(|()| trial.race()).with_context(|| format!("seed {}", set.seed))
+    trial.start_cluster(build).and_then(|()| trial.race()).with_context(|| format!("seed {}", set.seed))
 }
 
 impl Trial<'_> {
-    fn start_cluster(&mut self) -> Result<()> {
+    fn start_cluster(&mut self, build: &Build) -> Result<()> {
         let cpus = std::thread::available_parallelism()?.get();
         for (site, name) in NAMES.into_iter().enumerate() {
             // The nodes share one cgroup, so each node's eBPF programs would also run for the packets of all others.
             let core = (self.set.seed as usize + site) % cpus;
             let settings = json!({"dataplane": {"workers": 1, "cores": [core]}, "ebpf": {"enabled": false}});
             let setup = Setup::new(name, &self.scratch.path().join(name)).with(&settings);
-            self.nodes.push(FullNode::start_in(self.star.site(site), "0.0.0.0", setup)?);
+            self.nodes.push(FullNode::start_in(build, self.star.site(site), "0.0.0.0", setup)?);
         }
-        let address = |site| format!("--address {}:6000", Star::address(site));
-        self.nodes[0].try_ok(&format!("cluster init {}", address(0)))?;
-        let tokens = self.nodes[0].try_ok(&format!("cluster token --count {}", SITES - 1))?;
-        for (site, token) in (1..).zip(tokens.lines()) {
-            self.nodes[site].try_ok(&format!("cluster join --token {token} {}", address(site)))?;
-        }
-        for (site, node) in self.nodes.iter().enumerate() {
-            self.nodes[site].try_ok(&format!(
-                "exports add incoming {} --access read-write --members all",
-                node.incoming().display()
-            ))?;
-        }
+        let nodes: Vec<&Node> = self.nodes.iter().map(|node| &**node).collect();
+        form_cluster(&nodes, &(0..SITES).map(Star::address).collect::<Vec<_>>())?;
+        nodes.iter().try_for_each(|node| export_to_members(node, Node::EXPORT, &node.incoming()))?;
         std::thread::sleep(GOSSIP_TIME);
         Ok(())
     }

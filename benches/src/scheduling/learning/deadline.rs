@@ -7,27 +7,12 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::report::load;
-use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
 use dwcp_wan::Spec;
 use serde_json::{Value, json};
 
-use crate::network::{Measured, Network, Topology, concurrently, elapsed_s, is_done, mbit_per_s, verify};
-use crate::traces;
-
-/// One uplink, whose mean rate is [`mbit_per_s`].
-pub(crate) struct Row {
-    pub(crate) label: String,
-    uplink: Spec,
-    settings: Value,
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Sharing {
-    Fair,
-    Scheduler,
-}
+use super::network::{Network, Topology, elapsed_s, is_done, mbit_per_s, run_rows, verify};
+use super::traces;
+use crate::runner::{Figures, Runner, at_most, figure, setting};
 
 /// One of the three transfers.
 struct Job {
@@ -47,59 +32,42 @@ struct Submitted {
     end_s: Option<f64>,
 }
 
-/// Times are seconds after the first submission.
-#[derive(Default)]
-struct Outcome {
-    /// Parallel to [`JOBS`].
-    ends_s: Vec<f64>,
-    due_s: f64,
-    /// Each state that the node reported for the deadline, without repetitions.
-    states: Vec<String>,
-}
-
-pub(crate) fn rows() -> Result<Vec<Row>> {
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    runner.table(
+        "Finishing times in seconds after the first submission, and the reported states of the deadline",
+    );
     let mbit_per_s = mbit_per_s();
-    let row = |name: &str, uplink: Spec, settings: Value| Row {
-        label: format!("deadline {name}"),
-        uplink,
-        settings,
-    };
     let bottleneck = |more: &str| format!("rate={mbit_per_s}mbit,{more}").parse::<Spec>();
     let varying = Spec { trace: Some(traces::generated(TRACE_S)?), ..bottleneck("delay=20ms")? };
     let limit = json!({"transport": {"bandwidth_limit": format!("{mbit_per_s}Mbps")}});
-    Ok(vec![
-        row("clean 40ms", bottleneck("delay=20ms")?, Value::Null),
-        row("lossy 150ms", bottleneck("delay=75ms,loss=0.5%")?, Value::Null),
-        row("varying 40ms", varying, Value::Null),
-        row("configured 40ms", format!("rate={}mbit,delay=20ms", 10 * mbit_per_s).parse()?, limit),
-    ])
+    let uplinks = [
+        ("clean 40ms", bottleneck("delay=20ms")?, Value::Null),
+        ("lossy 150ms", bottleneck("delay=75ms,loss=0.5%")?, Value::Null),
+        ("varying 40ms", varying, Value::Null),
+        ("configured 40ms", format!("rate={}mbit,delay=20ms", 10 * mbit_per_s).parse()?, limit),
+    ];
+    let rows = uplinks.iter().flat_map(|(name, uplink, settings)| {
+        ["fair", WITH_DEADLINE].map(|sharing| Topology {
+            label: format!("deadline {name}, {sharing}"),
+            uplink: uplink.clone(),
+            sender_settings: settings.clone(),
+            peers: &["a", "b"],
+        })
+    });
+    run_rows(runner, rows.collect(), &JOBS.map(|job| job.size_s), |row, build, sources| {
+        row.run(build, |network| send_all(network, sources, &row.label))
+    })
 }
 
-pub(crate) fn run(scratch: &Scratch, rows: &[Row]) -> Result<()> {
-    let mbit_per_s = mbit_per_s();
-    println!(
-        "deadline: an uplink of {mbit_per_s} Mbit/s; the urgent transfer is due {DUE_IN_S} s after its start"
-    );
-    let file = |job: &Job| scratch.file(job.name, job.size_s * mbit_per_s * 125_000);
-    let sources = JOBS.iter().map(file).collect::<Result<Vec<_>>>()?;
-    let runs: Vec<(&Row, Sharing)> =
-        rows.iter().flat_map(|row| [(row, Sharing::Fair), (row, Sharing::Scheduler)]).collect();
-    let measured = concurrently(&runs, |index, &(row, sharing)| {
-        let label = sharing.label(row);
-        let home = scratch.fresh(&format!("run-{index}"))?;
-        let topology =
-            Topology { home, uplink: &row.uplink, sender_settings: &row.settings, peers: &["a", "b"] };
-        topology.run(|network| send_all(network, &sources, sharing, &label)).context(label)
-    })?;
-    print(&runs, &measured);
-    Ok(())
-}
-
-fn send_all(network: &Network, sources: &[PathBuf], sharing: Sharing, label: &str) -> Result<Outcome> {
-    let (start, mut outcome, mut submitted) = (Instant::now(), Outcome::default(), Vec::new());
+fn send_all(network: &Network, sources: &[PathBuf], label: &str) -> Result<Figures> {
+    let start = Instant::now();
+    let mut submitted = Vec::new();
+    let mut states = Vec::new();
+    let mut record_state =
+        |transfer: &Value| states.extend(transfer["deadline"]["state"].as_str().map(str::to_owned));
     for (job, source) in JOBS.iter().zip(sources) {
         std::thread::sleep(Duration::from_secs(job.start_s).saturating_sub(start.elapsed()));
-        let has_deadline = job.is_urgent && sharing == Sharing::Scheduler;
+        let has_deadline = job.is_urgent && label.ends_with(WITH_DEADLINE);
         let body = if has_deadline { json!({ "deadline": format!("{DUE_IN_S}s") }) } else { json!({}) };
         let at_s = start.elapsed().as_secs_f64();
         let response = network.sender.submit_with(network.peers[job.peer].name, source, body)?;
@@ -108,10 +76,7 @@ fn send_all(network: &Network, sources: &[PathBuf], sharing: Sharing, label: &st
             at_s,
             end_s: None,
         });
-        outcome.record_state(&response);
-        if job.is_urgent {
-            outcome.due_s = at_s + DUE_IN_S;
-        }
+        record_state(&response);
     }
     while submitted.iter().any(|job| job.end_s.is_none()) {
         ensure!(start.elapsed() < TIMEOUT, "the transfers took more than {TIMEOUT:?}");
@@ -119,7 +84,7 @@ fn send_all(network: &Network, sources: &[PathBuf], sharing: Sharing, label: &st
         for job in submitted.iter_mut().filter(|job| job.end_s.is_none()) {
             let transfer = network.sender.transfer(job.id)?;
             job.end_s = is_done(&transfer)?.then_some(job.at_s + elapsed_s(&transfer)?);
-            outcome.record_state(&transfer);
+            record_state(&transfer);
             if setting("DWCP_BENCH_SAMPLES", 0) == 1 {
                 let placement = network.sender.get_json("/api/v1/dwcp/stats/placement")?;
                 let seconds = start.elapsed().as_secs_f64();
@@ -131,49 +96,13 @@ fn send_all(network: &Network, sources: &[PathBuf], sharing: Sharing, label: &st
         }
     }
     JOBS.iter().zip(sources).try_for_each(|(job, source)| verify(&network.peers[job.peer], source))?;
-    outcome.ends_s = submitted.iter().filter_map(|job| job.end_s).collect();
-    Ok(outcome)
-}
-
-impl Sharing {
-    fn label(self, row: &Row) -> String {
-        format!("{}, {}", row.label, if self == Self::Fair { "fair" } else { "scheduler" })
+    let mut figures = figure("all", submitted.iter().filter_map(|job| job.end_s).fold(0.0, f64::max));
+    for (job, times) in JOBS.iter().zip(&submitted) {
+        let due = job.is_urgent.then_some(at_most(times.at_s + DUE_IN_S));
+        figures = figures.and(job.name, times.end_s.unwrap_or(f64::NAN)).target(due);
     }
-}
-
-impl Outcome {
-    fn record_state(&mut self, transfer: &Value) {
-        self.states.extend(transfer["deadline"]["state"].as_str().map(str::to_owned));
-        self.states.dedup();
-    }
-
-    fn is_met(&self) -> bool {
-        JOBS.iter().zip(&self.ends_s).all(|(job, end_s)| !job.is_urgent || *end_s <= self.due_s)
-    }
-}
-
-fn print(runs: &[(&Row, Sharing)], measured: &[Measured<Outcome>]) {
-    let names = JOBS.map(|job| format!(" {:>8}", job.name)).concat();
-    println!("{:<36}{names} {:>8} {:>8} {:>8}  reported states", "", "all", "due", "deadline");
-    let mut json = serde_json::Map::new();
-    for ((row, sharing), Measured { result: outcome, void }) in runs.iter().zip(measured) {
-        let Outcome { ends_s, due_s, states } = outcome;
-        let (label, all_s) = (sharing.label(row), ends_s.iter().copied().fold(0.0, f64::max));
-        let times: String =
-            ends_s.iter().chain([&all_s, due_s]).map(|time_s| format!(" {time_s:>8.1}")).collect();
-        let verdict = if outcome.is_met() { "met" } else { "missed" };
-        println!(
-            "{label:<36}{times} {verdict:>8}  {} {}",
-            states.join(" > "),
-            void.as_deref().unwrap_or_default()
-        );
-        let row = json!({
-            "ends_s": ends_s, "all_s": all_s, "due_s": due_s, "met": outcome.is_met(), "states": states, "void": void,
-        });
-        json.insert(label, row);
-    }
-    println!("finishing times in seconds after the first submission; load {}", load());
-    println!("{}", json!({ "bench": "learning deadline", "rows": json }));
+    states.dedup();
+    Ok(figures.note(states.join(" > ")))
 }
 
 /// In the order of submission.
@@ -186,3 +115,6 @@ const DUE_IN_S: f64 = 45.0;
 /// About the duration of a run, so that the varying link has the same mean as the others.
 const TRACE_S: u64 = 80;
 const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The end of the label of a row in which the urgent transfer has a deadline.
+const WITH_DEADLINE: &str = "scheduler";

@@ -2,25 +2,26 @@
 //! one bottleneck, which is thus its uplink.
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use dwcp_benches::emulated_link::{FIRST, SECOND};
-use dwcp_benches::full_node::FullNode;
-use dwcp_benches::scratch::same;
-use dwcp_benches::setting;
+use anyhow::{Context as _, Result, bail, ensure};
 use dwcp_testkit::Setup;
+use dwcp_testkit::bench::Scratch;
+use dwcp_testkit::bench::payload::same;
 use dwcp_wan::{Emulator, LinkSpec, Spec};
 use serde_json::{Value, json};
 
-/// What to start.
-pub(crate) struct Topology<'a> {
-    pub(crate) home: PathBuf,
+use crate::harness::full_node::FullNode;
+use crate::harness::link::{FIRST, SECOND};
+use crate::runner::{Build, Figures, Runner, Scenario, concurrently, setting};
+
+/// One row: its link and its nodes.
+pub(crate) struct Topology {
+    pub(crate) label: String,
     /// The way back has the same delay, and no bottleneck or loss.
-    pub(crate) uplink: &'a Spec,
+    pub(crate) uplink: Spec,
     /// Further sections of the sender's configuration.
-    pub(crate) sender_settings: &'a Value,
-    pub(crate) peers: &'a [&'static str],
+    pub(crate) sender_settings: Value,
+    pub(crate) peers: &'static [&'static str],
 }
 
 /// The running nodes.
@@ -29,24 +30,22 @@ pub(crate) struct Network {
     pub(crate) peers: Vec<FullNode>,
 }
 
-/// The result of one run.
-pub(crate) struct Measured<T> {
-    pub(crate) result: T,
-    /// The reason if the emulator did not keep up.
-    pub(crate) void: Option<String>,
-}
-
-impl Topology<'_> {
+impl Topology {
     /// Starts the link and the nodes, runs `work`, and stops them.
-    pub(crate) fn run<T>(&self, work: impl FnOnce(&Network) -> Result<T>) -> Result<Measured<T>> {
+    pub(crate) fn run(
+        &self,
+        build: &Build,
+        work: impl FnOnce(&Network) -> Result<Figures>,
+    ) -> Result<Figures> {
+        let home = Scratch::new()?;
         let back = Spec { delay_ns: self.uplink.delay_ns, ..Spec::default() };
         let emulator =
             Emulator::start(&LinkSpec { there: self.uplink.clone(), back, ..LinkSpec::both_ways("")? })?;
-        let result = work(&self.start_nodes(&emulator)?)?;
-        Ok(Measured { result, void: emulator.stop()?.void() })
+        let figures = work(&self.start_nodes(build, home.path(), &emulator)?)?;
+        Ok(figures.void(emulator.stop()?.void()))
     }
 
-    fn start_nodes(&self, emulator: &Emulator) -> Result<Network> {
+    fn start_nodes(&self, build: &Build, home: &Path, emulator: &Emulator) -> Result<Network> {
         // Files are sent repeatedly, so deltas are off. eBPF is off because many nodes share the host.
         let common = json!({
             "dataplane": {"workers": 1},
@@ -55,12 +54,13 @@ impl Topology<'_> {
         });
         let start = |name: &'static str, namespace, ip, settings: &Value| {
             FullNode::start_in(
+                build,
                 namespace,
                 ip,
-                Setup::new(name, &self.home.join(name)).with(&common).with(settings),
+                Setup::new(name, &home.join(name)).with(&common).with(settings),
             )
         };
-        let sender = start("sender", emulator.first(), FIRST, self.sender_settings)?;
+        let sender = start("sender", emulator.first(), FIRST, &self.sender_settings)?;
         let peers = self.peers.iter().map(|name| start(name, emulator.second(), SECOND, &Value::Null));
         let peers = peers.collect::<Result<Vec<_>>>()?;
         peers.iter().try_for_each(|peer| peer.set_peers(&[(&sender, "")]))?;
@@ -94,25 +94,28 @@ pub(crate) fn verify(peer: &FullNode, source: &Path) -> Result<()> {
     Ok(fs::remove_file(copy)?)
 }
 
-/// Runs `work` for each item, with the item's index, on up to `DWCP_BENCH_LINKS` threads at a time. The number is small
-/// because an emulator has real-time priority, so many of them would starve the daemons.
-pub(crate) fn concurrently<I: Sync, T: Send>(
-    items: &[I],
-    work: impl Fn(usize, &I) -> Result<T> + Sync,
-) -> Result<Vec<T>> {
-    let (work, mut results) = (&work, Vec::new());
-    for batch in items.chunks(setting("DWCP_BENCH_LINKS", 4).max(1) as usize) {
-        thread::scope(|scope| -> Result<()> {
-            let numbered = (results.len()..).zip(batch);
-            let threads: Vec<_> =
-                numbered.map(|(index, item)| scope.spawn(move || work(index, item))).collect();
-            for thread in threads {
-                results.push(thread.join().map_err(|_| anyhow!("a row panicked"))??);
-            }
-            Ok(())
-        })?;
+/// Measures the selected rows, up to `DWCP_BENCH_LINKS` at a time. The number is small because an emulator has real-time
+/// priority, so many of them would starve the daemons. The rows share files of `sizes_s` seconds at the mean rate.
+pub(crate) fn run_rows(
+    runner: &Runner,
+    mut rows: Vec<Topology>,
+    sizes_s: &[u64],
+    measure: impl Fn(&Topology, &Build, &[PathBuf]) -> Result<Figures> + Sync,
+) -> Result<()> {
+    rows.retain(|row| runner.selects(&row.label));
+    if rows.is_empty() {
+        return Ok(());
     }
-    Ok(results)
+    let scratch = Scratch::new()?;
+    let file = |(index, size_s)| scratch.file(&format!("file-{index}"), size_s * mbit_per_s() * 125_000);
+    let sources = sizes_s.iter().enumerate().map(file).collect::<Result<Vec<_>>>()?;
+    let run = |row: &Topology| {
+        runner.measure(Scenario::new(&row.label).dwcp("dwcp", |build| measure(row, build, &sources)))
+    };
+    concurrently(&rows, setting("DWCP_BENCH_LINKS", 4), |_| 1, run)
+        .iter()
+        .for_each(|outcome| runner.add(outcome));
+    Ok(())
 }
 
 /// The mean rate of every uplink.

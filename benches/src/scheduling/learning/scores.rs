@@ -1,6 +1,7 @@
 //! Scores the sampled ETAs of the `eta` case against the true remaining times.
-use dwcp_benches::measure::median;
 use serde_json::Value;
+
+use crate::runner::statistics::median;
 
 /// One response for a running transfer. All times are seconds from that response on.
 #[derive(Debug, Clone, Copy)]

@@ -5,62 +5,33 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::report::load;
-use dwcp_benches::scratch::Scratch;
 use dwcp_wan::Spec;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::network::{Measured, Network, Topology, concurrently, elapsed_s, is_done, mbit_per_s, verify};
-use crate::scores::Sample;
+use super::network::{Network, Topology, elapsed_s, is_done, mbit_per_s, run_rows, verify};
+use super::scores::Sample;
+use crate::runner::{Figures, Runner, Target, at_most, figure};
 
-/// One RTT.
-pub(crate) struct Row {
-    pub(crate) label: String,
-    rtt_ms: u64,
-}
-
-/// Both are fractions of the time left.
-struct Accuracy {
-    width: f64,
-    error: f64,
-}
-
-pub(crate) fn rows() -> Vec<Row> {
-    [40, 2].map(|rtt_ms| Row { label: format!("step {rtt_ms}ms"), rtt_ms }).into()
-}
-
-pub(crate) fn run(scratch: &Scratch, rows: &[Row]) -> Result<()> {
-    let mbit_per_s = mbit_per_s();
-    println!("step: {mbit_per_s} Mbit/s for {} s, and then half of that", STEP.as_secs());
-    let source = scratch.file("step", SIZE_S * mbit_per_s * 125_000)?;
-    let measured = concurrently(rows, |index, row| {
+pub(super) fn run(runner: &Runner) -> Result<()> {
+    runner.table("The ETA around a step, relative to the time left");
+    let row = |rtt_ms: u64| -> Result<Topology> {
+        let mut uplink: Spec = format!("rate={}kbit,delay={}ms", mbit_per_s() * 500, rtt_ms / 2).parse()?;
         // The trace is so long that its mean is the rate after the step.
-        let trace = format!("0 2\n{} 1\n1000000 1\n", STEP.as_secs()).parse()?;
-        let constant: Spec = format!("rate={}kbit,delay={}ms", mbit_per_s * 500, row.rtt_ms / 2).parse()?;
-        let topology = Topology {
-            home: scratch.fresh(&format!("step-{index}"))?,
-            uplink: &Spec { trace: Some(trace), ..constant },
-            sender_settings: &Value::Null,
+        uplink.trace = Some(format!("0 2\n{} 1\n1000000 1\n", STEP.as_secs()).parse()?);
+        Ok(Topology {
+            label: format!("step {rtt_ms}ms"),
+            uplink,
+            sender_settings: Value::Null,
             peers: &["peer"],
-        };
+        })
+    };
+    run_rows(runner, vec![row(40)?, row(2)?], &[SIZE_S], |row, build, sources| {
         let step = Instant::now() + STEP;
-        topology.run(|network| send(network, &source, step)).context(row.label.clone())
-    })?;
-    println!("{:<12} {:>22} {:>26}", "", "width after 20 s", "error 10 s after the step");
-    let mut json = serde_json::Map::new();
-    for (row, Measured { result: Accuracy { width, error }, void }) in rows.iter().zip(&measured) {
-        println!("{:<12} {width:>22.3} {error:>26.3} {}", row.label, void.as_deref().unwrap_or_default());
-        json.insert(row.label.clone(), json!({ "width": width, "error": error, "void": void }));
-    }
-    println!("both are relative to the time left; load {}", load());
-    println!("{}", json!({ "bench": "learning step", "rows": json }));
-    let holds =
-        |row: &Measured<Accuracy>| row.void.is_some() || row.result.width.max(row.result.error) <= FLOOR;
-    ensure!(measured.iter().all(holds), "a figure is above the floor of {FLOOR}");
-    Ok(())
+        row.run(build, |network| send(network, &sources[0], step))
+    })
 }
 
-fn send(network: &Network, source: &Path, step: Instant) -> Result<Accuracy> {
+fn send(network: &Network, source: &Path, step: Instant) -> Result<Figures> {
     let peer = &network.peers[0];
     let id = network.sender.submit(peer.name, source, 0)?;
     sleep(STEADY);
@@ -81,10 +52,8 @@ fn send(network: &Network, source: &Path, step: Instant) -> Result<Accuracy> {
     // The first ETA cannot foresee the step, so its width is compared with its own median.
     let steady = Sample::new(&steady, 0.0).eta.context("no ETA on the steady link")?;
     let halved = Sample::new(&halved, true_s).eta.context("no ETA after the step")?;
-    Ok(Accuracy {
-        width: (steady.high_s - steady.low_s) / steady.median_s,
-        error: (halved.median_s - true_s).abs() / true_s,
-    })
+    let width = figure("width after 20 s", (steady.high_s - steady.low_s) / steady.median_s).target(FLOOR);
+    Ok(width.and("error 10 s after the step", (halved.median_s - true_s).abs() / true_s).target(FLOOR))
 }
 
 /// The size of the file, in seconds at the first rate.
@@ -93,5 +62,5 @@ const STEADY: Duration = Duration::from_secs(20);
 /// From the start of the link.
 const STEP: Duration = Duration::from_secs(30);
 const AFTER_STEP: Duration = Duration::from_secs(10);
-const FLOOR: f64 = 0.15;
+const FLOOR: Target = at_most(0.15).required();
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);

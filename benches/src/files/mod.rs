@@ -1,0 +1,16 @@
+//! Benchmarks of files, trees and images on real storage.
+mod disks;
+mod images;
+mod nas;
+mod sync;
+mod watch;
+
+use crate::runner::Benchmark;
+
+pub(crate) const BENCHMARKS: &[Benchmark] = &[
+    Benchmark { name: "disks", run: disks::run },
+    Benchmark { name: "images", run: images::run },
+    Benchmark { name: "nas", run: nas::run },
+    Benchmark { name: "sync", run: sync::run },
+    Benchmark { name: "watch", run: watch::run },
+];
