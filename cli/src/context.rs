@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dwcp_api::client::{Client, Endpoint};
+use dwcp_rsync::Verbosity;
 
 use crate::arguments::Global;
 use crate::endpoint::{self, EndpointOptions};
@@ -22,7 +23,7 @@ pub(crate) struct Context {
     /// Print more detail, such as which daemon is contacted.
     pub(crate) verbose: bool,
     /// The number of `-v`.
-    pub(crate) verbosity: u8,
+    verbosity: u8,
     /// Colour mode for stdout.
     pub(crate) colour: Colour,
     /// Stdout carries data, so results are printed as notes.
@@ -115,6 +116,11 @@ impl Context {
     /// A copy for a command whose standard output carries data.
     pub(crate) fn with_stdout_taken(&self) -> Self {
         Self { is_stdout_taken: true, ..self.clone() }
+    }
+
+    /// The options that rsync's output depends on.
+    pub(crate) fn rsync_verbosity(&self) -> Verbosity {
+        Verbosity { level: self.verbosity, is_quiet: self.quiet, is_json: self.json }
     }
 
     /// Prints a result.

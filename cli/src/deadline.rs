@@ -1,36 +1,31 @@
 //! `--by`: reads the deadline in this process's time zone, and describes the outlook.
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use dwcp_api::{DeadlineState, Timestamp, Transfer, TransferDeadline};
-use dwcp_config::LocalClock;
+use dwcp_terminal::clock;
 
 use crate::output::plain;
 use crate::units;
 
 /// Parses the value of `--by`.
 pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
-    clock().parse_deadline(text).map(Timestamp::from_unix_ms)
+    clock::now().parse_deadline(text).map(Timestamp::from_unix_ms)
 }
 
 /// Parses the end of a period, which starts now by default. A time of day means its first occurrence after the start.
 pub(crate) fn parse_after(text: &str, start: Option<Timestamp>) -> Result<Timestamp, String> {
-    let clock = clock();
+    let clock = clock::now();
     clock.parse_end(text, start.map_or(clock.now_ms, |start| start.unix_ms())).map(Timestamp::from_unix_ms)
 }
 
 /// Parses the value of `history --since`.
 pub(crate) fn parse_since(text: &str) -> Result<Duration, String> {
-    clock().parse_since(text)
+    clock::now().parse_since(text)
 }
 
 /// A time in this process's time zone.
 pub(crate) fn local_time(at: Timestamp) -> String {
-    clock().show(at.unix_ms())
-}
-
-fn clock() -> LocalClock {
-    let now_ms = Timestamp::from(SystemTime::now()).unix_ms();
-    LocalClock { now_ms, utc_offset_s: dwcp_sys::clock::utc_offset_s }
+    clock::now().show(at.unix_ms())
 }
 
 /// `due in 5 min 00 s` or `12 s overdue`.
@@ -54,7 +49,7 @@ pub(crate) fn state(deadline: &TransferDeadline) -> String {
 
 /// For example `2026-12-27 06:00:00 +01:00, at risk: the path to berlin may be too slow`.
 pub(crate) fn describe(deadline: &TransferDeadline) -> String {
-    let clock = clock();
+    let clock = clock::now();
     let mut text = format!("{}, {}", clock.show(deadline.at.unix_ms()), state(deadline));
     if deadline.state == DeadlineState::Feasible && deadline.promised {
         text.push_str(" and promised");

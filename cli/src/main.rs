@@ -1,7 +1,6 @@
 //! `dwcp`, the operator's command. All subcommands except `server`, `config`, `doctor`, `validate` and `tune` are
 //! clients of control's HTTP API. Without a configured peer, `sync`, `ls` and `check` run a temporary node instead.
 mod arguments;
-mod as_rsync;
 mod bwlimit;
 mod checks;
 mod commands;
@@ -11,7 +10,6 @@ mod cores;
 mod deadline;
 mod doctor;
 mod endpoint;
-mod exit;
 mod fleet_view;
 mod grant;
 mod help;
@@ -19,12 +17,9 @@ mod incoming;
 mod multicall;
 mod network_paths;
 mod older_node;
-mod output;
 mod progress;
-mod read_once;
 mod release_text;
 mod remote_path;
-mod rsync_options;
 mod server;
 mod service;
 mod signals;
@@ -34,7 +29,6 @@ mod table;
 #[cfg_attr(not(feature = "top"), path = "top/absent.rs")]
 mod top;
 mod tune;
-mod units;
 mod upgrade;
 mod usage;
 mod validate;
@@ -44,6 +38,8 @@ mod work;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use dwcp_terminal::{exit, output, units};
+
 use crate::exit::{CliError, Code};
 use crate::help::Intent;
 
@@ -51,8 +47,8 @@ fn main() -> ExitCode {
     dwcp_sys::process::survive_file_size_limit();
     dwcp_sync_node::grow_descriptor_table();
     let arguments = multicall::rewrite(std::env::args_os().collect());
-    let sync = as_rsync::Call::of(&arguments);
-    let arguments = rsync_options::prepare(arguments);
+    let sync = dwcp_rsync::Call::of::<arguments::Global>(&arguments);
+    let arguments = dwcp_rsync::words::prepare(arguments);
     // Detected before parsing, so that usage errors are printed as JSON too.
     let mut options = arguments.iter().take_while(|argument| *argument != "--");
     let is_json = options.any(|argument| argument == "--json");

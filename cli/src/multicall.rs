@@ -4,11 +4,6 @@ use std::path::Path;
 
 use dwcp_sync_node::{HOME_OPTION, SUBCOMMAND};
 
-/// Whether this process was called through a link named `rsync`.
-pub(crate) fn is_rsync() -> bool {
-    std::env::args_os().next().is_some_and(|first| Path::new(&first).file_name() == Some(OsStr::new(RSYNC)))
-}
-
 /// Inserts the subcommand that an alternative name stands for. Other names are left unchanged.
 pub(crate) fn rewrite(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(name) = arguments.first().and_then(|first| Path::new(first).file_name()) else {
@@ -24,14 +19,7 @@ pub(crate) fn rewrite(mut arguments: Vec<OsString>) -> Vec<OsString> {
         return arguments;
     }
     if name == RSYNC {
-        let falls_back = std::env::var_os("DWCP_RSYNC_FALLBACK").is_none_or(|value| value != "0");
-        let inserted = ["sync"].into_iter().chain(falls_back.then_some("--rsync-fallback"));
-        // Alone, rsync's `-h` lists all options.
-        if arguments[1..] == ["-h"] {
-            arguments[1] = "--help".into();
-        }
-        arguments.splice(1..1, inserted.map(OsString::from));
-        return arguments;
+        return dwcp_rsync::words::insert_sync(arguments);
     }
     let inserted: &[&str] = match name.to_str() {
         Some("dwcp-manager" | "dwcp-api-server") => &["server"],

@@ -6,8 +6,9 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, Command, CommandFactory, Error, FromArgMatches, Parser};
 use dwcp_config::{choose, similar};
+use dwcp_rsync::SyncArguments;
 
-use crate::arguments::{Cli, Global, Sync, TemporaryNode};
+use crate::arguments::{Cli, Global, TemporaryNode};
 use crate::help;
 
 /// Parses the whole command line, program name included.
@@ -33,7 +34,7 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {
 /// Errors and help need the whole definition, so they give `None`.
 fn parse_valid_sync(arguments: &[OsString]) -> Option<Cli> {
     let subcommand = match arguments.get(1)?.to_str()? {
-        "sync" => Sync::augment_args(Command::new("sync")),
+        "sync" => SyncArguments::augment_args(Command::new("sync")),
         "temporary-node" => TemporaryNode::augment_args(Command::new("temporary-node")),
         _ => return None,
     };

@@ -92,7 +92,7 @@ fn check_static(program: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Each architecture as uname(1) names it, and the name of its program. `cli/src/sync/install.rs` looks for these.
+/// Each architecture as uname(1) names it, and the name of its program. `cli/src/sync/route/install.rs` looks for these.
 pub(crate) const PROGRAMS: [(&str, &str); 2] =
     [("x86_64", "dwcp-remote-x86_64"), ("aarch64", "dwcp-remote-aarch64")];
 const PROFILE: &str = "remote";

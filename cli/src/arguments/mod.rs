@@ -14,9 +14,9 @@ mod placement;
 mod releases;
 mod rollout;
 mod service;
-mod sync;
 mod transfers;
 mod validate;
+mod watches;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use clap::builder::{StringValueParser, TypedValueParser};
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
+use dwcp_rsync::{CheckArguments, LsArguments, SyncArguments};
 use dwcp_sys::identity::STATE_DIRECTORY;
 
 use crate::units::parse_duration;
@@ -53,12 +54,12 @@ pub(crate) use releases::{
 };
 pub(crate) use rollout::{Rollout, RolloutStart};
 pub(crate) use service::{Grant, ReloadService, Upgrade};
-pub(crate) use sync::{Check, Ls, Sync, Watches, WatchesCommand};
 pub(crate) use transfers::{
     AnyTransferId, ChangeTransfer, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand,
     TransfersList,
 };
 pub(crate) use validate::Validate;
+pub(crate) use watches::{Watches, WatchesCommand};
 
 pub(crate) const HELP_WIDTH_MAX: usize = 100;
 
@@ -113,7 +114,7 @@ pub(crate) enum Command {
     /// Run the node in the foreground: start both daemons and restart either if it dies
     Server(Server),
     /// Copy or mirror files with rsync's options; needs only ssh
-    Sync(Sync),
+    Sync(SyncArguments),
     /// Send files or a stream to a peer; the node does the work
     #[command(after_help = SEND_NOTES)]
     Send(Send),
@@ -121,10 +122,10 @@ pub(crate) enum Command {
     #[command(after_help = SEND_NOTES)]
     Fetch(Fetch),
     /// List the exports or the files of a peer
-    Ls(Ls),
+    Ls(LsArguments),
     /// Compare two directories or files by content
     #[command(visible_alias = "diff", after_help = CHECK_NOTES)]
-    Check(Check),
+    Check(CheckArguments),
     /// List, resume and remove the watches that `dwcp sync --watch --detach` has stored
     Watches(Watches),
     /// List, follow, pause, limit and cancel transfers

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use dwcp_abi::options::COPY;
 use dwcp_api::{OnMiss, OrderQuery, OrderState, Priority, Timestamp};
+use dwcp_rsync::RsyncOptions;
+use dwcp_terminal::priority::priority_parser;
 
 use super::releases::{HEADING, NewRelease};
-use super::transfers::{Following, priority_parser};
-use crate::rsync_options::{COPY, RsyncOptions};
+use super::transfers::Following;
 use crate::units::parse_duration;
 
 /// Arguments of `copy`.

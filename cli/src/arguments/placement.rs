@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueHint};
+use dwcp_abi::options::STORE;
 use dwcp_api::{Priority, RebalanceStrategy, Spread, Timestamp};
 use dwcp_config::MemberSelector;
+use dwcp_rsync::RsyncOptions;
+use dwcp_terminal::priority::priority_parser;
 
-use super::transfers::{Progress, priority_parser};
-use crate::rsync_options::{RsyncOptions, STORE};
+use super::transfers::Progress;
 use crate::units::parse_age;
 
 /// Arguments of `store`.

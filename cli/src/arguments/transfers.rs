@@ -3,9 +3,10 @@ use std::ffi::OsString;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
+use dwcp_abi::options::SEND;
 use dwcp_api::{IncomingId, Priority, STREAM_PATH, TransferId, TransferQuery, TransferState};
-
-use crate::rsync_options::{RsyncOptions, SEND};
+use dwcp_rsync::RsyncOptions;
+use dwcp_terminal::priority::priority_parser;
 
 /// Arguments of `send`.
 #[derive(Debug, Args)]
@@ -229,14 +230,6 @@ pub(crate) struct TransfersList {
     /// Continue from the "next_cursor" of the previous page
     #[arg(long)]
     pub(crate) cursor: Option<String>,
-}
-
-/// Parses the name of a [`Priority`].
-pub(crate) fn priority_parser() -> impl TypedValueParser<Value = Priority> {
-    PossibleValuesParser::new(Priority::ALL.map(Priority::name)).map(|name| {
-        // The preceding parser accepts only valid names.
-        Priority::ALL.into_iter().find(|priority| priority.name() == name).unwrap_or_default()
-    })
 }
 
 fn state_parser() -> impl TypedValueParser<Value = TransferState> {

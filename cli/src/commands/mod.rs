@@ -39,6 +39,7 @@ mod stats;
 mod status;
 mod stream;
 mod strict_deadline;
+mod sync;
 mod transfers;
 mod tunnel;
 mod version;
@@ -60,9 +61,9 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
             config::validate(&context, server::node(&arguments).load(None))
         }
         Command::Server(arguments) => cluster_bootstrap::serve(&context, &arguments).await,
-        Command::Sync(arguments) => crate::sync::run(&context, &arguments).await,
-        Command::Ls(arguments) => crate::sync::ls(&context, &arguments).await,
-        Command::Check(arguments) => crate::sync::check(&context, &arguments).await,
+        Command::Sync(arguments) => sync::run(&context, arguments).await,
+        Command::Ls(arguments) => sync::ls(&context, arguments).await,
+        Command::Check(arguments) => sync::check(&context, arguments).await,
         Command::Send(arguments) => send_fetch::send(&context, &arguments).await,
         Command::Fetch(arguments) => send_fetch::fetch(&context, &arguments).await,
         Command::Transfers(arguments) => transfers::run(&context, arguments).await,

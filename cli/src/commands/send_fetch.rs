@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use dwcp_abi::wire::JOB_SOURCES_MAX;
 use dwcp_api::client::ClientError;
 use dwcp_api::{Direction, PathText, STREAM_PATH, SafeguardedRequest, SyncFlag, TransferId};
+use dwcp_rsync::{Flow, Origin, Printer, ResolvedOptions};
 
 use super::stream::{self, Source};
 use super::strict_deadline;
@@ -12,10 +13,8 @@ use crate::arguments::{Fetch, Job, Send};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::remote_path::{Remote, local};
-use crate::rsync_options::Resolved;
-use crate::sync::{self, Ended, Flow, Origin, Printer};
 use crate::view::DataplaneView;
-use crate::{bwlimit, deadline, older_node, output, progress};
+use crate::{bwlimit, deadline, older_node, output, progress, sync};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
     let request = send_request(arguments)?;
@@ -73,7 +72,7 @@ fn send_request(arguments: &Send) -> Result<SafeguardedRequest, CliError> {
         }
     })?;
     let mut resolved = resolve(&arguments.job)?;
-    sync::refuse_home(&mut resolved, &remote.peer)?;
+    resolved.refuse_home(&remote.peer)?;
     let (sources, destination) = match sources {
         [source] if stream::is_read_here(source, &resolved.options) => {
             (vec![PathText::stream()], stream::destination(source, remote.path)?)
@@ -83,7 +82,7 @@ fn send_request(arguments: &Send) -> Result<SafeguardedRequest, CliError> {
                 return Err(not_alone(stream));
             }
             let typed = sources.iter().map(|source| source.as_bytes().to_vec()).collect();
-            let selected = sync::select(&mut resolved, typed, Origin::FileSystem)?;
+            let selected = resolved.select(typed, Origin::FileSystem)?;
             let sources: Result<Vec<_>, _> =
                 selected.iter().map(|source| local(OsStr::from_bytes(source))).collect();
             (sources?, remote.path)
@@ -121,7 +120,7 @@ fn fetch_request(arguments: &Fetch) -> Result<SafeguardedRequest, CliError> {
     let mut resolved = resolve(&arguments.job)?;
     let typed = remotes.iter().map(|remote| remote.path.as_bytes().to_vec()).collect();
     let sources: Result<Vec<_>, _> =
-        sync::select(&mut resolved, typed, Origin::Export)?.into_iter().map(PathText::new).collect();
+        resolved.select(typed, Origin::Export)?.into_iter().map(PathText::new).collect();
     let sources = sources.map_err(|error| CliError::usage(error.to_string()))?;
     let destination = if destination == STREAM_PATH { PathText::stream() } else { local(destination)? };
     check_paths(&resolved, Direction::Fetch, &sources, &destination)?;
@@ -137,7 +136,7 @@ fn split<'a>(places: &'a [OsString], wanted: &str) -> Result<(&'a [OsString], &'
 }
 
 fn check_paths(
-    resolved: &Resolved,
+    resolved: &ResolvedOptions,
     direction: Direction,
     sources: &[PathText],
     destination: &PathText,
@@ -155,8 +154,8 @@ fn check_paths(
     Ok(())
 }
 
-fn resolve(job: &Job) -> Result<Resolved, CliError> {
-    let mut resolved = job.rsync.0.resolve()?;
+fn resolve(job: &Job) -> Result<ResolvedOptions, CliError> {
+    let mut resolved = job.rsync.resolve()?;
     resolved.options.streams = job.streams.unwrap_or(0);
     resolved.options.priority = job.priority;
     resolved.options.bandwidth_limit = bwlimit::portable(&job.bwlimit);
@@ -170,7 +169,7 @@ async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) ->
     let (paths, safeguards) = request.clone().into_parts();
     DataplaneView::open(context).check(&paths, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
     let flow = if request.direction == Direction::Send { Flow::Push } else { Flow::Pull };
-    let printer = Printer::new(&job.rsync.0, 0, flow)?;
+    let printer = job.rsync.printer(context.rsync_verbosity(), flow)?;
     let key = job.idempotency_key.as_deref();
     let create = async |request: &_| client.create_safeguarded_transfer(request, key).await;
     let created = older_node::submit(&request, create).await;
@@ -207,7 +206,8 @@ async fn follow(
     let code = progress::run_with_quote(context, id, job.following, strict_deadline::quoted(request)).await?;
     if request.sync.has(SyncFlag::Report) && matches!(code, Code::Ok | Code::Partial | Code::General) {
         let transfer = client.transfer(id).await?;
-        printer.print_report(context, &mut Ended::of(&client, transfer, request).await?)?;
+        let report = async { Ok(client.detailed_report(id).await?) };
+        printer.print_report(&mut sync::with_report(transfer, request, report).await?)?;
     }
     Ok(code)
 }

@@ -285,7 +285,7 @@ fn details(transfer: &Transfer) -> String {
             &format!("{} {}", units::bytes(counts.bytes_resumed), progress::resumed_reason(transfer)),
         );
     }
-    if let Some(saved) = progress::savings(transfer) {
+    if let Some(saved) = units::savings(transfer) {
         line("Saved", &saved);
     }
     line("Rate", &rate(transfer));

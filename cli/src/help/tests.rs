@@ -5,7 +5,7 @@ use clap::CommandFactory;
 
 use super::*;
 use crate::arguments::Cli;
-use crate::{rsync_options, usage};
+use crate::usage;
 
 #[test]
 fn every_example_parses() {
@@ -14,7 +14,7 @@ fn every_example_parses() {
         let line = line.replace("FINGERPRINT", &format!("sha256:{digits}"));
         let line = line.replace("PUBLIC_KEY", &format!("ed25519:{digits}"));
         let words = shlex::split(&line).unwrap().into_iter().map(OsString::from).collect();
-        if let Err(error) = usage::parse(&rsync_options::prepare(words)) {
+        if let Err(error) = usage::parse(&dwcp_rsync::words::prepare(words)) {
             panic!("{line}: {error}");
         }
     }

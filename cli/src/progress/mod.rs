@@ -381,20 +381,8 @@ fn moved(transfer: &Transfer) -> String {
         units::elapsed(transfer.elapsed_seconds),
         pace(transfer),
         transfer.lanes,
-        savings(transfer).map(|saved| format!("saved {saved}\n")).unwrap_or_default(),
+        units::savings(transfer).map(|saved| format!("saved {saved}\n")).unwrap_or_default(),
     )
-}
-
-/// What reuse, deltas and compression have saved. Returns `None` if the receiver used none of its own data, because the
-/// ratio then says the same.
-pub(crate) fn savings(transfer: &Transfer) -> Option<String> {
-    let saved = transfer.savings.filter(|saved| saved.reused_bytes > 0 || saved.delta_bytes > 0)?;
-    Some(format!(
-        "{} by reusing other files, {} by deltas, {} by compression",
-        units::bytes(saved.reused_bytes),
-        units::bytes(saved.delta_bytes),
-        units::bytes(saved.compression_bytes)
-    ))
 }
 
 /// Explains why the last attempt did not have to send the resumed bytes.

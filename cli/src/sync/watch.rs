@@ -1,6 +1,5 @@
 //! `dwcp sync --watch`: runs a watcher on a thread and a transfer for each of its batches, or stores the watch in the
 //! node.
-use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixStream;
@@ -9,6 +8,7 @@ use std::path::Path;
 use dwcp_api::watcher::{BatchOutcome, Event, Watcher, destination_change, new_key};
 use dwcp_api::{Cause, CauseKind, ChangeBatch, SafeguardedRequest, Transfer, TransferState, WatchState};
 use dwcp_outcome::released;
+use dwcp_rsync::WatchPlan;
 use dwcp_sys::roots::{JobRoot, Role};
 
 use super::route::Route;
@@ -17,14 +17,17 @@ use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::signals::Interrupts;
 
-/// Validates a watch. `written` has the local paths that the command writes, each with its name in messages.
-pub(super) fn check(
-    request: &SafeguardedRequest,
-    written: &[(&str, Option<OsString>)],
-) -> Result<(), CliError> {
+/// Turns the request of a transfer into that of a watch, and validates it.
+pub(super) fn checked_request(
+    mut request: SafeguardedRequest,
+    plan: &WatchPlan,
+) -> Result<SafeguardedRequest, CliError> {
+    request.rescan_interval_seconds = plan.rescan_interval_seconds;
     request.check_watch().map_err(CliError::usage)?;
-    let mut written = written.iter().filter_map(|(what, path)| Some((what, path.as_ref()?)));
-    written.try_for_each(|(what, path)| check_outside(request, what, Path::new(path)))
+    for (what, path) in &plan.written {
+        check_outside(&request, what, Path::new(path))?;
+    }
+    Ok(request)
 }
 
 fn check_outside(request: &SafeguardedRequest, what: &str, written: &Path) -> Result<(), CliError> {

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::job::{Job, Now};
+use super::node_error;
 use crate::exit::CliError;
 use crate::progress::Report;
 
@@ -85,7 +86,7 @@ pub(super) async fn serve(
             (_, None) => {}
         };
         tokio::select! {
-            received = rings.receive(handle) => received?,
+            received = rings.receive(handle) => received.map_err(node_error)?,
             Some(Submission { id, request, reports }) = submissions.recv(), if !is_running => {
                 running = Some((Job::new(id, request, now()), reports));
             }
@@ -94,7 +95,7 @@ pub(super) async fn serve(
         let Some((job, reports)) = &mut running else { continue };
         let commands = job.poll_commands(now());
         if !commands.is_empty() {
-            rings.send(job.id(), &commands)?;
+            rings.send(job.id(), &commands).map_err(node_error)?;
         }
         let Some(transfer) = job.poll_transfer(now()).map(Box::new) else { continue };
         activity.send_modify(|activity| activity.handle_transfer(&transfer));

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use super::jobs::Activity;
 use super::more_connections::MoreConnections;
+use super::node_error;
 use super::route;
 use super::ssh::RemoteShell;
 use crate::context::Context;
@@ -74,7 +75,7 @@ impl Lanes<'_> {
         }
         // A transfer keeps the lanes that it has requested, so it starts with few until the path is known to be long.
         let route = if lookup.is_some() { self.short_route } else { Route::Direct };
-        self.node.set_peer(&Peer { route, ..self.peer.clone() })?;
+        self.node.set_peer(&Peer { route, ..self.peer.clone() }).map_err(node_error)?;
         self.attach(offer).await?;
         on_usable();
         tokio::select! {
@@ -106,7 +107,7 @@ impl Lanes<'_> {
             let Err(reason) = self.connect_directly(lookup).await? else {
                 return std::future::pending().await;
             };
-            self.node.set_peer(&self.peer)?;
+            self.node.set_peer(&self.peer).map_err(node_error)?;
             // The route does not matter to a small transfer, and a note would only clutter the mail of cron jobs.
             until(&self.activity, |activity| (activity.wire_bytes >= NOTABLE_BYTES).then_some(())).await;
             self.note_inside_ssh(&reason);
@@ -130,11 +131,9 @@ impl Lanes<'_> {
         let address =
             address.map_err(|error| CliError::general(format!("cannot open a TCP port: {error}")))?;
         until(&self.answers, |answers| answers.is_ready.then_some(())).await;
-        Ok(self.node.set_peer(&Peer {
-            address: Some(address),
-            route: Route::InsideSsh,
-            ..self.peer.clone()
-        })?)
+        self.node
+            .set_peer(&Peer { address: Some(address), route: Route::InsideSsh, ..self.peer.clone() })
+            .map_err(node_error)
     }
 
     /// Dials the far node's port, and waits for the first lane. An open port does not prove that the far node is behind
@@ -188,7 +187,7 @@ impl Lanes<'_> {
             return Ok(());
         }
         until(&self.answers, |answers| answers.is_ready.then_some(())).await;
-        Ok(self.node.set_peer(&Peer { address, route, ..self.peer.clone() })?)
+        self.node.set_peer(&Peer { address, route, ..self.peer.clone() }).map_err(node_error)
     }
 
     /// Waits for the result of the first dial.

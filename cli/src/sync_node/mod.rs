@@ -43,15 +43,14 @@ pub(crate) use ssh::{Login, RemoteShell};
 
 /// The hidden subcommand `dwcp temporary-node`.
 pub(crate) async fn run_node(options: &[OsString]) -> Result<Code, CliError> {
-    dwcp_sync_node::serve(options).await?;
+    dwcp_sync_node::serve(options).await.map_err(node_error)?;
     Ok(Code::Ok)
 }
 
-impl From<Failure> for CliError {
-    fn from(failure: Failure) -> Self {
-        let code = if failure.is_usage { Code::Usage } else { Code::General };
-        Self { hint: failure.hint, ..Self::new(code, failure.message) }
-    }
+/// The command's error for the failure of a temporary node.
+fn node_error(failure: Failure) -> CliError {
+    let code = if failure.is_usage { Code::Usage } else { Code::General };
+    CliError { hint: failure.hint, ..CliError::new(code, failure.message) }
 }
 
 /// The far end's paths, as typed.

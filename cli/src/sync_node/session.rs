@@ -16,6 +16,7 @@ use super::backlog::Backlog;
 use super::empty_destination::is_empty_destination;
 use super::jobs::{self, Activity, Submission};
 use super::lanes::{Answers, Lanes};
+use super::node_error;
 use super::process::Process;
 use super::ssh::{Login, RemoteShell};
 use super::{Access, route, silence};
@@ -63,7 +64,7 @@ impl SessionSetup {
             attached: None,
             open_files: None,
             heartbeat_ms: silence::heartbeat_ms(context),
-            storage_concurrency: storage_concurrency::from_environment()?,
+            storage_concurrency: storage_concurrency::from_environment().map_err(node_error)?,
             always_compresses: access.always_compresses,
             prints_notes: context.prints_notes(),
         };
@@ -115,10 +116,11 @@ pub(super) async fn run(
 
 /// Runs both nodes in this process.
 async fn serve_local(plan: &SessionSetup, channels: Channels) -> Result<Infallible, CliError> {
-    let paths = NamedPaths::resolve(&plan.far, None, None)?;
+    let paths = NamedPaths::resolve(&plan.far, None, None).map_err(node_error)?;
     let local_sources = Some(Arc::default());
     let (near, mut near_rings) =
-        Node::start(Setup { local_sources: local_sources.clone(), ..plan.node_setup() })?;
+        Node::start(Setup { local_sources: local_sources.clone(), ..plan.node_setup() })
+            .map_err(node_error)?;
     if paths.write.first().is_some_and(|destination| is_empty_destination(destination.as_path())) {
         near.note_empty_destination();
     }
@@ -129,18 +131,19 @@ async fn serve_local(plan: &SessionSetup, channels: Channels) -> Result<Infallib
         features: near.offer().features(),
         state: near.state(),
     };
-    let (far, mut far_rings) = Node::start(Setup { paths, local_sources, ..plan.node_setup() })?;
-    near.set_peer(&peer(&started.peer, far.fingerprint(), Route::SameHost))?;
-    far.set_peer(&peer(CLIENT, near.fingerprint(), Route::SameHost))?;
-    near.connect_locally(&far)?;
+    let (far, mut far_rings) =
+        Node::start(Setup { paths, local_sources, ..plan.node_setup() }).map_err(node_error)?;
+    near.set_peer(&peer(&started.peer, far.fingerprint(), Route::SameHost)).map_err(node_error)?;
+    far.set_peer(&peer(CLIENT, near.fingerprint(), Route::SameHost)).map_err(node_error)?;
+    near.connect_locally(&far).map_err(node_error)?;
     // If the command has stopped waiting, it also stops this session.
     drop(channels.started.send(started));
     let activity = watch::Sender::default();
     tokio::select! {
         result = jobs::serve(&near, &mut near_rings, channels.submissions, &activity) => result,
-        failure = far_rings.drain() => Err(failure.into()),
-        failure = near.failure() => Err(failure.into()),
-        failure = far.failure() => Err(failure.into()),
+        failure = far_rings.drain() => Err(node_error(failure)),
+        failure = near.failure() => Err(node_error(failure)),
+        failure = far.failure() => Err(node_error(failure)),
     }
 }
 
@@ -155,7 +158,8 @@ async fn serve_remote(
     let login_started = Instant::now();
     let named = (plan.far.listen != Listen::Loopback).then(|| tokio::spawn(route::look_up(shell.clone())));
     let (near, mut rings) =
-        Node::start(Setup { omits_directory: shell.login.changes_user, ..plan.node_setup() })?;
+        Node::start(Setup { omits_directory: shell.login.changes_user, ..plan.node_setup() })
+            .map_err(node_error)?;
     if plan.far.prints_notes {
         rings.enable_notes();
     }
@@ -202,7 +206,7 @@ async fn serve_remote(
         result = listen(far, &answers) => result,
         result = lanes.run(named, || drop(channels.started.send(started))) => result,
         result = jobs::serve(&near, &mut rings, channels.submissions, &activity) => result,
-        failure = near.failure() => Err(failure.into()),
+        failure = near.failure() => Err(node_error(failure)),
         never = draining => Ok(never),
         error = silent => {
             far.abandon();

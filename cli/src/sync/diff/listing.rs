@@ -5,13 +5,13 @@ use dwcp_api::{
     CauseKind, DetailedReport, PathText, ReportContent, SafeguardedRequest, SyncExtraFlag, SyncFlag,
     Transfer, TransferState,
 };
+use dwcp_rsync::{Ended, Failure};
 
 use super::operand::{Operand, Shape};
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::sync::follow::{Ended, Following};
+use crate::sync::follow::{Following, many_sources, report};
 use crate::sync::route::Route;
-use crate::sync::{failures, many_sources};
 
 /// A job that has reached the end of its operand. Some entries may have failed.
 pub(super) struct Listing<'a> {
@@ -81,7 +81,7 @@ impl<'a> Listing<'a> {
         };
         if request.sync.has_extra(SyncExtraFlag::ListDigests) {
             listing.report = listing.read(drop).await?;
-            failures::complete(&mut listing.transfer, &mut listing.report);
+            report::move_failures(&mut listing.transfer, &mut listing.report);
         }
         if is_complete(&listing.report) { Ok(listing) } else { Err(listing.incomplete()) }
     }
@@ -105,7 +105,7 @@ impl<'a> Listing<'a> {
 
     /// A line for everything that could not be read.
     pub(super) fn unread(&self) -> Vec<String> {
-        let mut reasons = Vec::from_iter(failures::of(&self.transfer).iter().map(failures::Failure::text));
+        let mut reasons = Vec::from_iter(Failure::all_of(&self.transfer).iter().map(Failure::text));
         if reasons.is_empty() && self.transfer.state != TransferState::Done {
             reasons.push("some entries could not be read".to_owned());
         }

@@ -8,11 +8,8 @@ mod listing;
 mod operand;
 
 use dwcp_api::{ItemAction, ItemChange, ReportItem};
+use dwcp_rsync::CheckPlan;
 
-use super::items;
-use super::peer_choice::configured_peer;
-use super::places::Place;
-use crate::arguments::Check;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
@@ -20,29 +17,17 @@ use comparison::Comparison;
 use listing::Listing;
 use operand::{Operand, Shape};
 
-pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, CliError> {
-    let mut typed = [&arguments.first, &arguments.second];
-    if Place::parse(typed[1])?.host.is_some() {
-        typed.reverse();
-    }
-    if Place::parse(typed[1])?.host.is_some() {
-        return Err(CliError::usage("the two operands cannot both be remote")
-            .with_hint("run the command on one of their hosts"));
-    }
-    let settings = &arguments.rsync.0;
-    let peer = configured_peer(context, settings, Place::parse(typed[0])?.host.as_ref()).await?;
-    // The rules may come from standard input, which can be read only once.
-    let options = operand::options(settings)?;
-    let mut destination = Operand::open(context, settings, options.clone(), typed[1], None).await?;
-    let mut source = Operand::open(context, settings, options, typed[0], peer).await?;
-    let result = run(context, arguments, &mut source, &mut destination).await;
+pub(crate) async fn check(context: &Context, plan: CheckPlan) -> Result<Code, CliError> {
+    let mut destination = Operand::open(context, plan.destination).await?;
+    let mut source = Operand::open(context, plan.source).await?;
+    let result = run(context, plan.allows_larger_device, &mut source, &mut destination).await;
     tokio::join!(source.route.close(), destination.route.close());
     result
 }
 
 async fn run(
     context: &Context,
-    arguments: &Check,
+    allows_larger_device: bool,
     source: &mut Operand,
     destination: &mut Operand,
 ) -> Result<Code, CliError> {
@@ -67,7 +52,7 @@ async fn run(
     if let Some(bytes) = prefix_bytes.filter(|_| comparison.is_equal()) {
         comparison.equal_prefix_bytes = Some(bytes);
         // A truncated image of a volume also matches its start, so only the user can accept the rest.
-        if !arguments.allow_larger_device {
+        if !allows_larger_device {
             let changes = vec![ItemChange::Size];
             comparison.report.items.push(ReportItem {
                 action: ItemAction::Transferred,
@@ -91,9 +76,9 @@ fn print(
     destination: &Operand,
 ) -> Result<Code, CliError> {
     comparison.unread.iter().for_each(|line| output::error(&format!("dwcp: {line}")));
-    items::arrange(&mut comparison.report.items);
+    dwcp_rsync::arrange(&mut comparison.report.items);
     let line = |item: &ReportItem| {
-        let path = items::escaped(&item.path);
+        let path = dwcp_rsync::escaped(&item.path);
         if item.action == ItemAction::Deleted {
             format!("only in {}: {path}\n", destination.shown)
         } else if item.changes.contains(&ItemChange::New) && !item.changes.contains(&ItemChange::Content) {

@@ -1,19 +1,13 @@
 //! One operand of `dwcp diff`: the nodes that read it, its type, and the requests that list it.
-use std::ffi::OsStr;
-
 use dwcp_api::{
     CauseKind, ItemKind, PathText, RemarkKind, ReportItem, SafeguardedRequest, SyncExtraFlag, SyncFlag,
 };
+use dwcp_rsync::{CheckOperand, Ended, Failure, RoutePlan};
 
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::output::plain;
-use crate::remote_path::local;
-use crate::rsync_options::{Opt, Resolved, Settings};
-use crate::sync::follow::{Ended, Following};
-use crate::sync::places::{Operands, Place};
-use crate::sync::route::{Route, RouteRequest};
-use crate::sync::{failures, many_sources};
+use crate::sync::follow::{Following, many_sources};
+use crate::sync::route::{self, Route};
 
 /// An operand that exists.
 pub(super) struct Operand {
@@ -36,27 +30,16 @@ pub(super) enum Shape {
     Volume,
 }
 
-/// The options with which both operands are listed.
-pub(super) fn options(settings: &Settings) -> Result<Resolved, CliError> {
-    let listing =
-        [Opt::DryRun, Opt::List, Opt::IgnoreTimes, Opt::Recursive, Opt::Links, Opt::Devices, Opt::Specials];
-    settings.clone().with(&listing).resolve()
-}
-
 impl Operand {
-    pub(super) async fn open(
-        context: &Context,
-        settings: &Settings,
-        resolved: Resolved,
-        typed: &OsStr,
-        peer: Option<String>,
-    ) -> Result<Self, CliError> {
-        let Place { host, path } = Place::parse(typed)?;
-        let path = if host.is_some() { path } else { local(typed)?.as_bytes().to_vec() };
-        // A listing does not look at its destination.
-        let operands = Operands { host, is_pull: true, sources: vec![path], destination: b"/".to_vec() };
-        let (route, request) = RouteRequest { operands, peer, settings, resolved }.open(context).await?;
-        let shown = plain(&typed.to_string_lossy());
+    pub(super) async fn open(context: &Context, operand: CheckOperand) -> Result<Self, CliError> {
+        let CheckOperand { shown, mut job } = operand;
+        // A local path becomes absolute first, so that the node does not expand a leading `~`.
+        if matches!(job.route, RoutePlan::Local) {
+            for source in &mut job.operands.sources {
+                *source = route::absolute(source)?.as_bytes().to_vec();
+            }
+        }
+        let (route, request) = Route::open(context, job).await?;
         let (shape, top) = identify(&route, &request, &shown).await?;
         if shape != Shape::Directory && request.sources.len() > 1 {
             return Err(CliError::usage(format!("{shown} matches several files"))
@@ -146,8 +129,8 @@ async fn top_entry(
     if let Some(top) = report.items.into_iter().next() {
         return Ok((top, report.remarks.first().map(|remark| remark.kind)));
     }
-    let failure = failures::of(&transfer).into_iter().next();
-    let reason = failure.as_ref().map_or_else(|| "its name is reserved".to_owned(), failures::Failure::text);
+    let failure = Failure::all_of(&transfer).into_iter().next();
+    let reason = failure.as_ref().map_or_else(|| "its name is reserved".to_owned(), Failure::text);
     Err(CliError::new(Code::Partial, format!("cannot compare {shown}: {reason}"))
         .with_cause(failure.as_ref().map(|failure| &failure.cause)))
 }

@@ -1,10 +1,10 @@
 //! Prints a transfer's changes while it runs, from the part of its report that the near node already has.
 use dwcp_api::{DetailedReport, Transfer, TransferId};
+use dwcp_rsync::Printer;
 
-use super::outcome::Printer;
-use super::route::Route;
 use crate::exit::CliError;
 use crate::progress::Display;
+use crate::sync::route::Route;
 
 /// The position in a growing report.
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl Tail {
         display: &Display,
     ) -> Result<(), CliError> {
         let news = self.read(route, transfer.id).await;
-        let print = || printer.print_items(route.context(), transfer, news.items, &news.remarks);
+        let print = || printer.print_items(transfer, news.items, &news.remarks);
         match display {
             Display::Bar(bar) => bar.suspend(print),
             _ => print(),

@@ -2,29 +2,30 @@
 //! That form needs fewer pins, and nodes up to 0.5.0 accept it. A list that stays long travels in the job's lists.
 use dwcp_abi::wire::JOB_SOURCES_MAX;
 use dwcp_api::{Direction, PathText, SOURCES_MAX, SafeguardedRequest};
+use dwcp_rsync::Ended;
 
-use super::follow::{self, Ended, Following};
-use super::route::Route;
+use super::Following;
 use crate::exit::CliError;
+use crate::sync::route::Route;
 
-/// Like [`follow::run`], for any number of sources.
-pub(super) async fn run(
+/// Like [`super::run`], for any number of sources.
+pub(in crate::sync) async fn run(
     route: &Route,
     request: &SafeguardedRequest,
     following: Following<'_>,
 ) -> Result<Ended, CliError> {
     if fits(&request.sources) {
-        return follow::run(route, request, following).await;
+        return super::run(route, request, following).await;
     }
     let request = shortened(request.clone())?;
-    let mut ended = follow::run(route, &request, following).await?;
+    let mut ended = super::run(route, &request, following).await?;
     // A node reports only the first sources.
     ended.transfer.sources = request.sources;
     Ok(ended)
 }
 
 /// An equivalent request, with fewer sources if that is of any use.
-pub(super) fn shortened(mut request: SafeguardedRequest) -> Result<SafeguardedRequest, CliError> {
+pub(in crate::sync) fn shortened(mut request: SafeguardedRequest) -> Result<SafeguardedRequest, CliError> {
     if !fits(&request.sources) && may_fold(&request) {
         let mut folded = request.clone();
         fold(&mut folded);

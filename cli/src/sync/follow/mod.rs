@@ -1,22 +1,22 @@
 //! Runs one transfer to its end. As with rsync, the transfer does not continue after the command is interrupted.
+mod live;
+pub(super) mod many_sources;
+pub(super) mod report;
+
 use std::time::Duration;
 
 use dwcp_api::client::{Client, TransferEvent};
-use dwcp_api::{
-    CauseKind, DetailedReport, SafeguardedRequest, SyncFlag, Transfer, TransferId, TransferState,
-};
+use dwcp_api::{CauseKind, SafeguardedRequest, TransferId, TransferState};
+use dwcp_rsync::{Ended, Printer};
 use tokio::time::Instant;
 
-use super::causes;
-use super::failures;
-use super::live::Tail;
-use super::outcome::Printer;
 use super::route::{REQUEST_TIMEOUT, Route};
 use crate::arguments::Progress;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::progress::{AWAY, Display, LossCheck};
 use crate::signals::Interrupts;
+use live::Tail;
 
 /// How a transfer is followed.
 #[derive(Clone, Copy, Default)]
@@ -30,59 +30,19 @@ pub(super) struct Following<'a> {
     pub(super) stop_at: Option<Instant>,
 }
 
-/// A transfer that has ended.
-pub(crate) struct Ended {
-    pub(crate) transfer: Transfer,
-    /// `None` if the transfer ended before the receiver had finished.
-    pub(crate) report: Option<DetailedReport>,
-}
-
-impl Ended {
-    /// Gets the report of a transfer that has ended, if it has one.
-    pub(crate) async fn of(
-        client: &Client,
-        transfer: Transfer,
-        request: &SafeguardedRequest,
-    ) -> Result<Self, CliError> {
-        let id = transfer.id;
-        Self::with_report(transfer, request, async { Ok(client.detailed_report(id).await?) }).await
-    }
-
-    async fn with_report(
-        mut transfer: Transfer,
-        request: &SafeguardedRequest,
-        report: impl Future<Output = Result<DetailedReport, CliError>>,
-    ) -> Result<Self, CliError> {
-        causes::complete_transfer(&mut transfer);
-        // A report with digests has every entry of a tree, so `dwcp diff` reads it page by page.
-        if !request.sync.has(SyncFlag::Report) || request.sync.has_extra(dwcp_api::SyncExtraFlag::ListDigests)
-        {
-            return Ok(Self { transfer, report: None });
-        }
-        let mut report = match report.await {
-            Err(error) if transfer.state == TransferState::Done => return Err(error),
-            report => report.ok(),
-        };
-        if let Some(report) = &mut report {
-            causes::complete_report(report);
-            failures::complete(&mut transfer, report);
-        }
-        let report = report.filter(|report| report.summary.is_some() || !report.items.is_empty());
-        Ok(Self { transfer, report })
-    }
-}
-
 pub(super) async fn run(
     route: &Route,
     request: &SafeguardedRequest,
     following: Following<'_>,
 ) -> Result<Ended, CliError> {
-    let (context, mut interrupts) = (route.context(), Interrupts::new()?);
+    let context = route.context();
+    let mut interrupts = Interrupts::new()?;
     let (id, mut reports) = route.start(request).await?;
     let mut display =
         Display::new(context, if following.shows_progress { Progress::Auto } else { Progress::None });
-    let (mut ticks, mut waiting_since, mut reason) =
-        (tokio::time::interval(TICK), Some(Instant::now()), None);
+    let mut ticks = tokio::time::interval(TICK);
+    let mut waiting_since = Some(Instant::now());
+    let mut reason = None;
     let mut tail = Tail::default();
     let mut latest = None;
     let mut loss_check = LossCheck::default();
@@ -92,7 +52,7 @@ pub(super) async fn run(
             report = reports.recv() => match report {
                 Some(Ok(Some(TransferEvent::Finished(transfer)))) => {
                     display.clear();
-                    return Ended::with_report(*transfer, request, route.report(id)).await;
+                    return report::with_report(*transfer, request, route.report(id)).await;
                 }
                 Some(Ok(Some(TransferEvent::Progress(transfer)))) => {
                     // The node would wait for space that only this transfer's own deletions can free.
@@ -144,7 +104,7 @@ pub(super) async fn run(
     };
     display.clear();
     // An error of the output must not hide the one that has ended the transfer.
-    drop(following.printer.map(|printer| printer.end_line(context)));
+    drop(following.printer.map(Printer::end_line));
     if let Route::Configured(_) = route {
         let is_cancelled = stop(&context.client_with_timeout(REQUEST_TIMEOUT)?, id, following).await;
         // The final report shows that the node has closed the files, which the caller may be about to unmount.

@@ -7,62 +7,13 @@ use dwcp_config::{Layer, OVERRIDES_NAME, Overrides};
 use dwcp_sys::identity::STATE_DIRECTORY;
 use dwcp_sys::peer_names;
 
-use super::places::Host;
 use crate::configuration;
 use crate::context::Context;
 use crate::endpoint::{RUNTIME_DIRECTORIES, SOCKET_NAME, is_served};
 use crate::exit::{CliError, Code};
 use crate::output::plain;
-use crate::rsync_options::{Opt, Settings};
 
-/// The name of the configured peer that `host` stands for. `None` means ssh, or two local paths.
-pub(super) async fn configured_peer(
-    context: &Context,
-    settings: &Settings,
-    host: Option<&Host>,
-) -> Result<Option<String>, CliError> {
-    let choice = Choice::of(settings)?;
-    let Some(host) = host else {
-        // Without its colon, a remote operand is a valid local path.
-        if choice != Choice::Auto && settings.has(Opt::Route) {
-            return Err(CliError::usage("--route needs an operand of the form HOST:PATH"));
-        }
-        return Ok(None);
-    };
-    let name = host.name.to_str().filter(|name| host.user.is_none() && !name.is_empty());
-    match (choice, name) {
-        (Choice::Ssh, _) | (Choice::Auto, None) => Ok(None),
-        (Choice::Auto, Some(name)) => Ok(is_peer(context, name).await?.then(|| name.to_owned())),
-        // The node refuses a name that it does not know.
-        (Choice::Peer, Some(name)) => Ok(Some(name.to_owned())),
-        (Choice::Peer, None) => Err(CliError::usage("the route `peer` needs a peer's name without a user")
-            .with_hint("write PEER:EXPORT/PATH, or pass --route=ssh")),
-    }
-}
-
-/// The value of `--route`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Choice {
-    Auto,
-    Peer,
-    Ssh,
-}
-
-impl Choice {
-    fn of(settings: &Settings) -> Result<Self, CliError> {
-        let default = std::env::var_os("DWCP_SYNC_ROUTE").filter(|value| !value.is_empty());
-        let Some(value) = settings.value(Opt::Route).or(default.as_deref()) else { return Ok(Self::Auto) };
-        match &*value.to_string_lossy() {
-            "auto" => Ok(Self::Auto),
-            "peer" => Ok(Self::Peer),
-            "ssh" => Ok(Self::Ssh),
-            other => Err(CliError::usage(format!("'{}' is not a route", plain(other)))
-                .with_hint("--route and DWCP_SYNC_ROUTE take peer, ssh or auto")),
-        }
-    }
-}
-
-async fn is_peer(context: &Context, name: &str) -> Result<bool, CliError> {
+pub(super) async fn is_peer(context: &Context, name: &str) -> Result<bool, CliError> {
     if !context.has_socket() && !context.has_address() {
         return rule_out_peer(context, name, Obstacle::Stopped).map(|()| false);
     }

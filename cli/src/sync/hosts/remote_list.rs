@@ -1,48 +1,23 @@
-//! `--files-from=HOST:PATH` and `--files-from=:PATH`: reads the list from the transfer's other host, with a login of its
-//! own.
+//! Reads the list of a remote `--files-from`, with a separate login.
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
 use std::process::Stdio;
 
 use dwcp_api::LISTS_BYTES_MAX;
+use dwcp_rsync::SshPlan;
 use tokio::io::AsyncReadExt as _;
 
-use super::far_program::{login, within_timeout};
-use super::peer_choice::configured_peer;
-use super::places::{Host, Place};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::plain;
-use crate::rsync_options::{Opt, Settings};
+use crate::sync::route::far_program;
 use crate::sync_node::RemoteShell;
 
-/// Returns the list if it is remote. `host` is that of the operands.
-pub(super) async fn read(
-    context: &Context,
-    settings: &Settings,
-    host: Option<&Host>,
-) -> Result<Option<Vec<u8>>, CliError> {
-    // Release 0.2.0 read any name as a local file, so an existing file with a colon in its name stays local.
-    let value =
-        settings.value(Opt::FilesFrom).filter(|value| !value.is_empty() && !Path::new(value).exists());
-    let Some(Place { host: Some(named), path }) = value.map(Place::parse).transpose()? else {
-        return Ok(None);
-    };
-    let Some(host) = host.filter(|host| named.name.is_empty() || named.name == host.name) else {
-        return Err(CliError::usage(
-            "a remote --files-from must be on the host of the source or the destination",
-        )
-        .with_hint("write ./NAME for a local name with a colon"));
-    };
-    if configured_peer(context, settings, Some(host)).await?.is_some() {
-        return Err(CliError::usage("--files-from cannot read a list from a configured peer")
-            .with_hint("fetch the list first"));
-    }
-    let login = login(settings, host.clone());
+pub(super) async fn read(context: &Context, ssh: &SshPlan, path: &[u8]) -> Result<Vec<u8>, CliError> {
+    let login = far_program::login(ssh);
     let mut shell = RemoteShell::new(&login)?;
     shell.read_configuration().await;
-    within_timeout(context, &login, cat(&shell, &path)).await.map(Some)
+    far_program::within_timeout(context, &login, cat(&shell, path)).await
 }
 
 async fn cat(shell: &RemoteShell, path: &[u8]) -> Result<Vec<u8>, CliError> {

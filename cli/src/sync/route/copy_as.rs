@@ -3,8 +3,6 @@
 use nix::unistd::{Gid, Group, Uid, User, geteuid, setgid, setgroups, setuid};
 
 use crate::exit::CliError;
-use crate::output::plain;
-use crate::rsync_options::{Opt, Settings};
 
 /// The user and the group of `--copy-as`.
 #[derive(Debug, Clone, Copy)]
@@ -14,14 +12,12 @@ pub(super) struct Account {
 }
 
 impl Account {
-    pub(super) fn of(settings: &Settings) -> Result<Option<Self>, CliError> {
-        let Some(value) = settings.value(Opt::CopyAs) else { return Ok(None) };
-        let text = plain(&value.to_string_lossy());
+    pub(super) fn look_up(text: &str) -> Result<Self, CliError> {
         if !geteuid().is_root() {
             return Err(CliError::usage("--copy-as needs root"));
         }
         let unknown = || CliError::usage(format!("--copy-as: '{text}' is not a known USER or USER:GROUP"));
-        Self::parse(&text).map(Some).ok_or_else(unknown)
+        Self::parse(text).ok_or_else(unknown)
     }
 
     fn parse(text: &str) -> Option<Self> {

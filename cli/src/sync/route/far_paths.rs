@@ -1,8 +1,8 @@
 //! Compares the paths that the far end has resolved with those that the user typed. The far end expands `~` and
 //! wildcards, but it is not trusted. The checked sources become those of the fetch, whose receiver admits nothing else.
 use dwcp_api::PathText;
+use dwcp_rsync::split_at_marker;
 
-use super::places::split_at_marker;
 use crate::exit::CliError;
 use crate::output::plain;
 use crate::sync_node::has_wildcard;

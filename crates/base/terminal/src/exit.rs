@@ -7,7 +7,7 @@ use dwcp_api::{Cause, CauseKind, Problem, TransferState};
 /// Exit code of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Code {
+pub enum Code {
     /// Success; for `status`: healthy.
     Ok = 0,
     /// A failure without a more specific code; for `status`: degraded.
@@ -68,7 +68,7 @@ impl From<Code> for ExitCode {
 
 impl Code {
     /// The exit status under DWCP's own names, which have one status for all failures of the remote shell.
-    pub(crate) fn as_dwcp(self) -> u8 {
+    pub fn as_dwcp(self) -> u8 {
         match self {
             Self::NoFarNode | Self::NoRemoteShell | Self::NoFarProgram | Self::LoginFailed => {
                 Self::Unreachable as u8
@@ -77,32 +77,8 @@ impl Code {
         }
     }
 
-    /// The exit status under the name `rsync` (rsync(1), "EXIT VALUES"). Callers retry after 11, 12, 30 and 255, and give
-    /// up after 1 and 5.
-    pub(crate) fn as_rsync(self) -> u8 {
-        match self {
-            Self::Usage | Self::Configuration => 1,
-            Self::FileSelection => 3,
-            Self::Permission => 5,
-            Self::General | Self::Unreachable | Self::Refused | Self::InDoubt | Self::DeadlineMissed => 12,
-            Self::HungUp | Self::Interrupted | Self::Terminated => 20,
-            Self::Partial => Self::SyncPartial as u8,
-            Self::Timeout | Self::Unfinished => Self::SyncTimeout as u8,
-            Self::Ok
-            | Self::FileIo
-            | Self::NoFarNode
-            | Self::NoRemoteShell
-            | Self::SyncPartial
-            | Self::Vanished
-            | Self::MaxDelete
-            | Self::SyncTimeout
-            | Self::NoFarProgram
-            | Self::LoginFailed => self as u8,
-        }
-    }
-
     /// The exit code after following a transfer to this state.
-    pub(crate) fn of_transfer(state: TransferState) -> Self {
+    pub fn of_transfer(state: TransferState) -> Self {
         match state {
             TransferState::Partial => Self::Partial,
             TransferState::Failed | TransferState::Cancelled => Self::General,
@@ -119,49 +95,55 @@ impl Code {
 
 /// An error that ends the command.
 #[derive(Debug)]
-pub(crate) struct CliError {
+pub struct CliError {
     /// The exit code.
-    pub(crate) code: Code,
+    pub code: Code,
     /// The error message. If it is empty, nothing is printed.
-    pub(crate) message: String,
+    pub message: String,
     /// A suggested fix, printed on a separate line.
-    pub(crate) hint: Option<String>,
+    pub hint: Option<String>,
     /// The problem `type` of the daemon's response, for scripts.
-    pub(crate) kind: Option<String>,
+    pub kind: Option<String>,
     /// The cause, if the error comes from a transfer or a system call.
-    pub(crate) cause: Option<Box<Cause>>,
+    pub cause: Option<Box<Cause>>,
 }
 
 impl CliError {
-    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
+    /// An error without a hint or a cause.
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), hint: None, kind: None, cause: None }
     }
 
-    pub(crate) fn general(message: impl Into<String>) -> Self {
+    /// An error without a more specific code.
+    pub fn general(message: impl Into<String>) -> Self {
         Self::new(Code::General, message)
     }
 
-    pub(crate) fn usage(message: impl Into<String>) -> Self {
+    /// An error in the command line.
+    pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Code::Usage, message)
     }
 
-    pub(crate) fn with_hint(mut self, hint: impl Into<String>) -> Self {
+    /// Adds a suggested fix.
+    pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
     /// The failure of a system call that tried to `action`.
-    pub(crate) fn system(code: Code, action: &str, error: &std::io::Error) -> Self {
+    pub fn system(code: Code, action: &str, error: &std::io::Error) -> Self {
         let cause = dwcp_outcome::Cause::new(CauseKind::Io, "").with_errno(error.raw_os_error());
         Self::new(code, format!("cannot {action}: {error}")).with_cause(Some(&Cause::from(&cause)))
     }
 
-    pub(crate) fn with_cause(mut self, cause: Option<&Cause>) -> Self {
+    /// Sets the cause.
+    pub fn with_cause(mut self, cause: Option<&Cause>) -> Self {
         self.cause = cause.cloned().map(Box::new);
         self
     }
 
-    pub(crate) fn with_kind(mut self, problem: &Problem) -> Self {
+    /// Adds the type of the daemon's problem.
+    pub fn with_kind(mut self, problem: &Problem) -> Self {
         self.kind = Some(problem.kind.clone());
         self
     }

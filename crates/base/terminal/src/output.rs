@@ -6,12 +6,12 @@ use serde::Serialize;
 use crate::exit::{CliError, Code};
 
 /// Prints a result. A closed pipe (`| head`) ends the command quietly.
-pub(crate) fn result(text: &str) -> Result<(), CliError> {
+pub fn result(text: &str) -> Result<(), CliError> {
     bytes(text.as_bytes())
 }
 
 /// Like [`result`], for output that need not be UTF-8.
-pub(crate) fn bytes(bytes: &[u8]) -> Result<(), CliError> {
+pub fn bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut stdout = stdout().lock();
     let written = stdout.write_all(bytes).and_then(|()| stdout.flush());
     match written {
@@ -22,31 +22,31 @@ pub(crate) fn bytes(bytes: &[u8]) -> Result<(), CliError> {
 }
 
 /// Ignores that stdout was closed, which must not hide a failure's exit code.
-pub(crate) fn ignore_closed(printed: Result<(), CliError>) -> Result<(), CliError> {
+pub fn ignore_closed(printed: Result<(), CliError>) -> Result<(), CliError> {
     printed.or_else(|error| if error.code == Code::Ok { Ok(()) } else { Err(error) })
 }
 
 /// Prints a result as JSON, indented.
-pub(crate) fn json(value: &impl Serialize) -> Result<(), CliError> {
+pub fn json(value: &impl Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string_pretty(value);
     result(&(text.map_err(|error| CliError::general(error.to_string()))? + "\n"))
 }
 
 /// Prints a result as one line of JSON.
-pub(crate) fn json_line(value: &impl Serialize) -> Result<(), CliError> {
+pub fn json_line(value: &impl Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string(value);
     result(&(text.map_err(|error| CliError::general(error.to_string()))? + "\n"))
 }
 
 /// Prints a line to stderr.
-pub(crate) fn error(line: &str) {
+pub fn error(line: &str) {
     // A failure to write to stderr cannot be reported anywhere.
     drop(writeln!(stderr().lock(), "{line}"));
 }
 
 impl CliError {
     /// Prints the error on stderr, even as JSON, so that stdout carries only results.
-    pub(crate) fn print(&self, is_json: bool) {
+    pub fn print(&self, is_json: bool) {
         if self.message.is_empty() {
             return;
         }
@@ -72,22 +72,22 @@ impl CliError {
 }
 
 /// Whether stdout is a terminal.
-pub(crate) fn stdout_is_terminal() -> bool {
+pub fn stdout_is_terminal() -> bool {
     stdout().is_terminal()
 }
 
 /// Whether stderr is a terminal.
-pub(crate) fn stderr_is_terminal() -> bool {
+pub fn stderr_is_terminal() -> bool {
     stderr().is_terminal()
 }
 
 /// Whether a user can see a question and answer it.
-pub(crate) fn is_interactive() -> bool {
+pub fn is_interactive() -> bool {
     stdin().is_terminal() && stderr_is_terminal()
 }
 
 /// Asks a question on stderr, and returns whether the answer on stdin is yes.
-pub(crate) fn confirm(question: &str) -> bool {
+pub fn confirm(question: &str) -> bool {
     const ANSWER_BYTES_MAX: u64 = 64;
     error(&format!("{question} [y/N]"));
     let mut answer = String::new();
@@ -97,22 +97,27 @@ pub(crate) fn confirm(question: &str) -> bool {
 
 /// Whether to use colour on stdout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Colour {
+pub enum Colour {
+    /// Text gets ANSI colour codes.
     Always,
+    /// Text stays as it is.
     Never,
 }
 
 /// Severity of a text, which determines its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tone {
+pub enum Tone {
+    /// Green.
     Good,
+    /// Yellow.
     Odd,
+    /// Red.
     Bad,
 }
 
 impl Colour {
     /// `text` in the colour of its tone.
-    pub(crate) fn paint(self, tone: Tone, text: &str) -> String {
+    pub fn paint(self, tone: Tone, text: &str) -> String {
         let number = match tone {
             Tone::Good => 32,
             Tone::Odd => 33,
@@ -126,7 +131,7 @@ impl Colour {
 }
 
 /// Escapes control characters, so that untrusted text is safe to print on a terminal.
-pub(crate) fn plain(text: &str) -> String {
+pub fn plain(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for character in text.chars() {
         if dwcp_api::needs_escape(character) {
@@ -139,7 +144,7 @@ pub(crate) fn plain(text: &str) -> String {
 }
 
 /// Quotes a word for copying into a shell. Control characters use the `$'…'` syntax of bash and zsh.
-pub(crate) fn quoted(word: &str) -> String {
+pub fn quoted(word: &str) -> String {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "._-=:/,@%+".contains(character);
     if word.chars().all(is_plain) {
         return word.to_owned();

@@ -1,8 +1,10 @@
 //! Human-readable numbers: binary multiples for bytes, and two units for durations.
 use std::time::Duration;
 
+use dwcp_api::Transfer;
+
 /// `1023 B`, `1.5 KiB`, `12 MiB`, `117 GiB`.
-pub(crate) fn bytes(count: u64) -> String {
+pub fn bytes(count: u64) -> String {
     if count < 1024 {
         return format!("{count} B");
     }
@@ -20,17 +22,17 @@ pub(crate) fn bytes(count: u64) -> String {
 }
 
 /// `1 entry`, `2 entries`.
-pub(crate) fn count(count: u64, one: &str, many: &str) -> String {
+pub fn count(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
 /// Bytes per second.
-pub(crate) fn rate(bytes_per_s: u64) -> String {
+pub fn rate(bytes_per_s: u64) -> String {
     format!("{}/s", bytes(bytes_per_s))
 }
 
 /// `12 s`, `3 min 05 s`, `2 h 07 min`, `5 d 03 h`.
-pub(crate) fn seconds(count: u64) -> String {
+pub fn seconds(count: u64) -> String {
     let (minutes, hours, days) = (count / 60, count / 3600, count / 86_400);
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{count} s"),
@@ -41,7 +43,7 @@ pub(crate) fn seconds(count: u64) -> String {
 }
 
 /// `0.42 s` below a minute, then as [`seconds`].
-pub(crate) fn elapsed(count: f64) -> String {
+pub fn elapsed(count: f64) -> String {
     if (0.0..10.0).contains(&count) {
         return format!("{count:.2} s");
     }
@@ -53,24 +55,36 @@ pub(crate) fn elapsed(count: f64) -> String {
 }
 
 /// `95 %`, `99.9 %`.
-pub(crate) fn confidence(level: f64) -> String {
+pub fn confidence(level: f64) -> String {
     format!("{} %", (level * 1000.0).round() / 10.0)
 }
 
 /// `2.31`, or `-` when not known.
-pub(crate) fn ratio(ratio: Option<f64>) -> String {
+pub fn ratio(ratio: Option<f64>) -> String {
     ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"))
 }
 
+/// What reuse, deltas and compression have saved. Returns `None` if the receiver used none of its own data, because the
+/// ratio then says the same.
+pub fn savings(transfer: &Transfer) -> Option<String> {
+    let saved = transfer.savings.filter(|saved| saved.reused_bytes > 0 || saved.delta_bytes > 0)?;
+    Some(format!(
+        "{} by reusing other files, {} by deltas, {} by compression",
+        bytes(saved.reused_bytes),
+        bytes(saved.delta_bytes),
+        bytes(saved.compression_bytes)
+    ))
+}
+
 /// Parses a duration argument such as `2s` or `500ms`. A bare number is seconds, as in ping, curl and rsync.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let is_bare = text.parse::<f64>().is_ok();
     parse_age(&if is_bare { format!("{text}s") } else { text.to_owned() })
 }
 
 /// Parses a duration after which data is deleted. It needs a unit, because a bare number may be meant as days. Zero is
 /// rejected.
-pub(crate) fn parse_age(text: &str) -> Result<Duration, String> {
+pub fn parse_age(text: &str) -> Result<Duration, String> {
     match dwcp_config::parse_duration(text) {
         Ok(Duration::ZERO) => Err("must be greater than zero".to_owned()),
         result => result,

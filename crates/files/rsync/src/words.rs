@@ -1,11 +1,25 @@
-//! Rewrites the few spellings of rsync that clap would read differently, before the command line is parsed.
+//! Rewrites the words of a command line before they are parsed. The first word is always the program's name.
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 
+/// Turns a call of `rsync` into the equivalent call of `dwcp sync`.
+pub fn insert_sync(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let falls_back = std::env::var_os("DWCP_RSYNC_FALLBACK").is_none_or(|value| value != "0");
+    let inserted = ["sync"].into_iter().chain(falls_back.then_some("--rsync-fallback"));
+    // Alone, rsync's `-h` lists all options.
+    if arguments[1..] == ["-h"] {
+        arguments[1] = "--help".into();
+    }
+    arguments.splice(1..1, inserted.map(OsString::from));
+    arguments
+}
+
+/// Rewrites the few spellings of rsync that clap would read differently.
+///
 /// - On `send` and `fetch`, `--progress` takes a value, but rsync's takes none.
 /// - On `sync`, `--timeout` is a number of seconds, and 0 means none. The last one counts. `--no-timeout` and
 ///   `--no-bwlimit` stand for the value 0, and `-h` alone asks for help.
-pub(crate) fn prepare(mut arguments: Vec<OsString>) -> Vec<OsString> {
+pub fn prepare(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(start) = subcommand(&arguments) else { return arguments };
     let is_sync = arguments[start] == "sync";
     if !is_sync && arguments[start] != "send" && arguments[start] != "fetch" {

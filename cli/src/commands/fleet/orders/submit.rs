@@ -3,7 +3,9 @@
 use std::ffi::OsStr;
 use std::time::Duration;
 
+use dwcp_abi::options::{COPY, Opt};
 use dwcp_api::{OnMiss, Order, OrderRequest, SafeguardedOrderRequest, TransferOptions};
+use dwcp_rsync::{Origin, ResolvedOptions};
 
 use super::doubt::{random_key, refusal, submission_error};
 use super::following::follow;
@@ -14,8 +16,6 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
 use crate::remote_path::Remote;
-use crate::rsync_options::{COPY, Opt, Resolved};
-use crate::sync::Origin;
 
 pub(crate) async fn copy(context: &Context, arguments: &CopyOrder) -> Result<Code, CliError> {
     let Place { member, path } = Place::parse(&arguments.destination)?;
@@ -35,7 +35,7 @@ pub(crate) async fn create_release(context: &Context, arguments: &CreateRelease)
     let CreateRelease { source, to, into, watch, delivery } = arguments;
     let refused =
         [Opt::Delete, Opt::DeleteExcluded, Opt::MaxDelete, Opt::Backup, Opt::BackupDir, Opt::KeepDirlinks];
-    let settings = &delivery.rsync.0;
+    let settings = &delivery.rsync;
     if let Some(option) = refused.into_iter().find(|option| settings.has(*option)) {
         let name = option.row().long;
         return Err(CliError::usage(format!(
@@ -112,9 +112,9 @@ fn delivery_request(
     into: String,
     options: &Delivery,
 ) -> Result<SafeguardedOrderRequest, CliError> {
-    let mut resolved = options.rsync.0.resolve_for_order(COPY)?;
+    let mut resolved = options.rsync.resolve_for_order(COPY)?;
     let path = select(&mut resolved, source.path.into_bytes(), Origin::Export)?;
-    let Resolved { options: transfer, safeguards, sync, .. } = resolved;
+    let ResolvedOptions { options: transfer, safeguards, sync, .. } = resolved;
     let request = OrderRequest {
         source: source.member,
         path: String::from_utf8_lossy(&path).into_owned(),
@@ -136,8 +136,12 @@ fn delivery_request(
 }
 
 /// Applies `--files-from` and `--relative` to an order's only source, and returns the path that the order names.
-pub(crate) fn select(resolved: &mut Resolved, source: Vec<u8>, origin: Origin) -> Result<Vec<u8>, CliError> {
-    let directories = crate::sync::select(resolved, vec![source], origin)?;
+pub(crate) fn select(
+    resolved: &mut ResolvedOptions,
+    source: Vec<u8>,
+    origin: Origin,
+) -> Result<Vec<u8>, CliError> {
+    let directories = resolved.select(vec![source], origin)?;
     let [directory] = <[Vec<u8>; 1]>::try_from(directories).map_err(|_| {
         CliError::usage("an order has one source directory, so the list must have paths, and none with `/./`")
     })?;
@@ -150,7 +154,7 @@ async fn submit(
     options: &Delivery,
 ) -> Result<Code, CliError> {
     let client = context.client_with_timeout(SUBMIT_TIMEOUT)?;
-    if options.rsync.0.has(Opt::DryRun) {
+    if options.rsync.has(Opt::DryRun) {
         let quote = client.quote_safeguarded_order(request).await.map_err(refusal)?;
         let code = deadlines::report_quote(context, &quote, request.best_effort)?;
         for warning in quote.warnings.iter().filter(|_| !context.json) {

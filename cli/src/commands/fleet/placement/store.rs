@@ -3,11 +3,13 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, Instant};
 
+use dwcp_abi::options::{FETCH_DATASET, STORE};
 use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{
     CopyState, Dataset, DatasetState, ExtendedDatasetFetch, ExtendedStoreRequest, OrderPartState, OrderState,
     Problem, StoreRequest,
 };
+use dwcp_rsync::Origin;
 
 use super::{CHANGE_TIMEOUT, POLL_INTERVAL, SCAN_TIMEOUT, print, text};
 use crate::arguments::{Fetch, OrderFollowing, Store};
@@ -17,13 +19,11 @@ use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::progress::Display;
 use crate::remote_path::local;
-use crate::rsync_options::{FETCH_DATASET, STORE};
 use crate::signals::Interrupts;
-use crate::sync::Origin;
 use crate::{bwlimit, units};
 
 pub(crate) async fn store(context: &Context, arguments: &Store) -> Result<Code, CliError> {
-    let mut resolved = arguments.rsync.0.resolve_for_order(STORE)?;
+    let mut resolved = arguments.rsync.resolve_for_order(STORE)?;
     let path = orders::select(&mut resolved, arguments.path.as_bytes().to_vec(), Origin::FileSystem)?;
     let request = StoreRequest {
         path: absolute(OsStr::from_bytes(&path))?,
@@ -151,7 +151,7 @@ pub(crate) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
         return Err(CliError::usage("a data set is fetched whole, into a directory")
             .with_hint("omit --streams, --by and --idempotency-key, and name a directory"));
     }
-    let resolved = job.rsync.0.resolve_for_order(FETCH_DATASET)?;
+    let resolved = job.rsync.resolve_for_order(FETCH_DATASET)?;
     let mut request = ExtendedDatasetFetch::default();
     request.into = absolute(destination)?;
     request.priority = job.priority;

@@ -1,12 +1,13 @@
 //! Arguments of `sync`, `ls` and `check`.
 use std::ffi::OsString;
 
-use clap::{ArgAction, Args, Subcommand};
+use clap::{ArgAction, Args};
+use dwcp_abi::options::{CHECK, SYNC};
 use dwcp_api::Priority;
+use dwcp_terminal::priority::priority_parser;
+use dwcp_terminal::units::parse_duration;
 
-use super::transfers::priority_parser;
-use crate::rsync_options::{CHECK, RsyncOptions, SYNC};
-use crate::units::parse_duration;
+use super::RsyncOptions;
 
 /// Arguments of `sync`.
 #[derive(Debug, Args)]
@@ -19,7 +20,7 @@ use crate::units::parse_duration;
     after_help = "For deadlines, standard input and data sets, use `dwcp send` and `dwcp fetch`.",
     after_long_help = SYNC_AFTER_HELP
 )]
-pub(crate) struct Sync {
+pub struct SyncArguments {
     /// The sources, then the destination. HOST is a configured peer if there is one of that name, and otherwise is
     /// reached with ssh; see --route. SRC/ means the contents of SRC. A source without a destination is listed
     #[arg(value_name = "SRC|DEST", value_hint = clap::ValueHint::AnyPath)]
@@ -58,33 +59,9 @@ pub(crate) struct Sync {
     pub(crate) rsync: RsyncOptions<SYNC>,
 }
 
-/// Arguments of `watches`.
-#[derive(Debug, Args)]
-pub(crate) struct Watches {
-    #[command(subcommand)]
-    pub(crate) command: Option<WatchesCommand>,
-}
-
-/// Subcommands of `watches`.
-#[derive(Debug, Clone, Copy, Subcommand)]
-pub(crate) enum WatchesCommand {
-    /// List the stored watches with their state, last change and last error (the default)
-    List,
-    /// Start a watch that a restore has paused
-    Resume {
-        /// Watch ID
-        id: u64,
-    },
-    /// Remove a watch and cancel its transfer; the destination stays as it is
-    Remove {
-        /// Watch ID
-        id: u64,
-    },
-}
-
 /// Arguments of `ls`.
 #[derive(Debug, Args)]
-pub(crate) struct Ls {
+pub struct LsArguments {
     /// PEER: lists the exports that this node may use, and PEER:PATH a directory or a file in one. Any other host is
     /// reached with ssh
     #[arg(value_name = "HOST:[PATH]")]
@@ -95,7 +72,7 @@ pub(crate) struct Ls {
 
 /// Arguments of `check`.
 #[derive(Debug, Args)]
-pub(crate) struct Check {
+pub struct CheckArguments {
     /// A directory or a file, local or as HOST:PATH
     #[arg(value_name = "FIRST", value_hint = clap::ValueHint::AnyPath)]
     pub(crate) first: OsString,

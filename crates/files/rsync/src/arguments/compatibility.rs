@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn every_option_that_sync_ignores_has_a_reason() {
-        for row in super::super::rows(SYNC).filter(|row| row.sets.is_empty()) {
+        for row in crate::arguments::parser::rows(SYNC).filter(|row| row.sets.is_empty()) {
             assert!(!row.help.is_empty(), "--{}", row.long);
         }
     }

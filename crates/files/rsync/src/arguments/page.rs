@@ -9,7 +9,7 @@ use super::compatibility::{IGNORED, REFUSED};
 /// The page's text is written by hand. Each of its tables is replaced.
 #[test]
 fn the_page_of_options_is_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/options.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/options.md");
     let found = std::fs::read_to_string(path).unwrap();
     let mut tables =
         [table("Commands", commands), table("Oldest release", release), unsupported()].into_iter();
@@ -21,7 +21,7 @@ fn the_page_of_options_is_current() {
     }
     assert!(
         found == page,
-        "docs/options.md is out of date: DWCP_BLESS=1 cargo test --bin dwcp page_of_options"
+        "docs/options.md is out of date: DWCP_BLESS=1 cargo test -p dwcp-rsync page_of_options"
     );
 }
 

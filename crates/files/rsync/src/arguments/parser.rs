@@ -1,82 +1,26 @@
 //! The options that transfers and orders share with rsync. As in rsync, their order matters: a later
 //! `--no-OPTION` undoes an earlier option, and filter rules apply in order. clap's derive would lose that order, so the
 //! options are defined by a [table](dwcp_abi::options).
-mod compatibility;
-mod lists;
-mod orders;
-#[cfg(test)]
-mod page;
-mod prepare;
-mod request;
-mod rules;
-mod super_user;
-mod values;
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{OsStr, OsString};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::sync::LazyLock;
 
 use clap::builder::OsStringValueParser;
 use clap::error::{Error, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-pub(crate) use dwcp_abi::options::{CHECK, COPY, FETCH_DATASET, Opt, SEND, STORE, SYNC};
-use dwcp_abi::options::{Kind, Row};
+use dwcp_abi::options::{CHECK, COPY, Kind, Opt, Row, SEND, STORE, SYNC};
 
-use compatibility::{IGNORED, REFUSED, SYNONYMS};
-pub(crate) use prepare::{prepare, subcommand};
-pub(crate) use request::Resolved;
-pub(crate) use super_user::without_fake_super;
-pub(crate) use values::bandwidth_limit;
+use super::ParsedOptions;
+use super::compatibility::{IGNORED, REFUSED, SYNONYMS};
 
 /// The options of a command line. `COMMAND` is [`SYNC`], [`SEND`], [`CHECK`], [`COPY`] or [`STORE`].
 #[derive(Debug, Clone, Default)]
-pub(crate) struct RsyncOptions<const COMMAND: u8>(pub(crate) Settings);
+pub struct RsyncOptions<const COMMAND: u8>(pub(crate) ParsedOptions);
 
-/// The switches that are set in the end, and all values in order.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Settings {
-    /// rsync's defaults apply.
-    is_sync: bool,
-    switches: BTreeSet<Opt>,
-    /// The switches that a `--no-OPTION` has turned off.
-    negated: BTreeSet<Opt>,
-    values: Vec<(Opt, OsString)>,
-    /// Each switch, once for each time that it was given since its last `--no-OPTION`.
-    repeats: Vec<Opt>,
-    /// The content of `--files-from`, if it names a file on another host.
-    pub(crate) remote_list: Option<Vec<u8>>,
-}
-
-impl Settings {
+impl<const COMMAND: u8> RsyncOptions<COMMAND> {
     /// Whether a switch is set, or an option with a value was given.
-    pub(crate) fn has(&self, option: Opt) -> bool {
-        self.switches.contains(&option) || self.value(option).is_some()
-    }
-
-    /// How often a switch was given, as in `-ii`.
-    pub(crate) fn count(&self, switch: Opt) -> usize {
-        self.repeats.iter().filter(|given| **given == switch).count()
-    }
-
-    /// Whether `--no-OPTION` was given, even if the option follows it.
-    pub(crate) fn was_negated(&self, switch: Opt) -> bool {
-        self.negated.contains(&switch)
-    }
-
-    /// The last value of an option.
-    pub(crate) fn value(&self, option: Opt) -> Option<&OsStr> {
-        self.all(option).last()
-    }
-
-    /// All values of an option, in order.
-    pub(crate) fn all(&self, option: Opt) -> impl Iterator<Item = &OsStr> {
-        self.values.iter().filter(move |(given, _)| *given == option).map(|(_, value)| value.as_os_str())
-    }
-
-    /// The same settings with further switches, as if they had been typed.
-    pub(crate) fn with(mut self, switches: &[Opt]) -> Self {
-        self.switches.extend(switches);
-        self
+    pub fn has(&self, option: Opt) -> bool {
+        self.0.has(option)
     }
 }
 
@@ -88,7 +32,7 @@ static NEGATIONS: LazyLock<BTreeMap<Names, (String, Option<String>)>> = LazyLock
 type Names = (&'static str, Option<char>);
 
 /// The rows that a command parses. An order parses all those of `send`, so that it can refuse one with a reason.
-fn rows(command: u8) -> impl Iterator<Item = &'static Row> {
+pub(super) fn rows(command: u8) -> impl Iterator<Item = &'static Row> {
     let parser = if is_order(command) { SEND } else { command };
     let all = Opt::ALL.iter().map(|option| option.row()).chain(SYNONYMS).chain(IGNORED);
     all.filter(move |row| row.commands & parser != 0)
@@ -168,23 +112,24 @@ impl<const COMMAND: u8> FromArgMatches for RsyncOptions<COMMAND> {
             }
         }
         given.sort_by_key(|(place, ..)| *place);
-        let mut settings = Settings { is_sync: matches!(COMMAND, SYNC | CHECK), ..Settings::default() };
-        if !settings.is_sync {
-            settings.switches.extend([Opt::Recursive, Opt::Links, Opt::Perms, Opt::Times]);
+        let mut parsed =
+            ParsedOptions { is_sync: matches!(COMMAND, SYNC | CHECK), ..ParsedOptions::default() };
+        if !parsed.is_sync {
+            parsed.switches.extend([Opt::Recursive, Opt::Links, Opt::Perms, Opt::Times]);
         }
         for (_, row, is_negated, value) in given {
             if row.kind != Kind::Switch {
-                settings.values.extend(row.sets.iter().map(|option| (*option, value.clone())));
+                parsed.values.extend(row.sets.iter().map(|option| (*option, value.clone())));
             } else if is_negated {
-                settings.switches.retain(|switch| !row.sets.contains(switch));
-                settings.repeats.retain(|switch| !row.sets.contains(switch));
-                settings.negated.extend(row.sets);
+                parsed.switches.retain(|switch| !row.sets.contains(switch));
+                parsed.repeats.retain(|switch| !row.sets.contains(switch));
+                parsed.negated.extend(row.sets);
             } else {
-                settings.switches.extend(row.sets);
-                settings.repeats.extend(row.sets);
+                parsed.switches.extend(row.sets);
+                parsed.repeats.extend(row.sets);
             }
         }
-        Ok(Self(settings))
+        Ok(Self(parsed))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {

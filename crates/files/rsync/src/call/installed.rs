@@ -8,13 +8,13 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
 
+use dwcp_terminal::exit::{CliError, Code};
+use dwcp_terminal::output::{self, plain};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::line::Line;
-use crate::exit::{CliError, Code};
-use crate::output::{self, plain};
-use crate::read_once;
+use crate::plan::read_once;
 
 /// Runs the installed rsync with this command line, after a note if there is a `reason`. It returns only on failure.
 pub(super) fn run(line: &Line, reason: Option<&str>) -> CliError {

@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use clap::{Arg, Args as _, Command};
 
-use crate::arguments::{Global, Sync};
+use crate::arguments::SyncArguments;
 
 /// The arguments of one call, in order.
 pub(super) struct Line(Vec<Argument>);
@@ -26,8 +26,8 @@ enum Kind {
 }
 
 impl Line {
-    pub(super) fn of(words: &[OsString]) -> Self {
-        let mut command = Sync::augment_args(Global::augment_args(Command::new("sync")));
+    pub(super) fn of(words: &[OsString], add_global_options: fn(Command) -> Command) -> Self {
+        let mut command = SyncArguments::augment_args(add_global_options(Command::new("sync")));
         command.build();
         let has_value = |option: &&Arg| option.get_num_args().is_some_and(|count| count.min_values() > 0);
         let valued: Vec<&Arg> = command.get_opts().filter(has_value).collect();
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     fn line(text: &str) -> Line {
-        Line::of(&text.split(' ').map(OsString::from).collect::<Vec<_>>())
+        Line::of(&text.split(' ').map(OsString::from).collect::<Vec<_>>(), |command| command)
     }
 
     #[test]

@@ -7,37 +7,45 @@ mod line;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use crate::exit::{CliError, Code};
-use crate::output::{self, plain};
-use crate::sync::{LogFile, Place, marked};
-use crate::{multicall, rsync_options};
+use clap::{Args, Command};
+use dwcp_terminal::exit::{CliError, Code};
+use dwcp_terminal::output::{self, plain};
+
+use crate::output::{LogFile, last_line, marked, rsync_status};
+use crate::plan::Place;
+use crate::{mode, words};
 use line::Line;
 
 /// One call of `dwcp sync`, under any name.
-pub(crate) struct Call {
+pub struct Call {
     /// The arguments without the program's name and without `sync`.
     words: Vec<OsString>,
+    /// Defines the options that `dwcp` accepts with any subcommand.
+    add_global_options: fn(Command) -> Command,
 }
 
 impl Call {
     /// Returns `None` if the arguments, which start with the program's name, are for another subcommand.
-    pub(crate) fn of(arguments: &[OsString]) -> Option<Self> {
-        let position =
-            rsync_options::subcommand(arguments).filter(|position| arguments[*position] == "sync")?;
-        Some(Self { words: [&arguments[1..position], &arguments[position + 1..]].concat() })
+    /// `Global` defines the options of all subcommands, whose values must not be taken for operands.
+    pub fn of<Global: Args>(arguments: &[OsString]) -> Option<Self> {
+        let position = words::subcommand(arguments).filter(|position| arguments[*position] == "sync")?;
+        Some(Self {
+            words: [&arguments[1..position], &arguments[position + 1..]].concat(),
+            add_global_options: Global::augment_args,
+        })
     }
 
     /// Replaces this process with the installed rsync if the command line involves rsync's own protocol.
-    pub(crate) fn hand_over_protocol(&self) -> Result<(), CliError> {
+    pub fn hand_over_protocol(&self) -> Result<(), CliError> {
         // Most command lines have no such word, and are not worth a second analysis.
         let is_candidate =
             |word: &OsString| word == "--server" || word == "--daemon" || Place::is_daemon(word);
         if !self.words.iter().any(is_candidate) {
             return Ok(());
         }
-        let line = Line::of(&self.words);
+        let line = Line::of(&self.words, self.add_global_options);
         // A client or a service manager expects rsync itself here. It gets no note, because rsync would print none.
-        if multicall::is_rsync() && (line.has("server") || line.has("daemon")) {
+        if mode::is_rsync() && (line.has("server") || line.has("daemon")) {
             return Err(installed::run(&line, None));
         }
         match line.operands().find(|operand| Place::is_daemon(operand)) {
@@ -52,12 +60,12 @@ impl Call {
 
     /// Reports how the command has ended, and returns its exit code. If the far end has no DWCP, the installed rsync may
     /// replace this process instead.
-    pub(crate) fn end(&self, ended: Result<Code, CliError>, is_json: bool) -> ExitCode {
+    pub fn end(&self, ended: Result<Code, CliError>, is_json: bool) -> ExitCode {
         let mut failure = ended.map_or_else(|failure| failure, |code| CliError::new(code, ""));
         if failure.code == Code::Ok {
             return ExitCode::SUCCESS;
         }
-        let line = Line::of(&self.words);
+        let line = Line::of(&self.words, self.add_global_options);
         // These codes arise only before the far end has answered, so nothing has been changed yet.
         if matches!(failure.code, Code::NoFarProgram | Code::NoFarNode) && line.allows_fallback() {
             let obstacle = installed::run(&line, Some("the far end has no DWCP"));
@@ -69,12 +77,12 @@ impl Call {
             failure.hint =
                 Some(Vec::from_iter(tips.chain(["`dwcp sync --help` lists the options"])).join("; "));
         }
-        let status = if multicall::is_rsync() { failure.code.as_rsync() } else { failure.code.as_dwcp() };
+        let status = if mode::is_rsync() { rsync_status(failure.code) } else { failure.code.as_dwcp() };
         let fix = failure.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
         let cause = (!failure.message.is_empty())
             .then(|| marked(&format!("{}{fix}", failure.message), failure.cause.as_deref(), failure.code));
         let lines = cause.into_iter().chain([last_line(failure.code, status)]);
-        if multicall::is_rsync() && !is_json {
+        if mode::is_rsync() && !is_json {
             lines.clone().for_each(|line| output::error(&line));
         } else {
             failure.print(is_json);
@@ -84,29 +92,4 @@ impl Call {
         }
         ExitCode::from(status)
     }
-}
-
-/// rsync's last line after a failure. Backup scripts search the log for its beginning. The descriptions are those of
-/// rsync(1), "EXIT VALUES", in the wording of rsync's messages.
-fn last_line(code: Code, status: u8) -> String {
-    let description = match code.as_rsync() {
-        1 => "syntax or usage error",
-        3 => "errors selecting input/output files, dirs",
-        5 => "error starting client-server protocol",
-        11 => "error in file IO",
-        12 => "error in rsync protocol data stream",
-        14 => "error in IPC code",
-        20 => "received SIGINT, SIGTERM, or SIGHUP",
-        23 => "some files/attrs were not transferred (see previous errors)",
-        24 => {
-            return format!(
-                "rsync warning: some files vanished before they could be transferred (code {status})"
-            );
-        }
-        25 => "the --max-delete limit stopped deletions",
-        30 => "timeout in data send/receive",
-        127 => "remote command not found",
-        _ => "unexplained error",
-    };
-    format!("rsync error: {description} (code {status})")
 }

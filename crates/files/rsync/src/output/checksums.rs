@@ -9,17 +9,6 @@ use dwcp_api::{ItemAction, ItemKind, PathText, ReportItem, Transfer};
 use md5::{Digest as _, Md5};
 
 use super::items::Flow;
-use crate::exit::CliError;
-use crate::rsync_options::{Opt, Settings};
-
-/// Refuses options that ask for another kind of sum.
-pub(super) fn check_choice(settings: &Settings) -> Result<(), CliError> {
-    let choice = settings.value(Opt::ChecksumChoice).map(|choice| choice.to_string_lossy().to_lowercase());
-    if choice.is_none_or(|choice| choice.split(',').all(|name| name == "md5" || name == "auto")) {
-        return Ok(());
-    }
-    Err(CliError::usage("%C prints only MD5 sums; omit --checksum-choice"))
-}
 
 /// As in rsync, a file has a sum only if it was transferred, or with `--checksum`.
 pub(super) fn of(item: &ReportItem, transfer: &Transfer, flow: Flow) -> Option<String> {

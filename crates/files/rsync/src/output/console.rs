@@ -2,41 +2,33 @@
 use std::io::Write as _;
 use std::sync::Once;
 
-use crate::context::Context;
-use crate::exit::CliError;
-use crate::output::{self, plain};
-use crate::rsync_options::{Opt, Settings};
+use dwcp_terminal::exit::CliError;
+use dwcp_terminal::output;
+
+/// The global options of `dwcp` that decide how much is printed.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Verbosity {
+    /// The number of `-v`.
+    pub level: u8,
+    /// Only results and errors are printed.
+    pub is_quiet: bool,
+    /// One JSON object replaces the text.
+    pub is_json: bool,
+}
 
 /// Where and how text is written.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Console {
-    uses_stderr: bool,
-    has_8_bits: bool,
+pub(crate) struct Console {
+    pub(crate) verbosity: Verbosity,
+    pub(crate) uses_stderr: bool,
+    pub(crate) has_8_bits: bool,
     /// The command changes nothing, so its output is its only result.
-    is_result: bool,
+    pub(crate) is_result: bool,
 }
 
 impl Console {
-    pub(super) fn new(settings: &Settings) -> Result<Self, CliError> {
-        let mode = settings.value(Opt::Stderr).map(|mode| plain(&mode.to_string_lossy()));
-        // rsync accepts any abbreviation. All messages pass through the client, so two of its modes are the same.
-        let uses_stderr = match mode.as_deref() {
-            None => settings.has(Opt::MessagesToStderr),
-            Some(mode) if "errors".starts_with(mode) || "client".starts_with(mode) => false,
-            Some(mode) if "all".starts_with(mode) => true,
-            Some(mode) => {
-                return Err(CliError::usage(format!("--stderr: '{mode}' is not errors, all or client")));
-            }
-        };
-        Ok(Self {
-            uses_stderr,
-            has_8_bits: settings.has(Opt::EightBitOutput),
-            is_result: settings.has(Opt::DryRun),
-        })
-    }
-
-    pub(super) fn print(self, context: &Context, text: &str) -> Result<(), CliError> {
-        if context.quiet || context.json {
+    pub(super) fn print(self, text: &str) -> Result<(), CliError> {
+        if self.verbosity.is_quiet || self.verbosity.is_json {
             return Ok(());
         }
         let bytes = if self.has_8_bits { with_8_bits(text) } else { text.into() };

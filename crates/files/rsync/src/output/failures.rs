@@ -1,28 +1,64 @@
-//! Names the failures of a transfer in DWCP's or rsync's form, and chooses the exit code.
+//! Names the failures of a transfer in DWCP's or rsync's form.
 use std::collections::HashSet;
 
-use dwcp_api::{
-    Cause, CauseKind, CauseSide, DetailedReport, PathText, Transfer, TransferFailure, TransferState,
-};
+use dwcp_api::{Cause, CauseKind, CauseSide, PathText, Transfer, TransferFailure, TransferState};
+use dwcp_terminal::exit::Code;
+use dwcp_terminal::output::{self, plain};
 use nix::errno::Errno;
 
-use super::follow::Ended;
-use crate::exit::Code;
-use crate::multicall;
-use crate::output::{self, plain};
+use super::exit_status::rsync_status;
+use crate::mode;
 
 /// Something that did not arrive.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Failure {
+pub struct Failure {
     path: Option<String>,
     message: String,
-    pub(super) cause: Cause,
+    /// The reason, in a form that code can examine.
+    pub cause: Cause,
     is_left_out: bool,
 }
 
 impl Failure {
+    /// Each entry that did not arrive, and then the error that ended the transfer.
+    pub fn all_of(transfer: &Transfer) -> Vec<Self> {
+        let mut seen = HashSet::new();
+        // An entry that blocks a directory causes the same error for everything inside it.
+        let mut failures: Vec<_> = transfer
+            .failures
+            .iter()
+            .zip(&transfer.failure_causes)
+            .map(|(entry, cause)| Self::of_entry(entry, cause))
+            .filter(|failure| seen.insert(failure.text()))
+            .collect();
+        let unnamed = transfer.counts.failures.saturating_sub(transfer.failures.len() as u64);
+        if unnamed > 0 && !failures.is_empty() {
+            let is_left_out = failures.iter().all(|failure| failure.is_left_out);
+            failures.push(Self {
+                is_left_out,
+                ..Self::general(CauseKind::Unknown.into(), format!("and {unnamed} more"))
+            });
+        }
+        let overall = match transfer.state {
+            TransferState::Failed => transfer.cause.clone().zip(transfer.error.as_deref().map(plain)),
+            TransferState::Cancelled => {
+                Some((CauseKind::Cancelled.into(), format!("transfer {} was cancelled", transfer.id)))
+            }
+            _ => None,
+        };
+        // If no entry has arrived, the error repeats the first failure, and may spell its path differently.
+        let is_listed = |cause: &Cause| cause.path.is_some() && transfer.failure_causes.contains(cause);
+        if let Some((cause, message)) = overall
+            && !seen.contains(&message)
+            && !is_listed(&cause)
+        {
+            failures.push(Self::general(cause, message));
+        }
+        failures
+    }
+
     /// A failure that does not belong to one entry.
-    pub(super) fn general(cause: Cause, message: String) -> Self {
+    fn general(cause: Cause, message: String) -> Self {
         Self { path: None, message, cause, is_left_out: false }
     }
 
@@ -35,11 +71,12 @@ impl Failure {
         }
     }
 
-    pub(super) fn text(&self) -> String {
+    /// The path, if there is one, and the message.
+    pub fn text(&self) -> String {
         self.path.as_ref().map_or_else(|| self.message.clone(), |path| format!("{path}: {}", self.message))
     }
 
-    fn is_lack_of_space(&self) -> bool {
+    pub(super) fn is_lack_of_space(&self) -> bool {
         matches!(errno_of(&self.cause), Some(Errno::ENOSPC | Errno::EDQUOT))
     }
 
@@ -51,71 +88,19 @@ impl Failure {
     pub(super) fn as_rsync(&self, code: Code) -> String {
         match &self.path {
             _ if !self.is_left_out => marked(&self.text(), Some(&self.cause), code),
-            _ if code != Code::Vanished && !multicall::is_rsync() => self.as_dwcp(),
+            _ if code != Code::Vanished && !mode::is_rsync() => self.as_dwcp(),
             Some(path) => format!("file has vanished: \"{path}\""),
             None => format!("file has vanished: \"{}\"", self.message),
         }
     }
 
     pub(super) fn print(&self, code: Code) {
-        output::error(&if multicall::is_rsync() {
+        output::error(&if mode::is_rsync() {
             self.as_rsync(code)
         } else {
             format!("dwcp: {}", self.as_dwcp())
         });
     }
-}
-
-/// Moves the failures of a report into its transfer, whose result has only the first ones.
-pub(super) fn complete(transfer: &mut Transfer, report: &mut DetailedReport) {
-    fn key(entry: &TransferFailure) -> &[u8] {
-        entry.path.as_ref().map_or(entry.error.as_bytes(), PathText::as_bytes)
-    }
-    let is_final = |attempt| attempt == transfer.attempt && transfer.state != TransferState::Done;
-    let reported = report.failures.drain(..).zip(report.failure_causes.drain(..));
-    let reported = reported.filter(|(failure, _)| is_final(failure.attempt));
-    let reported: Vec<_> = reported.map(|(failure, cause)| (failure.entry, cause)).collect();
-    let named: HashSet<_> = reported.iter().map(|(entry, _)| key(entry)).collect();
-    let listed = transfer.failures.drain(..).zip(transfer.failure_causes.drain(..));
-    let others: Vec<_> = listed.filter(|(entry, _)| !named.contains(key(entry))).collect();
-    (transfer.failures, transfer.failure_causes) = reported.into_iter().chain(others).unzip();
-}
-
-/// Each entry that did not arrive, and then the error that ended the transfer.
-pub(super) fn of(transfer: &Transfer) -> Vec<Failure> {
-    let mut seen = HashSet::new();
-    // An entry that blocks a directory causes the same error for everything inside it.
-    let mut failures: Vec<_> = transfer
-        .failures
-        .iter()
-        .zip(&transfer.failure_causes)
-        .map(|(entry, cause)| Failure::of_entry(entry, cause))
-        .filter(|failure| seen.insert(failure.text()))
-        .collect();
-    let unnamed = transfer.counts.failures.saturating_sub(transfer.failures.len() as u64);
-    if unnamed > 0 && !failures.is_empty() {
-        let is_left_out = failures.iter().all(|failure| failure.is_left_out);
-        failures.push(Failure {
-            is_left_out,
-            ..Failure::general(CauseKind::Unknown.into(), format!("and {unnamed} more"))
-        });
-    }
-    let overall = match transfer.state {
-        TransferState::Failed => transfer.cause.clone().zip(transfer.error.as_deref().map(plain)),
-        TransferState::Cancelled => {
-            Some((CauseKind::Cancelled.into(), format!("transfer {} was cancelled", transfer.id)))
-        }
-        _ => None,
-    };
-    // If no entry has arrived, the error repeats the first failure, and may spell its path differently.
-    let is_listed = |cause: &Cause| cause.path.is_some() && transfer.failure_causes.contains(cause);
-    if let Some((cause, message)) = overall
-        && !seen.contains(&message)
-        && !is_listed(&cause)
-    {
-        failures.push(Failure::general(cause, message));
-    }
-    failures
 }
 
 /// The notes that `--super` turns into failures.
@@ -127,7 +112,7 @@ pub(super) fn lost_owners(transfer: &Transfer) -> impl Iterator<Item = Failure> 
 
 /// The first file for which the receiver had no space.
 pub(super) fn first_without_space(transfer: &Transfer) -> Option<PathText> {
-    let cause = of(transfer).into_iter().find(Failure::is_lack_of_space)?.cause;
+    let cause = Failure::all_of(transfer).into_iter().find(Failure::is_lack_of_space)?.cause;
     // If no single file is at fault, the destination itself is listed.
     cause.path.or_else(|| PathText::new(".").ok())
 }
@@ -141,7 +126,7 @@ pub(crate) fn marked(message: &str, cause: Option<&Cause>, code: Code) -> String
     // The cause supplies the role and the error. The message is only searched in order not to print them twice.
     let message = message.strip_suffix(" (at the sender)").filter(|_| is_at_sender).unwrap_or(&message);
     let Some(errno) = cause.and_then(errno_of) else {
-        return format!("rsync: {role}{message} (code {})", code.as_rsync());
+        return format!("rsync: {role}{message} (code {})", rsync_status(code));
     };
     let error = errno.desc();
     let number = errno as i32;
@@ -154,45 +139,6 @@ pub(crate) fn marked(message: &str, cause: Option<&Cause>, code: Code) -> String
         "" => format!("rsync: {role}{action}: {error} ({number})"),
         fix => format!("rsync: {role}{action} ({fix}): {error} ({number})"),
     }
-}
-
-/// rsync's exit code for the outcome.
-pub(super) fn exit_code(ended: &Ended) -> Code {
-    let summary = ended.report.as_ref().and_then(|report| report.summary);
-    let causes = || ended.transfer.failure_causes.iter().chain(&ended.transfer.cause);
-    let has = |kind| causes().any(|cause| cause.kind == kind);
-    match (ended.transfer.state, summary) {
-        (TransferState::Done, _) => Code::Ok,
-        _ if has(CauseKind::CannotMakeRoom) => Code::FileIo,
-        // A move that deletes first counts the limit as an error, so that its sender keeps the sources.
-        (_, Some(summary))
-            if summary.errors == 1 && !summary.over_max_delete && has(CauseKind::MaxDelete) =>
-        {
-            Code::MaxDelete
-        }
-        _ if multicall::is_rsync() && is_disk_failure(ended) => Code::FileIo,
-        (TransferState::Partial | TransferState::Failed, Some(summary)) => {
-            // The removal of source files can fail after the summary is written.
-            let explained = summary.vanished + u64::from(summary.over_max_delete);
-            if summary.errors > 0 || ended.transfer.counts.failures > explained || explained == 0 {
-                Code::SyncPartial
-            } else if summary.vanished > 0 {
-                Code::Vanished
-            } else {
-                Code::MaxDelete
-            }
-        }
-        (TransferState::Partial, None) => Code::SyncPartial,
-        _ => Code::General,
-    }
-}
-
-/// Whether rsync would have stopped with an error in file I/O: the disk is full, or the destination cannot be used.
-fn is_disk_failure(ended: &Ended) -> bool {
-    let transfer = &ended.transfer;
-    let has_summary = ended.report.as_ref().is_some_and(|report| report.summary.is_some());
-    of(transfer).iter().any(Failure::is_lack_of_space)
-        || transfer.state == TransferState::Failed && !has_summary
 }
 
 /// The error that rsync would have met. The receiver checks the free space before it writes a large file, so that failure

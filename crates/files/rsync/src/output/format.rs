@@ -3,15 +3,14 @@
 use std::time::SystemTime;
 
 use dwcp_api::{ItemAction, ReportItem, Timestamp};
+use dwcp_terminal::clock;
+use dwcp_terminal::exit::CliError;
 
 use super::items::{self, Flow};
-use crate::deadline;
-use crate::exit::CliError;
-use crate::rsync_options::{Opt, Settings};
 
 /// A parsed format.
 #[derive(Debug)]
-pub(super) struct Format(Vec<Token>);
+pub(crate) struct Format(Vec<Token>);
 
 #[derive(Debug)]
 enum Token {
@@ -31,7 +30,7 @@ struct Escape {
 
 impl Format {
     /// Parses the value of `option`. As in rsync, an unknown escape stands for itself.
-    pub(super) fn parse(option: &str, mut text: &str) -> Result<Self, CliError> {
+    pub(crate) fn parse(option: &str, mut text: &str) -> Result<Self, CliError> {
         let mut tokens = Vec::new();
         while let Some((before, after)) = text.split_once('%') {
             tokens.push(Token::Text(before.to_owned()));
@@ -115,15 +114,11 @@ impl Escape {
 
 /// The level of `--human-readable`: 0 is plain digits, 1 groups them, and 2 and 3 use units of 1000 and 1024.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Notation(usize);
+pub(crate) struct Notation(pub(crate) usize);
 
 impl Notation {
     pub(super) const PLAIN: Self = Self(0);
     pub(super) const GROUPED: Self = Self(1);
-
-    pub(super) fn of(settings: &Settings) -> Self {
-        Self(settings.count(Opt::HumanReadable) + usize::from(!settings.was_negated(Opt::HumanReadable)))
-    }
 
     pub(super) fn size(self, bytes: u64) -> String {
         match self.0 {
@@ -170,7 +165,12 @@ fn with_unit(number: u64, base: f64) -> String {
 
 /// A time in this process's time zone.
 pub(super) fn local_time(at: Timestamp) -> String {
-    deadline::local_time(at).chars().take("2026-12-27 06:00:00".len()).collect::<String>().replace('-', "/")
+    clock::now()
+        .show(at.unix_ms())
+        .chars()
+        .take("2026-12-27 06:00:00".len())
+        .collect::<String>()
+        .replace('-', "/")
 }
 
 pub(super) fn modification_time(item: &ReportItem) -> String {

@@ -1,48 +1,26 @@
 //! How much `dwcp sync` prints: the levels of rsync's `--info`, which `-v`, `--stats` and `--progress` set too.
-use crate::exit::CliError;
-use crate::output::plain;
-use crate::rsync_options::{Opt, Settings};
+use dwcp_terminal::exit::CliError;
+use dwcp_terminal::output::plain;
 
 /// The level of each flag that has an effect. Level 0 prints nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Info {
-    pub(super) backup: u8,
-    pub(super) del: u8,
-    pub(super) flist: u8,
+pub(crate) struct Info {
+    pub(crate) backup: u8,
+    pub(crate) del: u8,
+    pub(crate) flist: u8,
     /// Level 1 lists the changed entries, and level 2 also the unchanged ones.
-    pub(super) name: u8,
-    pub(super) nonreg: u8,
+    pub(crate) name: u8,
+    pub(crate) nonreg: u8,
     /// Under the name `rsync`, level 1 describes each file, and level 2 the whole transfer.
-    pub(super) progress: u8,
-    pub(super) skip: u8,
+    pub(crate) progress: u8,
+    pub(crate) skip: u8,
     /// Level 1 prints the totals, and level 2 also the counts.
-    pub(super) stats: u8,
+    pub(crate) stats: u8,
 }
 
 impl Info {
-    /// `verbosity` is the number of `-v`. As in rsync, `--info` overrides the other options wherever it stands.
-    pub(super) fn new(settings: &Settings, verbosity: u8) -> Result<Self, CliError> {
-        let verbosity = if settings.has(Opt::NotVerbose) { 0 } else { verbosity };
-        // In rsync, `--progress` also lists the files.
-        let listing = verbosity.max((crate::multicall::is_rsync() && settings.has(Opt::Progress)).into());
-        let mut info = Self {
-            backup: verbosity.saturating_sub(1),
-            del: verbosity,
-            flist: listing,
-            name: listing,
-            nonreg: 1,
-            progress: settings.has(Opt::Progress).into(),
-            skip: verbosity.saturating_sub(1),
-            stats: if settings.has(Opt::Stats) { 2 } else { verbosity.min(1) },
-        };
-        for flags in settings.all(Opt::Info) {
-            let flags = flags.to_string_lossy().to_lowercase();
-            flags.split(',').filter(|flag| !flag.is_empty()).try_for_each(|flag| info.set(flag))?;
-        }
-        Ok(info)
-    }
-
-    fn set(&mut self, flag: &str) -> Result<(), CliError> {
+    /// Applies one flag of `--info`, such as `name2`.
+    pub(crate) fn set(&mut self, flag: &str) -> Result<(), CliError> {
         let name = flag.trim_end_matches(|character: char| character.is_ascii_digit());
         let level = if name == flag { 1 } else { flag[name.len()..].parse().unwrap_or(u8::MAX) };
         match name {
@@ -80,7 +58,7 @@ impl Info {
 }
 
 /// The answer to `--info=help`.
-pub(super) const HELP: &str = "\
+pub(crate) const INFO_HELP: &str = "\
 A digit after a flag is its level. The default is 1, and 0 turns the flag off.
 
 BACKUP     List the backups of replaced and deleted files

@@ -4,19 +4,19 @@ use std::fmt::Write as _;
 
 use dwcp_api::{ItemAction, ItemChange, ItemKind, PathText, RemarkKind, ReportItem, ReportRemark};
 
-use crate::output::plain;
-use crate::rsync_options::{Opt, Settings};
-
 /// Which end of a transfer is remote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flow {
+pub enum Flow {
+    /// Both ends are on this host.
     Local,
+    /// The destination is remote.
     Push,
+    /// The sources are remote.
     Pull,
 }
 
 /// Removes repeated items and sorts the rest: deletions first, and in each directory files before subdirectories.
-pub(super) fn arrange(items: &mut Vec<ReportItem>) {
+pub fn arrange(items: &mut Vec<ReportItem>) {
     let mut seen = HashSet::new();
     items.retain(|item| seen.insert((item.action == ItemAction::Deleted, item.path.clone())));
     items.sort_by_cached_key(|item| {
@@ -41,6 +41,18 @@ pub(super) fn attempted(path: PathText) -> ReportItem {
         size: 0,
         mtime: 0,
         target: None,
+    }
+}
+
+/// Whether the receiver had the entry already, at the destination or in a directory of `--link-dest`.
+pub(super) fn is_unchanged(item: &ReportItem) -> bool {
+    match item.action {
+        ItemAction::Updated | ItemAction::Created => item.changes.is_empty(),
+        // A hard link within the transfer has a target.
+        ItemAction::Linked => {
+            item.changes.is_empty() && (item.target.is_none() || item.kind == ItemKind::Symlink)
+        }
+        _ => false,
     }
 }
 
@@ -106,28 +118,12 @@ pub(super) fn unsafe_link(item: &ReportItem) -> String {
 }
 
 /// The names of backups, which follow from the options because the receiver does not report them.
-pub(super) struct Backups {
-    directory: String,
-    suffix: String,
+pub(crate) struct Backups {
+    pub(crate) directory: String,
+    pub(crate) suffix: String,
 }
 
 impl Backups {
-    /// Returns `None` if there are no backups, or if the items do not show which entries get one. With a basis, a new
-    /// file can look like a changed one.
-    pub(super) fn of(settings: &Settings) -> Option<Self> {
-        let given = |field| settings.value(field).map(|value| plain(&value.to_string_lossy()));
-        let directory =
-            given(Opt::BackupDir).map(|directory| format!("{}/", directory.trim_end_matches('/')));
-        let has_basis =
-            [Opt::LinkDest, Opt::CopyDest, Opt::CompareDest].into_iter().any(|field| given(field).is_some());
-        if directory.is_none() && !settings.has(Opt::Backup) || settings.has(Opt::DryRun) || has_basis {
-            return None;
-        }
-        let suffix =
-            given(Opt::Suffix).unwrap_or_else(|| if directory.is_some() { "" } else { "~" }.to_owned());
-        Some(Self { directory: directory.unwrap_or_default(), suffix })
-    }
-
     /// The line of `--info=backup` for a file that was replaced or deleted.
     pub(super) fn line(&self, item: &ReportItem) -> Option<String> {
         let has_backup = match item.action {
@@ -155,7 +151,7 @@ pub(super) fn link(item: &ReportItem) -> String {
 }
 
 /// Writes control characters and invalid UTF-8 as rsync's `\#ooo`, so that a name cannot control the terminal.
-pub(super) fn escaped(path: &PathText) -> String {
+pub fn escaped(path: &PathText) -> String {
     let mut text = String::new();
     let escape =
         |text: &mut String, bytes: &[u8]| bytes.iter().for_each(|byte| _ = write!(text, "\\#{byte:03o}"));

@@ -7,9 +7,9 @@ use std::sync::Once;
 use std::time::SystemTime;
 
 use dwcp_api::Timestamp;
+use dwcp_terminal::output::{self, plain};
 
 use super::format::local_time;
-use crate::output::{self, plain};
 
 /// A log that is open for appending. As in rsync, a log that cannot be written does not stop the transfer.
 pub(crate) struct LogFile(Option<File>);

@@ -10,7 +10,7 @@ use super::format::Notation;
 
 /// What a line of progress describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(crate) enum Scope {
     File,
     Transfer,
 }

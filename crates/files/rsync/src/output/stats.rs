@@ -1,9 +1,10 @@
 //! The lines of `--stats`, and the totals that end the output of `-v`.
 use dwcp_api::{DetailedReport, ItemAction, ItemChange, ItemKind, ReportItem, ReportSummary, Transfer};
+use dwcp_terminal::units;
 
 use super::format::Notation;
 use super::items::Flow;
-use crate::{multicall, progress, units};
+use crate::mode;
 
 /// The results of a transfer that has a complete report.
 pub(super) struct Stats<'a> {
@@ -41,7 +42,7 @@ impl Stats<'_> {
             lines.push(format!("Literal data: {} bytes", size(written_bytes - matched_bytes)));
             lines.push(format!("Matched data: {} bytes", size(matched_bytes)));
         }
-        if multicall::is_rsync() {
+        if mode::is_rsync() {
             lines.push(NO_FILE_LIST.to_owned());
             lines.push(format!("Total bytes sent: {}", size(self.sent_bytes())));
             lines.push(format!("Total bytes received: {}", size(self.received_bytes())));
@@ -69,9 +70,9 @@ impl Stats<'_> {
     fn traffic(&self) -> String {
         let wire_bytes = self.transfer.counts.bytes_wire;
         let seconds = self.transfer.elapsed_seconds;
-        if !multicall::is_rsync() {
+        if !mode::is_rsync() {
             let saved =
-                progress::savings(self.transfer).map(|saved| format!("saved {saved}\n")).unwrap_or_default();
+                units::savings(self.transfer).map(|saved| format!("saved {saved}\n")).unwrap_or_default();
             return format!(
                 "{saved}sent {} bytes in {}",
                 self.notation.size(wire_bytes),

@@ -1,17 +1,18 @@
 //! Answers `--version`, `--info=help` and `--debug=help`, which need no operands.
-use super::info;
-use crate::arguments::Sync;
-use crate::exit::CliError;
-use crate::multicall;
-use crate::rsync_options::Opt;
+use dwcp_abi::options::Opt;
+use dwcp_terminal::exit::CliError;
+
+use crate::arguments::SyncArguments;
+use crate::mode;
+use crate::output::INFO_HELP;
 
 /// The text that the arguments ask for instead of a transfer, if any.
-pub(super) fn text(arguments: &Sync) -> Result<Option<String>, CliError> {
-    let mut flags = [Opt::Info, Opt::Debug].into_iter().flat_map(|field| arguments.rsync.0.all(field));
+pub(super) fn text(arguments: &SyncArguments) -> Result<Option<String>, CliError> {
+    let mut flags = [Opt::Info, Opt::Debug].into_iter().flat_map(|option| arguments.rsync.0.all(option));
     let text = if arguments.version > 0 {
         version()
     } else if flags.any(|flags| flags.eq_ignore_ascii_case("help")) {
-        info::HELP.to_owned()
+        INFO_HELP.to_owned()
     } else {
         return Ok(None);
     };
@@ -28,7 +29,7 @@ pub(super) fn text(arguments: &Sync) -> Result<Option<String>, CliError> {
 fn version() -> String {
     let own = format!("dwcp {}", dwcp_version::WITH_COMMIT);
     let compatible = "rsync  version 3.2.7  protocol version 31";
-    let heading = match multicall::is_rsync() {
+    let heading = match mode::is_rsync() {
         true => format!("{compatible}\nThis is {own}, which accepts the options of that version."),
         false => format!("{own}, which accepts the options of\n{compatible}"),
     };

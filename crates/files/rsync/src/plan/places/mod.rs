@@ -1,19 +1,25 @@
-//! The operands of `sync`, `ls` and `check`: which are remote, and how `--relative` and `--files-from` split a source
-//! into a directory and the paths below it.
+//! The operands of `sync`, `ls` and `check`, and which of them are remote.
+pub(super) mod old_args;
+mod selections;
+
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
-use dwcp_api::PathText;
+use dwcp_api::Direction;
+use dwcp_terminal::exit::CliError;
+use dwcp_terminal::output::plain;
 
-use super::items::Flow;
-use crate::exit::CliError;
-use crate::output::plain;
+use crate::output::Flow;
+pub(super) use selections::Selections;
+pub use selections::{Origin, split_at_marker};
 
 /// `[USER@]HOST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Host {
-    pub(crate) user: Option<OsString>,
-    pub(crate) name: OsString,
+pub struct Host {
+    /// The account to log in to.
+    pub user: Option<OsString>,
+    /// A name or an address, without brackets.
+    pub name: OsString,
 }
 
 /// An operand.
@@ -70,15 +76,28 @@ fn colon_after_host(operand: &[u8]) -> Option<usize> {
 
 /// The sources and the destination of a command line.
 #[derive(Debug)]
-pub(crate) struct Operands {
+pub struct Operands {
     /// The host of all sources, or else of the destination.
-    pub(crate) host: Option<Host>,
+    pub(super) host: Option<Host>,
     pub(crate) is_pull: bool,
-    pub(crate) sources: Vec<Vec<u8>>,
-    pub(crate) destination: Vec<u8>,
+    /// The paths as typed, without their host.
+    pub sources: Vec<Vec<u8>>,
+    /// The path as typed, without its host.
+    pub destination: Vec<u8>,
 }
 
 impl Operands {
+    /// The operands of a job that only lists a place.
+    pub(super) fn for_listing(place: Place) -> Self {
+        // A listing does not look at its destination.
+        Self { host: place.host, is_pull: true, sources: vec![place.path], destination: b"/".to_vec() }
+    }
+
+    /// Whether the near node sends or fetches.
+    pub fn direction(&self) -> Direction {
+        if self.is_pull { Direction::Fetch } else { Direction::Send }
+    }
+
     pub(super) fn flow(&self) -> Flow {
         match self.host {
             Some(_) if self.is_pull => Flow::Pull,
@@ -117,89 +136,6 @@ impl Operands {
             destination: destination.path,
         })
     }
-}
-
-/// Sources as directories, each with the paths below it that are sent.
-#[derive(Debug, Default)]
-pub(crate) struct Selections {
-    /// Each ends with a slash.
-    pub(crate) directories: Vec<Vec<u8>>,
-    pub(crate) paths: Vec<Vec<PathText>>,
-}
-
-/// Where the preserved part of a path begins if the path has no `/./`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// At the root or the working directory.
-    FileSystem,
-    /// After the name of the export, as after the name of an rsync module.
-    Export,
-}
-
-impl Selections {
-    /// For `--relative`.
-    pub(crate) fn of_relative(sources: &[Vec<u8>], origin: Origin) -> Result<Self, CliError> {
-        let mut selections = Self::default();
-        for source in sources {
-            let (directory, path) = match (split_at_marker(source), source.first(), origin) {
-                (Some(parts), ..) => parts,
-                (None, Some(b'/'), Origin::FileSystem) => (&b""[..], &source[..]),
-                (None, _, Origin::FileSystem) => (&b"."[..], &source[..]),
-                (None, Some(b'/'), Origin::Export) => {
-                    return Err(CliError::usage(
-                        "--relative cannot keep the part of a path that lies above the peer's export",
-                    )
-                    .with_hint("write PEER:EXPORT/PATH, or put /./ where the kept part begins"));
-                }
-                (None, _, Origin::Export) => {
-                    source.split_at(source.iter().position(|byte| *byte == b'/').unwrap_or(source.len()))
-                }
-            };
-            selections.add(directory, path)?;
-        }
-        Ok(selections)
-    }
-
-    /// For `--files-from`.
-    pub(crate) fn of_list(sources: &[Vec<u8>], listed: &[Vec<u8>]) -> Result<Self, CliError> {
-        let [source] = sources else {
-            return Err(CliError::usage(
-                "--files-from needs exactly one source, the directory at which its paths start",
-            ));
-        };
-        let source = source.strip_suffix(b"/").unwrap_or(source);
-        let mut selections = Self::default();
-        for line in listed {
-            match split_at_marker(line).filter(|(directory, _)| !directory.is_empty()) {
-                Some((directory, path)) => selections.add(&[source, b"/", directory].concat(), path)?,
-                None => selections.add(source, line)?,
-            }
-        }
-        if listed.is_empty() {
-            selections = Self { directories: vec![[source, b"/"].concat()], paths: vec![Vec::new()] };
-        }
-        Ok(selections)
-    }
-
-    fn add(&mut self, directory: &[u8], path: &[u8]) -> Result<(), CliError> {
-        let path = PathText::new(if path.is_empty() { b"." } else { path }).map_err(|error| {
-            CliError::usage(format!("'{}': {error}", plain(&String::from_utf8_lossy(path))))
-        })?;
-        match self.directories.iter().rposition(|known| known.strip_suffix(b"/") == Some(directory)) {
-            Some(index) => self.paths[index].push(path),
-            None => {
-                self.directories.push([directory, b"/"].concat());
-                self.paths.push(vec![path]);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Splits a path at its first `/./`.
-pub(super) fn split_at_marker(path: &[u8]) -> Option<(&[u8], &[u8])> {
-    let at = path.windows(3).position(|window| window == b"/./")?;
-    Some((&path[..at], &path[at + 3..]))
 }
 
 #[cfg(test)]

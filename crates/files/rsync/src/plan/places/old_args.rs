@@ -1,16 +1,19 @@
 //! `--old-args`: before version 3.2.4, rsync let the remote shell split remote paths, and scripts rely on that. No shell
 //! sees a path here, so only the splitting and the quotes are imitated.
-use super::places::Operands;
-use crate::exit::CliError;
-use crate::rsync_options::{Opt, Settings};
+use dwcp_abi::options::Opt;
+use dwcp_terminal::exit::CliError;
+
+use super::Operands;
+use crate::arguments::ParsedOptions;
+use crate::mode;
 
 /// Applies the option, or `RSYNC_OLD_ARGS`, to the remote operands.
-pub(super) fn apply(settings: &Settings, operands: &mut Operands) -> Result<(), CliError> {
+pub(crate) fn apply(parsed: &ParsedOptions, operands: &mut Operands) -> Result<(), CliError> {
     // Release 0.2.0 ignored the variable, so it applies only under the name `rsync`.
-    let is_inherited = crate::multicall::is_rsync()
-        && !settings.has(Opt::SecludedArgs)
+    let is_inherited = mode::is_rsync()
+        && !parsed.has(Opt::SecludedArgs)
         && std::env::var_os("RSYNC_OLD_ARGS").is_some_and(|value| !value.is_empty() && value != "0");
-    if operands.host.is_none() || !(settings.has(Opt::OldArgs) || is_inherited) {
+    if operands.host.is_none() || !(parsed.has(Opt::OldArgs) || is_inherited) {
         return Ok(());
     }
     if operands.is_pull {

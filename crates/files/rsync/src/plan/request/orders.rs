@@ -1,16 +1,20 @@
 //! Refuses the options of `send` that do not apply to an order.
-use super::{FETCH_DATASET, Opt, Resolved, STORE, Settings};
-use crate::exit::CliError;
+use dwcp_abi::options::{FETCH_DATASET, Opt, STORE};
+use dwcp_terminal::exit::CliError;
 
-impl Settings {
-    /// As [`Settings::resolve`], but refuses the options that do not apply to this kind of order.
-    pub(crate) fn resolve_for_order(&self, order: u8) -> Result<Resolved, CliError> {
-        let given = self.switches.iter().chain(self.values.iter().map(|(option, _)| option));
+use super::ResolvedOptions;
+use crate::arguments::RsyncOptions;
+
+impl<const COMMAND: u8> RsyncOptions<COMMAND> {
+    /// As [`RsyncOptions::resolve`], but refuses the options that do not apply to this kind of order.
+    pub fn resolve_for_order(&self, order: u8) -> Result<ResolvedOptions, CliError> {
+        let parsed = &self.0;
+        let given = parsed.switches.iter().chain(parsed.values.iter().map(|(option, _)| option));
         // --delete implies --force, so the request does not have that flag.
-        let effective = given.filter(|option| **option != Opt::Force || !self.has(Opt::Delete));
+        let effective = given.filter(|option| **option != Opt::Force || !parsed.has(Opt::Delete));
         let Some(row) = effective.map(|option| option.row()).find(|row| row.orders.commands & order == 0)
         else {
-            return self.resolve();
+            return parsed.resolve(None);
         };
         let command = match order {
             STORE => "`dwcp store`",
@@ -24,14 +28,14 @@ impl Settings {
 #[cfg(test)]
 mod tests {
     use clap::{Args as _, Command, FromArgMatches as _};
+    use dwcp_abi::options::{COPY, SEND};
 
     use super::*;
-    use crate::rsync_options::{COPY, RsyncOptions, SEND};
 
-    fn resolve(words: &str, order: u8) -> Result<Resolved, CliError> {
+    fn resolve(words: &str, order: u8) -> Result<ResolvedOptions, CliError> {
         let command = RsyncOptions::<SEND>::augment_args(Command::new("test").no_binary_name(true));
         let matches = command.try_get_matches_from(words.split(' ')).unwrap();
-        RsyncOptions::<SEND>::from_arg_matches(&matches).unwrap().0.resolve_for_order(order)
+        RsyncOptions::<SEND>::from_arg_matches(&matches).unwrap().resolve_for_order(order)
     }
 
     #[test]

@@ -2,82 +2,42 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use dwcp_api::{
-    Direction, FILTER_LIST_BYTES_MAX, FILTERS_MAX, Filter, PathText, RuleAction, SafeguardedRequest,
-    Safeguards, SyncExtraFlag, SyncFlag, SyncOptions, SyncRule, TransferOptions, TransferRequest,
-    chmod_grants_set_id,
-};
-use dwcp_job_adapter::options::tree_fields;
+use dwcp_abi::options::{Opt, SEND};
+use dwcp_api::{FILTER_LIST_BYTES_MAX, FILTERS_MAX, Filter, PathText, RuleAction, SyncRule};
+use dwcp_terminal::exit::CliError;
+use dwcp_terminal::output::plain;
 
-use super::super_user::SuperUser;
-use super::{Opt, Settings, lists, rules, values};
-use crate::exit::CliError;
-use crate::multicall;
-use crate::output::plain;
+use super::lists::ListReader;
+use super::{ResolvedOptions, rules, values};
+use crate::arguments::{ParsedOptions, RsyncOptions};
 
-/// The validated options, with the contents of the files that they name.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Resolved {
-    pub(crate) options: TransferOptions,
-    pub(crate) safeguards: Safeguards,
-    pub(crate) sync: SyncOptions,
-    /// The paths of `--files-from`.
-    pub(crate) listed: Option<Vec<Vec<u8>>>,
-    /// Sources keep their paths.
-    pub(crate) is_relative: bool,
-    pub(crate) super_user: SuperUser,
-}
-
-impl Resolved {
-    /// Sets or clears a flag, in whichever field the API has it. An option that is no flag of the API is left out.
-    pub(crate) fn set(&mut self, option: Opt, is_set: bool) {
-        self.sync.flags.retain(|flag| Ok(*flag) != option.try_into());
-        self.sync.extra_flags.retain(|flag| Ok(*flag) != option.try_into());
-        if is_set {
-            self.sync.flags.extend(SyncFlag::try_from(option));
-            self.sync.extra_flags.extend(SyncExtraFlag::try_from(option));
-        }
-        if let Some((_, field)) = tree_fields(&mut self.options).into_iter().find(|(own, _)| *own == option) {
-            *field = is_set;
-        }
-    }
-
-    /// The request that transfers these paths with the options.
-    pub(crate) fn request(
-        self,
-        direction: Direction,
-        peer: String,
-        sources: Vec<PathText>,
-        destination: PathText,
-    ) -> Result<SafeguardedRequest, CliError> {
-        let request = TransferRequest { direction, peer, sources, destination, options: self.options };
-        let mut request = request.with_safeguards(self.safeguards);
-        request.sync = self.sync;
-        self.super_user.apply(&mut request);
-        request.check_sync().map_err(CliError::usage)?;
-        Ok(request)
+impl RsyncOptions<SEND> {
+    /// Validates the values and reads the lists, for `send` and `fetch`.
+    pub fn resolve(&self) -> Result<ResolvedOptions, CliError> {
+        self.0.resolve(None)
     }
 }
 
-impl Settings {
-    /// Validates the values and reads the lists.
-    pub(crate) fn resolve(&self) -> Result<Resolved, CliError> {
+impl ParsedOptions {
+    /// Validates the values and reads the lists. `remote_list` is the content of a remote `--files-from`.
+    pub(crate) fn resolve(&self, remote_list: Option<&[u8]>) -> Result<ResolvedOptions, CliError> {
         self.check_combinations()?;
-        let mut resolved = Resolved { super_user: self.super_user()?, ..Resolved::default() };
+        let mut resolved = ResolvedOptions { super_user: self.super_user()?, ..ResolvedOptions::default() };
         resolved.is_relative = self.has(Opt::Relative);
         self.switches.iter().for_each(|switch| resolved.set(*switch, true));
-        let Resolved { options, safeguards, sync, .. } = &mut resolved;
+        let ResolvedOptions { options, safeguards, sync, .. } = &mut resolved;
         let size =
-            |option| self.parsed(option, "a size such as 100, 1.5M or 2G", |text| values::size(text, 1));
+            |option| self.parse_value(option, "a size such as 100, 1.5M or 2G", |text| values::size(text, 1));
         sync.min_size = size(Opt::MinSize)?;
         sync.max_size = size(Opt::MaxSize)?;
         let window =
-            self.parsed(Opt::ModifyWindow, "a number of seconds", |text| text.parse::<i32>().ok())?;
+            self.parse_value(Opt::ModifyWindow, "a number of seconds", |text| text.parse::<i32>().ok())?;
         sync.modify_window =
             window.or(self.is_sync.then_some(0)).and_then(|seconds| u32::try_from(seconds).ok());
         // Before version 3.0, rsync needed -1 to delete nothing.
         let limit = |text: &str| if text == "-1" { Some(0) } else { text.parse().ok() };
-        safeguards.max_delete = self.parsed(Opt::MaxDelete, "a number", limit)?.filter(|_| options.delete);
+        safeguards.max_delete =
+            self.parse_value(Opt::MaxDelete, "a number", limit)?.filter(|_| options.delete);
         safeguards.backup_dir =
             self.value(Opt::BackupDir).map(|dir| path(dir, Opt::BackupDir)).transpose()?;
         let default_suffix = if safeguards.backup_dir.is_some() { "" } else { "~" };
@@ -97,18 +57,19 @@ impl Settings {
         }
         options.owner |= sync.user.is_some() || !sync.usermap.is_empty();
         options.group |= sync.group.is_some() || !sync.groupmap.is_empty();
-        let rules = rules::rules(self)?;
+        let reader = ListReader { parsed: self, remote_list };
+        let rules = rules::rules(self, reader)?;
         sync.rules = rules.plain;
         sync.rule_texts = rules.texts;
         // A peer of version 0.1.0 understands only short lists of plain rules.
         if let Some(filters) =
             plain_filters(&sync.rules).filter(|_| !self.is_sync && sync.rule_texts.is_empty())
         {
-            (options.filters, sync.rules) = (filters, Vec::new());
+            options.filters = filters;
+            sync.rules.clear();
         }
         if let Some(file) = self.value(Opt::FilesFrom) {
-            let lines =
-                lists::lines(self, file).map_err(|why| CliError::usage(format!("--files-from: {why}")))?;
+            let lines = reader.lines(file).map_err(|why| CliError::usage(format!("--files-from: {why}")))?;
             resolved.listed = Some(lines.into_iter().map(|(_, line)| self.listed_path(line)).collect());
         }
         self.add_basis_directories(&mut resolved)?;
@@ -128,7 +89,7 @@ impl Settings {
                 components.push(component);
             }
         }
-        let is_flat = self.negated.contains(&Opt::Relative) && !self.has(Opt::Relative);
+        let is_flat = self.was_negated(Opt::Relative) && !self.has(Opt::Relative);
         if is_flat && components.len() > 1 {
             // Only the last component is kept. After a trailing slash, that means the directory's contents.
             components.retain(|component| *component != b".");
@@ -137,100 +98,8 @@ impl Settings {
         components.join(&b'/')
     }
 
-    fn check_combinations(&self) -> Result<(), CliError> {
-        let deletes = self.has(Opt::Delete);
-        let stdin_readers =
-            [Opt::FilesFrom, Opt::ExcludeFrom, Opt::IncludeFrom].map(|option| self.all(option));
-        let problems = [
-            (
-                deletes && !self.is_recursive() && !self.sends_directories(),
-                "--delete needs --recursive or --dirs",
-            ),
-            (!self.is_sync && !deletes && self.has(Opt::MaxDelete), "--max-delete needs --delete"),
-            (
-                self.has(Opt::Force) && !deletes && self.has(Opt::MaxDelete),
-                "--max-delete limits --force only together with --delete; add --delete, or omit one of them",
-            ),
-            (
-                stdin_readers.into_iter().flatten().filter(|file| *file == "-").count() > 1,
-                "only one option can read stdin",
-            ),
-        ];
-        problems
-            .into_iter()
-            .find(|(applies, _)| *applies)
-            .map_or(Ok(()), |(_, text)| Err(CliError::usage(text)))
-    }
-
-    fn is_recursive(&self) -> bool {
-        self.has(if self.has(Opt::FilesFrom) { Opt::ExplicitRecursive } else { Opt::Recursive })
-    }
-
-    fn sends_directories(&self) -> bool {
-        self.has(Opt::Dirs) || self.has(Opt::FilesFrom) && !self.negated.contains(&Opt::Dirs)
-    }
-
-    /// Decides the flags that depend on other options. A flag is left out if it would change nothing, so that the command
-    /// still works with an older peer.
-    fn derive_flags(&self, resolved: &mut Resolved) {
-        use Opt::*;
-        let has = |option| self.has(option);
-        let Resolved { options, sync, .. } = &*resolved;
-        let comparisons =
-            [SkipUnchanged, SizeOnly, Update, Append, LinkDest, CompareDest, CopyDest, ModifyWindow];
-        let needs_quick_check = self.is_sync || comparisons.into_iter().any(has);
-        let itemizes = has(Itemize) || has(Stats) || has(LogFile);
-        let omits_implied = self.was_negated(ImpliedDirs) && !has(ImpliedDirs);
-        // rsync trusts the sender whenever there are per-directory rules.
-        let trusts_sender = self.has_with_rsync_default(TrustSender);
-        let deletes_first = has(Delete) && has(DeleteBefore);
-        let can_free = has(RemoveSourceFiles) || has(Delete) && !has(DeleteAfter);
-        // `--delay-updates` promises that nothing changes until everything has arrived.
-        let frees_when_full = self.is_sync && can_free && !has(DelayUpdates) && !has(DryRun);
-        let flags = [
-            // Only rsync mode lets a move delete, because a second run of the command deletes the moved files.
-            (DeleteBefore, deletes_first && (!has(RemoveSourceFiles) || multicall::is_rsync())),
-            (FreeWhenFull, frees_when_full),
-            // In rsync, --size-only takes precedence over --ignore-times.
-            (SkipUnchanged, needs_quick_check && (!has(IgnoreTimes) || has(SizeOnly))),
-            (Rsync, self.is_sync),
-            (InOrder, self.has_with_rsync_default(InOrder)),
-            (NoRecursive, !self.is_recursive()),
-            (Dirs, !self.is_recursive() && self.sends_directories()),
-            (NoLinks, !has(Links)),
-            (NoPerms, !has(Perms)),
-            (NoTimes, !has(Times)),
-            (NoMkpath, self.is_sync && !has(Mkpath)),
-            (NoImpliedDirs, omits_implied && (has(Relative) || has(FilesFrom))),
-            (Executability, has(Executability) && !has(Perms)),
-            (CopyUnsafeLinks, has(CopyUnsafeLinks) && !has(CopyLinks)),
-            (DeleteExcluded, has(DeleteExcluded) && has(Delete)),
-            (IgnoreErrors, has(IgnoreErrors) && has(Delete)),
-            (Force, has(Force) && !has(Delete)),
-            (Backup, sync.suffix.is_some()),
-            (TrustSender, trusts_sender && !sync.rule_texts.is_empty()),
-            (ChmodSetId, !options.owner && chmod_grants_set_id(&sync.chmod)),
-            (Report, self.is_sync || itemizes),
-            (Itemize, itemizes),
-        ];
-        flags.into_iter().for_each(|(flag, is_set)| resolved.set(flag, is_set));
-    }
-
-    /// Adds the parts of rsync's behaviour that need a far end newer than 0.3.0. The caller knows that it has one.
-    pub(crate) fn add_newer_defaults(&self, resolved: &mut Resolved, direction: Direction) {
-        resolved.set(Opt::AllowChangingFiles, self.has_with_rsync_default(Opt::AllowChangingFiles));
-        resolved.set(Opt::Super, resolved.super_user.is_required(direction));
-        resolved.set(Opt::AllXattrs, resolved.options.xattrs);
-        resolved.set(Opt::OmitMountPoints, self.count(Opt::OneFileSystem) > 1);
-    }
-
-    /// As [`Self::has`], for a switch that is on by default if the program runs under the name `rsync`.
-    fn has_with_rsync_default(&self, switch: Opt) -> bool {
-        self.has(switch) || multicall::is_rsync() && !self.was_negated(switch)
-    }
-
     /// Adds `--link-dest`, `--compare-dest` or `--copy-dest`, which share one list.
-    fn add_basis_directories(&self, resolved: &mut Resolved) -> Result<(), CliError> {
+    fn add_basis_directories(&self, resolved: &mut ResolvedOptions) -> Result<(), CliError> {
         for option in [Opt::LinkDest, Opt::CompareDest, Opt::CopyDest] {
             // A script that has no earlier snapshot yet passes an empty variable.
             let values = self.all(option).filter(|value| !(self.is_sync && value.is_empty()));
@@ -249,7 +118,7 @@ impl Settings {
         Ok(())
     }
 
-    fn parsed<T>(
+    fn parse_value<T>(
         &self,
         option: Opt,
         expected: &str,

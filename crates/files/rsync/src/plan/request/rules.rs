@@ -5,13 +5,14 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+use dwcp_abi::options::Opt;
 use dwcp_api::rule_syntax::{CVS_IGNORED, Modifier, Modifiers, RuleKind, RuleText};
 use dwcp_api::{Filter, PathText, RuleAction, SyncRule};
+use dwcp_terminal::exit::CliError;
+use dwcp_terminal::output::{self, plain};
 
-use super::lists::{lines, lines_with_comments};
-use super::{Opt, Settings};
-use crate::exit::CliError;
-use crate::output::{self, plain};
+use super::lists::ListReader;
+use crate::arguments::ParsedOptions;
 
 /// The rules in order. They start in the form that release 0.2.0 understands, and continue as texts from the first one
 /// that does not fit that form.
@@ -22,9 +23,10 @@ pub(super) struct Rules {
 }
 
 /// The rules of all filter options.
-pub(super) fn rules(settings: &Settings) -> Result<Rules, CliError> {
+pub(super) fn rules(parsed: &ParsedOptions, reader: ListReader<'_>) -> Result<Rules, CliError> {
     let mut list = RuleList {
-        settings,
+        parsed,
+        reader,
         rules: Rules::default(),
         files_left: FILES_MAX,
         depth: 0,
@@ -35,7 +37,8 @@ pub(super) fn rules(settings: &Settings) -> Result<Rules, CliError> {
 }
 
 struct RuleList<'a> {
-    settings: &'a Settings,
+    parsed: &'a ParsedOptions,
+    reader: ListReader<'a>,
     rules: Rules,
     /// Together with `depth`, this ends files that merge each other.
     files_left: usize,
@@ -47,14 +50,14 @@ struct RuleList<'a> {
 impl RuleList<'_> {
     fn add_options(&mut self) -> Result<(), String> {
         let mut filter_files = [&b": /.rsync-filter"[..], b"- .rsync-filter"].into_iter();
-        for (option, value) in &self.settings.values {
+        for (option, value) in &self.parsed.values {
             match option {
                 Opt::Exclude => self.add_pattern(RuleKind::Exclude, value.as_bytes())?,
                 Opt::Include => self.add_pattern(RuleKind::Include, value.as_bytes())?,
                 Opt::ExcludeFrom => self.add_patterns(RuleKind::Exclude, value)?,
                 Opt::IncludeFrom => self.add_patterns(RuleKind::Include, value)?,
                 // Scripts pass an empty variable here, which rsync accepts.
-                Opt::Filter if value.is_empty() && self.settings.is_sync => {}
+                Opt::Filter if value.is_empty() && self.parsed.is_sync => {}
                 Opt::Filter => self.add_text(value.as_bytes())?,
                 Opt::FilterFiles => filter_files.next().map_or(Ok(()), |text| self.add_text(text))?,
                 _ => {}
@@ -65,22 +68,22 @@ impl RuleList<'_> {
 
     /// Adds the rules that rsync puts after all others.
     fn add_implied(&mut self) -> Result<(), String> {
-        if self.settings.has(Opt::CvsExclude) {
+        if self.parsed.has(Opt::CvsExclude) {
             self.add_text(b":C")?;
             self.add_text(b"-C")?;
         }
-        match self.settings.value(Opt::PartialDir) {
+        match self.parsed.value(Opt::PartialDir) {
             Some(directory) => partial_dir_pattern(directory)
                 .map_or(Ok(()), |pattern| self.add_bare(RuleKind::Exclude, &pattern))
                 .map_err(|why| format!("--partial-dir: {why}")),
             // An rsync run may keep its delayed files there.
-            None if self.settings.has(Opt::DelayUpdates) => self.add_text(b"-p .~tmp~/"),
+            None if self.parsed.has(Opt::DelayUpdates) => self.add_text(b"-p .~tmp~/"),
             None => Ok(()),
         }
     }
 
     fn add_patterns(&mut self, kind: RuleKind, path: &OsStr) -> Result<(), String> {
-        self.add_lines(path, lines(self.settings, path)?, |list, line| list.add_pattern(kind, line))
+        self.add_lines(path, self.reader.lines(path)?, |list, line| list.add_pattern(kind, line))
     }
 
     /// Adds the pattern of `--include` or `--exclude`, which a prefix may turn into the other one.
@@ -113,14 +116,14 @@ impl RuleList<'_> {
             RuleKind::Exclude if rule.has(Modifier::Cvs) => self.add_cvs_defaults(rule.modifiers)?,
             // rsync accepts these patterns, which match nothing.
             RuleKind::Include | RuleKind::Exclude
-                if self.settings.is_sync && matches!(rule.pattern, b"" | b"/") => {}
+                if self.parsed.is_sync && matches!(rule.pattern, b"" | b"/") => {}
             RuleKind::Include | RuleKind::Exclude | RuleKind::DirMerge => self.push(rule)?,
         }
         Ok(())
     }
 
     fn merge(&mut self, path: &OsStr, modifiers: Modifiers) -> Result<(), String> {
-        self.add_lines(path, lines_with_comments(self.settings, path)?, |list, line| {
+        self.add_lines(path, self.reader.lines_with_comments(path)?, |list, line| {
             list.add_line(line, modifiers)
         })
     }
@@ -137,7 +140,7 @@ impl RuleList<'_> {
     fn add_cvs_defaults(&mut self, modifiers: Modifiers) -> Result<(), String> {
         let home_file = env::var_os("HOME").map(|home| Path::new(&home).join(".cvsignore"));
         let mut user_lines = match home_file.filter(|path| path.is_file()) {
-            Some(path) => lines_with_comments(self.settings, path.as_os_str())?,
+            Some(path) => self.reader.lines_with_comments(path.as_os_str())?,
             None => Vec::new(),
         };
         user_lines.push((0, env::var_os("CVSIGNORE").unwrap_or_default().into_encoded_bytes()));

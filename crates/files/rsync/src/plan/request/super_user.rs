@@ -3,11 +3,12 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
+use dwcp_abi::options::Opt;
 use dwcp_api::{Direction, SafeguardedRequest, SyncExtraFlag};
+use dwcp_terminal::exit::CliError;
+use dwcp_terminal::output::plain;
 
-use super::{Opt, Settings};
-use crate::exit::CliError;
-use crate::output::plain;
+use crate::arguments::ParsedOptions;
 
 /// How each end treats the metadata that only root may set.
 #[derive(Debug, Clone, Copy, Default)]
@@ -23,7 +24,7 @@ enum Privilege {
     Faked,
 }
 
-impl Settings {
+impl ParsedOptions {
     pub(crate) fn super_user(&self) -> Result<SuperUser, CliError> {
         let mut ends = SuperUser::default();
         for (option, value) in &self.values {

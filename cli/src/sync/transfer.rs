@@ -1,0 +1,92 @@
+//! Runs the plan of a transfer: once, detached, or as a watch.
+use std::os::unix::fs::FileTypeExt as _;
+
+use dwcp_api::{Direction, SafeguardedRequest, SyncFlag};
+use dwcp_rsync::{Run, Supervision, TransferPlan};
+use tokio::time::Instant;
+
+use super::follow::{Following, many_sources};
+use super::route::{self, Route};
+use super::{file_selection, watch};
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::{older_node, output};
+
+pub(super) async fn run(context: &Context, plan: TransferPlan) -> Result<Code, CliError> {
+    let TransferPlan { job, run, mut supervision } = plan;
+    let destination = job.operands.destination.clone();
+    let (route, mut request) = Route::open(context, job).await?;
+    if reads_device(&request) {
+        // The time of a device does not show whether its content has changed.
+        request.options.skip_unchanged = false;
+    }
+    if matches!(run, Run::Once | Run::Watch(_)) {
+        supervision.printer.print_heading(&destination)?;
+    }
+    let result = run_on(&route, request, &run, &supervision).await;
+    route.close().await;
+    result
+}
+
+async fn run_on(
+    route: &Route,
+    request: SafeguardedRequest,
+    run: &Run,
+    supervision: &Supervision,
+) -> Result<Code, CliError> {
+    match run {
+        Run::Once => run_once(route, request, supervision).await,
+        Run::Detached => detach(route.context(), request).await,
+        Run::Watch(plan) => {
+            let request = watch::checked_request(request, plan)?;
+            watch::run(route, request, async |request| run_once(route, request, supervision).await).await
+        }
+        Run::StoredWatch(plan) => {
+            watch::store(route.context(), &watch::checked_request(request, plan)?).await
+        }
+    }
+}
+
+/// Runs a request to its end and prints the outcome.
+async fn run_once(
+    route: &Route,
+    request: SafeguardedRequest,
+    supervision: &Supervision,
+) -> Result<Code, CliError> {
+    let printer = &supervision.printer;
+    let following = Following {
+        // A dry run is printed at its end, in order, because it is often compared with another one.
+        printer: Some(printer).filter(|_| printer.needs_items() && !request.options.dry_run),
+        shows_progress: printer.shows_progress(),
+        keeps_partial: supervision.keeps_partial,
+        stop_at: supervision.stop_at.map(Instant::from_std),
+    };
+    let mut ended = many_sources::run(route, &request, following).await?;
+    watch::check_destination(&ended.transfer)?;
+    printer.print_report(&mut ended)?;
+    let code = match ended.exit_code(supervision.owners) {
+        Code::FileIo if file_selection::has_failed(route, &request, &ended.transfer).await? => {
+            Code::FileSelection
+        }
+        code => code,
+    };
+    printer.print_outcome(&ended, supervision.owners, code)?;
+    Ok(code)
+}
+
+async fn detach(context: &Context, request: SafeguardedRequest) -> Result<Code, CliError> {
+    let request = &many_sources::shortened(request)?;
+    let client = context.client_with_timeout(route::REQUEST_TIMEOUT)?;
+    let create = async |request: &_| client.create_safeguarded_transfer(request, None).await;
+    let transfer = older_node::submit(request, create).await?;
+    if context.json { output::json(&transfer) } else { output::result(&format!("{}\n", transfer.id)) }?;
+    Ok(Code::Ok)
+}
+
+fn reads_device(request: &SafeguardedRequest) -> bool {
+    let is_device = |source: &dwcp_api::PathText| match request.direction {
+        Direction::Send => source.as_path().metadata().is_ok_and(|found| found.file_type().is_block_device()),
+        Direction::Fetch => source.as_path().starts_with("/dev") && !source.as_path().starts_with("/dev/shm"),
+    };
+    request.sync.has(SyncFlag::Inplace) && request.sources.iter().any(is_device)
+}

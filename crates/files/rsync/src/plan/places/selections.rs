@@ -1,0 +1,87 @@
+//! Splits sources into directories and the paths below them, for `--relative` and `--files-from`.
+use dwcp_api::PathText;
+use dwcp_terminal::exit::CliError;
+use dwcp_terminal::output::plain;
+
+/// Sources as directories, each with the paths below it that are sent.
+#[derive(Debug, Default)]
+pub(crate) struct Selections {
+    /// Each ends with a slash.
+    pub(crate) directories: Vec<Vec<u8>>,
+    pub(crate) paths: Vec<Vec<PathText>>,
+}
+
+/// Where the preserved part of a path begins if the path has no `/./`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// At the root or the working directory.
+    FileSystem,
+    /// After the name of the export, as after the name of an rsync module.
+    Export,
+}
+
+impl Selections {
+    /// For `--relative`.
+    pub(crate) fn of_relative(sources: &[Vec<u8>], origin: Origin) -> Result<Self, CliError> {
+        let mut selections = Self::default();
+        for source in sources {
+            let (directory, path) = match (split_at_marker(source), source.first(), origin) {
+                (Some(parts), ..) => parts,
+                (None, Some(b'/'), Origin::FileSystem) => (&b""[..], &source[..]),
+                (None, _, Origin::FileSystem) => (&b"."[..], &source[..]),
+                (None, Some(b'/'), Origin::Export) => {
+                    return Err(CliError::usage(
+                        "--relative cannot keep the part of a path that lies above the peer's export",
+                    )
+                    .with_hint("write PEER:EXPORT/PATH, or put /./ where the kept part begins"));
+                }
+                (None, _, Origin::Export) => {
+                    source.split_at(source.iter().position(|byte| *byte == b'/').unwrap_or(source.len()))
+                }
+            };
+            selections.add(directory, path)?;
+        }
+        Ok(selections)
+    }
+
+    /// For `--files-from`.
+    pub(crate) fn of_list(sources: &[Vec<u8>], listed: &[Vec<u8>]) -> Result<Self, CliError> {
+        let [source] = sources else {
+            return Err(CliError::usage(
+                "--files-from needs exactly one source, the directory at which its paths start",
+            ));
+        };
+        let source = source.strip_suffix(b"/").unwrap_or(source);
+        let mut selections = Self::default();
+        for line in listed {
+            match split_at_marker(line).filter(|(directory, _)| !directory.is_empty()) {
+                Some((directory, path)) => selections.add(&[source, b"/", directory].concat(), path)?,
+                None => selections.add(source, line)?,
+            }
+        }
+        if listed.is_empty() {
+            selections = Self { directories: vec![[source, b"/"].concat()], paths: vec![Vec::new()] };
+        }
+        Ok(selections)
+    }
+
+    fn add(&mut self, directory: &[u8], path: &[u8]) -> Result<(), CliError> {
+        let path = PathText::new(if path.is_empty() { b"." } else { path }).map_err(|error| {
+            CliError::usage(format!("'{}': {error}", plain(&String::from_utf8_lossy(path))))
+        })?;
+        match self.directories.iter().rposition(|known| known.strip_suffix(b"/") == Some(directory)) {
+            Some(index) => self.paths[index].push(path),
+            None => {
+                self.directories.push([directory, b"/"].concat());
+                self.paths.push(vec![path]);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Splits a path at its first `/./`.
+pub fn split_at_marker(path: &[u8]) -> Option<(&[u8], &[u8])> {
+    let at = path.windows(3).position(|window| window == b"/./")?;
+    Some((&path[..at], &path[at + 3..]))
+}
