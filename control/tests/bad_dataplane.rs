@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Attached, IPC_VERSION};
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{TIMEOUT, until};
 
 use crate::support;
@@ -47,7 +48,7 @@ fn invalid_dataplane_is_reported_and_the_real_one_attached() {
     let listener = UnixListener::bind(&socket).unwrap();
     listener.set_nonblocking(true).unwrap();
     let control = site.start();
-    let noise: Vec<u8> = (0..65_536_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+    let noise = random_bytes(65_536, 1);
     let responses: [Vec<u8>; 8] = [
         Vec::new(),
         vec![0],

@@ -527,14 +527,6 @@ impl SharedState {
     }
 }
 
-/// Pseudo-random bytes for unit tests. Different seeds give unrelated data.
-#[cfg(test)]
-pub(crate) fn random_bytes(length: usize, seed: u8) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
-    bytes
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

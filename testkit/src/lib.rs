@@ -2,6 +2,7 @@
 //! product's crates, so it can run the programs of any release.
 //!
 //! - A [`Node`] is both daemons under `dwcp server`, and a [`Fleet`] is several nodes in a cluster.
+//! - A [`Daemon`] is control or the dataplane alone.
 //! - [`data`] generates bytes, text and trees from a seed, and a [`mount::Mount`] is a file system for them.
 //! - [`until`] and [`Wait`] poll a condition with a timeout.
 //! - A [`FaultProxy`] stalls, cuts or damages the TCP connections between two nodes.
@@ -14,6 +15,7 @@
 pub mod bench;
 mod browser;
 mod budget;
+mod daemon;
 pub mod data;
 mod fleet;
 pub mod fuse;
@@ -30,6 +32,7 @@ mod wait;
 
 pub use browser::Browser;
 pub use budget::Permits;
+pub use daemon::Daemon;
 pub use fleet::Fleet;
 pub use logs::Log;
 pub use needs::{NOBODY, Need, require};

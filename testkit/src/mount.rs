@@ -1,20 +1,23 @@
 //! File systems that a test can fill, freeze and unmount.
 use std::ffi::OsStr;
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
-use crate::needs::Need;
+use crate::needs::{Need, require};
 use crate::process::{Process, Signal, send, signal};
 use crate::wait::{or_panic, until};
 
 /// What [`Mount::ext4`] needs.
 pub const EXT4_NEEDS: &[Need] = &[Need::LoopDevices, Need::Program("mkfs.ext4"), Need::Program("fsfreeze")];
+/// What [`Mount::exfat`] needs.
+pub const EXFAT_NEEDS: &[Need] =
+    &[Need::Fuse, Need::LoopDevices, Need::Program("mkfs.exfat"), Need::Program("mount.exfat-fuse")];
 /// What [`Mount::fuse`] needs.
 pub const FUSE_NEEDS: &[Need] = &[Need::Fuse, Need::Program("bindfs")];
 
@@ -39,18 +42,28 @@ enum Freezer {
 impl Mount {
     /// Runs `mount -t KIND -o OPTIONS SOURCE PATH`.
     pub fn new(kind: &str, source: impl AsRef<OsStr>, path: PathBuf, options: &str) -> Result<Self> {
-        // The mount point of a file's bind mount is a file.
-        if !path.exists() {
-            fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
-        }
+        create_mount_point(&path)?;
         run(Command::new("mount").args(["-t", kind, "-o", options]).arg(source).arg(&path))?;
-        Ok(Self { path, freezer: Freezer::None })
+        Ok(Self::adopt(path))
+    }
+
+    /// Takes over a file system that another program has mounted.
+    pub const fn adopt(path: PathBuf) -> Self {
+        Self { path, freezer: Freezer::None }
     }
 
     /// Mounts a tmpfs with options such as `size=1M,ro`.
     #[track_caller]
     pub fn tmpfs(path: PathBuf, options: &str) -> Self {
-        or_panic(Self::new("tmpfs", "dwcp-test", path, options))
+        or_panic(create_mount_point(&path));
+        mount(Some("dwcp-test"), &path, Some("tmpfs"), MsFlags::empty(), Some(options)).unwrap();
+        Self::adopt(path)
+    }
+
+    /// Like [`Self::tmpfs`], but returns `None` if the test must be skipped.
+    #[track_caller]
+    pub fn tmpfs_or_skip(path: &Path, options: &str) -> Option<Self> {
+        require(&[Need::Mounts]).then(|| Self::tmpfs(path.to_owned(), options))
     }
 
     /// Mounts a tmpfs of 8 MiB.
@@ -59,10 +72,12 @@ impl Mount {
         Self::tmpfs(path, "size=8M")
     }
 
-    /// Makes a directory or a file appear at a second path.
+    /// Makes a file, or a directory with its inner mounts, appear at a second path.
     #[track_caller]
     pub fn bind(source: &Path, path: PathBuf) -> Self {
-        or_panic(Self::new("none", source, path, "bind"))
+        or_panic(create_mount_point(&path));
+        mount(Some(source), &path, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE).unwrap();
+        Self::adopt(path)
     }
 
     /// Mounts an image, such as one from [`create_image`], through a loop device.
@@ -84,6 +99,18 @@ impl Mount {
     pub fn ext4_with(image: &Path, path: PathBuf, options: &str) -> Self {
         create_image(image, 256 << 20, "mkfs.ext4");
         Self::image(image, path, options)
+    }
+
+    /// Creates an exFAT image, and mounts it through FUSE.
+    #[track_caller]
+    pub fn exfat(image: &Path, bytes: u64, path: PathBuf) -> Self {
+        create_image(image, bytes, "mkfs.exfat");
+        or_panic(create_mount_point(&path));
+        // A loop device that is detached while it is in use goes away with its mount.
+        let script = r#"device=$(losetup --find --show "$0")
+            trap 'losetup --detach "$device"' EXIT; mount.exfat-fuse "$device" "$1""#;
+        or_panic(run(Command::new("sh").args(["-ec", script]).arg(image).arg(&path)));
+        Self::adopt(path)
     }
 
     /// Mounts a directory through bindfs.
@@ -134,8 +161,8 @@ impl Drop for Mount {
     fn drop(&mut self) {
         self.thaw();
         // A panic here would hide the test's own.
-        if let Err(errno) = umount2(&self.path, MntFlags::MNT_DETACH) {
-            eprintln!("cannot unmount {}: {errno}", self.path.display());
+        if let Err(error) = detach(&self.path) {
+            eprintln!("{error:#}");
         }
     }
 }
@@ -148,6 +175,19 @@ pub fn create_image(image: &Path, bytes: u64, mkfs: &str) {
     or_panic(run(Command::new(words.next().expect("a program")).args(words).arg(image)));
 }
 
+/// Changes the size of a tmpfs. The kernel refuses a size below the current usage.
+pub fn resize(path: &Path, bytes: u64) -> Result<()> {
+    // A size of 0 would mean no limit.
+    let size = format!("size={}", bytes.max(1));
+    mount(NONE, path, NONE, MsFlags::MS_REMOUNT, Some(size.as_str()))
+        .with_context(|| format!("cannot resize {}", path.display()))
+}
+
+/// Unmounts a file system even if it is in use, as `umount --lazy` does.
+pub fn detach(path: &Path) -> Result<()> {
+    umount2(path, MntFlags::MNT_DETACH).with_context(|| format!("cannot unmount {}", path.display()))
+}
+
 /// Waits until no process uses the file system at this path, and unmounts it. Its image is then complete, which the
 /// lazy unmount of a dropped [`Mount`] does not promise.
 #[track_caller]
@@ -158,11 +198,29 @@ pub fn unmount_when_unused(path: &Path) {
 
 /// Moves this thread to a new mount namespace. Only the thread and its later children see its mounts.
 pub fn enter_private_namespace() -> Result<()> {
-    const NONE: Option<&str> = None;
     unshare(CloneFlags::CLONE_NEWNS).context("cannot create a mount namespace")?;
     // New mounts would otherwise propagate back to the previous namespace.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)
         .context("cannot make the mounts private")
+}
+
+/// Runs `body` on a new thread in a private mount namespace.
+pub fn in_private_namespace<T: Send>(body: impl FnOnce() -> T + Send) -> T {
+    // The logs of a failed test are kept under the name of its thread.
+    let builder = thread::Builder::new().name(thread::current().name().unwrap_or_default().to_owned());
+    let enter_and_run = || {
+        or_panic(enter_private_namespace());
+        body()
+    };
+    thread::scope(|scope| builder.spawn_scoped(scope, enter_and_run).unwrap().join().unwrap())
+}
+
+fn create_mount_point(path: &Path) -> Result<()> {
+    // The mount point of a file's bind mount is a file.
+    if path.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))
 }
 
 fn run(command: &mut Command) -> Result<()> {
@@ -170,3 +228,5 @@ fn run(command: &mut Command) -> Result<()> {
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(())
 }
+
+const NONE: Option<&str> = None;

@@ -168,6 +168,18 @@ pub fn stat_field(pid: u32, number: usize) -> Option<String> {
     field_of(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, number)
 }
 
+/// The start time in ticks since boot, which together with the PID identifies a process. `None` if it does not exist.
+pub fn start_ticks(pid: u32) -> Option<u64> {
+    stat_field(pid, 22)?.parse().ok()
+}
+
+/// CPU time of all its threads in seconds, or 0 if it does not exist.
+pub fn cpu_s(pid: u32) -> f64 {
+    let ticks = |number| stat_field(pid, number).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+    // USER_HZ is 100 on every architecture that this runs on.
+    (ticks(14) + ticks(15)) as f64 / 100.0
+}
+
 fn field_of(line: &str, number: usize) -> Option<String> {
     // The name may contain spaces and parentheses.
     let (_, fields) = line.rsplit_once(") ")?;
@@ -175,7 +187,7 @@ fn field_of(line: &str, number: usize) -> Option<String> {
 }
 
 /// Cargo's output directory for the profile of this program, such as `target/debug`.
-pub(crate) fn build_directory() -> PathBuf {
+pub fn build_directory() -> PathBuf {
     let mut directory = std::env::current_exe().unwrap_or_default();
     directory.pop();
     // Test binaries are one level further down than the programs.
@@ -191,6 +203,15 @@ const STATE_FIELD: usize = 3;
 mod tests {
     use super::*;
     use crate::until;
+
+    #[test]
+    fn our_own_process_is_found() {
+        let pid = std::process::id();
+        assert!(start_ticks(pid).unwrap() > 0);
+
+        assert!(cpu_s(pid) < 3600.0);
+        assert_eq!(start_ticks(u32::MAX), None);
+    }
 
     #[test]
     fn fields_are_found_behind_any_name() {

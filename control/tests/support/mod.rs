@@ -12,7 +12,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use dwcp_testkit::{Log, Need, Permits, Process, process, require, until};
+use dwcp_testkit::{Daemon, Need, Process, process, require, until};
 use serde_json::Value;
 
 const IDENTITY: &str = "sha256:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
@@ -20,15 +20,14 @@ const IDENTITY: &str = "sha256:00112233445566778899aabbccddeeff00112233445566778
 /// A directory with everything that a control needs.
 pub(crate) struct Site {
     directory: tempfile::TempDir,
-    log: Log,
-    _permits: Permits,
+    daemon: Daemon,
 }
 
 impl Site {
     pub(crate) fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let log = Log::open("control", &directory.path().join("control.log")).unwrap();
-        let site = Self { directory, log, _permits: Permits::take(1) };
+        let daemon = Daemon::create("control", env!("CARGO_BIN_EXE_dwcp-control"), directory.path());
+        let site = Self { directory, daemon };
         site.configure("");
         site
     }
@@ -50,9 +49,8 @@ impl Site {
     }
 
     pub(crate) fn command(&self) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dwcp-control"));
+        let mut command = self.daemon.command();
         command.env_clear().arg("--config").arg(self.path("dwcp.yaml"));
-        command.arg("--state-dir").arg(self.path("state")).arg("--runtime-dir").arg(self.path("run"));
         command.args(["--listen", "127.0.0.1:0", "--tls-listen", "127.0.0.1:0"]);
         command
     }
@@ -70,10 +68,10 @@ impl Site {
 
     /// Starts the command from [`Self::command`], or a wrapper that execs it.
     pub(crate) fn launch(&self, command: &mut Command) -> Control {
-        let earlier_bytes = self.log.text().len();
-        let mut child = Process::spawn(self.log.capture(command).unwrap()).unwrap();
+        let earlier_bytes = self.daemon.log().len();
+        let mut child = self.daemon.spawn(command);
         let logged_address = |message: &str| {
-            let log = self.log.text();
+            let log = self.daemon.log();
             let lines = log[earlier_bytes..].split_inclusive('\n').filter(|line| line.ends_with('\n'));
             let mut events = lines.map(|line| serde_json::from_str::<Value>(line).expect(line));
             events.find(|event| event["message"] == message)?["address"].as_str().map(str::to_owned)

@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn a_growing_attachment_arrives_in_order_despite_a_loss() {
-        let data = crate::shared::random_bytes(2 * ATTACHMENT_PART_BYTES + 7, 1);
+        let data = dwcp_testkit::data::random_bytes(2 * ATTACHMENT_PART_BYTES + 7, 1);
         let ((parts, part_inbox), (acks, ack_inbox)) = (unbounded(), unbounded());
         let sender = Mailbox::new(AttachmentKind::EarlyReport, ack_inbox, lossy(parts, &[2]));
         let receiver = Mailbox::new(AttachmentKind::EarlyReport, part_inbox, move |ack| drop(acks.send(ack)));
@@ -286,7 +286,7 @@ mod tests {
     #[test]
     fn an_attachment_and_its_result_survive_loss_and_reordering() {
         for length in [0, ATTACHMENT_PART_BYTES, 40 * ATTACHMENT_PART_BYTES + 7] {
-            let data = crate::shared::random_bytes(length, 1);
+            let data = dwcp_testkit::data::random_bytes(length, 1);
             let ((parts, part_inbox), (acks, ack_inbox)) = (unbounded(), unbounded());
             let sender = Mailbox::new(AttachmentKind::Report, ack_inbox, lossy(parts, &[5]));
             let receiver = Mailbox::new(AttachmentKind::Report, part_inbox, lossy(acks, &[0]));

@@ -10,6 +10,7 @@ use dwcp_abi::ipc::{MemberRoles, PathFault};
 use dwcp_abi::wire::PathLabel;
 use dwcp_engine::paths::{FailedDials, PathOutput, PeerPlan, Route, Usage};
 use dwcp_engine::{PathId, PeerId};
+use dwcp_testkit::data::random_bytes;
 use tempfile::TempDir;
 
 use crate::connector::{
@@ -19,7 +20,7 @@ use crate::connector::{
 use crate::identity::{Fingerprint, Identity};
 use crate::network::paths::SharedPaths;
 use crate::runtime_config::{Peer, RuntimeConfig};
-use crate::shared::{SharedState, TunnelMessage, Tunnels, random_bytes};
+use crate::shared::{SharedState, TunnelMessage, Tunnels};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const UNLIMITED: u64 = 1 << 32;

@@ -11,11 +11,8 @@ use aya::{
 };
 use dwcp_abi::bpf::{Class, Direction};
 use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Options, Policy, Programs, Selector};
+use dwcp_testkit::mount::{Mount, enter_private_namespace};
 use dwcp_testkit::until;
-use nix::{
-    mount::{MsFlags, mount},
-    sched::{CloneFlags, unshare},
-};
 
 use crate::bpf::support::{Pair, inside, object_or_skip, options};
 
@@ -98,10 +95,8 @@ fn the_classifier_runs_first_and_gets_there_again_after_a_restart() {
             return println!("skipped: tcx needs Linux 6.6");
         }
         // The mount disappears with this thread's mount namespace.
-        let nothing = None::<&str>;
-        unshare(CloneFlags::CLONE_NEWNS).unwrap();
-        mount(nothing, "/", nothing, MsFlags::MS_REC | MsFlags::MS_PRIVATE, nothing).unwrap();
-        mount(Some("bpf"), "/sys/fs/bpf", Some("bpf"), MsFlags::empty(), nothing).unwrap();
+        enter_private_namespace().unwrap();
+        Mount::new("bpf", "bpf", "/sys/fs/bpf".into(), "defaults").unwrap().keep();
         let options = Options {
             pins: Some(dwcp_dataplane::bpf::PinLocation {
                 root: "/sys/fs/bpf/dwcp".into(),

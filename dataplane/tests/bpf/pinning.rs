@@ -15,6 +15,7 @@ use aya::{
 };
 use dwcp_abi::bpf::{Class, LAYOUT_VERSION};
 use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Interfaces, Options, PinLocation, Policy, Programs};
+use dwcp_testkit::mount::Mount;
 
 use crate::bpf::{
     pacing::{Stream, listen, policy},
@@ -22,35 +23,29 @@ use crate::bpf::{
 };
 
 /// A private bpffs mount.
-struct BpfFs(tempfile::TempDir);
+struct BpfFs {
+    mount: Mount,
+    _folder: tempfile::TempDir,
+}
 
 impl BpfFs {
     fn mount() -> Result<Self, String> {
         let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
-        let output = Command::new("mount").args(["-t", "bpf", "bpf"]).arg(folder.path()).output();
-        let output = output.map_err(|error| format!("mount: {error}"))?;
-        if !output.status.success() {
-            return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
-        }
-        Ok(Self(folder))
+        let mount =
+            Mount::new("bpf", "bpf", folder.path().into(), "defaults").map_err(|error| error.to_string())?;
+        Ok(Self { mount, _folder: folder })
     }
 
     fn pins(&self) -> Option<PinLocation> {
-        Some(PinLocation { root: self.0.path().join("dwcp"), node: "node".to_owned() })
+        Some(PinLocation { root: self.mount.path.join("dwcp"), node: "node".to_owned() })
     }
 
     fn layout(&self) -> PathBuf {
-        self.0.path().join(format!("dwcp/node/v{LAYOUT_VERSION}"))
+        self.mount.path.join(format!("dwcp/node/v{LAYOUT_VERSION}"))
     }
 
     fn links(&self) -> PathBuf {
         self.layout().join("links")
-    }
-}
-
-impl Drop for BpfFs {
-    fn drop(&mut self) {
-        drop(Command::new("umount").arg(self.0.path()).status());
     }
 }
 
@@ -225,7 +220,7 @@ fn pacing_stays_without_a_process_and_is_taken_over() {
         programs
     });
     let nothing = nothing.join().unwrap();
-    assert!(!bpffs.0.path().join("dwcp/node").exists(), "nothing asked for, nothing pinned");
+    assert!(!bpffs.mount.path.join("dwcp/node").exists(), "nothing asked for, nothing pinned");
     assert!(after.iter().all(|&id| is_loaded(id)), "still counting");
     end(&pair.near, nothing);
     assert!(after.iter().all(|&id| is_unloaded(id)), "and nothing stays");
@@ -282,7 +277,7 @@ fn killed_process_leaves_only_pinned_objects() {
     };
     let mut killed = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "bpf::pinning::until_it_is_killed", "--nocapture"])
-        .env(PINS, bpffs.0.path())
+        .env(PINS, &bpffs.mount.path)
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();

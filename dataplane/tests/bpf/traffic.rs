@@ -10,12 +10,9 @@ use std::{
 
 use dwcp_abi::bpf::{Class, Direction};
 use dwcp_dataplane::bpf::{Interfaces, Policy, Programs, Selector, Unavailable};
+use dwcp_testkit::mount::{Mount, enter_private_namespace};
 use dwcp_testkit::until;
-use nix::{
-    errno::Errno,
-    mount::{MsFlags, mount},
-    sched::{CloneFlags, unshare},
-};
+use nix::errno::Errno;
 
 use crate::bpf::support::{Pair, inside, ip, object_or_skip, options};
 
@@ -105,10 +102,8 @@ fn packets_of_a_bridge_are_counted_below_it_and_not_twice() {
     };
     let body = inside(&pair.near, move || {
         // /sys shows the network namespace of the process that mounted it.
-        unshare(CloneFlags::CLONE_NEWNS).unwrap();
-        let nothing = None::<&str>;
-        mount(nothing, "/", nothing, MsFlags::MS_REC | MsFlags::MS_PRIVATE, nothing).unwrap();
-        mount(Some("sysfs"), "/sys", Some("sysfs"), MsFlags::empty(), nothing).unwrap();
+        enter_private_namespace().unwrap();
+        Mount::new("sysfs", "sysfs", "/sys".into(), "defaults").unwrap().keep();
         if let Err(complaint) = ip(&["link", "add", "b0", "type", "bridge"]) {
             return println!("skipped: no bridges: {complaint}");
         }

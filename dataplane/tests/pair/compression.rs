@@ -2,8 +2,9 @@
 use std::fs;
 
 use dwcp_testkit::address;
+use dwcp_testkit::data::random_bytes;
 
-use crate::pair::data::{assert_same, bytes};
+use crate::pair::data::assert_same;
 use crate::pair::node::{CLEAR, Node, Shape};
 
 #[test]
@@ -25,7 +26,7 @@ fn every_codec_saves_wire_bytes_and_changes_none() {
     }
     fs::write(source.join("text"), "a line that comes again and again, as lines do\n".repeat(100_000))
         .unwrap();
-    fs::write(source.join("noise"), bytes(700_000, 7)).unwrap();
+    fs::write(source.join("noise"), random_bytes(700_000, 7)).unwrap();
     for (job, codec) in [(1, 1), (2, 2), (3, 3)] {
         sender.transport.codec = codec;
         sender.transport.codec_level = 3;

@@ -2,25 +2,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Incompressible pseudo-random bytes.
-pub(crate) fn bytes(length: usize, seed: u64) -> Vec<u8> {
-    let mut state = seed | 1;
-    let mut out = Vec::with_capacity(length + 8);
-    while out.len() < length {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        out.extend_from_slice(&state.to_le_bytes());
-    }
-    out.truncate(length);
-    out
-}
+use dwcp_testkit::data::random_bytes;
 
 /// A directory with files of these sizes, named after them.
 pub(crate) fn tree(directory: &Path, sizes: &[usize]) {
     fs::create_dir_all(directory).unwrap();
     for (index, &size) in sizes.iter().enumerate() {
-        fs::write(directory.join(format!("{index}-{size}")), bytes(size, index as u64)).unwrap();
+        fs::write(directory.join(format!("{index}-{size}")), random_bytes(size, index as u64)).unwrap();
     }
 }
 

@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use dwcp_abi::shm::WorkerCounter;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
-use crate::pair::data::{assert_same, bytes};
+use crate::pair::data::assert_same;
 use crate::pair::node::{CLEAR, Node, Shape, pair_over};
 
 const MIB: usize = 1 << 20;
@@ -59,7 +60,7 @@ impl Fixture {
 
 /// Appends 2 MiB of new data, and five copies of it with the records reordered.
 fn with_repeats(previous: &[u8]) -> Vec<u8> {
-    let new = bytes(2 * MIB, 7);
+    let new = random_bytes(2 * MIB, 7);
     let turned = |step: usize| {
         let records: Vec<&[u8]> = new.chunks(4096).collect();
         records
@@ -74,7 +75,7 @@ fn with_repeats(previous: &[u8]) -> Vec<u8> {
 #[test]
 fn new_content_that_repeats_itself_is_sent_once() {
     for shape in [CLEAR, Shape { encrypt: true, ..CLEAR }] {
-        let previous = bytes(4 * MIB, 1);
+        let previous = random_bytes(4 * MIB, 1);
         // Use one lane. With several, some chunks are sent before the ones that they repeat, and go in full.
         let wire = Fixture::new(shape, 1, FAST, &previous).send(2, &with_repeats(&previous));
         assert!(wire < 2 * MIB + MIB / 4, "{wire}");
@@ -83,7 +84,7 @@ fn new_content_that_repeats_itself_is_sent_once() {
 
 #[test]
 fn workers_wait_for_what_others_write() {
-    let previous = bytes(4 * MIB, 1);
+    let previous = random_bytes(4 * MIB, 1);
     let mut fixture = Fixture::new(Shape { workers: 2, ..CLEAR }, 8, FAST, &previous);
     fixture.send(2, &with_repeats(&previous));
     assert_eq!(fixture.receiver.counter(WorkerCounter::ProtocolErrors), 0);
@@ -91,7 +92,7 @@ fn workers_wait_for_what_others_write() {
 
 #[test]
 fn stalled_lane_does_not_block_dependent_chunks() {
-    let previous = bytes(4 * MIB, 1);
+    let previous = random_bytes(4 * MIB, 1);
     let mut fixture = Fixture::new(CLEAR, 8, FAST, &previous);
     fixture.proxy.allow(100_000);
     fixture.send(2, &with_repeats(&previous));
@@ -131,7 +132,7 @@ fn image(directory: &Path, layers: &[&[u8]]) -> Vec<u8> {
 fn a_changed_layer_of_an_image_is_sent_as_a_delta() {
     let space = tempfile::tempdir().unwrap();
     let [old, new] = ["-- Monday\n", "-- Wednesday\n"].map(|first| gzipped(space.path(), first));
-    let base = [&old[..10], &bytes(MIB + 12_345, 1)].concat();
+    let base = [&old[..10], &random_bytes(MIB + 12_345, 1)].concat();
     let [previous, next] = [[&old[..], &base], [&base, &new]].map(|layers| image(space.path(), &layers));
     let wire = Fixture::new(CLEAR, 8, SLOW, &previous).send(2, &next);
     assert!(wire < new.len() / 10, "{wire} of {}", new.len());

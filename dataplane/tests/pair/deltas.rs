@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use dwcp_abi::ipc::{BaselinesQuery, Command};
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_abi::wire::{FrameHeader, FrameKind};
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
-use crate::pair::data::{assert_same, bytes};
+use crate::pair::data::assert_same;
 use crate::pair::events::{End, ObservedEvent};
 use crate::pair::node::{CLEAR, Node, Shape, TIMEOUT, pair, pair_over};
 
@@ -41,8 +42,8 @@ impl Fixture {
         receiver.know(&[sender.named("peer", "")]);
         let mut fixture = Self { directory, sender, receiver, proxy, jobs: 0 };
         fs::create_dir(fixture.source()).unwrap();
-        fs::write(fixture.source().join("large"), bytes(LARGE, 1)).unwrap();
-        fs::write(fixture.source().join("small"), bytes(SMALL, 2)).unwrap();
+        fs::write(fixture.source().join("large"), random_bytes(LARGE, 1)).unwrap();
+        fs::write(fixture.source().join("small"), random_bytes(SMALL, 2)).unwrap();
         let first = fixture.send();
         assert_eq!(first.counts.bytes_total, (LARGE + SMALL) as u64);
         assert!(first.counts.bytes_wire > first.counts.bytes_total, "nothing was there");
@@ -85,7 +86,7 @@ impl Fixture {
 /// Inserts bytes near the start, which shifts everything, and changes bytes throughout.
 fn next_version(path: &Path) {
     let mut content = fs::read(path).unwrap();
-    let inserted = bytes(1000, 99);
+    let inserted = random_bytes(1000, 99);
     content.splice(5000..5000, inserted);
     for at in (0..content.len()).step_by(97_001) {
         content[at] ^= 0x55;
@@ -122,10 +123,10 @@ fn on_a_fast_path_only_a_file_with_an_earlier_version_is_stored() {
     let address = receiver.address().to_owned();
     sender.know(&[receiver.named("peer", &address)]);
     receiver.know(&[sender.named("peer", "")]);
-    fs::write(receiver.export().join("updated"), &bytes(300_000, 6)[1000..]).unwrap();
+    fs::write(receiver.export().join("updated"), &random_bytes(300_000, 6)[1000..]).unwrap();
     let store = sender.root.join("state/baselines");
     let mut send = |job: u64, name: &str| {
-        let content = bytes(300_000, 2 * job);
+        let content = random_bytes(300_000, 2 * job);
         let source = directory.path().join(name);
         fs::write(&source, &content).unwrap();
         sender.send(job, &[&source], "data/");
@@ -173,7 +174,7 @@ fn baseline_survives_a_restart_and_a_corrupt_one_is_replaced() {
 fn unrelated_file_at_the_receiver_falls_back_to_a_full_send() {
     let mut fixture = Fixture::new(CLEAR);
     next_version(&fixture.source().join("small"));
-    fs::write(fixture.arrived("small"), bytes(SMALL, 77)).unwrap();
+    fs::write(fixture.arrived("small"), random_bytes(SMALL, 77)).unwrap();
     fs::remove_file(fixture.arrived("large")).unwrap();
     let end = fixture.send();
     assert!(end.counts.bytes_wire > end.counts.bytes_total, "{:?}", end.counts);
@@ -207,7 +208,7 @@ fn signatures_cross_encrypted_lanes_of_two_workers() {
 fn file_under_another_name_is_used_as_a_baseline() {
     let mut fixture = Fixture::new(CLEAR);
     let source = fixture.source();
-    fs::write(source.join("dump-9"), bytes(SMALL, 5)).unwrap();
+    fs::write(source.join("dump-9"), random_bytes(SMALL, 5)).unwrap();
     fixture.send();
     fixture.wait_for_kept(3);
     for entry in fs::read_dir(fixture.sender.root.join("state/baselines")).unwrap() {
@@ -234,7 +235,7 @@ fn edited_copy_and_archive_are_sent_as_deltas() {
     next_version(&copy);
     let end = fixture.send();
     assert!(end.counts.bytes_wire < SMALL as u64 / 20, "{:?}", end.counts);
-    let (before, after) = (bytes(900_000, 11), bytes(600_000, 12));
+    let (before, after) = (random_bytes(900_000, 11), random_bytes(600_000, 12));
     let small = fs::read(source.join("small")).unwrap();
     fs::write(source.join("archive.tar"), [before, small, after].concat()).unwrap();
     let end = fixture.send();
@@ -247,7 +248,7 @@ fn edited_copy_and_archive_are_sent_as_deltas() {
 fn concatenated_files_are_sent_as_a_delta() {
     let mut fixture = Fixture::new(CLEAR);
     let source = fixture.source();
-    let other = bytes(SMALL, 5);
+    let other = random_bytes(SMALL, 5);
     fs::write(source.join("other"), &other).unwrap();
     fixture.send();
     fixture.wait_for_kept(3);
@@ -274,12 +275,12 @@ fn of_a_rotated_log_only_its_last_lines_are_sent() {
     let mut fixture = Fixture::new(CLEAR);
     let source = fixture.source();
     let (log, rotated) = (source.join("log"), source.join("log.1"));
-    fs::write(&rotated, bytes(SMALL, 5)).unwrap();
-    fs::write(&log, bytes(SMALL, 6)).unwrap();
+    fs::write(&rotated, random_bytes(SMALL, 5)).unwrap();
+    fs::write(&log, random_bytes(SMALL, 6)).unwrap();
     fixture.send();
     fixture.wait_for_kept(4);
     fs::rename(&log, &rotated).unwrap();
-    let last = [fs::read(&rotated).unwrap(), bytes(1000, 9)].concat();
+    let last = [fs::read(&rotated).unwrap(), random_bytes(1000, 9)].concat();
     fs::write(&rotated, last).unwrap();
     fs::write(&log, "the first line").unwrap();
     let end = fixture.send();

@@ -6,10 +6,10 @@ use std::process::Command;
 
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{Need, require};
 use nix::sys::stat::{Mode, SFlag, mknod};
 
-use crate::pair::data::bytes;
 use crate::pair::node::{CLEAR, Shape, pair};
 
 /// A loop device, detached on drop.
@@ -37,7 +37,7 @@ fn block_device_is_sent_only_as_an_explicit_local_source() {
         return;
     }
     let (directory, mut sender, receiver) = pair(Shape { workers: 2, ..CLEAR });
-    let content = bytes(5_000 * 512, 9);
+    let content = random_bytes(5_000 * 512, 9);
     let image = directory.path().join("image");
     fs::write(&image, &content).unwrap();
     let device = Loop::over(&image);

@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 
 use dwcp_abi::shm::NodeCounter;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::mount::{EXT4_NEEDS, Mount};
 use dwcp_testkit::{FaultProxy, address, require};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-use crate::pair::data::bytes;
 use crate::pair::node::{CLEAR, Node, Shape, pair, pair_over};
 
 const SIZE: u64 = 24 << 20;
@@ -18,7 +18,7 @@ fn prepare(receiver: &Node) -> (Mount, PathBuf) {
     let memory = tempfile::tempdir_in("/dev/shm").unwrap();
     let mount = Mount::ext4(&memory.path().join("image"), receiver.export().join("disk"));
     let source = receiver.export().join("disk/source");
-    fs::write(&source, bytes(SIZE as usize + 77, 1)).unwrap();
+    fs::write(&source, random_bytes(SIZE as usize + 77, 1)).unwrap();
     File::open(&source).unwrap().sync_all().unwrap();
     (mount, source)
 }

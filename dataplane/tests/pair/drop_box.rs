@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::Access;
 use dwcp_abi::wire::{Change, ChangedName, JobChanges, TreeOptions};
+use dwcp_testkit::data::random_bytes;
 use tempfile::TempDir;
 
-use crate::pair::data::bytes;
 use crate::pair::node::{CLEAR, Node, pair};
 
 const SIZE: usize = 3_000_001;
@@ -40,7 +40,7 @@ impl DropBox {
     /// Sends the next version of a file under this name. Returns whether it went as a delta.
     fn sends_deltas(&mut self, name: &str) -> bool {
         self.versions += 1;
-        let (source, mut content) = (self.directory.path().join("file"), bytes(SIZE, 1));
+        let (source, mut content) = (self.directory.path().join("file"), random_bytes(SIZE, 1));
         content[SIZE / 2] ^= self.versions as u8;
         fs::write(&source, &content).unwrap();
         self.sender.send(self.versions, &[&source], &format!("data/{name}"));

@@ -2,8 +2,9 @@
 use std::fs;
 
 use dwcp_abi::ipc::{Access, Outcome};
+use dwcp_testkit::data::random_bytes;
 
-use crate::pair::data::{bytes, files, is_temporary};
+use crate::pair::data::{files, is_temporary};
 use crate::pair::node::{CLEAR, pair};
 
 /// Slow enough that a file of [`SIZE`] bytes does not finish during the test.
@@ -16,7 +17,7 @@ fn send_fails_when_the_export_becomes_read_only() {
     sender.transport.pacing_bytes_per_s = BYTES_PER_S;
     sender.know(&[receiver.named("peer", receiver.address())]);
     let source = directory.path().join("large");
-    fs::write(&source, bytes(SIZE, 1)).unwrap();
+    fs::write(&source, random_bytes(SIZE, 1)).unwrap();
     sender.send(1, &[&source], "data/");
     receiver.until("it arrives", |node| files(&node.export()).iter().any(|name| is_temporary(name)));
     // A reload that does not change the export does not affect the job.
@@ -37,7 +38,7 @@ fn fetch_fails_when_the_export_becomes_write_only() {
     let (directory, mut fetcher, mut holder) = pair(CLEAR);
     holder.transport.pacing_bytes_per_s = BYTES_PER_S;
     holder.know(&[fetcher.named("peer", "")]);
-    fs::write(holder.export().join("large"), bytes(SIZE, 1)).unwrap();
+    fs::write(holder.export().join("large"), random_bytes(SIZE, 1)).unwrap();
     let arrived = directory.path().join("arrived");
     fs::create_dir(&arrived).unwrap();
     fetcher.fetch(1, &["data/large"], &arrived.join(""));

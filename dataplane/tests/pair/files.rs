@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::data::random_bytes;
+use dwcp_testkit::mount::Mount;
 use dwcp_testkit::{FaultProxy, Need, address, require};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use tempfile::TempDir;
 
-use crate::pair::data::{assert_no_corrupt_file, bytes, files, is_temporary, tree};
+use crate::pair::data::{assert_no_corrupt_file, files, is_temporary, tree};
 use crate::pair::node::{CLEAR, Node, pair, pair_over};
 
 const REST: [usize; 3] = [50, 100_000, 700_000];
@@ -38,7 +39,7 @@ impl Moving {
         sender.know(&[receiver.named("peer", &proxy.address)]);
         let source = directory.path().join("source");
         tree(&source, &REST);
-        fs::write(source.join("moving"), bytes(24_000_000, 1)).unwrap();
+        fs::write(source.join("moving"), random_bytes(24_000_000, 1)).unwrap();
         sender.tree = tree_options;
         sender.send(1, &[&source], "data/");
         sender.progress_of(1);
@@ -53,7 +54,9 @@ impl Moving {
     fn assert_opened_version(mut self) {
         self.proxy.open();
         self.sender.end_of(1).assert_done();
-        assert!(fs::read(self.receiver.export().join("source/moving")).unwrap() == bytes(24_000_000, 1));
+        assert!(
+            fs::read(self.receiver.export().join("source/moving")).unwrap() == random_bytes(24_000_000, 1)
+        );
     }
 
     /// Asserts that everything except `moving` has arrived.
@@ -78,7 +81,7 @@ fn a_file_that_grows_while_it_is_sent_arrives_as_it_was_and_is_sent_again() {
     File::options().append(true).open(&source).unwrap().write_all(b"more").unwrap();
     moving.proxy.open();
     moving.sender.end_of(1).assert_done();
-    assert!(fs::read(&arrived).unwrap() == bytes(24_000_000, 1));
+    assert!(fs::read(&arrived).unwrap() == random_bytes(24_000_000, 1));
     assert_eq!(fs::metadata(&arrived).unwrap().modified().unwrap(), before);
     moving.sender.tree = TreeOptions::SKIP_UNCHANGED;
     moving.sender.send(2, &[&source], "data/source/");
@@ -173,7 +176,7 @@ fn sources_that_are_not_there_or_not_readable_are_named_and_the_rest_arrives() {
     assert_eq!(files(&receiver.export().join("source")).len(), REST.len());
 
     let secret = source.join("secret");
-    fs::write(&secret, bytes(200_000, 1)).unwrap();
+    fs::write(&secret, random_bytes(200_000, 1)).unwrap();
     fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o000)).unwrap();
     if !require(&[Need::PermissionChecks]) {
         return;
@@ -182,36 +185,9 @@ fn sources_that_are_not_there_or_not_readable_are_named_and_the_rest_arrives() {
     sender.end_of(2).assert_outcome(Outcome::Partial, &["secret"]);
 }
 
-/// A small tmpfs, unmounted on drop.
-pub(crate) struct Mounted(PathBuf);
-
-impl Mounted {
-    /// Returns `None` without the privilege to mount.
-    pub(crate) fn new(at: PathBuf, flags: MsFlags, options: &str) -> Option<Self> {
-        fs::create_dir_all(&at).unwrap();
-        if !require(&[Need::Mounts]) {
-            return None;
-        }
-        mount(Some("dwcp-test"), &at, Some("tmpfs"), flags, Some(options)).unwrap();
-        Some(Self(at))
-    }
-
-    /// Remounts the file system with a larger size.
-    pub(crate) fn grow(&self, options: &str) {
-        let nothing = None::<&str>;
-        mount(nothing, &self.0, nothing, MsFlags::MS_REMOUNT, Some(options)).unwrap();
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        umount2(&self.0, MntFlags::MNT_DETACH).unwrap();
-    }
-}
-
-fn send_into(at: &str, flags: MsFlags, sizes: &[usize]) -> Option<(crate::pair::events::End, Vec<PathBuf>)> {
+fn send_into(at: &str, options: &str, sizes: &[usize]) -> Option<(crate::pair::events::End, Vec<PathBuf>)> {
     let (directory, mut sender, receiver) = pair(CLEAR);
-    let mounted = Mounted::new(receiver.export().join(at), flags, "size=4m")?;
+    let mounted = Mount::tmpfs_or_skip(&receiver.export().join(at), options)?;
     let source = directory.path().join("source");
     tree(&source, sizes);
     sender.send(1, &[&source], &format!("data/{at}/"));
@@ -220,7 +196,7 @@ fn send_into(at: &str, flags: MsFlags, sizes: &[usize]) -> Option<(crate::pair::
     sender.send(2, &[Path::new("/etc/hostname")], "data/");
     sender.end_of(2).assert_done();
     let mut receiver = receiver;
-    let left = mounted.0.clone();
+    let left = mounted.path.clone();
     receiver.until("the leftovers are gone", |_| !files(&left).iter().any(|name| is_temporary(name)));
     assert_no_corrupt_file(&source.join(".."), &left);
     Some((end, files(&left)))
@@ -229,13 +205,13 @@ fn send_into(at: &str, flags: MsFlags, sizes: &[usize]) -> Option<(crate::pair::
 #[test]
 fn many_small_files_that_fill_the_disk_end_the_attempt() {
     let sizes = [90_000; 60];
-    let Some((end, _)) = send_into("full", MsFlags::empty(), &sizes) else { return };
+    let Some((end, _)) = send_into("full", "size=4m", &sizes) else { return };
     end.assert_outcome(Outcome::NoSpace, &["-90000"]);
 }
 
 #[test]
 fn a_destination_that_is_read_only_ends_the_job_and_is_named() {
-    let Some((end, left)) = send_into("read-only", MsFlags::MS_RDONLY, &[100, 1_000_000]) else { return };
+    let Some((end, left)) = send_into("read-only", "size=4m,ro", &[100, 1_000_000]) else { return };
     assert!(matches!(end.outcome, Outcome::Failed | Outcome::Partial), "{end:?}");
     assert!(end.text.contains("ead-only"), "{end:?}");
     assert!(left.is_empty());

@@ -14,9 +14,10 @@ use dwcp_abi::wire::{
 use dwcp_compression::{Choice, Encoder, Limits, PreparedDictionary};
 use dwcp_dataplane::connector::Payload;
 use dwcp_testkit::address;
+use dwcp_testkit::data::random_bytes;
 use tempfile::TempDir;
 
-use crate::pair::data::{assert_same, bytes, files, tree};
+use crate::pair::data::{assert_same, files, tree};
 use crate::pair::dictionaries::{document, learned};
 use crate::pair::events::ObservedEvent;
 use crate::pair::hostile_peer::{HostilePeer, Line, answer, frame, header};
@@ -75,7 +76,7 @@ impl Fixture {
 fn frames_that_break_the_rules_cost_their_lane() {
     let mut fixture = Fixture::new(CLEAR);
     let rules = Counter::ProtocolErrors;
-    fixture.offend(rules, "garbage", |line| line.send_bytes(&bytes(64, 7)));
+    fixture.offend(rules, "garbage", |line| line.send_bytes(&random_bytes(64, 7)));
     fixture.offend(rules, "an unknown kind", |line| {
         let mut bytes = header(FrameKind::Ping, 0, 0, b"");
         bytes[0] = 99;
@@ -144,9 +145,9 @@ fn a_peer_that_stops_in_the_middle_of_a_frame_loses_its_lane() {
 #[test]
 fn records_that_cannot_be_opened_cost_their_lane() {
     let mut fixture = Fixture::new(Shape { encrypt: true, ..CLEAR });
-    fixture.offend(Counter::LanesLost, "no record at all", |line| line.send_bytes(&bytes(100, 3)));
+    fixture.offend(Counter::LanesLost, "no record at all", |line| line.send_bytes(&random_bytes(100, 3)));
     fixture.offend(Counter::CrcFailures, "a forged record", |line| {
-        line.send_bytes(&[&[23, 3, 3, 0, 64][..], &bytes(64, 5)].concat());
+        line.send_bytes(&[&[23, 3, 3, 0, 64][..], &random_bytes(64, 5)].concat());
     });
     fixture.assert_unharmed();
 }
@@ -417,7 +418,7 @@ fn a_peer_that_takes_lanes_and_reads_nothing_interrupts_its_job_only() {
 
 fn chunk(object: u64, offset: u64) -> Vec<u8> {
     let head = ChunkHead { object, offset, length: 100, codec: Codec::Raw, reserved: [0; 3], attempt: 1 };
-    [encoded(&head), bytes(100, 1)].concat()
+    [encoded(&head), random_bytes(100, 1)].concat()
 }
 
 /// A pack with its head and digest.

@@ -7,6 +7,7 @@ use dwcp_abi::ipc::{Access, Counts, Outcome, PauseJob};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_baselines::COMPARED_BYTES_MIN;
 use dwcp_fstree::holes;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
@@ -86,13 +87,6 @@ impl Fixture {
     }
 }
 
-/// Incompressible bytes that are cheap to generate without optimisation.
-fn noise(length: usize, seed: u8) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
-    bytes
-}
-
 fn write_at(path: &Path, bytes: &[u8], offset: u64) {
     File::options().write(true).open(path).unwrap().write_all_at(bytes, offset).unwrap();
 }
@@ -124,10 +118,10 @@ fn assert_same_data(source: &Path, arrived: &Path) {
 #[test]
 fn only_changed_pages_are_sent_and_moved_data_is_found() {
     let mut fixture = Fixture::new(Shape { workers: 2, ..CLEAR }, Access::ReadWrite);
-    let (source, old) = (fixture.source(), noise(SIZE, 1));
+    let (source, old) = (fixture.source(), random_bytes(SIZE, 1));
     fs::write(fixture.arrived(), &old).unwrap();
     fs::write(&source, &old).unwrap();
-    let pages = noise(40 * PAGE, 2);
+    let pages = random_bytes(40 * PAGE, 2);
     for (index, page) in pages.chunks(PAGE).enumerate() {
         write_at(&source, page, (index * index * 10 * PAGE) as u64);
     }
@@ -138,7 +132,7 @@ fn only_changed_pages_are_sent_and_moved_data_is_found() {
     // One block moves, and bytes are inserted near the end, which shifts the rest and lengthens the file.
     let mut new = fs::read(&source).unwrap();
     new.copy_within(1..3 << 20, 20 << 20);
-    new.splice(50 << 20..50 << 20, noise(1000, 3));
+    new.splice(50 << 20..50 << 20, random_bytes(1000, 3));
     new[40 << 20] ^= 1;
     fs::write(&source, &new).unwrap();
     let wire = fixture.send();
@@ -148,10 +142,10 @@ fn only_changed_pages_are_sent_and_moved_data_is_found() {
 #[test]
 fn an_interrupted_comparison_resumes() {
     let mut fixture = Fixture::new(CLEAR, Access::ReadWrite);
-    let mut content = noise(SIZE, 1);
+    let mut content = random_bytes(SIZE, 1);
     fs::write(fixture.arrived(), &content).unwrap();
     // New data is sent last, and the proxy holds it back.
-    content[SIZE - (900 << 10)..].copy_from_slice(&noise(900 << 10, 2));
+    content[SIZE - (900 << 10)..].copy_from_slice(&random_bytes(900 << 10, 2));
     fs::write(fixture.source(), &content).unwrap();
     fixture.proxy.allow(300_000);
     fixture.start(1);
@@ -164,7 +158,7 @@ fn an_interrupted_comparison_resumes() {
 #[test]
 fn a_write_only_peer_compares_only_with_its_own_unmodified_file() {
     let mut fixture = Fixture::new(CLEAR, Access::Write);
-    let (source, arrived, data) = (fixture.source(), fixture.arrived(), noise(1 << 20, 1));
+    let (source, arrived, data) = (fixture.source(), fixture.arrived(), random_bytes(1 << 20, 1));
     for path in [&source, &arrived] {
         create_sparse(path, TIB);
         write_at(path, &data, TIB / 2);
@@ -177,7 +171,7 @@ fn a_write_only_peer_compares_only_with_its_own_unmodified_file() {
     fs::rename(&copy, &arrived).unwrap();
     assert!(fixture.send() > data.len() as u64, "another user has replaced it");
 
-    let dense = noise(SIZE, 2);
+    let dense = random_bytes(SIZE, 2);
     for path in [&source, &arrived] {
         fs::remove_file(path).unwrap();
         fs::write(path, &dense).unwrap();
@@ -189,7 +183,7 @@ fn a_write_only_peer_compares_only_with_its_own_unmodified_file() {
 #[test]
 fn holes_are_neither_read_nor_hashed() {
     let mut fixture = Fixture::new(Shape { workers: 2, ..CLEAR }, Access::ReadWrite);
-    let (source, data) = (fixture.source(), noise(8 << 20, 1));
+    let (source, data) = (fixture.source(), random_bytes(8 << 20, 1));
     create_sparse(&source, TIB + 5);
     for (index, block) in data.chunks(1 << 20).enumerate() {
         write_at(&source, block, TIB / 8 * index as u64 + 12_345);
@@ -221,7 +215,7 @@ fn holes_are_skipped_with_checksum_digests_too() {
     let (directory, mut sender, receiver) = crate::pair::node::pair(CLEAR);
     let source = receiver.export().join("image");
     create_sparse(&source, TIB);
-    write_at(&source, &noise(PAGE, 1), TIB / 3);
+    write_at(&source, &random_bytes(PAGE, 1), TIB / 3);
     let arrived = directory.path().join("fetched");
     sender.fetch(1, &["data/image"], &arrived);
     sender.end_of(1).assert_done();

@@ -1,19 +1,17 @@
 //! Control sets the dataplane's log level with each configuration.
-use std::io::Read;
-use std::process::Stdio;
 
 use dwcp_abi::ipc::{Attach, ConfigEnd, IPC_VERSION, LogLevel, Setup, Transport};
 use dwcp_abi::shm::NodeCounter;
 use dwcp_sys::ipc::{DaemonLink, send_message};
 use dwcp_testkit::until;
 
-use crate::pair::node::{CLEAR, connect, program, transport};
+use crate::pair::node::{CLEAR, connect, daemon, transport};
 
 #[test]
 fn log_level_follows_the_configuration() {
     let directory = tempfile::TempDir::new().unwrap();
-    let mut command = program(directory.path());
-    let mut process = command.env_remove("DWCP_LOG_LEVEL").stderr(Stdio::piped()).spawn().unwrap();
+    let daemon = daemon(directory.path());
+    let mut process = daemon.spawn(&mut daemon.command());
     let socket = connect(&directory.path().join("run/dataplane.sock"));
     let attach = Attach {
         version: IPC_VERSION,
@@ -37,10 +35,8 @@ fn log_level_follows_the_configuration() {
 
     let generation = || link.node.stats().map_or(0, |stats| stats.value(NodeCounter::ConfigGeneration));
     until("the configuration is applied", || generation() == levels.len() as u64);
-    process.kill().unwrap();
-    let mut log = String::new();
-    process.stderr.take().unwrap().read_to_string(&mut log).unwrap();
-    process.wait().unwrap();
+    process.kill();
+    let log = daemon.log();
     let mentioned = |generation: u64| {
         let part = format!("\"generation\":{generation},");
         log.lines()

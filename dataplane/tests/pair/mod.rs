@@ -48,8 +48,9 @@ mod tunnels;
 use std::fs;
 use std::path::Path;
 
-use data::bytes;
 use node::{CLEAR, Shape, pair};
+
+use dwcp_testkit::data::random_bytes;
 
 fn send_tree(shape: Shape) {
     let (directory, mut sender, receiver) = pair(shape);
@@ -58,7 +59,7 @@ fn send_tree(shape: Shape) {
     fs::create_dir(source.join("empty")).unwrap();
     let sizes = [0, 1, 4096, 131_072, 131_073, 524_287, 524_288, 524_289, 3 << 20, 40_000_001];
     for (index, size) in sizes.into_iter().enumerate() {
-        fs::write(source.join(format!("deep/er/{size}")), bytes(size, index as u64)).unwrap();
+        fs::write(source.join(format!("deep/er/{size}")), random_bytes(size, index as u64)).unwrap();
     }
     std::os::unix::fs::symlink("/nowhere", source.join("link")).unwrap();
     sender.send(1, &[&source], "data/in/");

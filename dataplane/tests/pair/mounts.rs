@@ -6,10 +6,11 @@ use std::path::Path;
 use dwcp_abi::ipc::{Outcome, StreamDirection};
 use dwcp_abi::wire::{PART_BYTES, TreeOptions};
 use dwcp_outcome::Notes;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::fuse::{Mock, Quirks};
 use nix::errno::Errno;
 
-use crate::pair::data::{assert_same, bytes, files, tree};
+use crate::pair::data::{assert_same, files, tree};
 use crate::pair::events::End;
 use crate::pair::node::{CLEAR, Node, Shape, pair};
 use crate::pair::streams::{connect, send_bytes};
@@ -33,7 +34,7 @@ fn trees_and_streams_arrive_on_an_object_store_with_a_note_about_metadata() {
     let source = directory.path().join("tree");
     tree(&source, &[0, 5000, 200_000, 3_000_001]);
     sender.send(1, &[&source], "data/bucket/");
-    let data = bytes(PART_BYTES as usize + 5, 1);
+    let data = random_bytes(PART_BYTES as usize + 5, 1);
     for end in [sender.end_of(1), stream(&mut sender, 2, "data/bucket/stream", &data)] {
         end.assert_done();
         assert!(Notes::of_changes(&end.changes).to_string().starts_with("could not set"));

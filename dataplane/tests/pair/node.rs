@@ -15,7 +15,7 @@ use dwcp_abi::shm::{Consumer, NodeCounter, PageError, Producer, WorkerCounter};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_sys::ipc::{DaemonLink, send_message};
 use dwcp_sys::shm::MappedSection;
-use dwcp_testkit::{Log, Permits, Process, Wait, address};
+use dwcp_testkit::{Daemon, Process, Wait, address};
 use tempfile::TempDir;
 
 use crate::pair::events::End;
@@ -58,8 +58,7 @@ pub(crate) struct Node {
     shape: Shape,
     listen: String,
     process: Process,
-    pub(crate) log: Log,
-    _permits: Permits,
+    pub(crate) daemon: Daemon,
     control: Option<Control>,
     /// Job results received so far.
     pub(crate) ends: HashMap<u64, End>,
@@ -141,9 +140,8 @@ pub(crate) fn pair_over(shape: Shape, listen: &str, dial: &str) -> (TempDir, Nod
 impl Node {
     pub(crate) fn start(root: &Path, shape: Shape, listen: &str) -> Self {
         fs::create_dir_all(root.join("export")).unwrap();
-        let permits = Permits::take(1);
-        let log = Log::open(&root.file_name().unwrap().to_string_lossy(), &root.join("log")).unwrap();
-        let process = spawn(&mut program(root), &log);
+        let daemon = daemon(root);
+        let process = daemon.spawn(&mut command(&daemon));
         let listen = listen.to_owned();
         let (root, transport) = (root.to_owned(), transport(shape));
         let (control, ends) = (None, HashMap::new());
@@ -166,8 +164,7 @@ impl Node {
             shape,
             listen,
             process,
-            log,
-            _permits: permits,
+            daemon,
             control,
             ends,
         };
@@ -191,7 +188,7 @@ impl Node {
     /// `kill -9`, followed by a new process with a variable in its environment.
     pub(crate) fn restart_with(&mut self, variable: &str, value: &str) {
         self.kill();
-        self.process = spawn(program(&self.root).env(variable, value), &self.log);
+        self.process = self.daemon.spawn(command(&self.daemon).env(variable, value));
         self.attach();
     }
 
@@ -201,7 +198,7 @@ impl Node {
     }
 
     pub(crate) fn restart(&mut self) {
-        self.process = spawn(&mut program(&self.root), &self.log);
+        self.process = self.daemon.spawn(&mut command(&self.daemon));
         self.ends.clear();
         self.attach();
     }
@@ -413,16 +410,16 @@ impl Node {
     }
 }
 
-fn spawn(program: &mut Command, log: &Log) -> Process {
-    let level = std::env::var("DWCP_LOG_LEVEL").unwrap_or("info".to_owned());
-    Process::spawn(log.capture(program.env("DWCP_LOG_LEVEL", level)).unwrap()).unwrap()
+/// Prepares a dataplane with its directories under `root`.
+pub(crate) fn daemon(root: &Path) -> Daemon {
+    Daemon::create(&root.file_name().unwrap().to_string_lossy(), env!("CARGO_BIN_EXE_dwcp-dataplane"), root)
 }
 
-/// The dataplane command, with its directories under `root`.
-pub(crate) fn program(root: &Path) -> Command {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_dwcp-dataplane"));
-    program.arg("--state-dir").arg(root.join("state")).arg("--runtime-dir").arg(root.join("run"));
-    program
+/// The dataplane's command, with the caller's log level.
+fn command(daemon: &Daemon) -> Command {
+    let mut command = daemon.command();
+    command.env("DWCP_LOG_LEVEL", std::env::var("DWCP_LOG_LEVEL").unwrap_or("info".to_owned()));
+    command
 }
 
 /// Connects with retries. A killed process leaves its socket file behind, so a refusal may only mean "not yet".

@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::{Command, Counts, Outcome, PauseJob};
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, address};
 
-use crate::pair::data::{assert_same, bytes, files, is_temporary};
+use crate::pair::data::{assert_same, files, is_temporary};
 use crate::pair::node::{CLEAR, pair, pair_over};
 
 const DIRECTORIES: usize = 20;
@@ -22,7 +23,7 @@ fn many(source: &Path) {
         fs::create_dir_all(&directory_path).unwrap();
         for file in 0..FILES {
             let seed = (directory * FILES + file) as u64;
-            fs::write(directory_path.join(format!("{file}")), bytes(LENGTH, seed)).unwrap();
+            fs::write(directory_path.join(format!("{file}")), random_bytes(LENGTH, seed)).unwrap();
         }
     }
     // One file is too small to be offered, and one is empty.
@@ -49,8 +50,8 @@ fn unchanged_files_cost_their_metadata() {
     assert!((TOTAL..TOTAL + 2 * OVERHEAD).contains(&first), "{first} bytes for the first time");
     let second = sent(2);
     assert!(second < OVERHEAD, "{second} bytes though nothing changed");
-    fs::write(source.join("3/3"), bytes(LENGTH + 5, 1)).unwrap();
-    fs::write(source.join("4/new"), bytes(LENGTH, 2)).unwrap();
+    fs::write(source.join("3/3"), random_bytes(LENGTH + 5, 1)).unwrap();
+    fs::write(source.join("4/new"), random_bytes(LENGTH, 2)).unwrap();
     fs::remove_file(arrived.join("5/5")).unwrap();
     let third = sent(3);
     assert!(third < OVERHEAD + 4 * LENGTH as u64, "{third} bytes for three files");
@@ -66,7 +67,7 @@ fn files_of_equal_content_cost_their_metadata() {
     // This includes the first job, which starts before any handshake with the peer.
     for (job, changed) in [(1, 0), (2, 3)] {
         for file in 0..changed {
-            fs::write(source.join(format!("{file}/3")), bytes(LENGTH, 1_000 + file)).unwrap();
+            fs::write(source.join(format!("{file}/3")), random_bytes(LENGTH, 1_000 + file)).unwrap();
         }
         sender.send(job, &[&source], "data/");
         let end = sender.end_of(job);

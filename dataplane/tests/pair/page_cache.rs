@@ -2,10 +2,10 @@
 use std::fs::{self, File};
 
 use dwcp_sys::residency::cached_pages;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::until;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-use crate::pair::data::bytes;
 use crate::pair::node::{CLEAR, Shape, pair};
 
 /// More than two regions.
@@ -21,7 +21,7 @@ fn a_cold_source_stays_cold_with_io_uring_and_epoll() {
     // The temporary directory may be a tmpfs.
     let source = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = source.path().join("cold");
-    fs::write(&path, bytes(SIZE, 1)).unwrap();
+    fs::write(&path, random_bytes(SIZE, 1)).unwrap();
     let cold = File::open(&path).unwrap();
     cold.sync_all().unwrap();
     for shape in [CLEAR, Shape { backend: 2, ..CLEAR }] {

@@ -3,10 +3,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
-use crate::pair::data::{assert_same, bytes};
+use crate::pair::data::assert_same;
 use crate::pair::node::{CLEAR, Node, pair_over};
 
 const FILES: u64 = 50;
@@ -66,7 +67,7 @@ impl Fixture {
 /// Hex lines, which compress to about half.
 fn text(seed: u64) -> Vec<u8> {
     let line = |bytes: &[u8]| hex::encode(bytes) + "\n";
-    let lines = bytes(LENGTH / 2, seed * 7 + 1).chunks(30).map(line).collect::<String>();
+    let lines = random_bytes(LENGTH / 2, seed * 7 + 1).chunks(30).map(line).collect::<String>();
     lines.into_bytes()
 }
 

@@ -7,8 +7,9 @@ use std::time::Instant;
 
 use dwcp_abi::ipc::{Command, LeaseShare, ShareJob};
 use dwcp_abi::wire::JobShare;
+use dwcp_testkit::data::random_bytes;
 
-use crate::pair::data::{assert_same, bytes};
+use crate::pair::data::assert_same;
 use crate::pair::node::{CLEAR, Node, Shape, pair};
 
 #[test]
@@ -19,7 +20,7 @@ fn the_node_limit_is_never_exceeded() {
         sender.transport.pacing_bytes_per_s = limit;
         sender.know(&[receiver.named("peer", receiver.address())]);
         let source = directory.path().join(job.to_string());
-        fs::write(&source, bytes(length, 2 * job + 1)).unwrap();
+        fs::write(&source, random_bytes(length, 2 * job + 1)).unwrap();
         let start = Instant::now();
         sender.send(job, &[&source], "data/");
         sender.end_of(job).assert_done();
@@ -38,7 +39,7 @@ fn connection_and_peer_limits_hold_until_they_are_lifted() {
     let (directory, mut sender, receiver) = pair(CLEAR);
     let source = directory.path().join("source");
     fs::create_dir(&source).unwrap();
-    fs::write(source.join("file"), bytes(12_000_000, 3)).unwrap();
+    fs::write(source.join("file"), random_bytes(12_000_000, 3)).unwrap();
     sender.transport.initial_streams = 2;
     sender.transport.max_streams = 2;
     let set_limits = |sender: &mut Node, limits: (u64, u64)| {
@@ -77,11 +78,11 @@ fn connection_and_peer_limits_hold_until_they_are_lifted() {
 fn low_rate_limit_causes_no_resends() {
     let (directory, mut sender, receiver) = pair(CLEAR);
     let (warm, source) = (directory.path().join("warm"), directory.path().join("source"));
-    fs::write(&warm, bytes(30_000_000, 5)).unwrap();
+    fs::write(&warm, random_bytes(30_000_000, 5)).unwrap();
     fs::create_dir(&source).unwrap();
     // Use odd seeds, because consecutive seeds can give the same bytes, which would compress.
     for seed in (1..90).step_by(2) {
-        fs::write(source.join(seed.to_string()), bytes(6000, seed)).unwrap();
+        fs::write(source.join(seed.to_string()), random_bytes(6000, seed)).unwrap();
     }
     // Warm up, so that all lanes are established and expect acknowledgements within milliseconds.
     sender.send(1, &[&warm], "data/");
@@ -104,7 +105,7 @@ fn a_job_keeps_to_its_own_rate_sent_or_fetched_until_it_gets_another() {
     let (here, there) = (directory.path().join("source"), far.export().join("source"));
     for source in [&here, &there] {
         fs::create_dir(source).unwrap();
-        fs::write(source.join("file"), bytes(24_000_000, 5)).unwrap();
+        fs::write(source.join("file"), random_bytes(24_000_000, 5)).unwrap();
     }
     let share = |near: &mut Node, job: u64, bytes_per_s: u64| {
         let share = JobShare { bytes_per_s, ..JobShare::default() };
@@ -143,7 +144,7 @@ fn a_job_keeps_to_its_own_rate_sent_or_fetched_until_it_gets_another() {
 fn a_leased_cap_applies_until_it_expires() {
     let (directory, mut near, _far) = pair(CLEAR);
     let source = directory.path().join("source");
-    fs::write(&source, bytes(12_000_000, 7)).unwrap();
+    fs::write(&source, random_bytes(12_000_000, 7)).unwrap();
     let start = Instant::now();
     near.holds_bells = true;
     near.send(1, &[&source], "data/");

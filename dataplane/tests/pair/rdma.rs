@@ -9,10 +9,11 @@ use dwcp_abi::ipc::{Command as Order, Outcome, ShareJob};
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::JobShare;
 use dwcp_testkit::address;
+use dwcp_testkit::data::random_bytes;
 use tempfile::TempDir;
 
 use crate::pair::copies::assert_copied_at_most;
-use crate::pair::data::{assert_no_corrupt_file, assert_same, bytes, tree};
+use crate::pair::data::{assert_no_corrupt_file, assert_same, tree};
 use crate::pair::node::{CLEAR, Node, Shape, TIMEOUT, pair_over, whole};
 use crate::pair::swarms::member::{Declaration, SOURCE, members, receiver};
 
@@ -55,7 +56,7 @@ impl Fixture {
     /// Starts a long job and waits until it is in progress.
     fn begin_long(&mut self) {
         fs::create_dir_all(self.source()).unwrap();
-        fs::write(self.source().join("long"), bytes(LONG, 7)).unwrap();
+        fs::write(self.source().join("long"), random_bytes(LONG, 7)).unwrap();
         let source = self.source();
         // Deliver the job and its rate in one wakeup.
         self.sender.holds_bells = true;
@@ -78,7 +79,7 @@ impl Fixture {
     fn until_rdma_is_back(&mut self) {
         let before = self.over_rdma();
         let small = self.directory.path().join("small");
-        fs::write(&small, bytes(700_000, 3)).unwrap();
+        fs::write(&small, random_bytes(700_000, 3)).unwrap();
         // RDMA is retried with exponential backoff.
         let deadline = Instant::now() + 2 * TIMEOUT;
         for job in 100.. {

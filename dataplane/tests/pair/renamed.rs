@@ -2,8 +2,9 @@
 use std::fs;
 
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::data::random_bytes;
 
-use crate::pair::data::{assert_same, bytes};
+use crate::pair::data::assert_same;
 use crate::pair::node::{CLEAR, pair};
 
 const FILES: usize = 300;
@@ -21,7 +22,7 @@ fn renamed_and_copied_directories_of_small_files_cost_less_than_a_tenth_of_them(
     let [old, new, copy] = ["old", "new", "copy"].map(|name| source.join(name));
     fs::create_dir_all(&old).unwrap();
     for number in 0..FILES {
-        fs::write(old.join(number.to_string()), bytes(5000 + number, 2 * number as u64)).unwrap();
+        fs::write(old.join(number.to_string()), random_bytes(5000 + number, 2 * number as u64)).unwrap();
     }
     let mut sent = |job| {
         sender.send(job, &[&source], "data/");
@@ -61,7 +62,7 @@ fn rotated_logs_cost_next_to_nothing_night_after_night() {
         for length in [400_000, 100_000] {
             let log = |number: u64| source.join(format!("{length}.{number}"));
             (0..night).rev().for_each(|number| fs::rename(log(number), log(number + 1)).unwrap());
-            fs::write(log(0), bytes(length, length as u64 + 2 * night)).unwrap();
+            fs::write(log(0), random_bytes(length, length as u64 + 2 * night)).unwrap();
         }
         sender.know(&[receiver.named("peer", receiver.address())]);
         sender.send(night + 1, &[&source], "data/");

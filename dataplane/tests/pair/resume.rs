@@ -7,10 +7,11 @@ use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::disk::{PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, written_runs};
 use dwcp_abi::ipc::{CancelJob, Command, Outcome, PauseJob};
 use dwcp_abi::wire::{CHUNK_BYTES, JobChanges};
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
-use crate::pair::data::{assert_no_corrupt_file, assert_same, bytes, files, is_temporary, tree};
+use crate::pair::data::{assert_no_corrupt_file, assert_same, files, is_temporary, tree};
 use crate::pair::events::End;
 use crate::pair::node::{CLEAR, Node, pair_over};
 
@@ -189,7 +190,7 @@ impl Fixture {
 fn a_source_that_changed_meanwhile_is_sent_from_its_start() {
     let mut fixture = Fixture::new();
     fixture.sender.kill();
-    fs::write(fixture.largest(), bytes(SIZES[3], 77)).unwrap();
+    fs::write(fixture.largest(), random_bytes(SIZES[3], 77)).unwrap();
     fixture.restart_sender();
     fixture.proxy.open();
     let end = fixture.attempt(2);
@@ -205,7 +206,7 @@ fn source_changed_with_the_same_mtime_is_detected() {
     let mut fixture = Fixture::new();
     fixture.sender.kill();
     let times = fs::metadata(fixture.largest()).unwrap().modified().unwrap();
-    fs::write(fixture.largest(), bytes(SIZES[3], 77)).unwrap();
+    fs::write(fixture.largest(), random_bytes(SIZES[3], 77)).unwrap();
     File::options().write(true).open(fixture.largest()).unwrap().set_modified(times).unwrap();
     fixture.restart_sender();
     fixture.proxy.open();

@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use dwcp_abi::ipc::TunnelState;
 use dwcp_abi::shm::{NodeCounter, WorkerCounter};
 use dwcp_testkit::address;
+use dwcp_testkit::data::random_bytes;
 use tempfile::TempDir;
 
-use crate::pair::data::bytes;
 use crate::pair::events::ObservedEvent;
 use crate::pair::node::{CLEAR, Node, Shape, TIMEOUT, pair, whole};
 use crate::pair::tunnels::echo;
@@ -42,7 +42,7 @@ impl Fixture {
     #[track_caller]
     fn assert_no_lane_was_lost(&self) {
         for node in [&self.near, &self.far] {
-            let log = node.log.text();
+            let log = node.daemon.log();
             assert!(!log.contains("lane lost"), "{log}");
         }
     }
@@ -58,7 +58,7 @@ fn bytes_read(node: &Node) -> usize {
 fn a_file_crosses_retired_lanes_without_a_lost_lane_or_a_second_read() {
     let mut fixture = Fixture::new();
     let source = fixture.directory.path().join("large");
-    fs::write(&source, bytes(FILE_BYTES, 1)).unwrap();
+    fs::write(&source, random_bytes(FILE_BYTES, 1)).unwrap();
     let before = bytes_read(&fixture.far);
     fixture.near.send(1, &[&source], "data/");
     let end = fixture.near.end_of(1);
@@ -76,7 +76,7 @@ fn files_cross_retired_lanes_in_both_directions() {
     let mut fixture = Fixture::new();
     let (source, fetched) =
         (fixture.directory.path().join("large"), fixture.directory.path().join("fetched"));
-    let (sent, there) = (bytes(FILE_BYTES / 2, 1), bytes(FILE_BYTES / 2, 2));
+    let (sent, there) = (random_bytes(FILE_BYTES / 2, 1), random_bytes(FILE_BYTES / 2, 2));
     fs::write(&source, &sent).unwrap();
     fs::write(fixture.far.export().join("there"), &there).unwrap();
     fixture.near.send(1, &[&source], "data/");
@@ -96,7 +96,7 @@ fn a_tunnelled_connection_crosses_retired_lanes_without_a_warning() {
     });
     let mut stream = TcpStream::connect(&fixture.entrance).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let (sent, mut writer) = (bytes(12 << 20, 3), stream.try_clone().unwrap());
+    let (sent, mut writer) = (random_bytes(12 << 20, 3), stream.try_clone().unwrap());
     let mut echoed = vec![0; sent.len()];
     std::thread::scope(|scope| {
         scope.spawn(|| writer.write_all(&sent).unwrap());

@@ -5,9 +5,10 @@ use std::os::unix::fs::FileExt;
 
 use dwcp_abi::ipc::{Command, Ping};
 use dwcp_abi::shm::{COMMAND_RING, EVENT_RING, RING_HEADER_BYTES, Section, WorkerCounter};
+use dwcp_testkit::data::random_bytes;
 use tempfile::TempDir;
 
-use crate::pair::data::{assert_same, bytes, tree};
+use crate::pair::data::{assert_same, tree};
 use crate::pair::events::ObservedEvent;
 use crate::pair::node::{CLEAR, Node, pair};
 
@@ -56,7 +57,7 @@ fn assert_works(node: &mut Node, peer: &Node, job: u64) {
 fn commands_that_cannot_be_read_are_reported_and_nothing_happens() {
     let (_directory, mut node, peer) = pair(CLEAR);
     for (round, length) in [0, 1, 7, 64, 1000, 20_000].into_iter().enumerate() {
-        let mut garbage = bytes(length, round as u64 + 9);
+        let mut garbage = random_bytes(length, round as u64 + 9);
         // Alternate between an unknown message type and a truncated known one.
         garbage.iter_mut().take(4).for_each(|byte| *byte = if round % 2 == 0 { 0xee } else { 1 });
         node.submit_raw(0, &garbage);
@@ -71,9 +72,9 @@ fn a_command_ring_full_of_garbage_is_reported_and_used_again() {
     let (_directory, mut node, peer) = pair(CLEAR);
     let tails = [u64::MAX, 3, 1 << 40, 0x1234_5678];
     for (job, tail) in (1..).zip(tails) {
-        let garbage = bytes(COMMAND_RING.length_bytes - RING_HEADER_BYTES, job);
+        let garbage = random_bytes(COMMAND_RING.length_bytes - RING_HEADER_BYTES, job);
         scribble(&node, &COMMAND_RING, RING_HEADER_BYTES as u64, &garbage);
-        scribble(&node, &COMMAND_RING, HEAD, &bytes(8, job));
+        scribble(&node, &COMMAND_RING, HEAD, &random_bytes(8, job));
         scribble(&node, &COMMAND_RING, TAIL, &u64::to_le_bytes(tail));
         node.ring_bell(0);
         node.receive("the reset", |observed| matches!(observed, ObservedEvent::RingReset));
@@ -88,7 +89,7 @@ fn an_event_ring_full_of_garbage_is_used_again_by_the_next_control() {
     let (_directory, mut node, peer) = pair(CLEAR);
     let source = node.root.join("source");
     tree(&source, &[10, 300_000]);
-    let garbage = bytes(EVENT_RING.length_bytes - RING_HEADER_BYTES, 5);
+    let garbage = random_bytes(EVENT_RING.length_bytes - RING_HEADER_BYTES, 5);
     scribble(&node, &EVENT_RING, RING_HEADER_BYTES as u64, &garbage);
     scribble(&node, &EVENT_RING, HEAD, &[0xff; 8]);
     node.send(1, &[&source], "data/0/");

@@ -4,9 +4,9 @@ use std::fs;
 use std::process::Command;
 
 use dwcp_abi::shm::WorkerCounter;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{Need, require};
 
-use crate::pair::data::bytes;
 use crate::pair::node::{CLEAR, pair};
 
 /// The bytes that each connection to `address` has sent.
@@ -41,7 +41,7 @@ fn a_low_rate_limit_uses_one_lane_after_the_peer_restarts() {
     sender.end_of(2).assert_done();
     sender.until("the lanes are open", |node| node.counter(WorkerCounter::Lanes) == 4);
 
-    fs::write(&source, bytes(200_000, 1)).unwrap();
+    fs::write(&source, random_bytes(200_000, 1)).unwrap();
     for job in [3, 4] {
         sender.send(job, &[&source], "data/");
         sender.end_of(job).assert_done();

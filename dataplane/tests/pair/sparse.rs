@@ -4,8 +4,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_testkit::data::random_bytes;
 
-use crate::pair::data::bytes;
 use crate::pair::node::{CLEAR, Shape, pair};
 
 const CHUNK: u64 = CHUNK_BYTES as u64;
@@ -34,7 +34,7 @@ fn holes_arrive_as_holes_and_written_zeros_as_zeros() {
     file.set_len(SIZE).unwrap();
     // Write data at a different offset in every chunk but one, so that only that chunk is skipped entirely.
     for chunk in (0..16).filter(|chunk| *chunk != 7) {
-        file.write_all_at(&bytes(5000, chunk), chunk * CHUNK + chunk * 4300).unwrap();
+        file.write_all_at(&random_bytes(5000, chunk), chunk * CHUNK + chunk * 4300).unwrap();
     }
     if taken(&thin) > SIZE / 4 {
         return println!("skipped: no holes in files of {}", directory.path().display());

@@ -1,9 +1,9 @@
 //! One stalled lane among several does not delay the job.
 use std::fs;
 
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, address};
 
-use crate::pair::data::bytes;
 use crate::pair::node::{CLEAR, Shape, pair_over};
 
 fn send_past_a_lane_that_stalls(shape: Shape) {
@@ -17,14 +17,14 @@ fn send_past_a_lane_that_stalls(shape: Shape) {
     sender.know(&[receiver.named("peer", &proxy.address)]);
     receiver.know(&[sender.named("peer", "")]);
     let source = directory.path().join("large");
-    fs::write(&source, bytes(60_000_000, 1)).unwrap();
+    fs::write(&source, random_bytes(60_000_000, 1)).unwrap();
     sender.send(1, &[&source], "data/");
     let end = sender.end_of(1);
     end.assert_done();
     assert_eq!(end.attempt, 1);
     // The job must not have waited for a timeout of either node or of the kernel, so only the stall detector may have
     // closed a lane.
-    let log = sender.log.text();
+    let log = sender.daemon.log();
     let mut lost = log.lines().filter(|line| line.contains("lane lost"));
     assert!(lost.all(|line| line.contains("stalled while other lanes made progress")), "{log}");
     assert!(fs::read(&source).unwrap() == fs::read(receiver.export().join("large")).unwrap());

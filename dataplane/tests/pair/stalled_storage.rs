@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::{Outcome, TunnelState};
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::mount::{EXT4_NEEDS, FUSE_NEEDS, Mount};
 use dwcp_testkit::{Need, address, require};
 use tempfile::TempDir;
 
-use crate::pair::data::{assert_same, bytes, tree};
+use crate::pair::data::{assert_same, tree};
 use crate::pair::events::ObservedEvent;
 use crate::pair::node::{CLEAR, Node, Shape, TIMEOUT, pair, whole};
 use crate::pair::swarms::member::{Declaration, SOURCE, members, receiver};
@@ -105,7 +106,7 @@ fn stall_the_destination(shape: Shape, needs: &[Need], mount: fn(&Path, PathBuf)
     let Some(mut fixture) = Fixture::new(shape, needs) else { return };
     let mount = mount(&fixture.path("backing"), fixture.far.export().join("mount"));
     let (source, small) = (fixture.path("large"), fixture.path("small"));
-    fs::write(&source, bytes(LARGE_BYTES, 1)).unwrap();
+    fs::write(&source, random_bytes(LARGE_BYTES, 1)).unwrap();
     tree(&small, &[100_000; 40]);
     fixture.near.send(1, &[&source], "data/mount/");
     fixture.near.progress_of(1);
@@ -140,7 +141,7 @@ fn a_destination_whose_server_hangs_holds_up_only_its_transfers() {
 fn stall_the_source(shape: Shape) {
     let Some(mut fixture) = Fixture::new(shape, FUSE_NEEDS) else { return };
     let mount = Mount::fuse(&fixture.path("backing"), fixture.path("mount"));
-    let content = bytes(LARGE_BYTES, 1);
+    let content = random_bytes(LARGE_BYTES, 1);
     fs::write(fixture.path("backing/large"), &content).unwrap();
     let source = mount.path.join("large");
     fixture.near.send(1, &[&source], "data/");

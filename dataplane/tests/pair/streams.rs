@@ -9,9 +9,10 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Access, Outcome, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_abi::wire::{PART_BYTES, TreeOptions};
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, address};
 
-use crate::pair::data::{bytes, files, is_temporary};
+use crate::pair::data::{files, is_temporary};
 use crate::pair::events::End;
 use crate::pair::node::{CLEAR, Node, Shape, pair, pair_over};
 
@@ -69,7 +70,7 @@ fn stream_socket_is_accessible_only_to_its_owner() {
 fn client_data_becomes_a_file() {
     let (_directory, mut sender, receiver) = streams(Shape { workers: 2, encrypt: true, ..CLEAR });
     for (job, size) in [(1, 0), (2, 1), (3, PART), (4, 9 * PART + 12_345)] {
-        let data = bytes(size, job);
+        let data = random_bytes(size, job);
         sender.send(job, &[Path::new("-")], "data/deep/stream");
         let mut program = connect(&sender, StreamDirection::In, job);
         send_bytes(&mut program, &data);
@@ -101,9 +102,9 @@ fn sends_what_is_new(access: Access) {
         assert!(fs::read(receiver.export().join("dump")).unwrap() == data, "{job}");
         end.counts.bytes_wire
     };
-    let mut data = bytes(4 * PART + 12_345, 1);
+    let mut data = random_bytes(4 * PART + 12_345, 1);
     assert!(send(1, &data) >= data.len() as u64);
-    data.splice(5000..5000, bytes(1000, 2));
+    data.splice(5000..5000, random_bytes(1000, 2));
     for at in (0..data.len()).step_by(300_001) {
         data[at] ^= 0x55;
     }
@@ -131,7 +132,7 @@ fn repeated_stream_from_a_write_only_peer_is_sent_as_a_delta() {
 fn client_reads_a_fetched_file_in_order() {
     let (_directory, mut fetcher, holder) = streams(Shape { workers: 2, encrypt: true, ..CLEAR });
     for (job, size) in [(1, 0), (2, 5), (3, 2 * PART), (4, 6 * PART + 7)] {
-        let data = bytes(size, job);
+        let data = random_bytes(size, job);
         fs::write(holder.export().join("file"), &data).unwrap();
         fetcher.fetch(job, &["data/file"], Path::new("-"));
         let (got, whole) = receive(&mut connect(&fetcher, StreamDirection::Out, job));
@@ -145,7 +146,7 @@ fn a_program_that_dies_leaves_nothing() {
     let (_directory, mut sender, mut receiver) = streams(CLEAR);
     sender.send(1, &[Path::new("-")], "data/stream");
     let mut program = connect(&sender, StreamDirection::In, 1);
-    send_bytes(&mut program, &bytes(3 * PART, 1));
+    send_bytes(&mut program, &random_bytes(3 * PART, 1));
     receiver
         .until("parts arrive", |receiver| files(&receiver.export()).iter().any(|name| is_temporary(name)));
     drop(program);
@@ -156,7 +157,7 @@ fn a_program_that_dies_leaves_nothing() {
 #[test]
 fn transfer_fails_if_the_reader_disconnects() {
     let (_directory, mut fetcher, holder) = streams(CLEAR);
-    fs::write(holder.export().join("file"), bytes(20 * PART, 1)).unwrap();
+    fs::write(holder.export().join("file"), random_bytes(20 * PART, 1)).unwrap();
     fetcher.fetch(1, &["data/file"], Path::new("-"));
     let mut program = connect(&fetcher, StreamDirection::Out, 1);
     program.read_exact(&mut [0; 1000]).unwrap();
@@ -167,7 +168,7 @@ fn transfer_fails_if_the_reader_disconnects() {
 #[test]
 fn idle_reader_applies_backpressure() {
     let (_directory, mut fetcher, holder) = streams(CLEAR);
-    let data = bytes(40 * PART, 1);
+    let data = random_bytes(40 * PART, 1);
     fs::write(holder.export().join("file"), &data).unwrap();
     fetcher.fetch(1, &["data/file"], Path::new("-"));
     let mut program = connect(&fetcher, StreamDirection::Out, 1);
@@ -189,7 +190,7 @@ fn a_stream_survives_the_loss_of_its_lanes() {
     let proxy = FaultProxy::stalling_some_after(&listen, 3_000_000, 2);
     let (_directory, mut sender, receiver) = pair_over(CLEAR, &listen, &proxy.address);
     sender.tree = TreeOptions::STREAM;
-    let data = bytes(12 * PART, 1);
+    let data = random_bytes(12 * PART, 1);
     sender.send(1, &[Path::new("-")], "data/stream");
     let mut program = connect(&sender, StreamDirection::In, 1);
     send_bytes(&mut program, &data);
@@ -235,7 +236,7 @@ fn killed_in_mid_stream(change: impl FnOnce(&Path)) -> (End, Vec<u8>, Vec<Vec<u8
     // Use few lanes, so that parts arrive roughly in order.
     sender.transport.initial_streams = 2;
     sender.know(&[receiver.named("peer", &proxy.address)]);
-    let data = bytes(14 * PART + 12_345, 1);
+    let data = random_bytes(14 * PART + 12_345, 1);
     let (before, after) = data.split_at(11 * PART + 99);
     sender.send(1, &[Path::new("-")], "data/stream");
     let mut program = connect(&sender, StreamDirection::In, 1);

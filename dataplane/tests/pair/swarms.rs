@@ -11,10 +11,10 @@ use dwcp_abi::ipc::swarm::{
     Audit, Command, Lease, PARTS_MAX, PartState, PathQuery, ProbeQuery, Report, Role, Scan,
 };
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
-use nix::mount::MsFlags;
+use dwcp_testkit::data::random_bytes;
+use dwcp_testkit::mount::Mount;
 
-use crate::pair::data::{assert_same, bytes, files, tree};
-use crate::pair::files::Mounted;
+use crate::pair::data::{assert_same, files, tree};
 use crate::pair::node::{CLEAR, Shape};
 use member::{Declaration, Member, SOURCE, local_path, members, receiver};
 
@@ -112,8 +112,7 @@ fn a_failed_source_says_why_and_a_cancelled_order_leaves_no_partial_file() {
 #[test]
 fn a_part_restarts_for_another_path_and_waits_for_an_unmounted_file_system() {
     let (_directory, [mut a, mut b]) = members(CLEAR);
-    let mounted =
-        [&a, &b].map(|member| Mounted::new(member.node.export().join("tree"), MsFlags::empty(), "size=1m"));
+    let mounted = [&a, &b].map(|member| Mount::tmpfs_or_skip(&member.node.export().join("tree"), "size=1m"));
     if mounted.iter().any(Option::is_none) {
         return;
     }
@@ -222,7 +221,7 @@ fn a_stored_copy_is_served_verified_and_removed() {
     assert!(matches!(c.query(&verify).unwrap()[..], [Report::Verified(step)] if step.is_complete));
     assert!(started.elapsed() >= Duration::from_millis(250), "the rate limit is ignored");
     assert_eq!(b.query(&verify).unwrap_err().0, ErrorCode::Changed, "only its owner uses a pool");
-    fs::write(pool.join("set/data/tree/1-1048576"), bytes(1 << 20, 99)).unwrap();
+    fs::write(pool.join("set/data/tree/1-1048576"), random_bytes(1 << 20, 99)).unwrap();
     assert_eq!(b.query(&audit).unwrap_err().0, ErrorCode::Integrity);
     assert_eq!(a.query(&audit).unwrap_err().0, ErrorCode::NotFound);
     assert!(matches!(c.query(&verify).unwrap()[..], [Report::Damaged(found)] if found.name == b"set"));

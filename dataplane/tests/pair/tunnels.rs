@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::{Command, Ping, TunnelState};
 use dwcp_abi::shm::NodeCounter;
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, address};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use crate::pair::data::bytes;
 use crate::pair::events::ObservedEvent;
 use crate::pair::node::{CLEAR, Node, Shape, TIMEOUT, whole};
 
@@ -103,7 +103,7 @@ pub(crate) fn serve(program: impl Fn(TcpStream) + Send + Sync + 'static) -> Stri
 
 /// Sends data and half-closes, then expects the same data back followed by EOF.
 pub(crate) fn exchange(stream: TcpStream, length: usize, seed: u64) {
-    let sent = bytes(length, seed);
+    let sent = random_bytes(length, seed);
     let mut reader = stream.try_clone().unwrap();
     let reading = thread::spawn(move || {
         let mut received = Vec::new();

@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::Path;
 
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{Host, Need, Node, Setup, require};
 use dwcp_wan::Namespace;
 use serde_json::{Value, json};
@@ -45,8 +46,7 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
     if !require(&[Need::Ebpf]) {
         return;
     }
-    let test = std::env::current_exe().unwrap();
-    if !test.ancestors().nth(2).unwrap().join("dwcp-ebpf.o").exists() {
+    if !dwcp_testkit::process::build_directory().join("dwcp-ebpf.o").exists() {
         return println!("skipped: the kernel programs are not built");
     }
     let [near, far] = match wire() {
@@ -70,9 +70,7 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
 
     let file = directory.path().join("file");
     // The classifier counts bytes on the wire, so the file must not compress.
-    let mut content = vec![0; FILE_BYTES];
-    blake3::Hasher::new().finalize_xof().fill(&mut content);
-    fs::write(&file, content).unwrap();
+    fs::write(&file, random_bytes(FILE_BYTES, 1)).unwrap();
     west.ok(&format!("send {} east:incoming/", Path::display(&file)));
     west.ok("ping east --count 2 --interval 10ms");
     west.ok("cluster init");

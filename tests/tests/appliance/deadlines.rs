@@ -1,8 +1,7 @@
 //! `dwcp send --by`: transfers share an uplink or a downlink, and the one with a deadline gets the rate that it needs.
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::Path;
 
+use dwcp_testkit::data::{seed_of, write_file};
 use dwcp_testkit::{Host, Node, Setup, process};
 use dwcp_wan::{Emulator, LinkSpec, unavailable};
 use serde_json::{Value, json};
@@ -138,7 +137,6 @@ fn assert_met(sender: &Node, urgent: &Value) {
 /// Random content cannot be compressed.
 fn random_file(directory: &Path, name: &str, bytes: u64) -> String {
     let path = directory.join(name);
-    io::copy(&mut File::open("/dev/urandom").unwrap().take(bytes), &mut File::create(&path).unwrap())
-        .unwrap();
+    write_file(&path, bytes, seed_of(name)).unwrap();
     path.to_str().unwrap().to_owned()
 }

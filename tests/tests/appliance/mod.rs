@@ -38,6 +38,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, Node, Running, Setup, process};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -65,25 +66,13 @@ struct Fixture {
     directory: TempDir,
 }
 
-/// Content that does not repeat. The loop is plain because iterator adapters are slow without optimisation.
-fn pattern(size: usize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(size + 4);
-    let mut word = 0_u32;
-    while bytes.len() < size {
-        bytes.extend_from_slice(&word.to_le_bytes());
-        word = word.wrapping_add(0x9e37_79b9);
-    }
-    bytes.truncate(size);
-    bytes
-}
-
 impl Fixture {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let source = directory.path().join("source");
         fs::create_dir(&source).unwrap();
         for (index, size) in FILES.into_iter().enumerate() {
-            fs::write(source.join(format!("{index}")), pattern(size)).unwrap();
+            fs::write(source.join(format!("{index}")), random_bytes(size, index as u64)).unwrap();
         }
         let sender = Node::start("west", directory.path());
         let receiver = Node::start("east", directory.path());

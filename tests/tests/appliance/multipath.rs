@@ -1,10 +1,11 @@
 //! Two nodes with two emulated links between them. The links are slow, so that a busy machine still fills them.
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::num::NonZeroU8;
 use std::time::{Duration, Instant};
 
+use dwcp_testkit::data::{random_bytes, write_file};
 use dwcp_testkit::{Host, Node, Running, Setup, TIMEOUT};
 use dwcp_wan::{BlackHole, Emulator, LinkSpec, unavailable};
 use serde_json::{Value, json};
@@ -65,7 +66,7 @@ impl Sites {
     /// Starts to send a new file.
     fn send(&self) -> Running {
         let source = self.directory.path().join("file");
-        fs::write(&source, random_bytes()).unwrap();
+        write_file(source.as_ref(), FILE_BYTES, 1).unwrap();
         self.near.spawn(&["send", "--json", source.to_str().unwrap(), "far:incoming/"])
     }
 
@@ -101,12 +102,6 @@ impl Sites {
                 .ok_or(paths.to_string())
         });
     }
-}
-
-fn random_bytes() -> Vec<u8> {
-    let mut bytes = Vec::new();
-    File::open("/dev/urandom").unwrap().take(FILE_BYTES).read_to_end(&mut bytes).unwrap();
-    bytes
 }
 
 fn second_uplink(mut settings: Value) -> Value {
@@ -169,7 +164,7 @@ fn a_standby_link_stays_idle_while_another_program_fills_the_modem_of_the_main_o
         started.elapsed() > Duration::from_secs(1)
     });
 
-    let content = &random_bytes()[..1 << 20];
+    let content = &random_bytes(1 << 20, 2)[..];
     fs::write(sites.far.incoming().join("file"), content).unwrap();
     let copy = sites.directory.path().join("copy");
     sites.near.ok(&["fetch", "far:incoming/file", copy.to_str().unwrap()]);
@@ -312,7 +307,7 @@ fn an_order_uses_both_links_and_outlasts_one() {
     sites.far.until("gossip has brought the second address", || {
         sites.far.get("/api/v1/dwcp/peers")?["peers"][0]["paths"].get(1).cloned()
     });
-    let content = random_bytes();
+    let content = random_bytes(FILE_BYTES as usize, 3);
     fs::write(source.join("file"), &content).unwrap();
     let command = sites.near.spawn("copy near:data/file far:data/");
     sites.wait_until_carried(0, FILE_BYTES / 8);

@@ -1,10 +1,9 @@
 //! Checks that `dwcp path` names the bottleneck, over emulated links that have one bottleneck each. The links are
 //! so slow that a busy machine does not become the bottleneck instead.
-use std::fs::File;
-use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use dwcp_testkit::data::write_file;
 use dwcp_testkit::{Host, Node, Setup, Wait};
 use dwcp_wan::{Emulator, LinkSpec, unavailable};
 use serde_json::{Value, json};
@@ -104,8 +103,7 @@ impl Sites {
         receiver.set_peer(&sender, "");
         let source = directory.path().join("source").to_str().unwrap().to_owned();
         // Random, so that it cannot be compressed.
-        let mut random = io::Read::take(File::open("/dev/urandom").unwrap(), source_bytes);
-        io::copy(&mut random, &mut File::create(&source).unwrap()).unwrap();
+        write_file(source.as_ref(), source_bytes, 1).unwrap();
         Some(Self { sender, _receiver: receiver, _emulator: emulator, source, _directory: directory })
     }
 }

@@ -1,8 +1,7 @@
 //! Checks that real daemons give a transfer an ETA and its path a forecast, and that the measurements are kept.
-use std::fs::File;
-use std::io;
 use std::time::Duration;
 
+use dwcp_testkit::data::write_file;
 use dwcp_testkit::{FaultProxy, Node, Setup, Wait, process};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -16,8 +15,7 @@ const STEP_BYTES: u64 = 10_000;
 fn a_transfer_gets_an_eta_and_its_path_a_forecast_that_survives_a_restart() {
     let directory = TempDir::new().unwrap();
     let source = directory.path().join("source");
-    let mut random = io::Read::take(File::open("/dev/urandom").unwrap(), BYTES);
-    io::copy(&mut random, &mut File::create(&source).unwrap()).unwrap();
+    write_file(&source, BYTES, 1).unwrap();
     let settings = json!({"prediction": {"update_interval": "1s", "confidence_level": 0.9}});
     let sender = Node::start_with(Setup::for_test("west", directory.path()).with(&settings));
     let receiver = Node::start("east", directory.path());

@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{Need, Node, OutputInTime as _, Process, address, process, require, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -87,7 +88,7 @@ fn port(address: &str) -> &str {
 /// Creates files of several sizes.
 fn fill(directory: &Path) {
     for (index, size) in [0, 17, 4000, 300_000, 5_000_000].into_iter().enumerate() {
-        fs::write(directory.join(format!("{index}.bin")), crate::appliance::pattern(size)).unwrap();
+        fs::write(directory.join(format!("{index}.bin")), random_bytes(size, index as u64)).unwrap();
     }
 }
 

@@ -3,21 +3,18 @@
 use std::fs;
 use std::path::PathBuf;
 
+use dwcp_testkit::mount::Mount;
 use dwcp_testkit::process;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::appliance::pair::Pair;
 
-/// A mount that is unmounted on drop.
-struct Mounted(PathBuf);
-
 /// A tmpfs that keeps its files while it is not attached to its mount point.
 pub(crate) struct Disk {
-    attached: Option<Mounted>,
+    attached: Option<Mount>,
     point: PathBuf,
-    store: Mounted,
+    store: Mount,
 }
 
 impl Pair {
@@ -50,28 +47,17 @@ impl Pair {
 impl Disk {
     /// Mounts a new file system at `store`, and attaches it at `point`.
     pub(crate) fn new(store: PathBuf, point: PathBuf) -> Self {
-        [&store, &point].into_iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
-        mount(Some("disk"), &store, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
-        let mut disk = Self { attached: None, point, store: Mounted(store) };
+        let mut disk = Self { attached: None, point, store: Mount::tmpfs(store, "") };
         disk.attach();
         disk
     }
 
     pub(crate) fn attach(&mut self) {
-        mount(Some(&self.store.0), &self.point, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
-        self.attached = Some(Mounted(self.point.clone()));
+        self.attached = Some(Mount::bind(&self.store.path, self.point.clone()));
     }
 
     pub(crate) fn detach(&mut self) {
         self.attached = None;
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        if let Err(errno) = umount2(&self.0, MntFlags::MNT_DETACH) {
-            eprintln!("{} stays mounted: {errno}", self.0.display());
-        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::process::{self, Process, Signal};
 use dwcp_testkit::{Need, Node, require};
 use tempfile::TempDir;
@@ -30,7 +31,7 @@ fn either_end_finishes_a_sent_stream_and_takes_no_new_work() {
 #[test]
 fn either_end_finishes_a_fetched_stream() {
     let pair = Pair::start();
-    let data = crate::appliance::pattern(STREAM_BYTES);
+    let data = random_bytes(STREAM_BYTES, 1);
     fs::write(pair.b.incoming().join("file"), &data).unwrap();
     for node in [&pair.a, &pair.b] {
         let mut fetch =
@@ -159,7 +160,7 @@ pub(crate) fn await_exit(node: &Node) {
 fn open_stream(pair: &Pair) -> Process {
     let mut send =
         Process::spawn(pair.a.dwcp().args(["send", "-", "b:incoming/stream"]).stdin(Stdio::piped())).unwrap();
-    send.stdin.as_mut().unwrap().write_all(&crate::appliance::pattern(STREAM_BYTES)).unwrap();
+    send.stdin.as_mut().unwrap().write_all(&random_bytes(STREAM_BYTES, 1)).unwrap();
     pair.a.until("data has arrived", || {
         pair.a.transfer()?["counts"]["bytes_done"].as_u64().filter(|bytes| *bytes > 0)
     });
@@ -170,7 +171,7 @@ fn finish_stream(pair: &Pair, mut send: Process) {
     send.stdin.take().unwrap().write_all(b"end").unwrap();
     assert!(send.exit_status().unwrap().success());
     let file = pair.b.incoming().join("stream");
-    assert!(fs::read(&file).unwrap() == [crate::appliance::pattern(STREAM_BYTES), b"end".to_vec()].concat());
+    assert!(fs::read(&file).unwrap() == [random_bytes(STREAM_BYTES, 1), b"end".to_vec()].concat());
     fs::remove_file(file).unwrap();
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dwcp_api::PathText;
 use dwcp_api::client::{Client, ClientError, Endpoint};
+use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{Node, OutputInTime as _, process};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -44,7 +45,7 @@ impl Fixture {
     }
 
     fn data(&self, size: usize) -> Vec<u8> {
-        let data = crate::appliance::pattern((size / 4 + 1) * 4);
+        let data = random_bytes((size / 4 + 1) * 4, 1);
         fs::write(self.directory.path().join("data"), &data).unwrap();
         data
     }

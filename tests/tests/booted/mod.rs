@@ -11,7 +11,6 @@ mod validation;
 
 use std::{
     fs,
-    io::Read as _,
     net::TcpStream,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,
@@ -20,6 +19,8 @@ use std::{
 
 use far::RemoteNode;
 use system::{WAIT, capabilities, dpkg, dwcp, main_pid, owner, run, show, signal};
+
+use dwcp_testkit::data::random_bytes;
 
 const DAEMONS: [&str; 2] = [CONTROL, DATAPLANE];
 const CONTROL: &str = "dwcp-manager.service";
@@ -237,8 +238,7 @@ fn upgrade_in_mid_transfer(package: &str) -> RemoteNode {
     let (far, peer) = RemoteNode::start();
     fs::write("/etc/dwcp/config.yaml", format!("{CONFIGURATION}{peer}")).unwrap();
     dwcp(&["config", "reload"]);
-    let mut content = Vec::new();
-    fs::File::open("/dev/urandom").unwrap().take(8 << 20).read_to_end(&mut content).unwrap();
+    let content = random_bytes(8 << 20, 1);
     fs::write("/srv/content", &content).unwrap();
     // At this rate the transfer takes a minute.
     let id = dwcp(&["send", "--detach", "--bwlimit", "1Mbps", "/srv/content", "far:incoming/"]);

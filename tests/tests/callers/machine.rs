@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use dwcp_testkit::mount::enter_private_namespace;
 use dwcp_testkit::{Need, OutputInTime as _, dwcp, require};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::User;
@@ -46,10 +47,11 @@ pub(crate) fn compare_with_rsync(scenario: fn(&Machine) -> Failures) {
 
 impl Machine {
     fn new(program: &str) -> Self {
-        unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET).unwrap();
+        enter_private_namespace().unwrap();
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
         // The new /run also hides the sockets of the host's services. The user may be unable to enter the build directory.
         as_root(&format!(
-            "mount --make-rprivate /; mount -t tmpfs -o mode=755 none /run; ip link set lo up
+            "mount -t tmpfs -o mode=755 none /run; ip link set lo up
              mkdir -p {HOME}/bin; cd {HOME}; touch bin/dwcp; mount --bind '{}' bin/dwcp; ln -s {program} bin/rsync
              for disk in source source/mounted backup; do
                  mkdir $disk; mount -t tmpfs -o mode=755,size=1g none $disk; chown {USER}: $disk

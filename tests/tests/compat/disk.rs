@@ -2,22 +2,23 @@
 //!
 //! Unfinished transfers, orders and watches pin the ID of their file system and the inode number and birth time of
 //! their directory. Only an image preserves those, so a node would refuse to continue with files from a plain archive.
-use std::fs::{self, File};
+use std::fs::{self};
 use std::path::Path;
 use std::process::Command;
 
-use crate::compat::node::{ROOT, bind, path};
+use dwcp_testkit::mount::{Mount, create_image, unmount_when_unused};
+
+use crate::compat::node::{ROOT, path};
 
 /// Mounts an empty file system at [`ROOT`], and gives the sandbox a boot ID that no later run has. Only flushed chunks
 /// of a partial file count after a reboot, so the checks then cover that case.
 pub(crate) fn create() {
     let image = path(IMAGE);
     // The file is sparse. Nodes keep a reserve of free space, so the file system must be large.
-    File::create(&image).unwrap().set_len(8 << 30).unwrap();
-    run("mkfs.ext4", &["-q", "-N", "4096", "-O", "^has_journal,^resize_inode,sparse_super2", &image]);
+    create_image(Path::new(&image), 8 << 30, "mkfs.ext4 -N 4096 -O ^has_journal,^resize_inode,sparse_super2");
     mount();
     fs::write(BOOT_ID, "7a1f0c52-93be-4d0a-8c44-5e2b6f9d1e07\n").unwrap();
-    bind(Path::new(BOOT_ID), "/proc/sys/kernel/random/boot_id");
+    Mount::bind(Path::new(BOOT_ID), "/proc/sys/kernel/random/boot_id".into()).keep();
 }
 
 /// Unmounts the file system of [`create`], and writes it to `archive` without the nodes' logs and sockets.
@@ -29,7 +30,7 @@ pub(crate) fn save(archive: &Path) {
     // The blocks of deleted files would otherwise stay in the image.
     run("sync", &["--file-system", ROOT]);
     run("fstrim", &[ROOT]);
-    run("umount", &[ROOT]);
+    unmount_when_unused(Path::new(ROOT));
     // The large window of `xz -9` stores a file once although several nodes have it.
     let archive = archive.to_str().unwrap();
     run("tar", &["-C", ROOT, "--sparse", "--use-compress-program=xz -9", "-cf", archive, IMAGE]);
@@ -46,7 +47,7 @@ pub(crate) fn restore(archive: &Path) {
 
 /// The mount hides the image. The kernel frees the loop device when the sandbox ends.
 fn mount() {
-    run("mount", &["-o", "loop", &path(IMAGE), ROOT]);
+    Mount::image(Path::new(&path(IMAGE)), ROOT.into(), "defaults").keep();
 }
 
 fn run(program: &str, arguments: &[&str]) {

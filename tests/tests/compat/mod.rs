@@ -29,10 +29,7 @@ mod transfer;
 
 use std::path::PathBuf;
 
-/// The binaries of this build; `cargo build` puts them next to the `deps` directory of the tests.
-fn current_binaries() -> PathBuf {
-    std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
-}
+use dwcp_testkit::process::build_directory as current_binaries;
 
 /// The directory of a release's binaries, if the environment variable is set. A relative path starts at the repository.
 fn binaries_in(variable: &str) -> Option<PathBuf> {

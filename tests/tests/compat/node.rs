@@ -3,8 +3,8 @@ use std::fs::{self};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use dwcp_testkit::mount::{Mount, in_private_namespace};
 use dwcp_testkit::{Host, Need, OutputInTime as _, Permits, Setup, require, until};
-use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -21,23 +21,13 @@ pub(crate) fn sandboxed(body: impl FnOnce() + Send) {
         return;
     }
     let backing = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let enter = || {
-        unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET).unwrap();
-        let none = None::<&str>;
-        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
-        mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::empty(), Some("mode=755")).unwrap();
-        fs::create_dir(ROOT).unwrap();
-        bind(backing.path(), ROOT);
+    in_private_namespace(|| {
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        Mount::tmpfs("/run".into(), "mode=755").keep();
+        Mount::bind(backing.path(), ROOT.into()).keep();
         assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
         body();
-    };
-    let name = std::thread::current().name().unwrap_or_default().to_owned();
-    let thread = std::thread::Builder::new().name(name);
-    std::thread::scope(|scope| thread.spawn_scoped(scope, enter).unwrap().join().unwrap());
-}
-
-pub(crate) fn bind(source: &Path, target: &str) {
-    mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+    });
 }
 
 pub(crate) fn path(relative: &str) -> String {
@@ -54,7 +44,7 @@ pub(crate) fn read(relative: &str) -> Vec<u8> {
     fs::read(path(relative)).unwrap_or_else(|error| panic!("{relative}: {error}"))
 }
 
-/// Incompressible bytes that depend only on `seed`.
+/// Incompressible bytes that depend only on `seed`. The recordings of releases contain them, so they must never change.
 pub(crate) fn random_bytes(seed: &str, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut bytes);

@@ -5,9 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dwcp_testkit::mount::{Mount, detach, enter_private_namespace, resize};
 use dwcp_testkit::until;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::Signal;
 use nix::sys::statvfs::statvfs;
 
@@ -25,42 +24,36 @@ pub(crate) enum Trouble {
 }
 
 /// The mounts of one run, which end when this is dropped.
-pub(crate) struct Mounts(Vec<PathBuf>);
+pub(crate) struct Mounts {
+    /// Children precede their parents, so that they are unmounted first.
+    _mounts: Vec<Mount>,
+}
 
 impl Mounts {
     /// Parents must precede their children.
     pub(crate) fn new(points: impl Iterator<Item = PathBuf>) -> Self {
-        let points = Vec::from_iter(points);
-        for (index, point) in points.iter().enumerate() {
-            mount_tmpfs(point);
+        let mut mounts = Vec::new();
+        for (index, point) in points.enumerate() {
+            mounts.insert(0, Mount::tmpfs(point.clone(), "mode=755"));
             // Every tmpfs numbers its inodes from 1, and a move refuses a destination with its source's inode number
             // and ctime. The trees are written within one clock tick, so their numbers must differ.
             for _ in 0..100 * index {
-                tempfile::tempfile_in(point).unwrap();
+                tempfile::tempfile_in(&point).unwrap();
             }
         }
-        Self(points)
-    }
-}
-
-impl Drop for Mounts {
-    fn drop(&mut self) {
-        for point in self.0.iter().rev() {
-            umount2(point, MntFlags::MNT_DETACH).unwrap();
-        }
+        Self { _mounts: mounts }
     }
 }
 
 /// Gives the calling thread its own mounts, in which every user may run sudo.
 pub(crate) fn isolate(scratch: &Path) {
-    unshare(CloneFlags::CLONE_NEWNS).unwrap();
-    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE).unwrap();
+    enter_private_namespace().unwrap();
     let sudoers = scratch.join("sudoers");
     fs::write(&sudoers, "Defaults !fqdn, !syslog, !pam_session, !pam_acct_mgmt, env_keep += TMPDIR\nALL ALL = (root) NOPASSWD: ALL\n").unwrap();
     fs::set_permissions(&sudoers, fs::Permissions::from_mode(0o440)).unwrap();
-    mount(Some(&sudoers), "/etc/sudoers", NONE, MsFlags::MS_BIND, NONE).unwrap();
+    Mount::bind(&sudoers, "/etc/sudoers".into()).keep();
     // A program that takes `~` for root's home must not delete anything there.
-    mount_tmpfs(Path::new("/root"));
+    Mount::tmpfs("/root".into(), "mode=755").keep();
 }
 
 /// Runs `action` while the file system at `point` is nearly full.
@@ -77,21 +70,12 @@ pub(crate) fn leave_free(point: &Path, free_bytes: u64) {
     until("the disk is resized", || {
         let status = statvfs(point).unwrap();
         let used = (status.blocks() - status.blocks_free()) * status.block_size();
-        // A size of 0 would mean no limit.
-        let size = format!("size={}", (used + free_bytes).max(1));
-        mount(NONE, point, NONE, MsFlags::MS_REMOUNT, Some(size.as_str())).is_ok()
+        resize(point, used + free_bytes)
     });
 }
 
 /// Attaches a file system and its inner mounts at `to`, and detaches them from `from` as `umount --lazy` does.
 pub(crate) fn reattach(from: &Path, to: &Path) {
-    mount(Some(from), to, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE).unwrap();
-    umount2(from, MntFlags::MNT_DETACH).unwrap();
+    Mount::bind(from, to.into()).keep();
+    detach(from).unwrap();
 }
-
-fn mount_tmpfs(point: &Path) {
-    fs::create_dir_all(point).unwrap();
-    mount(Some("tmpfs"), point, Some("tmpfs"), MsFlags::empty(), Some("mode=755")).unwrap();
-}
-
-const NONE: Option<&str> = None;

@@ -28,7 +28,7 @@ pub(crate) fn install() -> TempDir {
 }
 
 pub(crate) fn tested_program() -> PathBuf {
-    let built = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("dwcp");
+    let built = dwcp_testkit::process::build_directory().join("dwcp");
     std::env::var_os("DWCP_PROGRAM").map_or(built, Into::into)
 }
 

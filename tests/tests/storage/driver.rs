@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
+use dwcp_testkit::data::{random_bytes, seed_of};
 use dwcp_testkit::{Finished, Fleet, Node, Running, Setup, TIMEOUT, Wait};
 use serde_json::{Value, json};
 
@@ -136,8 +137,7 @@ pub(crate) fn succeeded(finished: &Finished) -> Value {
 
 /// Creates a month-old file with incompressible content that no other file has, and returns that content.
 pub(crate) fn create(path: &Path, bytes: usize) -> Vec<u8> {
-    let mut content = vec![0; bytes];
-    blake3::Hasher::new().update(path.as_os_str().as_encoded_bytes()).finalize_xof().fill(&mut content);
+    let content = random_bytes(bytes, seed_of(&path.to_string_lossy()));
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, &content).unwrap();
     File::open(path).unwrap().set_modified(SystemTime::now() - Duration::from_secs(30 * 86_400)).unwrap();

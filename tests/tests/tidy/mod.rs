@@ -3,6 +3,7 @@
 mod cycles;
 mod documents;
 mod edges;
+mod harnesses;
 mod layout;
 mod parameters;
 mod source;

@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use dwcp_testkit::Wait;
-use dwcp_testkit::process::{Signal, send};
+use dwcp_testkit::process::{self, Signal, send};
 
-use super::process;
 use crate::shell;
 
 /// The demo's handle to the cleanup process.
@@ -179,7 +178,7 @@ impl Cleanup {
 
 /// Whether the process is still running and its PID has not been reused.
 fn is_running(pid: u32, start: u64) -> bool {
-    process::start_ticks(pid) == Some(start) && dwcp_testkit::process::is_running(pid)
+    process::start_ticks(pid) == Some(start) && process::is_running(pid)
 }
 
 /// Removes a tree, making read-only directories writable if necessary.

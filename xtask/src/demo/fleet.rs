@@ -5,12 +5,13 @@ mod canary;
 mod standing;
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::fs::{self};
+use std::io::Read as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dwcp_testkit::data::{Random, seed_of};
 
 use super::{Afterwards, cleanup::Janitor, json::Fields as _, nat, node::Node, star, verify, work_dir};
 
@@ -107,7 +108,7 @@ fn export(node: &Node, access: &str, options: &[&OsStr]) -> Result<()> {
 fn replicate(nodes: &[Node], janitor: &mut Janitor) -> Result<()> {
     let [paris, lyon, tokyo, lima] = nodes else { bail!("the demo needs four nodes") };
     let source = paris.incoming().join("v42");
-    write_tree(&source, LARGE_FILE_BYTES, SMALL_FILES).with_context(|| source.display().to_string())?;
+    write_tree(&source, LARGE_FILE_BYTES, SMALL_FILES)?;
     let order = "replicate paris:data/v42 --to tier=edge --into data/ --detach --by";
 
     println!("\ndemo: the links cannot carry this tree in three seconds, so the first order must be refused");
@@ -163,12 +164,9 @@ fn run(node: &Node, command: &str) -> Result<()> {
 }
 
 /// Writes random data, so that compression does not shorten the transfer.
-fn write_tree(root: &Path, large_file_bytes: u64, small_files: u64) -> io::Result<()> {
-    fs::create_dir_all(root.join("modules"))?;
-    let random = File::open("/dev/urandom")?;
-    let write = |name: &str, bytes| {
-        io::copy(&mut (&random).take(bytes), &mut File::create(root.join(name))?).map(drop)
-    };
+fn write_tree(root: &Path, large_file_bytes: u64, small_files: u64) -> Result<()> {
+    let mut random = Random::new(seed_of(&root.to_string_lossy()));
+    let mut write = |name: &str, bytes| random.write_file(&root.join(name), bytes);
     write("image", large_file_bytes)?;
     (0..small_files).try_for_each(|number| write(&format!("modules/{number:03}"), SMALL_FILE_BYTES))
 }

@@ -11,7 +11,6 @@ mod long_link;
 mod nat;
 mod network;
 mod node;
-pub(crate) mod process;
 mod release;
 mod report;
 mod star;
@@ -26,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
+use dwcp_testkit::process;
 
 use self::{cleanup::Janitor, json::Fields as _, node::Node, report::Job, verify::Equal};
 use crate::build::Variant;

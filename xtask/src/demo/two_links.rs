@@ -1,10 +1,11 @@
 //! Sends a file over two emulated links, and cuts the faster one in mid-transfer.
-use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::fs::{self};
+use std::io::Write as _;
 use std::path::Path;
 use std::process::Child;
 
 use anyhow::{Context as _, Result, ensure};
+use dwcp_testkit::data::{seed_of, write_file};
 use serde_json::json;
 
 use super::node::{EXPORT, Node};
@@ -45,7 +46,7 @@ fn send_and_cut(source: &Path, berlin: &Node, paris: &Node, emulator: &mut Child
         "addresses": ["10.78.1.2:9000"],
         "identity": paris.fingerprint(),
     }]}))?;
-    io::copy(&mut File::open("/dev/urandom")?.take(FILE_BYTES), &mut File::create(source)?)?;
+    write_file(source, FILE_BYTES, seed_of("two links"))?;
     let arguments = ["send", "--detach", &source.display().to_string(), &format!("paris:{EXPORT}/")];
     berlin.show(&arguments.join(" "), &arguments)?;
     berlin.wait_until("to send a third", || {

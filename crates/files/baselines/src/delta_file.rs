@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn corrupt_delta_fails_or_decodes_correctly() {
-        let newest = crate::test_data::random_bytes(20_000, 1);
+        let newest = dwcp_testkit::data::random_bytes(20_000, 1);
         let mut version = newest.clone();
         version.splice(5000..5100, *b"what it was before");
         let (parent, length) = (baseline(&newest), version.len() as u64);

@@ -82,8 +82,9 @@ const fn worth(coded: u64, plain: u64) -> DeltaEstimate {
 mod tests {
     use std::fs;
 
+    use dwcp_testkit::data::random_bytes;
+
     use super::*;
-    use crate::test_data::random_bytes;
     use crate::{BaselineIndex, FileBaseline};
 
     #[test]

@@ -120,8 +120,10 @@ const SIZE_FACTOR_MAX: u64 = 4;
 
 #[cfg(test)]
 mod tests {
+    use dwcp_testkit::data::random_bytes;
+
     use super::*;
-    use crate::test_data::{file_with, random_bytes};
+    use crate::test_data::file_with;
 
     /// The original of each file; objects are numbered from 0.
     fn originals(contents: &[&[u8]], is_sampled: bool) -> Vec<Option<u64>> {

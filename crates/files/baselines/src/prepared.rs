@@ -500,7 +500,7 @@ mod tests {
     /// A chunk of a disk image is mostly zeros, and its other data occurs in many places.
     #[test]
     fn chunk_at_its_old_offset_needs_no_search() {
-        let mark = crate::test_data::random_bytes(20_000, 5);
+        let mark = dwcp_testkit::data::random_bytes(20_000, 5);
         let mut bytes = vec![0; 40 << 20];
         for start in (0..bytes.len()).step_by(1 << 20).chain((30 << 20..31 << 20).step_by(64 << 10)) {
             bytes[start..start + mark.len()].copy_from_slice(&mark);
@@ -512,7 +512,7 @@ mod tests {
 
     #[test]
     fn zeros_are_not_searched_and_new_content_is_searched_once() {
-        let bytes = crate::test_data::random_bytes(40 << 20, 5);
+        let bytes = dwcp_testkit::data::random_bytes(40 << 20, 5);
         let (against, _map) = against(&bytes);
         let mut cursor = SearchCursor::new(4 << 20);
         let zeros = encode(&against, &mut cursor, 0, &[0; CHUNK]).encoded;
@@ -521,7 +521,7 @@ mod tests {
         let changed = [&b"changed"[..], &bytes[..CHUNK - 7]].concat();
         encode(&against, &mut cursor, 0, &changed);
         let is_elsewhere = |plain: &[u8]| against.is_elsewhere(&cursor.window, CHUNK as u64, plain);
-        assert!(!is_elsewhere(&crate::test_data::random_bytes(CHUNK, 6)), "no other region matches better");
+        assert!(!is_elsewhere(&dwcp_testkit::data::random_bytes(CHUNK, 6)), "no other region matches better");
         assert!(!is_elsewhere(&bytes[CHUNK..2 * CHUNK]) && is_elsewhere(&bytes[30 << 20..][..CHUNK]));
     }
 

@@ -97,8 +97,10 @@ const CHUNKS_PER_WINDOW: usize = 8;
 
 #[cfg(test)]
 mod tests {
+    use dwcp_testkit::data::random_bytes;
+
     use super::*;
-    use crate::test_data::{file_with, random_bytes};
+    use crate::test_data::file_with;
 
     #[test]
     fn guess_is_accepted_only_for_related_content() {

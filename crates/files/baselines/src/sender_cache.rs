@@ -439,7 +439,7 @@ mod tests {
 
     /// Sends slightly different versions of a file to a store that has space for three full ones.
     fn send_versions(kept: &SenderCache, path: &Path, count: usize) -> Vec<BaselineRef> {
-        let mut bytes = crate::test_data::random_bytes(1_200_000, 1);
+        let mut bytes = dwcp_testkit::data::random_bytes(1_200_000, 1);
         kept.limit(rules(2, 3_900_000));
         let versions = (0..count).map(|number| {
             bytes[100_000 * number] ^= 1;

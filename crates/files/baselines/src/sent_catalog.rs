@@ -271,9 +271,10 @@ fn read_windows(file: &OwnedFd, length: u64) -> io::Result<Features> {
 
 #[cfg(test)]
 mod tests {
+    use dwcp_testkit::data::random_bytes;
+
     use super::*;
     use crate::test_corruption::each_damaged;
-    use crate::test_data::random_bytes;
 
     struct Space {
         directory: tempfile::TempDir,
@@ -432,10 +433,10 @@ mod tests {
                 space.sent.note(Tag::of(b"a"), file, &path_of(file), length, *content).unwrap();
             }
             if let Some(latest) = contents.first() {
-                let again = random_bytes(length as usize, night as u8 - 1);
+                let again = random_bytes(length as usize, night as u64 - 1);
                 assert_eq!(space.like(b"a", &again), [*latest], "it has two names, and is named once");
             }
-            contents.insert(0, space.note(b"a", "log.0", &random_bytes(length as usize, night as u8)));
+            contents.insert(0, space.note(b"a", "log.0", &random_bytes(length as usize, night as u64)));
         }
     }
 

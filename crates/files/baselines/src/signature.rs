@@ -247,8 +247,9 @@ impl CommonRanges {
 
 #[cfg(test)]
 mod tests {
+    use dwcp_testkit::data::random_bytes;
+
     use super::*;
-    use crate::test_data::random_bytes;
 
     fn request(space: &std::path::Path, bytes: &[u8], held: BaselineRef) -> SignatureRequest {
         let path = space.join("own");

@@ -3,13 +3,14 @@ use std::cell::Cell;
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::sync::Arc;
 
 use dwcp_abi::wire::SEGMENT_BYTES;
 use dwcp_baselines::{FileBaseline, SegmentCopier, SegmentTarget, hash_segments};
 use dwcp_engine::{Digest, SegmentRange, SegmentTag};
+use dwcp_testkit::data::random_bytes;
+use dwcp_testkit::mount::{Mount, create_image};
 use dwcp_testkit::{Need, require};
 use nix::errno::Errno;
 
@@ -42,22 +43,24 @@ fn segments_are_shared_only_while_the_baseline_is_unmodified() {
         return;
     }
     let space = tempfile::tempdir().unwrap();
-    let xfs = Mounted::xfs(space.path());
-    assert_eq!(written_segments(&xfs.0, |_| ()), 0, "an untouched baseline");
+    let image = space.path().join("image");
+    create_image(&image, 320 << 20, "mkfs.xfs -m reflink=1");
+    let xfs = Mount::image(&image, space.path().join("mount"), "defaults");
+    assert_eq!(written_segments(&xfs.path, |_| ()), 0, "an untouched baseline");
     let overwrite = |old: &Path| {
         let file = File::options().write(true).open(old).unwrap();
         file.write_all_at(b"later", (CHANGED * SEGMENT) as u64).unwrap();
         // The kernel's clock may not have advanced since the file was created.
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
     };
-    assert_eq!(written_segments(&xfs.0, overwrite), SEGMENTS - 1, "a baseline that was written to");
+    assert_eq!(written_segments(&xfs.path, overwrite), SEGMENTS - 1, "a baseline that was written to");
 }
 
 /// Compares a source with its baseline in `directory`, checks the new file, and returns the number of segments that
 /// were written instead of shared. `disturb` gets the baseline's path after the copier has opened it.
 fn written_segments(directory: &Path, disturb: impl FnOnce(&Path)) -> usize {
     let [old, source, new] = ["old", "source", "new"].map(|name| directory.join(name));
-    let mut content: Vec<u8> = (0..SEGMENTS * SEGMENT).map(|index| (index % 251) as u8).collect();
+    let mut content = random_bytes(SEGMENTS * SEGMENT, 1);
     fs::write(&old, &content).unwrap();
     content[CHANGED * SEGMENT + 100] ^= 1;
     fs::write(&source, &content).unwrap();
@@ -77,28 +80,4 @@ fn written_segments(directory: &Path, disturb: impl FnOnce(&Path)) -> usize {
     content[CHANGED * SEGMENT..][..SEGMENT].fill(0);
     assert!(fs::read(new).unwrap() == content, "the new file must have exactly the unchanged segments");
     target.written.get()
-}
-
-struct Mounted(PathBuf);
-
-impl Mounted {
-    fn xfs(parent: &Path) -> Self {
-        let [image, point] = ["image", "mount"].map(|name| parent.join(name));
-        File::create(&image).unwrap().set_len(320 << 20).unwrap();
-        fs::create_dir(&point).unwrap();
-        run(Command::new("mkfs.xfs").args(["-q", "-m", "reflink=1"]).arg(&image));
-        run(Command::new("mount").args(["-o", "loop"]).args([&image, &point]));
-        Self(point)
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        run(Command::new("umount").arg("--lazy").arg(&self.0));
-    }
-}
-
-fn run(command: &mut Command) {
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }

@@ -300,7 +300,8 @@ mod tests {
             let number = (u64::from(noise[0]) << 8 | u64::from(noise[1])) % 3000;
             format!("{:x} ", number * number * 7_919).into_bytes()
         };
-        let mut text: Vec<u8> = crate::shared::random_bytes(120_000, 7).chunks(2).flat_map(word).collect();
+        let mut text: Vec<u8> =
+            dwcp_testkit::data::random_bytes(120_000, 7).chunks(2).flat_map(word).collect();
         text.truncate(CHUNK_BYTES as usize / 2);
         text
     }

@@ -4,11 +4,12 @@ use std::fs;
 use dwcp_abi::ipc::{Command, ShareJob};
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::JobShare;
+use dwcp_testkit::data::random_bytes;
 
 use super::member::{Declaration, members, receiver};
 use super::{TO_B, assert_arrived};
 use crate::pair::copies::assert_copied_at_most;
-use crate::pair::data::{bytes, tree};
+use crate::pair::data::tree;
 use crate::pair::node::{CLEAR, Shape};
 
 #[test]
@@ -19,7 +20,7 @@ fn workers_compress_and_count_pieces_on_both_backends() {
         a.node.transport.codec = codec;
         a.node.transport.codec_adaptive = false;
         a.configure();
-        let text: Vec<u8> = bytes(TEXT_BYTES as usize, 1).iter().map(|byte| b'a' + byte % 4).collect();
+        let text: Vec<u8> = random_bytes(TEXT_BYTES as usize, 1).iter().map(|byte| b'a' + byte % 4).collect();
         fs::create_dir(a.node.export().join("tree")).unwrap();
         fs::write(a.node.export().join("tree/text"), text).unwrap();
         a.declare(TO_B);

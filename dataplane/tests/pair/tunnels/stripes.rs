@@ -6,9 +6,9 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use dwcp_abi::ipc::PathClassification;
+use dwcp_testkit::data::random_bytes;
 
 use super::{Fixture, serve};
-use crate::pair::data::bytes;
 use crate::pair::events::ObservedEvent;
 use crate::pair::node::{CLEAR, Shape, TIMEOUT};
 
@@ -57,7 +57,7 @@ fn uploads_and_downloads_get_stripe_lanes_and_survive_their_loss() {
         let (client, server) = (fixture.connect(), streams.recv_timeout(TIMEOUT).unwrap());
         let (writer, reader) = if is_upload { (client, server) } else { (server, client) };
         reader.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let shared = Arc::new((bytes(BLOCK_BYTES, 5), AtomicBool::new(false)));
+        let shared = Arc::new((random_bytes(BLOCK_BYTES, 5), AtomicBool::new(false)));
         let (of_writer, of_reader) = (Arc::clone(&shared), Arc::clone(&shared));
         let written = thread::spawn(move || write_blocks(writer, &of_writer.0, &of_writer.1));
         let read = thread::spawn(move || read_blocks(reader, &of_reader.0));

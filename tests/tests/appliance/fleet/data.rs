@@ -2,12 +2,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use dwcp_testkit::data::write_file;
+
 /// Writes a file of incompressible bytes, and creates its directory. Files with different seeds share no content.
 pub(super) fn write_random(path: &Path, bytes: usize, seed: u64) {
-    let mut content = vec![0; bytes];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut content);
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    fs::write(path, content).unwrap();
+    write_file(path, bytes as u64, seed).unwrap();
 }
 
 /// Writes a tree with `large` of `large_bytes`, forty small files in `small/`, an empty file, an empty directory and a

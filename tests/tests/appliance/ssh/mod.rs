@@ -32,6 +32,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _,
 use std::path::Path;
 use std::process::Child;
 
+use dwcp_testkit::data::write_file;
 use dwcp_testkit::{OutputInTime as _, dwcp, until};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
@@ -45,10 +46,7 @@ const INSIDE_SSH: &str = "the data travels inside ssh";
 
 /// Creates a directory with two small files and one incompressible file of `bytes`.
 fn fill(directory: &Path, bytes: usize) {
-    fs::create_dir_all(directory).unwrap();
-    let mut data = vec![0; bytes];
-    blake3::Hasher::new().finalize_xof().fill(&mut data);
-    fs::write(directory.join("large.bin"), data).unwrap();
+    write_file(&directory.join("large.bin"), bytes as u64, 1).unwrap();
     fs::write(directory.join("a.log"), "a").unwrap();
     fs::write(directory.join(OsStr::from_bytes(b"\xff.log")), "b").unwrap();
 }

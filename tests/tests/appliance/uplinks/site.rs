@@ -1,14 +1,14 @@
 //! A site with a fibre line, an LTE link and a VPN, which all lead through one router to a far node. Link N has the
 //! subnets 10.99.N.0/24 and fd00:N::/64, in which the site is host 1 and the router host 2.
-use std::fs::{self, File};
-use std::io::Read as _;
+use std::fs::{self};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use dwcp_testkit::data::random_bytes;
+use dwcp_testkit::mount::{Mount, in_private_namespace};
 use dwcp_testkit::{Host, Need, Node, Running, Setup, require};
 use dwcp_wan::Namespace;
-use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -140,8 +140,9 @@ impl Site {
 
     /// Has `dialler` start to move a new file from `sender` to the other node.
     pub(super) fn start_transfer(&self, dialler: &Node, sender: &Node) -> Running {
-        let mut content = Vec::new();
-        File::open("/dev/urandom").unwrap().take(FILE_BYTES).read_to_end(&mut content).unwrap();
+        // A node would send the content of an earlier transfer as a delta.
+        static SEED: AtomicU64 = AtomicU64::new(0);
+        let content = random_bytes(FILE_BYTES as usize, SEED.fetch_add(1, Ordering::Relaxed));
         fs::write(self.directory.path().join("expected"), &content).unwrap();
         let [source, copy] = [sender, self.other(sender)].map(|node| node.incoming().join("file"));
         fs::write(&source, content).unwrap();
@@ -241,18 +242,14 @@ fn connect(host: &Namespace, router: &Namespace, interface: &str, link: usize) {
 
 /// Starts a node that sees the file `hosts` of `directory` as `/etc/hosts`.
 fn start_node(name: &'static str, network: &Namespace, directory: &TempDir) -> Node {
-    const NONE: Option<&str> = None;
     let setup = Setup::for_test(name, directory.path()).on(Host::default().in_network(network));
     // The limit makes a transfer last long enough for each path to take its share.
     let settings = json!({"transport": {"bandwidth_limit": "32Mbps", "tcp_streams": 2}});
     let node = Node::create(setup.listening_at("[::]:9000").with(&settings)).unwrap();
-    let launch = || {
-        unshare(CloneFlags::CLONE_NEWNS).unwrap();
-        mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE).unwrap();
-        mount(Some(&directory.path().join("hosts")), "/etc/hosts", NONE, MsFlags::MS_BIND, NONE).unwrap();
+    in_private_namespace(|| {
+        Mount::bind(&directory.path().join("hosts"), "/etc/hosts".into()).keep();
         node.launch(&mut node.server()).unwrap();
-    };
-    std::thread::scope(|scope| scope.spawn(launch).join().unwrap());
+    });
     node.wait_until_ready();
     node
 }

@@ -3,8 +3,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use dwcp_testkit::mount::Mount;
 use dwcp_testkit::{OutputInTime as _, until};
-use nix::mount::{MsFlags, mount};
 
 use super::{VARIABLE, assert_same_tree, upgrade_alone, version, write_tree};
 use crate::compat::node::{Node, path, random_bytes, read, sandboxed, write};
@@ -18,7 +18,7 @@ fn a_released_peer_with_a_full_disk_deletes_nothing_early() {
         let a = upgrade_alone(a);
         let disk = path("b/data/disk");
         fs::create_dir(&disk).unwrap();
-        mount(Some("tmpfs"), disk.as_str(), Some("tmpfs"), MsFlags::empty(), Some("size=3M")).unwrap();
+        Mount::tmpfs(disk.as_str().into(), "size=3M").keep();
         let old = random_bytes("old", 2 << 20);
         write("b/data/disk/old", &old);
         write_tree("tree");

@@ -1,10 +1,9 @@
 //! A private mount namespace with file systems that can lose power. Their images are in memory, so a cut is cheap.
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::thread;
 
+use dwcp_testkit::mount::{Mount, create_image, in_private_namespace, unmount_when_unused};
 use dwcp_testkit::{Need, require};
-use nix::sched::{CloneFlags, unshare};
 
 use crate::storage::disk::{FileSystem, shell};
 
@@ -46,15 +45,10 @@ impl Machine {
         }
         let directory = tempfile::tempdir().unwrap();
         let machine = Self { file_system, memory: directory.path().canonicalize().unwrap() };
-        let isolated = || {
-            unshare(CloneFlags::CLONE_NEWNS).unwrap();
-            shell(&format!(
-                "mount --make-rprivate /; mount -t tmpfs -o mode=755 memory {}",
-                machine.memory.display()
-            ));
+        Some(in_private_namespace(|| {
+            Mount::tmpfs(machine.memory.clone(), "mode=755").keep();
             test(&machine)
-        };
-        Some(thread::scope(|scope| scope.spawn(isolated).join().unwrap()))
+        }))
     }
 
     /// Fixes the unflushed data that `/proc/meminfo` shows, by which a receiver chooses between `fsync` and `syncfs`.
@@ -74,8 +68,8 @@ impl Machine {
         };
         fs::create_dir_all(mount).unwrap();
         // On a small device or with large nodes, btrfs writes data early to free its metadata reservations.
-        let size = if self.file_system == FileSystem::Btrfs { "128G" } else { "512M" };
-        shell(&format!("truncate -s {size} {0}.img; {mkfs} -q {0}.img", mount.display()));
+        let size = if self.file_system == FileSystem::Btrfs { 128 << 30 } else { 512 << 20 };
+        create_image(&mount.with_added_extension("img"), size, mkfs);
         let volume = Volume { file_system: self.file_system, mount: mount.to_owned() };
         volume.attach();
         volume
@@ -97,13 +91,13 @@ impl Volume {
             }
             // Most kernels cannot shut btrfs down. A copy of the image has exactly what has reached the device.
             shell(&format!("cp --sparse=always {mount}.img {mount}.cut"));
-            self.detach();
+            unmount_when_unused(&self.mount);
             shell(&format!("mv {mount}.cut {mount}.img"));
         } else {
             // These are the shutdown ioctl's flags LOGFLUSH and NOLOGFLUSH (ioctl_xfs_goingdown(2)).
             let flag = if journal == Journal::Committed { "-f" } else { "" };
             shell(&format!("xfs_io -x -c 'shutdown {flag}' {mount}"));
-            self.detach();
+            unmount_when_unused(&self.mount);
         }
         self.attach();
     }
@@ -111,15 +105,10 @@ impl Volume {
     fn attach(&self) {
         // Neither a timer nor ext4's flush on a replacing rename may do DWCP's work.
         let options = match self.file_system {
-            FileSystem::Xfs => "loop",
-            FileSystem::Btrfs => "loop,commit=300",
-            _ => "loop,commit=300,noauto_da_alloc",
+            FileSystem::Xfs => "defaults",
+            FileSystem::Btrfs => "commit=300",
+            _ => "commit=300,noauto_da_alloc",
         };
-        shell(&format!("mount -o {options} {0}.img {0}", self.mount.display()));
-    }
-
-    fn detach(&self) {
-        // The kernel closes the files of a killed process's io_uring in the background.
-        dwcp_testkit::until("the file system is unused", || nix::mount::umount(&self.mount).is_ok());
+        Mount::image(&self.mount.with_added_extension("img"), self.mount.clone(), options).keep();
     }
 }

@@ -5,6 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use dwcp_testkit::data::{random_bytes, seed_of};
+
 use crate::storage::disk::files;
 
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -49,11 +51,7 @@ impl Tree {
     pub(super) fn with(mut self, prefix: &str, count: usize, bytes: usize, generation: u64) -> Self {
         for number in 0..count {
             let name = format!("{prefix}/{}/{number}", number % 4);
-            let mut content = vec![0; bytes + number];
-            blake3::Hasher::new()
-                .update(format!("{name} {generation}").as_bytes())
-                .finalize_xof()
-                .fill(&mut content);
+            let content = random_bytes(bytes + number, seed_of(&format!("{name} {generation}")));
             self.0.insert(name.into(), Version { content, mtime_s: 1_600_000_000 + 1000 * generation });
         }
         self

@@ -19,7 +19,7 @@ pub(super) fn show(members: &[Node], latecomer: &Node) -> Result<()> {
     println!("\ndemo: no site switches to a release before all have it, and the order stays in force");
     for version in ["app-1", "app-2"] {
         let source = paris.incoming().join(version);
-        write_tree(&source, LARGE_FILE_BYTES, SMALL_FILES).with_context(|| source.display().to_string())?;
+        write_tree(&source, LARGE_FILE_BYTES, SMALL_FILES)?;
         let flags = "--to tier=edge --into data/app --ready all";
         run(paris, &format!("releases create paris:data/{version} {flags} --name {version}"))?;
         receivers.iter().try_for_each(|node| compare(&source, node))?;

@@ -2,8 +2,9 @@
 use std::io::{Read, Seek, SeekFrom, Write};
 
 use dwcp_sys::proactor::{Backend, Errno};
+use dwcp_testkit::data::Random;
 
-use crate::proactor::rig::{CHUNK_BYTES, Noise, Rig, on_every_backend};
+use crate::proactor::rig::{CHUNK_BYTES, Rig, assert_next, on_every_backend};
 
 on_every_backend!(
     files_are_written_and_read,
@@ -17,7 +18,7 @@ fn files_are_written_and_read(rig: &mut Rig) {
     let mut file = tempfile::tempfile().expect("a file");
     let handle = rig.add(file.try_clone().expect("dup"));
     let (source, target) = (rig.large(0), rig.large(1));
-    Noise(6).fill(rig.proactor.bytes_mut(source));
+    Random::new(6).fill(rig.proactor.bytes_mut(source));
     let offsets = [0, u64::from(CHUNK_BYTES) * 3, 12_345_678];
     for (index, offset) in offsets.into_iter().enumerate() {
         rig.proactor.write_at(handle, offset, source, index as u64);
@@ -28,12 +29,12 @@ fn files_are_written_and_read(rig: &mut Rig) {
     for offset in offsets {
         rig.proactor.read_at(handle, offset, target, 9);
         assert_eq!(rig.await_token(9), Ok(CHUNK_BYTES));
-        Noise(6).check(rig.proactor.bytes(target));
+        assert_next(&mut Random::new(6), rig.proactor.bytes(target));
     }
     let mut bytes = vec![0; CHUNK_BYTES as usize];
     file.seek(SeekFrom::Start(offsets[2])).expect("seek");
     file.read_exact(&mut bytes).expect("read");
-    Noise(6).check(&bytes);
+    assert_next(&mut Random::new(6), &bytes);
 }
 
 fn read_is_short_at_end_of_file(rig: &mut Rig) {

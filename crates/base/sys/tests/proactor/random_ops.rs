@@ -3,8 +3,9 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
 use dwcp_sys::proactor::{Errno, Handle, Span};
+use dwcp_testkit::data::Random;
 
-use crate::proactor::rig::{Noise, Rig, SMALL_BYTES, on_every_backend};
+use crate::proactor::rig::{Rig, SMALL_BYTES, on_every_backend};
 
 on_every_backend!(random_operations);
 
@@ -12,22 +13,20 @@ on_every_backend!(random_operations);
 /// released.
 fn random_operations(rig: &mut Rig) {
     for seed in 1..=8 {
-        Scenario { rig, noise: Noise(seed * 0x9e37_79b9), next_token: seed << 32, open: Vec::new() }.run();
+        Scenario { rig, random: Random::new(seed), next_token: seed << 32, open: Vec::new() }.run();
     }
 }
 
 struct Scenario<'a> {
     rig: &'a mut Rig,
-    noise: Noise,
+    random: Random,
     next_token: u64,
     open: Vec<(Handle, UnixStream)>,
 }
 
 impl Scenario<'_> {
     fn pick(&mut self, count: usize) -> usize {
-        let mut bytes = [0; 8];
-        self.noise.fill(&mut bytes);
-        (u64::from_le_bytes(bytes) >> 20) as usize % count
+        self.random.below(count as u64) as usize
     }
 
     fn run(&mut self) {

@@ -8,6 +8,7 @@ use dwcp_sys::proactor::{
     BackendChoice, BufferId, Completion, Errno, Handle, IoModes, OpenError, Options, Preference, Proactor,
     ReceiveMode, SendMode, Span, Wait,
 };
+use dwcp_testkit::data::Random;
 use dwcp_testkit::{Need, require};
 
 /// Runs test bodies on every set-up that this host permits.
@@ -135,24 +136,10 @@ impl Rig {
     }
 }
 
-/// Bytes that differ at every offset of every stream.
-pub(crate) struct Noise(pub(crate) u64);
-
-impl Noise {
-    pub(crate) fn fill(&mut self, bytes: &mut [u8]) {
-        for chunk in bytes.chunks_mut(8) {
-            self.0 ^= self.0 << 13;
-            self.0 ^= self.0 >> 7;
-            self.0 ^= self.0 << 17;
-            chunk.copy_from_slice(&self.0.to_le_bytes()[..chunk.len()]);
-        }
-    }
-
-    pub(crate) fn check(&mut self, bytes: &[u8]) {
-        let mut expected = vec![0; bytes.len()];
-        self.fill(&mut expected);
-        assert!(bytes == expected, "the bytes that came are not those that were sent");
-    }
+/// Asserts that `bytes` are the next bytes of the sender's generator.
+#[track_caller]
+pub(crate) fn assert_next(sent: &mut Random, bytes: &[u8]) {
+    assert!(bytes == sent.next_bytes(bytes.len()), "the received bytes differ from the sent ones");
 }
 
 pub(crate) const LARGE_BYTES: u32 = 516 << 10;

@@ -5,9 +5,10 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 
 use dwcp_sys::proactor::{Errno, Proactor, SendMode, Span};
+use dwcp_testkit::data::Random;
 use nix::sys::socket::{setsockopt, sockopt};
 
-use crate::proactor::rig::{CHUNK_BYTES, Noise, Rig, on_every_backend};
+use crate::proactor::rig::{CHUNK_BYTES, Rig, assert_next, on_every_backend};
 
 on_every_backend!(
     bulk_both_ways_over_tcp,
@@ -28,8 +29,8 @@ on_every_backend!(
 fn bulk_both_ways_over_tcp(rig: &mut Rig) {
     let (left, right) = tcp_pair();
     let (left, right) = (rig.add(left), rig.add(right));
-    let mut sent = [Noise(1), Noise(2)];
-    let mut received = [Noise(1), Noise(2)];
+    let mut sent = [Random::new(1), Random::new(2)];
+    let mut received = [Random::new(1), Random::new(2)];
     for round in 0..16 {
         let token = round * 4;
         for (side, (from, to)) in [(left, right), (right, left)].into_iter().enumerate() {
@@ -41,8 +42,8 @@ fn bulk_both_ways_over_tcp(rig: &mut Rig) {
         for side in 0..4 {
             assert_eq!(rig.await_token(token + side), Ok(CHUNK_BYTES));
         }
-        for (side, noise) in received.iter_mut().enumerate() {
-            noise.check(rig.proactor.bytes(rig.large(2 + side)));
+        for (side, random) in received.iter_mut().enumerate() {
+            assert_next(random, rig.proactor.bytes(rig.large(2 + side)));
         }
     }
     assert!(rig.proactor.counters().completions == 64 && rig.proactor.counters().submissions > 0);
@@ -64,7 +65,7 @@ fn bulk_between_two_proactors(rig: &mut Rig) {
         }
     });
     let handle = rig.add(ours);
-    let (mut sent, mut received) = (Noise(3), Noise(3));
+    let (mut sent, mut received) = (Random::new(3), Random::new(3));
     for round in 0..ROUNDS {
         let (source, target) = (rig.large(0), rig.large(1));
         sent.fill(rig.proactor.bytes_mut(source));
@@ -72,7 +73,7 @@ fn bulk_between_two_proactors(rig: &mut Rig) {
         rig.proactor.recv_all(handle, target, ROUNDS + round);
         assert_eq!(rig.await_token(round), Ok(CHUNK_BYTES));
         assert_eq!(rig.await_token(ROUNDS + round), Ok(CHUNK_BYTES));
-        received.check(rig.proactor.bytes(target));
+        assert_next(&mut received, rig.proactor.bytes(target));
     }
     peer.join().expect("peer");
 }
@@ -81,11 +82,11 @@ fn bulk_between_two_proactors(rig: &mut Rig) {
 fn operations_of_a_stream_keep_their_order(rig: &mut Rig) {
     let (left, right) = tcp_pair();
     let (left, right) = (rig.add(left), rig.add(right));
-    let mut noise = Noise(4);
+    let mut random = Random::new(4);
     for index in 0..3 {
-        noise.fill(rig.proactor.bytes_mut(rig.large(index)));
+        random.fill(rig.proactor.bytes_mut(rig.large(index)));
     }
-    let mut received = Noise(4);
+    let mut received = Random::new(4);
     for index in 0..3 {
         rig.proactor.send_all(left, rig.large(index), index as u64);
         rig.proactor.recv_all(right, rig.large(3 + index), 3 + index as u64);
@@ -94,7 +95,7 @@ fn operations_of_a_stream_keep_their_order(rig: &mut Rig) {
         assert_eq!(rig.await_token(token), Ok(CHUNK_BYTES));
     }
     for index in 3..6 {
-        received.check(rig.proactor.bytes(rig.large(index)));
+        assert_next(&mut received, rig.proactor.bytes(rig.large(index)));
     }
 }
 
@@ -130,14 +131,14 @@ fn recv_all_is_short_at_end_of_stream(rig: &mut Rig) {
 fn segmented_chunk_needs_no_io_wq_thread(rig: &mut Rig) {
     let (handle, mut peer) = rig.pair();
     let mut bytes = vec![0; CHUNK_BYTES as usize];
-    Noise(5).fill(&mut bytes);
+    Random::new(5).fill(&mut bytes);
     rig.proactor.recv_all(handle, rig.large(0), 1);
     for segment in bytes.chunks(1448) {
         rig.settle();
         peer.write_all(segment).expect("write");
     }
     assert_eq!(rig.await_token(1), Ok(CHUNK_BYTES));
-    Noise(5).check(rig.proactor.bytes(rig.large(0)));
+    assert_next(&mut Random::new(5), rig.proactor.bytes(rig.large(0)));
     // io-wq threads are named after their owning thread and linger for a few seconds.
     let own = std::fs::read_link("/proc/thread-self").expect("a thread");
     let worker = format!("iou-wrk-{}", own.file_name().expect("its number").to_string_lossy());
@@ -224,13 +225,13 @@ fn discarded_buffers_can_be_refilled_before_the_peer_reads(rig: &mut Rig) {
     let handle = rig.add(ours);
     let span = Span { length: LENGTH, ..rig.large(0) };
     let spare = rig.large(1).buffer;
-    let mut noise = Noise(1);
+    let mut random = Random::new(1);
     for token in 0..SENDS {
         // The first two sends fill the window. The third takes the spare, so the last must be copied.
         if token == 2 {
             rig.proactor.add_spare(spare);
         }
-        noise.fill(rig.proactor.bytes_mut(span));
+        random.fill(rig.proactor.bytes_mut(span));
         rig.proactor.send_discarding(handle, span, token);
         assert_eq!(rig.await_token(token), Ok(LENGTH));
     }
@@ -238,7 +239,7 @@ fn discarded_buffers_can_be_refilled_before_the_peer_reads(rig: &mut Rig) {
     rig.settle();
     let mut received = vec![0; SENDS as usize * LENGTH as usize];
     theirs.read_exact(&mut received).expect("read");
-    Noise(1).check(&received);
+    assert_next(&mut Random::new(1), &received);
     dwcp_testkit::until("the kernel has released the spare", || {
         rig.settle();
         rig.proactor.reclaim_spare(0)

@@ -103,10 +103,11 @@ const DISTANCES_MAX: usize = 4;
 #[cfg(test)]
 mod tests {
     use dwcp_engine::Digest;
+    use dwcp_testkit::data::random_bytes;
 
     use super::*;
     use crate::hash_segments;
-    use crate::test_data::{file_with, random_bytes};
+    use crate::test_data::file_with;
 
     #[test]
     fn only_the_segments_with_an_edit_are_missed() {

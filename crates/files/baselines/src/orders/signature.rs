@@ -184,8 +184,7 @@ mod tests {
     use super::*;
 
     fn old_version() -> Vec<u8> {
-        let mut bytes = vec![0; 2 << 20];
-        blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+        let mut bytes = dwcp_testkit::data::random_bytes(2 << 20, 1);
         bytes[900_000..950_000].fill(0);
         bytes
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use dwcp_fstree::{BulkReader, BulkWriter, DropBehind, Filling};
 use dwcp_sys::buffers::{BufferMemory, Class, Preference};
+use dwcp_testkit::data::Random;
 use dwcp_testkit::mount::{EXT4_NEEDS, Mount};
 use dwcp_testkit::require;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -21,7 +22,7 @@ fn aligned() -> BufferMemory {
 
 fn content() -> BufferMemory {
     let mut content = aligned();
-    blake3::Hasher::new().finalize_xof().fill(&mut content);
+    Random::new(1).fill(&mut content);
     content
 }
 

@@ -7,9 +7,9 @@ use crate::support::{
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind, ErrorCode, TreeOptions};
 use dwcp_fstree::{Limits, OpenPartial, Opening, Receiver, Root, StreamFile, StreamOptions};
 use dwcp_testkit::fuse::{Mock, Quirks};
+use dwcp_testkit::mount::{Mount, create_image};
 use dwcp_testkit::{Need, require};
 use nix::errno::Errno;
-use nix::mount::{MntFlags, umount2};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -357,17 +357,6 @@ fn a_change_within_one_second_is_sent_if_the_destination_stores_nanoseconds() {
     assert_eq!([send(b"old", 0), send(b"new", 500_000_000)], [b"old", b"new"]);
 }
 
-/// A mount made by a command.
-struct Mounted<'a>(&'a Path);
-
-impl Drop for Mounted<'_> {
-    fn drop(&mut self) {
-        if let Err(errno) = umount2(self.0, MntFlags::MNT_DETACH) {
-            eprintln!("cannot unmount {}: {errno}", self.0.display());
-        }
-    }
-}
-
 fn run(command: &mut Command) {
     let output =
         command.output().unwrap_or_else(|error| panic!("{command:?}: {error}; run `cargo xtask setup`"));
@@ -381,11 +370,8 @@ fn unchanged_files_are_skipped_on_ext4_with_small_inodes() {
     }
     let site = Site::new();
     let image = site.space.path().join("image");
-    File::create(&image).unwrap().set_len(16 << 20).unwrap();
-    fs::create_dir(&site.to).unwrap();
-    run(Command::new("mkfs.ext4").args(["-q", "-I", "128"]).arg(&image));
-    run(Command::new("mount").args(["-o", "loop"]).args([&image, &site.to]));
-    let _mounted = Mounted(&site.to);
+    create_image(&image, 16 << 20, "mkfs.ext4 -I 128");
+    let _mounted = Mount::image(&image, site.to.clone(), "defaults");
     assert_skips_unchanged_files_only(&site, &site.to.join("in"));
     assert_eq!(fs::metadata(site.to.join("in/sparse")).unwrap().mtime_nsec(), 0);
 }
@@ -399,7 +385,7 @@ fn a_large_file_is_created_with_its_mode_on_bindfs_without_chmod() {
     let backing = site.space.path().join("backing");
     [&backing, &site.to].iter().for_each(|directory| fs::create_dir(directory).unwrap());
     run(Command::new("bindfs").arg("--chmod-deny").args([&backing, &site.to]));
-    let _mounted = Mounted(&site.to);
+    let _mounted = Mount::adopt(site.to.clone());
     site.fill();
     fs::set_permissions(site.from.join("sub/large"), Permissions::from_mode(0o700)).unwrap();
     fs::set_permissions(site.from.join("sub"), Permissions::from_mode(0o555)).unwrap();

@@ -4,38 +4,12 @@ use crate::support::{
 };
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind, ErrorCode};
 use dwcp_fstree::{BYTES_PER_FLUSH_MAX, OpenPartial, Opening, TreeError, Unpacked};
-use dwcp_testkit::{Need, require};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use dwcp_testkit::mount::Mount;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
-
-/// A small private tmpfs. Mounting prints the reason and returns `None` if it is not possible.
-struct Small<'a>(&'a Path);
-
-impl<'a> Small<'a> {
-    fn mount(at: &'a Path, setup: &str) -> Option<Self> {
-        if !require(&[Need::Mounts]) {
-            return None;
-        }
-        mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), Some(setup)).unwrap();
-        Some(Self(at))
-    }
-
-    /// It can grow, or shrink down to its current usage.
-    fn resize(&self, setup: &str) {
-        let nothing = None::<&str>;
-        mount(nothing, self.0, nothing, MsFlags::MS_REMOUNT, Some(setup)).unwrap();
-    }
-}
-
-impl Drop for Small<'_> {
-    fn drop(&mut self) {
-        umount2(self.0, MntFlags::MNT_DETACH).unwrap();
-    }
-}
 
 #[test]
 fn nothing_incomplete_is_visible_when_a_job_ends_early() {
@@ -168,7 +142,7 @@ fn metadata_of_too_many_directories_is_reported() {
 #[test]
 fn full_disk_stops_the_job_and_keeps_complete_files() {
     let space = tempfile::tempdir().unwrap();
-    let Some(_small) = Small::mount(space.path(), "size=256k") else { return };
+    let Some(_small) = Mount::tmpfs_or_skip(space.path(), "size=256k") else { return };
     let mut receiver = receiver(space.path().join("to"));
     let content = vec![7; 100 << 10];
     let fits = pack(&[inline(b"fits", &content)]);
@@ -190,20 +164,20 @@ fn full_disk_stops_the_job_and_keeps_complete_files() {
 #[test]
 fn partial_file_is_kept_while_the_disk_is_full() {
     let space = tempfile::tempdir().unwrap();
-    let Some(small) = Small::mount(space.path(), "size=9g") else { return };
+    let Some(small) = Mount::tmpfs_or_skip(space.path(), "size=9g") else { return };
     let sent = pack(&[object(1, b"image", 8 << 30)]);
     interrupt(space.path(), &sent, &vec![7; CHUNK_BYTES as usize]);
     // First there is no space for the resume map, then none for the missing data.
     let lacks =
         [("size=520k", "cannot create it"), ("size=1m", "in addition to the 0.5 MB already received")];
     for (size, reason) in lacks {
-        small.resize(size);
+        small.remount(size);
         let mut next = receiver(space.path());
         let Err(TreeError::Destination(failure)) = next.unpack(&sent) else { panic!("the disk is full") };
         assert_eq!(failure.code, ErrorCode::NoSpace);
         assert!(failure.text().contains(reason), "{}", failure.text());
     }
-    small.resize("size=9g");
+    small.remount("size=9g");
     let mut last = receiver(space.path());
     assert_eq!(partly(last.unpack(&sent).unwrap()).held, [(0, u64::from(CHUNK_BYTES))]);
 }
@@ -211,7 +185,7 @@ fn partial_file_is_kept_while_the_disk_is_full() {
 #[test]
 fn complete_file_is_not_resent_and_needs_no_space_for_its_map() {
     let space = tempfile::tempdir().unwrap();
-    let Some(small) = Small::mount(space.path(), "size=9g") else { return };
+    let Some(small) = Mount::tmpfs_or_skip(space.path(), "size=9g") else { return };
     let size: u64 = 8 << 30;
     let sent = pack(&[object(1, b"image", size)]);
     let begun = interrupt(space.path(), &sent, b"");
@@ -219,11 +193,11 @@ fn complete_file_is_not_resent_and_needs_no_space_for_its_map() {
     let time = SystemTime::UNIX_EPOCH + Duration::new(1_000_000_000, 5);
     handle(&begun).set_len(size).unwrap();
     handle(&begun).set_modified(time).unwrap();
-    small.resize("size=4k");
+    small.remount("size=4k");
     let mut next = receiver(space.path());
     let Err(TreeError::Destination(failure)) = next.unpack(&sent) else { panic!("the disk is full") };
     assert_eq!(failure.code, ErrorCode::NoSpace);
-    small.resize("size=9g");
+    small.remount("size=9g");
     let mut last = receiver(space.path());
     let found = partly(last.unpack(&sent).unwrap());
     assert_eq!(found.held, [(0, size)]);
@@ -232,7 +206,7 @@ fn complete_file_is_not_resent_and_needs_no_space_for_its_map() {
     let chunks = (size / u64::from(CHUNK_BYTES)) as u32;
     (0..chunks).for_each(|_| assert!(partial.begin()));
     partial.mark(0, chunks);
-    small.resize("size=20k");
+    small.remount("size=20k");
     partial.flush();
     last.commit(1).unwrap();
     assert_eq!(fs::metadata(space.path().join("image")).unwrap().len(), size);
@@ -274,7 +248,7 @@ fn oversized_file_fails_alone_before_it_is_sent() {
 #[test]
 fn a_read_only_file_system_stops_the_job() {
     let space = tempfile::tempdir().unwrap();
-    let Some(_small) = Small::mount(space.path(), "size=256k,ro") else { return };
+    let Some(_small) = Mount::tmpfs_or_skip(space.path(), "size=256k,ro") else { return };
     let mut receiver = receiver(space.path());
     let Err(TreeError::Destination(failure)) = receiver.unpack(&pack(&[inline(b"a", b"x")])) else {
         panic!("nothing can be written");
@@ -287,7 +261,7 @@ fn full_nested_mount_blocks_no_other_file_but_fails_the_attempt() {
     let space = tempfile::tempdir().unwrap();
     let below = space.path().join("below");
     fs::create_dir(&below).unwrap();
-    let Some(_small) = Small::mount(&below, "size=64k") else { return };
+    let Some(_small) = Mount::tmpfs_or_skip(&below, "size=64k") else { return };
     let mut receiver = receiver(space.path());
     let content = vec![7; 100 << 10];
     let sent = [inline(b"below/a", &content), object(1, b"below/large", 1 << 20), inline(b"b", &content)];
@@ -304,15 +278,15 @@ fn partial_file_on_a_full_nested_mount_blocks_no_other_file() {
     let space = tempfile::tempdir().unwrap();
     let below = space.path().join("below");
     fs::create_dir(&below).unwrap();
-    let Some(small) = Small::mount(&below, "size=9m") else { return };
+    let Some(small) = Mount::tmpfs_or_skip(&below, "size=9m") else { return };
     let sent = pack(&[object(1, b"below/image", 4 << 20), inline(b"b", b"x")]);
     interrupt(space.path(), &sent, &vec![7; CHUNK_BYTES as usize]);
-    small.resize("size=1m");
+    small.remount("size=1m");
     let mut next = receiver(space.path());
     let unpacked = next.unpack(&sent).unwrap();
     assert_eq!((unpacked.entries, unpacked.failures.len()), (1, 1));
     drop(next);
-    small.resize("size=9m");
+    small.remount("size=9m");
     let mut last = receiver(space.path());
     assert_eq!(partly(last.unpack(&sent).unwrap()).held, [(0, u64::from(CHUNK_BYTES))]);
 }

@@ -2,6 +2,7 @@
 use crate::support::{Setup, handle, header, inline, names, object, pack, receiver, receiver_with};
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind};
 use dwcp_fstree::{OpenPartial, Opening};
+use dwcp_testkit::data::random_bytes;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -12,7 +13,7 @@ const CHUNK: u64 = CHUNK_BYTES as u64;
 const SIZE: u64 = 3 * CHUNK + 5;
 
 fn content() -> Vec<u8> {
-    (0..SIZE).map(|at| (at % 251) as u8).collect()
+    random_bytes(SIZE as usize, 1)
 }
 
 fn open(receiver: &mut dwcp_fstree::Receiver, number: u64, mtime_s: i64) -> OpenPartial {

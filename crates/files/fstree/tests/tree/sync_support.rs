@@ -3,8 +3,8 @@ use crate::support::{Setup, deliver_sending, receiver_with, source};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{ListRecord, SyncFlag, SyncOptions, TreeOptions};
 use dwcp_fstree::{Receiver, SyncSpec};
+use dwcp_testkit::mount::{EXFAT_NEEDS, Mount};
 use dwcp_testkit::{Need, require};
-use nix::mount::{MntFlags, umount2};
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
@@ -16,8 +16,9 @@ pub(crate) const MIRROR: TreeOptions = QUICK_CHECK.with(TreeOptions::DELETE, tru
 
 /// A temporary directory and the file systems that are mounted in it. Paths are relative to it.
 pub(crate) struct Space {
+    /// The newest mount comes first, so that it is unmounted first. The directory is removed after all of them.
+    mounts: Vec<Mount>,
     directory: TempDir,
-    mounts: Vec<PathBuf>,
 }
 
 impl Space {
@@ -27,18 +28,12 @@ impl Space {
 
     /// A space with an exFAT disk at `usb`, which is mounted through FUSE.
     pub(crate) fn with_exfat() -> Option<Self> {
-        if !require(&[
-            Need::Fuse,
-            Need::LoopDevices,
-            Need::Program("mkfs.exfat"),
-            Need::Program("mount.exfat-fuse"),
-        ]) {
+        if !require(EXFAT_NEEDS) {
             return None;
         }
-        // A loop device that is detached while it is in use goes away with its mount.
-        let script = "truncate -s 32M image; mkfs.exfat image; device=$(losetup --find --show image)
-            trap 'losetup --detach $device' EXIT; mount.exfat-fuse $device usb";
-        Self::new().mount("usb", script)
+        let mut space = Self::new();
+        space.mounts.push(Mount::exfat(&space.path("image"), 32 << 20, space.path("usb")));
+        Some(space)
     }
 
     /// Runs a script that mounts a file system at `point`. Returns `None` if the test must be skipped.
@@ -48,7 +43,7 @@ impl Space {
         }
         fs::create_dir_all(self.path(point)).unwrap();
         self.run(script);
-        self.mounts.push(self.path(point));
+        self.mounts.insert(0, Mount::adopt(self.path(point)));
         Some(self)
     }
 
@@ -110,12 +105,6 @@ impl Space {
         let removal =
             sent.and_then(|sent| sent.remove(&fs::read(self.path("report")).unwrap(), || Ok(())).err());
         failures.chain(removal).collect()
-    }
-}
-
-impl Drop for Space {
-    fn drop(&mut self) {
-        self.mounts.iter().rev().for_each(|point| umount2(point, MntFlags::MNT_DETACH).unwrap());
     }
 }
 

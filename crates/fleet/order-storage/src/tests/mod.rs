@@ -26,6 +26,7 @@ use dwcp_abi::wire::{ErrorCode, TreeOptions};
 use dwcp_compression::Choice;
 use dwcp_fstree::{Base, ExportDirectory, Root, Source};
 use dwcp_sys::identity::Identity;
+use dwcp_testkit::data::random_bytes as random;
 
 use crate::{
     Destination, Error, Holder, ManifestId, Origin, OriginSpec, PIECE_BYTES_MAX, Sink, SinkSpec, Summary,
@@ -230,13 +231,6 @@ fn snapshot(root: &Path) -> BTreeMap<PathBuf, (u32, i64, i64, blake3::Hash)> {
         }
     }
     found
-}
-
-/// Incompressible bytes.
-fn random(length: usize, seed: u64) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
 }
 
 /// Bytes that compress to about half.

@@ -232,11 +232,12 @@ mod tests {
     use std::sync::atomic::Ordering::Relaxed;
 
     use dwcp_abi::wire::swarm::Notice;
+    use dwcp_testkit::data::random_bytes;
 
     use super::super::batch::Batch;
     use super::super::writer::FrameWriter;
     use super::*;
-    use crate::shared::{PieceLaneCounters, random_bytes};
+    use crate::shared::PieceLaneCounters;
     use crate::swarm::write_message;
 
     fn framed(frame: &Frame<'_>) -> Vec<u8> {

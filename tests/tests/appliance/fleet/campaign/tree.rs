@@ -3,6 +3,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use dwcp_testkit::data::{random_bytes, seed_of};
+
 /// The content of each file, by its relative path.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Tree {
@@ -12,8 +14,7 @@ pub(super) struct Tree {
 impl Tree {
     /// Adds a file of incompressible bytes. Files with different names or labels share no content.
     pub(super) fn add_random(&mut self, name: &str, bytes: usize, label: &str) {
-        let mut content = vec![0; bytes];
-        blake3::Hasher::new().update(format!("{label}/{name}").as_bytes()).finalize_xof().fill(&mut content);
+        let content = random_bytes(bytes, seed_of(&format!("{label}/{name}")));
         self.files.insert(name.into(), content);
     }
 

@@ -4,10 +4,8 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use dwcp_testkit::OutputInTime as _;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use dwcp_testkit::mount::{Mount, detach};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FileSystem {
@@ -38,20 +36,14 @@ impl FileSystem {
 impl Disk {
     /// Creates and attaches a new file system.
     pub(super) fn format(file_system: FileSystem, store: &Path, point: &Path) -> Self {
-        fs::create_dir(store).unwrap();
-        // The kernel releases both loop devices when their file systems are unmounted.
-        let script = match file_system {
-            FileSystem::Ext4 => {
-                r#"truncate -s 256M "$0.img"; mkfs.ext4 -q "$0.img"; mount -o loop "$0.img" "$0""#
-            }
-            FileSystem::Tmpfs => r#"mount -t tmpfs disk "$0""#,
-            FileSystem::Exfat => {
-                r#"truncate -s 256M "$0.img"; mkfs.exfat "$0.img"; device=$(losetup --find --show "$0.img")
-                trap 'losetup --detach "$device"' EXIT; mount.exfat-fuse "$device" "$0""#
-            }
+        let image = store.with_added_extension("img");
+        let mount = match file_system {
+            FileSystem::Ext4 => Mount::ext4(&image, store.into()),
+            FileSystem::Tmpfs => Mount::tmpfs(store.into(), ""),
+            FileSystem::Exfat => Mount::exfat(&image, 256 << 20, store.into()),
         };
-        let output = Command::new("sh").args(["-ec", script]).arg(store).output_in_time();
-        assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+        // Dropping the disk unmounts its store.
+        mount.keep();
         Self::of_directory(store, point)
     }
 
@@ -73,11 +65,11 @@ impl Disk {
     }
 
     pub(super) fn attach(&self) {
-        mount(Some(&self.store), &self.point, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+        Mount::bind(&self.store, self.point.clone()).keep();
     }
 
     pub(super) fn detach(&self) {
-        umount2(&self.point, MntFlags::MNT_DETACH).unwrap();
+        detach(&self.point).unwrap();
     }
 
     pub(super) fn names_on_bare_mount_point(&self) -> Vec<OsString> {
@@ -90,7 +82,7 @@ impl Drop for Disk {
     fn drop(&mut self) {
         // The disk may be detached, and the store may be a plain directory.
         for path in [&self.point, &self.store] {
-            umount2(path, MntFlags::MNT_DETACH).unwrap_or_default();
+            detach(path).unwrap_or_default();
         }
     }
 }

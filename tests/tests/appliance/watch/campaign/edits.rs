@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, UNIX_EPOCH};
 
+use dwcp_testkit::data::random_bytes;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
@@ -28,9 +29,7 @@ impl Random {
     }
 
     fn bytes(&mut self, length: usize) -> Vec<u8> {
-        let mut bytes = vec![0; length];
-        blake3::Hasher::new().update(&self.below(usize::MAX).to_le_bytes()).finalize_xof().fill(&mut bytes);
-        bytes
+        random_bytes(length, self.0.next_u64())
     }
 }
 

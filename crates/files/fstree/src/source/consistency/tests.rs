@@ -2,6 +2,7 @@
 use super::*;
 use crate::source::source_file::{SmallRead, read_small_file};
 use dwcp_sys::shm::SharedMemory;
+use dwcp_testkit::mount::Mount;
 use dwcp_testkit::{Need, require};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC};
 use std::fs::File;
@@ -145,7 +146,6 @@ fn a_small_file_is_never_packed_torn() {
 /// The kernel grants a lease there although a mapping can still change the file.
 #[test]
 fn a_recent_file_on_overlayfs_is_read_twice() {
-    use nix::mount::{MntFlags, MsFlags, mount, umount2};
     if !require(&[Need::Mounts]) {
         return;
     }
@@ -155,9 +155,9 @@ fn a_recent_file_on_overlayfs_is_read_twice() {
     [&lower, &upper, &work, &merged].into_iter().for_each(|directory| fs::create_dir(directory).unwrap());
     let options =
         format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
-    mount(Some("overlay"), &merged, Some("overlay"), MsFlags::empty(), Some(options.as_str())).unwrap();
+    let overlay = Mount::new("overlay", "overlay", merged.clone(), &options).unwrap();
     fs::write(merged.join("file"), [1; 2 * BUFFER_BYTES]).unwrap();
     let file = OwnedFd::from(File::open(merged.join("file")).unwrap());
-    umount2(&merged, MntFlags::MNT_DETACH).unwrap();
+    drop(overlay);
     assert!(needs_second_read(&file, &FileSystem::of(&file), &FileStamp::of_file(&file).unwrap()));
 }
