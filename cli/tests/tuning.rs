@@ -1,8 +1,11 @@
 //! Tests `dwcp tune` on real kernel parameters, in a separate network namespace so that the host is unaffected.
+use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Command, Output};
 
+use dwcp_testkit::mount::{Mount, in_private_namespace};
 use dwcp_testkit::{Need, require};
 
 use crate::support::{Ran, run};
@@ -66,7 +69,7 @@ fn real_parameters_are_set_and_put_back() {
     let reverted = tune("--revert");
     assert!(reverted.status.success(), "{}", String::from_utf8_lossy(&reverted.stdout));
     assert_eq!(namespace.parameters(), before);
-    assert!(!std::path::Path::new(state).join("tune.json").exists());
+    assert!(!Path::new(state).join("tune.json").exists());
 }
 
 /// A fake tc, systemctl and zcat that behave like the real ones: a deleted qdisc is replaced by the current default,
@@ -85,60 +88,90 @@ case "${0##*/} $*" in
 esac
 "#;
 
-/// A fake machine with four cores, systemd and one interface, in a separate mount namespace.
-const MACHINE: &str = r#"
-set -e
-mount -t tmpfs none /proc/sys/net
-mkdir -p /proc/sys/net/core
-echo pfifo_fast > /proc/sys/net/core/default_qdisc
-mount -t tmpfs none /lib/modules 2>/dev/null || true
-mount -t tmpfs none /run
-mkdir -p /run/systemd/system
-echo 0-3 > /run/online
-mount --bind /run/online /sys/devices/system/cpu/online
-tune() { "$DWCP" tune --config "$TOOLS_STATE/config.yaml" --state-dir "$TOOLS_STATE" --interface eth9 \
-  --only sysctl,fq,cpus "$1"; }
-shown() { cat "$TOOLS_STATE/discipline"; echo "$(cat /proc/sys/net/core/default_qdisc)"; cat "$TOOLS_STATE"/cores-* 2>/dev/null || true; }
-shown
-echo ==; tune --apply; shown
-echo ==; tune --plan
-echo ==; tune --revert; shown
-"#;
+/// A fake machine with four cores, systemd and the interface `eth9`. The directory holds [`TOOLS`] and their state.
+struct Machine(tempfile::TempDir);
+
+/// The settings of a [`Machine`] that `dwcp tune` changes.
+#[derive(Debug, PartialEq, Eq)]
+struct Settings {
+    interface_qdisc: serde_json::Value,
+    default_qdisc: String,
+    /// The cores of each unit that is restricted to some.
+    allowed_cores: Vec<String>,
+}
+
+impl Machine {
+    /// Covers the host's settings with mounts, so the caller must be in a private mount namespace.
+    fn new() -> Self {
+        for hidden in ["/proc/sys/net", "/lib/modules", "/run"].map(Path::new) {
+            if hidden.exists() {
+                Mount::tmpfs(hidden.into(), "").keep();
+            }
+        }
+        fs::create_dir("/proc/sys/net/core").unwrap();
+        fs::write(DEFAULT_QDISC, "pfifo_fast\n").unwrap();
+        fs::create_dir_all("/run/systemd/system").unwrap();
+        fs::write("/run/online", "0-3\n").unwrap();
+        Mount::bind(Path::new("/run/online"), "/sys/devices/system/cpu/online".into()).keep();
+
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        for tool in ["tc", "systemctl", "zcat"] {
+            fs::write(path(tool), TOOLS).unwrap();
+            fs::set_permissions(path(tool), fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        fs::write(path("discipline"), r#"[{"kind":"pfifo_fast","handle":"0:","root":true}]"#).unwrap();
+        fs::write(path("config.yaml"), "dataplane:\n  cores: [3]\n").unwrap();
+        Self(directory)
+    }
+
+    /// Runs `dwcp tune`, asserts that it succeeds, and returns its output.
+    fn tune(&self, action: &str) -> String {
+        let state = self.0.path();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dwcp"));
+        command.args(["tune", action, "--interface", "eth9", "--only", "sysctl,fq,cpus"]);
+        command.arg("--config").arg(state.join("config.yaml")).arg("--state-dir").arg(state);
+        command.env("PATH", format!("{}:{}", state.display(), std::env::var("PATH").unwrap()));
+        let output = command.env("TOOLS_STATE", state).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn settings(&self) -> Settings {
+        let read = |path: &Path| fs::read_to_string(path).unwrap().trim().to_owned();
+        let files = fs::read_dir(&self.0).unwrap().map(Result::unwrap);
+        let units = files.filter(|file| file.file_name().to_string_lossy().starts_with("cores-"));
+        Settings {
+            interface_qdisc: read(&self.0.path().join("discipline")).parse().unwrap(),
+            default_qdisc: read(Path::new(DEFAULT_QDISC)),
+            allowed_cores: units.map(|unit| read(&unit.path())).filter(|cores| !cores.is_empty()).collect(),
+        }
+    }
+}
+
+const DEFAULT_QDISC: &str = "/proc/sys/net/core/default_qdisc";
 
 #[test]
-fn queueing_and_cores_come_back_as_they_were() {
+fn reverting_restores_the_qdiscs_and_the_allowed_cores() {
     if !require(&[Need::Mounts, Need::NetworkNamespaces]) {
         return;
     }
-    let directory = tempfile::tempdir().unwrap();
-    let state = directory.path();
-    for tool in ["tc", "systemctl", "zcat"] {
-        let place = state.join(tool);
-        std::fs::write(&place, TOOLS).unwrap();
-        std::fs::set_permissions(&place, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    }
-    let before = "[{\"kind\":\"pfifo_fast\",\"handle\":\"0:\",\"root\":true}]\n";
-    std::fs::write(state.join("discipline"), before).unwrap();
-    std::fs::write(state.join("config.yaml"), "dataplane:\n  cores: [3]\n").unwrap();
-    let path = format!("{}:{}", state.display(), std::env::var("PATH").unwrap());
-    let ran = Command::new("unshare")
-        .args(["-m", "sh", "-c", MACHINE])
-        .envs([("PATH", path.as_str()), ("DWCP", env!("CARGO_BIN_EXE_dwcp"))])
-        .env("TOOLS_STATE", state)
-        .output()
-        .unwrap();
-    let output = String::from_utf8(ran.stdout).unwrap();
-    let complained = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success(), "{output}{complained}");
-    let [first, applied, planned, reverted] = output.split("==\n").collect::<Vec<_>>()[..] else {
-        panic!("{output}")
-    };
-    assert!(applied.contains("\"fq\"") && applied.ends_with("fq\n0 1 2\n0 1 2\n0 1 2\n"), "{applied}");
-    assert!(planned.ends_with("nothing to do\n"), "{planned}");
-    assert!(reverted.contains("5 steps reverted\n") && !reverted.contains("REFUSED"), "{reverted}");
-    let [_, after] = reverted.split("steps reverted\n").collect::<Vec<_>>()[..] else { panic!("{reverted}") };
-    // As before, no slice is restricted to particular cores.
-    assert_eq!(after.trim_end(), first.trim_end(), "{output}");
+    in_private_namespace(|| {
+        let machine = Machine::new();
+        let before = machine.settings();
+
+        machine.tune("--apply");
+        let tuned = machine.settings();
+        assert_eq!(tuned.interface_qdisc[0]["kind"], "fq");
+        assert_eq!(tuned.default_qdisc, "fq");
+        assert_eq!(tuned.allowed_cores, ["0 1 2"; 3], "three units leave core 3 to the dataplane");
+        let plan = machine.tune("--plan");
+        assert!(plan.ends_with("nothing to do\n"), "{plan}");
+
+        let reverted = machine.tune("--revert");
+        assert!(reverted.ends_with("5 steps reverted\n") && !reverted.contains("REFUSED"), "{reverted}");
+        assert_eq!(machine.settings(), before);
+    });
 }
 
 #[test]
@@ -165,10 +198,10 @@ impl OtherUser {
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_dwcp")).arg(&copy).status().unwrap();
         assert!(copied.success());
         let etc = directory.path().join("etc");
-        std::fs::create_dir(&etc).unwrap();
-        std::fs::write(etc.join("config.yaml"), "").unwrap();
+        fs::create_dir(&etc).unwrap();
+        fs::write(etc.join("config.yaml"), "").unwrap();
         for (path, mode) in [(directory.path(), 0o755), (etc.as_path(), 0o700)] {
-            std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         }
         Some(Self(directory))
     }

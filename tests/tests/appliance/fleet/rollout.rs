@@ -123,16 +123,24 @@ fn a_canary_whose_breaker_opens_is_rolled_back() {
     wait_for_rollback(node, "stalled transfers or an open circuit breaker");
 }
 
+/// A node without a cluster, whose compression model decides only during a rollout.
+fn single_node() -> Fleet {
+    Fleet::start(1, |_| json!({"rollout": {"v3_percentage": 0}, "ml": {"compression": {"mode": "learned"}}}))
+}
+
+fn model_decides(node: &Node) -> bool {
+    node.text("/metrics").unwrap().contains("deciding{component=\"compression\"} 1")
+}
+
+/// Runs a subcommand of `dwcp rollout`, and returns the percentage that it reports.
+fn percentage_after(node: &Node, subcommand: &str) -> Value {
+    node.json(&format!("rollout {subcommand}"))["percentage"].take()
+}
+
 #[test]
-fn a_single_node_rolls_out_its_models() {
-    let fleet = Fleet::start(
-        1,
-        |_| json!({"rollout": {"v3_percentage": 0}, "ml": {"compression": {"mode": "learned"}}}),
-    );
+fn an_invalid_request_is_refused_and_starts_nothing() {
+    let fleet = single_node();
     let node = &fleet[0];
-    let deciding =
-        || node.request("GET", "/metrics", None).unwrap().1.contains("deciding{component=\"compression\"} 1");
-    assert!(!deciding());
     for (words, expected) in [
         ("start --steps 10:1h,ten", "PERCENT:DURATION"),
         ("start --steps 50:1h,10:1h", "percentages rise"),
@@ -144,27 +152,53 @@ fn a_single_node_rolls_out_its_models() {
         let refused = node.run(&format!("rollout {words}"));
         assert!(refused.code != 0 && refused.stderr.contains(expected), "{words}: {}", refused.stderr);
     }
-    let percentage = |words: &str| node.json(&format!("rollout {words}"))["percentage"].take();
-    assert_eq!([percentage("status"), percentage("start")], [0, 10]);
-    assert!(deciding() && node.run("rollout promote").stderr.contains("too few transfers"));
-    assert_eq!([percentage("pause"), percentage("resume"), percentage("promote --force")], [10, 10, 50]);
-    node.kill();
+    assert_eq!(percentage_after(node, "status"), 0);
+}
+
+#[test]
+fn a_single_node_rolls_out_its_models() {
+    let fleet = single_node();
+    let node = &fleet[0];
+    assert!(!model_decides(node));
+    assert_eq!(percentage_after(node, "start"), 10);
+    assert!(model_decides(node));
+
+    let refused = node.run("rollout promote");
+    assert!(refused.code != 0 && refused.stderr.contains("too few transfers"), "{refused:?}");
+    assert_eq!(percentage_after(node, "pause"), 10);
+    assert_eq!(percentage_after(node, "resume"), 10);
+    assert_eq!(percentage_after(node, "promote --force"), 50);
+}
+
+#[test]
+fn a_restarted_node_rolls_back_although_its_configuration_file_is_invalid() {
+    let fleet = single_node();
+    let node = &fleet[0];
+    node.ok("rollout start");
+    node.ok("rollout promote --force");
     node.restart();
-    // A rollback must also work while the file has an error.
-    let configuration = std::fs::read(node.home.join("dwcp.yaml")).unwrap();
-    std::fs::write(node.home.join("dwcp.yaml"), "{").unwrap();
-    assert_eq!([percentage("status"), percentage("rollback")], [50, 0]);
-    assert!(!deciding());
+    let file = node.home.join("dwcp.yaml");
+    let valid = std::fs::read(&file).unwrap();
+    std::fs::write(&file, "{").unwrap();
+
+    assert_eq!(percentage_after(node, "status"), 50);
+    assert_eq!(percentage_after(node, "rollback"), 0);
+    assert!(!model_decides(node));
     node.until("the report", || node.get(&format!("{ROLLOUT}/reports/1")));
     assert!(node.ok("rollout report").contains("Trigger: rolled back from 50 %: requested by an operator"));
 
-    // The second start of control during a step is a breach.
-    std::fs::write(node.home.join("dwcp.yaml"), configuration).unwrap();
+    std::fs::write(&file, valid).unwrap();
     node.ok("config reload");
+    assert_eq!(percentage_after(node, "start"), 10, "a new rollout starts after the repair");
+}
+
+#[test]
+fn two_restarts_during_a_step_cause_a_rollback() {
+    let fleet = single_node();
+    let node = &fleet[0];
     node.ok("rollout start --interval 1s");
-    for _ in 0..2 {
-        node.restart();
-    }
+    node.restart();
+    node.restart();
     wait_for_rollback(node, "keeps crashing");
 }
 
