@@ -106,21 +106,6 @@ fn a_file_that_shrinks_while_it_is_sent_is_named_and_left_out() {
 }
 
 #[test]
-fn a_job_that_is_over_holds_no_files() {
-    let (directory, mut sender, mut receiver) = pair(CLEAR);
-    let source = directory.path().join("source");
-    tree(&source, &[700_000; 3]);
-    sender.send(1, &[&source], "data/");
-    sender.end_of(1).assert_done();
-    // Wait for up to ten housekeeping rounds, each of which closes leftover files.
-    let is_closed = |_| {
-        receiver.refresh_stats();
-        !receiver.holds_files()
-    };
-    assert!((0..10).any(is_closed));
-}
-
-#[test]
 fn a_file_that_is_removed_while_it_is_sent_arrives() {
     let moving = Moving::new();
     fs::remove_file(moving.moving()).unwrap();

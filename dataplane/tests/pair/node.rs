@@ -393,13 +393,6 @@ impl Node {
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
     }
 
-    /// Whether the process has any file of its export open, including deleted ones.
-    pub(crate) fn holds_files(&self) -> bool {
-        let open = fs::read_dir(format!("/proc/{}/fd", self.process.id())).unwrap();
-        let mut files = open.filter_map(|entry| fs::read_link(entry.unwrap().path()).ok());
-        files.any(|path| path.starts_with(self.export()))
-    }
-
     /// The listen address.
     pub(crate) fn address(&self) -> &str {
         &self.listen

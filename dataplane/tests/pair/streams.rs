@@ -175,7 +175,9 @@ fn idle_reader_applies_backpressure() {
     fetcher.until("all that may be under way has come", |fetcher| {
         fetcher.counter(WorkerCounter::PlainBytesReceived) >= 30 * PART_BYTES
     });
+    // A sender that ignores the limit gets time to exceed it, and the statistics must cover that time.
     std::thread::sleep(std::time::Duration::from_millis(300));
+    fetcher.refresh_stats();
     let received_bytes = fetcher.counter(WorkerCounter::PlainBytesReceived);
     assert!(received_bytes <= 34 * PART_BYTES, "{received_bytes} bytes came for a reader that takes none");
     let (got, whole) = receive(&mut program);

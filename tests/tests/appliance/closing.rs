@@ -46,7 +46,7 @@ fn a_sent_volume_can_be_removed_immediately() {
         r#"dwcp config set transport.bandwidth_limit=100Mbps
         head -c 16M /dev/urandom > image; device=$(losetup --find --show image)
         dwcp send $device b:incoming/image || true; losetup --detach $device
-        test -z "$(losetup --associated image)"; cmp image b/incoming/image
+        found=$(losetup --associated image); test -z "$found"; cmp image b/incoming/image
         find a -path '*/baselines/*' -size +15M | grep ."#,
     );
 }

@@ -130,10 +130,17 @@ fn assert_ready() {
     for unit in DAEMONS.into_iter().chain(["dwcp.service"]) {
         assert_eq!(show(unit, "ActiveState"), "active", "{unit}");
     }
-    // The node must be ready as soon as `start` returns. The test tolerates a worker that has been starved of CPU since
-    // then.
-    let output = system::ready();
-    assert!(output.contains(r#""ready":true"#) || output.contains("has been unresponsive"), "{output}");
+    // The node must be ready as soon as `start` returns. The host may have starved a worker of CPU since then, but that
+    // must be the only reason, and the worker must recover.
+    WAIT.until("the node is ready", || {
+        let response = system::ready();
+        let (_, body) = response.split_once("\r\n\r\n").expect(&response);
+        let body: serde_json::Value = serde_json::from_str(body).expect(&response);
+        for reason in body["reasons"].as_array().into_iter().flatten() {
+            assert!(reason.to_string().contains("has been unresponsive"), "{response}");
+        }
+        body["ready"] == true
+    });
 }
 
 /// The dataplane loads eBPF as an unprivileged user with four capabilities, and control has none.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use dwcp_testkit::{Fleet, Node};
+use rusqlite::{Connection, OpenFlags};
 use serde_json::{Value, json};
 
 use super::shops;
@@ -162,19 +163,31 @@ fn a_restored_hub_rolls_back_to_a_release_whose_order_was_archived() {
     for name in ["v1", "v2"] {
         shops::assert_code(&shops::release(paris, name, ""), 0);
     }
+    let archived =
+        paris.until("the first order has ended", || fs::read(paris.home.join("state/orders/1.json")));
+    let key = serde_json::from_slice::<Value>(&archived).unwrap()["key"].as_str().unwrap().to_owned();
+    lyon.until("it stores the first order's record", || stores_record(lyon, &key));
     // An author keeps the records of 32 ended orders.
     for _ in 0..33 {
         let id = paris.json("copy paris:builds/v1/VERSION lyon:data/ --detach")["id"].take();
         paris.run(&format!("orders cancel {id}"));
     }
-    // No command shows when the author deletes the record, which is 10 s after the order's end.
-    std::thread::sleep(std::time::Duration::from_secs(12));
+    lyon.until("the first order's record is deleted", || !stores_record(lyon, &key));
     keep_only_the_backup(paris);
     paris.ok("cluster restore");
     shops::wait_until_current(paris, &fleet[1..], "v2");
+    assert_eq!(paris.request("GET", "/api/v1/dwcp/orders/1", None).unwrap().0, 404);
     paris.ok("releases rollback data/live v1 --detach");
     wait_for_release(lyon, "v1");
     assert_eq!(shops::destination(paris)["stable"]["name"], "v1");
+}
+
+/// Whether a site could give this record to a restore. No command shows that, because commands also read the archive.
+fn stores_record(site: &Node, key: &str) -> bool {
+    let file = site.home.join("state/cluster.db");
+    let database = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY).unwrap();
+    let mut query = database.prepare("SELECT 1 FROM excerpt WHERE instr(value, ?1)").unwrap();
+    query.exists([key.as_bytes()]).unwrap()
 }
 
 /// Submits a standing order, and returns its ID.

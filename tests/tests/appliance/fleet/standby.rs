@@ -1,4 +1,4 @@
-//! A shop behind NAT with a DSL line and a metered standby link. The interfaces' counters show which one it uses.
+//! A shop behind NAT with a DSL line and a metered standby link. A router's counter shows which one it uses.
 //!
 //! ```text
 //! paris 10.80.0.1 ── bridge ─┬─ 10.80.0.2 router ── dsl 192.168.0.2 ─┬─ lyon
@@ -89,21 +89,24 @@ impl Sites {
         });
     }
 
-    /// The bytes that the metered link has carried in both directions.
-    fn metered_bytes(&self) -> u64 {
-        let table = self.shop.run(|| fs::read_to_string("/proc/thread-self/net/dev")).unwrap();
-        let row = table.lines().find_map(|line| line.trim_start().strip_prefix("lte:")).unwrap();
-        let counters: Vec<u64> = row.split_whitespace().map(|word| word.parse().unwrap()).collect();
-        counters[0] + counters[8]
+    /// The packets that the metered link's router has forwarded in both directions. Neighbour discovery is not forwarded.
+    fn metered_packets(&self) -> u64 {
+        let table = self.routers[1].run(|| fs::read_to_string("/proc/thread-self/net/snmp")).unwrap();
+        let mut rows = table.lines().map(str::split_whitespace);
+        let column = rows.next().unwrap().position(|name| name == "ForwDatagrams").unwrap();
+        rows.next().unwrap().nth(column).unwrap().parse().unwrap()
     }
 
-    fn wait_until_metered_link_is_silent(&self) {
+    /// Waits until both ends have closed their connections on the metered link. It must then carry nothing.
+    fn assert_metered_link_is_left(&self) {
         self.wait_for_standby(&Value::Null);
-        self.fleet[1].until("the metered link is silent", || {
-            let before = self.metered_bytes();
-            thread::sleep(SILENCE);
-            self.metered_bytes() - before < NEIGHBOUR_DISCOVERY_BYTES
+        self.fleet[1].until("the metered link has no connections", || {
+            !has_connections(&self.shop, "src 192.168.1.2") && !has_connections(&self.hub, "dst 10.80.0.3")
         });
+        let before = self.metered_packets();
+        assert!(before > 0, "the counter has missed the traffic during the failure");
+        thread::sleep(SILENCE);
+        assert_eq!(self.metered_packets(), before, "the metered link still carries packets");
     }
 
     /// Connects from the hub through a tunnel to an echo server at the shop.
@@ -137,6 +140,14 @@ fn add_line(hub: &Namespace, shop: &Namespace, line: u8, interface: &str) -> io:
     Ok(router)
 }
 
+/// Whether a TCP connection that can still send matches a filter of ss(8).
+fn has_connections(network: &Namespace, filter: &str) -> bool {
+    let arguments = format!("-Htn state connected exclude time-wait {filter}");
+    let output = network.run(|| Command::new("ss").args(arguments.split(' ')).output()).unwrap();
+    assert!(output.status.success(), "{output:?}");
+    !output.stdout.is_empty()
+}
+
 fn nft(router: &Namespace, rules: &str) {
     assert!(router.run(|| Command::new("nft").arg(rules).status()).unwrap().success());
 }
@@ -162,7 +173,7 @@ fn a_shop_stays_in_the_fleet_over_its_standby_link_and_leaves_it_after_the_repai
 
     // The tunnel's connection stays open, so its lanes must move too.
     sites.repair_dsl();
-    sites.wait_until_metered_link_is_silent();
+    sites.assert_metered_link_is_left();
     assert_echo(&mut tunnel);
 
     // This time the hub has lanes on the line that fails.
@@ -179,10 +190,8 @@ fn the_cluster_leaves_the_metered_link_if_the_default_route_returns() {
     sites.release("v1");
     sites.repair_dsl();
     sites.shop.ip("route replace default via 192.168.0.1").unwrap();
-    sites.wait_until_metered_link_is_silent();
+    sites.assert_metered_link_is_left();
 }
 
-/// Longer than the keepalive interval of a signalling connection.
-const SILENCE: Duration = Duration::from_secs(11);
-/// A few ARP and IPv6 packets. One keepalive with its echo and acknowledgement takes more.
-const NEIGHBOUR_DISCOVERY_BYTES: u64 = 230;
+/// Longer than two keepalive intervals of a signalling connection.
+const SILENCE: Duration = Duration::from_secs(25);

@@ -31,7 +31,7 @@ const SETUP: &str = r#"
 #[test]
 fn acls_are_mapped_by_name_before_they_are_compared() {
     run(r#"dwcp sync -rtA s/ host:t/; has t "$far"
-        test -z "$(dwcp sync -aAi s/ host:t/ 2>&1)"
+        found=$(dwcp sync -aAi s/ host:t/ 2>&1); test -z "$found"
         dwcp sync -aA host:t/ back/; has back "$near"
         dwcp sync -aA --link-dest=../t s/ host:linked/; test t/small -ef linked/small
         dwcp sync -aA --numeric-ids s/ host:old/; has old "$near"
@@ -44,7 +44,7 @@ fn maps_and_fake_super_apply_to_acls() {
     run(r#"dwcp sync -aA --usermap=ann:9,7000:ann --chown=:8 s/ host:t/
         has t 'user:9:r-- user:5001:-w- user:5002:--x group:8:r--'
         dwcp sync -aA -M--fake-super s/ host:fake/
-        test -z "$(dwcp sync -aAi -M--fake-super s/ host:fake/ 2>&1)"
+        found=$(dwcp sync -aAi -M--fake-super s/ host:fake/ 2>&1); test -z "$found"
         dwcp sync -aA -M--fake-super --numeric-ids host:fake/ stored/; has stored "$far"
         dwcp sync -aA -M--fake-super host:fake/ back/; has back "$near""#);
 }

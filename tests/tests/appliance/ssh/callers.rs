@@ -193,7 +193,7 @@ fn an_installed_program_is_verified_and_found_again() {
         &host,
         r#"mv tools/cat cat; printf '#!/bin/sh\n../cat; echo\n' > tools/cat; chmod +x tools/cat
            exits 1 own/dwcp sync -a --install-remote s/ far:d 2> err
-           grep -q 'another SHA-256' err; test -z "$(ls far/.cache/dwcp)"; mv cat tools/cat
+           grep -q 'another SHA-256' err; found=$(ls far/.cache/dwcp); test -z "$found"; mv cat tools/cat
            own/dwcp sync -a --install-remote s/ far:d; diff -r s far/d
            cmp own/dwcp-remote-* far/.cache/dwcp/dwcp-remote
            rm logins; dwcp sync -a s/a far:e; test $(wc -l < logins) = 1

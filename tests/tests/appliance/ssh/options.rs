@@ -61,7 +61,8 @@ fn a_move_may_delete_first() {
         "mkdir d; touch d/extra d/other; cp -a s wanted
          exits 2 dwcp sync -a --del --remove-source-files s/ d/
          exits 25 rsync -a --del --max-delete=1 --remove-source-files s/ d/; diff -r wanted s
-         rsync -a --del --remove-source-files s/ far:d/; diff -r wanted d; test -z \"$(find s -type f)\"",
+         rsync -a --del --remove-source-files s/ far:d/; diff -r wanted d
+         found=$(find s -type f); test -z \"$found\"",
     );
 }
 
@@ -75,7 +76,8 @@ fn copy_as_limits_the_copy_but_not_the_login() {
         "chmod 777 .; chmod 600 s/a; mkdir -m 1777 tmp; export TMPDIR=$PWD/tmp; seq 99999 > s/large
          rsync -a --copy-as=4711:4712 far:s/ pulled; diff -r s pulled; test $(stat -c %u:%g pulled/a) = 4711:4712
          for place in local far:pushed; do exits 23 rsync -a --copy-as=nobody s/ $place; done
-         test ! -e local/a; test ! -e pushed/a; cmp s/large pushed/large; test -z \"$(ls tmp)\"
+         test ! -e local/a; test ! -e pushed/a; cmp s/large pushed/large
+         found=$(ls tmp); test -z \"$found\"
          exits 1 rsync -a --copy-as=no-such-user s/ d",
     );
 }
@@ -99,7 +101,8 @@ fn a_named_pipe_keeps_its_acl() {
             r#"mkdir s; mkfifo -m 600 s/pipe
             for change in "-m u:$(id -u):rw" "-m u:$(id -u):r" -b; do
                 setfacl $change s/pipe; dwcp sync -aA s/ host:d
-                test "$(getfacl -c s/pipe)" = "$(getfacl -c d/pipe)"; test -z "$(dwcp sync -aAi s/ host:d)"
+                acl=$(getfacl -c s/pipe); test "$acl" = "$(getfacl -c d/pipe)"
+                found=$(dwcp sync -aAi s/ host:d); test -z "$found"
             done"#,
         );
     }

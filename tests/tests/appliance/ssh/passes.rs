@@ -44,7 +44,7 @@ fn a_mirror_backs_up_each_path_once() {
         done
         echo first > m/a; echo gone > m/c; head -c 7M /dev/urandom > s/b
         exits 11 rsync -ab --delete-excluded ${from}s/ ${to}m
-        grep first m/a~; grep gone m/c~; test -z \"$(find m -name '.dwcp*')\"",
+        grep first m/a~; grep gone m/c~; found=$(find m -name '.dwcp*'); test -z \"$found\"",
     );
 }
 
@@ -77,7 +77,7 @@ fn a_move_keeps_the_files_that_decide_about_others() {
         head -c 200K /dev/urandom > m/one/b; ln m/one/b m/one/sub/z; touch -d 2001-01-01 m/one/sub m/one
         rsync -aHF m/one/ m/two/ wanted
         rsync -aHF --remove-source-files ${from}m/one/ ${from}m/two/ ${to}m/to
-        test -z \"$(rsync -aHcni --delete wanted/ m/to)\"
+        found=$(rsync -aHcni --delete wanted/ m/to); test -z \"$found\"
         test \"$(find m/one m/two -type f | xargs)\" = 'm/one/secret m/two/a'",
     );
 }

@@ -79,6 +79,6 @@ fn the_directories_of_the_nodes_are_neither_copied_nor_deleted() {
     Host::new().must(
         "mkdir -p s/t d/t; touch d/t/extra
          TMPDIR=$PWD/s/t dwcp sync -ai --delete-excluded --dwcp-path \"TMPDIR=$PWD/d/t dwcp\" s/ far:d/ > changes
-         if grep temporary-node changes; then exit 1; fi; test -z \"$(ls -A d/t)\"",
+         if grep temporary-node changes; then exit 1; fi; found=$(ls -A d/t); test -z \"$found\"",
     );
 }

@@ -81,7 +81,8 @@ fn directories_of_a_backup_keep_their_acls_and_faked_owners() {
          dwcp sync -aAX s/ real; dwcp sync -aAX --delete --backup-dir=../real-old empty/ real
          dwcp sync -aAX -M--fake-super s/ far:fake; dwcp sync -aAX -M--fake-super --delete --backup-dir=../old empty/ far:fake
          dwcp sync -aAX -M--fake-super far:old/ restored
-         for copy in real-old restored; do test \"$(cd s; getfacl locked)\" = \"$(cd $copy; getfacl locked)\"; done",
+         acl=$(cd s; getfacl locked)
+         for copy in real-old restored; do test \"$acl\" = \"$(cd $copy; getfacl locked)\"; done",
     );
 }
 

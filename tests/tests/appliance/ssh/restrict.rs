@@ -51,7 +51,7 @@ fn no_path_leaves_the_directory() {
         let errors = host.fail(&format!("dwcp sync -r {arguments}"));
         assert!(arguments.contains("secret") || !errors.contains("secret"), "{arguments}: {errors}");
     }
-    host.must("test \"$(ls outside)\" = secret; test -z \"$(find pulled -name secret)\"");
+    host.must("test \"$(ls outside)\" = secret; found=$(find pulled -name secret); test -z \"$found\"");
 }
 
 #[test]

@@ -30,7 +30,7 @@ const FUNCTIONS: &str = r#"
     figure() { sed -n "s/^$1: //p" stats | tr -dc 0-9; }
     sent() { test "$(figure 'Total bytes sent')" "$@" || { cat stats; false; }; }
     list() { find $1 -printf '%P %y %m %Ts\n' | sort; }
-    same() { diff -r s t; list s > wanted; list t | diff wanted -; test -z "$(find t -type f -links +1)"; }
+    same() { diff -r s t; list s > wanted; list t | diff wanted -; found=$(find t -type f -links +1); test -z "$found"; }
     mkdir s"#;
 
 #[test]
@@ -50,7 +50,7 @@ fn a_moved_tree_needs_no_space_and_a_full_disk_loses_nothing() {
         "mkdir t; mount -t tmpfs -o size=3500k disk t; tree s/old; seed; mv s/old s/new
          if push; then false; fi; diff -r s/new t/old; rm -rf t/new
          if push --delete --max-delete=1; then false; fi; diff -r s/new t/old
-         test -z \"$(find t -type f -links +1)\"; rm -rf t/new
+         found=$(find t -type f -links +1); test -z \"$found\"; rm -rf t/new
          push --delete; same",
     );
 }
@@ -60,7 +60,7 @@ fn a_file_whose_old_name_stays_is_copied() {
     run("tree s/m; seed; for name in a b z; do cp -a s/m s/$name; done; push --delete; same; sent -lt 50000");
     run("tree s/old; seed; cp -r s/old s/copy; push; same; sent -lt 50000");
     run("tree s/old; seed; mv s/old s/new; if push --delete --max-delete=1; then false; fi
-         diff -r s/new t/new; diff -r s/new t/old; test -z \"$(find t -type f -links +1)\"");
+         diff -r s/new t/new; diff -r s/new t/old; found=$(find t -type f -links +1); test -z \"$found\"");
     run("tree s/old; seed; mv s/old s/new; chmod -R o= s/new; push --delete; same; sent -lt 20000");
 }
 

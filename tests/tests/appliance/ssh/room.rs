@@ -31,7 +31,7 @@ fn a_marker_does_not_follow_data_that_lacks_space() {
         &[],
         "for size in 13M 70M; do
             yes | head -c $size > s/data; touch s/done
-            ./rsync -a s/ d && exit 1; test $? = 11; test -z \"$(ls -A d)\"
+            ./rsync -a s/ d && exit 1; test $? = 11; found=$(ls -A d); test -z \"$found\"
         done",
     );
 }

@@ -131,7 +131,7 @@ fn partial_files_give_way_on_a_full_disk() {
         mount -t tmpfs -o size=10M disk copy
         head -c 30M /dev/urandom > source/big
         dwcp sync -a source/ host:copy/ && exit 1
-        test -z "$(ls -A copy)"
+        found=$(ls -A copy); test -z "$found"
         truncate -s 9M source/big
         dwcp sync -a --bwlimit=2000 source/ host:copy/ &
         until [ $(du -sk copy | cut -f1) -gt 2000 ]; do sleep 0.05; done

@@ -134,7 +134,7 @@ fn names_beyond_the_memory_are_mirrored_and_a_full_disk_forbids_deletion() {
 
     assert_eq!(mirror_spilling(&space, &space.path("")).failures, []);
     assert_eq!(state(&space.path("to")), state(&space.path("from")));
-    space.run("test -z \"$(find to -type f ! -links 2)\"");
+    space.run("found=$(find to -type f ! -links 2); test -z \"$found\"");
 }
 
 #[test]
