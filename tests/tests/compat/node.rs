@@ -149,6 +149,13 @@ impl Node {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Runs a command that changes the configuration, and waits until the dataplane has applied the change.
+    pub(crate) fn configure(&self, arguments: &str) {
+        let before = until("the dataplane has a configuration", || self.node.config_generation());
+        self.run(arguments);
+        until("the change is applied", || self.node.config_generation().is_some_and(|now| now != before));
+    }
+
     /// The last document that a command prints. The command must succeed.
     #[track_caller]
     pub(crate) fn json(&self, arguments: &str) -> Value {

@@ -117,7 +117,7 @@ pub(crate) fn record(release: &Release, binaries: &Path) {
 
 fn start_receiver(binaries: &Path, peer: &Identity) -> Node {
     let node = Node::start('b', binaries);
-    node.run(&format!("peers add a {}", peer.fingerprint()));
+    node.configure(&format!("peers add a {}", peer.fingerprint()));
     node
 }
 
