@@ -11,6 +11,8 @@ mod file;
 mod mounts;
 mod pin;
 mod root;
+#[cfg(test)]
+mod tests;
 
 pub use attachments::Attachments;
 pub use client::PathClient;

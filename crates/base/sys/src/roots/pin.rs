@@ -168,3 +168,18 @@ fn locate(anchor: &Anchor, table: &MountTable) -> io::Result<Location> {
 
 /// Maximum number of mounts that are pinned below one root.
 const MOUNTS_MAX: usize = 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::DirectoryId;
+
+    /// ext4 often gives a new directory the inode number of the one that was just removed.
+    #[test]
+    fn a_reused_inode_number_matches_only_if_a_birth_time_is_unknown() {
+        let born_at = |birth_ns| DirectoryId { inode: 12, birth_ns };
+        assert!(born_at(5).matches(born_at(5)));
+        assert!(!born_at(5).matches(born_at(6)));
+        assert!(born_at(0).matches(born_at(6)));
+        assert!(born_at(5).matches(born_at(0)));
+    }
+}

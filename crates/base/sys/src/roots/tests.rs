@@ -1,0 +1,92 @@
+//! A root that was swapped must not pass for the pinned one, and a job must not lose its pins or journals.
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use dwcp_testkit::{Need, require};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
+
+use super::{JobFiles, JobRoot, Mismatch, MountTable, Pin, Role, encode_pins};
+
+fn pin_source(path: &Path) -> Pin {
+    let root = JobRoot::local(path.as_os_str().as_bytes(), Role::Source);
+    Pin::take(&root, &MountTable::read().unwrap()).unwrap()
+}
+
+/// Finds the source by the pin's name, as a watch does.
+fn verify(pin: &Pin) -> Result<(), Mismatch> {
+    let root = JobRoot::local(pin.name(), Role::Source);
+    pin.verify(&root, &MountTable::read()?).map(drop)
+}
+
+#[test]
+fn stored_pins_are_replaced_unless_the_new_ones_are_damaged() {
+    let space = tempfile::tempdir().unwrap();
+    let files = JobFiles::of_watched_sources(space.path(), 1);
+    for name in ["first", "second"] {
+        let pins = [pin_source(&space.path().join(name))];
+        let bytes = encode_pins(pins.iter()).unwrap();
+        files.replace_encoded(&bytes).unwrap();
+        files.replace_encoded(&bytes[..bytes.len() - 1]).unwrap_err();
+        let stored = files.load().unwrap().unwrap();
+        assert_eq!(stored, pins);
+        verify(&stored[0]).unwrap();
+    }
+}
+
+#[test]
+fn a_failure_to_move_pins_is_reported_but_missing_pins_are_no_error() {
+    let space = tempfile::tempdir().unwrap();
+    let files = JobFiles::local(space.path(), 1);
+    let target = JobFiles::local(space.path(), 2);
+    files.sync().unwrap();
+    files.move_pins(&target).unwrap();
+
+    let pin = pin_source(space.path());
+    files.replace_pin(&pin).unwrap();
+    let not_a_directory = space.path().join("file");
+    fs::write(&not_a_directory, "").unwrap();
+    files.move_pins(&JobFiles::local(&not_a_directory, 2)).unwrap_err();
+    files.move_pins(&target).unwrap();
+    assert_eq!(files.load().unwrap(), None);
+    assert_eq!(target.load().unwrap(), Some(vec![pin]));
+}
+
+#[test]
+fn removing_a_job_leaves_the_journals_of_another() {
+    let space = tempfile::tempdir().unwrap();
+    let removed = JobFiles::local(space.path(), 1);
+    let other = JobFiles::local(space.path(), 2);
+    let journals = |files: &JobFiles| [files.journal(), files.rules(), files.moves()];
+    fs::create_dir(removed.directory()).unwrap();
+    for path in [journals(&removed), journals(&other)].concat() {
+        fs::File::create_new(path).unwrap();
+    }
+    removed.remove().unwrap();
+    assert_eq!(journals(&removed).map(|path| path.exists()), [false; 3]);
+    assert_eq!(journals(&other).map(|path| path.exists()), [true; 3]);
+}
+
+#[test]
+fn an_unmount_is_a_mismatch_even_without_proc() {
+    if !require(&[Need::Mounts]) {
+        return;
+    }
+    let space = tempfile::tempdir().unwrap();
+    let disk = space.path().to_owned();
+    // Only this thread enters the new mount namespace, so the other tests still see `/proc`.
+    let thread = std::thread::spawn(move || {
+        let none = None::<&str>;
+        unshare(CloneFlags::CLONE_NEWNS).unwrap();
+        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+        for point in [Path::new("/proc"), &disk] {
+            mount(Some("tmpfs"), point, Some("tmpfs"), MsFlags::empty(), none).unwrap();
+        }
+        let pin = pin_source(&disk);
+        verify(&pin).unwrap();
+        umount2(&disk, MntFlags::MNT_DETACH).unwrap();
+        verify(&pin)
+    });
+    assert!(matches!(thread.join().unwrap(), Err(Mismatch::Location)));
+}
