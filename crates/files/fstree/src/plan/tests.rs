@@ -1,4 +1,4 @@
-//! The rules on rights must be the same for every kind of job.
+//! Tests of the rules that turn options into a plan. Those on rights must be the same for every kind of job.
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{ErrorCode, ListRecord, SyncFlag, TreeOptions};
 use dwcp_outcome::CauseKind;
@@ -89,4 +89,28 @@ fn an_empty_destination_gets_offers_only_if_it_may_decline_a_file() {
     assert!(offers(&quick_check(&[]), 2));
     assert!(offers(&quick_check(&[SyncFlag::Existing]), 1));
     assert!(offers(&linking, 1));
+}
+
+#[test]
+fn contradictory_options_are_refused() {
+    // A listing must not write, and a backup without a suffix would have the name of its original.
+    for flags in [&[SyncFlag::List][..], &[SyncFlag::Backup], &[SyncFlag::Inplace, SyncFlag::DelayUpdates]] {
+        let plan = Plan::resolve(&request(TreeOptions::NONE, flags), &jobs()[0], Rights::Operator, ROOT);
+        assert_eq!(plan.unwrap_err().code(), ErrorCode::Protocol, "{flags:?}");
+    }
+}
+
+/// A later pass would take the files that have already been moved for extraneous ones.
+#[test]
+fn a_move_deletes_only_in_the_pass_before_it_copies() {
+    let policies = |tree| {
+        let moving = request(tree, &[SyncFlag::RemoveSourceFiles]);
+        Plan::resolve(&moving, &jobs()[0], Rights::Operator, ROOT).unwrap().policies
+    };
+    let deleting = TreeOptions::DELETE.with(TreeOptions::ONLY_FREES, true);
+    let removing_sources = deleting.with(TreeOptions::FREES_WHEN_FULL, true);
+    assert!(!policies(TreeOptions::DELETE).deletion.extraneous);
+    assert!(!policies(removing_sources).deletion.extraneous);
+    assert!(policies(deleting).deletion.extraneous);
+    assert!(!policies(deleting).update.creates);
 }

@@ -241,3 +241,14 @@ fn a_file_that_is_written_in_place_takes_deltas_against_itself() {
     let opened = receiver().unpack(&pack(&[object(1, b"large", 300_000)])).unwrap().opened;
     assert!(matches!(&opened[0].opening, Opening::Write(partial) if partial.old_version.is_some()));
 }
+
+#[test]
+fn one_file_system_spares_a_disk_that_is_mounted_only_at_the_destination() {
+    let Some(space) = Space::new().mount("to/disk", "mount -t tmpfs disk to/disk") else { return };
+    for path in ["from/disk/new", "to/disk/own", "to/stale"] {
+        space.put(path, "content");
+    }
+    let tree = MIRROR.with(TreeOptions::ONE_FILE_SYSTEM, true);
+    assert_clean(space.sync("from", "to", tree, &[SyncFlag::Rsync]));
+    assert_eq!(space.list("to"), "disk disk/new disk/own");
+}

@@ -166,3 +166,21 @@ fn key(path: &[u8]) -> Key {
 
 /// The bits of a key that number the spellings of one name. Their limit of 64 bounds the probes per entry.
 const NUMBER_BITS: u64 = 63;
+
+#[cfg(test)]
+mod tests {
+    use super::{Spellings, Usage, key};
+
+    /// Only a stored name keeps another spelling from overwriting its file.
+    #[test]
+    fn a_protected_name_that_is_also_stored_counts_as_stored() {
+        for usages in [[Usage::Protected, Usage::Stored], [Usage::Stored, Usage::Protected]] {
+            let mut spellings = Spellings::default();
+            for usage in usages {
+                spellings.insert(b"docs/Readme", usage);
+            }
+            let known = spellings.with_key(key(b"docs/README")).unwrap();
+            assert_eq!(Vec::from_iter(known.iter().map(|spelling| spelling.usage)), [Usage::Stored]);
+        }
+    }
+}
