@@ -290,6 +290,44 @@ fn a_new_hub_takes_over_the_holds_and_can_deliver_the_stable_release_again() {
 }
 
 #[test]
+fn a_member_that_takes_over_a_record_does_not_adopt_its_later_candidate() {
+    let mut world = world(2);
+    world.release("all", 1, waves(&[]));
+    world.release("all", 2, waves(&[]));
+    let group = world.group("all").unwrap();
+    let rollback = world.catalog.rollback_order(group, &world.catalog.previous(group).unwrap()).unwrap();
+    world.release("all", BAD, waves(&[1, 100]));
+    assert!(world.group("all").unwrap().record.candidate.is_some());
+
+    let record = world.catalog.submission("rome", &rollback, 0).unwrap().record;
+    assert_eq!(Vec::from_iter(record.active().map(|release| release.id)), [2]);
+}
+
+#[test]
+fn a_rollback_of_named_sites_stays_in_force_until_all_of_them_have_a_later_release() {
+    const BOTH: &str = "0000,0001";
+    let mut world = world(2);
+    world.release(BOTH, 1, waves(&[]));
+    world.release(BOTH, 2, waves(&[]));
+    world.roll_back(BOTH, &world.catalog.previous(world.group(BOTH).unwrap()).unwrap());
+    world.settle();
+    for (site, stable) in [("0000", Some(3)), ("0001", None)] {
+        world.release(site, 4, waves(&[]));
+        assert_eq!(world.records[BOTH].stable.as_ref().map(|release| release.id), stable, "{site}");
+    }
+}
+
+#[test]
+fn a_report_is_accepted_only_under_its_own_key_and_with_valid_digests() {
+    let decode = |key: &str, trees: &Trees| Trees::decode(key, &serde_json::to_vec(trees).unwrap());
+    let report = Trees { path: PATH.into(), rejected: vec![2], kept: vec![digest(1)], ..Trees::default() };
+    let key = report.key();
+    assert_eq!(decode(&key, &report), Some(report.clone()));
+    assert_eq!(decode(&key, &Trees { path: "data/other".into(), ..report.clone() }), None);
+    assert_eq!(decode(&key, &Trees { kept: vec!["short".into()], ..report }), None);
+}
+
+#[test]
 fn mutated_records_cause_no_panic() {
     let mut world = world(3);
     world.release("all", 1, waves(&[]));
