@@ -6,7 +6,6 @@ mod standing;
 
 use std::ffi::OsStr;
 use std::fs::{self};
-use std::io::Read as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
