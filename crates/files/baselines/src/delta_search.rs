@@ -1,4 +1,4 @@
-//! One worker's delta search in one file, which chooses an `hde` encoding for each chunk. It matches against the
+//! One worker's delta search in one file, which chooses an HDE encoding for each chunk. It matches against the
 //! baseline first ([`PreparedBaseline`]), then against earlier parts of the file itself. Changed gzip and zip data is
 //! unpacked if the network path is slow enough.
 use std::os::fd::OwnedFd;

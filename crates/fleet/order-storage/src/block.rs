@@ -18,7 +18,7 @@ use crate::manifest::{Head, Manifest, Piece, sign};
 pub(crate) enum Verified<'a> {
     /// The piece's content.
     Plain(Content<'a>),
-    /// The `hde` block that the manifest lists as the piece's delta.
+    /// The HDE block that the manifest lists as the piece's delta.
     Delta(&'a [u8]),
     /// The content of the files that remain, and the source's statement about the others.
     Withdrawn(Content<'a>, Withdrawn),
@@ -43,7 +43,7 @@ pub(crate) struct Withdrawn {
 }
 
 /// The content of a block that is neither compressed, a delta nor a withdrawal. The sender may replace such a block with
-/// [`BLOCK_PREFIX`] and any `hde` block of that content.
+/// [`BLOCK_PREFIX`] and any HDE block of that content.
 #[must_use]
 pub fn uncompressed_content(block: &[u8]) -> Option<&[u8]> {
     let (header, content) = block.strip_prefix(&BLOCK_PREFIX)?.split_first_chunk()?;

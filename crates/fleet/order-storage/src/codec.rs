@@ -1,4 +1,4 @@
-//! Encodes and decodes `hde` blocks with one encoder and decoder per thread, and has other helpers for raw bytes.
+//! Encodes and decodes HDE blocks with one encoder and decoder per thread, and has other helpers for raw bytes.
 use std::cell::RefCell;
 
 use dwcp_abi::codec::Encoded;

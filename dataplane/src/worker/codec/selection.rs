@@ -1,4 +1,4 @@
-//! Drives `hde`'s codec selector: encodes a block with its choice, times the encoder, runs trials, and reports to control.
+//! Drives HDE's codec selector: encodes a block with its choice, times the encoder, runs trials, and reports to control.
 use std::collections::HashMap;
 use std::time::Instant;
 

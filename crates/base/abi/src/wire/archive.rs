@@ -7,7 +7,7 @@
 //!  └─────────────┴───────────────┴─────────────┴──────┴────────────────────────────────────────────┘
 //! ```
 //! The list references records of the baseline by three bit counts in LEB128: the distance from the end of the previous
-//! record, the length of its gap, and the length of its deflate block. `hde` defines records and tokens
+//! record, the length of its gap, and the length of its deflate block. HDE defines records and tokens
 //! (`crates/transport/compression/src/archive/tokens.rs`).
 use super::delta::at_most;
 use crate::codec::{CodecError, Reader};

@@ -1,4 +1,4 @@
-//! The header of a compressed block, which `hde` writes and reads.
+//! The header of a compressed block, which HDE writes and reads.
 //!
 //! ```text
 //!  0         1       2       3       4              8              12          16           20

@@ -8,7 +8,7 @@ codes! {
         Raw = 0,
         /// No payload: the range is a hole in the source and reads as zeros.
         Hole = 1,
-        /// An `hde` block, which has its own codec, lengths and checksum.
+        /// An HDE block, which has its own codec, lengths and checksum.
         Block = 2,
     }
 }
@@ -36,7 +36,7 @@ records! {
         pub attempt: u32,
     }
 
-    /// Identifies a pack. Its entries follow, either directly or compressed as an `hde` block.
+    /// Identifies a pack. Its entries follow, either directly or compressed as an HDE block.
     pub struct PackHead {
         /// The pack's number. Packs are numbered from 0 in the order in which they are filled.
         pub number: u64,

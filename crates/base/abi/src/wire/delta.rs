@@ -13,7 +13,7 @@
 //!  └────────────────────────────────────────┴──────────────┘
 //! ```
 //! A section decodes to [`DELTA_SECTION_BYTES`] of its stream, or to the remainder for the last. The literals are a single
-//! section. `hde` defines the meaning of the streams (`crates/transport/compression/src/delta/streams.rs`).
+//! section. HDE defines the meaning of the streams (`crates/transport/compression/src/delta/streams.rs`).
 use crate::codec::{CodecError, Encoded as _, Reader, codes};
 
 codes! {

@@ -129,7 +129,7 @@ records! {
         pub seed: u64,
     }
 
-    /// A part of a signature in `hde`'s format (`crates/transport/compression/src/signature.rs`). Parts may arrive in any order.
+    /// A part of a signature in HDE's format (`crates/transport/compression/src/signature.rs`). Parts may arrive in any order.
     pub struct Signature<'a> {
         /// The object.
         pub object: u64,

@@ -9,7 +9,7 @@
 //!                               │ PatchHead │ PatchStep │ PatchStep │ … │ literal bytes of all steps  │
 //!                               └───────────┴───────────┴───────────┴───┴─────────────────────────────┘
 //! ```
-//! `hde` computes and applies the checksums and patches (`crates/transport/compression/src/rsync_delta.rs`).
+//! HDE computes and applies the checksums and patches (`crates/transport/compression/src/rsync_delta.rs`).
 use super::ContentId;
 use crate::codec::records;
 

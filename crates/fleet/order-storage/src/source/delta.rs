@@ -18,7 +18,7 @@ use crate::codec::with_encoder;
 pub(super) enum Delta {
     /// The piece is unchanged, and starts at this offset of the baseline.
     Same(u64),
-    /// The `hde` block of a worthwhile delta.
+    /// The HDE block of a worthwhile delta.
     Block(Vec<u8>),
 }
 
