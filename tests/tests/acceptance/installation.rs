@@ -1,6 +1,6 @@
 //! One node under `dwcp-manager` with the shipped configuration, and a shell whose `PATH` has all names of the command.
 //! Ports are set through the environment, so that the file stays as shipped.
-use std::fs::{self};
+use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;

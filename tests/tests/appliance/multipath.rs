@@ -1,5 +1,5 @@
 //! Two nodes with two emulated links between them. The links are slow, so that a busy machine still fills them.
-use std::fs::{self};
+use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::num::NonZeroU8;

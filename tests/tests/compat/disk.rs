@@ -2,7 +2,7 @@
 //!
 //! Unfinished transfers, orders and watches pin the ID of their file system and the inode number and birth time of
 //! their directory. Only an image preserves those, so a node would refuse to continue with files from a plain archive.
-use std::fs::{self};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 

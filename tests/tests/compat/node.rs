@@ -1,5 +1,5 @@
 //! Nodes of any version at fixed paths and addresses, which stored state refers to, inside private namespaces.
-use std::fs::{self};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 

@@ -1,7 +1,7 @@
 //! `demo --cluster`: four nodes keep reaching consensus while one is killed, one is partitioned, one is Byzantine, and
 //! the protocol changes. They run in network namespaces if permitted. Otherwise they use loopback addresses, and
 //! SIGSTOP simulates the partition.
-use std::fs::{self};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};

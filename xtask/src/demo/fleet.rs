@@ -5,7 +5,7 @@ mod canary;
 mod standing;
 
 use std::ffi::OsStr;
-use std::fs::{self};
+use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
 //! Sends a file over two emulated links, and cuts the faster one in mid-transfer.
-use std::fs::{self};
+use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Child;

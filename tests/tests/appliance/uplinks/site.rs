@@ -1,6 +1,6 @@
 //! A site with a fibre line, an LTE link and a VPN, which all lead through one router to a far node. Link N has the
 //! subnets 10.99.N.0/24 and fd00:N::/64, in which the site is host 1 and the router host 2.
-use std::fs::{self};
+use std::fs;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};

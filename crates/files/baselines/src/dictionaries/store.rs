@@ -1,7 +1,7 @@
 //! Trained dictionaries on disk, one file each. The name gives the peer, file class and dictionary ID; the mtime is the
 //! time of the last training. Used by [`super::trainer`] and at startup.
 use std::fs::{self, DirEntry, File};
-use std::io::{self};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
