@@ -40,7 +40,13 @@ fn serving(order: Value) -> Daemon {
         stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         let mut order = order.clone();
         for seconds in 5..300 {
-            order["notice"] = json!(format!("no heartbeat for {seconds} s"));
+            let reason = json!(format!("no heartbeat for {seconds} s"));
+            // Control's notice quotes the error of the receiver for which the order waits.
+            let receivers = order["receivers"].as_array_mut().unwrap();
+            for absent in receivers.iter_mut().filter(|part| part["state"] == "unreachable") {
+                absent["error"] = reason.clone();
+            }
+            order["notice"] = reason;
             event(stream, "progress", &order.to_string());
             if matches!(stream.read(&mut [0]), Ok(0)) {
                 return;
