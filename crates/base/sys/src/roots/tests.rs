@@ -3,9 +3,8 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use dwcp_testkit::mount::{Mount, in_private_namespace};
 use dwcp_testkit::{Need, require};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, unshare};
 
 use super::{JobFiles, JobRoot, Mismatch, MountTable, Pin, Role, encode_pins};
 
@@ -74,19 +73,14 @@ fn an_unmount_is_a_mismatch_even_without_proc() {
         return;
     }
     let space = tempfile::tempdir().unwrap();
-    let disk = space.path().to_owned();
-    // Only this thread enters the new mount namespace, so the other tests still see `/proc`.
-    let thread = std::thread::spawn(move || {
-        let none = None::<&str>;
-        unshare(CloneFlags::CLONE_NEWNS).unwrap();
-        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
-        for point in [Path::new("/proc"), &disk] {
-            mount(Some("tmpfs"), point, Some("tmpfs"), MsFlags::empty(), none).unwrap();
-        }
-        let pin = pin_source(&disk);
+    // Only one thread enters the new mount namespace, so the other tests still see `/proc`.
+    let verdict = in_private_namespace(|| {
+        Mount::small("/proc".into()).keep();
+        let disk = Mount::small(space.path().to_owned());
+        let pin = pin_source(&disk.path);
         verify(&pin).unwrap();
-        umount2(&disk, MntFlags::MNT_DETACH).unwrap();
+        drop(disk);
         verify(&pin)
     });
-    assert!(matches!(thread.join().unwrap(), Err(Mismatch::Location)));
+    assert!(matches!(verdict, Err(Mismatch::Location)));
 }
