@@ -3,6 +3,7 @@ use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::num::NonZeroU8;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dwcp_testkit::data::{random_bytes, write_file};
@@ -20,6 +21,7 @@ struct Sites {
     far: Node,
     links: [Emulator; 2],
     directory: TempDir,
+    next_seed: AtomicU64,
 }
 
 impl Sites {
@@ -43,7 +45,7 @@ impl Sites {
                 setup.listening_at("0.0.0.0:9000").with(&json!({"consensus": {"listen": "0.0.0.0:6000"}})),
             )
         });
-        Some(Self { near, far, links: [first, second], directory })
+        Some(Self { near, far, links: [first, second], directory, next_seed: AtomicU64::new(1) })
     }
 
     /// Starts two peers. Only `near` dials, and it knows both addresses of `far`.
@@ -66,7 +68,9 @@ impl Sites {
     /// Starts to send a new file.
     fn send(&self) -> Running {
         let source = self.directory.path().join("file");
-        write_file(source.as_ref(), FILE_BYTES, 1).unwrap();
+        // A delta against equal content would leave the links idle.
+        let seed = self.next_seed.fetch_add(1, Ordering::Relaxed);
+        write_file(&source, FILE_BYTES, seed).unwrap();
         self.near.spawn(&["send", "--json", source.to_str().unwrap(), "far:incoming/"])
     }
 
