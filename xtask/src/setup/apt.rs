@@ -1,4 +1,4 @@
-//! Finds missing Debian packages and installs them with one `apt-get` call.
+//! Finds missing Debian packages and installs them with `apt-get`.
 use std::{
     fs,
     path::Path,
@@ -15,6 +15,15 @@ use crate::shell;
 /// Installs those of `packages` that are missing, and records any failure in `report`. Returns whether all are now
 /// installed.
 pub(crate) fn install(packages: &[&str], report: &mut Report) -> bool {
+    if !install_missing(packages, report) {
+        return false;
+    }
+    // apt removes an installed backport that conflicts with a new package, as qemu-utils does with qemu-system-x86.
+    // The second pass installs the release's own version of it.
+    install_missing(packages, report)
+}
+
+fn install_missing(packages: &[&str], report: &mut Report) -> bool {
     let missing = missing(packages);
     if missing.is_empty() {
         return true;
