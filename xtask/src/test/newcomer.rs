@@ -65,12 +65,12 @@ As root, it installs about 50 packages, among them LLVM, QEMU, Chromium and two 
 /// The integration tests that run whole, by the last part of their name. They start no daemon.
 const WHOLE: [&str; 16] = [
     "causes",
+    "compression",
     "config",
     "connector",
     "connector_fd_limit",
     "engine",
     "golden",
-    "hde",
     "ipc",
     "lines",
     "parse",
