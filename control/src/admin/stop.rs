@@ -15,6 +15,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep};
 
 use crate::hooks::Arrivals;
+use crate::monitoring::stats::monotonic_ns;
 use crate::node::Node;
 
 /// Listens at `path`, and answers requests until the process exits.
@@ -63,8 +64,13 @@ async fn drain(node: &Arc<Node>, arrivals: &Arrivals, mut caller: UnixStream) {
 
 /// Waits for the first report of each transfer that a peer has just started, because that transfer may be a stream.
 async fn await_reports(node: &Node) {
+    let requested_ns = monotonic_ns();
     let is_missing = || {
         let state = node.lock();
+        // Workers publish their counts periodically, so an earlier count may lack a stream that has already begun.
+        if state.dataplane.has_stats_older_than(requested_ns) {
+            return true;
+        }
         state.active_counts().peer_transfers > state.incoming.running().count() as u64
     };
     let deadline = Instant::now() + REPORT_TIMEOUT;

@@ -94,6 +94,12 @@ impl Dataplane {
         self.attachment.as_ref().map(|attachment| DataplaneStats::read(attachment, &self.stats))
     }
 
+    /// Whether a worker has published no statistics since this time of the monotonic clock.
+    pub(crate) fn has_stats_older_than(&self, time_ns: u64) -> bool {
+        let Some(stats) = self.read_stats() else { return false };
+        stats.workers.iter().any(|worker| worker.value(WorkerCounter::HeartbeatNs) < time_ns)
+    }
+
     /// Updates the statistics and the rates.
     pub(super) fn sample(&mut self, now: Now, finished: FinishedCounts, request_errors: u64) {
         if let Some(stats) = self.read_stats() {
