@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 
 use crate::harness::http::Connection;
 use crate::harness::measure::{in_mib, peak_resident_bytes, process_cpu, timed};
-use crate::runner::statistics::latency_figures;
-use crate::runner::{Build, Figures, Runner, Scenario, at_most, figure, setting};
+use crate::runner::statistics::latency_stats;
+use crate::runner::{Build, Runner, Scenario, Stats, at_most, setting, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
-    let start = |daemons: &mut Daemons| Ok(figure("s", daemons.restart_control()?).target(at_most(1.0)));
+    let start = |daemons: &mut Daemons| Ok(stat("s", daemons.restart_control()?).target(at_most(1.0)));
     runner.run(Scenario::new("from start to ready").fixed_rounds(5).dwcp_with("dwcp", Daemons::start, start));
     runner.table("A scrape");
     runner.run(Scenario::new(format!("{CORES} cores, {PEERS} peers")).dwcp("dwcp", scrape));
@@ -34,7 +34,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         let listed = list(&daemons)?;
         ensure!(listed == jobs, "the history lists {listed} of {jobs} transfers");
         let memory = peak_resident_bytes(daemons.node.supervisor())?;
-        Ok(figure("MiB", in_mib(memory)).target(at_most(100.0)).and("start s", start_s))
+        Ok(stat("MiB", in_mib(memory)).target(at_most(100.0)).and("start s", start_s))
     }));
     Ok(())
 }
@@ -77,7 +77,7 @@ impl Daemons {
     }
 }
 
-fn scrape(build: &Build) -> Result<Figures> {
+fn scrape(build: &Build) -> Result<Stats> {
     let daemons = Daemons::start(build)?;
     daemons.restart_control()?;
     let mut connection = Connection::open(&daemons.api)?;
@@ -90,7 +90,7 @@ fn scrape(build: &Build) -> Result<Figures> {
     let before = process_cpu(daemons.node.supervisor())?;
     let seconds = (0..SCRAPES).map(|_| connection.time("/metrics")).collect::<Result<Vec<_>>>()?;
     let cpu_ms = (process_cpu(daemons.node.supervisor())? - before).as_secs_f64() * 1e3 / SCRAPES as f64;
-    Ok(latency_figures(&seconds, at_most(5.0)).and("CPU ms", cpu_ms).and("bytes", bytes as f64))
+    Ok(latency_stats(&seconds, at_most(5.0)).and("CPU ms", cpu_ms).and("bytes", bytes as f64))
 }
 
 /// Inserts a week's worth of recently finished transfers, as control would have stored them.

@@ -20,8 +20,8 @@ use nix::unistd::Pid;
 use crate::harness::full_node::FullNode;
 use crate::harness::http::{Connection, saturate};
 use crate::harness::measure::process_cpu;
-use crate::runner::statistics::{latency_figures, percentile};
-use crate::runner::{Figures, Runner, Scenario, at_least, at_most, figure, setting};
+use crate::runner::statistics::{latency_stats, percentile};
+use crate::runner::{Runner, Scenario, Stats, at_least, at_most, setting, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     let scratch = Scratch::new()?;
@@ -59,11 +59,9 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         for (route, seconds) in
             ROUTES.into_iter().zip(&latencies.control).chain([("floor", &latencies.floor)])
         {
-            let figures = latency_figures(seconds, (route == "/health").then_some(at_most(1.0)));
-            runner.record(
-                &format!("{state}: {route}"),
-                figures.and("p99.9 ms", 1e3 * percentile(seconds, 99.9)),
-            );
+            let stats = latency_stats(seconds, (route == "/health").then_some(at_most(1.0)));
+            runner
+                .record(&format!("{state}: {route}"), stats.and("p99.9 ms", 1e3 * percentile(seconds, 99.9)));
         }
     }
 
@@ -117,7 +115,7 @@ fn transfer(
     to: &FullNode,
     source: &Path,
     mut meanwhile: impl FnMut() -> Result<()>,
-) -> Result<Figures> {
+) -> Result<Stats> {
     let cpu = || -> Result<Duration> { Ok(process_cpu(from.dataplane())? + process_cpu(to.dataplane())?) };
     let arrived = to.incoming().join("source");
     if arrived.exists() {
@@ -131,7 +129,7 @@ fn transfer(
         match now["state"].as_str() {
             Some("done") => {
                 let elapsed_s = now["elapsed_seconds"].as_f64().unwrap_or(f64::NAN);
-                return Ok(figure("s", elapsed_s).and("CPU s", (cpu()? - before).as_secs_f64()));
+                return Ok(stat("s", elapsed_s).and("CPU s", (cpu()? - before).as_secs_f64()));
             }
             Some("failed" | "partial" | "cancelled") => anyhow::bail!("the transfer ended: {now}"),
             _ => {}

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use crate::harness::full_node::FullNode;
 use crate::harness::http::{Connection, saturate};
 use crate::harness::measure::timed;
-use crate::runner::statistics::latency_figures;
-use crate::runner::{Build, Figures, Runner, Scenario, at_least, at_most};
+use crate::runner::statistics::latency_stats;
+use crate::runner::{Build, Runner, Scenario, Stats, at_least, at_most};
 
 const SELECT: &str = "/api/v1/compression/select";
 const SAMPLE_BYTES: usize = 16 << 10;
@@ -22,7 +22,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     Ok(())
 }
 
-fn measure(build: &Build) -> Result<Figures> {
+fn measure(build: &Build) -> Result<Stats> {
     let scratch = Scratch::new()?;
     let node = FullNode::start(build, scratch.path(), "left", 0)?;
     let mut connection = Connection::open(node.api())?;
@@ -39,7 +39,7 @@ fn measure(build: &Build) -> Result<Figures> {
     };
     let seconds = (0..LATENCY_REQUESTS).map(|_| timed(&mut post)).collect::<Result<Vec<_>>>()?;
     let rate = saturate(&node, CONNECTIONS, at_least(1000.0), |open| open.send("POST", SELECT, &request))?;
-    Ok(latency_figures(&seconds, at_most(10.0)).join(rate))
+    Ok(latency_stats(&seconds, at_most(10.0)).join(rate))
 }
 
 fn request() -> String {

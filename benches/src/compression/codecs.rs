@@ -16,7 +16,7 @@ use dwcp_testkit::bench::corpus;
 use dwcp_testkit::data::random_bytes;
 
 use crate::harness::measure::thread_cpu_s;
-use crate::runner::{Figures, Runner, Scenario, at_least, at_most, figure, setting};
+use crate::runner::{Runner, Scenario, Stats, at_least, at_most, setting, stat};
 
 const BLOCK_BYTES: usize = 512 * 1024;
 
@@ -37,7 +37,7 @@ fn choices() -> Result<Vec<Choice>> {
     [Ok(Choice::RAW), Ok(Choice::LZ4), Ok(Choice::SNAPPY)].into_iter().chain(zstd).collect()
 }
 
-fn measure(blocks: &[&[u8]], choice: Choice) -> Result<Figures> {
+fn measure(blocks: &[&[u8]], choice: Choice) -> Result<Stats> {
     let limits = Limits::new(BLOCK_BYTES as u32, 1000)?;
     let (mut encoder, mut decoder) = (Encoder::new(limits), Decoder::new(limits));
     let mut coded = vec![1; encoded_length_max(BLOCK_BYTES)];
@@ -58,7 +58,7 @@ fn measure(blocks: &[&[u8]], choice: Choice) -> Result<Figures> {
         ensure!(plain[..decoded] == **block, "a block did not round-trip");
     }
     let plain = blocks.iter().map(|block| block.len()).sum::<usize>() as f64;
-    Ok(figure("% saved", 100.0 - 100.0 * bytes as f64 / plain)
+    Ok(stat("% saved", 100.0 - 100.0 * bytes as f64 / plain)
         .and("slowdown", if choice == Choice::RAW { 1.0 } else { encode_s / reference_s })
         .and("encode MB/s", plain * 1e-6 / encode_s)
         .and("decode MB/s", plain * 1e-6 / decode_s))
@@ -91,8 +91,7 @@ fn incompressible(runner: &Runner) -> Result<()> {
         let chosen = rate(Configured::Auto)?;
         let stored = rate(Configured::Fixed(Choice::RAW))?;
         let percent = 100.0 * LINE_MB_PER_S * (1.0 / chosen - 1.0 / stored);
-        let rates =
-            figure("MB/s", chosen).and("rate / no compression", chosen / stored).target(at_least(0.97));
+        let rates = stat("MB/s", chosen).and("rate / no compression", chosen / stored).target(at_least(0.97));
         Ok(rates.and("selection: % of a core at 10 Gbit/s", percent).target(at_most(1.0)))
     }));
     Ok(())

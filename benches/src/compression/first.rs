@@ -40,7 +40,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
             let counted = link::count(wan, || pair.send(source))?;
             Ok(counted
                 .result
-                .figures(bytes)
+                .stats(bytes)
                 .and("% saved", 100.0 - 100.0 * counted.there.bytes as f64 / bytes as f64))
         })
     };

@@ -21,7 +21,7 @@ use crate::harness::link;
 use crate::harness::measure::run_command;
 use crate::harness::pair::Pair;
 use crate::harness::rivals::rsync_daemon;
-use crate::runner::{Build, Figures, Runner, Scenario, at_least, figure};
+use crate::runner::{Build, Runner, Scenario, Stats, at_least, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     link::require_emulator()?;
@@ -38,7 +38,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     let sum = |label, column| outcomes.iter().map(|outcome| outcome.value(label, column)).sum::<f64>();
     for (label, floor) in [("stored", Some(2.0)), ("signature", Some(1.2)), ("rsync -z", None)] {
         let sums =
-            figure("s", sum(label, "s")).and("bytes", sum(label, "bytes")).and("CPU s", sum(label, "CPU s"));
+            stat("s", sum(label, "s")).and("bytes", sum(label, "bytes")).and("CPU s", sum(label, "CPU s"));
         let speed = sum("rsync -z", "s") / sum(label, "s");
         runner.record(&format!("all, {label}"), sums.and("speed", speed).target(floor.map(at_least)));
     }
@@ -50,7 +50,7 @@ enum Baseline {
     Signature,
 }
 
-fn dwcp(build: &Build, versions: &Versions, baseline: Baseline) -> Result<Figures> {
+fn dwcp(build: &Build, versions: &Versions, baseline: Baseline) -> Result<Stats> {
     let scratch = Scratch::new()?;
     let source = scratch.path().join(&versions.name);
     let wan = link::emulate(LINK)?;
@@ -69,12 +69,10 @@ fn dwcp(build: &Build, versions: &Versions, baseline: Baseline) -> Result<Figure
     sleep(PAUSE);
     let counted = link::count(&wan, || pair.send(&source))?;
     pair.verify(&source)?;
-    Ok(figure("s", counted.seconds)
-        .and("bytes", counted.there.bytes as f64)
-        .and("CPU s", counted.result.cpu_s))
+    Ok(stat("s", counted.seconds).and("bytes", counted.there.bytes as f64).and("CPU s", counted.result.cpu_s))
 }
 
-fn rsync(versions: &Versions) -> Result<Figures> {
+fn rsync(versions: &Versions) -> Result<Stats> {
     let scratch = Scratch::new()?;
     let wan = link::emulate(LINK)?;
     let daemon = rsync_daemon(wan.second(), &scratch)?;
@@ -87,7 +85,7 @@ fn rsync(versions: &Versions) -> Result<Figures> {
     let counted =
         link::count(&wan, || wan.first().run(|| run_command(daemon.client(&source, "").arg("-z"))))?;
     same(&source, &destination)?;
-    Ok(figure("s", counted.seconds).and("bytes", counted.there.bytes as f64))
+    Ok(stat("s", counted.seconds).and("bytes", counted.there.bytes as f64))
 }
 
 const LINK: &str = "rate=100mbit,delay=20ms";

@@ -22,7 +22,7 @@ use dwcp_wan::Emulator;
 use crate::harness::link::{self, Counted};
 use crate::harness::pair::Pair;
 use crate::harness::rivals::rsync_daemon;
-use crate::runner::{Build, Figures, Runner, Scenario, Skipped, figure, named, setting};
+use crate::runner::{Build, Runner, Scenario, Skipped, Stats, named, setting, stat};
 
 /// The source file, and the receiver's copy between transfers.
 struct Image {
@@ -83,21 +83,21 @@ impl Image {
         Ok(())
     }
 
-    fn dwcp(&self, build: &Build, change: Change) -> Result<Figures> {
+    fn dwcp(&self, build: &Build, change: Change) -> Result<Stats> {
         let mut pair = Pair::across(build, &self.scratch, &self.wan)?;
         let changed = change(&self.source)?;
         let counted = self.transfer(&pair.copy_of(&self.source), || pair.send(&self.source))?;
-        let figures = figure("s", counted.seconds)
+        let stats = stat("s", counted.seconds)
             .and("wire bytes", counted.wire_bytes as f64)
             .and("changed bytes", changed as f64)
             .and("CPU s", counted.result.cpu_s)
             .join(pair.peak_memory(None)?);
         drop(pair);
         same(&self.source, &self.copy)?;
-        Ok(figures)
+        Ok(stats)
     }
 
-    fn rsync(&self, options: &[&str], change: Change) -> Result<Figures> {
+    fn rsync(&self, options: &[&str], change: Change) -> Result<Stats> {
         let limit = Duration::from_secs(setting("DWCP_BENCH_RSYNC_S", 60));
         ensure!(!limit.is_zero(), Skipped("DWCP_BENCH_RSYNC_S is 0".to_owned()));
         let daemon = rsync_daemon(self.wan.second(), &self.scratch)?;
@@ -111,9 +111,9 @@ impl Image {
             link::finishes(self.wan.first(), &mut client, limit)
         })?;
         if !counted.result {
-            return Ok(figure("s", f64::NAN).note(format!("stopped after {} s", limit.as_secs())));
+            return Ok(stat("s", f64::NAN).note(format!("stopped after {} s", limit.as_secs())));
         }
-        Ok(figure("s", counted.seconds).and("wire bytes", counted.wire_bytes as f64))
+        Ok(stat("s", counted.seconds).and("wire bytes", counted.wire_bytes as f64))
     }
 
     /// Moves the copy to `destination` for the duration of a transfer. Both files are flushed first.

@@ -11,7 +11,7 @@ use dwcp_testkit::fuse::Mock;
 use dwcp_testkit::{Need, data};
 
 use crate::harness::measure::{run_command, same_trees};
-use crate::runner::{Build, Figures, Runner, Scenario, at_least, figure, named, require, setting, tool};
+use crate::runner::{Build, Runner, Scenario, Stats, at_least, named, require, setting, stat, tool};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     require(Need::Fuse)?;
@@ -63,7 +63,7 @@ enum Work {
 
 impl Row {
     /// Appends the operands to a command, runs it on a new mount, and checks the result.
-    fn measure(&self, command: &mut Command) -> Result<Figures> {
+    fn measure(&self, command: &mut Command) -> Result<Stats> {
         let scratch = Scratch::new()?;
         let directory = scratch.path();
         let mock = Mock::mount_network(&directory.join("slow")).context("cannot mount")?;
@@ -74,7 +74,7 @@ impl Row {
         let seconds = run_command(command.args([&source, &destination]))?;
         mock.set_round_trip(Duration::ZERO);
         same_trees(&source, &destination)?;
-        Ok(figure("s", seconds))
+        Ok(stat("s", seconds))
     }
 
     fn prepare(&self, source: &Path, destination: &Path) -> Result<()> {

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::harness::full_node::FullNode;
 use crate::harness::measure::{run_command, timed};
-use crate::runner::{Runner, Scenario, at_most, figure, setting, tool};
+use crate::runner::{Runner, Scenario, at_most, setting, stat, tool};
 
 const WATCHES: &str = "/api/v1/dwcp/watches";
 
@@ -59,14 +59,14 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         let file = payload::name_of(index);
         index += files / rounds;
         // The second change follows the first without a pause, so it meets the limit of one batch per second.
-        Ok(figure("overwrite a file, s", change(1, &file, Some("first"))?)
+        Ok(stat("overwrite a file, s", change(1, &file, Some("first"))?)
             .and("overwrite again at once, s", change(0, &file, Some("again"))?)
             .and("create a directory, s", change(1, &file.with_file_name("new/file"), Some("new"))?)
             .and("delete a file, s", change(1, &file, None)?))
     };
     let scan = || {
         wait(Duration::from_millis(20), is_idle)?;
-        Ok(figure(
+        Ok(stat(
             "scan, s",
             run_command(tool("rsync")?.args(["-an", "--delete"]).arg(source.join("")).arg(&mirror))?,
         ))
@@ -84,7 +84,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         "the watch did not compare everything exactly once: {}",
         watch()
     );
-    let longest = figure("longest delay, s", longest_s).target(at_most(2.0).required());
+    let longest = stat("longest delay, s", longest_s).target(at_most(2.0).required());
     runner.record("dwcp", longest.and("transfers", watch()["transfers"].as_f64().unwrap_or(f64::NAN)));
     Ok(())
 }

@@ -17,14 +17,14 @@ use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::TcpCongestion;
 
 use super::measure::{Cost, process_cpu};
-use crate::runner::Figures;
+use crate::runner::Stats;
 
 /// Copies a file over one connection into `directory`, with a CRC-32C of each chunk at both ends.
-pub(crate) fn copy(source: &Path, directory: &Path, bytes: u64) -> Result<Figures> {
+pub(crate) fn copy(source: &Path, directory: &Path, bytes: u64) -> Result<Stats> {
     let target = directory.join("plain");
-    let figures = over_connection(bytes, |near| send(near, source), |far| receive(far, &target))?;
+    let stats = over_connection(bytes, |near| send(near, source), |far| receive(far, &target))?;
     ensure!(fs::metadata(&target)?.len() == bytes, "the plain program lost bytes");
-    Ok(figures)
+    Ok(stats)
 }
 
 fn send(mut socket: TcpStream, source: &Path) -> Result<()> {
@@ -60,15 +60,15 @@ fn receive(mut socket: TcpStream, target: &Path) -> Result<()> {
 
 /// Copies a file with splice(2): its pages are passed to the socket by reference and copied only once, into the new
 /// file. Neither end sees the data, so it cannot be checked or encrypted.
-pub(crate) fn splice_copy(source: &Path, directory: &Path, bytes: u64) -> Result<Figures> {
+pub(crate) fn splice_copy(source: &Path, directory: &Path, bytes: u64) -> Result<Stats> {
     let target = directory.join("spliced");
-    let figures = over_connection(
+    let stats = over_connection(
         bytes,
         |near| splice_all(File::open(source)?, near),
         |far| splice_all(far, File::create(&target)?),
     )?;
     ensure!(fs::metadata(&target)?.len() == bytes, "splicing lost bytes");
-    Ok(figures)
+    Ok(stats)
 }
 
 /// Splices everything through a pipe, which splice(2) requires on one side.
@@ -91,7 +91,7 @@ pub(crate) fn over_connection(
     bytes: u64,
     send: impl FnOnce(TcpStream) -> Result<()> + Send,
     receive: impl FnOnce(TcpStream) -> Result<()> + Send,
-) -> Result<Figures> {
+) -> Result<Stats> {
     let (mut near, mut far) = connections(1)?;
     ends(bytes, || send(near.remove(0)), || receive(far.remove(0)))
 }
@@ -101,14 +101,14 @@ pub(crate) fn ends(
     bytes: u64,
     send: impl FnOnce() -> Result<()> + Send,
     receive: impl FnOnce() -> Result<()> + Send,
-) -> Result<Figures> {
+) -> Result<Stats> {
     let both = || {
         thread::scope(|scope| {
             let threads = [scope.spawn(|| pinned(1, receive)), scope.spawn(|| pinned(0, send))];
             threads.into_iter().try_for_each(|end| end.join().ok().context("a thread panicked")?)
         })
     };
-    Ok(Cost::of(|| process_cpu(std::process::id()), both)?.figures(bytes))
+    Ok(Cost::of(|| process_cpu(std::process::id()), both)?.stats(bytes))
 }
 
 fn pinned(core: usize, work: impl FnOnce() -> Result<()>) -> Result<()> {

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::full_node::FullNode;
 use super::measure::{Cost, process_cpu, timed};
-use crate::runner::{Figures, Target, figure};
+use crate::runner::{Stats, Target, stat};
 
 /// A persistent connection.
 pub(crate) struct Connection {
@@ -95,7 +95,7 @@ pub(crate) fn saturate(
     connections: usize,
     target: Target,
     send: impl Fn(&mut Connection) -> Result<()>,
-) -> Result<Figures> {
+) -> Result<Stats> {
     let mut connections =
         (0..connections).map(|_| Connection::open(node.api())).collect::<Result<Vec<_>>>()?;
     let mut count = 0.0;
@@ -111,7 +111,7 @@ pub(crate) fn saturate(
         }
         Ok(())
     })?;
-    Ok(figure("requests/s", count / cost.wall_s).target(target).and("requests per CPU s", count / cost.cpu_s))
+    Ok(stat("requests/s", count / cost.wall_s).target(target).and("requests per CPU s", count / cost.cpu_s))
 }
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use dwcp_testkit::{Process, Wait};
 use dwcp_wan::{Counters, Emulator, LinkSpec, Namespace, TcpTotals};
 
-use crate::runner::{Figures, Skipped};
+use crate::runner::{Skipped, Stats};
 
 /// Fails with [`Skipped`] if this machine cannot emulate links.
 pub(crate) fn require_emulator() -> Result<()> {
@@ -23,11 +23,11 @@ pub(crate) fn emulate(spec: &str) -> Result<Emulator> {
     Ok(Emulator::start(&LinkSpec::both_ways(spec)?)?)
 }
 
-/// Measures on a new link, so that no state carries over. The figures are void if the emulator fell behind.
-pub(crate) fn on_link(spec: &str, measure: impl FnOnce(&Emulator) -> Result<Figures>) -> Result<Figures> {
+/// Measures on a new link, so that no state carries over. The statistics are void if the emulator fell behind.
+pub(crate) fn on_link(spec: &str, measure: impl FnOnce(&Emulator) -> Result<Stats>) -> Result<Stats> {
     let wan = emulate(spec)?;
-    let figures = measure(&wan)?;
-    Ok(figures.void(wan.stop()?.void()))
+    let stats = measure(&wan)?;
+    Ok(stats.void(wan.stop()?.void()))
 }
 
 /// Two namespaces with the addresses [`FIRST`] and [`SECOND`], which a veth pair connects.

@@ -13,7 +13,7 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::time::{ClockId, clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
 
-use crate::runner::{Figures, figure};
+use crate::runner::{Stats, stat};
 
 /// The wall time of one run, and the user and system time of all its processes.
 #[derive(Debug, Clone, Copy)]
@@ -30,9 +30,9 @@ impl Cost {
         Ok(Self { wall_s, cpu_s: (cpu()? - before).as_secs_f64() })
     }
 
-    /// The figures of a run that has moved `bytes`.
-    pub(crate) fn figures(self, bytes: u64) -> Figures {
-        figure("s", self.wall_s).and("Gbit/s", bytes as f64 * 8e-9 / self.wall_s).and("CPU s", self.cpu_s)
+    /// The statistics of a run that has moved `bytes`.
+    pub(crate) fn stats(self, bytes: u64) -> Stats {
+        stat("s", self.wall_s).and("Gbit/s", bytes as f64 * 8e-9 / self.wall_s).and("CPU s", self.cpu_s)
     }
 }
 

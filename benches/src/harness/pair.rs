@@ -12,7 +12,7 @@ use dwcp_wan::{Emulator, Namespace};
 use super::dataplane::{Dataplane, PairOptions};
 use super::link::SECOND;
 use super::measure::{Cost, in_mib, peak_resident_bytes, process_cpu};
-use crate::runner::{Build, Figures, Target, figure};
+use crate::runner::{Build, Stats, Target, stat};
 
 pub(crate) struct Pair {
     sender: Dataplane,
@@ -76,7 +76,7 @@ impl Pair {
         scratch: &Scratch,
         options: PairOptions<'_>,
         source: &Path,
-    ) -> Result<Figures> {
+    ) -> Result<Stats> {
         let bytes = source.metadata()?.len();
         // This frees the memory of a rival's copy.
         scratch.fresh("to")?;
@@ -85,7 +85,7 @@ impl Pair {
         scratch.warm_free(bytes)?;
         let cost = pair.send(source)?;
         pair.verify(source)?;
-        Ok(cost.figures(bytes))
+        Ok(cost.stats(bytes))
     }
 
     /// Sends a file or tree until it is durable, and measures both processes, including any lane handshakes.
@@ -112,8 +112,8 @@ impl Pair {
     }
 
     /// The peak resident memory of each end.
-    pub(crate) fn peak_memory(&self, target: Option<Target>) -> Result<Figures> {
-        let sender = figure("sender MiB", in_mib(peak_resident_bytes(self.sender.pid())?)).target(target);
+    pub(crate) fn peak_memory(&self, target: Option<Target>) -> Result<Stats> {
+        let sender = stat("sender MiB", in_mib(peak_resident_bytes(self.sender.pid())?)).target(target);
         Ok(sender.and("receiver MiB", in_mib(peak_resident_bytes(self.receiver.pid())?)).target(target))
     }
 

@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use super::link::SECOND;
 use super::measure::{Cost, children_cpu, run_command};
-use crate::runner::{Figures, require, tool};
+use crate::runner::{Stats, require, tool};
 
 /// Sends `bytes` over `streams` loopback connections with CUBIC. The wall time is the one that iperf3 reports.
-pub(crate) fn iperf3(streams: u16, bytes: u64) -> Result<Figures> {
+pub(crate) fn iperf3(streams: u16, bytes: u64) -> Result<Stats> {
     let port = free_port();
     let mut wall_s = 0.0;
     let cost = Cost::of(children_cpu, || {
@@ -29,17 +29,17 @@ pub(crate) fn iperf3(streams: u16, bytes: u64) -> Result<Figures> {
         wall_s = report["end"]["sum_received"]["seconds"].as_f64().context("iperf3's report")?;
         Ok(())
     })?;
-    Ok(Cost { wall_s, ..cost }.figures(bytes))
+    Ok(Cost { wall_s, ..cost }.stats(bytes))
 }
 
 /// Copies a file or tree into a directory with `cp -r`.
-pub(crate) fn cp(source: &Path, directory: &Path, bytes: u64) -> Result<Figures> {
+pub(crate) fn cp(source: &Path, directory: &Path, bytes: u64) -> Result<Stats> {
     let copy = || run_command(Command::new("cp").arg("-r").args([source, directory])).map(drop);
-    Ok(Cost::of(children_cpu, copy)?.figures(bytes))
+    Ok(Cost::of(children_cpu, copy)?.stats(bytes))
 }
 
 /// Copies whole files in place to a dedicated rsync daemon on loopback.
-pub(crate) fn rsync(source: &Path, directory: &Path, bytes: u64) -> Result<Figures> {
+pub(crate) fn rsync(source: &Path, directory: &Path, bytes: u64) -> Result<Stats> {
     require(Need::RsyncDaemon)?;
     let mut wall_s = 0.0;
     let cost = Cost::of(children_cpu, || {
@@ -47,7 +47,7 @@ pub(crate) fn rsync(source: &Path, directory: &Path, bytes: u64) -> Result<Figur
         wall_s = run_command(daemon.client(source, "").args(["-W", "--inplace"]))?;
         daemon.stop()
     })?;
-    Ok(Cost { wall_s, ..cost }.figures(bytes))
+    Ok(Cost { wall_s, ..cost }.stats(bytes))
 }
 
 /// Starts an rsync daemon with an empty directory at the second end of a link.

@@ -15,7 +15,7 @@ use dwcp_testkit::bench::Scratch;
 
 use crate::harness::dataplane::PairOptions;
 use crate::harness::pair::Pair;
-use crate::runner::{Build, Runner, at_most, figure, require};
+use crate::runner::{Build, Runner, at_most, require, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     require(Need::Program("valgrind"))?;
@@ -30,7 +30,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         many.iter().map(grown).partition(|(name, _)| is_per_byte(name));
     let sum = |functions: &[(String, f64)]| functions.iter().map(|(_, per_byte)| per_byte).sum::<f64>();
     let percent = 100.0 * sum(&rest) * BYTES_PER_GBIT / CORE;
-    let per_byte = |count| figure("instructions per byte", count);
+    let per_byte = |count| stat("instructions per byte", count);
     runner.record("the payload", per_byte(sum(&payload)));
     runner.record(
         "everything else",

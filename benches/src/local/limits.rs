@@ -4,7 +4,7 @@ use dwcp_testkit::bench::Scratch;
 
 use crate::harness::dataplane::{Cipher, PairOptions};
 use crate::harness::pair::Pair;
-use crate::runner::{Runner, Scenario, figure, setting};
+use crate::runner::{Runner, Scenario, setting, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     let scratch = Scratch::new()?;
@@ -19,7 +19,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
             pair.send(&scratch.file("warm", bytes_per_s)?)?;
             let cost = pair.send(&scratch.file("source", seconds * bytes_per_s)?)?;
             pair.end()?;
-            Ok(figure("share", seconds as f64 / cost.wall_s))
+            Ok(stat("share", seconds as f64 / cost.wall_s))
         }));
     }
     Ok(())

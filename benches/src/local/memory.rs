@@ -13,7 +13,7 @@ use crate::harness::dataplane::PairOptions;
 use crate::harness::link;
 use crate::harness::measure::in_mib;
 use crate::harness::pair::Pair;
-use crate::runner::{Build, Figures, Runner, Scenario, at_most, setting};
+use crate::runner::{Build, Runner, Scenario, Stats, at_most, setting};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     let scratch = Scratch::new()?;
@@ -47,7 +47,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
 }
 
 /// Each new version inserts 1 MiB after every 100 MiB, which shifts all later data.
-fn next_version(build: &Build, scratch: &Scratch) -> Result<Figures> {
+fn next_version(build: &Build, scratch: &Scratch) -> Result<Stats> {
     let wan = link::emulate(link::GIGABIT)?;
     let source = &scratch.file("large", setting("DWCP_BENCH_MIB", 2048) << 20)?;
     let change = || payload::insert(source, (1..).map(|part| part * (100 << 20)), 1 << 20);

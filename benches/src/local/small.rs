@@ -25,7 +25,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         pair.send(&warm)?;
         let cost = pair.send(&source)?;
         payload::same_files(&source, &pair.copy_of(&source), [4242])?;
-        Ok(cost.figures(bytes))
+        Ok(cost.stats(bytes))
     };
     let mut scenario = Scenario::new(format!("{FILES} files, {} MB", bytes / 1_000_000))
         .rounds(5)

@@ -16,7 +16,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         let mut pair = Pair::on_loopback(build, &scratch, PairOptions::short_path(cipher, 4, 1))?;
         // The first transfer opens the lanes and touches the buffers.
         pair.send(&source)?;
-        Ok(pair.send(&source)?.figures(bytes))
+        Ok(pair.send(&source)?.stats(bytes))
     };
     let scenario = Scenario::new("4 lanes")
         .dwcp("clear", |build| send(build, Cipher::Plaintext))

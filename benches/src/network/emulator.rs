@@ -11,7 +11,7 @@ use dwcp_sys::socket::tcp_stats;
 use dwcp_wan::Emulator;
 
 use crate::harness::link;
-use crate::runner::{Runner, figure};
+use crate::runner::{Runner, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     for mbit_per_s in [200, 1000] {
@@ -31,9 +31,9 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         let share = bytes as f64 * 8e3 / span_ns / f64::from(mbit_per_s);
         let cores = (after.cpu_ns - before.cpu_ns) as f64 / span_ns;
         let rtt_error_us = i64::from(tcp_stats(&receiver)?.rtt_min_us) - 10_000;
-        let figures =
-            figure("RTT error µs", rtt_error_us as f64).and("goodput / rate", share).and("cores", cores);
-        runner.record(&format!("{mbit_per_s} Mbit/s"), figures);
+        let stats =
+            stat("RTT error µs", rtt_error_us as f64).and("goodput / rate", share).and("cores", cores);
+        runner.record(&format!("{mbit_per_s} Mbit/s"), stats);
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ use crate::harness::dataplane::PairOptions;
 use crate::harness::link::resent_percent;
 use crate::harness::measure::CpuTicks;
 use crate::harness::pair::Pair;
-use crate::runner::{Runner, Scenario, at_least, figure};
+use crate::runner::{Runner, Scenario, at_least, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     let options = Options::parse(runner.words.iter().cloned())?;
@@ -132,13 +132,13 @@ fn misses(runner: &Runner, link: &LinkSettings, options: &Options) -> Result<boo
         let ticks = CpuTicks::read()?;
         let seconds = pair.send(&source)?.wall_s;
         let share = options.bytes as f64 * 8e-6 / seconds / link.mbit_per_s;
-        let figures = figure("s", seconds)
+        let stats = stat("s", seconds)
             .and("share", share)
             .target(at_least(link.target()))
             .and("% resent", resent_percent(&sender, Some(tcp))?)
             .and("busy", CpuTicks::read()?.busy_since(&ticks));
         pair.verify(&source)?;
-        runner.record(&format!("{link} {name}"), figures);
+        runner.record(&format!("{link} {name}"), stats);
         is_missed |= share < link.target();
     }
     Ok(is_missed)
@@ -146,7 +146,7 @@ fn misses(runner: &Runner, link: &LinkSettings, options: &Options) -> Result<boo
 
 /// Whether a plain connection gets less beside an earlier transfer than beside an earlier plain connection.
 fn is_unfair(runner: &Runner, link: &LinkSettings) -> bool {
-    let rate = |(bytes, seconds): (u64, f64)| figure("Mbit/s", bytes as f64 * 8e-6 / seconds);
+    let rate = |(bytes, seconds): (u64, f64)| stat("Mbit/s", bytes as f64 * 8e-6 / seconds);
     let beside_connection = || {
         let (sender, _router, receiver) = build_topology(link)?;
         let first = CompetingFlow::begin(&sender, &receiver, SECOND, HEAD_START + MEASURED_TIME)?;
@@ -162,8 +162,8 @@ fn is_unfair(runner: &Runner, link: &LinkSettings) -> bool {
         pair.begin(&scratch.file("large", bytes as u64)?)?;
         sleep(HEAD_START);
         let before = pair.bytes_written()?;
-        let figures = rate(late_flow(&sender, &receiver, SECOND)?);
-        Ok(figures.and(
+        let stats = rate(late_flow(&sender, &receiver, SECOND)?);
+        Ok(stats.and(
             "dwcp's Mbit/s",
             (pair.bytes_written()? - before) as f64 * 8e-6 / MEASURED_TIME.as_secs_f64(),
         ))

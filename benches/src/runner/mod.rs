@@ -1,14 +1,14 @@
 //! Runs a benchmark: selects its scenarios, measures them, prints the tables, and writes them into the manual on request.
 //!
-//! A benchmark passes each [`Scenario`] to [`Runner::run`]. If it compares nothing, it passes its [`Figures`] to
+//! A benchmark passes each [`Scenario`] to [`Runner::run`]. If it compares nothing, it passes its [`Stats`] to
 //! [`Runner::record`] instead.
 pub(crate) mod chart;
 mod concurrency;
-mod figures;
 mod page;
 mod scenario;
 mod settings;
 pub(crate) mod statistics;
+mod stats;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -26,9 +26,9 @@ use self::page::Page;
 use self::table::{Role, Row, Status, Table};
 
 pub(crate) use self::concurrency::concurrently;
-pub(crate) use self::figures::{Figures, Target, at_least, at_most, figure};
 pub(crate) use self::scenario::{Outcome, Scenario, once};
 pub(crate) use self::settings::{Build, setting};
+pub(crate) use self::stats::{Stats, Target, at_least, at_most, stat};
 pub(crate) use self::table::Skipped;
 
 pub(crate) struct Benchmark {
@@ -101,8 +101,8 @@ impl Runner {
     }
 
     /// Adds a row that the benchmark has measured or derived itself.
-    pub(crate) fn record(&self, label: &str, figures: Figures) {
-        self.push(Row::alone(label, Status::Measured(figures)));
+    pub(crate) fn record(&self, label: &str, stats: Stats) {
+        self.push(Row::alone(label, Status::Measured(stats)));
     }
 
     /// Turns an error of `work` into a skipped or failed row, so that the next scenario still runs.
@@ -140,7 +140,7 @@ impl Runner {
 
         let rows = || report.tables.iter().flat_map(|table| &table.rows);
         if let Some(page) = page {
-            // A rival that is not installed is published as skipped. Any other gap would erase a figure by accident.
+            // A rival that is not installed is published as skipped. Any other gap would erase a statistic by accident.
             let is_gap = |row: &&Row| match row.status {
                 Status::Measured(_) => false,
                 Status::Skipped(_) => row.role == Role::Ours,

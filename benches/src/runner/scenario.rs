@@ -7,9 +7,9 @@ use std::time::Instant;
 
 use anyhow::Result;
 
-use super::figures::Figure;
+use super::stats::Stat;
 use super::table::{Role, Row, Status};
-use super::{Build, Figures, Target, setting};
+use super::{Build, Stats, Target, setting};
 
 #[must_use]
 pub(crate) struct Scenario<'a> {
@@ -30,17 +30,17 @@ struct Contender<'a> {
     label: String,
     role: Role,
     run: Work<'a>,
-    rounds: Vec<Figures>,
+    rounds: Vec<Stats>,
     /// Why it takes no further part.
     ended: Option<Status>,
 }
 
-type Work<'a> = Box<dyn FnMut(&Build) -> Result<Figures> + 'a>;
+type Work<'a> = Box<dyn FnMut(&Build) -> Result<Stats> + 'a>;
 
-/// A column that relates a figure to the same figure of other contenders.
+/// A column that relates a statistic to the same statistic of other contenders.
 struct Comparison {
     column: &'static str,
-    figure: &'static str,
+    stat: &'static str,
     base: &'static str,
     is_speed: bool,
     /// Each target, after the start of the labels to which it applies.
@@ -83,7 +83,7 @@ impl<'a> Scenario<'a> {
     }
 
     /// Adds DWCP's programs, and those of the last release.
-    pub(crate) fn dwcp(self, label: &str, run: impl Fn(&Build) -> Result<Figures> + 'a) -> Self {
+    pub(crate) fn dwcp(self, label: &str, run: impl Fn(&Build) -> Result<Stats> + 'a) -> Self {
         self.dwcp_with(label, |build| Ok(build.clone()), move |build| run(build))
     }
 
@@ -92,7 +92,7 @@ impl<'a> Scenario<'a> {
         mut self,
         label: &str,
         start: impl Fn(&Build) -> Result<T> + 'a,
-        run: impl Fn(&mut T) -> Result<Figures> + 'a,
+        run: impl Fn(&mut T) -> Result<Stats> + 'a,
     ) -> Self {
         let shared = Rc::new(move |build: &Build, state: &mut Option<T>| match state {
             Some(state) => run(state),
@@ -107,24 +107,24 @@ impl<'a> Scenario<'a> {
     }
 
     /// Adds DWCP without the last release, for example because the code is linked into this program.
-    pub(crate) fn own(self, label: &str, mut run: impl FnMut() -> Result<Figures> + 'a) -> Self {
+    pub(crate) fn own(self, label: &str, mut run: impl FnMut() -> Result<Stats> + 'a) -> Self {
         self.contender(label, Role::Ours, Box::new(move |_| run()))
     }
 
     /// Adds another tool. Its failure is shown, but does not fail the benchmark.
-    pub(crate) fn rival(self, label: &str, mut run: impl FnMut() -> Result<Figures> + 'a) -> Self {
+    pub(crate) fn rival(self, label: &str, mut run: impl FnMut() -> Result<Stats> + 'a) -> Self {
         self.contender(label, Role::Rival, Box::new(move |_| run()))
     }
 
-    /// Adds a column that divides `figure` by its highest value among the contenders whose label starts with `base`.
-    pub(crate) fn ratio(mut self, column: &'static str, figure: &'static str, base: &'static str) -> Self {
-        self.comparisons.push(Comparison { column, figure, base, is_speed: false, targets: Vec::new() });
+    /// Adds a column that divides `stat` by its highest value among the contenders whose label starts with `base`.
+    pub(crate) fn ratio(mut self, column: &'static str, stat: &'static str, base: &'static str) -> Self {
+        self.comparisons.push(Comparison { column, stat, base, is_speed: false, targets: Vec::new() });
         self
     }
 
-    /// Adds a column that divides the shortest time among those contenders by the time `figure`.
-    pub(crate) fn speed(mut self, column: &'static str, figure: &'static str, base: &'static str) -> Self {
-        self.comparisons.push(Comparison { column, figure, base, is_speed: true, targets: Vec::new() });
+    /// Adds a column that divides the shortest time among those contenders by the time `stat`.
+    pub(crate) fn speed(mut self, column: &'static str, stat: &'static str, base: &'static str) -> Self {
+        self.comparisons.push(Comparison { column, stat, base, is_speed: true, targets: Vec::new() });
         self
     }
 
@@ -170,12 +170,12 @@ impl<'a> Scenario<'a> {
             let label = format!("{}, {}", self.name, contender.role.label(&contender.label));
             let started = Instant::now();
             match (contender.run)(release.filter(|_| contender.role == Role::Release).unwrap_or(current)) {
-                Ok(figures) => {
+                Ok(stats) => {
                     // The table appears only at the end, so long runs report their progress.
-                    if let Some(main) = figures.all.first().filter(|_| started.elapsed().as_secs() > 0) {
+                    if let Some(main) = stats.all.first().filter(|_| started.elapsed().as_secs() > 0) {
                         eprintln!("{label}: {} = {:.3}", main.column, main.value);
                     }
-                    contender.rounds.push(figures);
+                    contender.rounds.push(stats);
                 }
                 Err(error) => contender.ended = Some(Status::from_error(&label, &error)),
             }
@@ -200,55 +200,55 @@ impl<'a> Scenario<'a> {
 
     fn row(&self, contender: &Contender<'_>) -> Row {
         let status = contender.ended.clone().unwrap_or_else(|| {
-            let rounds: Vec<Figures> =
+            let rounds: Vec<Stats> =
                 (0..contender.rounds.len()).map(|round| self.compared(contender, round)).collect();
-            Status::Measured(Figures::medians(&rounds))
+            Status::Measured(Stats::medians(&rounds))
         });
         Row { scenario: self.name.clone(), contender: contender.label.clone(), role: contender.role, status }
     }
 
-    /// A contender's figures in one round, followed by its ratios.
-    fn compared(&self, own: &Contender<'_>, round: usize) -> Figures {
-        let mut figures = own.rounds[round].clone();
-        figures.all.extend(
+    /// A contender's statistics in one round, followed by its ratios.
+    fn compared(&self, own: &Contender<'_>, round: usize) -> Stats {
+        let mut stats = own.rounds[round].clone();
+        stats.all.extend(
             self.comparisons.iter().filter_map(|comparison| comparison.of(own, &self.contenders, round)),
         );
         if own.role != Role::Ours {
-            figures.all.iter_mut().for_each(|figure| figure.target = None);
-            return figures;
+            stats.all.iter_mut().for_each(|stat| stat.target = None);
+            return stats;
         }
         let release =
             self.contenders.iter().find(|other| other.role == Role::Release && other.label == own.label);
         for (index, ours) in own.rounds[round].all.iter().enumerate() {
             let is_compared = index == 0 || ours.column == "CPU s";
             let theirs =
-                release.filter(|_| is_compared).and_then(|release| release.figure(round, &ours.column));
-            figures
+                release.filter(|_| is_compared).and_then(|release| release.stat(round, &ours.column));
+            stats
                 .all
                 .extend(theirs.map(|theirs| quotient(&format!("{} / release", ours.column), ours, theirs)));
         }
-        figures
+        stats
     }
 }
 
 impl Contender<'_> {
-    /// A contender that has failed has no figures, not even those of earlier rounds.
-    fn figure(&self, round: usize, column: &str) -> Option<&Figure> {
+    /// A contender that has failed has no statistics, not even those of earlier rounds.
+    fn stat(&self, round: usize, column: &str) -> Option<&Stat> {
         self.rounds.get(round).filter(|_| self.ended.is_none())?.find(column)
     }
 }
 
 impl Comparison {
-    fn of(&self, own: &Contender<'_>, all: &[Contender<'_>], round: usize) -> Option<Figure> {
-        let ours = own.figure(round, self.figure)?;
+    fn of(&self, own: &Contender<'_>, all: &[Contender<'_>], round: usize) -> Option<Stat> {
+        let ours = own.stat(round, self.stat)?;
         let bases: Vec<_> = all.iter().filter(|other| self.is_base(other, own)).collect();
         if bases.is_empty() {
             return None;
         }
-        let candidates = bases.iter().filter_map(|base| base.figure(round, self.figure));
-        let by_value = |one: &&Figure, other: &&Figure| one.value.total_cmp(&other.value);
+        let candidates = bases.iter().filter_map(|base| base.stat(round, self.stat));
+        let by_value = |one: &&Stat, other: &&Stat| one.value.total_cmp(&other.value);
         // If the base has failed, the result is NaN, so that a required target is missed.
-        let missing = Figure { value: f64::NAN, ..ours.clone() };
+        let missing = Stat { value: f64::NAN, ..ours.clone() };
         let result = if self.is_speed {
             quotient(self.column, candidates.min_by(by_value).unwrap_or(&missing), ours)
         } else {
@@ -256,7 +256,7 @@ impl Comparison {
         };
         let target =
             self.targets.iter().find(|(label, _)| own.label.starts_with(label) && !self.is_base(own, own));
-        Some(Figure { target: target.map(|(_, target)| *target), ..result })
+        Some(Stat { target: target.map(|(_, target)| *target), ..result })
     }
 
     fn is_base(&self, other: &Contender<'_>, own: &Contender<'_>) -> bool {
@@ -269,35 +269,35 @@ impl Comparison {
     }
 }
 
-fn quotient(column: &str, dividend: &Figure, divisor: &Figure) -> Figure {
+fn quotient(column: &str, dividend: &Stat, divisor: &Stat) -> Stat {
     let is_void = dividend.is_void || divisor.is_void;
-    Figure { column: column.to_owned(), value: dividend.value / divisor.value, is_void, target: None }
+    Stat { column: column.to_owned(), value: dividend.value / divisor.value, is_void, target: None }
 }
 
 impl Outcome {
-    /// The median of a figure; NaN if it is missing. The release's rows are not searched.
+    /// The median of a statistic; NaN if it is missing. The release's rows are not searched.
     pub(crate) fn value(&self, contender: &str, column: &str) -> f64 {
-        self.find(contender, column).map_or(f64::NAN, |figure| figure.value)
+        self.find(contender, column).map_or(f64::NAN, |stat| stat.value)
     }
 
-    /// Like [`Self::value`], but `None` if the figure is missing or void.
+    /// Like [`Self::value`], but `None` if the statistic is missing or void.
     pub(crate) fn valid(&self, contender: &str, column: &str) -> Option<f64> {
         self.find(contender, column)
-            .filter(|figure| !figure.is_void && !figure.value.is_nan())
-            .map(|figure| figure.value)
+            .filter(|stat| !stat.is_void && !stat.value.is_nan())
+            .map(|stat| stat.value)
     }
 
-    fn find(&self, contender: &str, column: &str) -> Option<&Figure> {
+    fn find(&self, contender: &str, column: &str) -> Option<&Stat> {
         let row = self.rows.iter().find(|row| row.contender == contender && row.role != Role::Release)?;
-        row.figures().iter().find(|figure| figure.column == column)
+        row.stats().iter().find(|stat| stat.column == column)
     }
 }
 
 /// Lets a slow rival run only in the first round. The later rounds are compared with that result.
-pub(crate) fn once(mut run: impl FnMut() -> Result<Figures>) -> impl FnMut() -> Result<Figures> {
-    let mut first: Option<Figures> = None;
+pub(crate) fn once(mut run: impl FnMut() -> Result<Stats>) -> impl FnMut() -> Result<Stats> {
+    let mut first: Option<Stats> = None;
     move || match &first {
-        Some(figures) => Ok(figures.clone()),
+        Some(stats) => Ok(stats.clone()),
         None => Ok(first.insert(run()?).clone()),
     }
 }

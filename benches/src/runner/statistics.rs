@@ -1,5 +1,5 @@
 //! Summaries of samples. Each is NaN if there is no sample.
-use super::{Figures, Target, figure};
+use super::{Stats, Target, stat};
 
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
@@ -26,10 +26,10 @@ pub(crate) fn interquartile_mean(mut values: Vec<f64>) -> f64 {
     central.iter().sum::<f64>() / central.len() as f64
 }
 
-/// The usual figures of latencies in seconds. The target applies to the 99th percentile, in milliseconds.
-pub(crate) fn latency_figures(seconds: &[f64], target: impl Into<Option<Target>>) -> Figures {
+/// The usual statistics of latencies in seconds. The target applies to the 99th percentile, in milliseconds.
+pub(crate) fn latency_stats(seconds: &[f64], target: impl Into<Option<Target>>) -> Stats {
     let ms = |percent| 1e3 * percentile(seconds, percent);
-    figure("p50 ms", ms(50.0))
+    stat("p50 ms", ms(50.0))
         .and("p99 ms", ms(99.0))
         .target(target)
         .and("max ms", ms(100.0))

@@ -3,8 +3,8 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::Figures;
-use super::figures::Figure;
+use super::Stats;
+use super::stats::Stat;
 
 pub(super) struct Table {
     pub(super) title: String,
@@ -28,7 +28,7 @@ pub(super) enum Role {
 
 #[derive(Clone)]
 pub(super) enum Status {
-    Measured(Figures),
+    Measured(Stats),
     Skipped(String),
     Failed(String),
 }
@@ -41,9 +41,9 @@ impl Table {
     /// The cells are padded, so that the text is also readable in a terminal.
     pub(super) fn markdown(&self) -> String {
         let mut names: Vec<&str> = Vec::new();
-        for figure in self.rows.iter().flat_map(Row::figures) {
-            if !names.contains(&figure.column.as_str()) {
-                names.push(&figure.column);
+        for stat in self.rows.iter().flat_map(Row::stats) {
+            if !names.contains(&stat.column.as_str()) {
+                names.push(&stat.column);
             }
         }
         let mut lines = vec!["|".to_owned(); self.rows.len() + 2];
@@ -51,16 +51,12 @@ impl Table {
         self.append_column(&mut lines, "Contender", |row| row.role.label(&row.contender));
         for name in names {
             self.append_column(&mut lines, name, |row| {
-                row.figures()
-                    .iter()
-                    .find(|figure| figure.column == name)
-                    .map(Figure::text)
-                    .unwrap_or_default()
+                row.stats().iter().find(|stat| stat.column == name).map(Stat::text).unwrap_or_default()
             });
         }
         self.append_column(&mut lines, "Notes", Row::notes);
-        if self.rows.iter().flat_map(Row::figures).any(|figure| figure.is_void) {
-            lines.push("\n\\* The figure is void, because the machine did not keep up.".to_owned());
+        if self.rows.iter().flat_map(Row::stats).any(|stat| stat.is_void) {
+            lines.push("\n\\* The result is void, because the machine did not keep up.".to_owned());
         }
         let title = if self.title.is_empty() { String::new() } else { format!("{}:\n\n", self.title) };
         format!("{title}{}\n\n", lines.join("\n"))
@@ -80,9 +76,9 @@ impl Table {
 
     pub(super) fn json(&self) -> Value {
         let rows = self.rows.iter().map(|row| {
-            let figures: Value = row.figures().iter().map(|figure| (&figure.column, figure.value)).collect();
-            let is_void = row.figures().iter().any(|figure| figure.is_void);
-            json!({"label": row.label(), "figures": figures, "void": is_void, "notes": row.notes()})
+            let stats: Value = row.stats().iter().map(|stat| (&stat.column, stat.value)).collect();
+            let is_void = row.stats().iter().any(|stat| stat.is_void);
+            json!({"label": row.label(), "figures": stats, "void": is_void, "notes": row.notes()})
         });
         json!({"title": self.title, "rows": rows.collect::<Value>()})
     }
@@ -98,21 +94,21 @@ impl Row {
         format!("{}, {}", self.scenario, self.role.label(&self.contender)).trim_matches([',', ' ']).to_owned()
     }
 
-    pub(super) fn figures(&self) -> &[Figure] {
+    pub(super) fn stats(&self) -> &[Stat] {
         match &self.status {
-            Status::Measured(figures) => &figures.all,
+            Status::Measured(stats) => &stats.all,
             Status::Skipped(_) | Status::Failed(_) => &[],
         }
     }
 
     pub(super) fn fails_benchmark(&self) -> bool {
         let has_failed = self.role == Role::Ours && matches!(self.status, Status::Failed(_));
-        has_failed || self.figures().iter().any(Figure::misses_required_target)
+        has_failed || self.stats().iter().any(Stat::misses_required_target)
     }
 
     fn notes(&self) -> String {
         match &self.status {
-            Status::Measured(figures) => figures.notes.join("; "),
+            Status::Measured(stats) => stats.notes.join("; "),
             Status::Skipped(reason) => format!("skipped: {reason}"),
             Status::Failed(cause) => format!("FAILED: {cause}"),
         }

@@ -1,4 +1,4 @@
-//! Tests of the runner, with contenders that return given figures.
+//! Tests of the runner, with contenders that return given statistics.
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,7 @@ use dwcp_testkit::bench::Scratch;
 
 use super::page::Page;
 use super::statistics::{median, percentile};
-use super::{Build, Figures, Runner, Scenario, Skipped, at_least, concurrently, figure, named, tool};
+use super::{Build, Runner, Scenario, Skipped, Stats, at_least, concurrently, named, stat, tool};
 
 fn runner() -> Runner {
     let build = |is_release| Build { programs: PathBuf::new(), dataplane: PathBuf::new(), is_release };
@@ -18,9 +18,9 @@ fn runner() -> Runner {
 }
 
 /// A contender that takes these times, and then fails.
-fn times(seconds: &[f64]) -> impl FnMut() -> Result<Figures> {
+fn times(seconds: &[f64]) -> impl FnMut() -> Result<Stats> {
     let mut seconds = seconds.iter();
-    move || Ok(figure("s", *seconds.next().context("it crashed")?))
+    move || Ok(stat("s", *seconds.next().context("it crashed")?))
 }
 
 fn passes(scenario: Scenario<'_>) -> bool {
@@ -34,7 +34,7 @@ fn contenders_interleave_and_the_builds_take_turns() {
     let order = RefCell::new(String::new());
     let run = |letter, seconds| {
         order.borrow_mut().push(letter);
-        Ok(figure("s", seconds))
+        Ok(stat("s", seconds))
     };
     let scenario = || {
         let dwcp = |build: &Build| if build.is_release { run('R', 4.0) } else { run('D', 1.0) };
@@ -82,15 +82,15 @@ fn only_our_failure_or_a_required_target_fails_the_benchmark() {
     assert!(!passes(against(&[1.0]).target(at_least(1.0).required())));
     assert!(!passes(against(&[]).target(at_least(1.0).required())));
     assert!(!passes(Scenario::new("").own("dwcp", times(&[]))));
-    assert!(passes(Scenario::new("").own("dwcp", || tool("/nonexistent").map(|_| Figures::default()))));
+    assert!(passes(Scenario::new("").own("dwcp", || tool("/nonexistent").map(|_| Stats::default()))));
     assert!(!passes(Scenario::new("no contender")));
 }
 
 #[test]
 fn void_rounds_count_only_if_no_round_is_valid() {
-    let void = figure("s", 9.0).void(Some("late".to_owned()));
-    assert_eq!(Figures::medians(&[figure("s", 1.0), void.clone(), void.clone()]).all[0].text(), "1");
-    assert_eq!(Figures::medians(&[void]).all[0].text(), "9\\*");
+    let void = stat("s", 9.0).void(Some("late".to_owned()));
+    assert_eq!(Stats::medians(&[stat("s", 1.0), void.clone(), void.clone()]).all[0].text(), "1");
+    assert_eq!(Stats::medians(&[void]).all[0].text(), "9\\*");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn publishing_replaces_only_the_block_of_the_command() {
     assert_eq!(fs::read_to_string(&path).unwrap(), text("\nnew\n\n"));
 
     let runner = runner();
-    runner.record("copy", figure("s", 2.0));
+    runner.record("copy", stat("s", 2.0));
     runner.finish("a", "At commit 1.", Some(&page)).unwrap();
     let published = fs::read_to_string(&path).unwrap();
     assert!(

@@ -10,7 +10,7 @@ use dwcp_scheduler::{
 };
 
 use crate::harness::measure::timed;
-use crate::runner::statistics::latency_figures;
+use crate::runner::statistics::latency_stats;
 use crate::runner::{Runner, at_most};
 
 const JOBS: usize = 500;
@@ -25,7 +25,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     let (unpromised, promised) = (queue(0), queue(JOBS / 2));
     let record = |name: &str, seconds: Vec<f64>| {
         let target = name.starts_with("allocation").then_some(at_most(FLOOR_MS).required());
-        runner.record(name, latency_figures(&seconds, target));
+        runner.record(name, latency_stats(&seconds, target));
     };
     record("allocation, no promises", time(|| allocate(black_box(&unpromised), &rule))?);
     record("allocation, 250 promises", time(|| allocate(black_box(&promised), &rule))?);

@@ -12,8 +12,8 @@ use anyhow::{Result, ensure};
 use super::row::{Row, Signed};
 use super::{PAYLOAD_BYTES, signatures, wire};
 use crate::harness::measure::{Cost, process_cpu};
-use crate::runner::statistics::latency_figures;
-use crate::runner::{Figures, setting};
+use crate::runner::statistics::latency_stats;
+use crate::runner::{Stats, setting};
 
 /// The client's view of one replica.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(super) fn drive(
     window: Duration,
     connect: impl Fn(u16) -> Result<TcpStream>,
     cpu: impl Fn() -> Result<Duration>,
-) -> Result<Figures> {
+) -> Result<Stats> {
     let mut all = Vec::new();
     for number in 0..row.replicas {
         let progress = Arc::new(Progress::default());
@@ -66,7 +66,7 @@ pub(super) fn drive(
     let batch = transactions as f64 / (after.1 - before.1).max(1) as f64;
     let cost = Cost { wall_s: seconds, cpu_s: (cpu_after - cpu_before).as_secs_f64() };
     Ok(super::throughput(transactions as f64, cost)?
-        .join(latency_figures(&latencies, None))
+        .join(latency_stats(&latencies, None))
         .and("tx a batch", batch))
 }
 

@@ -11,7 +11,7 @@ use super::row::{members, random, signing};
 use super::wire;
 use crate::harness::link;
 use crate::harness::measure::thread_cpu_s;
-use crate::runner::{Figures, Runner, Scenario, figure};
+use crate::runner::{Runner, Scenario, Stats, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     let members = members(MANY as u16);
@@ -42,16 +42,16 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     runner.run(scenario.rounds(9));
     runner.run(Scenario::new("").own("MESSAGE", || {
         let small = message(SMALL_BYTES, 20_000)?;
-        Ok(figure("ns", small).and("BYTES_PER_NS", LARGE_BYTES as f64 / (message(LARGE_BYTES, 500)? - small)))
+        Ok(stat("ns", small).and("BYTES_PER_NS", LARGE_BYTES as f64 / (message(LARGE_BYTES, 500)? - small)))
     }));
     Ok(())
 }
 
 /// The CPU time of one operation, if each call of `work` does `operations` of them.
-fn each<T>(calls: usize, operations: usize, work: impl Fn() -> T) -> Result<Figures> {
+fn each<T>(calls: usize, operations: usize, work: impl Fn() -> T) -> Result<Stats> {
     let begun = thread_cpu_s()?;
     (0..calls).for_each(|_| drop(black_box(work())));
-    Ok(figure("ns", (thread_cpu_s()? - begun) * 1e9 / (calls * operations) as f64))
+    Ok(stat("ns", (thread_cpu_s()? - begun) * 1e9 / (calls * operations) as f64))
 }
 
 /// Nanoseconds to seal, send, receive, open and hash a message, averaged over the two ends.

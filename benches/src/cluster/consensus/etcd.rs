@@ -10,9 +10,9 @@ use dwcp_testkit::{Need, Process, try_until};
 use serde_json::Value;
 
 use crate::harness::measure::{Cost, process_cpu};
-use crate::runner::{Figures, require, tool};
+use crate::runner::{Stats, require, tool};
 
-pub(super) fn measure() -> Result<Figures> {
+pub(super) fn measure() -> Result<Stats> {
     require(Need::Program("etcdctl"))?;
     let scratch = Scratch::new()?;
     let members = (0..MEMBERS).map(|number| start(number, scratch.path())).collect::<Result<Vec<_>>>()?;

@@ -30,7 +30,7 @@ use dwcp_wan::Emulator;
 use self::row::{Row, site};
 use crate::harness::link;
 use crate::harness::measure::{Cost, in_mib, peak_resident_bytes, process_cpu};
-use crate::runner::{Figures, Runner, Scenario, figure, setting};
+use crate::runner::{Runner, Scenario, Stats, setting, stat};
 
 /// Bytes of a transaction's payload.
 const PAYLOAD_BYTES: usize = 512;
@@ -68,7 +68,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
 }
 
 /// Each replica is this program again, and finds its row by the index.
-fn measure(index: usize, row: &Row) -> Result<Figures> {
+fn measure(index: usize, row: &Row) -> Result<Stats> {
     let wan = (row.delay_ms > 0)
         .then(|| link::emulate(&format!("rate=1gbit,delay={}ms", row.delay_ms)))
         .transpose()?;
@@ -88,17 +88,17 @@ fn measure(index: usize, row: &Row) -> Result<Figures> {
         end(number).map_or_else(dial, |end| end.run(dial))
     };
     let cpu = || replicas.iter().map(|replica| process_cpu(replica.id())).sum();
-    let figures = client::drive(row, Duration::from_secs(setting("DWCP_BENCH_SECONDS", 10)), connect, cpu)?;
+    let stats = client::drive(row, Duration::from_secs(setting("DWCP_BENCH_SECONDS", 10)), connect, cpu)?;
     let resident =
         replicas.iter().map(|replica| peak_resident_bytes(replica.id())).collect::<Result<Vec<_>>>()?;
     drop(replicas);
     let void = wan.map(Emulator::stop).transpose()?.and_then(|counted| counted.void());
-    Ok(figures.void(void).and("MiB each", in_mib(resident.into_iter().max().unwrap_or(0))))
+    Ok(stats.void(void).and("MiB each", in_mib(resident.into_iter().max().unwrap_or(0))))
 }
 
-fn throughput(transactions: f64, cost: Cost) -> Result<Figures> {
+fn throughput(transactions: f64, cost: Cost) -> Result<Stats> {
     ensure!(transactions > 0.0, "nothing was applied");
-    Ok(figure("tx/s", transactions / cost.wall_s)
+    Ok(stat("tx/s", transactions / cost.wall_s)
         .and("CPU µs/tx", cost.cpu_s * 1e6 / transactions)
         .and("cores", cost.cpu_s / cost.wall_s))
 }

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use super::dwcp::{Fleet, Mode, Routes};
 use super::lab::{Distributor as _, Lab, Network, Site};
 use crate::harness::measure::family_cpu_s;
-use crate::runner::{Build, Figures, Runner, Scenario, at_most, setting};
+use crate::runner::{Build, Runner, Scenario, Stats, at_most, setting};
 
 /// Measures the smallest cluster that has a non-voter, and one of `DWCP_BENCH_MEMBERS` members.
 pub(crate) fn run(runner: &Runner) -> Result<()> {
@@ -26,7 +26,7 @@ pub(crate) fn run(runner: &Runner) -> Result<()> {
 }
 
 /// Returns the highest costs in each role. The bytes include the IP and TCP headers.
-fn measure(build: &Build, lab: &Lab) -> Result<Figures> {
+fn measure(build: &Build, lab: &Lab) -> Result<Stats> {
     let started = Instant::now();
     let fleet = Fleet::start(build, lab, Mode::Order, Routes::default())?;
     let joining_s = started.elapsed().as_secs_f64();
@@ -37,18 +37,18 @@ fn measure(build: &Build, lab: &Lab) -> Result<Figures> {
     let counters = lab.star.snapshot()?.since(&before);
     let seconds = counters.at_ns as f64 / 1e9;
     let pids = fleet.pids();
-    let mut figures = Figures::default();
+    let mut stats = Stats::default();
     for (role, sites, target) in
         [("non-voter", VOTERS..lab.sites(), Some(at_most(1.0))), ("voter", 0..VOTERS, None)]
     {
         let bytes = sites.clone().map(|site| counters.sites[site].uplink.delivered_bytes).max().unwrap_or(0);
         let cpu_s = sites.map(|site| family_cpu_s(pids[site]) - cpu_before_s[site]).fold(0.0, f64::max);
-        figures = figures.and(&format!("{role}: kB/s"), bytes as f64 / 1e3 / seconds).target(target);
-        figures = figures.and(&format!("{role}: % of a core"), 100.0 * cpu_s / seconds).target(target);
+        stats = stats.and(&format!("{role}: kB/s"), bytes as f64 / 1e3 / seconds).target(target);
+        stats = stats.and(&format!("{role}: % of a core"), 100.0 * cpu_s / seconds).target(target);
     }
     // A member that has lost its connection would cost little too.
     fleet.check_all_reached()?;
-    Ok(figures.and("s to form", joining_s))
+    Ok(stats.and("s to form", joining_s))
 }
 
 /// The number of members that vote by default. They are the first to join.

@@ -22,7 +22,7 @@ use anyhow::{Result, ensure};
 
 use self::trial::{Case, Measured, Tool, Trial};
 use crate::harness::measure::in_mib;
-use crate::runner::{Build, Figures, Runner, Scenario, at_least, at_most, figure, named, setting};
+use crate::runner::{Build, Runner, Scenario, Stats, at_least, at_most, named, setting, stat};
 
 const ROWS: [&str; 12] = [
     "single",
@@ -124,7 +124,7 @@ impl Bench<'_> {
         let measure = move |build: &Build, tool| {
             let run = self.first(build, case, tool)?;
             let time =
-                figure("time / T", run.over_bound()).target(at_most(1.35).goal(1.15)).and("s", run.seconds);
+                stat("time / T", run.over_bound()).target(at_most(1.35).goal(1.15)).and("s", run.seconds);
             // The bytes depend on timing too, because a starved node makes others repeat their requests.
             Ok(time
                 .and("source's bytes / S", run.source_share())
@@ -141,7 +141,7 @@ impl Bench<'_> {
             let run = self
                 .trial(build, if tool == Tool::Send { Case::Pair } else { Case::Single }, tool)?
                 .remove(1);
-            Ok(figure("source's bytes / S", run.source_share())
+            Ok(stat("source's bytes / S", run.source_share())
                 .and("time / T", run.over_bound())
                 .void(run.void))
         };
@@ -156,7 +156,7 @@ impl Bench<'_> {
         let measure = move |build: &Build, tool| {
             let usual = self.first(build, Case::Single, tool)?;
             let run = self.first(build, case, tool)?;
-            let ratio = figure("the others' time / usual", run.seconds / usual.seconds);
+            let ratio = stat("the others' time / usual", run.seconds / usual.seconds);
             Ok(ratio.target(at_most(1.2).goal(1.05)).void(run.void.or(usual.void)))
         };
         self.with_tools(name, |tool| tool == Tool::Dwcp || self.is_thorough, measure)
@@ -164,7 +164,7 @@ impl Bench<'_> {
 
     fn peak(&self, name: &str, case: Case, takes_part: fn(Tool) -> bool) -> Scenario<'_> {
         self.with_tools(name, takes_part, move |build, tool| {
-            Ok(figure("MiB of a node", in_mib(self.first(build, case, tool)?.peak_bytes))
+            Ok(stat("MiB of a node", in_mib(self.first(build, case, tool)?.peak_bytes))
                 .target(at_most(256.0)))
         })
     }
@@ -196,7 +196,7 @@ impl Bench<'_> {
         Scenario::new(name).own("dwcp", move || {
             let run = self.first(&self.runner.build, case, Tool::Dwcp)?;
             let error = simulator::predicted_seconds(&run.network, run.bytes) / run.seconds - 1.0;
-            Ok(figure("simulator against emulator, %", 100.0 * error.abs())
+            Ok(stat("simulator against emulator, %", 100.0 * error.abs())
                 .target(at_most(10.0))
                 .void(run.void))
         })
@@ -207,7 +207,7 @@ impl Bench<'_> {
         &'s self,
         name: &str,
         takes_part: impl Fn(Tool) -> bool,
-        measure: impl Fn(&Build, Tool) -> Result<Figures> + Copy + 's,
+        measure: impl Fn(&Build, Tool) -> Result<Stats> + Copy + 's,
     ) -> Scenario<'s> {
         let tools = self.tools.iter().filter(|(_, tool)| takes_part(*tool));
         tools.fold(Scenario::new(name), |scenario, &&(label, tool)| match tool {
@@ -216,8 +216,8 @@ impl Bench<'_> {
         })
     }
 
-    fn time(&self, build: &Build, case: Case, tool: Tool) -> Result<Figures> {
-        self.first(build, case, tool).map(|run| figure("s", run.seconds).void(run.void))
+    fn time(&self, build: &Build, case: Case, tool: Tool) -> Result<Stats> {
+        self.first(build, case, tool).map(|run| stat("s", run.seconds).void(run.void))
     }
 
     fn first(&self, build: &Build, case: Case, tool: Tool) -> Result<Measured> {

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use dwcp_fleetsim::{Row, Site, Star, placement};
 
 use super::lab::{Network, RTT_MS};
-use crate::runner::{Runner, figure};
+use crate::runner::{Runner, stat};
 
 /// Runs all simulations. The rows on placement show the worst seed, or the sum over all seeds if they count faults.
 pub(crate) fn run(runner: &Runner) -> Result<()> {
@@ -29,8 +29,7 @@ pub(crate) fn run(runner: &Runner) -> Result<()> {
     for Row { measure, value, bound, floor, goal, meets_floor } in rows {
         let verdict =
             format!("{} the floor {floor}; goal {goal}", if meets_floor { "meets" } else { "MISSES" });
-        runner
-            .record(&measure, figure("result", value).and("bound", bound.unwrap_or(f64::NAN)).note(verdict));
+        runner.record(&measure, stat("result", value).and("bound", bound.unwrap_or(f64::NAN)).note(verdict));
     }
     Ok(())
 }

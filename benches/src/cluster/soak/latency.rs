@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::runner::statistics::{latency_figures, percentile};
+use crate::runner::statistics::{latency_stats, percentile};
 use crate::runner::{Runner, at_most};
 
 #[derive(Default)]
@@ -43,10 +43,10 @@ impl Latencies {
         recorded
             .by_route
             .iter()
-            .for_each(|(name, seconds)| runner.record(name, latency_figures(seconds, None)));
+            .for_each(|(name, seconds)| runner.record(name, latency_stats(seconds, None)));
         let all: Vec<f64> = recorded.by_route.values().flatten().copied().collect();
-        runner.record("all requests", latency_figures(&all, at_most(P99_MS_MAX).required()));
-        runner.record("for comparison: fsync on the same disk", latency_figures(&recorded.flushes, None));
+        runner.record("all requests", latency_stats(&all, at_most(P99_MS_MAX).required()));
+        runner.record("for comparison: fsync on the same disk", latency_stats(&recorded.flushes, None));
     }
 }
 

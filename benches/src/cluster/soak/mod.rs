@@ -18,7 +18,7 @@ use dwcp_testkit::bench::Scratch;
 
 use self::cluster::Cluster;
 use self::schedule::Schedule;
-use crate::runner::{Runner, at_least, figure};
+use crate::runner::{Runner, at_least, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     let minutes: u32 =
@@ -45,7 +45,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     cluster.latencies.report(runner);
     runner.table("Deltas");
     let matched_bytes = cluster.lyon().metric("dwcp_hde_matched_bytes_total")?;
-    runner.record("lyon", figure("bytes saved", matched_bytes).target(at_least(1.0).required()));
+    runner.record("lyon", stat("bytes saved", matched_bytes).target(at_least(1.0).required()));
     Ok(())
 }
 

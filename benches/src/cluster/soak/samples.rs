@@ -11,7 +11,7 @@ use super::cluster::{Cluster, Member};
 use super::schedule::{Activity, Kind, Schedule};
 use crate::harness::measure::{family_cpu_s, status_bytes};
 use crate::runner::statistics::interquartile_mean;
-use crate::runner::{Runner, at_most, figure};
+use crate::runner::{Runner, at_most, stat};
 
 /// The samples of one node.
 pub(crate) struct Series {
@@ -62,7 +62,7 @@ impl Series {
             let middle = level(duration / 2, &|sample| sample.total(resource));
             let end = level(duration, &|sample| sample.total(resource));
             let percent = (end / middle - 1.0) * 100.0;
-            let levels = figure("middle", middle).and("end", end).and("% growth", percent);
+            let levels = stat("middle", middle).and("end", end).and("% growth", percent);
             runner.record(
                 &format!("{}: {resource}", self.node),
                 levels.target(at_most(GROWTH_PERCENT_MAX).required()),
@@ -74,7 +74,7 @@ impl Series {
                 let middle = level(duration / 2, &amount);
                 let end = level(duration, &amount);
                 if (end - middle).abs() >= 0.5 {
-                    runner.record(&format!("of which {part}"), figure("middle", middle).and("end", end));
+                    runner.record(&format!("of which {part}"), stat("middle", middle).and("end", end));
                 }
             }
         }

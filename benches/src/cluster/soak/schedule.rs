@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::runner::{Runner, at_least, at_most, figure};
+use crate::runner::{Runner, at_least, at_most, stat};
 
 /// Work that one thread repeats.
 pub(crate) struct Activity<'a> {
@@ -86,13 +86,13 @@ impl Schedule {
     pub(crate) fn report(&self, runner: &Runner) {
         runner.table("Work");
         for (Kind::Job(name) | Kind::Other(name), count) in self.counts.lock().unwrap().iter() {
-            let counts = figure("verified", count.verified as f64).and("errors", count.errors as f64);
+            let counts = stat("verified", count.verified as f64).and("errors", count.errors as f64);
             runner.record(name, counts.target(at_most(0.0).required()));
         }
         let jobs_min = JOBS_PER_HOUR_MIN * self.duration.as_secs() / 3600;
         runner.record(
             "all jobs",
-            figure("verified", self.jobs() as f64).target(at_least(jobs_min as f64).required()),
+            stat("verified", self.jobs() as f64).target(at_least(jobs_min as f64).required()),
         );
     }
 }

@@ -25,7 +25,7 @@ use anyhow::{Context as _, Result, ensure};
 use dwcp_testkit::bench::corpus::{self, Versions};
 
 use crate::harness::measure::thread_cpu_s;
-use crate::runner::{Figures, Outcome, Runner, Scenario, at_least, figure, once, setting};
+use crate::runner::{Outcome, Runner, Scenario, Stats, at_least, once, setting, stat};
 
 /// Size and time of one method on one pair.
 #[derive(Debug, Clone, Default)]
@@ -60,20 +60,20 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
             decode_s: sum(label, "decode s"),
             note: String::new(),
         };
-        all = all.own(label, move || Ok(row.figures(plain)));
+        all = all.own(label, move || Ok(row.stats(plain)));
     }
     runner.run(all);
 
     runner.table("The whole set, including the objects without a baseline");
     for label in [SENT, LONG] {
         let share = (sum(label, "bytes") + singles_sent as f64) / (plain + singles_plain) as f64;
-        runner.record(label, figure("% saved", 100.0 - 100.0 * share).target(at_least(93.0)));
+        runner.record(label, stat("% saved", 100.0 - 100.0 * share).target(at_least(93.0)));
     }
     identical(runner, pairs.iter().max_by_key(|pair| pair.target.len()).context("there is no pair")?, level);
     runner.table("Two threads");
     // Small pairs finish too quickly to measure with two threads.
     for pair in pairs.iter().filter(|pair| pair.target.len() >= 20 << 20) {
-        runner.record(&pair.name, figure("speed / one thread", ours::two_thread_speedup(pair, level)?));
+        runner.record(&pair.name, stat("speed / one thread", ours::two_thread_speedup(pair, level)?));
     }
     Ok(())
 }
@@ -102,12 +102,12 @@ fn compare(pair: &Versions, level: u8) -> Scenario<'_> {
 }
 
 /// Checks that a method gives the same size in every round.
-fn repeated(pair: &Versions, method: impl Fn(&Versions) -> Result<Row>) -> impl FnMut() -> Result<Figures> {
+fn repeated(pair: &Versions, method: impl Fn(&Versions) -> Result<Row>) -> impl FnMut() -> Result<Stats> {
     let mut bytes = None;
     move || {
         let row = method(pair)?;
         ensure!(*bytes.get_or_insert(row.bytes) == row.bytes, "the output size is not deterministic");
-        Ok(row.figures(pair.target.len()))
+        Ok(row.stats(pair.target.len()))
     }
 }
 
@@ -115,7 +115,7 @@ fn repeated(pair: &Versions, method: impl Fn(&Versions) -> Result<Row>) -> impl 
 fn identical(runner: &Runner, pair: &Versions, level: u8) {
     let bytes = &pair.target[..pair.target.len().min(50_000_000)];
     let copies = Versions { name: pair.name.clone(), target: bytes.to_vec(), baseline: bytes.to_vec() };
-    let rate = |seconds: f64| Ok(figure("GB/s", bytes.len() as f64 * 1e-9 / seconds));
+    let rate = |seconds: f64| Ok(stat("GB/s", bytes.len() as f64 * 1e-9 / seconds));
     let compare = || {
         let start = thread_cpu_s()?;
         ensure!(black_box(&copies.target) == black_box(&copies.baseline), "copies differ");
@@ -130,9 +130,9 @@ fn identical(runner: &Runner, pair: &Versions, level: u8) {
 }
 
 impl Row {
-    fn figures(&self, plain: usize) -> Figures {
+    fn stats(&self, plain: usize) -> Stats {
         let megabytes = plain as f64 * 1e-6;
-        figure("bytes", self.bytes as f64)
+        stat("bytes", self.bytes as f64)
             .and("% saved", 100.0 - 100.0 * self.bytes as f64 / plain as f64)
             .and("encode s", self.encode_s)
             .and("cold s", self.encode_s + self.index_s)

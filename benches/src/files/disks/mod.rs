@@ -30,7 +30,7 @@ use self::data::Source;
 use self::nodes::{Ends, NodeOptions, Nodes};
 use crate::harness::measure::{in_mib, peak_resident_bytes};
 use crate::harness::rivals::rsync_daemon;
-use crate::runner::{Build, Runner, Scenario, at_least, at_most, figure, named, require};
+use crate::runner::{Build, Runner, Scenario, at_least, at_most, named, require, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     require(Need::NetworkNamespaces)?;
@@ -102,14 +102,14 @@ fn file(runner: &Runner, scratch: &Scratch, floor: f64) -> Result<()> {
         let home = scratch.child()?;
         let daemon = rsync_daemon(&ends.namespaces[1], &home)?;
         source.prepare()?;
-        Ok(figure("s", ends.time(daemon.client(&source.path, "").arg("--fsync"))?))
+        Ok(stat("s", ends.time(daemon.client(&source.path, "").arg("--fsync"))?))
     };
     let dwcp = |build: &Build| {
         let nodes = Nodes::start(build, scratch, &NodeOptions::default())?;
         source.prepare()?;
         let seconds = nodes.send(&source.path, "", &[])?;
         source.verify(&nodes.export())?;
-        Ok(figure("s", seconds))
+        Ok(stat("s", seconds))
     };
     let scenario =
         Scenario::new(format!("{} MiB", source.bytes >> 20)).rival("rsync --fsync", rsync).dwcp("dwcp", dwcp);
@@ -137,7 +137,7 @@ fn cost(
             source.verify(&nodes.export())?;
         }
         let [sender, receiver] = usage.cpu_s;
-        Ok(figure("CPU s", sender + receiver)
+        Ok(stat("CPU s", sender + receiver)
             .and("sender", sender)
             .and("receiver", receiver)
             .and("s", usage.wall_s))
@@ -154,7 +154,7 @@ fn peak(runner: &Runner, disk: &Scratch) -> Result<()> {
             nodes.measure(&source.path)?;
         }
         let [sender, receiver] = nodes.dataplanes().map(|pid| peak_resident_bytes(pid).map(in_mib));
-        Ok(figure("sender MiB", sender?)
+        Ok(stat("sender MiB", sender?)
             .target(at_most(256.0))
             .and("receiver MiB", receiver?)
             .target(at_most(256.0)))

@@ -13,7 +13,7 @@ use dwcp_testkit::{Need, Process};
 use super::data::Source;
 use super::nodes::{NodeOptions, Nodes, SIDES};
 use crate::runner::chart::{self, Panel};
-use crate::runner::{Build, Figures, Runner, figure, require};
+use crate::runner::{Build, Runner, Stats, require, stat};
 
 /// The samples and the CPU time of one side.
 struct Profile {
@@ -43,7 +43,7 @@ pub(crate) fn by_stage(runner: &Runner, disk: &Scratch) -> Result<()> {
             bars.push((stage.to_owned(), total * count as f64 / profile.samples.len() as f64));
         }
         let cores = total * 2.4e9 / GIB;
-        let stages = bars.iter().fold(Figures::default(), |all, (stage, seconds)| all.and(stage, *seconds));
+        let stages = bars.iter().fold(Stats::default(), |all, (stage, seconds)| all.and(stage, *seconds));
         runner.record(side, stages.and("cores for 2.4 GB/s", cores));
         let title = format!("{side} (projection: {cores:.1} cores for 2.4 GB/s)");
         panels.push(Panel { title, bars });
@@ -69,7 +69,7 @@ pub(crate) fn by_thread(runner: &Runner, memory: &Scratch) -> Result<()> {
             }
             let (thread, count) = counts.into_iter().max_by_key(|(_, count)| *count).context("no samples")?;
             let percent = 100.0 * f64::from(count) / profile.samples.len() as f64;
-            runner.record(&format!("{label}, {side}"), figure("%", percent).note(thread));
+            runner.record(&format!("{label}, {side}"), stat("%", percent).note(thread));
         }
     }
     Ok(())

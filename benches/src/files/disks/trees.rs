@@ -13,7 +13,7 @@ use dwcp_testkit::fuse::{Mock, Quirks};
 use super::nodes::{Ends, NodeOptions, Nodes};
 use crate::harness::link;
 use crate::harness::rivals::rsync_daemon;
-use crate::runner::{Build, Figures, Runner, Scenario, at_least, at_most, figure, once, setting};
+use crate::runner::{Build, Runner, Scenario, Stats, at_least, at_most, once, setting, stat};
 
 pub(crate) fn tree(runner: &Runner, scratch: &Scratch) -> Result<()> {
     let (source, _) = scratch.tree("source", files(), BYTES_MEAN)?;
@@ -27,7 +27,7 @@ pub(crate) fn tree(runner: &Runner, scratch: &Scratch) -> Result<()> {
         nix::unistd::sync();
         let flushed_s = first_s + started.elapsed().as_secs_f64();
         change()?;
-        Ok(figure("first s", first_s)
+        Ok(stat("first s", first_s)
             .and("flushed s", flushed_s)
             .and("1 % changed s", rsync.send(&source, &to, &[])?))
     };
@@ -37,7 +37,7 @@ pub(crate) fn tree(runner: &Runner, scratch: &Scratch) -> Result<()> {
         change()?;
         let changed_s = nodes.send(&source, &to, &["--skip-unchanged"])?;
         same_files(&source, &nodes.export().join(&to).join("source"), (0..files()).step_by(50))?;
-        let times = figure("first s", first_s).and("flushed s", first_s).and("1 % changed s", changed_s);
+        let times = stat("first s", first_s).and("flushed s", first_s).and("1 % changed s", changed_s);
         Ok(times.and("over itself / first", nodes.send(&source, &to, &[])? / first_s).target(at_most(1.5)))
     };
     let scenario = scenario(scratch, theirs, ours)
@@ -53,15 +53,15 @@ pub(crate) fn tree(runner: &Runner, scratch: &Scratch) -> Result<()> {
 pub(crate) fn rewrite(runner: &Runner, scratch: &Scratch) -> Result<()> {
     let (source, _) = scratch.tree("source", files(), BYTES_MEAN)?;
     let rsync = Rsync::start(scratch, Some(link::GIGABIT))?;
-    let twice = |send: &dyn Fn() -> Result<f64>| -> Result<Figures> {
+    let twice = |send: &dyn Fn() -> Result<f64>| -> Result<Stats> {
         let first_s = send()?;
         payload::rewrite_files(&source, 0..files())?;
-        Ok(figure("all changed s", send()?).and("first s", first_s))
+        Ok(stat("all changed s", send()?).and("first s", first_s))
     };
     let theirs = || twice(&|| rsync.send(&source, "", &[]));
     let ours = |nodes: &mut Nodes| {
-        let figures = twice(&|| nodes.send(&source, "", &[]))?;
-        same_files(&source, &nodes.export().join("source"), 0..files()).map(|()| figures)
+        let stats = twice(&|| nodes.send(&source, "", &[]))?;
+        same_files(&source, &nodes.export().join("source"), 0..files()).map(|()| stats)
     };
     runner
         .run(scenario(scratch, theirs, ours).speed("speed", "all changed s", "rsync").target(at_least(1.0)));
@@ -73,12 +73,12 @@ pub(crate) fn growth(runner: &Runner, scratch: &Scratch) -> Result<()> {
     let (many, _) = scratch.tree("many", 10 * files(), BYTES_MEAN)?;
     let rsync = Rsync::start(scratch, Some(link::GIGABIT))?;
     let times =
-        |few_s: f64, many_s: f64| figure("s", few_s).and("tenfold s", many_s).and("growth", many_s / few_s);
+        |few_s: f64, many_s: f64| stat("s", few_s).and("tenfold s", many_s).and("growth", many_s / few_s);
     let theirs = || Ok(times(rsync.send(&few, "", &[])?, rsync.send(&many, "", &[])?));
     let ours = |nodes: &mut Nodes| {
-        let figures = times(nodes.send(&few, "", &[])?, nodes.send(&many, "", &[])?);
+        let stats = times(nodes.send(&few, "", &[])?, nodes.send(&many, "", &[])?);
         same_files(&few, &nodes.export().join("few"), (0..files()).step_by(99))?;
-        same_files(&many, &nodes.export().join("many"), (0..10 * files()).step_by(99)).map(|()| figures)
+        same_files(&many, &nodes.export().join("many"), (0..10 * files()).step_by(99)).map(|()| stats)
     };
     let scenario = scenario(scratch, theirs, ours)
         .speed("speed", "s", "rsync")
@@ -99,7 +99,7 @@ pub(crate) fn slow_fsync(runner: &Runner, scratch: &Scratch) -> Result<()> {
     let theirs = once(|| {
         let rsync = Rsync::start(scratch, None)?;
         let _mock = mount(&rsync.daemon.directory)?;
-        Ok(figure("s", rsync.send(&large, "slow/", &["--fsync"])?))
+        Ok(stat("s", rsync.send(&large, "slow/", &["--fsync"])?))
     });
     let start = |build: &Build| {
         let nodes = Nodes::start(build, scratch, &NodeOptions::default())?;
@@ -111,7 +111,7 @@ pub(crate) fn slow_fsync(runner: &Runner, scratch: &Scratch) -> Result<()> {
         let large_s = nodes.send(&large, &to, &[])?;
         mock.assert_durable();
         same_files(&large, &nodes.export().join(to).join("140"), 0..500)?;
-        Ok(figure("s", large_s).and("time / files of 120 KB", large_s / small_s).target(at_most(2.0)))
+        Ok(stat("s", large_s).and("time / files of 120 KB", large_s / small_s).target(at_most(2.0)))
     };
     let scenario =
         Scenario::new("500 files of 140 KB").rival("rsync --fsync", theirs).dwcp_with("dwcp", start, ours);
@@ -121,8 +121,8 @@ pub(crate) fn slow_fsync(runner: &Runner, scratch: &Scratch) -> Result<()> {
 
 fn scenario<'a>(
     scratch: &'a Scratch,
-    rsync: impl FnMut() -> Result<Figures> + 'a,
-    dwcp: impl Fn(&mut Nodes) -> Result<Figures> + 'a,
+    rsync: impl FnMut() -> Result<Stats> + 'a,
+    dwcp: impl Fn(&mut Nodes) -> Result<Stats> + 'a,
 ) -> Scenario<'a> {
     let options = NodeOptions { link: Some(link::GIGABIT), ..NodeOptions::default() };
     let start = move |build: &Build| Nodes::start(build, scratch, &options);

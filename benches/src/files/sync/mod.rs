@@ -22,7 +22,7 @@ use dwcp_wan::Emulator;
 use crate::harness::link::{self, SECOND};
 use crate::harness::measure::{in_mib, run_command, same_trees, status_bytes, timed};
 use crate::harness::rivals::ssh_server;
-use crate::runner::{Build, Figures, Runner, Scenario, at_least, at_most, figure, setting, tool};
+use crate::runner::{Build, Runner, Scenario, Stats, at_least, at_most, setting, stat, tool};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     let scratch = Scratch::on_disk()?;
@@ -53,12 +53,12 @@ fn compare(runner: &Runner, label: &str, row: &Row, scratch: &Scratch) -> Result
             run_command(&mut cp(&source, &destination))?;
         }
         flush(&destination)?;
-        let figures = bench.time(&mut bench.command(build, &source, &destination)?)?;
+        let stats = bench.time(&mut bench.command(build, &source, &destination)?)?;
         let flush_s = timed(|| flush(&destination))?;
         same_trees(&source, &destination)?;
         // DWCP's copy is already durable when its command ends.
-        let durable_s = figures.value("s") + if build.is_some() { 0.0 } else { flush_s };
-        Ok(figures.and("s until durable", durable_s))
+        let durable_s = stats.value("s") + if build.is_some() { 0.0 } else { flush_s };
+        Ok(stats.and("s until durable", durable_s))
     };
     let scenario = against_rsync(label, &copy)
         .rounds(3)
@@ -86,13 +86,13 @@ fn memory(runner: &Runner, scratch: &Scratch) -> Result<()> {
             processes = processes.max(pids.len());
             sleep(Duration::from_millis(1));
         }
-        Ok(figure("MiB", in_mib(bytes)).target(at_most(40.0).goal(16.0)).and("processes", processes as f64))
+        Ok(stat("MiB", in_mib(bytes)).target(at_most(40.0).goal(16.0)).and("processes", processes as f64))
     }));
     Ok(())
 }
 
 /// For rsync, `copy` gets no build.
-fn against_rsync<'a>(name: &str, copy: &'a dyn Fn(Option<&Build>) -> Result<Figures>) -> Scenario<'a> {
+fn against_rsync<'a>(name: &str, copy: &'a dyn Fn(Option<&Build>) -> Result<Stats>) -> Scenario<'a> {
     Scenario::new(name).dwcp("dwcp", |build| copy(Some(build))).rival("rsync", || copy(None))
 }
 
@@ -160,10 +160,10 @@ impl Bench {
     }
 
     /// Runs a command at the near end of the route.
-    fn time(&self, command: &mut Command) -> Result<Figures> {
-        let Some((_, wan)) = &self.remote else { return Ok(figure("s", run_command(command)?)) };
+    fn time(&self, command: &mut Command) -> Result<Stats> {
+        let Some((_, wan)) = &self.remote else { return Ok(stat("s", run_command(command)?)) };
         let counted = link::count(wan, || wan.first().run(|| run_command(command)))?;
-        Ok(figure("s", counted.result)
+        Ok(stat("s", counted.result)
             .void(wan.snapshot().void())
             .and("MB on the wire", counted.wire_bytes as f64 / 1e6))
     }

@@ -26,11 +26,11 @@ pub(super) fn run(runner: &Runner, scratch: &Scratch) -> Result<()> {
             let far_before = server.sessions_cpu()?;
             let near_before = children_cpu()?;
             let per_gib = |cpu: Duration| cpu.as_secs_f64() * 1024.0 / large_mib() as f64;
-            let figures = bench
+            let stats = bench
                 .time(&mut command)?
                 .and("sender, CPU s per GiB", per_gib(children_cpu()? - near_before))
                 .and("receiver, CPU s per GiB", per_gib(server.sessions_cpu()? - far_before));
-            same(&source.join("file"), &to.join("file")).map(|()| figures)
+            same(&source.join("file"), &to.join("file")).map(|()| stats)
         };
         let scenario = Scenario::new(route.name)
             .dwcp("DWCP", |build| copy(bench.command(Some(build), source, to)?))

@@ -8,7 +8,7 @@ use dwcp_testkit::bench::{Scratch, Volume, payload};
 
 use super::{Bench, LAN, Route, WAN, against_rsync, cp};
 use crate::harness::measure::{run_command, same_trees};
-use crate::runner::{Build, Figures, Runner, setting};
+use crate::runner::{Build, Runner, Stats, setting};
 
 struct Row {
     name: &'static str,
@@ -49,7 +49,7 @@ pub(super) fn run(runner: &Runner) {
     }
 }
 
-fn measure(bench: &Bench, root: &Scratch, row: &Row, build: Option<&Build>) -> Result<Figures> {
+fn measure(bench: &Bench, root: &Scratch, row: &Row, build: Option<&Build>) -> Result<Stats> {
     let source = root.path().join("s");
     let destination = root.fresh("t")?;
     copy(root, "old", "t")?;
@@ -57,7 +57,7 @@ fn measure(bench: &Bench, root: &Scratch, row: &Row, build: Option<&Build>) -> R
     copy(root, "old", "warm")?;
     root.fresh("warm")?;
     let time = |from: &Path, to: &Path| bench.time(bench.command(build, from, to)?.args(row.options));
-    let figures = if row.options.contains(&"--write-devices") {
+    let stats = if row.options.contains(&"--write-devices") {
         let from = Volume::over(&source.join("image"))?;
         let to = Volume::over(&destination.join("image"))?;
         let before = to.written_bytes()?;
@@ -65,7 +65,7 @@ fn measure(bench: &Bench, root: &Scratch, row: &Row, build: Option<&Build>) -> R
     } else {
         time(&source, &destination)?
     };
-    same_trees(&source, &destination).map(|()| figures)
+    same_trees(&source, &destination).map(|()| stats)
 }
 
 fn renamed(root: &Scratch) -> Result<()> {

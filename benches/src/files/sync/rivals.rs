@@ -24,8 +24,8 @@ pub(super) fn run(runner: &Runner) {
             let to = scratch.path().join("to");
             let copy = |mut command: Command| {
                 scratch.fresh("to")?;
-                let figures = bench.time(&mut command)?;
-                same_trees(&source, &to).map(|()| figures)
+                let stats = bench.time(&mut command)?;
+                same_trees(&source, &to).map(|()| stats)
             };
             let scenario = Scenario::new(format!("{name}, {}", route.name))
                 .dwcp("dwcp", |build| copy(bench.command(Some(build), &source, &to)?))

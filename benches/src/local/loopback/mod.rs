@@ -13,7 +13,7 @@ use dwcp_testkit::data::random_bytes;
 use self::side::{Data, Side};
 use crate::harness::blocking_copy::{connections, ends, over_connection};
 use crate::harness::rivals;
-use crate::runner::{Figures, Runner, Scenario, at_least, setting};
+use crate::runner::{Runner, Scenario, Stats, at_least, setting};
 
 const LANES: &[usize] = &[1, 4, 8, 16];
 
@@ -53,7 +53,7 @@ fn with_engines<'a>(scenario: Scenario<'a>, data: Data<'a>, bytes: u64) -> Scena
 }
 
 /// Runs two engines, each on its own thread.
-fn engine(lanes: usize, data: Data<'_>, bytes: u64) -> Result<Figures> {
+fn engine(lanes: usize, data: Data<'_>, bytes: u64) -> Result<Stats> {
     let (near, far) = connections(lanes)?;
     ends(
         bytes,

@@ -16,7 +16,7 @@ use dwcp_abi::bpf::{
 };
 use dwcp_dataplane::bpf::tick_ns;
 
-use crate::runner::{Runner, Scenario, at_most, figure};
+use crate::runner::{Runner, Scenario, at_most, stat};
 
 const PORT: u16 = 7000;
 /// A peer's listening port. To classify a packet to this port, the program must also look up the address.
@@ -43,7 +43,7 @@ pub(crate) fn run(runner: &Runner, object: &Path) -> Result<()> {
             set(&mut ebpf.borrow_mut(), POLICY_STATE_MAP, 0, [row.uses, 1_u64])?;
             let ns = measure(&ebpf.borrow(), &row)?;
             least_ns = least_ns.min(ns);
-            Ok(figure("ns per packet", ns)
+            Ok(stat("ns per packet", ns)
                 .target(at_most(row.most).required())
                 .note(format!("minimum {least_ns}")))
         });

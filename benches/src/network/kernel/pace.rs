@@ -13,7 +13,7 @@ use dwcp_abi::bpf::{Class, ClassPolicy};
 use dwcp_dataplane::bpf::{Interfaces, Options, Policy, Programs, Selector};
 
 use crate::harness::link::{self, SECOND};
-use crate::runner::{Runner, Target, at_most, figure, setting};
+use crate::runner::{Runner, Target, at_most, setting, stat};
 
 pub(crate) fn run(runner: &Runner, object: &Path) -> Result<()> {
     let [near, far] = link::veth()?;
@@ -47,11 +47,10 @@ pub(crate) fn run(runner: &Runner, object: &Path) -> Result<()> {
         let bits = (received.load(Ordering::Relaxed) - bytes) as f64 * 8.0;
         let share = bits / start.elapsed().as_secs_f64() / rate as f64;
         let ms = followed.map_or(f64::NAN, |followed| followed.as_secs_f64() * 1000.0);
-        let figures =
-            figure("share", share).and("error", (share - 1.0).abs()).target(at_most(0.02).required());
+        let stats = stat("share", share).and("error", (share - 1.0).abs()).target(at_most(0.02).required());
         runner.record(
             &format!("{} Mbit/s", rate / 1_000_000),
-            figures.and("followed in ms", ms).target(REACTION_MS),
+            stats.and("followed in ms", ms).target(REACTION_MS),
         );
         before = rate;
     }

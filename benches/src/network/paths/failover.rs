@@ -7,10 +7,10 @@ use dwcp_wan::{BlackHole, Emulator};
 use super::Trial;
 use super::nodes::{Nodes, Paths, wait_until_done};
 use super::throughput::large_file;
-use crate::runner::{Build, Figures, figure};
+use crate::runner::{Build, Stats, stat};
 
 /// The pause in seconds after the first link starts to drop everything.
-pub(crate) fn cut_first_link(trial: &Trial<'_>, build: &Build, paths: Paths) -> Result<Figures> {
+pub(crate) fn cut_first_link(trial: &Trial<'_>, build: &Build, paths: Paths) -> Result<Stats> {
     let source = large_file(trial, trial.bytes_in(0, CUT_AFTER_S) + trial.bytes_in(1, 3 * CUT_AFTER_S))?;
     let nodes = Nodes::peers(trial, build, paths)?;
     let [first, second] = &nodes.network.links;
@@ -19,18 +19,18 @@ pub(crate) fn cut_first_link(trial: &Trial<'_>, build: &Build, paths: Paths) -> 
     first.set_black_hole(BlackHole::All);
     let pause = longest_pause(trial, second, || nodes.is_done(&job))?;
     let seconds = nodes.finish(&job, &source)?;
-    Ok(figure("pause s", pause.as_secs_f64()).note(format!("{seconds:.2} s, {}", nodes.network.summary())))
+    Ok(stat("pause s", pause.as_secs_f64()).note(format!("{seconds:.2} s, {}", nodes.network.summary())))
 }
 
 /// The bytes per second in both directions of a standby link, including headers, from the start of the nodes until
 /// the end of a transfer.
-pub(crate) fn standby_traffic(trial: &Trial<'_>, build: &Build) -> Result<Figures> {
+pub(crate) fn standby_traffic(trial: &Trial<'_>, build: &Build) -> Result<Stats> {
     let source = large_file(trial, trial.bytes_in(0, trial.options.seconds))?;
     let nodes = Nodes::peers(trial, build, Paths::Standby)?;
     let seconds = nodes.finish(&nodes.send(&source)?, &source)?;
     let standby = nodes.network.links[1].snapshot();
     let bytes = standby.there.bytes + standby.back.bytes;
-    Ok(figure("bytes/s", bytes as f64 / seconds))
+    Ok(stat("bytes/s", bytes as f64 / seconds))
 }
 
 /// Waits until the first link has carried [`CUT_AFTER_S`] of data.

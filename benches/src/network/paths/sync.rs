@@ -16,7 +16,7 @@ use super::nodes::wait_until_done;
 use super::throughput::large_file;
 use crate::harness::link::SECOND;
 use crate::harness::rivals::ssh_server;
-use crate::runner::{Build, Figures, figure, setting};
+use crate::runner::{Build, Stats, setting, stat};
 
 /// The congestion control of both hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,16 +30,16 @@ pub(crate) enum Hosts {
 }
 
 /// The time for a file of 20 MiB on these hosts.
-pub(crate) fn copy(trial: &Trial<'_>, build: &Build, hosts: Hosts) -> Result<Figures> {
+pub(crate) fn copy(trial: &Trial<'_>, build: &Build, hosts: Hosts) -> Result<Stats> {
     let source = large_file(trial, setting("DWCP_BENCH_MIB", 20) << 20)?;
     let mut run = SyncRun::start(trial, build, hosts, &source)?;
     let seconds = run.finish()?;
     let note = if run.command.messages().contains("BBR") { ", with a note about BBR" } else { "" };
-    Ok(figure("s", seconds).note(run.network.summary() + note))
+    Ok(stat("s", seconds).note(run.network.summary() + note))
 }
 
 /// The pause in seconds after the direct lanes start to lose everything, while ssh still works.
-pub(crate) fn cut_direct_lanes(trial: &Trial<'_>, build: &Build) -> Result<Figures> {
+pub(crate) fn cut_direct_lanes(trial: &Trial<'_>, build: &Build) -> Result<Stats> {
     let source = large_file(trial, trial.bytes_in(0, 2 * CUT_AFTER_S))?;
     let mut run = SyncRun::start(trial, build, Hosts::Cubic, &source)?;
     let [link, black_hole] = &run.network.links;
@@ -48,7 +48,7 @@ pub(crate) fn cut_direct_lanes(trial: &Trial<'_>, build: &Build) -> Result<Figur
     let pause = longest_pause(trial, link, || run.command.is_done())?;
     ensure!(black_hole.snapshot().there.outage > 0, "the command had no direct lanes");
     let seconds = run.finish()?;
-    Ok(figure("pause s", pause.as_secs_f64()).note(format!("{seconds:.2} s, {}", run.network.summary())))
+    Ok(stat("pause s", pause.as_secs_f64()).note(format!("{seconds:.2} s, {}", run.network.summary())))
 }
 
 /// One run of the command, with its own network and sshd.

@@ -17,7 +17,7 @@ use super::{Trial, failover};
 use crate::harness::blocking_copy;
 use crate::harness::dataplane::{Cipher, PairOptions};
 use crate::harness::pair::Pair;
-use crate::runner::{Build, Figures, Runner, Scenario, Target, at_least, at_most, require};
+use crate::runner::{Build, Runner, Scenario, Stats, Target, at_least, at_most, require};
 
 pub(crate) struct Row {
     pub(crate) name: &'static str,
@@ -29,8 +29,8 @@ pub(crate) struct Row {
 
 #[derive(Clone, Copy)]
 enum Method {
-    /// The target applies to the only figure of one run.
-    Alone(fn(&Trial<'_>, &Build) -> Result<Figures>),
+    /// The target applies to the only statistic of one run.
+    Alone(fn(&Trial<'_>, &Build) -> Result<Stats>),
     Mptcp,
     /// The speed on both paths against that on the first, with a source and the state of the second link.
     AgainstFirst(fn(&Trial<'_>) -> Result<PathBuf>, BlackHole),
@@ -40,7 +40,7 @@ enum Method {
     AgainstBbr(Hosts),
     /// The speed of a transfer of as many bytes as tuned iperf3 has delivered.
     AgainstIperf3,
-    /// This figure of an order, over that of a transfer of the same file.
+    /// This statistic of an order, over that of a transfer of the same file.
     AgainstTransfer(&'static str),
     /// The CPU time of an encrypted GiB on loopback, over that of the plain program, as in `bench file`.
     AgainstPlain,

@@ -14,32 +14,32 @@ use crate::harness::competing_flow::HEAD_START;
 use crate::harness::iperf3::Iperf3;
 use crate::harness::link::PAYLOAD_SHARE;
 use crate::harness::measure::{Cost, family_cpu_s};
-use crate::runner::{Build, Figures, figure, require};
+use crate::runner::{Build, Stats, require, stat};
 
 /// A transfer's goodput as a share of the rates of its paths.
-pub(crate) fn share(trial: &Trial<'_>, build: &Build, paths: Paths) -> Result<Figures> {
+pub(crate) fn share(trial: &Trial<'_>, build: &Build, paths: Paths) -> Result<Stats> {
     let bytes =
         if paths == Paths::Single { trial.bytes_in(0, trial.options.seconds) } else { bytes_of_both(trial) };
     let source = large_file(trial, bytes)?;
     let nodes = Nodes::peers(trial, build, paths)?;
     let seconds = nodes.finish(&nodes.send(&source)?, &source)?;
-    Ok(figure("share", trial.options.seconds as f64 / seconds).note(nodes.network.summary()))
+    Ok(stat("share", trial.options.seconds as f64 / seconds).note(nodes.network.summary()))
 }
 
-pub(crate) fn share_of_order(trial: &Trial<'_>, build: &Build) -> Result<Figures> {
+pub(crate) fn share_of_order(trial: &Trial<'_>, build: &Build) -> Result<Stats> {
     let source = large_file(trial, bytes_of_both(trial))?;
     let nodes = Nodes::members(trial, build, Paths::Addresses)?;
     let seconds = nodes.finish(&nodes.order("file")?, &source)?;
-    Ok(figure("share", trial.options.seconds as f64 / seconds).note(nodes.network.summary()))
+    Ok(stat("share", trial.options.seconds as f64 / seconds).note(nodes.network.summary()))
 }
 
-pub(crate) fn share_of_mptcp(trial: &Trial<'_>) -> Result<Figures> {
+pub(crate) fn share_of_mptcp(trial: &Trial<'_>) -> Result<Stats> {
     require(Need::Program("mptcpize"))?;
     let network = Network::start(&trial.links)?;
     network.enable_mptcp()?;
     let (bytes, seconds) = Iperf3::Multipath.run(&network.links[0], trial.options.seconds)?;
     let rate = trial.bytes_in(0, 1) + trial.bytes_in(1, 1);
-    Ok(figure("share", bytes as f64 / seconds / rate as f64).note(network.summary()))
+    Ok(stat("share", bytes as f64 / seconds / rate as f64).note(network.summary()))
 }
 
 /// Times a transfer. It also gets a path on the second link if a state is given for that link.
@@ -48,21 +48,21 @@ pub(crate) fn transfer(
     build: &Build,
     source: &Path,
     second_link: Option<BlackHole>,
-) -> Result<Figures> {
+) -> Result<Stats> {
     let nodes = Nodes::peers(trial, build, second_link.map_or(Paths::Single, |_| Paths::Addresses))?;
     nodes.network.links[1].set_black_hole(second_link.unwrap_or(BlackHole::Off));
-    Ok(figure("s", nodes.finish(&nodes.send(source)?, source)?).note(nodes.network.summary()))
+    Ok(stat("s", nodes.finish(&nodes.send(source)?, source)?).note(nodes.network.summary()))
 }
 
-pub(crate) fn tuned_iperf3(trial: &Trial<'_>, delivered: &Cell<Option<u64>>) -> Result<Figures> {
+pub(crate) fn tuned_iperf3(trial: &Trial<'_>, delivered: &Cell<Option<u64>>) -> Result<Stats> {
     let network = Network::start(&trial.links)?;
     let (bytes, seconds) = Iperf3::Tuned.run(&network.links[0], trial.options.seconds)?;
     delivered.set(Some(bytes));
-    Ok(figure("s", seconds).note(network.summary()))
+    Ok(stat("s", seconds).note(network.summary()))
 }
 
 /// The share of the first link that a transfer takes from a CUBIC flow.
-pub(crate) fn beside_cubic(trial: &Trial<'_>, build: &Build, paths: Paths) -> Result<Figures> {
+pub(crate) fn beside_cubic(trial: &Trial<'_>, build: &Build, paths: Paths) -> Result<Stats> {
     let seconds = 2 * trial.options.seconds;
     let source = large_file(trial, trial.bytes_in(0, seconds + 2 * HEAD_START.as_secs()))?;
     let nodes = Nodes::peers(trial, build, paths)?;
@@ -71,7 +71,7 @@ pub(crate) fn beside_cubic(trial: &Trial<'_>, build: &Build, paths: Paths) -> Re
     let (competing_bytes, competing_seconds) = Iperf3::Cubic.run(&nodes.network.links[0], seconds)?;
     ensure!(!nodes.is_done(&job)?, "the transfer ended before the competing flow");
     let capacity = trial.bytes_in(0, 1) as f64 * PAYLOAD_SHARE;
-    Ok(figure("share", 1.0 - competing_bytes as f64 / competing_seconds / capacity))
+    Ok(stat("share", 1.0 - competing_bytes as f64 / competing_seconds / capacity))
 }
 
 /// The time of a job between new members, and the CPU time of both.
@@ -79,7 +79,7 @@ pub(crate) fn cost(
     trial: &Trial<'_>,
     build: &Build,
     submit: fn(&Nodes<'_>, &Path) -> Result<Job>,
-) -> Result<Figures> {
+) -> Result<Stats> {
     let bytes = trial.bytes_in(0, trial.options.seconds);
     let source = large_file(trial, bytes)?;
     let nodes = Nodes::members(trial, build, Paths::Single)?;
@@ -90,7 +90,7 @@ pub(crate) fn cost(
     wait_until_done(trial, || nodes.is_done(&job))?;
     // The sender goes on to store a baseline while `finish` verifies the copy.
     let cpu_s = total_cpu_s() - before_s;
-    Ok(Cost { wall_s: nodes.finish(&job, &source)?, cpu_s }.figures(bytes))
+    Ok(Cost { wall_s: nodes.finish(&job, &source)?, cpu_s }.stats(bytes))
 }
 
 /// Creates an incompressible source, and prepares the memory for its copy.

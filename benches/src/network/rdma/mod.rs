@@ -14,7 +14,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use dwcp_testkit::Need;
 
-use crate::runner::{Runner, Scenario, at_least, figure, require, setting};
+use crate::runner::{Runner, Scenario, at_least, require, setting, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     if !Path::new("/sys/class/infiniband/rxe1").exists() {
@@ -27,10 +27,10 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     let bytes = setting("DWCP_BENCH_MIB", 64) << 20;
     // On an overloaded machine, perftest occasionally reports zero. Such a round has no ratio.
     let theirs = || {
-        perftest::megabytes_per_s(bytes).map(|rate| figure("MB/s", if rate > 0.0 { rate } else { f64::NAN }))
+        perftest::megabytes_per_s(bytes).map(|rate| stat("MB/s", if rate > 0.0 { rate } else { f64::NAN }))
     };
     let scenario = Scenario::new(format!("{} MiB", bytes >> 20))
-        .own("stream", || Ok(figure("MB/s", ours::megabytes_per_s(bytes)?)))
+        .own("stream", || Ok(stat("MB/s", ours::megabytes_per_s(bytes)?)))
         .rival("ib_write_bw", theirs);
     runner.run(
         scenario.rounds(5).warm_up().ratio("ratio", "MB/s", "ib_write_bw").target(at_least(0.7).required()),

@@ -17,7 +17,7 @@ use crate::harness::iperf3::Iperf3;
 use crate::harness::link::{self, resent_percent};
 use crate::harness::pair::Pair;
 use crate::runner::statistics::median;
-use crate::runner::{Build, Outcome, Runner, Scenario, at_least, concurrently, figure, require, setting};
+use crate::runner::{Build, Outcome, Runner, Scenario, at_least, concurrently, require, setting, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     link::require_emulator()?;
@@ -33,8 +33,8 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
 
     let ratios: Vec<f64> = outcomes.iter().filter_map(|outcome| outcome.valid("dwcp", "ratio")).collect();
     let reached = ratios.iter().filter(|&&ratio| ratio >= RATIO_MIN).count();
-    let share = figure("share at 0.9 of iperf3", reached as f64 / ratios.len() as f64)
-        .target(at_least(0.9).required());
+    let share =
+        stat("share at 0.9 of iperf3", reached as f64 / ratios.len() as f64).target(at_least(0.9).required());
     runner.table("The links with a valid result");
     runner.record(
         &format!("{} of {} links", ratios.len(), cases.len()),
@@ -69,9 +69,7 @@ fn compare(runner: &Runner, case: &Case) -> Outcome {
         let wan = Emulator::start(&case.link()?)?;
         let (bytes, seconds) = send(&wan)?;
         let share = bytes as f64 * 8.0 / seconds / case.rate_bits_per_s as f64;
-        Ok(figure("share", share)
-            .and("% resent", resent_percent(wan.first(), None)?)
-            .void(wan.stop()?.void()))
+        Ok(stat("share", share).and("% resent", resent_percent(wan.first(), None)?).void(wan.stop()?.void()))
     };
     let delivered = Cell::new(None);
     let iperf3 =

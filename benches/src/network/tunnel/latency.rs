@@ -12,8 +12,8 @@ use dwcp_wan::{Emulator, LinkSpec, Namespace};
 use crate::harness::dataplane::{BBR, PairOptions};
 use crate::harness::link;
 use crate::harness::pair::Pair;
-use crate::runner::statistics::latency_figures;
-use crate::runner::{Build, Figures, Runner, Scenario, at_most};
+use crate::runner::statistics::latency_stats;
+use crate::runner::{Build, Runner, Scenario, Stats, at_most};
 
 pub(crate) fn run(runner: &Runner, scratch: &Scratch, seconds: u64) -> Result<()> {
     link::require_emulator()?;
@@ -55,7 +55,7 @@ fn measure(
     route: Route,
     background: Background,
     seconds: u64,
-) -> Result<Figures> {
+) -> Result<Stats> {
     let emulator = Emulator::start(&LinkSpec::both_ways("rate=100mbit,delay=25ms")?)?;
     let (near, far) = (emulator.first(), emulator.second());
     let target = serve(far)?;
@@ -102,7 +102,7 @@ fn measure(
     let carried = emulator.snapshot().there.delivered_bytes - before;
     drop(pair);
     let share = carried as f64 / elapsed / RATE_BYTES_PER_S as f64;
-    Ok(latency_figures(&latencies_s, None).and("utilisation", share).void(emulator.stop()?.void()))
+    Ok(latency_stats(&latencies_s, None).and("utilisation", share).void(emulator.stop()?.void()))
 }
 
 /// Sends requests sequentially and returns their latencies in seconds.

@@ -15,8 +15,8 @@ use super::latency::connect;
 use crate::harness::dataplane::PairOptions;
 use crate::harness::link;
 use crate::harness::pair::Pair;
-use crate::runner::statistics::latency_figures;
-use crate::runner::{Build, Figures, Runner, Scenario, at_least, figure};
+use crate::runner::statistics::latency_stats;
+use crate::runner::{Build, Runner, Scenario, Stats, at_least, stat};
 
 /// The links, as each direction is written for `cargo xtask wan`.
 const LINKS: &str = "rate=500mbit,delay=75ms rate=200mbit,delay=50ms,loss=0.5%";
@@ -36,7 +36,7 @@ pub(crate) fn run(runner: &Runner, scratch: &Scratch, seconds: u64) -> Result<()
 }
 
 /// Uses a new link, and a tunnel between new nodes if there is a build. The latencies are those of a second connection.
-fn measure(build: Option<&Build>, scratch: &Scratch, spec: &str, seconds: u64) -> Result<Figures> {
+fn measure(build: Option<&Build>, scratch: &Scratch, spec: &str, seconds: u64) -> Result<Stats> {
     let bits_per_s = spec.parse::<Spec>()?.rate_bits_per_s.with_context(|| format!("{spec} needs a rate"))?;
     let bytes = bits_per_s / 8 * seconds;
     let emulator = link::emulate(spec)?;
@@ -60,9 +60,8 @@ fn measure(build: Option<&Build>, scratch: &Scratch, spec: &str, seconds: u64) -
     let echoes_s = echoes_s.map_err(|_| anyhow!("the echo client panicked"))??;
     drop(pair);
     let goodput = bytes as f64 * 8.0 / seconds?;
-    let figures =
-        figure("share", goodput / bits_per_s as f64).target(at_least(0.7)).and("Mbit/s", goodput / 1e6);
-    Ok(figures.join(latency_figures(&echoes_s, None)).void(emulator.stop()?.void()))
+    let stats = stat("share", goodput / bits_per_s as f64).target(at_least(0.7)).and("Mbit/s", goodput / 1e6);
+    Ok(stats.join(latency_stats(&echoes_s, None)).void(emulator.stop()?.void()))
 }
 
 /// Returns the near and the far socket of a new connection.

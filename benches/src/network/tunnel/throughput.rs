@@ -10,7 +10,7 @@ use dwcp_testkit::{Process, free_port, try_until};
 
 use crate::harness::dataplane::{Cipher, PairOptions};
 use crate::harness::pair::Pair;
-use crate::runner::{Build, Figures, Runner, Scenario, figure, setting, tool};
+use crate::runner::{Build, Runner, Scenario, Stats, setting, stat, tool};
 
 pub(crate) fn run(runner: &Runner, scratch: &Scratch) -> Result<()> {
     let bytes = setting("DWCP_BENCH_MIB", 1024).max(1) << 20;
@@ -45,7 +45,7 @@ fn socat(target: &str) -> Result<(Process, String)> {
 }
 
 /// Sends `bytes`, waits for the reply, and returns the rate in Gbit/s.
-fn copy(listen_address: &str, bytes: u64) -> Result<Figures> {
+fn copy(listen_address: &str, bytes: u64) -> Result<Stats> {
     let block = vec![5; 128 * 1024];
     let mut stream = try_until("the listener accepts", || TcpStream::connect(listen_address))?;
     let begun = Instant::now();
@@ -59,7 +59,7 @@ fn copy(listen_address: &str, bytes: u64) -> Result<Figures> {
     let mut reply = [0; 8];
     stream.read_exact(&mut reply)?;
     ensure!(u64::from_le_bytes(reply) == bytes, "{} bytes arrived", u64::from_le_bytes(reply));
-    Ok(figure("Gbit/s", bytes as f64 * 8e-9 / begun.elapsed().as_secs_f64()))
+    Ok(stat("Gbit/s", bytes as f64 * 8e-9 / begun.elapsed().as_secs_f64()))
 }
 
 /// Starts a server that reads until EOF and replies with the byte count.

@@ -29,9 +29,9 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         let runs = concurrently(&tools, 3, |_| 1, |tool| run::run(link, *tool, seconds));
         let runs = runs.into_iter().collect::<Result<Vec<_>>>()?;
         let scenario = Scenario::new(name)
-            .own("dwcp", || Ok(runs[0].figures()))
-            .rival("BBR", || Ok(runs[1].figures()))
-            .rival("CUBIC", || Ok(runs[2].figures()));
+            .own("dwcp", || Ok(runs[0].stats()))
+            .rival("BBR", || Ok(runs[1].stats()))
+            .rival("CUBIC", || Ok(runs[2].stats()));
         runner.run(scenario.ratio("speed", "Mbit/s", Scenario::RIVALS).ratio(
             "RTT / BBR",
             "median RTT ms",

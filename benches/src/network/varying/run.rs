@@ -17,7 +17,7 @@ use super::echo;
 use crate::harness::link::resent_percent;
 use crate::harness::pair::Pair;
 use crate::runner::statistics::median;
-use crate::runner::{Build, Figures, figure};
+use crate::runner::{Build, Stats, stat};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Tool<'a> {
@@ -36,8 +36,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    pub(crate) fn figures(&self) -> Figures {
-        figure("Mbit/s", self.goodput.iter().map(|&(_, rate)| rate).sum::<f64>() / self.goodput.len() as f64)
+    pub(crate) fn stats(&self) -> Stats {
+        stat("Mbit/s", self.goodput.iter().map(|&(_, rate)| rate).sum::<f64>() / self.goodput.len() as f64)
             .and("median RTT ms", median(self.rtts_ms.iter().map(|&(_, rtt_ms)| rtt_ms).collect()))
             .and("% resent", self.resent_percent)
             .void(self.void.clone())

@@ -25,7 +25,7 @@ use self::samples::Sample;
 use crate::harness::competing_flow::{CompetingFlow, HEAD_START, MEASURED_TIME, late_flow};
 use crate::harness::link::{self, Counted, FIRST, SECOND};
 use crate::harness::pair::Pair;
-use crate::runner::{Build, Figures, Runner, Scenario, at_least, setting};
+use crate::runner::{Build, Runner, Scenario, Stats, at_least, setting};
 
 /// A symmetric link with a buffer of one BDP.
 struct Link {
@@ -183,7 +183,7 @@ struct Bench {
 }
 
 impl Bench {
-    fn measure(&self, build: &Build, link: &Link, kind: Kind, tool: Tool) -> Result<Figures> {
+    fn measure(&self, build: &Build, link: &Link, kind: Kind, tool: Tool) -> Result<Stats> {
         let bytes = match kind {
             // These files are larger than what the link can carry in the time.
             Kind::Stream => link.bytes_per_s() * (self.seconds + 1),
@@ -213,7 +213,7 @@ impl Bench {
                 }
                 _ => ours::send(wan, &mut self.pair(build, wan, tool)?, source, bytes)?,
             };
-            Ok(samples::figures(link, &counted))
+            Ok(samples::stats(link, &counted))
         })
     }
 

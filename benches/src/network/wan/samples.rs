@@ -1,22 +1,22 @@
 //! Progress samples of a stream, and the rates derived from them in the same way for every tool.
 use super::Link;
 use crate::harness::link::{Counted, PAYLOAD_SHARE, SETTLED};
-use crate::runner::{Figures, at_most, figure};
+use crate::runner::{Stats, at_most, stat};
 
 /// Bytes received, and seconds since the start.
 pub(crate) type Sample = (u64, f64);
 
 /// Summarises a run. A stream has samples from its start to its end, and any other run has only its total.
-pub(super) fn figures(link: &Link, counted: &Counted<Vec<Sample>>) -> Figures {
+pub(super) fn stats(link: &Link, counted: &Counted<Vec<Sample>>) -> Stats {
     let samples = &counted.result;
     let bytes_per_s = link.bytes_per_s() as f64;
     let (bytes, seconds) = samples.last().copied().unwrap_or_default();
-    let mut figures = figure("share", bytes as f64 / seconds / bytes_per_s).and("s", seconds);
+    let mut stats = stat("share", bytes as f64 / seconds / bytes_per_s).and("s", seconds);
     let early = samples.iter().find(|(_, at_s)| *at_s >= SETTLED.as_secs_f64());
     if let Some((early_bytes, early_s)) = early.filter(|_| samples.len() > 1) {
         let share = (bytes - early_bytes) as f64 / (seconds - early_s) / bytes_per_s;
         let rtt_s = (2 * link.delay_ms + link.jitter_ms) as f64 / 1e3;
-        figures = figures
+        stats = stats
             .and("from 2 s", share)
             .and("efficiency", share / (PAYLOAD_SHARE * (1.0 - link.loss_percent / 100.0)))
             .and("90 % after s", ramp_up_s(samples).unwrap_or(f64::NAN))
@@ -24,7 +24,7 @@ pub(super) fn figures(link: &Link, counted: &Counted<Vec<Sample>>) -> Figures {
     }
     let settled = &counted.settled;
     let transmitting_ns = settled.bytes as f64 * 1e9 / bytes_per_s;
-    figures
+    stats
         .and("% resent", counted.resent_percent)
         .and("queue ms", settled.queue.mean_ns() as f64 / 1e6)
         .and("p95 ms", settled.queue.quantile_ns(0.95) as f64 / 1e6)

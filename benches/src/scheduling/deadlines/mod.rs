@@ -21,7 +21,7 @@ use self::set::{Links, Set};
 use self::trial::Outcome;
 use crate::harness::link;
 use crate::runner::{
-    Build, Figures, Runner, Scenario, Target, at_least, at_most, concurrently, figure, named, setting,
+    Build, Runner, Scenario, Stats, Target, at_least, at_most, concurrently, named, setting, stat,
 };
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
@@ -33,7 +33,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
 }
 
 /// Runs the sets of one row, several at a time, and prints each as it ends.
-fn run_sets(build: &Build, links: Links) -> Result<Figures> {
+fn run_sets(build: &Build, links: Links) -> Result<Stats> {
     link::require_emulator()?;
     let seeds: Vec<u64> =
         (setting("DWCP_BENCH_SEED", 1)..).take(setting("DWCP_BENCH_SETS", 24).max(1) as usize).collect();
@@ -46,7 +46,7 @@ fn run_sets(build: &Build, links: Links) -> Result<Figures> {
     let sets = sets.into_iter().collect::<Result<Vec<_>>>()?;
     let jobs = |counts: fn(&&Outcome) -> bool| sets.iter().flatten().filter(counts).count() as f64;
     let if_constant = |target: Target| (links == Links::Constant).then_some(target.required());
-    Ok(figure("met", jobs(|job| job.is_met))
+    Ok(stat("met", jobs(|job| job.is_met))
         .target(if_constant(at_least(MET_SHARE_MIN * jobs(|_| true))))
         .and("deadlines", jobs(|_| true))
         .and("sets met in full", sets.iter().filter(|set| set.iter().all(|job| job.is_met)).count() as f64)

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::network::{Network, Topology, elapsed_s, is_done, mbit_per_s, run_rows, verify};
 use super::traces;
-use crate::runner::{Figures, Runner, at_most, figure, setting};
+use crate::runner::{Runner, Stats, at_most, setting, stat};
 
 /// One of the three transfers.
 struct Job {
@@ -59,7 +59,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     })
 }
 
-fn send_all(network: &Network, sources: &[PathBuf], label: &str) -> Result<Figures> {
+fn send_all(network: &Network, sources: &[PathBuf], label: &str) -> Result<Stats> {
     let start = Instant::now();
     let mut submitted = Vec::new();
     let mut states = Vec::new();
@@ -96,13 +96,13 @@ fn send_all(network: &Network, sources: &[PathBuf], label: &str) -> Result<Figur
         }
     }
     JOBS.iter().zip(sources).try_for_each(|(job, source)| verify(&network.peers[job.peer], source))?;
-    let mut figures = figure("all", submitted.iter().filter_map(|job| job.end_s).fold(0.0, f64::max));
+    let mut stats = stat("all", submitted.iter().filter_map(|job| job.end_s).fold(0.0, f64::max));
     for (job, times) in JOBS.iter().zip(&submitted) {
         let due = job.is_urgent.then_some(at_most(times.at_s + DUE_IN_S));
-        figures = figures.and(job.name, times.end_s.unwrap_or(f64::NAN)).target(due);
+        stats = stats.and(job.name, times.end_s.unwrap_or(f64::NAN)).target(due);
     }
     states.dedup();
-    Ok(figures.note(states.join(" > ")))
+    Ok(stats.note(states.join(" > ")))
 }
 
 /// In the order of submission.

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::network::{Network, Topology, elapsed_s, is_done, mbit_per_s, run_rows, verify};
 use super::scores::{Sample, Scores};
 use super::traces::{self, NamedTrace};
-use crate::runner::{Figures, Runner, figure, setting};
+use crate::runner::{Runner, Stats, setting, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     runner.table("ETAs; the width and the errors are relative to the true remaining time");
@@ -80,10 +80,10 @@ fn send(network: &Network, source: &Path, label: &str) -> Result<Vec<Sample>> {
     Ok(samples)
 }
 
-fn score(transfers: &[Vec<Sample>]) -> Figures {
+fn score(transfers: &[Vec<Sample>]) -> Stats {
     let samples = transfers.concat();
     let Scores { available, coverage, late, width, eta, simple } = Scores::new(&samples);
-    figure("WAPE", eta.wape)
+    stat("WAPE", eta.wape)
         .and("median error", eta.median)
         .and("has ETA", available)
         .and("inside", coverage)

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::harness::full_node::FullNode;
 use crate::harness::link::{FIRST, SECOND};
-use crate::runner::{Build, Figures, Runner, Scenario, concurrently, setting};
+use crate::runner::{Build, Runner, Scenario, Stats, concurrently, setting};
 
 /// One row: its link and its nodes.
 pub(crate) struct Topology {
@@ -32,17 +32,13 @@ pub(crate) struct Network {
 
 impl Topology {
     /// Starts the link and the nodes, runs `work`, and stops them.
-    pub(crate) fn run(
-        &self,
-        build: &Build,
-        work: impl FnOnce(&Network) -> Result<Figures>,
-    ) -> Result<Figures> {
+    pub(crate) fn run(&self, build: &Build, work: impl FnOnce(&Network) -> Result<Stats>) -> Result<Stats> {
         let home = Scratch::new()?;
         let back = Spec { delay_ns: self.uplink.delay_ns, ..Spec::default() };
         let emulator =
             Emulator::start(&LinkSpec { there: self.uplink.clone(), back, ..LinkSpec::both_ways("")? })?;
-        let figures = work(&self.start_nodes(build, home.path(), &emulator)?)?;
-        Ok(figures.void(emulator.stop()?.void()))
+        let stats = work(&self.start_nodes(build, home.path(), &emulator)?)?;
+        Ok(stats.void(emulator.stop()?.void()))
     }
 
     fn start_nodes(&self, build: &Build, home: &Path, emulator: &Emulator) -> Result<Network> {
@@ -100,7 +96,7 @@ pub(crate) fn run_rows(
     runner: &Runner,
     mut rows: Vec<Topology>,
     sizes_s: &[u64],
-    measure: impl Fn(&Topology, &Build, &[PathBuf]) -> Result<Figures> + Sync,
+    measure: impl Fn(&Topology, &Build, &[PathBuf]) -> Result<Stats> + Sync,
 ) -> Result<()> {
     rows.retain(|row| runner.selects(&row.label));
     if rows.is_empty() {

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::network::{Network, Topology, elapsed_s, is_done, mbit_per_s, run_rows, verify};
 use super::scores::Sample;
-use crate::runner::{Figures, Runner, Target, at_most, figure};
+use crate::runner::{Runner, Stats, Target, at_most, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     runner.table("The ETA around a step, relative to the time left");
@@ -31,7 +31,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     })
 }
 
-fn send(network: &Network, source: &Path, step: Instant) -> Result<Figures> {
+fn send(network: &Network, source: &Path, step: Instant) -> Result<Stats> {
     let peer = &network.peers[0];
     let id = network.sender.submit(peer.name, source, 0)?;
     sleep(STEADY);
@@ -52,7 +52,7 @@ fn send(network: &Network, source: &Path, step: Instant) -> Result<Figures> {
     // The first ETA cannot foresee the step, so its width is compared with its own median.
     let steady = Sample::new(&steady, 0.0).eta.context("no ETA on the steady link")?;
     let halved = Sample::new(&halved, true_s).eta.context("no ETA after the step")?;
-    let width = figure("width after 20 s", (steady.high_s - steady.low_s) / steady.median_s).target(FLOOR);
+    let width = stat("width after 20 s", (steady.high_s - steady.low_s) / steady.median_s).target(FLOOR);
     Ok(width.and("error 10 s after the step", (halved.median_s - true_s).abs() / true_s).target(FLOOR))
 }
 

@@ -1,15 +1,15 @@
 //! The named results of one run, and their targets.
 use super::statistics::median;
 
-/// The cells of one row. The first figure is the main result, by which DWCP is compared with its last release.
+/// The cells of one row. The first statistic is the main result, by which DWCP is compared with its last release.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Figures {
-    pub(super) all: Vec<Figure>,
+pub(crate) struct Stats {
+    pub(super) all: Vec<Stat>,
     pub(super) notes: Vec<String>,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Figure {
+pub(super) struct Stat {
     pub(super) column: String,
     /// NaN if it was not measured.
     pub(super) value: f64,
@@ -18,7 +18,7 @@ pub(super) struct Figure {
     pub(super) target: Option<Target>,
 }
 
-/// The worst acceptable value of a figure. It applies only to the programs under test.
+/// The worst acceptable value of a statistic. It applies only to the programs under test.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Target {
     floor: f64,
@@ -28,8 +28,8 @@ pub(crate) struct Target {
 }
 
 /// Begins a row with its main result.
-pub(crate) fn figure(column: &str, value: f64) -> Figures {
-    Figures::default().and(column, value)
+pub(crate) fn stat(column: &str, value: f64) -> Stats {
+    Stats::default().and(column, value)
 }
 
 pub(crate) const fn at_least(floor: f64) -> Target {
@@ -40,15 +40,15 @@ pub(crate) const fn at_most(floor: f64) -> Target {
     Target { is_minimum: false, ..at_least(floor) }
 }
 
-impl Figures {
+impl Stats {
     pub(crate) fn and(mut self, column: &str, value: f64) -> Self {
-        self.all.push(Figure { column: column.to_owned(), value, is_void: false, target: None });
+        self.all.push(Stat { column: column.to_owned(), value, is_void: false, target: None });
         self
     }
 
-    /// Sets the target of the last figure.
+    /// Sets the target of the last statistic.
     pub(crate) fn target(mut self, target: impl Into<Option<Target>>) -> Self {
-        self.all.last_mut().expect("a target follows its figure").target = target.into();
+        self.all.last_mut().expect("a target follows its stat").target = target.into();
         self
     }
 
@@ -57,14 +57,14 @@ impl Figures {
         self
     }
 
-    /// If there is a reason, this marks the figures so far as void. Later ones hold even on an overloaded machine.
+    /// If there is a reason, this marks the statistics so far as void. Later ones hold even on an overloaded machine.
     pub(crate) fn void(mut self, reason: Option<String>) -> Self {
-        self.all.iter_mut().for_each(|figure| figure.is_void |= reason.is_some());
+        self.all.iter_mut().for_each(|stat| stat.is_void |= reason.is_some());
         self.notes.extend(reason);
         self
     }
 
-    /// Appends the figures and notes of `more`.
+    /// Appends the statistics and notes of `more`.
     pub(crate) fn join(mut self, more: Self) -> Self {
         self.all.extend(more.all);
         self.notes.extend(more.notes);
@@ -73,19 +73,18 @@ impl Figures {
 
     /// NaN if there is no such column.
     pub(crate) fn value(&self, column: &str) -> f64 {
-        self.find(column).map_or(f64::NAN, |figure| figure.value)
+        self.find(column).map_or(f64::NAN, |stat| stat.value)
     }
 
-    pub(super) fn find(&self, column: &str) -> Option<&Figure> {
-        self.all.iter().find(|figure| figure.column == column)
+    pub(super) fn find(&self, column: &str) -> Option<&Stat> {
+        self.all.iter().find(|stat| stat.column == column)
     }
 
-    /// The median of each figure, with the notes of the last round. Void rounds count only if no round is valid.
+    /// The median of each statistic, with the notes of the last round. Void rounds count only if no round is valid.
     pub(super) fn medians(rounds: &[Self]) -> Self {
         let mut medians = rounds.last().cloned().unwrap_or_default();
         for result in &mut medians.all {
-            let samples: Vec<&Figure> =
-                rounds.iter().filter_map(|round| round.find(&result.column)).collect();
+            let samples: Vec<&Stat> = rounds.iter().filter_map(|round| round.find(&result.column)).collect();
             result.is_void = samples.iter().all(|sample| sample.is_void);
             let counted = samples.iter().filter(|sample| sample.is_void == result.is_void);
             result.value =
@@ -95,7 +94,7 @@ impl Figures {
     }
 }
 
-impl Figure {
+impl Stat {
     pub(super) fn misses_required_target(&self) -> bool {
         !self.is_void && self.target.is_some_and(|target| target.is_required && !target.is_met_by(self.value))
     }
