@@ -3,7 +3,7 @@ use super::*;
 use crate::source::source_file::{SmallRead, read_small_file};
 use dwcp_sys::shm::SharedMemory;
 use dwcp_testkit::mount::Mount;
-use dwcp_testkit::{Need, require};
+use dwcp_testkit::{Need, require, until};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC};
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -92,6 +92,8 @@ fn a_store_through_a_mapping_is_detected_even_if_the_writer_is_gone() {
 fn a_file_without_writers_is_not_read_again() {
     let (memory, file) = mapped(1 << 20);
     drop(memory);
+    // A child that another test has just forked keeps the descriptor until it executes its program.
+    until("the last writer to close the file", || lease::has_writer(&file) == Ok(false));
     let version = OpenedVersion::new(&file, FileStamp::of_file(&file).unwrap());
     assert_eq!(version.check_with(&file, || panic!("a second read")), FinalCheck::Unchanged);
 }
