@@ -269,6 +269,7 @@ mod tests {
         let (_, _) = keyring.issue(request(), NOW).unwrap();
         let almost = NOW + KEY_AGE_MS_MAX - 1000;
         let (last, _) = keyring.issue(request(), almost).unwrap();
+        assert_eq!(keyring.keys().len(), 1);
         let (first, _) = keyring.issue(request(), NOW + KEY_AGE_MS_MAX).unwrap();
         let signs: Vec<bool> = keyring.keys().iter().map(|key| key.signs).collect();
         assert_eq!(signs, [true, false]);

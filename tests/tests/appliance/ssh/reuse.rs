@@ -45,6 +45,12 @@ fn a_moved_tree_keeps_its_inodes() {
 }
 
 #[test]
+fn a_move_inside_a_subdirectory_keeps_the_inode() {
+    run("tree s/a; seed; mv s/a/large1 s/a/moved; stat -c %i t/a/large1 > inode
+         push --delete; same; stat -c %i t/a/moved | diff inode -");
+}
+
+#[test]
 fn a_moved_tree_needs_no_space_and_a_full_disk_loses_nothing() {
     run_with_mounts(
         "mkdir t; mount -t tmpfs -o size=3500k disk t; tree s/old; seed; mv s/old s/new

@@ -6,7 +6,7 @@ use std::path::Path;
 use dwcp_testkit::mount::{Mount, in_private_namespace};
 use dwcp_testkit::{Need, require};
 
-use super::{JobFiles, JobRoot, Mismatch, MountTable, Pin, Role, encode_pins};
+use super::{JobFiles, JobRoot, Mismatch, MountTable, Pin, Role, Storing, encode_pins};
 
 fn pin_source(path: &Path) -> Pin {
     let root = JobRoot::local(path.as_os_str().as_bytes(), Role::Source);
@@ -83,4 +83,44 @@ fn an_unmount_is_a_mismatch_even_without_proc() {
         verify(&pin)
     });
     assert!(matches!(verdict, Err(Mismatch::Location)));
+}
+
+#[test]
+fn a_source_that_was_removed_keeps_its_pin_against_a_new_directory() {
+    let space = tempfile::tempdir().unwrap();
+    let source = space.path().join("source");
+    let roots = [JobRoot::local(source.as_os_str().as_bytes(), Role::Source)];
+    let files = JobFiles::local(space.path(), 1);
+    let attempt = || files.pin(&roots, &MountTable::read().unwrap(), Storing::Synced).unwrap().pins;
+    fs::create_dir(&source).unwrap();
+    let first = attempt();
+    assert!(first[0].is_some());
+    fs::remove_dir(&source).unwrap();
+    assert_eq!(attempt(), first);
+}
+
+#[test]
+fn a_mount_below_the_root_is_missing_if_it_was_replaced_or_moved() {
+    if !require(&[Need::Mounts]) {
+        return;
+    }
+    let space = tempfile::tempdir().unwrap();
+    let path = |name: &str| space.path().join(name);
+    let root = JobRoot::local(path("source").as_os_str().as_bytes(), Role::Source);
+    for name in ["source", "full", "empty"] {
+        fs::create_dir(path(name)).unwrap();
+    }
+    let original = Mount::bind(&path("full"), path("source/disk"));
+    let pin = pin_source(&path("source"));
+    drop(original);
+    for (disk, point, missing) in
+        [("empty", "source/disk", 1), ("full", "source/other", 1), ("full", "source/disk", 0)]
+    {
+        let _mount = Mount::bind(&path(disk), path(point));
+        assert_eq!(
+            pin.verify(&root, &MountTable::read().unwrap()).unwrap().len(),
+            missing,
+            "{disk} at {point}"
+        );
+    }
 }

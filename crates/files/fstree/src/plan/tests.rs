@@ -114,3 +114,20 @@ fn a_move_deletes_only_in_the_pass_before_it_copies() {
     assert!(policies(deleting).deletion.extraneous);
     assert!(!policies(deleting).update.creates);
 }
+
+#[test]
+fn an_order_cannot_be_a_dry_run_or_a_stream() {
+    for tree in [TreeOptions::DRY_RUN, TreeOptions::STREAM] {
+        let plan = Plan::resolve(&request(tree, &[]), &jobs()[1], Rights::Operator, ROOT);
+        assert_eq!(plan.unwrap_err().code(), ErrorCode::Forbidden, "{tree:?}");
+    }
+}
+
+#[test]
+fn a_dry_run_ignores_the_destination_if_the_peer_may_not_read_it() {
+    for may_read in [false, true] {
+        let rights = Rights::Export { may_read, is_privileged: false };
+        let plan = Plan::resolve(&request(TreeOptions::DRY_RUN, &[]), &jobs()[0], rights, ROOT).unwrap();
+        assert_eq!(plan.is_blind(), !may_read);
+    }
+}

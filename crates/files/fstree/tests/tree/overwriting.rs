@@ -41,6 +41,18 @@ fn a_backup_and_an_entry_of_its_name_both_survive_in_any_order() {
 }
 
 #[test]
+fn a_backup_with_a_repeated_suffix_survives_a_later_backup() {
+    let space = Space::new();
+    space.put("from/old/file", "sent");
+    space.put("from/file", "new");
+    space.put("to/file", "replaced");
+    space.put("to/file~", "deleted");
+    assert_eq!(send(&space, backing_up_inside(&space, "old")).failures, []);
+    let contents = ["to/old/file", "to/old/file~", "to/old/file~~"].map(|name| space.read(name));
+    assert_eq!(contents, ["sent", "replaced", "deleted"]);
+}
+
+#[test]
 fn the_backup_of_a_deleted_file_spares_an_entry_and_another_backup() {
     let space = Space::new();
     space.put("from/notes~", "new");

@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::site::digest;
 use super::world::{HUB, PATH, World};
-use crate::order::{Location, OrderId, ReleasePlan, Restored};
+use crate::order::{Atomic, Location, OrderId, ReleasePlan, Restored};
 use crate::release::{Catalog, Event, HaltCause, Origin, Record, Refusal, Stored, Trees, Trigger};
 use crate::rollout::Step;
 
@@ -358,4 +358,29 @@ fn mutated_records_cause_no_panic() {
         assert!(world.verdicts().len() <= 3);
     }
     assert!((100..1900).contains(&accepted), "{accepted}");
+}
+
+#[test]
+fn a_rollback_follows_the_latest_release_and_waits_for_no_site() {
+    let mut world = world(2);
+    let mut first = world.order("all", 1, waves(&[]));
+    first.options.atomic = Some(Atomic { ready_percent: 100, reverts: None });
+    world.submit(first);
+    world.settle();
+    world.release("0000", 2, ReleasePlan { auto_repair: true, ..waves(&[]) });
+    let group = world.group("0000").unwrap();
+    let target = world.catalog.previous(group).unwrap();
+    let order = world.catalog.rollback_order(group, &target).unwrap();
+    assert_eq!(order.selector(), Some("0000"));
+    assert_eq!(order.options.atomic, Some(Atomic::default()));
+    assert!(order.options.release.auto_repair);
+}
+
+#[test]
+fn a_candidate_can_be_promoted_to_its_last_wave_before_it_arrives_but_no_further() {
+    let mut world = world(2);
+    world.release("all", 1, waves(&[]));
+    world.submit(world.order("all", 2, waves(&[50, 100])));
+    assert_eq!(world.apply("all", Event::Promote), Ok(()));
+    assert_eq!(world.apply("all", Event::Promote), Err(Refusal::NotArrived));
 }
