@@ -5,8 +5,7 @@ use std::{ffi::OsString, path::Path, time::Instant};
 use anyhow::{Context as _, Result};
 
 use crate::{
-    Outcome,
-    build::{self, Profile},
+    Outcome, build,
     released::RELEASES,
     setup::{self, Group},
     shell, suggest,
@@ -30,7 +29,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     setup::prepare(&[Group::Bench]);
     // The benchmarks take all programs from this directory if it is given. Only `kernel` needs the eBPF object too.
     if std::env::var_os("DWCP_BENCH_PROGRAMS").is_none() || chosen.iter().any(|(name, _)| *name == "kernel") {
-        build::optimised(Profile::Release)?;
+        build::optimised()?;
     }
     build(&[PROGRAM])?;
     let reference = reference();
@@ -38,7 +37,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     for (name, words) in chosen {
         println!("==> bench {name}");
         let started = Instant::now();
-        let mut command = shell::command(Profile::Release.directory().join(PROGRAM));
+        let mut command = shell::command(build::release_directory().join(PROGRAM));
         if let Err(error) = shell::run(command.arg(name).args(words).env(REFERENCE, &reference)) {
             println!("bench {name}: {error:#}");
             failed.push(name);

@@ -14,8 +14,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let started = Instant::now();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let directory = match words[..] {
-        [] => optimised(Profile::Release)?,
-        ["--trainer"] => with_trainer(Profile::Release)?,
+        [] => optimised()?,
+        ["--trainer"] => with_trainer()?,
         ["--released", version] => match released::find(version) {
             Ok(release) => release.programs("release")?,
             Err(message) => {
@@ -33,56 +33,38 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     Ok(Outcome::Done)
 }
 
-/// A Cargo profile for programs that people run. `Cargo.toml` explains the settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Profile {
-    /// For `install` and the benchmarks.
-    Release,
-    /// For `dist`.
-    Lto,
-}
-
-impl Profile {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Release => "release",
-            Self::Lto => "lto",
-        }
-    }
-
-    /// The directory in which cargo puts the programs.
-    pub(crate) fn directory(self) -> PathBuf {
-        shell::target().join(self.name())
-    }
+/// The directory in which cargo puts the programs that people run.
+pub(crate) fn release_directory() -> PathBuf {
+    shell::target().join("release")
 }
 
 /// Builds the node's programs and the eBPF object, and returns their directory.
 ///
 /// # Errors
 /// A build fails. A missing eBPF toolchain is printed and is not an error.
-pub(crate) fn optimised(profile: Profile) -> Result<PathBuf> {
-    let mut cargo = shell::cargo(["build", "--profile", profile.name()]);
+pub(crate) fn optimised() -> Result<PathBuf> {
+    let mut cargo = shell::cargo(["build", "--release"]);
     cargo.args(PACKAGES.iter().flat_map(|package| ["--package", package]));
     // A label of `dwcp_build_info`. If the query fails, the metric reports it as unknown.
     let compiler = shell::try_output(shell::command("rustc").arg("--version"));
     cargo.envs(compiler.map(|version| ("DWCP_RUSTC", version.trim().to_owned())));
     shell::run(&mut cargo)?;
-    match ebpf::build(profile.name())? {
+    match ebpf::build("release")? {
         Built::Object(object) => println!("build: eBPF programs {}", object.display()),
         Built::Impossible(reason) => println!(
             "build: no eBPF programs: {reason}; everything else works, and `cargo xtask setup --for ebpf` adds them"
         ),
     }
-    Ok(profile.directory())
+    Ok(release_directory())
 }
 
 /// Like [`optimised`], and also builds the trainer.
 ///
 /// # Errors
 /// As for [`optimised`].
-pub(crate) fn with_trainer(profile: Profile) -> Result<PathBuf> {
-    let directory = optimised(profile)?;
-    shell::run(trainer("build").args(["--profile", profile.name()]))?;
+pub(crate) fn with_trainer() -> Result<PathBuf> {
+    let directory = optimised()?;
+    shell::run(trainer("build").arg("--release"))?;
     Ok(directory)
 }
 

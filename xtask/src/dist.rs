@@ -1,4 +1,4 @@
-//! `dist`: builds the [tarball](crate::tarball) and a Debian package of a fully optimised build. `install` fills a staging
+//! `dist`: builds the [tarball](crate::tarball) and a Debian package of a release build. `install` fills a staging
 //! root and dpkg-deb packs it. The maintainer scripts are in this file. Nothing is published.
 use std::{
     fs,
@@ -8,8 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
-use crate::build::{self, Profile};
-use crate::{Outcome, install, linkage, package_version, remote, shell, tarball};
+use crate::{Outcome, build, install, linkage, package_version, remote, shell, tarball};
 
 /// Entry point of the command.
 ///
@@ -18,21 +17,28 @@ use crate::{Outcome, install, linkage, package_version, remote, shell, tarball};
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     match arguments {
         [] => {}
-        [only] if only == "--remote-only" => return remote::build(&Profile::Release.directory()),
+        [only] if only == "--remote-only" => return remote::build(&build::release_directory()),
         _ => {
             eprintln!("xtask dist: unknown arguments '{}'; it takes only --remote-only", arguments.join(" "));
             return Ok(Outcome::Usage);
         }
     }
-    let built = build::with_trainer(Profile::Lto)?;
+    let built = build::with_trainer()?;
+    let outcome = pack_with_remote_programs(&built);
+    // `install` does not rebuild these programs, so after a change of the code it would copy outdated ones.
+    remote::remove(&built)?;
+    outcome
+}
+
+fn pack_with_remote_programs(built: &Path) -> Result<Outcome> {
     let directory = shell::target().join("dist");
-    let outcome = remote::build(&built)?;
-    println!("dist: {}", tarball::pack(&built, &directory)?.display());
+    let outcome = remote::build(built)?;
+    println!("dist: {}", tarball::pack(built, &directory)?.display());
     if shell::find("dpkg-deb").is_none() {
         println!("dist: the Debian package is skipped: this system has no dpkg-deb");
         return Ok(Outcome::Skipped);
     }
-    println!("dist: {}", package(&built, &directory, "xz")?.display());
+    println!("dist: {}", package(built, &directory, "xz")?.display());
     Ok(outcome)
 }
 

@@ -15,12 +15,10 @@ use crate::{Outcome, ebpf::Toolchain, shell};
 pub(crate) fn build(directory: &Path) -> Result<Outcome> {
     let mut outcome = Outcome::Done;
     fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
+    // The program of an earlier build must not be shipped.
+    remove(directory)?;
     for (architecture, name) in PROGRAMS {
         let shipped = directory.join(name);
-        // The program of an earlier build must not be shipped.
-        if shipped.exists() {
-            fs::remove_file(&shipped).with_context(|| shipped.display().to_string())?;
-        }
         let Some(built) = build_one(architecture, PROFILE)? else {
             println!("dist: {name} is skipped: no toolchain; `cargo xtask setup --for all` installs it");
             outcome = Outcome::Skipped;
@@ -30,6 +28,17 @@ pub(crate) fn build(directory: &Path) -> Result<Outcome> {
         println!("dist: {} ({:.1} MB)", shipped.display(), bytes as f64 / 1e6);
     }
     Ok(outcome)
+}
+
+/// Removes the programs from `directory`.
+///
+/// # Errors
+/// A file cannot be removed.
+pub(crate) fn remove(directory: &Path) -> Result<()> {
+    for program in PROGRAMS.iter().map(|(_, name)| directory.join(name)).filter(|path| path.exists()) {
+        fs::remove_file(&program).with_context(|| program.display().to_string())?;
+    }
+    Ok(())
 }
 
 /// Builds the static program for one architecture. Returns `None` if this machine lacks the toolchain.

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use manifest::{Content, Item, Layout};
 
-use crate::build::{self, Profile, TRAINER};
+use crate::build::{self, TRAINER};
 use crate::{Outcome, dashboards, shell, suggest};
 
 /// Entry point of the command.
@@ -119,9 +119,9 @@ pub(crate) fn stage_tarball(top: &Path, built: &Path) -> Result<()> {
 
 fn build_and_install(request: &Request) -> Result<()> {
     let built = if request.includes_trainer() {
-        build::with_trainer(Profile::Release)?
+        build::with_trainer()?
     } else {
-        let built = build::optimised(Profile::Release)?;
+        let built = build::optimised()?;
         println!("install: {TRAINER} is omitted; only `dwcp ml retrain` needs it, and --trainer adds it");
         built
     };
