@@ -78,7 +78,7 @@ impl Table {
         let rows = self.rows.iter().map(|row| {
             let stats: Value = row.stats().iter().map(|stat| (&stat.column, stat.value)).collect();
             let is_void = row.stats().iter().any(|stat| stat.is_void);
-            json!({"label": row.label(), "figures": stats, "void": is_void, "notes": row.notes()})
+            json!({"label": row.label(), "stats": stats, "void": is_void, "notes": row.notes()})
         });
         json!({"title": self.title, "rows": rows.collect::<Value>()})
     }
