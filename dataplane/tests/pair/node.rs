@@ -251,6 +251,8 @@ impl Node {
     /// Enables deltas, and limits the rate so that they are worthwhile and every sent file is stored.
     pub(crate) fn enable_deltas(&mut self) {
         self.transport.deltas = true;
+        // After half of this time, a sender stops waiting for a signature, and sends the data instead.
+        self.transport.connect_timeout_ms = 60_000;
         self.transport.pacing_bytes_per_s = dwcp_compression::FAST_PATH_BYTES_PER_S - 1;
     }
 
