@@ -73,6 +73,15 @@ pub fn run_with_stalled_lane(seed: u64) -> Summary {
     world::World::with_scenario(seed, Scenario::with_stalled_lane).run()
 }
 
+/// Sends one large file over four lanes. Three of them stall for two minutes, and the fourth may be on standby.
+///
+/// # Panics
+/// As [`run`].
+#[must_use]
+pub fn run_with_one_working_lane(seed: u64) -> Summary {
+    world::World::with_scenario(seed, Scenario::with_one_working_lane).run()
+}
+
 /// Sends one large file over four lanes. All lanes stall midway, and dialling fails for a while.
 ///
 /// # Panics

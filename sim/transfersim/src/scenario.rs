@@ -56,6 +56,8 @@ pub(super) struct Scenario {
     pub(super) jobs: usize,
     /// When one lane stalls for half a minute, in addition to any random faults.
     pub(super) stall: Option<Time>,
+    /// When all lanes but one stall, and rate control puts most lanes on standby.
+    pub(super) stall_with_standby: Option<Time>,
     /// When all lanes stall, and for how long dialling fails.
     pub(super) outage: Option<(Time, Time)>,
     /// The node whose storage freezes, and the period.
@@ -134,6 +136,7 @@ impl Scenario {
             hostile,
             jobs: rng.between(1, 4) as usize,
             stall: None,
+            stall_with_standby: None,
             outage: None,
             disk_freeze: None,
             crash_at: None,
@@ -163,6 +166,12 @@ impl Scenario {
     /// One lane stalls, and there are no other faults.
     pub(super) fn with_stalled_lane(rng: &mut Rng) -> Self {
         Self { stall: Some(rng.between(1000, 2700) * MS), ..Self::fault_free() }
+    }
+
+    /// Only one lane keeps working. In half of the runs, the others stall before the normal task time is known.
+    pub(super) fn with_one_working_lane(rng: &mut Rng) -> Self {
+        let stall_ms = if rng.chance(500) { 0 } else { rng.between(1000, 2000) };
+        Self { stall_with_standby: Some(stall_ms * MS), ..Self::fault_free() }
     }
 
     /// The whole link is down for a while.
@@ -216,6 +225,7 @@ impl Scenario {
             hostile: false,
             jobs: 1,
             stall: None,
+            stall_with_standby: None,
             outage: None,
             disk_freeze: None,
             crash_at: None,

@@ -117,6 +117,9 @@ impl World {
         if let Some(at) = self.scenario.stall {
             self.at(at, Event::Stall);
         }
+        if let Some(at) = self.scenario.stall_with_standby {
+            self.at(at, Event::StallWithStandby);
+        }
         if let Some((link, during)) = self.scenario.cut.clone() {
             self.at(during.start, Event::Cut { link });
         }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
-use dwcp_engine::{Hash, JobKey, Time};
+use dwcp_engine::{Hash, Input, JobKey, Time};
 
 use self::control::Job;
 use self::hostile::Hostile;
@@ -72,6 +72,7 @@ pub(super) enum Event {
     Down { connection: usize, side: usize },
     Kill { connection: usize },
     Stall,
+    StallWithStandby,
     Outage { length: Time },
     Cut { link: usize },
     Dialled { node: usize, number: u64 },
@@ -224,6 +225,7 @@ impl World {
             Event::Down { connection, side } => self.down(connection, side),
             Event::Kill { connection } => self.kill(connection, 500 * MS),
             Event::Stall => self.stall(),
+            Event::StallWithStandby => self.stall_with_standby(),
             Event::Outage { length } => self.outage(length),
             Event::Cut { link } => self.cut(link),
             Event::Dialled { node, number } => self.dialled(node, number),
@@ -307,6 +309,29 @@ impl World {
         let alive = self.connections_alive();
         let connection = self.rng.pick(&alive);
         self.stall_direction(connection, 25..=30);
+    }
+
+    /// Stalls all lanes but one as soon as they exist, and imitates rate control, which takes the path for a slow one.
+    fn stall_with_standby(&mut self) {
+        let alive = self.connections_alive();
+        if alive.len() < usize::from(self.scenario.streams) {
+            return self.after(100 * MS, Event::StallWithStandby);
+        }
+        let working = self.rng.pick(&alive);
+        for connection in alive.into_iter().filter(|&connection| connection != working) {
+            self.stall_direction(connection, 120..=120);
+        }
+        let lanes = self.rng.between(1, 2) as u16;
+        let bytes_per_s = self.rng.pick(&[None, Some(1000)]);
+        let rtt_ns = 2 * self.scenario.delay;
+        for side in 0..2 {
+            let end = self.connections[working].ends[side];
+            let path = self.end_lane(working, side).expect("the connection is alive").ticket.path;
+            let engine = &mut self.nodes[end.node].workers[end.worker].engine;
+            engine.handle(self.now, Input::PathLanes { path, lanes, window_bytes: 0 });
+            engine.handle(self.now, Input::PathRate { path, bytes_per_s, rtt_ns });
+            self.wake(end.node, end.worker);
+        }
     }
 
     /// Stalls every lane, and makes dialling fail for `length`.

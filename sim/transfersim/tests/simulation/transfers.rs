@@ -99,6 +99,18 @@ fn a_stalled_lane_does_not_delay_the_job() {
     }
 }
 
+/// Over one lane and at the collapsed rate, the job needs under a minute. The kernel's timeout takes two minutes.
+#[test]
+fn a_lane_on_standby_takes_over_from_stalled_lanes() {
+    let is_slow = |&seed: &u64| {
+        let summary = sim::run_with_one_working_lane(seed);
+        assert_eq!(summary.done, 1, "seed {seed}");
+        summary.jobs_ended > 60_000_000_000
+    };
+    let slow: Vec<u64> = (0..40).filter(is_slow).collect();
+    assert!(slow.is_empty(), "these seeds waited for a timeout: {slow:?}");
+}
+
 #[test]
 fn a_job_survives_an_outage_of_minutes() {
     for seed in 0..30 {

@@ -56,7 +56,7 @@ impl Engine {
         if core::mem::replace(&mut lane.silent, false) {
             let peer = lane.peer;
             self.cx.send_next(id);
-            self.cx.mark_idle(id);
+            self.send.update_standby_lanes(&mut self.cx, peer);
             self.send.pump(&mut self.cx, peer);
         }
     }

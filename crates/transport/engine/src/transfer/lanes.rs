@@ -188,7 +188,7 @@ pub(super) struct Lane {
     pub(super) unacknowledged: VecDeque<UnackedTask>,
     /// The oldest unacknowledged task is overdue, so the lane takes no more.
     pub(super) late: bool,
-    /// Something was sent since the last ping.
+    /// The lane needs a ping: something was sent since the last one, or another lane of its path is unresponsive.
     pub(super) used: bool,
     /// Remaining tail-loss pings to send after the last frame.
     pub(super) tail_pings: u8,

@@ -49,15 +49,19 @@ impl Context {
         let (here, everywhere) = (state.lanes.len(), usize::from(state.total_lanes()).max(1));
         let used = (most * here).div_ceil(everywhere).max(1);
         let is_on_path = |id: &LaneId| self.lanes.get(*id).is_some_and(|lane| lane.path == path);
-        let lanes: Vec<LaneId> = state.lanes.iter().copied().filter(is_on_path).collect();
+        let mut lanes: Vec<LaneId> = state.lanes.iter().copied().filter(is_on_path).collect();
+        // An accepted lane cannot send before the peer's first frame, which never arrives if the lane has stalled.
+        lanes.sort_by_key(|&id| self.lanes.get(id).is_some_and(|lane| lane.silent));
         // A worker takes half of a file at a time, so with only a minor path it would hold up the end of the job.
         let has_main_path =
             state.paths.iter().any(|path| path.lanes > 0 && path.usage.role == PathRole::Main);
         let is_held = !has_main_path || state.path(path).is_some_and(|path| !path.is_in_use());
-        let is_late = |&id: &LaneId| self.lanes.get(id).is_some_and(|lane| lane.late);
-        // If all active lanes are late, use the standby lanes too. They start with a small congestion window, but at
-        // least they can send.
-        let used = if lanes.iter().take(used).all(is_late) { here } else { used };
+        // If no active lane can replace a late one, use the standby lanes too. They start with a small congestion
+        // window, but at least they can send.
+        let active = || lanes.iter().take(used).filter_map(|&id| self.lanes.get(id));
+        let has_late_lane = active().any(|lane| lane.late);
+        let has_working_lane = active().any(|lane| !lane.late && !lane.unresponsive);
+        let used = if has_late_lane && !has_working_lane { here } else { used };
         for (rank, id) in lanes.into_iter().enumerate() {
             let Some(lane) = self.lanes.get_mut(id).asserted() else { continue };
             lane.held = is_held;

@@ -62,7 +62,7 @@ impl Context {
     }
 
     /// Moves the least loaded lane to the front of the idle list, because the end of an object waits for the slowest
-    /// lane.
+    /// lane. Unresponsive lanes come last, because a task is hedged only once.
     pub(crate) fn next_idle_lane(&mut self, peer: PeerId) -> Option<LaneRef> {
         self.next_idle_lane_if(peer, |_| true)
     }
@@ -76,9 +76,9 @@ impl Context {
         let idle = &self.peers.get(peer)?.idle;
         let able = idle.iter().enumerate().filter_map(|(position, &id)| {
             let lane = self.lanes.get(id).filter(|lane| is_eligible(lane))?;
-            lane.can_take().then(|| (lane.load(), position, id))
+            lane.can_take().then(|| (lane.unresponsive, lane.load(), position, id))
         });
-        let (_, position, id) = able.min_by_key(|&(load, position, _)| (load, position))?;
+        let (.., position, id) = able.min()?;
         self.peers.get_mut(peer)?.idle.swap(0, position);
         self.lanes.reference(id)
     }
@@ -131,7 +131,7 @@ impl Context {
         self.any_lane(peer, |lane| !lane.late && !lane.held)
     }
 
-    pub(super) fn any_lane(&self, peer: PeerId, is: impl Fn(&Lane) -> bool) -> bool {
+    pub(crate) fn any_lane(&self, peer: PeerId, is: impl Fn(&Lane) -> bool) -> bool {
         let is = |id: &LaneId| self.lanes.get(*id).is_some_and(&is);
         self.peers.get(peer).is_some_and(|peer| peer.lanes.iter().any(is))
     }
@@ -161,6 +161,10 @@ impl Context {
                 Some(sent_at) => {
                     let unresponsive = now.saturating_sub(sent_at) > timeout;
                     lost |= unresponsive && !core::mem::replace(&mut lane.unresponsive, unresponsive);
+                    if unresponsive && !lane.unacknowledged.is_empty() {
+                        let path = lane.path;
+                        self.probe_path(path);
+                    }
                 }
                 None if !lane.used || now.saturating_sub(lane.last_pong) < PING_INTERVAL => {}
                 None => {
@@ -171,6 +175,13 @@ impl Context {
         }
         if let Some(state) = self.peers.get_mut(peer) {
             state.resync |= lost;
+        }
+    }
+
+    /// Has the idle lanes of a path pinged too. Their pongs tell a stall from an outage, and show which lanes work.
+    fn probe_path(&mut self, path: PathId) {
+        for (_, lane) in self.lanes.entries_mut().filter(|(_, lane)| lane.path == path) {
+            lane.used = true;
         }
     }
 

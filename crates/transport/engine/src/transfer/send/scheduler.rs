@@ -224,10 +224,12 @@ impl SendSide {
 /// arrived and wait for the peer's disk.
 pub(super) fn overdue_bytes(cx: &Context, id: LaneId, inflight_limit: InflightLimit) -> u64 {
     let Some(lane) = cx.lanes.get(id).asserted() else { return 0 };
+    // A stall makes the path's measured rate collapse, and that rate would explain any delay.
+    let is_stalled = lane.late && lane.unresponsive;
     let overdue = lane.unacknowledged.iter().map_while(|unacked| {
         let task = cx.tasks.get(unacked.task.0)?;
         let is_overdue = cx.now.saturating_sub(unacked.since) > inflight_limit.overdue_after(task.bytes().1);
-        is_overdue.then(|| task.queued_bytes().1)
+        (is_overdue || is_stalled).then(|| task.queued_bytes().1)
     });
     let bytes: u64 = overdue.sum();
     // The tasks that the lane has not started to send wait behind the overdue ones.

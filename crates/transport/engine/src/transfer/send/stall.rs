@@ -7,6 +7,9 @@
 //! copy to arrive counts. A lane that is far behind is closed, and its work moves to the others. If a later pong shows
 //! that a task has arrived, the task does not count against its lane even while it is unacknowledged, because the
 //! peer's disk may take minutes to store it.
+//!
+//! If all active lanes stall, no later task is sent. A lane is therefore also late if its ping stays unanswered while
+//! another lane of its path answers much later ones. The lanes on standby then take over.
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, SLICE_BYTES};
@@ -113,16 +116,22 @@ impl SendSide {
 
     fn check_lanes(&mut self, cx: &mut Context, peer: PeerId, tail: bool) {
         let Some(state) = cx.peers.get(peer).asserted() else { return };
-        let (now, newest_acked_at, lanes, mut changed) =
-            (cx.now, state.newest_acked_at, state.lanes.clone(), false);
+        let newest_acked_at = state.newest_acked_at;
+        let lanes = state.lanes.clone();
+        let mut changed = false;
         // If one lane carries all tasks, no later task can be acknowledged first, so the timeout alone decides. This
         // applies only to short paths, because a lane on a long path may just be slow.
         let is_short = !state.is_far();
         let carrying = lanes.iter().filter(|&&id| cx.lanes.is_active(id)).count();
-        let tail = tail || lanes.len() == 1 || (is_short && carrying == 1);
+        let timeout_decides = tail || lanes.len() == 1 || (is_short && carrying == 1);
         for id in lanes {
-            let late = awaited(cx, id).filter(|&(since, limit)| {
-                now.saturating_sub(since) > limit && (tail || newest_acked_at > since)
+            let late = awaited(cx, id).filter(|&(since, limit)| match limit {
+                Some(limit) => {
+                    let is_overdue = cx.now.saturating_sub(since) > limit;
+                    let is_overtaken = || newest_acked_at > since || is_ping_overtaken(cx, id, since);
+                    is_overdue && (timeout_decides || is_overtaken())
+                }
+                None => is_stalled_without_samples(cx, id, since),
             });
             let Some(lane) = cx.lanes.get_mut(id).filter(|lane| !lane.unacknowledged.is_empty()) else {
                 continue;
@@ -132,16 +141,19 @@ impl SendSide {
             self.withdraw_ready(cx, id);
             // A held lane is kept for a failover, and is slow because the lanes in use crowd it out.
             let is_held = cx.lanes.get(id).is_some_and(|lane| lane.held);
-            if !is_held && newest_acked_at.saturating_sub(since) > (limit * BEHIND_TIMES).max(BEHIND_MIN) {
+            let behind = newest_acked_at.saturating_sub(since);
+            let is_far_behind = limit.is_some_and(|limit| behind > (limit * BEHIND_TIMES).max(BEHIND_MIN));
+            if is_far_behind && !is_held {
                 cx.close_lane(id, ErrorCode::Timeout, "the lane stalled while other lanes made progress");
             }
         }
-        if changed {
+        // The lanes that replace a late one may have become unresponsive since the last check.
+        if changed || cx.any_lane(peer, |lane| lane.late) {
             self.update_standby_lanes(cx, peer);
-            if !cx.has_lanes(peer) {
-                self.return_delegated(cx, peer);
-                self.announce_all_work(cx, peer);
-            }
+        }
+        if changed && !cx.has_lanes(peer) {
+            self.return_delegated(cx, peer);
+            self.announce_all_work(cx, peer);
         }
     }
 
@@ -159,7 +171,8 @@ impl SendSide {
     fn hedge(&mut self, cx: &mut Context, peer: PeerId) {
         let Some(state) = cx.peers.get(peer).asserted() else { return };
         let lanes = state.lanes.clone();
-        let mut idle = lanes.iter().filter(|&&id| cx.lanes.get(id).is_some_and(Lane::can_take)).count();
+        let is_usable = |lane: &Lane| lane.can_take() && !lane.unresponsive;
+        let mut idle = lanes.iter().filter(|&&id| cx.lanes.get(id).is_some_and(is_usable)).count();
         if !cx.has_lanes(peer) {
             idle = usize::MAX;
         }
@@ -168,7 +181,7 @@ impl SendSide {
             let (arrived, unresponsive) = (lane.arrived, lane.unresponsive);
             for UnackedTask { task, since, .. } in lane.unacknowledged.clone() {
                 let took = cx.now.saturating_sub(since);
-                let is_late = limit_of(cx, task).is_some_and(|limit| took > limit);
+                let is_late = limit_of(cx, task).map_or(unresponsive, |limit| took > limit);
                 // A pack may be waiting for the peer's disk, so it is hedged only if the lane is unresponsive.
                 let is_due = since >= arrived && is_late && (unresponsive || !is_pack(cx, task));
                 if idle > 0 && is_due && self.hedge_task(cx, task) {
@@ -203,10 +216,28 @@ impl SendSide {
 }
 
 /// The send time and lateness threshold of a lane's oldest task that may not have arrived.
-fn awaited(cx: &Context, id: LaneId) -> Option<(Time, Time)> {
+fn awaited(cx: &Context, id: LaneId) -> Option<(Time, Option<Time>)> {
     let lane = cx.lanes.get(id)?;
     let unacked = lane.unacknowledged.iter().find(|unacked| unacked.since >= lane.arrived)?;
-    Some((unacked.since, limit_of(cx, unacked.task)?))
+    Some((unacked.since, limit_of(cx, unacked.task)))
+}
+
+/// Whether a lane has stalled, if the normal time of its tasks is unknown. On a slow link, a ping waits for many seconds
+/// behind the lane's tasks, so only the time in which no data has moved counts.
+fn is_stalled_without_samples(cx: &Context, id: LaneId, task_sent: Time) -> bool {
+    let Some(lane) = cx.lanes.get(id) else { return false };
+    // Once the lane is late, the data that moves belongs to the lanes that have taken over.
+    let quiet_since = if lane.late { 0 } else { cx.peers.last_activity(lane.peer) };
+    is_ping_overtaken(cx, id, quiet_since.max(task_sent))
+}
+
+/// Whether a lane is unresponsive, although another lane of its path has answered a ping that was sent long after the
+/// lane's own, and long after `not_before`. An outage or a frozen peer delays all pings, and so does not count.
+fn is_ping_overtaken(cx: &Context, id: LaneId, not_before: Time) -> bool {
+    let Some(lane) = cx.lanes.get(id).filter(|lane| lane.unresponsive) else { return false };
+    let Some(ping_sent) = lane.ping_sent else { return false };
+    let threshold = ping_sent.max(not_before) + PING_BEHIND;
+    cx.any_lane(lane.peer, |other| other.path == lane.path && other.arrived > threshold)
 }
 
 fn limit_of(cx: &Context, task: TaskId) -> Option<Time> {
@@ -223,6 +254,8 @@ fn is_pack(cx: &Context, task: TaskId) -> bool {
 /// multiple of the lateness threshold, and at least `BEHIND_MIN`.
 const BEHIND_TIMES: Time = 4;
 const BEHIND_MIN: Time = 3_000_000_000;
+/// A ping is overtaken if one that was sent this much later has been answered.
+const PING_BEHIND: Time = 5_000_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -282,6 +315,44 @@ mod tests {
             engine.watch_lanes();
             let lane = engine.cx.lanes.get_mut(LaneId(0)).unwrap();
             assert_eq!((lane.late, lane.closing), (!has_arrived, !has_arrived));
+        }
+    }
+
+    /// Lets twenty seconds pass, in which the first lane answers no ping. Returns whether that lane is then late.
+    fn is_late_after_silence(mut engine: Engine, standby_answers: bool, data_moves: bool) -> bool {
+        engine.handle(10_000 * MS, Input::PathLanes { path: PathId::first(PEER), lanes: 1, window_bytes: 0 });
+        engine.cx.peers.get_mut(PEER).unwrap().newest_acked_at = 0;
+        engine.cx.lanes.get_mut(LaneId(0)).unwrap().used = true;
+        for second in 10..30 {
+            engine.cx.now = second * 1000 * MS;
+            if data_moves {
+                engine.handle(engine.cx.now, Input::Alive { peer: PEER });
+            }
+            engine.cx.ping_lanes(PEER);
+            if standby_answers && let Some(sent) = engine.cx.lanes.get(LaneId(1)).unwrap().ping_sent {
+                engine.cx.handle_pong(LaneId(1), &sent.to_le_bytes());
+            }
+            engine.send.check_lanes(&mut engine.cx, PEER, false);
+        }
+        let is_late = engine.cx.lanes.get(LaneId(0)).unwrap().late;
+        assert_eq!(engine.cx.lanes.is_active(LaneId(1)), is_late, "the second lane replaces a late one");
+        is_late
+    }
+
+    #[test]
+    fn the_only_active_lane_is_late_if_it_stalls_but_not_in_an_outage() {
+        for standby_answers in [false, true] {
+            let (engine, _) = with_unacked_pack();
+            assert_eq!(is_late_after_silence(engine, standby_answers, false), standby_answers);
+        }
+    }
+
+    #[test]
+    fn without_samples_a_stalled_lane_is_late_but_a_slow_one_is_not() {
+        for data_moves in [false, true] {
+            let (mut engine, _) = with_unacked_pack();
+            engine.cx.peers.path_mut(PathId::first(PEER)).pack_latency = LatencyEstimator::default();
+            assert_eq!(is_late_after_silence(engine, true, data_moves), !data_moves);
         }
     }
 
