@@ -125,13 +125,11 @@ impl SendSide {
         let carrying = lanes.iter().filter(|&&id| cx.lanes.is_active(id)).count();
         let timeout_decides = tail || lanes.len() == 1 || (is_short && carrying == 1);
         for id in lanes {
-            let late = awaited(cx, id).filter(|&(since, limit)| match limit {
-                Some(limit) => {
-                    let is_overdue = cx.now.saturating_sub(since) > limit;
-                    let is_overtaken = || newest_acked_at > since || is_ping_overtaken(cx, id, since);
-                    is_overdue && (timeout_decides || is_overtaken())
-                }
-                None => is_stalled_without_samples(cx, id, since),
+            let late = awaited(cx, id).filter(|&(since, limit)| {
+                let is_overdue = limit.is_some_and(|limit| cx.now.saturating_sub(since) > limit);
+                let is_overtaken = newest_acked_at > since || is_ping_overtaken(cx, id, since);
+                let is_behind = is_overdue && (timeout_decides || is_overtaken);
+                is_behind || has_stopped(cx, id, since)
             });
             let Some(lane) = cx.lanes.get_mut(id).filter(|lane| !lane.unacknowledged.is_empty()) else {
                 continue;
@@ -181,7 +179,8 @@ impl SendSide {
             let (arrived, unresponsive) = (lane.arrived, lane.unresponsive);
             for UnackedTask { task, since, .. } in lane.unacknowledged.clone() {
                 let took = cx.now.saturating_sub(since);
-                let is_late = limit_of(cx, task).map_or(unresponsive, |limit| took > limit);
+                let is_late =
+                    limit_of(cx, task).is_some_and(|limit| took > limit) || has_stopped(cx, id, since);
                 // A pack may be waiting for the peer's disk, so it is hedged only if the lane is unresponsive.
                 let is_due = since >= arrived && is_late && (unresponsive || !is_pack(cx, task));
                 if idle > 0 && is_due && self.hedge_task(cx, task) {
@@ -222,9 +221,9 @@ fn awaited(cx: &Context, id: LaneId) -> Option<(Time, Option<Time>)> {
     Some((unacked.since, limit_of(cx, unacked.task)))
 }
 
-/// Whether a lane has stalled, if the normal time of its tasks is unknown. On a slow link, a ping waits for many seconds
+/// Whether a lane has stalled, judged without the normal time of its tasks. On a slow link, a ping waits for many seconds
 /// behind the lane's tasks, so only the time in which no data has moved counts.
-fn is_stalled_without_samples(cx: &Context, id: LaneId, task_sent: Time) -> bool {
+fn has_stopped(cx: &Context, id: LaneId, task_sent: Time) -> bool {
     let Some(lane) = cx.lanes.get(id) else { return false };
     // Once the lane is late, the data that moves belongs to the lanes that have taken over.
     let quiet_since = if lane.late { 0 } else { cx.peers.last_activity(lane.peer) };
