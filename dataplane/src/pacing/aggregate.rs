@@ -15,6 +15,8 @@ pub struct Measurement {
     pub resent_bytes: u64,
     /// Bytes that are neither acknowledged nor known to be lost, at the time of the report.
     pub in_flight_bytes: u64,
+    /// The largest MSS of the lanes; 0 if unknown.
+    pub segment_bytes: u32,
     /// RTT of the busy lanes in nanoseconds; 0 if none is busy.
     pub rtt_ns: u64,
     /// Minimum RTT of any lane in nanoseconds; 0 if unknown.

@@ -129,6 +129,7 @@ struct Path {
 #[derive(Debug, Clone, Copy)]
 struct Lanes {
     in_flight_bytes: u64,
+    segment_bytes: u32,
     busy: u16,
     spare_thousandths: u32,
     sharing: u16,
@@ -138,8 +139,10 @@ struct Lanes {
 
 impl Lanes {
     const fn new(measured: &Measurement, seen: Instant) -> Self {
-        let Measurement { in_flight_bytes, busy, spare_thousandths, sharing, established, .. } = *measured;
-        Self { in_flight_bytes, busy, spare_thousandths, sharing, established, seen }
+        let Measurement {
+            in_flight_bytes, segment_bytes, busy, spare_thousandths, sharing, established, ..
+        } = *measured;
+        Self { in_flight_bytes, segment_bytes, busy, spare_thousandths, sharing, established, seen }
     }
 }
 
@@ -341,6 +344,7 @@ impl Path {
             sent_bytes: sample.sent_bytes,
             resent_bytes: sample.resent_bytes,
             in_flight_bytes: self.lanes(now).map(|lanes| lanes.in_flight_bytes).sum(),
+            segment_bytes: self.lanes(now).map(|lanes| lanes.segment_bytes).max().unwrap_or(0),
             busy_lanes: self.busy(now),
             rtt_ns: if rtt_ns == 0 { sample.rtt_min_ns } else { rtt_ns },
             rtt_min_ns: sample.rtt_min_ns,

@@ -11,6 +11,7 @@ const QUIET: Measurement = Measurement {
     sent_bytes: 0,
     resent_bytes: 0,
     in_flight_bytes: 0,
+    segment_bytes: 0,
     rtt_ns: 0,
     rtt_min_ns: 100_000,
     busy: 0,

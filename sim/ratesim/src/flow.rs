@@ -121,6 +121,7 @@ impl Flow {
             sent_bytes: (counters.sent - before.sent) * SEGMENT_BYTES,
             resent_bytes: (counters.resent - before.resent) * SEGMENT_BYTES,
             in_flight_bytes: in_flight * SEGMENT_BYTES,
+            segment_bytes: SEGMENT_BYTES as u32,
             busy_lanes: if is_backlogged { self.active as u16 } else { 0 },
             rtt_ns: ((weighted_rtt / in_flight.max(1) as f64).max(rtt_min) * 1e9) as u64,
             rtt_min_ns: (rtt_min * 1e9) as u64,

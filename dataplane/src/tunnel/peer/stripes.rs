@@ -185,6 +185,7 @@ impl Peer {
             }
             if lane.is_stripe || counts_home {
                 measured.in_flight_bytes += in_flight_bytes(&stats);
+                measured.segment_bytes = measured.segment_bytes.max(stats.segment_bytes);
             }
             if stats.unsent_bytes == 0 {
                 continue;

@@ -72,6 +72,7 @@ fn add_counters(path: &mut Measurement, sample: &Sample) {
     path.sent_bytes += increase.sent_bytes;
     path.resent_bytes += increase.resent_bytes;
     path.in_flight_bytes += in_flight_bytes(stats);
+    path.segment_bytes = path.segment_bytes.max(stats.segment_bytes);
     path.busy_us += increase.busy_us;
     path.receiver_us += increase.receiver_us;
     path.buffer_us += increase.buffer_us;

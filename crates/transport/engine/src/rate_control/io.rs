@@ -14,6 +14,8 @@ pub struct PathSample {
     pub resent_bytes: u64,
     /// Bytes that are neither acknowledged nor known to be lost, at the end of the interval.
     pub in_flight_bytes: u64,
+    /// The largest maximum segment size (MSS) of the lanes; 0 if unknown.
+    pub segment_bytes: u32,
     /// Lanes that had data to send.
     pub busy_lanes: u16,
     /// Smoothed RTT of the busy lanes, in nanoseconds.

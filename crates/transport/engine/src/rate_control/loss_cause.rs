@@ -1,5 +1,4 @@
 //! Tells the loss at a full buffer from the link's own loss, which also happens while the queue is short.
-use super::SEGMENT_BYTES;
 use super::reading::Reading;
 use crate::io::Time;
 
@@ -26,7 +25,7 @@ impl LossClassifier {
         if queue_ns > long_ns {
             self.full_at = Some(reading.now);
         }
-        let has_loss = reading.lost_bytes >= SEGMENT_BYTES;
+        let has_loss = reading.lost_bytes >= reading.segment_bytes;
         if reading.may_show(self.full_at) {
             return (has_loss && self.random_loss < RANDOM_LOSS_MAX)
                 .then_some(LossCause::FullBuffer { queue_ns });

@@ -2,7 +2,6 @@
 //!
 //! Like delay, loss is ours only if it answers to our own rate. After heavy loss, the limit falls below the delivery rate.
 //! The loss that then remains is the link's own, and causes no further cut. Between cuts, the limit only rises.
-use super::SEGMENT_BYTES;
 use super::reading::Reading;
 use crate::io::Time;
 
@@ -69,11 +68,11 @@ impl LossLimit {
             Limit::None | Limit::Cut { .. } | Limit::Rising { .. } => {}
         }
         if let Some(round) = self.round.add(reading) {
-            self.end_round(&round, reading.now, variation);
+            self.end_round(&round, reading, variation);
         }
     }
 
-    fn end_round(&mut self, round: &Round, now: Time, variation: f64) {
+    fn end_round(&mut self, round: &Round, reading: &Reading, variation: f64) {
         let loss = round.lost_bytes / (round.lost_bytes + round.delivered_bytes);
         if let Limit::Cut { bytes_per_s, .. } = self.limit {
             self.ambient += (loss.min(AMBIENT_MAX) - self.ambient) * AMBIENT_WEIGHT;
@@ -83,11 +82,13 @@ impl LossLimit {
             return;
         }
         let is_lossy = loss > self.tolerated();
-        let is_heavy = loss > self.tolerated() + HEAVY && round.lost_bytes > BURST_SEGMENTS * SEGMENT_BYTES;
+        let is_heavy =
+            loss > self.tolerated() + HEAVY && round.lost_bytes > BURST_SEGMENTS * reading.segment_bytes;
         // One lossy round may be a burst of the link's own loss.
         if core::mem::replace(&mut self.was_lossy, is_lossy) && is_lossy || is_heavy {
             let delivered = round.delivered_bytes * 1e9 / round.duration_ns as f64;
-            (self.limit, self.was_lossy) = (Limit::Cut { bytes_per_s: delivered * CUT, at: now }, false);
+            self.limit = Limit::Cut { bytes_per_s: delivered * CUT, at: reading.now };
+            self.was_lossy = false;
         }
         self.ambient -= (self.ambient - loss).max(0.0) * AMBIENT_FALL_WEIGHT;
     }
@@ -100,7 +101,7 @@ impl Round {
         self.delivered_bytes += reading.delivered_bytes;
         self.lost_bytes += reading.lost_bytes;
         let is_long = self.duration_ns + reading.interval_ns / 2 >= reading.rtt_ns as Time;
-        let is_large = self.delivered_bytes + self.lost_bytes >= ROUND_SEGMENTS * SEGMENT_BYTES;
+        let is_large = self.delivered_bytes + self.lost_bytes >= ROUND_SEGMENTS * reading.segment_bytes;
         (is_long && is_large).then(|| core::mem::take(self))
     }
 }

@@ -2,9 +2,9 @@
 //! delay varies needs enough to stay busy until the controller has reacted.
 use dwcp_abi::ipc::Fairness;
 
+use super::QUEUE_NOISE_NS;
 use super::loss_cause::LossCause;
 use super::reading::Reading;
-use super::{QUEUE_NOISE_NS, SEGMENT_BYTES};
 use crate::io::Time;
 
 /// The queueing delay to aim at. `variation` is that of the delivery rate.
@@ -30,7 +30,7 @@ pub(super) fn delay_ns(
 
 /// The bytes that the lanes need in flight on any link, because they send in bursts and their ACKs are delayed.
 pub(super) fn lane_bytes(reading: &Reading) -> f64 {
-    SEGMENT_BYTES * (SEGMENTS_PER_LANE * f64::from(reading.busy_lanes) + SEGMENTS_PER_PATH)
+    reading.segment_bytes * (SEGMENTS_PER_LANE * f64::from(reading.busy_lanes) + SEGMENTS_PER_PATH)
 }
 
 /// A margin that nearly every buffer holds. `empty_ns` is the RTT without a queue.
@@ -50,7 +50,7 @@ impl Room {
     pub(super) fn step(&mut self, reading: &Reading, cause: Option<LossCause>, margin_ns: f64) {
         // A few segments may be the link's own loss, and the last cut needs an RTT to take effect.
         let may_cut =
-            reading.lost_bytes >= OVERFLOW_SEGMENTS * SEGMENT_BYTES && !reading.may_show(self.cut_at);
+            reading.lost_bytes >= OVERFLOW_SEGMENTS * reading.segment_bytes && !reading.may_show(self.cut_at);
         self.margin_ns = match cause {
             // A far longer queue comes from a link that has slowed down, and a smaller margin would not prevent it.
             Some(LossCause::FullBuffer { queue_ns })

@@ -174,6 +174,7 @@ impl RateController {
             sent_bytes: sample.sent_bytes as f64,
             lost_bytes: lost_bytes as f64,
             in_flight_bytes: sample.in_flight_bytes as f64,
+            segment_bytes: sample.segment_bytes.max(SEGMENT_BYTES_MIN).into(),
             rtt_ns: (self.now - self.history.sent_at(sample.in_flight_bytes)).max(sample.rtt_min_ns) as f64,
             smoothed_rtt_ns: sample.rtt_ns as f64,
             rtt_min_ns: sample.rtt_min_ns as f64,
@@ -333,7 +334,8 @@ const UNPACED_AFTER_INTERVALS: u32 = 750;
 const CLEAN_INTERVALS: u32 = 8;
 /// Delay that schedulers and wireless links add even if we cause no queue.
 const QUEUE_NOISE_NS: Time = 3_000_000;
-const SEGMENT_BYTES: f64 = 1448.0;
+/// The MSS of Ethernet, for which the margins are tuned. Jumbo frames and the loopback interface need larger ones.
+const SEGMENT_BYTES_MIN: u32 = 1448;
 
 #[cfg(test)]
 mod tests;

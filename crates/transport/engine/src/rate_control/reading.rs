@@ -9,6 +9,7 @@ pub(super) struct Reading {
     pub(super) sent_bytes: f64,
     pub(super) lost_bytes: f64,
     pub(super) in_flight_bytes: f64,
+    pub(super) segment_bytes: f64,
     /// The RTT of the data that is being acknowledged. It is too low after a pause in sending.
     pub(super) rtt_ns: f64,
     /// The kernel's smoothed RTT, which lags.

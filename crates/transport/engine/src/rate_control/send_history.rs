@@ -63,6 +63,7 @@ mod tests {
                 sent_bytes,
                 resent_bytes: 0,
                 in_flight_bytes,
+                segment_bytes: 0,
                 busy_lanes: 1,
                 rtt_ns: 1,
                 rtt_min_ns: 1,

@@ -6,6 +6,7 @@
 //! corrects.
 use dwcp_abi::ipc::Fairness;
 
+use super::Reason;
 use super::base_rtt::{BaseRtt, Intent};
 use super::cross_traffic::CrossTraffic;
 use super::delivery::Delivery;
@@ -13,7 +14,6 @@ use super::drain::DrainStep;
 use super::loss_limit::LossLimit;
 use super::margin::{self, Boost, HIGH_QUEUE, Room, SHORT_QUEUE};
 use super::reading::Reading;
-use super::{Reason, SEGMENT_BYTES};
 use crate::io::Time;
 
 #[derive(Debug)]
@@ -136,7 +136,9 @@ impl SteadyState {
     fn measure_delivery(&mut self, reading: &Reading, feedback_ns: f64) {
         let is_lossy = |tolerated: f64| reading.lost_bytes > tolerated * reading.delivered_bytes;
         let is_drained = self.base.is_draining() && !is_lossy(DRAIN_LOSS_MAX);
-        let has_queue = reading.upper_rtt_ns() - self.base.rtt_ns() >= self.queue_ns / 2.0;
+        let is_delayed = reading.upper_rtt_ns() - self.base.rtt_ns() >= self.queue_ns / 2.0;
+        // If the receiver has closed its window, nothing is in flight, and the smoothed RTT keeps its last value.
+        let has_queue = is_delayed && reading.in_flight_bytes > 0.0;
         let is_full = has_queue || is_lossy(self.loss_limit.tolerated()) || self.reason == Reason::Loss;
         if is_drained || reading.may_show(self.app_limited_at) {
             self.delivery.raise(reading, feedback_ns);
@@ -172,7 +174,7 @@ impl SteadyState {
 /// The lowest pacing rate. Linux pauses a lane until its last two segments are paid for, even if the rate rises meanwhile.
 /// That pause must not outlast the `excess_bytes` that the window wants to drain.
 fn least_rate(reading: &Reading, rate: f64, excess_bytes: f64) -> f64 {
-    let burst_bytes = 2.0 * SEGMENT_BYTES * f64::from(reading.busy_lanes.max(2));
+    let burst_bytes = 2.0 * reading.segment_bytes * f64::from(reading.busy_lanes.max(2));
     let pause_s = (excess_bytes / rate / 2.0).max(PAUSE_S_MIN);
     let (lowest, highest) = LEAST_RATE_FRACTIONS;
     (burst_bytes / pause_s).clamp(rate * lowest, rate * highest).max(burst_bytes / PAUSE_S_MAX)

@@ -14,6 +14,7 @@ fn sample(bytes_per_s: u64, rtt_ms: u64) -> PathSample {
         sent_bytes: bytes_per_s / 10,
         resent_bytes: 0,
         in_flight_bytes: bytes_per_s * rtt_ms / 1000,
+        segment_bytes: 1448,
         busy_lanes: 16,
         rtt_ns: rtt_ms * MS,
         rtt_min_ns: rtt_ms * MS,
@@ -141,4 +142,34 @@ fn only_a_steered_bbr_lane_is_restarted_and_before_probe_rtt() {
     assert_eq!(lane.select(Congestion::Bbr, Some(15), at), Some(CongestionChange::RestartBbr));
     assert_eq!(lane.select(Congestion::Cubic, None, at), Some(CongestionChange::Switch(Congestion::Cubic)));
     assert_eq!(lane.select(Congestion::Cubic, Some(15), 3 * at), None);
+}
+
+/// A controller that has found a capacity of 10 MB/s on a path with an RTT of 10 ms.
+fn steady_controller() -> RateController {
+    let mut control = RateController::default();
+    let full = PathSample { rtt_ns: 20 * MS, in_flight_bytes: 200_000, ..sample(10_000_000, 10) };
+    (0..100).for_each(|_| control.handle(&full));
+    assert!(control.decision().capacity_bytes_per_s.is_some_and(|rate| rate > 9_000_000));
+    control
+}
+
+#[test]
+fn a_closed_receive_window_does_not_lower_the_capacity() {
+    let mut control = steady_controller();
+    let closed = PathSample { rtt_ns: 80 * MS, ..sample(0, 10) };
+    (0..100).for_each(|_| control.handle(&closed));
+    let capacity = control.decision().capacity_bytes_per_s.unwrap();
+    assert!(capacity > 5_000_000, "{capacity}");
+}
+
+/// Linux pauses a lane until its last segment is paid for, and a long pause would look like a slow link.
+#[test]
+fn the_lowest_rate_lets_each_lane_send_ten_segments_a_second() {
+    for segment_bytes in [1448, 8948, 65_483] {
+        let mut control = steady_controller();
+        let outage = PathSample { in_flight_bytes: 10_000_000, segment_bytes, ..sample(0, 10) };
+        (0..100).for_each(|_| control.handle(&outage));
+        let rate = control.decision().rate_bytes_per_s.unwrap();
+        assert_eq!(rate / u64::from(outage.busy_lanes) / u64::from(segment_bytes), 10, "{segment_bytes}");
+    }
 }

@@ -13,6 +13,7 @@ fn deliver(control: &mut RateController, bytes_per_s: u64, demand: Demand) -> u6
         sent_bytes: bytes,
         resent_bytes: 0,
         in_flight_bytes: bytes,
+        segment_bytes: 1448,
         busy_lanes: 16,
         rtt_ns: RTT_NS,
         rtt_min_ns: RTT_NS,
