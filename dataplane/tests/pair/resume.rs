@@ -37,7 +37,9 @@ impl Fixture {
         let listen = address();
         let proxy = FaultProxy::stalling_after(&listen, FIRST);
         let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
-        sender.transport.initial_streams = 2;
+        // These tests count the bytes on the wire. On a busy machine, a second lane may hedge the last chunks.
+        sender.transport.initial_streams = 1;
+        sender.transport.max_streams = 1;
         sender.know(&[receiver.named("peer", &proxy.address)]);
         let source = directory.path().join("source");
         tree(&source, &SIZES);

@@ -90,6 +90,19 @@ fn a_deferred_job_sends_single_probes_until_one_is_acknowledged() {
 }
 
 #[test]
+fn chunks_are_not_hedged_on_the_lane_that_has_sent_them() {
+    let mut engine = engine_of(0, 1);
+    let first = sending(&mut engine, 12);
+    let sent = send_all(&mut engine, first);
+    assert_eq!(sent.len(), 12);
+    ack(&mut engine, 0, 80, &sent[..8]);
+    let mut actions = tick(&mut engine, SECOND);
+    sent_kinds(&mut engine, 0);
+    actions.extend(ack(&mut engine, 0, 80, &sent[8..9]));
+    assert_eq!(reads(&actions), []);
+}
+
+#[test]
 fn stalled_reads_free_their_lane_and_are_sent_when_storage_answers() {
     let mut engine = engine_of(0, 1);
     let stuck = sending(&mut engine, 3);

@@ -171,7 +171,9 @@ impl SendSide {
         let lanes = state.lanes.clone();
         let is_usable = |lane: &Lane| lane.can_take() && !lane.unresponsive;
         let mut idle = lanes.iter().filter(|&&id| cx.lanes.get(id).is_some_and(is_usable)).count();
-        if !cx.has_lanes(peer) {
+        // Without another worker's lanes, the copies would only follow their originals on the late lanes.
+        let has_lanes_elsewhere = state.elsewhere.values().any(|&lanes| lanes > 0);
+        if has_lanes_elsewhere && !cx.has_lanes(peer) {
             idle = usize::MAX;
         }
         for id in lanes {
