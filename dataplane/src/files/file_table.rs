@@ -1,7 +1,6 @@
 //! The open files of the process, by the numbers that engines use. Job threads insert them; a worker looks a file up
 //! once and then caches it. Nothing is closed while the table is locked, because close(2) can wait for storage.
 use std::collections::HashMap;
-use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,6 @@ use nix::errno::Errno;
 
 use crate::baselines::{FileBaseline, PreparedBaseline};
 use crate::files::open_file::OpenFile;
-use crate::tree::{BulkReader, DigestKind, DropBehind, Zeros};
 
 /// The table.
 #[derive(Default)]
@@ -43,13 +41,6 @@ impl Entry {
 }
 
 impl FileTable {
-    /// Adds a file that is read. This queries its file system, so a worker must not call it.
-    pub fn insert_source(&self, file: Arc<OwnedFd>, digest_kind: DigestKind) -> FileId {
-        let mut source = OpenFile::new(Arc::clone(&file), digest_kind, Zeros::Written, None);
-        source.reader = Some(Arc::new(BulkReader::new(DropBehind::new(file))));
-        self.insert(Entry::new(Arc::new(source)))
-    }
-
     /// Adds a file that the caller has set up. `path` is for messages, and `previous_version` is the file that it will
     /// replace.
     pub(crate) fn insert_opened(
@@ -58,10 +49,7 @@ impl FileTable {
         path: &[u8],
         previous_version: Option<Arc<FileBaseline>>,
     ) -> FileId {
-        self.insert(Entry { path: path.into(), previous_version, ..Entry::new(Arc::new(file)) })
-    }
-
-    fn insert(&self, entry: Entry) -> FileId {
+        let entry = Entry { path: path.into(), previous_version, ..Entry::new(Arc::new(file)) };
         let mut state = self.lock();
         state.last_id += 1;
         let id = state.last_id;

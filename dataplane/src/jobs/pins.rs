@@ -288,7 +288,8 @@ pub(crate) fn destination_root(name: &[u8], root: &Root) -> Result<JobRoot, Refu
 pub(crate) fn source_root(index: usize, source: &Source) -> JobRoot {
     let path = source.path.clone();
     match &source.base {
-        Base::Local => JobRoot::local(&path, Role::Source),
+        // A provider's path gets a pin only as far as it exists.
+        Base::Local | Base::Provided(_) => JobRoot::local(&path, Role::Source),
         Base::Export(export) | Base::PrivilegedExport(export) => {
             // Two exports may have the same path below them.
             let name = [format!("source {} (", index + 1).as_bytes(), source.shown(), b")"].concat();

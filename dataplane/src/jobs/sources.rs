@@ -47,10 +47,14 @@ impl SourcePaths {
         sync: &SyncSpec,
     ) -> Result<Vec<Source>, Refusal> {
         let paths = self.all(sync)?;
-        if let Self::Local(_) = self {
-            return Ok(paths.into_iter().map(|path| Source { base: Base::Local, path }).collect());
-        }
         let config = node.config();
+        if let Self::Local(_) = self {
+            let source = |path| {
+                let provider = config.temporary.as_ref().and_then(|temporary| temporary.providers.get(&path));
+                Source { base: provider.cloned().map_or(Base::Local, Base::Provided), path }
+            };
+            return Ok(paths.into_iter().map(source).collect());
+        }
         let peer = node.peer_name(job.peer);
         config.admit_job()?;
         let mut sources = Vec::new();

@@ -26,7 +26,7 @@ use crate::pipes::WriteEvent;
 use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, PackBytes, ReceiveCommand, SharedState, TreeReply};
 use dwcp_baselines::{FileBaseline, SignatureBuilder};
-use dwcp_fstree::{Changes, DigestKind, Zeros, refusal};
+use dwcp_fstree::{Changes, DigestKind, Target, refusal};
 
 /// Starts and registers the thread of a job that receives a stream. A pushed stream goes to the file that the peer
 /// chose; a fetched one goes to a client process. With `baselines`, the sender wants to know about the file being
@@ -70,7 +70,7 @@ pub fn start_stream_receiver(
         reply(Ok(()));
         let (may_read_replaced, replaced) = (replaced.is_some(), replaced.filter(|_| baselines));
         let (file, node) = (Arc::clone(sink.file()), Arc::clone(&shared));
-        let target = OpenFile::new(Arc::clone(&file), DigestKind::Blake3, Zeros::Written, None)
+        let target = OpenFile::of_target(Target::new(Arc::clone(&file)), DigestKind::Blake3)
             .held_by(node.holds.take(job));
         let id = node.files.insert_opened(target, b"stream", replaced.clone());
         let (parts, replaced) =

@@ -3,7 +3,6 @@
 //! against that signature. A client's data stays in the spool until it is durable at the receiver, so that another
 //! attempt can resume. Trees are handled by [`super::tree_sender`].
 use std::collections::BTreeSet;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -17,14 +16,14 @@ use dwcp_abi::wire::{
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey};
 
 use super::stream_checkpoint::StreamCheckpoint;
-use super::stream_receiver::read_at;
 use super::{SendTree, SourcePaths};
 use crate::files::file_table::part_of;
+use crate::files::open_file::OpenFile;
 use crate::pipes::{PipeReader, ReadEvent};
 use crate::runtime_config::Refusal;
 use crate::shared::{Attempt, Inbox, ScanCommand, SharedState, TreeReply};
 use dwcp_baselines::{PreparedBaseline, RemoteSignature, SignatureAssembler, SignatureProgress};
-use dwcp_fstree::{DigestKind, ScatteredPack, Source, StreamedVersion};
+use dwcp_fstree::{Content, DigestKind, ReadAt as _, ScatteredPack, Source, StreamedVersion};
 
 /// Starts the thread of a job that sends a client's data or the file that a peer fetches. If the job's thread is still
 /// running, passes it the next attempt instead. The thread opens the file, and its first reply is `ScannerOpened`.
@@ -59,7 +58,8 @@ pub fn start_stream_sender(
                 return node.post(worker, Inbox::Tree { serial, reply });
             }
         };
-        let id = node.files.insert_source(Arc::clone(&file), DigestKind::Blake3);
+        let source = OpenFile::of_source(Arc::clone(&file), DigestKind::Blake3);
+        let id = node.files.insert_opened(source, &[], None);
         // From here on the thread also waits for its client, which does not count as a stall.
         drop(watch);
         let thread = StreamSender {
@@ -88,21 +88,26 @@ fn open(
     node: &SharedState,
     job: JobKey,
     sources: SourcePaths,
-) -> Result<(Arc<OwnedFd>, EntryHeader, Origin), Refusal> {
+) -> Result<(Arc<Content>, EntryHeader, Origin), Refusal> {
     if let SourcePaths::Local(_) = sources {
-        let intake = PipeReader::start(&node.streams, job.id, PARTS_KEPT_MAX).map_err(|error| {
+        let cannot_spool = |error: std::io::Error| {
             Refusal::new(ErrorCode::Io, format!("cannot spool a stream: {error}"))
                 .with_errno(error.raw_os_error())
-        })?;
-        return Ok((Arc::clone(intake.spool.file()), new_stream_header(), Origin::Program(intake)));
+        };
+        let intake = PipeReader::start(&node.streams, job.id, PARTS_KEPT_MAX).map_err(cannot_spool)?;
+        // The spool grows, so the stream uses neither the size nor the checks of this version.
+        let spool =
+            Content::of_file(Arc::clone(intake.spool.file())).map_err(|errno| cannot_spool(errno.into()))?;
+        return Ok((Arc::new(spool), new_stream_header(), Origin::Program(intake)));
     }
     let Ok([source]) = <[Source; 1]>::try_from(sources.open(node, job, &dwcp_fstree::SyncSpec::default())?)
     else {
         return Err(Refusal::new(ErrorCode::Forbidden, "only one file can be fetched as a stream"));
     };
-    let (file, header, seen) = source.open_file()?;
+    let (file, header) = source.open_file()?;
     let header = EntryHeader { flags: FLAG_ONLY_ENTRY, ..header };
-    let seen = StreamedVersion::new(&file, seen);
+    file.note_writers();
+    let seen = StreamedVersion::default();
     Ok((Arc::new(file), header, Origin::File { seen, next: StreamPart::new(1) }))
 }
 
@@ -139,7 +144,7 @@ struct StreamSender {
     worker: u16,
     job: JobKey,
     serial: u64,
-    file: Arc<OwnedFd>,
+    file: Arc<Content>,
     id: FileId,
     /// The header of the whole stream. Its size is the bytes announced so far, or the size of the source file.
     header: EntryHeader,
@@ -280,8 +285,8 @@ impl StreamSender {
         let shared = match &mut self.signature {
             SignatureState::Signed(signed) => {
                 // The worker that sends the part will report a read error.
-                let read = read_at(&self.file, &mut bytes, part.start());
-                read.ok().and_then(|()| signed.shared(&bytes))
+                let read = self.file.read_at(&mut bytes, part.start());
+                if read == Ok(bytes.len()) { signed.shared(&bytes) } else { None }
             }
             SignatureState::Unknown
             | SignatureState::Requested { .. }

@@ -6,7 +6,6 @@ mod prefetch;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::mem::take;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread;
 
@@ -28,7 +27,9 @@ use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use crate::sync_node::Temporary;
 use copies::Copies;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
-use dwcp_fstree::{DigestKind, Filled, Limits, Request, ScanPlan, ScanPolicies, Scanner, SparseDigests};
+use dwcp_fstree::{
+    Content, DigestKind, Filled, Limits, Request, ScanPlan, ScanPolicies, Scanner, SparseDigests,
+};
 use objects::{Check, Inspected, SourceFile};
 use prefetch::Prefetcher;
 
@@ -329,9 +330,9 @@ impl Scan {
         })
     }
 
-    fn found(&mut self, Inspected { found, content, extents, source }: Inspected) -> FoundObject {
-        let file = found.file;
-        self.sources.insert(found.object, SourceFile { content, baseline: None });
+    fn found(&mut self, Inspected { found, extents, source }: Inspected) -> FoundObject {
+        let file = found.content;
+        self.sources.insert(found.object, SourceFile { content: Arc::clone(&file), baseline: None });
         let may_share = self.policies.content.may_share_blocks;
         if let Some(sources) = self.node.config().local_sources().filter(|_| may_share) {
             sources.lend(found.object, &file);
@@ -357,9 +358,7 @@ impl Scan {
         let mut whole = false;
         if let Some(expected) = expected_baseline.filter(|expected| expected.length > 0) {
             match self.node.sender_cache.find_expected(expected) {
-                Some(against) => {
-                    whole = self.use_baseline(id, &file, found.size, against) == DeltaEstimate::Most
-                }
+                Some(against) => whole = self.use_baseline(id, &file, against) == DeltaEstimate::Most,
                 // The baseline is not stored, so a signature may be needed.
                 None => expected_baseline = None,
             }
@@ -376,14 +375,8 @@ impl Scan {
     }
 
     /// Enables delta encoding for a file if that is worthwhile.
-    fn use_baseline(
-        &self,
-        id: FileId,
-        file: &OwnedFd,
-        size: u64,
-        against: PreparedBaseline,
-    ) -> DeltaEstimate {
-        let worth = estimate_delta(file, size, &against);
+    fn use_baseline(&self, id: FileId, file: &Content, against: PreparedBaseline) -> DeltaEstimate {
+        let worth = estimate_delta(file, &against);
         if worth != DeltaEstimate::Nothing {
             self.node.files.set_baseline(id, Arc::new(against));
         }
@@ -419,8 +412,7 @@ impl Scan {
             return self.queued_requests.push_back((object, file, baseline));
         }
         let Some(source) = self.sources.get(&object) else { return self.prepared(object, None) };
-        let mut request =
-            SignatureRequest::new(Arc::clone(source.content.file()), source.content.size(), baseline);
+        let mut request = SignatureRequest::new(Arc::clone(&source.content), baseline);
         self.reply(TreeReply::Unknown { job: self.job, object, seed: request.seed() });
         match request.read_ahead() {
             Ok(()) => drop(self.signature_requests.insert(object, (file, request))),
@@ -430,12 +422,11 @@ impl Scan {
     }
 
     fn prepared(&mut self, object: u64, found: Option<(FileId, PreparedBaseline)>) {
-        let worth = found.zip(self.sources.get(&object)).map_or(
-            DeltaEstimate::Nothing,
-            |((file, against), source)| {
-                self.use_baseline(file, source.content.file(), source.content.size(), against)
-            },
-        );
+        let worth = found
+            .zip(self.sources.get(&object))
+            .map_or(DeltaEstimate::Nothing, |((file, against), source)| {
+                self.use_baseline(file, &source.content, against)
+            });
         if worth == DeltaEstimate::Nothing {
             self.note_unrelated(object);
         }
@@ -481,15 +472,15 @@ impl Scan {
         let Some(source) = self.sources.get(&object).filter(|_| is_content_id) else { return };
         let Some(peer) = self.node.identity(self.job.peer) else { return };
         let content = id_of_digest(digest);
-        let file = Arc::clone(source.content.file());
+        let file = &source.content;
         let hold = self.node.holds.take(self.job);
         let receiver_had_version = source.baseline.is_some_and(|baseline| baseline != content);
         let is_path_fast = self.node.pacing().is_fast(self.job.peer);
         if is_path_fast && !receiver_had_version {
             // The receiver may have moved an earlier version away, which only the catalog of sent files shows.
-            self.node.sender_cache.keep_if_updated(peer, file, source.content.stamp(), content, hold);
+            self.node.sender_cache.keep_if_updated(peer, file, file.stamp(), content, hold);
         } else {
-            self.node.sender_cache.keep(peer, file, source.content.stamp(), content, hold);
+            self.node.sender_cache.keep(peer, file, file.stamp(), content, hold);
         }
     }
 

@@ -8,15 +8,15 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use dwcp_abi::wire::CHUNK_BYTES;
-use dwcp_sys::reflink::clone_range;
+use dwcp_fstree::Content;
 
 /// The large files that the sender has announced, by object number. A temporary node runs one job at a time.
 #[derive(Debug, Default)]
-pub struct LocalSources(Mutex<HashMap<u64, Weak<OwnedFd>>>);
+pub struct LocalSources(Mutex<HashMap<u64, Weak<Content>>>);
 
 impl LocalSources {
     /// Lends a file for as long as the sender has it open.
-    pub(crate) fn lend(&self, object: u64, file: &Arc<OwnedFd>) {
+    pub(crate) fn lend(&self, object: u64, file: &Arc<Content>) {
         let mut files = self.lock();
         files.retain(|_, file| file.strong_count() > 0);
         files.insert(object, Arc::downgrade(file));
@@ -27,10 +27,10 @@ impl LocalSources {
     pub(crate) fn share_blocks(&self, object: u64, size: u64, target: &OwnedFd) -> Option<(u64, u64)> {
         let source = self.lock().remove(&object)?.upgrade()?;
         let end = size - size % u64::from(CHUNK_BYTES);
-        (end > 0 && clone_range(&source, target, 0, end).is_ok()).then_some((0, end))
+        (end > 0 && source.reflink_to(target, end).is_ok()).then_some((0, end))
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Weak<OwnedFd>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Weak<Content>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,7 +3,7 @@
 mod local_sources;
 mod partial_tag;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use dwcp_fstree::ExportDirectory;
+use dwcp_fstree::{ExportDirectory, Provider};
 use dwcp_sys::roots::Confined as _;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
@@ -32,6 +32,8 @@ pub struct Temporary {
     pub removes_sources: bool,
     /// If it is set, it replaces all paths above.
     pub confinement: Option<Confinement>,
+    /// The sources that are not files, by the path with which this node's own jobs name them. The peer cannot fetch them.
+    pub providers: HashMap<Vec<u8>, Arc<dyn Provider>>,
     /// Both nodes of a local copy have the same value here.
     pub local_sources: Option<Arc<LocalSources>>,
     /// The peer's limit on open files, once it has reported one.

@@ -7,11 +7,11 @@
 //! | other | an I/O thread | an I/O thread |
 //!
 //! An I/O thread also reads the first chunk of each [region](crate::tree::DropBehind) of a local source. The
-//! file's [reader](crate::tree::BulkReader) or [writer](crate::tree::BulkWriter) chooses between direct and buffered I/O.
+//! file's [content](crate::tree::Content) or [target](crate::tree::Target) chooses between direct and buffered I/O.
 //!
 //! The worker hashes every chunk, while its bytes are in the CPU's cache.
 use std::collections::HashMap;
-use std::os::fd::OwnedFd;
+use std::iter::once;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,8 +30,8 @@ use super::io_threads::{Operation, ThreadId, Write};
 use super::latency_trace::Stage;
 use super::user_data::Token;
 use crate::files::file_table::split_id;
-use crate::files::open_file::{Extent, Medium, OpenFile, WriteError};
-use crate::tree::{DigestKind, ReadMethod};
+use crate::files::open_file::OpenFile;
+use crate::tree::{ChunkPosition, DigestKind, Medium, ReadMethod, WriteError};
 
 /// A worker's chunk reads and writes, and the files that it has used recently.
 #[derive(Default)]
@@ -103,16 +103,17 @@ impl FileIo {
         cx.tracer.start_read(request.buffer);
         let span = request.data();
         let offset = request.file_offset();
-        let method = match (file.medium, &file.reader) {
-            (Medium::Local, Some(reader)) => reader.method(cx.proactor.bytes(span), offset),
-            (Medium::Local, None) => ReadMethod::Buffered,
-            (Medium::Memory | Medium::Other, _) => ReadMethod::Blocking,
-        };
+        let local = file.content().filter(|_| file.medium == Medium::Local);
+        let method = local
+            .map_or(ReadMethod::Blocking, |content| content.read_method(cx.proactor.bytes(span), offset));
         let handle = self.ring_handle(&mut cx.proactor, id, method);
         // Without io_uring, the worker can still read what is cached.
-        let is_read = handle.is_none()
-            && matches!(method, ReadMethod::Buffered)
-            && read_cached(&*file.fd, cx.proactor.bytes_mut(span), offset) == Ok(span.length as usize);
+        let is_read = match method {
+            ReadMethod::Buffered(fd) if handle.is_none() => {
+                read_cached(fd, cx.proactor.bytes_mut(span), offset) == Ok(span.length as usize)
+            }
+            ReadMethod::Buffered(_) | ReadMethod::Direct(_) | ReadMethod::Blocking => false,
+        };
         let is_direct = matches!(method, ReadMethod::Direct(_));
         let own_read = (handle.is_some() || is_read).then_some(OwnRead { started: cx.now, is_direct });
         self.tasks.insert(task, Task { request, file: id, digest_kind, hash: [0; 32], own_read });
@@ -132,14 +133,14 @@ impl FileIo {
         if let Some(Task { request, file, own_read, .. }) = self.tasks.get_mut(&task)
             && let Some(OwnRead { started, is_direct }) = own_read.take()
             && let Some(CachedFile { file, .. }) = self.cached.get(file)
-            && let Some(reader) = &file.reader
+            && let Some(content) = file.content()
         {
             // The device needs a coarser alignment, so the reader must use the page cache.
             if is_direct && result == Err(Errno::EINVAL) {
                 return request.read_on_thread(cx, Arc::clone(file));
             }
             let count = result.unwrap_or(0) as usize;
-            reader.record(request.file_offset(), count, started, cx.now);
+            content.record_read(request.file_offset(), count, started, cx.now);
             if is_direct {
                 DIRECT_READ.add(count);
             }
@@ -184,13 +185,13 @@ impl FileIo {
         };
         cx.tracer.end_stage(buffer, Stage::HashWritten);
         self.tasks.insert(task, Task { request, file: id, digest_kind, hash, own_read: None });
-        let extent = Extent { object_start, offset, length };
+        let position = ChunkPosition { object_start, offset, length };
         if file.medium == Medium::Memory {
-            let result = file.write(extent, data.map(|data| cx.proactor.bytes(data)));
+            let result = file.write(once((position, data.map(|data| cx.proactor.bytes(data)))));
             return self.on_written(cx, task, result);
         }
         let write =
-            Operation::Write(Write { task, file, extent, bytes: data.map(|data| cx.proactor.share(data)) });
+            Operation::Write(Write { task, file, position, bytes: data.map(|data| cx.proactor.share(data)) });
         if let Some(cached) = self.cached.get_mut(&id) {
             let preferred = cached.writer.filter(|_| cached.in_flight > 1);
             cached.writer = Some(cx.io_threads.submit(write, preferred, cx.now));
@@ -281,9 +282,9 @@ impl FileIo {
     /// The file's handle in io_uring; none with epoll, or if no descriptor or slot is free.
     fn ring_handle(&mut self, proactor: &mut Proactor, id: FileId, method: ReadMethod<'_>) -> Option<Handle> {
         let cached = self.cached.get_mut(&id)?;
-        let (handle, fd): (_, &OwnedFd) = match method {
+        let (handle, fd) = match method {
             ReadMethod::Blocking => return None,
-            ReadMethod::Buffered => (&mut cached.ring, &cached.file.fd),
+            ReadMethod::Buffered(fd) => (&mut cached.ring, fd),
             ReadMethod::Direct(fd) => (&mut cached.direct_ring, fd),
         };
         if handle.is_none() && proactor.features().backend() == Backend::IoUring {

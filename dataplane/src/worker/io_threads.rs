@@ -4,6 +4,7 @@
 //! threads. That is why writes use a ring of their thread, and not the worker's: a ring's kernel threads (io-wq) serve all
 //! its file systems, and before Linux 6.12 a write to a frozen XFS or Btrfs blocks the submitting thread. The engine
 //! bounds the reads and writes in flight by its buffers.
+use std::iter::once;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,8 @@ use dwcp_sys::threads;
 use dwcp_sys::topology::pin_current_thread_to;
 
 use super::codec::{Decode, Encode};
-use crate::files::open_file::{Extent, OpenFile, WriteError};
+use crate::files::open_file::OpenFile;
+use crate::tree::{ChunkPosition, WriteError};
 
 /// A worker's I/O threads.
 pub(super) struct IoThreads {
@@ -50,7 +52,7 @@ pub(super) enum Operation {
 pub(super) struct Write {
     pub(super) task: TaskId,
     pub(super) file: Arc<OpenFile>,
-    pub(super) extent: Extent,
+    pub(super) position: ChunkPosition,
     pub(super) bytes: Option<SharedBytes>,
 }
 
@@ -232,8 +234,7 @@ impl ThreadSetup {
     /// Runs writes to one file together, and empties the batch.
     fn write_batch(&self, id: ThreadId, batch: &mut Vec<Write>) {
         let Some(first) = batch.first() else { return };
-        let result =
-            first.file.write_chunks(batch.iter().map(|write| (write.extent, write.bytes.as_deref())));
+        let result = first.file.write(batch.iter().map(|write| (write.position, write.bytes.as_deref())));
         // Each buffer is released before the worker learns of its outcome.
         for task in batch.drain(..).map(|write| write.task) {
             // The send fails only if the worker has stopped.
@@ -270,8 +271,8 @@ impl Operation {
             Self::Read { task, file, offset, mut bytes } => {
                 Outcome::Read { task, result: file.read(&mut bytes, offset) }
             }
-            Self::Write(Write { task, file, extent, bytes }) => {
-                Outcome::Written { task, result: file.write(extent, bytes.as_deref()) }
+            Self::Write(Write { task, file, position, bytes }) => {
+                Outcome::Written { task, result: file.write(once((position, bytes.as_deref()))) }
             }
             Self::Encode(mut encode) => {
                 encode.run();

@@ -61,7 +61,7 @@ impl Node {
 }
 
 /// Encodes paths for a command.
-fn list(paths: &[&Path]) -> Vec<u8> {
+pub(crate) fn list(paths: &[&Path]) -> Vec<u8> {
     let mut list = Vec::new();
     for path in paths {
         let bytes = path.as_os_str().as_encoded_bytes();

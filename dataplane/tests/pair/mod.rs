@@ -30,6 +30,7 @@ mod offers;
 mod options;
 mod page_cache;
 mod patches;
+mod providers;
 mod rates;
 mod rdma;
 mod receiver_errors;

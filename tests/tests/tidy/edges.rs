@@ -129,6 +129,7 @@ const ALL: &[&str] = &[
     "engine",
     "evaluate",
     "fleetsim",
+    "fstree",
     "compression",
     "inference",
     "outcome",

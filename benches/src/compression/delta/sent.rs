@@ -13,6 +13,7 @@ use dwcp_compression::{
     BlockCodec, Choice, Decoder, Encoded, Encoder, Limits, SingleBaseline, WINDOW_BYTES, content_id,
     encoded_length_max,
 };
+use dwcp_fstree::Content;
 use dwcp_testkit::bench::corpus::Versions;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
@@ -49,7 +50,7 @@ struct Chunk {
 /// Measures sending a target whose baseline the receiver has.
 pub(crate) fn measure(pair: &Versions, level: u8) -> Result<Row> {
     let [at_sender, at_receiver] = files(&pair.baseline)?;
-    let target = Arc::new(OwnedFd::from(file(&pair.target)?));
+    let target = Arc::new(Content::of_file(OwnedFd::from(file(&pair.target)?))?);
     let start = thread_cpu_s()?;
     // The index is built before the search, because a worker has the index of a stored version in its cache.
     let map = BaselineIndex::build(&at_sender)?.context("the baseline does not match its content ID")?;
@@ -140,7 +141,7 @@ impl Sent {
     }
 
     /// Repeated pages are read from `target`, as if earlier chunks had been written there.
-    fn receive(&self, baseline: &FileBaseline, target: &OwnedFd, plain: &mut [u8]) -> Result<()> {
+    fn receive(&self, baseline: &FileBaseline, target: &Content, plain: &mut [u8]) -> Result<()> {
         let mut decoder = Decoder::new(Limits::new(CHUNK_BYTES, RATIO_MIN_THOUSANDTHS)?);
         let mut data = &self.data[..];
         for ((chunk, plain), length) in

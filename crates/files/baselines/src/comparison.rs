@@ -5,15 +5,12 @@ mod copier;
 mod ranges;
 mod shift;
 
-use std::os::fd::OwnedFd;
-
 use dwcp_abi::wire::{ErrorCode, SEGMENT_BYTES};
 use dwcp_compression::PageHasher;
 use dwcp_engine::{Hash, SegmentHashes, SegmentRange};
-use dwcp_fstree::{DigestKind, DropBehind};
-use dwcp_sys::fs::read_full;
+use dwcp_fstree::{Content, DigestKind};
 
-pub use copier::{SegmentCopier, SegmentTarget};
+pub use copier::SegmentCopier;
 pub use ranges::ComparedRanges;
 
 /// Smallest size of a file and its baseline at which they are compared. The signature of a smaller file has chunks of
@@ -24,13 +21,11 @@ pub const COMPARED_BYTES_MIN: u64 = 64 << 20;
 ///
 /// # Errors
 /// [`ErrorCode::Io`] if a read fails, and [`ErrorCode::Changed`] if the file has shrunk.
-pub fn hash_segments(file: &OwnedFd, range: SegmentRange) -> Result<Vec<SegmentHashes>, ErrorCode> {
+pub fn hash_segments(file: &Content, range: SegmentRange) -> Result<Vec<SegmentHashes>, ErrorCode> {
     let (hasher, mut buffer) = (PageHasher::new(range.seed), vec![0; SEGMENT_BYTES as usize]);
-    let pages = DropBehind::new(file);
     let hash = |(offset, length): (u64, u32)| {
         let segment = &mut buffer[..length as usize];
-        pages.prepare(offset, segment.len());
-        let count = read_full(file, segment, offset).map_err(|_| ErrorCode::Io)?;
+        let count = file.read_buffered(segment, offset).map_err(|_| ErrorCode::Io)?;
         if count < segment.len() {
             return Err(ErrorCode::Changed);
         }

@@ -1,12 +1,12 @@
 //! One worker's delta search in one file, which chooses an HDE encoding for each chunk. It matches against the
 //! baseline first ([`PreparedBaseline`]), then against earlier parts of the file itself. Changed gzip and zip data is
 //! unpacked if the network path is slow enough.
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_compression::{Encoded, Encoder, ObjectHistory, Repeats};
 use dwcp_engine::RangeSet;
+use dwcp_fstree::Content;
 
 use crate::prepared::Chunk;
 use crate::{FilePrefix, PreparedBaseline, SearchCursor};
@@ -16,7 +16,7 @@ pub struct Search {
     /// The position in the baseline.
     pub cursor: SearchCursor,
     /// The file being sent, or `None` for a stream.
-    source: Option<Arc<OwnedFd>>,
+    source: Option<Arc<Content>>,
     /// The self-match index and the ranges encoded so far, or `None` if chunks must not depend on each other.
     repeats: Option<(Repeats, RangeSet)>,
     /// The number of consecutive chunks that gained nothing from decompression. It determines how many chunks are
@@ -39,7 +39,7 @@ pub struct DeltaOptions {
 impl Search {
     /// Starts a search that holds up to `window_bytes` of a large baseline in memory.
     #[must_use]
-    pub fn new(window_bytes: u64, source: Option<Arc<OwnedFd>>) -> Self {
+    pub fn new(window_bytes: u64, source: Option<Arc<Content>>) -> Self {
         let repeats = source.as_ref().map(|_| (Repeats::default(), RangeSet::new()));
         Self {
             cursor: SearchCursor::new(window_bytes),

@@ -1,11 +1,7 @@
 //! Estimates from a few samples how much a baseline will save, before the file's chunks are sent.
-use std::fs::File;
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt as _;
-
 use dwcp_abi::wire::BlockCodec;
 use dwcp_compression::{Encoder, Limits};
-use dwcp_fstree::DropBehind;
+use dwcp_fstree::Content;
 
 use crate::prepared::Chunk;
 use crate::{PreparedBaseline, SearchCursor};
@@ -30,21 +26,19 @@ const WINDOW_BYTES: u64 = 2 << 20;
 /// Smaller files can be sent as quickly as they can be sampled.
 const LENGTH_MIN: u64 = 2 * SAMPLED_BYTES;
 
-/// Encodes samples of a file of `length` bytes against the baseline and estimates the saving.
-pub fn estimate_delta(file: &OwnedFd, length: u64, against: &PreparedBaseline) -> DeltaEstimate {
-    let (file, limits) = (file.try_clone(), Limits::new(SAMPLE_BYTES, 1000));
-    let (Ok(file), Ok(limits), true) = (file.map(File::from), limits, length >= LENGTH_MIN) else {
+/// Encodes samples of a file against the baseline and estimates the saving.
+pub fn estimate_delta(file: &Content, against: &PreparedBaseline) -> DeltaEstimate {
+    let length = file.size();
+    let Some(limits) = Limits::new(SAMPLE_BYTES, 1000).ok().filter(|_| length >= LENGTH_MIN) else {
         return DeltaEstimate::Most;
     };
     let (mut encoder, mut cursor) = (Encoder::new(limits), SearchCursor::new(WINDOW_BYTES));
     let mut plain = vec![0; SAMPLE_BYTES as usize];
     let mut out = vec![0; 2 * SAMPLE_BYTES as usize];
-    let pages = DropBehind::new(&file);
     let mut coded = 0;
     for sample in 0..SAMPLES {
         let offset = length / (2 * SAMPLES) * (2 * sample + 1);
-        pages.prepare(offset, plain.len());
-        if file.read_exact_at(&mut plain, offset).is_err() {
+        if file.read_buffered(&mut plain, offset) != Ok(plain.len()) {
             // The worker that reads the chunks will report the error.
             return DeltaEstimate::Most;
         }
@@ -80,11 +74,10 @@ const fn worth(coded: u64, plain: u64) -> DeltaEstimate {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use dwcp_testkit::data::random_bytes;
 
     use super::*;
+    use crate::test_data::{file_with, in_memory};
     use crate::{BaselineIndex, FileBaseline};
 
     #[test]
@@ -103,17 +96,11 @@ mod tests {
 
     #[test]
     fn samples_distinguish_a_new_version_from_an_unrelated_file() {
-        let space = tempfile::tempdir().unwrap();
-        let open = |name: &str, bytes: &[u8]| {
-            let path = space.path().join(name);
-            fs::write(&path, bytes).unwrap();
-            OwnedFd::from(File::open(path).unwrap())
-        };
         for length in [2 << 20, 12 << 20] {
             let previous_version = random_bytes(length, 1);
             let baseline = || {
                 FileBaseline::new(
-                    open("former", &previous_version),
+                    file_with(&previous_version),
                     dwcp_compression::content_id(&previous_version),
                     length as u64,
                 )
@@ -122,7 +109,7 @@ mod tests {
             let against = PreparedBaseline::new(baseline(), map.clone());
             let mut next = previous_version.clone();
             next[100..200].fill(7);
-            let worth = |bytes: &[u8]| estimate_delta(&open("next", bytes), length as u64, &against);
+            let worth = |bytes: &[u8]| estimate_delta(&in_memory(bytes), &against);
             assert_eq!(worth(&next), DeltaEstimate::Most, "{length}");
             next[..length / 2].copy_from_slice(&random_bytes(length / 2, 2));
             assert_eq!(worth(&next), DeltaEstimate::Some, "{length}");

@@ -7,9 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use dwcp_abi::wire::{BaselineHint, BaselineRef, ContentId};
 use dwcp_compression::{Baseline, BaselineError, compound, id_of_digest};
-use nix::sys::uio::pread;
 
-use dwcp_fstree::{DropBehind, FileStamp};
+use dwcp_fstree::{Content, FileStamp, ReadAt};
 
 /// A file with its content ID, or a concatenation of such files. Other processes may write to them at any time, so
 /// callers must verify whatever they decode.
@@ -201,16 +200,9 @@ impl Baseline for FileBaseline {
 /// The part of a file that precedes a chunk. It has no content ID.
 pub struct FilePrefix<'a> {
     /// The file.
-    pub file: &'a OwnedFd,
+    pub file: &'a dyn ReadAt,
     /// The offset of the chunk.
     pub length: u64,
-}
-
-impl<'a> FilePrefix<'a> {
-    /// All of a file, or `None` if `fstat` fails.
-    pub(crate) fn whole(file: &'a OwnedFd) -> Option<Self> {
-        Some(Self { file, length: FileStamp::of_file(file).ok()?.size.unsigned_abs() })
-    }
 }
 
 impl Baseline for FilePrefix<'_> {
@@ -224,29 +216,24 @@ impl Baseline for FilePrefix<'_> {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BaselineError> {
         let failed = BaselineError { offset, length: out.len() };
-        let read = i64::try_from(offset).ok().and_then(|offset| pread(self.file, out, offset).ok());
-        if read == Some(out.len()) { Ok(()) } else { Err(failed) }
+        if self.file.read_at(out, offset) == Ok(out.len()) { Ok(()) } else { Err(failed) }
     }
 }
 
 /// Hashes a file. Returns `None` if it is not `length` bytes long.
 fn hash_content(file: &File, length: u64) -> io::Result<Option<ContentId>> {
     let mut hasher = blake3::Hasher::new();
-    let read = each_part(file, length, |bytes| {
+    let file = Content::of_file(OwnedFd::from(file.try_clone()?))?;
+    let read = each_part(&file, length, |bytes| {
         hasher.update(bytes);
     })?;
     Ok((read == length).then(|| id_of_digest(hasher.finalize().as_bytes())))
 }
 
 /// Reads a file to its end, or slightly past `length` if it is longer. Returns the number of bytes read.
-pub(crate) fn each_part(file: &File, length: u64, take: impl FnMut(&[u8])) -> io::Result<u64> {
+pub(crate) fn each_part(file: &Content, length: u64, take: impl FnMut(&[u8])) -> io::Result<u64> {
     let mut walk = ReadCursor { at: 0, length };
-    let pages = DropBehind::new(file);
-    let read_at = |out: &mut [u8], at| {
-        pages.prepare(at, out.len());
-        file.read_at(out, at)
-    };
-    walk.advance(read_at, u64::MAX, take)?;
+    walk.advance(|out, at| Ok(file.read_buffered(out, at)?), u64::MAX, take)?;
     Ok(walk.at)
 }
 

@@ -35,7 +35,7 @@ mod test_data;
 mod writer;
 
 pub use admin::{PruneRequest, PruneResult};
-pub use comparison::{COMPARED_BYTES_MIN, ComparedRanges, SegmentCopier, SegmentTarget, hash_segments};
+pub use comparison::{COMPARED_BYTES_MIN, ComparedRanges, SegmentCopier, hash_segments};
 pub use delta_search::{DeltaOptions, Search};
 pub use estimate::{DeltaEstimate, estimate_delta};
 pub use file::{FileBaseline, FilePrefix};

@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -131,15 +131,4 @@ pub(crate) fn content_of(name: &std::ffi::OsStr) -> Option<ContentId> {
 pub(crate) fn since_epoch(time: SystemTime) -> Duration {
     let elapsed = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     Duration::from_millis(elapsed.as_millis() as u64)
-}
-
-/// The current path of an open file, or empty if it was unlinked or the path leads to another file.
-pub(crate) fn path_of(file: &std::os::fd::OwnedFd) -> Arc<[u8]> {
-    use std::os::fd::AsRawFd as _;
-    use std::os::unix::ffi::OsStrExt as _;
-    use std::os::unix::fs::MetadataExt as _;
-    let of = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
-    let link = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
-    let path = fs::read_link(&link).ok().filter(|path| of(path).is_some() && of(path) == of(&link));
-    path.map_or_else(|| Arc::from(&b""[..]), |path| Arc::from(path.as_os_str().as_bytes()))
 }

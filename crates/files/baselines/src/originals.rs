@@ -3,11 +3,10 @@
 //! Every file is indexed by its size and its first pages, which are about to be read anyway. A [`Sample`] also finds files
 //! of other sizes, but costs several seeks, so it has a budget that grows with the bytes sent and the copies found.
 use std::collections::HashMap;
-use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{BaselineHint, BaselineRef};
 use dwcp_compression::quick_hash;
-use nix::sys::uio::pread;
+use dwcp_fstree::Content;
 
 use crate::sample::Sample;
 
@@ -41,9 +40,10 @@ pub struct Traits {
 impl Traits {
     /// Reads the start of a file, and samples it if `is_sampled`. The reader of its chunks reports any error.
     #[must_use]
-    pub fn of(file: &OwnedFd, size: u64, is_sampled: bool) -> Self {
+    pub fn of(file: &Content, is_sampled: bool) -> Self {
+        let size = file.size();
         let mut buffer = [0; HEAD_BYTES];
-        let count = pread(file, &mut buffer, 0).unwrap_or(0);
+        let count = file.read_buffered(&mut buffer, 0).unwrap_or(0);
         let (first, second) = buffer[..count].split_at(count / 2);
         let heads = [quick_hash(first, size), quick_hash(second, !size)];
         Self { size, heads, sample: is_sampled.then(|| Sample::of(file, size)) }
@@ -64,7 +64,7 @@ impl Originals {
     }
 
     /// Returns the original that a file resembles, or records the file as an original.
-    pub fn find_or_add(&mut self, object: u64, file: &OwnedFd, traits: Traits) -> Option<BaselineRef> {
+    pub fn find_or_add(&mut self, object: u64, file: &Content, traits: Traits) -> Option<BaselineRef> {
         let Traits { size, heads, sample } = traits;
         let by_head = heads.iter().find_map(|head| self.keys.get(head).copied());
         // Unrelated files may have the same header.
@@ -123,16 +123,14 @@ mod tests {
     use dwcp_testkit::data::random_bytes;
 
     use super::*;
-    use crate::test_data::file_with;
+    use crate::test_data::in_memory;
 
     /// The original of each file; objects are numbered from 0.
     fn originals(contents: &[&[u8]], is_sampled: bool) -> Vec<Option<u64>> {
         let mut originals = Originals::default();
         let find = |(object, content): (u64, &&[u8])| {
-            let file = file_with(content);
-            originals
-                .find_or_add(object, &file, Traits::of(&file, content.len() as u64, is_sampled))?
-                .original()
+            let file = in_memory(content);
+            originals.find_or_add(object, &file, Traits::of(&file, is_sampled))?.original()
         };
         (0..).zip(contents).map(find).collect()
     }

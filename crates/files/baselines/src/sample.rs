@@ -4,8 +4,7 @@ use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{BaselineHint, SAMPLED_WINDOWS};
 use dwcp_compression::{Chunker, SignedChunk};
-use dwcp_fstree::{DropBehind, FileStamp};
-use nix::sys::uio::pread;
+use dwcp_fstree::Content;
 
 use crate::FileBaseline;
 
@@ -15,15 +14,13 @@ pub(crate) struct Sample([Vec<u64>; SAMPLED_WINDOWS]);
 
 impl Sample {
     /// Samples the first `length` bytes of a file. A window that cannot be read has no chunks.
-    pub(crate) fn of(file: &OwnedFd, length: u64) -> Self {
+    pub(crate) fn of(file: &Content, length: u64) -> Self {
         let window = (length / WINDOW_DIVISOR).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX).min(length);
         let step = (length - window) / (SAMPLED_WINDOWS as u64 - 1);
-        let pages = DropBehind::new(file);
         let mut buffer = vec![0; window as usize];
         Self(std::array::from_fn(|index| {
             let offset = step * index as u64;
-            pages.prepare(offset, buffer.len());
-            let count = pread(file, &mut buffer, offset.cast_signed()).unwrap_or(0);
+            let count = file.read_buffered(&mut buffer, offset).unwrap_or(0);
             lowest_chunks(&buffer[..count])
         }))
     }
@@ -41,19 +38,16 @@ impl Sample {
 /// Wraps a file that only its name or size relates to an object. Its hint lets the sender test the guess.
 #[must_use]
 pub fn guessed_baseline(file: OwnedFd) -> Option<FileBaseline> {
-    let length = FileStamp::of_file(&file).ok()?.size.unsigned_abs();
-    let tags = Sample::of(&file, length).0.map(|chunks| chunks.first().map_or(0, |chunk| tag(*chunk)));
+    let content = Content::of_file(file.try_clone().ok()?).ok()?;
+    let length = content.size();
+    let tags = Sample::of(&content, length).0.map(|chunks| chunks.first().map_or(0, |chunk| tag(*chunk)));
     Some(FileBaseline::new(file, BaselineHint::Guess(tags).with_length(length).content, length))
 }
 
-/// Whether a file of `size` bytes has one of the chunks that were sampled from a baseline of `baseline_length` bytes.
+/// Whether a file has one of the chunks that were sampled from a baseline of `baseline_length` bytes.
 #[must_use]
-pub fn resembles_guess(
-    file: &OwnedFd,
-    size: u64,
-    baseline_length: u64,
-    tags: [u16; SAMPLED_WINDOWS],
-) -> bool {
+pub fn resembles_guess(file: &Content, baseline_length: u64, tags: [u16; SAMPLED_WINDOWS]) -> bool {
+    let size = file.size();
     // The windows of a sparse image may all be empty, and then only a comparison can tell.
     if tags == [0; SAMPLED_WINDOWS] {
         return size == baseline_length;
@@ -100,14 +94,14 @@ mod tests {
     use dwcp_testkit::data::random_bytes;
 
     use super::*;
-    use crate::test_data::file_with;
+    use crate::test_data::{file_with, in_memory};
 
     #[test]
     fn guess_is_accepted_only_for_related_content() {
         let old = random_bytes(1 << 20, 1);
         let baseline = guessed_baseline(file_with(&old)).unwrap().held();
         let Some(BaselineHint::Guess(tags)) = baseline.hint() else { panic!("{baseline:?}") };
-        let accepts = |new: &[u8]| resembles_guess(&file_with(new), new.len() as u64, baseline.length, tags);
+        let accepts = |new: &[u8]| resembles_guess(&in_memory(new), baseline.length, tags);
         let other = random_bytes(1 << 20, 2);
         assert!(accepts(&old));
         assert!(accepts(&[&other[..100_000], &old].concat()), "data was inserted");

@@ -1,7 +1,6 @@
 //! The sender's cache of sent files, which lets it send their next versions as deltas. One thread copies sent files
 //! ([`super::writer`]) and another serves control's requests. [`super::store`] manages the files.
 use std::fs::File;
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,16 +9,15 @@ use std::{io, thread};
 use crossbeam_channel::{Sender, bounded};
 use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_compression::VersionRules;
-use nix::libc::{S_IFMT, S_IFREG};
-use nix::sys::stat::{fstat, stat};
+use nix::sys::stat::stat;
 
 use crate::admin::{PendingPrune, PruneRequest, PruneResult, answer};
-use crate::metadata::{name, path_of};
+use crate::metadata::name;
 use crate::sent_catalog::{SentCatalog, SentTo, Tag};
 use crate::store::Store;
 use crate::writer::{BaselineWriter, DeliveredFile, WriterCommand};
 use crate::{BaselineIndex, FileBaseline, PreparedBaseline};
-use dwcp_fstree::FileStamp;
+use dwcp_fstree::{Content, FileStamp};
 use dwcp_sys::identity;
 
 /// Stored versions of sent files. The default value has no directory and stores nothing.
@@ -98,7 +96,7 @@ impl SenderCache {
     pub fn keep(
         &self,
         peer: identity::Fingerprint,
-        file: Arc<OwnedFd>,
+        file: &Content,
         seen: FileStamp,
         content: ContentId,
         hold: impl Send + 'static,
@@ -106,19 +104,16 @@ impl SenderCache {
         if !self.accepts(seen.size.unsigned_abs()) {
             return;
         }
-        let is_regular = || fstat(&file).is_ok_and(|stat| stat.st_mode & S_IFMT == S_IFREG);
-        let is_busy_anyway = self.busy_devices.contains(&seen.device) && is_regular();
+        let is_busy_anyway = self.busy_devices.contains(&seen.device) && file.is_regular_file();
         let hold = (!is_busy_anyway).then(|| Box::new(hold) as _);
-        let (peer, path) = (Tag::of(&peer.0), path_of(&file));
-        self.submit(WriterCommand::Keep(DeliveredFile {
-            peer,
-            file,
-            pages: None,
-            path,
+        self.submit(WriterCommand::Keep(Box::new(DeliveredFile {
+            peer: Tag::of(&peer.0),
+            file: file.duplicate(),
+            path: file.path(),
             seen,
             content,
             _hold: hold,
-        }));
+        })));
     }
 
     /// As [`Self::keep`], if the peer has received other content from the file's path. Otherwise the file is not read,
@@ -126,13 +121,13 @@ impl SenderCache {
     pub fn keep_if_updated(
         &self,
         peer: identity::Fingerprint,
-        file: Arc<OwnedFd>,
+        file: &Content,
         seen: FileStamp,
         content: ContentId,
         hold: impl Send + 'static,
     ) {
         let version = BaselineRef { content, length: seen.size.unsigned_abs() };
-        if self.accepts(version.length) && !self.sent.note_first_version(Tag::of(&peer.0), &file, version) {
+        if self.accepts(version.length) && !self.sent.note_first_version(Tag::of(&peer.0), file, version) {
             self.keep(peer, file, seen, content, hold);
         }
     }
@@ -275,6 +270,7 @@ impl SenderCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_data::open_source;
     use std::fs;
     use std::time::{Duration, Instant};
 
@@ -286,10 +282,10 @@ mod tests {
 
     fn send(kept: &SenderCache, path: &Path, bytes: &[u8]) -> BaselineRef {
         fs::write(path, bytes).unwrap();
-        let file = Arc::new(OwnedFd::from(File::open(path).unwrap()));
-        let seen = FileStamp::of_file(&file).unwrap();
+        let file = open_source(path);
+        let seen = file.stamp();
         let content = dwcp_compression::content_id(bytes);
-        kept.keep(PEER, file, seen, content, ());
+        kept.keep(PEER, &file, seen, content, ());
         BaselineRef { content, length: bytes.len() as u64 }
     }
 
@@ -350,9 +346,9 @@ mod tests {
             let kept = SenderCache::open(space.path()).unwrap();
             let bytes = vec![byte; 300_000];
             fs::write(space.path().join(name), &bytes).unwrap();
-            let file = Arc::new(OwnedFd::from(File::open(space.path().join(name)).unwrap()));
-            let seen = FileStamp::of_file(&file).unwrap();
-            kept.keep_if_updated(PEER, file, seen, dwcp_compression::content_id(&bytes), ());
+            let file = open_source(space.path().join(name));
+            let seen = file.stamp();
+            kept.keep_if_updated(PEER, &file, seen, dwcp_compression::content_id(&bytes), ());
             kept.stop();
             wait_for(&kept, stored);
         }
@@ -418,10 +414,10 @@ mod tests {
         let path = space.path().join("changes");
         let file = File::create(&path).unwrap();
         file.set_len(300_000).unwrap();
-        let file = Arc::new(OwnedFd::from(File::open(&path).unwrap()));
-        let seen = FileStamp { size: 300_000, ..FileStamp::of_file(&file).unwrap() };
+        let file = open_source(&path);
+        let seen = FileStamp { size: 300_000, ..file.stamp() };
         fs::write(&path, [3; 300_000]).unwrap();
-        kept.keep(PEER, file, seen, ContentId([4; 16]), ());
+        kept.keep(PEER, &file, seen, ContentId([4; 16]), ());
         thread::sleep(Duration::from_millis(2));
         let after = send(&kept, &space.path().join("after"), &[5; 300_000]);
         wait_to_find(&kept, after);

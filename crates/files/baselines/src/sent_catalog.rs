@@ -11,19 +11,15 @@ mod index;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
 
 use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_compression::features;
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
 use crate::file::each_part;
-use crate::metadata::path_of;
-use dwcp_fstree::{DropBehind, LIKE_MAX, SimilarFiles, SimilarityIndex};
+use dwcp_fstree::{Content, LIKE_MAX, SimilarFiles, SimilarityIndex};
 use entry::{SentFile, read, write};
 use index::State;
 
@@ -96,7 +92,7 @@ impl SentCatalog {
     pub(crate) fn note(
         &self,
         peer: Tag,
-        file: &OwnedFd,
+        file: &Content,
         path: &[u8],
         length: u64,
         content: ContentId,
@@ -106,7 +102,7 @@ impl SentCatalog {
         if self.lock().knows_at(peer, content, source, node) {
             return Ok(());
         }
-        each_part(&File::from(file.try_clone()?), length, |bytes| {
+        each_part(file, length, |bytes| {
             features(bytes, spacing(length), |feature| {
                 found.insert(feature);
             });
@@ -118,9 +114,9 @@ impl SentCatalog {
 
     /// Records a file without a sketch. Returns false, and records nothing, if the peer has received other content from
     /// the file's path.
-    pub(crate) fn note_first_version(&self, peer: Tag, file: &OwnedFd, version: BaselineRef) -> bool {
+    pub(crate) fn note_first_version(&self, peer: Tag, file: &Content, version: BaselineRef) -> bool {
         let BaselineRef { content, length } = version;
-        let source = source_of(&path_of(file), content);
+        let source = source_of(&file.path(), content);
         let node = node_of(file);
         let mut state = self.lock();
         if let Some(known) = state.files.values().find(|sent| sent.peer == peer && sent.source == source) {
@@ -184,7 +180,8 @@ impl SimilarityIndex for SentTo {
     /// If versions were sent from the same path, they are listed newest first, since the peer may have deleted the
     /// newest. If the path is new, or the file was moved there as in log rotation, the catalog is searched by content,
     /// which reads part of the file.
-    fn similar_files(&self, file: &OwnedFd, length: u64) -> SimilarFiles {
+    fn similar_files(&self, file: &Content) -> SimilarFiles {
+        let length = file.size();
         let (versions, is_moved) = self.versions_of(file);
         let latest = versions.first().copied();
         let mut like: Vec<ContentId> = versions.iter().map(|held| held.content).collect();
@@ -216,8 +213,8 @@ impl SimilarityIndex for SentTo {
 
 impl SentTo {
     /// Returns the versions sent from the file's path, newest first, and whether this inode was sent from another path.
-    fn versions_of(&self, file: &OwnedFd) -> (Vec<BaselineRef>, bool) {
-        let path = path_of(file);
+    fn versions_of(&self, file: &Content) -> (Vec<BaselineRef>, bool) {
+        let path = file.path();
         if path.is_empty() {
             return (Vec::new(), false);
         }
@@ -246,24 +243,19 @@ fn spacing(length: u64) -> u64 {
 
 /// Identifies a file by inode number and birth time, because inode numbers are reused. Errors are left for the file's
 /// reader to report.
-fn node_of(file: &OwnedFd) -> Tag {
-    let found = file.try_clone().and_then(|file| File::from(file).metadata());
-    let Ok(found) = found else { return Tag(0) };
-    let born = found.created().ok().and_then(|born| born.duration_since(SystemTime::UNIX_EPOCH).ok());
-    let born = born.map_or(0, |born| born.as_nanos() as u64);
-    Tag::of([found.ino(), born].map(u64::to_le_bytes).as_flattened())
+fn node_of(file: &Content) -> Tag {
+    file.inode_and_birth().map_or(Tag(0), |words| Tag::of(words.map(u64::to_le_bytes).as_flattened()))
 }
 
 /// Sketches evenly spaced windows of a file, or all of a small one.
-fn read_windows(file: &OwnedFd, length: u64) -> io::Result<Features> {
-    let file = File::from(file.try_clone()?);
+fn read_windows(file: &Content, length: u64) -> io::Result<Features> {
     let bytes = (length / WINDOWS_SHARE).clamp(WINDOWS_BYTES_MIN, WINDOWS_BYTES_MAX).min(length);
     let (mut window, mut features) = (vec![0; (bytes / WINDOWS) as usize], Features::default());
-    let pages = DropBehind::new(&file);
     for number in 0..WINDOWS {
         let offset = length / WINDOWS * number;
-        pages.prepare(offset, window.len());
-        file.read_exact_at(&mut window, offset)?;
+        if file.read_buffered(&mut window, offset)? < window.len() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
         features.add(&window);
     }
     Ok(features)
@@ -271,10 +263,13 @@ fn read_windows(file: &OwnedFd, length: u64) -> io::Result<Features> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use dwcp_testkit::data::random_bytes;
 
     use super::*;
     use crate::test_corruption::each_damaged;
+    use crate::test_data::open_source;
 
     struct Space {
         directory: tempfile::TempDir,
@@ -288,22 +283,22 @@ mod tests {
             Self { directory, sent }
         }
 
-        fn file(&self, name: &str, bytes: &[u8]) -> OwnedFd {
+        fn file(&self, name: &str, bytes: &[u8]) -> Content {
             let path = self.directory.path().join(name);
             fs::write(&path, bytes).unwrap();
-            File::open(path).unwrap().into()
+            open_source(path)
         }
 
         fn note(&self, peer: &[u8], name: &str, bytes: &[u8]) -> ContentId {
             let (file, content) = (self.file(name, bytes), dwcp_compression::content_id(bytes));
-            self.sent.note(Tag::of(peer), &file, &path_of(&file), bytes.len() as u64, content).unwrap();
+            self.sent.note(Tag::of(peer), &file, &file.path(), bytes.len() as u64, content).unwrap();
             content
         }
 
         fn like(&self, peer: &[u8], bytes: &[u8]) -> Vec<ContentId> {
             let file = self.file("new", bytes);
             let to = self.sent.to(Tag::of(peer));
-            to.map(|to| to.similar_files(&file, bytes.len() as u64).like).unwrap_or_default()
+            to.map(|to| to.similar_files(&file).like).unwrap_or_default()
         }
     }
 
@@ -371,7 +366,7 @@ mod tests {
         let (bytes, mut versions) = (random_bytes(600_000, 1), Vec::new());
         let before = |name: &str, bytes: &[u8]| {
             let file = space.file(name, bytes);
-            space.sent.to(Tag::of(b"a")).unwrap().similar_files(&file, bytes.len() as u64)
+            space.sent.to(Tag::of(b"a")).unwrap().similar_files(&file)
         };
         let copy = space.note(b"a", "copy", &[&bytes[..], b"copied"].concat());
         assert_eq!(
@@ -394,19 +389,19 @@ mod tests {
         let [first, second, third] = &contents;
         let noted = [("first", first), ("second", second), ("third", third)]
             .map(|(name, bytes)| space.note(b"a", name, bytes));
-        let before = |file: &OwnedFd, length| {
+        let before = |file: &Content| {
             let SimilarFiles { previous_version, parts, .. } =
-                space.sent.to(Tag::of(b"a")).unwrap().similar_files(file, length);
+                space.sent.to(Tag::of(b"a")).unwrap().similar_files(file);
             assert_eq!(previous_version, None, "only the peer knows which of them it has");
             parts.iter().map(|part| part.content).collect::<BTreeSet<_>>()
         };
         let archive = [&random_bytes(500_000, 4)[..], first, third, &random_bytes(500_000, 5)].concat();
         let file = space.file("archive", &archive);
-        assert_eq!(before(&file, archive.len() as u64), BTreeSet::from([noted[0], noted[2]]));
+        assert_eq!(before(&file), BTreeSet::from([noted[0], noted[2]]));
         let path = |name: &str| space.directory.path().join(name);
         fs::rename(path("first"), path("second")).unwrap();
-        let file = OwnedFd::from(File::open(path("second")).unwrap());
-        assert_eq!(before(&file, 1_000_000), BTreeSet::from([noted[0]]));
+        let file = open_source(path("second"));
+        assert_eq!(before(&file), BTreeSet::from([noted[0]]));
     }
 
     /// Each night every log is renamed to the next number, and only the first is new.
@@ -418,19 +413,17 @@ mod tests {
         let mut contents: Vec<ContentId> = Vec::new();
         for night in 0..5 {
             (0..night).rev().for_each(|number| fs::rename(path(number), path(number + 1)).unwrap());
-            let rotated: Vec<(OwnedFd, ContentId)> = (1..)
-                .zip(&contents)
-                .map(|(number, content)| (File::open(path(number)).unwrap().into(), *content))
-                .collect();
+            let rotated: Vec<(Content, ContentId)> =
+                (1..).zip(&contents).map(|(number, content)| (open_source(path(number)), *content)).collect();
             for (file, content) in &rotated {
                 let SimilarFiles { like, parts, .. } =
-                    space.sent.to(Tag::of(b"a")).unwrap().similar_files(file, length);
+                    space.sent.to(Tag::of(b"a")).unwrap().similar_files(file);
                 // The receiver looks for parts first.
                 let named = parts.first().map(|part| part.content).or(like.first().copied());
                 assert_eq!(named, Some(*content), "night {night}");
             }
             for (file, content) in &rotated {
-                space.sent.note(Tag::of(b"a"), file, &path_of(file), length, *content).unwrap();
+                space.sent.note(Tag::of(b"a"), file, &file.path(), length, *content).unwrap();
             }
             if let Some(latest) = contents.first() {
                 let again = random_bytes(length as usize, night as u64 - 1);
@@ -449,7 +442,7 @@ mod tests {
         let next = [&bytes[..], b"one line more"].concat();
         let file = space.file("dump-3", &next);
         let to = space.sent.to(Tag::of(b"a")).unwrap();
-        let SimilarFiles { like, parts, .. } = to.similar_files(&file, next.len() as u64);
+        let SimilarFiles { like, parts, .. } = to.similar_files(&file);
         assert_eq!((like[0], parts), (latest, Vec::new()));
     }
 }

@@ -1,14 +1,13 @@
 //! File signatures. The receiver computes one for the file that an object will replace; the sender requests it,
 //! reassembles it and matches its own file against it.
 use std::collections::hash_map::RandomState;
-use std::fs::File;
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::io;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::{BaselineRef, ContentId, SIGNATURE_PART_BYTES, Signature};
 use dwcp_compression::{Baseline as _, Chunker, Copied, Copies, SIGNATURE_BYTES_MAX, SignedChunk};
+use dwcp_fstree::Content;
 
 use crate::FileBaseline;
 use crate::file::{ReadCursor, each_part};
@@ -82,8 +81,7 @@ pub struct SignatureAssembler {
 /// A signature request for a local file's baseline.
 #[derive(Debug)]
 pub struct SignatureRequest {
-    file: Arc<OwnedFd>,
-    size: u64,
+    file: Arc<Content>,
     /// The file's own chunks, computed while the request is in flight unless there are too many.
     own: Option<Vec<SignedChunk>>,
     assembler: SignatureAssembler,
@@ -162,10 +160,10 @@ impl SignatureAssembler {
 }
 
 impl SignatureRequest {
-    /// Creates a request for a file of `size` bytes whose receiver has `held`.
+    /// Creates a request for a file whose receiver has `held`.
     #[must_use]
-    pub fn new(file: Arc<OwnedFd>, size: u64, held: BaselineRef) -> Self {
-        Self { file, size, own: None, assembler: SignatureAssembler::new(held) }
+    pub fn new(file: Arc<Content>, held: BaselineRef) -> Self {
+        Self { file, own: None, assembler: SignatureAssembler::new(held) }
     }
 
     /// The seed to send with the request.
@@ -179,7 +177,7 @@ impl SignatureRequest {
     /// # Errors
     /// Fails if the file cannot be read.
     pub fn read_ahead(&mut self) -> io::Result<()> {
-        if self.size / Chunker::mean_bytes(self.assembler.held.length) <= OWN_CHUNKS_MAX {
+        if self.file.size() / Chunker::mean_bytes(self.assembler.held.length) <= OWN_CHUNKS_MAX {
             let mut own = Vec::new();
             self.cut(|chunk| own.push(chunk))?;
             self.own = Some(own);
@@ -202,13 +200,12 @@ impl SignatureRequest {
             Some(own) => own.into_iter().for_each(|chunk| copies.look_up(chunk)),
             None => self.cut(|chunk| copies.look_up(chunk))?,
         }
-        Ok(CommonRanges::worth(self.assembler.held, copies.take_copied(), self.size))
+        Ok(CommonRanges::worth(self.assembler.held, copies.take_copied(), self.file.size()))
     }
 
     fn cut(&self, mut found: impl FnMut(SignedChunk)) -> io::Result<()> {
         let mut cutter = Chunker::new(self.assembler.held.length, self.assembler.seed);
-        let file = File::from(self.file.try_clone()?);
-        each_part(&file, self.size, |bytes| cutter.push(bytes, &mut found))?;
+        each_part(&self.file, self.file.size(), |bytes| cutter.push(bytes, &mut found))?;
         cutter.finish(found);
         Ok(())
     }
@@ -250,26 +247,22 @@ mod tests {
     use dwcp_testkit::data::random_bytes;
 
     use super::*;
+    use crate::test_data::{file_with, in_memory};
 
-    fn request(space: &std::path::Path, bytes: &[u8], held: BaselineRef) -> SignatureRequest {
-        let path = space.join("own");
-        std::fs::write(&path, bytes).unwrap();
-        SignatureRequest::new(Arc::new(File::open(path).unwrap().into()), bytes.len() as u64, held)
+    fn request(bytes: &[u8], held: BaselineRef) -> SignatureRequest {
+        SignatureRequest::new(Arc::new(in_memory(bytes)), held)
     }
 
     #[test]
     fn signature_parts_may_arrive_in_any_order() {
-        let space = tempfile::tempdir().unwrap();
         let remote = random_bytes(6_000_000, 1);
-        let path = space.path().join("there");
-        std::fs::write(&path, &remote).unwrap();
         let held =
             BaselineRef { content: dwcp_compression::content_id(&remote), length: remote.len() as u64 };
-        let baseline = FileBaseline::new(File::open(path).unwrap().into(), held.content, held.length);
+        let baseline = FileBaseline::new(file_with(&remote), held.content, held.length);
         let baseline = Arc::new(baseline);
         let own = [&remote[3_000_000..], &remote[..2_000_000]].concat();
         for ahead in [false, true] {
-            let mut request = request(space.path(), &own, held);
+            let mut request = request(&own, held);
             if ahead {
                 request.read_ahead().unwrap();
             }
@@ -320,13 +313,12 @@ mod tests {
 
     #[test]
     fn invalid_signature_parts_are_rejected() {
-        let space = tempfile::tempdir().unwrap();
         let held = BaselineRef { content: ContentId([7; 16]), length: 5_000_000 };
         let total = (SIGNATURE_PART_BYTES + 8) as u32;
         let right =
             Signature { object: 1, baseline: held, offset: 0, total, bytes: &[1; SIGNATURE_PART_BYTES] };
         let add_part = |part: Signature<'_>| {
-            let mut request = request(space.path(), b"own", held);
+            let mut request = request(b"own", held);
             assert_eq!(request.add_part(&right), SignatureProgress::Incomplete);
             request.add_part(&part)
         };

@@ -5,8 +5,7 @@ mod compaction;
 
 use std::borrow::Borrow;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _};
-use std::os::fd::OwnedFd;
+use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,7 +19,7 @@ use nix::sys::statvfs::statvfs;
 use crate::index_cache::IndexCache;
 use crate::metadata::{Note, Notes, content_of, name, since_epoch};
 use crate::{BaselineIndex, FileBaseline};
-use dwcp_fstree::{DropBehind, FileStamp};
+use dwcp_fstree::{Content, FileStamp};
 
 pub(crate) struct Store {
     directory: PathBuf,
@@ -116,7 +115,7 @@ impl Store {
     /// Records a file that was sent from this path, and copies it unless its content is already stored.
     pub(crate) fn keep(
         &self,
-        file: impl Borrow<OwnedFd>,
+        file: impl Borrow<Content>,
         object: &Arc<[u8]>,
         seen: &FileStamp,
         content: ContentId,
@@ -140,17 +139,15 @@ impl Store {
     /// Copies the sent bytes of a file. Returns false if they have been overwritten.
     fn copy(
         &self,
-        file: &OwnedFd,
+        file: &Content,
         seen: &FileStamp,
         content: ContentId,
         object: Arc<[u8]>,
     ) -> io::Result<bool> {
         let (_writing, size) = (self.begin_writing(), seen.size.unsigned_abs());
         self.ensure_free_space(size)?;
-        let mut from = File::from(file.try_clone()?);
-        from.rewind()?;
         let is_copied = self.create().and_then(|mut to| {
-            Ok(copy_source(&from, &mut to, size)? == size && has_sent_content(to, file, seen, content)?)
+            Ok(file.copy_to(&mut to, size)? == size && has_sent_content(to, file, seen, content)?)
         });
         if !matches!(is_copied, Ok(true)) {
             // A copy truncated by a full disk would keep the disk full.
@@ -340,24 +337,12 @@ impl Store {
 }
 
 /// Whether the copy of a source has the bytes that were sent. A change that no timestamp shows is found at the first use.
-fn has_sent_content(copy: File, source: &OwnedFd, seen: &FileStamp, content: ContentId) -> io::Result<bool> {
-    if FileStamp::of_file(source).is_ok_and(|now| now == *seen) {
+fn has_sent_content(copy: File, source: &Content, seen: &FileStamp, content: ContentId) -> io::Result<bool> {
+    if source.current_stamp() == Ok(*seen) {
         return Ok(true);
     }
     // The source may only have been renamed, unlinked or appended to.
     FileBaseline::new(copy.into(), content, seen.size.unsigned_abs()).verify()
-}
-
-/// Copies up to `size` bytes of a rewound source, without leaving its cold pages in the page cache.
-fn copy_source(from: &File, to: &mut File, size: u64) -> io::Result<u64> {
-    const STEP_BYTES: u64 = 32 << 20;
-    let pages = DropBehind::new(from);
-    let copy_step = |offset: u64| {
-        let length = STEP_BYTES.min(size - offset);
-        pages.prepare(offset, length as usize);
-        io::copy(&mut from.take(length), to)
-    };
-    (0..size).step_by(STEP_BYTES as usize).map(copy_step).sum()
 }
 
 #[cfg(test)]
@@ -365,12 +350,13 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
+    use crate::test_data::open_source;
 
     fn keep(store: &Store, space: &Path) -> io::Result<ContentId> {
         let (path, bytes) = (space.join("source"), [7_u8; 1000]);
         fs::write(&path, bytes)?;
-        let (file, content) = (OwnedFd::from(File::open(path)?), dwcp_compression::content_id(&bytes));
-        store.keep(&file, &Arc::from(&b"/source"[..]), &FileStamp::of_file(&file)?, content)?;
+        let (file, content) = (open_source(path), dwcp_compression::content_id(&bytes));
+        store.keep(&file, &Arc::from(&b"/source"[..]), &file.stamp(), content)?;
         Ok(content)
     }
 
@@ -406,9 +392,9 @@ mod tests {
             let (store, path) = (Store::open(space.path()).unwrap(), space.path().join("source"));
             fs::write(&path, [7; 1000]).unwrap();
             File::open(&path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
-            let file = OwnedFd::from(File::open(&path).unwrap());
+            let file = open_source(&path);
             let content = dwcp_compression::content_id(&[7; 1000]);
-            let seen = FileStamp::of_file(&file).unwrap();
+            let seen = file.stamp();
             act(&path);
             store.keep(&file, &Arc::from(&b"/source"[..]), &seen, content).unwrap();
             assert_eq!((files(space.path()), store.lock().count()), (kept, kept));
@@ -457,11 +443,9 @@ mod tests {
         let [old, new] = [300_000, 300_001].map(|length| {
             let bytes = vec![7; length];
             fs::write(&path, &bytes).unwrap();
-            let file = OwnedFd::from(File::open(&path).unwrap());
+            let file = open_source(&path);
             let content = dwcp_compression::content_id(&bytes);
-            store
-                .keep(&file, &Arc::from(&b"/source"[..]), &FileStamp::of_file(&file).unwrap(), content)
-                .unwrap();
+            store.keep(&file, &Arc::from(&b"/source"[..]), &file.stamp(), content).unwrap();
             assert!(store.open_version(BaselineRef { content, length: length as u64 }).unwrap().is_some());
             content
         });

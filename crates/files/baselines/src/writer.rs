@@ -1,7 +1,6 @@
 //! The background thread that stores sent files as baselines. It copies files, evicts old
 //! versions and saves the catalog of sent files. Used by [`super::sender_cache`].
 use std::borrow::Borrow;
-use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -11,7 +10,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, ContentId};
 
 use crate::sent_catalog::{SentCatalog, Tag};
 use crate::store::Store;
-use dwcp_fstree::{DropBehind, FileStamp};
+use dwcp_fstree::{Content, FileStamp};
 
 /// A handle to the writer thread.
 pub(crate) struct BaselineWriter {
@@ -23,16 +22,14 @@ pub(crate) struct BaselineWriter {
 }
 
 pub(crate) enum WriterCommand {
-    Keep(DeliveredFile),
+    Keep(Box<DeliveredFile>),
     Evict,
 }
 
 /// A file that a peer has received in full.
 pub(crate) struct DeliveredFile {
     pub(crate) peer: Tag,
-    pub(crate) file: Arc<OwnedFd>,
-    /// Keeps the pages that the transfer has read in the page cache until the file is stored.
-    pub(crate) pages: Option<DropBehind<Arc<OwnedFd>>>,
+    pub(crate) file: Content,
     /// The file's path at delivery, since it may be gone by the time it is copied. Empty if unknown.
     pub(crate) path: Arc<[u8]>,
     pub(crate) seen: FileStamp,
@@ -41,8 +38,8 @@ pub(crate) struct DeliveredFile {
     pub(crate) _hold: Option<Box<dyn Send>>,
 }
 
-impl Borrow<OwnedFd> for DeliveredFile {
-    fn borrow(&self) -> &OwnedFd {
+impl Borrow<Content> for DeliveredFile {
+    fn borrow(&self) -> &Content {
         &self.file
     }
 }
@@ -75,12 +72,13 @@ impl BaselineWriter {
         Ok(Self { sent: Arc::clone(sent), commands: Mutex::new(Some(commands)), ended })
     }
 
-    pub(crate) fn submit(&self, mut command: WriterCommand) {
+    pub(crate) fn submit(&self, command: WriterCommand) {
         let Some(commands) = self.lock().clone() else { return };
-        if let WriterCommand::Keep(delivered) = &mut command
+        if let WriterCommand::Keep(delivered) = &command
             && commands.len() < CACHED_MAX
         {
-            delivered.pages = Some(DropBehind::new(Arc::clone(&delivered.file)));
+            // The copy can then use the pages that the transfer has read.
+            delivered.file.keep_pages();
         }
         if let Err(TrySendError::Full(WriterCommand::Keep(_))) = commands.try_send(command) {
             tracing::debug!("baseline queue is full; a sent file is not stored as a baseline");
@@ -112,7 +110,7 @@ fn run(store: &Store, sent: &SentCatalog, commands: &Receiver<WriterCommand>) {
             saved = Instant::now();
         }
         match command {
-            Ok(WriterCommand::Keep(arrived)) => keep(store, sent, arrived),
+            Ok(WriterCommand::Keep(arrived)) => keep(store, sent, *arrived),
             Ok(WriterCommand::Evict) => store.enforce_limits(),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
@@ -125,9 +123,7 @@ pub(crate) fn accepts(store: &Store, size: u64) -> bool {
     (STORED_BYTES_MIN..=store.lock().rules().bytes_max / SHARE_MAX).contains(&size)
 }
 
-fn keep(store: &Store, sent: &SentCatalog, mut delivered: DeliveredFile) {
-    // Both of the following steps read the file.
-    delivered.pages.get_or_insert_with(|| DropBehind::new(Arc::clone(&delivered.file)));
+fn keep(store: &Store, sent: &SentCatalog, delivered: DeliveredFile) {
     let DeliveredFile { peer, seen, content, .. } = delivered;
     let path = Arc::clone(&delivered.path);
     let noted = sent.note(peer, &delivered.file, &path, seen.size.unsigned_abs(), content);

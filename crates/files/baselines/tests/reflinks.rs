@@ -1,41 +1,23 @@
 //! Copies the unchanged segments of a baseline on XFS, which has reflinks. The test mounts an image, so it needs root.
-use std::cell::Cell;
 use std::fs::{self, File};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use dwcp_abi::wire::SEGMENT_BYTES;
-use dwcp_baselines::{FileBaseline, SegmentCopier, SegmentTarget, hash_segments};
+use dwcp_baselines::{FileBaseline, SegmentCopier, hash_segments};
 use dwcp_engine::{Digest, SegmentRange, SegmentTag};
+use dwcp_fstree::{Content, Target};
+use dwcp_sys::residency::cached_pages;
 use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::mount::{Mount, create_image};
 use dwcp_testkit::{Need, require};
-use nix::errno::Errno;
 
 const SEGMENT: usize = SEGMENT_BYTES as usize;
 const SEGMENTS: usize = 5;
 /// The index of the one segment in which the source differs from the baseline.
 const CHANGED: usize = 2;
-
-/// A new file that counts the segments that it gets as bytes.
-struct Target {
-    file: OwnedFd,
-    written: Cell<usize>,
-}
-
-impl SegmentTarget for Target {
-    fn file(&self) -> &OwnedFd {
-        &self.file
-    }
-
-    fn write(&self, offset: u64, _: u32, bytes: Option<&[u8]>) -> Result<(), Errno> {
-        let Some(bytes) = bytes else { return Ok(()) };
-        self.written.set(self.written.get() + 1);
-        nix::sys::uio::pwrite(&self.file, bytes, offset as i64).map(drop)
-    }
-}
 
 #[test]
 fn segments_are_shared_only_while_the_baseline_is_unmodified() {
@@ -67,7 +49,8 @@ fn written_segments(directory: &Path, disturb: impl FnOnce(&Path)) -> usize {
     let (size, seed) = (content.len() as u64, 7);
     let digest = Digest { object_size: size, is_sparse: false };
     let range = SegmentRange { object: 1, start: 0, end: size, seed, digest };
-    let hashes = hash_segments(&File::open(source).unwrap().into(), range).unwrap();
+    let source = Content::of_file(OwnedFd::from(File::open(source).unwrap())).unwrap();
+    let hashes = hash_segments(&source, range).unwrap();
     let tags: Vec<_> = hashes.iter().map(|hashes| Some(SegmentTag::new(&hashes.leaf, seed))).collect();
 
     let baseline = FileBaseline::unhashed(File::open(&old).unwrap().into()).unwrap();
@@ -75,9 +58,12 @@ fn written_segments(directory: &Path, disturb: impl FnOnce(&Path)) -> usize {
     disturb(&old);
     let file = File::create(&new).unwrap();
     file.set_len(size).unwrap();
-    let target = Target { file: file.into(), written: Cell::new(0) };
+    let target = Target::new(Arc::new(file.into()));
     copier.compare(range, &tags, &target).unwrap();
+    // A write leaves its pages in the page cache, and a reflink does not.
+    let pages = cached_pages(File::open(&new).unwrap().as_fd(), &(0..size)).unwrap();
+    let written = pages.chunks(pages.len() / SEGMENTS).filter(|segment| !segment.contains(&false)).count();
     content[CHANGED * SEGMENT..][..SEGMENT].fill(0);
     assert!(fs::read(new).unwrap() == content, "the new file must have exactly the unchanged segments");
-    target.written.get()
+    written
 }

@@ -5,7 +5,6 @@ use dwcp_fstree::{
     Scanner, Source, Transfer,
 };
 use std::fs::File;
-use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 
 fn main() -> anyhow::Result<()> {
@@ -35,7 +34,7 @@ fn main() -> anyhow::Result<()> {
         for opened in unpacked.opened {
             let found = filled.objects.iter().find(|found| found.object == opened.object);
             if let (Some(found), Opening::Write(file)) = (found, opened.opening) {
-                copy(&found.file, &file.file)?;
+                found.content.copy_to(&mut File::from(file.file.try_clone()?), found.size)?;
                 receiver.commit(opened.object)?;
             }
         }
@@ -46,10 +45,5 @@ fn main() -> anyhow::Result<()> {
     }
     let totals = receiver.finish()?;
     println!("{packs} packs, {totals:?}");
-    Ok(())
-}
-
-fn copy(from: &OwnedFd, to: &OwnedFd) -> anyhow::Result<()> {
-    std::io::copy(&mut File::from(from.try_clone()?), &mut File::from(to.try_clone()?))?;
     Ok(())
 }

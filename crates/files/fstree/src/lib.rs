@@ -1,13 +1,12 @@
 //! Directory trees: [`Scanner`] reads a tree into packs of entries, and [`Receiver`] recreates it from the packs.
 //!
 //! Both run on job threads. Any call may block on the file system, but none on the network. The content of objects
-//! (files too large for a pack) is read and written elsewhere, through descriptors that this crate hands out. Every
+//! (files too large for a pack) is read and written elsewhere, through [`Content`] and [`Target`]. Every
 //! path is opened one component at a time relative to an open directory, so no name from a peer can leave its root,
 //! whatever a pack or another process creates there. Symlinks inside a transferred tree are never followed; those in
 //! the path to the tree are followed if they stay inside the export.
 mod changes;
 mod destination;
-mod digest;
 mod error;
 mod filters;
 mod hints;
@@ -32,7 +31,6 @@ mod window;
 pub use changes::Changes;
 pub use destination::folding::fold;
 pub use destination::target::Root;
-pub use digest::DigestKind;
 pub use error::refusal;
 pub use error::{Failure, TreeError};
 pub use filters::{Filters, Side};
@@ -57,26 +55,32 @@ pub use receive::write::entry_bytes::SharedPack;
 pub use receive::write::large_files::{IncomingFile, OpenPartial, OpenedObject, Opening};
 pub use receive::write::staged::BYTES_PER_FLUSH_MAX;
 pub use receive::write::stream_file::{StreamFile, StreamOptions};
-pub use source::consistency::{OpenedVersion, StreamedVersion};
-pub use source::content::Content;
 pub use source::roots::{Base, Source};
 pub use source::scanner::{Filled, Limits, PACK_BYTES_MIN, Scanner, SparseDigests};
 pub use source::scattered_pack::ScatteredPack;
 pub use source::sent_files::SentFiles;
 pub use source::similar::{LIKE_MAX, SimilarFiles, SimilarityIndex};
-pub use source::source_file::{FileStamp, FoundObject, SmallRead, read_small_file, verify_unchanged};
+pub use source::source_file::{FoundObject, SmallRead, read_if_small};
 pub use storage::appender::Appender;
-pub use storage::bulk::reader::{BulkReader, ReadMethod};
-pub use storage::bulk::writer::{BulkWriter, Filling};
-pub use storage::caches::is_on_smb;
-pub use storage::changed_pages::changed_pages;
+pub use storage::bulk::reader::ReadMethod;
+pub use storage::bulk::writer::Filling;
+pub use storage::caches::{drop_cached_range, is_on_smb};
 pub use storage::cold_pages::without_caching;
+pub use storage::content::Content;
+pub use storage::digest::DigestKind;
 pub use storage::drop_behind::DropBehind;
 pub use storage::extents::{Extent, Extents, Zeros, holes, may_report_false_holes};
 pub use storage::file_system::FileSystem;
 pub use storage::flusher::Flusher;
 pub use storage::free_space::lacks_space;
+pub use storage::medium::Medium;
+pub use storage::memory::MemoryProvider;
+pub use storage::provider::Provider;
+pub use storage::read_at::ReadAt;
 pub use storage::resume_map::Partial;
+pub use storage::stamp::FileStamp;
+pub use storage::streamed_version::StreamedVersion;
+pub use storage::target::{ChunkPosition, Target, WriteError};
 pub use storage::zero_pages::next_data;
 pub use sync_spec::SyncSpec;
 pub use tree_reader::TreeReader;

@@ -4,7 +4,10 @@ use crate::paths::beneath::{self, Links};
 use crate::paths::export::{Cursor, ExportDirectory};
 use crate::paths::regular::is_regular;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, has_temporary, object_key, split};
+use crate::storage::content::Content;
 use crate::storage::file_system::FileSystem;
+use crate::storage::provider::Provider;
+use crate::storage::stamp::FileStamp;
 use dwcp_abi::wire::{FLAG_ONLY_ENTRY, check_name};
 use nix::dir::Dir;
 use nix::errno::Errno;
@@ -31,6 +34,8 @@ enum Top {
     Source { directory: OwnedFd, _system: Arc<FileSystem> },
     /// The path of that directory, if the scan follows symlinks. `last` decides about a symlink that has an entry's name.
     LinkedSource { export: Option<Arc<ExportDirectory>>, path: Vec<u8>, last: Links },
+    /// A source that is a provider, with its path.
+    Provided { provider: Arc<dyn Provider>, path: Vec<u8> },
     /// A destination is resolved for each use, because the receiver may create it later.
     Destination { export: Option<ExportDirectory>, path: Vec<u8>, names: TemporaryNames },
 }
@@ -45,6 +50,10 @@ impl TreeReader {
         Self::new(Top::LinkedSource { export, path, last })
     }
 
+    pub(crate) fn of_provider(provider: Arc<dyn Provider>, path: Vec<u8>) -> Self {
+        Self::new(Top::Provided { provider, path })
+    }
+
     pub(crate) fn of_destination(export: Option<ExportDirectory>, path: Vec<u8>, tag: [u8; 8]) -> Self {
         Self::new(Top::Destination { export, path, names: TemporaryNames::new(tag) })
     }
@@ -57,6 +66,21 @@ impl TreeReader {
     #[must_use]
     pub fn keeping_dirlinks(self) -> Self {
         Self { keeps_dirlinks: true, ..self }
+    }
+
+    /// Opens a file of a source. The stamp of the result may come from an attribute cache.
+    pub fn open_content(&mut self, name: &[u8]) -> Result<Content, Errno> {
+        if let Top::Provided { provider, path } = &*self.top {
+            if name != split(path).1 {
+                return Err(Errno::ENOENT);
+            }
+            return Content::of_provider(Arc::clone(provider), path);
+        }
+        self.open_with_status(name, 0).map(|(file, status)| Content::with_stamp(file, FileStamp::of(&status)))
+    }
+
+    pub(crate) fn has_provider(&self) -> bool {
+        matches!(*self.top, Top::Provided { .. })
     }
 
     /// Opens the file that has the entry's final name.
@@ -155,6 +179,7 @@ impl Top {
     fn open(&self) -> Result<OwnedFd, Errno> {
         match self {
             Self::Source { directory, .. } => beneath::walk(directory, &[], Links::Refuse),
+            Self::Provided { .. } => Err(Errno::ENOTDIR),
             Self::LinkedSource { export, path, .. } => {
                 Cursor::new(export.as_deref())?.walk(&components(export.as_deref(), path)?)
             }

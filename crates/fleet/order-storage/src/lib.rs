@@ -6,7 +6,6 @@
 mod block;
 mod buffers;
 mod codec;
-mod content;
 mod copies;
 mod delta_spool;
 mod error;

@@ -5,13 +5,11 @@ use std::collections::{HashMap, VecDeque};
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{BaselineHint, EntryExtension, ErrorCode, extension_records};
-use dwcp_baselines::{BaselineParts, COMPARED_BYTES_MIN, FileBaseline, SegmentCopier, SegmentTarget};
+use dwcp_baselines::{BaselineParts, COMPARED_BYTES_MIN, FileBaseline, SegmentCopier};
 use dwcp_engine::{ComparedSegment, FileId, PeerId, SegmentRange, SegmentTag, TargetState};
 use dwcp_fstree::DigestKind;
-use dwcp_sys::proactor::Errno;
 
 use super::Store;
-use crate::files::open_file::{Extent, OpenFile, WriteError};
 use crate::runtime_config::Refusal;
 use crate::shared::{SharedState, TreeReply};
 
@@ -105,7 +103,8 @@ impl Store {
             || Refusal::new(ErrorCode::Protocol, "the peer asked to compare a file that cannot be compared");
         let known = self.files.get(&range.object).filter(|_| self.digest_kind == DigestKind::Blake3);
         let (id, files) = (known.ok_or_else(unexpected)?.0, &self.node.files);
-        let target = files.get(id).ok_or_else(unexpected)?;
+        let file = files.get(id).ok_or_else(unexpected)?;
+        let target = file.target().ok_or_else(unexpected)?;
         let copier = match self.comparisons.copiers.entry(range.object) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
@@ -120,19 +119,6 @@ impl Store {
                 entry.insert(if may_move { copier.postponing() } else { copier })
             }
         };
-        copier.compare(range, tags, &*target).map_err(|errno| self.node.files.write_failure(id, errno))
-    }
-}
-
-impl SegmentTarget for OpenFile {
-    fn file(&self) -> &OwnedFd {
-        &self.fd
-    }
-
-    fn write(&self, offset: u64, length: u32, bytes: Option<&[u8]>) -> Result<(), Errno> {
-        Self::write(self, Extent { object_start: 0, offset, length }, bytes).map_err(|error| match error {
-            WriteError::Closed => Errno::EBADF,
-            WriteError::System(errno) => errno,
-        })
+        copier.compare(range, tags, target).map_err(|errno| self.node.files.write_failure(id, errno))
     }
 }

@@ -10,7 +10,7 @@ use super::reuse::Chosen;
 use crate::files::open_file::OpenFile;
 use crate::shared::TreeReply;
 use dwcp_baselines::{BaselineParts, FileBaseline, SignatureBuilder};
-use dwcp_fstree::{BulkWriter, Filling, OpenPartial, Opening};
+use dwcp_fstree::{Filling, OpenPartial, Opening};
 
 /// A file that is read between commands.
 pub(super) enum PendingRead {
@@ -100,8 +100,7 @@ impl Store {
         partly: OpenPartial,
         baseline_file: Option<FileBaseline>,
     ) -> OpenedObject {
-        let OpenPartial { file, partial, is_persistent: keeps, held, zeros, .. } = partly;
-        if let Some(partial) = partial.as_ref().filter(|_| keeps)
+        if let Some(partial) = partly.partial.as_ref().filter(|_| partly.is_persistent)
             && let Err(error) = self.node.flusher.add(partial)
         {
             tracing::warn!(%error, "cannot flush a file in the background while it is received");
@@ -109,7 +108,7 @@ impl Store {
         let baseline = baseline_file.as_ref().map_or(BaselineRef::NOTHING, FileBaseline::held);
         let path = self.receiver.as_ref().and_then(|receiver| receiver.path(object)).unwrap_or_default();
         let has_holes = self.receiver.as_ref().is_none_or(|receiver| receiver.has_holes(object));
-        let filling = if partial.is_none() {
+        let filling = if partly.partial.is_none() {
             Filling::InPlace
         } else if has_holes || baseline_file.is_some() {
             Filling::Partly
@@ -117,16 +116,12 @@ impl Store {
             Filling::Whole
         };
         let compared_bytes = self.receiver.as_ref().map_or(0, |receiver| receiver.overwritten_bytes(object));
-        let writer = BulkWriter::new(&file, size, filling);
         let appender = self.receiver.as_ref().and_then(|receiver| receiver.appender(object));
-        let target = OpenFile::new(Arc::clone(&file), self.digest_kind, zeros, partial)
-            .with_writer(writer)
-            .comparing_below(compared_bytes)
-            .with_appender(appender)
-            .held_by(self.node.holds.take(self.job));
-        let id = self.node.files.insert_opened(target, path, baseline_file.map(Arc::new));
-        self.files.insert(object, (id, file, size));
-        OpenedObject { object, target: self.target_state(object, id), size, held, baseline }
+        let target = partly.target(size, filling).comparing_below(compared_bytes).with_appender(appender);
+        let open = OpenFile::of_target(target, self.digest_kind).held_by(self.node.holds.take(self.job));
+        let id = self.node.files.insert_opened(open, path, baseline_file.map(Arc::new));
+        self.files.insert(object, (id, partly.file, size));
+        OpenedObject { object, target: self.target_state(object, id), size, held: partly.held, baseline }
     }
 
     /// Signs the file that an object will replace.

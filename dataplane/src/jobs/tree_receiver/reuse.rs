@@ -129,9 +129,10 @@ impl Store {
         digest: Hash,
     ) -> Result<(), Refusal> {
         let Some((id, file, size)) = self.files.get(&object) else { return Ok(()) };
-        let Some(target) = self.node.files.get(*id) else { return Ok(()) };
+        let open = self.node.files.get(*id);
+        let Some(target) = open.as_ref().and_then(|open| open.target()) else { return Ok(()) };
         let has_written =
-            copier.write_postponed(&*target).map_err(|errno| self.node.files.write_failure(*id, errno))?;
+            copier.write_postponed(target).map_err(|errno| self.node.files.write_failure(*id, errno))?;
         // A source that has changed has no digest, and the caller decides whether the job allows that.
         if !has_written || digest == ObjectEnd::CHANGED {
             return Ok(());

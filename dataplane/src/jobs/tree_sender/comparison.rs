@@ -43,7 +43,7 @@ impl Scan {
 
     pub(super) fn hash_segments(&self, range: SegmentRange) {
         let source = self.sources.get(&range.object);
-        let result = source.map_or(Err(ErrorCode::Io), |source| hash_segments(source.content.file(), range));
+        let result = source.map_or(Err(ErrorCode::Io), |source| hash_segments(&source.content, range));
         self.reply(TreeReply::SegmentsHashed { job: self.job, range, result });
     }
 

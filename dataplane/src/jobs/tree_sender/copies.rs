@@ -26,9 +26,9 @@ impl Scan {
     /// Whether the receiver has a baseline that may have data in common with an object.
     pub(super) fn is_related(&self, object: u64, baseline: BaselineRef) -> bool {
         let Some(BaselineHint::Guess(tags)) = baseline.hint() else { return baseline.length > 0 };
-        self.sources.get(&object).is_some_and(|source| {
-            resembles_guess(source.content.file(), source.content.size(), baseline.length, tags)
-        })
+        self.sources
+            .get(&object)
+            .is_some_and(|source| resembles_guess(&source.content, baseline.length, tags))
     }
 
     pub(super) fn find_originals(&mut self) {
@@ -41,8 +41,7 @@ impl Scan {
             Some((object, source, self.copies.originals.grant_sample(source.content.size())))
         });
         let read = |(object, source, is_sampled): (u64, &SourceFile, bool)| {
-            source.content.pages().prepare(0, 1);
-            (object, Traits::of(source.content.file(), source.content.size(), is_sampled))
+            (object, Traits::of(&source.content, is_sampled))
         };
         let found = concurrently(
             Operation::Read,
@@ -52,7 +51,7 @@ impl Scan {
         );
         for (object, traits) in found {
             let Some(original) =
-                self.copies.originals.find_or_add(object, self.sources[&object].content.file(), traits)
+                self.copies.originals.find_or_add(object, &self.sources[&object].content, traits)
             else {
                 self.prepared(object, None);
                 continue;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::{CHUNK_BYTES, ContentId};
 use dwcp_engine::{FinalCheck, Hash};
-use dwcp_fstree::{Content, DigestKind, FoundObject, Operation, Window, Zeros};
+use dwcp_fstree::{Content, DigestKind, FoundObject, Operation, Window};
 
 use super::Scan;
 use crate::files::open_file::OpenFile;
@@ -12,7 +12,7 @@ use crate::shared::TreeReply;
 
 /// The file of an object that has not ended.
 pub(super) struct SourceFile {
-    pub(super) content: Content,
+    pub(super) content: Arc<Content>,
     /// The version that the receiver has reported, unless it is the expected one or has proved unrelated.
     pub(super) baseline: Option<ContentId>,
 }
@@ -20,7 +20,6 @@ pub(super) struct SourceFile {
 /// An object that is ready for the workers.
 pub(super) struct Inspected {
     pub(super) found: FoundObject,
-    pub(super) content: Content,
     /// The start and end of each range that is sent.
     pub(super) extents: Vec<(u64, u64)>,
     pub(super) source: OpenFile,
@@ -38,30 +37,33 @@ impl Scan {
         let Self { job, policies, digest_kind, .. } = *self;
         let holds = &self.node.holds;
         let inspect = |found: FoundObject| {
-            let content = Content::new(Arc::clone(&found.file), found.fingerprint);
+            let content = &found.content;
+            content.note_writers();
             let extents = if policies.content.sends_holes_as_data && found.size > 0 {
                 // The receiver's old content may have data at the offsets of the source's holes.
                 vec![(0, found.size)]
             } else {
-                content.data_ranges(CHUNK_BYTES.into()).map(|data| (data.start, data.end)).collect()
+                content
+                    .data_extents(CHUNK_BYTES.into())
+                    .iter()
+                    .map(|data| (data.offset, data.offset + data.length))
+                    .collect()
             };
             // The file is certain to be read, and its first chunk then needs no I/O thread.
             if policies.content.is_speculative {
-                found.pages.prepare(0, 1);
+                content.prepare(0, 1);
             }
-            let mut source = OpenFile::new(Arc::clone(&found.file), digest_kind, Zeros::Written, None)
-                .held_by(holds.take(job));
-            source.reader = Some(Arc::clone(content.reader()));
-            Inspected { found, content, extents, source }
+            let source = OpenFile::of_source(Arc::clone(content), digest_kind).held_by(holds.take(job));
+            Inspected { found, extents, source }
         };
-        concurrently(Operation::Examine, objects, |found| found.fingerprint.device, inspect)
+        concurrently(Operation::Examine, objects, |found| found.content.stamp().device, inspect)
     }
 
     pub(super) fn prefetch(&mut self) {
         let started = self.prefetcher.poll().into_iter();
         let sources =
             started.filter_map(|(object, length)| Some((self.sources.get(&object)?, length))).collect();
-        let start = |(source, length): (&SourceFile, u64)| source.content.pages().prefetch(length);
+        let start = |(source, length): (&SourceFile, u64)| source.content.prefetch(length);
         concurrently(Operation::Examine, sources, |(source, _)| source.content.stamp().device, start);
     }
 
@@ -79,13 +81,13 @@ impl Scan {
         let allows_change = self.policies.content.allows_change;
         let run = |(source, Check { object, kind, digest }): (&SourceFile, Check)| {
             let check = if allows_change {
-                source.content.version().check_allowing_change(source.content.file(), kind, digest)
+                source.content.check_allowing_change(kind, digest)
             } else {
-                source.content.version().check(source.content.file(), kind, digest)
+                source.content.check(kind, digest)
             };
             // A temporary node may exit before its workers have released the file.
             if self.node.config().temporary.is_some() {
-                source.content.pages().evict_all();
+                source.content.evict_pages();
             }
             self.reply(TreeReply::Checked { job, object, check });
         };

@@ -73,7 +73,8 @@ impl Decode {
     pub(in crate::worker) fn run(&mut self) {
         let baseline = self.baseline.as_ref().and_then(Weak::upgrade);
         let partial_file = self.partial_file.take();
-        let before = partial_file.as_deref().map(|file| FilePrefix { file: &file.fd, length: self.offset });
+        let target = partial_file.as_deref().and_then(OpenFile::target);
+        let before = target.map(|file| FilePrefix { file, length: self.offset });
         let resolver = SingleBaseline(
             baseline.as_deref().map(|baseline| baseline as _),
             before.as_ref().map(|before| before as _),

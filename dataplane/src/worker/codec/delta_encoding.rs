@@ -103,7 +103,7 @@ impl DeltaEncoding {
         let source = baseline.as_ref().and_then(|_| table.whole_file(id));
         // The search starts again, because its position is meaningless in another baseline.
         let search =
-            Some(Search::new(self.window_bytes, source.as_ref().map(|source| Arc::clone(&source.fd))));
+            Some(Search::new(self.window_bytes, source.as_deref().and_then(OpenFile::content).cloned()));
         let file = SourceFile {
             baseline,
             search,

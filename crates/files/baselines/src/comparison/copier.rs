@@ -11,43 +11,21 @@ use std::sync::Arc;
 use dwcp_abi::wire::SEGMENT_BYTES;
 use dwcp_compression::{Baseline as _, PageHasher};
 use dwcp_engine::{ComparedSegment, Hash, SegmentRange, SegmentTag, ZERO_CHUNK};
-use dwcp_fstree::{DigestKind, FileStamp, OpenedVersion};
-use dwcp_sys::reflink::clone_range;
+use dwcp_fstree::{ChunkPosition, Content, DigestKind, Target, WriteError};
 use nix::errno::Errno;
-use nix::fcntl::{FallocateFlags, fallocate};
-use nix::sys::stat::fstat;
 
 use super::shift::{Shift, WantedSegment};
 use crate::FileBaseline;
-
-/// The file that receives the unchanged segments.
-pub trait SegmentTarget {
-    /// The open file.
-    fn file(&self) -> &OwnedFd;
-
-    /// Writes a segment, or only records it as written if it has no `bytes`.
-    ///
-    /// # Errors
-    /// The write fails.
-    fn write(&self, offset: u64, length: u32, bytes: Option<&[u8]>) -> Result<(), Errno>;
-}
 
 /// Copies the unchanged segments of one object's baseline.
 #[derive(Debug)]
 pub struct SegmentCopier {
     baseline: Arc<FileBaseline>,
-    /// `None` once a reflink has failed, or if it would not be safe.
-    reflink_source: Option<ReflinkSource>,
+    /// The baseline's version before the first read. `None` once a reflink has failed, or if it would not be safe.
+    reflink_source: Option<Content>,
     /// Set while unchanged segments are only recorded, because the baseline itself may become the new file.
     postponed: Option<Postponed>,
     shift: Shift,
-}
-
-/// The baseline's file, and its version before the first read.
-#[derive(Debug)]
-struct ReflinkSource {
-    file: OwnedFd,
-    version: OpenedVersion,
 }
 
 /// The unchanged segments that have not been written.
@@ -73,7 +51,7 @@ impl SegmentCopier {
     /// Must be called before the baseline is read.
     #[must_use]
     pub fn new(baseline: Arc<FileBaseline>) -> Self {
-        let reflink_source = ReflinkSource::open(&baseline);
+        let reflink_source = reflink_source(&baseline);
         Self { baseline, reflink_source, postponed: None, shift: Shift::new() }
     }
 
@@ -92,7 +70,7 @@ impl SegmentCopier {
         };
         let matched_bytes: u64 = postponed.ranges.iter().map(|range| range.end - range.start).sum();
         let has_matched_everything = matched_bytes == size;
-        if has_matched_everything && self.reflink_source.as_ref().is_some_and(ReflinkSource::is_untouched) {
+        if has_matched_everything && self.reflink_source.as_ref().is_some_and(Content::is_untouched) {
             return true;
         }
         // The comparison has skipped holes or chunks that were sent early, or the baseline may have changed since. Only
@@ -106,19 +84,19 @@ impl SegmentCopier {
     ///
     /// # Errors
     /// The target cannot be written.
-    pub fn write_postponed(&self, target: &impl SegmentTarget) -> Result<bool, Errno> {
+    pub fn write_postponed(&self, target: &Target) -> Result<bool, Errno> {
         let Some(Postponed { ranges, .. }) = &self.postponed else { return Ok(false) };
         let segment = u64::from(SEGMENT_BYTES);
         let mut buffer = vec![0; SEGMENT_BYTES as usize];
         for &Range { start, end } in ranges {
             // Full segments are reflinked if possible, and the rest is copied.
             let aligned = (end - start) / segment * segment;
-            let reflinked = clone_range(self.baseline.first_file(), target.file(), start, aligned)
-                .map_or(0, |()| aligned);
+            let reflinked =
+                target.reflink_from(self.baseline.first_file(), start, aligned).map_or(0, |()| aligned);
             for offset in (start + reflinked..end).step_by(buffer.len()) {
                 let bytes = &mut buffer[..segment.min(end - offset) as usize];
                 if self.baseline.read(offset, bytes).is_ok() {
-                    target.write(offset, bytes.len() as u32, Some(bytes))?;
+                    write_segment(target, offset, bytes.len() as u32, Some(bytes))?;
                 }
             }
         }
@@ -133,9 +111,9 @@ impl SegmentCopier {
         &mut self,
         range: SegmentRange,
         tags: &[Option<SegmentTag>],
-        target: &impl SegmentTarget,
+        target: &Target,
     ) -> Result<Vec<ComparedSegment>, Errno> {
-        if self.is_baseline(target.file()) {
+        if self.is_baseline(target) {
             self.reflink_source = None;
         }
         loop {
@@ -154,7 +132,7 @@ impl SegmentCopier {
                         let may_be_reflinked = tag.is_some() && (start..end).contains(&offset);
                         if may_be_reflinked {
                             // Pages of zeros are not written into a sparse file, so they must be holes again.
-                            fallocate(target.file(), PUNCH_HOLE, offset as i64, i64::from(length))?;
+                            target.punch_hole(offset, length)?;
                         }
                     }
                 }
@@ -163,23 +141,21 @@ impl SegmentCopier {
     }
 
     /// Whether the target is written in place, so that it has the unchanged segments already.
-    fn is_baseline(&self, target: &OwnedFd) -> bool {
-        let Ok(baseline) = fstat(self.baseline.first_file()) else { return false };
-        let Ok(target) = fstat(target) else { return false };
-        baseline.st_dev == target.st_dev && baseline.st_ino == target.st_ino
+    fn is_baseline(&self, target: &Target) -> bool {
+        target.is_file(self.baseline.first_file())
     }
 
     fn try_compare(
         &mut self,
         range: SegmentRange,
         tags: &[Option<SegmentTag>],
-        target: &impl SegmentTarget,
+        target: &Target,
     ) -> Result<Vec<ComparedSegment>, Failure> {
         let hasher = PageHasher::new(range.seed);
         let mut buffer = vec![0; SEGMENT_BYTES as usize];
         let mut segments = Vec::with_capacity(tags.len());
         let mut reflink_offsets = Vec::new();
-        let writes = self.postponed.is_none() && !self.is_baseline(target.file());
+        let writes = self.postponed.is_none() && !self.is_baseline(target);
         let reflink_end =
             if writes && self.reflink_source.is_some() { self.baseline.first_file_bytes() } else { 0 };
         for ((offset, length), tag) in range.segments().zip(tags) {
@@ -214,7 +190,7 @@ impl SegmentCopier {
             if can_reflink && !ZERO_CHUNK.starts_with(bytes) {
                 reflink_offsets.push(offset);
             } else if writes {
-                target.write(offset, length, Some(bytes)).map_err(Failure::Write)?;
+                write_segment(target, offset, length, Some(bytes)).map_err(Failure::Write)?;
             }
             segments.push(ComparedSegment::Copied(leaf));
         }
@@ -228,14 +204,14 @@ impl SegmentCopier {
     }
 
     /// Reflinks the full segments at these ascending offsets.
-    fn reflink(&self, offsets: &[u64], target: &impl SegmentTarget) -> Result<(), Failure> {
+    fn reflink(&self, offsets: &[u64], target: &Target) -> Result<(), Failure> {
         let Some(source) = &self.reflink_source else { return Ok(()) };
         let Some(&start) = offsets.first() else { return Ok(()) };
         let segment = u64::from(SEGMENT_BYTES);
         let mut end = start;
         for run in offsets.chunk_by(|offset, next| offset + segment == *next) {
             let length = run.len() as u64 * segment;
-            match clone_range(&source.file, target.file(), run[0], length) {
+            match target.reflink_from(self.baseline.first_file(), run[0], length) {
                 Ok(()) => end = run[0] + length,
                 // These errors leave the target unchanged, and its file system may be unable to punch holes.
                 Err(
@@ -256,20 +232,8 @@ impl SegmentCopier {
         }
         offsets
             .iter()
-            .try_for_each(|&offset| target.write(offset, SEGMENT_BYTES, None))
+            .try_for_each(|&offset| write_segment(target, offset, SEGMENT_BYTES, None))
             .map_err(Failure::Write)
-    }
-}
-
-impl ReflinkSource {
-    fn open(baseline: &FileBaseline) -> Option<Self> {
-        let file = OwnedFd::from(baseline.first_file().try_clone().ok()?);
-        let version = OpenedVersion::new(&file, FileStamp::of_file(&file).ok()?);
-        Some(Self { file, version }).filter(Self::is_untouched)
-    }
-
-    fn is_untouched(&self) -> bool {
-        self.version.is_untouched(&self.file)
     }
 }
 
@@ -287,5 +251,19 @@ impl Postponed {
     }
 }
 
-const PUNCH_HOLE: FallocateFlags =
-    FallocateFlags::FALLOC_FL_PUNCH_HOLE.union(FallocateFlags::FALLOC_FL_KEEP_SIZE);
+fn reflink_source(baseline: &FileBaseline) -> Option<Content> {
+    let file = OwnedFd::from(baseline.first_file().try_clone().ok()?);
+    let source = Content::of_file(file).ok()?;
+    source.note_writers();
+    Some(source).filter(Content::is_untouched)
+}
+
+/// Writes a segment, or only records it as written if it has no `bytes`.
+fn write_segment(target: &Target, offset: u64, length: u32, bytes: Option<&[u8]>) -> Result<(), Errno> {
+    target.write_chunk(ChunkPosition { object_start: 0, offset, length }, bytes).map_err(
+        |error| match error {
+            WriteError::Closed => Errno::EBADF,
+            WriteError::System(errno) => errno,
+        },
+    )
+}

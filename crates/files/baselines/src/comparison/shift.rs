@@ -107,7 +107,7 @@ mod tests {
 
     use super::*;
     use crate::hash_segments;
-    use crate::test_data::file_with;
+    use crate::test_data::{file_with, in_memory};
 
     #[test]
     fn only_the_segments_with_an_edit_are_missed() {
@@ -130,7 +130,7 @@ mod tests {
         let mut shift = Shift::new();
         let mut distances = Vec::new();
         for ((offset, length), hashes) in
-            range.segments().zip(hash_segments(&file_with(&new), range).unwrap())
+            range.segments().zip(hash_segments(&in_memory(&new), range).unwrap())
         {
             let mut tag = SegmentTag::new(&hashes.leaf, range.seed);
             tag.anchor = Some((hashes.anchor, hashes.pages[0] as u16));

@@ -2,12 +2,11 @@
 //! the block checksums of a transfer, and a large file those of a `BlockSigner`. The histories of release 0.3.0 and
 //! earlier have the hashes of content-defined chunks instead, which are still searched.
 use std::ops::Range;
-use std::os::fd::AsFd;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{PATCHED_BYTES_MAX, PatchHead, PatchStep};
 use dwcp_compression::{Chunker, Copied, Copies, block_sums, make_patch};
-use dwcp_sys::fs::read_full;
+use dwcp_fstree::{Content, ReadAt as _};
 use dwcp_sys::payload_counters::COPIED;
 
 use super::block_signature::{BlockSearch, BlockSigner, append};
@@ -123,7 +122,7 @@ impl Search {
     }
 
     /// Returns at least the copies that overlap a range. The ranges of successive calls must ascend.
-    pub fn copies(&mut self, file: &impl AsFd, range: Range<u64>) -> Option<&[Copied]> {
+    pub fn copies(&mut self, file: &Content, range: Range<u64>) -> Option<&[Copied]> {
         self.copied.retain(|copy| copy.target + copy.length > range.start);
         match self.method.take() {
             Some(Method::BlockSums(signature)) => {
@@ -158,9 +157,9 @@ impl Search {
     }
 
     /// Reads the next bytes before `end`, up to [`READ_BYTES_MAX`].
-    fn read_next(&mut self, file: &impl AsFd, end: u64) -> Option<Vec<u8>> {
+    fn read_next(&mut self, file: &Content, end: u64) -> Option<Vec<u8>> {
         let mut bytes = vec![0; (end - self.read).min(READ_BYTES_MAX) as usize];
-        read_full(file, &mut bytes, self.read).ok().filter(|count| *count == bytes.len())?;
+        file.read_at(&mut bytes, self.read).ok().filter(|count| *count == bytes.len())?;
         self.read += bytes.len() as u64;
         Some(bytes)
     }
@@ -179,9 +178,8 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::FileExt as _;
-
     use super::*;
+    use crate::test_data::in_memory;
 
     fn old_version() -> Vec<u8> {
         let mut bytes = dwcp_testkit::data::random_bytes(2 << 20, 1);
@@ -191,8 +189,7 @@ mod tests {
 
     /// Searches `new` in pieces, checks every copy, and returns the number of bytes that no copy covers.
     fn literal_bytes(old: &[u8], signature: &[u8], new: &[u8]) -> usize {
-        let file = tempfile::tempfile().unwrap();
-        file.write_all_at(new, 0).unwrap();
+        let file = in_memory(new);
         let size = new.len() as u64;
         let mut search = Search::new(signature.to_vec(), old.len() as u64, size);
         let mut literal = size;

@@ -1,10 +1,10 @@
 //! The index of a baseline's gzip and zip data. It is built only when a network path is first slow enough to make
 //! unpacking worthwhile, and only for the members that the file being sent has changed.
 use std::ops::Range;
-use std::os::fd::OwnedFd;
 use std::sync::{OnceLock, PoisonError, RwLock};
 
 use dwcp_compression::{ArchiveBaseline, ArchiveIndex, ArchiveMembers, ChangedMembers};
+use dwcp_fstree::Content;
 
 use super::PreparedBaseline;
 use crate::FilePrefix;
@@ -28,10 +28,10 @@ impl PreparedBaseline {
 
     /// Whether at least an eighth of a chunk of `source` is gzip or zip data that may match the baseline once it is
     /// unpacked. `source` is `None` for a stream.
-    pub(crate) fn has_changed_archive(&self, source: Option<&OwnedFd>, chunk: &Range<u64>) -> bool {
+    pub(crate) fn has_changed_archive(&self, source: Option<&Content>, chunk: &Range<u64>) -> bool {
         let Some(baseline) = self.baseline() else { return false };
         let changed = self.unpacked.0.get_or_init(|| {
-            let source = source.and_then(FilePrefix::whole);
+            let source = source.map(|file| FilePrefix { file, length: file.size() });
             let changed = ChangedMembers::between(baseline, source.as_ref().map(|source| source as _));
             ChangedArchives { target: changed.target, index: ArchiveIndex::new(&changed.baseline).into() }
         });

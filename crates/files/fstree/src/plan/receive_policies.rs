@@ -4,11 +4,11 @@ use dwcp_abi::wire::{SyncFlag as Flag, TreeOptions, granted_set_id_bits};
 use super::receive::Job;
 use super::request::Request;
 use super::scan::{allows_changing_files, needs_every_file};
-use crate::digest::DigestKind;
 use crate::policies::{
     BasisUse, Comparison, DeletionPolicy, MetadataPolicy, MetadataRules, NamingPolicy, OnExisting, Policies,
     QuickCheck, ReportPolicy, ReusePolicy, Run, SpacePolicy, UpdatePolicy, Writing,
 };
+use crate::storage::digest::DigestKind;
 
 pub(super) fn requested(request: &Request, job: &Job) -> Policies {
     let mut policies = of_options(request, matches!(job, Job::Order { is_dry_run: true, .. }));

@@ -7,12 +7,12 @@ use dwcp_outcome::Cause;
 
 use super::passes;
 use super::request::{Request, invalid};
-use crate::digest::DigestKind;
 use crate::filters::{Filters, Side};
 use crate::paths::selection::Selection;
 use crate::policies::{
     ContentPolicy, Depth, ListedPaths, OnMissing, RecordPolicy, ScanPolicies, Sorting, WalkPolicy,
 };
+use crate::storage::digest::DigestKind;
 use crate::sync_spec::SyncSpec;
 
 /// Everything that a [`crate::Scanner`] needs to know about its job.

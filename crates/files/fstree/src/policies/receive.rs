@@ -1,7 +1,7 @@
 //! The receiver's policies.
 use std::fmt::Debug;
 
-use crate::digest::DigestKind;
+use crate::storage::digest::DigestKind;
 
 /// The policies of one receiver.
 #[derive(Debug, Clone, Copy, Default)]

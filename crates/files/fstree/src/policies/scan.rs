@@ -1,7 +1,7 @@
 //! The sender's policies.
 use std::fmt::Debug;
 
-use crate::digest::DigestKind;
+use crate::storage::digest::DigestKind;
 
 /// The policies of one scan.
 #[derive(Debug, Clone, Copy, Default)]

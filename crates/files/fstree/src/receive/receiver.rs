@@ -29,8 +29,8 @@ use super::write::large_files::OpenedObject;
 use super::write::writer::Writer;
 use crate::changes::Changes;
 use crate::destination::target::IsOnlyEntry;
-use crate::digest::DigestKind;
 use crate::error::{EntryError, Failure, TreeError};
+use crate::storage::digest::DigestKind;
 
 /// The result of unpacking one pack.
 #[derive(Debug, Default)]

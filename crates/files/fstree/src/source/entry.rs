@@ -1,6 +1,5 @@
 //! An entry on its way through the scanner. The walk creates it, any thread examines it, and the scanner's thread packs
 //! it. It owns everything that these steps need, because the walk has moved on by then.
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -20,7 +19,7 @@ use super::roots::Source;
 use super::similar::SimilarFiles;
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
-use crate::storage::drop_behind::DropBehind;
+use crate::storage::content::Content;
 
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -33,6 +32,8 @@ pub(super) struct Entry {
 pub(super) enum Subject {
     Name(Box<Name>),
     Directory(Box<Entered>),
+    /// A source that is a provider.
+    Provided(Arc<Content>),
     /// An entry that cannot be read.
     Broken(EntryError),
     /// An entry that the job leaves out.
@@ -129,12 +130,12 @@ pub(super) enum Body {
     /// A symlink with its target, or a special file.
     Node(EntryKind, Vec<u8>),
     /// A block device whose content is sent.
-    Device(Content),
-    File(Content),
+    Device(Payload),
+    File(Payload),
 }
 
 #[derive(Debug)]
-pub(super) enum Content {
+pub(super) enum Payload {
     /// The file needs an examination with this demand.
     Unread(Demand),
     Offered,
@@ -169,8 +170,7 @@ impl Inline {
 /// An open file whose content is sent separately.
 #[derive(Debug)]
 pub(super) struct Object {
-    pub(super) file: Arc<OwnedFd>,
-    pub(super) pages: DropBehind<Arc<OwnedFd>>,
+    pub(super) content: Arc<Content>,
     pub(super) is_sparse: bool,
     /// `None` if no catalog has been searched.
     pub(super) similar: Option<SimilarFiles>,
@@ -253,6 +253,11 @@ pub(super) fn read_error(errno: Errno, path: &[u8], source: Option<&Source>) -> 
         }
         None => EntryError::system(errno, "read it", path),
     }
+}
+
+pub(super) fn changed_error(path: &[u8]) -> EntryError {
+    let text = "changed while it was read; send it again when nothing writes to it";
+    EntryError::new(ErrorCode::Changed, path, text)
 }
 
 /// Fails if the wire cannot carry a path.

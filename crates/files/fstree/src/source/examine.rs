@@ -19,7 +19,9 @@ use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstat, fstatat, major, minor};
 
 use super::directory::Directory;
-use super::entry::{Body, Entry, Examined, Name, Origin, Records, Subject, check_path, read_error};
+use super::entry::{
+    Body, Entry, Examined, Name, Origin, Records, Subject, changed_error, check_path, read_error,
+};
 use super::scanner::SparseDigests;
 use super::similar::SimilarityIndex;
 use super::source_file;
@@ -290,8 +292,7 @@ impl Examination<'_> {
     }
 
     fn changed(&self) -> EntryError {
-        let text = "changed while it was read; send it again when nothing writes to it";
-        EntryError::new(ErrorCode::Changed, self.path, text)
+        changed_error(self.path)
     }
 
     fn unsent_type(&self) -> EntryError {

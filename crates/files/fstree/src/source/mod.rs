@@ -1,7 +1,5 @@
 //! The sending side: walks the sources, reads small files and fills packs.
 mod arenas;
-pub(crate) mod consistency;
-pub(crate) mod content;
 mod directory;
 mod duplicates;
 mod entry;
@@ -9,6 +7,7 @@ mod examine;
 mod offers;
 pub(crate) mod old_version;
 mod pack_entry;
+mod provided;
 mod read_ahead;
 pub(crate) mod roots;
 pub(crate) mod scanner;

@@ -1,20 +1,19 @@
 //! Adds an examined entry to a pack. The decisions that depend on earlier entries are made here: object numbers, offers
 //! and hard links.
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use dwcp_abi::wire::{ContentDigest, EntryExtension, EntryHeader, EntryKind, SkipReason, check_name};
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
-use super::entry::{Body, Content, Demand, Entered, Entry, Examined, Inline, Name, Object, Subject};
+use super::entry::{Body, Demand, Entered, Entry, Examined, Inline, Name, Object, Payload, Subject};
 use super::read_ahead::examine_batch;
 use super::scanner::Scanner;
 use super::scattered_pack::ScatteredPack;
 use super::seen_files::Linked;
 use super::similar::SimilarFiles;
-use super::source_file::{FileStamp, FoundObject, verify_unchanged};
+use super::source_file::FoundObject;
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::{header, kind_of};
@@ -42,6 +41,7 @@ impl Scanner {
         Ok(match &mut entry.subject {
             Subject::Name(name) => self.visit_name(path, name, pack)?,
             Subject::Directory(entered) => self.visit_directory(path, entered, pack),
+            Subject::Provided(content) => self.visit_provided(path, content, pack)?,
             Subject::Broken(entry_error) => return Err(entry_error.clone()),
             Subject::Skipped(reason) => skip(*reason, path, pack),
             Subject::SkippedContents => outcome(pack.append(skip_header(SkipReason::Directory), path, b".")),
@@ -65,7 +65,7 @@ impl Scanner {
         let count = if demand == Demand::FirstName { FIRST_NAMES_AHEAD_MAX } else { 0 };
         for later in self.walked.ready.iter_mut().take(count).filter(|later| later.device() == device) {
             let Subject::Name(name) = &mut later.subject else { continue };
-            if let Some(Examined { stat, body: Body::File(Content::Unread(Demand::FirstName)), .. }) =
+            if let Some(Examined { stat, body: Body::File(Payload::Unread(Demand::FirstName)), .. }) =
                 name.found()
                 && files.insert(number(stat))
                 && self.seen.first_name(stat).is_none()
@@ -93,8 +93,8 @@ impl Scanner {
             Body::Skipped(reason) => skip(*reason, path, pack),
             Body::Shown => self.visit_shown(&item, pack),
             Body::Node(kind, target) => self.visit_node(&mut item, *kind, target, pack),
-            Body::Device(content) => self.visit_content(&mut item, content, pack),
-            Body::File(content) => self.visit_file(&mut item, content, pack),
+            Body::Device(payload) => self.visit_payload(&mut item, payload, pack),
+            Body::File(payload) => self.visit_file(&mut item, payload, pack),
         };
         if matches!(visited, Visited::PackFull | Visited::Again(_)) {
             name.examined = Some(Ok(examined));
@@ -150,19 +150,19 @@ impl Scanner {
     fn visit_file(
         &mut self,
         item: &mut Item<'_>,
-        content: &mut Content,
+        payload: &mut Payload,
         pack: &mut ScatteredPack,
     ) -> Visited {
         // An offered file has already been recorded under this name.
         let has_names = self.examiner.is_linked(item.stat) && item.name.offer().is_none();
         let link = if has_names { self.visit_other_name(item, pack) } else { None };
         let is_first_name = has_names && link.is_none();
-        let visited = link.unwrap_or_else(|| self.visit_content(item, content, pack));
+        let visited = link.unwrap_or_else(|| self.visit_payload(item, payload, pack));
         if matches!(visited, Visited::PackFull | Visited::Again(_)) {
             return visited;
         }
         self.note_sent(item);
-        if !matches!(content, Content::Unopened) {
+        if !matches!(payload, Payload::Unopened) {
             self.ctime_sum = self.ctime_sum.wrapping_add(crate::report::identity(item.stat).ctime_ns);
         }
         if is_first_name {
@@ -197,19 +197,19 @@ impl Scanner {
         Some(Visited::Packed(0))
     }
 
-    fn visit_content(
+    fn visit_payload(
         &mut self,
         item: &mut Item<'_>,
-        content: &mut Content,
+        payload: &mut Payload,
         pack: &mut ScatteredPack,
     ) -> Visited {
-        match content {
-            Content::Unread(demand) => Visited::Again(*demand),
+        match payload {
+            Payload::Unread(demand) => Visited::Again(*demand),
             // The receiver's features have changed since the examination.
-            Content::Offered if !self.examiner.may_offer => Visited::Again(Demand::Complete),
-            Content::Offered => self.offer(item, pack),
+            Payload::Offered if !self.examiner.may_offer => Visited::Again(Demand::Complete),
+            Payload::Offered => self.offer(item, pack),
             // The file was read before the handshake showed that the receiver replies to offers.
-            Content::Inline(file)
+            Payload::Inline(file)
                 if file.is_plain
                     && item.name.offer().is_none()
                     && self.examiner.offers(item.name, file.length as u64) =>
@@ -219,10 +219,10 @@ impl Scanner {
                     item.list.push(&EntryExtension::Digest(ContentDigest { digest }));
                 }
                 pack.discard(&file.encoded);
-                *content = Content::Offered;
+                *payload = Payload::Offered;
                 self.offer(item, pack)
             }
-            Content::Inline(file) => {
+            Payload::Inline(file) => {
                 if let Some(visited) = self.offer_copy(item, file, pack) {
                     visited
                 } else if pack.append_shared(&file.encoded).is_ok() {
@@ -234,9 +234,9 @@ impl Scanner {
                     Visited::PackFull
                 }
             }
-            Content::Unopened | Content::Readable if self.announce(item, pack) => Visited::Packed(0),
-            Content::Unopened | Content::Readable => Visited::PackFull,
-            Content::Object(object) => self.visit_object(item, object, pack),
+            Payload::Unopened | Payload::Readable if self.announce(item, pack) => Visited::Packed(0),
+            Payload::Unopened | Payload::Readable => Visited::PackFull,
+            Payload::Object(object) => self.visit_object(item, object, pack),
         }
     }
 
@@ -293,41 +293,24 @@ impl Scanner {
         object: &mut Object,
         pack: &mut ScatteredPack,
     ) -> Visited {
-        let fingerprint = FileStamp::of(item.stat);
         // A file must not fail its final check for a change that happened while it waited for its pack.
         if object.examined_at.elapsed() > STATUS_AGE_MAX {
-            if !verify_unchanged(&object.file, &fingerprint) {
+            if !object.content.has_same_stamp() {
                 return Visited::Again(Demand::Complete);
             }
             self.verify_next_objects(item.name.holder.device());
         }
-        let size = item.size();
         // The catalog is unknown before the first handshake.
         let similar = self.examiner.sent.as_ref().map_or(SimilarFiles::NOTHING, |sent| {
-            object.similar.take().unwrap_or_else(|| sent.similar_files(&object.file, size))
+            object.similar.take().unwrap_or_else(|| sent.similar_files(&object.content))
         });
         let length = item.list.len();
-        for content in similar.like {
-            item.list.push(&EntryExtension::Similar(content));
-        }
-        for part in &similar.parts {
-            item.list.push(&EntryExtension::Part(part.content));
-        }
+        similar.push_records(item.list);
         if !self.announce(item, pack) {
             item.list.truncate(length);
             return Visited::PackFull;
         }
-        Visited::Object(FoundObject {
-            object: self.objects,
-            file: Arc::clone(&object.file),
-            pages: object.pages.clone(),
-            size,
-            fingerprint,
-            // The receiver's reply selects the digest, so no chunk of a sparse file can be hashed before it.
-            old_version: similar.previous_version.filter(|_| !object.is_sparse),
-            is_sparse: object.is_sparse,
-            parts: similar.parts,
-        })
+        Visited::Object(FoundObject::new(self.objects, &object.content, similar, object.is_sparse))
     }
 
     /// Checks the objects that follow a stale one concurrently, because they are as old.
@@ -335,15 +318,14 @@ impl Scanner {
         let entries = self.walked.ready.iter_mut().filter(|entry| entry.device() == Some(device));
         let objects = entries.filter_map(|entry| {
             let Subject::Name(name) = &mut entry.subject else { return None };
-            let Some(Ok(Examined { stat, body: Body::File(Content::Object(object)), .. })) =
-                &mut name.examined
+            let Some(Ok(Examined { body: Body::File(Payload::Object(object)), .. })) = &mut name.examined
             else {
                 return None;
             };
-            (object.examined_at.elapsed() > STATUS_AGE_MAX / 2).then(|| (object, FileStamp::of(stat)))
+            (object.examined_at.elapsed() > STATUS_AGE_MAX / 2).then_some(object)
         });
-        Window::of(device).map(Operation::Read, objects.collect(), |(object, stamp)| {
-            if verify_unchanged(&object.file, &stamp) {
+        Window::of(device).map(Operation::Read, objects.collect(), |object| {
+            if object.content.has_same_stamp() {
                 object.examined_at = Instant::now();
             }
         });
@@ -421,7 +403,7 @@ impl Item<'_> {
 }
 
 /// Reports to the receiver that a name is left out.
-fn skip(reason: SkipReason, path: &[u8], pack: &mut ScatteredPack) -> Visited {
+pub(super) fn skip(reason: SkipReason, path: &[u8], pack: &mut ScatteredPack) -> Visited {
     if check_name(path).is_err() {
         return Visited::Packed(0);
     }

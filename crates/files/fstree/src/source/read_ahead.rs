@@ -9,7 +9,7 @@ use dwcp_sys::arena::Arena;
 
 use super::arenas::Arenas;
 use super::directory::spare_descriptors;
-use super::entry::{Body, Content, Entry, Subject};
+use super::entry::{Body, Entry, Payload, Subject};
 use super::examine::Examiner;
 use crate::window::{Operation, Task, Window};
 
@@ -176,9 +176,9 @@ impl Budget {
         let Subject::Name(name) = &entry.subject else { return };
         let Some(found) = name.found() else { return };
         let mut bytes = found.records.list.len() as u64;
-        if let Body::File(Content::Inline(file)) = &found.body {
+        if let Body::File(Payload::Inline(file)) = &found.body {
             bytes += file.encoded.len() as u64;
-        } else if let Body::File(Content::Object(_)) = &found.body {
+        } else if let Body::File(Payload::Object(_)) = &found.body {
             self.files.fetch_add(1, Ordering::Relaxed);
             // The pages of a hashed file stay in the page cache until it is sent.
             bytes += u64::from(self.is_hashing) * found.stat.st_size.unsigned_abs() / 16;

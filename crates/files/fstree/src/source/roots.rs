@@ -10,8 +10,9 @@ use nix::errno::Errno;
 use nix::sys::stat::fstat;
 use nix::sys::uio::pread;
 
+use super::provided::provided_header;
 use super::source_file;
-use super::source_file::{FileStamp, SIZELESS};
+use super::source_file::SIZELESS;
 use crate::error::EntryError;
 use crate::metadata::{header, kind_of};
 use crate::paths::beneath;
@@ -20,6 +21,9 @@ use crate::paths::export::{Cursor, ExportDirectory};
 use crate::paths::regular::regular_file;
 use crate::paths::temp_name::{Escaped, split};
 use crate::plan::ScanPlan;
+use crate::storage::content::Content;
+use crate::storage::provider::Provider;
+use crate::storage::stamp::FileStamp;
 use crate::tree_reader::TreeReader;
 
 /// What a source's path is relative to.
@@ -31,6 +35,8 @@ pub enum Base {
     Export(Arc<ExportDirectory>),
     /// The same for a `privileged` export, whose `trusted.*` attributes a peer may read.
     PrivilegedExport(Arc<ExportDirectory>),
+    /// No file system: the source is one regular file with this provider's content, and the path only names it.
+    Provided(Arc<dyn Provider>),
 }
 
 /// One path to send. `/a/b` arrives as `b`, `/a/b/` as the contents of `b`.
@@ -65,6 +71,9 @@ impl Source {
     /// # Errors
     /// The code and message for the requester.
     pub fn reader(&self, plan: &ScanPlan) -> Result<TreeReader, Cause> {
+        if let Base::Provided(provider) = &self.base {
+            return Ok(TreeReader::of_provider(Arc::clone(provider), self.path.clone()));
+        }
         let (OpenedSource::Contents(directory) | OpenedSource::Entry(directory, _)) =
             self.open().map_err(|entry_error| entry_error.cause)?;
         // The scan also follows the symlinks on the way to a listed path.
@@ -73,7 +82,7 @@ impl Source {
             return Ok(TreeReader::of_source(directory));
         }
         let export = match &self.base {
-            Base::Local => None,
+            Base::Local | Base::Provided(_) => None,
             Base::Export(export) | Base::PrivilegedExport(export) => Some(Arc::clone(export)),
         };
         let path = if self.arrives_as().is_empty() { &self.path[..] } else { split(&self.path).0 };
@@ -88,6 +97,7 @@ impl Source {
             Base::Export(export) | Base::PrivilegedExport(export) => {
                 (Cursor::new(Some(export)), Links::Refuse)
             }
+            Base::Provided(_) => return Err(self.entry_error(Errno::ENOTDIR)),
         };
         let from = from.map_err(|errno| self.entry_error(errno))?;
         let Some(components) = beneath::components(&self.path, links) else {
@@ -116,6 +126,7 @@ impl Source {
         let (export, links) = match &self.base {
             Base::Local => (None, Links::Follow),
             Base::Export(export) | Base::PrivilegedExport(export) => (Some(&**export), Links::Refuse),
+            Base::Provided(_) => return Err(Errno::ENOTDIR),
         };
         let mut components = beneath::components(&self.path, links).ok_or(Errno::EINVAL)?;
         components.pop_if(|_| !self.arrives_as().is_empty());
@@ -123,13 +134,23 @@ impl Source {
         Cursor::new(export)?.locate(&components, last)
     }
 
-    /// Opens the source as a single regular file for a stream. Returns the file, a header with its size, mode and
-    /// mtime, and the status that must not change while it is read.
+    /// Opens the current version of the source if it is a provider.
+    pub(crate) fn open_provided(&self) -> Option<Result<Content, EntryError>> {
+        let Base::Provided(provider) = &self.base else { return None };
+        Some(Content::of_provider(Arc::clone(provider), &self.path).map_err(|errno| self.entry_error(errno)))
+    }
+
+    /// Opens the source as a single regular file for a stream. Returns its content, and a header with its size, mode and
+    /// mtime.
     ///
     /// # Errors
     /// The code and message for the requester.
-    pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, FileStamp), Cause> {
+    pub fn open_file(&self) -> Result<(Content, EntryHeader), Cause> {
         let refuse = |entry_error: EntryError| entry_error.cause;
+        if let Some(content) = self.open_provided().transpose().map_err(refuse)? {
+            let header = provided_header(EntryKind::StreamEnd, &content);
+            return Ok((content, header));
+        }
         let not_a_file = || {
             let text = "is not a regular file: only one file at a time can be written to a stream";
             refuse(EntryError::new(ErrorCode::Forbidden, self.shown(), text))
@@ -154,12 +175,12 @@ impl Source {
         }
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         let header = EntryHeader { size, ..header(EntryKind::StreamEnd, &stat) };
-        Ok((file, header, FileStamp::of(&stat)))
+        Ok((Content::with_stamp(file, FileStamp::of(&stat)), header))
     }
 
     /// Whether attributes that only root can read may be sent.
     pub(crate) fn is_privileged(&self) -> bool {
-        matches!(self.base, Base::Local | Base::PrivilegedExport(_))
+        matches!(self.base, Base::Local | Base::PrivilegedExport(_) | Base::Provided(_))
     }
 
     /// The name under which it arrives; empty if its contents are sent.
@@ -229,7 +250,7 @@ mod tests {
         for content in ["", "x"] {
             let path = directory.path().join("file");
             std::fs::write(&path, content).unwrap();
-            let (_, header, _) = open(path.as_os_str().as_encoded_bytes()).unwrap();
+            let (_, header) = open(path.as_os_str().as_encoded_bytes()).unwrap();
             assert_eq!(header.size, content.len() as u64);
         }
     }

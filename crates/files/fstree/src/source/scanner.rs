@@ -163,7 +163,8 @@ impl Scanner {
             .removes_sources
             .then(|| SentFiles::new(sources.clone(), policies.content, plan.filters.collect_file_names()));
         let mut examiner = Examiner::new(&plan, attributes, limits.inline_bytes_max);
-        examiner.may_read_volumes = sources.iter().all(|source| matches!(source.base, Base::Local));
+        examiner.may_read_volumes =
+            sources.iter().all(|source| matches!(source.base, Base::Local | Base::Provided(_)));
         Self {
             walk: Walk::new(sources, plan, limits.depth_max),
             limits,

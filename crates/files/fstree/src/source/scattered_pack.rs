@@ -8,7 +8,7 @@ use dwcp_abi::wire::{EntryHeader, PACK_DIGEST_BYTES, PackWriter};
 use dwcp_sys::arena::Slice;
 use dwcp_sys::payload_counters::{COPIED, copy_payload};
 
-use crate::digest::DigestKind;
+use crate::storage::digest::DigestKind;
 
 /// A pack whose entries are in several buffers.
 #[derive(Debug, Default)]

@@ -1,13 +1,15 @@
 //! The scanner's interface to the catalog of sent files, which `dwcp-baselines` implements.
 use std::fmt::Debug;
-use std::os::fd::OwnedFd;
 
-use dwcp_abi::wire::{BaselineRef, ContentId};
+use dwcp_abi::wire::{BaselineRef, ContentId, EntryExtension};
+
+use crate::metadata::entry_extensions::ExtraList;
+use crate::storage::content::Content;
 
 /// Finds files that were sent to the receiver earlier and resemble a new one.
 pub trait SimilarityIndex: Debug + Send + Sync {
-    /// Finds baseline candidates for a file of `length` bytes. This may read part of the file.
-    fn similar_files(&self, file: &OwnedFd, length: u64) -> SimilarFiles;
+    /// Finds baseline candidates for a file. This may read part of the file.
+    fn similar_files(&self, file: &Content) -> SimilarFiles;
 }
 
 /// Files sent to a peer that may serve as baselines for a new file.
@@ -26,6 +28,16 @@ impl SimilarFiles {
     /// No similar file is known.
     pub const NOTHING: Self =
         Self { previous_version: Some(BaselineRef::NOTHING), like: Vec::new(), parts: Vec::new() };
+
+    /// Lists the files in an announcement.
+    pub(super) fn push_records(&self, list: &mut ExtraList) {
+        for content in &self.like {
+            list.push(&EntryExtension::Similar(*content));
+        }
+        for part in &self.parts {
+            list.push(&EntryExtension::Part(part.content));
+        }
+    }
 }
 
 /// Maximum number of similar files in an announcement.

@@ -1,69 +1,32 @@
 //! Regular source files. They are opened without blocking or following symlinks, and then either read whole or
 //! handed out as objects.
-use super::consistency::{Timestamps, needs_second_read, starts_with};
-use crate::metadata::{self, kind_of};
-use crate::storage::caches::{drop_pages, fresh_fstat, may_cache_status, refreshed};
+use super::similar::SimilarFiles;
+use crate::metadata;
+use crate::storage::caches::{drop_pages, may_cache_status, refreshed};
 use crate::storage::cold_pages::ColdPages;
-use crate::storage::drop_behind::DropBehind;
+use crate::storage::consistency::{Timestamps, needs_second_read, starts_with};
+use crate::storage::content::Content;
 use crate::storage::file_system::FileSystem;
+use crate::storage::read_at::ReadAt as _;
+use crate::storage::stamp::FileStamp;
+use crate::tree_reader::TreeReader;
 use dwcp_abi::wire::{BaselineRef, FLAG_CHANGED};
-use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{FileStat, Mode};
 use nix::sys::uio::pread;
-use nix::unistd::{Whence, lseek};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
-
-/// The file status that must not change while a file is read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct FileStamp {
-    /// Device.
-    pub device: u64,
-    /// Inode.
-    pub inode: u64,
-    /// Size in bytes.
-    pub size: i64,
-    /// The mtime, in seconds and nanoseconds.
-    pub mtime: (i64, i64),
-    /// The ctime, in seconds and nanoseconds. No process can set it back.
-    pub ctime: (i64, i64),
-}
-
-impl FileStamp {
-    /// The current status of an open file.
-    ///
-    /// # Errors
-    /// `fstat` fails, or the size of a block device cannot be read.
-    pub fn of_file(file: impl AsFd) -> std::io::Result<Self> {
-        Ok(Self::of(&stat_file(file)?))
-    }
-
-    pub(crate) fn of(stat: &FileStat) -> Self {
-        Self {
-            device: stat.st_dev,
-            inode: stat.st_ino,
-            size: stat.st_size,
-            mtime: (stat.st_mtime, stat.st_mtime_nsec),
-            ctime: (stat.st_ctime, stat.st_ctime_nsec),
-        }
-    }
-}
 
 /// A file that is too large for a pack, open for reading.
 #[derive(Debug)]
 pub struct FoundObject {
     /// Its number within the job, from 1.
     pub object: u64,
-    /// The file.
-    pub file: Arc<OwnedFd>,
-    /// Evicts the pages that reading the file adds to the page cache.
-    pub pages: DropBehind<Arc<OwnedFd>>,
+    /// The version that the pack announces.
+    pub content: Arc<Content>,
     /// Size in bytes.
     pub size: u64,
-    /// Size and timestamps when the file was opened.
-    pub fingerprint: FileStamp,
     /// The baseline that the receiver most likely has under this name. `None` if only the receiver knows.
     pub old_version: Option<BaselineRef>,
     /// The announcement offers a sparse digest.
@@ -72,19 +35,18 @@ pub struct FoundObject {
     pub parts: Vec<BaselineRef>,
 }
 
-/// Whether a file is unchanged since the scanner found it. A file whose status cannot be read counts as changed.
-#[must_use]
-pub fn verify_unchanged(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
-    stat_file(file).is_ok_and(|stat| FileStamp::of(&stat) == *fingerprint)
-}
-
-/// As fstat(2), but bypasses the attribute cache and fills in the size of a block device. Moves a device's offset.
-pub(crate) fn stat_file(file: impl AsFd) -> Result<FileStat, Errno> {
-    let mut stat = fresh_fstat(&file)?;
-    if kind_of(&stat) == Some(Type::BlockDevice) {
-        stat.st_size = lseek(file, 0, Whence::SeekEnd)?;
+impl FoundObject {
+    pub(super) fn new(object: u64, content: &Arc<Content>, similar: SimilarFiles, is_sparse: bool) -> Self {
+        Self {
+            object,
+            content: Arc::clone(content),
+            size: content.size(),
+            // The receiver's reply selects the digest, so no chunk of a sparse file can be hashed before it.
+            old_version: similar.previous_version.filter(|_| !is_sparse),
+            is_sparse,
+            parts: similar.parts,
+        }
     }
-    Ok(stat)
 }
 
 /// Opens a block device for reading. Follows symlinks, such as those in `/dev/disk`.
@@ -200,15 +162,48 @@ pub(crate) fn read_whole(
     Ok(if is_unsized { Read::Unsized } else { Read::Changed })
 }
 
-/// The result of [`read_small_file`].
+/// The result of [`read_if_small`].
 #[derive(Debug)]
 pub enum SmallRead {
     /// One version's content and status.
     Whole(Vec<u8>, FileStamp),
-    /// The file has grown beyond the limit.
+    /// The file exceeds the limit.
     Large,
     /// No read gave a consistent version.
     Changed,
+}
+
+/// Opens a file of a source, and reads one version of it if it has at most `bytes_max` bytes.
+///
+/// # Errors
+/// The file cannot be opened or read.
+pub fn read_if_small(
+    tree: &mut TreeReader,
+    name: &[u8],
+    bytes_max: u64,
+) -> Result<(Content, SmallRead), Errno> {
+    if tree.has_provider() {
+        let content = tree.open_content(name)?;
+        return read_provided(&content, bytes_max).map(|read| (content, read));
+    }
+    let (file, status) = tree.open_with_status(name, 0)?;
+    let is_small = status.st_size.unsigned_abs() <= bytes_max;
+    let read = if is_small { read_small_file(&file, status, bytes_max)? } else { SmallRead::Large };
+    let content = match read {
+        SmallRead::Whole(_, stamp) => Content::with_stamp(file, stamp),
+        // The status may come from an attribute cache, and would then make the final check see a change.
+        SmallRead::Large | SmallRead::Changed => Content::of_file(file)?,
+    };
+    Ok((content, read))
+}
+
+fn read_provided(content: &Content, bytes_max: u64) -> Result<SmallRead, Errno> {
+    if content.size() > bytes_max {
+        return Ok(SmallRead::Large);
+    }
+    let mut bytes = vec![0; content.size() as usize];
+    let is_consistent = content.read_at(&mut bytes, 0)? == bytes.len() && content.has_same_stamp();
+    Ok(if is_consistent { SmallRead::Whole(bytes, content.stamp()) } else { SmallRead::Changed })
 }
 
 /// Reads a file of at most `bytes_max` bytes with the checks of a transfer. `status` may come from an attribute cache.
@@ -216,7 +211,11 @@ pub enum SmallRead {
 ///
 /// # Errors
 /// A read fails.
-pub fn read_small_file(file: &OwnedFd, mut status: FileStat, bytes_max: u64) -> Result<SmallRead, Errno> {
+pub(crate) fn read_small_file(
+    file: &OwnedFd,
+    mut status: FileStat,
+    bytes_max: u64,
+) -> Result<SmallRead, Errno> {
     let system = FileSystem::with_device(file, status.st_dev);
     let options = ReadOptions { system: &system, bytes_max, has_fake_status: false, allows_change: false };
     let mut bytes = Vec::new();
@@ -260,6 +259,7 @@ const FLAGS: OFlag =
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::stamp::stat_file;
 
     #[test]
     fn a_small_file_that_keeps_shrinking_is_marked_if_the_job_allows_it() {

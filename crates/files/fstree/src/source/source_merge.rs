@@ -156,6 +156,11 @@ impl Sources {
         indices.filter_map(lookup).collect()
     }
 
+    /// Whether a source other than the current one can contain this top-level name.
+    pub(crate) fn may_have_rival(&self, name: &[u8]) -> bool {
+        self.all.iter().enumerate().any(|(index, source)| index != self.index() && may_have(source, name))
+    }
+
     /// Whether `path` refers to this file in one of the sources that were started.
     pub(crate) fn has(&self, path: &[u8], file: &FileStat) -> bool {
         let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();

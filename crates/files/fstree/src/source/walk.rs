@@ -31,6 +31,7 @@ use crate::paths::selection::{Naming, Place};
 use crate::paths::temp_name::{is_temporary, split};
 use crate::plan::ScanPlan;
 use crate::policies::{RecordPolicy, Sorting, WalkPolicy};
+use crate::storage::content::Content;
 use names::{Frame, Settings};
 
 /// The current position in the sources.
@@ -85,6 +86,8 @@ enum Item {
     Name(Option<Type>),
     /// A directory whose contents go directly into the destination.
     Contents(OwnedFd),
+    /// A source that is a provider.
+    Provided(Arc<Content>),
     /// An entry that cannot be read.
     Broken(EntryError),
     /// An entry that the job leaves out.
@@ -210,7 +213,7 @@ impl Walk {
             {
                 false
             }
-            Item::Name(_) => self.excludes_current(|| self.is_directory(item)),
+            Item::Name(_) | Item::Provided(_) => self.excludes_current(|| self.is_directory(item)),
             Item::Contents(_) | Item::Broken(_) | Item::Skipped(_) | Item::Invented(_) => false,
         }
     }
@@ -260,6 +263,10 @@ impl Walk {
             stays_on_file_systems: self.sources.stays_on_file_systems,
             depth_max: self.depth_max,
         });
+        if let Some(content) = source.open_provided() {
+            self.path = source.name();
+            return content.map_or_else(Item::Broken, |content| self.provided(content));
+        }
         let opened = source.open().and_then(|opened| {
             self.top_rules = self.rules_above(source, &opened)?;
             Ok(opened)
@@ -294,6 +301,16 @@ impl Walk {
                 Item::Broken(entry_error)
             }
         }
+    }
+
+    fn provided(&self, content: Content) -> Item {
+        // Lists and the merging of sources look names up in directories, and no directory has a provider.
+        if self.sources.selection().is_some() || self.sources.may_have_rival(&self.path) {
+            let text =
+                "is not a file, so it cannot have a list or be merged with other sources; send it alone";
+            return Item::Broken(EntryError::new(ErrorCode::Io, &self.path, text));
+        }
+        Item::Provided(Arc::new(content))
     }
 
     /// The number of nested directories that are open.

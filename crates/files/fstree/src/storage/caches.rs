@@ -1,5 +1,6 @@
 //! Bypasses the kernel's caches. NFS, SMB and FUSE answer stat(2) from an attribute cache (nfs(5), "Attribute caching"),
 //! and another host can write below the page cache of a file or a block device.
+use std::ops::Range;
 use std::os::fd::AsFd;
 
 use nix::errno::Errno;
@@ -108,6 +109,22 @@ pub(crate) fn drop_pages(file: impl AsFd) {
     if let Err(errno) = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED) {
         tracing::debug!(%errno, "cannot drop the cached pages of a file");
     }
+}
+
+/// Drops a range of a file of `size` bytes from the page cache, so that the next read shows what the disk holds. After a
+/// failed writeback, the cache still serves data that never reached the disk.
+///
+/// # Errors
+/// The file system refuses the advice.
+pub fn drop_cached_range(file: impl AsFd, range: Range<u64>, size: u64) -> Result<(), Errno> {
+    // The kernel ignores partial pages, and a length of 0 extends to the end of the file.
+    let length = if range.end == size { 0 } else { range.end - range.start };
+    posix_fadvise(
+        file,
+        range.start.cast_signed(),
+        length.cast_signed(),
+        PosixFadviseAdvice::POSIX_FADV_DONTNEED,
+    )
 }
 
 /// Makes the last close of a file on SMB reach the server immediately. The client otherwise defers it for seconds, and

@@ -8,7 +8,7 @@ use nix::sys::uio::pread;
 
 /// The ranges of `bytes` that differ from the file's content at `offset`, in runs of pages. Everything that is beyond
 /// `old_size` or cannot be read counts as changed.
-pub fn changed_pages<'a>(
+pub(crate) fn changed_pages<'a>(
     file: &'a OwnedFd,
     old_size: u64,
     bytes: &'a [u8],

@@ -62,7 +62,12 @@ pub(crate) fn allocated(file: &OwnedFd, stat: &FileStat) -> Option<u64> {
 /// the plain one and can be stored as a baseline. Moves the file offset.
 pub(crate) fn has_large_holes(file: &OwnedFd, size: u64) -> bool {
     let data = || holes(file, size, u64::from(CHUNK_BYTES)).map(|extent| extent.length).sum::<u64>();
-    size >= SPARSE_HOLE_BYTES_MIN && size - data() >= SPARSE_HOLE_BYTES_MIN.max(size / 8)
+    size >= SPARSE_HOLE_BYTES_MIN && are_holes_large(size, data())
+}
+
+/// As [`has_large_holes`], if the amount of data is known.
+pub(crate) fn are_holes_large(size: u64, data_bytes: u64) -> bool {
+    size - data_bytes >= SPARSE_HOLE_BYTES_MIN.max(size / 8)
 }
 
 /// Smaller holes are hashed in a few milliseconds.

@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
-use dwcp_fstree::{BulkReader, BulkWriter, DropBehind, Filling};
+use dwcp_fstree::{Content, Filling, Medium, OpenPartial, Target, Zeros};
 use dwcp_sys::buffers::{BufferMemory, Class, Preference};
 use dwcp_testkit::data::Random;
 use dwcp_testkit::mount::{EXT4_NEEDS, Mount};
@@ -33,6 +33,19 @@ fn file_on_disk() -> (File, Arc<OwnedFd>) {
     (file, shared)
 }
 
+fn target(file: Arc<OwnedFd>, filling: Filling) -> Target {
+    let partial = OpenPartial {
+        file,
+        held: Vec::new(),
+        partial: None,
+        is_persistent: true,
+        old_version: None,
+        zeros: Zeros::Written,
+        is_on_smb: false,
+    };
+    partial.target(SIZE as u64, filling)
+}
+
 /// The reads stand for deltas, and make readahead cache large folios of the ranges that are being written.
 #[test]
 fn concurrent_direct_and_buffered_writes_all_arrive_while_the_file_is_read() {
@@ -40,10 +53,11 @@ fn concurrent_direct_and_buffered_writes_all_arrive_while_the_file_is_read() {
     let blocks: Vec<(u64, &[u8])> = (0..).step_by(BLOCK).zip(content[..SIZE].chunks(BLOCK)).collect();
     for filling in [Filling::Whole, Filling::Partly, Filling::InPlace] {
         let (file, shared) = file_on_disk();
+        let writer = target(shared, filling);
         // A container's overlayfs has no bulk writes. CI does not accept this skip.
-        let Some(writer) = BulkWriter::new(&shared, SIZE as u64, filling) else {
+        if writer.medium() != Medium::Local {
             return println!("skipped: the target directory is not on a local disk");
-        };
+        }
         let mut found = vec![0; SIZE];
         std::thread::scope(|scope| {
             scope.spawn(|| writer.write_all(&blocks.iter().copied().step_by(2).collect::<Vec<_>>()).unwrap());
@@ -69,7 +83,7 @@ fn a_file_whose_data_is_journalled_is_not_taken_for_direct() {
         let point = space.path().join(mode);
         let disk = Mount::ext4_with(&point.with_extension("img"), point, &format!("data={mode}"));
         let file = Arc::new(tempfile::tempfile_in(&disk.path).unwrap().into());
-        assert_eq!(BulkWriter::new(&file, SIZE as u64, Filling::Whole).unwrap().is_direct(), is_direct);
+        assert_eq!(target(file, Filling::Whole).is_direct(), is_direct);
     }
 }
 
@@ -81,10 +95,10 @@ fn a_cold_file_is_read_to_its_end_with_any_alignment() {
     file.sync_all().unwrap();
     for step in [BLOCK, BLOCK + 2048, 100_001] {
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
-        let reader = BulkReader::new(DropBehind::new(Arc::clone(&shared)));
+        let reader = Content::of_file(Arc::clone(&shared)).unwrap();
         let mut found = aligned();
         let mut reads: Vec<(u64, &mut [u8])> = (0..).step_by(step).zip(found.chunks_mut(step)).collect();
-        assert_eq!(reader.read_all(&mut reads), Ok(SIZE));
+        assert_eq!(reader.read_bulk(&mut reads), Ok(SIZE));
         assert!(found[..SIZE] == content[..SIZE], "{step}");
     }
 }

@@ -5,7 +5,7 @@ mod read_ahead;
 use crate::filtering::list;
 use crate::support::{Setup, drain, entries, scan, source};
 use dwcp_abi::wire::{EntryKind, ErrorCode, FLAG_MOUNTED, FLAG_OMITTED, TreeOptions};
-use dwcp_fstree::{Limits, verify_unchanged};
+use dwcp_fstree::Limits;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 
@@ -159,11 +159,11 @@ fn changes_of_an_object_are_noticed() {
     fs::write(&path, vec![1; 300 << 10]).unwrap();
     let (packs, _) = scan(source(&path), Limits::default());
     let found = &packs[0].1.objects[0];
-    assert!(verify_unchanged(&found.file, &found.fingerprint));
+    assert!(found.content.has_same_stamp());
     let writer = File::options().write(true).open(&path).unwrap();
     writer.set_len(5).unwrap();
     writer.write_all_at(&vec![2; 300 << 10], 0).unwrap();
-    assert!(!verify_unchanged(&found.file, &found.fingerprint));
+    assert!(!found.content.has_same_stamp());
 }
 
 #[test]

@@ -3,12 +3,11 @@ mod setup;
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, Pack, PackWriter, TreeOptions, open_pack};
 use dwcp_fstree::{
-    Base, Failure, Filled, Limits, OpenPartial, Opening, Receiver, Root, Scanner, Source, Totals, TreeError,
-    holes, verify_unchanged,
+    Base, Content, Failure, Filled, Limits, OpenPartial, Opening, Receiver, Root, Scanner, Source, Totals,
+    TreeError,
 };
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -117,8 +116,8 @@ pub(crate) fn deliver_sending(scanner: &mut Scanner, mut receiver: Receiver) -> 
         for opened in unpacked.opened {
             let found = filled.objects.iter().find(|found| found.object == opened.object).unwrap();
             if let Opening::Write(partly) = opened.opening {
-                copy(&found.file, &handle(&partly), found.size);
-                assert!(verify_unchanged(&found.file, &found.fingerprint));
+                copy(&found.content, &handle(&partly));
+                assert!(found.content.has_same_stamp());
                 receiver.commit(opened.object).unwrap();
             }
         }
@@ -140,7 +139,7 @@ pub(crate) fn deliver_with_replies(mut scanner: Scanner, mut receiver: Receiver)
         for opened in unpacked.opened {
             let Opening::Write(partly) = opened.opening else { continue };
             let found = filled.objects.iter().find(|found| found.object == opened.object).unwrap();
-            copy(&found.file, &handle(&partly), found.size);
+            copy(&found.content, &handle(&partly));
             match receiver.commit(opened.object) {
                 Err(TreeError::Entry(failure)) => failures.push(failure),
                 other => other.unwrap(),
@@ -160,11 +159,10 @@ pub(crate) fn handle(partly: &OpenPartial) -> File {
     File::from(partly.file.try_clone().unwrap())
 }
 
-fn copy(from: &OwnedFd, to: &File, size: u64) {
-    let source = File::from(from.try_clone().unwrap());
-    for extent in holes(from, size, 64 << 10) {
+fn copy(from: &Content, to: &File) {
+    for extent in from.data_extents(64 << 10) {
         let mut bytes = vec![0; extent.length as usize];
-        source.read_exact_at(&mut bytes, extent.offset).unwrap();
+        assert_eq!(from.read_buffered(&mut bytes, extent.offset), Ok(bytes.len()));
         to.write_all_at(&bytes, extent.offset).unwrap();
     }
 }

@@ -85,6 +85,23 @@ pub(crate) struct Extent<'a> {
     pub(crate) range: Range<usize>,
 }
 
+impl Piece<'_> {
+    /// Pairs each extent with its part of the piece's content.
+    pub(crate) fn split<'a>(&'a self, mut plain: &'a mut [u8]) -> Vec<(&'a Extent<'a>, &'a mut [u8])> {
+        self.extents
+            .iter()
+            .map_while(|extent| Some((extent, plain.split_off_mut(..extent.range.len())?)))
+            .collect()
+    }
+}
+
+impl Extent<'_> {
+    /// The position in the file.
+    pub(crate) fn file_range(&self) -> Range<u64> {
+        self.offset..self.offset + self.range.len() as u64
+    }
+}
+
 impl Segment {
     /// Decodes and validates the [`Signed::content`] of the segment that begins at `start`.
     pub(crate) fn parse(content: &[u8], piece_bytes: u32, start: Position) -> Result<Self, Error> {

@@ -17,7 +17,7 @@ use crate::buffers::PieceBuffer;
 use crate::error::Error;
 use crate::holder::{Encoding, Holder, Status};
 use crate::manifest::{Extent, Manifest, Piece};
-use crate::{block, content, lock};
+use crate::{block, lock};
 
 /// A complete copy.
 #[derive(Debug)]
@@ -195,7 +195,7 @@ impl StoredCopy {
         let file = reader.open(entry.name, 0).map_err(|errno| self.unreadable(entry, errno))?;
         if cache == Cache::Bypass {
             // If the file system ignores or refuses the advice, a cached read is the best that it offers.
-            let _dropped = content::drop_cached(&file, extent);
+            let _dropped = dwcp_fstree::drop_cached_range(&file, extent.file_range(), entry.header.size);
         }
         File::from(file).read_exact_at(out, extent.offset).map_err(|error| match error.raw_os_error() {
             Some(code) => self.unreadable(entry, Errno::from_raw(code)),

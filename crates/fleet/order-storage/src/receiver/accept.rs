@@ -7,7 +7,7 @@ use dwcp_fstree::Operation;
 use super::assembler::{Placement, object};
 use super::existing::Existing;
 use super::ledger::Via;
-use super::targets::Target;
+use super::targets::SharedTarget;
 use super::{Sink, Work};
 use crate::block::{self, Content, Verified, Withdrawn};
 use crate::buffers::PieceBuffer;
@@ -42,7 +42,7 @@ struct Genuine<'a> {
     plain: Content<'a>,
     withdrawn: Option<Withdrawn>,
     received: &'a Arc<PieceBuffer>,
-    written_to: Option<Arc<Target>>,
+    written_to: Option<Arc<SharedTarget>>,
 }
 
 impl Sink {

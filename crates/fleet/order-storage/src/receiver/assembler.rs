@@ -7,21 +7,22 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use dwcp_abi::disk::PieceMark;
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
-use dwcp_fstree::{Escaped, Operation, TreeReader, Window};
+use dwcp_fstree::{Escaped, Operation, TreeReader, Window, drop_cached_range};
 use dwcp_swarm::Bitmap;
 use dwcp_sys::fs::read_full;
 use dwcp_sys::payload_counters::{COPIED, copy_payload};
 
 use super::ledger::{Ledger, Via};
 use super::old_files::OldFiles;
+use super::quick_check::may_be_unchanged;
 use super::state::State;
-use super::targets::{Target, Targets};
+use super::targets::{SharedTarget, Targets};
 use super::tree::{OPENED_TOGETHER_MAX, PartialFile, TreeWriter};
 use crate::block::Withdrawn;
 use crate::buffers::PieceBuffer;
 use crate::error::Error;
 use crate::manifest::{Manifest, Piece};
-use crate::{content, lock, runs};
+use crate::{lock, runs};
 
 /// The parts of a receiver that all of its threads share.
 #[derive(Debug)]
@@ -61,7 +62,7 @@ pub(super) struct Placement<'a> {
     /// The uncompressed block whose content is `plain`. It can be kept instead of a copy.
     pub(super) block: Option<&'a Arc<PieceBuffer>>,
     /// The partial file that already has the piece.
-    pub(super) written_to: Option<&'a Arc<Target>>,
+    pub(super) written_to: Option<&'a Arc<SharedTarget>>,
 }
 
 impl<'a> Placement<'a> {
@@ -175,7 +176,8 @@ impl Assembler {
         let extent = &piece.extents[0];
         self.place_ranges(shared, &[&[Placement::new(piece, &[], Via::OtherFiles)]], |partial, _| {
             let mut plain = vec![0; piece.length as usize];
-            let is_read = content::drop_cached(&partial.file, extent).is_ok()
+            let is_read = drop_cached_range(&partial.file, extent.file_range(), extent.entry.header.size)
+                .is_ok()
                 && read_full(&partial.file, &mut plain, extent.offset) == Ok(plain.len());
             Ok(is_read && head.matches(piece, &plain))
         })?;
@@ -425,8 +427,7 @@ fn mark_published(shared: &Shared, pieces: &[u32]) {
 /// Whether a small file's final name already has its size, mtime and content.
 fn is_unchanged(old: &OldFiles, reader: &mut TreeReader, entry: &Entry<'_>, content: &[u8]) -> bool {
     let header = &entry.header;
-    let file =
-        old.open(reader, entry.name, header.flags).filter(|file| content::may_be_unchanged(file, header));
+    let file = old.open(reader, entry.name, header.flags).filter(|file| may_be_unchanged(file, header));
     file.is_some_and(|file| {
         let mut existing = vec![0; content.len()];
         File::from(file).read_exact_at(&mut existing, 0).is_ok() && existing == content

@@ -12,10 +12,11 @@ use super::assembler::{Assembler, Placement, Shared, WholeFile};
 use super::existing::Existing;
 use super::ledger::Via;
 use super::other_names::OtherNames;
+use super::quick_check::may_be_unchanged;
 use super::twins::Twins;
 use crate::error::Error;
+use crate::lock;
 use crate::manifest::{Piece, Segment, has_pieces};
-use crate::{content, lock};
 
 /// The position in the manifest.
 #[derive(Debug)]
@@ -241,7 +242,7 @@ fn look_up(shared: &Shared, piece: &Piece<'_>) -> Result<Found, Error> {
     let existing = existing(shared, piece)?;
     let entry = &piece.extents[0].entry;
     let starts_unchanged_file = piece.large_file.as_ref().is_some_and(|pieces| pieces.start == piece.number)
-        && existing.open_final(entry).is_some_and(|file| content::may_be_unchanged(file, &entry.header));
+        && existing.open_final(entry).is_some_and(|file| may_be_unchanged(file, &entry.header));
     let nothing = Found { starts_unchanged_file, ..Found::default() };
     Ok(if let Some(plain) = existing.in_final_files() {
         Found { via: Some(Via::FinalFiles), plain, ..nothing }

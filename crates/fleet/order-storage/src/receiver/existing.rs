@@ -10,9 +10,10 @@ use dwcp_compression::{Baseline, BaselineError, ContentId};
 use dwcp_fstree::{Operation, TreeReader};
 
 use super::assembler::Shared;
+use super::quick_check::has_size;
 use crate::error::Error;
 use crate::manifest::{Extent, Head, Piece};
-use crate::{codec, content, runs};
+use crate::{codec, runs};
 
 /// Reads one piece's files at the destination and in the base. Every result has been verified against the manifest.
 pub(super) struct Existing<'a> {
@@ -51,7 +52,7 @@ impl<'a> Existing<'a> {
         self.read_files(|existing, Extent { entry, .. }| {
             existing
                 .open_final(entry)
-                .filter(|file| existing.piece.large_file.is_some() || content::has_size(file, &entry.header))
+                .filter(|file| existing.piece.large_file.is_some() || has_size(file, &entry.header))
         })
     }
 
@@ -88,7 +89,7 @@ impl<'a> Existing<'a> {
         // Most pieces of a new tree have no file, and must cost neither a buffer nor further lookups.
         let first = File::from(open(self, &piece.extents[0])?);
         let mut plain = vec![0; piece.length as usize];
-        let mut parts = content::split(piece, &mut plain);
+        let mut parts = piece.split(&mut plain);
         let ((extent, out), rest) = parts.split_first_mut()?;
         first.read_exact_at(out, extent.offset).ok()?;
         let runs = rest.chunks_mut(runs::run_length(&shared.window)).collect();

@@ -8,6 +8,7 @@ mod ledger;
 mod old_files;
 mod opening;
 mod other_names;
+mod quick_check;
 mod receipt;
 mod state;
 mod targets;
@@ -19,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
-use dwcp_fstree::{BackupDir, Escaped, FetchScope, Operation, Request, Root, Window};
+use dwcp_fstree::{BackupDir, Escaped, FetchScope, Operation, ReadAt as _, Request, Root, Window};
 use dwcp_sys::payload_counters::copy_payload;
 
 pub use accept::{Accepted, Block};
@@ -37,7 +38,6 @@ use self::targets::Targets;
 use self::tree::TreeWriter;
 use crate::block::{self, Withdrawn};
 use crate::buffers::PieceBuffer;
-use crate::content;
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
@@ -425,9 +425,8 @@ impl Sink {
                 }
                 None => reader.open(name, flags).ok()?,
             };
-            content::fill(&file.into(), &mut plain[extent.range.clone()], extent.offset)
-                .ok()
-                .filter(|is_complete| *is_complete)?;
+            let out = &mut plain[extent.range.clone()];
+            file.read_at(out, extent.offset).ok().filter(|count| *count == out.len())?;
         }
         Some(())
     }

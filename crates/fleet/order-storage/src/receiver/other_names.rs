@@ -7,7 +7,7 @@ use dwcp_abi::wire::Entry;
 use dwcp_fstree::Receiver;
 
 use super::existing::Existing;
-use crate::content;
+use super::quick_check::may_be_unchanged;
 use crate::manifest::Piece;
 
 /// The candidate of the large file that is being examined.
@@ -58,7 +58,7 @@ impl OtherNames {
 /// A piece has one digest, so each of its files must be unchanged or be found.
 fn read_small_files(receiver: &mut Receiver, existing: &Existing<'_>, piece: &Piece<'_>) -> Option<Vec<u8>> {
     let mut open = |entry: &Entry<'_>| match existing.open_final(entry) {
-        Some(file) if content::may_be_unchanged(&file, &entry.header) => Some(file),
+        Some(file) if may_be_unchanged(&file, &entry.header) => Some(file),
         other => receiver.open_other_file(entry, other.is_some()),
     };
     let mut plain = Vec::new();

@@ -15,7 +15,7 @@ use dwcp_baselines::orders::evict;
 use dwcp_fstree::TreeReader;
 use nix::sys::stat::fstat;
 
-use crate::content::has_size_and_time;
+use super::quick_check::has_size_and_time;
 use crate::manifest::Manifest;
 
 /// The receipts that concern one order. Their names must differ for each author and source.

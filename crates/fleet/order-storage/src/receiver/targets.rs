@@ -1,11 +1,9 @@
-//! Writes pieces to the open partial files. Any number of threads do this without the receiver's lock, which is needed
-//! only to open a file, to record its pieces and to commit it.
+//! Shares the targets of the open partial files. Any number of threads write pieces without the receiver's lock, which is
+//! needed only to open a file, to record its pieces and to commit it.
 use std::collections::HashMap;
-use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
-use dwcp_fstree::{BulkWriter, Filling, OpenPartial, Zeros, next_data};
-use dwcp_sys::fs::write_full;
+use dwcp_fstree::{Filling, OpenPartial, Target, Zeros};
 use nix::errno::Errno;
 
 use crate::lock;
@@ -13,25 +11,17 @@ use crate::lock;
 /// The open partial files of a receiver, by object number.
 #[derive(Debug, Default)]
 pub(super) struct Targets {
-    open: Mutex<HashMap<u64, Weak<Target>>>,
+    open: Mutex<HashMap<u64, Weak<SharedTarget>>>,
     /// Partners request pieces soon after they are written, so those must stay in the page cache.
     forwards: bool,
 }
 
 /// One opening of a partial file.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(super) struct SharedTarget {
     /// Writers share this lock. `None` once the file is closed, so a late duplicate cannot change a committed file.
-    writer: RwLock<Option<Writer>>,
+    writer: RwLock<Option<Target>>,
     pub(super) zeros: Zeros,
-}
-
-#[derive(Debug)]
-struct Writer {
-    file: Arc<OwnedFd>,
-    bulk: Option<BulkWriter>,
-    /// Buffered writes exclude each other in the kernel, which would spin while they wait.
-    buffered: Mutex<()>,
 }
 
 impl Targets {
@@ -39,61 +29,36 @@ impl Targets {
         Self { forwards, ..Self::default() }
     }
 
-    /// Makes a file of this size available to all threads, until [`Target::close`].
-    pub(super) fn add(&self, object: u64, size: u64, partial: &OpenPartial) -> Arc<Target> {
+    /// Makes a file of this size available to all threads, until [`SharedTarget::close`].
+    pub(super) fn add(&self, object: u64, size: u64, partial: &OpenPartial) -> Arc<SharedTarget> {
         let filling = match partial.zeros {
             _ if self.forwards => Filling::InPlace,
             Zeros::Written => Filling::Whole,
             Zeros::Skipped | Zeros::Overwritten => Filling::Partly,
         };
-        let file = Arc::clone(&partial.file);
-        let writer = Writer { bulk: BulkWriter::new(&file, size, filling), file, buffered: Mutex::default() };
-        let target = Arc::new(Target { writer: RwLock::new(Some(writer)), zeros: partial.zeros });
+        let writer = partial.target(size, filling);
+        let target = Arc::new(SharedTarget { writer: RwLock::new(Some(writer)), zeros: partial.zeros });
         let mut open = lock(&self.open);
         open.retain(|_, target| target.strong_count() > 0);
         open.insert(object, Arc::downgrade(&target));
         target
     }
 
-    pub(super) fn find(&self, object: u64) -> Option<Arc<Target>> {
+    pub(super) fn find(&self, object: u64) -> Option<Arc<SharedTarget>> {
         lock(&self.open).get(&object)?.upgrade()
     }
 }
 
-impl Target {
+impl SharedTarget {
     /// Writes each slice at its offset. Does nothing if the file has been closed.
     pub(super) fn write(&self, writes: &[(u64, &[u8])]) -> Result<(), Errno> {
         let writer = self.writer.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(writer) = &*writer else { return Ok(()) };
-        if self.zeros == Zeros::Written {
-            return writer.write(writes);
-        }
-        // The pages of zeros stay holes.
-        let mut data = Vec::new();
-        for &(offset, content) in writes {
-            let (mut from, mut to) = next_data(content, 0);
-            while from < to {
-                data.push((offset + u64::from(from), &content[from as usize..to as usize]));
-                (from, to) = next_data(content, to);
-            }
-        }
-        writer.write(&data)
+        writer.as_ref().map_or(Ok(()), |writer| writer.write_all(writes))
     }
 
     /// Waits for the writes in progress, and prevents later ones.
     pub(super) fn close(&self) {
         *self.writer.write().unwrap_or_else(PoisonError::into_inner) = None;
-    }
-}
-
-impl Writer {
-    fn write(&self, writes: &[(u64, &[u8])]) -> Result<(), Errno> {
-        let is_direct = self.bulk.as_ref().is_some_and(BulkWriter::is_direct);
-        let _exclusive = (!is_direct).then(|| lock(&self.buffered));
-        match &self.bulk {
-            Some(bulk) => bulk.write_all(writes),
-            None => writes.iter().try_for_each(|(offset, bytes)| write_full(&self.file, bytes, *offset)),
-        }
     }
 }
 
@@ -104,12 +69,8 @@ mod tests {
     #[test]
     fn a_write_that_is_overtaken_by_the_close_changes_nothing() {
         let file = tempfile::tempfile().unwrap();
-        let writer = Writer {
-            file: Arc::new(file.try_clone().unwrap().into()),
-            bulk: None,
-            buffered: Mutex::default(),
-        };
-        let target = Target { writer: RwLock::new(Some(writer)), zeros: Zeros::Written };
+        let writer = Target::new(Arc::new(file.try_clone().unwrap().into()));
+        let target = SharedTarget { writer: RwLock::new(Some(writer)), zeros: Zeros::Written };
         target.write(&[(0, b"early")]).unwrap();
         target.close();
         target.write(&[(5, b"late")]).unwrap();

@@ -13,7 +13,7 @@ use nix::unistd::fdatasync;
 
 use super::opening::DIGEST;
 use super::state::Summary;
-use super::targets::{Target, Targets};
+use super::targets::{SharedTarget, Targets};
 use crate::buffers::PieceBuffer;
 use crate::error::Error;
 
@@ -37,7 +37,7 @@ pub(super) struct PartialFile {
     name: Vec<u8>,
     flags: u8,
     pub(super) file: Arc<OwnedFd>,
-    target: Arc<Target>,
+    target: Arc<SharedTarget>,
     is_persistent: bool,
     /// The file was created when it was opened, so it holds no earlier piece.
     pub(super) is_new: bool,
@@ -285,7 +285,7 @@ impl PartialFile {
         &mut self,
         offset: u64,
         content: &[u8],
-        written_to: Option<&Arc<Target>>,
+        written_to: Option<&Arc<SharedTarget>>,
     ) -> Result<(), Error> {
         self.is_written = true;
         if written_to.is_some_and(|target| Arc::ptr_eq(target, &self.target)) {

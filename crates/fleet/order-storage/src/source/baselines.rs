@@ -1,7 +1,7 @@
 //! Offers an order's large files to the baseline store, by the rules of a transfer. That happens after the data has
 //! arrived, because a cancelled order's files are no use as baselines.
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use dwcp_baselines::SenderCache;
@@ -54,9 +54,9 @@ impl PendingBaselines {
             || self.serving_since.get().is_some_and(|since| proves_fast(new_bytes, since.elapsed()));
         for Pending { name, stamp, content, is_update } in pending {
             if (is_update || !is_fast)
-                && let Ok(file) = reader.open(&name, 0)
+                && let Ok(file) = reader.open_content(&name)
             {
-                store.keep(node, Arc::new(file), stamp, content, ());
+                store.keep(node, &file, stamp, content, ());
             }
         }
     }

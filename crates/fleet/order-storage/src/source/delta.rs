@@ -1,6 +1,5 @@
 //! Encodes pieces against the previous version while the source hashes them, and records this version for the next.
 use std::ops::Range;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::disk::HistorySlot;
@@ -9,7 +8,7 @@ use dwcp_abi::wire::{BaselineRef, BlockCodec, ContentId};
 use dwcp_baselines::orders::{History, Record, Search, Signer, find_copies};
 use dwcp_baselines::{Chunk, PreparedBaseline, SearchCursor, SenderCache};
 use dwcp_compression::{Copied, Encoded, RemoteBaseline, WINDOW_BYTES, encoded_length_max};
-use dwcp_fstree::FileStamp;
+use dwcp_fstree::{Content, FileStamp};
 
 use super::baselines::PendingBaselines;
 use crate::codec::with_encoder;
@@ -119,7 +118,7 @@ pub(super) enum Matcher {
 
 impl Matcher {
     /// Encodes the piece at `offset` of `file`.
-    pub(super) fn encode(&mut self, file: &OwnedFd, offset: u64, plain: &[u8]) -> Option<Delta> {
+    pub(super) fn encode(&mut self, file: &Content, offset: u64, plain: &[u8]) -> Option<Delta> {
         match self {
             Self::Stored(stored) => {
                 let (baseline, cursor) = &mut **stored;

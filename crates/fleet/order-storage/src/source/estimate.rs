@@ -1,14 +1,12 @@
 //! The scan before a verdict, for orders and transfers alike: counts the sources, and compresses a sample that is spread
 //! over all their data.
-use std::fs::File;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash as _, Hasher as _};
-use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, Pack};
 use dwcp_compression::{Choice, SizeSample};
-use dwcp_fstree::{Operation, TreeReader, Window, without_caching};
+use dwcp_fstree::{Operation, TreeReader, Window};
 
 use super::scan::{Scan, Tree, data_bytes};
 use crate::block;
@@ -240,10 +238,9 @@ impl Place {
         for range in &self.ranges {
             let start = content.len();
             content.resize(start + range.length as usize, 0);
-            let file = File::from(reader.open(&range.name, 0).ok()?);
+            let file = reader.open_content(&range.name).ok()?;
             let part = &mut content[start..];
-            let end = range.offset + part.len() as u64;
-            without_caching(&file, range.offset..end, || file.read_exact_at(part, range.offset)).ok()?;
+            file.read_once(part, range.offset).ok().filter(|count| *count == part.len())?;
         }
         // A hole is not part of the data that the sample describes.
         if content.is_empty() || self.ranges[0].is_sparse && is_zero(&content) {

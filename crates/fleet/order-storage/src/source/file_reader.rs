@@ -1,11 +1,10 @@
 //! Opens and reads one listed file of an order. Many threads do this at the same time.
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_ONLY_ENTRY};
 use dwcp_baselines::orders::{Record, Signer};
 use dwcp_compression::{ContentId, content_id};
-use dwcp_fstree::{Escaped, FileStamp, SmallRead, TreeReader, Window, read_small_file, refusal};
+use dwcp_fstree::{Escaped, FileStamp, SmallRead, TreeReader, Window, read_if_small, refusal};
 use nix::errno::Errno;
 
 use super::delta::{Shared, Version, Versions};
@@ -47,7 +46,7 @@ impl FileReader {
         if listed.header.kind != EntryKind::Object {
             return Opened::Bare(listed);
         }
-        let (file, read) = match self.read_if_small(tree, &listed.name) {
+        let (file, read) = match read_if_small(tree, &listed.name, self.packed_bytes_max()) {
             Ok(opened) => opened,
             Err(errno) => {
                 self.source_check.run();
@@ -56,10 +55,7 @@ impl FileReader {
         };
         let stamp = match read {
             SmallRead::Whole(_, stamp) => stamp,
-            SmallRead::Large => match FileStamp::of_file(&file) {
-                Ok(stamp) => stamp,
-                Err(error) => return Opened::Bare(unreadable(listed, errno_of(&error))),
-            },
+            SmallRead::Large => file.stamp(),
             SmallRead::Changed => {
                 let text = format!("{}: {CHANGED}", Escaped(&listed.name));
                 return Opened::Bare(listed.failed(&text));
@@ -79,19 +75,8 @@ impl FileReader {
         } else if let SmallRead::Whole(bytes, _) = read {
             self.hash_small(listed, bytes, stamp)
         } else {
-            Opened::Large(Box::new(LargeFile::new(listed, file, stamp, self)))
+            Opened::Large(Box::new(LargeFile::new(listed, file, self)))
         }
-    }
-
-    fn read_if_small(&self, tree: &mut TreeReader, name: &[u8]) -> Result<(OwnedFd, SmallRead), Errno> {
-        let (file, status) = tree.open_with_status(name, 0)?;
-        let size = status.st_size.unsigned_abs();
-        let bytes_max = self.packed_bytes_max();
-        if size > bytes_max {
-            return Ok((file, SmallRead::Large));
-        }
-        let read = read_small_file(&file, status, bytes_max)?;
-        Ok((file, read))
     }
 
     fn hash_small(&self, listed: Listed, bytes: Vec<u8>, stamp: FileStamp) -> Opened {
@@ -112,10 +97,6 @@ impl FileReader {
         let half_piece = u64::from(self.head.piece_bytes / 2);
         if self.head.bytes > 64 << 30 { half_piece } else { half_piece.min((256 << 10) - 1) }
     }
-}
-
-fn errno_of(error: &std::io::Error) -> Errno {
-    error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }
 
 /// The entry for a file that cannot be read. As in a transfer, a file that vanished from a tree is not a failure.

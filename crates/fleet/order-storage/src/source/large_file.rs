@@ -1,19 +1,17 @@
 //! Joins the [spans](super::span) of a file that has its own pieces, and checks that they all belong to one version.
 use std::collections::VecDeque;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::{CHUNK_BYTES, ContentId};
 use dwcp_baselines::orders::{Record, Signer};
 use dwcp_engine::{FinalCheck, SubtreeDigests};
-use dwcp_fstree::{Content, FileStamp, Operation, Task, Window, verify_unchanged};
+use dwcp_fstree::{Content, Operation, Task, Window};
 
 use super::builder::NewPiece;
 use super::delta::{Matcher, Version, is_same_version, nanoseconds};
 use super::file_reader::FileReader;
 use super::scan::{Listed, data_bytes};
 use super::span::{SPAN_BYTES, Span, SpanReader};
-use crate::content::has_size_and_time;
 
 /// A file in the middle of hashing.
 pub(super) struct LargeFile {
@@ -50,12 +48,13 @@ struct Reading {
 }
 
 impl LargeFile {
-    /// Starts at the first byte. `listed` has the size and mtime of `stamp`.
-    pub(super) fn new(listed: Listed, file: OwnedFd, stamp: FileStamp, reader: &FileReader) -> Self {
+    /// Starts at the first byte. `listed` has the size and mtime of `file`.
+    pub(super) fn new(listed: Listed, file: Content, reader: &FileReader) -> Self {
         let size = listed.header.size;
+        let stamp = file.stamp();
         let versions = reader.versions.as_ref();
         let previous = versions.and_then(|versions| versions.previous_of(&listed.name));
-        let mut reading = Reading::new(&listed, file, stamp, reader);
+        let mut reading = Reading::new(&listed, file, reader);
         if size <= HOLES_HASHED_MAX || data_bytes(&listed.entry()) >= size / 16 {
             reading.spans.skips_holes = false;
             reading.spans.wants_signature = versions.is_some();
@@ -76,12 +75,14 @@ impl LargeFile {
 
     /// Continues after a restart, provided that the file still has the ctime of the published pieces.
     pub(super) fn resume(listed: Listed, offset: u64, changed_ns: i64, reader: &FileReader) -> Self {
-        let file = reader.tree.clone().open(&listed.name, 0).ok();
-        let reading = file.filter(|file| has_size_and_time(file, &listed.header)).and_then(|file| {
-            let stamp =
-                FileStamp::of_file(&file).ok().filter(|stamp| nanoseconds(stamp.ctime) == changed_ns)?;
-            Some(Reading::new(&listed, file, stamp, reader))
-        });
+        let is_same = |file: &Content| {
+            let stamp = file.stamp();
+            stamp.has_size_and_mtime(&listed.header)
+                && nanoseconds(stamp.ctime) == changed_ns
+                && file.has_same_stamp()
+        };
+        let file = reader.tree.clone().open_content(&listed.name).ok().filter(is_same);
+        let reading = file.map(|file| Reading::new(&listed, file, reader));
         Self::at(listed, offset, reading)
     }
 
@@ -175,10 +176,11 @@ impl LargeFile {
 }
 
 impl Reading {
-    fn new(listed: &Listed, file: OwnedFd, stamp: FileStamp, reader: &FileReader) -> Self {
-        let content = Arc::new(Content::new(Arc::new(file), stamp));
+    fn new(listed: &Listed, file: Content, reader: &FileReader) -> Self {
+        let content = Arc::new(file);
+        content.note_writers();
         Self {
-            is_quiet: content.version().is_untouched(content.file()),
+            is_quiet: content.is_untouched(),
             content_id: SubtreeDigests::new(content.size()),
             spans: SpanReader {
                 content,
@@ -220,7 +222,7 @@ impl Reading {
                 digests.update(&piece.digest.unwrap_or_default());
             }
             if let Some((matcher, plain)) = self.matcher.as_mut().zip(piece.payload.content()) {
-                piece.delta = matcher.encode(content.file(), piece.offset, plain);
+                piece.delta = matcher.encode(content, piece.offset, plain);
             }
             piece.checksum = piece.checksum.filter(|_| self.is_quiet);
             piece.has_small_files = content.size() <= SMALL_BYTES_MAX;
@@ -233,7 +235,7 @@ impl Reading {
         let content = &self.spans.content;
         let Some(digests) = &self.digests else {
             // Without a hash for a second read, any new timestamp counts as a change.
-            return verify_unchanged(content.file(), &content.stamp());
+            return content.has_same_stamp();
         };
         let spans = SpanReader { wants_signature: false, wants_content_id: false, ..self.spans.clone() };
         let matches = || match spans.first_piece {
@@ -241,7 +243,7 @@ impl Reading {
             // The pieces have no digests yet, but are still in memory.
             None => has_pieces(&spans, pieces),
         };
-        content.version().check_by(content.file(), matches) == FinalCheck::Unchanged
+        content.check_by(matches) == FinalCheck::Unchanged
     }
 }
 

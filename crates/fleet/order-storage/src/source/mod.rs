@@ -56,7 +56,7 @@ use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
 use crate::manifest::{Extent, Manifest, Piece, open_state_file, remove_state, sign};
 
-use crate::{content, lock, runs};
+use crate::{lock, runs};
 
 /// The parameters of an [`Origin`].
 pub struct OriginSpec {
@@ -411,7 +411,7 @@ impl Origin {
     /// Reads a piece without verifying it, and returns whether its files still have their sizes and mtimes.
     fn read_files(&self, piece: &Piece<'_>, plain: &mut [u8]) -> Result<bool, Error> {
         let mut has_same_status = true;
-        let mut parts = content::split(piece, plain);
+        let mut parts = piece.split(plain);
         for read in runs::map(&self.window, &self.reader, &mut parts, |reader, (extent, out)| {
             self.open_files.read(reader, extent, out)
         }) {

@@ -1,16 +1,15 @@
 //! Reads the pieces that are no longer in memory when they are requested. Nothing here is verified.
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dwcp_fstree::{Content, FileStamp, TreeReader, without_caching};
+use dwcp_fstree::{Content, TreeReader};
 use nix::errno::Errno;
 
 use crate::error::Error;
+use crate::lock;
 use crate::manifest::Extent;
-use crate::{content, lock};
 
 /// The large files that were read last. The lock is never held during I/O.
 #[derive(Default)]
@@ -71,22 +70,21 @@ impl OpenFiles {
         let header = &extent.entry.header;
         if header.size >= KEPT_BYTES_MIN {
             let content = self.open(reader, extent)?;
-            let is_complete = content.fill(&mut [(extent.offset, out)])?;
-            return Ok(is_complete.then(|| content::has_size_and_time(content.file(), header)));
+            let is_complete = content.read_bulk(&mut [(extent.offset, &mut *out)])? == out.len();
+            return Ok(is_complete.then(|| content.has_size_and_mtime(header)));
         }
-        let file = File::from(reader.open(extent.entry.name, 0)?);
-        let range = extent.offset..extent.offset + out.len() as u64;
-        let is_complete = without_caching(&file, range, || content::fill(&file, out, extent.offset))?;
-        Ok(is_complete.then(|| content::has_size_and_time(&file, header)))
+        let content = reader.open_content(extent.entry.name)?;
+        let is_complete = content.read_once(out, extent.offset)? == out.len();
+        Ok(is_complete.then(|| content.has_size_and_mtime(header)))
     }
 
     fn open(&self, reader: &mut TreeReader, extent: &Extent<'_>) -> io::Result<Arc<Content>> {
         if let Some(file) = lock(&self.0).iter().find(|file| file.index == extent.index) {
             return Ok(Arc::clone(&file.content));
         }
-        let file = Arc::new(reader.open(extent.entry.name, 0)?);
-        let stamp = FileStamp::of_file(&file)?;
-        let content = Arc::new(Content::new(file, stamp));
+        let content = Arc::new(reader.open_content(extent.entry.name)?);
+        // This refreshes the attribute cache of a network mount, and drops the pages of an older version.
+        content.current_stamp()?;
         let mut files = lock(&self.0);
         let oldest = if files.len() >= OPEN_MAX { files.pop_front() } else { None };
         files.push_back(OpenFile {

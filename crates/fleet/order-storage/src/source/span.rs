@@ -43,11 +43,11 @@ impl SpanReader {
             .iter_mut()
             .filter_map(|(offset, block)| Some((*offset, block.as_mut()?.content_mut())))
             .collect();
-        let is_complete = self.content.fill(&mut reads).unwrap_or_else(|error| {
+        let wanted: usize = reads.iter().map(|(_, buffer)| buffer.len()).sum();
+        let read = self.content.read_bulk(&mut reads).inspect_err(|error| {
             tracing::warn!(%error, "cannot read a file of an order; the file fails");
-            false
         });
-        if !is_complete {
+        if read != Ok(wanted) {
             return None;
         }
         let contents = || reads.iter().map(|(_, content)| &**content);

@@ -19,7 +19,7 @@ fn versioned(world: &World, path: &str, baselines: &Arc<SenderCache>) -> Origin 
     hashed(versioned_spec(world, path, baselines))
 }
 
-fn versioned_spec(world: &World, path: &str, baselines: &Arc<SenderCache>) -> OriginSpec {
+pub(super) fn versioned_spec(world: &World, path: &str, baselines: &Arc<SenderCache>) -> OriginSpec {
     world.next_order();
     let deltas = Deltas {
         history: world.path("history"),
@@ -39,7 +39,7 @@ fn update(world: &World, path: &str, bytes: &[u8]) {
 }
 
 /// Replaces 100 bytes at each of `edits` evenly spaced offsets with `inserted` new ones.
-fn edited(old: &[u8], edits: usize, inserted: usize) -> Vec<u8> {
+pub(super) fn edited(old: &[u8], edits: usize, inserted: usize) -> Vec<u8> {
     let edit = |(seed, part): (usize, &[u8])| {
         let (before, after) = part.split_at(part.len() / 3);
         [before, &text(inserted, 1000 + seed as u64), &after[100..]].concat()

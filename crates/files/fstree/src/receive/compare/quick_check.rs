@@ -12,7 +12,6 @@ use nix::sys::stat::{FchmodatFlags, FileStat, fchmodat, fstat, fstatat};
 
 use super::shared_inodes::SharedInodes;
 use crate::destination::dir_cache::Directory;
-use crate::digest::DigestKind;
 use crate::metadata;
 use crate::metadata::Policy;
 use crate::metadata::refused::UnappliedMetadata;
@@ -24,6 +23,7 @@ use crate::receive::tree::Existing;
 use crate::receive::write::special;
 use crate::source::source_file;
 use crate::source::source_file::read_from_start;
+use crate::storage::digest::DigestKind;
 use crate::storage::extents::sparse_record;
 
 /// What another thread has found under an entry's name, shortly before the entry is processed.

@@ -6,12 +6,12 @@ use dwcp_abi::wire::{Entry, JobSavings};
 use dwcp_outcome::Cause;
 
 use super::Receiver;
-use crate::digest::DigestKind;
 use crate::error::TreeError;
 use crate::receive::reuse::lookup::OtherFiles;
 use crate::receive::write::large_files::IncomingFile;
-use crate::source::source_file::FileStamp;
 use crate::storage::appender::Appender;
+use crate::storage::digest::DigestKind;
+use crate::storage::stamp::FileStamp;
 
 impl Receiver {
     /// Puts an object in place after all of its bytes were written and verified.

@@ -11,7 +11,6 @@ use super::index::{FILES_PER_KEY, Version};
 use super::pending::PendingFile;
 use super::search::{Candidate, Wanted, is_on_slow_server};
 use crate::destination::dir_cache::Directory;
-use crate::digest::DigestKind;
 use crate::error::EntryError;
 use crate::paths::temp_name::split;
 use crate::receive::compare::quick_check::{digest, status};
@@ -19,6 +18,7 @@ use crate::receive::context::Context;
 use crate::receive::write::write_entry::{EntryOutcome, Store};
 use crate::receive::write::writer::Writer;
 use crate::source::source_file::read_from_start;
+use crate::storage::digest::DigestKind;
 use crate::storage::file_system::is_smb;
 
 /// Files with other names that may have the content of a large file.

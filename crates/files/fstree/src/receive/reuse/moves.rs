@@ -24,7 +24,6 @@ use super::search::{Candidate, Wanted};
 use crate::destination::dir_cache::{Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::destination::filesystems::Volumes;
-use crate::digest::DigestKind;
 use crate::error::{Failures, TreeError};
 use crate::metadata::default_acl;
 use crate::paths::beneath::open_inside;
@@ -36,9 +35,10 @@ use crate::receive::deletion::deleting::{Deletion, uncleaned_directories};
 use crate::receive::write::write_entry::Store;
 use crate::receive::write::writer::Writer;
 use crate::report::identity;
-use crate::source::source_file::FileStamp;
 use crate::storage::caches::fresh_stat;
+use crate::storage::digest::DigestKind;
 use crate::storage::file_system::is_smb;
+use crate::storage::stamp::FileStamp;
 
 /// The moves of one job.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use crate::paths::regular::open_regular;
 use crate::paths::temp_name::split;
 use crate::receive::context::Context;
 use crate::receive::write::writer::Writer;
-use crate::source::source_file::FileStamp;
+use crate::storage::stamp::FileStamp;
 
 /// The paths and stamps of the latest objects, by number.
 #[derive(Debug, Default)]

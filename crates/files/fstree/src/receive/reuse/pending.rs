@@ -5,9 +5,9 @@ use std::path::Path;
 use dwcp_abi::codec::{CodecError, Encoded, Reader, Writer};
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode, FLAG_EXTENSIONS};
 
-use crate::digest::DigestKind;
 use crate::error::{EntryError, TreeError};
 use crate::spill::{Spill, SpillMap, path_key};
+use crate::storage::digest::DigestKind;
 
 /// The files in their order of arrival.
 #[derive(Debug)]

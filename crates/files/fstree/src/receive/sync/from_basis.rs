@@ -33,8 +33,8 @@ use crate::receive::write::large_files::{OpenedObject, Opening};
 use crate::receive::write::special;
 use crate::receive::write::write_entry::EntryOutcome;
 use crate::receive::write::writer::Writer;
-use crate::source::source_file::FileStamp;
 use crate::storage::copy::copy_data;
+use crate::storage::stamp::FileStamp;
 
 /// Links an entry to an identical basis, or leaves it out. Returns `None` if the entry must be written instead.
 pub(super) fn use_identical_basis(

@@ -30,10 +30,10 @@ use crate::receive::write::large_files::{OpenedObject, Opening};
 use crate::receive::write::special;
 use crate::receive::write::write_entry::EntryOutcome;
 use crate::receive::write::writer::Writer;
-use crate::source::source_file::stat_file;
 use crate::spill::path_key;
 use crate::storage::caches::drop_pages;
 use crate::storage::file_system::FileSystem;
+use crate::storage::stamp::stat_file;
 
 /// The type that an entry's name leads to at the destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -34,13 +34,13 @@ use crate::receive::deletion::backups;
 use crate::receive::receiver::error;
 use crate::receive::sync::copied_bytes;
 use crate::receive::tree::Existing;
-use crate::source::source_file::stat_file;
 use crate::storage::appender::Appender;
 use crate::storage::caches::is_on_smb;
 use crate::storage::changed_pages::changed_pages;
 use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
 use crate::storage::extents::Zeros;
+use crate::storage::stamp::stat_file;
 
 /// The large files that are being written in place, by object number.
 #[derive(Debug, Default)]

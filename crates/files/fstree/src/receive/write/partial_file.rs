@@ -16,10 +16,12 @@ use crate::destination::files::{Access, create_exclusive, remove};
 use crate::metadata::Policy;
 use crate::paths::regular::is_regular;
 use crate::paths::temp_name::{Escaped, NameBuffer, TemporaryNames, object_key};
+use crate::storage::bulk::writer::Filling;
 use crate::storage::extents::{Zeros, clear_outside};
 use crate::storage::file_system::is_smb;
 use crate::storage::resume_map;
 use crate::storage::resume_map::{MapFile, Partial, ResumeRejected, Resumed};
+use crate::storage::target::Target;
 
 /// An open partial file.
 #[derive(Debug, Clone)]
@@ -43,6 +45,12 @@ pub struct OpenPartial {
 }
 
 impl OpenPartial {
+    /// Creates the writer of the file, which will have `size` bytes. All its content must pass through that one writer.
+    #[must_use]
+    pub fn target(&self, size: u64, filling: Filling) -> Target {
+        Target::of_partial(Arc::clone(&self.file), size, filling, self.zeros, self.partial.clone())
+    }
+
     fn new(holder: &Directory, file: Arc<OwnedFd>, held: Vec<(u64, u64)>, partial: Option<Partial>) -> Self {
         Self {
             file,

@@ -28,9 +28,9 @@ use crate::receive::compare::identical::IdenticalFiles;
 use crate::receive::compare::quick_check::Same;
 use crate::receive::deletion::backups::Existing;
 use crate::receive::deletion::backups::copy::copy;
-use crate::source::source_file::FileStamp;
 use crate::storage::durable::{Times, sync_and_close, sync_directory};
 use crate::storage::extents::Zeros;
+use crate::storage::stamp::FileStamp;
 use crate::storage::zero_pages::next_data;
 
 /// An entry that is still to be written.

@@ -10,19 +10,20 @@ use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
 use super::{Examination, without_records};
-use crate::digest::DigestKind;
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::{atime, kind_of};
-use crate::source::consistency::{Timestamps, compare_with_status};
 use crate::source::directory::CountedDescriptor;
-use crate::source::entry::{Body, Content, Demand, Examined, Object};
+use crate::source::entry::{Body, Demand, Examined, Object, Payload};
 use crate::source::offers::Offer;
 use crate::source::scanner::SparseDigests;
 use crate::storage::cold_pages::ColdPages;
-use crate::storage::drop_behind::DropBehind;
+use crate::storage::consistency::{Timestamps, compare_with_status};
+use crate::storage::content::Content;
+use crate::storage::digest::DigestKind;
 use crate::storage::extents::{allocated, has_large_holes};
 use crate::storage::file_system::FileSystem;
+use crate::storage::stamp::FileStamp;
 
 impl Examination<'_> {
     /// Examines a small file by its status alone, because most files of a repeated transfer are never read. As in
@@ -40,12 +41,12 @@ impl Examination<'_> {
         if kind_of(&stat) != Some(Type::File) || !examiner.sizes.contains(&size) || !is_dense {
             return None;
         }
-        let content = if examiner.plan.content.only_announces {
-            (size <= examiner.inline_bytes_max && !examiner.is_linked(&stat)).then_some(Content::Unopened)
+        let payload = if examiner.plan.content.only_announces {
+            (size <= examiner.inline_bytes_max && !examiner.is_linked(&stat)).then_some(Payload::Unopened)
         } else {
-            examiner.offers(self.name, size).then_some(Content::Offered)
+            examiner.offers(self.name, size).then_some(Payload::Offered)
         };
-        let mut examined = without_records(stat, Body::File(content?));
+        let mut examined = without_records(stat, Body::File(payload?));
         examiner.push_owners(&stat, &mut examined.records.list);
         Some(examined)
     }
@@ -63,7 +64,7 @@ impl Examination<'_> {
             return Ok(without_records(stat, Body::Skipped(SkipReason::Unselected)));
         }
         if is_new && examiner.is_linked(&stat) && self.name.demand < Demand::FirstName {
-            return Ok(without_records(stat, Body::File(Content::Unread(Demand::FirstName))));
+            return Ok(without_records(stat, Body::File(Payload::Unread(Demand::FirstName))));
         }
         let mut records = examiner.records(&file, self.path, &stat);
         records.error = records.error.filter(|_| is_new);
@@ -72,8 +73,8 @@ impl Examination<'_> {
         }
         let is_announced = examiner.plan.content.only_announces || self.name.demand == Demand::Object;
         let small = if is_announced { None } else { self.small(&file, &mut stat, &mut records.list, arena)? };
-        let content = small.map_or_else(|| self.announce(file, &stat, &mut records.list), Ok)?;
-        Ok(Examined { stat, records, body: Body::File(content) })
+        let payload = small.map_or_else(|| self.announce(file, &stat, &mut records.list), Ok)?;
+        Ok(Examined { stat, records, body: Body::File(payload) })
     }
 
     /// Offers or reads a file. Returns `None` if it is too large for a pack.
@@ -83,12 +84,12 @@ impl Examination<'_> {
         stat: &mut FileStat,
         list: &mut ExtraList,
         arena: &mut Arena,
-    ) -> Result<Option<Content>, EntryError> {
+    ) -> Result<Option<Payload>, EntryError> {
         let examiner = self.examiner;
         if examiner.offers(self.name, stat.st_size.unsigned_abs()) && self.offer(file, stat, list) {
-            return Ok(Some(Content::Offered));
+            return Ok(Some(Payload::Offered));
         }
-        Ok(self.read_inline(file, stat, list, arena)?.map(Content::Inline))
+        Ok(self.read_inline(file, stat, list, arena)?.map(Payload::Inline))
     }
 
     /// Adds the records of an offer. Returns false if the offer needs a digest and the file changes or cannot be read;
@@ -109,21 +110,25 @@ impl Examination<'_> {
         file: OwnedFd,
         stat: &FileStat,
         list: &mut ExtraList,
-    ) -> Result<Content, EntryError> {
+    ) -> Result<Payload, EntryError> {
         let examiner = self.examiner;
         let size = stat.st_size.unsigned_abs();
         let is_hashed = examiner.plan.content.attaches_digests;
         if is_hashed && size > HASHED_AHEAD_BYTES_MAX && self.name.demand < Demand::Complete {
-            return Ok(Content::Unread(Demand::Complete));
+            return Ok(Payload::Unread(Demand::Complete));
         }
         // Equal files must get the same kind of digest, even if only one of them has holes.
         if examiner.plan.content.verified_bytes.is_some() {
             list.push(&EntryExtension::Sparse(&self.digest(&file, stat, DigestKind::SparseBlake3)?));
-            return Ok(Content::Readable);
+            return Ok(Payload::Readable);
         }
         let file = Arc::new(file);
-        // This precedes the hashing, so that a cold file is read from its storage only once.
-        let pages = (!examiner.plan.content.only_announces).then(|| DropBehind::new(Arc::clone(&file)));
+        let content = Content::with_stamp(Arc::clone(&file), FileStamp::of(stat));
+        let is_sent = !examiner.plan.content.only_announces;
+        if is_sent {
+            // This precedes the hashing, so that a cold file is read from its storage only once.
+            content.keep_pages();
+        }
         let is_sparse = examiner.sparse_digests != SparseDigests::Off
             && allocated(&file, stat).is_some()
             && has_large_holes(&file, size);
@@ -138,11 +143,12 @@ impl Examination<'_> {
         if is_sparse {
             list.push(&EntryExtension::Sparse(sparse_digest.as_ref().map_or(&[], |digest| digest)));
         }
-        let Some(pages) = pages else { return Ok(Content::Readable) };
-        Ok(Content::Object(Box::new(Object {
-            similar: examiner.sent.as_ref().map(|sent| sent.similar_files(&file, size)),
-            file,
-            pages,
+        if !is_sent {
+            return Ok(Payload::Readable);
+        }
+        Ok(Payload::Object(Box::new(Object {
+            similar: examiner.sent.as_ref().map(|sent| sent.similar_files(&content)),
+            content: Arc::new(content),
             is_sparse,
             examined_at: Instant::now(),
             _counted: CountedDescriptor::new(),
@@ -187,7 +193,7 @@ impl Examination<'_> {
         digest.filter(|_| is_consistent).ok_or_else(|| self.changed())
     }
 
-    /// The cold pages of a small file. The readers of a large one use [`DropBehind`].
+    /// The cold pages of a small file. The readers of a large one use [`crate::DropBehind`].
     pub(super) fn cold_pages(&self, file: &OwnedFd, stat: &FileStat) -> ColdPages {
         let size = stat.st_size.unsigned_abs();
         if size > self.examiner.inline_bytes_max {

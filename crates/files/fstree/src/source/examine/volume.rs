@@ -10,6 +10,7 @@ use crate::metadata::kind_of;
 use crate::paths::unsafe_link::is_unsafe_at;
 use crate::source::entry::{Body, Examined, Records};
 use crate::source::source_file;
+use crate::storage::stamp::stat_file;
 
 impl Examiner {
     /// The note for a receiver that takes `--write-devices` for `--inplace`.
@@ -53,7 +54,7 @@ impl Examination<'_> {
             return Err(EntryError::new(ErrorCode::Io, self.path, text));
         }
         let file = source_file::open_device(self.parent, self.leaf).map_err(|errno| self.error(errno))?;
-        let stat = source_file::stat_file(&file).map_err(|errno| self.error(errno))?;
+        let stat = stat_file(&file).map_err(|errno| self.error(errno))?;
         if kind_of(&stat) != Some(Type::BlockDevice) {
             return Err(self.changed());
         }

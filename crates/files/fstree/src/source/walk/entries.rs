@@ -28,6 +28,7 @@ impl Walk {
                 return Some(Entry { path, subject: Subject::SkippedContents });
             }
             Item::Contents(directory) => self.read(directory).and_then(|frame| self.enter(frame)),
+            Item::Provided(content) => check_path(&self.path).map(|()| Subject::Provided(content)),
             Item::Broken(entry_error) => Err(entry_error),
             Item::Skipped(reason) => Ok(Subject::Skipped(reason)),
             Item::Invented(mode) => check_path(&self.path).map(|()| Subject::Invented(mode)),

@@ -70,7 +70,7 @@ impl Walk {
         opened: &OpenedSource,
     ) -> Result<DirectoryRules, EntryError> {
         let export = match &source.base {
-            Base::Local => None,
+            Base::Local | Base::Provided(_) => None,
             Base::Export(export) | Base::PrivilegedExport(export) => Some(&**export),
         };
         let mut root = beneath::components(&source.path, Links::Follow).unwrap_or_default();

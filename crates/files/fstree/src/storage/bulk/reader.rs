@@ -16,7 +16,7 @@ use crate::storage::drop_behind::DropBehind;
 
 /// The reader of one file or block device. Several threads may use it at the same time.
 #[derive(Debug)]
-pub struct BulkReader {
+pub(crate) struct BulkReader {
     pages: DropBehind<Arc<OwnedFd>>,
     /// It is opened at the first range that is not cached.
     direct: OnceLock<Option<DirectFile>>,
@@ -25,27 +25,23 @@ pub struct BulkReader {
 /// How a caller that must not block reads a range.
 #[derive(Debug, Clone, Copy)]
 pub enum ReadMethod<'a> {
-    /// On another thread, with [`BulkReader::read`].
+    /// On another thread, with [`crate::Content::read_bulk`].
     Blocking,
-    /// From the file's own descriptor.
-    Buffered,
-    /// From this descriptor. If that fails, [`BulkReader::read`] finds out whether the page cache is needed.
+    /// From this descriptor, through the page cache.
+    Buffered(&'a OwnedFd),
+    /// From this descriptor. If that fails, a blocking read finds out whether the page cache is needed.
     Direct(&'a OwnedFd),
 }
 
 impl BulkReader {
     /// Makes no system call.
     #[must_use]
-    pub const fn new(pages: DropBehind<Arc<OwnedFd>>) -> Self {
+    pub(crate) const fn new(pages: DropBehind<Arc<OwnedFd>>) -> Self {
         Self { pages, direct: OnceLock::new() }
     }
 
-    /// Reads until the buffer is full or the file ends, and returns the number of bytes.
-    ///
-    /// # Errors
-    /// The system's error.
-    pub fn read(&self, buffer: &mut [u8], offset: u64) -> Result<usize, Errno> {
-        self.read_all(&mut [(offset, buffer)])
+    pub(crate) const fn pages(&self) -> &DropBehind<Arc<OwnedFd>> {
+        &self.pages
     }
 
     /// Fills each buffer from its offset, with the direct reads in flight together. Returns the total number of bytes,
@@ -53,7 +49,7 @@ impl BulkReader {
     ///
     /// # Errors
     /// The system's error.
-    pub fn read_all(&self, reads: &mut [(u64, &mut [u8])]) -> Result<usize, Errno> {
+    pub(crate) fn read_all(&self, reads: &mut [(u64, &mut [u8])]) -> Result<usize, Errno> {
         let mut is_cold = false;
         for (offset, buffer) in &*reads {
             self.pages.prepare(*offset, buffer.len());
@@ -94,12 +90,12 @@ impl BulkReader {
 
     /// Chooses how to fill a buffer from this offset. It neither locks nor blocks.
     #[must_use]
-    pub fn method(&self, buffer: &[u8], offset: u64) -> ReadMethod<'_> {
+    pub(crate) fn method(&self, buffer: &[u8], offset: u64) -> ReadMethod<'_> {
         if !self.pages.is_prepared(offset) {
             return ReadMethod::Blocking;
         }
         if !self.is_cold(offset) {
-            return ReadMethod::Buffered;
+            return ReadMethod::Buffered(self.pages.file());
         }
         match self.direct.get() {
             // Opening the descriptor may block.
@@ -107,12 +103,12 @@ impl BulkReader {
             Some(Some(direct)) if direct.is_enabled() && suits(offset, buffer) => {
                 ReadMethod::Direct(&direct.fd)
             }
-            Some(_) => ReadMethod::Buffered,
+            Some(_) => ReadMethod::Buffered(self.pages.file()),
         }
     }
 
     /// Records a read that the caller has made itself, as [`BulkReader::method`] advised. It does not block.
-    pub fn record(&self, offset: u64, length: usize, started: Instant, now: Instant) {
+    pub(crate) fn record(&self, offset: u64, length: usize, started: Instant, now: Instant) {
         if let Some(Some(direct)) = self.direct.get().filter(|_| self.is_cold(offset)) {
             direct.trial.record(length, started, now);
         }

@@ -21,7 +21,7 @@ use crate::storage::file_system::FileSystem;
 
 /// The writer of one file, through which all its content must pass. Several threads may use it at the same time.
 #[derive(Debug)]
-pub struct BulkWriter {
+pub(crate) struct BulkWriter {
     file: Arc<OwnedFd>,
     filling: Filling,
     direct: Option<DirectFile>,
@@ -49,7 +49,7 @@ pub enum Filling {
 impl BulkWriter {
     /// Returns `None` if plain writes suit the file, because it is small or not on a local disk.
     #[must_use]
-    pub fn new(file: &Arc<OwnedFd>, size: u64, filling: Filling) -> Option<Self> {
+    pub(crate) fn new(file: &Arc<OwnedFd>, size: u64, filling: Filling) -> Option<Self> {
         if size < BYTES_MIN || !SYNCFS_TYPES.contains(&FileSystem::of(file).kind) {
             return None;
         }
@@ -66,7 +66,7 @@ impl BulkWriter {
 
     /// Whether writes bypass the page cache. Only then do parallel writes help.
     #[must_use]
-    pub fn is_direct(&self) -> bool {
+    pub(crate) fn is_direct(&self) -> bool {
         self.direct.as_ref().is_some_and(DirectFile::is_enabled)
     }
 
@@ -74,7 +74,7 @@ impl BulkWriter {
     ///
     /// # Errors
     /// The system's error. Any of the slices may be incomplete.
-    pub fn write_all(&self, writes: &[(u64, &[u8])]) -> Result<(), Errno> {
+    pub(crate) fn write_all(&self, writes: &[(u64, &[u8])]) -> Result<(), Errno> {
         let started = Instant::now();
         let is_suited = |(offset, bytes): &&(u64, &[u8])| {
             suits(*offset, bytes) && offset + bytes.len() as u64 <= self.direct_end

@@ -12,9 +12,10 @@ use dwcp_engine::{SubtreeDigests, ZERO_CHUNK, ZEROS};
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::fs::read_full;
 
-use crate::storage::drop_behind::DropBehind;
-use crate::storage::extents::{Extent, holes};
-use crate::storage::uncached;
+use super::drop_behind::DropBehind;
+use super::extents::{Extent, holes};
+use super::provider::{Provider, data_extents};
+use super::uncached;
 use crate::window::{Operation, Window};
 
 /// The kind of digest that protects a job's objects and packs.
@@ -119,30 +120,32 @@ impl DigestKind {
     /// A read fails.
     pub fn of_file(self, file: &OwnedFd, size: u64) -> Result<Option<[u8; 32]>, Errno> {
         let pages = (size > SMALL_BYTES_MAX).then(|| DropBehind::new(file).for_distant_reads());
-        self.of_input(&Input { file, size, pages, is_uncached: false })
+        self.of_input(&Input { size, reader: Reader::Buffered(file, pages) })
     }
 
     /// As [`DigestKind::of_file`], but the content comes from the storage even if it is cached.
     pub(crate) fn of_stored_file(self, file: &OwnedFd, size: u64) -> Result<Option<[u8; 32]>, Errno> {
-        uncached::bypassing_cache(file, || {
-            self.of_input(&Input { file, size, pages: None, is_uncached: true })
-        })
+        uncached::bypassing_cache(file, || self.of_input(&Input { size, reader: Reader::Uncached(file) }))
+    }
+
+    /// As [`DigestKind::of_file`], for a provider.
+    pub(super) fn of_provider(self, provider: &dyn Provider, size: u64) -> Result<Option<[u8; 32]>, Errno> {
+        self.of_input(&Input { size, reader: Reader::Provided(provider) })
     }
 
     fn of_input(self, input: &Input<'_>) -> Result<Option<[u8; 32]>, Errno> {
-        let Input { file, size, .. } = *input;
+        let size = input.size;
         let mut digests = SubtreeDigests::new(size);
         if !self.is_sparse() {
             let is_read = self.add_data(&mut digests, input, Extent { offset: 0, length: size })?;
             return Ok(digests.root().filter(|_| is_read));
         }
-        // The range after the last data of a shorter file counts as data, and may be too large to read. Unlike fstat(2),
-        // lseek(2) also finds the size of a block device.
-        if lseek(file, 0, Whence::SeekEnd)?.unsigned_abs() < size {
+        // The range after the last data of a shorter file counts as data, and may be too large to read.
+        if input.current_size()? < size {
             return Ok(None);
         }
         let mut at = 0;
-        for data in holes(file, size, u64::from(CHUNK_BYTES)).chain([Extent { offset: size, length: 0 }]) {
+        for data in input.data_extents().into_iter().chain([Extent { offset: size, length: 0 }]) {
             for start in (at..data.offset).step_by(HOLE_BYTES_MAX as usize) {
                 digests.insert(start, (data.offset - start).min(u64::from(HOLE_BYTES_MAX)), ZEROS);
             }
@@ -158,8 +161,7 @@ impl DigestKind {
     fn add_data(self, digests: &mut SubtreeDigests, input: &Input<'_>, data: Extent) -> Result<bool, Errno> {
         let end = data.offset + data.length;
         // A single span needs no window, and most files have only one.
-        let window =
-            if data.length > SPAN_BYTES { Some(Window::of(fstat(input.file)?.st_dev)) } else { None };
+        let window = if data.length > SPAN_BYTES { Some(Window::of(input.device()?)) } else { None };
         let mut spans = (data.offset..end)
             .step_by(SPAN_BYTES as usize)
             .map(|start| start..end.min(start + SPAN_BYTES))
@@ -184,7 +186,7 @@ impl DigestKind {
     /// Hashes the chunks of a span. Returns `None` if the file ends first.
     fn of_span(self, input: &Input<'_>, span: Range<u64>) -> Result<Option<Vec<Leaf>>, Errno> {
         let length_at = |offset: u64| (span.end - offset).min(u64::from(CHUNK_BYTES));
-        let spare = if input.is_uncached { 2 * uncached::ALIGNMENT } else { 0 };
+        let spare = if matches!(input.reader, Reader::Uncached(_)) { 2 * uncached::ALIGNMENT } else { 0 };
         let mut buffer = vec![0; length_at(span.start) as usize + spare];
         let mut leaves = Vec::new();
         for offset in span.clone().step_by(CHUNK_BYTES as usize) {
@@ -198,23 +200,54 @@ impl DigestKind {
 
 /// A file that is being hashed.
 struct Input<'a> {
-    file: &'a OwnedFd,
     size: u64,
-    pages: Option<DropBehind<&'a OwnedFd>>,
-    is_uncached: bool,
+    reader: Reader<'a>,
+}
+
+enum Reader<'a> {
+    Buffered(&'a OwnedFd, Option<DropBehind<&'a OwnedFd>>),
+    Uncached(&'a OwnedFd),
+    Provided(&'a dyn Provider),
 }
 
 impl Input<'_> {
+    fn current_size(&self) -> Result<u64, Errno> {
+        let size = match self.reader {
+            // Unlike fstat(2), lseek(2) also finds the size of a block device.
+            Reader::Buffered(file, _) | Reader::Uncached(file) => lseek(file, 0, Whence::SeekEnd)?,
+            Reader::Provided(provider) => provider.stamp()?.size,
+        };
+        Ok(size.unsigned_abs())
+    }
+
+    fn device(&self) -> Result<u64, Errno> {
+        match self.reader {
+            Reader::Buffered(file, _) | Reader::Uncached(file) => Ok(fstat(file)?.st_dev),
+            Reader::Provided(provider) => Ok(provider.stamp()?.device),
+        }
+    }
+
+    fn data_extents(&self) -> Vec<Extent> {
+        let chunk = u64::from(CHUNK_BYTES);
+        match self.reader {
+            Reader::Buffered(file, _) | Reader::Uncached(file) => holes(file, self.size, chunk).collect(),
+            Reader::Provided(provider) => data_extents(provider, self.size, chunk),
+        }
+    }
+
     /// Reads a chunk into a part of the buffer. Returns `None` if the file ends first.
     fn read<'b>(&self, buffer: &'b mut [u8], chunk: Extent) -> Result<Option<&'b [u8]>, Errno> {
         let length = chunk.length as usize;
-        if self.is_uncached {
-            return uncached::fill(self.file, buffer, chunk.offset, length);
-        }
-        if let Some(pages) = &self.pages {
-            pages.prepare(chunk.offset, length);
-        }
-        let count = read_full(self.file, &mut buffer[..length], chunk.offset)?;
+        let count = match &self.reader {
+            Reader::Buffered(file, pages) => {
+                if let Some(pages) = pages {
+                    pages.prepare(chunk.offset, length);
+                }
+                read_full(file, &mut buffer[..length], chunk.offset)?
+            }
+            Reader::Uncached(file) => return uncached::fill(file, buffer, chunk.offset, length),
+            Reader::Provided(provider) => provider.read_at(&mut buffer[..length], chunk.offset)?,
+        };
         Ok((count == length).then_some(&buffer[..length]))
     }
 }
@@ -270,6 +303,21 @@ mod tests {
             assert_eq!((digest(size), digest(size + chunk)), (Some(thin), None));
             file.write_all_at(&[1], 1 << 39).unwrap();
             assert_ne!(digest(size).unwrap(), thin);
+        }
+    }
+
+    #[test]
+    fn a_provider_has_the_digests_of_an_equal_file() {
+        let mut bytes = vec![7; 2 * SPAN_BYTES as usize + 77];
+        bytes[5..3 * CHUNK_BYTES as usize].fill(0);
+        let size = bytes.len() as u64;
+        let file = OwnedFd::from(tempfile::tempfile().unwrap());
+        dwcp_sys::fs::write_full(&file, &bytes, 0).unwrap();
+        let provider = crate::MemoryProvider::new(bytes);
+        for kind in [DigestKind::Blake3, DigestKind::SparseBlake3, DigestKind::SparseCrc32c] {
+            let expected = kind.of_file(&file, size).unwrap().unwrap();
+            assert_eq!(kind.of_provider(&provider, size), Ok(Some(expected)));
+            assert_eq!(kind.of_provider(&provider, size + 1), Ok(None));
         }
     }
 

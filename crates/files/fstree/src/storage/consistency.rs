@@ -9,8 +9,6 @@
 //! - it is on SMB, whose server may report the mtime of an open file late, or not until it is closed.
 //!
 //! A writer that is paused in the middle of an update during both reads cannot be detected.
-use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fmt::Debug;
 use std::fs;
@@ -21,80 +19,31 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use dwcp_abi::wire::{PART_BYTES, StreamPart};
-use dwcp_engine::{FinalCheck, Hash};
+use dwcp_engine::FinalCheck;
 use dwcp_sys::lease;
 use nix::sys::stat::{FileStat, fstat};
 use rustix::io::pread;
 
-use super::source_file::{FileStamp, stat_file};
-use crate::digest::DigestKind;
-use crate::paths::regular::is_regular;
-use crate::storage::caches::{drop_pages, has_server, refreshed};
-use crate::storage::drop_behind::DropBehind;
-use crate::storage::file_system::FileSystem;
+use super::caches::refreshed;
+use super::file_system::FileSystem;
+use super::stamp::{FileStamp, is_regular, stat_file};
 
 /// The state of a source file before its first byte was read.
 #[derive(Debug, Clone, Copy)]
-pub struct OpenedVersion {
-    /// Size and timestamps.
-    pub fingerprint: FileStamp,
+pub(super) struct OpenedVersion {
+    pub(super) stamp: FileStamp,
     /// A writer may have had the file open. It may be gone by the time of the check.
-    had_writer: bool,
+    pub(super) had_writer: bool,
 }
 
 impl OpenedVersion {
-    /// Must be called before the file is read.
-    #[must_use]
-    pub fn new(file: &OwnedFd, fingerprint: FileStamp) -> Self {
-        Self { fingerprint, had_writer: may_have_writer(file, &fingerprint) }
-    }
-
-    /// Size in bytes.
-    #[must_use]
-    pub fn size(&self) -> u64 {
-        self.fingerprint.size.unsigned_abs()
-    }
-
-    /// Checks a file that was read to its end and had this digest. May read all of it again.
-    #[must_use]
-    pub fn check(&self, file: &OwnedFd, digest_kind: DigestKind, digest: Hash) -> FinalCheck {
-        self.check_by(file, || digest_kind.of_file(file, self.size()) == Ok(Some(digest)))
-    }
-
-    /// As [`OpenedVersion::check`], for a caller that makes and compares the second read itself.
-    #[must_use]
-    pub fn check_by(&self, file: &OwnedFd, second_read_matches: impl FnOnce() -> bool) -> FinalCheck {
-        self.check_with(file, || {
-            prepare_second_read(file);
-            second_read_matches()
-        })
-    }
-
-    /// As [`OpenedVersion::check`], for a job that allows changing files.
-    #[must_use]
-    pub fn check_allowing_change(&self, file: &OwnedFd, digest_kind: DigestKind, digest: Hash) -> FinalCheck {
-        match stat_file(file).map(|stat| stat.st_size.cmp(&self.fingerprint.size)) {
-            // A file that has grown arrives in any case, so it needs no second read.
-            Ok(Ordering::Greater) => FinalCheck::ChangeAllowed,
-            Ok(Ordering::Equal) => match self.check(file, digest_kind, digest) {
-                FinalCheck::Changed => FinalCheck::ChangeAllowed,
-                check => check,
-            },
-            // A read that races with a truncation can return zeros that the file never had.
-            Ok(Ordering::Less) | Err(_) => self.check(file, digest_kind, digest),
-        }
-    }
-
-    /// Whether the file is known, without reading it, to have had the same content since it was opened.
-    #[must_use]
-    pub fn is_untouched(&self, file: &OwnedFd) -> bool {
-        self.check_with(file, || false) == FinalCheck::Unchanged
-    }
-
-    fn check_with(&self, file: &OwnedFd, second_read_matches: impl FnOnce() -> bool) -> FinalCheck {
-        let is_consistent = match compare(file, &self.fingerprint) {
-            Timestamps::Same if !self.had_writer && !may_have_writer(file, &self.fingerprint) => true,
+    pub(super) fn check_with(
+        &self,
+        file: &OwnedFd,
+        second_read_matches: impl FnOnce() -> bool,
+    ) -> FinalCheck {
+        let is_consistent = match compare(file, &self.stamp) {
+            Timestamps::Same if !self.had_writer && !may_have_writer(file, &self.stamp) => true,
             Timestamps::Same | Timestamps::Inconclusive => second_read_matches(),
             Timestamps::Modified => false,
         };
@@ -105,45 +54,6 @@ impl OpenedVersion {
         } else {
             FinalCheck::Changed
         }
-    }
-}
-
-/// Checks a file that is sent as a stream, part by part. A second read covers the whole file and follows the last part,
-/// because the parts must also match each other.
-#[derive(Debug)]
-pub struct StreamedVersion {
-    version: OpenedVersion,
-    digests: BTreeMap<StreamPart, Hash>,
-}
-
-impl StreamedVersion {
-    /// Must be called before the file is read.
-    #[must_use]
-    pub fn new(file: &OwnedFd, fingerprint: FileStamp) -> Self {
-        Self { version: OpenedVersion::new(file, fingerprint), digests: BTreeMap::new() }
-    }
-
-    /// Checks the file after the part with this object number was read and had this BLAKE3 digest.
-    #[must_use]
-    pub fn check_part(&mut self, file: &OwnedFd, object: u64, digest: Hash) -> FinalCheck {
-        self.digests.extend(StreamPart::new(object).map(|part| (part, digest)));
-        let size = self.version.size();
-        let is_last = self.digests.len() as u64 >= size.div_ceil(PART_BYTES);
-        let matches = |(part, digest): (&StreamPart, &Hash)| {
-            let pages = DropBehind::new(file);
-            pages.prepare(part.start(), part.length(size) as usize);
-            let mut hasher = blake3::Hasher::new();
-            let is_complete = read_range(file, part.start(), part.length(size), |_, bytes| {
-                hasher.update(bytes);
-                true
-            });
-            is_complete && hasher.finalize() == *digest
-        };
-        let all_match = || {
-            prepare_second_read(file);
-            self.digests.iter().all(matches)
-        };
-        self.version.check_with(file, || !is_last || all_match())
     }
 }
 
@@ -175,7 +85,7 @@ fn compare(file: &OwnedFd, before: &FileStamp) -> Timestamps {
 }
 
 /// As [`compare`], with fewer system calls.
-pub(super) fn compare_with_status(file: &OwnedFd, before: &FileStat) -> Timestamps {
+pub(crate) fn compare_with_status(file: &OwnedFd, before: &FileStat) -> Timestamps {
     let stamp = FileStamp::of(before);
     // The status of a block device lacks its size.
     if !is_regular(before) {
@@ -191,27 +101,14 @@ pub(crate) fn needs_second_read(file: &OwnedFd, system: &FileSystem, fingerprint
     fingerprint.size <= BUFFER_BYTES as i64 || may_have_writer_on(system, file, fingerprint)
 }
 
-/// The page cache of a network mount would only repeat the first read.
-fn prepare_second_read(file: &OwnedFd) {
-    if has_server(file) {
-        drop_pages(file);
-    }
-}
-
 /// Reads the start of a file again and compares it with `content`.
 pub(crate) fn starts_with(file: &OwnedFd, content: &[u8]) -> bool {
-    read_range(file, 0, content.len() as u64, |at, bytes| content[at as usize..].starts_with(bytes))
-}
-
-/// Passes a range of a file to `accept` block by block, with each offset. False if a block is rejected or unreadable.
-fn read_range(file: &OwnedFd, start: u64, length: u64, mut accept: impl FnMut(u64, &[u8]) -> bool) -> bool {
     let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
-    let mut at = start;
-    let end = start + length;
-    while at < end {
-        let wanted = (end - at).min(BUFFER_BYTES as u64) as usize;
-        match pread(file, &mut buffer[..wanted], at) {
-            Ok((bytes, _)) if !bytes.is_empty() && accept(at, bytes) => at += bytes.len() as u64,
+    let mut at = 0;
+    while at < content.len() {
+        let wanted = (content.len() - at).min(BUFFER_BYTES);
+        match pread(file, &mut buffer[..wanted], at as u64) {
+            Ok((bytes, _)) if !bytes.is_empty() && content[at..].starts_with(bytes) => at += bytes.len(),
             Err(rustix::io::Errno::INTR) => {}
             Ok(_) | Err(_) => return false,
         }
@@ -220,7 +117,7 @@ fn read_range(file: &OwnedFd, start: u64, length: u64, mut accept: impl FnMut(u6
 }
 
 /// Whether a process may be able to change the file without updating its timestamps.
-fn may_have_writer(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
+pub(super) fn may_have_writer(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
     may_have_writer_on(&FileSystem::with_device(file, fingerprint.device), file, fingerprint)
 }
 

@@ -1,6 +1,8 @@
 //! Sources that are renamed, rewritten or changed through a shared mapping between the first read and the check.
 use super::*;
 use crate::source::source_file::{SmallRead, read_small_file};
+use crate::{Content, DigestKind, StreamedVersion};
+use dwcp_abi::wire::PART_BYTES;
 use dwcp_sys::shm::SharedMemory;
 use dwcp_testkit::mount::Mount;
 use dwcp_testkit::{Need, require, until};
@@ -22,12 +24,18 @@ fn mapped(bytes: usize) -> (SharedMemory, OwnedFd) {
     (memory, File::open(path).unwrap().into())
 }
 
+fn opened(file: &OwnedFd) -> Content {
+    let content = Content::of_file(file.try_clone().unwrap()).unwrap();
+    content.note_writers();
+    content
+}
+
 /// Reads a file, runs `meanwhile`, and checks the file.
 fn check_after(file: &OwnedFd, meanwhile: impl FnOnce()) -> FinalCheck {
-    let version = OpenedVersion::new(file, FileStamp::of_file(file).unwrap());
-    let digest = DigestKind::Blake3.of_file(file, version.size()).unwrap().unwrap();
+    let content = opened(file);
+    let digest = DigestKind::Blake3.of_file(file, content.size()).unwrap().unwrap();
     meanwhile();
-    version.check(file, DigestKind::Blake3, digest)
+    content.check(DigestKind::Blake3, digest)
 }
 
 fn check_file_after(meanwhile: impl FnOnce(&Path, &Path)) -> FinalCheck {
@@ -94,8 +102,9 @@ fn a_file_without_writers_is_not_read_again() {
     drop(memory);
     // A child that another test has just forked keeps the descriptor until it executes its program.
     until("the last writer to close the file", || lease::has_writer(&file) == Ok(false));
-    let version = OpenedVersion::new(&file, FileStamp::of_file(&file).unwrap());
-    assert_eq!(version.check_with(&file, || panic!("a second read")), FinalCheck::Unchanged);
+    let content = opened(&file);
+    assert_eq!(content.check_by(|| panic!("a second read")), FinalCheck::Unchanged);
+    assert!(!content.duplicate().is_untouched(), "a writer is assumed unless it was ruled out");
 }
 
 #[test]
@@ -110,11 +119,12 @@ fn without_a_lease_recent_files_and_memory_files_are_read_again() {
 fn the_parts_of_a_stream_must_match_each_other() {
     for is_changed in [false, true] {
         let (memory, file) = mapped(PART_BYTES as usize + 8);
-        let mut version = StreamedVersion::new(&file, FileStamp::of_file(&file).unwrap());
+        let mut version = StreamedVersion::default();
+        let content = opened(&file);
         let zeros = |bytes: usize| *blake3::hash(&vec![0; bytes]).as_bytes();
-        assert_eq!(version.check_part(&file, 1, zeros(PART_BYTES as usize)), FinalCheck::Unchanged);
+        assert_eq!(version.check_part(&content, 1, zeros(PART_BYTES as usize)), FinalCheck::Unchanged);
         memory.words()[0].store(is_changed.into(), Ordering::SeqCst);
-        assert_eq!(version.check_part(&file, 2, zeros(8)) != FinalCheck::Unchanged, is_changed);
+        assert_eq!(version.check_part(&content, 2, zeros(8)) != FinalCheck::Unchanged, is_changed);
     }
 }
 
