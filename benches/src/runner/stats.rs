@@ -46,6 +46,14 @@ impl Stats {
         self
     }
 
+    /// Adds the sum of the statistic `base` and `addend`. The sum is void if `base` is.
+    pub(crate) fn and_sum(mut self, column: &str, base: &str, addend: f64) -> Self {
+        let is_void = self.find(base).is_some_and(|stat| stat.is_void);
+        let value = self.value(base) + addend;
+        self.all.push(Stat { column: column.to_owned(), value, is_void, target: None });
+        self
+    }
+
     /// Sets the target of the last statistic.
     pub(crate) fn target(mut self, target: impl Into<Option<Target>>) -> Self {
         self.all.last_mut().expect("a target follows its stat").target = target.into();

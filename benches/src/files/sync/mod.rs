@@ -1,7 +1,7 @@
-//! `bench sync`: `dwcp sync -a` with temporary nodes against `rsync -a`, from disk to disk. Remote rows use a real sshd
-//! on an emulated link, and include the login. Arguments select the rows whose label contains all of them.
+//! `bench sync`: `dwcp sync -a` with temporary nodes against rsync and syq, from disk to disk. Remote rows use a real
+//! sshd on an emulated link, and include the login. Arguments select the rows whose label contains all of them.
 //!
-//! DWCP flushes what it writes and rsync does not, so each row also compares with rsync followed by syncfs(2).
+//! DWCP flushes what it writes and its rivals do not, so each tool is also timed with a following `sync -f`.
 //! `DWCP_BENCH_FILES` and `DWCP_BENCH_MIB` set the size of the tree and of the large file.
 mod peers;
 mod reuse;
@@ -13,7 +13,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use dwcp_testkit::Process;
 use dwcp_testkit::bench::{Scratch, SshServer};
 use dwcp_testkit::process::family;
@@ -47,24 +47,26 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
 fn compare(runner: &Runner, label: &str, row: &Row, scratch: &Scratch) -> Result<()> {
     let bench = Bench::new(scratch, row.route)?;
     let source = row.work.create(scratch)?;
-    let copy = |build: Option<&Build>| {
-        let destination = scratch.fresh("to")?;
+    let destination = scratch.path().join("to");
+    let copy = |mut command: Command| {
+        scratch.fresh("to")?;
         if row.work == Work::Unchanged {
             run_command(&mut cp(&source, &destination))?;
         }
-        flush(&destination)?;
-        let stats = bench.time(&mut bench.command(build, &source, &destination)?)?;
-        let flush_s = timed(|| flush(&destination))?;
-        same_trees(&source, &destination)?;
-        // DWCP's copy is already durable when its command ends.
-        let durable_s = stats.value("s") + if build.is_some() { 0.0 } else { flush_s };
-        Ok(stats.and("s until durable", durable_s))
+        let stats = bench.time_with_flush(&mut command, &destination)?;
+        same_trees(&source, &destination).map(|()| stats)
     };
-    let scenario = against_rsync(label, &copy)
+    let dwcp_or_rsync = |build: Option<&Build>| copy(bench.command(build, &source, &destination)?);
+    let is_bulk_on_lan = row.work == Work::LargeFile && row.route.name == LAN.name;
+    let scenario = against_rsync(label, &dwcp_or_rsync)
+        .rival("syq", || copy(bench.syq(scratch, &source, &destination)?))
         .rounds(3)
-        .speed("speed", "s", "rsync")
-        .target(at_least(row.floor).goal(row.goal));
-    runner.run(scenario.speed("speed, if rsync flushes", "s until durable", "rsync"));
+        .speed("speed against rsync", "s", "rsync")
+        .target(at_least(row.floor).goal(row.goal))
+        .speed("against syq", "s", "syq")
+        .target(is_bulk_on_lan.then_some(at_least(0.95).goal(1.05)))
+        .speed("against the best, with sync -f", FLUSHED, Scenario::RIVALS);
+    runner.run(scenario);
     Ok(())
 }
 
@@ -168,6 +170,15 @@ impl Bench {
             .and("MB on the wire", counted.wire_bytes as f64 / 1e6))
     }
 
+    /// Like [`Self::time`], and adds the time until a following flush of the destination's file system has ended.
+    fn time_with_flush(&self, command: &mut Command, destination: &Path) -> Result<Stats> {
+        // The timed flush must not include the writes that prepared this run.
+        flush(destination)?;
+        let stats = self.time(command)?;
+        let flush_s = timed(|| flush(destination))?;
+        Ok(stats.and_sum(FLUSHED, "s", flush_s))
+    }
+
     /// The command `dwcp sync -a` of a build, or else `rsync -a`. It copies the content of a directory.
     fn command(&self, build: Option<&Build>, source: &Path, destination: &Path) -> Result<Command> {
         let dwcp = build.map(|build| build.programs.join("dwcp"));
@@ -175,6 +186,20 @@ impl Bench {
         if let Some(program) = dwcp {
             command.arg("sync").arg("--dwcp-path").arg(program);
         }
+        Ok(self.with_rsync_arguments(command, source, destination))
+    }
+
+    /// The same copy with `syq rsync -a`. Both ends run the installed program, so syq downloads nothing.
+    fn syq(&self, scratch: &Scratch, source: &Path, destination: &Path) -> Result<Command> {
+        let mut command = tool("syq")?;
+        command.args(["rsync", "--syq-no-bootstrap", "--rsync-path"]).arg(full_path("syq")?);
+        // syq remembers its tuning for each address, and all emulated links have the same one.
+        let state = scratch.fresh("syq")?;
+        command.env("XDG_CACHE_HOME", &state).env("XDG_CONFIG_HOME", &state).env("SYQ_NO_UPDATE_CHECK", "1");
+        Ok(self.with_rsync_arguments(command, source, destination))
+    }
+
+    fn with_rsync_arguments(&self, mut command: Command, source: &Path, destination: &Path) -> Command {
         command.arg("-a").arg(if source.is_dir() { source.join("") } else { source.to_owned() });
         match &self.remote {
             Some((server, _)) => {
@@ -183,8 +208,15 @@ impl Bench {
             }
             None => command.arg(destination),
         };
-        Ok(command)
+        command
     }
+}
+
+/// The location of an installed program. The far end needs it, because it has sshd's `PATH`.
+fn full_path(program: &str) -> Result<PathBuf> {
+    let directories = std::env::var_os("PATH").unwrap_or_default();
+    let mut candidates = std::env::split_paths(&directories).map(|directory| directory.join(program));
+    candidates.find(|file| file.is_file()).with_context(|| format!("{program} is not in PATH"))
 }
 
 fn cp(source: &Path, destination: &Path) -> Command {
@@ -193,6 +225,7 @@ fn cp(source: &Path, destination: &Path) -> Command {
     command
 }
 
+/// Calls syncfs(2), as `sync -f` does.
 fn flush(directory: &Path) -> Result<()> {
     Ok(nix::unistd::syncfs(File::open(directory)?)?)
 }
@@ -205,6 +238,7 @@ fn large_mib() -> u64 {
     setting("DWCP_BENCH_MIB", 300)
 }
 
+const FLUSHED: &str = "s with sync -f";
 const MIB: u64 = 1 << 20;
 const LOCAL: Route = Route { name: "local", link: None, is_filtered: false };
 const LAN: Route = Route { name: "1 Gbit/s 1 ms", link: Some("rate=1gbit,delay=500us"), is_filtered: false };

@@ -1,5 +1,5 @@
-//! The `peers` rows: one large file with DWCP, rsync, rclone and qcp, which all log in through the same sshd. Each row
-//! has the time, and the CPU time that a GiB costs at each end, including ssh. The times are also drawn as a chart.
+//! The `peers` rows: one large file with DWCP, rsync, syq, rclone and qcp, which all log in through the same sshd. Each
+//! row has the time, and the CPU time that a GiB costs at each end, including ssh. The times are also drawn as a chart.
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use dwcp_testkit::bench::payload::same;
 use dwcp_testkit::bench::{Scratch, SshServer};
 
-use super::{Bench, LAN, WAN, Work, flush, large_mib};
+use super::{Bench, LAN, WAN, Work, full_path, large_mib};
 use crate::harness::link::SECOND;
 use crate::harness::measure::children_cpu;
 use crate::runner::chart::{self, Panel};
@@ -22,12 +22,12 @@ pub(super) fn run(runner: &Runner, scratch: &Scratch) -> Result<()> {
         let bench = Bench::new(scratch, route)?;
         let (server, _) = bench.remote.as_ref().context("these routes are remote")?;
         let copy = |mut command: Command| {
-            flush(&scratch.fresh("to")?)?;
+            scratch.fresh("to")?;
             let far_before = server.sessions_cpu()?;
             let near_before = children_cpu()?;
             let per_gib = |cpu: Duration| cpu.as_secs_f64() * 1024.0 / large_mib() as f64;
             let stats = bench
-                .time(&mut command)?
+                .time_with_flush(&mut command, to)?
                 .and("sender, CPU s per GiB", per_gib(children_cpu()? - near_before))
                 .and("receiver, CPU s per GiB", per_gib(server.sessions_cpu()? - far_before));
             same(&source.join("file"), &to.join("file")).map(|()| stats)
@@ -35,11 +35,12 @@ pub(super) fn run(runner: &Runner, scratch: &Scratch) -> Result<()> {
         let scenario = Scenario::new(route.name)
             .dwcp("DWCP", |build| copy(bench.command(Some(build), source, to)?))
             .rival("rsync", || copy(bench.command(None, source, to)?))
+            .rival("syq", || copy(bench.syq(scratch, source, to)?))
             .rival("rclone", || copy(rclone(server, source, to)?))
             .rival("qcp", || copy(qcp(server, tuning, source, to)?));
         let outcome = runner.run(scenario.rounds(3));
         let bar = |name: &str| Some((name.to_owned(), outcome.valid(name, "s")?));
-        let bars: Option<_> = ["DWCP", "rsync", "rclone", "qcp"].into_iter().map(bar).collect();
+        let bars: Option<_> = ["DWCP", "rsync", "syq", "rclone", "qcp"].into_iter().map(bar).collect();
         panels.extend(bars.map(|bars| Panel { title: format!("{} RTT", route.name), bars }));
     }
     // A partial or void run must not replace the manual's chart.
@@ -63,10 +64,7 @@ fn rclone(server: &SshServer, source: &Path, destination: &Path) -> Result<Comma
 /// qcp does not measure the link, so it is told the rate in bytes per second and the RTT in milliseconds.
 fn qcp(server: &SshServer, [rate, rtt]: [&str; 2], source: &Path, destination: &Path) -> Result<Command> {
     let mut command = tool("qcp")?;
-    // The far end has sshd's `PATH`, so it needs the full path.
-    let directories = std::env::var_os("PATH").unwrap_or_default();
-    let mut candidates = std::env::split_paths(&directories).map(|directory| directory.join("qcp"));
-    let program = candidates.find(|file| file.is_file()).context("qcp is not in PATH")?;
+    let program = full_path("qcp")?;
     command.args(["--quiet", "--rx", rate, "--tx", rate, "--rtt", rtt, "--remote-qcp-binary"]).arg(&program);
     command.args(server.client_options().iter().flat_map(|option| ["-S", option]));
     command.arg(source.join("file")).arg(format!("root@{SECOND}:{}/", destination.display()));

@@ -11,7 +11,7 @@ use dwcp_testkit::bench::Scratch;
 use super::{Bench, LOCAL, MIB, Route, cp};
 use crate::harness::link::SECOND;
 use crate::harness::measure::{run_command, same_trees};
-use crate::runner::{Runner, Scenario, require, setting};
+use crate::runner::{Runner, Scenario, at_least, require, setting};
 
 pub(super) fn run(runner: &Runner) {
     runner.table("First copies in memory");
@@ -24,7 +24,7 @@ pub(super) fn run(runner: &Runner) {
             let to = scratch.path().join("to");
             let copy = |mut command: Command| {
                 scratch.fresh("to")?;
-                let stats = bench.time(&mut command)?;
+                let stats = bench.time_with_flush(&mut command, &to)?;
                 same_trees(&source, &to).map(|()| stats)
             };
             let scenario = Scenario::new(format!("{name}, {}", route.name))
@@ -32,8 +32,9 @@ pub(super) fn run(runner: &Runner) {
                 .rival(if route.link.is_some() { "tar" } else { "cp -a" }, || {
                     copy(rival(&bench, &source, &to))
                 });
+            let target = route.link.map(|_| at_least(0.95).goal(1.2));
             // The warm-up makes a virtual machine's host provide the memory for the new files.
-            runner.run(scenario.rounds(9).warm_up().speed("speed", "s", Scenario::RIVALS));
+            runner.run(scenario.rounds(9).warm_up().speed("speed", "s", Scenario::RIVALS).target(target));
             Ok(())
         });
     }
