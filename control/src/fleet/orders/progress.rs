@@ -2,16 +2,15 @@
 //! counts only with the participant's signature.
 use std::collections::BTreeMap;
 
-use dwcp_cluster::LocalMember;
-use dwcp_orchestration::order::{END_DOMAIN, Ledger, OrderId, Progress, Report, SignedEnd};
+use dwcp_cluster::{LocalMember, Roster};
+use dwcp_orchestration::order::{END_DOMAIN, End, Ledger, OrderId, Progress, Report, SignedEnd};
 
 use crate::fleet::Fleet;
 
 /// Publishes this node's progress in an order.
 pub(crate) fn publish_progress(fleet: &Fleet, local: &LocalMember, ledger: &Ledger, progress: Progress) {
     let id = ledger.id;
-    let progress = Progress { created_ms: Some(ledger.order.created_ms), ..progress }
-        .signed(id, |bytes| local.sign(END_DOMAIN, bytes));
+    let progress = signed_progress(local, ledger, progress);
     let publish = |progress: &Progress| fleet.gossip.publish(&topic(id), progress);
     // If the fact is too large, the report arrives only with the record.
     let published =
@@ -19,6 +18,11 @@ pub(crate) fn publish_progress(fleet: &Fleet, local: &LocalMember, ledger: &Ledg
     if let Err(error) = published {
         tracing::debug!(component = "fleet", order = id, %error, "cannot publish the progress of an order");
     }
+}
+
+pub(super) fn signed_progress(local: &LocalMember, ledger: &Ledger, progress: Progress) -> Progress {
+    Progress { created_ms: Some(ledger.order.created_ms), ..progress }
+        .signed(ledger.id, |bytes| local.sign(END_DOMAIN, bytes))
 }
 
 pub(crate) fn retract_progress(fleet: &Fleet, id: OrderId) {
@@ -34,7 +38,8 @@ pub(crate) fn progress(fleet: &Fleet, id: OrderId) -> BTreeMap<String, Progress>
     facts.map(|fact| (fact.member, Progress { age_ms: fact.age.as_millis() as u64, ..fact.value })).collect()
 }
 
-/// The ledger with the ends that are not recorded yet: this node's own, and those that it has received by gossip.
+/// The ledger with the ends that are not recorded yet: this node's own, and those that it has received by gossip or
+/// as completions.
 pub(crate) fn with_unrecorded_ends(fleet: &Fleet, recorded: &Ledger) -> Ledger {
     let mut ledger = recorded.clone();
     let (name, own) = {
@@ -47,22 +52,31 @@ pub(crate) fn with_unrecorded_ends(fleet: &Fleet, recorded: &Ledger) -> Ledger {
     let Some(local) = fleet.cluster.member().ok().filter(|_| !recorded.state().is_final()) else {
         return ledger;
     };
+    for (member, end) in fleet.orders.lock().completions.get(&ledger.id).into_iter().flatten() {
+        if !ledger.ends.contains_key(member) {
+            ledger.add_end(member, end.clone());
+        }
+    }
     let roster = local.roster();
     for fact in fleet.gossip.facts::<SignedEnd>(&topic(ledger.id)) {
-        if ledger.ends.contains_key(&fact.member) || !concerns(fact.value.created_ms, recorded) {
+        if ledger.ends.contains_key(&fact.member) {
             continue;
         }
-        let Some(member) = roster.by_name(&fact.member) else { continue };
-        let is_signed = |bytes: &[u8], signature: &[u8; 64]| {
-            roster.is_signed_by(&member.fingerprint, END_DOMAIN, bytes, signature)
-        };
         let deleted_ms = fleet.orders.lock().deleted_ends.get(&(ledger.id, fact.member.clone())).copied();
-        if let Some(end) = fact.value.verify(ledger.id, is_signed).filter(|end| Some(end.at_ms) > deleted_ms)
-        {
+        let end = verified_end(&roster, recorded, &fact.member, fact.value);
+        if let Some(end) = end.filter(|end| Some(end.at_ms) > deleted_ms) {
             ledger.add_end(&fact.member, end);
         }
     }
     ledger
+}
+
+/// Returns the end if the member `name` has signed it for this order.
+pub(super) fn verified_end(roster: &Roster, ledger: &Ledger, name: &str, signed: SignedEnd) -> Option<End> {
+    let member = roster.by_name(name).filter(|_| concerns(signed.created_ms, ledger))?;
+    signed.verify(ledger.id, |bytes, signature| {
+        roster.is_signed_by(&member.fingerprint, END_DOMAIN, bytes, signature)
+    })
 }
 
 /// Whether a fact is about this order, and not about another with the same ID.

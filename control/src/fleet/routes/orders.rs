@@ -1,7 +1,7 @@
 //! Routes to submit, list, show, change, cancel, retry, revert and follow orders, and to withdraw from one.
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Extension;
 use axum::body::Body;
@@ -288,6 +288,7 @@ pub(crate) async fn follow(
 
 async fn send_all(fleet: &Fleet, id: OrderId, events: &mpsc::Sender<Result<Event, Infallible>>) {
     let (mut changed, mut last) = (fleet.orders.watch(), None);
+    let started = Instant::now();
     while let Some(order) = orders::status(fleet, id) {
         if last.as_ref() != Some(&order) {
             let name = if order.state.is_final() { EVENT_FINISHED } else { EVENT_PROGRESS };
@@ -297,7 +298,8 @@ async fn send_all(fleet: &Fleet, id: OrderId, events: &mpsc::Sender<Result<Event
             }
             last = Some(order);
         }
-        tokio::time::sleep(PAUSE).await;
+        // The pause limits the rate of events. It starts short, because it would otherwise dominate a short order.
+        tokio::time::sleep((started.elapsed() / PAUSE_DIVISOR).min(PAUSE_MAX)).await;
         tokio::select! {
             Ok(()) = changed.changed() => {}
             () = tokio::time::sleep(REFRESH) => {}
@@ -352,4 +354,5 @@ impl From<OrderError> for ApiError {
 
 /// Gossip changes the progress without a notification.
 const REFRESH: Duration = Duration::from_millis(400);
-const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_DIVISOR: u32 = 32;
+const PAUSE_MAX: Duration = Duration::from_millis(100);

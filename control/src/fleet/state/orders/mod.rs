@@ -45,6 +45,8 @@ pub(crate) struct Book {
     /// Ended orders, including those whose records were deleted.
     pub(crate) archive: Ledgers,
     pub(crate) own: Own,
+    /// The verified ends that the receivers of unfinished orders have sent to this node directly.
+    pub(crate) completions: BTreeMap<OrderId, BTreeMap<String, End>>,
     /// The time of each end that its site has deleted to run a part again. Gossip may still carry that end, or an older one.
     pub(crate) deleted_ends: BTreeMap<(OrderId, String), u64>,
     /// Whether `ledgers` are from the records, and no longer those of the journal.
@@ -203,6 +205,7 @@ impl Book {
         }
         self.bound_archive(&ledgers);
         self.note_deleted_ends(&ledgers);
+        self.completions.retain(|id, _| ledgers.get(id).is_some_and(|ledger| !ledger.state().is_final()));
         self.rollback_errors.retain(|id, _| ledgers.contains_key(id));
         let name = &self.name;
         let own_ledger = |id: &OrderId| ledgers.get(id).filter(|ledger| !ledger.excludes(name));

@@ -19,7 +19,7 @@ use dwcp_orchestration::release;
 use tokio::task::JoinSet;
 
 use crate::fleet::Fleet;
-use crate::fleet::orders::{self, CHECK_SERVICE, DRY_RUN_SERVICE};
+use crate::fleet::orders::{self, CHECK_SERVICE, COMPLETION_SERVICE, DRY_RUN_SERVICE};
 use crate::fleet::releases::{self, REPAIR_SERVICE};
 use crate::util::ticks;
 use parts::Parts;
@@ -57,13 +57,14 @@ async fn run_member(fleet: &Arc<Fleet>, local: &Arc<LocalMember>) {
         checks::run(fleet),
         author::run(fleet, local),
         serve(fleet, local, CHECK_SERVICE),
+        serve(fleet, local, COMPLETION_SERVICE),
         serve(fleet, local, DRY_RUN_SERVICE),
         serve(fleet, local, REPAIR_SERVICE)
     );
 }
 
 /// Reads the records when they change, and keeps the dataplane's parts in line with them.
-async fn drive(fleet: &Arc<Fleet>, local: &LocalMember) {
+async fn drive(fleet: &Arc<Fleet>, local: &Arc<LocalMember>) {
     let (mut records, mut swarms) = (local.watch_records(), fleet.swarms.watch());
     let (mut parts, mut read) = (Parts::new(fleet), None);
     loop {
@@ -85,6 +86,9 @@ async fn drive(fleet: &Arc<Fleet>, local: &LocalMember) {
         if read.is_some() || !fleet.orders.ledgers().is_empty() {
             parts.update(local);
             fleet.orders.save().await;
+            for (id, end) in parts.take_new_ends() {
+                orders::send_completion(fleet, local, id, end);
+            }
         }
         tokio::select! {
             Ok(()) = records.changed() => {}
@@ -95,7 +99,7 @@ async fn drive(fleet: &Arc<Fleet>, local: &LocalMember) {
     }
 }
 
-/// Answers the calls of authors to one service. The cluster limits the number of unanswered calls of each member.
+/// Answers the calls to one service. The cluster limits the number of unanswered calls of each member.
 async fn serve(fleet: &Arc<Fleet>, local: &Arc<LocalMember>, service: &'static str) {
     let (mut calls, mut answers) = (local.serve(service), JoinSet::new());
     while let Some(mut call) = calls.recv().await {
@@ -105,6 +109,10 @@ async fn serve(fleet: &Arc<Fleet>, local: &Arc<LocalMember>, service: &'static s
             let answering = async {
                 match service {
                     CHECK_SERVICE => orders::answer_check(&fleet, &local, call.from, &call.request).await,
+                    COMPLETION_SERVICE => {
+                        orders::handle_completion(&fleet, &local, call.from, &call.request);
+                        Vec::new()
+                    }
                     DRY_RUN_SERVICE => orders::answer_dry_run(&fleet, &local, call.from, &call.request).await,
                     _ => releases::answer_repair(&fleet, &local, call.from, &call.request).await,
                 }

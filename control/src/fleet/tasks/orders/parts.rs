@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
 use dwcp_orchestration::order::{
-    Action, Claim, Clearance, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Progress, Role,
-    Stage, State, base_path, clearance, next_action,
+    Action, Claim, Clearance, End, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Progress,
+    Role, Stage, State, base_path, clearance, next_action,
 };
 use dwcp_outcome::{Cause, CauseKind};
 
@@ -35,6 +35,7 @@ pub(super) struct Parts<'a> {
     published: BTreeMap<OrderId, Instant>,
     /// Since when this node has been draining or disabled.
     held_since: Option<Instant>,
+    new_ends: Vec<(OrderId, End)>,
 }
 
 /// The inputs of one update.
@@ -63,6 +64,7 @@ impl<'a> Parts<'a> {
             is_undecided: false,
             published: BTreeMap::new(),
             held_since: None,
+            new_ends: Vec::new(),
         }
     }
 
@@ -128,6 +130,11 @@ impl<'a> Parts<'a> {
             }
             is_kept
         });
+    }
+
+    /// The parts that have ended since the previous call.
+    pub(super) fn take_new_ends(&mut self) -> Vec<(OrderId, End)> {
+        std::mem::take(&mut self.new_ends)
     }
 
     /// Takes the next action in one order, and returns the part's progress.
@@ -203,6 +210,7 @@ impl<'a> Parts<'a> {
             };
             orders::audit_end(fleet, &ledger, &end);
             ledger.add_end(round.name, end.clone());
+            self.new_ends.push((id, end.clone()));
             fleet.orders.lock().own.finish(id, end);
             fleet.orders.notify();
             action = next_action(&ledger, round.name, &observation);
