@@ -52,6 +52,12 @@ impl Swarms {
         self.wake.notify_one();
     }
 
+    /// Dials a member from which a part is about to pull. The lane closes after a few seconds if no part uses it.
+    pub(crate) fn preconnect(&self, peer: String) {
+        lock(&self.table).preconnect(peer);
+        self.wake.notify_one();
+    }
+
     pub(crate) fn set_lease(&self, key: OrderKey, lease: Lease) {
         lock(&self.table).set_lease(key, lease);
         self.wake.notify_one();

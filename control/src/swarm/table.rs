@@ -27,6 +27,8 @@ pub(super) struct Table {
     is_version_sent: bool,
     /// The partners of the part that is reported next.
     partners: Vec<PartnerStatus>,
+    /// The members that the dataplane has yet to dial for orders that are not recorded.
+    expected_partners: Vec<String>,
     queries: HashMap<u64, Query>,
     last_token: u64,
     /// The damage that parts have reported, by the copy's name.
@@ -93,6 +95,12 @@ impl Table {
     pub(super) fn set_partners(&mut self, key: OrderKey, upstream: Vec<String>) {
         if let Some(entry) = self.parts.get_mut(&key).filter(|entry| entry.upstream != upstream) {
             (entry.upstream, entry.is_upstream_sent) = (upstream, false);
+        }
+    }
+
+    pub(super) fn preconnect(&mut self, peer: String) {
+        if self.is_connected && !self.expected_partners.contains(&peer) {
+            self.expected_partners.push(peer);
         }
     }
 
@@ -171,6 +179,9 @@ impl Table {
         if self.is_declared && !std::mem::replace(&mut self.is_set_sent, true) {
             let keys: Vec<u8> = running.iter().flat_map(|entry| entry.part.key).collect();
             commands.push(encode(&Command::Retain(&keys)));
+        }
+        if !self.expected_partners.is_empty() {
+            commands.push(messages::partners(UNRECORDED_ORDER, &std::mem::take(&mut self.expected_partners)));
         }
         let mut bytes: Vec<u8> = commands.into_iter().flatten().flatten().collect();
         for entry in running {
@@ -301,6 +312,8 @@ fn no_dataplane() -> SwarmError {
     SwarmError::new(ErrorCode::Again, "the dataplane is not running; see `dwcp status` on that node")
 }
 
+/// An order has no key until it is recorded. The dataplane dials the partners of any key for which it has no part.
+const UNRECORDED_ORDER: OrderKey = [0; 16];
 /// Maximum number of copies in the listing of a pool.
 const COPIES_MAX: usize = 65_536;
 

@@ -7,6 +7,8 @@ use dwcp_abi::ipc::swarm::Totals;
 use dwcp_order_storage::ReleaseCopies;
 
 use super::inbox::Swarms;
+use super::preconnect::Preconnected;
+use super::recent_scan::RecentScan;
 use crate::identity::Identity;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::SharedState;
@@ -19,6 +21,8 @@ pub(super) struct Context {
     pub(super) state_directory: PathBuf,
     pub(super) release_copies: Arc<ReleaseCopies>,
     pub(super) inbox: Swarms,
+    pub(super) preconnected: Preconnected,
+    pub(super) recent_scan: Arc<RecentScan>,
 
     pub(super) totals: Totals,
     /// Each open lane holds a clone.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 use dwcp_abi::codec::Encoded;
+use dwcp_abi::ipc::strings;
 use dwcp_abi::ipc::swarm::{self as ipc, Command, QUERIES_MAX, Report, Totals};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::swarm::{Frame, Join, LinkKind};
@@ -21,6 +22,7 @@ use super::inbox::{Message, SwarmInbox};
 use super::lane::Lane;
 use super::link::PeerLink;
 use super::part::RunningPart;
+use super::preconnect::Preconnected;
 use super::probe::GoodputProbe;
 use super::queries::Queries;
 use crate::connector::Direction;
@@ -64,6 +66,8 @@ impl EventLoop {
                 resources.state.join("release-copies"),
             )),
             inbox: inbox.handle,
+            preconnected: Preconnected::default(),
+            recent_scan: Arc::default(),
 
             totals: Totals::default(),
             lanes: Arc::default(),
@@ -148,14 +152,21 @@ impl EventLoop {
             Command::Version(_) => {}
             Command::Declare(part) => parts.declare(&part, cx),
             Command::Retain(orders) => parts.retain(orders.as_chunks().0, cx),
-            Command::Partners(partners) => {
-                parts.by_order.entry(partners.order).and_modify(|part| part.set_partners(partners.names, cx));
-            }
+            Command::Partners(partners) => match parts.by_order.get_mut(&partners.order) {
+                Some(part) => part.set_partners(partners.names, cx),
+                // The order is not recorded yet, and its part will pull from these members.
+                None => {
+                    for name in strings(partners.names).flatten() {
+                        let link = PeerLink::unjoined(name.into(), cx);
+                        cx.preconnected.add(link, cx.now);
+                    }
+                }
+            },
             Command::Lease(lease) => {
                 parts.by_order.entry(lease.order).and_modify(|part| part.set_lease(&lease, cx.now));
             }
-            Command::Scan(scan) => self.queries.scan(&scan, dwcp_order_storage::estimate, cx),
-            Command::ScanRelease(scan) => self.queries.scan(&scan, dwcp_order_storage::estimate_release, cx),
+            Command::Scan(scan) => self.queries.scan(&scan, cx),
+            Command::ScanRelease(scan) => self.queries.scan_release(&scan, cx),
             Command::Locate(query) => super::destination::locate(&self.queries, &query, cx),
             Command::List(page) => super::dry_run::list(&self.queries, &page, cx),
             Command::DryRun(page) => super::dry_run::compare(&self.queries, &page, cx),
@@ -239,7 +250,11 @@ impl EventLoop {
             if waiting.join.is_none() {
                 match waiting.lane.receive() {
                     None => {}
-                    Some(PieceEvent::Frame(Frame::Join(join))) => waiting.join = Some(join),
+                    Some(PieceEvent::Frame(Frame::Join(join))) => {
+                        waiting.join = Some(join);
+                        // A preconnected lane has been idle until now, and still gets the full time to wait for its order.
+                        waiting.since = self.cx.now;
+                    }
                     Some(_) => continue,
                 }
             }
@@ -286,7 +301,8 @@ impl EventLoop {
     fn links(&mut self) -> impl Iterator<Item = &mut PeerLink> {
         let probes = self.probes.iter_mut().map(|probe| &mut probe.link);
         let audits = self.audits.iter_mut().map(|audit| &mut audit.upstream.link);
-        self.parts.by_order.values_mut().flat_map(RunningPart::links).chain(probes).chain(audits)
+        let parts = self.parts.by_order.values_mut().flat_map(RunningPart::links);
+        parts.chain(probes).chain(audits).chain(self.cx.preconnected.links())
     }
 
     /// Returns whether more frames may be waiting.
@@ -307,6 +323,8 @@ impl EventLoop {
             }
             self.parts.by_order.values_mut().for_each(|part| part.handle_tick(cx));
             self.parts.evict_copies(cx);
+            cx.preconnected.expire(cx.now);
+            cx.recent_scan.expire(cx.now);
         }
     }
 

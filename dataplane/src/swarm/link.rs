@@ -31,7 +31,8 @@ pub(super) struct PeerLink {
 }
 
 struct Dial {
-    join: Join,
+    /// `None` while the link waits for its order.
+    join: Option<Join>,
     wanted: usize,
     /// The lanes that have joined, including closed ones.
     joined: usize,
@@ -69,10 +70,25 @@ impl PeerLink {
         duration_ms: u32,
         cx: &mut Context,
     ) -> Self {
+        Self::unjoined(peer, cx).join(kind, order, duration_ms)
+    }
+
+    /// Starts a link whose lanes send nothing before [`Self::join`].
+    pub(super) fn unjoined(peer: PeerName, cx: &mut Context) -> Self {
         let id = cx.next_serial();
         let request = cx.node.paths.request(cx.node.peer_id(&peer), Usage::Link(id));
-        let dial = Dial { join: Join { order, link: id, kind, duration_ms }, wanted: 1, joined: 0, request };
+        let dial = Dial { join: None, wanted: 1, joined: 0, request };
         Self { dial: Some(dial), is_established: false, ..Self::new(id, peer, cx.now) }
+    }
+
+    /// Tells the peer what the present and the later lanes are for.
+    pub(super) fn join(mut self, kind: LinkKind, order: [u8; 16], duration_ms: u32) -> Self {
+        if let Some(dial) = &mut self.dial {
+            let join = Join { order, link: self.id, kind, duration_ms };
+            dial.join = Some(join);
+            self.lanes.iter_mut().for_each(|lane| lane.send(&Frame::Join(join)));
+        }
+        self
     }
 
     pub(super) fn accept(id: u64, mut lane: Lane, now: Instant) -> Self {
@@ -110,6 +126,13 @@ impl PeerLink {
         }
     }
 
+    /// Dials the missing lanes of a dialled link, up to a total of `lanes_max`.
+    pub(super) fn dial_lanes(&mut self, lanes_max: u16) {
+        if let Some(dial) = &mut self.dial {
+            dial.request.set(lanes_max.min(dial.wanted as u16));
+        }
+    }
+
     pub(super) fn add_lane(&mut self, mut lane: Lane) {
         if let Some(dial) = &mut self.dial {
             // A path that was slow to answer may add its lanes to those of the path that stood in for it.
@@ -117,7 +140,9 @@ impl PeerLink {
                 return;
             }
             dial.joined += 1;
-            lane.send(&Frame::Join(dial.join));
+            if let Some(join) = dial.join {
+                lane.send(&Frame::Join(join));
+            }
         }
         lane.number = self.lanes.last().map_or(0, |last| last.number + 1);
         if lane.number == LINK_LANES_MAX {
@@ -142,6 +167,10 @@ impl PeerLink {
         if self.lanes.is_empty() {
             self.fail(LinkError::Lane(reason));
         }
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.error.is_some()
     }
 
     pub(super) fn fail(&mut self, error: LinkError) {
@@ -201,11 +230,9 @@ impl PeerLink {
             self.lanes.iter().take(1).for_each(|lane| lane.command(PieceCommand::TimedOut));
             return Err(LinkError::Silent);
         }
-        if let Some(dial) = &mut self.dial {
-            // All lanes are dialled at once, so that they are ready when the first pieces are requested.
-            let lanes_max = if cx.has_spare_lanes() { cx.config.transport.max_streams.max(1) } else { 1 };
-            dial.request.set(lanes_max.min(dial.wanted as u16));
-        }
+        // All lanes are dialled at once, so that they are ready when the first pieces are requested.
+        let lanes_max = if cx.has_spare_lanes() { cx.config.transport.max_streams.max(1) } else { 1 };
+        self.dial_lanes(lanes_max);
         self.send_keepalives(cx.now);
         self.flush();
         self.error.take().map_or(Ok(()), Err)

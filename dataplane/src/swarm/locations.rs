@@ -40,6 +40,13 @@ impl Location {
         *other == LocalPath { export: &self.export, path: &self.path, privileged, may_read }
     }
 
+    /// Whether both have the same path and rights, under the same configuration.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        let Self { privileged, may_read, .. } = *other;
+        self.is(&LocalPath { export: &other.export, path: &other.path, privileged, may_read })
+            && Arc::ptr_eq(&self.config, &other.config)
+    }
+
     /// The export's or the pool's directory itself.
     pub(super) fn whole(&self) -> Self {
         Self { path: Vec::new(), ..self.clone() }

@@ -215,6 +215,18 @@ impl RunningPart {
                 self.handle(Input::Left { from }, cx);
             }
             self.handle(Input::Joined { from, forwards: join.kind == LinkKind::Forwarder }, cx);
+            self.send_short_manifest(from);
+        }
+    }
+
+    /// Sends a source's short manifest speculatively, which saves one round trip. The receiver requests the segments when
+    /// it reads the preceding notice, and so accepts them. Its requests are served too, because it may have been unable
+    /// to accept them, and it drops the duplicates.
+    fn send_short_manifest(&mut self, to: Member) {
+        let status = self.storage.status();
+        let is_short = status.manifest_bytes <= SPECULATIVE_MANIFEST_BYTES_MAX;
+        if self.spec.role == Role::Source && self.is_complete() && is_short {
+            (0..status.segments).for_each(|number| self.serving.upload(to, Item::Segment(number)));
         }
     }
 
@@ -541,3 +553,5 @@ impl RunningPart {
 }
 
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+/// The duplicates and the first pieces share the initial congestion window (RFC 6928).
+const SPECULATIVE_MANIFEST_BYTES_MAX: u64 = 4 << 10;

@@ -76,6 +76,10 @@ impl PinnedSource {
         Ok(Self { own: PinnedRoot::open(directory, root, deletes)?, watched })
     }
 
+    pub(super) fn pin(&self) -> Option<&Pin> {
+        self.own.pin.as_ref()
+    }
+
     /// Fails if the source, or a mount inside it, has changed.
     pub(super) fn verify(&self) -> Result<(), Refusal> {
         verify_watched(self.watched.as_ref(), &self.own.root)?;

@@ -22,6 +22,7 @@ use super::inbox::{Message, Swarms};
 use super::locations::Location;
 use super::pins::{PinnedRoot, PinnedSource};
 use super::pool::Pool;
+use super::recent_scan::RecentScan;
 use super::releases::ReleaseLocation;
 use super::versions::Versions;
 use crate::identity::{Fingerprint, Identity};
@@ -76,7 +77,7 @@ pub(super) enum Disposal {
 }
 
 /// The settings that are fixed for an attempt.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(super) struct Spec {
     pub(super) order: [u8; 16],
     pub(super) role: Role,
@@ -94,6 +95,7 @@ pub(super) struct Spec {
     forwards: bool,
     /// This node, which must own the pool of a stored copy.
     node: Fingerprint,
+    recent_scan: Arc<RecentScan>,
 }
 
 struct Shared {
@@ -134,6 +136,7 @@ impl Spec {
             partners: strings(part.participants.0).count(),
             forwards: part.forwards,
             node: cx.identity.fingerprint(),
+            recent_scan: Arc::clone(&cx.recent_scan),
         }
     }
 
@@ -169,12 +172,16 @@ impl Spec {
         };
         let deletes = self.options.has(TreeOptions::DELETE);
         let pinned = PinnedSource::open(&directory, &tree.source, deletes, &self.versions).map_err(failed)?;
+        // The scan before a release keeps no listing, so a recent one could be older than the release.
+        let pin = pinned.pin().filter(|_| !self.versions.is_archived);
+        let listing = pin.and_then(|pin| self.recent_scan.take(&self.location, &tree, pin));
         let spec = OriginSpec { order: self.order, identity, directory, tree, deltas };
         let archive = self.versions.state_directory.join("release-manifests");
         Ok(match self.versions.restored_order {
             Some(order) => Origin::restore(OriginSpec { order, ..spec }, &archive)?,
             None => Origin::open(spec)?
                 .with_source_check(move || pinned.verify().map_err(failed))
+                .with_listing(listing)
                 .with_cache()
                 .for_receivers(self.partners)
                 .with_archive(self.versions.is_archived.then_some(archive)),

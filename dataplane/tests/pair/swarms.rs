@@ -1,6 +1,7 @@
 //! Orders between real dataplanes: forwarding, restarts, limits, stored copies and queries.
 mod hostile;
 pub(crate) mod member;
+mod startup;
 mod workers;
 
 use std::fs;

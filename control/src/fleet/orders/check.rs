@@ -197,7 +197,12 @@ async fn check(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u
             files: scan.files,
             coded_thousandths: scan.coded_thousandths,
         }),
-        Role::Receiver => check_destination(fleet, &path, &options, release).await,
+        Role::Receiver => {
+            if let Some(peer) = first_partner(fleet, &order, &node) {
+                fleet.swarms.preconnect(peer);
+            }
+            check_destination(fleet, &path, &options, release).await
+        }
     };
     result.unwrap_or_else(|error: SwarmError| {
         let code = error.code;
@@ -208,6 +213,18 @@ async fn check(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u
             _ => Answer::Invalid(cause),
         }
     })
+}
+
+/// The peer name of the source, if the receiver `node` will pull from it as soon as the order is recorded.
+fn first_partner(fleet: &Fleet, order: &Order, node: &str) -> Option<String> {
+    let [source] = &order.sources[..] else { return None };
+    let is_near_source = order.receivers.iter().take(PRECONNECTED_RECEIVERS_MAX).any(|name| name == node);
+    // Most sites of a rollback need no data.
+    if !is_near_source || order.options.undone().is_some() {
+        return None;
+    }
+    let mesh = fleet.node.mesh();
+    mesh.peer_name(&mesh.member_named(source)?.fingerprint).map(str::to_owned)
 }
 
 async fn check_destination(
@@ -226,6 +243,8 @@ async fn check_destination(
     Ok(Answer::Accepts { free_bytes: fleet.swarms.space(path).await?.free_bytes })
 }
 
+/// Without a plan, only this many receivers pull from the source.
+const PRECONNECTED_RECEIVERS_MAX: usize = 8;
 /// Shorter than the HTTP timeout of a submission.
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(9 * 60);
 const SPACE_TIMEOUT: Duration = Duration::from_secs(10);

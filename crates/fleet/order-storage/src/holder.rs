@@ -63,6 +63,8 @@ pub enum Encoding {
 pub struct Status {
     /// The segments below this number can be served.
     pub segments: u32,
+    /// The stored size of those segments.
+    pub manifest_bytes: u64,
     /// The hash of segment 0, which determines the key that signs all other segments.
     pub root: Option<[u8; 32]>,
     /// The last segment is present.

@@ -16,6 +16,7 @@ mod pool;
 mod receiver;
 mod release;
 mod runs;
+mod search_budget;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -34,7 +35,8 @@ pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
 pub use receiver::{Accepted, Base, Block, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run};
 pub use release::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec, Switched};
 pub use source::{
-    Demand, Estimate, Origin, OriginSpec, Tree, cached_bytes, estimate, estimate_all, estimate_release, list,
+    Demand, Estimate, Origin, OriginSpec, SavedListing, Tree, cached_bytes, estimate, estimate_all,
+    estimate_and_list, estimate_release, list,
 };
 
 /// Locks a mutex. A panic ends the process, so a poisoned lock can occur only in tests.

@@ -80,7 +80,9 @@ impl Pulling {
     /// A receiver has about eight lanes however few partners it has, because one TCP connection does not fill a long or
     /// lossy path. If it has only one possible partner, it starts with as many lanes as a transfer.
     pub(super) fn connect(&mut self, to: Member, partners: &Partners, cx: &mut Context) {
-        let mut link = PeerLink::dial(partners.get(to).name.clone(), self.kind, self.order, 0, cx);
+        let peer = &partners.get(to).name;
+        let unjoined = cx.preconnected.take(peer).unwrap_or_else(|| PeerLink::unjoined(peer.clone(), cx));
+        let mut link = unjoined.join(self.kind, self.order, 0);
         link.want_lanes(match partners.participant_count() {
             0 | 1 => cx.config.transport.initial_streams.into(),
             others => PARTNERS_MAX / others,

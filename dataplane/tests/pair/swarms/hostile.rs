@@ -13,13 +13,13 @@ use crate::pair::data::tree;
 use crate::pair::hostile_peer::{HostilePeer, Line};
 use crate::pair::node::CLEAR;
 
-fn introduce(hostile: &HostilePeer, member: &mut Member, address: String) {
+pub(super) fn introduce(hostile: &HostilePeer, member: &mut Member, address: String) {
     member.peers.push(("x", hostile.named("").fingerprint, address));
     member.configure();
     hostile.know(&member.node, Payload::PlaintextIfBoth);
 }
 
-fn framed(frame: &Frame<'_>) -> Vec<u8> {
+pub(super) fn framed(frame: &Frame<'_>) -> Vec<u8> {
     let mut bytes = vec![0; FRAME_BYTES_MAX];
     let length = frame.encode(&mut bytes).unwrap();
     [&(length as u32).to_le_bytes(), &bytes[..length]].concat()
@@ -29,13 +29,19 @@ fn request(request: Request) -> Vec<u8> {
     framed(&Frame::Request(RequestFrame { request, accepts_delta: false }))
 }
 
+/// Returns the next encoded frame, or `None` if the lane is closed.
+pub(super) fn next_frame(line: &mut Line) -> Option<Vec<u8>> {
+    let mut length = [0; 4];
+    line.stream.read_exact(&mut length).ok()?;
+    let mut message = vec![0; u32::from_le_bytes(length) as usize];
+    line.stream.read_exact(&mut message).ok()?;
+    Some(message)
+}
+
 /// Returns the next request, or `None` if the lane is closed.
 fn next_request(line: &mut Line) -> Option<Request> {
     loop {
-        let mut length = [0; 4];
-        line.stream.read_exact(&mut length).ok()?;
-        let mut message = vec![0; u32::from_le_bytes(length) as usize];
-        line.stream.read_exact(&mut message).ok()?;
+        let message = next_frame(line)?;
         if let Frame::Request(frame) = Frame::decode(&message).unwrap() {
             return Some(frame.request);
         }

@@ -173,12 +173,13 @@ impl Manifest {
 
     /// The status of a holder of all known pieces.
     pub(crate) fn status(&self) -> Status {
-        let Tail { segments, position, is_complete, .. } = self.tail();
+        let Tail { segments, position, is_complete, bytes: manifest_bytes, .. } = self.tail();
         let Some(head) = self.head.get() else { return Status::default() };
         // Files can change between the scan and their hashing, so the head's totals are provisional.
         let (files, bytes) = if is_complete { (0, 0) } else { (head.files, head.bytes) };
         Status {
             segments,
+            manifest_bytes,
             root: Some(head.root),
             has_manifest: is_complete,
             pieces: position.pieces,

@@ -22,6 +22,7 @@ use crate::block::Withdrawn;
 use crate::buffers::PieceBuffer;
 use crate::error::Error;
 use crate::manifest::{Manifest, Piece};
+use crate::search_budget::SearchBudget;
 use crate::{lock, runs};
 
 /// The parts of a receiver that all of its threads share.
@@ -33,6 +34,8 @@ pub(super) struct Shared {
     pub(super) window: Window,
     pub(super) ledger: Mutex<Ledger>,
     pub(super) old: OldFiles,
+    /// The base is only a guess, and comparing a piece of small files with it opens each of them.
+    pub(super) previous_version_reads: SearchBudget<32>,
     pub(super) targets: Targets,
 }
 

@@ -1,6 +1,7 @@
 //! The scan before a verdict, for orders and transfers alike: counts the sources, and compresses a sample that is spread
 //! over all their data.
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash as _, Hasher as _};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, Pack};
 use dwcp_compression::{Choice, SizeSample};
 use dwcp_fstree::{Operation, TreeReader, Window};
 
-use super::scan::{Scan, Tree, data_bytes};
+use super::scan::{Listing, SavedListing, Scan, Totals, Tree, data_bytes};
 use crate::block;
 use crate::codec::is_zero;
 use crate::error::Error;
@@ -45,6 +46,30 @@ pub fn estimate(tree: &Tree, stop: &AtomicBool) -> Result<Estimate, Error> {
     estimate_all(std::slice::from_ref(tree), Some(Choice::ZSTD_3), || stop.load(Ordering::Relaxed))
 }
 
+/// As [`estimate`], and also saves the listing in an unnamed file in `directory`, if that can be written.
+///
+/// # Errors
+/// The source cannot be read, or `stop` was set.
+pub fn estimate_and_list(
+    tree: &Tree,
+    directory: &Path,
+    stop: &AtomicBool,
+) -> Result<(Estimate, Option<SavedListing>), Error> {
+    let mut file = dwcp_sys::fs::unnamed_file(directory).ok();
+    let found = walk(
+        std::slice::from_ref(tree),
+        Some(Choice::ZSTD_3),
+        || stop.load(Ordering::Relaxed),
+        |tree| Scan::new(tree, Some(directory)).map(Scan::deferring_opens),
+        |entries| drop(file.take_if(|file| Listing::append(file, entries).is_err())),
+    )?;
+    let Estimate { files, bytes, data_bytes, entries, unreadable, .. } = found;
+    let totals = Totals { files, bytes, data_bytes, entries, unreadable };
+    // An entry may have been unreadable only for a moment, so the order tries it again.
+    let saved = file.filter(|_| unreadable == 0).map(|file| SavedListing { file, totals });
+    Ok((found, saved))
+}
+
 /// As [`estimate`], but it opens every file, because a site never switches to a release that lacks an entry.
 ///
 /// # Errors
@@ -54,7 +79,8 @@ pub fn estimate_release(tree: &Tree, stop: &AtomicBool) -> Result<Estimate, Erro
         std::slice::from_ref(tree),
         Some(Choice::ZSTD_3),
         || stop.load(Ordering::Relaxed),
-        Scan::refusing_unreadable,
+        |tree| Scan::new(tree, None).map(Scan::refusing_unreadable),
+        |_| (),
     )
 }
 
@@ -67,24 +93,26 @@ pub fn estimate_all(
     codec: Option<Choice>,
     is_stopped: impl Fn() -> bool,
 ) -> Result<Estimate, Error> {
-    walk(trees, codec, is_stopped, Scan::deferring_opens)
+    walk(trees, codec, is_stopped, |tree| Scan::new(tree, None).map(Scan::deferring_opens), |_| ())
 }
 
 fn walk(
     trees: &[Tree],
     codec: Option<Choice>,
     is_stopped: impl Fn() -> bool,
-    configure: fn(Scan) -> Scan,
+    start_scan: impl Fn(&Tree) -> Result<Scan, Error>,
+    mut save_entries: impl FnMut(&[u8]),
 ) -> Result<Estimate, Error> {
     let mut found = Estimate::default();
     let mut places = Places::default();
     let mut stamp = DefaultHasher::new();
     for (index, tree) in trees.iter().enumerate() {
-        let mut scan = configure(Scan::new(tree, None)?);
+        let mut scan = start_scan(tree)?;
         while let Some(entries) = scan.next_entries()? {
             if is_stopped() {
                 return Err(Error::new(ErrorCode::Cancelled, "the scan was cancelled"));
             }
+            save_entries(entries);
             for entry in Pack::new(entries).map_while(Result::ok) {
                 add_to_stamp(&mut stamp, &entry);
                 found.is_directory |= entry.header.kind == EntryKind::Directory;
@@ -109,6 +137,10 @@ fn walk(
 
 fn add_to_stamp(stamp: &mut DefaultHasher, entry: &Entry<'_>) {
     let EntryHeader { kind, mode, uid, gid, mtime_s, mtime_ns, size, .. } = entry.header;
+    // Only a saved listing has these entries, and the stamp must not depend on that.
+    if kind == EntryKind::DirectoryFinal {
+        return;
+    }
     (kind as u8, mode, uid, gid, mtime_s, mtime_ns, size, entry.name, entry.content).hash(stamp);
     // A file's extensions include its allocated size, which writeback changes. Its ctime covers its attributes.
     if kind != EntryKind::Object {

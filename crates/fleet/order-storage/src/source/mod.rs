@@ -33,10 +33,10 @@ use dwcp_compression::content_id;
 use dwcp_fstree::{Content, Request, TreeReader, Window};
 use dwcp_sys::identity::Identity;
 
-pub use estimate::{Estimate, estimate, estimate_all, estimate_release};
+pub use estimate::{Estimate, estimate, estimate_all, estimate_and_list, estimate_release};
 pub use list::list;
 pub use piece_cache::{Demand, cached_bytes};
-pub use scan::Tree;
+pub use scan::{SavedListing, Tree};
 
 use self::baselines::PendingBaselines;
 use self::builder::{Builder, End, head_segment};
@@ -55,6 +55,7 @@ use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
 use crate::manifest::{Extent, Manifest, Piece, open_state_file, remove_state, sign};
+use crate::search_budget::SearchBudget;
 
 use crate::{lock, runs};
 
@@ -101,6 +102,7 @@ enum Phase {
     /// The next step starts or resumes the work.
     Idle,
     Scanning(Box<Scan>, File),
+    Listed(SavedListing),
     Hashing(Box<Hasher>),
     Failed(Error),
 }
@@ -161,6 +163,18 @@ impl Origin {
     #[must_use]
     pub fn with_source_check(self, verify: impl Fn() -> Result<(), Error> + Send + Sync + 'static) -> Self {
         Self { source_check: Arc::new(SourceCheck::new(verify)), ..self }
+    }
+
+    /// Uses a recent listing of the same tree instead of a scan.
+    #[must_use]
+    pub fn with_listing(self, saved: Option<SavedListing>) -> Self {
+        match saved {
+            // A resumed source must continue the listing that its published segments are based on.
+            Some(saved) if self.manifest.tail().segments == 0 => {
+                Self { phase: Mutex::new(Phase::Listed(saved)), ..self }
+            }
+            Some(_) | None => self,
+        }
     }
 
     /// Keeps the manifest in `archive`, for [`Origin::restore`].
@@ -299,19 +313,26 @@ impl Origin {
                 self.hash(Box::new(hasher))
             }
             Phase::Scanning(scan, listing) => self.scan(scan, listing),
+            Phase::Listed(mut saved) => {
+                let mut listing = File::create(listing).map_err(Error::state)?;
+                saved.copy_to(&mut listing).map_err(Error::state)?;
+                self.publish_head(saved.totals, listing)
+            }
             Phase::Hashing(hasher) => self.hash(hasher),
             Phase::Failed(error) => Err(error),
         }
     }
 
-    /// The listing is durable before segment 0 is published, so a restarted source can continue it.
     fn scan(&self, mut scan: Box<Scan>, mut listing: File) -> Result<Phase, Error> {
         if let Some(entries) = scan.next_entries()? {
-            listing
-                .write_all(&[&(entries.len() as u32).to_le_bytes(), entries].concat())
-                .map_err(Error::state)?;
+            Listing::append(&mut listing, entries).map_err(Error::state)?;
             return Ok(Phase::Scanning(scan, listing));
         }
+        self.publish_head(scan.totals, listing)
+    }
+
+    /// The listing is durable before segment 0 is published, so a restarted source can continue it.
+    fn publish_head(&self, totals: Totals, mut listing: File) -> Result<Phase, Error> {
         // The scan lists a bare mount point as an empty directory.
         self.source_check.run();
         self.source_check.result()?;
@@ -319,11 +340,8 @@ impl Origin {
         let written = listing.write_all(&Listing::END).and_then(|()| listing.sync_data());
         written.and_then(|()| directory.sync_all()).map_err(Error::state)?;
         let OriginSpec { order, identity, .. } = &self.spec;
-        let Totals { files, bytes, data_bytes, .. } = scan.totals;
-        let previous_name = self
-            .lineage
-            .as_ref()
-            .and_then(|lineage| lineage.begin(scan.totals.files, scan.totals.data_bytes));
+        let Totals { files, bytes, data_bytes, .. } = totals;
+        let previous_name = self.lineage.as_ref().and_then(|lineage| lineage.begin(files, data_bytes));
         let piece_bytes_min =
             if previous_name.is_some() { NEXT_VERSION_PIECE_BYTES_MIN } else { PIECE_BYTES_MIN };
         let name = self.spec.tree.source.arrives_as();
@@ -405,7 +423,12 @@ impl Origin {
         let (lineage, baselines) =
             (self.lineage.as_ref()?, Arc::clone(&self.spec.deltas.as_ref()?.baselines));
         let pending = Arc::clone(&self.pending_baselines);
-        Some(Versions { previous: lineage.previous(), baselines, pending })
+        Some(Versions {
+            previous: lineage.previous(),
+            baselines,
+            pending,
+            packed_searches: SearchBudget::default(),
+        })
     }
 
     /// Reads a piece without verifying it, and returns whether its files still have their sizes and mtimes.

@@ -1,6 +1,6 @@
 //! Lists a source tree without reading its files, and stores that listing for the hasher.
 use std::fs::File;
-use std::io::{BufReader, Read as _};
+use std::io::{self, BufReader, Read as _, Seek as _, Write as _};
 use std::path::Path;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
@@ -217,6 +217,21 @@ impl Listed {
     }
 }
 
+/// The result of a complete scan, from which an [`Origin`](super::Origin) can start without scanning again.
+#[derive(Debug)]
+pub struct SavedListing {
+    /// An unnamed file with the runs of a [`Listing`].
+    pub(super) file: File,
+    pub(super) totals: Totals,
+}
+
+impl SavedListing {
+    pub(super) fn copy_to(&mut self, listing: &mut File) -> io::Result<()> {
+        self.file.rewind()?;
+        io::copy(&mut self.file, listing).map(drop)
+    }
+}
+
 /// Reads a listing: runs of entries, each with a `u32` length before it, and then a length of `u32::MAX`.
 #[derive(Debug)]
 pub(super) struct Listing {
@@ -228,6 +243,11 @@ pub(super) struct Listing {
 impl Listing {
     /// The bytes that end a listing.
     pub(super) const END: [u8; 4] = u32::MAX.to_le_bytes();
+
+    /// Appends a run of encoded entries to a listing's file.
+    pub(super) fn append(file: &mut File, entries: &[u8]) -> io::Result<()> {
+        file.write_all(&[&(entries.len() as u32).to_le_bytes(), entries].concat())
+    }
 
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
         Ok(Self { file: BufReader::new(File::open(path).map_err(Error::state)?), entries: Vec::new(), at: 0 })

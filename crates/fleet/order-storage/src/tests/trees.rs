@@ -229,3 +229,21 @@ fn missing_or_escaping_source_is_refused() {
         assert_fails(hashed, code, phrase);
     }
 }
+
+#[test]
+fn a_saved_listing_gives_the_same_estimate_and_manifest_as_a_scan() {
+    let world = World::new();
+    write_tree(&world, "source/tree");
+    let stop = AtomicBool::new(false);
+    let (found, saved) = crate::estimate_and_list(&world.tree("tree"), world.space.path(), &stop).unwrap();
+    assert_eq!(found, estimate(&world.tree("tree"), &stop).unwrap());
+    let scanned = world.origin("tree");
+    world.write("source/tree/not listed", b"later");
+    let spec = OriginSpec { directory: world.path("state/listed"), ..world.origin_spec("tree") };
+    let listed = Origin::open(spec).unwrap().with_listing(saved);
+    while !listed.step().unwrap().is_final {}
+    assert_eq!(listed.status(), scanned.status());
+    for number in 0..scanned.status().segments {
+        assert_eq!(listed.segment(number), scanned.segment(number));
+    }
+}
