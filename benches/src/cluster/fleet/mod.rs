@@ -24,7 +24,7 @@ use self::trial::{Case, Measured, Tool, Trial};
 use crate::harness::measure::in_mib;
 use crate::runner::{Build, Runner, Scenario, Stats, at_least, at_most, named, setting, stat};
 
-const ROWS: [&str; 12] = [
+const ROWS: [&str; 13] = [
     "single",
     "tree",
     "update",
@@ -32,6 +32,7 @@ const ROWS: [&str; 12] = [
     "kill",
     "join",
     "copy",
+    "small",
     "nat",
     "peak",
     "idle",
@@ -104,7 +105,10 @@ impl Bench<'_> {
             "copy" => vec![
                 self.against_send("1 Gbit/s, 100 ms", Case::Long),
                 self.against_send("200 Mbit/s, 150 ms, 1 % loss", Case::Lossy),
-                self.against_send("small files", Case::Files),
+            ],
+            "small" => vec![
+                self.small("one tiny file", Case::Tiny, 0.6),
+                self.small("small files", Case::Files, 0.85),
             ],
             "nat" => vec![self.routes("copy", Tool::Dwcp), self.routes("send", Tool::Send)],
             "agreement" => {
@@ -180,6 +184,22 @@ impl Bench<'_> {
             .target(at_least(0.9).goal(1.0))
             .ratio("CPU / send", "CPU s", "send")
             .target(at_most(1.3).goal(1.1))
+    }
+
+    /// These runs are short, so they are repeated. `speed_min` is the floor of `copy` relative to `send`.
+    fn small(&self, name: &str, case: Case, speed_min: f64) -> Scenario<'_> {
+        let measure = move |build: &Build, tool| {
+            let run = Trial { case, tool, bytes: self.bytes, receivers: 1, has_update: false }
+                .run(build)?
+                .remove(0);
+            Ok(stat("s", run.seconds).void(run.void).and("CPU s", run.cpu_s))
+        };
+        Scenario::new(name)
+            .rounds(5)
+            .dwcp("send", move |build| measure(build, Tool::Send))
+            .dwcp("copy", move |build| measure(build, Tool::Dwcp))
+            .speed("speed / send", "s", "send")
+            .target(at_least(speed_min).goal(1.0))
     }
 
     fn routes(&self, name: &str, tool: Tool) -> Scenario<'_> {

@@ -45,6 +45,8 @@ pub(crate) enum Case {
     Lossy,
     /// Many small files to one receiver, over a fast path.
     Files,
+    /// One tiny file to one receiver, over a long path. Only the round trips count.
+    Tiny,
     /// The last site joins the cluster and receives a small file.
     Join,
     /// A tree of ten times the size to two receivers, over fast links. Only the memory counts.
@@ -94,6 +96,7 @@ impl Trial {
             Case::Large => payload::write_tree(&source, 10 * self.bytes)?,
             Case::Files => payload::write_small_files(&source, SMALL_FILES * self.bytes / (256 << 20))?,
             Case::Long => file(4 * self.bytes)?,
+            Case::Tiny => file(TINY_BYTES)?,
             Case::Join => file(JOIN_BYTES)?,
             _ => file(self.bytes)?,
         };
@@ -152,7 +155,7 @@ impl Trial {
                 tool.kill(site);
                 victim = None;
             }
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::sleep((started.elapsed() / POLL_DIVISOR).min(POLL_INTERVAL_MAX));
         }
         let seconds = started.elapsed().as_secs_f64();
         let (counters, busy) = (lab.star.snapshot()?.since(&before), CpuTicks::read()?.busy_since(&cpu));
@@ -188,7 +191,7 @@ impl Trial {
             }
             Case::Pair | Case::DialOut => sites.truncate(2),
             Case::Relayed => sites = vec![site(50, 100); 3],
-            Case::Long => return Network::pair(1_000, 100, 0),
+            Case::Long | Case::Tiny => return Network::pair(1_000, 100, 0),
             Case::Lossy => return Network::pair(200, 150, 1),
             Case::Files => return Network::pair(1_000, RTT_MS, 0),
             Case::Large => sites = vec![site(1_000, 1_000); 3],
@@ -223,6 +226,9 @@ impl Measured {
 /// The number of files in [`Case::Files`], at the default size.
 const SMALL_FILES: u64 = 20_000;
 const JOIN_BYTES: u64 = 64 << 10;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const TINY_BYTES: u64 = 100;
+/// Polling adds at most 2 % to a measured time.
+const POLL_DIVISOR: u32 = 50;
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 /// Above this share of busy time, the machine limits the run instead of the emulated links.
 const BUSY_MAX: f64 = 0.95;
