@@ -2,7 +2,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dwcp_cluster::{Cluster, RecordId, RecordPut, RecordWrite, Timeouts};
+use dwcp_cluster::{Cluster, LocalMember, RecordId, RecordPut, RecordWrite, Timeouts};
 use dwcp_testkit::{Fleet, Node};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -187,26 +187,13 @@ fn forged_records_move_no_data() {
         ("orders", "local", forged(json!({"local": builds.join("secret")}))),
         ("orders", "garbage", json!([1, 2, 3])),
     ];
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let configuration: Value =
-        serde_json::from_slice(&fs::read(tokyo.home.join("dwcp.yaml")).unwrap()).unwrap();
-    let cluster = Cluster::new(&tokyo.home.join("state"), Timeouts::of(&dwcp_config::Config::default()));
-    runtime.block_on(async {
-        cluster
-            .resume(configuration["consensus"]["listen"].as_str().unwrap().parse().unwrap())
-            .await
-            .unwrap();
-        let member = cluster.member().unwrap();
-        let mut watched = member.watch_records();
-        let caught_up = async { watched.wait_for(|records| records.is_caught_up()).await.is_ok() };
-        assert!(tokio::time::timeout(std::time::Duration::from_secs(120), caught_up).await.unwrap());
+    act_as(tokyo, async |member| {
         let puts = records.map(|(table, key, value)| RecordPut {
             id: RecordId::new(table, member.fingerprint(), key),
             value: value.to_string().into_bytes(),
         });
         member.write_records(RecordWrite { puts: puts.into(), ..RecordWrite::default() }).await.unwrap();
     });
-    cluster.stop();
 
     let error = lyon
         .until("the source denies the order", || Some(part(lyon, 2, "paris")?["error"].as_str()?.to_owned()));
@@ -219,6 +206,48 @@ fn forged_records_move_no_data() {
     lift_limit(paris);
     lyon.ok("orders follow 1");
     assert_eq!(names(&data), [Path::new("honest")]);
+}
+
+/// The test takes the place of the receiver, which then neither gossips nor records its end.
+#[test]
+fn the_author_accepts_a_completion_only_with_the_receivers_signature() {
+    let fleet = Fleet::form_with(3, slow_source);
+    let [paris, tokyo] = [&fleet[0], &fleet[2]];
+    prepare(&fleet);
+    paris.ok("copy paris:builds/v1 tokyo:data/ --detach");
+    tokyo.kill();
+    act_as(tokyo, async |member| {
+        let author = member.roster().by_name("paris").unwrap().replica;
+        let end = json!({"outcome": "done", "at_ms": 1});
+        // The first signature is valid only for another order.
+        for signed_id in [2, 1] {
+            let signature = member.sign("order end", json!([signed_id, end]).to_string().as_bytes());
+            let request = json!([1, {"e": end, "g": signature.to_vec()}]).to_string().into_bytes();
+            let timeout = std::time::Duration::from_secs(60);
+            member.call_idempotent(author, "order completion", request, timeout).await.unwrap();
+            assert_eq!(part(paris, 1, "tokyo").unwrap()["state"] == "done", signed_id == 1);
+        }
+    });
+}
+
+/// Runs the cluster member of a stopped node in this process.
+fn act_as(node: &Node, action: impl AsyncFnOnce(&LocalMember)) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let configuration: Value =
+        serde_json::from_slice(&fs::read(node.home.join("dwcp.yaml")).unwrap()).unwrap();
+    let cluster = Cluster::new(&node.home.join("state"), Timeouts::of(&dwcp_config::Config::default()));
+    runtime.block_on(async {
+        cluster
+            .resume(configuration["consensus"]["listen"].as_str().unwrap().parse().unwrap())
+            .await
+            .unwrap();
+        let member = cluster.member().unwrap();
+        let mut watched = member.watch_records();
+        let caught_up = async { watched.wait_for(|records| records.is_caught_up()).await.is_ok() };
+        assert!(tokio::time::timeout(std::time::Duration::from_secs(120), caught_up).await.unwrap());
+        action(&member).await;
+    });
+    cluster.stop();
 }
 
 pub(super) fn slow_source(index: usize) -> Value {
