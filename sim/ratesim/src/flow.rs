@@ -132,9 +132,9 @@ impl Flow {
 
     fn apply(&mut self, rtt: f64, now_ns: u64) {
         let Some(path) = &mut self.path else { return };
-        let RateDecision { rate_bytes_per_s, capacity_bytes_per_s, lanes, congestion, .. } =
+        let RateDecision { rate_bytes_per_s, capacity_bytes_per_s, lanes, unpaced_lanes, congestion, .. } =
             path.control.decision();
-        self.active = lanes.unwrap_or(PathConfig::default().lanes_min).into();
+        self.active = lanes.or(unpaced_lanes).unwrap_or(PathConfig::default().lanes_min).into();
         let now = seconds(now_ns);
         while self.lanes.len() < self.active {
             let ready = now + HANDSHAKE_RTTS * rtt + HANDSHAKE_CPU * self.lanes.len() as f64;

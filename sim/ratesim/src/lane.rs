@@ -118,8 +118,7 @@ impl Lane {
             let room = self.algorithm.window().min(WINDOW_MAX).floor() - self.flight.len() as f64;
             let wanted = self.lost as f64 + available.floor();
             self.is_app_limited = wanted < 1.0;
-            // Linux sends a millisecond's worth at a time, but at least two segments.
-            let burst = (rate / 1e3).clamp(2.0, 45.0).min(room).min(wanted).floor();
+            let burst = self.burst_segments().min(room).min(wanted).floor();
             if burst < 1.0 {
                 break;
             }
@@ -130,6 +129,13 @@ impl Lane {
             self.next_send = self.next_send.max(now - tick) + burst / rate;
         }
         first..self.counters.sent
+    }
+
+    /// Linux sends a millisecond's worth at a time, but at least two segments. On a short path it adds up to 64 KiB,
+    /// which it halves for every 512 µs of RTT (`tcp_tso_autosize`).
+    fn burst_segments(&self) -> f64 {
+        let added = BURST_SEGMENTS_MAX.checked_shr((self.rtt_min / 512e-6) as u32).unwrap_or(0);
+        (self.pacing_rate / 1e3 + f64::from(added)).clamp(2.0, BURST_SEGMENTS_MAX.into())
     }
 
     fn transmit(&mut self, now: f64) {
@@ -159,7 +165,11 @@ impl Lane {
     }
 
     fn arm_timer(&mut self, now: f64) {
-        self.timer.0 = now + (2.0 * self.srtt + DELAYED_ACK) * 2_f64.powi(self.timer.1);
+        let probe = (2.0 * self.srtt + DELAYED_ACK) * 2_f64.powi(self.timer.1);
+        // Linux sends only one probe, and none during loss recovery. The lane then waits for the retransmission timeout.
+        let is_recovering = self.counters.sent - self.in_flight() < self.recovery_end;
+        let may_probe = self.timer.1 == 0 && !is_recovering;
+        self.timer.0 = now + if may_probe { probe } else { probe.max(self.srtt + RTO_MIN) };
     }
 
     /// Handles a transmission at the receiver. Returns the ACK that it sends at once, if any.
@@ -222,4 +232,6 @@ const INITIAL_WINDOW: f64 = 10.0;
 /// The segments that the default limit of a send buffer, 4 MiB, lets a lane have in flight.
 const WINDOW_MAX: f64 = 2_100.0;
 const DELAYED_ACK: f64 = 0.04;
+const RTO_MIN: f64 = 0.2;
+const BURST_SEGMENTS_MAX: u32 = 45;
 const QUICK_ACKS: u64 = 16;

@@ -104,6 +104,24 @@ impl Link {
         Self { there, back }
     }
 
+    /// Draws a steady link of an office, a campus or a city: 1 Mbit/s to 1 Gbit/s, an RTT of 0.2 to 15 ms, and a buffer
+    /// of 5 to 150 ms. Half of the links have random loss of up to 1 %.
+    #[must_use]
+    pub fn drawn_short(seed: u64) -> Self {
+        let mut draw = Draw::new(seed);
+        let bits_per_s = draw.scale(1e6, 1e9);
+        let back = Spec { delay_ns: draw.scale(0.1e6, 7.5e6) as u64, ..Spec::default() };
+        let buffer_bytes = bits_per_s / 8.0 * draw.scale(0.005, 0.15);
+        let probability = draw.scale(0.000_05, 0.01);
+        let there = Spec {
+            rate_bits_per_s: Some(bits_per_s as u64),
+            loss: if draw.index(2) == 0 { Loss::Random { probability } } else { Loss::default() },
+            buffer: Buffer::Bytes(buffer_bytes.max(SHORT_BUFFER_BYTES_MIN) as u64),
+            ..back.clone()
+        };
+        Self { there, back }
+    }
+
     /// Adds jitter to both directions: a new delay of up to `range_ns` for each `step_ns`.
     #[must_use]
     pub fn with_jitter(mut self, range_ns: f64, step_ns: f64) -> Self {
@@ -194,5 +212,7 @@ impl Draw {
 const PAYLOAD_SHARE: f64 = 1_448.0 / 1_500.0;
 const CELLULAR_SEED: u64 = 1;
 const BUFFER_BYTES_MIN: f64 = 48_000.0;
+/// The initial window of one connection.
+const SHORT_BUFFER_BYTES_MIN: f64 = 15_000.0;
 const JITTER_NS_MAX: f64 = 40e6;
 const LENGTH_NS: f64 = 60e9;

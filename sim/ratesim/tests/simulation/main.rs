@@ -1,6 +1,7 @@
 //! Tests the rate controller on simulated links. `DWCP_LINK_SEEDS` sets the number of drawn links, and `DWCP_LINK_TRACES`
 //! adds recorded ones.
 mod sharing;
+mod short;
 mod steady;
 mod varying;
 

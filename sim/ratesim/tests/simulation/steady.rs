@@ -31,25 +31,6 @@ fn any_link_is_filled_with_a_short_queue_and_few_retransmissions() {
     }
 }
 
-/// Unpaced lanes retransmit a fifth of their data or more on these links.
-#[test]
-fn short_links_lose_little_more_than_their_own_loss() {
-    for text in [
-        "rate=500mbit,delay=1ms",
-        "rate=50mbit,delay=1.5ms,loss=0.5%",
-        "rate=100mbit,delay=0.5ms,loss=0.2%x10",
-        "rate=1gbit,delay=0.5ms,buffer=200kib",
-    ] {
-        let link = link(text);
-        let totals = started(&link, FAIR, 0.0).run(8.0).remove(0);
-        let (used, resent) = (share(&totals, &link, 8.0), totals.resent_share());
-        assert!(
-            used > 0.9 && resent < link.there.loss.mean() + 0.03,
-            "{text}: {used}, {resent} retransmitted"
-        );
-    }
-}
-
 #[test]
 fn a_policer_is_not_flooded() {
     let link = link("rate=200mbit,delay=20ms,police=20mbit+1mib");

@@ -100,6 +100,10 @@ impl World {
                 }
                 if let Some((lanes, window_bytes)) = long {
                     engine.handle(now, Input::PathLanes { path, lanes, window_bytes });
+                } else if lane.0 % 3 == 0 {
+                    // A short path moves between one lane and trials of more.
+                    let lanes = Some(1 + (lane.0 % 4) as u16);
+                    engine.handle(now, Input::UnpacedLanes { path, lanes });
                 }
                 return;
             }

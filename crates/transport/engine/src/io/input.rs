@@ -54,6 +54,8 @@ pub enum Input<'a> {
     /// The lane count that fills a path, unless a job requests its own, and the estimated bandwidth-delay
     /// product.
     PathLanes { path: PathId, lanes: u16, window_bytes: u64 },
+    /// The path is not paced. This many of its lanes carry tasks, unless a job requests its own number; `None` means all.
+    UnpacedLanes { path: PathId, lanes: Option<u16> },
     /// The total rate of a path's lanes, if the path or a configured limit is known to cap it.
     PathRate { path: PathId, bytes_per_s: Option<u64>, rtt_ns: Time },
     /// The rate limit of each lane of a path, if the operator has configured a limit.

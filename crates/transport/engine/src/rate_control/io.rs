@@ -52,8 +52,10 @@ pub struct RateDecision {
     /// The estimate of the path's rate in bytes per second, once startup has found it. It is steadier than the pacing
     /// rate.
     pub capacity_bytes_per_s: Option<u64>,
-    /// The number of lanes that fills the path, or `None` to use the configured number.
+    /// The number of lanes that fills a paced path, or `None` if the path is not paced.
     pub lanes: Option<u16>,
+    /// The number of a short path's lanes that should carry data, or `None` for all of them.
+    pub unpaced_lanes: Option<u16>,
     /// The class of the path.
     pub mode: PathMode,
     /// The best congestion control for the lanes, if the choice is automatic.

@@ -23,6 +23,19 @@ struct Trial {
     intervals: u32,
 }
 
+/// When a trial starts, and how it is judged.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TrialRules {
+    /// Intervals for which the lanes must be the limit before a trial starts.
+    pub(super) limited_intervals: u32,
+    /// Intervals that new lanes get to grow from their initial ten segments.
+    pub(super) feedback_intervals: u32,
+    /// Intervals to wait after a failed trial.
+    pub(super) pause_intervals: u32,
+    /// The fraction of a proportional gain that a trial must achieve.
+    pub(super) gain_fraction: f64,
+}
+
 /// The measurements of one interval that lane scaling uses.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Interval {
@@ -33,6 +46,7 @@ pub(super) struct Interval {
     pub(super) most: u64,
     /// The factor by which a trial raises the lane count, in thousandths.
     pub(super) scaling_thousandths: u64,
+    pub(super) rules: TrialRules,
     /// The delivery rate, in bytes per second.
     pub(super) delivered: f64,
     /// The delivery rate is below the pacing rate, and no queue explains it.
@@ -50,6 +64,11 @@ impl Scaling {
 
     pub(super) fn lanes(&self) -> u64 {
         self.lanes
+    }
+
+    /// Whether the next interval is the last one of the pause after a failed trial.
+    pub(super) fn is_pause_ending(&self) -> bool {
+        self.pause == 1
     }
 
     /// Updates the lane count. Small changes are ignored, because a new lane has no congestion window yet and a removed
@@ -70,7 +89,7 @@ impl Scaling {
         if let Some(trial) = &mut self.trial {
             trial.intervals += 1;
             // New lanes need time to grow their windows. If the sender is idle, waiting would show nothing more.
-            if trial.intervals < FEEDBACK_INTERVALS && !interval.is_idle {
+            if trial.intervals < interval.rules.feedback_intervals && !interval.is_idle {
                 return;
             }
             let is_small = (self.lanes as f64) < trial.from as f64 * TRIAL_FACTOR_MIN;
@@ -80,14 +99,14 @@ impl Scaling {
                 return;
             }
             if interval.delivered < trial.before * interval.required_gain(trial.from, self.lanes) {
-                (self.lanes, self.pause) = (trial.from, PAUSE_INTERVALS);
+                (self.lanes, self.pause) = (trial.from, interval.rules.pause_intervals);
             }
             (self.trial, self.lane_limited_intervals) = (None, 0);
             return;
         }
         if is_short || interval.is_crowded || interval.is_idle && 3 * interval.wanted <= 2 * self.lanes {
             self.lanes = interval.wanted;
-        } else if self.lane_limited_intervals >= LANE_LIMITED_INTERVALS
+        } else if self.lane_limited_intervals >= interval.rules.limited_intervals
             && self.pause == 0
             && more > self.lanes
         {
@@ -103,7 +122,7 @@ impl Interval {
     fn required_gain(&self, from: u64, lanes: u64) -> f64 {
         let wanted = (self.scaling_thousandths as f64 / 1000.0).max(TRIAL_FACTOR_MIN);
         let more = if lanes < self.most { wanted } else { wanted.min(lanes as f64 / from as f64) };
-        1.0 + (more - 1.0) * REQUIRED_GAIN_FRACTION
+        1.0 + (more - 1.0) * self.rules.gain_fraction
     }
 }
 
@@ -150,6 +169,7 @@ impl PathFacts {
             least,
             most: self.config.lanes_max.into(),
             scaling_thousandths: self.config.scaling_thousandths.into(),
+            rules: PACED_RULES,
             delivered: self.delivered,
             is_lane_limited,
             is_crowded: self.stage == Stage::Full && 3 * useful <= 2 * lanes,
@@ -205,18 +225,13 @@ const LANE_RATE_BYTES_PER_S: f64 = 290_000.0;
 const SLOW_PATH_LANES_MIN: u64 = 2;
 const SLICE: f64 = dwcp_abi::wire::SLICE_BYTES as f64;
 const SLICE_NS: Time = 200_000_000;
-/// Intervals for which the lanes must be the limit before a trial starts.
-const LANE_LIMITED_INTERVALS: u32 = 8;
-/// Intervals that new lanes get to grow from their initial ten segments.
-const FEEDBACK_INTERVALS: u32 = 12;
-/// The fraction of a proportional gain that a trial must achieve: 50 % more lanes must deliver 10 % more.
-const REQUIRED_GAIN_FRACTION: f64 = 0.2;
+/// On a paced path, 50 % more lanes must deliver 10 % more.
+const PACED_RULES: TrialRules =
+    TrialRules { limited_intervals: 8, feedback_intervals: 12, pause_intervals: 500, gain_fraction: 0.2 };
 /// The smallest increase of the lane count that is evaluated. For a smaller increase, the required gain lies within the
 /// path's normal variation, so trials would succeed by chance. Smaller steps accumulate up to this factor, and are kept
 /// or reverted together.
 const TRIAL_FACTOR_MIN: f64 = 1.25;
-/// Intervals to wait after a failed trial.
-const PAUSE_INTERVALS: u32 = 500;
 
 #[cfg(test)]
 mod tests {
@@ -227,6 +242,7 @@ mod tests {
         least: 1,
         most: 64,
         scaling_thousandths: 1500,
+        rules: PACED_RULES,
         delivered: 1e6,
         is_lane_limited: false,
         is_crowded: false,
@@ -254,7 +270,8 @@ mod tests {
         };
         (0..100).for_each(|_| scaling.step(&lane_limited_intervals(scaling.lanes(), 3.5e6)));
         assert_eq!(scaling.lanes(), 36, "the third step, from 36 to 54, gained nothing");
-        (0..PAUSE_INTERVALS / 2).for_each(|_| scaling.step(&lane_limited_intervals(scaling.lanes(), 3.5e6)));
+        (0..PACED_RULES.pause_intervals / 2)
+            .for_each(|_| scaling.step(&lane_limited_intervals(scaling.lanes(), 3.5e6)));
         assert_eq!(scaling.lanes(), 36, "a failed trial is not repeated soon");
     }
 

@@ -5,7 +5,7 @@
 //! retransmit a tenth of their data or more. A common limit, which keeps a short queue at the bottleneck, avoids that.
 //!
 //! [`io`] defines the inputs and outputs, and [`startup`] and [`steady_state`] are the two phases. [`lane_scaling`]
-//! chooses the number of lanes, and [`lane_congestion`] their algorithm.
+//! chooses the number of lanes, and [`lane_congestion`] their algorithm. A [`short_path`] is not paced.
 mod base_rtt;
 mod cross_traffic;
 mod delivery;
@@ -19,6 +19,7 @@ mod margin;
 mod max_filter;
 mod reading;
 mod send_history;
+mod short_path;
 mod startup;
 mod steady_state;
 
@@ -30,6 +31,7 @@ pub use lane_congestion::{CongestionChange, LaneCongestion, lanes_in_use, spare_
 use lane_scaling::{PathFacts, Scaling, Stage};
 use reading::Reading;
 use send_history::SendHistory;
+use short_path::ShortPath;
 use startup::Startup;
 use steady_state::SteadyState;
 
@@ -42,6 +44,7 @@ pub struct RateController {
     transitions: u64,
     phase: Phase,
     scaling: Scaling,
+    short_path: ShortPath,
     congestion: Congestion,
     history: SendHistory,
     /// Delivery rate of the last sample, in bytes per second.
@@ -72,6 +75,7 @@ impl Default for RateController {
             transitions: 0,
             phase: Phase::Starting(Startup::default()),
             scaling: Scaling::new(PathConfig::default().lanes_min.into()),
+            short_path: ShortPath::default(),
             congestion: Congestion::Bbr,
             history: SendHistory::default(),
             latest: 0.0,
@@ -88,9 +92,9 @@ impl RateController {
     /// The desired sample interval in nanoseconds.
     #[must_use]
     pub fn interval_ns(&self) -> Time {
-        let is_idle = self.latest == 0.0 && !self.history.is_empty();
+        let is_idle = self.latest == 0.0 && self.backlogged_intervals == 0 && !self.history.is_empty();
         let interval_ns = match (self.mode, &self.phase) {
-            // A path that is known to be short is not paced, so its samples only need to notice loss.
+            // A path that is known to be short is not paced, so its samples only choose the number of lanes.
             (PathMode::Datacenter, _) if is_idle => INTERVAL_MAX_NS,
             (PathMode::Datacenter, _) if self.rtt_min_ns > 0 => UNPACED_INTERVAL_NS,
             (_, Phase::Starting(_)) => self.rtt_min_ns,
@@ -160,6 +164,9 @@ impl RateController {
         let uses_rate = sample.sent_bytes as f64 * 1e9 / sample.interval_ns as f64 >= allowed * USED;
         let queue_delay_ns = self.step(sample, lost_bytes, loss);
         self.choose_congestion(sample);
+        if self.mode == PathMode::Datacenter {
+            return self.short_path.step(arrived, self.peak(), loss, &self.config, self.fairness);
+        }
         // Lanes probe and pause at different times, and ACKs arrive in bursts, so one interval is unreliable.
         let facts = self.facts((arrived + before) / 2.0, queue_delay_ns, uses_rate);
         self.scaling.step(&facts.interval(self.scaling.lanes()));
@@ -213,6 +220,7 @@ impl RateController {
             rate_bytes_per_s: rate.map(|rate| rate as u64),
             capacity_bytes_per_s: capacity.map(|rate| rate as u64),
             lanes: (self.mode == PathMode::Internet).then(|| self.scaling.lanes() as u16),
+            unpaced_lanes: self.chooses_unpaced_lanes().then(|| self.short_path.lanes()),
             mode: self.mode,
             congestion: self.congestion,
         }
@@ -233,6 +241,12 @@ impl RateController {
     #[must_use]
     pub fn transitions(&self) -> u64 {
         self.transitions
+    }
+
+    /// The configured lanes remain if the operator has fixed their number, or has turned pacing off on a long path.
+    fn chooses_unpaced_lanes(&self) -> bool {
+        let is_short = (1..=INTERNET_ABOVE_NS).contains(&self.rtt_min_ns);
+        self.mode == PathMode::Datacenter && is_short && self.config.lanes_min < self.config.lanes_max
     }
 
     /// The highest recent delivery rate, in bytes per second.
@@ -272,17 +286,10 @@ impl RateController {
     }
 
     fn choose_mode(&mut self) {
-        // A busy path with loss benefits from pacing, however short it is.
-        let has_losses = self.loss > PACED_ABOVE_LOSS && self.peak() > BUSY_BYTES_PER_S;
-        let is_short = self.rtt_min_ns < DATACENTER_BELOW_NS;
         let mode = match (self.config.mode, self.mode) {
             (Some(wanted), _) => wanted,
-            (None, PathMode::Datacenter) if self.rtt_min_ns > INTERNET_ABOVE_NS || has_losses => {
-                PathMode::Internet
-            }
-            (None, PathMode::Internet) if is_short && self.clean_intervals >= UNPACED_AFTER_INTERVALS => {
-                PathMode::Datacenter
-            }
+            (None, PathMode::Datacenter) if self.rtt_min_ns > INTERNET_ABOVE_NS => PathMode::Internet,
+            (None, PathMode::Internet) if self.rtt_min_ns < DATACENTER_BELOW_NS => PathMode::Datacenter,
             (None, mode) => mode,
         };
         if mode != self.mode {
@@ -298,13 +305,16 @@ impl RateController {
         let is_idle = sample.demand == Demand::AppLimited;
         let is_clean = !is_idle && sample.resent_bytes == 0;
         self.clean_intervals = if is_clean { self.clean_intervals.saturating_add(1) } else { 0 };
-        // CUBIC is used only after startup and without loss, because only then is the pacing rate its sole limit.
-        let is_found = self.mode == PathMode::Datacenter || matches!(self.phase, Phase::Steady(_));
+        // CUBIC fills any buffer, so it needs the pacing rate that startup finds. Within a rack, the hosts are the limit.
+        let is_bounded = match self.mode {
+            PathMode::Datacenter => self.rtt_min_ns < RACK_BELOW_NS,
+            PathMode::Internet => matches!(self.phase, Phase::Steady(_)),
+        };
         // Linux resets the window of an idle lane to its initial size, except with BBR (`tcp_slow_start_after_idle`).
         let is_pausing = is_idle && self.mode == PathMode::Internet;
-        if self.loss > LOSSY || is_pausing {
+        if self.loss > LOSSY || is_pausing || !is_bounded {
             self.congestion = Congestion::Bbr;
-        } else if is_found && self.clean_intervals >= CLEAN_INTERVALS {
+        } else if self.clean_intervals >= CLEAN_INTERVALS {
             self.congestion = Congestion::Cubic;
         }
     }
@@ -313,6 +323,7 @@ impl RateController {
 /// The mode has hysteresis between these two RTTs.
 const INTERNET_ABOVE_NS: Time = 6_000_000;
 const DATACENTER_BELOW_NS: Time = 4_000_000;
+const RACK_BELOW_NS: Time = 100_000;
 const INTERVAL_MIN_NS: Time = 40_000_000;
 const UNPACED_INTERVAL_NS: Time = 50_000_000;
 const INTERVAL_MAX_NS: Time = 500_000_000;
@@ -321,15 +332,8 @@ const BACKLOGGED_INTERVALS: u32 = 3;
 /// Lanes that send less than this fraction of the pacing rate are limited by something else.
 const USED: f64 = 0.85;
 const LOSS_WEIGHT: f64 = 0.1;
-/// On a slower path, a few retransmissions would look like steady loss.
-const BUSY_BYTES_PER_S: f64 = 262_144.0;
 /// The retransmission ratio from which congestion windows stay so small that more lanes help.
 const LOSSY: f64 = 0.0005;
-/// Loss ratio above which a short path is paced. A single burst must not be enough, because the switch is slow to
-/// reverse.
-const PACED_ABOVE_LOSS: f64 = 0.01;
-/// A short path is left to its lanes again after this many intervals without retransmissions: about 30 s.
-const UNPACED_AFTER_INTERVALS: u32 = 750;
 /// Intervals without retransmissions after which a path counts as loss-free.
 const CLEAN_INTERVALS: u32 = 8;
 /// Delay that schedulers and wireless links add even if we cause no queue.

@@ -93,6 +93,7 @@ impl Engine {
                 send.set_lane_limits(cx, initial_streams, max_streams);
             }
             Input::PathLanes { path, lanes, window_bytes } => send.path_lanes(cx, path, lanes, window_bytes),
+            Input::UnpacedLanes { path, lanes } => send.unpaced_lanes(cx, path, lanes),
             Input::PathRate { path, bytes_per_s, rtt_ns } => send.path_rate(cx, path, bytes_per_s, rtt_ns),
             Input::LaneRate { path, bytes_per_s } => {
                 cx.peers.path_mut(path).pacing_delay.set_rate(bytes_per_s, cx.now)

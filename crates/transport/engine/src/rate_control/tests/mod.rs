@@ -1,5 +1,6 @@
 //! Tests the rate controller's modes and lane counts with samples of a path that has no queue. `sim/ratesim` tests it on
 //! simulated links.
+mod short_path;
 mod very_long_path;
 
 use super::*;
@@ -40,17 +41,6 @@ fn short_paths_are_unpaced_with_hysteresis() {
         assert_eq!(mode_after(&mut control, 1_000, &sample(100_000_000, rtt_ms)), mode, "{rtt_ms} ms");
     }
     assert_eq!((control.transitions(), control.decision().rate_bytes_per_s), (2, None));
-}
-
-#[test]
-fn a_short_path_is_paced_while_it_loses_data() {
-    let lossy = |bytes_per_s: u64| PathSample { resent_bytes: bytes_per_s / 200, ..sample(bytes_per_s, 1) };
-    let mut control = RateController::default();
-    assert_eq!(mode_after(&mut control, 100, &lossy(100_000)), PathMode::Datacenter, "too slow to tell");
-    assert_eq!(mode_after(&mut control, 5, &lossy(100_000_000)), PathMode::Internet);
-    assert_eq!(mode_after(&mut control, 500, &sample(100_000_000, 1)), PathMode::Internet);
-    assert_eq!(mode_after(&mut control, 500, &sample(100_000_000, 1)), PathMode::Datacenter);
-    assert_eq!(control.transitions(), 2);
 }
 
 #[test]

@@ -70,11 +70,11 @@ impl Context {
         }
     }
 
-    /// Whether the rate limit to a peer supports fewer lanes than there are workers. Each job is then sent by its home
+    /// Whether the paths to a peer support fewer lanes than there are workers. Each job is then sent by its home
     /// worker alone.
     pub(crate) fn sends_at_home(&self, peer: PeerId) -> bool {
         let paths = self.peers.get(peer).into_iter().flat_map(Peer::current_paths);
-        let useful_lanes = paths.map(|path| path.useful_lanes.unwrap_or(u16::MAX)).max();
-        useful_lanes.is_some_and(|lanes| lanes < self.config.workers)
+        let mut paths = paths.peekable();
+        paths.peek().is_some() && paths.all(|path| path.needs_one_worker(self.config.workers))
     }
 }

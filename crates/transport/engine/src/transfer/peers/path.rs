@@ -15,6 +15,8 @@ pub(crate) struct Path {
     pub(crate) target_lanes: Option<u16>,
     /// The lane count that the rate limit of a short path can keep busy, or `None` without a limit.
     pub(crate) useful_lanes: Option<u16>,
+    /// The lane count that rate control has chosen for a short path.
+    pub(crate) unpaced_lanes: Option<u16>,
     /// How long the rate limit can delay a task.
     pub(crate) pacing_delay: PacingDelay,
     /// The bandwidth-delay product in bytes, or 0 if unknown.
@@ -39,6 +41,7 @@ impl Path {
             usage: PathUse { role, ..PathUse::default() },
             target_lanes: None,
             useful_lanes: None,
+            unpaced_lanes: None,
             pacing_delay: PacingDelay::default(),
             window: 0,
             facts: PathFacts::default(),
@@ -52,6 +55,18 @@ impl Path {
 
     pub(crate) fn is_in_use(&self) -> bool {
         self.lanes > 0 && self.usage.role != PathRole::Held
+    }
+
+    /// The number of lanes that should carry tasks, or `None` for all.
+    pub(crate) fn active_lanes(&self) -> Option<u16> {
+        self.target_lanes.or(self.useful_lanes.into_iter().chain(self.unpaced_lanes).min())
+    }
+
+    /// Whether the path has too few active lanes for each of `workers` workers to send.
+    pub(crate) fn needs_one_worker(&self, workers: u16) -> bool {
+        // Only a single unpaced lane counts, because a trial of two must show whether more workers help.
+        let single = self.unpaced_lanes.filter(|&lanes| lanes == 1);
+        single.or(self.useful_lanes).is_some_and(|lanes| lanes < workers)
     }
 
     /// Feeds an acknowledged task to the window that limits a path of unknown rate.

@@ -9,7 +9,7 @@ use super::job::SendJob;
 use crate::invariant::Invariant as _;
 use crate::io::{JobKey, LaneId, PathId, PeerId};
 use crate::transfer::context::Context;
-use crate::transfer::peers::Peer;
+use crate::transfer::peers::{Path, Peer};
 
 impl SendSide {
     /// Applies the rate controller's lane count and bandwidth-delay product.
@@ -17,6 +17,7 @@ impl SendSide {
         let peer = path.peer;
         let state = cx.peers.path_mut(path);
         state.window = window_bytes;
+        let was_unpaced = state.unpaced_lanes.take().is_some();
         let previous = state.target_lanes.replace(lanes);
         if previous == Some(lanes) {
             return;
@@ -26,6 +27,24 @@ impl SendSide {
         }
         self.update_standby_lanes(cx, peer);
         self.want_lanes_to(cx, peer);
+        if was_unpaced {
+            self.announce_all_work(cx, peer);
+        }
+        self.pump(cx, peer);
+    }
+
+    /// Applies the lane count of a path that is not paced, or is no longer paced.
+    pub(crate) fn unpaced_lanes(&mut self, cx: &mut Context, path: PathId, lanes: Option<u16>) {
+        let peer = path.peer;
+        let state = cx.peers.path_mut(path);
+        state.window = 0;
+        let was_paced = state.target_lanes.take().is_some();
+        if core::mem::replace(&mut state.unpaced_lanes, lanes) == lanes && !was_paced {
+            return;
+        }
+        self.update_standby_lanes(cx, peer);
+        // Work that stayed on its home worker may now go to other workers' lanes.
+        self.announce_all_work(cx, peer);
         self.pump(cx, peer);
     }
 
@@ -77,8 +96,7 @@ impl SendSide {
         let short =
             paths.iter().filter(|path| path.is_in_use() && path.target_lanes.is_none()).count() as u16;
         let unpaced = if short > 1 { cx.config.initial_streams.div_ceil(short) } else { u16::MAX };
-        let target_lanes =
-            cx.peers.path(path).and_then(|path| path.target_lanes.or(path.useful_lanes)).unwrap_or(unpaced);
+        let target_lanes = cx.peers.path(path).and_then(Path::active_lanes).unwrap_or(unpaced);
         let sent = self.jobs.iter().map(|(job, send)| (job.peer, send.streams));
         let delegated = self.delegated.iter().map(|(job, delegated)| (job.peer, delegated.streams));
         let of_peer = sent.chain(delegated).filter(|&(of, _)| of == peer);
