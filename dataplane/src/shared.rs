@@ -23,6 +23,7 @@ use dwcp_compression::VersionRules;
 use dwcp_engine::{JobKey, LaneId, Owner, PathId, PeerId, WorkerMessage};
 use dwcp_sys::proactor::Waker;
 
+use crate::bpf::PathMaps;
 use crate::connector::LaneReady;
 use crate::files::clock_guard::SteadyClock;
 use crate::files::current_file::CurrentFiles;
@@ -95,6 +96,8 @@ pub struct SharedState {
     pub tunnels: OnceLock<Tunnels>,
     /// The rate controller of each path.
     pacing: Mutex<Paths>,
+    /// The maps of the eBPF programs, if they can enforce those rates.
+    path_maps: Mutex<Option<Arc<PathMaps>>>,
     /// Whether lanes go over RDMA.
     pub rdma: Arc<Rdma>,
     /// Addresses at which peers were dialled or from which they connected.
@@ -196,6 +199,7 @@ impl SharedState {
             paths: Arc::default(),
             tunnels: OnceLock::new(),
             pacing: Mutex::new(Paths::default()),
+            path_maps: Mutex::default(),
             rdma: Arc::default(),
             known: Mutex::new(BTreeSet::new()),
             serials: AtomicU64::new(0),
@@ -245,6 +249,15 @@ impl SharedState {
     /// Locks the rate controllers.
     pub fn pacing(&self) -> MutexGuard<'_, Paths> {
         self.pacing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The maps through which the eBPF programs enforce the rates of paths, if they can.
+    pub(crate) fn path_maps(&self) -> Option<Arc<PathMaps>> {
+        self.path_maps.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_path_maps(&self, maps: Option<Arc<PathMaps>>) {
+        *self.path_maps.lock().unwrap_or_else(PoisonError::into_inner) = maps;
     }
 
     /// The configured limits of a path.

@@ -20,6 +20,7 @@ use dwcp_ebpf::{
 };
 
 use crate::maps::{self, Kernel};
+use crate::path_rates;
 
 /// Counts incoming packets.
 #[classifier]
@@ -37,10 +38,11 @@ fn dwcp_egress(context: TcContext) -> i32 {
         // SAFETY: the context pointer is the program's argument; the verifier allows this field to be written.
         unsafe { (*context.skb.skb).priority = policy.priority as u32 };
     }
-    if uses & USES_DEPARTURE == 0 || policy.peer_bytes_per_s == 0 {
+    if reading.kind != Kind::Segment {
         return TC_ACT_UNSPEC;
     }
-    if reading.kind != Kind::Segment {
+    path_rates::enforce(&context, &reading.segment, verdict);
+    if uses & USES_DEPARTURE == 0 || policy.peer_bytes_per_s == 0 {
         return TC_ACT_UNSPEC;
     }
     schedule(&context, &reading.segment, verdict, policy)

@@ -1,6 +1,7 @@
 //! Earliest departure time (EDT) scheduling for an aggregate (the traffic of one class to one remote address), as in
 //! Carousel (Saeed et al., SIGCOMM 2017) and Cilium's bandwidth manager (bpf/lib/edt.h). Called per packet by the
 //! egress program.
+use core::ops::Range;
 
 /// The scheduling decision for a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +40,26 @@ pub fn departure(now_ns: u64, wanted_ns: u64, clock_ns: u64, length: u32, bytes_
     if at_ns == wanted_ns { Departure::Now { next_ns } } else { Departure::Wait { at_ns, next_ns } }
 }
 
+/// Reserves the time in which a path or an uplink sends `payload` bytes. Unlike [`departure`], it ignores the packet's
+/// own stamp, because one slow lane would otherwise hold up the others. The rate must not be zero.
+#[inline(always)]
+#[must_use]
+pub fn reserve(now_ns: u64, clock_ns: u64, payload: u32, bytes_per_s: u64) -> Range<u64> {
+    let start = clock_ns.max(now_ns).min(now_ns + LANE_DELAY_MAX_NS);
+    start..start + u64::from(payload) * NS_PER_S / bytes_per_s.max(1)
+}
+
+/// The TCP payload of a frame with the usual headers: Ethernet, IPv4, and TCP with time stamps. Sockets count the same.
+#[inline(always)]
+#[must_use]
+pub const fn payload_bytes(frame_bytes: u32) -> u32 {
+    frame_bytes.saturating_sub(14 + 20 + 32)
+}
+
+/// Packets of lanes with no more payload than this never wait.
+pub const SMALL_PAYLOAD_BYTES: u32 = 256;
+/// A lane's packet is never dropped, and waits at most this long, so that other traffic cannot make the lane time out.
+const LANE_DELAY_MAX_NS: u64 = NS_PER_S / 2;
 /// Packets that would wait longer are dropped, because their sender ignores backpressure. The value is Cilium's.
 pub const HORIZON_NS: u64 = 2 * NS_PER_S;
 const NS_PER_S: u64 = 1_000_000_000;
@@ -72,6 +93,13 @@ mod tests {
     fn idle_aggregate_accumulates_no_credit() {
         let idle = departure(9_000_000_000, 0, 1_000, 1500, 1_500_000);
         assert_eq!(idle, Departure::Now { next_ns: 9_001_000_000 });
+    }
+
+    #[test]
+    fn a_reservation_follows_the_last_one_but_waits_for_a_limited_time() {
+        assert_eq!(reserve(5_000, 0, 100, NS_PER_S), 5_000..5_100);
+        assert_eq!(reserve(5_000, 5_100, 100, NS_PER_S), 5_100..5_200);
+        assert_eq!(reserve(5_000, 60 * NS_PER_S, 100, NS_PER_S).start, 5_000 + LANE_DELAY_MAX_NS);
     }
 
     const WAIT_AT_6_000: Departure = Departure::Wait { at_ns: 6_000, next_ns: 6_001 };

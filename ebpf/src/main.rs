@@ -17,6 +17,8 @@ mod guard;
 #[cfg(target_arch = "bpf")]
 mod maps;
 #[cfg(target_arch = "bpf")]
+mod path_rates;
+#[cfg(target_arch = "bpf")]
 mod sockops;
 
 /// The licence declared to the kernel. None of the helpers used here requires a particular one.

@@ -10,8 +10,9 @@ use core::ptr;
 use dwcp_abi::bpf::{
     AggregateClock, COUNTERS_LENGTH, Class, ClassPolicy, Counter, DEPARTURES_LENGTH, DSCP_LENGTH,
     DepartureCounter, FLOWS_LENGTH_MAX, FQ_LENGTH, Flow, FlowKey, GuardDecision, GuardRules, KNOWN_LENGTH,
-    KNOWN_OVERFLOW_LENGTH_MAX, LOCAL_LENGTH, POLICY_LENGTH, PORTS_LENGTH, PolicyState, SELECTORS_LENGTH_MAX,
-    SOURCES_LENGTH, SavedPacingRate, departure_slot, fq_slot, known_slots, local_slots, port_position,
+    KNOWN_OVERFLOW_LENGTH_MAX, LOCAL_LENGTH, PATH_LANES_LENGTH_MAX, PATH_RATES_LENGTH_MAX, POLICY_LENGTH,
+    PORTS_LENGTH, PathRates, PolicyState, SELECTORS_LENGTH_MAX, SOURCES_LENGTH, SavedPacingRate,
+    departure_slot, fq_slot, known_slots, local_slots, port_position,
 };
 use dwcp_ebpf::class::Tables;
 
@@ -41,6 +42,10 @@ pub(crate) static DWCP_FLOWS: LruHashMap<FlowKey, Flow> = LruHashMap::with_max_e
 static DWCP_DEPARTURES: Array<[AggregateClock; 2]> = Array::with_max_entries(DEPARTURES_LENGTH, 0);
 #[map]
 pub(crate) static DWCP_DEPARTED: PerCpuArray<u64> = PerCpuArray::with_max_entries(DepartureCounter::COUNT, 0);
+#[map]
+pub(crate) static DWCP_LANES: HashMap<FlowKey, u64> = HashMap::with_max_entries(PATH_LANES_LENGTH_MAX, 0);
+#[map]
+pub(crate) static DWCP_PATHS: HashMap<u64, PathRates> = HashMap::with_max_entries(PATH_RATES_LENGTH_MAX, 0);
 #[map]
 static DWCP_FQ: Array<u32> = Array::with_max_entries(FQ_LENGTH, 0);
 #[map]

@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result};
 use crate::{
     Outcome, bench,
     build::Variant,
+    ebpf::{self, Built},
     shell,
     vm::{self, Clock, Files, Guest, image},
 };
@@ -40,6 +41,15 @@ fn start(profile: &str, words: &[String]) -> Result<Outcome> {
         println!("lab: skipped: {} of iproute2 are not installed", TOOLS.join(" and "));
         return Ok(Outcome::Skipped);
     };
+    let object =
+        match words.iter().any(|word| word == "--pacing").then(|| ebpf::build(profile)).transpose()? {
+            Some(Built::Object(object)) => Some(object),
+            Some(Built::Impossible(reason)) => {
+                println!("lab: skipped: {reason}");
+                return Ok(Outcome::Skipped);
+            }
+            None => None,
+        };
     let guest = Guest {
         is_tuned: false,
         kernel: crate::setup::vm_kernel::Series::Default,
@@ -54,6 +64,9 @@ fn start(profile: &str, words: &[String]) -> Result<Outcome> {
         let insert = image::foundation(kernel, &root)?;
         for name in PROGRAMS {
             install(&shell::target().join(profile).join(name), &root.join("lab").join(name), &root)?;
+        }
+        if let Some(object) = &object {
+            copy(object, &root.join("lab/dwcp-ebpf.o"))?;
         }
         for tool in &tools {
             install(tool, &root.join("lab").join(tool.file_name().context("tool")?), &root)?;

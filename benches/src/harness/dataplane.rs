@@ -36,6 +36,8 @@ pub(crate) struct PairOptions<'a> {
     pub(crate) backend: u8,
     /// The address at which the sender listens for a tunnel, and the target on the receiver's loopback.
     pub(crate) tunnel: Option<[&'a str; 2]>,
+    /// Further configuration of the sender.
+    pub(crate) sender_setup: &'a [Setup<'a>],
 }
 
 impl Default for PairOptions<'_> {
@@ -43,7 +45,7 @@ impl Default for PairOptions<'_> {
     fn default() -> Self {
         let lanes = setting("DWCP_BENCH_LANES", 0) as u16;
         let backend = setting("DWCP_BENCH_BACKEND", 0) as u8;
-        Self { workers: 1, lanes, transport: defaults(), backend, tunnel: None }
+        Self { workers: 1, lanes, transport: defaults(), backend, tunnel: None, sender_setup: &[] }
     }
 }
 

@@ -117,6 +117,11 @@ impl CpuTicks {
         })
     }
 
+    /// The idle time of all CPUs since `earlier`. The kernel reports it in hundredths of a second (`USER_HZ`).
+    pub(crate) fn idle_s_since(&self, earlier: &Self) -> f64 {
+        self.idle.saturating_sub(earlier.idle) as f64 / 100.0
+    }
+
     /// The share of the time since `earlier` in which the CPUs were not idle.
     pub(crate) fn busy_since(&self, earlier: &Self) -> f64 {
         1.0 - self.idle.saturating_sub(earlier.idle) as f64

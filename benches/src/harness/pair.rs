@@ -63,7 +63,12 @@ impl Pair {
         });
         let any_port = TunnelAllow { peer: b"", host: b"127.0.0.1", port_first: 1, port_last: u16::MAX };
         let permission = options.tunnel.map(|_| Setup::TunnelAllow(any_port));
-        sender.configure(options.transport, &receiver, address, listener.as_slice())?;
+        sender.configure(
+            options.transport,
+            &receiver,
+            address,
+            &[listener.as_slice(), options.sender_setup].concat(),
+        )?;
         receiver.configure(options.transport, &sender, "", permission.as_slice())?;
         sender.await_config()?;
         receiver.await_config()?;
@@ -93,6 +98,11 @@ impl Pair {
         let pids = [self.sender.pid(), self.receiver.pid()];
         let cpu = || pids.into_iter().map(process_cpu).sum();
         Cost::of(cpu, || self.begin(source).and_then(|()| self.sender.await_end(self.last_job)))
+    }
+
+    /// Reads a counter of the sender and of the receiver.
+    pub(crate) fn node_counters(&self, counter: NodeCounter) -> Result<[u64; 2]> {
+        Ok([self.sender.node_counter(counter)?, self.receiver.node_counter(counter)?])
     }
 
     /// Starts a transfer without waiting.

@@ -1,6 +1,7 @@
 //! `dwcp path PEER`: measurements of the network paths to a peer, their forecast and their bottleneck.
 use dwcp_api::{
-    LatencyQuery, LatencyReport, PathLimit, PathMode, PeerPath, PeerState, PeerStats, SenderLimit, Status,
+    LatencyQuery, LatencyReport, PacingMethod, PathLimit, PathMode, PeerPath, PeerState, PeerStats,
+    SenderLimit, Status,
 };
 
 use crate::context::Context;
@@ -91,12 +92,19 @@ fn render(peer: &PeerStats) -> String {
         PathMode::Datacenter => "datacenter: each lane by the kernel's congestion control",
         PathMode::Internet => "internet: all lanes paced together",
     };
+    let pacing = match path.pacing {
+        Some(PacingMethod::Ebpf) => "eBPF, over all lanes",
+        None if path.ceiling_bytes_per_s.or(path.configured_bytes_per_s).is_none() => "none",
+        // An older node names no method, and has only this one.
+        Some(PacingMethod::Sockets) | None => "sockets, each lane at its share",
+    };
     let queue_us = path.rtt_us.saturating_sub(path.rtt_min_us);
     let rate = |rate: Option<u64>| rate.map_or_else(|| "none".to_owned(), units::rate);
     let (ceiling, configured) = (rate(path.ceiling_bytes_per_s), rate(path.configured_bytes_per_s));
     let congestion = path.congestion.as_deref().unwrap_or("unknown");
     text.push_str(&format!(
         "mode      {mode}\n\
+         pacing    {pacing}\n\
          control   {}\n\
          rtt       {:.1} ms at least, {:.1} ms of queue\n\
          resent    {:.2} %\n\

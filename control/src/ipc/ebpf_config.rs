@@ -47,6 +47,7 @@ fn own_ports(config: &Config) -> impl Iterator<Item = (bpf::Class, u16)> {
 fn kernel(config: &Config) -> Ebpf<'_> {
     Ebpf {
         enabled: config.ebpf.enabled,
+        pacing: config.ebpf.pacing,
         cgroup: config.ebpf.cgroup.as_os_str().as_bytes(),
         guard: match config.guard.mode {
             dwcp_config::GuardMode::Off => GuardMode::Off,

@@ -1,6 +1,6 @@
 //! Converts the dataplane's path reports to API values and node events. Used by [`crate::peers`].
 use dwcp_abi::ipc::{PathDecision, PathLimit as Measured, PathStats};
-use dwcp_api::{PathLimit, SenderLimit};
+use dwcp_api::{PacingMethod, PathLimit, SenderLimit};
 
 /// Converts a bottleneck to the API type.
 pub(crate) fn limit(limit: Measured) -> PathLimit {
@@ -37,6 +37,14 @@ pub(crate) fn limits(path: &PathStats<'_>) -> (PathLimit, Option<SenderLimit>) {
         other => return (limit(other), None),
     };
     (if path.internet { PathLimit::Demand } else { PathLimit::Short }, Some(sender_limit))
+}
+
+/// What enforces the path's rate, if it has one.
+pub(crate) fn pacing_method(path: &PathStats<'_>) -> Option<PacingMethod> {
+    if path.is_paced_by_ebpf {
+        return Some(PacingMethod::Ebpf);
+    }
+    (path.internet || path.configured_bytes_per_s > 0).then_some(PacingMethod::Sockets)
 }
 
 /// The last rate control decision reported for a peer. A path starts in datacenter mode with BBR.

@@ -175,6 +175,7 @@ fn report(limit: PathLimit, now: Now) -> PeerPath {
         ceiling_bytes_per_s: None,
         configured_bytes_per_s: None,
         congestion: None,
+        pacing: None,
         busy_lanes: 8,
         mode_transitions: 0,
         measured_at: Timestamp::from_unix_ms(now.unix_ms),

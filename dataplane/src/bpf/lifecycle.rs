@@ -2,13 +2,14 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::bpf::{Class, Direction, GuardDecision};
 use dwcp_abi::shm::{FlowRecord, NodeCounter, NodeStats, ProgramFlag};
 use dwcp_sys::ipc::NodeRegion;
 
-use super::{Interfaces, Loading, Options, PinLocation, Policy, Programs, Report, Unavailable};
+use super::{Interfaces, Loading, Options, PathMaps, PinLocation, Policy, Programs, Report, Unavailable};
 use crate::network::rdma::NO_CONFIG;
 
 /// Manages the eBPF programs.
@@ -142,6 +143,11 @@ impl Kernel {
     fn text(&self) -> String {
         let interfaces: Vec<&str> = self.programs.iter().flat_map(Programs::interfaces).collect();
         format!("ebpf classifier\ton\tcount on {}\n", interfaces.join(", "))
+    }
+
+    /// The maps for the rates of paths, if the programs can enforce them.
+    pub(crate) fn path_maps(&self) -> Option<Arc<PathMaps>> {
+        self.programs.as_ref()?.path_maps()
     }
 
     /// Sets the peers' addresses.

@@ -1,9 +1,12 @@
 //! Loads the eBPF programs, attaches them to interfaces, writes the policy, and reads counters and flows. A helper
-//! thread loads them ([`Loading`]). The main thread does the rest, at most a few times a second; workers are not
-//! involved. If capabilities, the object file or kernel support are missing, [`Unavailable`] gives a one-line reason
+//! thread loads them ([`Loading`]). The main thread does the rest, at most a few times a second, except that
+//! workers write the rates of their paths ([`EnforcedPath`]).
+//!
+//! If capabilities, the object file or kernel support are missing, [`Unavailable`] gives a one-line reason
 //! and the rest of the dataplane works.
 mod attach;
 mod cgroup;
+mod enforced_path;
 mod flows;
 mod guard;
 mod interfaces;
@@ -11,6 +14,7 @@ mod lifecycle;
 mod loader;
 mod log;
 mod order;
+mod path_maps;
 mod pins;
 mod policy;
 mod programs;
@@ -24,12 +28,14 @@ use std::io;
 use std::path::PathBuf;
 
 use dwcp_abi::bpf::{Class, Counter, Direction};
+pub use enforced_path::{EnforcedPath, flow_key};
 pub use flows::FlowReading;
 pub use guard::tick_ns;
 #[cfg(test)]
 pub(crate) use lifecycle::LOADING;
 pub(crate) use lifecycle::{Kernel, is_loading};
 pub use loader::Loading;
+pub use path_maps::PathMaps;
 pub use policy::{GuardMode, GuardPolicy, Policy, Selector};
 pub use programs::Programs;
 pub use status::Report;

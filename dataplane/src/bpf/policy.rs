@@ -13,6 +13,8 @@ use dwcp_abi::ipc;
 pub struct Policy {
     /// The eBPF programs are disabled.
     pub is_off: bool,
+    /// The egress program enforces the rates of paths and the limits of uplinks.
+    pub paces_paths: bool,
     /// Indexed by class number. The entry of [`Class::Other`] applies to unclassified traffic.
     pub classes: [ClassPolicy; Class::COUNT],
     /// Selectors for each class, in addition to the node's listening ports.
@@ -46,6 +48,7 @@ impl Policy {
     /// Handles the first eBPF message of a configuration.
     pub fn begin(&mut self, message: &ipc::Ebpf<'_>) {
         self.is_off = !message.enabled;
+        self.paces_paths = message.pacing;
         self.cgroup = (!message.cgroup.is_empty()).then(|| path(message.cgroup));
         self.guard = GuardPolicy {
             mode: match message.guard {

@@ -1,6 +1,7 @@
 //! The loaded eBPF programs with their attachments, maps and log. Dropping them detaches everything that is not pinned.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Instant;
 
 use aya::{
@@ -16,7 +17,7 @@ use dwcp_abi::bpf::{
 };
 
 use super::{
-    CoreCounters, FlowReading, GuardMode, GuardPolicy, Options, Policy, Snapshot, Unavailable,
+    CoreCounters, FlowReading, GuardMode, GuardPolicy, Options, PathMaps, Policy, Snapshot, Unavailable,
     attach::{Hook, Interfaces, remove_filters},
     flows, guard,
     interfaces::Host,
@@ -49,6 +50,7 @@ pub struct Programs {
     rules: GuardRules,
     arrays: Arrays,
     fq: BTreeSet<u32>,
+    path_maps: Option<Arc<PathMaps>>,
     meter: flows::Meter,
     warnings: Vec<String>,
 }
@@ -85,6 +87,7 @@ impl Programs {
             }
         };
         let mut programs = Self {
+            path_maps: PathMaps::take(&mut ebpf).map(Arc::new),
             ebpf,
             logger,
             interfaces: Interfaces::new(options.by_filters),
@@ -250,6 +253,12 @@ impl Programs {
         self.totals(DEPARTURE_COUNTS_MAP)
     }
 
+    /// The maps for the rates of paths, if the policy wants them enforced and an interface has `fq`.
+    #[must_use]
+    pub fn path_maps(&self) -> Option<Arc<PathMaps>> {
+        self.path_maps.clone().filter(|_| self.policy.paces_paths && !self.fq.is_empty())
+    }
+
     /// Whether the socket program is attached.
     #[must_use]
     pub fn paces(&self) -> bool {
@@ -265,7 +274,8 @@ impl Programs {
     /// Lists programs, maps, attachments and problems.
     #[must_use]
     pub fn report(&self) -> Report {
-        let uses_departure = self.switch().is_ok_and(|[uses, _]| uses & USES_DEPARTURE != 0);
+        let uses_departure =
+            self.path_maps().is_some() || self.switch().is_ok_and(|[uses, _]| uses & USES_DEPARTURE != 0);
         Report::of(&State {
             ebpf: &self.ebpf,
             interfaces: &self.interfaces,

@@ -372,6 +372,7 @@ impl Server {
         }
         self.status.kernel.set_peer_addresses(running.node.known_addresses());
         self.status.kernel.publish(&mut stats, &running.link.node, monotonic_ns());
+        running.node.set_path_maps(self.status.kernel.path_maps());
         running.link.node.stalls_writer().publish(&running.node.stalls.poll(Instant::now()));
         running.link.node.stats_writer().publish(&stats);
         Ok(())

@@ -12,10 +12,14 @@ use super::flow::FlowId;
 pub struct PacingDecision {
     /// The rates of the path's flows.
     pub(super) flows: Vec<FlowRates>,
+    /// The controller's rate for all lanes, once startup has ended.
+    pub steady_bytes_per_s: Option<u64>,
     /// The controller's rate, divided equally among the busy lanes. It applies to the stripe lanes of tunnels.
     pub stripe_bytes_per_s: Option<u64>,
     /// The target number of lanes; `None` means as configured.
     pub lanes: Option<u16>,
+    /// The number of lanes that should carry data on a short path; `None` means all.
+    pub unpaced_lanes: Option<u16>,
     /// The congestion control algorithm for the path.
     pub congestion: Congestion,
     /// Whether the RTT is longer than on a LAN.
@@ -181,6 +185,8 @@ impl PathStatus {
             resent_millionths: self.evidence.resent_millionths,
             delivered_bytes_per_s: self.evidence.delivered + self.others.delivered,
             pacing_bytes_per_s: self.evidence.pacing_rate.map_or(0, |rate| rate + self.others.pacing_rate),
+            // Only the worker knows this.
+            is_paced_by_ebpf: false,
             busy: self.busy + self.others.busy,
             transitions: self.transitions,
             configured_bytes_per_s: self.evidence.configured.map_or(0, |rate| rate + self.others.configured),

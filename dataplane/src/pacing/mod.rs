@@ -462,7 +462,7 @@ impl Path {
 
     /// The decision for the path as a whole, without the rates of its flows.
     fn decision(&self) -> PacingDecision {
-        let RateDecision { rate_bytes_per_s, lanes, congestion, .. } = self.control.decision();
+        let RateDecision { rate_bytes_per_s, lanes, unpaced_lanes, congestion, .. } = self.control.decision();
         let busy = self.lanes.values().map(|lanes| lanes.busy).sum();
         let spare = self.lanes.values().map(|lanes| lanes.spare_thousandths).sum();
         let paced = rate_bytes_per_s.map(|rate| ((rate as f64 / lanes_in_use(busy, spare)) as u64).max(1));
@@ -473,8 +473,11 @@ impl Path {
         let window = peak.map_or(first, bdp);
         PacingDecision {
             flows: Vec::new(),
+            steady_bytes_per_s: self.bottleneck_rate().and(rate_bytes_per_s),
             stripe_bytes_per_s: paced,
             lanes,
+            // Under a limit for each lane, the operator expects all of them to send.
+            unpaced_lanes: unpaced_lanes.filter(|_| self.limits.lane.is_none()),
             congestion,
             is_long: self.rtt_min_ns >= LONG_RTT_NS,
             peak_bytes_per_s: peak,

@@ -1,12 +1,15 @@
-//! Earliest departure times with `fq`: all connections of a class to one address together stay below its rate.
+//! Earliest departure times with `fq`: all connections of a class to one address together stay below its rate, and
+//! so do all lanes of a path.
 //!
 //! The host kernel may lack `fq`, so `cargo xtask test --full` also runs this in the virtual machine, where
 //! `DWCP_TEST_DEMANDS=fq,rdma` makes its absence a failure. `packets.rs` checks the exact spacing of packets, and that
 //! each class and address has its own budget.
 use std::{net::TcpListener, time::Instant};
 
-use dwcp_abi::bpf::{Class, ClassPolicy};
-use dwcp_dataplane::bpf::{Policy, Programs, Selector};
+use dwcp_abi::bpf::{Class, ClassPolicy, PathRates, uplink_aggregate};
+use dwcp_dataplane::bpf::{EnforcedPath, Policy, Programs, Selector, flow_key};
+use dwcp_engine::{PathId, PeerId};
+use dwcp_sys::socket::tcp_stats;
 use dwcp_testkit::until;
 
 use crate::bpf::{
@@ -32,24 +35,66 @@ fn policy(ports: &[(Class, u16)], peer_bits_per_s: u64) -> Policy {
     policy
 }
 
-#[test]
-fn connections_share_the_rate_of_their_class_at_their_address() {
+/// Loads the programs on an interface with `fq`. Returns `None` if the test must be skipped.
+fn load_with_fq(tag: &str) -> Option<(Pair, Programs)> {
     let demanded = std::env::var("DWCP_TEST_DEMANDS").is_ok_and(|demands| demands.contains("fq"));
     let Some(object) = object_or_skip() else {
         assert!(!demanded, "the object and root were promised");
-        return;
+        return None;
     };
-    let pair = match Pair::new("edt") {
-        Ok(pair) => pair,
-        Err(complaint) => return println!("skipped: no namespaces: {complaint}"),
-    };
+    let pair =
+        Pair::new(tag).inspect_err(|complaint| println!("skipped: no namespaces: {complaint}")).ok()?;
     if let Err(complaint) = pair.near_tc(&["qdisc", "replace", "dev", "v0", "root", "fq"]) {
         assert!(!demanded, "{complaint}");
-        return println!("skipped: this kernel has no fq: {complaint}");
+        println!("skipped: this kernel has no fq: {complaint}");
+        return None;
     }
-    ip(&["-n", &pair.far, "address", "add", "10.77.0.3/24", "dev", "v1"]).unwrap();
     let load = move || Programs::load(options(object, Vec::new())).unwrap();
-    let mut programs = inside(&pair.near, load).join().unwrap();
+    let programs = inside(&pair.near, load).join().unwrap();
+    Some((pair, programs))
+}
+
+#[test]
+fn unpaced_lanes_share_the_rate_of_their_path_or_uplink() {
+    const RATE: u64 = 500_000;
+    let Some((pair, programs)) = load_with_fq("lane") else { return };
+    assert!(programs.path_maps().is_none(), "the policy does not ask for it");
+    let listeners = [(); 2].map(|()| listen_at(&pair, "10.77.0.2:0"));
+    let ports = listeners.each_ref().map(|listener| (Class::Bulk, listener.local_addr().unwrap().port()));
+    let pacing = Policy { paces_paths: true, ..policy(&ports, 0) };
+    let programs = apply(&pair, programs, pacing.clone());
+    let streams = listeners.map(|listener| Stream::start(&pair, listener));
+    let lanes = || streams.iter().map(|stream| flow_key(stream.socket()).unwrap()).collect();
+    let delivered = || streams.iter().map(Stream::delivered).sum::<u64>();
+    let of_path = PathRates { path_bytes_per_s: 4 * RATE, ..PathRates::default() };
+    let of_uplink = PathRates { uplink: uplink_aggregate(0), uplink_bytes_per_s: 2 * RATE, ..of_path };
+    let mut path = EnforcedPath::new(programs.path_maps().unwrap(), PathId::first(PeerId(1)));
+    for (rates, limit) in [(of_path, 4 * RATE), (of_uplink, 2 * RATE)] {
+        // Only packets that are sent after the change count, however late the earlier ones arrive.
+        let start = Instant::now();
+        until("the program sees the lanes", || path.update(lanes(), rates));
+        let sent: u64 = streams.iter().map(|stream| tcp_stats(stream.socket()).unwrap().sent_bytes).sum();
+        until("three seconds of data are delivered", || delivered() >= sent + 3 * limit);
+        assert!(start.elapsed().as_secs_f64() > 2.0, "{:?} at {limit} bytes per second", start.elapsed());
+    }
+
+    drop(path);
+    let departures_after_a_while = || {
+        let before = delivered();
+        until("data is delivered", || delivered() > before + (1 << 20));
+        programs.departures().unwrap()
+    };
+    let departures = departures_after_a_while();
+    assert!(matches!(departures, [1.., 0]), "{departures:?} delayed and dropped");
+    assert_eq!(departures_after_a_while(), departures);
+    pair.near_tc(&["qdisc", "delete", "dev", "v0", "root"]).unwrap();
+    assert!(apply(&pair, programs, pacing).path_maps().is_none(), "no interface has fq");
+}
+
+#[test]
+fn connections_share_the_rate_of_their_class_at_their_address() {
+    let Some((pair, mut programs)) = load_with_fq("edt") else { return };
+    ip(&["-n", &pair.far, "address", "add", "10.77.0.3/24", "dev", "v1"]).unwrap();
     // The second rate is lower, so the upper bound also shows that a change takes effect.
     for rate in [20_000_000_u64, 8_000_000] {
         let (listeners, ports) = listen_all(&pair);

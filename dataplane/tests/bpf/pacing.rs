@@ -70,7 +70,7 @@ impl Stream {
         tcp_stats(self.socket()).unwrap().acked_bytes
     }
 
-    fn socket(&self) -> &TcpStream {
+    pub(crate) fn socket(&self) -> &TcpStream {
         self.socket.as_ref().unwrap()
     }
 

@@ -9,9 +9,10 @@ use aya::{
 use dwcp_abi::bpf::{
     COUNTERS_MAP, Class, ClassPolicy, Counter, DSCP_MAP, Direction, FLOWS_MAP, FQ_MAP, FRAGMENTS_MAP, Flow,
     FlowKey, FlowWords, GUARD_COUNTS_MAP, GUARD_MAP, GUARD_PROGRAM, GuardDecision, GuardRules, KNOWN_MAP,
-    KNOWN_OVERFLOW_MAP, LOCAL_MAP, MALFORMED_MAP, MARKS_MAP, POLICY_MAP, POLICY_STATE_MAP, PORT_OWN,
-    PORT_PEER, PORTS_MAP, TUNNEL_DSCP, TUPLES_MAP, USES_DEPARTURE, USES_DSCP, USES_MARKS, USES_TUPLES,
-    counter_index, fq_slot, gap_ns, known_slots, local_slots, mapped, port_position,
+    KNOWN_OVERFLOW_MAP, LOCAL_MAP, MALFORMED_MAP, MARKS_MAP, PATH_LANES_MAP, PATH_RATES_MAP, POLICY_MAP,
+    POLICY_STATE_MAP, PORT_OWN, PORT_PEER, PORTS_MAP, PathRates, TUNNEL_DSCP, TUPLES_MAP, USES_DEPARTURE,
+    USES_DSCP, USES_MARKS, USES_TUPLES, counter_index, fq_slot, gap_ns, known_slots, local_slots, mapped,
+    path_aggregate, port_position, source_key, uplink_aggregate,
 };
 
 use dwcp_dataplane::bpf::tick_ns;
@@ -352,6 +353,38 @@ fn aggregate_is_paced_only_on_interfaces_with_fq() {
     let returned: Vec<u32> = (0..3).map(|_| loaded.pass(egress, &frame(&[], 7000), &metadata()).0).collect();
     assert_eq!(returned.last(), Some(&TC_ACT_SHOT), "{returned:?}");
     assert!(loaded.totals(dwcp_abi::bpf::DEPARTURE_COUNTS_MAP, 1) >= 1);
+}
+
+#[test]
+fn only_bulk_data_waits_for_an_uplink_that_other_classes_have_used() {
+    let Some(object) = object_or_skip() else { return };
+    let mut loaded = Loaded::new(&object);
+    loaded.port(6, 6000, Class::Consensus);
+    loaded.port(6, 5000, Class::Tunnel);
+    let local = mapped(u32::from_ne_bytes([10, 0, 0, 1]));
+    let remote = mapped(u32::from_ne_bytes([10, 0, 0, 2]));
+    let lane = FlowKey { local, remote, ports: FlowKey::join_ports(40000, 7000), protocol: 6 };
+    let path = path_aggregate(1, 0);
+    loaded.insert(PATH_LANES_MAP, lane.words(), path);
+    let waits = |loaded: &Loaded, port, payload_bytes| {
+        let packet = [frame(&[], port), vec![0; payload_bytes]].concat();
+        let metadata = SkbMetadata { interface: LOOPBACK, ..SkbMetadata::default() };
+        let (returned, metadata) = loaded.pass(Direction::Egress.program(), &packet, &metadata);
+        assert_eq!(returned, TC_ACT_UNSPEC);
+        metadata.departure_ns > 0
+    };
+    let cases = [(6000, true, true), (5000, true, true), (22, true, false), (6000, false, false)];
+    for (uplink, (port, has_fq, is_charged)) in (0..).zip(cases) {
+        loaded.set(FQ_MAP, fq_slot(LOOPBACK), if has_fq { LOOPBACK } else { 0 });
+        // At this rate, one packet uses the uplink for longer than the test runs.
+        let rates =
+            PathRates { uplink: uplink_aggregate(uplink), uplink_bytes_per_s: 1, ..PathRates::default() };
+        loaded.insert(PATH_RATES_MAP, path, rates.words());
+        loaded.insert(PATH_RATES_MAP, source_key(&local), rates.words());
+        assert!((0..2).all(|_| !waits(&loaded, port, 1000)), "port {port}");
+        assert!(!waits(&loaded, 7000, 0), "an ACK");
+        assert_eq!(waits(&loaded, 7000, 1000), is_charged, "port {port}");
+    }
 }
 
 #[test]

@@ -293,6 +293,7 @@ impl Node {
         // The verifier would take a second for each node, and the programs would leave pins behind. `bpf` tests them.
         messages.push(Setup::Ebpf(Ebpf {
             enabled: false,
+            pacing: false,
             cgroup: b"",
             guard: GuardMode::Off,
             guard_source_per_s: 1,

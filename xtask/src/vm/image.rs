@@ -219,6 +219,7 @@ const MODULES: &[&str] = &[
     "sch_fq",
     "sch_fq_codel",
     "sch_netem",
+    "sch_tbf",
     "sch_ingress",
     "cls_bpf",
     "tcp_bbr",

@@ -143,6 +143,7 @@ fn events() {
             resent_millionths: 0x7900_0001,
             delivered_bytes_per_s: 0x8182_8384_8586_8788,
             pacing_bytes_per_s: 0x9192_9394_9596_9798,
+            is_paced_by_ebpf: true,
             busy: 0xa1a2,
             transitions: 0xb1b2_b3b4,
             configured_bytes_per_s: 0xc1c2_c3c4_c5c6_c7c8,
@@ -372,6 +373,7 @@ fn setup() {
         Setup::ConfigEnd(ConfigEnd { generation: 0x7172_7374_7576_7778 }),
         Setup::Ebpf(Ebpf {
             enabled: true,
+            pacing: true,
             cgroup: b"dwcp.slice",
             guard: GuardMode::Force,
             guard_source_per_s: 0x0102_0304,

@@ -154,7 +154,7 @@ pub use node::{
 };
 pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError, STREAM_PATH, needs_escape};
 pub use peers::network_path::{NetworkPath, PathFault, PathRoute, PathState};
-pub use peers::{PathLimit, PathMode, PeerList, PeerPath, PeerState, PeerStats, SenderLimit};
+pub use peers::{PacingMethod, PathLimit, PathMode, PeerList, PeerPath, PeerState, PeerStats, SenderLimit};
 pub use ping::PingResponse;
 pub use placement::{DeadlineCounts, PlacementStats, TransferAllocation};
 pub use prediction::{

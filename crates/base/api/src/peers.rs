@@ -83,6 +83,9 @@ pub struct PeerPath {
     /// Configured rate limit for this peer's busy lanes; null if there is none.
     #[serde(default)]
     pub configured_bytes_per_s: Option<u64>,
+    /// What enforces those rates; absent if the path is not paced, or if the node is older than 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pacing: Option<PacingMethod>,
     /// Congestion control of its lanes, by the kernel's name; null = unknown.
     #[serde(default)]
     pub congestion: Option<String>,
@@ -92,6 +95,17 @@ pub struct PeerPath {
     pub mode_transitions: u32,
     /// Time of the measurement.
     pub measured_at: Timestamp,
+}
+
+/// What enforces the rate of a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum PacingMethod {
+    /// Each lane's socket keeps to its share of the rate.
+    Sockets,
+    /// In addition, an eBPF program limits all lanes together.
+    Ebpf,
 }
 
 /// Kind of network path.

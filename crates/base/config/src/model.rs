@@ -266,6 +266,7 @@ pub struct Dataplane {
 #[expect(missing_docs, reason = "the key table documents every field where operators read it")]
 pub struct Ebpf {
     pub enabled: bool,
+    pub pacing: bool,
     /// Empty = the node's own cgroup.
     pub cgroup: PathBuf,
 }

@@ -5,6 +5,7 @@
 //! A lane carries either the tasks of jobs or the `pieces` of orders.
 mod attached;
 mod decryption;
+mod enforcement;
 mod lane;
 mod lifecycle;
 mod local;

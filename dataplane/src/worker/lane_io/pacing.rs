@@ -5,11 +5,12 @@ use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::ipc::CONGESTION_AUTO;
+use dwcp_abi::ipc::{CONGESTION_AUTO, PathStats};
 use dwcp_compression::PathEstimate;
 use dwcp_engine::{BURST_BYTES_PER_S, Input, PathId, PathRole, PathUse};
 
 use super::attached::AttachedPath;
+use super::enforcement::Enforcement;
 use super::lane::{Lane, LaneTable};
 use super::measurement::{PathMeasurement, measure};
 use super::socket::UNSENT_BYTES;
@@ -37,6 +38,7 @@ struct PathState {
     outruns_encoder: bool,
     /// Whether only parts were sending at the last measurement, and each at its cap.
     is_capped: bool,
+    enforcement: Enforcement,
 }
 
 impl Pacer {
@@ -129,20 +131,29 @@ impl Pacer {
         let is_held = lanes.is_held(path);
         let mut pacing = cx.node.pacing();
         pacing.set_fairness(path, config.transport.fairness, cx.now);
-        let decision = pacing.report(path, cx.worker, &measured, &flows, &limits, sampled);
+        let mut decision = pacing.report(path, cx.worker, &measured, &flows, &limits, sampled);
         let standing = pacing.standing(path, is_held, cx.now);
         drop(pacing);
+        // The loopback interface has no buffer to overflow, and TCP does not measure the path of a queue pair.
+        if lanes.of_path(path).any(|lane| lane.info.is_loopback || lane.socket.is_rdma()) {
+            decision.unpaced_lanes = None;
+        }
         if std::mem::replace(&mut state.target_lanes, decision.lanes) != decision.lanes {
             cx.node.paths.with(|table, _| table.set_target_lanes(path, decision.lanes));
         }
         state.is_long_path = decision.is_long;
         let sending = || flows.iter().filter(|flow| flow.sharing > 0).map(|flow| decision.flow(flow.id));
         state.is_capped = sending().next().is_some() && sending().all(|flow| flow.is_capped);
+        let is_paced_by_ebpf = state.enforcement.update(cx, lanes, path, &decision, &limits);
         if let Some(status) = &decision.status {
             let congestion = congestion_in_use(cx, lanes, path);
-            cx.control.path(&status.to_event(&name.0, congestion.as_bytes()));
+            cx.control
+                .path(&PathStats { is_paced_by_ebpf, ..status.to_event(&name.0, congestion.as_bytes()) });
         }
 
+        if decision.lanes.is_none() {
+            cx.input(Input::UnpacedLanes { path, lanes: decision.unpaced_lanes });
+        }
         let jobs = decision.flow(FlowId::Jobs);
         let available = decision.bottleneck_bytes_per_s.into_iter().chain(jobs.bytes_per_s).min();
         report_path_rate(cx, path, &limits, available, measured.rtt_min_ns);
@@ -236,7 +247,7 @@ fn useful_lanes(decision: &PacingDecision, flow: &FlowRates, limits: &PathLimits
     let lane_bytes_per_s = if decision.is_long { LONG_PATH_LANE_BYTES_PER_S } else { BURST_BYTES_PER_S };
     let lane_bytes_per_s = limits.lane.map_or(lane_bytes_per_s, |limit| limit.clamp(1, lane_bytes_per_s));
     let of_rate = flow.bytes_per_s.map_or(u64::MAX, |rate| rate / lane_bytes_per_s);
-    let of_path = decision.lanes.unwrap_or(limits.config.lanes_max);
+    let of_path = decision.lanes.or(decision.unpaced_lanes).unwrap_or(limits.config.lanes_max);
     of_rate.min(of_path.into()).max(1) as u16
 }
 

@@ -2,6 +2,7 @@
 //! nor `fq`; the proactor paces a queue pair. Each option is cached, so that only a change costs a system call.
 use std::time::{Duration, Instant};
 
+use dwcp_abi::bpf::FlowKey;
 use dwcp_engine::LaneId;
 use dwcp_engine::paths::LaneCounters;
 use dwcp_sys::proactor::{Handle, Proactor};
@@ -10,6 +11,7 @@ use dwcp_sys::socket::{
     set_user_timeout, tcp_stats,
 };
 
+use crate::bpf::flow_key;
 use crate::network::tcp_control::{CongestionState, discard_on_close, lane_counters, window_bytes_per_s};
 use crate::pacing::PacingDecision;
 use crate::worker::context::Context;
@@ -20,6 +22,7 @@ pub const UNSENT_BYTES: u32 = 128 * 1024;
 /// A lane's TCP connection, with its queue pair if it uses RDMA.
 pub(super) struct Socket {
     handle: Handle,
+    flow_key: Option<FlowKey>,
     is_rdma: bool,
     /// Its pacing rate in bytes per second; `None` means unpaced.
     rate: Option<u64>,
@@ -66,6 +69,7 @@ impl Socket {
         }
         Self {
             handle,
+            flow_key: proactor.fd(handle).and_then(|fd| flow_key(&fd)),
             is_rdma: false,
             rate: None,
             unsent_bytes_max: None,
@@ -84,6 +88,10 @@ impl Socket {
 
     pub(super) const fn handle(&self) -> Handle {
         self.handle
+    }
+
+    pub(super) const fn flow_key(&self) -> Option<FlowKey> {
+        self.flow_key
     }
 
     pub(super) const fn is_rdma(&self) -> bool {

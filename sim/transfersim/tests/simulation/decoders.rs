@@ -213,6 +213,7 @@ fn ipc_messages() {
             resent_millionths: 1,
             delivered_bytes_per_s: 1,
             pacing_bytes_per_s: 1,
+            is_paced_by_ebpf: true,
             busy: 1,
             transitions: 1,
             configured_bytes_per_s: 1,
@@ -292,6 +293,7 @@ fn setup_messages() {
     };
     let kernel = Ebpf {
         enabled: true,
+        pacing: true,
         cgroup: b"a/b",
         guard: GuardMode::On,
         guard_source_per_s: 1,

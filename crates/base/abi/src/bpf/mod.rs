@@ -3,6 +3,7 @@
 //! same layout, so that no `unsafe` code is needed.
 mod flow;
 mod guard;
+mod path_rates;
 mod policy;
 
 pub use flow::{
@@ -13,6 +14,10 @@ pub use guard::{
     GUARD_COUNTS_MAP, GUARD_MAP, GUARD_PROGRAM, GuardDecision, GuardRules, GuardRulesWords, KNOWN_LENGTH,
     KNOWN_MAP, KNOWN_OVERFLOW_LENGTH_MAX, KNOWN_OVERFLOW_MAP, LOCAL_LENGTH, LOCAL_MAP, SOURCES_LENGTH,
     SOURCES_MAP, TOTAL_MAP, gap_ns, known_slots, local_slots, source_slot,
+};
+pub use path_rates::{
+    PATH_LANES_LENGTH_MAX, PATH_LANES_MAP, PATH_RATES_LENGTH_MAX, PATH_RATES_MAP, PathRates, PathRatesWords,
+    path_aggregate, source_key, uplink_aggregate,
 };
 pub use policy::{
     AggregateClock, CGROUPS_MAP, ClassPolicy, ClassPolicyWords, DEPARTURE_COUNTS_MAP, DEPARTURES_LENGTH,

@@ -236,6 +236,8 @@ records! {
         pub delivered_bytes_per_s: u64,
         /// Total pacing rate of all lanes in bytes per second; 0 = unpaced.
         pub pacing_bytes_per_s: u64,
+        /// 1 = the eBPF programs enforce the path's rate or its uplink's limit.
+        pub is_paced_by_ebpf: bool,
         /// Lanes with something to send.
         pub busy: u16,
         /// The number of changes between short and long path mode.

@@ -316,6 +316,8 @@ records! {
     pub struct Ebpf<'a> {
         /// 0 = unload the programs and remove all pins.
         pub enabled: bool,
+        /// 1 = the egress program enforces the rates of paths and the limits of uplinks.
+        pub pacing: bool,
         /// The cgroup whose connections are paced, relative to the cgroup2 mount point; empty = the node's own.
         pub cgroup: &'a [u8],
         /// Whether the peer port is guarded.

@@ -9,9 +9,10 @@
 //! - `--first` skips the second transfer.
 //! - `--beside` measures fairness instead. A plain TCP connection starts three seconds after another flow, which is a
 //!   second plain connection in one run and a DWCP transfer in another.
-use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
-use std::process::Command;
+//! - `--pacing` compares the methods of [`pacing`] on links of its own.
+mod pacing;
+mod topology;
+
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use dwcp_testkit::bench::Scratch;
 use dwcp_wan::Namespace;
 
+use self::topology::SECOND;
 use crate::harness::competing_flow::{CompetingFlow, HEAD_START, MEASURED_TIME, late_flow};
 use crate::harness::dataplane::PairOptions;
 use crate::harness::link::resent_percent;
@@ -27,6 +29,11 @@ use crate::harness::pair::Pair;
 use crate::runner::{Runner, Scenario, at_least, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
+    if let Some((first, names)) = runner.words.split_first()
+        && first == "--pacing"
+    {
+        return pacing::run(runner, names);
+    }
     let options = Options::parse(runner.words.iter().cloned())?;
     runner.table("Links in Mbit/s, ms and per cent");
     let mut missed = Vec::new();
@@ -180,60 +187,10 @@ fn start_pair(runner: &Runner, scratch: &Scratch, ends: [&Namespace; 2]) -> Resu
     Pair::start(&runner.build, scratch, Some(ends), &format!("{SECOND}:9000"), PairOptions::default())
 }
 
-/// Creates the sender, router and receiver namespaces.
 fn build_topology(link: &LinkSettings) -> Result<(Namespace, Namespace, Namespace)> {
-    let [sender, router, receiver] = [Namespace::new()?, Namespace::new()?, Namespace::new()?];
-    for (end, name, address) in [(&sender, "near", "10.79.0"), (&receiver, "far", "10.79.1")] {
-        // Disable GSO batching, or netem would drop many segments at once.
-        router.ip(&format!("link add {name} gso_max_segs 1 type veth peer name wan0"))?;
-        router.ip(&format!("address add {address}.254/24 dev {name}"))?;
-        router.ip(&format!("link set {name} up"))?;
-        move_to(&router, "wan0", end)?;
-        end.ip("link set wan0 gso_max_segs 1")?;
-        end.ip(&format!("address add {address}.1/24 dev wan0"))?;
-        end.ip("link set wan0 up")?;
-        end.ip(&format!("route add default via {address}.254"))?;
-        end.set("net/ipv4/tcp_congestion_control", "cubic")?;
-    }
-    router.set("net/ipv4/ip_forward", "1")?;
     let delay = link.rtt_ms / 2.0;
     let loss = if link.loss_percent > 0.0 { format!(" loss {}%", link.loss_percent) } else { String::new() };
-    let there = format!("delay {delay}ms rate {}mbit limit {}{loss}", link.mbit_per_s, link.queue_packets());
-    netem(&router, "far", &there)?;
-    netem(&router, "near", &format!("delay {delay}ms limit 100000"))?;
-    resolve_arp(&sender)?;
-    Ok((sender, router, receiver))
+    let there =
+        format!("netem delay {delay}ms rate {}mbit limit {}{loss}", link.mbit_per_s, link.queue_packets());
+    topology::build(&there, delay)
 }
-
-/// Resolves addresses in advance. The emulated router delays ARP packets too, whereas on a real path ARP involves only
-/// the last hop. A "connection refused" proves a round trip. The probe may be lost, so it is retried.
-fn resolve_arp(sender: &Namespace) -> Result<()> {
-    let socket = sender.run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
-    socket.connect((SECOND, DISCARD))?;
-    socket.set_read_timeout(Some(Duration::from_secs(2)))?;
-    let is_refused = (0..5).any(|_| {
-        let reply = socket.send(&[0]).and_then(|_| socket.recv(&mut [0]));
-        reply.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
-    });
-    ensure!(is_refused, "the receiver is unreachable");
-    Ok(())
-}
-
-/// The discard port (RFC 863), on which nothing listens.
-const DISCARD: u16 = 9;
-
-/// Moves a device to another namespace. The namespace is identified by one of this process's file descriptors.
-fn move_to(from: &Namespace, device: &str, to: &Namespace) -> Result<()> {
-    use std::os::fd::{AsFd as _, AsRawFd as _};
-    let location = format!("/proc/{}/fd/{}", std::process::id(), to.as_fd().as_raw_fd());
-    Ok(from.ip(&format!("link set {device} netns {location}"))?)
-}
-
-fn netem(router: &Namespace, device: &str, how: &str) -> Result<()> {
-    let line = format!("qdisc add dev {device} root netem {how}");
-    let output = router.run(|| Command::new("tc").args(line.split(' ')).output())?;
-    ensure!(output.status.success(), "tc {line}: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(())
-}
-
-const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 79, 1, 1));
