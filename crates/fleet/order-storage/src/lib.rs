@@ -16,7 +16,6 @@ mod pool;
 mod receiver;
 mod release;
 mod runs;
-mod search_budget;
 mod source;
 #[cfg(test)]
 mod tests;

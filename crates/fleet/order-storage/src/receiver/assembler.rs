@@ -22,7 +22,6 @@ use crate::block::Withdrawn;
 use crate::buffers::PieceBuffer;
 use crate::error::Error;
 use crate::manifest::{Manifest, Piece};
-use crate::search_budget::SearchBudget;
 use crate::{lock, runs};
 
 /// The parts of a receiver that all of its threads share.
@@ -34,8 +33,6 @@ pub(super) struct Shared {
     pub(super) window: Window,
     pub(super) ledger: Mutex<Ledger>,
     pub(super) old: OldFiles,
-    /// The base is only a guess, and comparing a piece of small files with it opens each of them.
-    pub(super) previous_version_reads: SearchBudget<32>,
     pub(super) targets: Targets,
 }
 

@@ -17,7 +17,6 @@ use super::twins::Twins;
 use crate::error::Error;
 use crate::lock;
 use crate::manifest::{Piece, Segment, has_pieces};
-use crate::search_budget::SearchBudget;
 
 /// The position in the manifest.
 #[derive(Debug)]
@@ -33,8 +32,6 @@ pub(super) struct Examiner {
     /// The first piece of the last file for which the comparison has failed.
     differing: Option<u32>,
     other_names: OtherNames,
-    /// Each search for the small files of a new tree scans more of the destination.
-    new_tree_searches: SearchBudget<32>,
     pub(super) twins: Twins,
 }
 
@@ -59,7 +56,6 @@ impl Examiner {
             comparing: None,
             differing: None,
             other_names: OtherNames::default(),
-            new_tree_searches: SearchBudget::default(),
             twins: Twins::new(),
         }
     }
@@ -187,12 +183,7 @@ impl Examiner {
             return self.compare(shared, assembler, piece, found).map(|()| false);
         }
         if found.via.is_none() {
-            let existing = existing(shared, piece)?;
-            let mut search = || self.other_names.find(&mut assembler.tree.receiver, &existing, piece);
-            // In an existing tree, the misses of edited files do not show that no directory has moved.
-            let is_limited = assembler.is_new_tree && piece.large_file.is_none();
-            let moved = if is_limited { self.new_tree_searches.attempt(search) } else { search() };
-            match moved {
+            match self.other_names.find(&mut assembler.tree.receiver, &existing(shared, piece)?, piece) {
                 Some(plain) => *found = Found { via: Some(Via::OtherFiles), plain, ..Found::default() },
                 None => self.twins.note_missing(piece),
             }

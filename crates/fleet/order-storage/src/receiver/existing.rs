@@ -10,7 +10,7 @@ use dwcp_compression::{Baseline, BaselineError, ContentId};
 use dwcp_fstree::{Operation, TreeReader};
 
 use super::assembler::Shared;
-use super::quick_check::{has_size, may_be_unchanged};
+use super::quick_check::has_size;
 use crate::error::Error;
 use crate::manifest::{Extent, Head, Piece};
 use crate::{codec, runs};
@@ -63,32 +63,13 @@ impl<'a> Existing<'a> {
             if self.base.is_none() {
                 self.head.previous_path(first.entry.name)?;
             }
-            return self.in_previous_files();
+            return self.read_files(Self::open_previous);
         };
         let mut plain = vec![0; self.piece.length as usize];
         File::from(self.open_previous(first)?)
             .read_exact_at(&mut plain, first.offset.checked_add_signed(shift)?)
             .ok()?;
         self.verified(Some(plain))
-    }
-
-    /// Reads the piece from the same offsets of the previous version's files.
-    fn in_previous_files(&self) -> Option<Vec<u8>> {
-        let read = || self.read_files(Self::open_previous);
-        if self.piece.large_file.is_some() {
-            return read();
-        }
-        let first = &self.piece.extents[0];
-        let budget = &self.shared.previous_version_reads;
-        // The source has found common content, so the two trees are related.
-        if matches!(self.piece.content, PieceContent::Delta { .. }) {
-            budget.note_match();
-        }
-        // A file with its old size and mtime is probably unchanged, whatever the earlier pieces were.
-        if may_be_unchanged(self.open_previous(first)?, &first.entry.header) {
-            return read().inspect(|_| budget.note_match());
-        }
-        budget.attempt(read)
     }
 
     /// Whether the piece has a delta that may apply here.

@@ -47,7 +47,6 @@ use crate::manifest::{Manifest, Piece, Segment, remove_state};
 use crate::pool::{IncomingCopy, Pool};
 use crate::release::{Release, has_name};
 use crate::runs;
-use crate::search_budget::SearchBudget;
 
 /// Where a receiver puts the tree.
 #[derive(Debug)]
@@ -183,7 +182,6 @@ impl Sink {
                 window,
                 ledger: Mutex::default(),
                 old,
-                previous_version_reads: SearchBudget::default(),
                 targets: Targets::default(),
             },
             spool: DeltaSpool::open(&directory)?,

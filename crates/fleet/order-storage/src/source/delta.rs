@@ -12,7 +12,6 @@ use dwcp_fstree::{Content, FileStamp};
 
 use super::baselines::PendingBaselines;
 use crate::codec::with_encoder;
-use crate::search_budget::SearchBudget;
 
 /// The result of comparing a piece with the previous version.
 pub(super) enum Delta {
@@ -27,8 +26,6 @@ pub(super) struct Versions {
     pub(super) previous: Option<History>,
     pub(super) baselines: Arc<SenderCache>,
     pub(super) pending: Arc<PendingBaselines>,
-    /// The search in a packed file costs more CPU time than sending it.
-    pub(super) packed_searches: SearchBudget<256>,
 }
 
 /// A file whose content has been read completely.
@@ -86,17 +83,9 @@ impl Versions {
         let previous = self.previous.as_ref()?;
         let slot = previous.find(version.name)?;
         if slot.content == version.content.0 {
-            self.packed_searches.note_match();
             return Some(Shared::Everything);
         }
-        // A tiny file has no signature, and so shows nothing about the other files.
-        if slot.signature_bytes == 0 {
-            return None;
-        }
-        self.packed_searches.attempt(|| {
-            let copies = find_copies(bytes, &previous.signature(&slot)?, slot.length);
-            (!copies.is_empty()).then_some(Shared::Ranges(copies))
-        })
+        Some(Shared::Ranges(find_copies(bytes, &previous.signature(&slot)?, slot.length)))
     }
 
     /// Prepares the previous version of a file that has its own pieces. A file with the same size and mtime is not

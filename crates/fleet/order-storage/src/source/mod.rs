@@ -55,7 +55,6 @@ use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
 use crate::manifest::{Extent, Manifest, Piece, open_state_file, remove_state, sign};
-use crate::search_budget::SearchBudget;
 
 use crate::{lock, runs};
 
@@ -423,12 +422,7 @@ impl Origin {
         let (lineage, baselines) =
             (self.lineage.as_ref()?, Arc::clone(&self.spec.deltas.as_ref()?.baselines));
         let pending = Arc::clone(&self.pending_baselines);
-        Some(Versions {
-            previous: lineage.previous(),
-            baselines,
-            pending,
-            packed_searches: SearchBudget::default(),
-        })
+        Some(Versions { previous: lineage.previous(), baselines, pending })
     }
 
     /// Reads a piece without verifying it, and returns whether its files still have their sizes and mtimes.
