@@ -85,7 +85,7 @@ fn unpaced_lanes_share_the_rate_of_their_path_or_uplink() {
         programs.departures().unwrap()
     };
     let departures = departures_after_a_while();
-    assert!(matches!(departures, [1.., 0]), "{departures:?} delayed and dropped");
+    assert!(departures[0] > 0 && departures[1] == 0, "{departures:?} delayed and dropped");
     assert_eq!(departures_after_a_while(), departures);
     pair.near_tc(&["qdisc", "delete", "dev", "v0", "root"]).unwrap();
     assert!(apply(&pair, programs, pacing).path_maps().is_none(), "no interface has fq");
