@@ -48,6 +48,33 @@ fn the_share_beside_cubic_follows_the_policy() {
 }
 
 #[test]
+fn a_short_path_yields_to_cubic_only_while_that_sends() {
+    let mut failures = Vec::new();
+    for text in [
+        "rate=10mbit,delay=1ms,buffer=25kib",
+        "rate=20mbit,delay=2ms,buffer=75kib",
+        "rate=40mbit,delay=0.5ms,buffer=49kib",
+        "rate=50mbit,delay=1ms,buffer=610kib",
+        "rate=100mbit,delay=2.5ms,buffer=100kib",
+        "rate=400mbit,delay=1ms,buffer=500kib",
+    ] {
+        let link = link(text);
+        for (fairness, least, regained) in [(Fairness::Fair, 0.3, 0.95), (Fairness::Background, 0.65, 0.75)] {
+            let mut world = started(&link, Sender::Dwcp(fairness), 5.0);
+            let cubic = world.start(CUBIC);
+            let both = shares(&mut world, &link, 30.0);
+            world.set_demand(cubic, 0.0);
+            world.run(1.5);
+            let alone = shares(&mut world, &link, 5.0)[0];
+            let name = format!("{text}, {fairness:?}: {both:.2?}, then {alone:.2}");
+            println!("{name}");
+            failures.extend((both[1] < least || both[0] + both[1] < 0.9 || alone < regained).then_some(name));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
 fn a_large_buffer_does_not_let_cubic_take_everything() {
     let link = link("rate=10mbit,delay=15ms,buffer=600kib");
     let mut world = contended(&link, FAIR);

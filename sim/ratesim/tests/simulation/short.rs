@@ -46,3 +46,20 @@ fn short_links_are_as_fast_as_with_one_connection() {
     let shortfalls: Vec<String> = links.filter_map(|link| shortfall(&link)).collect();
     assert!(shortfalls.is_empty(), "{}", shortfalls.join("\n"));
 }
+
+/// As on Wi-Fi, the rate varies, and jitter and loss look like another flow.
+#[test]
+fn a_varying_short_link_is_not_taken_for_a_shared_one() {
+    let speed = |seed: u64| {
+        let mut link = Link::drawn(seed);
+        for direction in [&mut link.there, &mut link.back] {
+            direction.delay_ns = 1_000_000;
+            direction.delays = None;
+        }
+        let link = link.with_jitter(1e6 * (1 + seed % 5) as f64, 1e6);
+        let delivered = |sender| started(&link, sender, 0.0).run(30.0)[0].delivered_bytes as f64;
+        (delivered(FAIR) / delivered(Sender::Tcp(Congestion::Bbr)), seed)
+    };
+    let slow: Vec<_> = (1..=60).map(speed).filter(|&(speed, _)| speed < 0.95).collect();
+    assert!(slow.is_empty(), "{slow:.2?}");
+}

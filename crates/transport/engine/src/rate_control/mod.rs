@@ -5,7 +5,8 @@
 //! retransmit a tenth of their data or more. A common limit, which keeps a short queue at the bottleneck, avoids that.
 //!
 //! [`io`] defines the inputs and outputs, and [`startup`] and [`steady_state`] are the two phases. [`lane_scaling`]
-//! chooses the number of lanes, and [`lane_congestion`] their algorithm. A [`short_path`] is not paced.
+//! chooses the number of lanes, and [`lane_congestion`] their algorithm. A [`short_path`] is not paced, but [`short_share`]
+//! caps it beside other flows.
 mod base_rtt;
 mod cross_traffic;
 mod delivery;
@@ -20,6 +21,7 @@ mod max_filter;
 mod reading;
 mod send_history;
 mod short_path;
+mod short_share;
 mod startup;
 mod steady_state;
 
@@ -32,6 +34,7 @@ use lane_scaling::{PathFacts, Scaling, Stage};
 use reading::Reading;
 use send_history::SendHistory;
 use short_path::ShortPath;
+use short_share::ShortShare;
 use startup::Startup;
 use steady_state::SteadyState;
 
@@ -45,6 +48,7 @@ pub struct RateController {
     phase: Phase,
     scaling: Scaling,
     short_path: ShortPath,
+    short_share: ShortShare,
     congestion: Congestion,
     history: SendHistory,
     /// Delivery rate of the last sample, in bytes per second.
@@ -76,6 +80,7 @@ impl Default for RateController {
             phase: Phase::Starting(Startup::default()),
             scaling: Scaling::new(PathConfig::default().lanes_min.into()),
             short_path: ShortPath::default(),
+            short_share: ShortShare::default(),
             congestion: Congestion::Bbr,
             history: SendHistory::default(),
             latest: 0.0,
@@ -165,6 +170,7 @@ impl RateController {
         let queue_delay_ns = self.step(sample, lost_bytes, loss);
         self.choose_congestion(sample);
         if self.mode == PathMode::Datacenter {
+            self.short_share.step(sample, self.fairness);
             return self.short_path.step(arrived, self.peak(), loss, &self.config, self.fairness);
         }
         // Lanes probe and pause at different times, and ACKs arrive in bursts, so one interval is unreliable.
@@ -212,7 +218,7 @@ impl RateController {
     #[must_use]
     pub fn decision(&self) -> RateDecision {
         let (rate, capacity) = match (self.mode, &self.phase) {
-            (PathMode::Datacenter, _) => (None, None),
+            (PathMode::Datacenter, _) => (self.short_cap(), None),
             (PathMode::Internet, Phase::Starting(startup)) => (startup.rate_limit(), None),
             (PathMode::Internet, Phase::Steady(steady)) => (Some(steady.rate()), Some(steady.capacity())),
         };
@@ -231,6 +237,7 @@ impl RateController {
     pub fn reason(&self) -> Reason {
         match (self.mode, &self.phase) {
             _ if self.history.is_empty() => Reason::Unknown,
+            (PathMode::Datacenter, _) if self.short_cap().is_some() => Reason::Queue,
             (PathMode::Datacenter, _) => Reason::Short,
             (PathMode::Internet, Phase::Starting(_)) => Reason::Startup,
             (PathMode::Internet, Phase::Steady(steady)) => steady.reason(),
@@ -247,6 +254,11 @@ impl RateController {
     fn chooses_unpaced_lanes(&self) -> bool {
         let is_short = (1..=INTERNET_ABOVE_NS).contains(&self.rtt_min_ns);
         self.mode == PathMode::Datacenter && is_short && self.config.lanes_min < self.config.lanes_max
+    }
+
+    /// There is no cap if the operator has turned pacing off, or within a rack, where busy hosts cause the delays.
+    fn short_cap(&self) -> Option<f64> {
+        self.short_share.cap().filter(|_| self.config.mode.is_none() && self.rtt_min_ns >= RACK_BELOW_NS)
     }
 
     /// The highest recent delivery rate, in bytes per second.
