@@ -35,7 +35,7 @@ pub(crate) use options::{rate_limit, recorded_options, recorded_safeguards, stor
 pub(crate) use progress::{progress, publish_progress, retract_progress, with_unrecorded_ends};
 pub(crate) use records::{has_quorum, refresh, selected, writable_member};
 pub(crate) use request::{on_miss, parse_deadline, parse_selector, priority, resolve};
-pub(crate) use restored::{awaits_pause, pause_mirrors};
+pub(crate) use restored::{pause_mirrors, withholds_source};
 pub(crate) use retry::retry;
 pub(crate) use routes::route_error;
 pub(crate) use standing::{

@@ -22,9 +22,14 @@ pub(crate) async fn pause_mirrors(fleet: &Arc<Fleet>) -> Result<Vec<OrderId>, Or
     Ok(paused)
 }
 
-/// Whether a running restore is about to pause this order. Its source must not be read until then.
-pub(crate) fn awaits_pause(fleet: &Fleet, ledger: &Ledger) -> bool {
-    fleet.restoring.try_lock().is_err() && mirrors_own_source(fleet, ledger)
+/// Whether this node must not read the order's source, because a restore is about to pause the order or may have done so.
+/// That includes a standing order that counts as done, because a later receiver would get the listing that is made now.
+pub(crate) fn withholds_source(fleet: &Fleet, ledger: &Ledger) -> bool {
+    let is_restoring = fleet.restoring.try_lock().is_err();
+    // A restore may have ended since the caller read its ledger.
+    let is_paused =
+        fleet.orders.ledger(ledger.id).is_some_and(|current| current.terms.intent == Intent::Pause);
+    (is_restoring || is_paused) && mirrors_own_source(fleet, ledger)
 }
 
 fn mirrors_own_source(fleet: &Fleet, ledger: &Ledger) -> bool {

@@ -98,7 +98,7 @@ pub(super) async fn cancel_replaced(
     refresh(fleet, local).await;
     if let Some(first) = order.watched().and_then(|watched| watched.first) {
         let current = current_version(fleet, first).ok_or_else(|| cancelled(first))?;
-        if current.terms.intent == Intent::Pause || super::awaits_pause(fleet, &current) {
+        if current.terms.intent == Intent::Pause || super::withholds_source(fleet, &current) {
             return Err(OrderError::Conflict(format!("order {} is paused", current.id)));
         }
         // A next version must not undo a cancellation, which the owner key may write to the record of any member.

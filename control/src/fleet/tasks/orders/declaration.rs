@@ -46,7 +46,7 @@ impl Declaration<'_> {
             stored: access.stored,
             forwards: rank.is_none() || (self.mesh.config.fleet.forward && !self.is_held),
             rate_limit: orders::rate_limit(order, self.fleet.node.now().unix_ms),
-            paused: ledger.state() == State::Paused || orders::awaits_pause(self.fleet, ledger),
+            paused: ledger.state() == State::Paused || orders::withholds_source(self.fleet, ledger),
             weight: ledger.terms.priority.weight(),
             versions: Versions { is_repair, ..versions },
         };
