@@ -94,7 +94,7 @@ impl World {
                         !without_faults || job.scan_failures > 0,
                         "job {index} is partial without a reason: {text}"
                     );
-                    self.check_partial(index);
+                    self.check_partial(index, text);
                 }
                 Outcome::Failed => panic!("job {index} failed without a reason: {text}"),
                 Outcome::Cancelled => assert!(job.cancelled, "job {index} was cancelled without a request"),
@@ -131,11 +131,11 @@ impl World {
     }
 
     /// Entries without a fault must arrive even if others fail.
-    fn check_partial(&self, index: usize) {
+    fn check_partial(&self, index: usize, error: &str) {
         let job = &self.jobs[index];
         for (number, _) in job.entries.iter().enumerate().filter(|(_, entry)| entry.is_fault_free()) {
             let visible = self.nodes[job.to()].visible.contains_key(&(index, number));
-            assert!(visible, "job {index} misses entry {number}, which had no fault");
+            assert!(visible, "job {index} misses entry {number}, which had no fault: {error}");
         }
     }
 }

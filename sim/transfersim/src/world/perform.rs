@@ -123,7 +123,7 @@ impl World {
             Output::Commit { job, object, digest, verify } => {
                 self.start_commit(node, worker, job, object, verify.then_some(digest));
             }
-            Output::Discard { job, object, .. } => self.discard(node, job, object),
+            Output::Discard { job, object, cause } => self.discard(node, job, object, &cause),
             Output::Finish { job } => {
                 let serial = self.nodes[node].trees.get(&job).map(|tree| tree.serial);
                 let serial = serial.expect("a tree is finished that is open");
@@ -226,12 +226,12 @@ impl World {
         self.start(node, worker, Op::Commit { job, serial, object, verify });
     }
 
-    fn discard(&mut self, node: usize, job: JobKey, object: u64) {
+    fn discard(&mut self, node: usize, job: JobKey, object: u64, cause: &dwcp_engine::Cause) {
         let node = &mut self.nodes[node];
         let Some(tree) = node.trees.get_mut(&job) else { return };
         let Some(state) = tree.objects.get_mut(&object) else { return };
         tree.failures += 1;
-        tree.text = format!("entry {}: given up", state.entry);
+        tree.text = format!("entry {}: given up: {cause:?}", state.entry);
         if let Some(file) = state.file.take() {
             let file = node.files.remove(&file);
             let committing = matches!(file, Some(File::Partial { committing: true, .. }));

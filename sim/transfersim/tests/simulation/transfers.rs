@@ -88,6 +88,12 @@ fn every_seed_keeps_the_invariants() {
     );
 }
 
+/// In this run, the receiver returns a chunk while the neighbouring part of its file is still being compared.
+#[test]
+fn a_returned_chunk_does_not_fail_a_compared_file() {
+    assert!(sim::run(675).returned > 0);
+}
+
 /// The job needs two seconds. It must not wait for the kernel's timeout of the stalled lane.
 #[test]
 fn a_stalled_lane_does_not_delay_the_job() {

@@ -241,7 +241,7 @@ impl Engine {
     /// worker alone.
     #[must_use]
     pub fn sends_at_home(&self, peer: PeerId) -> bool {
-        self.cx.sends_at_home(peer)
+        self.cx.sends_at_home(peer, false)
     }
 
     /// Whether all work for a peer is waiting for the jobs' own rate limits.

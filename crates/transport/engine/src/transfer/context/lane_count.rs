@@ -71,10 +71,10 @@ impl Context {
     }
 
     /// Whether the paths to a peer support fewer lanes than there are workers. Each job is then sent by its home
-    /// worker alone.
-    pub(crate) fn sends_at_home(&self, peer: PeerId) -> bool {
+    /// worker alone. If the job requests several lanes, only a rate limit counts.
+    pub(crate) fn sends_at_home(&self, peer: PeerId, requests_lanes: bool) -> bool {
         let paths = self.peers.get(peer).into_iter().flat_map(Peer::current_paths);
         let mut paths = paths.peekable();
-        paths.peek().is_some() && paths.all(|path| path.needs_one_worker(self.config.workers))
+        paths.peek().is_some() && paths.all(|path| path.needs_one_worker(self.config.workers, requests_lanes))
     }
 }

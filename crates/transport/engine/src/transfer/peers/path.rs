@@ -63,9 +63,9 @@ impl Path {
     }
 
     /// Whether the path has too few active lanes for each of `workers` workers to send.
-    pub(crate) fn needs_one_worker(&self, workers: u16) -> bool {
+    pub(crate) fn needs_one_worker(&self, workers: u16, requests_lanes: bool) -> bool {
         // Only a single unpaced lane counts, because a trial of two must show whether more workers help.
-        let single = self.unpaced_lanes.filter(|&lanes| lanes == 1);
+        let single = self.unpaced_lanes.filter(|&lanes| lanes == 1 && !requests_lanes);
         single.or(self.useful_lanes).is_some_and(|lanes| lanes < workers)
     }
 

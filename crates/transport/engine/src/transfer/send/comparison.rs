@@ -19,7 +19,7 @@ use dwcp_abi::wire::{
 
 use super::SendSide;
 use super::job::SendJob;
-use super::object::End;
+use super::object::{End, cut};
 use crate::invariant::Invariant as _;
 use crate::io::{
     AttemptId, Digest, Extent, JobKey, ObjectRange, Output, SegmentHashes, SegmentRange, SegmentTag, Source,
@@ -156,7 +156,12 @@ impl SendSide {
         let Comparison { baseline, mut unmatched, .. } = comparison;
         let bytes: u64 = unmatched.iter().map(|extent| extent.end - extent.start).sum();
         unmatched.sort_unstable_by_key(|extent| extent.start);
-        state.waiting.append(&mut unmatched);
+        for extent in unmatched {
+            // A returned part may have merged with its neighbours. Its hash is already in the digest, so no slice may
+            // span both.
+            let parts = cut(extent.start, extent.end, &state.read).into_iter();
+            state.waiting.extend(parts.map(|(start, end, _)| Extent { start, end, ..extent }));
+        }
         let divisor = if state.sparse { SPARSE_SEARCH_DIVISOR } else { SEARCH_DIVISOR };
         let cost = SEARCHED_BYTES_MIN.min(baseline.length / SIGNATURE_DIVISOR);
         let is_worthwhile = bytes > 0 && bytes >= cost.max(state.size.max(baseline.length) / divisor);

@@ -408,7 +408,7 @@ pub(super) fn with_holes(extents: &[(u64, u64)], size: u64) -> Vec<(u64, u64, So
 }
 
 /// Splits a range at the boundaries of `held`, and flags the parts that are in `held`.
-fn cut(start: u64, end: u64, held: &RangeSet) -> Vec<(u64, u64, bool)> {
+pub(super) fn cut(start: u64, end: u64, held: &RangeSet) -> Vec<(u64, u64, bool)> {
     let (mut parts, mut at) = (Vec::new(), start);
     for (held_start, held_end) in
         held.iter().filter(|&(held_start, held_end)| held_start < end && start < held_end)

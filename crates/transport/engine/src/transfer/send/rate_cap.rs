@@ -114,7 +114,9 @@ impl SendSide {
     /// Whether a job is sent only on its home worker's lanes, because the path is slow or because its own limit is
     /// enforced there.
     pub(super) fn stays_home(&self, cx: &Context, job: JobKey) -> bool {
-        (cx.sends_at_home(job.peer) || self.fair_queue.is_limited(job)) && cx.has_lanes(job.peer)
+        let requests_lanes = self.jobs.get(&job).is_some_and(|send| send.streams > 1);
+        (cx.sends_at_home(job.peer, requests_lanes) || self.fair_queue.is_limited(job))
+            && cx.has_lanes(job.peer)
     }
 }
 
