@@ -173,7 +173,7 @@ resources: # upper limits on what other keys may use; 0: no limit
 
 # eBPF programs, loaded if the kernel and privileges allow: per-class counters, `dwcp flows`, classes and guard.
 ebpf:
-  pacing: false # true: enforce the rates of paths and uplinks, on interfaces with the fq qdisc
+  pacing: true # enforce the rates of paths and uplinks, on interfaces with the fq qdisc
   cgroup: "" # empty: the slice or cgroup that the node runs in
 
 # How the kernel treats each traffic class. Changes also apply to established connections. The classes tunnel, control

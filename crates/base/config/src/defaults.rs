@@ -110,7 +110,7 @@ impl Default for Config {
                 storage_concurrency: 64,
             },
             tunnels: Tunnels::default(),
-            ebpf: Ebpf { enabled: true, pacing: false, cgroup: PathBuf::new() },
+            ebpf: Ebpf { enabled: true, pacing: true, cgroup: PathBuf::new() },
             classes: Classes::default(),
             guard: Guard { mode: GuardMode::Off, source_rate: 200, total_rate: 5000 },
             peers: Vec::new(),
