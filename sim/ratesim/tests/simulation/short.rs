@@ -24,9 +24,7 @@ fn shortfall(link: &Link) -> Option<String> {
     // Above 6 ms the path is paced, and starts 16 lanes. The simulator lacks the engine's in-flight limit, which keeps
     // most of them idle on a slow link.
     let is_paced = link.rtt_ns() > 6_000_000;
-    // A trial's second lane overflows a buffer that holds little more than one initial window.
-    let resent_max = if link.there.rate_bits_per_s < Some(10_000_000) { 0.1 } else { 0.03 };
-    let is_good = if is_paced { speed > 0.9 } else { speed > 0.97 && resent < resent_max };
+    let is_good = if is_paced { speed > 0.9 } else { speed > 0.97 && resent < 0.03 };
     (!is_good).then_some(text)
 }
 

@@ -33,7 +33,7 @@ pub use lane_congestion::{CongestionChange, LaneCongestion, lanes_in_use, spare_
 use lane_scaling::{PathFacts, Scaling, Stage};
 use reading::Reading;
 use send_history::SendHistory;
-use short_path::ShortPath;
+use short_path::{ShortInterval, ShortPath};
 use short_share::ShortShare;
 use startup::Startup;
 use steady_state::SteadyState;
@@ -171,7 +171,9 @@ impl RateController {
         self.choose_congestion(sample);
         if self.mode == PathMode::Datacenter {
             self.short_share.step(sample, self.fairness);
-            return self.short_path.step(arrived, self.peak(), loss, &self.config, self.fairness);
+            let interval =
+                ShortInterval { arrived, peak: self.peak(), loss, fills_link: self.short_share.fills_link() };
+            return self.short_path.step(&interval, &self.config, self.fairness);
         }
         // Lanes probe and pause at different times, and ACKs arrive in bursts, so one interval is unreliable.
         let facts = self.facts((arrived + before) / 2.0, queue_delay_ns, uses_rate);

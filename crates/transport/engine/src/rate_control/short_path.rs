@@ -18,6 +18,17 @@ pub(super) struct ShortPath {
     overflows: u32,
 }
 
+/// The measurements of one interval.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ShortInterval {
+    /// The delivery rate, and the path's highest, in bytes per second.
+    pub(super) arrived: f64,
+    pub(super) peak: f64,
+    /// The fraction that was retransmitted.
+    pub(super) loss: f64,
+    pub(super) fills_link: bool,
+}
+
 impl Default for ShortPath {
     fn default() -> Self {
         Self {
@@ -34,16 +45,8 @@ impl ShortPath {
         self.scaling.lanes() as u16
     }
 
-    /// Handles an interval. `arrived` is its delivery rate and `peak` the path's highest, in bytes per second. `loss` is
-    /// the fraction that was retransmitted.
-    pub(super) fn step(
-        &mut self,
-        arrived: f64,
-        peak: f64,
-        loss: f64,
-        config: &PathConfig,
-        fairness: Fairness,
-    ) {
+    pub(super) fn step(&mut self, interval: &ShortInterval, config: &PathConfig, fairness: Fairness) {
+        let ShortInterval { arrived, peak, loss, fills_link } = *interval;
         self.rates.rotate_right(1);
         self.rates[0] = arrived;
         let delivered = self.recent_rate();
@@ -60,7 +63,10 @@ impl ShortPath {
         } else {
             self.lanes_for(delivered)
         };
-        let may_try = config.scaling_thousandths > 1000 && fairness != Fairness::Background;
+        // On a slow link, a new lane overflows the buffer until its first tasks are sent, long after the trial.
+        let is_trial_costly = fills_link && delivered < SLOW_BYTES_PER_S;
+        let may_try =
+            config.scaling_thousandths > 1000 && fairness != Fairness::Background && !is_trial_costly;
         self.scaling.step(&Interval {
             wanted,
             least: 1,
@@ -102,6 +108,7 @@ impl ShortPath {
 const LANE_BYTES_PER_S_MIN: f64 = 32e6;
 /// About what one worker can send.
 const LANE_BYTES_PER_S_MAX: f64 = 512e6;
+const SLOW_BYTES_PER_S: f64 = 2e6;
 const OVERFLOW_LOSS: f64 = 0.03;
 /// The startup of a new lane causes loss for a shorter time.
 const OVERFLOW_INTERVALS: u32 = 2;

@@ -49,12 +49,19 @@ struct Cap {
     /// A shorter queue shows that no other flow wants the link.
     shared_queue_ns: f64,
     periods: u32,
+    /// Consecutive periods without loss.
+    lossless_periods: u32,
 }
 
 impl ShortShare {
     /// The rate limit of all lanes, in bytes per second.
     pub(super) fn cap(&self) -> Option<f64> {
         self.cap.as_ref().map(|cap| cap.bytes_per_s)
+    }
+
+    /// Whether the link has a queue, and no other flow is known to have taken most of it.
+    pub(super) fn fills_link(&self) -> bool {
+        self.recent[0].queue_ns() > NOISE_NS && self.recent[0].rate() >= self.capacity.value() / 2.0
     }
 
     pub(super) fn step(&mut self, sample: &PathSample, fairness: Fairness) {
@@ -69,7 +76,7 @@ impl ShortShare {
         self.recent.rotate_right(1);
         self.recent[0] = core::mem::take(&mut self.current);
         if self.cap.is_some() {
-            return self.review_cap();
+            return self.review_cap(fairness);
         }
         self.measure_capacity();
         self.pause = self.pause.saturating_sub(1);
@@ -100,24 +107,31 @@ impl ShortShare {
         let capacity = self.capacity.value();
         let is_slower = periods.iter().all(|period| period.rate() < capacity * STEADY);
         let queue_ns = periods.iter().map(Period::queue_ns).fold(f64::MAX, f64::min);
-        let own_queue_ns = burst_bytes(rtt_min_ns) * BURST_DELAY / capacity * 1e9 + NOISE_NS;
-        (is_slower && queue_ns > own_queue_ns).then(|| Cap {
+        // If our own lanes have slowed down, as they do after a trial, the queue shrinks with the rate.
+        let is_standing = periods[0].queue_ns() >= periods[2].queue_ns() * STANDING;
+        let own_bytes = (burst_bytes(rtt_min_ns) * BURST_DELAY).max(OWN_BYTES_MIN);
+        let own_queue_ns = own_bytes / capacity * 1e9 + NOISE_NS;
+        (is_slower && is_standing && queue_ns > own_queue_ns).then(|| Cap {
             bytes_per_s: capacity * share,
             // The less we send, the shorter is the queue that we could cause alone.
             shared_queue_ns: own_queue_ns.max(queue_ns * share),
             periods: 0,
+            lossless_periods: 0,
         })
     }
 
-    fn review_cap(&mut self) {
+    fn review_cap(&mut self, fairness: Fairness) {
         let Some(cap) = &mut self.cap else { return };
         cap.periods += 1;
+        cap.lossless_periods = if self.recent[0].has_loss { 0 } else { cap.lossless_periods + 1 };
+        let has_room = fairness != Fairness::Background && cap.lossless_periods >= LOSSLESS_PERIODS_MAX;
         let is_short = |period: &Period| period.queue_ns() < cap.shared_queue_ns;
         let is_confirmed = cap.periods > CONFIRMING_PERIODS;
-        // A starved flow needs a period to grow, and any flow may pause for a retransmission timeout.
-        let is_alone = is_short(&self.recent[0]) && is_short(&self.recent[1]);
+        // A starved flow needs time to fill what we release, and any flow may pause for a retransmission timeout.
+        let patience = if fairness == Fairness::Background { 3 } else { 2 };
+        let is_alone = self.recent[..patience].iter().all(is_short);
         // A longer route looks like a queue for minutes, so every cap expires.
-        if !is_alone && cap.periods < CAP_PERIODS_MAX {
+        if !is_alone && !has_room && cap.periods < CAP_PERIODS_MAX {
             return;
         }
         self.false_alarms = if is_confirmed { 0 } else { (self.false_alarms + 1).min(FALSE_ALARMS_MAX) };
@@ -130,7 +144,7 @@ impl ShortShare {
 /// What Linux sends at once, whatever the pacing rate (`tcp_tso_autosize` in net/ipv4/tcp_output.c).
 fn burst_bytes(rtt_min_ns: Time) -> f64 {
     let halvings = (rtt_min_ns / 512_000).min(16);
-    f64::from((65_536_u32 >> halvings).max(2 * super::SEGMENT_BYTES_MIN))
+    f64::from(65_536_u32 >> halvings)
 }
 
 const PERIOD_NS: Time = 240_000_000;
@@ -142,7 +156,12 @@ const FAIR_SHARE: f64 = 0.55;
 const BACKGROUND_SHARE: f64 = 0.12;
 /// The fraction of a burst's duration that shows in the smoothed RTT.
 const BURST_DELAY: f64 = 0.6;
+/// The minimum RTT comes from small packets, whereas data waits for whole segments and for delayed ACKs.
+const OWN_BYTES_MIN: f64 = 4.0 * super::SEGMENT_BYTES_MIN as f64;
+/// CUBIC keeps 70 % of its window after a loss.
+const STANDING: f64 = 0.7;
 const NOISE_NS: f64 = 1.5e6;
 const CONFIRMING_PERIODS: u32 = 3;
+const LOSSLESS_PERIODS_MAX: u32 = 8;
 const CAP_PERIODS_MAX: u32 = 40;
 const FALSE_ALARMS_MAX: u32 = 2;

@@ -52,3 +52,26 @@ fn a_fixed_number_of_lanes_is_kept() {
     control.handle(&sample(1_000_000, 1));
     assert_eq!(control.decision().unpaced_lanes, None);
 }
+
+/// The first case was measured at 4 Mbit/s, after the lane had lost part of its window.
+#[test]
+fn a_lower_rate_is_capped_only_while_a_full_buffer_explains_it() {
+    for (rtt_ms, is_shared) in [(11, false), (47, true)] {
+        let mut control = RateController::default();
+        let mut cap_after = |intervals, delivered_bytes, rtt_ms: u64, resent_bytes| {
+            let measured = PathSample {
+                interval_ns: 50 * MS,
+                delivered_bytes,
+                resent_bytes,
+                rtt_ns: rtt_ms * MS,
+                rtt_min_ns: 4 * MS,
+                ..sample(0, 4)
+            };
+            (0..intervals).for_each(|_| control.handle(&measured));
+            control.decision().rate_bytes_per_s
+        };
+        assert_eq!(cap_after(60, 24_000, 20, 0), None);
+        assert_eq!(cap_after(30, 15_000, rtt_ms, 1448).is_some(), is_shared);
+        assert_eq!(cap_after(45, 13_000, rtt_ms, 0), None);
+    }
+}
