@@ -89,6 +89,9 @@ fn render(peer: &PeerStats) -> String {
     };
     let milliseconds = |us: u32| f64::from(us) / 1000.0;
     let mode = match path.mode {
+        PathMode::Datacenter if path.ceiling_bytes_per_s.is_some() => {
+            "datacenter: capped to leave room for other traffic"
+        }
         PathMode::Datacenter => "datacenter: each lane by the kernel's congestion control",
         PathMode::Internet => "internet: all lanes paced together",
     };

@@ -157,7 +157,9 @@ impl Pacer {
         let jobs = decision.flow(FlowId::Jobs);
         let available = decision.bottleneck_bytes_per_s.into_iter().chain(jobs.bytes_per_s).min();
         report_path_rate(cx, path, &limits, available, measured.rtt_min_ns);
-        let bytes_per_s = jobs.tcp.of(true).filter(|_| limits.has_rate_limit() || jobs.bytes_per_s.is_some());
+        // A short path has a rate only while it is capped, which slows its lanes as suddenly as a new limit does.
+        let is_limit = limits.has_rate_limit() || jobs.bytes_per_s.is_some() || decision.lanes.is_none();
+        let bytes_per_s = jobs.tcp.of(true).filter(|_| is_limit);
         cx.input(Input::LaneRate { path, bytes_per_s });
         let estimate = PathEstimate {
             is_long: decision.is_long,

@@ -59,7 +59,8 @@ fn a_short_path_yields_to_cubic_only_while_that_sends() {
         "rate=400mbit,delay=1ms,buffer=500kib",
     ] {
         let link = link(text);
-        for (fairness, least, regained) in [(Fairness::Fair, 0.25, 0.95), (Fairness::Background, 0.65, 0.75)] {
+        for (fairness, least, regained) in [(Fairness::Fair, 0.25, 0.95), (Fairness::Background, 0.65, 0.75)]
+        {
             let mut world = started(&link, Sender::Dwcp(fairness), 5.0);
             let cubic = world.start(CUBIC);
             let both = shares(&mut world, &link, 30.0);

@@ -100,8 +100,10 @@ impl World {
                 }
                 if let Some((lanes, window_bytes)) = long {
                     engine.handle(now, Input::PathLanes { path, lanes, window_bytes });
-                } else if lane.0 % 3 == 0 && self.scenario.faults_until > 0 {
-                    // A short path moves between one lane and trials of more. The timed scenarios are left out: each
+                } else if lane.0 % 3 == 0
+                    && (self.scenario.faults_until > 0 || self.scenario.stall_with_standby.is_some())
+                {
+                    // A short path moves between one lane and trials of more. Most timed scenarios are left out: each
                     // lane has its own rate here, so the real controller would keep all of them.
                     let lanes = Some(1 + (lane.0 % 4) as u16);
                     engine.handle(now, Input::UnpacedLanes { path, lanes });

@@ -58,10 +58,18 @@ impl Context {
         let is_held = !has_main_path || state.path(path).is_some_and(|path| !path.is_in_use());
         // If no active lane can replace a late one, use the standby lanes too. They start with a small congestion
         // window, but at least they can send.
-        let active = || lanes.iter().take(used).filter_map(|&id| self.lanes.get(id));
-        let has_late_lane = active().any(|lane| lane.late);
-        let has_working_lane = active().any(|lane| !lane.late && !lane.unresponsive);
-        let used = if has_late_lane && !has_working_lane { here } else { used };
+        let has_late_lane =
+            lanes.iter().take(used).filter_map(|&id| self.lanes.get(id)).any(|lane| lane.late);
+        let is_working =
+            |id: &LaneId| self.lanes.get(*id).is_some_and(|lane| !lane.late && !lane.unresponsive);
+        let is_unpaced = state.path(path).is_some_and(|path| path.unpaced_lanes.is_some());
+        let used = match lanes.iter().position(is_working) {
+            _ if !has_late_lane => used,
+            Some(rank) if rank < used => used,
+            // A lane is also late if the link has slowed down, and many unpaced lanes would then flood its buffer.
+            Some(rank) if is_unpaced => rank + 1,
+            _ => here,
+        };
         for (rank, id) in lanes.into_iter().enumerate() {
             let Some(lane) = self.lanes.get_mut(id).asserted() else { continue };
             lane.held = is_held;

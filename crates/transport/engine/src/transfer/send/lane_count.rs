@@ -195,6 +195,17 @@ mod tests {
     }
 
     #[test]
+    fn an_unpaced_path_replaces_each_late_lane_with_one_other() {
+        let mut engine = engine();
+        engine.handle(1, Input::UnpacedLanes { path: PathId::first(PEER), lanes: Some(1) });
+        for (late, expected) in [(0, 2), (1, 3)] {
+            engine.cx.lanes.get_mut(LaneId(late)).unwrap().late = true;
+            engine.send.update_standby_lanes(&mut engine.cx, PEER);
+            assert_eq!(used(&engine), expected);
+        }
+    }
+
+    #[test]
     fn a_running_job_follows_a_higher_initial_count() {
         let mut engine = engine();
         let job = JobKey { peer: PEER, owner: Owner::Local, id: 4 };
