@@ -6,7 +6,7 @@ use std::process::Command;
 use dwcp_testkit::mount::Mount;
 use dwcp_testkit::{OutputInTime as _, until};
 
-use super::{VARIABLE, assert_same_tree, upgrade_alone, version, write_tree};
+use super::{VARIABLE, assert_same_tree, is_0_2, is_0_3, upgrade_alone, version, write_tree};
 use crate::compat::node::{Node, path, random_bytes, read, sandboxed, write};
 use crate::compat::{binaries_in, current_binaries};
 
@@ -58,7 +58,15 @@ fn the_release_finishes_the_accepted_jobs_after_a_rollback() {
         let a = Node::start('a', &released);
         for (option, id) in options.into_iter().zip(ids) {
             a.run(&format!("limit {id} off"));
-            a.run(&format!("transfers follow {id}"));
+            let followed = a.output(&format!("transfers follow {id}"));
+            if !followed.status.success() {
+                // These releases keep all sources unless they understand the whole report, which this build has begun.
+                let has_kept_sources =
+                    String::from_utf8_lossy(&followed.stderr).contains("no source file is removed");
+                assert!(has_kept_sources && (is_0_2(&released) || is_0_3(&released)), "{followed:?}");
+                assert_same_tree(&format!("from{option}"), &format!("b/data/to{option}"));
+                a.run(&format!("sync -a {option} from{option}/ b:data/to{option}"));
+            }
             let exists = |name: String| Path::new(&path(&name)).exists();
             assert_eq!(
                 exists(format!("b/data/to{option}/extraneous")),
