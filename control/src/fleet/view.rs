@@ -97,6 +97,7 @@ fn members(fleet: &Fleet, local: &LocalMember) -> Vec<FleetMember> {
             downlink: deadlines::capacity(&report.downlink, now_ms),
             traffic: traffic.get(&member.name).copied().filter(|_| is_current),
             standby_uplink: standby.map(|fact| fact.value.chars().take(UPLINK_NAME_MAX).collect()),
+            version: node.and_then(|node| node.presence.as_ref()).map(|presence| presence.version.clone()),
         }
     };
     let mut members: Vec<FleetMember> = local.roster().members.iter().map(describe).collect();

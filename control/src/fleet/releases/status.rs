@@ -60,6 +60,9 @@ fn describe_alone(release: &Release) -> dwcp_api::Release {
             Fate::Aborted => ReleaseOutcome::Aborted,
             Fate::Cancelled => ReleaseOutcome::Cancelled,
         }),
+        created_by: None,
+        ended_by: None,
+        failure: None,
     }
 }
 

@@ -66,6 +66,8 @@ fn destination(fleet: &Fleet, snapshot: &Snapshot, group: &Group) -> Option<Rele
         sites_current: sites.iter().filter(|site| site.state == SiteState::Current).count() as u64,
         sites,
         history: earlier.map(|release| describe(group, release)).collect(),
+        failed: None,
+        unselected: Vec::new(),
     })
 }
 

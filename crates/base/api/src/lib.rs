@@ -130,8 +130,8 @@ pub use fleet::placement::{
     RebalanceStrategy, Spread, StoreRequest,
 };
 pub use fleet::releases::{
-    Release, ReleaseDestination, ReleaseList, ReleaseOptions, ReleaseSite, ReleaseSiteState, ReleaseStep,
-    RepairAction, RepairRequest, RepairResult, RollbackRequest,
+    Release, ReleaseDestination, ReleaseFailure, ReleaseList, ReleaseOptions, ReleaseSite, ReleaseSiteState,
+    ReleaseStep, RepairAction, RepairRequest, RepairResult, RollbackRequest,
 };
 pub use fleet::view::{FleetMember, FleetMemberState, FleetView, MemberTraffic};
 pub use health::{

@@ -112,6 +112,10 @@ pub struct ReleaseChange {
     /// For `promote`: admit all sites, and not only the next wave.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub full: bool,
+    /// The request is refused unless this identifies the desired release: its name, its order's ID, or at least 8 digits
+    /// of its digest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
     /// The request is refused unless this is the order of the desired release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<u64>,
@@ -133,6 +137,7 @@ impl ReleaseChange {
             action,
             sites: None,
             full: false,
+            release: None,
             order: None,
             wave: None,
             failures: None,

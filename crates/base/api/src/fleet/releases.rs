@@ -106,6 +106,12 @@ pub struct ReleaseDestination {
     pub sites: Vec<ReleaseSite>,
     /// Up to ten earlier releases at this path, the newest first.
     pub history: Vec<Release>,
+    /// The latest release, if it has failed and was given up. It stays here until the next release.
+    #[serde(default)]
+    pub failed: Option<Release>,
+    /// The members that run one of these releases at this path, but that no release selects any more.
+    #[serde(default)]
+    pub unselected: Vec<ReleaseSite>,
 }
 
 /// One release.
@@ -131,6 +137,29 @@ pub struct Release {
     /// Why it is no longer the stable release or the candidate.
     #[serde(default)]
     pub outcome: Option<ReleaseOutcome>,
+    /// The caller that has submitted it, named as in the audit log.
+    #[serde(default)]
+    pub created_by: Option<String>,
+    /// The caller that has aborted it or rolled it back, or `automatic rollback`.
+    #[serde(default)]
+    pub ended_by: Option<String>,
+    /// Why it has failed, if it has.
+    #[serde(default)]
+    pub failure: Option<ReleaseFailure>,
+}
+
+/// Why a release has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReleaseFailure {
+    /// The sites at which it has failed.
+    pub sites: Vec<String>,
+    /// What has happened there.
+    pub reason: String,
+    /// The end of the error output of one failed hook. It may have several lines.
+    pub hook_output: Option<String>,
+    /// The time of the failure.
+    pub at: Timestamp,
 }
 
 /// What one site has at a destination.
@@ -147,7 +176,7 @@ pub struct ReleaseSite {
     pub has: Option<String>,
     /// Why it differs, or a warning of a site that is current.
     pub reason: Option<String>,
-    /// The error output of its failed hook.
+    /// The end of the error output of its failed hook. It may have several lines.
     pub hook_output: Option<String>,
     /// The command that helps.
     pub command: Option<String>,
@@ -256,6 +285,9 @@ pub struct RepairRequest {
     /// What the sites do.
     #[serde(default)]
     pub action: RepairAction,
+    /// The request is refused unless this is the order of a desired release at that path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<u64>,
 }
 
 /// What a site does about its release.

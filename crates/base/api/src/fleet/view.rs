@@ -60,6 +60,9 @@ pub struct FleetMember {
     /// The name of the standby uplink that it uses now; absent if it uses none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_uplink: Option<String>,
+    /// The version of DWCP that it has last reported; absent if this node has no report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
 }
 
 /// The state of a member. The last three are its own report, which counts only while it is reachable.
