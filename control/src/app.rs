@@ -64,7 +64,7 @@ impl App {
         let rollouts = Arc::new(rollout::Rollouts::open(&directory));
         let predictions = Arc::new(prediction::Predictions::open(&directory, &config.prediction));
         let cluster = Cluster::new(&directory, Timeouts::of(config));
-        let cluster = Arc::new(cluster.with_audience(fleet::state::audience::audience));
+        let cluster = Arc::new(cluster.with_audience(fleet::audience::audience));
         let gossip = Arc::default();
         let http = Arc::default();
         let listeners = Arc::default();
@@ -73,7 +73,7 @@ impl App {
         let traces: Arc<traces::Traces> = Arc::default();
         let subscribers =
             subscribe(node_id(config), traces.clone(), rollouts.clone(), arrivals.clone(), models.clone());
-        let node = Arc::new(Node::new(parts, subscribers, work.clone()));
+        let node = Arc::new(Node::new(parts, subscribers, work));
 
         let selector = handle!(selector::SelectorHandle: node, models; selector: selector::Selector::new());
         let rollout = handle!(rollout::RolloutHandle: node, cluster, gossip, log_buffer, rollouts);
@@ -82,8 +82,8 @@ impl App {
         let health =
             handle!(health::HealthHandle: node, cluster, gossip, models, http; cache: Default::default());
         let fleet = handle!(fleet::Fleet: node, cluster, gossip, predictions;
-            orders: fleet::state::orders::Orders::new(&directory, work), swarms: Default::default(),
-            deadlines: Default::default(), pools: Default::default(), recent_rates: Default::default(),
+            core: Default::default(), swarms: Default::default(),
+            recent_rates: Default::default(),
             restoring: Default::default());
         let cluster = handle!(cluster::ClusterHandle: node, cluster, gossip);
         let scheduler = handle!(scheduler::SchedulerHandle: node, fleet, models, predictions;

@@ -14,7 +14,7 @@ pub(crate) async fn start(app: &App, notifier: &Arc<Notifier>) {
     app.node.publish_peer_names();
     let fleet = Arc::clone(&app.fleet);
     let is_busy = move || {
-        let has_order = fleet.orders.ledgers().values().any(|ledger| !ledger.state().is_final());
+        let has_order = fleet.core.summary().ledgers.values().any(|ledger| !ledger.state().is_final());
         has_order || fleet.gossip.publishes(rollout::tasks::TOPIC)
     };
     cluster::tasks::start(&app.cluster, is_busy).await;
@@ -25,7 +25,7 @@ pub(crate) async fn start(app: &App, notifier: &Arc<Notifier>) {
     tokio::spawn(rollout::tasks::run(Arc::clone(&app.rollout)));
     tokio::spawn(traces::export::run(Arc::clone(&app.node), Arc::clone(&app.traces)));
     tokio::spawn(metrics::poll_nics(Arc::clone(&app.metrics)));
-    fleet::tasks::start(&app.fleet);
+    fleet::start(&app.fleet);
     tokio::spawn(watches::tasks::run(Arc::clone(&app.watches)));
     tokio::spawn(hooks::tasks::run(Arc::clone(&app.node), Arc::clone(&app.arrivals)));
     tokio::spawn(models::tasks::run(Arc::clone(&app.models)));

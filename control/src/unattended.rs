@@ -2,13 +2,14 @@
 use dwcp_api::WorkReport;
 use dwcp_outcome::CauseKind;
 
-use crate::fleet::{Fleet, orders, releases};
+use crate::fleet::Fleet;
 use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::work::{Tally, Work};
 
 /// The work that cannot advance now.
-pub(crate) fn blocked(fleet: &Fleet) -> Vec<WorkReport> {
+pub(crate) async fn blocked(fleet: &Fleet) -> Vec<WorkReport> {
+    let of_fleet = fleet.core.query(dwcp_member::fleet::reports::blocked).await;
     let node = &fleet.node;
     let mesh = node.mesh();
     let mut blocked = node.work.blocked();
@@ -16,9 +17,7 @@ pub(crate) fn blocked(fleet: &Fleet) -> Vec<WorkReport> {
     state.jobs.add_blocked(&mut blocked);
     state.tunnels.add_blocked(&mesh.config, &mut blocked);
     add_stalled_storage(&state, &mut blocked);
-    drop(state);
-    orders::add_blocked(fleet, &mut blocked);
-    releases::add_blocked(fleet, &mut blocked);
+    of_fleet.into_iter().for_each(|trouble| blocked.add(trouble.into()));
     blocked.reports()
 }
 

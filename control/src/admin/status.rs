@@ -29,7 +29,7 @@ pub(crate) async fn status(State(node): State<Arc<Node>>, State(fleet): State<Ar
     let is_member = fleet.cluster.member().is_ok();
     let member_name = node.mesh().local().map(|member| member.name.clone());
     let store = std::path::absolute(&node.files.store).unwrap_or_default();
-    let blocked = unattended::blocked(&fleet);
+    let blocked = unattended::blocked(&fleet).await;
     let failed = unattended::failed(&node);
     let state = node.lock();
     let document = Status {

@@ -1,6 +1,5 @@
 //! This node's part in a cluster: its membership, and the gossip between members.
 mod bootstrap;
-pub(crate) mod calls;
 pub(crate) mod errors;
 pub(crate) mod gossip;
 pub(crate) mod operations;

@@ -6,18 +6,19 @@ use dwcp_api::{
     FleetMember, FleetMemberState, FleetView, HealthStatus, MemberTraffic, Order, OrderState, Timestamp,
 };
 use dwcp_cluster::{LocalMember, RosterMember};
+use dwcp_member::fleet::{self as member, deadlines, orders, placement, releases, reports};
 
-use super::{deadlines, orders, placement, releases};
 use crate::cluster::gossip::facts::{SILENT_AFTER, STANDBY_TOPIC};
 use crate::fleet::Fleet;
 
-/// The fleet as this node sees it. It may verify signatures, so call it on a blocking thread.
-pub(crate) fn fleet(fleet: &Fleet, local: &LocalMember) -> FleetView {
-    let unfinished = fleet.orders.ledgers().values().filter(|ledger| !ledger.state().is_final()).count();
-    let (orders, orders_omitted) = select(orders::list(fleet).take(unfinished + ENDED_ORDERS_MAX).collect());
+/// The fleet as this node sees it.
+pub(crate) fn fleet(fleet: &Fleet, core: &member::Fleet, local: &LocalMember) -> FleetView {
+    let unfinished =
+        reports::summary(core).ledgers.values().filter(|ledger| !ledger.state().is_final()).count();
+    let (orders, orders_omitted) = select(orders::list(core).take(unfinished + ENDED_ORDERS_MAX).collect());
     let roster = local.roster();
     let own = roster.members.iter().find(|member| member.replica == local.me);
-    let stale_s = fleet.orders.lock().stale_s();
+    let stale_s = core.stale_s();
     let incoming = fleet.node.lock().incoming.list();
     FleetView {
         schema: FleetView::SCHEMA,
@@ -27,9 +28,9 @@ pub(crate) fn fleet(fleet: &Fleet, local: &LocalMember) -> FleetView {
         orders,
         orders_omitted,
         incoming,
-        members: members(fleet, local),
-        pools: placement::pools(fleet),
-        releases: releases::list(fleet).destinations,
+        members: members(fleet, core, local),
+        pools: placement::pools(core),
+        releases: releases::list(core).destinations,
     }
 }
 
@@ -68,10 +69,10 @@ fn select(mut orders: Vec<Order>) -> (Vec<Order>, u64) {
     (orders, unfinished.saturating_sub(ORDERS_MAX) as u64)
 }
 
-fn members(fleet: &Fleet, local: &LocalMember) -> Vec<FleetMember> {
+fn members(fleet: &Fleet, core: &member::Fleet, local: &LocalMember) -> Vec<FleetMember> {
     let (reached, silences, now_ms) = (local.reached(), fleet.gossip.ages(), fleet.node.now().unix_ms);
     let nodes = fleet.gossip.state().map(|state| state.nodes).unwrap_or_default();
-    let links = deadlines::members(fleet);
+    let links = deadlines::members(core);
     let facts = fleet.gossip.facts::<MemberTraffic>(TOPIC).into_iter();
     let traffic: BTreeMap<String, MemberTraffic> = facts.map(|fact| (fact.member, fact.value)).collect();
     let standby_uplinks = fleet.gossip.facts::<String>(STANDBY_TOPIC);

@@ -2,6 +2,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
+use dwcp_api::WorkReport;
+use dwcp_member::fleet::reports::Metrics;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{Registry, TextEncoder};
@@ -15,15 +17,27 @@ use crate::metrics::MetricsHandle;
 ///
 /// # Panics
 /// A family is declared twice or has an invalid name.
-pub(crate) fn render(handle: &Arc<MetricsHandle>) -> String {
+pub(crate) fn render(handle: &Arc<MetricsHandle>, answers: Answers) -> String {
     // The handle does not own the registry, because the collector would then form a reference cycle with it.
     let registry = Registry::new();
-    registry.register(Box::new(NodeCollector(Arc::clone(handle)))).expect("family names are unique");
+    registry
+        .register(Box::new(NodeCollector { handle: Arc::clone(handle), answers }))
+        .expect("family names are unique");
     encode(&registry.gather())
 }
 
 /// Collects every family in `FAMILIES`.
-struct NodeCollector(Arc<MetricsHandle>);
+struct NodeCollector {
+    handle: Arc<MetricsHandle>,
+    answers: Answers,
+}
+
+/// What the fleet's core has answered for one scrape. A collector cannot wait for it.
+#[derive(Default)]
+pub(crate) struct Answers {
+    pub(crate) fleet: Option<Metrics>,
+    pub(crate) blocked: Vec<WorkReport>,
+}
 
 impl Collector for NodeCollector {
     fn desc(&self) -> Vec<&Desc> {
@@ -37,7 +51,7 @@ impl Collector for NodeCollector {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let handle = &self.0;
+        let handle = &self.handle;
         let (settings, now) = (handle.node.settings(), handle.node.now());
         let config = &settings.config;
         let mut page = Page::default();
@@ -68,14 +82,16 @@ impl Collector for NodeCollector {
             &handle.scheduler.scheduler,
             &handle.scheduler.placement_stats(),
         );
-        super::placement::placement(&mut page, &handle.fleet.pools.stats());
+        super::placement::placement(&mut page, &handle.fleet.core.summary().copies);
         super::selector::selector(&mut page, &handle.selector);
         cluster::cluster(&mut page, &handle.fleet.cluster);
         prediction::prediction(&mut page, &handle.scheduler.predictions, now);
         gossip::gossip(&mut page, &handle.fleet.gossip);
-        super::orders::orders(&mut page, &handle.fleet);
-        super::work::work(&mut page, &handle.fleet);
-        super::deadlines::deadlines(&mut page, &handle.fleet);
+        super::work::work(&mut page, &handle.node, &self.answers.blocked);
+        if let Some(fleet) = &self.answers.fleet {
+            super::orders::orders(&mut page, fleet);
+            super::deadlines::deadlines(&mut page, fleet);
+        }
         super::swarm::swarm(&mut page, &handle.fleet.swarms);
         super::models::models(&mut page, &handle.scheduler.models);
         page.finish()
@@ -139,7 +155,7 @@ mod tests {
         );
         handle.node.change(crate::node::state::NodeState::handle_tick);
         handle.health.check(crate::health::Round::Scheduled);
-        let page = render(&handle);
+        let page = render(&handle, Answers::default());
         let types: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
         assert_eq!(types.len(), FAMILIES.len());
         for family in FAMILIES {
@@ -154,7 +170,7 @@ mod tests {
     #[test]
     fn every_line_parses() {
         let (_directory, handle) = handle();
-        let page = render(&handle);
+        let page = render(&handle, Answers::default());
         assert!(page.ends_with('\n'));
         for line in page.lines().filter(|line| !line.starts_with("# ")) {
             let (name, value) = line.rsplit_once(' ').unwrap();
@@ -168,7 +184,7 @@ mod tests {
     #[test]
     fn an_idle_node_has_no_ratio_and_no_throughput() {
         let (_directory, handle) = handle();
-        let page = render(&handle);
+        let page = render(&handle, Answers::default());
         for name in ["dwcp_hde_compression_ratio", "dwcp_compression_ratio", "dwcp_throughput_bytes"] {
             assert!(page.contains(&format!("\n{name} NaN\n")), "{name}");
         }
@@ -189,9 +205,9 @@ mod tests {
     #[test]
     fn latency_above_all_buckets_reports_the_last_bound() {
         let (_directory, handle) = handle();
-        assert!(render(&handle).contains("\ndwcp_latency_p99_ms NaN\n"));
+        assert!(render(&handle, Answers::default()).contains("\ndwcp_latency_p99_ms NaN\n"));
         handle.http.observe(std::time::Duration::ZERO, std::time::Duration::from_secs(1000));
-        assert!(render(&handle).contains("\ndwcp_latency_p99_ms 10000\n"));
+        assert!(render(&handle, Answers::default()).contains("\ndwcp_latency_p99_ms 10000\n"));
     }
 
     #[test]

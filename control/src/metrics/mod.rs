@@ -58,7 +58,9 @@ pub(crate) async fn metrics(State(handle): State<Arc<MetricsHandle>>, headers: H
     if headers.contains_key("x-prometheus-scrape-timeout-seconds") {
         handle.listeners.note_scrape(std::time::SystemTime::now().into());
     }
-    let text = collector::render(&handle);
+    let fleet = handle.fleet.core.query(dwcp_member::fleet::reports::metrics).await;
+    let blocked = crate::unattended::blocked(&handle.fleet).await;
+    let text = collector::render(&handle, collector::Answers { fleet, blocked });
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 

@@ -2,15 +2,12 @@
 use std::collections::BTreeMap;
 
 use dwcp_api::{OrderState, ReleaseSite, ReleaseSiteState};
+use dwcp_member::fleet::reports::Metrics;
 
 use super::page::Page;
-use crate::fleet::Fleet;
 
-pub(super) fn orders(page: &mut Page, fleet: &Fleet) {
-    if fleet.cluster.member().is_err() {
-        return;
-    }
-    let states: Vec<OrderState> = crate::fleet::orders::listing(fleet).map(|order| order.state()).collect();
+pub(super) fn orders(page: &mut Page, fleet: &Metrics) {
+    let states = &fleet.orders;
     page.family("dwcp_orders");
     for state in OrderState::ALL {
         page.sample(
@@ -18,19 +15,19 @@ pub(super) fn orders(page: &mut Page, fleet: &Fleet) {
             states.iter().filter(|other| **other == state).count() as u64,
         );
     }
-    page.one("dwcp_orders_unrecorded_ends", fleet.orders.lock().own.ends.len() as u64);
+    page.one("dwcp_orders_unrecorded_ends", fleet.unrecorded_ends);
     releases(page, fleet);
 }
 
-fn releases(page: &mut Page, fleet: &Fleet) {
+fn releases(page: &mut Page, fleet: &Metrics) {
     // Releases with different selectors can share a path, and a series must not appear twice.
-    let mut paths = BTreeMap::<String, Vec<&str>>::new();
+    let mut paths = BTreeMap::<&str, Vec<&str>>::new();
     // A hold is intended, so it must not raise the alert for blocked sites.
     let name = |site: &ReleaseSite| {
         if site.held && site.state == ReleaseSiteState::Blocked { HELD } else { site.state.name() }
     };
-    for destination in crate::fleet::releases::list(fleet).destinations {
-        paths.entry(destination.path).or_default().extend(destination.sites.iter().map(name));
+    for destination in &fleet.destinations {
+        paths.entry(&destination.path).or_default().extend(destination.sites.iter().map(name));
     }
     page.family("dwcp_release_sites");
     for (path, states) in &paths {

@@ -3,12 +3,12 @@
 use dwcp_api::WorkReport;
 
 use super::page::Page;
-use crate::fleet::Fleet;
+use crate::node::Node;
 use crate::unattended;
 
-pub(super) fn work(page: &mut Page, fleet: &Fleet) {
-    family(page, "dwcp_work_blocked", &unattended::blocked(fleet));
-    family(page, "dwcp_work_failed_total", &unattended::failed(&fleet.node));
+pub(super) fn work(page: &mut Page, node: &Node, blocked: &[WorkReport]) {
+    family(page, "dwcp_work_blocked", blocked);
+    family(page, "dwcp_work_failed_total", &unattended::failed(node));
 }
 
 fn family(page: &mut Page, name: &str, reports: &[WorkReport]) {

@@ -17,10 +17,15 @@ impl StopInhibitors {
     /// Registers work under the name that the log shows for it.
     pub(crate) fn take(&self, name: String) -> StopInhibitor {
         let name: Arc<str> = name.into();
+        self.add(Arc::downgrade(&name));
+        StopInhibitor { _name: name }
+    }
+
+    /// Adds work that lasts for as long as its name does.
+    pub(crate) fn add(&self, name: Weak<str>) {
         let mut names = lock(&self.0);
         names.retain(|name| name.strong_count() > 0);
-        names.push(Arc::downgrade(&name));
-        StopInhibitor { _name: name }
+        names.push(name);
     }
 
     pub(crate) fn names(&self) -> Vec<String> {

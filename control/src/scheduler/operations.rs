@@ -10,7 +10,7 @@ impl SchedulerHandle {
         config: &'a dwcp_config::Config,
     ) -> crate::scheduler::Circumstances<'a> {
         let orders =
-            super::OrderLoad { reserved_bytes_per_s: self.fleet.deadlines.lock().reserved_bytes_per_s };
+            super::OrderLoad { reserved_bytes_per_s: self.fleet.core.summary().reserved_bytes_per_s };
         crate::scheduler::Circumstances {
             config,
             now: self.node.now(),
@@ -36,7 +36,7 @@ impl SchedulerHandle {
             optimization_ratio: status.optimization_ratio(),
             shared_bottleneck: status.shared_bottleneck,
             transfers: status.transfers,
-            copies: self.fleet.pools.stats(),
+            copies: self.fleet.core.summary().copies,
         }
     }
 }

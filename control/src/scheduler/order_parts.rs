@@ -1,9 +1,9 @@
 //! This node's parts in the running orders, as the scheduler takes them.
+use dwcp_member::fleet::deadlines::coded;
 use dwcp_orchestration::order::{Ledger, State};
 use dwcp_scheduler::{Deadline, Priority};
 
 use crate::fleet::Fleet;
-use crate::fleet::deadlines::coded;
 use crate::jobs::LEASE;
 use crate::scheduler::{OrderPart, PartLoad};
 use crate::swarm::{PartState, PartStatus};
@@ -15,13 +15,12 @@ pub(crate) fn running_parts(fleet: &Fleet) -> Vec<OrderPart> {
         return Vec::new();
     }
     let now_ms = fleet.node.now().unix_ms;
-    let name = fleet.orders.lock().name.clone();
-    let uplink_bytes = fleet.deadlines.lock().uplink_bytes.clone();
+    let summary = fleet.core.summary();
     let part = |ledger: &Ledger| {
         let key = ledger.swarm_key();
         let (_, status) = statuses.iter().find(|(other, status)| *other == key && status.age < LEASE)?;
         let due_in_s = ledger.terms.deadline_ms.map(|at_ms| (at_ms as f64 - now_ms as f64) / 1000.0);
-        let is_source = ledger.order.sources.contains(&name);
+        let is_source = ledger.order.sources.contains(&summary.name);
         // With one receiver, the source has nothing to do between its last piece and the recorded end of the order.
         // On a slow link, the sockets need seconds to send the pieces that they have accepted.
         let is_drained = status.source_can_leave && status.blocked_links == 0;
@@ -34,7 +33,7 @@ pub(crate) fn running_parts(fleet: &Fleet) -> Vec<OrderPart> {
                 .map(|due_in_s| Deadline { due_in_s, is_promised: ledger.terms.quote.is_promised }),
             // A receiver may have nobody to forward to.
             sending: ((is_source || status.sent_bytes > 0) && !has_sent_all)
-                .then(|| sending(ledger, status, uplink_bytes.get(&ledger.id).copied())),
+                .then(|| sending(ledger, status, summary.uplink_bytes.get(&ledger.id).copied())),
             receiving: (!is_source && status.state != PartState::Complete).then(|| PartLoad {
                 bytes_left: coded(
                     &ledger.order,
@@ -45,14 +44,7 @@ pub(crate) fn running_parts(fleet: &Fleet) -> Vec<OrderPart> {
         })
     };
     let is_running = |ledger: &&Ledger| !ledger.state().is_final() && ledger.state() != State::Paused;
-    fleet
-        .orders
-        .ledgers()
-        .values()
-        .map(|ledger| -> &Ledger { ledger })
-        .filter(is_running)
-        .filter_map(part)
-        .collect()
+    summary.ledgers.values().map(|ledger| -> &Ledger { ledger }).filter(is_running).filter_map(part).collect()
 }
 
 /// `planned` is this site's share of what the order still has to send, if the calendar knows the order.

@@ -6,7 +6,6 @@ mod messages;
 mod pool;
 mod releases;
 mod table;
-mod types;
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -15,15 +14,12 @@ use std::time::Duration;
 use dwcp_abi::ipc::LongBytes;
 use dwcp_abi::ipc::swarm::{self as ipc, Command};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_orchestration::order::Order;
+pub(crate) use dwcp_member::swarm::*;
 use tokio::sync::{Notify, watch};
 
 use crate::util::lock;
 use messages::{local_path, milliseconds, tree_query};
-pub(crate) use pool::{FoundDamage, VerifyResult, VerifyStep};
-pub(crate) use releases::*;
 use table::{Results, Table};
-pub(crate) use types::*;
 
 /// This node's parts in orders.
 #[derive(Default)]
@@ -93,16 +89,12 @@ impl Swarms {
         self.query(TREE_TIMEOUT, command).await?.scan.ok_or_else(no_result)
     }
 
-    /// Measures an order's source. A release must be whole, so its scan fails if a selected entry cannot be read.
-    pub(crate) async fn scan_order(
+    /// Measures the source of a release, and fails if a selected entry cannot be read.
+    pub(crate) async fn scan_release(
         &self,
-        order: &Order,
         source: &LocalPath,
         options: &PartOptions,
     ) -> Result<Scan, SwarmError> {
-        if order.options.atomic.is_none() {
-            return self.scan(source, options).await;
-        }
         let command = |token| Command::ScanRelease(tree_query(token, source, options));
         self.query(TREE_TIMEOUT, command).await?.scan.ok_or_else(no_result)
     }

@@ -1,57 +1,23 @@
 //! The queries with which this node checks its own pool and the copies in it.
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
-use dwcp_abi::ipc::pool::{Damaged, Verified, Verify};
+use dwcp_abi::ipc::pool::{Damaged, Verify};
 use dwcp_abi::ipc::swarm::{Command, PathQuery};
 use dwcp_orchestration::placement::Damage;
 use dwcp_sys::clock::monotonic_ns;
 
 use super::messages::{local_path, milliseconds};
-use super::{LocalPath, ManifestRoot, SHORT_TIMEOUT, SwarmError, Swarms, TREE_TIMEOUT, no_result};
+use super::{
+    FoundDamage, LocalPath, SHORT_TIMEOUT, SwarmError, Swarms, TREE_TIMEOUT, VerifyResult, VerifyStep,
+    no_result,
+};
 use crate::util::{clean, lock};
 
-/// One step in the verification of a copy. The fields are those of [`Verify`].
-#[derive(Debug, Clone)]
-pub(crate) struct VerifyStep {
-    pub(crate) copy: LocalPath,
-    pub(crate) rule: Vec<u8>,
-    pub(crate) root: ManifestRoot,
-    pub(crate) first_piece: u32,
-    pub(crate) duration: Duration,
-    pub(crate) bytes_per_s: Option<u64>,
-}
-
-/// The result of a [`VerifyStep`].
-#[derive(Debug, Clone)]
-pub(crate) enum VerifyResult {
-    Intact(Verified),
-    Damaged(FoundDamage),
-}
-
-/// Damage in one of this node's copies.
-#[derive(Debug, Clone)]
-pub(crate) struct FoundDamage {
-    pub(crate) damage: Damage,
-    /// When the dataplane found it, as [`monotonic_ns`]. It counts only against a verification that had started by then,
-    /// because a later one reads the piece itself, and an operator may have restored the file.
-    pub(crate) found_ns: u64,
-}
-
-impl FoundDamage {
-    pub(super) fn from_report(report: &Damaged<'_>) -> Self {
-        let damage = Damage { text: clean(report.text), verified_ms: report.verified_ms };
-        // The dataplane is untrusted, and a time in the future would fail every verification until then.
-        Self { damage, found_ns: report.found_ns.min(monotonic_ns()) }
-    }
-
-    /// Stores this as the latest damage of `copy`. Parts report independently, so a later one may be known already.
-    pub(crate) fn insert_if_latest(self, latest: &mut BTreeMap<String, Self>, copy: String) {
-        if latest.get(&copy).is_none_or(|known| self.found_ns >= known.found_ns) {
-            latest.insert(copy, self);
-        }
-    }
+pub(super) fn found_damage(report: &Damaged<'_>) -> FoundDamage {
+    let damage = Damage { text: clean(report.text), verified_ms: report.verified_ms };
+    // The dataplane is untrusted, and a time in the future would fail every verification until then.
+    FoundDamage { damage, found_ns: report.found_ns.min(monotonic_ns()) }
 }
 
 impl Swarms {

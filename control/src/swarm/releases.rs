@@ -2,52 +2,16 @@
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::swarm::{self as ipc, Command, KEPT_DIGESTS_MAX, PINNED_DIGESTS_MAX, ReleaseCondition};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_orchestration::order::Ledger;
+
 use dwcp_orchestration::release::Found;
 
 use super::messages::{local_path, root};
 use super::table::Results;
-use super::{OrderKey, PartOptions, Release, SwarmError, Swarms, TREE_TIMEOUT, no_result};
+use super::{
+    OrderKey, PartOptions, Release, ReleaseReport, SwarmError, Swarms, SwitchRequest, TREE_TIMEOUT, Trees,
+    no_result,
+};
 use crate::util::clean;
-
-/// The parameters of a switch. Digests are in hexadecimal.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct SwitchRequest {
-    /// The order's key. A revert needs no part, so it may have a key that belongs to no order.
-    pub(crate) key: OrderKey,
-    pub(crate) order_id: u64,
-    /// The number of earlier releases that stay.
-    pub(crate) previous_releases: u8,
-    /// The key of the order whose switch is undone.
-    pub(crate) reverted: Option<OrderKey>,
-    /// The digest of the kept tree to which a revert returns, or else the one that the order's tree must have.
-    pub(crate) digest: Option<String>,
-    /// At most [`PINNED_DIGESTS_MAX`] releases that stay in addition to `previous_releases`.
-    pub(crate) pinned: Vec<String>,
-}
-
-/// The trees that a site has at a release's path. Digests are in hexadecimal.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Trees {
-    /// The ID of the order that has put the current tree there; 0 if that is not known.
-    pub(crate) order: u64,
-    /// The digest of the current tree.
-    pub(crate) digest: Option<String>,
-    /// At most [`KEPT_DIGESTS_MAX`] kept trees whose digests are known, the latest first.
-    pub(crate) kept: Vec<String>,
-}
-
-/// The result of a switch.
-#[derive(Debug)]
-pub(crate) struct ReleaseReport {
-    /// In hexadecimal.
-    pub(crate) digest: Option<String>,
-    /// The release was in place already.
-    pub(crate) is_repeat: bool,
-    pub(crate) warning: Option<String>,
-    /// As [`Trees::kept`], after the switch has removed old releases.
-    pub(crate) kept: Vec<String>,
-}
 
 impl Swarms {
     /// Switches to an order's release. A repeated call changes nothing.
@@ -89,13 +53,13 @@ impl Swarms {
     pub(crate) async fn inspect(
         &self,
         release: &Release,
-        ledger: &Ledger,
+        key: OrderKey,
         options: &PartOptions,
         is_full: bool,
     ) -> Result<(Found, Trees), SwarmError> {
         let command = |token| {
             Command::Inspect(ipc::Inspect {
-                release: query(token, release, ledger.swarm_key()),
+                release: query(token, release, key),
                 options: options.tree,
                 filters: &options.filters,
                 is_full,

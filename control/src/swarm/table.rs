@@ -10,11 +10,11 @@ use tokio::sync::oneshot;
 
 use super::leases::Leases;
 use super::messages::{self, encode};
-use super::pool::{FoundDamage, VerifyResult};
 use super::{
     DeclaredPart, Lease, OrderKey, PARTS_MAX, PartState, PartStatus, PartnerStatus, ProbeResult, Scan, Space,
     StoredCopy, SwarmError, Totals,
 };
+use super::{FoundDamage, VerifyResult};
 use crate::util::clean;
 
 #[derive(Default)]
@@ -241,11 +241,11 @@ impl Table {
                 self.with_results(step.token, |results| results.verified = Some(VerifyResult::Intact(step)));
             }
             Report::Damaged(found) if found.token != 0 => self.with_results(found.token, |results| {
-                results.verified = Some(VerifyResult::Damaged(FoundDamage::from_report(&found)));
+                results.verified = Some(VerifyResult::Damaged(super::pool::found_damage(&found)));
             }),
             Report::Damaged(report) => {
                 if self.damage.len() < COPIES_MAX {
-                    FoundDamage::from_report(&report).insert_if_latest(&mut self.damage, clean(report.name));
+                    super::pool::found_damage(&report).insert_if_latest(&mut self.damage, clean(report.name));
                 }
             }
             Report::Copy(copy) => self.with_results(copy.token, |results| {

@@ -11,8 +11,8 @@ use dwcp_api::{
     ExpectedSettings, Installation, NodeValidation, PathText, Problem, StoreIntegrity, ValidationRequest,
     paths,
 };
+use dwcp_member::calls::{decode_result, encode_request};
 
-use crate::cluster::calls::{decode_result, encode_request};
 use crate::http::{ApiError, json, read_json, run_blocking};
 use crate::settings;
 use crate::store::{TempFile, inspect};

@@ -2,9 +2,9 @@
 use std::sync::Arc;
 
 use dwcp_cluster::Call;
+use dwcp_member::calls::encode_result;
 use dwcp_outcome::{Cause, CauseKind};
 
-use crate::cluster::calls::encode_result;
 use crate::validation::{SERVICE, ValidationHandle};
 
 /// Serves each cluster that this node joins, until the process exits.

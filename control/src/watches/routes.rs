@@ -11,7 +11,6 @@ use dwcp_api::{Problem, SafeguardedRequest, SyncFlag, Watch, WatchList, WatchSta
 use dwcp_outcome::CauseKind;
 use tokio::sync::MappedMutexGuard;
 
-use crate::fleet::orders::current_version;
 use crate::http::{ApiError, changed, json, not_stored, read_json_up_to};
 use crate::store::StoredWatch;
 use crate::transfers::routes::jobs::{REQUEST_BYTES_MAX, check_send};
@@ -161,8 +160,7 @@ async fn pin(handle: &WatchesHandle, request: &SafeguardedRequest) -> Result<Vec
 /// The status of a watch. If its transfer waits, for example for the peer, the reason replaces the last error.
 fn describe(handle: &WatchesHandle, watch: &ActiveWatch) -> Watch {
     let mut status = watch.status();
-    status.order =
-        watch.first_order.and_then(|first| current_version(&handle.fleet, first)).map(|ledger| ledger.id);
+    status.order = watch.first_order.and_then(|first| handle.fleet.core.summary().own_version(first));
     let job = status.transfer.and_then(|id| handle.node.lock().jobs.show(id.0));
     let Some((record, live)) = job else { return status };
     let Some(mut error) = record.document(live, handle.node.now().unix_ms).error else { return status };

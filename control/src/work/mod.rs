@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use dwcp_api::{Timestamp, WorkReport};
+use dwcp_member::ports;
 use dwcp_outcome::CauseKind;
 
 use crate::util::printable;
@@ -114,6 +115,19 @@ impl Tally {
             failed_at: sum.failed_ms.map(Timestamp::from_unix_ms),
         };
         sums.into_iter().map(report).collect()
+    }
+}
+
+impl From<ports::Trouble> for Trouble {
+    fn from(trouble: ports::Trouble) -> Self {
+        let work = match trouble.work {
+            ports::Work::Order => Work::Order,
+            ports::Work::Release => Work::Release,
+            ports::Work::DataSet => Work::DataSet,
+            ports::Work::Hook => Work::Hook,
+            ports::Work::State => Work::State,
+        };
+        work.trouble(trouble.cause, trouble.message)
     }
 }
 

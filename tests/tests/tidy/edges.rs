@@ -40,6 +40,7 @@ const MAP: &[(&str, &[&str])] = &[
             "job-adapter",
             "inference",
             "log",
+            "member",
             "models",
             "outcome",
             "resilience",
@@ -88,6 +89,10 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/fleet/crdt", &["abi", "crdt"]),
     ("crates/transport/engine", &["abi", "outcome"]),
     ("crates/learning/evaluate", &["abi", "compression", "inference", "scheduler"]),
+    (
+        "crates/fleet/member",
+        &["abi", "api", "cluster", "config", "consensus", "crdt", "job-adapter", "orchestration", "outcome"],
+    ),
     ("crates/fleet/orchestration", &["inference", "scheduler"]),
     ("sim/fleetsim", &["evaluate", "orchestration", "inference", "scheduler", "swarm"]),
     ("crates/files/fstree", &["abi", "engine", "compression", "outcome", "sys"]),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dwcp_consensus::ReplicaId;
 use dwcp_crdt::{NodeId, Replica, VALUE_BYTES_MAX};
+pub(crate) use dwcp_member::ports::SILENT_AFTER;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -14,8 +15,6 @@ use super::replica::now;
 use crate::monitoring::stats::monotonic_ns;
 use crate::util::lock;
 
-/// A member counts as silent after this time without a heartbeat.
-pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(5);
 /// The topic of the fact with which a member names the standby uplink that it uses.
 pub(crate) const STANDBY_TOPIC: &str = "standby";
 
@@ -47,7 +46,11 @@ pub(super) struct OwnFacts(BTreeMap<String, Vec<u8>>);
 impl Gossip {
     /// Sets this node's value for `topic`. The other members receive it in the next round, if it has changed.
     pub(crate) fn publish(&self, topic: &str, value: &impl Serialize) -> Result<(), FactError> {
-        lock(&self.own_facts).insert(topic, serde_json::to_vec(value)?)
+        self.publish_encoded(topic, serde_json::to_vec(value)?)
+    }
+
+    pub(crate) fn publish_encoded(&self, topic: &str, value: Vec<u8>) -> Result<(), FactError> {
+        lock(&self.own_facts).insert(topic, value)
     }
 
     /// Removes this node's value for `topic`.
@@ -63,21 +66,28 @@ impl Gossip {
     /// The values of all members for `topic`, including this node's. Values that do not parse as `T` are skipped. The
     /// list is empty while gossip is not running.
     pub(crate) fn facts<T: DeserializeOwned>(&self, topic: &str) -> Vec<Fact<T>> {
+        let mut facts = Vec::new();
+        self.visit_facts(topic, |member, replica, age, bytes| {
+            let value = serde_json::from_slice(bytes).ok();
+            facts.extend(value.map(|value| Fact { member: member.to_owned(), replica, age, value }));
+        });
+        facts
+    }
+
+    /// Passes the name, replica, age and encoded value of each of those facts to `visit`, which must not use gossip.
+    pub(crate) fn visit_facts(&self, topic: &str, mut visit: impl FnMut(&str, ReplicaId, Duration, &[u8])) {
         let own = lock(&self.own_facts).0.get(topic).cloned();
         let state = self.lock();
-        let Some(state) = state.as_ref() else { return Vec::new() };
+        let Some(state) = state.as_ref() else { return };
         let now_ns = monotonic_ns();
         let name = name(topic);
-        let facts = state.members.iter().filter_map(|member| {
-            let (bytes, age) = if member.id == state.me {
-                (own.as_deref()?, Duration::ZERO)
-            } else {
-                (state.value(member, &name)?, state.age(member, now_ns))
-            };
-            let value = serde_json::from_slice(bytes).ok()?;
-            Some(Fact { member: member.name.clone(), replica: member.replica, age, value })
-        });
-        facts.collect()
+        for member in &state.members {
+            let is_own = member.id == state.me;
+            let bytes = if is_own { own.as_deref() } else { state.value(member, &name) };
+            let Some(bytes) = bytes else { continue };
+            let age = if is_own { Duration::ZERO } else { state.age(member, now_ns) };
+            visit(&member.name, member.replica, age, bytes);
+        }
     }
 
     /// The time since the last heartbeat of each other member. For a member that was never seen, it is the time since

@@ -6,9 +6,10 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{OrderExplanation, OrderQuote, Problem, SafeguardedOrderRequest, paths};
+use dwcp_member::fleet::{deadlines, orders};
 
 use super::orders::parse_id;
-use crate::fleet::{Fleet, deadlines, orders};
+use crate::fleet::Fleet;
 use crate::http::{ApiError, changed, json, read_json};
 
 /// Quotes an order without submitting it. As for a submission, the participants check rights and disk space, and the
@@ -23,10 +24,9 @@ pub(crate) async fn quote(
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
-    let (order, warnings) = orders::prepare_with_warnings(&fleet, orders::resolve(&fleet, &request)?).await?;
-    let response =
-        json(StatusCode::OK, &OrderQuote { warnings, ..deadlines::dry_run(&fleet, &order).await? });
-    Ok(changed(response, format!("quote for {}:{} to {}", request.source, request.path, request.to)))
+    let detail = format!("quote for {}:{} to {}", request.source, request.path, request.to);
+    let quote = fleet.core.run(async move |core| orders::commands::quote(core, &request).await).await?;
+    Ok(changed(json(StatusCode::OK, &quote), detail))
 }
 
 /// Explains an unfinished order: its bottleneck, its participants' links and partners, and the orders that go first.
@@ -39,7 +39,6 @@ pub(crate) async fn explain(
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let explaining = tokio::task::spawn_blocking(move || deadlines::explain(&fleet, id));
-    let explanation = explaining.await.map_err(|error| ApiError::refused(error.to_string()))??;
+    let explanation = fleet.core.query(move |core| deadlines::explain(core, id)).await?;
     Ok(json(StatusCode::OK, &explanation))
 }

@@ -36,7 +36,7 @@ pub(crate) async fn leave(
     let own = before.members.iter().find(|member| member.replica == local.me.0);
     let named = query.node.filter(|name| own.is_none_or(|own| own.name != *name));
     let Some(name) = named else {
-        crate::fleet::routes::placement::prepare_leave(&fleet, &local).await?;
+        crate::fleet::routes::placement::prepare_leave(&fleet).await?;
         fleet.cluster.leave(client_timeout(&headers)).await.map_err(failure)?;
         fleet.node.apply_cluster_settings(Default::default());
         return Ok(json(StatusCode::OK, &before));

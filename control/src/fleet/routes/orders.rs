@@ -15,11 +15,12 @@ use dwcp_api::{
     SafeguardedOrderRequest, paths,
 };
 use dwcp_cluster::OwnerKey;
-use dwcp_orchestration::order::{Intent, OrderId, Terms};
+use dwcp_member::fleet::orders::{self, OrderError, Submitted, commands};
+use dwcp_member::fleet::releases;
+use dwcp_orchestration::order::OrderId;
 use tokio::sync::mpsc;
 
-use crate::fleet::orders::{self, OrderError, Submission, Submitted};
-use crate::fleet::{Fleet, releases};
+use crate::fleet::Fleet;
 use crate::http::{ApiError, Caller, changed, idempotency_key, json, read_json};
 use crate::util::clean;
 
@@ -39,53 +40,18 @@ pub(crate) async fn create(
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
     let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
-    let Submitted { id, is_replay } = submit(&fleet, &request, key.as_deref()).await?;
-    crate::fleet::deadlines::await_verdict(&fleet, id).await?;
-    let mut response = json(StatusCode::CREATED, &find(&fleet, id)?);
+    let SafeguardedOrderRequest { source, path, to, into, delete, .. } = request.clone();
+    let Submitted { id, is_replay } =
+        fleet.core.run(async move |core| commands::create(core, &request, key.as_deref()).await).await?;
+    let mut response = json(StatusCode::CREATED, &find(&fleet, id).await?);
     if let Ok(location) = HeaderValue::from_str(&paths::order(id)) {
         response.headers_mut().insert(header::LOCATION, location);
     }
     if is_replay {
         response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
     }
-    let SafeguardedOrderRequest { source, path, to, into, delete, .. } = request;
     let deletion = if delete { ", with deletion" } else { "" };
     Ok(changed(response, format!("order {id}: {source}:{path} to {to} into {into}{deletion}")))
-}
-
-async fn submit(
-    fleet: &Arc<Fleet>,
-    request: &SafeguardedOrderRequest,
-    key: Option<&str>,
-) -> Result<Submitted, OrderError> {
-    // A repeated request gets its order even if the deadline has passed or the quorum has gone since.
-    let replay = || {
-        let Some(key) = key else { return Ok(None) };
-        let mut timeless = request.clone();
-        timeless.by = None;
-        timeless.release.switch_at = None;
-        timeless.keep |= timeless.release.switch_until.take().is_some();
-        orders::replayed(fleet, key, &orders::resolve(fleet, &timeless)?)
-    };
-    let attempt = async {
-        // A member that has just started may not know the labels yet. Only a new order needs the quorum, which is checked later.
-        if fleet.cluster.member().is_ok_and(|local| !local.roster().is_caught_up) {
-            drop(orders::writable_member(fleet).await);
-        }
-        if let Some(submitted) = replay()? {
-            return Ok(submitted);
-        }
-        orders::submit(
-            fleet,
-            Submission { order: orders::resolve(fleet, request)?, key: key.map(str::to_owned) },
-        )
-        .await
-    };
-    attempt.await.or_else(|error| {
-        let error = orders::unless_in_doubt(fleet, key, error);
-        // An earlier write with this key may have been applied during the attempt.
-        replay().ok().flatten().ok_or(error)
-    })
 }
 
 /// Lists the cluster's orders, the unfinished ones first.
@@ -100,17 +66,10 @@ pub(crate) async fn list(
     if limit == 0 || limit > OrderQuery::LIMIT_MAX {
         return Err(ApiError::invalid(format!("limit must be from 1 to {}", OrderQuery::LIMIT_MAX)));
     }
-    let (local, stale_s) = {
-        let book = fleet.orders.lock();
-        (query.local.unwrap_or(false).then(|| book.name.clone()), book.stale_s())
-    };
-    let mut matching = orders::listing(&fleet).filter(|order| {
-        query.member.iter().chain(&local).all(|name| order.has_participant(name))
-            && query.state.is_none_or(|state| order.state() == state)
-    });
-    let orders = matching.by_ref().take(usize::from(limit)).map(|order| order.describe()).collect();
-    let omitted = matching.count() as u64;
-    Ok(json(StatusCode::OK, &OrderList { schema: OrderList::SCHEMA, orders, omitted, stale_s }))
+    Ok(json(
+        StatusCode::OK,
+        &fleet.core.query(move |core| commands::search(core, &query, limit.into())).await,
+    ))
 }
 
 /// Returns one order, with the state of each participant.
@@ -121,7 +80,7 @@ pub(crate) async fn show(
     State(fleet): State<Arc<Fleet>>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
-    Ok(json(StatusCode::OK, &find(&fleet, parse_id(&id)?)?))
+    Ok(json(StatusCode::OK, &find(&fleet, parse_id(&id)?).await?))
 }
 
 /// Changes an order's priority or deadline, or pauses, resumes or cancels it. At any member but its author, this needs
@@ -157,15 +116,15 @@ pub(crate) async fn cancel(
 }
 
 async fn apply(
-    fleet: &Arc<Fleet>,
+    fleet: &Fleet,
     caller: &Caller,
     id: OrderId,
     mut change: OrderChange,
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
-    let current = |id| orders::current_version(fleet, id).map_or(id, |ledger| ledger.id);
-    let mut id = current(id);
-    let is_author = find(fleet, id)?.author == fleet.orders.lock().name;
+    let current =
+        fleet.core.query(move |core| orders::current_version(core, id).map_or(id, |ledger| ledger.id)).await;
+    let is_author = find(fleet, current).await?.author == fleet.core.summary().name;
     let owner_key = match change.owner_key.take() {
         Some(text) => Some(
             fleet
@@ -176,39 +135,11 @@ async fn apply(
         None if !is_author => stored_owner_key(fleet, caller),
         None => None,
     };
-    let deadline_ms = match change.by.as_deref() {
-        None => None,
-        Some("none") => Some(None),
-        Some(text) => Some(Some(orders::parse_deadline(fleet, text)?)),
-    };
-    let intent = change.action.map(|action| match action {
-        OrderAction::Pause => Intent::Pause,
-        OrderAction::Resume => Intent::Run,
-        OrderAction::Cancel => Intent::Cancel,
-    });
-    if intent == Some(Intent::Run) {
-        releases::resume(fleet, id, owner_key.as_ref()).await?;
-    }
-    let edit = |terms: &mut Terms| {
-        *terms = Terms {
-            priority: change.priority.map_or(terms.priority, orders::priority),
-            deadline_ms: deadline_ms.unwrap_or(terms.deadline_ms),
-            best_effort: change.best_effort.unwrap_or(terms.best_effort),
-            on_miss: change.on_miss.map_or(terms.on_miss, orders::on_miss),
-            intent: intent.unwrap_or(terms.intent),
-            ..*terms
-        };
-    };
-    let mut result = orders::change(fleet, id, owner_key.as_ref(), edit).await;
-    // The next version of a watched source may have replaced the order meanwhile.
-    while current(id) != id {
-        id = current(id);
-        result = orders::change(fleet, id, owner_key.as_ref(), edit).await;
-    }
-    result?;
     let authority = if owner_key.is_some() { " with the owner key" } else { "" };
-    let detail = format!("order {id}{authority}: {}", serde_json::to_string(&change).unwrap_or_default());
-    Ok(changed(json(StatusCode::OK, &find(fleet, id)?), detail))
+    let asked = serde_json::to_string(&change).unwrap_or_default();
+    let id =
+        fleet.core.run(async move |core| commands::change_terms(core, id, &change, owner_key).await).await?;
+    Ok(changed(json(StatusCode::OK, &find(fleet, id).await?), format!("order {id}{authority}: {asked}")))
 }
 
 /// Ends this node's part of an order; the other participants continue. It needs no quorum.
@@ -221,8 +152,8 @@ pub(crate) async fn withdraw(
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
     let id = parse_id(&id)?;
-    orders::withdraw(&fleet, id).await?;
-    Ok(json(StatusCode::OK, &find(&fleet, id)?))
+    fleet.core.run(async move |core| orders::withdraw(core, id).await).await?;
+    Ok(json(StatusCode::OK, &find(&fleet, id).await?))
 }
 
 /// Submits a new order, with this node as its author, for the receivers at which an ended order has failed. A receiver
@@ -237,13 +168,8 @@ pub(crate) async fn retry(
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let has_retried = releases::retry(&fleet, id).await?;
-    let retry = match orders::retry(&fleet, id) {
-        _ if has_retried && orders::is_in_force(&fleet, id) => id,
-        Err(_) if has_retried => id,
-        order => orders::submit(&fleet, Submission { order: order?, key: None }).await?.id,
-    };
-    created(&fleet, retry, &format!("retry of order {id}"))
+    let retry = fleet.core.run(async move |core| commands::retry(core, id).await).await?;
+    created(&fleet, retry, &format!("retry of order {id}")).await
 }
 
 /// Submits a new order, with this node as its author, that rolls the receivers of an atomic order back to the previous
@@ -259,8 +185,10 @@ pub(crate) async fn revert(
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
     let id = parse_id(&id)?;
-    let rollback = releases::revert(&fleet, id, stored_owner_key(&fleet, &caller).as_ref()).await?;
-    created(&fleet, rollback, &format!("revert of order {id}"))
+    let owner_key = stored_owner_key(&fleet, &caller);
+    let rollback =
+        fleet.core.run(async move |core| releases::revert(core, id, owner_key.as_ref()).await).await?;
+    created(&fleet, rollback, &format!("revert of order {id}")).await
 }
 
 /// The owner key that this node stores is for its administrators.
@@ -268,8 +196,8 @@ pub(super) fn stored_owner_key(fleet: &Fleet, caller: &Caller) -> Option<OwnerKe
     if caller.role == Some(Role::Admin) { fleet.cluster.owner_key(None).ok() } else { None }
 }
 
-pub(super) fn created(fleet: &Fleet, id: OrderId, what: &str) -> Result<Response, ApiError> {
-    Ok(changed(json(StatusCode::CREATED, &find(fleet, id)?), format!("order {id}: {what}")))
+pub(super) async fn created(fleet: &Fleet, id: OrderId, what: &str) -> Result<Response, ApiError> {
+    Ok(changed(json(StatusCode::CREATED, &find(fleet, id).await?), format!("order {id}: {what}")))
 }
 
 /// Streams server-sent events for an order: `progress` whenever it changes and `finished` when it ends.
@@ -282,14 +210,14 @@ pub(crate) async fn follow(
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    find(&fleet, id)?;
+    find(&fleet, id).await?;
     crate::http::events::stream(move |events| async move { send_all(&fleet, id, &events).await })
 }
 
 async fn send_all(fleet: &Fleet, id: OrderId, events: &mpsc::Sender<Result<Event, Infallible>>) {
-    let (mut changed, mut last) = (fleet.orders.watch(), None);
+    let (mut changed, mut last) = (fleet.core.watch_orders(), None);
     let started = Instant::now();
-    while let Some(order) = orders::status(fleet, id) {
+    while let Ok(order) = find(fleet, id).await {
         if last.as_ref() != Some(&order) {
             let name = if order.state.is_final() { EVENT_FINISHED } else { EVENT_PROGRESS };
             let event = Event::default().event(name).data(serde_json::to_string(&order).unwrap_or_default());
@@ -313,15 +241,8 @@ pub(crate) fn parse_id(text: &str) -> Result<OrderId, ApiError> {
     text.parse().map_err(|_| unknown(format!("'{}' is not the number of an order", clean(text.as_bytes()))))
 }
 
-fn find(fleet: &Fleet, id: OrderId) -> Result<Order, ApiError> {
-    orders::status(fleet, id).ok_or_else(|| {
-        match fleet.orders.lock().rejected.iter().find(|it| it.id == id) {
-            Some(rejected) => {
-                unknown(format!("order {id} is not valid, and no member runs it: {}", rejected.reason))
-            }
-            None => OrderError::Unknown(id).into(),
-        }
-    })
+pub(super) async fn find(fleet: &Fleet, id: OrderId) -> Result<Order, OrderError> {
+    fleet.core.query(move |core| commands::show(core, id)).await
 }
 
 fn unknown(detail: String) -> ApiError {
@@ -347,7 +268,7 @@ impl From<OrderError> for ApiError {
             OrderError::InDoubt(_) => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, Problem::IN_DOUBT, "In doubt", detail)
             }
-            OrderError::Unknown(_) => unknown(detail),
+            OrderError::Unknown(_) | OrderError::Ignored(..) => unknown(detail),
         }
     }
 }

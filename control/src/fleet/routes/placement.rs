@@ -10,11 +10,11 @@ use dwcp_api::{
     ExtendedDatasetFetch, ExtendedStoreRequest, Order, PoolList, PoolRescan, Problem, Rebalance,
     RebalanceRequest, paths,
 };
-use dwcp_cluster::LocalMember;
+use dwcp_member::fleet::orders::OrderError;
+use dwcp_member::fleet::placement;
 use dwcp_orchestration::placement::{DataSet, View};
 
-use crate::fleet::orders::{self, OrderError};
-use crate::fleet::{Fleet, placement};
+use crate::fleet::Fleet;
 use crate::http::{ApiError, changed, json, read_json};
 use crate::util::clean;
 
@@ -33,17 +33,20 @@ pub(crate) async fn store(
     let detail = serde_json::to_string(&request).unwrap_or_default();
     // A client that disconnects must not leave a name reserved without an order.
     let owner = Arc::clone(&fleet);
-    let stored = tokio::spawn(async move { placement::store(&owner, &request).await }).await;
+    let stored = tokio::spawn(async move {
+        owner.core.run(async move |core| placement::store(core, &request).await).await
+    })
+    .await;
     let id = stored.map_err(|_| ApiError::refused("the operation was aborted; see the log"))??;
-    let (view, set) = find(&fleet, &id)?;
-    Ok(changed(json(StatusCode::CREATED, &placement::dataset(&fleet, &view, &set)), detail))
+    let (view, set) = find(&fleet, &id).await?;
+    Ok(changed(json(StatusCode::CREATED, &describe(&fleet, view, set).await), detail))
 }
 
 /// Lists the cluster's data sets.
 #[utoipa::path(get, path = paths::DATASETS, tag = "placement", operation_id = "list_datasets",
     responses((status = 200, body = DatasetList)))]
 pub(crate) async fn list(State(fleet): State<Arc<Fleet>>) -> Response {
-    json(StatusCode::OK, &placement::datasets(&fleet))
+    json(StatusCode::OK, &fleet.core.query(placement::datasets).await)
 }
 
 /// Returns one data set, with the state of each copy.
@@ -54,8 +57,8 @@ pub(crate) async fn show(
     State(fleet): State<Arc<Fleet>>,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
-    let (view, set) = find(&fleet, &name)?;
-    Ok(json(StatusCode::OK, &placement::dataset(&fleet, &view, &set)))
+    let (view, set) = find(&fleet, &name).await?;
+    Ok(json(StatusCode::OK, &describe(&fleet, view, set).await))
 }
 
 /// Submits an order that fetches a data set from its holders to this node.
@@ -72,9 +75,11 @@ pub(crate) async fn fetch(
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
     let request: ExtendedDatasetFetch = read_json(&headers, body, "a request to fetch").await?;
-    let id = placement::fetch(&fleet, &find(&fleet, &name)?.1, &request).await?;
-    let order = orders::status(&fleet, id).ok_or(OrderError::Unknown(id))?;
-    Ok(changed(json(StatusCode::CREATED, &order), format!("order {id} into {}", request.into)))
+    let (_, set) = find(&fleet, &name).await?;
+    let into = request.into.clone();
+    let id = fleet.core.run(async move |core| placement::fetch(core, &set, &request).await).await?;
+    let order = super::orders::find(&fleet, id).await?;
+    Ok(changed(json(StatusCode::CREATED, &order), format!("order {id} into {into}")))
 }
 
 /// Changes a data set's rule. Its holders then add, move or delete copies. At any member but the one that stored it,
@@ -92,12 +97,14 @@ pub(crate) async fn change(
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
     let mut change: DatasetChange = read_json(&headers, body, "a change of a data set").await?;
-    let (_, set) = find(&fleet, &name)?;
-    placement::change(&fleet, &set, &change).await?;
+    let (_, set) = find(&fleet, &name).await?;
+    let target = set.clone();
+    let request = change.clone();
+    fleet.core.run(async move |core| placement::change(core, &target, &request).await).await?;
     change.owner_key = None;
     let detail = format!("data set {}: {}", set.id, serde_json::to_string(&change).unwrap_or_default());
-    let (view, set) = find(&fleet, &set.id)?;
-    Ok(changed(json(StatusCode::OK, &placement::dataset(&fleet, &view, &set)), detail))
+    let (view, set) = find(&fleet, &set.id).await?;
+    Ok(changed(json(StatusCode::OK, &describe(&fleet, view, set).await), detail))
 }
 
 /// Removes a data set, and returns it as it was. Its holders then delete their copies. At any member but the one that
@@ -115,12 +122,14 @@ pub(crate) async fn remove(
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
     let request: DatasetRemoval = read_json(&headers, body, "a request to remove").await?;
-    let (view, set) = find(&fleet, &name)?;
-    placement::remove(&fleet, &set, request.owner_key.as_deref()).await?;
-    Ok(changed(
-        json(StatusCode::OK, &placement::dataset(&fleet, &view, &set)),
-        format!("data set {}", set.id),
-    ))
+    let (view, set) = find(&fleet, &name).await?;
+    let detail = format!("data set {}", set.id);
+    let target = set.clone();
+    fleet
+        .core
+        .run(async move |core| placement::remove(core, &target, request.owner_key.as_deref()).await)
+        .await?;
+    Ok(changed(json(StatusCode::OK, &describe(&fleet, view, set).await), detail))
 }
 
 /// Has every holder verify its whole copy of a data set. The response follows within seconds. While a copy is
@@ -138,21 +147,27 @@ pub(crate) async fn verify(
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
     let request: DatasetVerifyRequest = read_json(&headers, body, "a request to verify").await?;
-    let (_, set) = find(&fleet, &name)?;
-    Ok(json(StatusCode::OK, &placement::verify_dataset(&fleet, &set, request.id).await?))
+    let (_, set) = find(&fleet, &name).await?;
+    Ok(json(
+        StatusCode::OK,
+        &fleet.core.run(async move |core| placement::verify_dataset(core, &set, request.id).await).await?,
+    ))
 }
 
 /// Lists the members' pools.
 #[utoipa::path(get, path = paths::POOLS, tag = "placement", operation_id = "list_pools", responses((status = 200, body = PoolList)))]
 pub(crate) async fn pools(State(fleet): State<Arc<Fleet>>) -> Response {
-    json(StatusCode::OK, &PoolList { schema: PoolList::SCHEMA, pools: placement::pools(&fleet) })
+    json(
+        StatusCode::OK,
+        &PoolList { schema: PoolList::SCHEMA, pools: fleet.core.query(placement::pools).await },
+    )
 }
 
 /// Lists the data sets that pools hold but the cluster does not know, for example after its state was lost.
 #[utoipa::path(post, path = paths::POOLS_RESCAN, tag = "placement", operation_id = "rescan_pools",
     responses((status = 200, body = PoolRescan), (status = 409, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn rescan(State(fleet): State<Arc<Fleet>>) -> Result<Response, ApiError> {
-    Ok(json(StatusCode::OK, &placement::rescan(&fleet).await?))
+    Ok(json(StatusCode::OK, &fleet.core.run(async move |core| placement::rescan(core).await).await?))
 }
 
 /// Starts to move all copies off a member, and keeps new ones away from it.
@@ -165,7 +180,10 @@ pub(crate) async fn evacuate(
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
-    placement::evacuate(&fleet, &name, placement::Evacuation::Start).await?;
+    fleet
+        .core
+        .run(async move |core| placement::evacuate(core, &name, placement::Evacuation::Start).await)
+        .await?;
     Ok(pools(State(fleet)).await)
 }
 
@@ -179,7 +197,10 @@ pub(crate) async fn cancel_evacuation(
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
-    placement::evacuate(&fleet, &name, placement::Evacuation::Cancel).await?;
+    fleet
+        .core
+        .run(async move |core| placement::evacuate(core, &name, placement::Evacuation::Cancel).await)
+        .await?;
     Ok(pools(State(fleet)).await)
 }
 
@@ -194,15 +215,17 @@ pub(crate) async fn rebalance(
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
     let request: RebalanceRequest = read_json(&headers, body, "a request to rebalance").await?;
-    let plan = placement::rebalance(&fleet, request).await?;
+    let plan = fleet.core.run(async move |core| placement::rebalance(core, request).await).await?;
     let detail =
         format!("{} moves for {}", plan.moves.len(), serde_json::to_string(&request).unwrap_or_default());
     Ok(changed(json(StatusCode::OK, &plan), detail))
 }
 
 /// Succeeds once this node can leave the cluster without taking the last intact copy of a data set with it.
-pub(crate) async fn prepare_leave(fleet: &Fleet, local: &Arc<LocalMember>) -> Result<(), ApiError> {
-    let placement::Readiness::Verifying(copies) = placement::prepare_leave(fleet, local).await? else {
+pub(crate) async fn prepare_leave(fleet: &Fleet) -> Result<(), ApiError> {
+    let placement::Readiness::Verifying(copies) =
+        fleet.core.run(async move |core| placement::prepare_leave(core).await).await?
+    else {
         return Ok(());
     };
     let detail = format!(
@@ -219,11 +242,16 @@ pub(crate) async fn check_export(fleet: &Fleet, entry: &str) -> Result<(), ApiEr
     let Some(path) = entry["path"].as_str().filter(|path| is_pool && path.starts_with('/')) else {
         return Ok(());
     };
-    Ok(placement::check_new_pool(fleet, path.as_ref()).await.map_err(OrderError::Conflict)?)
+    let path = path.to_owned();
+    Ok(fleet
+        .core
+        .run(async move |core| placement::check_new_pool(core, path.as_ref()).await)
+        .await
+        .map_err(OrderError::Conflict)?)
 }
 
-fn find(fleet: &Fleet, name: &str) -> Result<(Arc<View>, DataSet), ApiError> {
-    let view = fleet.cluster.member().map(|local| placement::view(fleet, &local)).unwrap_or_default();
+async fn find(fleet: &Fleet, name: &str) -> Result<(Arc<View>, DataSet), ApiError> {
+    let view = fleet.core.query(placement::current_view).await;
     if let Some(set) = view.catalog.named(name, view.agreed_ms).cloned() {
         return Ok((view, set));
     }
@@ -233,4 +261,8 @@ fn find(fleet: &Fleet, name: &str) -> Result<(Arc<View>, DataSet), ApiError> {
     let detail = format!("no data set is called '{name}' (`dwcp datasets` lists them)");
     Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_DATASET, "Unknown data set", detail)
         .with_nearest(nearest))
+}
+
+async fn describe(fleet: &Fleet, view: Arc<View>, set: DataSet) -> Dataset {
+    fleet.core.query(move |core| placement::dataset(core, &view, &set)).await
 }

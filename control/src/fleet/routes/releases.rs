@@ -10,17 +10,17 @@ use dwcp_api::{
     Order, Problem, ReleaseChange, ReleaseChanged, ReleaseList, RepairRequest, RepairResult, RollbackRequest,
     paths,
 };
+use dwcp_member::fleet::{orders, releases};
 
 use super::orders::{created, stored_owner_key};
-use crate::fleet::{Fleet, orders, releases};
+use crate::fleet::Fleet;
 use crate::http::{ApiError, Caller, changed, json, read_json};
 
 /// Lists each destination with its desired release, and what each site has there.
 #[utoipa::path(get, path = paths::RELEASES, tag = "orders", operation_id = "list_releases",
     responses((status = 200, body = ReleaseList), (status = 503, body = Problem)))]
 pub(crate) async fn list(State(fleet): State<Arc<Fleet>>) -> Result<Response, ApiError> {
-    let list = tokio::task::spawn_blocking(move || releases::list(&fleet)).await;
-    Ok(json(StatusCode::OK, &list.map_err(|error| ApiError::refused(error.to_string()))?))
+    Ok(json(StatusCode::OK, &fleet.core.query(releases::list).await))
 }
 
 /// Promotes, aborts or holds the candidate of a destination, holds some of its sites, or removes it. Only the release's
@@ -37,9 +37,12 @@ pub(crate) async fn change(
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: ReleaseChange = read_json(&headers, body, "a change of a release").await?;
-    let result = releases::change(&fleet, &request, stored_owner_key(&fleet, &caller).as_ref()).await?;
-    let detail = format!("{}: {}", serde_json::to_string(&request).unwrap_or_default(), result.summary);
-    let order = result.order.and_then(|id| orders::status(&fleet, id));
+    let owner_key = stored_owner_key(&fleet, &caller);
+    let asked = serde_json::to_string(&request).unwrap_or_default();
+    let result =
+        fleet.core.run(async move |core| releases::change(core, &request, owner_key.as_ref()).await).await?;
+    let detail = format!("{asked}: {}", result.summary);
+    let order = fleet.core.query(move |core| orders::status(core, result.order?)).await;
     let document = ReleaseChanged { schema: ReleaseChanged::SCHEMA, summary: result.summary, order };
     Ok(changed(json(StatusCode::OK, &document), detail))
 }
@@ -58,8 +61,13 @@ pub(crate) async fn rollback(
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: RollbackRequest = read_json(&headers, body, "a rollback").await?;
-    let id = releases::roll_back(&fleet, &request, stored_owner_key(&fleet, &caller).as_ref()).await?;
-    created(&fleet, id, &format!("rollback of {}", request.path))
+    let owner_key = stored_owner_key(&fleet, &caller);
+    let what = format!("rollback of {}", request.path);
+    let id = fleet
+        .core
+        .run(async move |core| releases::roll_back(core, &request, owner_key.as_ref()).await)
+        .await?;
+    created(&fleet, id, &what).await
 }
 
 /// Has the sites of a destination verify their release, repair it, or run their hooks again. The response follows their
@@ -75,7 +83,8 @@ pub(crate) async fn repair(
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: RepairRequest = read_json(&headers, body, "a repair").await?;
-    let sites = releases::repair(&fleet, &request).await?;
+    let detail = serde_json::to_string(&request).unwrap_or_default();
+    let sites = fleet.core.run(async move |core| releases::repair(core, &request).await).await?;
     let response = json(StatusCode::OK, &RepairResult { schema: RepairResult::SCHEMA, sites });
-    Ok(changed(response, serde_json::to_string(&request).unwrap_or_default()))
+    Ok(changed(response, detail))
 }

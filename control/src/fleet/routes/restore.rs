@@ -7,7 +7,8 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{ClusterRestore, ClusterRestoreRequest, Problem, paths};
-use dwcp_cluster::{ClusterError, RestoreOptions, Restored};
+use dwcp_cluster::{RestoreOptions, Restored};
+use dwcp_member::fleet::orders;
 
 use crate::cluster::errors::failure;
 use crate::fleet::Fleet;
@@ -36,8 +37,10 @@ pub(crate) async fn restore_cluster(
     let guard = fleet.restoring.lock().await;
     let restoring = fleet.cluster.restore(fleet.node.settings().config.consensus.listen, &options);
     let Restored { source, answered, absent, reused_orders } = restoring.await.map_err(failure)?;
-    let standing_orders = await_members(&fleet, answered.len()).await.map_err(failure)?;
-    let paused_orders = crate::fleet::orders::pause_mirrors(&fleet).await.map_err(|error| {
+    let count = answered.len();
+    let standing_orders =
+        fleet.core.run(async move |core| orders::await_members(core, count).await).await.map_err(failure)?;
+    let paused_orders = fleet.core.run(orders::pause_mirrors).await.map_err(|error| {
         ApiError::refused(format!(
             "the cluster is restored, but its orders with --delete or --watch are not all paused: {error}; pause them \
              with `dwcp orders pause ID` unless their sources are complete"
@@ -57,27 +60,6 @@ pub(crate) async fn restore_cluster(
     Ok(changed(json(StatusCode::OK, &document), detail))
 }
 
-/// Waits briefly for `count` members to reconnect, because the next command may need them. Returns the orders in force.
-async fn await_members(fleet: &Fleet, count: usize) -> Result<Vec<u64>, ClusterError> {
-    let local = fleet.cluster.member()?;
-    let reconnecting = async {
-        while local.reached().len() < count || !crate::fleet::orders::refresh(fleet, &local).await {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    // The cluster is restored even if the wait times out.
-    drop(tokio::time::timeout(RECONNECT_TIMEOUT, reconnecting).await);
-    Ok(fleet
-        .orders
-        .ledgers()
-        .values()
-        .filter(|ledger| ledger.is_in_force())
-        .map(|ledger| ledger.id)
-        .collect())
-}
-
 const WAIT_DEFAULT_S: u64 = 30;
 /// Leaves a minute of the request's time limit.
 const WAIT_MAX_S: u64 = 540;
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -235,7 +235,7 @@ fn document(fleet: &Fleet, local: &LocalMember) -> ClusterRoster {
     let (roster, reached) = (local.roster(), local.reached());
     let mesh = fleet.node.mesh();
     let duplicates = local.duplicates();
-    let ledgers = fleet.orders.ledgers();
+    let ledgers = &fleet.core.summary().ledgers;
     let in_force: Vec<_> = ledgers.values().filter(|ledger| ledger.is_in_force()).collect();
     let standing_orders = |name: &String| {
         let own = in_force.iter().filter(|ledger| {

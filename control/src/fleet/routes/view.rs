@@ -15,6 +15,6 @@ use crate::http::{ApiError, json};
     responses((status = 200, body = FleetView), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn show(State(fleet): State<Arc<Fleet>>) -> Result<Response, ApiError> {
     let local = fleet.cluster.member().map_err(failure)?;
-    let fleet = tokio::task::spawn_blocking(move || view::fleet(&fleet, &local)).await;
-    Ok(json(StatusCode::OK, &fleet.map_err(|error| ApiError::refused(error.to_string()))?))
+    let handle = Arc::clone(&fleet);
+    Ok(json(StatusCode::OK, &fleet.core.query(move |core| view::fleet(&handle, core, &local)).await))
 }

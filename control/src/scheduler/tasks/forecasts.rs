@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use dwcp_inference::gate::Source;
 use dwcp_inference::model::Component;
+use dwcp_member::fleet::deadlines::{order_rates, order_sends};
 use dwcp_outcome::CauseKind;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::fleet::deadlines::{order_rates, order_sends};
 use crate::prediction::{ActiveModel, IncomingFlow, Observation, TickResult};
 use crate::scheduler::SchedulerHandle;
 use crate::work::Work;
@@ -34,8 +34,9 @@ async fn repeat(handle: &Arc<SchedulerHandle>, period: Duration, work: fn(&Sched
 
 fn tick(handle: &SchedulerHandle) {
     let (mesh, choice) = (handle.node.mesh(), handle.models.predictor());
-    let order_rates = order_rates(&handle.fleet);
-    let order_sends = order_sends(&handle.fleet);
+    let statuses = handle.fleet.swarms.statuses();
+    let order_rates = order_rates(&handle.node.mesh(), &statuses);
+    let order_sends = order_sends(&statuses);
     let backlogs = handle.scheduler.backlogs();
     let mut state = handle.node.lock();
     let now = handle.node.now();

@@ -141,8 +141,8 @@ fn apply(handle: &Arc<SchedulerHandle>, decisions: Decisions, now: Now) {
         let deadline_ms = now.unix_ms.saturating_add((job.deadline?.due_in_s * 1000.0) as u64);
         Some(PromisedTransfer { bytes_left: job.bytes_left as u64, deadline_ms })
     };
-    handle.fleet.deadlines.lock().promised_incoming =
-        decisions.promised_incoming.iter().filter_map(promised).collect();
+    let transfers = decisions.promised_incoming.iter().filter_map(promised).collect();
+    handle.fleet.core.give(|| dwcp_member::Input::PromisedIncoming(transfers));
 }
 
 fn score(handle: &SchedulerHandle, history: &History) {

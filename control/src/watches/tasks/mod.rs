@@ -24,7 +24,7 @@ use crate::work::{Obstacle, Work};
 pub(crate) async fn run(handle: Arc<WatchesHandle>) {
     tokio::spawn(standing::publish_suspensions(Arc::clone(&handle)));
     let mut started: BTreeMap<u64, Arc<ActiveWatch>> = BTreeMap::new();
-    let mut orders = handle.fleet.orders.watch();
+    let mut orders = handle.fleet.core.watch_orders();
     loop {
         orders.mark_unchanged();
         let is_reconciled = standing::reconcile(&handle).await;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use dwcp_api::{OrderPartState, OrderState, Timestamp, WatchState};
+use dwcp_api::{OrderPartState, Timestamp, WatchState};
+use dwcp_member::fleet::{orders, reports};
 use dwcp_orchestration::order::{Ledger, OrderId};
 
-use crate::fleet::orders;
 use crate::store::StoredWatch;
 use crate::util::unix_ms;
 use crate::watches::{ActiveWatch, WatchesHandle, remove_key};
@@ -24,10 +24,7 @@ pub(super) async fn reconcile(handle: &WatchesHandle) -> bool {
 
 async fn try_reconcile(handle: &WatchesHandle) -> anyhow::Result<()> {
     let mut table = handle.watches.table(&handle.node.store).await?;
-    let (name, ledgers, is_stale) = {
-        let book = handle.fleet.orders.lock();
-        (book.name.clone(), Arc::clone(&book.ledgers), book.stale_since.is_some())
-    };
+    let reports::Summary { name, ledgers, is_stale, .. } = handle.fleet.core.query(reports::summary).await;
     let own = ledgers.values().filter(|ledger| ledger.author == name && ledger.is_in_force());
     let wanted: Vec<(OrderId, &Ledger)> = own.filter_map(|it| Some((it.first_version()?, &**it))).collect();
     let is_unwanted = |first: OrderId| !wanted.iter().any(|(wanted, _)| *wanted == first);
@@ -46,7 +43,8 @@ async fn try_reconcile(handle: &WatchesHandle) -> anyhow::Result<()> {
         if table.values().any(|watch| watch.first_order == Some(first)) {
             continue;
         }
-        let request = orders::watch_request(&handle.fleet, &ledger.order)?;
+        let order = ledger.order.clone();
+        let request = handle.fleet.core.query(move |fleet| orders::watch_request(fleet, &order)).await?;
         let id = table.keys().next_back().map_or(1, |last| last + 1);
         // IDs are reused, and a crash may have left the file of another watch.
         remove_key(handle, id)?;
@@ -67,10 +65,15 @@ pub(super) async fn send_version(
     watch: &ActiveWatch,
     first: OrderId,
 ) -> anyhow::Result<()> {
-    let Some(id) = orders::next_version(&handle.fleet, first).await? else { return Ok(()) };
+    let Some(id) = handle.fleet.core.run(async move |fleet| orders::next_version(fleet, first).await).await?
+    else {
+        return Ok(());
+    };
     watch.update(|status| status.transfers += 1);
     await_delivery(handle, watch, first).await;
-    let Some(order) = orders::status(&handle.fleet, id) else { return Ok(()) };
+    let Some(order) = handle.fleet.core.query(move |fleet| orders::status(fleet, id)).await else {
+        return Ok(());
+    };
     let notice = order.notice.map(|notice| format!("order {id}: {notice}"));
     if order.sources.iter().any(|source| source.state == OrderPartState::Failed) {
         bail!(notice.unwrap_or_default());
@@ -86,35 +89,16 @@ pub(super) async fn send_version(
 /// Waits until no receiver is busy with the version in force. A source that changes continuously would otherwise cancel
 /// every version before it has arrived.
 pub(super) async fn await_delivery(handle: &WatchesHandle, watch: &ActiveWatch, first: OrderId) {
-    let mut changed = handle.fleet.orders.watch();
-    while orders::current_version(&handle.fleet, first)
-        .is_some_and(|current| is_being_delivered(handle, current.id))
-    {
+    let mut changed = handle.fleet.core.watch_orders();
+    let is_busy = move |fleet: &_| {
+        orders::current_version(fleet, first)
+            .is_some_and(|current| orders::is_being_delivered(fleet, current.id))
+    };
+    while handle.fleet.core.query(is_busy).await {
         watch.update(|status| status.state = WatchState::Sending);
         // Gossip changes the progress without a notification.
         let _has_changed = tokio::time::timeout(POLL_INTERVAL, changed.changed()).await;
     }
-}
-
-fn is_being_delivered(handle: &WatchesHandle, id: OrderId) -> bool {
-    // A candidate that is replaced during its pause never becomes stable, and its sites would go back.
-    let releases = handle.fleet.orders.releases();
-    let candidate = releases.release(id).and_then(|(group, _)| group.record.candidate_of(id));
-    if candidate.is_some_and(|it| {
-        it.has_succeeded && !it.is_stopped() && it.step().is_some_and(|step| step.soak_s > 0)
-    }) {
-        return true;
-    }
-    let Some(order) = orders::status(&handle.fleet, id) else { return false };
-    // Only a next version can get past a halted one.
-    if order.release.is_some_and(|release| release.halted) {
-        return false;
-    }
-    let progress = orders::progress(&handle.fleet, id);
-    // A receiver that waits for the others to be ready is about to switch.
-    let mut waiting = order.receivers.iter().filter(|part| part.state == OrderPartState::Waiting);
-    order.state == OrderState::Running
-        || waiting.any(|part| progress.get(&part.name).is_some_and(|it| it.is_ready))
 }
 
 /// Lets every member show a watched order whose watch is suspended.
@@ -122,12 +106,13 @@ pub(super) async fn publish_suspensions(handle: Arc<WatchesHandle>) {
     let mut published = Vec::new();
     loop {
         let suspensions = handle.watches.suspensions().await;
-        for first in published.iter().chain(suspensions.keys()) {
-            orders::publish_suspension(
-                &handle.fleet,
-                *first,
-                suspensions.get(first).and_then(Option::as_deref),
-            );
+        for &first in published.iter().chain(suspensions.keys()) {
+            let reason = suspensions.get(&first).cloned().flatten();
+            handle
+                .fleet
+                .core
+                .query(move |fleet| orders::publish_suspension(fleet, first, reason.as_deref()))
+                .await;
         }
         published = suspensions.into_keys().collect();
         crate::util::ticks::until_next(std::time::Duration::from_secs(1)).await;

@@ -75,6 +75,7 @@ pub use approver::Approver;
 pub use attributes::Attributes;
 pub use error::{CallError, ClusterError, SubmitError, WriteError};
 pub use excerpt::publication::{Audience, Readers};
+pub use fleet_state::record_store::SimulatedRecords;
 pub use gossip_inbox::GossipMessage;
 pub use ingress_quota::Permit;
 pub use invitation::{Contact, Invitation, Terms};

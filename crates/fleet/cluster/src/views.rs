@@ -1,5 +1,5 @@
 //! Publishes the roster and the records from the driver thread, so that readers never block the driver.
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
 
@@ -17,6 +17,7 @@ pub(crate) struct Publisher {
     records: watch::Sender<Arc<Records>>,
     counters: watch::Sender<SigningCounters>,
     revision: watch::Sender<u64>,
+    publishing: Arc<Mutex<()>>,
 }
 
 /// The readers' side of the channels.
@@ -27,6 +28,8 @@ pub(crate) struct Views {
     pub(crate) counters: watch::Receiver<SigningCounters>,
     /// The other views are at least as new as this revision.
     pub(crate) revision: watch::Receiver<u64>,
+    /// Locked between the publication of the records and that of their roster.
+    publishing: Arc<Mutex<()>>,
 }
 
 /// The replicated numbers on which this member's next signature depends.
@@ -46,12 +49,14 @@ pub(crate) fn channels(state: &State, cluster: [u8; 32], fingerprint: [u8; 32]) 
         records: watch::Sender::default(),
         counters: watch::Sender::default(),
         revision: watch::Sender::default(),
+        publishing: Arc::default(),
     };
     let views = Views {
         roster: publisher.roster.subscribe(),
         records: publisher.records.subscribe(),
         counters: publisher.counters.subscribe(),
         revision: publisher.revision.subscribe(),
+        publishing: Arc::clone(&publisher.publishing),
     };
     (publisher, views)
 }
@@ -68,6 +73,7 @@ impl Publisher {
             last_sequence: own.map_or(0, |own| last(&own.sequences)),
             last_owner_sequence: fleet.map_or(0, |fleet| last(&fleet.owner_sequences)),
         });
+        let _publishing = self.publishing.lock().unwrap_or_else(PoisonError::into_inner);
         let records = fleet.map(|fleet| fleet.store.records().clone()).unwrap_or_default();
         let is_current = |old: &Records| old.is_caught_up == is_caught_up && old.has_versions_of(&records);
         if !is_current(&self.records.borrow()) {
@@ -78,5 +84,12 @@ impl Publisher {
             self.roster.send_replace(Arc::new(roster));
         }
         self.revision.send_replace(state.revision());
+    }
+}
+
+impl Views {
+    pub(crate) fn state(&self) -> (Arc<Records>, Arc<Roster>) {
+        let _publishing = self.publishing.lock().unwrap_or_else(PoisonError::into_inner);
+        (Arc::clone(&self.records.borrow()), Arc::clone(&self.roster.borrow()))
     }
 }

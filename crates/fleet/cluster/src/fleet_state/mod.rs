@@ -3,7 +3,7 @@
 //!
 //! The state changes through signed actions. Consensus alone does not authenticate a command's author, because a Raft
 //! leader can append any entry.
-mod record_store;
+pub(crate) mod record_store;
 pub(crate) mod snapshot;
 mod used_set;
 

@@ -255,6 +255,11 @@ impl LocalMember {
         self.views.records.clone()
     }
 
+    /// The records and the roster at one position of the log.
+    pub fn records_and_roster(&self) -> (Arc<Records>, Arc<Roster>) {
+        self.views.state()
+    }
+
     /// The proposals that still lack approvals.
     pub fn watch_proposals(&self) -> watch::Receiver<Vec<Proposal>> {
         self.proposals.clone()

@@ -1,5 +1,0 @@
-//! The fleet's data and its locks. Unlike the rest of the fleet's code, these modules do not use its handle.
-pub(crate) mod audience;
-pub(crate) mod deadlines;
-pub(crate) mod orders;
-pub(crate) mod pools;

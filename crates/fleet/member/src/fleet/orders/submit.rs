@@ -1,0 +1,408 @@
+//! Submits an order with this node as its author: asks the participants, then writes the record.
+use std::rc::Rc;
+use std::sync::Arc;
+
+use dwcp_cluster::{Condition, RecordId, RecordPut, RecordWrite, Roster, WriteError};
+use dwcp_orchestration::order::{
+    Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX, Role, Terms,
+};
+use dwcp_outcome::text::clean;
+
+use super::check::{Answer, ask};
+use super::error::OrderError;
+use super::options::{check_deadline, part_options};
+use super::records::{refresh, writable_member};
+use super::routes::check_routes;
+use super::standing;
+use super::support::{announcers, check_understood};
+use crate::fleet::deadlines::{self, Admission};
+use crate::fleet::{Fleet, releases};
+use crate::ports::LocalMember;
+
+/// A request to record an order.
+#[derive(Debug)]
+pub(crate) struct Submission {
+    /// The order. Its time, and its size unless the source is a pool, are filled in.
+    pub(crate) order: Order,
+    /// An idempotency key: letters, digits, `-`, `_` and `.`.
+    pub(crate) key: Option<String>,
+}
+
+/// A recorded order.
+#[derive(Debug, Clone, Copy)]
+pub struct Submitted {
+    /// Its ID.
+    pub id: OrderId,
+    /// Whether an earlier submission with the same key created it.
+    pub is_replay: bool,
+}
+
+/// Records an order. When this returns, the book has its ledger.
+pub(crate) async fn submit(fleet: &Rc<Fleet>, submission: Submission) -> Result<Submitted, OrderError> {
+    let Submission { order, key } = submission;
+    let local = writable_member(fleet).await?;
+    let key = key.unwrap_or_else(|| random_key(fleet));
+    if let Some(submitted) = replayed(fleet, &key, &order)? {
+        return Ok(submitted);
+    }
+    check_limit(fleet)?;
+    let order = standing::with_stamp(fleet, prepare(fleet, order).await?).await?;
+    record(fleet, &local, &key, &order).await
+}
+
+/// Records an order that is already prepared. It retries if a concurrent write invalidates a condition.
+pub(super) async fn record(
+    fleet: &Rc<Fleet>,
+    local: &LocalMember,
+    key: &str,
+    order: &Order,
+) -> Result<Submitted, OrderError> {
+    let mut attempts = 1;
+    loop {
+        let Admission { quoted, mut write } = deadlines::admit(fleet, order).await?;
+        standing::cancel_replaced(fleet, local, order, &mut write).await?;
+        releases::add_submission(fleet, local, order, &mut write)?;
+        let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.as_recorded() };
+        // Other submissions may have taken the last slots during the scan.
+        check_limit(fleet)?;
+        let was_in_doubt = mark_in_doubt(fleet, key).await;
+        let result = commit(local, key, &quoted, write).await;
+        if !was_in_doubt && !matches!(result, Ok(_) | Err(WriteError::InDoubt(_))) {
+            fleet.orders.book_mut().own.in_doubt.remove(key);
+        }
+        refresh(fleet, local);
+        deadlines::update_outlooks(fleet);
+        match result {
+            Ok(id) if fleet.orders.ledger(id).is_some() => return Ok(Submitted { id, is_replay: false }),
+            // A concurrent submission took the last free slot. The record becomes valid if another order ends before
+            // this node has deleted it.
+            Ok(id) => {
+                let reason = Invalid::TooManyOrders;
+                return Err(OrderError::InDoubt(format!("order {id} is recorded but may not run: {reason}")));
+            }
+            Err(WriteError::Conflict) => {
+                if let Some(submitted) = replayed(fleet, key, order)? {
+                    return Ok(submitted);
+                }
+                if attempts == ATTEMPTS_MAX {
+                    return Err(WriteError::Conflict.into());
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+        attempts += 1;
+    }
+}
+
+/// Stores a client's key before its order is written, so that a repeated request is not refused while that write may
+/// still be applied. Returns whether the key was in doubt already.
+async fn mark_in_doubt(fleet: &Fleet, key: &str) -> bool {
+    if key.starts_with(RANDOM_KEY_PREFIX) {
+        return false;
+    }
+    let was_in_doubt = fleet.orders.book_mut().own.mark_in_doubt(key, fleet.now().unix_ms);
+    fleet.orders.save().await;
+    was_in_doubt
+}
+
+/// Replaces the refusal of a request if an earlier request with the same key may still create the order.
+pub(crate) fn unless_in_doubt(fleet: &Fleet, key: Option<&str>, error: OrderError) -> OrderError {
+    let is_in_doubt = key.is_some_and(|key| fleet.orders.book().own.is_in_doubt(key, fleet.now().unix_ms));
+    if !is_in_doubt || matches!(error, OrderError::InDoubt(_)) {
+        return error;
+    }
+    OrderError::InDoubt(format!(
+        "an earlier request with this idempotency key may still create the order. This one was refused: {error}"
+    ))
+}
+
+async fn commit(
+    local: &LocalMember,
+    key: &str,
+    order: &Order,
+    mut write: RecordWrite,
+) -> Result<OrderId, WriteError> {
+    let id = RecordId::new(ORDERS, local.fingerprint(), key);
+    write.conditions.push(Condition::Record { id: id.clone(), version: 0 });
+    write.puts.push(RecordPut { id, value: serde_json::to_vec(order).unwrap_or_default() });
+    let records = local.write_records(write).await?;
+    records.get(ORDERS, &local.fingerprint(), key).map(|record| record.serial).ok_or(WriteError::Conflict)
+}
+
+/// The order that this node has already submitted with `key`, if any.
+pub(crate) fn replayed(fleet: &Fleet, key: &str, order: &Order) -> Result<Option<Submitted>, OrderError> {
+    let name = fleet.orders.book().name.clone();
+    let ledgers = fleet.orders.all();
+    match ledgers.values().rfind(|ledger| ledger.author == name && ledger.key == key) {
+        None => Ok(None),
+        Some(first) if first.order.is_same_request(order) => {
+            Ok(Some(Submitted { id: first.id, is_replay: true }))
+        }
+        Some(first) => Err(OrderError::Conflict(format!(
+            "this idempotency key was used for order {}, which has other paths or receivers: use a new key",
+            first.id
+        ))),
+    }
+}
+
+fn check_limit(fleet: &Fleet) -> Result<(), OrderError> {
+    let book = fleet.orders.book();
+    let running = book.ledgers.values().filter(|it| it.author == book.name && it.is_open());
+    if running.count() >= RUNNING_PER_AUTHOR_MAX {
+        return Err(OrderError::Unavailable(format!("the order is refused: {}", Invalid::TooManyOrders)));
+    }
+    Ok(())
+}
+
+/// A key that no client can choose, because of its first character.
+pub(super) fn random_key(fleet: &Fleet) -> String {
+    format!("{RANDOM_KEY_PREFIX}{:032x}", u128::from_le_bytes(fleet.random()))
+}
+
+/// Validates an order, asks all participants for rights and disk space, and fills in its size and time.
+async fn prepare(fleet: &Rc<Fleet>, order: Order) -> Result<Order, OrderError> {
+    prepare_with_warnings(fleet, order).await.map(|(order, _)| order)
+}
+
+/// As [`prepare`], and also returns what would make receivers wait.
+pub(crate) async fn prepare_with_warnings(
+    fleet: &Rc<Fleet>,
+    order: Order,
+) -> Result<(Order, Vec<String>), OrderError> {
+    let local = fleet.cluster.member()?;
+    let roster = local.roster();
+    check_support(&roster)?;
+    order.check(roster.by_replica(local.me).map_or("", |member| &member.name))?;
+    part_options(&order, Role::Receiver).map_err(OrderError::Invalid)?;
+    check_deadline(&order, &order.terms)?;
+    releases::check_nesting(fleet, &order)?;
+    check_routes(fleet, &order).await?;
+    let shared = Arc::new(order.as_recorded());
+    if serde_json::to_vec(&*shared).is_ok_and(|record| record.len() > RECORD_BYTES_MAX) {
+        return Err(OrderError::Invalid(format!(
+            "the names of the receivers and the options exceed {RECORD_BYTES_MAX} bytes; add --keep, which records the selector instead"
+        )));
+    }
+    let mut calls = fleet.runtime.task_set();
+    for (index, name) in shared.participants().enumerate() {
+        let call = ask(Rc::clone(fleet), Rc::clone(&local), name.to_owned(), Arc::clone(&shared));
+        // A rollback or a revert works while the source is down.
+        let is_idle = shared.options.undone().is_some() && index < shared.sources.len();
+        calls.spawn(async move { (index, if is_idle { Answer::Holds } else { call.await }) });
+    }
+    let mut answers = calls.join_all().await;
+    answers.sort_by_key(|answer| answer.0);
+    let answers: Vec<Answer> = answers.into_iter().map(|answer| answer.1).collect();
+    check_understood(&shared, &answers, &announcers(fleet))?;
+    let order = evaluate(Order { created_ms: fleet.now().unix_ms, ..order }, &answers)?;
+    let warnings = warnings(&order, &answers[order.sources.len()..]);
+    Ok((order, warnings))
+}
+
+/// A lack of space is only a warning, because a receiver may already have most of the files.
+fn warnings(order: &Order, answers: &[Answer]) -> Vec<String> {
+    let warning = |(name, answer): (&String, &Answer)| match answer {
+        Answer::Accepts { free_bytes } if *free_bytes < order.bytes => Some(format!(
+            "{name} has only {free_bytes} bytes of free space for an order of {} bytes; unless it has most of the \
+             files already, it would wait for space",
+            order.bytes
+        )),
+        Answer::Denied(reason) | Answer::Invalid(reason) => {
+            Some(format!("{reason}; the release would go ahead without {name}"))
+        }
+        Answer::Unavailable(reason) if order.options.keep.is_some() => {
+            Some(format!("{reason}; the order would wait for {name}"))
+        }
+        Answer::Unavailable(reason) => Some(format!("{reason}; the order would wait for {name} for a day")),
+        _ => None,
+    };
+    order.receivers.iter().zip(answers).filter_map(warning).collect()
+}
+
+fn check_support(roster: &Roster) -> Result<(), OrderError> {
+    let unsupported: Vec<&str> = roster.unsupported().iter().map(|member| member.name.as_str()).collect();
+    if !roster.is_fleet_enabled && !unsupported.is_empty() {
+        return Err(OrderError::Unsupported(format!(
+            "orders need a newer release on every member: upgrade {}",
+            clean(unsupported.join(", ").as_bytes())
+        )));
+    }
+    Ok(())
+}
+
+/// Accepts or refuses an order, given the answers of its sources and then its receivers.
+fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
+    let (sources, receivers) = answers.split_at(order.sources.len());
+    // A misconfigured site must not keep a release from the others. If no site accepts it, the command is probably wrong.
+    let is_accepted = receivers.iter().any(|answer| matches!(answer, Answer::Accepts { .. }));
+    let needs_all = order.options.atomic.is_none()
+        || order.options.ready_percent() == 100
+        || order.terms.deadline_ms.is_some();
+    let answers = if is_accepted && !needs_all { sources } else { answers };
+    let denied: Vec<String> = answers
+        .iter()
+        .filter_map(
+            |answer| if let Answer::Denied(reason) = answer { Some(reason.to_string()) } else { None },
+        )
+        .collect();
+    if !denied.is_empty() {
+        return Err(OrderError::Denied(denied));
+    }
+    if let Some(Answer::Invalid(reason)) = answers.iter().find(|answer| matches!(answer, Answer::Invalid(_)))
+    {
+        return Err(OrderError::Invalid(reason.to_string()));
+    }
+    let is_ready = |answer: &&Answer| !matches!(answer, Answer::Unavailable(_));
+    match sources.iter().find(is_ready).or(sources.first()) {
+        // The receivers would refuse it too, but by then it would have replaced the release in force.
+        Some(Answer::Scanned { files: 0, .. })
+            if order.options.atomic.is_some()
+                && order.options.keep.is_some()
+                && order.watched().is_none() =>
+        {
+            return Err(OrderError::Invalid(
+                "the source has no files; check that it is mounted, and that the filters select a file"
+                    .into(),
+            ));
+        }
+        Some(&Answer::Scanned { bytes, files, coded_thousandths }) => {
+            (order.bytes, order.entries, order.coded_thousandths) = (bytes, files, coded_thousandths);
+        }
+        Some(Answer::Holds) => {}
+        Some(Answer::Unavailable(reason)) => return Err(OrderError::Unavailable(reason.to_string())),
+        Some(_) | None => {
+            return Err(OrderError::Invalid("the source did not report the size of the data".into()));
+        }
+    }
+    // An ordinary order waits for a receiver that is down or full. A new copy in a pool can go elsewhere instead, and a
+    // deadline cannot be promised without the space.
+    let is_placed = order.into == Location::Pool;
+    let needs_space = is_placed || (order.terms.deadline_ms.is_some() && !order.terms.best_effort);
+    let mut full = Vec::new();
+    for (name, answer) in order.receivers.iter().zip(receivers) {
+        match answer {
+            Answer::Unavailable(reason) if is_placed => {
+                return Err(OrderError::Unavailable(reason.to_string()));
+            }
+            Answer::Unavailable(reason) if needs_space => {
+                return Err(OrderError::Deadline(
+                    format!(
+                        "the deadline cannot be promised: {reason}. Add --best-effort to run it without a promise"
+                    ),
+                    None,
+                ));
+            }
+            Answer::Accepts { free_bytes } if needs_space && *free_bytes < order.bytes => full.push(format!(
+                "{name}: the order needs {} bytes, but only {free_bytes} are free; free some space{}",
+                order.bytes,
+                if is_placed { "" } else { ", or add --best-effort" }
+            )),
+            _ => {}
+        }
+    }
+    if full.is_empty() { Ok(order) } else { Err(OrderError::NoSpace(full)) }
+}
+
+pub(super) const RANDOM_KEY_PREFIX: char = '~';
+/// The cluster's limit, less some space for the quote.
+const RECORD_BYTES_MAX: usize = 63 << 10;
+const ATTEMPTS_MAX: u32 = 5;
+
+#[cfg(test)]
+mod tests {
+    use dwcp_cluster::RosterMember;
+    use dwcp_orchestration::order::Purpose;
+    use dwcp_outcome::{Cause, CauseKind};
+
+    use super::*;
+
+    fn order(terms: Terms) -> Order {
+        Order {
+            purpose: Purpose::Copy,
+            sources: vec!["paris".into()],
+            from: Location::Export("builds/a".into()),
+            receivers: vec!["lima".into(), "oslo".into()],
+            into: Location::Export("data/".into()),
+            dataset: None,
+            delete: false,
+            safeguards: Default::default(),
+            options: Default::default(),
+            bytes: 0,
+            entries: 0,
+            coded_thousandths: 1000,
+            created_ms: 0,
+            terms,
+        }
+    }
+
+    const SCANNED: Answer = Answer::Scanned { bytes: 100, files: 2, coded_thousandths: 500 };
+    const FULL: Answer = Answer::Accepts { free_bytes: 99 };
+
+    fn down() -> Answer {
+        Answer::Unavailable(Cause::new(CauseKind::Unreachable, "down"))
+    }
+
+    #[test]
+    fn the_refusal_names_the_members_of_an_older_release() {
+        let member = |name: &str, supports_fleet| RosterMember {
+            name: name.into(),
+            supports_fleet,
+            ..RosterMember::default()
+        };
+        let members = vec![member("paris", true), member("lima", false), member("oslo", false)];
+        let error = check_support(&Roster { members, ..Roster::default() }).unwrap_err();
+        assert!(error.to_string().ends_with("upgrade lima, oslo"), "{error}");
+    }
+
+    #[test]
+    fn options_are_refused_unless_every_participant_is_known_to_support_them() {
+        let mut limited = order(Terms::default());
+        limited.safeguards.max_delete = Some(1);
+        let older = br#"{"invalid":"lima: the record is not an order that this version understands"}"#;
+        let older = Answer::decode(older).unwrap();
+        let error = check_understood(&limited, &[SCANNED, older, down()], &[]).unwrap_err().to_string();
+        assert!(error.contains("--max-delete") && error.contains("upgrade lima; start oslo"), "{error}");
+        let mut filtered = order(Terms::default());
+        filtered.options.transfer.insert("xattrs".into(), true.into());
+        let error = check_understood(&filtered, &[SCANNED, FULL, down()], &[]).unwrap_err().to_string();
+        assert!(error.contains("with xattrs") && error.contains("start oslo"), "{error}");
+        assert!(check_understood(&limited, &[SCANNED, FULL, down()], &["oslo".into()]).is_ok());
+        assert!(check_understood(&order(Terms::default()), &[SCANNED, FULL, down()], &[]).is_ok());
+    }
+
+    #[test]
+    fn an_order_waits_for_receivers_but_not_for_its_source() {
+        assert_eq!(evaluate(order(Terms::default()), &[SCANNED, FULL, down()]).unwrap().bytes, 100);
+        let result = evaluate(order(Terms::default()), &[down(), FULL, FULL]);
+        assert!(matches!(result, Err(OrderError::Unavailable(_))));
+    }
+
+    #[test]
+    fn a_dry_run_warns_of_receivers_that_would_wait() {
+        let order = Order { bytes: 100, ..order(Terms::default()) };
+        let [full, absent] = &warnings(&order, &[FULL, down()])[..] else { panic!("not two warnings") };
+        assert!(full.starts_with("lima has only 99 bytes") && absent.contains("wait for oslo"));
+        assert!(warnings(&order, &[Answer::Accepts { free_bytes: 100 }]).is_empty());
+    }
+
+    #[test]
+    fn a_draining_receiver_shows_that_it_understands_the_options() {
+        let mut order = order(Terms::default());
+        order.safeguards.max_delete = Some(1);
+        let draining = Answer::decode(br#"{"unavailable":"oslo is draining or disabled"}"#).unwrap();
+        assert!(check_understood(&order, &[SCANNED, FULL, draining], &[]).is_ok());
+        assert!(check_understood(&order, &[SCANNED, FULL, down()], &[]).is_err());
+        assert!(check_understood(&order, &[SCANNED, FULL, down()], &["oslo".into()]).is_ok());
+    }
+
+    #[test]
+    fn a_promise_or_a_pool_needs_the_space_at_submission() {
+        let promise = Terms { deadline_ms: Some(1), ..Terms::default() };
+        let answers = [SCANNED, FULL, Answer::Accepts { free_bytes: 100 }];
+        for order in [order(promise), Order { into: Location::Pool, ..order(Terms::default()) }] {
+            let Err(OrderError::NoSpace(full)) = evaluate(order, &answers) else { panic!("accepted") };
+            assert!(full.len() == 1 && full[0].starts_with("lima: "), "{full:?}");
+        }
+        assert!(evaluate(order(Terms { best_effort: true, ..promise }), &answers).is_ok());
+    }
+}

@@ -1,0 +1,86 @@
+//! Decides whether this node's pool takes part in an order. The order is only a request: the node checks the data set's
+//! rule and its own configuration, at submission and for as long as the part runs.
+use dwcp_orchestration::order::{Location, Order, OrderId, Role};
+use dwcp_orchestration::placement::{DataSet, Denial, Transfer, View};
+
+use super::pool::{copy_path, local_pool, own_pool};
+use super::view::{set_of, view};
+use crate::fleet::Fleet;
+use crate::mesh::Mesh;
+use crate::swarm::{LocalPath, Stored};
+
+/// Resolves this node's copy for an order of `author`. `id` is `None` while the order is being submitted.
+///
+/// # Errors
+/// The text names this node and the reason.
+pub(crate) fn pool_access(
+    fleet: &Fleet,
+    author: &str,
+    id: Option<OrderId>,
+    order: &Order,
+    role: Role,
+) -> Result<(LocalPath, Stored), String> {
+    let (mesh, local) = (fleet.host.mesh(), fleet.cluster.member().map_err(|error| error.to_string())?);
+    let node = mesh.local().map_or("this node", |member| &member.name);
+    let pool = own_pool(&mesh).ok_or_else(|| no_pool(node))?;
+    let view = view(fleet, &local);
+    let set = set_of(&view.catalog, order).ok_or_else(|| format!("{node}: {}", Denial::Ended))?;
+    let request = Request { view: &view, set, node, author, order };
+    let result = match role {
+        Role::Source => request.check_source(),
+        Role::Receiver => request.check_receiver(fleet, &mesh, id),
+    };
+    result.map_err(|reason| format!("{node}: data set {}: {reason}", set.rule.name))?;
+    Ok((copy_path(&pool.path, &set.rule), Stored { rule: set.rule.to_bytes(), bytes_max: set.rule.bytes }))
+}
+
+pub(super) fn no_pool(node: &str) -> String {
+    format!(
+        "{node} has no pool; create one there with `dwcp exports add NAME DIRECTORY --pool SIZE --members SELECTOR`"
+    )
+}
+
+struct Request<'a> {
+    view: &'a View,
+    set: &'a DataSet,
+    node: &'a str,
+    author: &'a str,
+    order: &'a Order,
+}
+
+impl Request<'_> {
+    fn check_source(&self) -> Result<(), String> {
+        let Self { view, set, node, author, order } = *self;
+        let result = if order.into == Location::Pool {
+            view.check_pass_on(set, node, author, &order.receivers)
+        } else {
+            view.check_fetch(set, order.receivers.iter().map(String::as_str).chain([author]))
+        };
+        result.map_err(|denial| denial.to_string())
+    }
+
+    fn check_receiver(&self, fleet: &Fleet, mesh: &Mesh, id: Option<OrderId>) -> Result<(), String> {
+        let Self { view, set, node, author, order } = *self;
+        // Only the author's own node can supply the first copies.
+        if order.sources != [author] {
+            return Err(Denial::NotHolder.to_string());
+        }
+        let is_first = order.from != Location::Pool;
+        // A stalled order would otherwise keep every other holder from using this pool for the data set.
+        let is_stalled = id.is_some_and(|id| fleet.pools.state().stalled.contains(&(id, node.to_owned())));
+        if is_stalled && !is_first {
+            return Err(format!("no data has arrived from {author} for too long"));
+        }
+        let transfer = Transfer {
+            order: id.unwrap_or(u64::MAX),
+            set: set.id.clone(),
+            author: author.to_owned(),
+            sources: if is_first { Vec::new() } else { order.sources.clone() },
+            target: Some(node.to_owned()),
+            is_stalled,
+        };
+        let manifest = order.dataset.as_ref().and_then(|dataset| dataset.manifest.as_deref());
+        view.check_receive(set, &transfer, manifest, &local_pool(fleet, mesh))
+            .map_err(|denial| denial.to_string())
+    }
+}

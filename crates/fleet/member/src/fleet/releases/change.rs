@@ -1,0 +1,240 @@
+//! An operator's changes to the record of a release: promoting, aborting, holding and removing it.
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use dwcp_api::{ReleaseAction, ReleaseChange};
+use dwcp_cluster::OwnerKey;
+use dwcp_orchestration::order::{Intent, OrderId};
+use dwcp_orchestration::release::{Event, Group, Origin, Presence, Record, Refusal};
+
+use super::choice::Choices;
+use super::presence::Presences;
+use super::rollback::abort;
+use super::store::{Snapshot, apply, changed_meanwhile};
+use super::words::{command, label, listed, shell_word};
+use crate::fleet::Fleet;
+use crate::fleet::orders::{self, OrderError};
+use crate::ports::LocalMember;
+
+/// The result of a change.
+pub struct Changed {
+    /// What has changed, for the operator.
+    pub summary: String,
+    /// The order that returns the sites of an aborted candidate.
+    pub order: Option<OrderId>,
+}
+
+/// Applies an operator's change.
+pub async fn change(
+    fleet: &Rc<Fleet>,
+    request: &ReleaseChange,
+    owner_key: Option<&OwnerKey>,
+) -> Result<Changed, OrderError> {
+    let local = orders::writable_member(fleet).await?;
+    let snapshot = Snapshot::current(fleet);
+    let is_hold = matches!(request.action, ReleaseAction::Hold | ReleaseAction::Unhold);
+    if (request.sites.is_some() && !is_hold) || (request.full && request.action != ReleaseAction::Promote) {
+        return Err(OrderError::Invalid(
+            "sites applies only to hold and unhold, and full only to promote".into(),
+        ));
+    }
+    if let Some(sites) = &request.sites {
+        return Ok(Changed {
+            summary: hold_sites(fleet, &local, &snapshot, request, sites).await?,
+            order: None,
+        });
+    }
+    let group = choose(&snapshot, request)?;
+    let name = group.record.desired().map(label).unwrap_or_default();
+    let event = match request.action {
+        ReleaseAction::Abort => {
+            let order = abort(fleet, &snapshot, group, owner_key).await?;
+            return Ok(Changed { summary: abort_summary(&group.record, &name), order });
+        }
+        ReleaseAction::Promote if request.full => Event::PromoteFully,
+        ReleaseAction::Promote => Event::Promote,
+        ReleaseAction::Hold => {
+            check_support(fleet, group, &group.sites).map_err(|error| {
+                OrderError::Unsupported(format!(
+                    "{error}, or run `dwcp orders pause {}`",
+                    group.record.last_order
+                ))
+            })?;
+            Event::HoldWaves
+        }
+        ReleaseAction::Unhold => Event::UnholdWaves,
+        ReleaseAction::Remove => Event::Remove,
+        _ => return Err(OrderError::Invalid("this version does not know that action".into())),
+    };
+    let record = apply(fleet, group, event).await?;
+    Ok(Changed { summary: summary(request.action, &record, &name), order: None })
+}
+
+/// Accepts the failures that have halted the order `id`, for `orders resume`.
+pub(crate) async fn resume(
+    fleet: &Rc<Fleet>,
+    id: OrderId,
+    owner_key: Option<&OwnerKey>,
+) -> Result<(), OrderError> {
+    let snapshot = Snapshot::current(fleet);
+    // Resuming a paused release only ends the pause. Its operator may not have seen the failures yet.
+    let Some(ledger) = snapshot.catalog.order(id).filter(|it| it.terms.intent == Intent::Run) else {
+        return Ok(());
+    };
+    let Some((group, _)) = snapshot.catalog.release(id) else { return Ok(()) };
+    let Some(candidate) = group.record.candidate_of(id) else { return Ok(()) };
+    if group.author == snapshot.name {
+        return apply(fleet, group, Event::Resume).await.map(drop);
+    }
+    // Only the author writes the record. It takes this change over from the terms, as an author of version 0.4.0 does.
+    let presences = Presences::read(fleet, id, Duration::ZERO);
+    let lost = ledger.active_receivers().filter(|site| presences.of(site) == Presence::Lost);
+    let losses = lost.count().max(candidate.halt.is_some().into()) as u16;
+    let failures = ledger.failed_hooks().count() as u16;
+    orders::change(fleet, id, owner_key, |terms| {
+        terms.wave.accepted_failures = failures;
+        terms.wave.accepted_losses = losses;
+    })
+    .await
+}
+
+fn choose<'a>(snapshot: &'a Snapshot, request: &ReleaseChange) -> Result<&'a Group, OrderError> {
+    let choices = Choices::at(snapshot, &request.path)?;
+    let needs_candidate = request.action != ReleaseAction::Remove;
+    let group = match &request.selector {
+        Some(selector) => choices.with_selector(selector)?.ok_or_else(|| choices.unknown(selector))?,
+        None => choices
+            .prefer(|group| group.origin != Origin::Once)
+            .prefer(|group| needs_candidate && group.record.candidate.is_some())
+            .only()?,
+    };
+    let record = &group.record;
+    let path = shell_word(&record.path);
+    if group.origin == Origin::Once {
+        return Err(OrderError::Conflict(format!(
+            "order {} has delivered {path} only once; `dwcp releases create` makes a release",
+            record.last_order
+        )));
+    }
+    let is_other_order = request.order.is_some_and(|id| record.desired().is_none_or(|it| it.id != id));
+    let wave = record.candidate.as_ref().map(|candidate| candidate.wave.saturating_add(1));
+    let failures = record.candidate.as_ref().map_or(0, |candidate| candidate.failures());
+    let has_new_failures = request.failures.is_some_and(|seen| failures > seen.into());
+    if is_other_order || has_new_failures || (request.wave.is_some() && request.wave != wave) {
+        return Err(changed_meanwhile(&record.path));
+    }
+    if needs_candidate && record.candidate.is_none() {
+        return Err(no_candidate(snapshot, group, request.action));
+    }
+    Ok(group)
+}
+
+fn no_candidate(snapshot: &Snapshot, group: &Group, action: ReleaseAction) -> OrderError {
+    let catalog = &snapshot.catalog;
+    let mut text = format!("{} at {}", Refusal::NoCandidate, shell_word(&group.record.path));
+    if let Some(stable) = &group.record.stable {
+        text += &format!(", and {} is the stable release", label(stable));
+    }
+    let is_forward = group.record.latest().is_some_and(|latest| latest.order.options.undone().is_none());
+    match action {
+        ReleaseAction::Abort if is_forward => {
+            if let Some(previous) = catalog.previous(group) {
+                text +=
+                    &format!("; `{}` returns to {}", command(catalog, group, "rollback"), label(&previous));
+            }
+        }
+        ReleaseAction::Hold | ReleaseAction::Unhold => text += "; for the holds of single sites, add --sites",
+        _ => {}
+    }
+    OrderError::Conflict(text)
+}
+
+fn abort_summary(record: &Record, name: &str) -> String {
+    let result = match record.stable {
+        Some(_) => "its sites return to their stable release",
+        None => "it stays at the sites that have no earlier tree",
+    };
+    let exception = if record.holds.is_empty() { "" } else { "; held sites keep their trees" };
+    format!("{name} is aborted, and {result}{exception}")
+}
+
+fn summary(action: ReleaseAction, record: &Record, name: &str) -> String {
+    match (action, &record.candidate) {
+        (ReleaseAction::Remove, _) => {
+            format!(
+                "the release at {} is removed with its holds; its sites keep their trees, unless another selector \
+                 matches them",
+                shell_word(&record.path)
+            )
+        }
+        (_, None) => format!("{name} is the stable release"),
+        (ReleaseAction::Hold, _) => format!("{name} is held, so no further site switches to it"),
+        (_, Some(candidate)) if candidate.halt.is_some() => {
+            format!("{name} is no longer held, but still halted")
+        }
+        (_, Some(candidate)) => {
+            let waves = candidate.release.plan().steps.len().max(1);
+            format!("{name} continues with wave {} of {waves}", candidate.wave + 1)
+        }
+    }
+}
+
+/// Holds sites in the records that they follow, or ends their holds in all records at the path.
+async fn hold_sites(
+    fleet: &Rc<Fleet>,
+    local: &LocalMember,
+    snapshot: &Snapshot,
+    request: &ReleaseChange,
+    sites: &str,
+) -> Result<String, OrderError> {
+    let selected = orders::selected(&local.roster(), &orders::parse_selector(&local.roster(), sites)?);
+    let choices = Choices::at(snapshot, &request.path)?;
+    let groups = match &request.selector {
+        Some(selector) => vec![choices.with_selector(selector)?.ok_or_else(|| choices.unknown(selector))?],
+        None => choices.all().to_vec(),
+    };
+    let is_hold = request.action == ReleaseAction::Hold;
+    let mut changes = Vec::new();
+    for group in groups {
+        let follows = |site: &str| {
+            let offers = snapshot.catalog.offers(&group.record.path, site);
+            // The hold must outlast a first candidate, whose abort would leave its record without releases.
+            let standing = || offers.iter().filter(|offer| offer.group.origin != Origin::Once);
+            let home =
+                standing().find(|offer| offer.group.record.stable.is_some()).or_else(|| standing().next());
+            home.is_some_and(|offer| offer.group.is(group))
+        };
+        let is_meant =
+            |site: &&String| if is_hold { follows(site) } else { group.record.holds.contains_key(*site) };
+        let names: BTreeSet<String> = selected.iter().filter(is_meant).cloned().collect();
+        if is_hold {
+            check_support(fleet, group, &names)?;
+        }
+        changes.extend((!names.is_empty()).then_some((group, names)));
+    }
+    for (group, names) in &changes {
+        apply(fleet, group, if is_hold { Event::Hold(names) } else { Event::Unhold(names) }).await?;
+    }
+    let names = listed(changes.iter().flat_map(|(_, names)| names).collect::<BTreeSet<_>>());
+    match (is_hold, changes.is_empty()) {
+        (true, true) => Err(OrderError::Invalid(
+            "--sites selects no site of this destination; `dwcp releases --all` lists them".into(),
+        )),
+        (true, false) => {
+            Ok(format!("no release or rollback changes the tree at {names} until the hold ends"))
+        }
+        (false, true) => Ok("none of these sites is held".into()),
+        (false, false) => Ok(format!("the hold of {names} has ended")),
+    }
+}
+
+/// An older version would ignore the hold.
+fn check_support(fleet: &Fleet, group: &Group, sites: &BTreeSet<String>) -> Result<(), OrderError> {
+    let catalog = fleet.orders.releases();
+    let older = listed(sites.iter().filter(|site| catalog.is_older(&group.record.path, site)));
+    if older.is_empty() {
+        return Ok(());
+    }
+    Err(OrderError::Unsupported(format!("a hold needs a version after 0.4.0 at the site: upgrade {older}")))
+}

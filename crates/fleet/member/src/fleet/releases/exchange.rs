@@ -1,0 +1,49 @@
+//! The exchange, by which version 0.3.0 undoes a release. It also serves if no earlier release is known for the whole group.
+use std::time::Duration;
+
+use dwcp_orchestration::order::{Atomic, Ledger, Options, Order, OrderId, Reverted, State, Terms};
+
+use crate::fleet::Fleet;
+use crate::fleet::orders::{self, OrderError};
+
+/// The order that has each site exchange the release for the tree that it has replaced there. It needs no manifest, so it
+/// also returns to a tree that version 0.3.0 or no release has delivered.
+pub(super) fn exchange_order(fleet: &Fleet, current: &Ledger) -> Result<Order, OrderError> {
+    let id = current.id;
+    let progress = orders::progress(fleet, id);
+    // A site whose hook is still running has no end yet. Version 0.3.0 reports only that it is ready.
+    let has_gate = current.order.options.ready_percent() > 0 || !current.order.options.release.is_empty();
+    let is_switching =
+        |name: &String| progress.get(name).is_some_and(|it| it.is_switching || it.is_ready && !has_gate);
+    let switched =
+        current.order.receivers.iter().filter(|name| current.has_arrived_at(name) || is_switching(name));
+    let has_returned = |name: &&String| current.ends.get(*name).is_some_and(|end| end.report.has_returned);
+    let receivers: Vec<String> = switched.filter(|name| !has_returned(name)).cloned().collect();
+    if receivers.is_empty() {
+        return Err(OrderError::Finished(format!("no receiver has the release of order {id}")));
+    }
+    let atomic = Atomic { ready_percent: 0, reverts: Some(Reverted { id, key: current.swarm_key() }) };
+    let options = Options { atomic: Some(atomic), ..Options::default() };
+    Ok(Order { receivers, options, bytes: 0, entries: 0, terms: Terms::default(), ..current.order.clone() })
+}
+
+/// Whether an exchange has changed no site, as after a first release. That release then stays in force.
+pub(super) async fn has_failed_everywhere(fleet: &Fleet, id: OrderId) -> bool {
+    let mut changed = fleet.orders.watch();
+    let result = async {
+        while let Some(exchange) = fleet
+            .orders
+            .ledger(id)
+            .filter(|it| it.order.options.reverted().is_some() && it.done_receivers().next().is_none())
+        {
+            if exchange.state() == State::Failed {
+                return true;
+            }
+            changed.changed().await;
+        }
+        false
+    };
+    fleet.runtime.timeout(EXCHANGE_WAIT_MAX, result).await.unwrap_or(false)
+}
+
+const EXCHANGE_WAIT_MAX: Duration = Duration::from_secs(5);

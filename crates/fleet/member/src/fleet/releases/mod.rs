@@ -1,0 +1,29 @@
+//! Releases: stores their records, acts on an operator's commands, switches this node's trees, and lists the sites. The rules
+//! are in `dwcp_orchestration::release`, and orders move all the data. `docs/design/releases.md` has the design.
+mod change;
+mod choice;
+mod exchange;
+mod presence;
+mod repair;
+mod rollback;
+mod site;
+mod status;
+mod store;
+mod switch;
+mod troubles;
+mod view;
+mod words;
+
+pub(crate) use change::resume;
+pub use change::{Changed, change};
+pub(crate) use presence::Presences;
+pub use repair::repair;
+pub(crate) use repair::{REPAIR_SERVICE, answer_repair, confirm, retry};
+pub(crate) use rollback::abort;
+pub use rollback::{revert, roll_back};
+pub(crate) use site::{Assigned, Checked, SiteRelease, assigned_here, note_assignments};
+pub(crate) use status::of_order;
+pub(crate) use store::{Snapshot, add_submission, check_nesting, report_write};
+pub(crate) use switch::switch;
+pub(crate) use troubles::add_blocked;
+pub use view::list;

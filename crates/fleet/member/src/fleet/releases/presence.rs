@@ -1,0 +1,46 @@
+//! Tells from gossip which sites can take part in a wave.
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dwcp_orchestration::order::{OrderId, Phase, Progress};
+use dwcp_orchestration::release::Presence;
+
+use crate::fleet::{Fleet, orders};
+use crate::ports::SILENT_AFTER;
+
+/// The gossip about one order.
+pub(crate) struct Presences {
+    progress: BTreeMap<String, Progress>,
+    ages: BTreeMap<String, Duration>,
+    /// For how long this node has followed the order.
+    observed: Duration,
+}
+
+impl Presences {
+    pub(crate) fn read(fleet: &Fleet, id: OrderId, observed: Duration) -> Self {
+        Self { progress: orders::progress(fleet, id), ages: fleet.gossip.ages(), observed }
+    }
+
+    pub(crate) fn of(&self, site: &str) -> Presence {
+        let progress = self.progress.get(site);
+        if self.ages.get(site).is_some_and(|age| *age >= SILENT_AFTER) {
+            return if progress.is_some_and(|it| it.is_switching) {
+                Presence::Lost
+            } else {
+                Presence::Absent
+            };
+        }
+        match progress {
+            Some(it) if matches!(it.phase, Phase::Starting | Phase::Running) && it.route_error.is_none() => {
+                Presence::Active
+            }
+            // The site is still getting the stable release, which it skips once it is admitted.
+            Some(it) if it.waits_for.is_some() && self.observed < FIRST_REPORT_DELAY_MAX => Presence::Active,
+            // A site of version 0.3.0 never reports on the order.
+            None if self.observed < FIRST_REPORT_DELAY_MAX => Presence::Active,
+            Some(_) | None => Presence::Blocked,
+        }
+    }
+}
+
+const FIRST_REPORT_DELAY_MAX: Duration = Duration::from_secs(30);

@@ -1,0 +1,51 @@
+//! Names releases, sites and commands in messages.
+use dwcp_orchestration::order::OrderId;
+use dwcp_orchestration::release::{Catalog, Group, Origin, Release};
+use dwcp_outcome::text::clean;
+
+/// A command that an operator can paste, such as `dwcp releases abort till/live --to country=fr`.
+pub(super) fn command(catalog: &Catalog, group: &Group, verb: &str) -> String {
+    let path = &group.record.path;
+    let is_other = |it: &Group| {
+        it.record.path == *path
+            && !it.is(group)
+            && (it.record.desired().is_some() || it.origin == Origin::Stored)
+    };
+    let mut text = format!("dwcp releases {verb} {}", shell_word(path));
+    if group.origin != Origin::Once && catalog.groups().iter().any(is_other) {
+        text += &format!(" --to {}", shell_word(&group.record.selector));
+    }
+    text
+}
+
+/// Quotes a word for a command that an operator may paste into a shell.
+pub(super) fn shell_word(text: &str) -> String {
+    // The quoting library would also quote the `=` and the `,` of a selector.
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"=,._-/".contains(&byte))
+    {
+        return text.to_owned();
+    }
+    // Only a null byte cannot be quoted, and neither a path nor a selector has one.
+    shlex::try_quote(text).unwrap_or_default().into_owned()
+}
+
+/// `v42`, or else the start of the digest, or else `order 17`.
+pub(super) fn label(release: &Release) -> String {
+    release.plan().name.clone().unwrap_or_else(|| unnamed(release.id, release.digest()))
+}
+
+pub(super) fn unnamed(id: OrderId, digest: Option<&str>) -> String {
+    digest.and_then(|digest| digest.get(..LABEL_DIGITS)).map_or_else(|| format!("order {id}"), str::to_owned)
+}
+
+/// `lima, lyon, oslo and 4 more`
+pub(super) fn listed(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let names: Vec<String> = names.into_iter().map(|name| clean(name.as_ref().as_bytes())).collect();
+    match names.split_at_checked(NAMES_MAX) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
+const LABEL_DIGITS: usize = 12;
+const NAMES_MAX: usize = 3;

@@ -1,0 +1,304 @@
+//! This node's knowledge of the cluster's orders: the ledgers read from the records, its own unrecorded ends, and the
+//! archive of ended orders. `fleet::orders` and `fleet::tasks::orders` act on it.
+mod files;
+
+use std::cell::{Ref, RefCell, RefMut};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use dwcp_cluster::{Records, Roster};
+use dwcp_orchestration::order::{End, Intent, Ledger, Ledgers, OrderId, Rejected};
+use dwcp_orchestration::release::{Catalog, Fallback, Trees};
+use dwcp_outcome::CauseKind;
+use serde::{Deserialize, Serialize};
+
+use crate::ports::Trouble;
+use crate::ports::{Outbox, Work};
+use crate::runtime::{Changes, Signal};
+use files::Files;
+
+/// The orders, and the files that preserve this node's part in them.
+pub(crate) struct Orders {
+    book: RefCell<Book>,
+    /// Held while the files are read or written, so that an older state never overwrites a newer one.
+    files: tokio::sync::Mutex<Files>,
+
+    changed: Signal,
+    /// Wakes the task that runs this node's parts.
+    pub(crate) wake: Signal,
+}
+
+/// What this node knows about the orders.
+#[derive(Debug, Default)]
+pub(crate) struct Book {
+    /// The cluster whose stored state was read.
+    pub(crate) cluster: Option<[u8; 32]>,
+    /// Why the state cannot be stored.
+    pub(crate) store_error: Option<Trouble>,
+    /// This node's name in the cluster; empty until it is known.
+    pub(crate) name: String,
+    /// The valid orders in the records. Until the member has caught up, they are those of the journal.
+    pub(crate) ledgers: Arc<Ledgers>,
+    /// The releases, as of the same moment as `ledgers`.
+    pub(crate) releases: Arc<Catalog>,
+    /// The records from which both were read.
+    pub(crate) records: Records,
+    /// The roster with which they were read.
+    pub(crate) roster: Arc<Roster>,
+    /// The order records that are not valid.
+    pub(crate) rejected: Vec<Rejected>,
+    /// Ended orders, including those whose records were deleted.
+    pub(crate) archive: Ledgers,
+    pub(crate) own: Own,
+    /// The verified ends that the receivers of unfinished orders have sent to this node directly.
+    pub(crate) completions: BTreeMap<OrderId, BTreeMap<String, End>>,
+    /// The time of each end that its site has deleted to run a part again. Gossip may still carry that end, or an older one.
+    pub(crate) deleted_ends: BTreeMap<(OrderId, String), u64>,
+    /// Whether `ledgers` are from the records, and no longer those of the journal.
+    pub(crate) is_caught_up: bool,
+    /// The releases in which this node deletes its end to run its part again, and when it decided that.
+    pub(crate) reopened: BTreeMap<OrderId, Instant>,
+    /// The releases whose hooks an operator is running again.
+    pub(crate) rerun_hooks: BTreeSet<OrderId>,
+    /// Why the automatic rollback of one of this node's releases has failed.
+    pub(crate) rollback_errors: BTreeMap<OrderId, String>,
+    /// Set while this node has no quorum, or has not caught up with the cluster.
+    pub(crate) stale_since: Option<Instant>,
+}
+
+/// The facts about orders that only this node knows.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Own {
+    /// The open orders whose part this node has started.
+    pub(crate) started: BTreeSet<OrderId>,
+    /// The ends of its parts that are not in the records yet.
+    pub(crate) ends: BTreeMap<OrderId, End>,
+    /// The receivers that are unreachable, and the time in milliseconds since the Unix epoch at which that began.
+    pub(crate) away_since_ms: BTreeMap<String, u64>,
+    /// The idempotency keys of orders whose writes have no result yet, and the time of each last write.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) in_doubt: BTreeMap<String, u64>,
+    /// What it runs and keeps at the path of each release.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) trees: BTreeMap<String, Trees>,
+    /// The paths at which an operator holds it. A restart without a quorum must not end a hold.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) held: BTreeSet<String>,
+    /// The releases whose reopened parts may overwrite and delete local data.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) repairing: BTreeSet<OrderId>,
+    /// The releases whose hooks have failed, and from which it is returning to an earlier tree.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) returning: BTreeMap<OrderId, Returning>,
+}
+
+/// An unfinished return from a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Returning {
+    /// The result of the release's hook.
+    pub(crate) end: End,
+    pub(crate) fallback: Fallback,
+}
+
+impl Own {
+    /// Notes the end of this node's part.
+    pub(crate) fn finish(&mut self, id: OrderId, end: End) {
+        self.ends.insert(id, end);
+        self.repairing.remove(&id);
+        self.returning.remove(&id);
+    }
+
+    /// Notes that the order with this key is being written. Returns whether an earlier write is in doubt.
+    pub(crate) fn mark_in_doubt(&mut self, key: &str, now_ms: u64) -> bool {
+        let was_in_doubt = self.is_in_doubt(key, now_ms);
+        self.in_doubt.insert(key.to_owned(), now_ms);
+        if self.in_doubt.len() > IN_DOUBT_MAX {
+            let oldest = self.in_doubt.iter().min_by_key(|entry| *entry.1).map(|entry| entry.0.clone());
+            self.in_doubt.retain(|key, _| Some(key) != oldest.as_ref());
+        }
+        was_in_doubt
+    }
+
+    /// Whether a write of the order with this key may still be applied.
+    pub(crate) fn is_in_doubt(&self, key: &str, now_ms: u64) -> bool {
+        self.in_doubt.get(key).is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < IN_DOUBT_MS_MAX)
+    }
+}
+
+impl Orders {
+    pub(crate) fn new(outbox: Outbox) -> Self {
+        Self {
+            book: RefCell::default(),
+            files: tokio::sync::Mutex::new(Files::new(outbox)),
+            changed: Signal::default(),
+            wake: Signal::default(),
+        }
+    }
+
+    pub(crate) fn book(&self) -> Ref<'_, Book> {
+        self.book.borrow()
+    }
+
+    pub(crate) fn book_mut(&self) -> RefMut<'_, Book> {
+        self.book.borrow_mut()
+    }
+
+    /// The valid orders in the records. They include only recorded ends.
+    pub(crate) fn ledgers(&self) -> Arc<Ledgers> {
+        Arc::clone(&self.book().ledgers)
+    }
+
+    /// The releases. They include only recorded ends.
+    pub(crate) fn releases(&self) -> Arc<Catalog> {
+        Arc::clone(&self.book().releases)
+    }
+
+    /// One order, from the records or the archive.
+    pub(crate) fn ledger(&self, id: OrderId) -> Option<Arc<Ledger>> {
+        let book = self.book();
+        book.ledgers.get(&id).or_else(|| book.archive.get(&id)).cloned()
+    }
+
+    /// The orders in the records and in the archive.
+    pub(crate) fn all(&self) -> Ledgers {
+        let book = self.book();
+        book.archive.iter().chain(book.ledgers.iter()).map(|(id, ledger)| (*id, Arc::clone(ledger))).collect()
+    }
+
+    /// Fires when a ledger changes or one of this node's parts ends.
+    pub(crate) fn watch(&self) -> Changes {
+        self.changed.watch()
+    }
+
+    /// Notifies the watchers and the task.
+    pub(crate) fn notify(&self) {
+        self.changed.notify();
+        self.wake.notify();
+    }
+
+    /// Replaces the state with the one stored for `cluster`. The files of any other cluster are deleted.
+    pub(crate) async fn open(&self, cluster: Option<[u8; 32]>, now: Instant) {
+        let mut files = self.files.lock().await;
+        let book = files.open(cluster).await;
+        self.book.replace(Book { cluster, stale_since: cluster.map(|_| now), ..book });
+        self.notify();
+    }
+
+    /// Waits until the stored state of `cluster` is read.
+    pub(crate) async fn opened(&self, cluster: [u8; 32]) {
+        self.watch().until(|| self.book().cluster == Some(cluster)).await;
+    }
+
+    /// Writes what has changed since the last successful call, and returns whether the state is durable. The state in
+    /// memory stays valid if it is not.
+    pub(crate) async fn save(&self) -> bool {
+        let mut files = self.files.lock().await;
+        let changes = files.changes(&self.book());
+        let Err(error) = files.write(changes).await else {
+            self.book_mut().store_error = None;
+            return true;
+        };
+        let trouble =
+            Work::State.trouble(CauseKind::Io, format!("cannot store the state of the orders: {error}"));
+        if self.book_mut().store_error.replace(trouble).is_none() {
+            tracing::error!(component = "fleet", %error, "cannot store the state of the orders; retrying");
+        }
+        false
+    }
+}
+
+impl Book {
+    /// Adopts newly read ledgers, and archives the orders that have ended or whose records have gone.
+    pub(crate) fn replace_ledgers(&mut self, ledgers: Ledgers) {
+        for (id, gone) in self.ledgers.iter().filter(|(id, _)| !ledgers.contains_key(id)) {
+            let mut ledger = Ledger::clone(gone);
+            if let Some(end) = self.own.ends.get(id) {
+                ledger.add_end(&self.name, end.clone());
+            }
+            if ledger.is_open() {
+                ledger.terms.intent = Intent::Cancel;
+            }
+            self.archive.insert(*id, Arc::new(ledger));
+        }
+        for (id, ledger) in ledgers.iter().filter(|(_, ledger)| ledger.state().is_final()) {
+            if self.archive.get(id) != Some(ledger) {
+                self.archive.insert(*id, Arc::clone(ledger));
+            }
+        }
+        self.bound_archive(&ledgers);
+        self.note_deleted_ends(&ledgers);
+        self.completions.retain(|id, _| ledgers.get(id).is_some_and(|ledger| !ledger.state().is_final()));
+        self.rollback_errors.retain(|id, _| ledgers.contains_key(id));
+        let name = &self.name;
+        let own_ledger = |id: &OrderId| ledgers.get(id).filter(|ledger| !ledger.excludes(name));
+        self.own.ends.retain(|id, end| own_ledger(id).is_some_and(|it| it.ends.get(name) != Some(end)));
+        self.own.started.retain(|id| own_ledger(id).is_some_and(|ledger| ledger.is_open()));
+        self.own.repairing.retain(|id| own_ledger(id).is_some());
+        self.own.returning.retain(|id, _| own_ledger(id).is_some());
+        self.own.in_doubt.retain(|key, _| !ledgers.values().any(|it| it.author == *name && it.key == *key));
+        self.ledgers = Arc::new(ledgers);
+        self.is_caught_up = true;
+    }
+
+    /// Adopts newly read releases, and forgets this node's trees at the paths that have none.
+    pub(crate) fn replace_releases(&mut self, releases: Catalog, records: Records) {
+        self.own
+            .trees
+            .retain(|path, _| releases.active_at(path).next().is_some() || releases.wants_reports(path));
+        self.releases = Arc::new(releases);
+        self.records = records;
+    }
+
+    /// What this node runs and keeps at a path. Its recorded ends are newer if the journal is from a backup.
+    pub(crate) fn trees(&self, path: &str) -> Trees {
+        match self.own.trees.get(path) {
+            Some(trees) => self.releases.with_later_ends(trees.clone(), &self.name),
+            None => self.releases.trees(path, &self.name),
+        }
+    }
+
+    pub(crate) fn trees_mut(&mut self, path: &str) -> &mut Trees {
+        let current = self.trees(path);
+        let trees = self.own.trees.entry(path.to_owned()).or_default();
+        *trees = current;
+        trees
+    }
+
+    fn note_deleted_ends(&mut self, ledgers: &Ledgers) {
+        let is_deleted =
+            |id: &OrderId, name: &String| ledgers.get(id).is_some_and(|now| !now.ends.contains_key(name));
+        self.deleted_ends.retain(|(id, name), _| is_deleted(id, name));
+        for (id, before) in self.ledgers.iter() {
+            let deleted = before.ends.iter().filter(|(name, _)| is_deleted(id, name));
+            self.deleted_ends.extend(deleted.map(|(name, end)| ((*id, name.clone()), end.at_ms)));
+        }
+    }
+
+    /// Removes the oldest orders, except the targets of rollbacks, which decide whom a site serves.
+    fn bound_archive(&mut self, ledgers: &Ledgers) {
+        let targets: BTreeSet<OrderId> = ledgers
+            .values()
+            .filter_map(|it| Some(it.order.options.release.restores.as_ref()?.order))
+            .collect();
+        let mut count = self.archive.len();
+        let mut ends: usize = self.archive.values().map(|ledger| ledger.ends.len()).sum();
+        self.archive.retain(|id, ledger| {
+            let is_kept = targets.contains(id) || (count <= ARCHIVE_MAX && ends <= ARCHIVED_ENDS_MAX);
+            if !is_kept {
+                count -= 1;
+                ends -= ledger.ends.len();
+            }
+            is_kept
+        });
+    }
+}
+
+const ARCHIVE_MAX: usize = 1000;
+const ARCHIVED_ENDS_MAX: usize = 100_000;
+const IN_DOUBT_MAX: usize = 256;
+const IN_DOUBT_MS_MAX: u64 = 24 * 3600 * 1000;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,237 @@
+//! Keeps the records of this node's releases: advances their waves, and aborts a halted candidate if it asks for that.
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use dwcp_cluster::{RecordId, RecordWrite, WriteError};
+use dwcp_orchestration::order::{Intent, OrderId};
+use dwcp_orchestration::release::{Candidate, Event, Group, Origin, Pause, Record, TABLE, Tick};
+use dwcp_outcome::CauseKind;
+
+use crate::fleet::Fleet;
+use crate::fleet::orders::{self, OrderError};
+use crate::fleet::releases::{self, Presences, Snapshot};
+use crate::ports::LocalMember;
+use crate::ports::Work;
+use crate::runtime::Task;
+
+pub(super) async fn run(fleet: &Rc<Fleet>, local: &Rc<LocalMember>) {
+    let mut changed = fleet.orders.watch();
+    let mut observers = BTreeMap::<OrderId, Observer>::new();
+    loop {
+        changed.mark_seen();
+        let has_quorum = fleet.orders.book().stale_since.is_none();
+        let snapshot = Snapshot::recorded(fleet);
+        let mut previous = std::mem::take(&mut observers);
+        // Storing a derived record is the migration of a release that an older version has submitted.
+        let is_kept = |it: &&Group| {
+            it.origin == Origin::Stored || (it.origin == Origin::Derived && it.record.desired().is_some())
+        };
+        let own = snapshot.catalog.groups().iter().filter(|it| has_quorum && it.author == snapshot.name);
+        let own: Vec<&Group> = own.filter(is_kept).collect();
+        for &group in &own {
+            let author = Author { fleet, local, snapshot: &snapshot, group };
+            let id = group.record.candidate.as_ref().map(|candidate| candidate.release.id);
+            let observer = id.map(|id| {
+                observers
+                    .entry(id)
+                    .or_insert(previous.remove(&id).unwrap_or_else(|| Observer::new(fleet.now().instant)))
+            });
+            author.step(observer).await;
+        }
+        if let Some(write) = oldest_ended(local, &snapshot, &own) {
+            store(fleet, local, write).await;
+        }
+        tokio::select! {
+            biased;
+            () = changed.changed() => {}
+            () = fleet.runtime.tick(super::TICK) => {}
+        }
+    }
+}
+
+/// This node's work on one record.
+struct Author<'a> {
+    fleet: &'a Rc<Fleet>,
+    local: &'a Rc<LocalMember>,
+    snapshot: &'a Snapshot,
+    group: &'a Group,
+}
+
+/// What the author remembers about a candidate. It starts again if control restarts or loses the quorum.
+struct Observer {
+    since: Instant,
+    /// The running round of calls to the sites, if any.
+    calls: Option<Task<Confirmation>>,
+    call_at: Instant,
+    call_delay: Duration,
+    abort_at: Instant,
+}
+
+/// The sites that have confirmed the release, and the pause that had ended before they were asked.
+struct Confirmation {
+    pause: Option<Pause>,
+    sites: BTreeSet<String>,
+}
+
+impl Observer {
+    fn new(now: Instant) -> Self {
+        Self { since: now, calls: None, call_at: now, call_delay: super::TICK, abort_at: now }
+    }
+}
+
+impl Author<'_> {
+    async fn step(&self, mut observer: Option<&mut Observer>) {
+        let Snapshot { catalog, name, now_ms, .. } = self.snapshot;
+        let roster = self.local.roster();
+        let mut record = catalog.maintained(self.group, |site| roster.by_name(site).is_some(), *now_ms);
+        let candidate = self.group.record.candidate.as_ref();
+        if let Some((candidate, observer)) = candidate.zip(observer.as_deref_mut()) {
+            self.observe(candidate, observer, &mut record);
+        }
+        let update = catalog.update(name, record);
+        if let Some(write) = self.snapshot.write_of(self.local, &update) {
+            if store(self.fleet, self.local, write).await {
+                self.audit(&update.record);
+            }
+        } else if let Some((candidate, observer)) = candidate.filter(|it| it.needs_abort()).zip(observer) {
+            self.abort(candidate, observer).await;
+        }
+    }
+
+    fn observe(&self, candidate: &Candidate, observer: &mut Observer, record: &mut Record) {
+        let fleet = self.fleet;
+        let Snapshot { catalog, now_ms, .. } = self.snapshot;
+        let id = candidate.release.id;
+        let presences = Presences::read(self.fleet, id, fleet.elapsed(observer.since));
+        let sites = catalog.evidence(self.group, |site| presences.of(site));
+        let pause =
+            candidate.pause.filter(|_| candidate.pause_end_ms().is_some_and(|end_ms| *now_ms >= end_ms));
+        // Each answer is used once, so that it is fresh.
+        let answers = observer.calls.as_mut().and_then(Task::try_take).filter(|it| it.pause == pause);
+        let confirmed = answers.map(|it| it.sites).unwrap_or_default();
+        let is_paused = catalog.order(id).is_some_and(|ledger| ledger.terms.intent == Intent::Pause);
+        // Only a record without a candidate refuses a tick.
+        let _has_ended =
+            record.apply(Event::Tick(Tick { sites: &sites, confirmed: &confirmed, is_paused }), *now_ms);
+
+        let is_unchanged = record.candidate.as_ref() == Some(candidate);
+        let witnesses: Vec<String> =
+            candidate.witnesses(&sites, *now_ms).into_iter().map(str::to_owned).collect();
+        if !is_unchanged || witnesses.is_empty() {
+            observer.call_at = fleet.now().instant;
+            observer.call_delay = super::TICK;
+        } else if observer.calls.as_ref().is_none_or(Task::is_finished)
+            && fleet.now().instant >= observer.call_at
+        {
+            observer.call_at = fleet.now().instant + observer.call_delay;
+            observer.call_delay = (observer.call_delay * 2).min(RETRY_DELAY_MAX);
+            let calls = releases::confirm(Rc::clone(self.fleet), Rc::clone(self.local), id, witnesses);
+            observer.calls =
+                Some(fleet.runtime.spawn(async move { Confirmation { pause, sites: calls.await } }));
+        }
+    }
+
+    async fn abort(&self, candidate: &Candidate, observer: &mut Observer) {
+        let Self { fleet, snapshot, group, .. } = *self;
+        let id = candidate.release.id;
+        if fleet.now().instant < observer.abort_at {
+            return;
+        }
+        let result = if group.record.stable.is_some() {
+            releases::abort(fleet, snapshot, group, None).await
+        } else if self.can_revert(candidate) {
+            // A first release stays halted if its sites have nothing to return to.
+            match releases::revert(fleet, id, None).await {
+                // They have all returned by themselves.
+                Err(OrderError::Finished(_)) => releases::abort(fleet, snapshot, group, None).await,
+                result => result.map(Some),
+            }
+        } else {
+            return;
+        };
+        match result {
+            Ok(order) => {
+                orders::audit(fleet, order, &group.author, 201, &format!("automatic rollback of order {id}"))
+            }
+            Err(error) => {
+                tracing::warn!(component = "fleet", order = id, %error, "cannot roll a halted release back");
+                fleet.orders.book_mut().rollback_errors.insert(id, error.to_string());
+            }
+        }
+        observer.abort_at = fleet.now().instant + RETRY_DELAY_MAX;
+    }
+
+    fn can_revert(&self, candidate: &Candidate) -> bool {
+        let catalog = &self.snapshot.catalog;
+        let id = candidate.release.id;
+        let mut own = catalog.ledgers().values().filter(|it| it.author == self.group.author);
+        // The release is still in force, so that attempt has failed at every site, and another would too.
+        if let Some(failed) = own.find(|it| it.order.options.reverted().is_some_and(|it| it.id == id)) {
+            self.fleet
+                .orders
+                .book_mut()
+                .rollback_errors
+                .insert(id, format!("see `dwcp orders show {}`", failed.id));
+            return false;
+        }
+        // Only the ends tell which of the failed sites have returned by themselves.
+        catalog
+            .order(id)
+            .is_some_and(|ledger| !ledger.active_receivers().any(|site| candidate.failed.contains(site)))
+    }
+
+    /// Records a wave, a halt or the end of a halt that no request has caused.
+    fn audit(&self, record: &Record) {
+        let Some(before) = self.snapshot.stored(self.local, record).and_then(|stored| stored.candidate)
+        else {
+            return;
+        };
+        let id = before.release.id;
+        let detail = match record.candidate_of(id) {
+            Some(Candidate { halt: Some(halt), .. }) if before.halt.is_none() => {
+                format!(
+                    "the release is halted because of {}",
+                    Vec::from_iter(halt.sites.iter().cloned()).join(", ")
+                )
+            }
+            Some(after) if after.wave > before.wave => format!("wave {} has passed", after.wave),
+            Some(after) if after.halt.is_none() && before.halt.is_some() => "the halt is lifted".to_owned(),
+            None if record.stable.as_ref().is_some_and(|stable| stable.id == id) => {
+                "the release is stable".to_owned()
+            }
+            Some(_) | None => return,
+        };
+        orders::audit(self.fleet, Some(id), &self.group.author, 200, &detail);
+    }
+}
+
+/// The write that deletes the oldest record without releases, if there are too many.
+fn oldest_ended(local: &LocalMember, snapshot: &Snapshot, own: &[&Group]) -> Option<RecordWrite> {
+    let ended = own.iter().map(|group| &group.record).filter(|record| record.desired().is_none());
+    let oldest =
+        ended.clone().min_by_key(|record| record.last_order).filter(|_| ended.count() > ENDED_MAX)?;
+    let id = RecordId::new(TABLE, local.fingerprint(), oldest.key());
+    Some(RecordWrite { conditions: vec![snapshot.unchanged(&id)], puts: Vec::new(), deletes: vec![id] })
+}
+
+/// Returns whether the write was applied.
+async fn store(fleet: &Fleet, local: &LocalMember, write: RecordWrite) -> bool {
+    let result = local.write_records(write).await;
+    match &result {
+        // After a conflict, the next round starts from the other request's record.
+        Ok(_) | Err(WriteError::Conflict) => drop(orders::refresh(fleet, local)),
+        Err(error) => {
+            tracing::warn!(component = "fleet", %error, "cannot write the record of a release; retrying");
+            if matches!(error, WriteError::Rejected(_)) {
+                let message = format!("cannot write the record of a release: {error}");
+                fleet.outbox.fail(Work::State.trouble(CauseKind::Busy, message));
+            }
+            fleet.runtime.sleep(super::TICK).await;
+        }
+    }
+    result.is_ok()
+}
+
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+const ENDED_MAX: usize = 16;

@@ -1,0 +1,120 @@
+//! Describes this node's part in an order for the dataplane.
+use std::collections::{BTreeMap, BTreeSet};
+
+use dwcp_orchestration::order::{Ledger, Location, Restored, Role, State};
+
+use crate::fleet::Fleet;
+use crate::fleet::orders::{self, Access};
+use crate::mesh::Mesh;
+use crate::swarm::{self, DeclaredPart, Origin, Versions};
+
+/// The inputs of one declaration.
+pub(super) struct Declaration<'a> {
+    pub(super) fleet: &'a Fleet,
+    pub(super) mesh: &'a Mesh,
+    /// This node's name.
+    pub(super) name: &'a str,
+    pub(super) ledger: &'a Ledger,
+    pub(super) role: Role,
+    /// Whether the node is draining or disabled.
+    pub(super) is_held: bool,
+}
+
+impl Declaration<'_> {
+    /// Returns `None` while the source has no data address, or if this node cannot serve a rollback as its source.
+    pub(super) fn part(&self, access: Access, versions: Versions) -> Option<DeclaredPart> {
+        let Self { ledger, role, .. } = *self;
+        let order = &ledger.order;
+        let remote = if role == Role::Source { &order.into } else { &order.from };
+        let origin = self.origin()?;
+        let rank = order.receivers.iter().position(|name| name == self.name);
+        let is_repair = self.fleet.orders.book().own.repairing.contains(&ledger.id);
+        let part = DeclaredPart {
+            key: ledger.swarm_key(),
+            attempt: 0,
+            role: match (role, &origin) {
+                (Role::Receiver, _) => swarm::Role::Receiver,
+                (Role::Source, Origin::Member { .. }) => swarm::Role::Source,
+                (Role::Source, Origin::Stored { .. }) => swarm::Role::Holder,
+            },
+            path: access.release.map_or(access.data, |release| release.directory),
+            remote_path: remote.path().filter(|_| order.dataset.is_none()).unwrap_or_default().into(),
+            options: access.options,
+            origin,
+            participants: self.peer_names(ledger.swarm()),
+            rank: rank.unwrap_or(0) as u16,
+            stored: access.stored,
+            forwards: rank.is_none() || (self.mesh.config.fleet.forward && !self.is_held),
+            rate_limit: orders::rate_limit(order, self.fleet.now().unix_ms),
+            paused: ledger.state() == State::Paused || orders::withholds_source(self.fleet, ledger),
+            weight: ledger.terms.priority.weight(),
+            versions: Versions { is_repair, ..versions },
+        };
+        match &order.options.release.restores {
+            Some(target) => self.confine_rollback(part, target),
+            None => Some(part),
+        }
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        let order = &self.ledger.order;
+        let stored = |root: &str| Some(Origin::Stored { root: blake3::Hash::from_hex(root).ok()?.into() });
+        if let Some(target) = &order.options.release.restores {
+            return stored(&target.root);
+        }
+        if order.from == Location::Pool {
+            return stored(order.dataset.as_ref()?.manifest.as_ref()?);
+        }
+        let source = self.mesh.member_named(order.sources.first()?)?;
+        let name = if self.role == Role::Source {
+            &source.name
+        } else {
+            self.mesh.peer_name(&source.fingerprint)?
+        };
+        Some(Origin::Member { name: name.to_owned(), fingerprint: source.fingerprint })
+    }
+
+    /// The author of a rollback needs only the right to write. A site therefore serves the release only to the members for
+    /// which the original order was meant, and only if it has taken part in that order itself.
+    fn confine_rollback(&self, mut part: DeclaredPart, target: &Restored) -> Option<DeclaredPart> {
+        let original =
+            self.fleet.orders.ledger(target.order).filter(|it| it.order.options.undone().is_none());
+        if self.role == Role::Source {
+            // The author's right to read this path has been checked.
+            let original = original.filter(|it| it.order.from == self.ledger.order.from)?;
+            part.versions.restored_order = Some(original.swarm_key());
+            return Some(part);
+        }
+        let has_received = |it: &&Ledger| {
+            it.ends.get(self.name).is_some_and(|end| end.manifest.as_ref() == Some(&target.root))
+        };
+        let Some(original) = original.as_deref().filter(has_received) else {
+            return Some(DeclaredPart { forwards: false, ..part });
+        };
+        let mut audience: BTreeSet<&str> = original.order.participants().collect();
+        if let Some(selector) = original.order.selector().and_then(|selector| selector.parse().ok()) {
+            audience.extend(
+                self.mesh
+                    .membership()
+                    .members
+                    .iter()
+                    .filter(|it| it.matches(&selector))
+                    .map(|it| it.name.as_str()),
+            );
+        }
+        part.participants = self.peer_names(self.ledger.swarm().filter(|name| audience.contains(name)));
+        Some(part)
+    }
+
+    /// The peer names of other members. There may be thousands, so they are not searched for one by one.
+    fn peer_names<'n>(&self, names: impl Iterator<Item = &'n str>) -> Vec<String> {
+        let members: BTreeMap<_, _> =
+            self.mesh.membership().members.iter().map(|it| (it.name.as_str(), it.fingerprint)).collect();
+        let peers: BTreeMap<_, _> =
+            self.mesh.config.peers.iter().rev().map(|peer| (peer.identity.0, &peer.name)).collect();
+        names
+            .filter(|name| *name != self.name)
+            .filter_map(|name| Some((*peers.get(members.get(name)?)?).clone()))
+            .collect()
+    }
+}

@@ -1,0 +1,61 @@
+//! Runs this node's parts of the cluster's orders, and the waves of its releases.
+mod arrival;
+mod author;
+mod checks;
+mod claims;
+mod declaration;
+mod parts;
+mod recorder;
+mod run;
+mod standby;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::Tasks;
+use crate::fleet::{Fleet, orders};
+use crate::ports::LocalMember;
+use parts::Parts;
+
+pub(super) fn start(tasks: &mut Tasks) {
+    tasks.spawn(drive);
+    tasks.spawn(async |fleet, local| recorder::run(fleet, local).await);
+    tasks.spawn(async |fleet, _| checks::run(fleet).await);
+    tasks.spawn(author::run);
+}
+
+/// Reads the records when they change, and keeps the dataplane's parts in line with them.
+async fn drive(fleet: &Rc<Fleet>, local: &Rc<LocalMember>) {
+    let mut state = local.watch_state();
+    let mut swarms = fleet.swarms.watch();
+    let mut wake = fleet.orders.wake.watch();
+    let mut parts = Parts::new(fleet);
+    loop {
+        let is_read = orders::refresh(fleet, local);
+        for changes in [&mut state, &mut swarms, &mut wake] {
+            changes.mark_seen();
+        }
+        if is_read && orders::has_quorum(local) {
+            fleet.orders.book_mut().stale_since = None;
+        } else {
+            fleet.orders.book_mut().stale_since.get_or_insert(fleet.now().instant);
+        }
+        // Without a journal, the dataplane's parts must continue until the records are known.
+        if is_read || !fleet.orders.ledgers().is_empty() {
+            parts.update(local);
+            fleet.orders.save().await;
+            for (id, end) in parts.take_new_ends() {
+                orders::send_completion(fleet, local, id, end);
+            }
+        }
+        tokio::select! {
+            biased;
+            () = state.changed() => {}
+            () = swarms.changed() => {}
+            () = wake.changed() => {}
+            () = fleet.runtime.tick(TICK) => {}
+        }
+    }
+}
+
+const TICK: Duration = Duration::from_secs(1);
