@@ -91,10 +91,36 @@ impl Feed {
         self.positions.retain(|(node, _), _| is_wanted(*node));
     }
 
-    /// Encodes the changes after `position`, up to about `bytes_max` bytes. Returns them and the position that they reach.
-    pub(super) fn encode_after(&self, position: u64, bytes_max: usize, now_ns: u64) -> (Vec<u8>, u64) {
+    /// The changes after `position`, in order.
+    pub(super) fn changes_after(&self, position: u64) -> impl Iterator<Item = (&u64, &Name)> {
+        self.log.range(position + 1..)
+    }
+
+    /// The same for some rows and keys. The cost does not depend on the changes of other rows.
+    pub(super) fn changes_of(
+        &self,
+        nodes: &BTreeSet<NodeId>,
+        is_wanted: impl Fn(&[u8]) -> bool,
+        position: u64,
+    ) -> BTreeMap<&u64, &Name> {
+        let names_of =
+            |node: NodeId| self.positions.range((node, None)..).take_while(move |(name, _)| name.0 == node);
+        let changed = nodes.iter().copied().flat_map(names_of).filter(|(_, at)| **at > position);
+        changed
+            .filter(|(name, _)| name.1.as_deref().is_none_or(&is_wanted))
+            .map(|(name, at)| (at, name))
+            .collect()
+    }
+
+    /// Encodes changes up to about `bytes_max` bytes. Returns them and the position that they reach.
+    pub(super) fn encode<'a>(
+        &self,
+        changes: impl IntoIterator<Item = (&'a u64, &'a Name)>,
+        bytes_max: usize,
+        now_ns: u64,
+    ) -> (Vec<u8>, u64) {
         let mut bytes = Vec::new();
-        for (position, (node, key)) in self.log.range(position + 1..) {
+        for (position, (node, key)) in changes {
             let Some(row) = self.rows.get(node) else { continue };
             match (key, row.liveness) {
                 (Some(key), _) => message::write_entry(&mut bytes, *node, key, &row.entries[key]),

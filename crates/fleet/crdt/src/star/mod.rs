@@ -3,18 +3,22 @@
 //!
 //! Each node writes only its own row of keys and values, so there are no conflicts and no timestamps. A connection
 //! replicates a [`Feed`] in each direction: a spoke sends its own row; a hub sends the other hubs its own row and those of
-//! its spokes; and a hub sends its spokes all rows. Heartbeats are not passed on. A row changes only when its node
-//! falls silent or returns, so the traffic of an idle spoke does not depend on the number of nodes.
+//! its spokes; and a hub sends a spoke the rows of its [`Subscription`], or all rows if it has none. Heartbeats are not passed
+//! on. A row changes only when its node falls silent or returns, so an idle spoke's traffic does not depend on the number of nodes.
+mod clock;
 mod feed;
 mod message;
+mod subscription;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::{NodeId, RejectReason};
+use clock::ClockFilter;
 use feed::{Feed, Liveness, Row};
-use message::Header;
+use message::{Header, Item};
+use subscription::Subscription;
 
 /// One node's state. The driver calls [`Self::round`] at least once a second.
 #[derive(Debug)]
@@ -32,6 +36,12 @@ pub struct Star {
     merged: Feed,
     /// Whether this node needs the rows of others promptly.
     is_busy: bool,
+    subscription: Option<Subscription>,
+    /// Counts the changes of this node's subscription.
+    generation: u64,
+    /// Selects the keys that subscribers get.
+    is_essential: fn(&[u8]) -> bool,
+    wall_ms: Option<u64>,
 }
 
 /// A node with which this one has exchanged messages.
@@ -53,6 +63,14 @@ struct Neighbour {
     /// The position up to which this node has sent its own feed.
     sent: u64,
     is_busy: bool,
+    subscription: Option<Subscription>,
+    /// How often this node has started its feed again for the neighbour. It is added to this node's incarnation.
+    restarts: u64,
+    /// Whether its feed is still that of this node's previous subscription.
+    is_outdated: bool,
+    /// Whether it should get a message before the next round, because one of the two is catching up.
+    is_reply_due: bool,
+    clock: ClockFilter,
 }
 
 impl Star {
@@ -60,7 +78,26 @@ impl Star {
     #[must_use]
     pub fn new(me: NodeId, incarnation: u64) -> Self {
         let (members, hubs, neighbours, direct, merged) = Default::default();
-        Self { me, incarnation, members, hubs, neighbours, direct, merged, is_busy: false }
+        Self {
+            me,
+            incarnation,
+            members,
+            hubs,
+            neighbours,
+            direct,
+            merged,
+            is_busy: false,
+            subscription: None,
+            generation: 0,
+            is_essential: |_| true,
+            wall_ms: None,
+        }
+    }
+
+    /// Limits the keys that this hub sends to the spokes that have a subscription.
+    #[must_use]
+    pub fn with_essential_keys(self, is_essential: fn(&[u8]) -> bool) -> Self {
+        Self { is_essential, ..self }
     }
 
     /// Whether a message is for a [`Star`] instead of a [`Replica`](crate::Replica).
@@ -101,9 +138,37 @@ impl Star {
         orphans.into_iter().for_each(|node| self.merge(node));
     }
 
+    /// Asks the hubs only for the rows of `nodes`, or for all rows. The request is part of the next [`Self::set_own`].
+    pub fn subscribe(&mut self, nodes: Option<BTreeSet<NodeId>>) {
+        let nodes = nodes.filter(|nodes| nodes.len() <= subscription::NODES_MAX);
+        if nodes.as_ref() != self.subscription.as_ref().map(|it| &it.nodes) {
+            self.generation += 1;
+            self.subscription = nodes.map(|nodes| Subscription { generation: self.generation, nodes });
+            self.neighbours.values_mut().for_each(|hub| hub.is_outdated = true);
+        }
+    }
+
+    /// Whether a hub has sent all rows that this spoke asks for.
+    #[must_use]
+    pub fn has_caught_up(&self) -> bool {
+        self.neighbours.values().any(|hub| hub.is_complete && !hub.is_outdated && !hub.is_silent)
+    }
+
+    /// Sets the wall clock for the next messages in both directions, in milliseconds since the Unix epoch.
+    pub fn set_wall_clock(&mut self, wall_ms: u64) {
+        self.wall_ms = Some(wall_ms);
+    }
+
+    /// The milliseconds by which the wall clock of a live neighbour is ahead of this node's.
+    #[must_use]
+    pub fn clock_offset_ms(&self, node: NodeId) -> Option<i64> {
+        self.neighbours.get(&node).filter(|neighbour| !neighbour.is_silent)?.clock.offset_ms()
+    }
+
     /// Replaces this node's row.
     pub fn set_own<'a>(&mut self, entries: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
-        let entries = entries.map(|(key, value)| (Arc::from(key), Arc::from(value))).collect();
+        let entries = entries.map(|(key, value)| (Arc::from(key), Arc::from(value)));
+        let entries = entries.chain(self.subscription.as_ref().map(Subscription::to_entry)).collect();
         let row = Row { entries, liveness: Liveness::Live };
         self.direct.set(self.me, &row, Liveness::Live);
         self.merged.set(self.me, &row, Liveness::Live);
@@ -157,21 +222,40 @@ impl Star {
         hubs.into_iter().flat_map(|to| self.messages(now_ns, to)).collect()
     }
 
+    /// Returns the answer to a neighbour's message, if waiting for the next round would delay one of the two in catching up.
+    pub fn reply(&mut self, now_ns: u64, to: NodeId) -> Vec<(NodeId, Vec<u8>)> {
+        let is_due = self.neighbours.get_mut(&to).is_some_and(|it| core::mem::take(&mut it.is_reply_due));
+        if is_due { self.messages(now_ns, to) } else { Vec::new() }
+    }
+
     fn messages(&mut self, now_ns: u64, to: NodeId) -> Vec<(NodeId, Vec<u8>)> {
         let Some(&is_hub) = self.members.get(&to) else { return Vec::new() };
         let feed = if is_hub { &self.direct } else { &self.merged };
         let neighbour = self.neighbours.entry(to).or_default();
-        let (count, bytes) =
-            if is_hub || neighbour.is_busy { (BURST_MAX, MESSAGE_BYTES) } else { (1, IDLE_BYTES) };
+        // A spoke's subscription is known only once its row has arrived.
+        let is_ready = is_hub || neighbour.is_complete;
+        let is_prompt = is_hub || is_ready && neighbour.is_busy;
+        let (count, bytes) = if is_prompt { (BURST_MAX, MESSAGE_BYTES) } else { (1, IDLE_BYTES) };
         let mut messages = Vec::new();
         while messages.is_empty() || messages.len() < count && neighbour.sent < feed.end() {
-            let (items, end) = feed.encode_after(neighbour.sent, bytes, now_ns);
+            let (mut items, end) = match &neighbour.subscription {
+                _ if !is_ready => (Vec::new(), neighbour.sent),
+                None => feed.encode(feed.changes_after(neighbour.sent), bytes, now_ns),
+                Some(subscription) => {
+                    let is_wanted = |key: &[u8]| key != subscription::KEY && (self.is_essential)(key);
+                    let changes = feed.changes_of(&subscription.nodes, is_wanted, neighbour.sent);
+                    feed.encode(changes, bytes, now_ns)
+                }
+            };
+            if let Some(wall_ms) = self.wall_ms {
+                message::write_entry(&mut items, to, clock::KEY, &wall_ms.to_le_bytes());
+            }
             let header = Header {
-                incarnation: self.incarnation,
+                incarnation: self.incarnation.wrapping_add(neighbour.restarts),
                 peer_incarnation: neighbour.incarnation,
                 received: neighbour.received,
                 has_gap: core::mem::take(&mut neighbour.has_gap),
-                is_busy: self.is_busy || !neighbour.is_complete,
+                is_busy: self.is_busy || !neighbour.is_complete || neighbour.is_outdated,
                 has_more: end < feed.end(),
                 from: neighbour.sent,
                 to: end,
@@ -191,6 +275,12 @@ impl Star {
         let (header, items) = message::decode(bytes).map_err(RejectReason::Malformed)?;
         let neighbour = self.neighbours.entry(from).or_default();
         let mut affected = neighbour.handle_header(now_ns, &header, self.incarnation);
+        if let Some(((node, Item::Entry { key: clock::KEY, value }), wall_ms)) =
+            items.last().zip(self.wall_ms)
+            && *node == self.me
+        {
+            neighbour.clock.add(value, wall_ms);
+        }
         let mut result = Ok(());
         // After a lost message, the items are sent again with it.
         for (node, item) in items.into_iter().filter(|_| header.from <= neighbour.received) {
@@ -203,6 +293,9 @@ impl Star {
             }
         }
         neighbour.advance(&header);
+        if !is_hub && affected.contains(&from) {
+            neighbour.follow_subscription(from);
+        }
         affected.into_iter().for_each(|node| self.merge(node));
         result
     }
@@ -248,10 +341,13 @@ impl Neighbour {
             self.incarnation = header.incarnation;
             self.received = 0;
             self.is_complete = false;
+            self.is_outdated = false;
+            self.is_reply_due = true;
         }
         if header.has_gap {
-            let is_for_this_process = header.peer_incarnation == own_incarnation;
+            let is_for_this_process = header.peer_incarnation == own_incarnation.wrapping_add(self.restarts);
             self.sent = if is_for_this_process { header.received.min(self.sent) } else { 0 };
+            self.is_reply_due |= self.sent == 0;
         }
         self.is_busy = header.is_busy;
         self.heard_ns = now_ns;
@@ -263,7 +359,19 @@ impl Neighbour {
         self.has_gap = header.from > self.received;
         if !self.has_gap {
             self.received = header.to;
+            self.is_reply_due |= !self.is_complete && !header.has_more;
             self.is_complete |= !header.has_more;
+        }
+    }
+
+    /// Starts the feed again if this spoke asks for other rows. It takes that for a restart, and so notices a lost message.
+    fn follow_subscription(&mut self, spoke: NodeId) {
+        let subscription = self.rows.get(&spoke).and_then(Subscription::of);
+        if subscription != self.subscription {
+            self.subscription = subscription;
+            self.restarts += 1;
+            self.sent = 0;
+            self.is_reply_due = true;
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Simulates hubs and spokes in rounds of one second. `DWCP_SIMULATED_MEMBERS` sets the size of the large cluster.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dwcp_crdt::{NodeId, Star};
 
@@ -16,6 +16,8 @@ struct Node {
     is_up: bool,
     /// The hub that it prefers while it is a spoke.
     hub: usize,
+    /// The rows that it asks for while it is a spoke.
+    subscription: Option<BTreeSet<NodeId>>,
     sent_bytes: usize,
     received_bytes: usize,
 }
@@ -39,6 +41,7 @@ impl Cluster {
             is_hub: index < HUBS,
             is_up: true,
             hub: index,
+            subscription: None,
             sent_bytes: 0,
             received_bytes: 0,
         };
@@ -81,28 +84,41 @@ impl Cluster {
             self.now_ns += SECOND_NS;
             for (from, connected) in self.connections().into_iter().enumerate() {
                 let node = &mut self.nodes[from];
+                node.star.subscribe(node.subscription.clone().filter(|_| !node.is_hub));
                 node.star.set_own(node.row.iter().map(|(key, value)| (&key[..], &value[..])));
-                for (to, bytes) in node.star.round(self.now_ns, &connected) {
-                    self.nodes[from].sent_bytes += bytes.len();
-                    if self.rng.below(100) >= self.loss_percent {
-                        let to = &mut self.nodes[to.0 as usize];
-                        to.received_bytes += bytes.len();
-                        to.star.handle_message(self.now_ns, id(from), &bytes).unwrap();
-                    }
-                }
+                let messages = node.star.round(self.now_ns, &connected);
+                self.deliver(messages.into_iter().map(|(to, bytes)| (id(from), to, bytes)).collect());
             }
         }
     }
 
-    /// Every running node has the row of every other, and knows that the stopped ones are silent.
+    /// Delivers messages, given with their senders and recipients, and the replies to them.
+    fn deliver(&mut self, mut queue: VecDeque<(NodeId, NodeId, Vec<u8>)>) {
+        while let Some((from, to, bytes)) = queue.pop_front() {
+            self.nodes[from.0 as usize].sent_bytes += bytes.len();
+            if self.rng.below(100) >= self.loss_percent {
+                let node = &mut self.nodes[to.0 as usize];
+                node.received_bytes += bytes.len();
+                node.star.handle_message(self.now_ns, from, &bytes).unwrap();
+                queue.extend(
+                    node.star.reply(self.now_ns, from).into_iter().map(|(_, bytes)| (to, from, bytes)),
+                );
+            }
+        }
+    }
+
+    /// Every running node has the rows that it asks for, and knows that the stopped ones are silent.
     fn assert_converged(&self, context: &str) {
         for (at, reader) in self.nodes.iter().enumerate().filter(|(_, node)| node.is_up) {
-            for (of, writer) in self.nodes.iter().enumerate() {
+            let is_wanted =
+                |of| reader.is_hub || reader.subscription.as_ref().is_none_or(|it| it.contains(&id(of)));
+            for (of, writer) in self.nodes.iter().enumerate().filter(|(of, _)| is_wanted(*of)) {
                 let is_live = reader.star.heard_ns(id(of), self.now_ns) == Some(self.now_ns);
                 assert_eq!(is_live, writer.is_up, "{context}: liveness of {of} at {at}");
                 let row = writer.row.iter().map(|(key, value)| (&key[..], &value[..]));
                 assert!(
-                    !writer.is_up || reader.star.entries(id(of)).eq(row),
+                    !writer.is_up
+                        || reader.star.entries(id(of)).filter(|(key, _)| key != b"subscription").eq(row),
                     "{context}: row of {of} at {at}"
                 );
             }
@@ -153,7 +169,7 @@ fn rows_converge_despite_losses_restarts_moves_and_new_roles() {
             let index = cluster.rng.below(7) as usize;
             let key = vec![cluster.rng.below(3) as u8];
             let node = &mut cluster.nodes[index];
-            match cluster.rng.below(8) {
+            match cluster.rng.below(11) {
                 0 => node.is_up = false,
                 1 => cluster.restart(index),
                 2 => node.hub += 1,
@@ -162,6 +178,8 @@ fn rows_converge_despite_losses_restarts_moves_and_new_roles() {
                     cluster.restart(index);
                 }
                 4 => drop(node.row.remove(&key)),
+                5 => node.subscription = None,
+                6 | 7 => node.subscription = Some((0..3).map(|_| NodeId(cluster.rng.below(7))).collect()),
                 _ => drop(node.row.insert(key, cluster.now_ns.to_le_bytes().into())),
             }
             cluster.run(1);
@@ -185,4 +203,25 @@ fn a_spoke_cannot_write_the_row_of_another_node() {
     hub.handle_message(cluster.now_ns, id(3), &bytes).unwrap();
     assert_eq!(hub.get(id(4), b"report"), Some(&[4; 200][..]));
     assert!(hub.handle_message(cluster.now_ns, id(3), &bytes[..bytes.len() - 1]).is_err());
+}
+
+#[test]
+fn a_subscriber_gets_the_same_bytes_in_a_busy_cluster_of_any_size() {
+    let received = |count: usize| {
+        let mut cluster = Cluster::new(count, 0);
+        cluster.nodes[HUBS].subscription = Some([id(0), id(4)].into());
+        for round in 0..5 {
+            cluster
+                .nodes
+                .iter_mut()
+                .for_each(|node| drop(node.row.insert(b"progress".to_vec(), vec![round; 100])));
+            if round == 2 {
+                cluster.restart(0);
+            }
+            cluster.run(1);
+        }
+        assert!(cluster.nodes[HUBS].star.has_caught_up());
+        cluster.nodes[HUBS].received_bytes
+    };
+    assert_eq!(received(5), received(50));
 }
