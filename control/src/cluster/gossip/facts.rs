@@ -50,7 +50,11 @@ impl Gossip {
     }
 
     pub(crate) fn publish_encoded(&self, topic: &str, value: Vec<u8>) -> Result<(), FactError> {
-        lock(&self.own_facts).insert(topic, value)
+        let mut facts = lock(&self.own_facts);
+        if topic.starts_with(URGENT_PREFIX) && facts.0.get(topic) != Some(&value) {
+            self.urgent.notify_one();
+        }
+        facts.insert(topic, value)
     }
 
     /// Removes this node's value for `topic`.
@@ -149,7 +153,7 @@ impl OwnFacts {
 }
 
 /// A fact's key without the node's prefix.
-fn name(topic: &str) -> String {
+pub(super) fn name(topic: &str) -> String {
     format!("fact/{topic}")
 }
 
@@ -157,6 +161,8 @@ fn key(node: NodeId, topic: &str) -> String {
     prefix(node) + &name(topic)
 }
 
+/// The waves of a release wait for the progress of its order.
+const URGENT_PREFIX: &str = "order/";
 const TOPIC_BYTES_MAX: usize = 96;
 const TOPICS_MAX: usize = 256;
 /// This leaves a quarter of a node's share of the map for its status and its list of baselines.

@@ -3,6 +3,7 @@
 //!
 //! `cluster::tasks::gossip` drives `dwcp_crdt::Replica` between the voters, and `dwcp_crdt::Star` for the non-voters. [`Gossip`]
 //! exposes both to the HTTP API, metrics and health checks.
+mod clocks;
 pub(crate) mod facts;
 mod node_state;
 mod replica;
@@ -23,6 +24,8 @@ pub(crate) use replica::{GossipState, now};
 pub(crate) struct Gossip {
     state: Mutex<Option<GossipState>>,
     own_facts: Mutex<OwnFacts>,
+    /// Signals a change of this node's facts that should not wait for the next round.
+    pub(crate) urgent: tokio::sync::Notify,
 }
 
 /// The state of gossip, for health checks.

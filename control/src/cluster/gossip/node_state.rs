@@ -36,6 +36,11 @@ pub(super) fn value<'a>(store: &'a Store, node: NodeId, key: &str) -> Option<&'a
     store.get(key.as_bytes()).filter(|(dot, _)| dot.node == node).map(|(_, value)| value)
 }
 
+/// Whether members act on a key's value. The other values are only displayed.
+pub(super) fn is_essential(key: &[u8]) -> bool {
+    key.starts_with(b"fact/") && key != b"fact/traffic"
+}
+
 /// Reads a node's published state from its entries.
 pub(super) fn parse<'a>(entries: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> PublishedState {
     let mut published = PublishedState::default();

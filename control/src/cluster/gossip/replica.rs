@@ -11,7 +11,7 @@ use dwcp_config::Sync as Settings;
 use dwcp_consensus::ReplicaId;
 use dwcp_crdt::{Input, NodeId, Now, Output, RejectReason, Replica, Star};
 
-use super::{GossipHealth, GossipStats, node_state};
+use super::{GossipHealth, GossipStats, clocks, node_state};
 use crate::monitoring::stats::monotonic_ns;
 
 /// One member.
@@ -30,7 +30,7 @@ pub(super) struct GossipMember {
 }
 
 impl GossipMember {
-    fn is_voter(&self) -> bool {
+    pub(super) fn is_voter(&self) -> bool {
         Role::of(self.replica) == Role::Voter
     }
 }
@@ -40,12 +40,12 @@ impl GossipMember {
 pub(crate) struct GossipState {
     pub(super) replica: Replica,
     /// The state of the non-voters. On a non-voter, it has that of the voters too, and `replica` has only this node's.
-    star: Star,
+    pub(super) star: Star,
     pub(super) me: NodeId,
-    is_voter: bool,
+    pub(super) is_voter: bool,
     /// The roster from which `members` was made.
     roster: Arc<Roster>,
-    /// The other voters that are connected to this one.
+    /// The voters that are connected to this node.
     hubs: Vec<NodeId>,
     /// The messages of `star` that have not been sent.
     outbox: Vec<(NodeId, Vec<u8>)>,
@@ -69,7 +69,8 @@ impl GossipState {
     fn of_voter(me: NodeId, settings: &Settings) -> Self {
         Self {
             replica: new_replica(me, settings, now()),
-            star: Star::new(me, RandomState::new().hash_one(monotonic_ns())),
+            star: Star::new(me, RandomState::new().hash_one(monotonic_ns()))
+                .with_essential_keys(node_state::is_essential),
             me,
             is_voter: true,
             roster: Arc::default(),
@@ -189,7 +190,9 @@ impl GossipState {
         let Some(index) = self.index_of(from) else { return };
         let entry = &mut self.members[index];
         let result = if Star::is_message(bytes) {
+            self.star.set_wall_clock(now().wall_ms);
             let result = self.star.handle_message(monotonic_ns(), entry.id, bytes);
+            self.outbox.extend(self.star.reply(monotonic_ns(), entry.id));
             self.outbox.extend(self.star.flush(monotonic_ns(), &self.hubs));
             result
         } else {
@@ -221,16 +224,27 @@ impl GossipState {
         if self.members.last().is_none_or(GossipMember::is_voter) {
             return;
         }
+        self.update_own_row();
+        let connected = neighbours.iter().filter_map(|replica| self.members.get(self.index_of(*replica)?));
+        let connected: Vec<&GossipMember> = connected.collect();
+        let ids: Vec<NodeId> = connected.iter().map(|entry| entry.id).collect();
+        self.hubs = connected.iter().filter(|it| it.is_voter()).map(|it| it.id).collect();
+        self.outbox.extend(self.star.round(monotonic_ns(), &ids));
+    }
+
+    /// Passes this node's changes on to the voters before the next round.
+    pub(crate) fn flush(&mut self) {
+        self.update_own_row();
+        self.outbox.extend(self.star.flush(monotonic_ns(), &self.hubs));
+    }
+
+    fn update_own_row(&mut self) {
         let store = self.replica.store();
         let prefix = node_state::prefix(self.me);
         let bytes_sent = self.own_bytes_sent().to_le_bytes();
         let own = node_state::entries(store, self.me, &prefix);
         self.star.set_own(own.chain([(node_state::BYTES_SENT, &bytes_sent[..])]));
-        let connected = neighbours.iter().filter_map(|replica| self.members.get(self.index_of(*replica)?));
-        let connected: Vec<&GossipMember> = connected.collect();
-        let ids: Vec<NodeId> = connected.iter().map(|entry| entry.id).collect();
-        self.hubs = connected.iter().filter(|it| self.is_voter && it.is_voter()).map(|it| it.id).collect();
-        self.outbox.extend(self.star.round(monotonic_ns(), &ids));
+        self.star.set_wall_clock(now().wall_ms);
     }
 
     /// Sends the pending messages and records completed exchanges.
@@ -263,11 +277,11 @@ impl GossipState {
         Duration::from_nanos(now_ns.saturating_sub(last_seen_ns))
     }
 
-    /// The same, but for a member in `reached` at most the time since it returned.
+    /// The same, but for a member in the sorted list `reached` at most the time since it returned.
     pub(super) fn absence(&self, entry: &GossipMember, reached: &[ReplicaId], now_ns: u64) -> Duration {
         let age = self.age(entry, now_ns);
         let connected_for = Duration::from_nanos(now_ns.saturating_sub(entry.unreached_ns));
-        if reached.contains(&entry.replica) { age.min(connected_for) } else { age }
+        if reached.binary_search(&entry.replica).is_ok() { age.min(connected_for) } else { age }
     }
 
     /// The bytes that all voters have sent, or on a non-voter those that it has sent itself.
@@ -293,12 +307,17 @@ impl GossipState {
         self.members.iter().filter(|entry| entry.id != self.me)
     }
 
+    /// The members whose faults count against this node's health. A non-voter does not answer for other non-voters.
+    pub(super) fn monitored(&self) -> impl Iterator<Item = &GossipMember> {
+        self.others().filter(|entry| self.is_voter || entry.is_voter())
+    }
+
     /// Evaluates gossip health. One unreachable member is not a fault of this node. Gossip is stale if a connected
     /// member sends no updates, or if no member sends any.
     pub(super) fn health(&self, now_ns: u64) -> GossipHealth {
         let late_after = self.settings.max_staleness + self.settings.convergence_timeout;
         let late: Vec<&GossipMember> =
-            self.others().filter(|entry| self.age(entry, now_ns) > late_after).collect();
+            self.monitored().filter(|entry| self.age(entry, now_ns) > late_after).collect();
         let is_recent = |at_ns: u64| Duration::from_nanos(now_ns.saturating_sub(at_ns)) <= late_after;
         let refused = late.iter().filter(|entry| entry.refused_ns.is_some_and(is_recent));
         let refused: Vec<&str> = refused.map(|entry| entry.name.as_str()).collect();
@@ -308,19 +327,21 @@ impl GossipState {
                 "messages are refused: compare the clocks of this node and {names}"
             ));
         }
-        // If this node's clock is wrong, the others refuse its messages without notifying it.
+        if let Some(fault) = clocks::fault(self) {
+            return GossipHealth::Stale(fault);
+        }
         // It is normal for all non-voters to be offline.
         let has_other_voters = self.others().any(GossipMember::is_voter);
         if has_other_voters && self.others().all(|entry| self.age(entry, now_ns) > late_after) {
             return GossipHealth::Stale(
-                "no updates from any other member; check the clocks, and that sync.enabled is set on them"
+                "no updates from any other member; see `dwcp status` on them, and check that sync.enabled is set"
                     .into(),
             );
         }
         if let Some(entry) = late.iter().find(|entry| entry.is_reached) {
             let (name, seconds) = (&entry.name, self.age(entry, now_ns).as_secs());
             return GossipHealth::Stale(format!(
-                "{name} is connected but has sent no update for {seconds} s; check its clock"
+                "{name} is connected but has sent no update for {seconds} s; see `dwcp status` on it"
             ));
         }
         let was_seen = |entry: &GossipMember| self.heard_ns(entry, now_ns).is_some();
@@ -457,6 +478,31 @@ mod tests {
         gossip.handle_message(ReplicaId(2), &bytes);
         let why = "messages are refused: compare the clocks of this node and rome";
         assert_eq!(gossip.health(later_ns), GossipHealth::Stale(why.into()));
+    }
+
+    #[test]
+    fn a_clock_is_named_only_if_its_offset_is_measured() {
+        let health = |offsets_s: [i64; 4]| {
+            let mut hub = GossipState::for_test(&["hub", "shop"], 0);
+            let mut shop = Star::new(NodeId(2), 1);
+            shop.set_members([(NodeId(1), true), (NodeId(2), false)].into());
+            for offset_s in offsets_s {
+                shop.set_wall_clock(now().wall_ms.saturating_add_signed(offset_s * 1000));
+                hub.handle_message(ReplicaId(2), &shop.round(0, &[NodeId(1)])[0].1);
+            }
+            format!("{:?}", hub.health(u64::MAX))
+        };
+        assert!(health([-9000; 4]).contains("the clock of shop is 150 minutes behind"));
+        assert!(!health([-9000, 0, -9000, -9000]).contains("clock"), "delayed messages show no offset");
+    }
+
+    #[test]
+    fn a_silent_non_voter_does_not_degrade_another() {
+        let mut shop = GossipState::for_test(&["shop", "kiosk"], 0);
+        shop.members[1].replica = ReplicaId(200);
+        assert_ne!(shop.health(u64::MAX), GossipHealth::Fresh);
+        shop.is_voter = false;
+        assert_eq!(shop.health(u64::MAX), GossipHealth::Fresh);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_api::NodeReport;
 use dwcp_cluster::LocalMember;
+use tokio::time::Instant;
 
 use crate::cluster::ClusterHandle;
 use crate::cluster::gossip::{GossipState, Publisher, now};
@@ -47,7 +48,16 @@ async fn participate(handle: &Arc<ClusterHandle>, local: &Arc<LocalMember>, is_b
     let mut due_ns = monotonic_ns();
     *handle.gossip.lock() = Some(gossip);
     let mut publisher = Publisher::new(&handle.node.files.state_dir);
+    let mut rosters = local.watch_roster();
+    let mut may_flush_at = Instant::now();
     loop {
+        let until_urgent = async {
+            tokio::time::sleep_until(may_flush_at).await;
+            tokio::select! {
+                () = handle.gossip.urgent.notified() => {}
+                Ok(()) = rosters.changed() => {}
+            }
+        };
         let pause = Duration::from_nanos(due_ns.saturating_sub(monotonic_ns()));
         tokio::select! {
             message = messages.recv() => {
@@ -55,6 +65,14 @@ async fn participate(handle: &Arc<ClusterHandle>, local: &Arc<LocalMember>, is_b
                 if let Some(gossip) = handle.gossip.lock().as_mut() {
                     gossip.follow_roster(local.roster());
                     gossip.handle_message(from, &bytes);
+                }
+            }
+            () = until_urgent, if !local.is_voter() => {
+                may_flush_at = Instant::now() + FLUSH_INTERVAL;
+                handle.gossip.write_facts();
+                if let Some(gossip) = handle.gossip.lock().as_mut() {
+                    gossip.follow_roster(local.roster());
+                    gossip.flush();
                 }
             }
             () = tokio::time::sleep(pause) => {
@@ -67,6 +85,9 @@ async fn participate(handle: &Arc<ClusterHandle>, local: &Arc<LocalMember>, is_b
                 let is_busy = is_busy();
                 if let Some(gossip) = handle.gossip.lock().as_mut() {
                     gossip.recover_from_clock_step(now());
+                }
+                if !local.is_voter() {
+                    handle.gossip.publish_clock_offset();
                 }
                 handle.gossip.write_facts();
                 let mut slot = handle.gossip.lock();
@@ -108,4 +129,6 @@ fn sample(handle: &ClusterHandle) -> (NodeReport, u64) {
 
 /// A longer interval would make healthy members look silent.
 const FLEET_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The least time between a non-voter's messages outside the rounds.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
