@@ -63,6 +63,11 @@ impl Release {
             if self.is_named {
                 match mkdirat(parent, &self.layout.hidden(to)[..], Mode::from_bits_truncate(0o755)) {
                     Err(Errno::EEXIST) => {}
+                    // The disk has no block for a new directory, so the tree keeps the one that it is in.
+                    Err(Errno::ENOSPC | Errno::EDQUOT) if kept.record.is_named => {
+                        let hidden = |tag| self.layout.tree(parent, tag, false);
+                        return hidden(kept.tag)?.rename(&hidden(to)?, RenameFlags::RENAME_NOREPLACE);
+                    }
                     result => result?,
                 }
             }

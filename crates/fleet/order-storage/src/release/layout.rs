@@ -19,7 +19,7 @@ use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, RenameFlags, openat, renameat2};
 use nix::sys::stat::{FileStat, Mode, SFlag, fchmod, fstat, fstatat};
-use nix::unistd::fsync;
+use nix::unistd::{fsync, linkat};
 
 use crate::error::Error;
 
@@ -162,11 +162,17 @@ impl Layout {
     pub(super) fn mark(&self, parent: &OwnedFd, tag: Tag, inode: u64) -> Result<(), Error> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
         let mode = Mode::S_IRUSR | Mode::S_IRGRP | Mode::S_IROTH;
-        let created = openat(parent, &self.marker(tag, inode)[..], flags, mode);
-        created
-            .and_then(|file| fsync(&file))
-            .and_then(|()| fsync(parent))
-            .map_err(|errno| self.failure(errno))
+        let name = self.marker(tag, inode);
+        let created = match openat(parent, &name[..], flags, mode) {
+            // A full disk may have no inode left, but only the name matters, so a link to another marker will do.
+            Err(full @ (Errno::ENOSPC | Errno::EDQUOT)) => {
+                let other = self.list(parent)?.into_iter().find(|entry| entry.marked().is_some());
+                let other = other.ok_or_else(|| self.failure(full))?;
+                linkat(parent, &other.name[..], parent, &name[..], AtFlags::empty()).map_err(|_| full)
+            }
+            opened => opened.and_then(|file| fsync(&file)),
+        };
+        created.and_then(|()| fsync(parent)).map_err(|errno| self.failure(errno))
     }
 
     pub(super) fn failure(&self, errno: Errno) -> Error {

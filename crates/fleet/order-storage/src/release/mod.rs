@@ -13,6 +13,7 @@ mod locate;
 mod prune;
 mod records;
 mod slots;
+mod spares;
 mod switch;
 mod walk;
 

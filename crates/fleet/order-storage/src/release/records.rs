@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::disk::{RELEASE_RULES_BYTES, ReleaseRecord, ReleaseRules};
-use dwcp_sys::fs::{Durability, replace};
+use dwcp_sys::fs::remove_if_present;
 
 use super::inventory::Inventory;
 use super::layout::Tag;
+use super::spares::{self, is_full, replace};
 use crate::error::Error;
 use crate::holder::ManifestId;
 use crate::manifest::{Manifest, remove_state};
@@ -33,8 +34,7 @@ impl Records {
         let mut bytes = [0; 256];
         let length = record.encode(&mut bytes).expect("a record has a fixed size below that of the buffer");
         self.create(tag)?;
-        replace(&self.directory(tag).join("record"), &bytes[..length], 0o600, Durability::Synced)
-            .map_err(Error::state)
+        replace(&self.directory(tag).join("record"), &bytes[..length]).map_err(Error::state)
     }
 
     /// Returns the header and the order's `filters` field.
@@ -52,7 +52,7 @@ impl Records {
         let mut bytes = [0; RELEASE_RULES_BYTES];
         header.encode(&mut bytes).expect("the header has a fixed size");
         self.create(tag)?;
-        replace(&self.rules(tag), &[&bytes, field].concat(), 0o600, Durability::Synced).map_err(Error::state)
+        replace(&self.rules(tag), &[&bytes, field].concat()).map_err(Error::state)
     }
 
     pub(super) fn open_inventory(&self, tag: Tag) -> Result<Option<Inventory>, Error> {
@@ -97,6 +97,19 @@ impl Records {
         File::open(&self.0).and_then(|directory| directory.sync_all()).map_err(Error::state)
     }
 
+    /// Reserves the space with which the order's switch can end, and be undone, on a full disk.
+    pub(super) fn reserve(&self, tag: Tag) -> Result<(), Error> {
+        spares::allocate(&self.directory(tag), spares::FOR_SWITCH).map_err(Error::state)?;
+        let directory = self.return_reserve(tag);
+        DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(Error::state)?;
+        spares::allocate(&directory, spares::FOR_RETURN).map_err(Error::state)
+    }
+
+    /// Gives the revert `to` the space that the order `reverted` has reserved. Versions up to 0.5.0 have reserved none.
+    pub(super) fn take_reserve(&self, reverted: Tag, to: Tag) -> Result<(), Error> {
+        if_present(spares::hand_over(&self.return_reserve(reverted), &self.directory(to))).map(drop)
+    }
+
     /// Gives the order `to` the inventory and the manifest of the order `from`, and returns a record of the same tree.
     pub(super) fn inherit(&self, from: Tag, to: Tag) -> Result<ReleaseRecord, Error> {
         let ReleaseRecord { digest, metadata, place, .. } = self.read(from)?.unwrap_or_default();
@@ -112,7 +125,7 @@ impl Records {
             if keeps_manifest && path(self, to) == self.manifest(to) {
                 continue;
             }
-            match copy_file(&path(self, from), &path(self, to)) {
+            match copy_or_link(&path(self, from), &path(self, to)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(Error::state(error)),
                 Ok(()) | Err(_) => {}
             }
@@ -142,6 +155,10 @@ impl Records {
         self.directory(tag).join("carrying")
     }
 
+    fn return_reserve(&self, tag: Tag) -> PathBuf {
+        self.directory(tag).join("return")
+    }
+
     fn rules(&self, tag: Tag) -> PathBuf {
         self.directory(tag).join("rules")
     }
@@ -159,6 +176,19 @@ pub(super) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(temporary, to)
 }
 
+/// On a full disk, two orders share the file. Only an inventory's stamps change in place, and they hold for both orders.
+fn copy_or_link(from: &Path, to: &Path) -> io::Result<()> {
+    match copy_file(from, to) {
+        Err(error) if is_full(&error) => remove_if_present(&to.with_extension("new"))?,
+        result => return result,
+    }
+    // If a crash left the link under the name of a copy, the next copy would truncate the shared file.
+    let temporary = to.with_extension("link");
+    remove_if_present(&temporary)?;
+    fs::hard_link(from, &temporary)?;
+    fs::rename(temporary, to)
+}
+
 /// Reads a list in which a NUL ends each path. A missing list is empty.
 pub(super) fn read_paths(list: &Path) -> Result<Paths, Error> {
     let bytes = if_present(fs::read(list))?.unwrap_or_default();
@@ -167,7 +197,7 @@ pub(super) fn read_paths(list: &Path) -> Result<Paths, Error> {
 
 pub(super) fn write_paths(list: &Path, paths: &Paths) -> Result<(), Error> {
     let bytes: Vec<u8> = paths.iter().flat_map(|path| path.iter().copied().chain([0])).collect();
-    replace(list, &bytes, 0o600, Durability::Synced).map_err(Error::state)
+    replace(list, &bytes).map_err(Error::state)
 }
 
 fn if_present<T>(result: io::Result<T>) -> Result<Option<T>, Error> {

@@ -104,15 +104,16 @@ impl Release {
                 .layout
                 .refusal("that order's release is no longer the current one; revert the latest order"));
         };
-        if let Some(digest) = digest {
-            return self.adopt(parent, self.find_return(&slots, digest)?);
-        }
         let differs = |kept: &&Slot| kept.content_digest.is_none() || kept.content_digest != current.digest();
         let previous = slots.kept().find(differs).or_else(|| slots.kept().next());
-        self.adopt(
-            parent,
-            previous.ok_or_else(|| self.layout.refusal("there is no previous release to return to"))?,
-        )
+        let target = match digest {
+            Some(digest) => self.find_return(&slots, digest)?,
+            None => {
+                previous.ok_or_else(|| self.layout.refusal("there is no previous release to return to"))?
+            }
+        };
+        self.records.take_reserve(reverted, self.tag)?;
+        self.adopt(parent, target)
     }
 
     fn find_return<'a>(&self, slots: &'a Slots, digest: [u8; 32]) -> Result<&'a Slot, Error> {
@@ -168,6 +169,13 @@ impl Release {
             ..own.record
         };
         self.records.write(self.tag, &record)?;
+        match self.records.reserve(self.tag) {
+            // The switch to a kept tree may be the remedy for the full disk, so it must not wait for space.
+            Err(error) if own.record.is_adopted => {
+                tracing::debug!(%error, "cannot reserve space for a return")
+            }
+            result => result?,
+        }
         let excluded = self.begin_carry(&current, previous)?;
         if own.marked.is_none() {
             self.layout.mark(parent, self.tag, inode)?;

@@ -1,4 +1,6 @@
 //! A stable release beside its candidates: pins, a site's own return, orders that run again, and serving kept trees.
+mod full_disk;
+
 use super::*;
 use crate::{Depth, Switched};
 
