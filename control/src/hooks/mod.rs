@@ -2,6 +2,8 @@
 //! the program only as environment variables, so a peer cannot influence what runs.
 mod location;
 pub(crate) mod tasks;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -13,14 +15,15 @@ use std::time::Duration;
 
 use dwcp_api::{IncomingDirection, IncomingId, IncomingTransfer, TransferState};
 use dwcp_config::Export;
+use dwcp_orchestration::order::last_lines;
 use dwcp_outcome::CauseKind;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::AsyncReadExt as _;
-use tokio::process::{ChildStderr, Command};
+use tokio::process::{Child, ChildStderr, Command};
 use tokio::sync::Notify;
 
-use crate::util::{clean, lock};
+use crate::util::lock;
 use crate::work::{Work, WorkLog};
 pub(crate) use location::{WritableExport, export_on_path, writable_exports};
 
@@ -54,7 +57,7 @@ pub(crate) enum HookError {
 #[derive(Debug)]
 pub(crate) struct HookFailure {
     pub(crate) error: HookError,
-    /// The start of the error output.
+    /// The last lines of the error output.
     pub(crate) output: String,
 }
 
@@ -83,13 +86,14 @@ impl Hook {
         self
     }
 
-    /// Runs the program, and logs the result with the start of its error output.
+    /// Runs the program, and logs the result with the end of its error output. If the future is dropped while the
+    /// program runs, its process group is killed.
     pub(crate) async fn run(self) -> Result<(), HookFailure> {
         let mut output = Vec::new();
         let result = self.execute(&mut output).await;
         let export = &self.export;
         let program = self.program.display();
-        let output = clean(output.trim_ascii());
+        let output = last_lines(&String::from_utf8_lossy(&output), OUTPUT_BYTES_MAX);
         match &result {
             Ok(()) => tracing::info!(component = "hooks", export, %program, output, "the hook has run"),
             Err(error) => tracing::error!(component = "hooks", export, %program, output, "the hook {error}"),
@@ -127,9 +131,10 @@ impl Hook {
         command.env_clear().env("PATH", SEARCH_PATH);
         command.envs(self.variables.iter().map(|(name, value)| (format!("DWCP_HOOK_{name}"), value)));
         command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(HookError::Start)?;
-        let group = child.id().map(|id| Pid::from_raw(id.cast_signed()));
-        let mut reading = std::pin::pin!(read_start(child.stderr.take(), output));
+        let mut leader =
+            GroupLeader(command.process_group(0).kill_on_drop(true).spawn().map_err(HookError::Start)?);
+        let child = &mut leader.0;
+        let mut reading = std::pin::pin!(read_end(child.stderr.take(), output));
         let waiting = async {
             tokio::select! {
                 biased;
@@ -145,21 +150,31 @@ impl Hook {
             Ok(Ok(status)) if status.success() => Ok(()),
             Ok(Ok(status)) => Err(HookError::Status(status)),
             Ok(Err(error)) => Err(HookError::Start(error)),
-            Err(_) => {
-                // The group may have ended just now.
-                let _killed = group.map(|group| killpg(group, Signal::SIGKILL));
-                Err(HookError::Timeout(self.timeout))
-            }
+            Err(_) => Err(HookError::Timeout(self.timeout)),
         }
     }
 }
 
-/// Reads a pipe to its end, so that the writer never blocks, and keeps the first bytes.
-async fn read_start(pipe: Option<ChildStderr>, output: &mut Vec<u8>) {
+/// A hook's process. If it is dropped before it has exited, its whole process group is killed.
+struct GroupLeader(Child);
+
+impl Drop for GroupLeader {
+    fn drop(&mut self) {
+        // A child has no ID once it is reaped, so a hook that has ended keeps its background processes.
+        if let Some(id) = self.0.id() {
+            // The group may have ended just now.
+            let _killed = killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL);
+        }
+    }
+}
+
+/// Reads a pipe to its end, so that the writer never blocks, and keeps the last bytes.
+async fn read_end(pipe: Option<ChildStderr>, output: &mut Vec<u8>) {
     let Some(mut pipe) = pipe else { return };
-    let mut buffer = [0; OUTPUT_BYTES_MAX];
+    let mut buffer = [0; READ_BYTES];
     while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
-        output.extend_from_slice(&buffer[..count.min(OUTPUT_BYTES_MAX - output.len())]);
+        output.extend_from_slice(&buffer[..count]);
+        output.drain(..output.len().saturating_sub(READ_BYTES));
     }
 }
 
@@ -217,5 +232,7 @@ impl Arrivals {
 
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const OUTPUT_BYTES_MAX: usize = 1024;
+/// This exceeds the reported output, so that the start of its first line can be found.
+const READ_BYTES: usize = 2 * OUTPUT_BYTES_MAX;
 const OUTPUT_LINGER: Duration = Duration::from_millis(100);
 const QUEUED_MAX: usize = 1024;

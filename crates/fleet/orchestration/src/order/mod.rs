@@ -34,7 +34,7 @@ pub use record::{
 };
 pub use release::{Readiness, readiness};
 pub use release_plan::{ReleasePlan, Restored};
-pub use report::{Difference, Omission, Report, ReportedCause};
+pub use report::{Difference, Omission, Report, ReportedCause, last_lines};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
 pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};
 pub use standing::{Keep, Watched, replaced_by, replacement};

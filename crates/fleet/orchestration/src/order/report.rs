@@ -32,7 +32,7 @@ pub struct Report {
     /// After that failure, the receiver has returned to an earlier release, and only keeps this one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_returned: bool,
-    /// The start of that hook's error output, if the order is a release.
+    /// The last lines of that hook's error output, if the order is a release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hook_output: Option<String>,
     /// The digest of the release to which the receiver has switched, in hexadecimal.
@@ -132,7 +132,8 @@ impl Report {
             path: cause.path.filter(|path| printable(path, TEXT_BYTES_MAX) == *path),
             ..cause
         });
-        let hook_output = self.hook_output.map(|output| printable(&output, TEXT_BYTES_MAX));
+        // Members up to 0.5.0 keep only this many bytes from the start, so a longer output would lose its end there.
+        let hook_output = self.hook_output.map(|output| last_lines(&output, TEXT_BYTES_MAX));
         let digest = self.digest.filter(|digest| is_digest(digest));
         let difference =
             self.difference.map(|it| Difference { text: printable(&it.text, TEXT_BYTES_MAX), ..it });
@@ -153,6 +154,21 @@ impl Report {
     }
 }
 
+/// The end of a program's output, without control characters other than line breaks.
+pub fn last_lines(output: &str, bytes_max: usize) -> String {
+    let lines: Vec<String> = output.lines().map(|line| printable(line, usize::MAX)).collect();
+    let text = lines.join("\n");
+    let text = text.trim_end();
+    let (omitted, end) = text.split_at(text.ceil_char_boundary(text.len().saturating_sub(bytes_max)));
+    let starts_within_line = !omitted.is_empty() && !omitted.ends_with('\n');
+    let kept = match end.split_once('\n') {
+        // A short fragment only confuses, but a long one may be the error itself.
+        Some((fragment, rest)) if starts_within_line && fragment.len() < rest.len() => rest,
+        _ => end,
+    };
+    kept.trim_start_matches('\n').to_owned()
+}
+
 const OMISSIONS_MAX: usize = 10;
 const OMISSIONS_BYTES_MAX: usize = 800;
 const FIRST_NOTES: usize = 2;
@@ -165,6 +181,20 @@ const TEXT_BYTES_MAX: usize = 300;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_output_of_a_hook_keeps_its_end_and_its_line_breaks() {
+        let sanitized = |output| Report { hook_output: Some(output), ..Report::default() }.sanitized();
+        for (output, expected) in [
+            ("\none\r\n\x1b[2Jtwo\n\n".to_owned(), "one\n [2Jtwo".to_owned()),
+            ("  a frame\n".repeat(99) + "error", "  a frame\n".repeat(29) + "error"),
+            ("é".repeat(999) + "\nexit", "é".repeat(147) + "\nexit"),
+        ] {
+            let report = sanitized(output);
+            assert_eq!(report.hook_output, Some(expected));
+            assert_eq!(report.clone().sanitized(), report);
+        }
+    }
 
     #[test]
     fn notes_of_one_kind_do_not_displace_another_kind() {
