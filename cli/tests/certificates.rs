@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 use dwcp_testkit::{Need, require};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
-use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::support;
@@ -113,7 +113,7 @@ fn the_first_key_is_for_the_group_that_may_read_the_configuration() {
 }
 
 #[test]
-fn a_running_node_supplies_the_certificate_paths() {
+fn a_running_node_supplies_the_certificate_paths_and_its_cluster_address() {
     let site = Site::new();
     let config = serde_json::json!({
         "schema": "dwcp.config/1", "source": null, "loaded_at": "2026-01-01T00:00:00.000Z", "hash": "", "warnings": [],
@@ -121,15 +121,29 @@ fn a_running_node_supplies_the_certificate_paths() {
             "security.tls.cert_file": site.path("own/node.crt"), "security.tls.key_file": site.path("own/node.key"),
         },
     });
-    let body = config.to_string();
-    let daemon = support::Daemon::start(move |_: &support::Request, stream| {
-        support::answer(stream, "200 OK", &body);
+    let member = |replica, address| {
+        serde_json::json!({
+            "replica": replica, "name": "", "address": address, "region": "", "identity": "", "votes": true, "suspect": false,
+        })
+    };
+    let cluster = serde_json::json!({
+        "schema": "dwcp.cluster-members/1", "cluster": "", "replica": 1, "epoch": 0, "algorithm": "raft",
+        "members": [member(0, "other.example:6000"), member(1, "hub.example:6000")],
+    });
+    let daemon = support::Daemon::start(move |request: &support::Request, stream| {
+        let body = if request.line.contains("/members") { &cluster } else { &config };
+        support::answer(stream, "200 OK", &body.to_string());
     });
     let renewed = daemon.run(&["cert", "renew", "--name", "a.example"]);
     assert_eq!(renewed.code, 0, "{}", renewed.stderr);
     assert!(certificate(&site.path("own/node.crt")).1.contains("a.example"));
     assert!(site.text("own/node.key").contains("PRIVATE KEY"));
     assert!(renewed.stderr.contains("after its next restart"), "{}", renewed.stderr);
+    for _ in 0..2 {
+        let renewed = daemon.run(&["cert", "renew"]);
+        assert!(renewed.stdout.contains("for a.example, hub.example, signed"), "{renewed:?}");
+    }
+    assert!(certificate(&site.path("own/node.crt")).0.contains(dwcp_api::CERTIFICATE_RENEWAL_UNIT));
 }
 
 /// Any process can listen on a port, and could make root write to arbitrary paths.
@@ -230,14 +244,13 @@ fn migration_rewrites_the_file_and_reports_dropped_keys() {
 }
 
 /// Starts a fake HTTPS node without peers. Returns its address and the requests that it receives.
-fn node() -> (String, Receiver<String>) {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
+fn node(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> (String, Receiver<String>) {
+    let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key);
+        .with_single_cert(chain, key);
     let config = Arc::new(config.unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("https://{}", listener.local_addr().unwrap());
@@ -259,7 +272,9 @@ fn node() -> (String, Receiver<String>) {
 
 #[test]
 fn another_host_is_asked_once_its_certificate_is_accepted() {
-    let (site, (address, requests)) = (Site::new(), node());
+    let site = Site::new();
+    let server_key = KeyPair::generate().unwrap();
+    let (address, requests) = node(vec![self_signed("localhost", &server_key)], &server_key);
     let key = site.path("key").display().to_string();
     fs::write(&key, "dwcp_1_2\n").unwrap();
     let ask =
@@ -272,4 +287,21 @@ fn another_host_is_asked_once_its_certificate_is_accepted() {
     assert!(answered.status.success(), "{}", all_output(&answered));
     assert!(requests.recv().unwrap().contains("authorization: bearer dwcp_1_2\r\n"));
     assert!(requests.try_recv().is_err(), "a request was sent to an unverified node");
+}
+
+#[test]
+fn a_fingerprint_accepts_a_renewal_only_with_the_same_key() {
+    let key = KeyPair::generate().unwrap();
+    let pinned = self_signed("pinned", &key);
+    let fingerprint = dwcp_sys::identity::Fingerprint::of_certificate(&pinned).to_string();
+    for (server_key, code) in [(key, 0), (KeyPair::generate().unwrap(), 3)] {
+        let (address, _requests) =
+            node(vec![self_signed("renewed", &server_key), pinned.clone()], &server_key);
+        let output = dwcp(&["--addr", &address, "--trust", &fingerprint, "peers"]);
+        assert_eq!(output.status.code(), Some(code), "{}", all_output(&output));
+    }
+}
+
+fn self_signed(name: &str, key: &KeyPair) -> CertificateDer<'static> {
+    CertificateParams::new([name.to_owned()]).unwrap().self_signed(key).unwrap().der().clone()
 }

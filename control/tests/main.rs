@@ -3,6 +3,7 @@ mod access;
 mod backup;
 mod bad_dataplane;
 mod baselines;
+mod certificates;
 mod cluster;
 mod cluster_approval;
 mod cluster_keys;

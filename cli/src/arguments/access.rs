@@ -88,7 +88,8 @@ pub(crate) enum Cert {
 /// Arguments of `cert renew`.
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
-    /// Host name or address to certify; repeatable [default: those of the current certificate, else this host's]
+    /// Host name or address to certify; repeatable [default: those of the current certificate, else this host's;
+    /// without --ca, also the node's address in its cluster]
     #[arg(long, value_name = "HOST")]
     pub(crate) name: Vec<String>,
     /// Validity in days

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dwcp_api::Timestamp;
+use dwcp_api::{CERTIFICATE_RENEWAL_UNIT, Timestamp};
 use dwcp_sys::fs::{Durability, PRIVATE, Replacement, parent};
 use dwcp_sys::identity::STATE_DIRECTORY;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
@@ -50,7 +50,7 @@ pub(super) async fn run(context: &Context, arguments: &Renew) -> Result<Code, Cl
         return Err(CliError::usage(format!("{} is signed by a CA", certificate.display()))
             .with_hint("sign the new one with --ca FILE --ca-key FILE, or use --self-signed"));
     }
-    let names = names(arguments, previous.as_ref());
+    let names = names(context, arguments, previous.as_ref()).await;
     let now = SystemTime::now();
     let until = now + Duration::from_secs(u64::from(arguments.days) * 24 * 3600);
     let (pem, key_pem) = certify(arguments, &names, now, until)?;
@@ -183,15 +183,29 @@ fn name(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-fn names(arguments: &Renew, previous: Option<&Previous>) -> Vec<String> {
+async fn names(context: &Context, arguments: &Renew, previous: Option<&Previous>) -> Vec<String> {
     if !arguments.name.is_empty() {
         return arguments.name.clone();
     }
-    if let Some(previous) = previous.filter(|previous| !previous.names.is_empty()) {
-        return previous.names.clone();
+    let mut names = previous.map(|previous| previous.names.clone()).unwrap_or_default();
+    if names.is_empty() {
+        names.extend(nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()));
+        names.push("localhost".to_owned());
     }
-    let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
-    host.into_iter().chain(["localhost".to_owned()]).collect()
+    // With --config, the running node may be another one. A CA signs no name on the word of the unprivileged daemon.
+    if arguments.config.is_none() && arguments.ca.is_none() && context.has_socket() {
+        let host = cluster_host(context).await;
+        names.extend(host.filter(|host| !names.contains(host) && alternative(host).is_ok()));
+    }
+    names
+}
+
+/// The host name or address at which the other members reach this node, if it is in a cluster.
+async fn cluster_host(context: &Context) -> Option<String> {
+    let cluster = context.client().ok()?.cluster_members().await.ok()?;
+    let own = cluster.members.iter().find(|member| member.replica == cluster.replica)?;
+    let (host, _port) = own.address.rsplit_once(':')?;
+    Some(host.trim_matches(['[', ']']).to_owned())
 }
 
 /// Generates the certificate and its key as PEM. Uses ECDSA on P-256, which every TLS 1.3 client must support (RFC
@@ -222,7 +236,10 @@ fn certify(
                 Issuer::from_ca_cert_pem(&read(ca)?, signer).map_err(|_| not_pem(ca, "CA certificate"))?;
             params.signed_by(&key, &authority).map_err(wrong)?
         }
-        _ => params.self_signed(&key).map_err(wrong)?,
+        _ => {
+            params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, CERTIFICATE_RENEWAL_UNIT);
+            params.self_signed(&key).map_err(wrong)?
+        }
     };
     Ok((certificate.pem(), key.serialize_pem()))
 }

@@ -18,7 +18,7 @@ pub(crate) async fn list(
     State(node): State<Arc<Node>>,
     State(listeners): State<Arc<ListenerStatus>>,
 ) -> Result<Response, ApiError> {
-    let files = Files::of(&node.settings().config.security);
+    let files = Files::of(&node.settings().config.security, &node.files.state_dir);
     let (in_use, now_ms) = (listeners.certificates(), node.now().unix_ms);
     // The files may be on unresponsive storage.
     let checked = tokio::task::spawn_blocking(move || check_files(&files, &in_use, now_ms)).await;

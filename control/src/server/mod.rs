@@ -56,8 +56,10 @@ pub(crate) async fn start(app: &App, locations: &Locations) -> anyhow::Result<So
 
 /// Starts the HTTPS listener as soon as a usable certificate exists.
 async fn start_tls(app: &App, locations: &Locations, router: &Router) {
-    let mut files =
-        tls::PendingTls::new(crate::auth::certificates::Files::of(&app.node.settings().config.security));
+    let mut files = tls::PendingTls::new(crate::auth::certificates::Files::of(
+        &app.node.settings().config.security,
+        &app.node.files.state_dir,
+    ));
     let endpoint = Endpoint { address: locations.tls_listen, what: "HTTPS", key: "api.tls_listen" };
     let (app, router) = (app.clone(), router.clone());
     if let Some(tls) = files.poll(&app.server) {

@@ -4,12 +4,13 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
+use dwcp_api::Timestamp;
 use dwcp_outcome::CauseKind;
 use tokio_rustls::TlsAcceptor;
 
 use crate::auth::certificates::{Files, Loaded, LoadedCertificate};
 use crate::http::ServerHandle;
-use crate::work::{Obstacle, Work};
+use crate::work::{Obstacle, Trouble, Work};
 
 /// The active TLS configuration.
 pub(super) struct Tls {
@@ -87,31 +88,61 @@ impl Tls {
         TlsAcceptor::from(Arc::clone(&inner.0.config))
     }
 
-    /// Polls the files and reloads them when they change.
+    /// Renews the node's own certificate, reloads the files when they change, and reports an expired certificate.
     pub(super) async fn follow(self: Arc<Self>, server: Arc<ServerHandle>) {
-        let mut obstacle = None;
+        let mut load_obstacle = None;
+        let mut _expiry_obstacle = None;
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let now_s = (server.node.now().unix_ms / 1000).cast_signed();
+            let renewal_trouble = self.renew_if_due(now_s).await;
             let stamps = stamps(&self.files);
-            if stamps == self.inner.read().unwrap_or_else(PoisonError::into_inner).1 {
-                continue;
+            if stamps != self.inner.read().unwrap_or_else(PoisonError::into_inner).1 {
+                drop(load_obstacle.take());
+                load_obstacle = self.reload(&server, stamps).err();
             }
-            drop(obstacle.take());
-            match self.files.read() {
-                Ok(loaded) => {
-                    let expires_s = loaded.in_use.first().map(|first| first.expires_s);
-                    server.listeners.set_certificates(loaded.in_use.clone());
-                    *self.inner.write().unwrap_or_else(PoisonError::into_inner) = (loaded, stamps);
-                    tracing::info!(component = "http", expires_s, "certificates reloaded");
-                }
-                Err(error) => {
-                    // Remember the stamps, so that the error is logged once per change.
-                    self.inner.write().unwrap_or_else(PoisonError::into_inner).1 = stamps;
-                    tracing::error!(component = "http", %error, "cannot load the new certificate; keeping the previous one");
-                    obstacle = Some(unusable(&server, &error));
-                }
+            let trouble = renewal_trouble.or_else(|| self.expiry(now_s));
+            _expiry_obstacle = trouble.map(|trouble| server.node.work.block(trouble));
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn reload(&self, server: &ServerHandle, stamps: Vec<Stamp>) -> Result<(), Obstacle> {
+        match self.files.read() {
+            Ok(loaded) => {
+                let expires_s = loaded.in_use.first().map(|first| first.expires_s);
+                server.listeners.set_certificates(loaded.in_use.clone());
+                *self.inner.write().unwrap_or_else(PoisonError::into_inner) = (loaded, stamps);
+                tracing::info!(component = "http", expires_s, "certificates reloaded");
+                Ok(())
+            }
+            Err(error) => {
+                // Remember the stamps, so that the error is logged once per change.
+                self.inner.write().unwrap_or_else(PoisonError::into_inner).1 = stamps;
+                tracing::error!(component = "http", %error, "cannot load the new certificate; keeping the previous one");
+                Err(unusable(server, &error))
             }
         }
+    }
+
+    /// Returns why a renewal has failed.
+    async fn renew_if_due(&self, now_s: i64) -> Option<Trouble> {
+        let fresh_period =
+            self.inner.read().unwrap_or_else(PoisonError::into_inner).0.fresh_period.clone()?;
+        if fresh_period.contains(&now_s) {
+            return None;
+        }
+        let files = self.files.clone();
+        let error = tokio::task::spawn_blocking(move || files.renew(now_s)).await.ok()?.err()?;
+        Some(Work::Certificate.trouble(CauseKind::Io, format!("cannot renew the HTTPS certificate: {error}")))
+    }
+
+    /// Only the server's certificate counts, because a file of authorities may include expired ones that no client uses.
+    fn expiry(&self, now_s: i64) -> Option<Trouble> {
+        let expires_s = self.in_use().first().filter(|server| server.expires_s < now_s)?.expires_s;
+        let expiry = Timestamp::from_unix_ms(expires_s.max(0).cast_unsigned() * 1000);
+        let message =
+            format!("the HTTPS certificate expired at {expiry}; install a new one, or run `dwcp cert renew`");
+        Some(Work::Certificate.trouble(CauseKind::Timeout, message))
     }
 }
 

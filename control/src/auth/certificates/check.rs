@@ -23,7 +23,7 @@ pub(crate) fn check_files(files: &Files, in_use: &[LoadedCertificate], now_ms: u
     } else {
         found.check_pair(files);
         found.check_key_mode(&files.key);
-        found.check_file("server", &files.certificate, 1, in_use, now_ms);
+        found.check_file("server", files.served(), 1, in_use, now_ms);
         if let Some(clients) = &files.clients {
             found.check_file("ca", &clients.ca, AUTHORITIES_LISTED_MAX, in_use, now_ms);
         }
@@ -137,7 +137,7 @@ fn stats(
         file: PathText::new(file.as_os_str().as_bytes()).ok()?,
         subject: text(parsed.subject().to_string()),
         issuer: text(parsed.issuer().to_string()),
-        names: names(&parsed),
+        names: names(&parsed).take(NAMES_LISTED_MAX).collect(),
         valid_from: time(from_s),
         expires_at: time(until_s),
         days_left: until_s.saturating_sub(now_s).div_euclid(DAY_S),
@@ -146,13 +146,13 @@ fn stats(
     })
 }
 
-fn names(parsed: &X509Certificate<'_>) -> Vec<String> {
+pub(super) fn names(parsed: &X509Certificate<'_>) -> impl Iterator<Item = String> {
     let name = |name: &GeneralName<'_>| match name {
         GeneralName::DNSName(name) => Some(crate::util::clean(name.as_bytes())),
         GeneralName::IPAddress(bytes) => address(bytes).map(|address| address.to_string()),
         _ => None,
     };
-    alternatives(parsed).iter().filter_map(name).take(NAMES_LISTED_MAX).collect()
+    alternatives(parsed).iter().filter_map(name)
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
@@ -164,7 +164,7 @@ fn finding(id: &str, verdict: CertificateCheck, detail: String, next: Option<&st
     CertificateFinding { id: id.to_owned(), verdict, detail, next: next.map(str::to_owned) }
 }
 
-const DAY_S: i64 = 24 * 3600;
+pub(super) const DAY_S: i64 = 24 * 3600;
 /// A CA file may contain all public CAs.
 const AUTHORITIES_LISTED_MAX: usize = 16;
 const NAMES_LISTED_MAX: usize = 64;
@@ -186,7 +186,8 @@ mod tests {
         std::fs::set_permissions(path("server.key"), PermissionsExt::from_mode(0o640)).unwrap();
         let mut security = dwcp_config::Config::default().security;
         (security.certificate_file, security.key_file) = (path("server.crt"), path("server.key"));
-        (directory, Files::of(&security))
+        let files = Files::of(&security, directory.path());
+        (directory, files)
     }
 
     fn verdict(list: &CertificateList, id: &str) -> Option<CertificateCheck> {

@@ -1,6 +1,8 @@
 //! Loads the HTTPS certificate files into a TLS server configuration. Opens no connections.
 mod check;
+mod renewal;
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,6 +23,8 @@ pub(crate) use check::check_files;
 pub(crate) struct Files {
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
+    /// The renewed certificate, if the configured file cannot be replaced.
+    renewed: PathBuf,
     /// Set if client certificates are requested (mTLS).
     pub(crate) clients: Option<Clients>,
     suites: Vec<CipherSuite>,
@@ -66,16 +70,19 @@ pub(crate) enum CertificateError {
 pub(crate) struct Loaded {
     pub(crate) config: Arc<ServerConfig>,
     pub(crate) in_use: Vec<LoadedCertificate>,
+    /// If the node renews its certificate, the Unix seconds during which it need not.
+    pub(crate) fresh_period: Option<Range<i64>>,
 }
 
 impl Files {
-    pub(crate) fn of(security: &Security) -> Self {
+    pub(crate) fn of(security: &Security, state_dir: &Path) -> Self {
         let clients = security
             .enable_mtls
             .then(|| Clients { ca: security.ca_file.clone(), is_required: security.client_cert_required });
         Self {
             certificate: security.certificate_file.clone(),
             key: security.key_file.clone(),
+            renewed: state_dir.join("https-renewed.crt"),
             clients,
             suites: security.cipher_suites.0.clone(),
         }
@@ -84,13 +91,14 @@ impl Files {
     /// The paths of all files.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Path> {
         let ca = self.clients.iter().map(|clients| clients.ca.as_path());
-        [self.certificate.as_path(), self.key.as_path()].into_iter().chain(ca)
+        [self.certificate.as_path(), self.key.as_path(), self.renewed.as_path()].into_iter().chain(ca)
     }
 
     /// Reads the files and builds the listener's TLS configuration.
     pub(crate) fn read(&self) -> Result<Loaded, CertificateError> {
         let provider = Arc::new(self.provider());
-        let chain = chain(&self.certificate)?;
+        let chain = chain(self.served())?;
+        let fresh_period = renewal::fresh_period(&chain);
         let mut in_use = vec![in_use("server", &self.certificate, &chain[0])?];
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -113,7 +121,7 @@ impl Files {
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Loaded { config: Arc::new(config), in_use })
+        Ok(Loaded { config: Arc::new(config), in_use, fresh_period })
     }
 
     fn provider(&self) -> CryptoProvider {

@@ -77,3 +77,5 @@ pub enum CertificateCheck {
 
 /// A certificate gets a warning this many days before it expires.
 pub const CERTIFICATE_WARNING_DAYS: i64 = 14;
+/// A node renews a self-signed certificate by itself if its subject has this organizational unit.
+pub const CERTIFICATE_RENEWAL_UNIT: &str = "renewed by DWCP";

@@ -97,7 +97,8 @@ pub use baselines::{BaselineList, BaselineObject, BaselineQuery};
 pub use breaker::{BreakerReset, BreakerResetQuery, BreakerStats, CircuitBreakers, PeerBreaker};
 pub use cause::{Cause, CauseKind, CauseSide};
 pub use certificate::{
-    CERTIFICATE_WARNING_DAYS, CertificateCheck, CertificateFinding, CertificateList, CertificateStats,
+    CERTIFICATE_RENEWAL_UNIT, CERTIFICATE_WARNING_DAYS, CertificateCheck, CertificateFinding,
+    CertificateList, CertificateStats,
 };
 pub use cluster::{
     ClusterJoinRequest, ClusterLeaveQuery, ClusterMember, ClusterMembers, ClusterNode, ClusterNodeState,

@@ -10,6 +10,7 @@ use rustls::crypto::{
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -31,7 +32,8 @@ pub struct Https {
 /// How a node's certificate is verified.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Trust {
-    /// By its SHA-256 fingerprint, regardless of host name.
+    /// By its SHA-256 fingerprint, regardless of host name. A renewal is accepted too, if it has the same key and
+    /// its chain includes the certificate with that fingerprint.
     Fingerprint([u8; 32]),
     /// By PEM certificates. The server's certificate must be one of them or be signed by one, and its host name must
     /// match.
@@ -149,7 +151,9 @@ impl ServerCertVerifier for Verifier {
         let shown: &[u8] = digested.as_ref();
         let reason = match &self.known {
             Known::Nothing => "no trusted fingerprint or CA was given".to_owned(),
-            Known::One(known) if shown == known => return Ok(ServerCertVerified::assertion()),
+            Known::One(known) if shown == known || is_renewal(end_entity, intermediates, known) => {
+                return Ok(ServerCertVerified::assertion());
+            }
             Known::One(_) => "it does not match the trusted fingerprint".to_owned(),
             Known::Signed(signers) => {
                 match signers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
@@ -187,4 +191,12 @@ impl ServerCertVerifier for Verifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
+}
+
+/// Whether `leaf` has the key of the pinned certificate. The handshake proves that the server has that private key.
+fn is_renewal(leaf: &CertificateDer<'_>, chain: &[CertificateDer<'_>], fingerprint: &[u8; 32]) -> bool {
+    let key =
+        |der: &CertificateDer<'_>| Some(ParsedCertificate::try_from(der).ok()?.subject_public_key_info());
+    let pinned = chain.iter().find(|der| digest(&SHA256, der).as_ref() == fingerprint);
+    pinned.and_then(key).is_some_and(|pinned_key| key(leaf) == Some(pinned_key))
 }
