@@ -1,8 +1,9 @@
 //! The words for releases that `releases`, `orders` and the fleet view share. Control characters are escaped.
 use std::collections::BTreeSet;
 
-use dwcp_api::{Order, Release, ReleaseDestination, ReleaseSite, ReleaseSiteState};
+use dwcp_api::{Order, Release, ReleaseDestination, ReleaseFailure, ReleaseSite, ReleaseSiteState};
 
+use crate::deadline;
 use crate::output::{Tone, plain};
 
 /// `v42`, or else the start of the digest, or else `order 17`.
@@ -40,6 +41,25 @@ pub(crate) fn short_digest(release: &Release) -> Option<String> {
     Some(plain(&release.digest.as_ref()?.chars().take(DIGEST_DIGITS).collect::<String>()))
 }
 
+/// `failed at lyon on TIME: REASON`, followed by the lines of the hook's output.
+pub(crate) fn failure(failure: &ReleaseFailure) -> impl Iterator<Item = String> {
+    let place =
+        if failure.sites.is_empty() { String::new() } else { format!(" at {}", first_names(&failure.sites)) };
+    let summary = format!("failed{place} on {}: {}", deadline::local_time(failure.at), failure.reason);
+    [plain(&summary)].into_iter().chain(hook_lines(failure.hook_output.as_deref()))
+}
+
+pub(crate) fn hook_lines(output: Option<&str>) -> impl Iterator<Item = String> {
+    output.unwrap_or_default().lines().map(|line| format!("hook: {}", plain(line)))
+}
+
+/// `lima, oslo and 3 more`
+pub(crate) fn first_names(names: &[String]) -> String {
+    let (first, others) = names.split_at(names.len().min(NAMES_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    first.join(", ") + &more
+}
+
 /// `hook failed`
 pub(crate) fn state(site: &ReleaseSite) -> String {
     if site.held && site.state == ReleaseSiteState::Blocked {
@@ -63,3 +83,4 @@ pub(crate) fn sites_behind(destinations: &[ReleaseDestination]) -> u64 {
 }
 
 const DIGEST_DIGITS: usize = 12;
+const NAMES_MAX: usize = 10;

@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 
 use crate::support::{Daemon, Ran, answer, answer_events, assert_golden, event, fixture};
 
+const CREATE: &str = "releases create paris:builds/v42 --to all --into data/live";
+
 fn run(node: &Daemon, line: &str) -> Ran {
     Ran::of(node.command(&line.split(' ').collect::<Vec<_>>()).env("TZ", "UTC"))
 }
@@ -26,6 +28,7 @@ fn order(state: &str, receivers: &str) -> Value {
     };
     order["receivers"] = receivers.split(' ').enumerate().map(part).collect();
     order["state"] = json!(state);
+    order["notice"].take();
     order["release"] = document("releases.json")["destinations"][0]["desired"].take();
     order
 }
@@ -39,6 +42,7 @@ fn serving(order: Value) -> Daemon {
         answer_events(stream);
         stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         let mut order = order.clone();
+        let has_notice = order["notice"].is_string();
         for seconds in 5..300 {
             let reason = json!(format!("no heartbeat for {seconds} s"));
             // Control's notice quotes the error of the receiver for which the order waits.
@@ -46,7 +50,9 @@ fn serving(order: Value) -> Daemon {
             for absent in receivers.iter_mut().filter(|part| part["state"] == "unreachable") {
                 absent["error"] = reason.clone();
             }
-            order["notice"] = reason;
+            if !has_notice {
+                order["notice"] = reason;
+            }
             event(stream, "progress", &order.to_string());
             if matches!(stream.read(&mut [0]), Ok(0)) {
                 return;
@@ -68,6 +74,59 @@ fn the_list_explains_each_site_that_differs() {
     assert_eq!(checked.code, 6);
     assert_eq!(serde_json::from_str::<Value>(&checked.stdout).unwrap(), document("releases.json"));
     assert_eq!(run(&node, "releases data/lvie --check").code, 1);
+}
+
+#[test]
+fn a_failed_release_is_listed_and_fails_the_check_only_without_a_stable_one() {
+    let node = Daemon::start(|_, stream| answer(stream, "200 OK", &fixture("releases-failed.json")));
+    let ran = run(&node, "releases data/live --check");
+    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_golden("releases-failed.txt", &ran.stdout);
+    let mut list = document("releases-failed.json");
+    // After the next release, only the history has the cause.
+    for (field, code) in [("stable", 6), ("failed", 0)] {
+        list["destinations"][0][field].take();
+        let body = list.to_string();
+        let node = Daemon::start(move |_, stream| answer(stream, "200 OK", &body));
+        let ran = run(&node, "releases data/live --check");
+        assert!(ran.code == code && ran.stdout.contains("hook: LookupError"), "without {field}: {ran:?}");
+    }
+}
+
+#[test]
+fn a_change_names_the_release_only_if_the_operator_does() {
+    let changed = r#"{"schema": "dwcp.release-change/1", "summary": "done"}"#;
+    let node = Daemon::start(|_, stream| answer(stream, "200 OK", changed));
+    for action in ["promote", "abort", "hold", "unhold"] {
+        for (argument, expected) in [("", None), (" v42", Some(&json!("v42")))] {
+            assert_eq!(run(&node, &format!("releases {action} data/live{argument}")).code, 0);
+            let body: Value = serde_json::from_str(&node.requests.recv().unwrap().body).unwrap();
+            assert_eq!(body.get("release"), expected, "{action}");
+        }
+    }
+}
+
+#[test]
+fn an_aborted_release_prints_the_output_of_its_hook_once() {
+    let mut order = order("cancelled", "failed cancelled");
+    order["release"] = document("releases-failed.json")["destinations"][0]["failed"].take();
+    let note = format!("hook: {}", order["release"]["failure"]["hook_output"].as_str().unwrap());
+    for notes in [json!([]), json!([note])] {
+        order["receivers"][0]["notes"] = notes;
+        let ran = run(&serving(order.clone()), CREATE);
+        assert!(ran.code == 6 && ran.stderr.contains("migrate.py\ndwcp: hook: LookupError"), "{ran:?}");
+        assert_eq!(ran.stderr.matches("LookupError").count(), 1, "{ran:?}");
+    }
+}
+
+#[test]
+fn the_notice_of_a_release_is_printed_once_whatever_its_result() {
+    for (state, options, code) in [("done", "", 0), ("cancelled", "", 1), ("waiting", " --detach", 0)] {
+        let mut order = order(state, state);
+        order["notice"] = json!("order 18 has replaced it");
+        let ran = run(&serving(order), &format!("{CREATE}{options}"));
+        assert!(ran.code == code && ran.stderr.matches("order 18 has replaced it").count() == 1, "{ran:?}");
+    }
 }
 
 #[test]

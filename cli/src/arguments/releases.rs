@@ -26,7 +26,7 @@ pub(crate) struct ReleasesList {
     /// List every site, not only the first 20 that differ
     #[arg(long)]
     pub(crate) all: bool,
-    /// Exit with 6 if a site differs, or a release is halted
+    /// Exit with 6 if a site differs, a release is halted, or one has failed and none is stable
     #[arg(long)]
     pub(crate) check: bool,
 }
@@ -39,7 +39,7 @@ pub(crate) enum ReleasesCommand {
     /// Accept the candidate's failures and start its next wave now
     Promote {
         #[command(flatten)]
-        destination: ReleaseGroup,
+        target: ReleaseTarget,
         /// Admit all remaining sites at once
         #[arg(long)]
         full: bool,
@@ -47,7 +47,7 @@ pub(crate) enum ReleasesCommand {
     /// Give the candidate up, and return its sites to the stable release
     Abort {
         #[command(flatten)]
-        destination: ReleaseGroup,
+        target: ReleaseTarget,
         #[command(flatten)]
         submission: Submission,
     },
@@ -102,11 +102,20 @@ pub(crate) struct ReleaseGroup {
     pub(crate) to: Option<String>,
 }
 
+/// A destination, and the release that the operator expects there.
+#[derive(Debug, Args)]
+pub(crate) struct ReleaseTarget {
+    #[command(flatten)]
+    pub(crate) destination: ReleaseGroup,
+    /// Refuse the change unless this is the latest release: a name, an order's ID, or at least 8 digits of a digest
+    pub(crate) release: Option<String>,
+}
+
 /// Arguments of `releases hold` and `releases unhold`.
 #[derive(Debug, Args)]
 pub(crate) struct ReleaseHold {
     #[command(flatten)]
-    pub(crate) destination: ReleaseGroup,
+    pub(crate) target: ReleaseTarget,
     /// Names such as lyon,tokyo, or terms such as region=eu [default: the candidate's waves instead]
     #[arg(long, value_name = "SELECTOR")]
     pub(crate) sites: Option<String>,

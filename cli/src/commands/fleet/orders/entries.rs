@@ -8,19 +8,26 @@ use dwcp_api::{Order, OrderDeletions, OrderPart, OrderPartState};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::units;
+use crate::{release_text, units};
 
-/// The receivers' notes and the entries that were left out, in the form of `dwcp send`.
+/// The failure of a release, the receivers' notes and the entries that were left out, in the form of `dwcp send`.
 pub(super) fn lines(order: &Order) -> Vec<String> {
     let mut notes = BTreeMap::<&String, Vec<String>>::new();
     for part in &order.receivers {
         part.notes.iter().for_each(|note| notes.entry(note).or_default().push(plain(&part.name)));
     }
-    let mut lines = Vec::new();
+    // An abort may precede the end of the failed site's part, so only the release is sure to have the hook's output.
+    let failure = order.release.as_ref().and_then(|release| release.failure.as_ref());
+    if let Some(output) = failure.and_then(|failure| failure.hook_output.as_deref()) {
+        notes.retain(|note, _| note.strip_prefix("hook: ") != Some(output));
+    }
+    let mut lines: Vec<String> = failure.into_iter().flat_map(release_text::failure).collect();
     for (note, names) in notes {
         let is_common = names.len() == order.receivers.len();
-        let place = if is_common { String::new() } else { format!("{}: ", super::text::first_names(&names)) };
-        lines.push(format!("note: {place}{}", plain(note)));
+        let place =
+            if is_common { String::new() } else { format!("{}: ", release_text::first_names(&names)) };
+        // The output of a hook has several lines.
+        lines.extend(note.lines().map(|line| format!("note: {place}{}", plain(line))));
     }
     // The source leaves an entry out, so all receivers report the same ones.
     let Some(part) = with_omissions(order) else { return lines };

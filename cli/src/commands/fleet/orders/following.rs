@@ -116,9 +116,11 @@ fn is_late(order: &Order) -> bool {
 }
 
 fn print_outcome(context: &Context, order: &Order, verdict: &Verdict) -> Result<(), CliError> {
+    let notice = text::release_notice(order).filter(|notice| !verdict.text.contains(notice));
     entries::lines(order)
         .into_iter()
         .chain(text::failures(order))
+        .chain(notice.map(|notice| format!("note: {notice}")))
         .for_each(|line| output::error(&format!("dwcp: {line}")));
     if verdict.code == Code::Ok { context.result(&format!("{}\n", verdict.text)) } else { Ok(()) }
 }

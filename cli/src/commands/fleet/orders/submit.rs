@@ -194,6 +194,9 @@ pub(crate) async fn show_submitted(
         output::json(order)?;
     } else {
         output::result(&format!("{}\n", order.id))?;
+        if let Some(notice) = text::release_notice(order) {
+            context.note(&format!("  {notice}"));
+        }
         context.note(&format!("  follow it at any member: dwcp orders follow {}", order.id));
     }
     Ok(Code::Ok)

@@ -26,6 +26,11 @@ pub(super) fn standing(order: &Order) -> Option<String> {
     Some(format!("for {}{changes}", plain(order.in_force_for.as_ref()?)))
 }
 
+/// The notice of a release names its replacement, or says what an operator must still do.
+pub(super) fn release_notice(order: &Order) -> Option<String> {
+    order.release.as_ref().and(order.notice.as_deref()).map(plain)
+}
+
 /// `order 17 running: 44 % of 186 GiB, 3 of 12 receivers done, 120 MiB/s`
 pub(super) fn progress(order: &Order) -> String {
     let id = order.id;
@@ -114,13 +119,6 @@ fn elapsed(order: &Order) -> Option<String> {
 pub(super) fn receivers_done(order: &Order) -> String {
     let total = units::count(order.receivers.len() as u64, "receiver", "receivers");
     format!("{} of {total} done", count(order, OrderPartState::Done))
-}
-
-/// `lima, oslo and 3 more`
-pub(super) fn first_names(names: &[String]) -> String {
-    let (first, others) = names.split_at(names.len().min(NAMES_MAX));
-    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-    first.join(", ") + &more
 }
 
 /// One line for each participant that ended without success, by its own report.
@@ -291,7 +289,6 @@ fn percent(done: u64, total: u64) -> String {
     format!("{} %", (u128::from(done) * 100 / u128::from(total.max(1))).min(100))
 }
 
-const NAMES_MAX: usize = 10;
 const CLOCK_SKEW_MS_MAX: u64 = 2000;
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use dwcp_outcome::{CauseKind, released};
 use super::text;
 use crate::exit::Code;
 use crate::output::plain;
+use crate::release_text;
 
 /// What a command does once only unreachable receivers remain.
 #[derive(Debug, Clone, Copy)]
@@ -69,7 +70,7 @@ pub(super) fn stop(order: &Order, code: Code, reason: &str) -> Verdict {
     let names = unfinished(order).map(|part| format!("{} ({})", plain(&part.name), part.state.name()));
     let names: Vec<String> = names.collect();
     if !names.is_empty() {
-        text += &format!("; it continues for {}", text::first_names(&names));
+        text += &format!("; it continues for {}", release_text::first_names(&names));
     }
     Verdict { code, text }
 }
@@ -90,7 +91,10 @@ fn stopped_release(order: &Order) -> Option<String> {
     let event = match release.rolled_back_by {
         Some(rollback) => format!("was rolled back by order {rollback}"),
         None if release.halted => "is halted".to_owned(),
-        None if release.outcome == Some(ReleaseOutcome::Aborted) => "was aborted".to_owned(),
+        None if release.outcome == Some(ReleaseOutcome::Aborted) => match &release.ended_by {
+            Some(actor) => format!("was aborted by {}", plain(actor)),
+            None => "was aborted".to_owned(),
+        },
         None => return None,
     };
     let notice = order.notice.as_ref().map(|notice| format!(": {}", plain(notice))).unwrap_or_default();

@@ -2,28 +2,24 @@
 use dwcp_api::{ReleaseAction, ReleaseChange, ReleaseChanged};
 
 use super::REQUEST_TIMEOUT;
-use crate::arguments::{ReleaseGroup, ReleaseHold, Submission};
+use crate::arguments::{ReleaseGroup, ReleaseHold, ReleaseTarget, Submission};
 use crate::commands::fleet::orders::{self, OnAbsence};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 
-pub(super) async fn promote(
-    context: &Context,
-    destination: ReleaseGroup,
-    full: bool,
-) -> Result<Code, CliError> {
-    let mut request = request(destination, ReleaseAction::Promote);
+pub(super) async fn promote(context: &Context, target: ReleaseTarget, full: bool) -> Result<Code, CliError> {
+    let mut request = request(target, ReleaseAction::Promote);
     request.full = full;
     report(context, &send(context, &request).await?)
 }
 
 pub(super) async fn abort(
     context: &Context,
-    destination: ReleaseGroup,
+    target: ReleaseTarget,
     submission: Submission,
 ) -> Result<Code, CliError> {
-    let changed = send(context, &request(destination, ReleaseAction::Abort)).await?;
+    let changed = send(context, &request(target, ReleaseAction::Abort)).await?;
     let Some(order) = &changed.order else { return report(context, &changed) };
     context.note(&plain(&changed.summary));
     orders::show_submitted(context, order, submission, OnAbsence::Exit(Code::Unfinished)).await
@@ -34,18 +30,20 @@ pub(super) async fn hold(
     hold: ReleaseHold,
     action: ReleaseAction,
 ) -> Result<Code, CliError> {
-    let mut request = request(hold.destination, action);
+    let mut request = request(hold.target, action);
     request.sites = hold.sites;
     report(context, &send(context, &request).await?)
 }
 
 pub(super) async fn remove(context: &Context, destination: ReleaseGroup) -> Result<Code, CliError> {
-    report(context, &send(context, &request(destination, ReleaseAction::Remove)).await?)
+    let target = ReleaseTarget { destination, release: None };
+    report(context, &send(context, &request(target, ReleaseAction::Remove)).await?)
 }
 
-fn request(destination: ReleaseGroup, action: ReleaseAction) -> ReleaseChange {
-    let mut request = ReleaseChange::new(destination.path, action);
-    request.selector = destination.to;
+fn request(target: ReleaseTarget, action: ReleaseAction) -> ReleaseChange {
+    let mut request = ReleaseChange::new(target.destination.path, action);
+    request.selector = target.destination.to;
+    request.release = target.release;
     request
 }
 

@@ -27,10 +27,8 @@ pub(crate) async fn run(context: &Context, arguments: Releases) -> Result<Code, 
     }
     match command {
         ReleasesCommand::Create(arguments) => orders::create_release(context, &arguments).await,
-        ReleasesCommand::Promote { destination, full } => change::promote(context, destination, full).await,
-        ReleasesCommand::Abort { destination, submission } => {
-            change::abort(context, destination, submission).await
-        }
+        ReleasesCommand::Promote { target, full } => change::promote(context, target, full).await,
+        ReleasesCommand::Abort { target, submission } => change::abort(context, target, submission).await,
         ReleasesCommand::Hold(hold) => change::hold(context, hold, ReleaseAction::Hold).await,
         ReleasesCommand::Unhold(hold) => change::hold(context, hold, ReleaseAction::Unhold).await,
         ReleasesCommand::Remove(destination) => change::remove(context, destination).await,
@@ -75,6 +73,11 @@ async fn list(context: &Context, wanted: &ReleasesList) -> Result<Code, CliError
             Code::Partial,
             format!("the release at {} is halted", plain(&halted.path)),
         ));
+    }
+    // With a stable release, the sites have returned to a working tree, so the failure alone does not count.
+    if let Some(failed) = list.destinations.iter().find(|it| it.failed.is_some() && it.stable.is_none()) {
+        let message = format!("the release at {} has failed, and none is stable", plain(&failed.path));
+        return Err(CliError::new(Code::Partial, message));
     }
     verdict(release_text::sites_behind(&list.destinations))
 }

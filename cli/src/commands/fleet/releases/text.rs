@@ -16,22 +16,44 @@ pub(super) fn destination(destination: &ReleaseDestination, wanted: &ReleasesLis
     let scope =
         selector.as_ref().map_or_else(|| "(not in force)".to_owned(), |to| format!("for {}", plain(to)));
     let title = release_text::title(desired);
-    let heading = format!("{} {scope}: {title}, order {}\n", plain(path), desired.order);
+    let creator = desired.created_by.as_ref().map(|name| format!(", by {}", plain(name))).unwrap_or_default();
+    let heading = format!("{} {scope}: {title}, order {}{creator}\n", plain(path), desired.order);
     let mut body = destination.candidate.as_ref().map(|it| candidate(destination, it)).unwrap_or_default();
+    body.extend(destination.failed.as_ref().map(failed));
     body += &counts(sites);
     body.extend(versions(sites));
     body.extend(notice.as_ref().map(|notice| plain(notice) + "\n"));
     let listed: Vec<&ReleaseSite> = sites.iter().filter(|site| wanted.all || is_notable(site)).collect();
-    let shown = if wanted.all { listed.len() } else { listed.len().min(SITES_MAX) };
-    body += &site_table(&listed[..shown]);
-    if shown < listed.len() {
-        body += &format!("… {} more; --all lists every site\n", listed.len() - shown);
+    body += &first_sites(&listed, wanted);
+    if !destination.unselected.is_empty() {
+        body += "members that no release selects any more:\n";
+        body += &first_sites(&destination.unselected.iter().collect::<Vec<_>>(), wanted);
     }
     if wanted.path.is_some() && !history.is_empty() {
         body += "earlier releases:\n";
-        body += &history_table(history, destination.stable.as_ref());
+        body += &history_table(destination);
     }
     body.lines().fold(heading, |text, line| text + "  " + line + "\n")
+}
+
+/// `release v43, order 18, has failed; aborted by automatic rollback`, with the cause below it.
+fn failed(release: &Release) -> String {
+    let mut text = format!("{}, order {}, has failed", release_text::title(release), release.order);
+    text.extend(ending(release).map(|ending| format!("; {ending}")));
+    text + "\n" + &cause(release)
+}
+
+fn cause(release: &Release) -> String {
+    release.failure.iter().flat_map(release_text::failure).map(|line| format!("  {line}\n")).collect()
+}
+
+fn first_sites(sites: &[&ReleaseSite], wanted: &ReleasesList) -> String {
+    let shown = if wanted.all { sites.len() } else { sites.len().min(SITES_MAX) };
+    let mut text = site_table(&sites[..shown]);
+    if shown < sites.len() {
+        text += &format!("… {} more; --all lists every site\n", sites.len() - shown);
+    }
+    text
 }
 
 /// `candidate in wave 1 of 3, halted since …; the stable release is v41`
@@ -112,32 +134,38 @@ fn site_table(sites: &[&ReleaseSite]) -> String {
             plain(site.reason.as_deref().unwrap_or_default()),
         ]);
     }
-    let rendered = table.render();
-    let mut rows = rendered.split_inclusive('\n');
-    let mut text = rows.next().unwrap_or_default().to_owned();
-    for (row, site) in rows.zip(sites) {
-        text += row;
-        let output = site.hook_output.iter().flat_map(|output| output.lines());
-        text.extend(output.map(|line| format!("  hook: {}\n", plain(line))));
-        text.extend(site.command.as_ref().map(|command| format!("  try: {}\n", plain(command))));
-    }
-    text
+    let details = sites.iter().map(|site| {
+        let command = site.command.as_ref().map(|command| format!("try: {}", plain(command)));
+        let lines = release_text::hook_lines(site.hook_output.as_deref()).chain(command);
+        lines.map(|line| format!("  {line}\n")).collect()
+    });
+    with_details(&table, details)
 }
 
-fn history_table(history: &[Release], stable: Option<&Release>) -> String {
+/// Renders a table with further lines below each row.
+fn with_details(table: &Table, details: impl Iterator<Item = String>) -> String {
+    let rendered = table.render();
+    let mut rows = rendered.split_inclusive('\n');
+    let heading = rows.next().unwrap_or_default().to_owned();
+    rows.zip(details).fold(heading, |text, (row, lines)| text + row + &lines)
+}
+
+fn history_table(destination: &ReleaseDestination) -> String {
+    let ReleaseDestination { history, stable, failed, .. } = destination;
     let mut table = Table::new(&[
         ("ORDER", Right),
         ("NAME", Left),
         ("DIGEST", Left),
         ("SUBMITTED", Left),
+        ("BY", Left),
         ("FROM", Left),
         ("NOTE", Left),
     ]);
     for release in history {
         let notes = [
             release.restores.map(|order| format!("rollback to order {order}")),
-            stable.filter(|stable| stable.order == release.order).map(|_| "stable".to_owned()),
-            release.outcome.and_then(outcome).map(str::to_owned),
+            stable.as_ref().filter(|stable| stable.order == release.order).map(|_| "stable".to_owned()),
+            ending(release),
             release.rolled_back_by.map(|order| format!("rolled back by order {order}")),
         ];
         table.row([
@@ -145,11 +173,23 @@ fn history_table(history: &[Release], stable: Option<&Release>) -> String {
             plain(release.name.as_deref().unwrap_or("-")),
             release_text::short_digest(release).unwrap_or_else(|| "-".to_owned()),
             deadline::local_time(release.created_at),
+            plain(release.created_by.as_deref().unwrap_or("-")),
             plain(&release.source),
             notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
         ]);
     }
-    table.render()
+    // The cause of the latest failure is already below the heading.
+    let is_explained = |release: &Release| failed.as_ref().is_some_and(|it| it.order == release.order);
+    with_details(&table, history.iter().map(|it| if is_explained(it) { String::new() } else { cause(it) }))
+}
+
+/// `aborted by uid 0`
+fn ending(release: &Release) -> Option<String> {
+    let event = release.outcome.and_then(outcome);
+    match &release.ended_by {
+        Some(actor) => Some(format!("{} by {}", event.unwrap_or("ended"), plain(actor))),
+        None => event.map(str::to_owned),
+    }
 }
 
 fn outcome(outcome: ReleaseOutcome) -> Option<&'static str> {
