@@ -152,7 +152,8 @@ fn by_bearer(server: &ServerHandle, security: &Security, text: &str) -> Result<C
     }
     let state = server.node.lock();
     let key = state.keys.verify(text, now_ms).ok_or("invalid API key")?;
-    Ok(Caller::authenticated(format!("key {}", key.id), AuthMethod::ApiKey, key.role))
+    // Several keys may have one name, so the ID follows it.
+    Ok(Caller::authenticated(format!("key {} {}", key.name, key.id), AuthMethod::ApiKey, key.role))
 }
 
 fn by_certificate(security: &Security, client_certificate: &CertificateNames) -> Result<Caller, String> {

@@ -56,7 +56,7 @@ fn a_viewer_only_reads_and_an_operator_acts_after_confirming() {
             .as_array()
             .unwrap()
             .iter()
-            .filter(|it| it["who"] == format!("key {}", operator.id));
+            .filter(|it| it["who"] == format!("key desk {}", operator.id));
         own.map(|it| it["path"].as_str().unwrap().replace(&route, "")).eq(["", "/resume", "/pause"])
     });
 

@@ -22,7 +22,7 @@ fn a_halt_comes_first_and_each_site_has_one_state() {
     assert_eq!(browser.texts("[data-key=lyon] .badge"), ["hook failed"; 2]);
     assert_eq!(browser.texts("[data-key=lima] .badge"), ["absent"; 2]);
     assert_eq!(browser.texts("[data-key=rome] .badge"), ["held"]);
-    assert_eq!(browser.texts(".wave span"), ["passed", "halted", "not started"]);
+    assert_eq!(browser.texts(".wave span"), ["ended", "halted", "not started"]);
     let versions = ["v42 candidate", "2 sites", "v41 stable", "2 sites", "v40", "1 site"];
     assert_eq!(browser.texts(".version > span"), versions);
     assert_eq!(browser.texts(".history .badge"), ["cancelled", "superseded"]);
@@ -81,7 +81,10 @@ fn an_action_names_what_the_operator_has_confirmed() {
         json!({"path": "data/live", "selector": "tier=edge", "order": 18, "release": digest}),
     );
     browser.act(".sites", "Rerun hook");
-    assert_sent("releases/repair", json!({"path": "data/live", "sites": "lyon", "action": "hook"}));
+    assert_sent(
+        "releases/repair",
+        json!({"path": "data/live", "order": 18, "sites": "lyon", "action": "hook"}),
+    );
     browser.act(".order", "Pause");
     assert_sent("orders/17", json!({"action": "pause"}));
 
@@ -99,12 +102,85 @@ fn an_action_names_what_the_operator_has_confirmed() {
 }
 
 #[test]
-fn one_site_among_a_thousand_is_found() {
+fn a_confirmation_names_the_sites_and_the_deletions() {
+    let Some(page) = Page::open(&halted(), "operate") else { return };
+    let browser = &page.browser;
+    // The held site is never among them.
+    for (label, sites, deletions) in [
+        ("Promote", "2 sites: lima, bern.", "Old releases"),
+        ("Hold", "None.", "Nothing"),
+        ("Abort", "2 sites: lyon, oslo.", "Old releases"),
+        ("Roll back to v40", "4 sites: lyon, lima, bern, oslo.", "Old releases"),
+        ("Rerun hook", "1 site: lyon.", "Nothing"),
+        ("Repair all", "Up to 4 sites.", "All added files"),
+    ] {
+        browser.press(".destination button", label);
+        let impact = browser.texts("dialog[open] dd");
+        assert!(impact[0].starts_with(sites) && impact[1].starts_with(deletions), "{label}: {impact:?}");
+        browser.press("dialog[open] button", "Close");
+    }
+}
+
+#[test]
+fn the_page_of_a_site_changes_only_that_site() {
+    let Some(page) = Page::open(&halted(), "operate") else { return };
+    let browser = &page.browser;
+    browser.press(".sites a", "lyon");
+    browser.wait_for("#member", "0.5.0");
+    assert_eq!(browser.texts("main button"), ["Hold this site", "Rerun hook", "Roll this site back to v40"]);
+    browser.screenshots("site");
+    browser.act(".destination", "Hold this site");
+    browser.press("button", "Roll this site back to v40");
+    browser.wait_for("dialog", "1 site: lyon.");
+    browser.screenshots("site-rollback");
+    browser.confirm("Roll this site back to v40");
+    let hold = json!({"path": "data/live", "order": 17, "sites": "lyon", "action": "hold"});
+    let rollback =
+        json!({"path": "data/live", "order": 17, "selector": "lyon", "release": "fd61a03a".repeat(4)});
+    assert_eq!(browser.run("return changes.map(change => change[1])"), json!([hold, rollback]));
+
+    browser.run("location.hash = 'site=rome'");
+    browser.wait_for("h2", "Site rome");
+    assert_eq!(browser.texts("main button"), ["End this site's hold"]);
+}
+
+#[test]
+fn an_aborted_release_needs_attention_and_is_not_offered() {
+    let mut fleet = halted();
+    let list: Value =
+        serde_json::from_str(include_str!("../../../cli/tests/fixtures/releases-failed.json")).unwrap();
+    fleet["releases"] = list["destinations"].clone();
+    let Some(page) = Page::open(&fleet, "operate") else { return };
+    let browser = &page.browser;
+    let banner = browser.wait_for(".banner:first-child", "Failed: v42 at data/live");
+    let row = browser.wait_for(".history tbody tr:first-child", "by key pipeline");
+    for part in ["Failed at lyon", "migrate.py\nLookupError: <b id=x>vat_rate", "Ended by automatic rollback"]
+    {
+        assert!(banner.contains(part) && row.contains(part), "{banner}\n{row}");
+    }
+    assert_no_markup(browser);
+    assert_eq!(browser.texts(".history button"), ["Roll back to v40"]);
+    assert_eq!(browser.texts(".unselected a"), ["lima"]);
+    browser.wait_for(".account", "key desk");
+    browser.screenshots("failed");
+
+    // Version 0.5.0 has recorded an abort as a rollback, which supersedes the stable release.
+    browser.run(
+        "const [destination] = fleet.releases;
+         destination.history.splice(1, 0, {...destination.stable, outcome: 'superseded'});
+         destination.desired = Object.assign(destination.stable, {order: 18, restores: 16})",
+    );
+    browser.wait_for(".destination .facts", "rollback");
+    assert_eq!(browser.texts(".history .badge"), ["aborted", "superseded"]);
+}
+
+#[test]
+fn one_site_among_three_thousand_is_found() {
     let mut fleet = halted();
     fleet["orders"][0]["id"] = json!(20);
     for (pointer, model) in [("/members", 2), ("/orders/0/receivers", 0), ("/releases/0/sites", 3)] {
         let items = fleet.pointer_mut(pointer).unwrap().as_array_mut().unwrap();
-        for number in 0..995 {
+        for number in 0..2995 {
             let mut item = items[model].clone();
             item["name"] = json!(format!("shop&{number}"));
             items.push(item);
@@ -112,23 +188,23 @@ fn one_site_among_a_thousand_is_found() {
     }
     let Some(page) = Page::open(&fleet, "operate") else { return };
     let browser = &page.browser;
-    browser.wait_for(".versions", "997 sites");
-    browser.wait_for(".sites", "990 more");
+    browser.wait_for(".versions", "2997 sites");
+    browser.wait_for(".sites", "2990 more");
     browser.wait_for(".order", "3 m 5 s (2 m 10 s to 5 m 0 s)");
     browser.wait_for(".order tbody tr:first-child", "no heartbeat for 42 s");
     assert!(browser.texts("tr").len() < 60);
     browser.screenshots("thousand");
 
     // The site has a row in the destination, in the order and among the uplinks.
-    browser.type_into("#filter", "REGION=eu 777");
-    assert_eq!(browser.texts("td a"), ["shop&777"; 3]);
-    browser.press("a", "shop&777");
-    browser.wait_for("h2", "Site shop&777");
-    assert_eq!(browser.texts("td a"), ["shop&777"; 3]);
+    browser.type_into("#filter", "REGION=eu 2777");
+    assert_eq!(browser.texts("td a"), ["shop&2777"; 3]);
+    browser.press("a", "shop&2777");
+    browser.wait_for("h2", "Site shop&2777");
+    assert_eq!(browser.texts("td a"), ["shop&2777"; 3]);
     browser.press("a", "Order 20");
-    browser.wait_for(".order", "897 more");
+    browser.wait_for(".order", "2897 more");
     browser.type_into("#every-row", " ");
-    assert_eq!(browser.texts("td a").len(), 997);
+    assert_eq!(browser.texts("td a").len(), 2997);
 }
 
 fn halted() -> Value {
@@ -137,6 +213,7 @@ fn halted() -> Value {
     let destination: Value = serde_json::from_str(include_str!("halted.json")).unwrap();
     fleet["releases"] = json!([destination]);
     fleet["members"][1]["standby_uplink"] = json!("lte");
+    fleet["members"][1]["version"] = json!("0.5.0");
     serde_json::from_value::<dwcp_api::FleetView>(fleet.clone()).expect("the fixture has the API's types");
     fleet
 }

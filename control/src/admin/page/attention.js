@@ -2,7 +2,7 @@
 import { element, keyed, withAttributes } from "./dom.js";
 import { between, clauses, counted, destinationName, duration, names, releaseName, time } from "./format.js";
 import { carries, differs, groupBy, hasEnded, releasesBySite, siteState, toneOf } from "./states.js";
-import { note } from "./widgets.js";
+import { ending, note } from "./widgets.js";
 
 /** @typedef {{key: string, tone: Tone, title: string, detail?: Content}} Finding */
 
@@ -37,6 +37,9 @@ function* ofReleases(fleet) {
     const subject = `${releaseName(destination.desired)} at ${name}`;
     const { halt, held_at: heldAt } = destination.candidate ?? {};
     if (halt) yield { key: `halt ${name}`, tone: "bad", title: `Halted: ${subject}`, detail: haltDetail(destination, halt, fleet.now) };
+    const { failed, unselected = [] } = destination;
+    if (failed) yield { key: `failed ${name}`, tone: "bad", title: `Failed: ${releaseName(failed)} at ${name}`, detail: ending(failed) };
+    yield* listed(`No longer selected at ${name}`, "warning", unselected);
     if (heldAt) yield { key: `hold ${name}`, tone: "warning", title: `Held: ${subject}`, detail: `since ${time(heldAt)}` };
     if (destination.state === "advancing") yield { key: `waves ${name}`, tone: "active", title: `Advancing: ${subject}` };
     // These sites do not differ yet, but they will not be ready for their wave.

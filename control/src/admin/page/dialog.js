@@ -2,7 +2,7 @@
 // document that a refresh changes, so it sends exactly the request that it describes.
 import { Refusal, messageOf } from "./api.js";
 import { element, withAttributes } from "./dom.js";
-import { button, note } from "./widgets.js";
+import { button, facts, note } from "./widgets.js";
 
 /** The window gets this event after the node has answered an action. */
 export const CHANGED_EVENT = "dwcp-changed";
@@ -41,7 +41,9 @@ function openDialog(action) {
   // The first button gets the focus, so a second press of Enter changes nothing.
   dialog.append(
     withAttributes({ id: "question" }, element("h2", action.question)),
-    element("p", action.effect),
+    element("div",
+      element("p", action.effect),
+      action.impact && facts({ "Sites that change": action.impact.sites, "What is deleted": action.impact.deletes })),
     result,
     element("div.buttons", close, confirm));
   dialog.addEventListener("close", () => {

@@ -69,6 +69,7 @@ const FILES: &[File] = &[
     embed!("main.js", SCRIPT),
     embed!("node.js", SCRIPT),
     embed!("orders.js", SCRIPT),
+    embed!("release-actions.js", SCRIPT),
     embed!("releases.js", SCRIPT),
     embed!("sites.js", SCRIPT),
     embed!("snapshot.js", SCRIPT),

@@ -1,22 +1,28 @@
 // One card for each destination: its releases, waves, sites per version, sites and history.
-import { destinationActions, historyActions, orderActions, siteActions } from "./actions.js";
+import { orderActions } from "./actions.js";
 import { actionButtons } from "./dialog.js";
 import { element, keyed } from "./dom.js";
-import { between, clauses, counted, destinationName, duration, rate, releaseName, time } from "./format.js";
-import { differs, groupBy, siteState, tally, toneOf } from "./states.js";
-import { badge, facts, link, meter, note, progress, rowLimit, siteBadge, table } from "./widgets.js";
+import { between, clauses, counted, destinationName, duration, names, rate, releaseName, time } from "./format.js";
+import { destinationActions, historyActions, holdActions, repairActions } from "./release-actions.js";
+import { differs, groupBy, siteState, tally, toneOf, wasStable } from "./states.js";
+import { badge, ending, facts, link, meter, note, progress, rowLimit, siteBadge, table } from "./widgets.js";
 
 /** @param {Api.ReleaseDestination} destination @param {Api.FleetView} fleet @param {View} view */
 export function destinationCard(destination, fleet, view) {
   const { candidate, stable, desired, author } = destination;
   const order = fleet.orders.find(({ id }) => id === desired.order);
   const sites = siteTable(destination, order, view);
-  if (view.isNarrowed && !sites) return null;
+  const unselected = unselectedTable(destination, view);
+  if (view.isNarrowed && !sites && !unselected) return null;
+  // A site's page must offer nothing that changes other sites.
+  const actions = view.site
+    ? destination.sites.filter(site => site.name === view.site).flatMap(site => holdActions(destination, site))
+    : [...destinationActions(destination, fleet), ...loadingActions(destination, order)];
   return keyed(destinationName(destination), element("section.card.destination",
     element("header",
       element("h2", destination.path, " ", element("small", destination.selector ? `for ${destination.selector}` : "not in force")),
       destination.state && badge(destination.state),
-      actionButtons(view, [...destinationActions(destination), ...loadingActions(destination, order)])),
+      actionButtons(view, actions)),
     // The banner explains a halt.
     destination.notice && !candidate?.halt && note(destination.notice),
     view.canAct && author && author !== fleet.node && note(`Change this release on the page of its author, ${author}.`),
@@ -25,12 +31,14 @@ export function destinationCard(destination, fleet, view) {
         facts({
           "Stable release": stable ? releaseTitle(stable) : "none",
           "Candidate": candidate && releaseTitle(desired),
+          "Submitted by": desired.created_by,
           "Failures": candidate && [candidate.failures, " ", element("small", `(${candidate.max_failures} allowed)`)],
         }),
-        candidate && waves(candidate, fleet.now)),
+        candidate && waves(candidate, destination.sites, fleet.now)),
       versions(destination)),
     element("h3", "Sites ", element("small", tally(destination.sites))),
-    element("div.sites", sites ?? note("No site belongs to this destination.")),
+    element("div.sites", sites ?? note(view.isNarrowed ? "No row matches." : "No site belongs to this destination.")),
+    unselected && [element("h3", "Members that no release selects any more"), element("div.unselected", unselected)],
     history(destination, view)));
 }
 
@@ -50,22 +58,25 @@ function releaseTitle(release) {
   return [releaseName(release), " ", element("small", details)];
 }
 
-/** @param {Api.ReleaseCandidate} candidate @param {string} now */
-function waves(candidate, now) {
+/** @param {Api.ReleaseCandidate} candidate @param {Api.ReleaseSite[]} sites @param {string} now */
+function waves(candidate, sites, now) {
   if (!candidate.waves.length) return note("The candidate has no waves, and admits every site at once.");
-  return element("ol.waves", candidate.waves.map((step, index) => {
+  const steps = element("ol.waves", candidate.waves.map((step, index) => {
     const { tone, text } = waveState(candidate, index + 1, now);
-    const sites = index === 0 && candidate.canaries ? candidate.canaries : `${step.percent} %`;
-    return element(`li.wave.${tone}`,
-      element("strong", `Wave ${index + 1}: ${sites}`),
+    const share = index === 0 && candidate.canaries ? candidate.canaries : `${step.percent} %`;
+    return element(`li.wave.${tone}${index < candidate.wave ? "" : ".later"}`,
+      element("strong", `Wave ${index + 1}: ${share}`),
       element("span", text),
       step.soak_s ? element("small", `pause ${duration(step.soak_s)}`) : null);
   }));
+  const failed = sites.filter(site => site.state === "hook_failed").map(site => site.name);
+  return [steps, failed.length > 0 && element("p.toned.bad", `The hook has failed at ${names(failed)}.`)];
 }
 
 /** @param {Api.ReleaseCandidate} candidate @param {number} wave @param {string} now @returns {{tone: Tone, text: string}} */
 function waveState(candidate, wave, now) {
-  if (wave < candidate.wave) return { tone: "good", text: "passed" };
+  // A promotion ends a wave whatever its result, so an earlier wave is not known to have passed.
+  if (wave < candidate.wave) return { tone: "neutral", text: "ended" };
   if (wave > candidate.wave) return { tone: "neutral", text: "not started" };
   if (candidate.halt) return { tone: "bad", text: "halted" };
   if (candidate.held_at) return { tone: "warning", text: "held" };
@@ -106,7 +117,21 @@ function siteTable(destination, order, view) {
       { title: "Has", cell: site => site.has },
       { title: "Keeps", cell: site => view.site && site.keeps?.join(", ") },
       { title: "Reason", kind: "text", cell: site => [order && loadingProgress(site, order), reason(site)] },
-      { title: "Actions", kind: "actions", cell: site => actionButtons(view, siteActions(destination, site)) },
+      { title: "Actions", kind: "actions", cell: site => actionButtons(view, repairActions(destination, site)) },
+    ],
+  });
+}
+
+/** @param {Api.ReleaseDestination} destination @param {View} view */
+function unselectedTable({ unselected = [], path }, view) {
+  return table({
+    rows: unselected.filter(site => view.matches(site.name, path, site.has, site.reason)),
+    key: site => site.name,
+    rowsMax: rowLimit(view, 10),
+    columns: [
+      { title: "Site", kind: "name", cell: site => link("site", site.name) },
+      { title: "Has", cell: site => site.has },
+      { title: "Reason", kind: "text", cell: reason },
     ],
   });
 }
@@ -135,15 +160,28 @@ function history(destination, view) {
   /** @type {(release: Api.Release) => Content} */
   const outcome = release => release.order === destination.stable?.order ? badge("stable") : release.outcome && badge(release.outcome);
   const releases = table({
-    rows: destination.history,
+    rows: distinctHistory(destination),
     key: release => release.order,
     columns: [
       { title: "Release", kind: "name", cell: releaseTitle },
       { title: "Outcome", kind: "state", cell: outcome },
-      { title: "Submitted", cell: release => time(release.created_at) },
-      { title: "Source", kind: "text", cell: release => release.source },
-      { title: "Actions", kind: "actions", cell: release => actionButtons(view, historyActions(destination, release)) },
+      { title: "Submitted", cell: release => [time(release.created_at), release.created_by && note(`by ${release.created_by}`)] },
+      { title: "Details", kind: "text", cell: release => [ending(release), note(`from ${release.source}`)] },
+      { title: "Actions", kind: "actions", cell: release => actionButtons(view, historyActions(destination, release, view.site)) },
     ],
   });
   return releases && element("div.history", element("h3", "History"), releases);
+}
+
+/**
+ * Omits a release that a rollback to its own tree has superseded. Authors up to 0.5.0 record one for each abort.
+ * @param {Api.ReleaseDestination} destination
+ */
+function distinctHistory(destination) {
+  let successor = destination.stable;
+  return destination.history.filter(release => {
+    const isRestored = release.outcome === "superseded" && successor?.restores && release.digest && release.digest === successor.digest;
+    if (wasStable(destination, release)) successor = release;
+    return !isRestored;
+  });
 }

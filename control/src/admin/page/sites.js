@@ -2,16 +2,27 @@
 import { element } from "./dom.js";
 import { bytes, clauses, duration, labels, rate } from "./format.js";
 import { releasesBySite, siteState, toneOf } from "./states.js";
-import { badge, card, link, meter, progress, rowLimit, siteBadge, table } from "./widgets.js";
+import { badge, card, facts, link, meter, progress, rowLimit, siteBadge, table } from "./widgets.js";
 
 /** @typedef {{member: Api.FleetMember, releases: {path: string, site: Api.ReleaseSite}[]}} Row */
+
+/** @param {Api.FleetView} fleet @param {View} view */
+export function siteSummary(fleet, view) {
+  const member = fleet.members.find(({ name }) => name === view.site);
+  return member && card("member", "Member", facts({
+    "DWCP version": member.version ?? "not reported",
+    "Last heartbeat": typeof member.age_s === "number" ? `${duration(member.age_s)} ago` : "never",
+    "Labels": labels(member),
+  }));
+}
 
 /** @param {Api.FleetView} fleet @param {View} view @param {number} usualRows */
 export function uplinks(fleet, view, usualRows) {
   const bySite = releasesBySite(fleet);
   const rows = fleet.members
     .map(member => ({ member, releases: bySite.get(member.name) ?? [] }))
-    .filter(row => view.matches(row.member.name, ...statesOf(row), ...row.releases.map(({ site }) => site.has), warnings(row)));
+    .filter(row =>
+      view.matches(row.member.name, row.member.version, ...statesOf(row), ...row.releases.map(({ site }) => site.has), warnings(row)));
   rows.sort((first, second) => urgency(second) - urgency(first));
   return card("uplinks", "Sites and uplinks", table({
     rows,
@@ -20,6 +31,7 @@ export function uplinks(fleet, view, usualRows) {
     columns: [
       { title: "Site", kind: "name", cell: ({ member }) => link("site", member.name) },
       { title: "State", kind: "state", cell: stateCell },
+      { title: "DWCP", cell: ({ member }) => member.version },
       { title: "Uplink", cell: ({ member }) => usage(member.uplink, member.traffic?.send_rate_bytes_per_s) },
       { title: "Downlink", cell: ({ member }) => usage(member.downlink, member.traffic?.receive_rate_bytes_per_s) },
       { title: "Incoming", kind: "number", cell: ({ member }) => member.traffic?.incoming_active || null },

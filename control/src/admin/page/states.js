@@ -36,7 +36,13 @@ export function hasEnded(transfer) {
  * @param {Api.Order} order @param {Api.ReleaseDestination} destination
  */
 export function carries(order, destination) {
-  return [destination.desired, destination.stable, ...destination.history].some(release => release?.order === order.id);
+  const { desired, stable, failed, history } = destination;
+  return [desired, stable, failed, ...history].some(release => release?.order === order.id);
+}
+
+/** @param {Api.ReleaseDestination} destination @param {Api.Release} release */
+export function wasStable({ stable }, release) {
+  return release.order === stable?.order || ["superseded", "rolled_back", "ended"].includes(release.outcome ?? "");
 }
 
 /**

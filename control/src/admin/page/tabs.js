@@ -4,7 +4,7 @@ import { graphs } from "./graphs.js";
 import * as node from "./node.js";
 import { endedOrders, orderCard, unfinishedOrders } from "./orders.js";
 import { destinationCard } from "./releases.js";
-import { datasets, pools, uplinks } from "./sites.js";
+import { datasets, pools, siteSummary, uplinks } from "./sites.js";
 import { carries } from "./states.js";
 import { endedTransfers, unfinishedTransfers } from "./transfers.js";
 import { link, note, rowLimit } from "./widgets.js";
@@ -96,9 +96,10 @@ function oneSite(snapshot, view) {
   const { fleet } = snapshot;
   return [
     element("h2", `Site ${view.site}`),
-    fleet && destinations(fleet, view),
+    fleet && [siteSummary(fleet, view), destinations(fleet, view)],
     sitesTab(snapshot, view),
-    fleet && [unfinishedOrders(fleet, view), endedOrders(fleet, view)],
+    // Pausing or cancelling an order would affect its other receivers too.
+    fleet && [unfinishedOrders(fleet, { ...view, canAct: false }), endedOrders(fleet, view)],
   ];
 }
 

@@ -56,9 +56,17 @@ interface Action {
   label: string;
   question: string;
   effect: Content;
+  /** Every change of a release has one. */
+  impact?: Impact;
   isDestructive?: boolean;
   /** Sends the request, and describes its result. */
   perform(): Promise<Content>;
+}
+
+/** Which sites an action changes, and what it deletes there. */
+interface Impact {
+  sites: string;
+  deletes: Content;
 }
 
 interface Column<Row> {

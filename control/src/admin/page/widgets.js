@@ -1,6 +1,6 @@
 // The building blocks of all sections: cards, tables, badges, meters, links and buttons.
 import { element, keyed, withAttributes } from "./dom.js";
-import { spaced } from "./format.js";
+import { names, spaced, time } from "./format.js";
 import { siteState, toneOf } from "./states.js";
 
 /**
@@ -55,6 +55,19 @@ export function siteBadge(site) {
   // An unreachable site has the state that it last reported, which must not look like a confirmation.
   const isUnconfirmed = !site.reachable && site.state === "current";
   return isUnconfirmed ? badge(siteState(site), "neutral") : badge(siteState(site));
+}
+
+/**
+ * Why a release has failed, and who has ended it.
+ * @param {Api.Release} release
+ */
+export function ending({ failure, ended_by: actor }) {
+  const place = failure?.sites.length ? ` at ${names(failure.sites)}` : "";
+  return [
+    failure && element("p", `Failed${place} on ${time(failure.at)}: ${failure.reason}`),
+    failure?.hook_output && element("samp", failure.hook_output),
+    actor && element("p", `Ended by ${actor}`),
+  ];
 }
 
 /** @param {number} share From 0 to 1. */

@@ -71,7 +71,28 @@ fn an_operator_aborts_promotes_repairs_and_rolls_back() {
         &["abort", "promote", "hook", "hold", "unhold", "promote", "repair", "rollback"],
     );
 
+    roll_back_and_hold_one_site(&fleet, &browser);
     pause_and_cancel_an_order(hub, &browser);
+}
+
+fn roll_back_and_hold_one_site(fleet: &Fleet, browser: &Browser) {
+    // A confirmation of the whole group becomes outdated while its dialog is open.
+    browser.press("button", "Repair all");
+    assert_code(&release(&fleet[0], "v44", ""), 0);
+    wait_until_stable(fleet, "v44");
+    assert!(browser.confirm("Repair all").starts_with("Refused"));
+
+    browser.wait_for(".version.good", "v44");
+    browser.press(".sites a", "lyon");
+    browser.wait_for("#member", env!("CARGO_PKG_VERSION"));
+    assert_accepted(&browser.act(".history", "Roll this site back to v43"));
+    browser.wait_for(".destination h2", "for lyon");
+    browser.wait_for(".sites .badge", "current");
+    assert_eq!(fleet[1..].iter().map(version).collect::<Vec<_>>(), ["v43", "v44", "v44"]);
+    assert_accepted(&browser.act(".destination", "Hold this site"));
+    browser.wait_for(".sites", "an operator holds it");
+    browser.screenshots("held-site");
+    assert_accepted(&browser.act(".destination", "End this site's hold"));
 }
 
 /// Sends a release whose hook fails once at the canary, and checks what the page shows.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::choice::unknown_path;
 use super::site::{Checked, SiteRelease, restart_if_stuck};
-use super::store::Snapshot;
+use super::store::{Snapshot, changed_meanwhile};
 use super::view::list;
 use crate::calls::{decode_result, encode_request, encode_result};
 use crate::fleet::Fleet;
@@ -61,6 +61,10 @@ pub async fn repair(fleet: &Rc<Fleet>, request: &RepairRequest) -> Result<Vec<Re
     let Snapshot { catalog, now_ms, .. } = Snapshot::current(fleet);
     let path = normalized(&request.path);
     catalog.active_at(&path).next().ok_or_else(|| unknown_path(&request.path))?;
+    let mut desired = catalog.active_at(&path).filter_map(|group| group.record.desired());
+    if request.order.is_some_and(|seen| !desired.any(|release| release.id == seen)) {
+        return Err(changed_meanwhile(&path));
+    }
     let verdicts = catalog.active_at(&path).flat_map(|group| catalog.verdicts(group, now_ms));
     let mut meant = BTreeSet::new();
     let mut requests = BTreeMap::new();
