@@ -76,9 +76,11 @@ fn members(fleet: &Fleet, core: &member::Fleet, local: &LocalMember) -> Vec<Flee
     let facts = fleet.gossip.facts::<MemberTraffic>(TOPIC).into_iter();
     let traffic: BTreeMap<String, MemberTraffic> = facts.map(|fact| (fact.member, fact.value)).collect();
     let standby_uplinks = fleet.gossip.facts::<String>(STANDBY_TOPIC);
+    let nodes: BTreeMap<_, _> = nodes.iter().map(|node| (&node.name, node)).collect();
+    let links: BTreeMap<_, _> = links.iter().map(|link| (&link.name, link)).collect();
     let describe = |member: &RosterMember| {
-        let node = nodes.iter().find(|node| node.name == member.name);
-        let report = links.iter().find(|link| link.name == member.name).map(|link| link.report.clone());
+        let node = nodes.get(&member.name);
+        let report = links.get(&member.name).map(|link| link.report.clone());
         let report = report.unwrap_or_default();
         let state = state(
             member.replica == local.me || reached.contains(&member.replica),
