@@ -11,6 +11,8 @@ import { content, currentRoute, navigation } from "./tabs.js";
 
 const REFRESH_MS = 2000;
 const HIDDEN_REFRESH_MS = 10000;
+/** The node's response grows with its fleet, so the page of a large one refreshes less often. */
+const REFRESH_MS_PER_MEMBER = 5;
 
 const root = /** @type {HTMLElement} */ (document.getElementById("page"));
 
@@ -39,7 +41,8 @@ async function refresh() {
     snapshot = result.value;
     loadedAtMs = Date.now();
   }
-  timer = setTimeout(refresh, document.hidden ? HIDDEN_REFRESH_MS : REFRESH_MS);
+  const usualMs = document.hidden ? HIDDEN_REFRESH_MS : REFRESH_MS;
+  timer = setTimeout(refresh, Math.max(usualMs, REFRESH_MS_PER_MEMBER * (snapshot?.fleet?.members.length ?? 0)));
   render();
 }
 

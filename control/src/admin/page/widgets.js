@@ -37,7 +37,9 @@ export function table({ rows, key, columns, rowsMax = Infinity, omitted = 0 }) {
 /** @param {View} view @param {number} usual */
 export function rowLimit(view, usual) {
   if (view.showsEveryRow) return Infinity;
-  return view.isNarrowed || view.order ? 100 : usual;
+  if (view.order) return 100;
+  // The first letters of a search match most sites, and laying out more rows would delay the next key.
+  return view.isNarrowed ? Math.max(usual, 25) : usual;
 }
 
 /** @param {Content[]} content */
