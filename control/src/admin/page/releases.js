@@ -147,7 +147,7 @@ function reason(site) {
   return [
     clauses(
       site.reason,
-      site.held && siteState(site) !== "held" && "an operator holds it on this tree",
+      site.held && !["held", "current"].includes(siteState(site)) && "an operator holds it on this tree",
       !site.reachable && site.state !== "absent" && "no heartbeat, so this is its last report"),
     site.hook_output && element("samp", site.hook_output),
     site.command && element("code", site.command),
