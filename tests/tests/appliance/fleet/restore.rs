@@ -22,6 +22,7 @@ fn a_new_hub_restores_the_cluster_from_its_sites() {
     paris.ok("cluster remove lima");
     let second = release(paris, "v2");
     wait_for_release(lyon, "v2");
+    lyon.until("it stores the end of the first order", || stores_record(lyon, r#""intent":"cancel""#));
     lima.until("it knows of its removal", || (lima.json("cluster list")["let_go"] == true).then_some(()));
     assert_refused(lima, "send dwcp.yaml paris:builds/", "was removed from the cluster");
     lyon.kill();
