@@ -82,6 +82,7 @@ impl Mesh {
     pub fn new(config: &Config, membership: Membership) -> Self {
         let mut config = config.clone();
         let configured = config.peers.len();
+        let mut taken = config.peers.iter().map(|peer| peer.name.clone()).collect();
         for member in membership.members.iter().filter(|member| member.fingerprint != membership.local) {
             // A member of release 0.1.0 does not accept members as peers.
             if member.data_address.is_none() && !member.roles.dials_out {
@@ -90,12 +91,15 @@ impl Mesh {
             let address = member.data_address.clone().unwrap_or_default();
             let addresses = member.usable_addresses();
             // The dataplane identifies a peer by its fingerprint, so a configured peer keeps its name and settings.
-            if let Some(peer) = config.peers.iter_mut().find(|peer| peer.identity.0 == member.fingerprint) {
+            if let Some(peer) =
+                config.peers[..configured].iter_mut().find(|peer| peer.identity.0 == member.fingerprint)
+            {
                 if peer.address.is_empty() {
                     peer.address = address;
                     peer.addresses = addresses;
                 }
-            } else if let Some(name) = free_name(&config.peers, member) {
+            } else if let Some(name) = free_name(&taken, member) {
+                taken.insert(name.clone());
                 let identity = Identity(member.fingerprint);
                 config.peers.push(Peer { name, address, addresses, identity, ..Peer::default() });
             }
@@ -196,14 +200,14 @@ impl Mesh {
 
 /// A name that no other peer has. A member must never inherit the rights or the transfers of a configured peer with
 /// its name. No configured peer has a `+` in its name.
-fn free_name(peers: &[Peer], member: &Member) -> Option<String> {
+fn free_name(taken: &BTreeSet<String>, member: &Member) -> Option<String> {
     if !dwcp_config::is_selector_word(&member.name) {
         // Release 0.1.0 admitted members with any printable name.
         let digits = hex::encode(&member.fingerprint[..8]);
-        return Some(format!("member+{digits}")).filter(|name| peers.iter().all(|peer| peer.name != *name));
+        return Some(format!("member+{digits}")).filter(|name| !taken.contains(name));
     }
     let names = [member.name.clone(), format!("{}+member", member.name)];
-    names.into_iter().find(|name| peers.iter().all(|peer| peer.name != *name))
+    names.into_iter().find(|name| !taken.contains(name))
 }
 
 impl Mesh {
