@@ -1,6 +1,8 @@
 //! State that every subcommand needs: how to reach the daemon and how to print output.
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dwcp_api::client::{Client, Endpoint};
@@ -28,6 +30,8 @@ pub(crate) struct Context {
     pub(crate) colour: Colour,
     /// Stdout carries data, so results are printed as notes.
     is_stdout_taken: bool,
+    /// Whether a response has lacked some of the cluster's members.
+    has_partial_roster: Arc<AtomicBool>,
 }
 
 impl Context {
@@ -54,6 +58,7 @@ impl Context {
             verbosity: global.verbose,
             colour,
             is_stdout_taken: false,
+            has_partial_roster: Arc::default(),
         }
     }
 
@@ -68,7 +73,17 @@ impl Context {
         if self.verbose {
             self.note(&format!("connecting to {endpoint}"));
         }
-        Ok(Client::new(endpoint, self.timeout_or(usual)))
+        Ok(Client::new(endpoint, self.timeout_or(usual))
+            .reporting_partial_roster(Arc::clone(&self.has_partial_roster)))
+    }
+
+    /// Also warns with `--json`, because the document does not show that it is incomplete.
+    pub(crate) fn warn_of_partial_roster(&self) {
+        if self.has_partial_roster.load(Ordering::Relaxed) && !self.quiet {
+            output::error(
+                "only the members that this non-voter works with are listed; it needs a voter to list all",
+            );
+        }
     }
 
     /// Whether the local control daemon is not running. False with --addr, which may name another host.

@@ -64,7 +64,7 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Cli
     checks.extend(wanted.iter().flat_map(|config| ports::checks(&host, config, daemon.is_reachable())));
     checks.extend(daemon.checks());
     if daemon.is_reachable()
-        && let Ok(roster) = client.cluster_roster().await
+        && let Ok(roster) = client.accepting_partial_roster().cluster_roster().await
     {
         checks.extend(cluster::checks(&roster));
     }
@@ -76,7 +76,8 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Cli
     let exports = exports::checks(&host, daemon.dataplane_pid(), wanted);
     checks.extend(exports::compared(exports, wanted, &mut crate::view::DataplaneView::open(context)));
     if !context.has_address() {
-        let listed = if daemon.is_reachable() { client.peers().await.ok() } else { None };
+        let listed =
+            if daemon.is_reachable() { client.accepting_partial_roster().peers().await.ok() } else { None };
         let peers = listed.map(|list| list.peers).unwrap_or_default();
         checks.extend(paths::uplinks(&wanted.transport.uplinks, &peers));
     }

@@ -94,7 +94,7 @@ impl Daemon {
             daemon.breakers = client.circuit_breakers().await.ok();
             daemon.is_draining = client.drain_status().await.is_ok_and(|status| status.draining);
         }
-        let peers = client.peers().await.map(|list| list.peers).ok();
+        let peers = client.accepting_partial_roster().peers().await.map(|list| list.peers).ok();
         let unreachable = peers.iter().flatten().filter(|peer| peer.state == PeerState::Down);
         daemon.unreachable =
             unreachable.filter_map(|peer| Some((peer.name.clone(), peer.last_error.clone()?))).collect();
@@ -300,7 +300,9 @@ pub(crate) fn dataplane(status: &Status) -> Check {
 pub(crate) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> {
     // A running node also lists the members of its cluster.
     let mut listed = match node {
-        Some(node) => node.peers().await.map(|list| list.peers).unwrap_or_default(),
+        Some(node) => {
+            node.accepting_partial_roster().peers().await.map(|list| list.peers).unwrap_or_default()
+        }
         None => Vec::new(),
     };
     if config.peers.is_empty() && listed.is_empty() {

@@ -30,7 +30,7 @@ async fn attempt(context: &Context, request: &ClusterBootstrapRequest) -> Result
     // The daemon may still be starting, so its socket is looked up each time.
     let client = context.client_with_timeout(TIMEOUT)?;
     // A member needs no request that changes anything, and its daemon may predate the route.
-    if let Ok(members) = client.cluster_members().await {
+    if let Ok(members) = client.accepting_partial_roster().cluster_members().await {
         return Ok(members);
     }
     client.bootstrap_cluster(request).await.map_err(|error| match &error {

@@ -115,7 +115,11 @@ pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Co
             let members =
                 client.join_cluster(&ClusterJoinRequest { peer, token, node_id, address, region }).await?;
             if states_region
-                && client.cluster_roster().await.is_ok_and(|roster| has_unconfirmed_region(&roster))
+                && client
+                    .accepting_partial_roster()
+                    .cluster_roster()
+                    .await
+                    .is_ok_and(|roster| has_unconfirmed_region(&roster))
             {
                 context.note(UNCONFIRMED_REGION);
             }

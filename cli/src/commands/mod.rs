@@ -56,7 +56,11 @@ use crate::{doctor, server, top, tune, validate};
 /// Dispatches to the subcommand.
 pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
     let context = Context::new(cli.global);
-    match cli.command {
+    dispatch(context.clone(), cli.command).await.inspect(|_| context.warn_of_partial_roster())
+}
+
+async fn dispatch(context: Context, command: Command) -> Result<Code, CliError> {
+    match command {
         Command::Server(arguments) if arguments.validate => {
             config::validate(&context, server::node(&arguments).load(None))
         }

@@ -71,6 +71,7 @@ struct Details {
     transfers: Vec<Transfer>,
     incoming: Vec<IncomingTransfer>,
     roster: Option<ClusterRoster>,
+    is_roster_partial: bool,
     is_draining: bool,
 }
 
@@ -85,6 +86,7 @@ async fn query(context: &Context, client: &Client) -> Result<Snapshot, ClientErr
         health = client.health_verbose().await.unwrap_or(health);
     }
     details.is_draining = client.drain_status().await.is_ok_and(|drain| drain.draining);
+    let client = &client.accepting_partial_roster();
     details.peers = client.peers().await.ok();
     if status.transfers_active > 0 {
         details.transfers = unfinished(client).await.unwrap_or_default();
@@ -96,6 +98,7 @@ async fn query(context: &Context, client: &Client) -> Result<Snapshot, ClientErr
     }
     if status.phase != OUTSIDE_CLUSTER {
         details.roster = client.cluster_roster().await.ok();
+        details.is_roster_partial = client.has_partial_roster();
     }
     Ok(Snapshot { status, health, details })
 }
@@ -166,7 +169,8 @@ fn render(snapshot: &Snapshot, context: &Context) -> String {
         &format!("{} active{incoming}{}", status.transfers_active, listed(&rows, "dwcp transfers")),
     );
     if let Some(roster) = &details.roster {
-        line("Cluster", &cluster_text(roster, colour));
+        let more = if details.is_roster_partial { " (and more: `dwcp cluster list`)" } else { "" };
+        line("Cluster", &(cluster_text(roster, colour) + more));
         let health_error = health.error.as_deref().unwrap_or_default();
         for finding in roster.findings.iter().filter(|finding| !health_error.contains(&finding.detail)) {
             line("Warning", &plain(&format!("{}; {}", finding.detail, finding.fix)));

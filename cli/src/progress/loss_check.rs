@@ -45,7 +45,8 @@ impl LossCheck {
 /// A failed request only omits the note.
 async fn path_to(context: &Context, name: &str) -> Option<PeerPath> {
     let client = context.client().ok()?;
-    let list = tokio::time::timeout(INTERVAL / 2, client.peers()).await.ok()?.ok()?;
+    let list =
+        tokio::time::timeout(INTERVAL / 2, client.accepting_partial_roster().peers()).await.ok()?.ok()?;
     list.peers.into_iter().find(|peer| peer.name == name)?.path
 }
 

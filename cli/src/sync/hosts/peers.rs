@@ -17,7 +17,9 @@ pub(super) async fn is_peer(context: &Context, name: &str) -> Result<bool, CliEr
     if !context.has_socket() && !context.has_address() {
         return rule_out_peer(context, name, Obstacle::Stopped).map(|()| false);
     }
-    let list = match context.client()?.peers().await {
+    let client = context.client()?;
+    let local = client.accepting_partial_roster();
+    let list = match local.peers().await {
         Err(dwcp_api::client::ClientError::Permission { .. }) => {
             return rule_out_peer(context, name, Obstacle::Forbidden).map(|()| false);
         }
@@ -32,7 +34,16 @@ pub(super) async fn is_peer(context: &Context, name: &str) -> Result<bool, CliEr
     if is_substitute {
         return Err(Obstacle::Stopped.refuse(name, "is"));
     }
-    Ok(list.peers.iter().any(|peer| peer.name == name))
+    let is_listed = |list: &dwcp_api::PeerList| list.peers.iter().any(|peer| peer.name == name);
+    if is_listed(&list) || !local.has_partial_roster() {
+        return Ok(is_listed(&list));
+    }
+    let list = client.peers().await?;
+    if client.has_partial_roster() {
+        Err(Obstacle::NoVoter.refuse(name, "may be"))
+    } else {
+        Ok(is_listed(&list))
+    }
 }
 
 /// The reason why the node cannot be asked.
@@ -40,6 +51,8 @@ pub(super) async fn is_peer(context: &Context, name: &str) -> Result<bool, CliEr
 enum Obstacle {
     Stopped,
     Forbidden,
+    /// It is a non-voter, and knows only some members.
+    NoVoter,
 }
 
 impl Obstacle {
@@ -47,6 +60,7 @@ impl Obstacle {
         let (code, state, fix) = match self {
             Self::Stopped => (Code::Unreachable, "which is not running", "start the node"),
             Self::Forbidden => (Code::Permission, "which this user may not use", "use sudo"),
+            Self::NoVoter => (Code::Unreachable, "which cannot ask a voter", "retry later"),
         };
         let name = plain(name);
         CliError::new(code, format!("{name} {verb} a peer of this host's node, {state}")).with_hint(format!(

@@ -207,3 +207,7 @@ pub use validation::{
 };
 pub use watch::{ChangeBatch, Watch, WatchList, WatchState};
 pub use work::WorkReport;
+
+/// In a request, this header says that the members which a non-voter knows are enough. In a response, it says that other
+/// members are missing.
+pub const PARTIAL_ROSTER_HEADER: &str = "dwcp-partial-roster";

@@ -146,7 +146,11 @@ fn report(context: &Context, order: &Order, note: &str) -> Result<Code, CliError
 
 /// A note for `dwcp transfers`, which does not list orders. A daemon of an older release has none.
 pub(crate) async fn local_parts_note(client: &Client) -> Option<String> {
-    let list = client.orders(&OrderQuery { local: Some(true), ..OrderQuery::default() }).await.ok()?;
+    let list = client
+        .accepting_partial_roster()
+        .orders(&OrderQuery { local: Some(true), ..OrderQuery::default() })
+        .await
+        .ok()?;
     let unfinished = list.orders.iter().filter(|order| !order.state.is_final());
     let ids: Vec<String> = unfinished.map(|order| order.id.to_string()).collect();
     let noun = if ids.len() == 1 { "order" } else { "orders" };

@@ -1,6 +1,4 @@
 //! One HTTP/1.1 exchange: connect, send a request, and read a response of bounded size.
-use std::time::Duration;
-
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
@@ -24,17 +22,20 @@ pub(super) async fn open(
     open_as(endpoint, method, path, "application/json", body).await
 }
 
-/// Like [`open`], but sends the caller's `timeout` (RFC 7240 section 4.3), so that the daemon can explain a delay
+/// Like [`open`], but sends the client's timeout (RFC 7240 section 4.3), so that the daemon can explain a delay
 /// before the caller gives up. A request with an idempotency `key` takes effect only once, however often it is sent.
 pub(super) async fn open_within(
-    endpoint: &Endpoint,
-    timeout: Duration,
+    client: &super::Client,
     key: Option<&str>,
     method: Method,
     path: &str,
     body: Option<Vec<u8>>,
 ) -> Result<Response<Incoming>, ClientError> {
+    let endpoint = &client.endpoint;
     let mut request = request(endpoint, method, path, "application/json", body)?;
+    if client.accepts_partial_roster {
+        request.headers_mut().insert(crate::PARTIAL_ROSTER_HEADER, HeaderValue::from_static("true"));
+    }
     if let Some(key) = key {
         // The daemon validates the key's characters.
         let key =
@@ -42,7 +43,7 @@ pub(super) async fn open_within(
         request.headers_mut().insert("idempotency-key", key);
     }
     // Leave time for the response to arrive.
-    let seconds = timeout.as_secs().saturating_sub(1);
+    let seconds = client.timeout.as_secs().saturating_sub(1);
     if seconds > 0 {
         let wait = HeaderValue::try_from(format!("wait={seconds}"));
         let wait = wait.map_err(|error| ClientError::Address(error.into()))?;

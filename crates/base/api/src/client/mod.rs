@@ -25,6 +25,8 @@ mod watches;
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
@@ -71,6 +73,8 @@ impl fmt::Display for Endpoint {
 pub struct Client {
     endpoint: Endpoint,
     timeout: Duration,
+    accepts_partial_roster: bool,
+    has_partial_roster: Arc<AtomicBool>,
 }
 
 impl Client {
@@ -81,7 +85,25 @@ impl Client {
     /// A client of the control at `endpoint`; `timeout` bounds each whole request.
     #[must_use]
     pub fn new(endpoint: Endpoint, timeout: Duration) -> Self {
-        Self { endpoint, timeout }
+        Self { endpoint, timeout, accepts_partial_roster: false, has_partial_roster: Arc::default() }
+    }
+
+    /// A new client for which a non-voter lists only the members that it knows, instead of asking a voter for all.
+    #[must_use]
+    pub fn accepting_partial_roster(&self) -> Self {
+        Self { accepts_partial_roster: true, ..Self::new(self.endpoint.clone(), self.timeout) }
+    }
+
+    /// Makes the client set `flag` if a response lacks some members.
+    #[must_use]
+    pub fn reporting_partial_roster(self, flag: Arc<AtomicBool>) -> Self {
+        Self { has_partial_roster: flag, ..self }
+    }
+
+    /// Whether any response has lacked some members.
+    #[must_use]
+    pub fn has_partial_roster(&self) -> bool {
+        self.has_partial_roster.load(Ordering::Relaxed)
     }
 
     /// The endpoint that requests go to.
@@ -340,8 +362,10 @@ impl Client {
         body: Option<Vec<u8>>,
     ) -> Result<Reply, ClientError> {
         let work = async {
-            let opening = connection::open_within(&self.endpoint, self.timeout, key, method, path, body);
-            Reply::read(opening.await?).await
+            let response = connection::open_within(self, key, method, path, body).await?;
+            let is_partial = response.headers().contains_key(crate::PARTIAL_ROSTER_HEADER);
+            self.has_partial_roster.fetch_or(is_partial, Ordering::Relaxed);
+            Reply::read(response).await
         };
         self.within(work).await
     }
