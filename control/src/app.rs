@@ -64,7 +64,7 @@ impl App {
         let rollouts = Arc::new(rollout::Rollouts::open(&directory));
         let predictions = Arc::new(prediction::Predictions::open(&directory, &config.prediction));
         let cluster = Cluster::new(&directory, Timeouts::of(config));
-        let cluster = Arc::new(cluster.with_audience(fleet::audience::audience));
+        let cluster = Arc::new(cluster.with_audience(fleet::audience::AUDIENCE));
         let gossip = Arc::default();
         let http = Arc::default();
         let listeners = Arc::default();

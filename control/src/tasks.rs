@@ -5,7 +5,7 @@ use dwcp_sys::service::Notifier;
 
 use crate::app::App;
 use crate::{
-    cluster, fleet, health, hooks, metrics, models, rollout, scheduler, selector, traces, transfers,
+    admin, cluster, fleet, health, hooks, metrics, models, rollout, scheduler, selector, traces, transfers,
     validation, watches,
 };
 
@@ -27,6 +27,7 @@ pub(crate) async fn start(app: &App, notifier: &Arc<Notifier>) {
     tokio::spawn(metrics::poll_nics(Arc::clone(&app.metrics)));
     fleet::start(&app.fleet);
     tokio::spawn(watches::tasks::run(Arc::clone(&app.watches)));
+    tokio::spawn(admin::contacts::run(Arc::clone(&app.cluster), Arc::clone(&app.watches)));
     tokio::spawn(hooks::tasks::run(Arc::clone(&app.node), Arc::clone(&app.arrivals)));
     tokio::spawn(models::tasks::run(Arc::clone(&app.models)));
     tokio::spawn(scheduler::tasks::forecasts::run(Arc::clone(&app.scheduler)));

@@ -51,7 +51,8 @@ impl Fleet {
         let _reserved = Permits::reserve(hosts.len() * Node::DAEMONS);
         let directory = TempDir::new().unwrap();
         let setups = hosts.into_iter().enumerate().map(|(index, host)| {
-            let mut setup = Setup::for_test(NAMES[index], directory.path()).on(host).with(&settings(index));
+            let name = NAMES.get(index).copied().unwrap_or_else(|| format!("site{index}").leak());
+            let mut setup = Setup::for_test(name, directory.path()).on(host).with(&settings(index));
             // Elections and repairs take several of the cluster's timeouts.
             setup.timeout = TIMEOUT;
             setup

@@ -3,6 +3,7 @@ pub(crate) mod api_keys;
 pub(crate) mod backup;
 pub(crate) mod certificates;
 pub(crate) mod config;
+pub(crate) mod contacts;
 pub(crate) mod ebpf;
 pub(crate) mod history;
 pub(crate) mod latency;

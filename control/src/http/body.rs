@@ -1,5 +1,5 @@
 //! Reads requests, checking their content type and length, and writes JSON responses.
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use dwcp_api::Problem;
@@ -32,15 +32,19 @@ pub(crate) async fn read_json_up_to<T: DeserializeOwned>(
         let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         return Err(ApiError::new(status, Problem::INVALID_REQUEST, "Unsupported type", detail));
     }
-    let body = to_bytes(body, bytes_max).await.map_err(|_| {
-        let detail = format!("the request body exceeds the limit of {bytes_max} bytes, or was cut off");
-        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
-    })?;
+    let body = read_body(body, bytes_max).await?;
     // serde also accepts a struct as an array, so `[]` would pass as an empty change.
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(ApiError::invalid(format!("not {what}: it must be a JSON object")));
     }
     serde_json::from_slice(&body).map_err(|error| ApiError::invalid(format!("not {what}: {error}")))
+}
+
+pub(crate) async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
+    to_bytes(body, bytes_max).await.map_err(|_| {
+        let detail = format!("the request body exceeds the limit of {bytes_max} bytes, or was cut off");
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
+    })
 }
 
 /// Builds a JSON response with a trailing newline.

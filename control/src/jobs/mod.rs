@@ -152,6 +152,11 @@ impl Jobs {
         self.each_in_progress().count()
     }
 
+    /// The peers of the unfinished jobs.
+    pub(crate) fn active_peers(&self) -> std::collections::BTreeSet<&str> {
+        self.active.values().map(|job| job.record.request.peer.as_str()).collect()
+    }
+
     /// The IDs and peers of the jobs that a dataplane has or is about to get, oldest first.
     pub(crate) fn each_in_progress(&self) -> impl Iterator<Item = (u64, &str)> {
         let has = |job: &ActiveJob| matches!(job.phase, Phase::Storing | Phase::Submitted | Phase::Ending);

@@ -43,6 +43,8 @@ pub(crate) async fn run(handle: Arc<RolloutHandle>) {
             }
             continue;
         };
+        // The analysis compares all members. The request outlasts the guard by more than a tick.
+        let _guard = handle.cluster.member().map(|local| local.request_full_excerpt());
         let key = (stored.rollout().plan.id, stored.rollout().step);
         match &mut step {
             Some((current, controller)) if *current == key => {
@@ -240,6 +242,12 @@ async fn analyse(
         soaked_s: controller.soaked(now).as_secs(),
     });
     let Some((action, why)) = controller.poll(now, rollout, &comparison) else { return };
+    // A node that knows only some members can still see harm, but not its absence.
+    if !matches!(action, Action::RollBack)
+        && handle.cluster.member().is_ok_and(|local| local.roster().is_partial)
+    {
+        return;
+    }
     // If another member records the same decision first, this write fails and the next tick adopts that one.
     if let Err(error) = handle.steer_rollout(action, why, Some(rollout)).await {
         tracing::debug!(component = "rollout", %error, "the decision was not recorded");

@@ -8,6 +8,7 @@ mod fallback;
 mod listeners;
 mod middleware;
 mod openapi;
+mod roster;
 mod router;
 mod tls;
 mod tokens;

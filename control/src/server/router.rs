@@ -6,7 +6,7 @@ use dwcp_api::paths;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{fallback, middleware, openapi};
+use super::{fallback, middleware, openapi, roster};
 use crate::app::App;
 use crate::{
     admin, cluster, fleet, health, metrics, models, prediction, rollout, selector, transfers, validation,
@@ -25,6 +25,7 @@ pub(super) fn router(app: &App) -> Router {
     if app.node.settings().config.monitoring.prometheus_enabled {
         router = router.route(paths::METRICS, get(metrics::metrics));
     }
+    let router = router.route_layer(from_fn_with_state(app.cluster.clone(), roster::prepare));
     with_fallbacks(router.with_state(app.clone()), app)
 }
 

@@ -61,6 +61,13 @@ impl Watches {
             .collect()
     }
 
+    /// The peers of the watches that send transfers.
+    pub(crate) async fn peers(&self) -> Vec<String> {
+        let table = self.table.lock().await;
+        let sending = table.iter().flatten().filter(|(_, watch)| watch.first_order.is_none());
+        sending.map(|(_, watch)| watch.request.peer.clone()).collect()
+    }
+
     /// Locks the table, and reads it from the store if that has not succeeded yet.
     pub(crate) async fn table(&self, store: &Store) -> Result<MappedMutexGuard<'_, WatchTable>, StoreError> {
         let mut table = self.table.lock().await;

@@ -80,7 +80,11 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/base/api", &["abi", "outcome"]),
     ("crates/files/baselines", &["abi", "engine", "fstree", "compression", "sys"]),
     // The cluster's connections run the engine's path table.
-    ("crates/fleet/cluster", &["abi", "config", "consensus", "engine", "sys", "uplinks"]),
+    // Only the simulation of a voter's traffic uses `crdt` and `orchestration`.
+    (
+        "crates/fleet/cluster",
+        &["abi", "config", "consensus", "crdt", "engine", "orchestration", "sys", "uplinks"],
+    ),
     ("crates/base/common-features", &[]),
     ("crates/base/config", &[]),
     // The crate depends on itself, so that its tests get the feature that enables Byzantine replicas.

@@ -136,7 +136,13 @@ impl GossipState {
         };
         let members = roster.members.iter().map(entry).collect();
         self.set_members(members);
+        self.star.subscribe(roster.is_partial.then(|| self.others().map(|entry| entry.id).collect()));
         self.roster = roster;
+    }
+
+    /// Whether this non-voter has received the state of all members.
+    pub(crate) fn has_all_members(&self) -> bool {
+        !self.roster.is_partial && self.star.has_caught_up()
     }
 
     fn set_members(&mut self, members: Vec<GossipMember>) {

@@ -1,5 +1,6 @@
 //! Writes changes of the roster to this node's audit log. They decide who can access its exports, but the request that
 //! causes one is audited only on the member that received it.
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dwcp_api::paths;
@@ -44,17 +45,24 @@ fn changes(before: &Roster, after: &Roster) -> Vec<String> {
     if after.is_restricted && !before.is_restricted {
         changes.push("membership restricted: admissions and removals need the owner key".to_owned());
     }
-    for member in before.members.iter().filter(|member| after.by_fingerprint(&member.fingerprint).is_none()) {
-        changes.push(format!("member removed: {} ({})", member.name, Identity(member.fingerprint)));
+    // A change between a partial and a full roster says nothing about the members that only one of them has.
+    let is_comparable = before.is_partial == after.is_partial;
+    let (added, removed) =
+        if after.is_partial { ("now known", "no longer known") } else { ("admitted", "removed") };
+    let earlier: BTreeMap<_, _> = before.members.iter().map(|member| (&member.fingerprint, member)).collect();
+    let later: BTreeSet<_> = after.members.iter().map(|member| &member.fingerprint).collect();
+    for member in before.members.iter().filter(|member| is_comparable && !later.contains(&member.fingerprint))
+    {
+        changes.push(format!("member {removed}: {} ({})", member.name, Identity(member.fingerprint)));
     }
     for member in &after.members {
-        let event = match before.by_fingerprint(&member.fingerprint) {
+        let event = match earlier.get(&member.fingerprint) {
             Some(known) if known.signing_key != member.signing_key => "readmitted",
             Some(known) if !known.is_voter() && member.is_voter() => "promoted",
             Some(known) if known.is_voter() && !member.is_voter() => "demoted",
             Some(known) if known.attributes() != member.attributes() => "changed",
-            Some(_) => continue,
-            None => "admitted",
+            None if is_comparable => added,
+            Some(_) | None => continue,
         };
         changes.push(format!(
             "member {event}: {} ({}) {}",

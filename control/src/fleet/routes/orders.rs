@@ -215,6 +215,8 @@ pub(crate) async fn follow(
 }
 
 async fn send_all(fleet: &Fleet, id: OrderId, events: &mpsc::Sender<Result<Event, Infallible>>) {
+    // With a partial excerpt, the order would seem to end once this node's partners have finished.
+    let _guard = fleet.cluster.member().map(|local| local.request_full_excerpt());
     let (mut changed, mut last) = (fleet.core.watch_orders(), None);
     let started = Instant::now();
     while let Ok(order) = find(fleet, id).await {

@@ -216,7 +216,10 @@ pub(crate) async fn purge(
 }
 
 fn former_member_records(local: &LocalMember) -> Vec<RecordId> {
-    let (records, roster) = (local.records(), local.roster());
+    let (records, roster) = local.records_and_roster();
+    if roster.is_partial {
+        return Vec::new();
+    }
     let mut ids = Vec::new();
     for table in TABLES {
         let former = records.table(table).filter(|record| roster.by_fingerprint(&record.owner).is_none());

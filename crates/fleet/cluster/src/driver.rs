@@ -20,7 +20,9 @@ use tokio::sync::{oneshot, watch};
 use crate::connections::ConnectionPool;
 use crate::encoding::to_vec;
 use crate::error::SubmitError;
-use crate::excerpt::publication::{Audience, Publication, Publications};
+use crate::excerpt::audience::Audience;
+use crate::excerpt::publication::{Publication, Publications};
+use crate::excerpt::{Scope, Signers};
 use crate::history::History;
 use crate::ingress_quota::Permit;
 use crate::outcome::Outcome;
@@ -119,6 +121,8 @@ struct Incarnation {
     /// When the current fault was first seen.
     fault: Option<Instant>,
     view_changes: u64,
+    /// No excerpts are built before this time.
+    next_publication_at: Instant,
 }
 
 /// A pending no-op command.
@@ -206,6 +210,7 @@ impl Driver {
             is_caught_up: false,
             fault: None,
             view_changes: 0,
+            next_publication_at: Instant::now(),
         };
         let ended = self.work(&mut incarnation, start);
         *sessions = incarnation.sessions;
@@ -391,7 +396,7 @@ impl Driver {
     }
 
     /// Publishes the excerpts of a new state.
-    fn publish_excerpts(&self, incarnation: &Incarnation) -> Result<(), StoreError> {
+    fn publish_excerpts(&self, incarnation: &mut Incarnation) -> Result<(), StoreError> {
         let anchor = incarnation.epochs.anchor();
         let version =
             ExcerptVersion { epoch: anchor.epoch_config.epoch, revision: incarnation.state.revision() };
@@ -400,13 +405,27 @@ impl Driver {
         if !incarnation.epochs.is_running() {
             return Ok(());
         }
+        let started = Instant::now();
+        if started < incarnation.next_publication_at {
+            return Ok(());
+        }
+        let roster = self.publisher.roster();
         let is_only_voter = anchor.epoch_config.members.len() == 1;
         let is_new = previous.as_ref().is_none_or(|it| it.version != version);
-        let build = || Publication::new(&incarnation.state, anchor, self.audience, previous.as_deref());
+        let build =
+            || Publication::new(&incarnation.state, &roster, anchor, &self.audience, previous.as_deref());
         let publication = is_new.then(build).flatten();
+        // A publication costs time for each member, so one for each member's write would be quadratic. Voters that must
+        // sign the same versions cannot skip them on purpose.
+        if is_new && roster.is_large() && Signers::of(&anchor.epoch_config).needed == 1 {
+            incarnation.next_publication_at =
+                Instant::now() + (PUBLICATION_PAUSE_FACTOR * started.elapsed()).min(PUBLICATION_PAUSE_MAX);
+        }
         // The history must include a publication before any non-voter can hold it.
         if let Some(publication) = publication.as_ref().filter(|_| is_only_voter) {
-            self.record_root(&incarnation.store, publication)?;
+            publication
+                .roots()
+                .try_for_each(|(_, root)| self.record_root(&incarnation.store, version, root))?;
         }
         let current = (is_only_voter && incarnation.is_caught_up).then_some(version);
         self.publications
@@ -417,8 +436,8 @@ impl Driver {
         Ok(())
     }
 
-    fn record_root(&self, store: &Store, publication: &Publication) -> Result<(), StoreError> {
-        let entry = self.publications.borrow().history.entry_for(publication.version, publication.root);
+    fn record_root(&self, store: &Store, version: ExcerptVersion, root: [u8; 32]) -> Result<(), StoreError> {
+        let entry = self.publications.borrow().history.entry_for(version, root);
         if let Some(entry) = entry {
             store.add_signed_root(&entry)?;
             self.publications.send_modify(|publications| publications.history.push(entry));
@@ -426,15 +445,17 @@ impl Driver {
         Ok(())
     }
 
-    /// Signs a publication, and sends the signature to the other voters.
+    /// Signs a publication, and sends the signatures to the other voters.
     fn attest(&self, publication: Publication) {
-        let mut frame = Vec::new();
+        let mut attestations = Vec::new();
         self.publications.send_modify(|publications| {
             let key = SecretKey(self.identity.signing);
-            frame = to_vec(&publications.add(publication, &self.identity.cluster, &key));
+            attestations = publications.add(publication, &self.identity.cluster, &key);
         });
         for voter in self.connections.reached() {
-            self.connections.send(voter, ClusterFrameKind::Attestation, frame.clone().into());
+            for attestation in &attestations {
+                self.connections.send(voter, ClusterFrameKind::Attestation, to_vec(attestation).into());
+            }
         }
     }
 }
@@ -479,21 +500,25 @@ impl Incarnation {
 
     fn publish_views(&mut self, publisher: &Publisher) {
         if std::mem::take(&mut self.views_changed) {
-            publisher.publish(&self.state, self.is_caught_up);
+            publisher.publish(&self.state, Scope::Full, self.is_caught_up);
         }
     }
 
     fn apply(&mut self, apply: &Apply, driver: &Driver) {
         let (cluster, author) = (&driver.identity.cluster, apply.batch.name().author);
-        let (mut count, mut waited) = (0, Vec::new());
+        let mut applied = Vec::new();
         for (name, command) in apply.transactions() {
             let ordered =
                 OrderedCommand { cluster, position: apply.position, author, voters: &self.voters, command };
             let outcome = self.state.apply(&ordered);
-            count += 1;
             self.settings_changed |= matches!(outcome, Outcome::Done(_)) && is_common_value(command);
             self.views_changed |= affects_views(command);
-            // The submitter must find its own write when it gets the response.
+            applied.push((name, command, outcome));
+        }
+        let count = applied.len() as u64;
+        let mut waited = Vec::new();
+        for (name, command, outcome) in applied {
+            // The submitter must find its own write when it gets the response. The views are built once for the batch.
             if self.sessions.is_waiting(&name) {
                 self.publish_views(&driver.publisher);
             }
@@ -541,4 +566,6 @@ fn time(start: Instant) -> Time {
 
 /// The most requests per loop iteration, and therefore per flush.
 const REQUESTS_MAX: usize = 512;
+const PUBLICATION_PAUSE_FACTOR: u32 = 9;
+const PUBLICATION_PAUSE_MAX: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -29,6 +29,10 @@ pub(crate) async fn read_receipt(stream: &mut (impl AsyncRead + Unpin)) -> Optio
 
 /// From a non-voter: a [`Receipt`], or nothing.
 const RECEIPT: ClusterFrameKind = ClusterFrameKind::Proof;
+/// From a non-voter: a [`Request`](crate::excerpt::request::Request).
+pub(crate) const REQUEST: ClusterFrameKind = ClusterFrameKind::Address;
+/// From a voter: a [compressed](crate::compression) frame.
+pub(crate) const COMPRESSED: ClusterFrameKind = ClusterFrameKind::Invite;
 /// From the only voter: its sealed keys.
 pub(crate) const SEALED_KEYS: ClusterFrameKind = ClusterFrameKind::Admitted;
 /// From a voter that is being restored: an empty request for the whole excerpt.

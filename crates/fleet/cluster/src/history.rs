@@ -67,7 +67,8 @@ pub(crate) fn is_older(version: ExcerptVersion, other: ExcerptVersion) -> bool {
     (version.epoch, version.revision) < (other.epoch, other.revision)
 }
 
-pub(crate) const HISTORY_MAX: usize = 16_384;
+/// A version of a large cluster has two roots.
+pub(crate) const HISTORY_MAX: usize = 32_768;
 
 #[cfg(test)]
 mod tests {

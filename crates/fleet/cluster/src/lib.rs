@@ -9,9 +9,11 @@ mod announcement;
 mod approver;
 mod attributes;
 mod command_id;
+mod compression;
 mod connections;
 #[cfg(test)]
 mod connections_tests;
+mod contacts;
 mod driver;
 mod duplicates;
 mod encoding;
@@ -37,6 +39,7 @@ mod membership_proof;
 mod outcome;
 mod owner_key;
 mod ownership;
+mod partners;
 mod paths;
 mod pending;
 mod probe_schedule;
@@ -49,6 +52,7 @@ mod role;
 mod roster;
 mod routes;
 mod signature;
+mod simulated_records;
 mod state_machine;
 #[cfg(test)]
 mod state_machine_tests;
@@ -73,9 +77,9 @@ use tokio::sync::{Notify, watch};
 pub use advertise_address::{address_towards, advertise_address};
 pub use approver::Approver;
 pub use attributes::Attributes;
+pub use contacts::CONTACTS_MAX;
 pub use error::{CallError, ClusterError, SubmitError, WriteError};
-pub use excerpt::publication::{Audience, Readers};
-pub use fleet_state::record_store::SimulatedRecords;
+pub use excerpt::audience::{Audience, Barrier, Interests, PrivateRecords, Readers};
 pub use gossip_inbox::GossipMessage;
 pub use ingress_quota::Permit;
 pub use invitation::{Contact, Invitation, Terms};
@@ -86,6 +90,7 @@ pub use join_token::JoinToken;
 pub use kv::{SETTINGS, Value};
 pub use member::LocalMember;
 pub use member::calls::{CALL_REPLY_BYTES_MAX, CALL_REQUEST_BYTES_MAX, Call};
+pub use member::demand::FullExcerptGuard;
 pub use member::findings::Finding;
 use member::{MemberOptions, listener};
 pub use outcome::Outcome;
@@ -100,6 +105,7 @@ pub use records::{PROTECTED_TABLES, RECORD_VALUE_BYTES_MAX, Record, Records, TAB
 pub use restore::{RestoreOptions, Restored};
 pub use role::{Role, VOTERS_DEFAULT};
 pub use roster::{Roster, RosterMember};
+pub use simulated_records::SimulatedRecords;
 pub use state_machine::{ROLLOUT_PERCENT, is_key};
 pub use status::{LATENCY_BOUNDS_S, Latency, MESSAGE_KINDS, MemberStatus};
 pub use store::StoreError;
@@ -148,7 +154,7 @@ impl Cluster {
         Self {
             options: MemberOptions {
                 timeouts,
-                audience: |_| Default::default(),
+                audience: Audience::default(),
                 role_changed: Arc::default(),
                 network: Arc::default(),
             },

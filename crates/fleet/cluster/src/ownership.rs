@@ -26,7 +26,13 @@ impl Cluster {
     /// Returns the cluster's owner key. `passed` is the content of a key file; without it, the key is read from the
     /// state directory.
     pub fn owner_key(&self, passed: Option<&str>) -> Result<OwnerKey, ClusterError> {
-        self.matching_owner_key(self.member()?.roster().owner_key, passed)
+        let roster = self.member()?.roster();
+        if roster.owner_key.is_none() && !roster.is_caught_up {
+            return Err(ClusterError::Impossible(
+                "this member is still catching up with the cluster; retry".into(),
+            ));
+        }
+        self.matching_owner_key(roster.owner_key, passed)
     }
 
     /// Like [`owner_key`](Self::owner_key), for a cluster with this public key.

@@ -107,3 +107,39 @@ async fn a_claim_without_a_valid_signature_only_warns() {
     assert_eq!(paris.finding_ids(), ["possibly_outdated"]);
     paris.write("accepted").await;
 }
+
+#[tokio::test]
+async fn a_large_cluster_is_restored_from_the_custodians_that_were_last_connected() {
+    let (paris, key) = founder().await;
+    let mut shops = Vec::new();
+    for number in 0..17 {
+        shops.push(Node::dialling_out(&format!("shop-{number}")).join(&paris, &key, Role::NonVoter).await);
+    }
+    shops.sort_by_key(|shop| shop.local().fingerprint());
+    shops[0].halt().await;
+    paris.write("kept").await;
+    let (custodians, others) = shops[1..].split_at(3);
+    until(|| others.iter().all(|shop| shop.local().roster().is_partial)).await;
+    until(|| custodians.iter().all(|shop| !shop.local().roster().is_partial && shop.keys() == ["kept"]))
+        .await;
+    paris.halt().await;
+    paris.cluster.forget().await.unwrap();
+    for custodian in custodians {
+        custodian.halt().await;
+    }
+    let refusal = paris.restore(None).await.unwrap_err();
+    assert!(refusal.contains("no member with a full copy"), "{refusal}");
+
+    custodians[1].start().await;
+    assert_eq!(paris.restore(None).await.unwrap().absent.len(), 3);
+    others[9].write("next").await;
+    assert_eq!(paris.keys(), ["kept", "next"]);
+    assert_eq!(paris.local().roster().members.len(), 18);
+    assert!(paris.finding_ids().is_empty());
+
+    // The called member does not know the caller.
+    let _guard = others[9].local().request_full_excerpt();
+    others[9].roster(|roster| !roster.is_partial).await;
+    others[10].serve_callers();
+    others[9].assert_calls(&others[10]).await;
+}

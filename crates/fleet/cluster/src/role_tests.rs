@@ -1,12 +1,16 @@
 //! Tests of roles at the border of the state machine, and a simulation of the excerpts of a large cluster.
-use std::collections::BTreeMap;
-
 use dwcp_abi::wire::{ClusterFollow, ClusterFrameKind, ExcerptChange, ExcerptKey, RoleChange};
 use dwcp_consensus::{Anchor, Digest};
 
 use super::*;
-use crate::excerpt::publication::{Publication, Publications, Subscriber};
+use crate::excerpt::Scope;
+use crate::excerpt::publication::{Publication, Publications};
 use crate::excerpt::receiver::{ExcerptError, Receiver};
+use crate::excerpt::request::Request;
+use crate::excerpt::subscriber::{Changes, Subscriber, Update};
+
+#[path = "partial_tests.rs"]
+mod partial_tests;
 
 type Frames = Vec<(ClusterFrameKind, Vec<u8>)>;
 
@@ -39,38 +43,61 @@ impl Log {
 
     /// The publications of the first of `signers`, after it has received the signatures of the others.
     fn publish(&self, publications: &mut Publications, epoch: u64, signers: &[usize]) {
-        let publication = || Publication::new(&self.state, &self.anchor(epoch), by_key, None).unwrap();
+        let publication =
+            || Publication::new(&self.state, &self.roster(), &self.anchor(epoch), &AUDIENCE, None).unwrap();
         publications.add(publication(), &CLUSTER, &self.nodes[signers[0]].key());
         for key in signers[1..].iter().map(|signer| self.nodes[*signer].key()) {
-            let attestation = Publications::default().add(publication(), &CLUSTER, &key);
-            assert!(publications.handle_attestation(&CLUSTER, key.public(), attestation));
+            for attestation in Publications::default().add(publication(), &CLUSTER, &key) {
+                assert!(publications.handle_attestation(&CLUSTER, key.public(), attestation));
+            }
         }
     }
 }
 
-/// An order concerns the member that its key names.
-fn by_key(records: &Records) -> BTreeMap<(&'static str, u64), Readers> {
-    let readers = |record: &Record| Readers { author: record.owner, names: [record.key.clone()].into() };
-    records.table("orders").map(|record| (("orders", record.serial), readers(record))).collect()
+/// All members form one group, and their ends and trees are personal.
+const AUDIENCE: Audience = Audience {
+    readers: by_key,
+    is_personal: |table, record| {
+        table == "parts" && !record.key.ends_with(".terms") || record.key.starts_with("trees/")
+    },
+    interests: |_, _| Interests { groups: ["all".into()].into(), ..Interests::default() },
+};
+
+/// An order whose key names a member concerns that member, and those in its value.
+fn by_key(records: &Records) -> PrivateRecords {
+    let readers = |record: &Record| {
+        let names =
+            [record.key.as_str()].into_iter().chain(str::from_utf8(&record.value).unwrap().split(' '));
+        Readers { author: record.owner, names: names.map(str::to_owned).collect() }
+    };
+    records
+        .with_prefix("orders", "node-")
+        .map(|record| (("orders", record.serial), readers(record)))
+        .collect()
 }
 
 /// A non-voter and a voter's knowledge of it.
 struct Follower {
     receiver: Receiver,
     subscriber: Subscriber,
+    request: Request,
 }
 
 impl Follower {
     fn new(node: &Node, anchor: Anchor, publications: &Publications) -> Self {
         let mut receiver = Receiver::new(CLUSTER, node.fingerprint(), anchor);
-        let request = receiver.begin();
+        let request = receiver.begin(None);
         let subscriber =
             Subscriber::new(node.fingerprint(), &ClusterFollow::decode(&request).unwrap(), publications);
-        Self { receiver, subscriber }
+        Self { receiver, subscriber, request: Request::default() }
+    }
+
+    fn poll(&mut self, publications: &Publications) -> Option<Update> {
+        self.subscriber.poll_update(publications, self.request, Changes::All)
     }
 
     fn frames(&mut self, publications: &Publications) -> Frames {
-        self.subscriber.poll_update(publications).unwrap().frames().collect()
+        self.poll(publications).unwrap().frames().collect()
     }
 
     fn receive(&mut self, frames: &Frames) -> Result<State, ExcerptError> {
@@ -158,7 +185,7 @@ fn one_voter_of_four_cannot_forge_shorten_or_roll_back_an_excerpt() {
     (1..4).for_each(|member| assert_eq!(log.set_role(By::OwnerKey, member, Role::NonVoter), DONE));
     let mut forged = Publications::default();
     log.publish(&mut forged, 1, &[0, 4]);
-    assert!(follower(&log, &forged).subscriber.poll_update(&forged).is_none());
+    assert!(follower(&log, &forged).poll(&forged).is_none());
     let keys = [log.nodes[0].key().public(), log.nodes[4].key().public()].concat();
     let request = ClusterFollow { keys: &keys, ..ClusterFollow::decode(&[0; 21]).unwrap() };
     let request = ClusterFollow { needed: 2, ..request };
@@ -195,7 +222,7 @@ fn each_non_voter_of_a_large_cluster_gets_only_what_concerns_it() {
         let mut follower = Follower::new(&log.nodes[member], anchor.clone(), &before);
         let first = follower.frames(&before);
         follower.receive(&first).unwrap();
-        assert!(follower.subscriber.poll_update(&before).is_none(), "an idle cluster sends no excerpts");
+        assert!(follower.poll(&before).is_none(), "an idle cluster sends no excerpts");
         let update = follower.frames(&after);
         let state = follower.receive(&update).unwrap();
         assert_eq!(state.members, log.state.members);

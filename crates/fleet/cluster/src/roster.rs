@@ -29,6 +29,8 @@ pub struct Roster {
     /// Whether a command of this process has been decided. Until then, the roster may be older than it was before a
     /// restart.
     pub is_caught_up: bool,
+    /// Whether `members` has only those that this non-voter works with. A missing name then proves nothing.
+    pub is_partial: bool,
 }
 
 /// One member.
@@ -71,7 +73,14 @@ impl Roster {
             is_fleet_enabled: state.fleet.is_some(),
             is_restricted: state.is_restricted(),
             is_caught_up,
+            is_partial: false,
         }
+    }
+
+    /// Whether the cluster has so many non-voters that they get partial rosters.
+    pub fn is_large(&self) -> bool {
+        self.is_partial
+            || self.members.iter().rev().nth(SMALL_NON_VOTERS_MAX).is_some_and(|it| !it.is_voter())
     }
 
     /// Whether the membership is not restricted yet, but can be.
@@ -201,3 +210,6 @@ impl Default for RosterMember {
         }
     }
 }
+
+/// Up to this number of non-voters, a partial roster would have most of them.
+const SMALL_NON_VOTERS_MAX: usize = 16;

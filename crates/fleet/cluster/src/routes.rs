@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use dwcp_abi::wire::ClusterFrameKind;
 use dwcp_consensus::{Bytes, ReplicaId};
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc};
 
+use crate::compression::Window;
+use crate::follow::COMPRESSED;
 use crate::frame::write_frame;
 use crate::role::REPLICA_END;
 
@@ -44,6 +46,8 @@ pub(crate) struct LinkSender {
 pub(crate) struct LinkWriter {
     queue: mpsc::Receiver<(ClusterFrameKind, Bytes)>,
     queued_bytes: Arc<AtomicUsize>,
+    /// Set if the other side reads compressed frames.
+    pub(crate) window: Option<Window>,
 }
 
 /// Keeps a link in the routes until it is dropped.
@@ -69,10 +73,6 @@ impl Routes {
     /// The members at the other ends of the links.
     pub(crate) fn linked(&self) -> Vec<ReplicaId> {
         self.tables().links.keys().copied().collect()
-    }
-
-    pub(crate) fn send_to_linked(&self, kind: ClusterFrameKind, bytes: &Bytes) {
-        self.tables().links.values().for_each(|link| link.send(kind, bytes.clone()));
     }
 
     /// Stores a voter's report of the members that it reaches.
@@ -157,7 +157,7 @@ impl MemberSet {
         (0..8 * self.0.len() as u16).map(ReplicaId).filter(|member| self.contains(*member))
     }
 
-    fn contains(&self, member: ReplicaId) -> bool {
+    pub(crate) fn contains(&self, member: ReplicaId) -> bool {
         self.0.get(usize::from(member.0 / 8)).is_some_and(|byte| byte & 1 << (member.0 % 8) != 0)
     }
 
@@ -182,7 +182,7 @@ impl LinkSender {
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         (
             Self { queue: sender, queued_bytes: Arc::clone(&queued_bytes) },
-            LinkWriter { queue: receiver, queued_bytes },
+            LinkWriter { queue: receiver, queued_bytes, window: None },
         )
     }
 
@@ -218,16 +218,35 @@ impl LinkWriter {
     pub(crate) async fn run(mut self, mut stream: impl AsyncWrite + Unpin) -> std::io::Error {
         loop {
             let next = tokio::time::timeout(KEEPALIVE_INTERVAL, self.queue.recv()).await;
-            let (kind, bytes) = match next {
+            let first = match next {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return std::io::ErrorKind::BrokenPipe.into(),
                 Err(_) => (ClusterFrameKind::Keepalive, Vec::new().into()),
             };
-            self.queued_bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
-            if let Err(error) = write_frame(&mut stream, kind, &bytes).await {
+            if let Err(error) = self.write_batch(&mut stream, first).await {
                 return error;
             }
         }
+    }
+
+    /// Writes a frame together with those behind it, so that they share a TLS record and a packet.
+    async fn write_batch(
+        &mut self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        first: (ClusterFrameKind, Bytes),
+    ) -> std::io::Result<()> {
+        let mut batch = Vec::new();
+        let mut next = Some(first);
+        while let Some((kind, bytes)) = next {
+            self.queued_bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
+            match self.window.as_mut().and_then(|window| window.compress(kind, &bytes)) {
+                Some(compressed) => write_frame(&mut batch, COMPRESSED, &compressed).await?,
+                None => write_frame(&mut batch, kind, &bytes).await?,
+            }
+            next = if batch.len() < BATCH_BYTES { self.queue.try_recv().ok() } else { None };
+        }
+        stream.write_all(&batch).await?;
+        stream.flush().await
     }
 }
 
@@ -235,6 +254,7 @@ impl LinkWriter {
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(1500);
 const SET_BYTES_MAX: usize = REPLICA_END as usize / 8;
+const BATCH_BYTES: usize = 16 << 10;
 const QUEUE_MAX: usize = 256;
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 const IN_TURN_BYTES_MAX: usize = 512 << 10;

@@ -3,6 +3,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
 
+use crate::excerpt::Scope;
 use crate::fleet_state::Sequences;
 use crate::records::Records;
 use crate::roster::Roster;
@@ -62,9 +63,13 @@ pub(crate) fn channels(state: &State, cluster: [u8; 32], fingerprint: [u8; 32]) 
 }
 
 impl Publisher {
+    pub(crate) fn roster(&self) -> Arc<Roster> {
+        Arc::clone(&self.roster.borrow())
+    }
+
     /// Publishes `state`. A watcher is notified only if its view has changed. The roster comes after the
     /// records, so that a task that waits for it finds them up to date.
-    pub(crate) fn publish(&self, state: &State, is_caught_up: bool) {
+    pub(crate) fn publish(&self, state: &State, scope: Scope, is_caught_up: bool) {
         let fleet = state.fleet.as_ref();
         let own = fleet.and_then(|fleet| fleet.profiles.get(&self.fingerprint));
         let last = |sequences: &Sequences| sequences.iter().next_back().unwrap_or(0);
@@ -75,12 +80,14 @@ impl Publisher {
         });
         let _publishing = self.publishing.lock().unwrap_or_else(PoisonError::into_inner);
         let records = fleet.map(|fleet| fleet.store.records().clone()).unwrap_or_default();
-        let is_current = |old: &Records| old.is_caught_up == is_caught_up && old.has_versions_of(&records);
-        if !is_current(&self.records.borrow()) {
+        let roster =
+            Roster { is_partial: scope == Scope::Partial, ..Roster::of(state, self.cluster, is_caught_up) };
+        let is_new_roster = *self.roster() != roster;
+        // With other members, a partial excerpt has other records, even if nothing was written.
+        if is_new_roster || !self.records.borrow().has_versions_of(&records) {
             self.records.send_replace(Arc::new(Records { is_caught_up, ..records }));
         }
-        let roster = Roster::of(state, self.cluster, is_caught_up);
-        if **self.roster.borrow() != roster {
+        if is_new_roster {
             self.roster.send_replace(Arc::new(roster));
         }
         self.revision.send_replace(state.revision());

@@ -7,6 +7,7 @@ mod candidates;
 mod convergence;
 mod data;
 mod joining;
+mod large;
 mod manual;
 mod mesh;
 mod nat;

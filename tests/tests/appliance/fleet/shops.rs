@@ -17,6 +17,11 @@ pub(super) fn start(count: usize) -> Fleet {
 
 pub(super) fn enrol(fleet: Fleet) -> Fleet {
     let fleet = fleet.into_cluster("--non-voter --label tier=edge").unwrap();
+    add_exports(&fleet);
+    fleet
+}
+
+pub(super) fn add_exports(fleet: &Fleet) {
     fleet[0].export("builds", "--members all");
     for shop in &fleet[1..] {
         let hook = write_hook(
@@ -26,7 +31,6 @@ pub(super) fn enrol(fleet: Fleet) -> Fleet {
         );
         shop.export("data", &format!("--access write --members paris --hook {}", hook.display()));
     }
-    fleet
 }
 
 /// Sends a release, which is built first unless it exists.

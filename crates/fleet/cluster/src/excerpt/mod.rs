@@ -4,10 +4,18 @@
 //! are the leaves of a Merkle tree (RFC 9162 section 2.1), so one signature of each voter covers all excerpts of a
 //! version. A section is hashed as a whole, so a voter can neither alter an entry nor leave one out.
 //!
-//! A voter builds and serves excerpts with [`publication`], and a non-voter checks them with [`receiver`].
+//! In a large cluster, most non-voters hold a [`partial`] excerpt, whose section of members is also part of their leaf.
+//!
+//! A voter builds excerpts with [`publication`] and serves them with [`subscriber`]. A non-voter checks them with [`receiver`].
+pub(crate) mod audience;
+pub(crate) mod partial;
 pub(crate) mod publication;
 pub(crate) mod receipt;
 pub(crate) mod receiver;
+pub(crate) mod request;
+pub(crate) mod subscriber;
+mod tree;
+mod visibility;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -27,6 +35,15 @@ pub(crate) struct Excerpt {
     sections: [Arc<Section>; 4],
 }
 
+/// Which members an excerpt includes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    /// Only those that its holder works with.
+    Partial,
+    #[default]
+    Full,
+}
+
 /// The epoch's anchor, the owner key, the settings and the tables' versions.
 const CLUSTER: usize = 0;
 const MEMBERS: usize = 1;
@@ -36,6 +53,16 @@ const RECORDS: usize = 2;
 const OWN: usize = 3;
 /// The key of the anchor. Every other entry holds snapshot records.
 const ANCHOR_KEY: &[u8] = b"anchor";
+/// The key of the revision and the tables' versions, which change with every write.
+const COUNTERS_KEY: &[u8] = b"counters";
+/// The key of an empty entry that marks a partial excerpt.
+const PARTIAL_KEY: &[u8] = b"partial";
+/// The prefix of the keys of used invitations.
+const INVITATIONS_PREFIX: &[u8] = b"invitations/";
+/// Takes the place of the members' digest in the root of partial excerpts.
+const NO_DIGEST: Digest = [0; 32];
+/// Changes are sent in frames of about this size, so that a call need not wait for a whole excerpt.
+const FRAME_BYTES: usize = 32 << 10;
 
 #[derive(Debug, Clone, Default)]
 struct Section {
@@ -57,6 +84,10 @@ pub(crate) struct Signers {
 }
 
 impl Excerpt {
+    pub(crate) fn scope(&self) -> Scope {
+        if self.sections[CLUSTER].entries.contains_key(PARTIAL_KEY) { Scope::Partial } else { Scope::Full }
+    }
+
     /// The changes that turn `base` into this excerpt.
     pub(crate) fn changes_since<'a>(&'a self, base: &'a Self) -> impl Iterator<Item = ExcerptChange<'a>> {
         let pairs = (0..).zip(self.sections.iter().zip(&base.sections));
@@ -104,19 +135,26 @@ impl Excerpt {
     }
 
     fn common_digests(&self) -> [Digest; 3] {
-        [CLUSTER, MEMBERS, RECORDS].map(|section| *self.sections[section].digest())
+        let members = match self.scope() {
+            Scope::Full => *self.sections[MEMBERS].digest(),
+            Scope::Partial => NO_DIGEST,
+        };
+        [*self.sections[CLUSTER].digest(), members, *self.sections[RECORDS].digest()]
+    }
+
+    /// The holder's leaf in the signed tree.
+    fn leaf(&self, holder: &[u8; 32]) -> Digest {
+        let own = self.sections[OWN].digest();
+        match self.scope() {
+            Scope::Full => leaf(holder, own),
+            Scope::Partial => partial::leaf(holder, own, &partial::bundle_digests(&self.sections[MEMBERS])),
+        }
     }
 }
 
 impl Section {
     fn digest(&self) -> &Digest {
-        self.digest.get_or_init(|| {
-            let mut hasher = blake3::Hasher::new();
-            for (key, entry) in &self.entries {
-                hasher.update(&(key.len() as u64).to_le_bytes()).update(key).update(&entry.digest);
-            }
-            hasher.finalize().into()
-        })
+        self.digest.get_or_init(|| digest_of(&self.entries))
     }
 
     fn changes_since<'a>(&'a self, base: &'a Self, section: u8) -> impl Iterator<Item = ExcerptChange<'a>> {
@@ -150,6 +188,18 @@ impl Signers {
     }
 }
 
+fn digest_of<'a>(entries: impl IntoIterator<Item = (&'a Vec<u8>, &'a Entry)>) -> Digest {
+    let mut hasher = blake3::Hasher::new();
+    for (key, entry) in entries {
+        hasher.update(&(key.len() as u64).to_le_bytes()).update(key).update(&entry.digest);
+    }
+    hasher.finalize().into()
+}
+
+fn record_key(table: &str, serial: u64) -> Vec<u8> {
+    [table.as_bytes(), b"/", &serial.to_be_bytes()].concat()
+}
+
 fn root(version: ExcerptVersion, tree: &Digest, common: &[Digest; 3]) -> Digest {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&version.epoch.to_le_bytes()).update(&version.revision.to_le_bytes());
@@ -162,8 +212,8 @@ fn signatures<'a>(proof: &ExcerptProof<'a>) -> impl Iterator<Item = (&'a [u8; 32
     pairs.filter_map(|pair| pair.first_chunk().zip(pair.last_chunk()))
 }
 
-fn leaf(fingerprint: &[u8; 32], own: &Section) -> Digest {
-    blake3::Hasher::new().update(&[0]).update(fingerprint).update(own.digest()).finalize().into()
+fn leaf(fingerprint: &[u8; 32], own: &Digest) -> Digest {
+    blake3::Hasher::new().update(&[0]).update(fingerprint).update(own).finalize().into()
 }
 
 /// The children are sorted, so that an audit path needs no index.
@@ -171,6 +221,10 @@ fn parent(one: &Digest, other: &Digest) -> Digest {
     blake3::Hasher::new().update(&[1]).update(one.min(other)).update(one.max(other)).finalize().into()
 }
 
-fn statement(cluster: &[u8; 32], root: &Digest) -> Statement {
-    Statement::new(Purpose::Excerpt, &[cluster, root])
+fn statement(cluster: &[u8; 32], scope: Scope, root: &Digest) -> Statement {
+    let purpose = match scope {
+        Scope::Full => Purpose::Excerpt,
+        Scope::Partial => Purpose::PartialExcerpt,
+    };
+    Statement::new(purpose, &[cluster, root])
 }

@@ -1,50 +1,38 @@
-//! A voter's side of excerpts: divides the state by audience, collects the voters' signatures, and selects the changes
-//! that a non-voter lacks.
+//! A voter's side of excerpts: divides the state by audience, and collects the voters' signatures.
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{
-    ClusterAttestation, ClusterFollow, ClusterFrameKind, ExcerptChange, ExcerptProof, ExcerptVersion,
-    MemberInfo,
-};
+use dwcp_abi::wire::{ClusterAttestation, ExcerptVersion, MemberInfo};
 use dwcp_consensus::{Anchor, Wire};
 
-use super::{ANCHOR_KEY, Digest, Entry, Excerpt, Section, Signers, leaf, parent, statement};
-use crate::encoding::{append, to_vec};
+use super::audience::{Audience, PrivateRecords, Readers};
+use super::partial::PartialExcerpts;
+use super::tree::Tree;
+use super::{
+    ANCHOR_KEY, COUNTERS_KEY, Digest, Entry, Excerpt, FRAME_BYTES, INVITATIONS_PREFIX, Scope, Section,
+    Signers, leaf, record_key, statement,
+};
 use crate::fleet_state::{FleetState, snapshot};
-use crate::history::{History, is_older};
+use crate::history::History;
 use crate::records::Records;
+use crate::roster::Roster;
 use crate::signature::SecretKey;
 use crate::state_machine::{ROLLOUT_PERCENT, State};
 use crate::{SETTINGS, text};
-
-/// Names the members that some records concern, by table and serial number. A record that is not listed concerns every
-/// member, and each record concerns its owner. The result must depend only on the records, because the voters'
-/// signatures have to match.
-pub type Audience = fn(&Records) -> BTreeMap<(&'static str, u64), Readers>;
-
-/// The members that a record concerns, in addition to its owner.
-#[derive(Debug, Clone)]
-pub struct Readers {
-    /// The fingerprint of one member, such as the owner of a related record.
-    pub author: [u8; 32],
-    /// The names of the others.
-    pub names: Arc<[String]>,
-}
 
 /// The excerpts of all members at one version.
 #[derive(Debug)]
 pub(crate) struct Publication {
     pub(crate) version: ExcerptVersion,
-    signers: Signers,
+    pub(super) signers: Signers,
     /// The sections that all members have.
-    common: Excerpt,
+    pub(super) common: Excerpt,
     /// Each member's own section and the index of its leaf, by fingerprint.
-    own: BTreeMap<[u8; 32], (usize, Arc<Section>)>,
-    /// The levels of the tree, from the leaves up to its root.
-    levels: Vec<Vec<Digest>>,
-    pub(crate) root: Digest,
+    pub(super) own: BTreeMap<[u8; 32], (usize, Arc<Section>)>,
+    tree: Tree,
+    pub(super) root: Digest,
+    pub(super) partial: Option<PartialExcerpts>,
     /// The entries of the records by table, serial number and version, so that the next publication can share them.
     records: BTreeMap<(&'static str, u64, u64), Entry>,
 }
@@ -53,44 +41,26 @@ pub(crate) struct Publication {
 #[derive(Debug, Default)]
 pub(crate) struct Publications {
     /// Newest first.
-    recent: VecDeque<Arc<Publication>>,
-    /// By public key, newest first. A signature may arrive before this voter has reached its version.
-    attestations: BTreeMap<[u8; 32], VecDeque<ClusterAttestation>>,
+    pub(super) recent: VecDeque<Arc<Publication>>,
+    /// By public key and scope, newest first. A signature may arrive before this voter has reached its version.
+    attestations: BTreeMap<([u8; 32], Scope), VecDeque<ClusterAttestation>>,
     pub(crate) history: History,
 }
 
-/// A voter's knowledge of one non-voter.
-#[derive(Debug)]
-pub(crate) struct Subscriber {
-    fingerprint: [u8; 32],
-    version: ExcerptVersion,
-    signers: Signers,
-    /// The excerpt that the non-voter has, if this voter knows it.
-    excerpt: Option<Excerpt>,
-}
-
-/// The step from a non-voter's excerpt to a newer one.
-#[derive(Debug)]
-pub(crate) struct Update {
-    base: Excerpt,
-    excerpt: Excerpt,
-    /// Whether the non-voter must discard its excerpt first.
-    is_complete: bool,
-    proof: Vec<u8>,
-}
-
 impl Publication {
-    /// Returns `None` if the cluster has never had a non-voter.
+    /// `roster` must be that of `state`. Returns `None` if the cluster has never had a non-voter.
     pub(crate) fn new(
         state: &State,
+        roster: &Roster,
         anchor: &Anchor,
-        audience: Audience,
+        audience: &Audience,
         previous: Option<&Self>,
     ) -> Option<Self> {
         let fleet = state.fleet.as_ref().filter(|fleet| fleet.revision > 0)?;
         let version = ExcerptVersion { epoch: anchor.epoch_config.epoch, revision: fleet.revision };
         let mut sections = Sections::of_members(state, fleet);
-        let records = sections.add_records(fleet.store.records(), audience, previous);
+        let private = (audience.readers)(fleet.store.records());
+        let records = sections.add_records(fleet.store.records(), &private, previous);
         let common =
             [cluster_section(state, fleet, anchor), sections.members, sections.records, Section::default()];
         let mut common = Excerpt { sections: common.map(Arc::new) };
@@ -100,21 +70,33 @@ impl Publication {
                 *new = Arc::clone(old);
             }
         }
-        let levels = tree(sections.own.iter().map(|(fingerprint, own)| leaf(fingerprint, own)).collect());
-        let root = common.root(version, levels.last()?.first()?);
+        let tree = Tree::new(
+            sections.own.iter().map(|(fingerprint, own)| leaf(fingerprint, own.digest())).collect(),
+        );
+        let root = common.root(version, tree.root()?);
         let own = sections.own.into_iter().enumerate();
         let own = own.map(|(index, (fingerprint, own))| (fingerprint, (index, Arc::new(own)))).collect();
-        Some(Self { version, signers: Signers::of(&anchor.epoch_config), common, own, levels, root, records })
+        let signers = Signers::of(&anchor.epoch_config);
+        let mut publication = Self { version, signers, common, own, tree, root, partial: None, records };
+        if roster.is_large() {
+            publication.partial =
+                PartialExcerpts::new(&publication, roster, fleet.store.records(), audience, &private);
+        }
+        Some(publication)
     }
 
-    /// A member's excerpt and the audit path of its own section.
-    fn excerpt(&self, fingerprint: &[u8; 32]) -> Option<(Excerpt, Vec<u8>)> {
+    /// The roots to sign. That of the partial excerpts comes first, because a voter sends a full excerpt if only that has
+    /// enough signatures.
+    pub(crate) fn roots(&self) -> impl Iterator<Item = (Scope, Digest)> {
+        self.partial.iter().map(|partial| (Scope::Partial, partial.root)).chain([(Scope::Full, self.root)])
+    }
+
+    /// A member's full excerpt and the audit path of its own section.
+    pub(super) fn excerpt(&self, fingerprint: &[u8; 32]) -> Option<(Excerpt, Vec<u8>)> {
         let (index, own) = self.own.get(fingerprint)?;
         let mut excerpt = self.common.clone();
         excerpt.sections[super::OWN] = Arc::clone(own);
-        let siblings =
-            self.levels.iter().enumerate().filter_map(|(height, level)| level.get((index >> height) ^ 1));
-        Some((excerpt, siblings.flatten().copied().collect()))
+        Some((excerpt, self.tree.audit_path(*index)))
     }
 }
 
@@ -153,10 +135,9 @@ impl Sections {
     fn add_records(
         &mut self,
         records: &Records,
-        audience: Audience,
+        private: &PrivateRecords,
         previous: Option<&Publication>,
     ) -> BTreeMap<(&'static str, u64, u64), Entry> {
-        let audiences = audience(records);
         let mut entries = BTreeMap::new();
         for (table, content) in &records.tables {
             for record in content.records.values() {
@@ -167,8 +148,8 @@ impl Sections {
                     snapshot::append_record(&mut bytes, table, record);
                     Entry::new(&bytes)
                 });
-                let key = [table.as_bytes(), b"/", &record.serial.to_be_bytes()].concat();
-                match audiences.get(&(*table, record.serial)) {
+                let key = record_key(table, record.serial);
+                match private.get(&(*table, record.serial)) {
                     Some(readers) => self.add_for(readers, &record.owner, &key, &entry),
                     None => drop(self.records.entries.insert(key, entry.clone())),
                 }
@@ -203,7 +184,7 @@ fn cluster_section(state: &State, fleet: &FleetState, anchor: &Anchor) -> Sectio
     for (name, table) in &fleet.store.records().tables {
         snapshot::append_table(&mut counters, name, table);
     }
-    let entries = [(ANCHOR_KEY, anchor.encoded()), (b"head", head), (b"counters", counters)];
+    let entries = [(ANCHOR_KEY, anchor.encoded()), (b"head", head), (COUNTERS_KEY, counters)];
     let mut entries: BTreeMap<_, _> =
         entries.iter().map(|(key, value)| (key.to_vec(), Entry::new(value))).collect();
     // The settings can exceed the size of a frame. Their fragments are joined again in the order of the keys.
@@ -216,20 +197,10 @@ fn cluster_section(state: &State, fleet: &FleetState, anchor: &Anchor) -> Sectio
         for (expires_at, key) in fleet.invitations.iter() {
             let mut bytes = Vec::new();
             snapshot::append_invitation(&mut bytes, expires_at, key);
-            entries.insert([&b"invitations/"[..], &key].concat(), Entry::new(&bytes));
+            entries.insert([INVITATIONS_PREFIX, &key].concat(), Entry::new(&bytes));
         }
     }
     Section { entries, ..Section::default() }
-}
-
-/// Builds the levels of a Merkle tree. A node without a sibling moves up unchanged.
-fn tree(leaves: Vec<Digest>) -> Vec<Vec<Digest>> {
-    let mut levels = vec![leaves];
-    while let Some(level) = levels.last().filter(|level| level.len() > 1) {
-        let combine = |pair: &[Digest]| pair.get(1).map_or(pair[0], |second| parent(&pair[0], second));
-        levels.push(level.chunks(2).map(combine).collect());
-    }
-    levels
 }
 
 impl Publications {
@@ -242,25 +213,31 @@ impl Publications {
         self.recent.iter().any(|publication| publication.root == *root)
     }
 
-    /// Adds and signs a publication of this voter. Returns the signature for the other voters.
+    /// Adds and signs a publication of this voter. Returns the signatures for the other voters.
     pub(crate) fn add(
         &mut self,
         publication: Publication,
         cluster: &[u8; 32],
         key: &SecretKey,
-    ) -> ClusterAttestation {
-        let root = publication.root;
-        let attestation = ClusterAttestation { root, signature: key.sign(&statement(cluster, &root)) };
-        self.attestations.retain(|key, _| publication.signers.keys.contains(key));
-        self.insert(key.public(), attestation);
+    ) -> Vec<ClusterAttestation> {
+        self.attestations.retain(|(key, _), _| publication.signers.keys.contains(key));
+        let public = key.public();
+        for (scope, root) in publication.roots() {
+            self.insert(
+                public,
+                scope,
+                ClusterAttestation { root, signature: key.sign(&statement(cluster, scope, &root)) },
+            );
+        }
         self.recent.truncate(RECENT_MAX - 1);
         self.recent.push_front(Arc::new(publication));
-        attestation
+        self.attestations_by(&public)
     }
 
-    /// The latest signature that was made with this key.
-    pub(crate) fn attestation_by(&self, key: &[u8; 32]) -> Option<ClusterAttestation> {
-        self.attestations.get(key)?.front().copied()
+    /// The latest signatures that were made with this key, in the order of [`Publication::roots`].
+    pub(crate) fn attestations_by(&self, key: &[u8; 32]) -> Vec<ClusterAttestation> {
+        let lists = self.attestations.range((*key, Scope::Partial)..=(*key, Scope::Full));
+        lists.filter_map(|(_, list)| list.front().copied()).collect()
     }
 
     /// Stores another voter's signature. Returns whether it is valid and new.
@@ -270,25 +247,32 @@ impl Publications {
         key: [u8; 32],
         attestation: ClusterAttestation,
     ) -> bool {
-        let is_new = self.attestation_by(&key) != Some(attestation);
-        let is_useful =
-            is_new && statement(cluster, &attestation.root).is_signed_by(&key, &attestation.signature);
-        if is_useful {
-            self.insert(key, attestation);
+        if self.attestations_by(&key).contains(&attestation) {
+            return false;
         }
-        is_useful
+        let is_signed = |scope: &Scope| {
+            statement(cluster, *scope, &attestation.root).is_signed_by(&key, &attestation.signature)
+        };
+        let Some(scope) = [Scope::Full, Scope::Partial].into_iter().find(is_signed) else { return false };
+        self.insert(key, scope, attestation);
+        true
     }
 
-    fn insert(&mut self, key: [u8; 32], attestation: ClusterAttestation) {
-        let attestations = self.attestations.entry(key).or_default();
+    fn insert(&mut self, key: [u8; 32], scope: Scope, attestation: ClusterAttestation) {
+        let attestations = self.attestations.entry((key, scope)).or_default();
         attestations.truncate(2 * RECENT_MAX - 1);
         attestations.push_front(attestation);
     }
 
+    /// Whether every voter that signs full excerpts also signs partial ones. Releases up to 0.5.0 do not.
+    pub(super) fn is_partial_supported(&self) -> bool {
+        self.attestations.keys().all(|(key, _)| self.attestations.contains_key(&(*key, Scope::Partial)))
+    }
+
     /// The keys and signatures that convince `signers` of `root`, if there are enough.
-    fn signatures(&self, root: &Digest, signers: &Signers) -> Option<Vec<u8>> {
+    pub(super) fn signatures(&self, scope: Scope, root: &Digest, signers: &Signers) -> Option<Vec<u8>> {
         let signed = signers.keys.iter().filter_map(|key| {
-            let attestation = self.attestations.get(key)?.iter().find(|it| it.root == *root)?;
+            let attestation = self.attestations.get(&(*key, scope))?.iter().find(|it| it.root == *root)?;
             Some([&key[..], &attestation.signature].concat())
         });
         let signed: Vec<Vec<u8>> = signed.take(signers.needed).collect();
@@ -296,68 +280,5 @@ impl Publications {
     }
 }
 
-impl Subscriber {
-    pub(crate) fn new(
-        fingerprint: [u8; 32],
-        request: &ClusterFollow<'_>,
-        publications: &Publications,
-    ) -> Self {
-        let keys = request.keys.as_chunks().0.iter().copied().collect();
-        let signers = Signers { keys, needed: request.needed.into() };
-        let base = publications.recent.iter().find(|it| request.has_excerpt && it.version == request.version);
-        let excerpt = base.and_then(|base| base.excerpt(&fingerprint)).map(|(excerpt, _)| excerpt);
-        Self { fingerprint, version: request.version, signers, excerpt }
-    }
-
-    /// Returns the step to the newest excerpt that the non-voter would accept, unless it has that one.
-    pub(crate) fn poll_update(&mut self, publications: &Publications) -> Option<Update> {
-        let is_wanted = |publication: &&Arc<Publication>| {
-            is_older(self.version, publication.version)
-                || self.version == publication.version && self.excerpt.is_none()
-        };
-        let mut wanted = publications.recent.iter().filter(is_wanted);
-        let (publication, signatures) =
-            wanted.find_map(|it| Some((it, publications.signatures(&it.root, &self.signers)?)))?;
-        let (excerpt, path) = publication.excerpt(&self.fingerprint)?;
-        let proof =
-            to_vec(&ExcerptProof { version: publication.version, path: &path, signatures: &signatures });
-        self.version = publication.version;
-        self.signers.clone_from(&publication.signers);
-        let base = self.excerpt.replace(excerpt.clone());
-        Some(Update { is_complete: base.is_none(), base: base.unwrap_or_default(), excerpt, proof })
-    }
-}
-
-impl Update {
-    /// The update that sends a whole excerpt.
-    pub(crate) fn complete(excerpt: Excerpt, proof: Vec<u8>) -> Self {
-        Self { base: Excerpt::default(), excerpt, is_complete: true, proof }
-    }
-
-    /// Whether the update changes the members or any records that the non-voter has.
-    pub(crate) fn has_content(&self) -> bool {
-        self.excerpt.differs_in_content(&self.base)
-    }
-
-    /// The frames to send, in order.
-    pub(crate) fn frames(&self) -> impl Iterator<Item = (ClusterFrameKind, Vec<u8>)> {
-        let clear = self.is_complete.then_some(ExcerptChange::Clear(0));
-        let mut changes: Box<dyn Iterator<Item = ExcerptChange<'_>> + Send> =
-            Box::new(clear.into_iter().chain(self.excerpt.changes_since(&self.base)));
-        let frames = std::iter::from_fn(move || {
-            let mut body = Vec::new();
-            while body.len() < FRAME_BYTES
-                && let Some(change) = changes.next()
-            {
-                append(&mut body, &change);
-            }
-            (!body.is_empty()).then_some((ClusterFrameKind::Excerpt, body))
-        });
-        frames.chain([(ClusterFrameKind::Proof, self.proof.clone())])
-    }
-}
-
 /// The voters publish at their own pace, so they keep several versions in order to have one in common.
 const RECENT_MAX: usize = 8;
-/// Changes are sent in frames of about this size, so that a call need not wait for a whole excerpt.
-const FRAME_BYTES: usize = 32 << 10;

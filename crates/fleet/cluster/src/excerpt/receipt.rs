@@ -7,7 +7,7 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{ExcerptProof, ExcerptVersion};
 
-use super::{Digest, MEMBERS, RECORDS, root, signatures, statement};
+use super::{Digest, MEMBERS, NO_DIGEST, RECORDS, Scope, root, signatures, statement};
 use crate::escrow::SEALED_BYTES;
 
 /// The content is untrusted until [`Receipt::is_signed_by`] confirms it.
@@ -39,6 +39,10 @@ impl Receipt {
         })
     }
 
+    pub(crate) fn scope(&self) -> Scope {
+        if self.common[MEMBERS] == NO_DIGEST { Scope::Partial } else { Scope::Full }
+    }
+
     pub(crate) fn root(&self) -> Digest {
         root(self.version, &self.tree, &self.common)
     }
@@ -52,6 +56,8 @@ impl Receipt {
     pub(crate) fn is_signed_by(&self, cluster: &[u8; 32], key: &[u8; 32]) -> bool {
         let Ok(proof) = ExcerptProof::decode(&self.proof) else { return false };
         let own = signatures(&proof).find(|(signer, _)| *signer == key);
-        own.is_some_and(|(_, signature)| statement(cluster, &self.root()).is_signed_by(key, signature))
+        own.is_some_and(|(_, signature)| {
+            statement(cluster, self.scope(), &self.root()).is_signed_by(key, signature)
+        })
     }
 }

@@ -7,7 +7,8 @@ use dwcp_abi::wire::{ClusterFollow, ExcerptProof, ExcerptVersion};
 use dwcp_consensus::Anchor;
 
 use super::receipt::Receipt;
-use super::{ANCHOR_KEY, CLUSTER, Excerpt, OWN, Signers, leaf, parent, signatures, statement};
+use super::request::Extension;
+use super::{ANCHOR_KEY, CLUSTER, Excerpt, Scope, Signers, parent, partial, signatures, statement};
 use crate::encoding::to_vec;
 use crate::escrow::SEALED_BYTES;
 use crate::history::is_older;
@@ -65,7 +66,7 @@ impl Receiver {
         self.accept(excerpt, &proof, &Signers { keys, needed: 1 })
     }
 
-    /// Accepts a non-voter's excerpt if the voter with this public key has signed it. Returns its state and its anchor.
+    /// Accepts a non-voter's full excerpt if the voter with this public key has signed it. Returns its state and its anchor.
     pub(crate) fn verify(
         cluster: &[u8; 32],
         holder: &[u8; 32],
@@ -74,19 +75,31 @@ impl Receiver {
         proof: &[u8],
     ) -> Result<(State, Anchor), ExcerptError> {
         let proof = ExcerptProof::decode(proof).map_err(|_| ExcerptError::Malformed)?;
+        if excerpt.scope() == Scope::Partial {
+            return Err(ExcerptError::Malformed);
+        }
         let mut receiver = Self::new(*cluster, *holder, anchor_of(excerpt)?);
         let state = receiver.accept(excerpt.clone(), &proof, &Signers { keys: [key].into(), needed: 1 })?;
         Ok((state, receiver.anchor))
     }
 
-    /// Starts a connection, and returns the body of its `Follow` frame.
-    pub(crate) fn begin(&mut self) -> Vec<u8> {
+    /// Starts a connection, and returns the body of its `Follow` frame. It has an [`Extension`] if there is a `scope`.
+    pub(crate) fn begin(&mut self, scope: Option<Scope>) -> Vec<u8> {
         self.pending = self.excerpt.clone();
         self.pending_bytes = 0;
         let signers = Signers::of(&self.anchor.epoch_config);
-        let keys: Vec<u8> = signers.keys.into_iter().flatten().collect();
+        let held = self.is_base.then(|| self.excerpt.scope());
+        let content_id =
+            (held == Some(Scope::Partial)).then(|| partial::content_id(&self.excerpt, &self.fingerprint));
+        let extension = scope.into_iter().flat_map(|scope| Extension { scope, content_id }.encode());
+        let keys: Vec<u8> = signers.keys.into_iter().flatten().chain(extension).collect();
         let needed = signers.needed as u16;
-        to_vec(&ClusterFollow { version: self.version, has_excerpt: self.is_base, needed, keys: &keys })
+        to_vec(&ClusterFollow {
+            version: self.version,
+            has_excerpt: held == Some(Scope::Full),
+            needed,
+            keys: &keys,
+        })
     }
 
     /// Handles an `Excerpt` frame.
@@ -115,9 +128,9 @@ impl Receiver {
         if is_older(proof.version, self.version) {
             return Err(ExcerptError::Outdated);
         }
-        let leaf = leaf(&self.fingerprint, &excerpt.sections[OWN]);
+        let leaf = excerpt.leaf(&self.fingerprint);
         let tree = proof.path.as_chunks().0.iter().fold(leaf, |node, sibling| parent(&node, sibling));
-        let statement = statement(&self.cluster, &excerpt.root(proof.version, &tree));
+        let statement = statement(&self.cluster, excerpt.scope(), &excerpt.root(proof.version, &tree));
         let known = signatures(proof).filter(|(key, _)| signers.keys.contains(*key));
         let valid = known.filter(|(key, signature)| statement.is_signed_by(key, signature));
         if valid.map(|(key, _)| key).collect::<BTreeSet<_>>().len() < signers.needed {

@@ -6,13 +6,9 @@ use dwcp_abi::codec::{Encoded, Reader};
 use dwcp_abi::wire::{RecordName, RecordOperation};
 
 use super::Signer;
-use crate::error::WriteError;
 use crate::outcome::Outcome;
-use crate::record_write::{
-    RecordId, RecordWrite, WRITE_BYTES_MAX, WRITE_OPERATIONS_MAX, WRITE_TOO_LARGE, record_key,
-};
+use crate::record_write::{RecordId, WRITE_BYTES_MAX, WRITE_OPERATIONS_MAX, WRITE_TOO_LARGE, record_key};
 use crate::records::{PROTECTED_TABLES, RECORD_VALUE_BYTES_MAX, Record, Records, Table, table_named};
-use crate::roster::Roster;
 
 /// The records and the space that each owner uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,7 +30,7 @@ impl RecordStore {
     }
 
     /// Applies a sequence of encoded operations.
-    pub(super) fn write(
+    pub(crate) fn write(
         &mut self,
         signer: Signer,
         operations: &[u8],
@@ -187,32 +183,6 @@ fn record_id(name: &RecordName<'_>) -> Result<RecordId, Outcome> {
 
 fn cost(key: &str, value: &[u8]) -> usize {
     RECORD_COST + key.len() + value.len()
-}
-
-/// The records of a simulated cluster. It applies writes by the state machine's rules, without consensus or signatures.
-#[derive(Debug, Clone, Default)]
-pub struct SimulatedRecords(RecordStore);
-
-impl SimulatedRecords {
-    /// Applies the write of the member with the fingerprint `signer`.
-    pub fn write(
-        &mut self,
-        signer: [u8; 32],
-        write: &RecordWrite,
-        roster: &Roster,
-    ) -> Result<(), WriteError> {
-        let operations = write.encode().map_err(|reason| WriteError::Rejected(reason.into()))?;
-        let is_member = |fingerprint: &[u8; 32]| roster.by_fingerprint(fingerprint).is_some();
-        self.0.write(Signer::Member(signer), &operations, is_member).map_err(|outcome| match outcome {
-            Outcome::Rejected(reason) => WriteError::Rejected(reason.into()),
-            _ => WriteError::Conflict,
-        })
-    }
-
-    /// The records as a member sees them that has caught up.
-    pub fn records(&self) -> Records {
-        Records { is_caught_up: true, ..self.0.records.clone() }
-    }
 }
 
 /// A fixed charge per record. It covers the record's framing in a snapshot, and bounds the number of records.

@@ -56,6 +56,11 @@ impl Calls {
         }
     }
 
+    /// Whether any service is answering a call.
+    pub(super) fn is_answering(&self) -> bool {
+        !lock(&self.running).is_empty()
+    }
+
     /// Closes the channels of all services.
     pub(crate) fn close(&self) {
         lock(&self.services).clear();
@@ -276,7 +281,7 @@ pub const CALL_REPLY_BYTES_MAX: usize = 512 << 10;
 /// The longest frame between a non-voter and a voter.
 pub(super) const ROUTED_BYTES_MAX: usize = CALL_REPLY_BYTES_MAX + FRAMING_BYTES;
 const FRAMING_BYTES: usize = 1024;
-const TIMEOUT_MAX: Duration = Duration::from_secs(600);
+pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Longer than the pause between two attempts to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 const RETRANSMIT_INTERVAL: Duration = Duration::from_secs(3);

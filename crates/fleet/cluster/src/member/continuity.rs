@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dwcp_abi::codec::{Encoded, Reader};
 use dwcp_abi::wire::{ClusterFollow, ClusterFrameKind, ExcerptVersion};
-use dwcp_consensus::Anchor;
+use dwcp_consensus::{Anchor, ReplicaId};
 use dwcp_sys::identity::Fingerprint;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{oneshot, watch};
@@ -27,9 +27,10 @@ use crate::text::clean;
 #[derive(Debug)]
 pub(super) struct Continuity {
     file: PathBuf,
-    started: Instant,
+    pub(super) started: Instant,
     restore_point: Option<RestorePoint>,
     pub(super) evidence: watch::Sender<Evidence>,
+    pub(super) custodians: watch::Sender<Vec<ReplicaId>>,
 }
 
 /// The names of the members that have shown that state was lost.
@@ -81,6 +82,7 @@ impl Continuity {
         Ok(Self {
             file: file.to_owned(),
             started: Instant::now(),
+            custodians: watch::Sender::default(),
             restore_point: store.note(Note::RestorePoint)?.and_then(|bytes| RestorePoint::decode(&bytes)),
             evidence: watch::Sender::new(Evidence { witness, ..Evidence::default() }),
         })
@@ -121,6 +123,27 @@ impl Continuity {
 }
 
 impl LocalMember {
+    pub(super) fn choose_custodians(&self) {
+        self.continuity.custodians.send_replace(self.custodians());
+    }
+
+    /// The non-voters that get full excerpts, so that this voter can be restored if it is the only one. They are the
+    /// connected ones with the lowest fingerprints, because that choice survives a restart and seldom changes with a join.
+    fn custodians(&self) -> Vec<ReplicaId> {
+        if !self.is_only_voter() {
+            return Vec::new();
+        }
+        let roster = self.roster();
+        let linked = self.routes.linked();
+        // After a start, the first members to reconnect would be chosen only to be replaced.
+        let is_starting = self.uptime() < 2 * RECONNECT_TIME;
+        let non_voters = roster.members.iter().filter(|member| !member.is_voter());
+        let mut candidates: Vec<_> =
+            non_voters.filter(|it| is_starting || linked.binary_search(&it.replica).is_ok()).collect();
+        candidates.sort_unstable_by_key(|member| &member.fingerprint);
+        candidates.iter().take(CUSTODIANS).map(|member| member.replica).collect()
+    }
+
     pub(crate) fn is_only_voter(&self) -> bool {
         matches!(&self.anchor.borrow().epoch_config.members[..], [only] if only.replica == self.me)
     }
@@ -217,4 +240,5 @@ const RECONNECT_TIME: Duration = Duration::from_millis(2500);
 /// Shorter than the time for which a non-voter waits for an answer.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CUSTODIANS: usize = 3;
 const NAMES_MAX: usize = 16;

@@ -1,23 +1,24 @@
 //! A voter's side of its connections with non-voters: sends them excerpts, and reports which members are reachable.
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{ClusterAttestation, ClusterFollow, ClusterFrameKind, ClusterPresence};
-use dwcp_consensus::{Bytes, ReplicaId};
+use dwcp_abi::wire::{ClusterAttestation, ClusterFollow, ClusterFrameKind};
+use dwcp_consensus::ReplicaId;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::LocalMember;
 use super::calls::ROUTED_BYTES_MAX;
-use crate::encoding::to_vec;
-use crate::error::SubmitError;
-use crate::excerpt::publication::Subscriber;
-use crate::follow::SEALED_KEYS;
+use super::presence::Presence;
+use crate::compression::Window;
+use crate::excerpt::Scope;
+use crate::excerpt::request::{Extension, Request};
+use crate::excerpt::subscriber::{Changes, Subscriber};
+use crate::follow::{REQUEST, SEALED_KEYS};
 use crate::frame::read_frame_unless_silent;
 use crate::role::is_voter;
-use crate::routes::{LinkSender, MemberSet, SILENCE_MAX};
+use crate::routes::{LinkSender, SILENCE_MAX};
 
 /// Serves a member that has sent a `Follow` frame, until the connection fails or the member is removed.
 pub(super) async fn serve(
@@ -30,16 +31,30 @@ pub(super) async fn serve(
     let replica = local.roster().by_fingerprint(&fingerprint).map(|member| member.replica);
     let replica = replica.ok_or(std::io::ErrorKind::PermissionDenied)?;
     let subscriber = Subscriber::new(fingerprint, &request, &local.publications.borrow());
-    let (link, writer) = LinkSender::new();
-    link.send(ClusterFrameKind::Presence, local.presence(&local.reached(), &BTreeSet::new()));
+    let extension = Extension::of(&request);
+    let (link, mut writer) = LinkSender::new();
+    writer.window = extension.map(|_| Window::default());
+    let presence = local.presence(local.reached());
+    link.send(ClusterFrameKind::Presence, presence.encode());
     let (input, output) = tokio::io::split(stream);
     let is_replaced = local.quotas.connect(replica);
-    let session = Session { local, replica, fingerprint, link, has_called: Notify::new() };
+    let request =
+        watch::Sender::new(Request { scope: extension.map_or(Scope::Full, |it| it.scope), revision: 0 });
+    let session = Session {
+        local,
+        replica,
+        fingerprint,
+        link,
+        request,
+        members: watch::Sender::default(),
+        has_called: Notify::new(),
+    };
     tokio::select! {
         error = writer.run(output) => Err(error),
         result = session.read(input) => result,
         _ = async { tokio::join!(session.send_sealed_keys(), session.send_excerpts(subscriber)) } => Ok(()),
         () = local.continuity.until_outdated() => Ok(()),
+        () = session.send_presence(presence) => Ok(()),
         () = session.stay_attached() => Ok(()),
         _ = is_replaced => {
             // Many clones evict each other before their connections have overlapped for long.
@@ -55,6 +70,9 @@ struct Session<'a> {
     replica: ReplicaId,
     fingerprint: [u8; 32],
     link: LinkSender,
+    request: watch::Sender<Request>,
+    /// The members in the non-voter's excerpt, if that is partial.
+    members: watch::Sender<Option<Vec<ReplicaId>>>,
     /// Signals that the non-voter may be waiting for an excerpt.
     has_called: Notify,
 }
@@ -74,6 +92,10 @@ impl Session<'_> {
                     self.has_called.notify_one();
                     self.local.handle_routed(self.replica, body);
                 }
+                REQUEST => {
+                    self.request.send_replace(Request::decode(&body).ok_or(std::io::ErrorKind::InvalidData)?);
+                    self.has_called.notify_one();
+                }
                 _ => {}
             }
         }
@@ -92,7 +114,7 @@ impl Session<'_> {
         let mut attachment = self.is_current().then(|| self.local.routes.attach(self.replica, &self.link));
         // A promoted member keeps the connection, because an excerpt must tell it its first epoch.
         while self.is_current() || self.local.roster().by_fingerprint(&self.fingerprint).is_some() {
-            if matches!(tokio::time::timeout(PRESENCE_INTERVAL, roster.changed()).await, Ok(Err(_))) {
+            if matches!(tokio::time::timeout(POLL_INTERVAL, roster.changed()).await, Ok(Err(_))) {
                 return;
             }
             attachment.take_if(|_| !self.is_current());
@@ -115,75 +137,76 @@ impl Session<'_> {
 
     async fn send_excerpts(&self, mut subscriber: Subscriber) {
         let mut publications = self.local.publications.subscribe();
+        let started = Instant::now();
+        let mut urgent_only_until = started;
+        let may_be_custodian = subscriber.may_have_full_excerpt();
         loop {
-            let update = subscriber.poll_update(&publications.borrow_and_update());
-            if let Some(update) = update {
-                for (kind, body) in update.frames() {
-                    self.link.send_in_turn(kind, body.into()).await;
-                }
-                // Every write changes a table's version. A non-voter that the writes do not concern gets those versions
-                // at a low rate, so that a busy cluster costs it little.
-                let pause = if update.has_content() { UPDATE_INTERVAL } else { IDLE_UPDATE_INTERVAL };
-                drop(tokio::time::timeout(pause, self.has_called.notified()).await);
-            } else if publications.changed().await.is_err() {
-                return;
+            let mut request = *self.request.borrow();
+            // A custodian that has reconnected must not lose its excerpt before it is chosen again.
+            let is_undecided = may_be_custodian && started.elapsed() < CUSTODY_DELAY;
+            if is_undecided || self.local.continuity.custodians.borrow().contains(&self.replica) {
+                request.scope = Scope::Full;
             }
+            let changes = if Instant::now() >= urgent_only_until { Changes::All } else { Changes::Urgent };
+            let Some(update) = subscriber.poll_update(&publications.borrow_and_update(), request, changes)
+            else {
+                let timeout =
+                    urgent_only_until.checked_duration_since(Instant::now()).unwrap_or(POLL_INTERVAL);
+                tokio::select! {
+                    Ok(()) = publications.changed() => {}
+                    () = self.has_called.notified() => urgent_only_until = started,
+                    () = tokio::time::sleep(timeout) => {}
+                }
+                continue;
+            };
+            if *self.members.borrow() != subscriber.members {
+                self.members.send_replace(subscriber.members.clone());
+            }
+            for (kind, body) in update.frames() {
+                self.link.send_in_turn(kind, body.into()).await;
+            }
+            urgent_only_until = Instant::now()
+                + match subscriber.members {
+                    Some(_) => PARTNERS_INTERVAL,
+                    None if update.has_content() => Duration::ZERO,
+                    // Every write changes a table's version. A non-voter that the writes do not concern gets those versions
+                    // at a low rate, so that a busy cluster costs it little.
+                    None => IDLE_UPDATE_INTERVAL,
+                };
+            let is_large = subscriber.members.is_none() && self.local.roster().is_large();
+            let pause = if is_large { LARGE_UPDATE_INTERVAL } else { UPDATE_INTERVAL };
+            if tokio::time::timeout(pause, self.has_called.notified()).await.is_ok() {
+                urgent_only_until = started;
+            }
+        }
+    }
+
+    /// Passes this voter's reports on. With a partial excerpt, the non-voter seldom gets one that has no news for it.
+    async fn send_presence(&self, mut latest: Presence) {
+        let mut reports = self.local.presence.subscribe();
+        let mut members = self.members.subscribe();
+        let mut sent = latest.clone();
+        let mut sent_at = Instant::now();
+        loop {
+            tokio::select! {
+                Ok(()) = reports.changed() => latest.clone_from(&reports.borrow()),
+                Ok(()) = members.changed() => {}
+                else => return,
+            }
+            sent = match members.borrow().as_ref().map(|members| latest.limited_to(members)) {
+                Some(limited) if !limited.has_news(&sent) && sent_at.elapsed() < PRESENCE_INTERVAL_MAX => {
+                    continue;
+                }
+                Some(limited) => limited,
+                None => latest.clone(),
+            };
+            self.link.send(ClusterFrameKind::Presence, sent.encode());
+            sent_at = Instant::now();
         }
     }
 }
 
 impl LocalMember {
-    /// Reports to the other voters and to this voter's non-voters, periodically and after each change.
-    pub(super) async fn report_presence(self: Arc<Self>) {
-        let key = self.key.public();
-        loop {
-            let attestation = self.publications.borrow().attestation_by(&key);
-            // A cluster that has never had a non-voter may have members that do not know these frames.
-            if let Some(attestation) = attestation {
-                let now = Instant::now();
-                let shared = self.routes.shared(&self.connections.reached());
-                self.duplicates_mut().handle_shared(&shared, now);
-                // Voters do not repeat each other's reports, because those would then never expire.
-                let observed = self.duplicates_mut().observed(now);
-                let presence = self.presence(&self.routes.linked(), &observed);
-                for voter in self.connections.reached() {
-                    self.connections.send(voter, ClusterFrameKind::Presence, presence.clone());
-                    // The repetition repairs a lost signature, and informs a voter that has restarted.
-                    self.connections.send(voter, ClusterFrameKind::Attestation, to_vec(&attestation).into());
-                }
-                let duplicates = self.duplicates_mut().all(now);
-                self.routes
-                    .send_to_linked(ClusterFrameKind::Presence, &self.presence(&self.reached(), &duplicates));
-            }
-            tokio::time::sleep(PRESENCE_INTERVAL_MIN).await;
-            drop(
-                tokio::time::timeout(
-                    PRESENCE_INTERVAL - PRESENCE_INTERVAL_MIN,
-                    self.routes.changed.notified(),
-                )
-                .await,
-            );
-        }
-    }
-
-    fn presence(&self, reached: &[ReplicaId], duplicates: &BTreeSet<ReplicaId>) -> Bytes {
-        let view = self.view();
-        let has_quorum = view.is_deciding && matches!(self.timeout_error(), SubmitError::Timeout);
-        let reached = MemberSet::from_iter(reached.iter().copied()).with_duplicates(duplicates);
-        to_vec(&ClusterPresence { has_quorum, position: view.stats.position, reached: &reached }).into()
-    }
-
-    /// Handles another voter's `Presence` frame.
-    pub(super) fn handle_presence(&self, from: ReplicaId, body: &[u8]) {
-        if let Ok(presence) = ClusterPresence::decode(body) {
-            // A voter must not make other voters count towards the quorum that this one reaches.
-            let listed = MemberSet::from_wire(presence.reached);
-            let non_voters: MemberSet = listed.iter().filter(|member| !is_voter(*member)).collect();
-            self.routes.set_beyond(from, non_voters);
-            self.duplicates_mut().handle_report(MemberSet::duplicates_in(presence.reached), Instant::now());
-        }
-    }
-
     /// Handles another voter's `Attestation` frame.
     pub(super) fn handle_attestation(&self, from: ReplicaId, body: &[u8]) {
         let key = self.roster().by_replica(from).map(|member| member.signing_key);
@@ -203,5 +226,10 @@ impl LocalMember {
 const NO_VOTE: &str = "this node is a non-voter; `dwcp cluster promote` gives it a vote";
 const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
-const PRESENCE_INTERVAL: Duration = Duration::from_secs(1);
-const PRESENCE_INTERVAL_MIN: Duration = Duration::from_millis(200);
+/// Each update of a full excerpt costs its holder time for every member.
+const LARGE_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+/// The personal records of partners wait this long for another update. Gossip carries the ends of their parts meanwhile.
+const PARTNERS_INTERVAL: Duration = Duration::from_secs(3);
+const CUSTODY_DELAY: Duration = Duration::from_secs(10);
+const PRESENCE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

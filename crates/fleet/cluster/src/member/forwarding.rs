@@ -81,6 +81,7 @@ impl LocalMember {
             ForwardedResponse::Undecided(_) => return Err(self.timeout_error()),
         };
         let mut revision = self.views.revision.clone();
+        self.request_revision(result.revision);
         // Revision 0 stands for no excerpt at all.
         let is_included = revision.wait_for(|revision| *revision >= result.revision.max(1)).await.is_ok();
         if is_included { Ok(response) } else { Err(SubmitError::Timeout) }

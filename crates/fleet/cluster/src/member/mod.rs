@@ -6,10 +6,12 @@ mod admission;
 pub(crate) mod calls;
 mod confirmation;
 pub(crate) mod continuity;
+pub(crate) mod demand;
 mod downlink;
 pub(crate) mod findings;
 mod forwarding;
 pub(crate) mod listener;
+mod presence;
 mod role_change;
 mod routing;
 mod uplink;
@@ -35,7 +37,8 @@ use crate::duplicates::Duplicates;
 use crate::encoding::to_vec;
 use crate::error::{ClusterError, SubmitError};
 use crate::escrow::ReplicaKeys;
-use crate::excerpt::publication::{Audience, Publications};
+use crate::excerpt::audience::Audience;
+use crate::excerpt::publication::Publications;
 use crate::ingress_quota::{IngressQuotas, QUEUE_MAX};
 use crate::kv::Value;
 use crate::outcome::Outcome;
@@ -87,6 +90,10 @@ pub struct LocalMember {
     sealed_keys: Vec<u8>,
     /// A voter's excerpts for its non-voters.
     publications: watch::Sender<Publications>,
+    /// A voter's latest report to its non-voters.
+    presence: watch::Sender<presence::Presence>,
+    /// What a non-voter needs from its voter.
+    demand: watch::Sender<demand::Demand>,
     /// Whether the voters refuse this non-voter.
     is_unknown_to_voters: watch::Sender<bool>,
     /// Set once this member must restart in another role.
@@ -158,6 +165,8 @@ impl LocalMember {
             continuity: continuity::Continuity::load(file)?,
             sealed_keys: ReplicaKeys::of(&identity).seal(node).unwrap_or_default(),
             publications: watch::Sender::default(),
+            presence: watch::Sender::default(),
+            demand: watch::Sender::default(),
             is_unknown_to_voters: watch::Sender::default(),
             next_role: watch::Sender::default(),
             role_changed: Arc::clone(&options.role_changed),
@@ -187,7 +196,14 @@ impl LocalMember {
             drop(tokio::time::timeout(LOAD_TIMEOUT, loaded).await);
         } else {
             let (anchor, settings) = (anchor_sender, settings_sender);
-            let outputs = uplink::Outputs { publisher, anchor, settings, state, is_caught_up: false };
+            let outputs = uplink::Outputs {
+                publisher,
+                anchor,
+                settings,
+                state,
+                scope: Default::default(),
+                is_caught_up: false,
+            };
             let uplink = uplink::Uplink::load(Arc::clone(&local), file, outputs, options.timeouts)?;
             local.spawn(uplink.run());
             // The listener lets a voter check this node's address, and refers a joining node to the voters.
@@ -219,6 +235,11 @@ impl LocalMember {
     /// Whether this member takes part in consensus. A change of its role restarts it.
     pub fn is_voter(&self) -> bool {
         role::is_voter(self.me)
+    }
+
+    /// The time since this member started.
+    pub fn uptime(&self) -> Duration {
+        self.continuity.started.elapsed()
     }
 
     /// A snapshot of the member's status.

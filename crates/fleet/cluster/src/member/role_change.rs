@@ -167,7 +167,7 @@ impl LocalMember {
     /// Reads a voter's excerpts until one changes this member's role.
     async fn ask_for_role(&self, voter: &Voter, anchor: &Anchor) -> Result<(), UplinkError> {
         let mut receiver = Receiver::new(self.cluster, self.fingerprint, anchor.clone());
-        let (stream, _) = uplink::connect(self, voter, &opening(&receiver.begin(), None)).await?;
+        let (stream, _) = uplink::connect(self, voter, &opening(&receiver.begin(None), None)).await?;
         let (mut input, output) = tokio::io::split(stream);
         let reading = async {
             loop {

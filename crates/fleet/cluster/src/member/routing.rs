@@ -77,6 +77,9 @@ impl LocalMember {
         let from = ReplicaId(routed.from);
         let statement = statement(&self.fingerprint, kind, body.0);
         let roster = self.roster();
+        if roster.is_partial && kind == ClusterFrameKind::Call && roster.by_replica(from).is_none() {
+            return self.defer_call(neighbour, routed);
+        }
         if !roster.by_replica(from).is_some_and(|it| statement.is_signed_by(&it.signing_key, &signature)) {
             return;
         }

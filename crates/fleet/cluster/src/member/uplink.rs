@@ -14,11 +14,12 @@ use tokio::sync::watch;
 
 use super::LocalMember;
 use super::calls::ROUTED_BYTES_MAX;
+use crate::compression::Window;
 use crate::escrow::SEALED_BYTES;
-use crate::excerpt::publication::Update;
 use crate::excerpt::receiver::{ExcerptError, Receiver};
-use crate::excerpt::{Excerpt, Signers};
-use crate::follow::{EXCERPT_REQUEST, REFUSED_OUTDATED, REFUSED_RESTORING, SEALED_KEYS, opening};
+use crate::excerpt::subscriber::Update;
+use crate::excerpt::{Excerpt, Scope, Signers};
+use crate::follow::{COMPRESSED, EXCERPT_REQUEST, REFUSED_OUTDATED, REFUSED_RESTORING, SEALED_KEYS, opening};
 use crate::frame::{read_frame_unless_silent, write_frame};
 use crate::paths::{PathSelector, Stream};
 use crate::routes::{LinkSender, MemberSet, SILENCE_MAX};
@@ -35,6 +36,7 @@ pub(super) struct Outputs {
     pub(super) anchor: watch::Sender<Anchor>,
     pub(super) settings: watch::Sender<Option<Overrides>>,
     pub(super) state: State,
+    pub(super) scope: Scope,
     pub(super) is_caught_up: bool,
 }
 
@@ -106,9 +108,13 @@ impl Uplink {
         let mut excerpt = Excerpt::default();
         let proof = store.read_excerpt(|change| _ = excerpt.apply(change))?;
         match receiver.restore(excerpt, &proof) {
-            Ok(state) => outputs.publish_excerpt(&local, state, &receiver.anchor),
+            Ok(state) => outputs.publish_excerpt(&local, state, &receiver),
             // A voter sends the whole excerpt again.
             Err(_) => store.commit_excerpt([ExcerptChange::Clear(0)].into_iter(), &[])?,
+        }
+        // Control needs a moment to tell whether it still depends on the stored excerpt being full.
+        if receiver.receipt.as_ref().is_some_and(|receipt| receipt.scope() == Scope::Full) {
+            drop(local.request_full_excerpt());
         }
         let sealed_keys = store.note(Note::SealedKeys)?.and_then(|bytes| bytes.try_into().ok());
         let disk = Arc::new(Mutex::new(StoredExcerpt { store, excerpt: receiver.excerpt.clone() }));
@@ -244,7 +250,8 @@ impl Uplink {
         if let Some(receipt) = &mut receipt {
             receipt.sealed_keys = self.sealed_keys;
         }
-        let request = opening(&self.receiver.begin(), receipt.as_ref());
+        let scope = local.demand.borrow().request().scope;
+        let request = opening(&self.receiver.begin(Some(scope)), receipt.as_ref());
         let presence = self.greet(voter, &mut stream, &request).await?;
         tracing::info!(component = "acp", voter = voter.name, "following a voter");
         self.connected_at = Some(Instant::now());
@@ -264,6 +271,7 @@ impl Uplink {
             () = until_unconfirmed(&local, interval, &mut failed_checks) => Err(UplinkError::Unconfirmed),
             Err(error) = self.read(voter, input, &has_quorum) => Err(error),
             better = find_quorum(&local, voter, &request, has_quorum.subscribe()) => Err(UplinkError::NoQuorum(better)),
+            never = local.send_requests(&link, scope) => match never {},
             better = paths.replacement() => Ok(better),
         };
         self.failed_checks = failed_checks;
@@ -277,8 +285,13 @@ impl Uplink {
         has_quorum: &watch::Sender<bool>,
     ) -> Result<std::convert::Infallible, UplinkError> {
         let mut last_excerpt = Instant::now();
+        let mut window = Window::default();
         loop {
-            let (kind, body) = read_frame_unless_silent(&mut input, ROUTED_BYTES_MAX, SILENCE_MAX).await?;
+            let (kind, body) =
+                match read_frame_unless_silent(&mut input, ROUTED_BYTES_MAX, SILENCE_MAX).await? {
+                    (COMPRESSED, body) => window.decompress(&body).ok_or(ExcerptError::Malformed)?,
+                    plain => plain,
+                };
             match kind {
                 ClusterFrameKind::Excerpt => {
                     last_excerpt = Instant::now();
@@ -321,7 +334,7 @@ impl Uplink {
         if self.local.adopt_role(&state, &self.receiver.anchor) {
             return Ok(());
         }
-        lock(&self.outputs).publish_excerpt(&self.local, state, &self.receiver.anchor);
+        lock(&self.outputs).publish_excerpt(&self.local, state, &self.receiver);
         let disk = Arc::clone(&self.disk);
         let excerpt = self.receiver.excerpt.clone();
         // The task fails only by a panic, which is logged.
@@ -342,7 +355,8 @@ impl StoredExcerpt {
 }
 
 impl Outputs {
-    fn publish_excerpt(&mut self, local: &LocalMember, state: State, anchor: &Anchor) {
+    fn publish_excerpt(&mut self, local: &LocalMember, state: State, receiver: &Receiver) {
+        let anchor = &receiver.anchor;
         let mut view = local.view_mut();
         view.epoch_config = Some(anchor.epoch_config.clone());
         view.stats.epoch = anchor.epoch_config.epoch;
@@ -350,11 +364,12 @@ impl Outputs {
         drop(view);
         self.anchor.send_replace(anchor.clone());
         self.state = state;
+        self.scope = receiver.excerpt.scope();
         self.publish();
     }
 
     fn publish(&self) {
-        self.publisher.publish(&self.state, self.is_caught_up);
+        self.publisher.publish(&self.state, self.scope, self.is_caught_up);
         // Until the member has caught up, its settings may be long out of date.
         let settings = self.is_caught_up.then(|| self.state.settings());
         if *self.settings.borrow() != settings {

@@ -7,6 +7,7 @@ use dwcp_sys::identity::Fingerprint;
 
 use super::Restored;
 use crate::escrow::ReplicaKeys;
+use crate::excerpt::Scope;
 use crate::excerpt::receipt::Receipt;
 use crate::history::{History, is_older};
 use crate::records::Record;
@@ -26,6 +27,10 @@ pub(super) struct Survey {
     /// The signed versions whose excerpts have not arrived yet, and their holders.
     awaited: BTreeMap<[u8; 32], ExcerptVersion>,
     copies: Vec<StateCopy>,
+    /// Whether a member has only a partial excerpt that this node has signed.
+    has_partial: bool,
+    /// Whether such an excerpt shows that this node's own state is outdated.
+    has_lost_partial: bool,
 }
 
 /// A verified excerpt, or this node's own state.
@@ -92,6 +97,11 @@ impl Survey {
         let unsealed = unsealed.filter(|_| self.own().is_none());
         let mut known = unsealed.into_iter().chain(self.copies.iter().map(|copy| copy.keys));
         let keys = known.find(|keys| receipt.is_signed_by(&keys.cluster, &keys.public()))?;
+        if receipt.scope() == Scope::Partial {
+            self.has_partial = true;
+            self.has_lost_partial |= self.history.has_lost(receipt.version, &receipt.root());
+            return None;
+        }
         if !self.needs(&keys, &holder, receipt) {
             self.awaited.remove(&holder);
             return None;
@@ -194,13 +204,18 @@ impl Survey {
                  --from {source} or --from {rival}"
             ));
         }
+        if self.has_lost_partial && !chosen.is_lost {
+            return Err(format!(
+                "the records of {source} are outdated, and {NO_CUSTODIAN}, or accept the loss with --from {source}"
+            ));
+        }
         let claims = self.others(chosen).filter_map(|member| self.claims.get_key_value(&member.fingerprint));
         if let Some((node, _)) =
             claims.chain(&self.awaited).find(|(_, version)| is_older(chosen.version, **version))
         {
             return Err(format!(
                 "{} reports newer records than {source} has, but has not sent them. Upgrade it if it runs release \
-                 0.3.0, allow more time with --wait, or accept the loss with --from {source}",
+                 0.3.0, start the absent members, allow more time with --wait, or accept the loss with --from {source}",
                 chosen.name_of(node)
             ));
         }
@@ -231,6 +246,7 @@ impl Survey {
             Some(name) if !self.copies.is_empty() => {
                 format!("no member called '{}' has sent its records; check the name, and start that member", name.escape_debug())
             }
+            _ if self.has_partial => NO_CUSTODIAN.into(),
             _ if self.claims.is_empty() => "no member has called. This node needs the identity.pem and the cluster \
                 address of the lost voter, and at least one non-voter must be running".into(),
             _ => "no member has sent records that this node can verify. It must have been the only voter, and both it \
@@ -243,6 +259,8 @@ pub(super) const OTHER_VOTERS: &str = "another member votes in this cluster, and
     restore it. If this node has lost its state, run `dwcp cluster leave --force` and join again through a voter";
 const NO_MEMBERS: &str = "this node is alone in its cluster. If it has created a new cluster in place of the lost one, \
     first run `dwcp cluster leave`";
+const NO_CUSTODIAN: &str = "no member with a full copy of the records has answered. Start the members that were \
+    connected when this node was lost";
 const ORDERS: &str = "orders";
 /// Any node can state a version, so their number needs a limit.
 const NODES_MAX: usize = 65_536;

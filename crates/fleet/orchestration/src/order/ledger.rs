@@ -155,6 +155,10 @@ impl Ledger {
 pub trait Membership {
     /// Whether a current member has this name.
     fn is_member(&self, name: &str) -> bool;
+    /// Whether this node knows only some members. Those include the authors and the sources of its orders.
+    fn is_partial(&self) -> bool {
+        false
+    }
     /// The names of the current members that a selector matches; none if it is malformed.
     fn selected(&self, selector: &str) -> Vec<String>;
     /// Whether `signature` is the owner key's signature of `bytes` in [`super::SIGNATURE_DOMAIN`].
@@ -262,8 +266,11 @@ fn read_ledger(
             ledger.add_end(owner, end);
         }
     }
-    let departed =
-        ledger.order.participants().filter(|name| !membership.is_member(name) && ledger.depends_on(name));
+    let may_be_unknown = |name: &str| membership.is_partial() && ledger.role(name) == Some(Role::Receiver);
+    let departed = ledger
+        .order
+        .participants()
+        .filter(|name| !membership.is_member(name) && !may_be_unknown(name) && ledger.depends_on(name));
     for name in departed.map(str::to_owned).collect::<Vec<_>>() {
         let end = || End::new(Outcome::Failed, created_ms, "it is not a member of the cluster");
         ledger.ends.entry(name).or_insert_with(end);

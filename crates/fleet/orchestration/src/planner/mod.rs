@@ -4,12 +4,14 @@
 //! [`plan`] is a pure function of the participants, so every node computes the plan for itself and no node has to be
 //! elected. A plan carries no rights, and a wrong one can only cost time.
 mod graph;
+mod overlay;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
 use graph::Graph;
+pub use overlay::plan_in_overlay;
 
 /// The most partners that a node has in each direction.
 pub const PARTNERS_MAX: usize = 8;

@@ -1,8 +1,10 @@
 //! One consistent view of the members and the unfinished orders, in the form that the planner and the calendar take.
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use dwcp_cluster::Roster;
 use dwcp_orchestration::calendar::{Calendar, Demand, Member};
-use dwcp_orchestration::order::{Intent, Ledger, Order, OrderId, Outcome, Terms};
+use dwcp_orchestration::order::{Intent, Ledger, Ledgers, Order, OrderId, Outcome, Terms};
 use dwcp_orchestration::planner::{self, Node, PartnerPlan, Reach};
 use dwcp_orchestration::quote::Direction;
 
@@ -22,6 +24,8 @@ pub(crate) struct Snapshot {
     regions: BTreeMap<String, String>,
     /// The members that only dial out.
     reach: BTreeMap<String, Reach>,
+    roster: Arc<Roster>,
+    ledgers: Arc<Ledgers>,
 }
 
 impl Snapshot {
@@ -47,7 +51,16 @@ impl Snapshot {
         let reach = if mesh.membership().has_relay() { Reach::DialsOutWithRelay } else { Reach::DialsOut };
         let dialling_out = mesh.membership().members.iter().filter(|member| member.roles.dials_out);
         let reach = dialling_out.map(|member| (member.name.clone(), reach)).collect();
-        Self { now_ms: fleet.now().unix_ms, members, silent, demands: Vec::new(), regions, reach }
+        Self {
+            now_ms: fleet.now().unix_ms,
+            members,
+            silent,
+            demands: Vec::new(),
+            regions,
+            reach,
+            roster,
+            ledgers: fleet.orders.ledgers(),
+        }
     }
 
     pub(super) fn calendar(&self) -> Calendar {
@@ -83,10 +96,12 @@ impl Snapshot {
 
     /// The partners of the participants that respond.
     pub(crate) fn plan(&self, demand: &Demand) -> PartnerPlan {
+        let mut sites = BTreeMap::<&str, Vec<&Member>>::new();
+        self.members.iter().for_each(|member| sites.entry(&member.site).or_default().push(member));
         let node = |name: &String| {
             let member = self.member(name).filter(|_| !self.silent.contains(name))?;
             let rate = |direction: Direction| {
-                let at_site = self.members.iter().filter(|other| other.site == member.site);
+                let at_site = sites[member.site.as_str()].iter();
                 at_site.filter_map(|other| other.report.link(direction).planning_bytes_per_s).max()
             };
             Some(Node {
@@ -102,7 +117,13 @@ impl Snapshot {
         };
         let nodes: Vec<Node> =
             demand.sources.iter().chain(demand.bytes_left.keys()).filter_map(node).collect();
-        planner::plan(demand.id, &demand.sources, &nodes)
+        let selector = self.ledgers.get(&demand.id).and_then(|ledger| ledger.order.selector());
+        match selector.filter(|_| self.roster.is_large()) {
+            Some(selector) => {
+                planner::plan_in_overlay(&demand.sources, &nodes, &self.roster.partners(selector))
+            }
+            None => planner::plan(demand.id, &demand.sources, &nodes),
+        }
     }
 }
 

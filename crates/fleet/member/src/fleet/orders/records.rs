@@ -95,6 +95,10 @@ impl Membership for Members<'_> {
         self.names.contains(name)
     }
 
+    fn is_partial(&self) -> bool {
+        self.roster.is_partial
+    }
+
     fn selected(&self, selector: &str) -> Vec<String> {
         selected(self.roster, selector).into_iter().collect()
     }

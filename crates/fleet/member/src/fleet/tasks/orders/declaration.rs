@@ -1,5 +1,6 @@
 //! Describes this node's part in an order for the dataplane.
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use dwcp_orchestration::order::{Ledger, Location, Restored, Role, State};
 
@@ -50,10 +51,32 @@ impl Declaration<'_> {
             weight: ledger.terms.priority.weight(),
             versions: Versions { is_repair, ..versions },
         };
-        match &order.options.release.restores {
-            Some(target) => self.confine_rollback(part, target),
-            None => Some(part),
-        }
+        let part = match &order.options.release.restores {
+            Some(target) => self.confine_rollback(part, target)?,
+            None => part,
+        };
+        Some(self.confine_to_overlay(part))
+    }
+
+    /// In a large cluster, a receiver of a standing order dials only the members that are certain to know it.
+    fn confine_to_overlay(&self, mut part: DeclaredPart) -> DeclaredPart {
+        let roster = Arc::clone(&self.fleet.orders.book().roster);
+        let order = &self.ledger.order;
+        let is_receiving = self.role == Role::Receiver && !self.ledger.ends.contains_key(self.name);
+        let Some(selector) = order.selector().filter(|_| is_receiving && roster.is_large()) else {
+            return part;
+        };
+        let mut partners = roster.partners(selector).remove(self.name).unwrap_or_default();
+        partners.retain(|name| order.role(name) == Some(Role::Receiver));
+        // Until the plan arrives, the rank decides whether the part pulls from the source. The plan has the same rule.
+        let dials_out = self.mesh.local().is_some_and(|local| local.roles.dials_out);
+        let has_supplier = !dials_out && partners.first().is_some_and(|first| *first < self.name);
+        part.rank = if has_supplier { u16::MAX } else { 0 };
+        let voters = roster.members.iter().take_while(|member| member.is_voter()).map(|voter| &voter.name);
+        partners.extend(voters.chain(&order.sources).map(String::as_str));
+        let peers = self.peer_names(partners.into_iter());
+        part.participants.retain(|peer| peers.contains(peer));
+        part
     }
 
     fn origin(&self) -> Option<Origin> {
