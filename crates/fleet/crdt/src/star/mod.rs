@@ -42,6 +42,7 @@ pub struct Star {
     /// Selects the keys that subscribers get.
     is_essential: fn(&[u8]) -> bool,
     wall_ms: Option<u64>,
+    last_round_ns: Option<u64>,
 }
 
 /// A node with which this one has exchanged messages.
@@ -51,6 +52,8 @@ struct Neighbour {
     rows: BTreeMap<NodeId, Row>,
     incarnation: u64,
     heard_ns: u64,
+    /// By how much this node's rounds have been late since then.
+    excused_ns: u64,
     is_silent: bool,
     /// The position in its feed up to which this node has everything.
     received: u64,
@@ -91,6 +94,7 @@ impl Star {
             generation: 0,
             is_essential: |_| true,
             wall_ms: None,
+            last_round_ns: None,
         }
     }
 
@@ -204,8 +208,14 @@ impl Star {
     /// Detects silent neighbours, and returns the messages for the `connected` ones. Each gets at least a heartbeat.
     pub fn round(&mut self, now_ns: u64, connected: &[NodeId]) -> Vec<(NodeId, Vec<u8>)> {
         let mut affected = BTreeSet::new();
+        // A node that is late may not have read its messages yet (Dadgar et al., "Lifeguard", 2018).
+        let late_ns =
+            self.last_round_ns.replace(now_ns).map_or(0, |last| now_ns.saturating_sub(last + ROUND_NS));
         for neighbour in self.neighbours.values_mut() {
-            if !neighbour.is_silent && now_ns.saturating_sub(neighbour.heard_ns) > SILENT_AFTER_NS {
+            neighbour.excused_ns += late_ns;
+            if !neighbour.is_silent
+                && now_ns.saturating_sub(neighbour.heard_ns + neighbour.excused_ns) > SILENT_AFTER_NS
+            {
                 neighbour.is_silent = true;
                 affected.extend(neighbour.rows.keys());
             }
@@ -351,6 +361,7 @@ impl Neighbour {
         }
         self.is_busy = header.is_busy;
         self.heard_ns = now_ns;
+        self.excused_ns = 0;
         let was_silent = core::mem::take(&mut self.is_silent);
         if has_restarted || was_silent { self.rows.keys().copied().collect() } else { BTreeSet::new() }
     }
@@ -376,6 +387,7 @@ impl Neighbour {
     }
 }
 
+const ROUND_NS: u64 = 1_000_000_000;
 /// Two rounds may be late before a neighbour counts as silent.
 const SILENT_AFTER_NS: u64 = 3_000_000_000;
 /// A message ends with the item that exceeds this size.

@@ -225,3 +225,16 @@ fn a_subscriber_gets_the_same_bytes_in_a_busy_cluster_of_any_size() {
     };
     assert_eq!(received(5), received(50));
 }
+
+#[test]
+fn a_hub_does_not_take_its_own_delay_for_the_silence_of_a_spoke() {
+    let mut cluster = Cluster::new(4, 0);
+    cluster.run(3);
+    let hub = &mut cluster.nodes[0].star;
+    let is_live = [10, 11, 12, 13].map(|seconds| {
+        let now_ns = cluster.now_ns + seconds * SECOND_NS;
+        hub.round(now_ns, &[]);
+        hub.heard_ns(id(3), now_ns) == Some(now_ns)
+    });
+    assert_eq!(is_live, [true, true, true, false]);
+}
