@@ -51,7 +51,9 @@ impl Gossip {
 
     pub(crate) fn publish_encoded(&self, topic: &str, value: Vec<u8>) -> Result<(), FactError> {
         let mut facts = lock(&self.own_facts);
-        if topic.starts_with(URGENT_PREFIX) && facts.0.get(topic) != Some(&value) {
+        if topic.starts_with(URGENT_PREFIX)
+            && facts.0.get(topic).is_none_or(|old| without_numbers(old).ne(without_numbers(&value)))
+        {
             self.urgent.notify_one();
         }
         facts.insert(topic, value)
@@ -150,6 +152,11 @@ impl OwnFacts {
             }
         }
     }
+}
+
+/// Counters and rates change all the time, and can wait for the next round.
+fn without_numbers(json: &[u8]) -> impl Iterator<Item = &u8> {
+    json.iter().filter(|byte| !byte.is_ascii_digit())
 }
 
 /// A fact's key without the node's prefix.

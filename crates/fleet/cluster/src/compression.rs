@@ -1,5 +1,7 @@
 //! Compresses a voter's frames to a non-voter with Zstandard (RFC 8878). The dictionary of each frame is the end of those
 //! before it, so a record or a fact that has changed little costs little. Unlike a stream, this needs no context per link.
+use std::cell::RefCell;
+
 use dwcp_abi::wire::{
     CLUSTER_FRAME_HEADER_BYTES, ClusterFrameKind, cluster_frame_header, read_cluster_frame_header,
 };
@@ -18,7 +20,9 @@ impl Window {
         }
         let frame = [&cluster_frame_header(kind, body.len()).ok()?, body].concat();
         let mut compressed = Vec::with_capacity(zstd_safe::compress_bound(frame.len()));
-        CCtx::try_create()?.compress_using_dict(&mut compressed, &frame, &self.0, LEVEL).ok()?;
+        COMPRESSOR
+            .with_borrow_mut(|it| it.compress_using_dict(&mut compressed, &frame, &self.0, LEVEL))
+            .ok()?;
         self.push(&frame);
         Some(compressed)
     }
@@ -39,6 +43,10 @@ impl Window {
         self.0.reserve_exact(new.len());
         self.0.extend_from_slice(new);
     }
+}
+
+thread_local! {
+    static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
 }
 
 /// It must hold the record of a release until that changes again.

@@ -154,7 +154,11 @@ impl MemberSet {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = ReplicaId> {
-        (0..8 * self.0.len() as u16).map(ReplicaId).filter(|member| self.contains(*member))
+        let occupied = (0_u16..).zip(&self.0).filter(|(_, byte)| **byte != 0);
+        occupied
+            .flat_map(|(index, _)| 8 * index..8 * index + 8)
+            .map(ReplicaId)
+            .filter(|member| self.contains(*member))
     }
 
     pub(crate) fn contains(&self, member: ReplicaId) -> bool {
