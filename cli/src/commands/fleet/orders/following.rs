@@ -170,6 +170,8 @@ async fn read_reports(client: Client, id: u64, return_timeout: Duration, reports
             Ok(true) => return,
             Ok(false) => {}
             Err(error) if has_report && error.is_passing() => {}
+            // A hub is busiest just after it has accepted an order for many sites.
+            Err(ClientError::Timeout { .. }) => {}
             // A restarted daemon knows the order only once it has caught up with the cluster.
             Err(ClientError::Refused(problem)) if has_report && problem.kind == Problem::UNKNOWN_ORDER => {}
             Err(error) => break error,
