@@ -4,9 +4,11 @@
 //! the forwarding core, the planner, the meters, the calendar and each node's scheduler. docs/design/scheduling.md
 //! describes the model.
 mod campaign;
+pub mod fleet;
 mod foresight;
 mod network;
 pub mod placement;
+pub mod releases;
 mod star;
 mod swarm;
 mod table;

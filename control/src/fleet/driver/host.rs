@@ -73,6 +73,10 @@ impl Gossip for NodeHost {
     fn absences(&self, reached: &[ReplicaId]) -> BTreeMap<String, Duration> {
         self.0.gossip.absences(reached)
     }
+
+    fn clock_offsets(&self) -> BTreeMap<String, i64> {
+        self.0.gossip.clock_offsets()
+    }
 }
 
 impl PartTable for NodeHost {

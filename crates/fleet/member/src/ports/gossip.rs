@@ -22,6 +22,8 @@ pub trait Gossip {
     fn ages(&self) -> BTreeMap<String, Duration>;
     /// Like [`Gossip::ages`], but a new connection to one of `reached` counts as a heartbeat.
     fn absences(&self, reached: &[ReplicaId]) -> BTreeMap<String, Duration>;
+    /// The milliseconds by which each member's wall clock is ahead of this node's, if that is measured.
+    fn clock_offsets(&self) -> BTreeMap<String, i64>;
 }
 
 /// Encodes and parses the facts, which are JSON.

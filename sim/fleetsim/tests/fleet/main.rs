@@ -1,0 +1,2 @@
+//! Tests of the members' production core in the simulator.
+mod seeds;
