@@ -209,6 +209,7 @@ families! {
     "dwcp_work_blocked" Gauge "Work that cannot advance, by kind and cause; absent at zero. Paused work, and work that waits for its turn, are not counted.";
     "dwcp_work_failed_total" Counter "Failures of work, by kind and cause; absent at zero.";
     "dwcp_release_sites" Gauge "Sites of the cluster by destination, and by their state relative to its release.";
+    "dwcp_release_sites_behind" Gauge "Sites that lack the latest release of a destination for any reason, except that they wait for the pause of a wave.";
     "dwcp_orders" Gauge "Orders that this node knows, by state. Ended orders count for as long as they are in its archive.";
     "dwcp_orders_unrecorded_ends" Gauge "Parts of orders that have ended on this node but are not in the cluster's records, usually for lack of a quorum.";
     "dwcp_ass_sync_latency_seconds" Summary "Time from a gossip request to its complete response, over the last 512 exchanges.";
@@ -307,6 +308,7 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_work_blocked",
     "dwcp_work_failed_total",
     "dwcp_release_sites",
+    "dwcp_release_sites_behind",
     "dwcp_orders",
     "dwcp_orders_unrecorded_ends",
     "dwcp_backup_last_success_timestamp_seconds",

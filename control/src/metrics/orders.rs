@@ -17,6 +17,7 @@ pub(super) fn orders(page: &mut Page, fleet: &Metrics) {
     }
     page.one("dwcp_orders_unrecorded_ends", fleet.unrecorded_ends);
     releases(page, fleet);
+    sites_behind(page, fleet);
 }
 
 fn releases(page: &mut Page, fleet: &Metrics) {
@@ -35,6 +36,18 @@ fn releases(page: &mut Page, fleet: &Metrics) {
             let count = states.iter().filter(|other| **other == state).count();
             page.sample(&[("destination", path), ("state", state)], count as u64);
         }
+    }
+}
+
+fn sites_behind(page: &mut Page, fleet: &Metrics) {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for destination in &fleet.destinations {
+        *counts.entry(&destination.path).or_default() +=
+            dwcp_member::fleet::releases::sites_behind(destination).count();
+    }
+    page.family("dwcp_release_sites_behind");
+    for (path, count) in counts {
+        page.sample(&[("destination", path)], count as u64);
     }
 }
 

@@ -35,14 +35,17 @@ use crate::util::clean;
         (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn create(
     State(fleet): State<Arc<Fleet>>,
+    Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
     let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
     let SafeguardedOrderRequest { source, path, to, into, delete, .. } = request.clone();
-    let Submitted { id, is_replay } =
-        fleet.core.run(async move |core| commands::create(core, &request, key.as_deref()).await).await?;
+    let Submitted { id, is_replay } = fleet
+        .core
+        .run(async move |core| commands::create(core, &request, key.as_deref(), &caller.name).await)
+        .await?;
     let mut response = json(StatusCode::CREATED, &find(&fleet, id).await?);
     if let Ok(location) = HeaderValue::from_str(&paths::order(id)) {
         response.headers_mut().insert(header::LOCATION, location);
@@ -185,14 +188,13 @@ pub(crate) async fn revert(
 ) -> Result<Response, ApiError> {
     crate::http::mark_waiting();
     let id = parse_id(&id)?;
-    let owner_key = stored_owner_key(&fleet, &caller);
-    let rollback =
-        fleet.core.run(async move |core| releases::revert(core, id, owner_key.as_ref()).await).await?;
+    let operator = operator(&fleet, &caller);
+    let rollback = fleet.core.run(async move |core| releases::revert(core, id, &operator).await).await?;
     created(&fleet, rollback, &format!("revert of order {id}")).await
 }
 
 /// The owner key that this node stores is for its administrators.
-pub(super) fn stored_owner_key(fleet: &Fleet, caller: &Caller) -> Option<OwnerKey> {
+fn stored_owner_key(fleet: &Fleet, caller: &Caller) -> Option<OwnerKey> {
     if caller.role == Some(Role::Admin) { fleet.cluster.owner_key(None).ok() } else { None }
 }
 
@@ -273,6 +275,10 @@ impl From<OrderError> for ApiError {
             OrderError::Unknown(_) | OrderError::Ignored(..) => unknown(detail),
         }
     }
+}
+
+pub(super) fn operator(fleet: &Fleet, caller: &Caller) -> releases::Operator {
+    releases::Operator { name: caller.name.clone(), owner_key: stored_owner_key(fleet, caller) }
 }
 
 /// Gossip changes the progress without a notification.

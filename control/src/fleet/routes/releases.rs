@@ -12,7 +12,7 @@ use dwcp_api::{
 };
 use dwcp_member::fleet::{orders, releases};
 
-use super::orders::{created, stored_owner_key};
+use super::orders::{created, operator};
 use crate::fleet::Fleet;
 use crate::http::{ApiError, Caller, changed, json, read_json};
 
@@ -37,10 +37,9 @@ pub(crate) async fn change(
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: ReleaseChange = read_json(&headers, body, "a change of a release").await?;
-    let owner_key = stored_owner_key(&fleet, &caller);
+    let operator = operator(&fleet, &caller);
     let asked = serde_json::to_string(&request).unwrap_or_default();
-    let result =
-        fleet.core.run(async move |core| releases::change(core, &request, owner_key.as_ref()).await).await?;
+    let result = fleet.core.run(async move |core| releases::change(core, &request, &operator).await).await?;
     let detail = format!("{asked}: {}", result.summary);
     let order = fleet.core.query(move |core| orders::status(core, result.order?)).await;
     let document = ReleaseChanged { schema: ReleaseChanged::SCHEMA, summary: result.summary, order };
@@ -61,12 +60,9 @@ pub(crate) async fn rollback(
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: RollbackRequest = read_json(&headers, body, "a rollback").await?;
-    let owner_key = stored_owner_key(&fleet, &caller);
+    let operator = operator(&fleet, &caller);
     let what = format!("rollback of {}", request.path);
-    let id = fleet
-        .core
-        .run(async move |core| releases::roll_back(core, &request, owner_key.as_ref()).await)
-        .await?;
+    let id = fleet.core.run(async move |core| releases::roll_back(core, &request, &operator).await).await?;
     created(&fleet, id, &what).await
 }
 

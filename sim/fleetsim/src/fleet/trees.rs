@@ -88,7 +88,7 @@ impl Trees {
     ) -> Result<ReleaseReport, SwarmError> {
         if !self.is_marked(request.key) {
             let tree = match request.reverted {
-                _ if is_full => return Err(SwarmError::new(ErrorCode::NoSpace, "the disk is full")),
+                None if is_full => return Err(SwarmError::new(ErrorCode::NoSpace, "the disk is full")),
                 Some(reverted) => self.take_previous(reverted, request.digest.as_ref())?,
                 None => {
                     let build =

@@ -72,6 +72,7 @@ impl Command {
 
     /// Sends it through the functions that control's routes call. The result is its summary or its order's ID.
     pub async fn send(self, fleet: &Rc<Fleet>) -> Result<String, OrderError> {
+        let operator = releases::Operator { name: "operator".to_owned(), owner_key: None };
         match self {
             Self::Create(build, to, mut release) => {
                 release.name.get_or_insert(format!("v{build}"));
@@ -81,10 +82,10 @@ impl Command {
                 });
                 let request: SafeguardedOrderRequest =
                     serde_json::from_value(request).expect("the request is valid");
-                Ok(commands::create(fleet, &request, None).await?.id.to_string())
+                Ok(commands::create(fleet, &request, None, &operator.name).await?.id.to_string())
             }
-            Self::Change(request) => Ok(releases::change(fleet, &request, None).await?.summary),
-            Self::RollBack(request) => Ok(releases::roll_back(fleet, &request, None).await?.to_string()),
+            Self::Change(request) => Ok(releases::change(fleet, &request, &operator).await?.summary),
+            Self::RollBack(request) => Ok(releases::roll_back(fleet, &request, &operator).await?.to_string()),
             Self::Repair(request) => Ok(format!("{} sites", releases::repair(fleet, &request).await?.len())),
             Self::Order(id, action) => {
                 let change = OrderChange { action: Some(action), ..OrderChange::default() };

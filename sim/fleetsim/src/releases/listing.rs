@@ -61,7 +61,7 @@ fn check_site(world: &World, oracle: &mut Oracle, destinations: &[ReleaseDestina
     }
     oracle.count("listed sites");
     oracle.require(world, is_well || row.differs(), "a site differs, but is not listed so", row);
-    let is_alerted = !row.held && row.state != ReleaseSiteState::Ready;
+    let is_alerted = releases::sites_behind(destination).any(|site| site.name == row.name);
     oracle.require(world, is_right || is_alerted, "a site stays behind without an alert", row);
     let has_wrong_clock = node.unix_ms().abs_diff(world.nodes[HUB].unix_ms()) > 1_000_000;
     if has_wrong_clock && row.state == ReleaseSiteState::Ready {

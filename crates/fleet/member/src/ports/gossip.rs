@@ -74,4 +74,8 @@ impl Facts {
     pub(crate) fn absences(&self, reached: &[ReplicaId]) -> BTreeMap<String, Duration> {
         self.0.absences(reached)
     }
+
+    pub(crate) fn clock_offsets(&self) -> BTreeMap<String, i64> {
+        self.0.clock_offsets()
+    }
 }

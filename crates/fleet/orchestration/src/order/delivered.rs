@@ -44,7 +44,9 @@ impl Ledger {
     /// Whether a receiver has switched to another tree than most. That happens if the source has lost its manifest, and
     /// has hashed changed files.
     pub fn has_other_content(&self, end: &End) -> bool {
-        end.report.digest.as_deref().zip(self.digest()).is_some_and(|(own, most)| own != most)
+        // In a revert, each site returns to its own previous tree.
+        self.order.options.reverted().is_none()
+            && end.report.digest.as_deref().zip(self.digest()).is_some_and(|(own, most)| own != most)
     }
 }
 

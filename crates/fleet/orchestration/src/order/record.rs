@@ -138,6 +138,12 @@ pub struct Terms {
     /// The progress of a release's waves.
     #[serde(skip_serializing_if = "Wave::is_initial")]
     pub wave: Wave,
+    /// The cancellation of this candidate is an abort by the owner key, so its sites return to the stable release.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_aborted: bool,
+    /// An abort has ended the watch of the source, although the order stays in force.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unwatched: bool,
 }
 
 /// The part of a quote that is recorded.

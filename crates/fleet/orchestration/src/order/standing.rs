@@ -86,7 +86,7 @@ impl Ledger {
 
     /// Whether the order is unfinished or in force. Its record then stays, and its terms can be changed.
     pub fn is_open(&self) -> bool {
-        !self.state().is_final() || self.is_in_force()
+        self.is_in_force() || !self.state().is_final()
     }
 
     /// Whether the participants keep their parts for the members that are selected later.
@@ -108,7 +108,8 @@ impl Ledger {
 
     /// The order of the first version, if the source is watched.
     pub fn first_version(&self) -> Option<OrderId> {
-        Some(self.order.watched()?.first.unwrap_or(self.id))
+        let watched = self.order.watched().filter(|_| !self.terms.is_unwatched)?;
+        Some(watched.first.unwrap_or(self.id))
     }
 }
 
@@ -122,13 +123,10 @@ pub fn replaced_by<'a>(order: &Order, author: &str, ledgers: &'a Ledgers) -> Vec
     ledgers.values().map(AsRef::as_ref).filter(is_replaced).collect()
 }
 
-/// The later order that is in force in the place of an ended one.
+/// The first later order that has taken the place of an ended one.
 pub fn replacement<'a>(ended: &Ledger, ledgers: &'a Ledgers) -> Option<&'a Ledger> {
     let is_replacement = |later: &&Ledger| {
-        later.id > ended.id
-            && later.author == ended.author
-            && later.is_in_force()
-            && replaces(&later.order, &ended.order)
+        later.id > ended.id && later.author == ended.author && replaces(&later.order, &ended.order)
     };
     ledgers.values().map(AsRef::as_ref).find(is_replacement)
 }

@@ -82,7 +82,12 @@ fn note_cancellations(group: &mut Group, recorded: &Ledgers) {
             // A stable release outlives its source and its author, so that the sites can deliver it again.
             None => group.origin != Origin::Stored,
         };
-        if is_cancelled {
+        if group.record.candidate_of(id).is_some()
+            && is_cancelled
+            && ledger.is_some_and(|it| it.terms.is_aborted)
+        {
+            group.record.note(Event::Abort("the owner key"), 0);
+        } else if is_cancelled {
             group.record.note(Event::Cancelled(id), 0);
         }
     }
@@ -125,6 +130,11 @@ impl Catalog {
     pub fn is_older(&self, path: &str, site: &str) -> bool {
         self.report(path, site).is_none()
             && self.orders_at(path, 0).any(|ledger| ledger.ends.contains_key(site))
+    }
+
+    /// Whether a site has reported at a path with a version up to 0.5.0.
+    pub fn is_before_recorded_waves(&self, path: &str, site: &str) -> bool {
+        self.report(path, site).map_or_else(|| self.is_older(path, site), |trees| trees.has_hook.is_none())
     }
 
     /// The group whose latest release `orders revert` means by an order: that order, or a repeat of it for the same sites.
@@ -179,7 +189,6 @@ impl Candidate {
             || terms.accepted_losses > self.published.accepted_losses;
         let has_advanced = terms.step > self.wave;
         if has_advanced {
-            self.held_at_ms = None;
             self.start_wave(terms.step);
         }
         if (has_accepted || has_advanced) && !is_halted_by_terms(ledger) {

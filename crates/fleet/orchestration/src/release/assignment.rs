@@ -84,8 +84,13 @@ impl Catalog {
         is_permitted: impl Fn(&Offer<'_>) -> bool,
     ) -> Option<Assignment<'_>> {
         let mut offers = self.offers(&trees.path, site);
-        offers.retain(is_permitted);
-        let held_at_ms = offers.iter().find_map(|offer| offer.group.record.holds.get(site)).copied();
+        offers.retain(&is_permitted);
+        let may_hold = |group: &&Group| {
+            let offer =
+                |release| Offer { group, release, candidate: None, carrier: self.carrier(group, release) };
+            group.record.releases().any(|release| is_permitted(&offer(release)))
+        };
+        let held_at_ms = self.holders(&trees.path, site).find(may_hold).map(|group| group.record.holds[site]);
         // A stable release hides all offers below it.
         let visible =
             offers.iter().position(|offer| offer.candidate.is_none()).map_or(offers.len(), |at| at + 1);
@@ -155,11 +160,9 @@ impl Catalog {
             for release in group.record.active() {
                 let Some(ledger) = self.carrier(group, release) else { continue };
                 let is_held = |site: &str| {
-                    let mut groups = self
-                        .active_at(path)
-                        .filter(|it| it.author == group.author && it.sites.contains(site));
                     // A held site may still repair the release that it runs.
-                    groups.any(|it| it.record.holds.contains_key(site)) && !self.is_target(release, site)
+                    self.holders(path, site).any(|it| it.author == group.author)
+                        && !self.is_target(release, site)
                 };
                 let mut receivers = ledger.order.receivers.clone();
                 receivers.retain(|site| {

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::evidence::{Evidence, Trial};
 use super::record::{Release, SITES_MAX};
+use super::site_set::SiteSet;
 use crate::order::Wave;
 
 /// A release that has not passed all of its waves.
@@ -14,7 +15,10 @@ pub struct Candidate {
     pub release: Release,
     /// The index of the current wave.
     pub wave: u8,
-    /// The sites up to this rank are admitted.
+    /// The sites that the waves before the last one admit. An author up to 0.5.0 records none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admitted: Option<SiteSet>,
+    /// The sites of versions up to 0.5.0 take themselves for admitted up to this rank.
     pub rank_max: u64,
     /// Set once the sites of the wave have switched.
     pub pause: Option<Pause>,
@@ -73,6 +77,7 @@ impl Candidate {
         Self {
             release,
             wave: 0,
+            admitted: None,
             rank_max: 0,
             pause: None,
             has_succeeded: false,

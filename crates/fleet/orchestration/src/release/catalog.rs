@@ -27,6 +27,8 @@ pub struct Catalog {
 struct Place {
     /// The indexes of the groups that have a stable release or a candidate.
     active: Vec<usize>,
+    /// The indexes of the groups that hold sites.
+    holding: Vec<usize>,
     /// The known atomic orders, the oldest first.
     orders: Vec<OrderId>,
     reports: BTreeMap<String, Trees>,
@@ -128,6 +130,9 @@ impl Catalog {
         let mut receivers = BTreeMap::new();
         for (index, group) in groups.iter_mut().enumerate() {
             group.select_sites(&known, membership);
+            if !group.record.holds.is_empty() {
+                paths.entry(group.record.path.clone()).or_default().holding.push(index);
+            }
             if group.record.desired().is_some() {
                 paths.entry(group.record.path.clone()).or_default().active.push(index);
             }
@@ -182,6 +187,13 @@ impl Catalog {
                 let mut record = group.record.clone();
                 record.note(Event::Results(&self.evidence(group, |_| Presence::Active)), now_ms);
                 self.groups[index].record = record;
+            }
+            let group = &self.groups[index];
+            let recent = group.record.active().chain(group.record.history.iter().take(2));
+            let failures: Vec<_> =
+                recent.map(|release| (release.id, self.failure(group, release, now_ms))).collect();
+            for (id, failure) in failures {
+                self.groups[index].record.note(Event::Failed(id, failure.as_ref()), now_ms);
             }
         }
     }
@@ -249,6 +261,24 @@ impl Catalog {
     /// The groups at a path that have a stable release or a candidate.
     pub fn active_at<'a>(&'a self, path: &str) -> impl Iterator<Item = &'a Group> + use<'a> {
         self.paths.get(path).into_iter().flat_map(|place| &place.active).map(|index| &self.groups[*index])
+    }
+
+    /// The groups at a path that hold a site. They need not select it any more, because a hold follows its site.
+    pub fn holders<'a>(&'a self, path: &'a str, site: &'a str) -> impl Iterator<Item = &'a Group> {
+        let holding = self
+            .paths
+            .get(path)
+            .into_iter()
+            .flat_map(|place| &place.holding)
+            .map(|index| &self.groups[*index]);
+        // A member that takes a record over copies its holds, and cannot end them in the original.
+        let is_taken_over = move |group: &Group| {
+            let has_ended = group.record.desired().is_none() || group.author.is_empty();
+            let is_successor =
+                |other: &Group| !other.is(group) && other.record.selector == group.record.selector;
+            has_ended && self.active_at(path).any(is_successor)
+        };
+        holding.filter(move |group| group.record.holds.contains_key(site) && !is_taken_over(group))
     }
 
     /// Whether the sites record their trees at a path. A single order concerns only its participants.

@@ -19,6 +19,12 @@ pub struct Evidence<'a> {
     pub ended_ms: u64,
     /// Its hook has failed with the stable release too, so its failure is not new.
     pub fails_stable: bool,
+    /// It has recorded that it is about to switch, or that it has.
+    pub has_begun: bool,
+    /// Whether its export has a hook. A site up to 0.5.0 does not report that.
+    pub has_hook: Option<bool>,
+    /// No hook has run with its current tree.
+    pub is_untested: bool,
     /// Whether the author reaches it.
     pub presence: Presence,
 }
@@ -60,9 +66,18 @@ impl<'a> Evidence<'a> {
             trial: Trial::Succeeded,
             ended_ms: 0,
             fails_stable: false,
+            has_begun: true,
+            has_hook: None,
+            is_untested: false,
             presence: Presence::Active,
         };
         names.map(success).collect()
+    }
+
+    /// Whether it can switch, or is doing so.
+    pub(super) fn is_coming(&self) -> bool {
+        self.trial == Trial::Pending
+            && (self.presence == Presence::Active || (self.presence == Presence::Blocked && self.has_begun))
     }
 
     pub(super) fn is_healthy(&self) -> bool {
@@ -109,7 +124,8 @@ impl Catalog {
                 (None, Some(trees)) if trees.rejected.contains(&ledger.id) => Trial::Failed,
                 (None, _) => Trial::Pending,
             };
-            let has_switched = report.is_some_and(|trees| trees.has_tried(ledger.id));
+            let has_begun =
+                report.is_some_and(|trees| trees.has_tried(ledger.id) || trees.switching == Some(ledger.id));
             Evidence {
                 name,
                 is_in_group,
@@ -119,9 +135,12 @@ impl Catalog {
                 fails_stable: stable
                     .and_then(|it| it.ends.get(name))
                     .is_some_and(|end| end.report.has_hook_failed),
+                has_begun,
+                has_hook: report.and_then(|trees| trees.has_hook),
+                is_untested: report.is_some_and(|trees| trees.is_untested),
                 presence: match presence(name) {
                     // Gossip forgets a switch if the author restarts.
-                    Presence::Absent if has_switched => Presence::Lost,
+                    Presence::Absent if has_begun => Presence::Lost,
                     presence => presence,
                 },
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::candidate::{Candidate, HaltCause};
 use super::evidence::Evidence;
+use super::failure::Failure;
 use super::record::{Fate, Record, Release, SITES_MAX};
 use super::waves::Tick;
 use crate::order::{Ledger, OrderId};
@@ -40,8 +41,10 @@ pub enum Event<'a> {
     PromoteFully,
     /// An operator accepts the failures that have halted the current wave.
     Resume,
-    /// An operator gives the candidate up without a rollback.
-    Abort,
+    /// What is known about the failure of this order's release.
+    Failed(OrderId, Option<&'a Failure>),
+    /// This operator gives the candidate up, even after its cancellation. Its sites return to the stable release.
+    Abort(&'a str),
     /// An operator stops the waves.
     HoldWaves,
     /// An operator lets them continue.
@@ -63,6 +66,9 @@ pub enum Refusal {
     /// A promotion would replace the stable release with one that no site has.
     #[error("every site is admitted already, and none has switched yet")]
     NotArrived,
+    /// Only an operator who ends a hold may let further sites switch.
+    #[error("an operator holds the waves; end that with `dwcp releases unhold` first")]
+    Held,
     /// The record cannot list the holds.
     #[error("at most {SITES_MAX} sites can be held; give the sites a label that the release does not select")]
     TooManyHolds,
@@ -106,15 +112,18 @@ impl Record {
                     candidate.is_waived = true;
                 }
             }
-            Event::Abort => {
-                let candidate = self.candidate.take().ok_or(Refusal::NoCandidate)?;
-                self.retire(candidate.release, Fate::Aborted);
+            Event::Failed(id, failure) => {
+                for release in self.releases_mut().filter(|release| release.id == id) {
+                    release.failure = failure.cloned();
+                }
             }
+            Event::Abort(operator) => self.abort(operator)?,
             Event::HoldWaves => {
                 let candidate = self.candidate_mut()?;
                 candidate.held_at_ms.get_or_insert(now_ms);
                 candidate.pause = None;
             }
+            Event::UnholdWaves if self.waves_held_at_ms.is_some() => self.waves_held_at_ms = None,
             Event::UnholdWaves => self.candidate_mut()?.held_at_ms = None,
             Event::Hold(sites) => self.hold(sites, now_ms)?,
             Event::Unhold(sites) => self.holds.retain(|site, _| !sites.contains(site)),
@@ -139,36 +148,63 @@ impl Record {
         self.candidate.as_mut().ok_or(Refusal::NoCandidate)
     }
 
+    /// Removes the candidate, but keeps the hold of its waves for the next one.
+    fn take_candidate(&mut self) -> Option<Candidate> {
+        let candidate = self.candidate.take()?;
+        self.waves_held_at_ms = candidate.held_at_ms;
+        Some(candidate)
+    }
+
+    fn abort(&mut self, operator: &str) -> Result<(), Refusal> {
+        let is_cancelled = self.latest().is_some_and(|latest| latest.fate == Some(Fate::Cancelled));
+        let release = match self.take_candidate() {
+            Some(candidate) => candidate.release,
+            None if is_cancelled => self.history.remove(0),
+            None => return Err(Refusal::NoCandidate),
+        };
+        let rolled_back_by = self.stable.as_ref().map(|stable| stable.id);
+        self.retire(
+            Release { rolled_back_by, ended_by: Some(operator.to_owned()), ..release },
+            Fate::Aborted,
+        );
+        Ok(())
+    }
+
     fn supersede(&mut self) {
         // Such a candidate only waits for its slowest sites, and the others must not go back.
         let has_won = |it: &Candidate| it.is_at_end() && it.has_succeeded && !it.is_stopped();
         if self.candidate.as_ref().is_some_and(has_won) {
             self.make_stable();
-        } else if let Some(candidate) = self.candidate.take() {
+        } else if let Some(candidate) = self.take_candidate() {
             self.retire(candidate.release, Fate::Replaced);
         }
     }
 
     fn submit(&mut self, ledger: &Ledger) {
         self.last_order = ledger.id;
-        let mut release = Release::of(ledger);
+        let operator = self.submitted_by.take();
+        let mut release = Release { created_by: operator.clone(), ..Release::of(ledger) };
         let is_once = ledger.order.selector().is_none();
         if release.plan().restores.is_none() && !is_once {
             self.supersede();
-            self.candidate = Some(Candidate::new(release));
+            self.candidate =
+                Some(Candidate { held_at_ms: self.waves_held_at_ms.take(), ..Candidate::new(release) });
             return;
         }
         let rolled_back_by = Some(ledger.id);
-        if let Some(candidate) = self.candidate.take() {
-            self.retire(Release { rolled_back_by, ..candidate.release }, Fate::Aborted);
+        if let Some(candidate) = self.take_candidate() {
+            self.retire(
+                Release { rolled_back_by, ended_by: operator.clone(), ..candidate.release },
+                Fate::Aborted,
+            );
         }
         if let Some(stable) = self.stable.take() {
             release.precedence = stable.precedence;
-            // An abort delivers the stable tree again, which is no verdict against that tree.
+            // Delivering the stable tree again is no verdict against that tree.
             if stable.has_tree_of(&release) {
                 self.retire(stable, Fate::Superseded);
             } else {
-                self.retire(Release { rolled_back_by, ..stable }, Fate::RolledBack);
+                self.retire(Release { rolled_back_by, ended_by: operator, ..stable }, Fate::RolledBack);
             }
         }
         self.stable = Some(release);
@@ -184,7 +220,9 @@ impl Record {
     }
 
     fn cancel(&mut self, id: OrderId) {
-        if let Some(candidate) = self.candidate.take_if(|it| it.release.id == id) {
+        if self.candidate_of(id).is_some()
+            && let Some(candidate) = self.take_candidate()
+        {
             self.retire(candidate.release, Fate::Cancelled);
         }
         // An abort needs the stable release even without its order, which version 0.4.0 cancels for each candidate.
@@ -198,6 +236,9 @@ impl Record {
     /// Moves on by up to `waves` waves. Only a promotion in the last wave makes the candidate stable.
     fn promote(&mut self, waves: u8) -> Result<(), Refusal> {
         let candidate = self.candidate_mut()?;
+        if candidate.held_at_ms.is_some() {
+            return Err(Refusal::Held);
+        }
         let last = candidate.release.plan().steps.len().saturating_sub(1) as u8;
         let is_last = candidate.wave >= last;
         if is_last && candidate.release.has_arrived {
@@ -208,7 +249,6 @@ impl Record {
             return Err(Refusal::NotArrived);
         }
         candidate.accept_failures();
-        candidate.held_at_ms = None;
         candidate.start_wave(candidate.wave.saturating_add(waves).min(last));
         Ok(())
     }
@@ -223,7 +263,7 @@ impl Record {
     }
 
     fn make_stable(&mut self) {
-        let Some(candidate) = self.candidate.take() else { return };
+        let Some(candidate) = self.take_candidate() else { return };
         if let Some(previous) = self.stable.replace(candidate.release) {
             self.retire(previous, Fate::Superseded);
         }

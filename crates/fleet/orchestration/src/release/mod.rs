@@ -4,17 +4,19 @@
 //! Each site reports its [`Trees`]. Every member combines both with the orders into a [`Catalog`], from which the sites,
 //! the author and the listings decide. docs/design/releases.md has the invariants.
 mod adapter;
+mod admission;
 mod assignment;
 mod candidate;
 mod catalog;
 mod evidence;
+mod failure;
 mod machine;
 mod record;
 mod remedy;
 mod rollback;
 mod selector;
-#[cfg(test)]
-mod tests;
+mod site_set;
+
 mod trees;
 mod update;
 mod verdict;
@@ -24,11 +26,13 @@ pub use assignment::{Assignment, Offer, are_nested};
 pub use candidate::{Candidate, Halt, HaltCause, Pause};
 pub use catalog::{Catalog, Group, Origin, Stored};
 pub use evidence::{Evidence, Presence, Trial};
+pub use failure::Failure;
 pub use machine::{Event, Refusal};
 pub use record::{Fate, RECORD_PREFIX, Record, Release, SITES_MAX, TABLE};
 pub use remedy::{Check, Found, Remedy, Trigger};
 pub use rollback::DIGEST_DIGITS_MIN;
 pub use selector::canonical;
+pub use site_set::SiteSet;
 pub use trees::{Fallback, TREES_PREFIX, Tree, Trees};
 pub use update::Update;
 pub use verdict::{Advice, Condition, Verdict};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::candidate::Candidate;
+use super::failure::Failure;
 use super::selector::canonical;
 use crate::order::{Delivered, Ledger, Order, OrderId, ReleasePlan, is_digest};
 
@@ -33,6 +34,12 @@ pub struct Record {
     pub holds: BTreeMap<String, u64>,
     /// The earlier releases, the newest first.
     pub history: Vec<Release>,
+    /// Since when an operator holds the waves, while there is no candidate to carry that hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waves_held_at_ms: Option<u64>,
+    /// Who has submitted the order that follows `last_order`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submitted_by: Option<String>,
 }
 
 /// One tree, and the order that carries it.
@@ -58,6 +65,15 @@ pub struct Release {
     /// The order that has undone it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rolled_back_by: Option<OrderId>,
+    /// The operator that has submitted it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
+    /// The operator that has aborted it or rolled it back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_by: Option<String>,
+    /// Why it has failed at some sites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Failure>,
 }
 
 /// Why a release is no longer the stable one or the candidate.
@@ -112,6 +128,18 @@ impl Record {
     /// The candidate, if the order `id` carries it.
     pub fn candidate_of(&self, id: OrderId) -> Option<&Candidate> {
         self.candidate.as_ref().filter(|candidate| candidate.release.id == id)
+    }
+
+    /// Whether an operator holds the waves of the candidate, or of the next one.
+    pub fn are_waves_held(&self) -> bool {
+        self.candidate.as_ref().map_or(self.waves_held_at_ms, |candidate| candidate.held_at_ms).is_some()
+    }
+
+    /// The latest release, if it was aborted without a new order.
+    pub fn aborted(&self) -> Option<&Release> {
+        self.history
+            .first()
+            .filter(|release| release.id == self.last_order && release.fate == Some(Fate::Aborted))
     }
 
     /// The stored value. To fit the cluster's limit, the oldest releases lose their filters first, and then their entries.
@@ -172,6 +200,9 @@ impl Release {
             has_arrived: ledger.delivered.is_some() || ledger.done_receivers().next().is_some(),
             fate: None,
             rolled_back_by: None,
+            created_by: None,
+            ended_by: None,
+            failure: None,
         }
     }
 
@@ -183,6 +214,15 @@ impl Release {
     /// The digest of its tree, if that is known.
     pub fn digest(&self) -> Option<&str> {
         self.tree.as_ref().map(|tree| tree.digest.as_str())
+    }
+
+    /// Whether an operator can mean it by this name, order ID or start of a digest.
+    pub fn is_called(&self, text: &str) -> bool {
+        let has_digest =
+            |digest: &str| text.len() >= super::DIGEST_DIGITS_MIN && digest.starts_with(&text.to_lowercase());
+        self.plan().name.as_deref() == Some(text)
+            || text.parse() == Ok(self.id)
+            || self.digest().is_some_and(has_digest)
     }
 
     /// Whether both are known to have the same tree.

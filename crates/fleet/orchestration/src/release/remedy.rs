@@ -54,6 +54,8 @@ pub struct Check<'a> {
     pub trigger: Trigger,
     /// Whether an operator holds the site.
     pub is_held: bool,
+    /// The last order to which the site has switched, if its hook has failed.
+    pub last_failed: Option<OrderId>,
 }
 
 impl Check<'_> {
@@ -86,7 +88,7 @@ impl Check<'_> {
     }
 
     fn should_reopen(&self, catalog: &Catalog) -> bool {
-        let Self { ledger, end, found, trigger, is_held } = *self;
+        let Self { ledger, end, found, trigger, is_held, .. } = *self;
         let was_skipped = end.report.replaced_by.is_some();
         if end.outcome == Outcome::Withdrawn && !was_skipped {
             return false;
@@ -100,7 +102,17 @@ impl Check<'_> {
         let may_retry = trigger == Trigger::Retry;
         // Version 0.3.0 has left neither an inventory nor the IDs of its orders.
         let has_inventory = end.report.digest.is_some();
+        let has_just_failed = self.last_failed == Some(ledger.id) || !end.has_arrived();
         match found {
+            // The site runs a release that was given up, which is worse than any earlier failure of this one.
+            Found::Other(id)
+                if *id > ledger.id
+                    && catalog.is_given_up(*id)
+                    && catalog.yields(*id, ledger.id)
+                    && !has_just_failed =>
+            {
+                true
+            }
             // Each attempt would interrupt the application again.
             Found::Other(_) if end.report.has_returned => false,
             // Only a command takes a site back from a release that an operator has sent later, and has not given up.

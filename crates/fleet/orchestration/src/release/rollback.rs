@@ -130,9 +130,12 @@ impl Catalog {
                 Some((it, it.tree.as_ref()?.root.clone()?, order))
             })?;
         let order = release.plan().restores.as_ref().map_or(release.id, |restored| restored.order);
+        // No option of a candidate survives it.
+        let stable = group.record.stable.as_ref().unwrap_or(target);
         let plan = ReleasePlan {
             name: target.plan().name.clone(),
-            auto_repair: latest.plan().auto_repair,
+            // A repair deletes what the filters do not protect, so it is safe only with the filters that came with it.
+            auto_repair: sent.options.release.auto_repair && stable.plan().auto_repair,
             // A site that has rejected the target before must be able to do so again.
             auto_rollback: target.plan().auto_rollback,
             restores: Some(Restored { order, root, digest, replaces: latest.id }),
@@ -145,7 +148,7 @@ impl Catalog {
         let to = latest.order.selector().map_or_else(|| receivers.join(","), str::to_owned);
         // A source is never a receiver, so the earlier source cannot serve if it must be rolled back itself.
         let is_receiver = sent.sources.iter().any(|source| receivers.contains(source));
-        let terms = self.order(latest.id).map_or(latest.order.terms, |ledger| ledger.terms);
+        let terms = self.order(stable.id).map_or(stable.order.terms, |ledger| ledger.terms);
         Some(Order {
             sources: if is_receiver { latest.order.sources.clone() } else { sent.sources.clone() },
             receivers,

@@ -27,6 +27,18 @@ pub struct Trees {
     pub rejected: Vec<OrderId>,
     /// The digests of the earlier trees on its disk, the latest first.
     pub kept: Vec<String>,
+    /// The order whose switch it has begun and not ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub switching: Option<OrderId>,
+    /// Whether the export has a hook. Versions up to 0.5.0 do not report that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_hook: Option<bool>,
+    /// The export had no hook when the current tree arrived.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_untested: bool,
+    /// The end of the error output of the hook that has failed with the order `failed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hook_output: Option<String>,
 }
 
 /// A tree on a site's disk.
@@ -97,6 +109,8 @@ impl Trees {
         self.last_order = self.last_order.max(id);
         self.is_working = !end.report.has_hook_failed;
         self.failed = end.report.has_hook_failed.then_some(id);
+        self.hook_output.clone_from(&end.report.hook_output);
+        self.is_untested = self.has_hook == Some(false);
         self.rejected.retain(|rejected| *rejected != id);
         self.rejected.splice(..0, self.failed);
         self.rejected.truncate(REJECTED_MAX);
@@ -107,6 +121,7 @@ impl Trees {
 
     /// Derives the trees from the end of a part, because versions up to 0.4.0 report nothing else.
     pub(super) fn handle_end(&mut self, id: OrderId, end: &End) {
+        self.switching.take_if(|switching| *switching == id);
         if end.has_arrived() {
             self.runs = Some(Tree { order: id, digest: end.report.digest.clone() });
             self.handle_hook(id, end);

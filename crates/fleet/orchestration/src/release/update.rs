@@ -26,6 +26,8 @@ impl Catalog {
                 terms.wave = candidate.published;
             } else if record.stable.as_ref().is_some_and(|stable| stable.id == ledger.id) {
                 terms.wave = Wave { step: ledger.order.options.release.steps.len() as u8, ..terms.wave };
+                // The watch would send the aborted tree again.
+                terms.is_unwatched |= ledger.order.watched().is_some() && record.aborted().is_some();
             } else {
                 terms.intent = Intent::Cancel;
             }
@@ -41,9 +43,11 @@ impl Catalog {
         let own = self.group(author, &empty);
         let Some(undone) = order.options.undone() else {
             // A site that was held must not switch only because the hub was replaced.
-            let holds =
-                self.group("", &empty).map(|departed| departed.record.holds.clone()).unwrap_or_default();
-            let mut record = own.map_or(Record { holds, ..empty }, |group| group.record.clone());
+            let departed = self.group("", &empty).map(|group| &group.record);
+            let holds = departed.map(|record| record.holds.clone()).unwrap_or_default();
+            let waves_held_at_ms = departed.is_some_and(Record::are_waves_held).then_some(now_ms);
+            let mut record =
+                own.map_or(Record { holds, waves_held_at_ms, ..empty }, |group| group.record.clone());
             record.note(Event::Supersede, now_ms);
             return Some(self.update(author, record));
         };

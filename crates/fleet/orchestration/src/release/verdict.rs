@@ -2,6 +2,7 @@
 use super::assignment::{Assignment, Offer, is_trusted};
 use super::catalog::{Catalog, Group, Origin};
 use super::record::Fate;
+use super::selector::canonical;
 use super::trees::Trees;
 use crate::order::{End, OrderId, Outcome};
 
@@ -39,6 +40,8 @@ pub enum Condition {
     Edited,
     /// It has had the release, but now runs another.
     OtherRelease,
+    /// It has switched to a candidate that was given up, and leaves it by itself.
+    Returning,
     /// The order has delivered another tree to it than to most sites.
     OtherContent,
     /// Its part has failed.
@@ -92,6 +95,11 @@ impl Catalog {
             return left_over(group, site, trees);
         };
         let mut verdict = assignment.desired.group.is(group).then(|| judge(site, trees, &assignment))?;
+        if self.is_returning(&verdict) {
+            verdict.condition = Condition::Returning;
+            verdict.is_on_schedule = false;
+            verdict.advice = None;
+        }
         // An older site answers only about its newest order.
         if verdict.checked_order != Some(assignment.desired.release.id)
             && self.is_older(&group.record.path, site)
@@ -100,6 +108,42 @@ impl Catalog {
             verdict.advice.take_if(|advice| matches!(advice, Advice::Repair | Advice::RerunHook));
         }
         Some(verdict)
+    }
+
+    /// Whether the order `id` has carried a candidate that was aborted or replaced.
+    pub fn is_given_up(&self, id: OrderId) -> bool {
+        self.release(id)
+            .is_some_and(|(_, release)| matches!(release.fate, Some(Fate::Aborted | Fate::Replaced)))
+    }
+
+    fn is_returning(&self, verdict: &Verdict<'_>) -> bool {
+        let Verdict { site, offer, trees, .. } = verdict;
+        let Some(id) = trees.switching.or(trees.runs.as_ref().map(|tree| tree.order)) else { return false };
+        // Any other end is a failure of this release, which the site only retries.
+        let can_reopen = |end: &End| {
+            (end.has_arrived() && trees.failed != Some(offer.release.id)) || end.report.replaced_by.is_some()
+        };
+        id > offer.release.id
+            && verdict.held_at_ms.is_none()
+            && offer.group.origin == Origin::Stored
+            && offer.carrier.is_some_and(|ledger| ledger.keeps_parts())
+            && offer.end(site).is_some_and(can_reopen)
+            && self.is_given_up(id)
+            && !self.is_older(&trees.path, site)
+    }
+
+    /// The members that run a release of a group, although no release at its path selects them any more.
+    pub fn unselected<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = (&'a String, &'a Trees)> {
+        let path = &group.record.path;
+        let is_own = move |id| match self.order(id) {
+            Some(ledger) => ledger.order.selector().map(canonical).as_ref() == Some(&group.record.selector),
+            None => group.record.releases().any(|release| release.id == id),
+        };
+        self.reports(path).filter(move |(site, trees)| {
+            !group.sites.contains(*site)
+                && self.offers(path, site).is_empty()
+                && trees.runs.as_ref().is_some_and(|tree| is_own(tree.order))
+        })
     }
 }
 
@@ -172,7 +216,11 @@ fn advice(condition: Condition, offer: &Offer<'_>, site: &str) -> Option<Advice>
             && end.report.difference.as_ref().is_none_or(|it| it.order == Some(offer.release.id))
     };
     match condition {
-        Condition::Current | Condition::Unfinished | Condition::Withdrawn | Condition::OtherContent => None,
+        Condition::Current
+        | Condition::Unfinished
+        | Condition::Returning
+        | Condition::Withdrawn
+        | Condition::OtherContent => None,
         Condition::Held => Some(Advice::Unhold),
         Condition::HookFailed if offer.end(site).is_some_and(is_in_place) => Some(Advice::RerunHook),
         Condition::Failed if offer.group.origin == Origin::Once => {

@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 
 use super::candidate::{Candidate, HaltCause, Pause};
-use super::evidence::{Evidence, Presence, Trial};
+use super::evidence::{Evidence, Trial};
 use crate::rollout::steps::{self, Step};
 
 /// What the author knows at one moment.
@@ -12,6 +12,8 @@ pub struct Tick<'a> {
     pub sites: &'a [Evidence<'a>],
     /// The sites that have just answered that they run the release. If the pause has ended, they were asked after its end.
     pub confirmed: &'a BTreeSet<String>,
+    /// The time for which each of those sites is known to have run it without interruption.
+    pub confirmed_ms: u64,
     /// Whether the candidate's order is paused.
     pub is_paused: bool,
 }
@@ -20,11 +22,6 @@ impl Candidate {
     /// The current wave, unless the release has none or has passed them all.
     pub fn step(&self) -> Option<Step> {
         self.release.plan().steps.get(usize::from(self.wave)).copied()
-    }
-
-    /// Whether the waves so far include a site.
-    pub fn admits(&self, site: &str, is_canary: bool) -> bool {
-        is_canary || self.step().is_none_or(|step| step.percent == 100) || rank(site) <= self.rank_max
     }
 
     /// Whether a site may switch at this time.
@@ -73,22 +70,14 @@ impl Candidate {
         // Each early return starts the pause again.
         let pause = self.pause.take();
         let Some(step) = self.step().filter(|_| !self.is_stopped() && !tick.is_paused) else { return };
-        let is_available = |site: &&Evidence<'_>| {
-            let is_coming = site.trial == Trial::Pending && site.presence == Presence::Active;
-            site.is_in_group && (is_coming || site.is_healthy())
-        };
-        let (admitted, others): (Vec<&Evidence<'_>>, Vec<_>) = tick
-            .sites
-            .iter()
-            .filter(is_available)
-            .partition(|site| site.is_healthy() || self.admits(site.name, site.is_canary));
-        if let Some(rank_max) = self.wider_rank(step, admitted.len(), &others) {
-            // A wave consists of sites that are present at the time of the switch.
-            if self.release.plan().is_window_open(now_ms) {
-                self.rank_max = rank_max;
-            }
+        if !self.fill_wave(step, tick.sites, now_ms) {
             return;
         }
+        let is_observed = |site: &&Evidence<'_>| {
+            site.is_in_group
+                && (site.is_healthy() || (site.is_coming() && self.admits(site.name, site.is_canary)))
+        };
+        let admitted: Vec<&Evidence<'_>> = tick.sites.iter().filter(is_observed).collect();
         // A wave in which no hook has succeeded proves nothing.
         if admitted.is_empty() && !self.is_waived {
             return self.halt_if_all_failed(tick.sites, now_ms);
@@ -100,26 +89,35 @@ impl Candidate {
         if self.is_at_end() {
             return self.start_wave(self.wave + 1);
         }
+        if self.is_untested(tick.sites) {
+            return;
+        }
         let sites = admitted.iter().fold(0, |hash, site| hash ^ steps::rank(site.ended_ms, site.name));
         // A start in the future means that the clock was set back.
         let continued = pause.filter(|pause| pause.sites == sites && pause.since_ms <= now_ms);
         self.pause = continued.or(Some(Pause { since_ms: now_ms, sites }));
         let has_ended = continued.is_some() && self.pause_end_ms().is_some_and(|end_ms| now_ms >= end_ms);
-        if has_ended && admitted.iter().all(|site| tick.confirmed.contains(site.name)) {
+        if !has_ended || !admitted.iter().all(|site| tick.confirmed.contains(site.name)) {
+            return;
+        }
+        if tick.confirmed_ms >= step.soak_s.saturating_mul(1000) {
             self.start_wave(self.wave + 1);
+        } else {
+            // A site has restarted unnoticed, or the clock was set forward.
+            self.pause = Some(Pause { since_ms: now_ms.saturating_sub(tick.confirmed_ms), sites });
         }
     }
 
-    /// The rank that fills the wave, if it has too few sites.
-    fn wider_rank(&self, step: Step, admitted: usize, others: &[&Evidence<'_>]) -> Option<u64> {
-        let has_named_canaries = self.wave == 0 && self.release.plan().canaries.is_some();
-        if has_named_canaries || self.is_waived {
-            return None;
-        }
-        let wanted = step.group_size(admitted + others.len()).max(1);
-        let mut ranks: Vec<u64> = others.iter().map(|site| rank(site.name)).collect();
-        ranks.sort_unstable();
-        ranks.into_iter().take(wanted.saturating_sub(admitted)).next_back()
+    /// Whether the wave has switched without running any hook, although the sites of the later waves have hooks.
+    pub fn is_untested(&self, sites: &[Evidence<'_>]) -> bool {
+        let mut switched = sites.iter().filter(|site| site.trial == Trial::Succeeded).peekable();
+        let is_at_risk = |site: &Evidence<'_>| {
+            site.is_in_group
+                && site.has_hook == Some(true)
+                && site.trial == Trial::Pending
+                && !self.admits(site.name, site.is_canary)
+        };
+        switched.peek().is_some() && switched.all(|site| site.is_untested) && sites.iter().any(is_at_risk)
     }
 
     /// Failures that are old, or within the budget, still halt a wave that has nothing else to show.
@@ -128,11 +126,8 @@ impl Candidate {
         let names: Vec<String> = failed.map(|site| site.name.to_owned()).collect();
         if !names.is_empty() {
             self.stop(HaltCause::HookFailed, names, now_ms);
+        } else if !self.silent.is_empty() {
+            self.stop(HaltCause::Unreachable, self.silent.clone(), now_ms);
         }
     }
-}
-
-/// The ranks are the same for every release. Each repeat of a halted one would otherwise reach other sites.
-fn rank(site: &str) -> u64 {
-    steps::rank(0, site)
 }

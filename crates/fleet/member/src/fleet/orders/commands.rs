@@ -13,8 +13,9 @@ pub async fn create(
     fleet: &Rc<Fleet>,
     request: &SafeguardedOrderRequest,
     key: Option<&str>,
+    operator: &str,
 ) -> Result<Submitted, OrderError> {
-    let submitted = submit(fleet, request, key).await?;
+    let submitted = submit(fleet, request, key, operator).await?;
     deadlines::await_verdict(fleet, submitted.id).await?;
     Ok(submitted)
 }
@@ -23,6 +24,7 @@ async fn submit(
     fleet: &Rc<Fleet>,
     request: &SafeguardedOrderRequest,
     key: Option<&str>,
+    operator: &str,
 ) -> Result<Submitted, OrderError> {
     // A repeated request gets its order even if the deadline has passed or the quorum has gone since.
     let replay = || {
@@ -43,7 +45,11 @@ async fn submit(
         }
         orders::submit(
             fleet,
-            Submission { order: orders::resolve(fleet, request)?, key: key.map(str::to_owned) },
+            Submission {
+                order: orders::resolve(fleet, request)?,
+                key: key.map(str::to_owned),
+                operator: Some(operator.to_owned()),
+            },
         )
         .await
     };
@@ -134,6 +140,6 @@ pub async fn retry(fleet: &Rc<Fleet>, id: OrderId) -> Result<OrderId, OrderError
     match orders::retry(fleet, id) {
         _ if has_retried && orders::is_in_force(fleet, id) => Ok(id),
         Err(_) if has_retried => Ok(id),
-        order => Ok(orders::submit(fleet, Submission { order: order?, key: None }).await?.id),
+        order => Ok(orders::submit(fleet, Submission { order: order?, key: None, operator: None }).await?.id),
     }
 }

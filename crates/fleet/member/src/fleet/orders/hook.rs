@@ -43,6 +43,9 @@ pub(crate) async fn run_hook(fleet: &Fleet, ledger: &Ledger, arrived: End) -> En
         Some(hook) => run(fleet, hook).await.err(),
         None => None,
     };
+    if let Some(path) = ledger.release_path() {
+        fleet.orders.book_mut().loaded_at.insert(path, fleet.now().instant);
+    }
     let at_ms = fleet.now().unix_ms;
     let mut report = Report { has_hook_failed: failure.is_some(), hook_output: None, ..arrived.report };
     let Some(failure) = failure else {

@@ -175,7 +175,7 @@ pub async fn next_version(fleet: &Rc<Fleet>, first: OrderId) -> Result<Option<Or
     set_version(&mut order, Watched { first: Some(first), stamp: scan.stamp });
     // The selector may match no member at present.
     order.check(&current.author)?;
-    Ok(Some(record(fleet, &local, &random_key(fleet), &order).await?.id))
+    Ok(Some(record(fleet, &local, &random_key(fleet), &order, Some("watch")).await?.id))
 }
 
 /// The transfer whose source and filters are those of a watched order, for the watcher. It is never sent.

@@ -100,7 +100,7 @@ fn absences(fleet: &Fleet) -> BTreeMap<String, Duration> {
 }
 
 fn describe(fleet: &Fleet, recorded: &Ledger, ages: &BTreeMap<String, Duration>) -> dwcp_api::Order {
-    let ledger = with_unrecorded_ends(fleet, recorded);
+    let ledger = releases::without_returning_sites(fleet, with_unrecorded_ends(fleet, recorded));
     let stale_s = fleet.stale_s();
     let (progress, etas) = (&progress(fleet, ledger.id), &deadlines::receiver_etas(fleet, ledger.id));
     let announcers = is_in_force(fleet, ledger.id).then(|| announcers(fleet));

@@ -26,6 +26,8 @@ pub(crate) struct Submission {
     pub(crate) order: Order,
     /// An idempotency key: letters, digits, `-`, `_` and `.`.
     pub(crate) key: Option<String>,
+    /// Who submits it, for the history of a release.
+    pub(crate) operator: Option<String>,
 }
 
 /// A recorded order.
@@ -39,7 +41,7 @@ pub struct Submitted {
 
 /// Records an order. When this returns, the book has its ledger.
 pub(crate) async fn submit(fleet: &Rc<Fleet>, submission: Submission) -> Result<Submitted, OrderError> {
-    let Submission { order, key } = submission;
+    let Submission { order, key, operator } = submission;
     let local = writable_member(fleet).await?;
     let key = key.unwrap_or_else(|| random_key(fleet));
     if let Some(submitted) = replayed(fleet, &key, &order)? {
@@ -47,7 +49,7 @@ pub(crate) async fn submit(fleet: &Rc<Fleet>, submission: Submission) -> Result<
     }
     check_limit(fleet)?;
     let order = standing::with_stamp(fleet, prepare(fleet, order).await?).await?;
-    record(fleet, &local, &key, &order).await
+    record(fleet, &local, &key, &order, operator.as_deref()).await
 }
 
 /// Records an order that is already prepared. It retries if a concurrent write invalidates a condition.
@@ -56,12 +58,13 @@ pub(super) async fn record(
     local: &LocalMember,
     key: &str,
     order: &Order,
+    operator: Option<&str>,
 ) -> Result<Submitted, OrderError> {
     let mut attempts = 1;
     loop {
         let Admission { quoted, mut write } = deadlines::admit(fleet, order).await?;
         standing::cancel_replaced(fleet, local, order, &mut write).await?;
-        releases::add_submission(fleet, local, order, &mut write)?;
+        releases::add_submission(fleet, local, order, operator, &mut write)?;
         let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.as_recorded() };
         // Other submissions may have taken the last slots during the scan.
         check_limit(fleet)?;

@@ -37,7 +37,7 @@ pub async fn fetch(
         options: orders::recorded_options(Purpose::Fetch, &request.options, &request.sync)?,
         ..dataset_order(set, Purpose::Fetch, sources, vec![node], terms)
     };
-    Ok(orders::submit(fleet, Submission { order, key: None }).await?.id)
+    Ok(orders::submit(fleet, Submission { order, key: None, operator: None }).await?.id)
 }
 
 /// The error for a fetch when no other holder is reachable.

@@ -348,7 +348,7 @@ async fn submit(
         pending: order.receivers.iter().cloned().collect(),
         counted: counted.clone(),
     };
-    let id = orders::submit(fleet, Submission { order, key: None }).await?.id;
+    let id = orders::submit(fleet, Submission { order, key: None, operator: None }).await?.id;
     fleet.pools.state_mut().choices.insert(id, choice);
     Ok(id)
 }

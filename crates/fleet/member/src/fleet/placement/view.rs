@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dwcp_cluster::{Records, Roster, RosterMember};
 use dwcp_config::MemberSelector;
+use dwcp_consensus::ReplicaId;
 use dwcp_orchestration::order::{Ledger, Ledgers, Location, Order, Outcome};
 use dwcp_orchestration::placement::{
     COPIES, Catalog, DATASETS, DataSet, Node, POOLS, RawRecord, Tables, Transfer, View, hex,
@@ -136,7 +137,7 @@ fn nodes(fleet: &Fleet, roster: &Roster) -> BTreeMap<String, Node> {
     let booked = fleet.deadlines.board().booked_downlinks.clone();
     let nodes = roster.members.iter().map(|member| {
         let fact = facts.remove(&member.name).unwrap_or_default();
-        let admits = roster.members.iter().filter(|other| fact.admits.contains(&other.replica.0));
+        let admits = fact.admits.iter().filter_map(|replica| roster.by_replica(ReplicaId(*replica)));
         let node = Node {
             site: member.site.clone(),
             region: member.region.clone(),

@@ -6,16 +6,26 @@ use std::time::Duration;
 use dwcp_api::{ReleaseAction, ReleaseChange};
 use dwcp_cluster::OwnerKey;
 use dwcp_orchestration::order::{Intent, OrderId};
-use dwcp_orchestration::release::{Event, Group, Origin, Presence, Record, Refusal};
+use dwcp_orchestration::release::{Event, Fate, Group, Origin, Presence, Record, Refusal, Release};
+use dwcp_outcome::text::clean;
 
+use super::abort::abort;
 use super::choice::Choices;
 use super::presence::Presences;
-use super::rollback::abort;
 use super::store::{Snapshot, apply, changed_meanwhile};
-use super::words::{command, label, listed, shell_word};
+use super::words::{command, command_for, label, listed, shell_word};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::ports::LocalMember;
+
+/// Who sends a command.
+#[derive(Debug, Clone)]
+pub struct Operator {
+    /// The name for the history of the releases.
+    pub name: String,
+    /// The owner key, if the operator may use it.
+    pub owner_key: Option<OwnerKey>,
+}
 
 /// The result of a change.
 pub struct Changed {
@@ -29,7 +39,7 @@ pub struct Changed {
 pub async fn change(
     fleet: &Rc<Fleet>,
     request: &ReleaseChange,
-    owner_key: Option<&OwnerKey>,
+    operator: &Operator,
 ) -> Result<Changed, OrderError> {
     let local = orders::writable_member(fleet).await?;
     let snapshot = Snapshot::current(fleet);
@@ -49,7 +59,7 @@ pub async fn change(
     let name = group.record.desired().map(label).unwrap_or_default();
     let event = match request.action {
         ReleaseAction::Abort => {
-            let order = abort(fleet, &snapshot, group, owner_key).await?;
+            let order = abort(fleet, &snapshot, group, operator).await?;
             return Ok(Changed { summary: abort_summary(&group.record, &name), order });
         }
         ReleaseAction::Promote if request.full => Event::PromoteFully,
@@ -68,7 +78,13 @@ pub async fn change(
         _ => return Err(OrderError::Invalid("this version does not know that action".into())),
     };
     let record = apply(fleet, group, event).await?;
-    Ok(Changed { summary: summary(request.action, &record, &name), order: None })
+    let mut summary = summary(request.action, &record, &name);
+    if request.action == ReleaseAction::Promote {
+        summary.extend(
+            accepted_failures(&group.record).map(|sites| format!(", although it has failed at {sites}")),
+        );
+    }
+    Ok(Changed { summary, order: None })
 }
 
 /// Accepts the failures that have halted the order `id`, for `orders resume`.
@@ -102,11 +118,22 @@ pub(crate) async fn resume(
 fn choose<'a>(snapshot: &'a Snapshot, request: &ReleaseChange) -> Result<&'a Group, OrderError> {
     let choices = Choices::at(snapshot, &request.path)?;
     let needs_candidate = request.action != ReleaseAction::Remove;
+    let is_changeable = |record: &Record| {
+        record.candidate.is_some() || (request.action == ReleaseAction::Unhold && record.are_waves_held())
+    };
+    let is_named = |group: &Group| {
+        group
+            .record
+            .desired()
+            .zip(request.release.as_deref())
+            .is_some_and(|(it, text)| it.is_called(text.trim()))
+    };
     let group = match &request.selector {
         Some(selector) => choices.with_selector(selector)?.ok_or_else(|| choices.unknown(selector))?,
         None => choices
             .prefer(|group| group.origin != Origin::Once)
-            .prefer(|group| needs_candidate && group.record.candidate.is_some())
+            .prefer(is_named)
+            .prefer(|group| needs_candidate && is_changeable(&group.record))
             .only()?,
     };
     let record = &group.record;
@@ -117,17 +144,73 @@ fn choose<'a>(snapshot: &'a Snapshot, request: &ReleaseChange) -> Result<&'a Gro
             record.last_order
         )));
     }
-    let is_other_order = request.order.is_some_and(|id| record.desired().is_none_or(|it| it.id != id));
+    check_seen(record, request.order, request.release.as_deref())?;
     let wave = record.candidate.as_ref().map(|candidate| candidate.wave.saturating_add(1));
     let failures = record.candidate.as_ref().map_or(0, |candidate| candidate.failures());
     let has_new_failures = request.failures.is_some_and(|seen| failures > seen.into());
-    if is_other_order || has_new_failures || (request.wave.is_some() && request.wave != wave) {
+    if has_new_failures || (request.wave.is_some() && request.wave != wave) {
         return Err(changed_meanwhile(&record.path));
     }
-    if needs_candidate && record.candidate.is_none() {
+    if needs_candidate && !is_changeable(record) {
         return Err(no_candidate(snapshot, group, request.action));
     }
+    if request.action == ReleaseAction::Promote && request.order.is_none() && request.release.is_none() {
+        check_unambiguous(snapshot, group)?;
+    }
     Ok(group)
+}
+
+/// Refuses a command unless the release that its operator has named or seen is still the desired one.
+pub(super) fn check_seen(
+    record: &Record,
+    order: Option<OrderId>,
+    name: Option<&str>,
+) -> Result<(), OrderError> {
+    let desired = record.releases().next();
+    if order.is_some() && order != desired.map(|release| release.id) {
+        return Err(changed_meanwhile(&record.path));
+    }
+    match name.map(str::trim).zip(desired) {
+        Some((name, desired)) if !desired.is_called(name) => {
+            let path = shell_word(&record.path);
+            Err(OrderError::Conflict(format!(
+                "the latest release at {path} is {}, not '{}'; nothing was changed. See `dwcp releases {path}`",
+                label(desired),
+                clean(name.as_bytes())
+            )))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// A promotion that names no release may be meant for the healthy candidate that a failing one has just replaced.
+fn check_unambiguous(snapshot: &Snapshot, group: &Group) -> Result<(), OrderError> {
+    let record = &group.record;
+    let is_newest = |it: &&Release| record.stable.as_ref().is_none_or(|stable| stable.id < it.id);
+    let replaced = record
+        .history
+        .first()
+        .filter(is_newest)
+        .filter(|it| it.fate == Some(Fate::Replaced) && it.failure.is_none());
+    let (Some(replaced), Some(desired), Some(sites)) =
+        (replaced, record.desired(), accepted_failures(record))
+    else {
+        return Ok(());
+    };
+    Err(OrderError::Conflict(format!(
+        "{} has replaced {}, and has failed at {sites}; to accept that, run `{}`",
+        label(desired),
+        label(replaced),
+        command_for(&snapshot.catalog, group, "promote", desired)
+    )))
+}
+
+/// The sites whose failure or silence a promotion would accept.
+fn accepted_failures(record: &Record) -> Option<String> {
+    let candidate = record.candidate.as_ref()?;
+    let halting = candidate.halt.iter().flat_map(|halt| &halt.sites);
+    let sites: BTreeSet<&String> = candidate.failed.iter().chain(&candidate.silent).chain(halting).collect();
+    (!sites.is_empty()).then(|| listed(sites))
 }
 
 fn no_candidate(snapshot: &Snapshot, group: &Group, action: ReleaseAction) -> OrderError {
@@ -136,7 +219,8 @@ fn no_candidate(snapshot: &Snapshot, group: &Group, action: ReleaseAction) -> Or
     if let Some(stable) = &group.record.stable {
         text += &format!(", and {} is the stable release", label(stable));
     }
-    let is_forward = group.record.latest().is_some_and(|latest| latest.order.options.undone().is_none());
+    let is_forward = group.record.aborted().is_none()
+        && group.record.latest().is_some_and(|latest| latest.order.options.undone().is_none());
     match action {
         ReleaseAction::Abort if is_forward => {
             if let Some(previous) = catalog.previous(group) {
@@ -168,6 +252,7 @@ fn summary(action: ReleaseAction, record: &Record, name: &str) -> String {
                 shell_word(&record.path)
             )
         }
+        (ReleaseAction::Unhold, None) => "the waves are no longer held".to_owned(),
         (_, None) => format!("{name} is the stable release"),
         (ReleaseAction::Hold, _) => format!("{name} is held, so no further site switches to it"),
         (_, Some(candidate)) if candidate.halt.is_some() => {
@@ -195,18 +280,29 @@ async fn hold_sites(
         None => choices.all().to_vec(),
     };
     let is_hold = request.action == ReleaseAction::Hold;
+    // A hold follows its site, so the release that the operator has seen may belong to another group than the hold.
+    let mut checks =
+        choices.all().iter().map(|it| check_seen(&it.record, request.order, request.release.as_deref()));
+    if !checks.clone().any(|check| check.is_ok()) {
+        checks.next().transpose()?;
+    }
     let mut changes = Vec::new();
     for group in groups {
         let follows = |site: &str| {
             let offers = snapshot.catalog.offers(&group.record.path, site);
-            // The hold must outlast a first candidate, whose abort would leave its record without releases.
+            // A first candidate may soon be aborted and removed, so the hold belongs with a stable release.
             let standing = || offers.iter().filter(|offer| offer.group.origin != Origin::Once);
             let home =
                 standing().find(|offer| offer.group.record.stable.is_some()).or_else(|| standing().next());
             home.is_some_and(|offer| offer.group.is(group))
         };
-        let is_meant =
-            |site: &&String| if is_hold { follows(site) } else { group.record.holds.contains_key(*site) };
+        let is_meant = |site: &&String| {
+            if is_hold {
+                follows(site)
+            } else {
+                snapshot.catalog.holders(&group.record.path, site).any(|it| it.is(group))
+            }
+        };
         let names: BTreeSet<String> = selected.iter().filter(is_meant).cloned().collect();
         if is_hold {
             check_support(fleet, group, &names)?;

@@ -13,12 +13,26 @@ pub(super) fn exchange_order(fleet: &Fleet, current: &Ledger) -> Result<Order, O
     let progress = orders::progress(fleet, id);
     // A site whose hook is still running has no end yet. Version 0.3.0 reports only that it is ready.
     let has_gate = current.order.options.ready_percent() > 0 || !current.order.options.release.is_empty();
-    let is_switching =
-        |name: &String| progress.get(name).is_some_and(|it| it.is_switching || it.is_ready && !has_gate);
+    let catalog = fleet.orders.releases();
+    let path = current.release_path().unwrap_or_default();
+    let is_switching = |name: &String| {
+        let is_recorded = catalog.report(&path, name).is_some_and(|trees| trees.switching == Some(id));
+        is_recorded || progress.get(name).is_some_and(|it| it.is_switching || it.is_ready && !has_gate)
+    };
+    // A site that follows another group's release returns to that by itself.
+    let has_stable = |name: &&String| {
+        catalog.is_given_up(id)
+            && !catalog.is_older(&path, name)
+            && catalog
+                .offers(&path, name)
+                .iter()
+                .any(|it| it.candidate.is_none() && it.carrier.is_some_and(Ledger::keeps_parts))
+    };
     let switched =
         current.order.receivers.iter().filter(|name| current.has_arrived_at(name) || is_switching(name));
     let has_returned = |name: &&String| current.ends.get(*name).is_some_and(|end| end.report.has_returned);
-    let receivers: Vec<String> = switched.filter(|name| !has_returned(name)).cloned().collect();
+    let receivers: Vec<String> =
+        switched.filter(|name| !has_returned(name) && !has_stable(name)).cloned().collect();
     if receivers.is_empty() {
         return Err(OrderError::Finished(format!("no receiver has the release of order {id}")));
     }

@@ -31,6 +31,9 @@ struct Request {
     /// The site reads only the files whose status has changed. Version 0.4.0 reads all.
     #[serde(default)]
     is_quick: bool,
+    /// The site answers with its running time. Version 0.5.0 does not.
+    #[serde(default)]
+    wants_time: bool,
 }
 
 /// Why a site has not done what it was asked to.
@@ -70,8 +73,12 @@ pub async fn repair(fleet: &Rc<Fleet>, request: &RepairRequest) -> Result<Vec<Re
     let mut requests = BTreeMap::new();
     for verdict in verdicts.filter(is_meant) {
         meant.insert(verdict.site);
-        let call =
-            verdict.checked_order.map(|order| Request { order, action: request.action, is_quick: false });
+        let call = verdict.checked_order.map(|order| Request {
+            order,
+            action: request.action,
+            is_quick: false,
+            wants_time: false,
+        });
         requests.extend(call.map(|call| (verdict.site.to_owned(), call)));
     }
     if meant.is_empty() && selected.is_some() {
@@ -110,7 +117,7 @@ pub(crate) async fn retry(fleet: &Rc<Fleet>, id: OrderId) -> Result<bool, OrderE
             (Condition::Failed | Condition::HookFailed, Advice::Repair) => RepairAction::Repair,
             _ => return None,
         };
-        let request = Request { order: id, action, is_quick: false };
+        let request = Request { order: id, action, is_quick: false, wants_time: false };
         (verdict.checked_order == Some(id)).then(|| (verdict.site.to_owned(), request))
     };
     let requests: BTreeMap<_, _> = catalog.verdicts(group, now_ms).into_iter().filter_map(request).collect();
@@ -126,20 +133,24 @@ pub(crate) async fn retry(fleet: &Rc<Fleet>, id: OrderId) -> Result<bool, OrderE
     }
 }
 
-/// Asks sites whether they still run the release of an order, and returns those that do.
+/// Asks sites whether they still run the release of an order, and returns those that do, with their running times.
 pub(crate) async fn confirm(
     fleet: Rc<Fleet>,
     local: Rc<LocalMember>,
     order: OrderId,
     sites: Vec<String>,
-) -> BTreeSet<String> {
-    let request = Request { order, action: RepairAction::Verify, is_quick: true };
+) -> BTreeMap<String, Option<Duration>> {
+    let request = Request { order, action: RepairAction::Verify, is_quick: true, wants_time: true };
     let mut calls = fleet.runtime.task_set();
     for name in sites {
         let call = ask(Rc::clone(&fleet), Rc::clone(&local), name.clone(), request);
         calls.spawn(async move {
-            matches!(call.await, Ok(Checked::Ended(end)) if Trial::of(order, &end) == Trial::Succeeded)
-                .then_some(name)
+            let (end, time) = match call.await.ok()? {
+                Checked::Running(end, time_ms) => (end, Some(Duration::from_millis(time_ms))),
+                Checked::Ended(end) => (end, None),
+                Checked::Reopened | Checked::Unfinished => return None,
+            };
+            (Trial::of(order, &end) == Trial::Succeeded).then_some((name, time))
         });
     }
     calls.join_all().await.into_iter().flatten().collect()
@@ -176,7 +187,7 @@ async fn ask_all(
             let [before, after] =
                 [&ledgers, &now].map(|ledgers| ledgers.get(&requests[name].order)?.ends.get(name));
             match answer {
-                Ok(Checked::Ended(end)) => after == Some(end),
+                Ok(Checked::Ended(end) | Checked::Running(end, _)) => after == Some(end),
                 Ok(Checked::Reopened) => after.map(|end| end.at_ms) != before.map(|end| end.at_ms),
                 Ok(Checked::Unfinished) | Err(_) => true,
             }
@@ -264,7 +275,9 @@ async fn perform(fleet: Rc<Fleet>, request: Request) -> Result<Checked, Cause> {
     }
     let release = await_settled(&fleet, id).await?;
     let needs_hook = trigger == Trigger::Repair && release.needs_hook(&fleet);
+    let time_ms = release.running_time(&fleet).as_millis() as u64;
     match release.check(&fleet, trigger, !request.is_quick).await {
+        Ok(Checked::Ended(end)) if request.wants_time => Ok(Checked::Running(end, time_ms)),
         Ok(Checked::Ended(_)) if needs_hook => await_settled(&fleet, id).await?.rerun_hook(&fleet).await,
         // A periodic check has found the same difference.
         Err(_) if fleet.orders.book().reopened.contains_key(&id) => Ok(Checked::Reopened),

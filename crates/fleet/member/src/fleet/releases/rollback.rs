@@ -2,34 +2,35 @@
 use std::rc::Rc;
 
 use dwcp_api::RollbackRequest;
-use dwcp_cluster::OwnerKey;
 use dwcp_config::MemberSelector;
 use dwcp_orchestration::order::{Intent, Keep, Order, OrderId};
-use dwcp_orchestration::release::{Condition, DIGEST_DIGITS_MIN, Event, Group, Origin, Release};
+use dwcp_orchestration::release::{Condition, DIGEST_DIGITS_MIN, Group, Origin, Release};
 use dwcp_outcome::text::clean;
 
+use super::abort::{keeps_stable_order, note_abort};
+use super::change::{Operator, check_seen};
 use super::choice::{Choices, unknown_path};
 use super::exchange::{exchange_order, has_failed_everywhere};
-use super::store::{Snapshot, apply, changed_meanwhile};
+use super::store::Snapshot;
 use super::words::{command, label, listed, shell_word, unnamed};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError, Submission};
 use crate::ports::LocalMember;
 
 /// One request to undo the latest release of a group.
-struct Undo<'a> {
+pub(super) struct Undo<'a> {
     fleet: &'a Rc<Fleet>,
     snapshot: &'a Snapshot,
     group: &'a Group,
-    latest: &'a Release,
-    owner_key: Option<&'a OwnerKey>,
+    pub(super) latest: &'a Release,
+    operator: &'a Operator,
 }
 
 /// Rolls a destination back, and returns the new order.
 pub async fn roll_back(
     fleet: &Rc<Fleet>,
     request: &RollbackRequest,
-    owner_key: Option<&OwnerKey>,
+    operator: &Operator,
 ) -> Result<OrderId, OrderError> {
     let local = orders::writable_member(fleet).await?;
     let snapshot = Snapshot::current(fleet);
@@ -50,15 +51,14 @@ pub async fn roll_back(
             if let Some(part) =
                 Part::find(&local, &snapshot, &choices, selector).filter(|_| !is_followed && !is_active)
             {
-                return Undo::new(fleet, &snapshot, part.group, owner_key)?.for_part(part, wanted).await;
+                check_seen(&part.group.record, request.order, None)?;
+                return Undo::new(fleet, &snapshot, part.group, operator)?.for_part(part, wanted).await;
             }
             exact.ok_or_else(|| choices.unknown(selector))?
         }
     };
-    if request.order.is_some_and(|id| group.record.releases().next().is_none_or(|desired| desired.id != id)) {
-        return Err(changed_meanwhile(&group.record.path));
-    }
-    let undo = Undo::new(fleet, &snapshot, group, owner_key)?;
+    check_seen(&group.record, request.order, None)?;
+    let undo = Undo::new(fleet, &snapshot, group, operator)?;
     let Some(wanted) = wanted else {
         undo.refuse_repeat()?;
         return undo.return_to(snapshot.catalog.previous(group).as_ref()).await;
@@ -68,15 +68,11 @@ pub async fn roll_back(
         return Ok(target.id);
     }
     undo.check_followed()?;
-    undo.replace(undo.order_for(&target)?).await
+    undo.deliver(&target).await
 }
 
 /// Rolls the order `id` back to the release before it, and returns the new order.
-pub async fn revert(
-    fleet: &Rc<Fleet>,
-    id: OrderId,
-    owner_key: Option<&OwnerKey>,
-) -> Result<OrderId, OrderError> {
+pub async fn revert(fleet: &Rc<Fleet>, id: OrderId, operator: &Operator) -> Result<OrderId, OrderError> {
     orders::writable_member(fleet).await?;
     let snapshot = Snapshot::current(fleet);
     let catalog = &snapshot.catalog;
@@ -87,7 +83,7 @@ pub async fn revert(
         )));
     };
     if let Some(group) = catalog.reverted_group(ledger) {
-        return Undo::new(fleet, &snapshot, group, owner_key)?
+        return Undo::new(fleet, &snapshot, group, operator)?
             .return_to(catalog.previous(group).as_ref())
             .await;
     }
@@ -98,42 +94,7 @@ pub async fn revert(
         )));
     }
     // Each site refuses the exchange by itself if it has another release.
-    submit(fleet, exchange_order(fleet, ledger)?).await
-}
-
-/// Gives a group's candidate up. Returns the order that takes its sites back, if any of them needs one.
-pub(crate) async fn abort(
-    fleet: &Rc<Fleet>,
-    snapshot: &Snapshot,
-    group: &Group,
-    owner_key: Option<&OwnerKey>,
-) -> Result<Option<OrderId>, OrderError> {
-    let undo = Undo::new(fleet, snapshot, group, owner_key)?;
-    undo.check_authority()?;
-    if let Some(stable) = group.record.stable.as_ref().filter(|_| !group.sites.is_empty())
-        && let Some(id) = undo.try_rollback(stable).await?
-    {
-        return Ok(Some(id));
-    }
-    // Without a stable release that all sites can take, each returns to the tree that it had before.
-    if group.author == snapshot.name {
-        // No further site must switch after the receivers of that exchange are chosen.
-        apply(fleet, group, Event::HoldWaves).await?;
-    }
-    let current = Snapshot::current(fleet);
-    let exchange =
-        current.catalog.order(undo.latest.id).and_then(|ledger| exchange_order(fleet, ledger).ok());
-    let mut order = None;
-    if let Some(exchange) = exchange {
-        let id = submit(fleet, exchange).await?;
-        order = (!has_failed_everywhere(fleet, id).await).then_some(id);
-    }
-    if group.author == snapshot.name {
-        apply(fleet, group, Event::Abort).await?;
-    } else {
-        undo.cancel(undo.latest.id).await?;
-    }
-    Ok(order)
+    submit(fleet, exchange_order(fleet, ledger)?, operator).await
 }
 
 /// Some of the sites that follow one group.
@@ -159,14 +120,14 @@ impl<'a> Part<'a> {
 }
 
 impl<'a> Undo<'a> {
-    fn new(
+    pub(super) fn new(
         fleet: &'a Rc<Fleet>,
         snapshot: &'a Snapshot,
         group: &'a Group,
-        owner_key: Option<&'a OwnerKey>,
+        operator: &'a Operator,
     ) -> Result<Self, OrderError> {
         let latest = group.record.latest().ok_or_else(|| unknown_path(&group.record.path))?;
-        Ok(Self { fleet, snapshot, group, latest, owner_key })
+        Ok(Self { fleet, snapshot, group, latest, operator })
     }
 
     /// Rolls back to `target`. Without one, each site exchanges its tree for the one before.
@@ -189,10 +150,24 @@ impl<'a> Undo<'a> {
     }
 
     /// Returns `None` if a site of an older version is in the way, so that only an exchange works.
-    async fn try_rollback(&self, target: &Release) -> Result<Option<OrderId>, OrderError> {
-        match async { self.replace(self.order_for(target)?).await }.await {
+    pub(super) async fn try_rollback(&self, target: &Release) -> Result<Option<OrderId>, OrderError> {
+        match self.deliver(target).await {
             Err(OrderError::Unsupported(_)) => Ok(None),
             result => result.map(Some),
+        }
+    }
+
+    /// A return from a candidate to the stable release is an abort, which leaves the other sites alone.
+    async fn deliver(&self, target: &Release) -> Result<OrderId, OrderError> {
+        let Self { fleet, snapshot, group, .. } = *self;
+        let stable = group
+            .record
+            .stable
+            .as_ref()
+            .filter(|stable| stable.id < self.latest.id && stable.has_tree_of(target));
+        match stable.filter(|_| group.author == snapshot.name && keeps_stable_order(snapshot, group)) {
+            Some(stable) => note_abort(fleet, group, self.operator).await.map(|()| stable.id),
+            None => self.replace(self.order_for(target)?).await,
         }
     }
 
@@ -210,7 +185,7 @@ impl<'a> Undo<'a> {
         };
         let mut order = Order { receivers: part.sites, ..self.order_for(&target)? };
         order.options.keep = Some(Keep { to: part.selector, watched: None });
-        submit(self.fleet, order).await
+        submit(self.fleet, order, self.operator).await
     }
 
     fn order_for(&self, target: &Release) -> Result<Order, OrderError> {
@@ -260,13 +235,14 @@ impl<'a> Undo<'a> {
 
     /// A repeated command must go neither further back nor forward again.
     fn refuse_repeat(&self) -> Result<(), OrderError> {
-        if self.latest.order.options.undone().is_none() {
+        if self.latest.order.options.undone().is_none()
+            && self.group.record.aborted().is_none_or(|it| it.id == self.latest.id)
+        {
             return Ok(());
         }
         let path = shell_word(&self.group.record.path);
         Err(OrderError::Conflict(format!(
-            "order {} has rolled {path} back already; name a release from `dwcp releases {path}`",
-            self.latest.id
+            "{path} was rolled back already; name a release from `dwcp releases {path}`"
         )))
     }
 
@@ -281,9 +257,10 @@ impl<'a> Undo<'a> {
         )))
     }
 
-    fn check_authority(&self) -> Result<(), OrderError> {
+    pub(super) fn check_authority(&self) -> Result<(), OrderError> {
         let author = &self.group.author;
-        if self.open_orders().is_empty() || *author == self.snapshot.name || self.owner_key.is_some() {
+        if self.open_orders().is_empty() || *author == self.snapshot.name || self.operator.owner_key.is_some()
+        {
             return Ok(());
         }
         Err(OrderError::Denied(vec![format!(
@@ -311,7 +288,7 @@ impl<'a> Undo<'a> {
         let mut replaced = self.open_orders();
         // An exchange undoes only one switch, so the stable release stays if that was a candidate's.
         replaced.retain(|id| order.options.reverted().is_none() || *id == self.latest.id);
-        let id = submit(self.fleet, order).await?;
+        let id = submit(self.fleet, order, self.operator).await?;
         if replaced.is_empty() || has_failed_everywhere(self.fleet, id).await {
             return Ok(id);
         }
@@ -325,8 +302,8 @@ impl<'a> Undo<'a> {
         Ok(id)
     }
 
-    async fn cancel(&self, id: OrderId) -> Result<(), OrderError> {
-        let owner_key = self.owner_key.filter(|_| self.group.author != self.snapshot.name);
+    pub(super) async fn cancel(&self, id: OrderId) -> Result<(), OrderError> {
+        let owner_key = self.operator.owner_key.as_ref().filter(|_| self.group.author != self.snapshot.name);
         match orders::change(self.fleet, id, owner_key, |terms| terms.intent = Intent::Cancel).await {
             Err(OrderError::Finished(_)) => Ok(()),
             result => result,
@@ -334,10 +311,16 @@ impl<'a> Undo<'a> {
     }
 }
 
-async fn submit(fleet: &Rc<Fleet>, mut order: Order) -> Result<OrderId, OrderError> {
+pub(super) async fn submit(
+    fleet: &Rc<Fleet>,
+    mut order: Order,
+    operator: &Operator,
+) -> Result<OrderId, OrderError> {
     let roster = fleet.cluster.member()?.roster();
     order.receivers.retain(|name| roster.by_name(name).is_some());
-    Ok(orders::submit(fleet, Submission { order, key: None }).await?.id)
+    Ok(orders::submit(fleet, Submission { order, key: None, operator: Some(operator.name.clone()) })
+        .await?
+        .id)
 }
 
 const CHOICES_MAX: usize = 5;

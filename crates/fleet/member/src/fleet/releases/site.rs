@@ -1,6 +1,7 @@
 //! This node as a site: which releases it should have, and what it does about one after its part has ended.
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_orchestration::order::{End, Ledger, Order, OrderId, Role};
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::store::Snapshot;
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, Access};
+use crate::mesh::covering;
 
 /// What this node should do at one path.
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub(crate) struct Assigned {
     /// The orders in which it checks its part once that has ended.
     pub(crate) checked: Vec<OrderId>,
     pub(crate) is_held: bool,
+    /// Whether the target's author reads from the records which sites have begun to switch.
+    pub(crate) is_wave_recorded: bool,
     /// Whether the desired release stays in force.
     pub(super) is_standing: bool,
     /// The digests of the trees that it must keep.
@@ -51,6 +55,10 @@ pub(crate) fn assigned_here(fleet: &Fleet) -> BTreeMap<String, Assigned> {
             spared: assignment.spared_order(&name),
             checked: assignment.checked_orders(&name),
             is_held: assignment.held_at_ms.is_some(),
+            is_wave_recorded: assignment
+                .target
+                .and_then(|offer| offer.candidate)
+                .is_some_and(|it| it.admitted.is_some()),
             is_standing: assignment.desired.group.origin != Origin::Once,
             pinned: assignment.pinned(&trees),
         };
@@ -63,8 +71,11 @@ pub(crate) fn assigned_here(fleet: &Fleet) -> BTreeMap<String, Assigned> {
 /// new one that it has nothing.
 pub(crate) fn note_assignments(fleet: &Fleet, assigned: &BTreeMap<String, Assigned>) {
     let mut book = fleet.orders.book_mut();
+    let mesh = fleet.host.mesh();
     for (path, assigned) in assigned {
-        book.trees_mut(path);
+        let export = covering(&mesh, path.as_bytes());
+        book.trees_mut(path).has_hook =
+            Some(export.is_some_and(|(export, _)| !export.hook.as_os_str().is_empty()));
         if assigned.is_held {
             book.own.held.insert(path.clone());
         }
@@ -90,6 +101,9 @@ pub(crate) struct SiteRelease {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Checked {
     Ended(Box<End>),
+    /// The same, with the milliseconds for which the node has run without a restart or a hook. Only a caller that asks
+    /// for that time gets it.
+    Running(Box<End>, u64),
     Reopened,
     Unfinished,
 }
@@ -109,7 +123,7 @@ impl SiteRelease {
         }
         let is_busy = book.own.ends.contains_key(&id)
             || book.reopened.contains_key(&id)
-            || book.rerun_hooks.contains(&id);
+            || book.is_switching(&ledger.release_path().unwrap_or_default(), None);
         let end = ledger
             .ends
             .get(&book.name)
@@ -120,6 +134,11 @@ impl SiteRelease {
             path: ledger.release_path().unwrap_or_default(),
             end: end.clone(),
         })
+    }
+
+    /// The time for which the node has run without a restart or a hook.
+    pub(super) fn running_time(&self, fleet: &Fleet) -> Duration {
+        fleet.orders.book().loaded_at.get(&self.path).map_or(fleet.now().uptime, |at| fleet.elapsed(*at))
     }
 
     /// Whether the release has arrived, but its hook is not known to have succeeded.
@@ -137,7 +156,9 @@ impl SiteRelease {
     ) -> Result<Checked, Cause> {
         let found = self.inspect(fleet, is_full).await?;
         let is_held = assigned_here(fleet).get(&self.path).is_some_and(|assigned| assigned.is_held);
-        let check = Check { ledger: &self.ledger, end: &self.end, found: &found, trigger, is_held };
+        let last_failed = fleet.orders.book().trees(&self.path).failed;
+        let check =
+            Check { last_failed, ledger: &self.ledger, end: &self.end, found: &found, trigger, is_held };
         let end = match check.remedy(&fleet.orders.releases()) {
             Remedy::Report(end) => end,
             Remedy::Reopen => return Ok(reopen(fleet, &self.ledger)),
@@ -193,7 +214,7 @@ impl SiteRelease {
         let is_desired = is_checked(fleet, id);
         let mut book = fleet.orders.book_mut();
         let end = book.own.ends.get(&id).or_else(|| ledgers.get(&id)?.ends.get(&book.name));
-        let is_busy = book.reopened.contains_key(&id) || book.rerun_hooks.contains(&id);
+        let is_busy = book.reopened.contains_key(&id) || book.is_switching(&self.path, None);
         let has_changed =
             end.is_none_or(|end| end.at_ms != self.end.at_ms) || book.trees(&self.path).runs != trees.runs;
         if !is_desired || is_busy || has_changed {
@@ -254,7 +275,7 @@ fn reopen(fleet: &Fleet, ledger: &Ledger) -> Checked {
     Checked::Reopened
 }
 
-fn access(fleet: &Fleet, author: &str, id: OrderId, order: &Order) -> Result<Access, String> {
+pub(super) fn access(fleet: &Fleet, author: &str, id: OrderId, order: &Order) -> Result<Access, String> {
     let mesh = fleet.host.mesh();
     let author = mesh.member_named(author).ok_or("the order's author is not a member")?;
     orders::access(fleet, author, Some(id), order, Role::Receiver)

@@ -7,7 +7,7 @@ use dwcp_orchestration::release::{
     Catalog, Event, Group, Record, Release, TABLE, TREES_PREFIX, Trees, Update,
 };
 
-use super::words::{command, shell_word};
+use super::words::{command, listed, shell_word};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::ports::LocalMember;
@@ -60,10 +60,14 @@ impl Snapshot {
         Record::decode(&stored.key, &stored.value)
     }
 
-    /// The condition that one of this node's records is unchanged.
+    /// The condition that a record is unchanged.
     pub(crate) fn unchanged(&self, id: &RecordId) -> Condition {
         let version = self.records.get(id.table, &id.owner, &id.key).map_or(0, |record| record.version);
         Condition::Record { id: id.clone(), version }
+    }
+
+    pub(crate) fn table_unchanged(&self, table: &'static str) -> Condition {
+        Condition::Table { table, version: self.records.table_version(table) }
     }
 
     fn add(&self, local: &LocalMember, update: &Update, write: &mut RecordWrite) {
@@ -97,7 +101,8 @@ pub(super) async fn apply(fleet: &Fleet, seen: &Group, event: Event<'_>) -> Resu
         let snapshot = Snapshot::current(fleet);
         // The event must not reach a later release, and a promotion must not cover a new wave or a new failure.
         let is_as_seen = |it: &&Group| {
-            let has_advanced = matches!(event, Event::Promote) && wave(&it.record) != wave(&seen.record);
+            let has_advanced = matches!(event, Event::Promote | Event::PromoteFully)
+                && wave(&it.record) != wave(&seen.record);
             it.record.last_order == seen.record.last_order && !has_advanced
         };
         let Some(group) = snapshot.catalog.group(&snapshot.name, &seen.record).filter(is_as_seen) else {
@@ -131,13 +136,14 @@ pub(crate) fn add_submission(
     fleet: &Fleet,
     local: &LocalMember,
     order: &Order,
+    operator: Option<&str>,
     write: &mut RecordWrite,
 ) -> Result<(), OrderError> {
     if order.options.atomic.is_none() {
         return Ok(());
     }
     let snapshot = Snapshot::current(fleet);
-    let Some(update) = snapshot.catalog.submission(&snapshot.name, order, snapshot.now_ms) else {
+    let Some(mut update) = snapshot.catalog.submission(&snapshot.name, order, snapshot.now_ms) else {
         return Ok(());
     };
     // The sites are asked before a rollback is recorded, and it must not undo a release that has come since.
@@ -151,6 +157,20 @@ pub(crate) fn add_submission(
     if is_overtaken || update.record.active().any(is_later) {
         return Err(changed_meanwhile(&update.record.path));
     }
+    let path = &update.record.path;
+    if update.record.are_waves_held() && order.options.undone().is_none() {
+        // Such a site would not know that the hold applies to the new candidate until the record says so.
+        let older = listed(
+            order.receivers.iter().filter(|site| snapshot.catalog.is_before_recorded_waves(path, site)),
+        );
+        if !older.is_empty() {
+            return Err(OrderError::Conflict(format!(
+                "an operator holds the waves, and {older} would not keep that hold for a new release: run `dwcp releases unhold {}` first, or upgrade them",
+                shell_word(path)
+            )));
+        }
+    }
+    update.record.submitted_by = operator.map(str::to_owned);
     snapshot.add(local, &update, write);
     Ok(())
 }
@@ -205,6 +225,11 @@ pub(crate) fn report_write(
     write.puts.truncate(REPORTS_MAX);
     write.deletes.truncate(REPORTS_MAX);
     write
+}
+
+/// The releases as this member has last read them.
+pub fn catalog(fleet: &Fleet) -> Arc<Catalog> {
+    fleet.orders.releases()
 }
 
 const ATTEMPTS_MAX: usize = 5;

@@ -40,7 +40,7 @@ pub(crate) fn add_blocked(fleet: &Fleet, blocked: &mut Vec<Trouble>) {
 fn obstacle(condition: Condition) -> Option<(CauseKind, &'static str)> {
     match condition {
         // The order reports an unfinished part, and a hold is intended.
-        Condition::Current | Condition::Unfinished | Condition::Held => None,
+        Condition::Current | Condition::Unfinished | Condition::Returning | Condition::Held => None,
         Condition::HookFailed => Some((CauseKind::HookFailed, "the hook has failed")),
         Condition::Edited | Condition::OtherRelease | Condition::OtherContent => {
             Some((CauseKind::ReleaseDiffers, "the files differ from it"))

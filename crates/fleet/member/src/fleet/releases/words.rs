@@ -5,17 +5,34 @@ use dwcp_outcome::text::clean;
 
 /// A command that an operator can paste, such as `dwcp releases abort till/live --to country=fr`.
 pub(super) fn command(catalog: &Catalog, group: &Group, verb: &str) -> String {
+    format!("dwcp releases {verb} {}{}", shell_word(&group.record.path), selector_option(catalog, group))
+}
+
+/// Such a command that names a release, so that it is refused once another has replaced that.
+pub(super) fn command_for(catalog: &Catalog, group: &Group, verb: &str, release: &Release) -> String {
+    // The command of an author up to 0.5.0, which records no operator, takes no release.
+    if release.created_by.is_none() {
+        return command(catalog, group, verb);
+    }
+    let is_unique = |name: &&String| group.record.releases().filter(|it| it.is_called(name)).count() == 1;
+    let name = release.plan().name.as_ref().filter(|name| is_unique(name) && !name.starts_with('-'));
+    let name = name.cloned().unwrap_or_else(|| release.id.to_string());
+    format!(
+        "dwcp releases {verb} {} {name}{}",
+        shell_word(&group.record.path),
+        selector_option(catalog, group)
+    )
+}
+
+fn selector_option(catalog: &Catalog, group: &Group) -> String {
     let path = &group.record.path;
     let is_other = |it: &Group| {
         it.record.path == *path
             && !it.is(group)
             && (it.record.desired().is_some() || it.origin == Origin::Stored)
     };
-    let mut text = format!("dwcp releases {verb} {}", shell_word(path));
-    if group.origin != Origin::Once && catalog.groups().iter().any(is_other) {
-        text += &format!(" --to {}", shell_word(&group.record.selector));
-    }
-    text
+    let is_needed = group.origin != Origin::Once && catalog.groups().iter().any(is_other);
+    if is_needed { format!(" --to {}", shell_word(&group.record.selector)) } else { String::new() }
 }
 
 /// Quotes a word for a command that an operator may paste into a shell.

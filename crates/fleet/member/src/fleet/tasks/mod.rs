@@ -20,6 +20,7 @@ pub(crate) async fn run(fleet: Rc<Fleet>) {
             Ok(local) => {
                 placement::load(&fleet).await;
                 fleet.orders.open(Some(local.roster().cluster), fleet.now().instant).await;
+                fleet::releases::resume_switches(&fleet);
                 let mut tasks = Tasks { running: fleet.runtime.task_set(), fleet: Rc::clone(&fleet), local };
                 orders::start(&mut tasks);
                 deadlines::start(&mut tasks);
@@ -36,6 +37,9 @@ pub(crate) async fn run(fleet: Rc<Fleet>) {
             // The replica cannot start at present, or the node is stopping. The dataplane keeps the parts that it has.
             // If an operator makes the node forget the cluster, no replica changes, so the task looks again.
             Err(_) => {
+                // A release that has filled the disk may be the reason.
+                fleet.orders.open_stored(fleet.now().instant).await;
+                fleet::releases::resume_switches(&fleet);
                 let _has_changed = fleet.runtime.timeout(ABSENCE_TICK, membership.changed()).await;
                 continue;
             }

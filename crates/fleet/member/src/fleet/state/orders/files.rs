@@ -96,10 +96,18 @@ impl Files {
         Ok(())
     }
 
-    async fn read(&mut self, cluster: Option<[u8; 32]>) {
+    pub(super) async fn stored_cluster(&self) -> Option<[u8; 32]> {
+        Some(self.read_journal().await?.cluster)
+    }
+
+    async fn read_journal(&self) -> Option<Journal> {
         let bytes = self.outbox.read_file(&format!("{DIRECTORY}/{JOURNAL}")).await;
         let bytes = bytes.inspect_err(|error| warn_unreadable(JOURNAL, error)).unwrap_or_default();
-        let journal = bytes.and_then(|bytes| parse::<Journal>(JOURNAL, &bytes));
+        parse(JOURNAL, &bytes?)
+    }
+
+    async fn read(&mut self, cluster: Option<[u8; 32]>) {
+        let journal = self.read_journal().await;
         let Some(mut journal) = journal.filter(|journal| Some(journal.cluster) == cluster) else {
             // IDs are unique only within a cluster.
             if let Err(error) =

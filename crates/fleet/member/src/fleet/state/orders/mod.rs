@@ -1,6 +1,7 @@
 //! This node's knowledge of the cluster's orders: the ledgers read from the records, its own unrecorded ends, and the
 //! archive of ended orders. `fleet::orders` and `fleet::tasks::orders` act on it.
 mod files;
+mod own;
 
 use std::cell::{Ref, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,14 +10,14 @@ use std::time::Instant;
 
 use dwcp_cluster::{Records, Roster};
 use dwcp_orchestration::order::{End, Intent, Ledger, Ledgers, OrderId, Rejected};
-use dwcp_orchestration::release::{Catalog, Fallback, Trees};
+use dwcp_orchestration::release::{Catalog, Trees};
 use dwcp_outcome::CauseKind;
-use serde::{Deserialize, Serialize};
 
 use crate::ports::Trouble;
 use crate::ports::{Outbox, Work};
 use crate::runtime::{Changes, Signal};
 use files::Files;
+pub(crate) use own::{Own, Returning, Switch};
 
 /// The orders, and the files that preserve this node's part in them.
 pub(crate) struct Orders {
@@ -27,6 +28,8 @@ pub(crate) struct Orders {
     changed: Signal,
     /// Wakes the task that runs this node's parts.
     pub(crate) wake: Signal,
+    /// The switches in the journal that have a task. Those tasks outlast a restart of the replica.
+    pub(crate) running_switches: RefCell<BTreeSet<OrderId>>,
 }
 
 /// What this node knows about the orders.
@@ -61,70 +64,12 @@ pub(crate) struct Book {
     pub(crate) reopened: BTreeMap<OrderId, Instant>,
     /// The releases whose hooks an operator is running again.
     pub(crate) rerun_hooks: BTreeSet<OrderId>,
+    /// When a hook last ended at each path.
+    pub(crate) loaded_at: BTreeMap<String, Instant>,
     /// Why the automatic rollback of one of this node's releases has failed.
     pub(crate) rollback_errors: BTreeMap<OrderId, String>,
     /// Set while this node has no quorum, or has not caught up with the cluster.
     pub(crate) stale_since: Option<Instant>,
-}
-
-/// The facts about orders that only this node knows.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Own {
-    /// The open orders whose part this node has started.
-    pub(crate) started: BTreeSet<OrderId>,
-    /// The ends of its parts that are not in the records yet.
-    pub(crate) ends: BTreeMap<OrderId, End>,
-    /// The receivers that are unreachable, and the time in milliseconds since the Unix epoch at which that began.
-    pub(crate) away_since_ms: BTreeMap<String, u64>,
-    /// The idempotency keys of orders whose writes have no result yet, and the time of each last write.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) in_doubt: BTreeMap<String, u64>,
-    /// What it runs and keeps at the path of each release.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) trees: BTreeMap<String, Trees>,
-    /// The paths at which an operator holds it. A restart without a quorum must not end a hold.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) held: BTreeSet<String>,
-    /// The releases whose reopened parts may overwrite and delete local data.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) repairing: BTreeSet<OrderId>,
-    /// The releases whose hooks have failed, and from which it is returning to an earlier tree.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) returning: BTreeMap<OrderId, Returning>,
-}
-
-/// An unfinished return from a release.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Returning {
-    /// The result of the release's hook.
-    pub(crate) end: End,
-    pub(crate) fallback: Fallback,
-}
-
-impl Own {
-    /// Notes the end of this node's part.
-    pub(crate) fn finish(&mut self, id: OrderId, end: End) {
-        self.ends.insert(id, end);
-        self.repairing.remove(&id);
-        self.returning.remove(&id);
-    }
-
-    /// Notes that the order with this key is being written. Returns whether an earlier write is in doubt.
-    pub(crate) fn mark_in_doubt(&mut self, key: &str, now_ms: u64) -> bool {
-        let was_in_doubt = self.is_in_doubt(key, now_ms);
-        self.in_doubt.insert(key.to_owned(), now_ms);
-        if self.in_doubt.len() > IN_DOUBT_MAX {
-            let oldest = self.in_doubt.iter().min_by_key(|entry| *entry.1).map(|entry| entry.0.clone());
-            self.in_doubt.retain(|key, _| Some(key) != oldest.as_ref());
-        }
-        was_in_doubt
-    }
-
-    /// Whether a write of the order with this key may still be applied.
-    pub(crate) fn is_in_doubt(&self, key: &str, now_ms: u64) -> bool {
-        self.in_doubt.get(key).is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < IN_DOUBT_MS_MAX)
-    }
 }
 
 impl Orders {
@@ -134,6 +79,7 @@ impl Orders {
             files: tokio::sync::Mutex::new(Files::new(outbox)),
             changed: Signal::default(),
             wake: Signal::default(),
+            running_switches: RefCell::default(),
         }
     }
 
@@ -181,9 +127,24 @@ impl Orders {
     /// Replaces the state with the one stored for `cluster`. The files of any other cluster are deleted.
     pub(crate) async fn open(&self, cluster: Option<[u8; 32]>, now: Instant) {
         let mut files = self.files.lock().await;
-        let book = files.open(cluster).await;
+        let mut book = files.open(cluster).await;
+        // A switch may have gone on meanwhile, or the journal may be outdated because the disk is full.
+        if cluster.is_some() && self.book().cluster == cluster {
+            book.own = std::mem::take(&mut self.book_mut().own);
+        }
         self.book.replace(Book { cluster, stale_since: cluster.map(|_| now), ..book });
         self.notify();
+    }
+
+    /// Reads the stored state whichever cluster it is from, unless a state is open already.
+    pub(crate) async fn open_stored(&self, now: Instant) {
+        if self.book().cluster.is_some() {
+            return;
+        }
+        let cluster = self.files.lock().await.stored_cluster().await;
+        if cluster.is_some() {
+            self.open(cluster, now).await;
+        }
     }
 
     /// Waits until the stored state of `cluster` is read.
@@ -236,7 +197,7 @@ impl Book {
         self.own.ends.retain(|id, end| own_ledger(id).is_some_and(|it| it.ends.get(name) != Some(end)));
         self.own.started.retain(|id| own_ledger(id).is_some_and(|ledger| ledger.is_open()));
         self.own.repairing.retain(|id| own_ledger(id).is_some());
-        self.own.returning.retain(|id, _| own_ledger(id).is_some());
+        self.own.returning.retain(|id, _| own_ledger(id).is_some() || self.own.switches.contains_key(id));
         self.own.in_doubt.retain(|key, _| !ledgers.values().any(|it| it.author == *name && it.key == *key));
         self.ledgers = Arc::new(ledgers);
         self.is_caught_up = true;
@@ -257,6 +218,18 @@ impl Book {
             Some(trees) => self.releases.with_later_ends(trees.clone(), &self.name),
             None => self.releases.trees(path, &self.name),
         }
+    }
+
+    /// Whether a switch or a hook is in progress at a path, other than the switch to the order `except`.
+    pub(crate) fn is_switching(&self, path: &str, except: Option<OrderId>) -> bool {
+        let switching = self
+            .own
+            .switches
+            .values()
+            .map(|switch| &switch.ledger)
+            .filter(|ledger| Some(ledger.id) != except);
+        let rerunning = self.rerun_hooks.iter().filter_map(|id| self.releases.order(*id));
+        switching.chain(rerunning).any(|ledger| ledger.release_path().as_deref() == Some(path))
     }
 
     pub(crate) fn trees_mut(&mut self, path: &str) -> &mut Trees {
@@ -297,8 +270,6 @@ impl Book {
 
 const ARCHIVE_MAX: usize = 1000;
 const ARCHIVED_ENDS_MAX: usize = 100_000;
-const IN_DOUBT_MAX: usize = 256;
-const IN_DOUBT_MS_MAX: u64 = 24 * 3600 * 1000;
 
 #[cfg(test)]
 mod tests;

@@ -136,7 +136,7 @@ fn a_key_stays_in_doubt_across_a_restart_until_its_order_appears() {
     let orders = directory.open(CLUSTER);
     let mut book = orders.book_mut();
     book.replace_ledgers([ledger(1, "lima")].into());
-    assert!(book.own.is_in_doubt("2", 1) && !book.own.is_in_doubt("2", IN_DOUBT_MS_MAX));
+    assert!(book.own.is_in_doubt("2", 1) && !book.own.is_in_doubt("2", own::IN_DOUBT_MS_MAX));
     book.replace_ledgers([ledger(2, "lima")].into());
     assert!(!book.own.is_in_doubt("2", 1));
 }

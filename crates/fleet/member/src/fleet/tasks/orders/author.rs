@@ -1,16 +1,16 @@
 //! Keeps the records of this node's releases: advances their waves, and aborts a halted candidate if it asks for that.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use dwcp_cluster::{RecordId, RecordWrite, WriteError};
+use dwcp_cluster::{Condition, RecordId, RecordWrite, WRITE_OPERATIONS_MAX, WriteError};
 use dwcp_orchestration::order::{Intent, OrderId};
-use dwcp_orchestration::release::{Candidate, Event, Group, Origin, Pause, Record, TABLE, Tick};
+use dwcp_orchestration::release::{Candidate, Event, Group, Origin, Pause, Record, TABLE, Tick, Trees};
 use dwcp_outcome::CauseKind;
 
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
-use crate::fleet::releases::{self, Presences, Snapshot};
+use crate::fleet::releases::{self, Operator, Presences, Snapshot};
 use crate::ports::LocalMember;
 use crate::ports::Work;
 use crate::runtime::Task;
@@ -42,9 +42,12 @@ pub(super) async fn run(fleet: &Rc<Fleet>, local: &Rc<LocalMember>) {
         if let Some(write) = oldest_ended(local, &snapshot, &own) {
             store(fleet, local, write).await;
         }
+        let pause_ends = own.iter().filter_map(|group| group.record.candidate.as_ref()?.pause_end_ms());
+        let pause_ms = pause_ends.filter_map(|end_ms| end_ms.checked_sub(fleet.now().unix_ms)).min();
         tokio::select! {
             biased;
             () = changed.changed() => {}
+            () = fleet.runtime.sleep(Duration::from_millis(pause_ms.unwrap_or(0) + 1)), if pause_ms.is_some() => {}
             () = fleet.runtime.tick(super::TICK) => {}
         }
     }
@@ -66,17 +69,19 @@ struct Observer {
     call_at: Instant,
     call_delay: Duration,
     abort_at: Instant,
+    /// The hash of the sites in the current pause, and since when this node has seen all of them run.
+    watched: Option<(u64, Instant)>,
 }
 
 /// The sites that have confirmed the release, and the pause that had ended before they were asked.
 struct Confirmation {
     pause: Option<Pause>,
-    sites: BTreeSet<String>,
+    sites: BTreeMap<String, Option<Duration>>,
 }
 
 impl Observer {
     fn new(now: Instant) -> Self {
-        Self { since: now, calls: None, call_at: now, call_delay: super::TICK, abort_at: now }
+        Self { since: now, calls: None, call_at: now, call_delay: super::TICK, abort_at: now, watched: None }
     }
 }
 
@@ -90,7 +95,8 @@ impl Author<'_> {
             self.observe(candidate, observer, &mut record);
         }
         let update = catalog.update(name, record);
-        if let Some(write) = self.snapshot.write_of(self.local, &update) {
+        if let Some(mut write) = self.snapshot.write_of(self.local, &update) {
+            write.conditions.extend(self.places_given_up(&update.record));
             if store(self.fleet, self.local, write).await {
                 self.audit(&update.record);
             }
@@ -109,12 +115,26 @@ impl Author<'_> {
             candidate.pause.filter(|_| candidate.pause_end_ms().is_some_and(|end_ms| *now_ms >= end_ms));
         // Each answer is used once, so that it is fresh.
         let answers = observer.calls.as_mut().and_then(Task::try_take).filter(|it| it.pause == pause);
-        let confirmed = answers.map(|it| it.sites).unwrap_or_default();
+        let answers = answers.map(|it| it.sites).unwrap_or_default();
+        // A site up to 0.5.0 does not tell for how long it has run.
+        let watched = observer.watched.map(|(_, since)| fleet.elapsed(since)).unwrap_or_default();
+        let confirmed_ms = answers
+            .values()
+            .map(|time| time.unwrap_or(watched))
+            .min()
+            .map_or(u64::MAX, |time| time.as_millis() as u64);
+        let confirmed = answers.into_keys().collect();
         let is_paused = catalog.order(id).is_some_and(|ledger| ledger.terms.intent == Intent::Pause);
         // Only a record without a candidate refuses a tick.
-        let _has_ended =
-            record.apply(Event::Tick(Tick { sites: &sites, confirmed: &confirmed, is_paused }), *now_ms);
+        let _has_ended = record.apply(
+            Event::Tick(Tick { sites: &sites, confirmed: &confirmed, confirmed_ms, is_paused }),
+            *now_ms,
+        );
 
+        let paused_sites = record.candidate.as_ref().and_then(|it| it.pause).map(|pause| pause.sites);
+        if observer.watched.map(|(sites, _)| sites) != paused_sites {
+            observer.watched = paused_sites.map(|sites| (sites, fleet.now().instant));
+        }
         let is_unchanged = record.candidate.as_ref() == Some(candidate);
         let witnesses: Vec<String> =
             candidate.witnesses(&sites, *now_ms).into_iter().map(str::to_owned).collect();
@@ -127,8 +147,35 @@ impl Author<'_> {
             observer.call_at = fleet.now().instant + observer.call_delay;
             observer.call_delay = (observer.call_delay * 2).min(RETRY_DELAY_MAX);
             let calls = releases::confirm(Rc::clone(self.fleet), Rc::clone(self.local), id, witnesses);
-            observer.calls =
-                Some(fleet.runtime.spawn(async move { Confirmation { pause, sites: calls.await } }));
+            let own = Rc::clone(fleet);
+            observer.calls = Some(fleet.runtime.spawn(async move {
+                let sites = calls.await;
+                own.orders.notify();
+                Confirmation { pause, sites }
+            }));
+        }
+    }
+
+    /// The conditions that the sites which lose their places in the wave have not announced their switches meanwhile.
+    fn places_given_up(&self, record: &Record) -> Vec<Condition> {
+        let Some((before, after)) = self.group.record.candidate.as_ref().zip(record.candidate.as_ref())
+        else {
+            return Vec::new();
+        };
+        let key = Trees { path: record.path.clone(), ..Trees::default() }.key();
+        let roster = self.local.roster();
+        let removed = roster
+            .members
+            .iter()
+            .filter(|it| before.admits(&it.name, false) && !after.admits(&it.name, false));
+        let conditions: Vec<_> = removed
+            .map(|site| self.snapshot.unchanged(&RecordId::new(TABLE, site.fingerprint, &key)))
+            .collect();
+        // One write cannot have a condition for each site of a large outage.
+        if conditions.len() > WRITE_OPERATIONS_MAX / 2 {
+            vec![self.snapshot.table_unchanged(TABLE)]
+        } else {
+            conditions
         }
     }
 
@@ -138,13 +185,18 @@ impl Author<'_> {
         if fleet.now().instant < observer.abort_at {
             return;
         }
+        let operator = Operator { name: "automatic rollback".to_owned(), owner_key: None };
         let result = if group.record.stable.is_some() {
-            releases::abort(fleet, snapshot, group, None).await
+            releases::abort(fleet, snapshot, group, &operator).await
         } else if self.can_revert(candidate) {
             // A first release stays halted if its sites have nothing to return to.
-            match releases::revert(fleet, id, None).await {
+            match releases::revert(fleet, id, &operator).await {
                 // They have all returned by themselves.
-                Err(OrderError::Finished(_)) => releases::abort(fleet, snapshot, group, None).await,
+                Err(OrderError::Finished(_)) => releases::abort(fleet, snapshot, group, &operator).await,
+                // The exchange has only cancelled the order, so the record does not say yet who has given it up.
+                Ok(exchange) if !orders::is_in_force(fleet, id) => {
+                    releases::note_abort(fleet, group, &operator).await.map(|()| Some(exchange))
+                }
                 result => result.map(Some),
             }
         } else {

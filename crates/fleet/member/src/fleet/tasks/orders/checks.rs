@@ -13,6 +13,7 @@ use crate::runtime::Task;
 /// Each release has its own task, so that one stalled file system delays no other check.
 pub(super) async fn run(fleet: &Rc<Fleet>) {
     let mut monitors = BTreeMap::<OrderId, Task<()>>::new();
+    let mut changed = fleet.orders.watch();
     loop {
         let desired: Vec<OrderId> =
             releases::assigned_here(fleet).into_values().flat_map(|assigned| assigned.checked).collect();
@@ -21,7 +22,11 @@ pub(super) async fn run(fleet: &Rc<Fleet>) {
             monitors.entry(id).or_insert_with(|| fleet.runtime.spawn(monitor(Rc::clone(fleet), id)));
         }
 
-        fleet.runtime.tick(super::TICK).await;
+        tokio::select! {
+            biased;
+            () = changed.changed() => {}
+            () = fleet.runtime.tick(super::TICK) => {}
+        }
     }
 }
 
@@ -29,9 +34,11 @@ async fn monitor(fleet: Rc<Fleet>, id: OrderId) {
     let mut retry_delay = INTERVAL_MIN;
     let mut retry_at = None;
     loop {
-        fleet.runtime.tick(super::TICK).await;
         // The part is still running, or the records are not current.
-        let Ok(release) = SiteRelease::settled(&fleet, id) else { continue };
+        let Ok(release) = SiteRelease::settled(&fleet, id) else {
+            fleet.runtime.tick(super::TICK).await;
+            continue;
+        };
         let started = fleet.now().instant;
         let trigger = if started >= *retry_at.get_or_insert(started + retry_delay) {
             Trigger::Retry
@@ -45,14 +52,26 @@ async fn monitor(fleet: Rc<Fleet>, id: OrderId) {
             }
             // The release has lasted for a whole delay, so the next fault is a new one.
             Ok(Checked::Ended(_)) if trigger == Trigger::Retry => retry_delay = INTERVAL_MIN,
-            Ok(Checked::Ended(_) | Checked::Unfinished) => {}
+            Ok(Checked::Ended(_) | Checked::Running(..) | Checked::Unfinished) => {}
             Err(error) => {
                 tracing::debug!(component = "fleet", order = id, %error, "cannot check a release; retrying");
+                fleet.runtime.tick(super::TICK).await;
                 continue;
             }
         }
-        fleet.runtime.sleep((fleet.elapsed(started) * IDLE_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+        let pause = (fleet.elapsed(started) * IDLE_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        let given_up = runs_given_up(&fleet, id);
+        // A site leaves an aborted candidate at once.
+        let must_return = || runs_given_up(&fleet, id).is_some_and(|now| Some(now) != given_up);
+        let _is_early = fleet.runtime.timeout(pause, fleet.orders.watch().until(must_return)).await;
     }
+}
+
+/// The aborted or replaced candidate that this node runs at the path of the order `id`, if any.
+fn runs_given_up(fleet: &Fleet, id: OrderId) -> Option<OrderId> {
+    let book = fleet.orders.book();
+    let tree = book.own.trees.get(&book.ledgers.get(&id)?.release_path()?)?.runs.as_ref()?;
+    book.releases.is_given_up(tree.order).then_some(tree.order)
 }
 
 const INTERVAL_MIN: Duration = Duration::from_secs(20);

@@ -48,6 +48,11 @@ async fn drive(fleet: &Rc<Fleet>, local: &Rc<LocalMember>) {
                 orders::send_completion(fleet, local, id, end);
             }
         }
+        // Each site of a large fleet writes its own result, and one reading then covers many of those.
+        let members = local.roster().members.len() as u32;
+        if members >= BATCHED_MEMBERS_MIN {
+            fleet.runtime.sleep(PAUSE_PER_MEMBER * members).await;
+        }
         tokio::select! {
             biased;
             () = state.changed() => {}
@@ -58,4 +63,6 @@ async fn drive(fleet: &Rc<Fleet>, local: &Rc<LocalMember>) {
     }
 }
 
+const BATCHED_MEMBERS_MIN: u32 = 32;
+const PAUSE_PER_MEMBER: Duration = Duration::from_micros(300);
 const TICK: Duration = Duration::from_secs(1);

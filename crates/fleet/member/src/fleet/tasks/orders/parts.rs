@@ -80,6 +80,7 @@ impl<'a> Parts<'a> {
         };
         let mut arriving = fleet.orders.book_mut().rerun_hooks.clone();
         arriving.extend(self.runs.iter().filter(|(_, run)| run.arrival.is_running()).map(|(id, _)| id));
+        arriving.extend(own.switches.keys());
         let reopened = still_reopened(fleet);
         let round = Round {
             mesh: &mesh,
@@ -93,8 +94,12 @@ impl<'a> Parts<'a> {
         };
         releases::note_assignments(fleet, &round.assigned);
         let mut previous = std::mem::take(&mut self.runs);
-        let is_open =
-            |it: &&Ledger| it.is_open() || previous.contains_key(&it.id) || own.ends.contains_key(&it.id);
+        let is_open = |it: &&Ledger| {
+            it.is_open()
+                || previous.contains_key(&it.id)
+                || own.ends.contains_key(&it.id)
+                || own.switches.contains_key(&it.id)
+        };
         let mut open: Vec<&Ledger> = ledgers.values().map(AsRef::as_ref).filter(is_open).collect();
         // The dataplane removes the partial files of a part that is left out, so started parts keep their slots.
         open.sort_by_key(|ledger| !own.started.contains(&ledger.id));
@@ -110,7 +115,8 @@ impl<'a> Parts<'a> {
                 continue;
             };
             let is_started = own.started.contains(&ledger.id);
-            let resumed = || (is_started && ledger.is_open()).then(|| Run::new(role, ledger.terms, now));
+            let is_resumed = (is_started && ledger.is_open()) || own.switches.contains_key(&ledger.id);
+            let resumed = || is_resumed.then(|| Run::new(role, ledger.terms, now));
             let run = previous.remove(&ledger.id).or_else(resumed);
             let progress = self.step(&round, ledger, run, &mut declared);
             // A standing order may last for years, and its recorded ends need no facts.
@@ -120,6 +126,7 @@ impl<'a> Parts<'a> {
             orders::publish_progress(fleet, local, ledger, progress);
             self.published.insert(ledger.id, now);
         }
+        self.report_switches();
         declared.extend(fleet.pools.read_back_parts(now));
         if !std::mem::take(&mut self.is_undecided) {
             fleet.swarms.set_parts(declared);
@@ -131,6 +138,32 @@ impl<'a> Parts<'a> {
             }
             is_kept
         });
+    }
+
+    /// Notes in the reports of the trees which switches are announced or running.
+    fn report_switches(&self) {
+        let book = &mut *self.fleet.orders.book_mut();
+        // No part takes the result of a switch whose order has gone, or no longer selects this node.
+        if !self.is_undecided {
+            book.own.switches.retain(|_, switch| switch.result.is_none());
+        }
+        let announced = self
+            .runs
+            .iter()
+            .filter(|(_, run)| run.arrival.is_switching())
+            .filter_map(|(id, _)| book.ledgers.get(id));
+        let ledgers =
+            announced.map(AsRef::as_ref).chain(book.own.switches.values().map(|switch| &switch.ledger));
+        let switching: BTreeMap<String, OrderId> =
+            ledgers.filter_map(|ledger| Some((ledger.release_path()?, ledger.id))).collect();
+        for (path, trees) in &mut book.own.trees {
+            let id = switching.get(path).copied();
+            let has_changed = std::mem::replace(&mut trees.switching, id) != id;
+            // Only an announcement waits for its record. A quick switch in the last wave thus needs no write of its own.
+            if has_changed && id.is_some_and(|id| !book.own.switches.contains_key(&id)) {
+                self.fleet.orders.notify();
+            }
+        }
     }
 
     /// The parts that have ended since the previous call.
@@ -191,8 +224,7 @@ impl<'a> Parts<'a> {
             .filter(|target| *target > id && role == Role::Receiver);
         let is_receiving = role == Role::Receiver && !ledger.ends.contains_key(round.name);
         if let Some(run) = run.as_mut().filter(|_| is_receiving) {
-            observation.result =
-                run.arrival.advance(fleet, &ledger, round.name, access.as_ref().ok(), assigned, &observation);
+            observation.result = run.arrival.advance(fleet, &ledger, round.name, assigned, &observation);
             observation.is_ready = run.arrival.is_ready();
         }
         let mut action = next_action(&ledger, round.name, &observation);
@@ -226,7 +258,13 @@ impl<'a> Parts<'a> {
             let obstacle = || run.as_ref()?.obstacle(if can_starve { stalled } else { Duration::ZERO });
             let no_route = orders::route_error(fleet, &ledger, stalled)
                 .map(|text| Cause::new(CauseKind::Unreachable, text));
-            let wait = no_route.or_else(obstacle).filter(|_| !progress.is_ready);
+            // A switch needs the journal.
+            let no_journal = fleet.orders.book().store_error.clone().filter(|_| !progress.is_switching);
+            let wait = if progress.is_ready {
+                no_journal.map(|it| Cause::new(it.cause, it.message))
+            } else {
+                no_route.or_else(obstacle)
+            };
             progress.route_error_kind = wait.as_ref().map(|wait| wait.kind.name().to_owned());
             progress.route_error = wait.map(|wait| wait.reason);
         }

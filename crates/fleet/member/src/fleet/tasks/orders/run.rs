@@ -128,7 +128,7 @@ impl Run {
         let bytes = if self.role == Role::Source { status.total_bytes } else { status.verified_bytes };
         let is_copy = end.outcome == Outcome::Done && ledger.order.dataset.is_some();
         let root = status.root.filter(|_| is_copy || end.report.digest.is_some());
-        let manifest = root.map(|root| blake3::Hash::from_bytes(root).to_hex().to_string());
+        let manifest = root.map(|root| blake3::Hash::from_bytes(root).to_hex().to_string()).or(end.manifest);
         let Report { deleted, omitted, omissions, notes, note_kinds, .. } = self.report(ledger, status);
         let report = Report {
             deleted,

@@ -1,0 +1,230 @@
+//! The steps of a journalled switch: the exchange, the hook, and the return to the tree that worked if the hook fails.
+//! After a restart, the disk tells which exchanges have happened, because a full disk may have left the journal outdated.
+use dwcp_abi::wire::ErrorCode;
+use dwcp_orchestration::order::{End, OrderId, Outcome};
+use dwcp_orchestration::release::{Fallback, Found, Tree, are_nested};
+use dwcp_outcome::CauseKind;
+
+use super::site::{access, assigned_here};
+use super::words::shell_word;
+use crate::fleet::orders::Access;
+use crate::fleet::state::orders::{Returning, Switch};
+use crate::fleet::{Fleet, orders};
+use crate::swarm::{PartOptions, Release, ReleaseReport, SwarmError, SwitchRequest};
+
+/// One attempt to end a switch.
+pub(super) struct Steps<'a> {
+    fleet: &'a Fleet,
+    switch: Switch,
+    /// Whether the journal has counted this run. If it has not, a hook that resets the machine would run without end.
+    is_counted: bool,
+    release: Release,
+    options: PartOptions,
+    path: String,
+}
+
+/// Why an attempt has no result.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// The tree is unchanged, so the switch must wait for its turn again.
+    NotBegun,
+    /// The failure is transient.
+    Again,
+}
+
+impl<'a> Steps<'a> {
+    pub(super) fn new(fleet: &'a Fleet, id: OrderId, is_counted: bool) -> Result<Self, Stop> {
+        let switch = fleet.orders.book().own.switches.get(&id).cloned().ok_or(Stop::NotBegun)?;
+        let ledger = &switch.ledger;
+        let Ok(Access { release: Some(release), options, .. }) =
+            access(fleet, &ledger.author, id, &ledger.order)
+        else {
+            // Only a node that has caught up knows that the author has lost its right.
+            return Err(if fleet.orders.book().is_caught_up { Stop::NotBegun } else { Stop::Again });
+        };
+        Ok(Self {
+            fleet,
+            path: ledger.release_path().unwrap_or_default(),
+            switch,
+            is_counted,
+            release,
+            options,
+        })
+    }
+
+    pub(super) async fn begin(&self) -> Result<End, Stop> {
+        match self.nesting() {
+            Some(refusal) => Ok(End::new(Outcome::Failed, self.fleet.now().unix_ms, refusal)),
+            None => self.go_forward().await,
+        }
+    }
+
+    pub(super) async fn resume(&self) -> Result<End, Stop> {
+        let Self { fleet, switch: Switch { ledger, fallback, .. }, .. } = self;
+        let returning = fleet.orders.book().own.returning.get(&ledger.id).cloned();
+        if let Some(returning) = returning {
+            return self.go_back(returning).await;
+        }
+        let inspection =
+            fleet.swarms.inspect(&self.release, &ledger.swarm_key(), &self.options, &false).await;
+        match (unless_transient(inspection)?, fallback) {
+            (Ok((Found::Missing, _)), _) | (Ok((Found::Other(_), _)), None) => Err(Stop::NotBegun),
+            // The site has not switched yet, or has returned already. Only in the second case does this repeat succeed.
+            (Ok((Found::Other(_), _)), Some(fallback)) => {
+                self.exchange(&self.return_request(fallback)).await?.map_err(|_| Stop::NotBegun)?;
+                let end = self.failed_hook(End::done(0), "has failed before a restart");
+                fleet.orders.book_mut().trees_mut(&self.path).handle_hook(ledger.id, &end);
+                self.go_back(Returning { end, fallback: fallback.clone() }).await
+            }
+            _ => self.go_forward().await,
+        }
+    }
+
+    async fn go_forward(&self) -> Result<End, Stop> {
+        let Self { fleet, switch: Switch { ledger, .. }, path, .. } = self;
+        let request = SwitchRequest {
+            reverted: ledger.order.options.reverted().map(|reverted| reverted.key),
+            digest: self.required_digest(),
+            ..self.request()
+        };
+        let ReleaseReport { digest, is_repeat, warning, kept } = match self.exchange(&request).await? {
+            Ok(report) => report,
+            Err(error) => return Ok(error.end(Outcome::Failed, fleet.now().unix_ms)),
+        };
+        let mut end = End {
+            manifest: self.switch.root.clone().filter(|_| digest.is_some()),
+            ..End::done(fleet.now().unix_ms)
+        };
+        end.report.digest.clone_from(&digest);
+        if let Some(warning) = warning {
+            end.report.add_note(CauseKind::Note.name(), warning);
+        }
+        let is_same_tree =
+            |it: &Fallback| matches!(it, Fallback::Worked(tree) if digest.is_some() && tree.digest == digest);
+        let fallback = self.switch.fallback.clone().filter(|fallback| !is_same_tree(fallback));
+        fleet.orders.book_mut().trees_mut(path).handle_disk(Some(Tree { order: ledger.id, digest }), kept);
+        // A repeat of a release that works must not interrupt the application.
+        let is_working = fleet.orders.book().trees(path).is_working;
+        if !(is_repeat && is_working) {
+            end = self.run_hook(end).await;
+        }
+        fleet.orders.book_mut().trees_mut(path).handle_hook(ledger.id, &end);
+        let Some(fallback) = fallback.filter(|_| end.report.has_hook_failed) else { return Ok(end) };
+        // The write keeps the hook's output across a restart. The return does not depend on it.
+        let returning = Returning { end, fallback };
+        fleet.orders.book_mut().own.returning.insert(ledger.id, returning.clone());
+        fleet.orders.save().await;
+        fleet.orders.notify();
+        self.go_back(returning).await
+    }
+
+    async fn run_hook(&self, arrived: End) -> End {
+        let Switch { ledger, interruptions, .. } = &self.switch;
+        let has_hook = orders::hook(self.fleet, ledger).is_some();
+        if has_hook && *interruptions >= INTERRUPTIONS_MAX {
+            return self
+                .failed_hook(arrived, &format!("was interrupted by {interruptions} restarts of the node"));
+        }
+        if has_hook && !self.is_counted {
+            return self
+                .failed_hook(arrived, "was interrupted by a restart, and the node cannot write its state");
+        }
+        orders::run_hook(self.fleet, ledger, arrived).await
+    }
+
+    fn failed_hook(&self, mut arrived: End, reason: &str) -> End {
+        arrived.report.has_hook_failed = true;
+        let error = Some(format!("{}the export's hook {reason}", orders::IN_PLACE));
+        End { outcome: Outcome::Failed, at_ms: self.fleet.now().unix_ms, error, ..arrived }
+    }
+
+    async fn go_back(&self, returning: Returning) -> Result<End, Stop> {
+        let Self { fleet, path, .. } = self;
+        let Returning { mut end, fallback } = returning;
+        let request = self.return_request(&fallback);
+        let failure = end.error.take().unwrap_or_default();
+        let report = match self.exchange(&request).await? {
+            Ok(report) => report,
+            Err(error) => {
+                end.error = Some(format!("{failure}; the site cannot go back: {}", error.text));
+                return Ok(end.sanitized());
+            }
+        };
+        let earlier = Tree { order: request.order_id, digest: report.digest };
+        fleet.orders.book_mut().trees_mut(path).handle_disk(Some(earlier), report.kept);
+        // The earlier tree gets as many attempts as the new one.
+        let may_run = self.switch.interruptions < 2 * INTERRUPTIONS_MAX;
+        let is_working = may_run && orders::run_revert_hook(fleet, &self.switch.ledger).await;
+        fleet.orders.book_mut().trees_mut(path).is_working = is_working;
+        let failure = failure.strip_prefix(orders::IN_PLACE).unwrap_or(&failure);
+        let result = if is_working { "" } else { ", with which the hook fails too" };
+        end.error = Some(format!("{failure}, so the site has returned to its earlier tree{result}"));
+        end.report.has_returned = true;
+        Ok(end.sanitized())
+    }
+
+    async fn exchange(&self, request: &SwitchRequest) -> Result<Result<ReleaseReport, SwarmError>, Stop> {
+        unless_transient(self.fleet.swarms.switch(&self.release, request).await)
+    }
+
+    fn request(&self) -> SwitchRequest {
+        SwitchRequest {
+            key: self.switch.ledger.swarm_key(),
+            order_id: self.switch.ledger.id,
+            previous_releases: self.fleet.host.mesh().config.fleet.previous_releases,
+            pinned: self.switch.pinned.clone(),
+            ..SwitchRequest::default()
+        }
+    }
+
+    /// A return has no order. Its key is the same after a restart, and differs for each attempt at the release.
+    fn return_request(&self, fallback: &Fallback) -> SwitchRequest {
+        let earlier = match fallback {
+            Fallback::Worked(tree) => tree.clone(),
+            Fallback::Original => Tree::default(),
+        };
+        let forward = self.request();
+        let mut key = [0; 16];
+        let mut hasher = blake3::Hasher::new_derive_key("dwcp release return");
+        hasher.update(&forward.key).update(&self.switch.began_ms.to_le_bytes()).finalize_xof().fill(&mut key);
+        SwitchRequest {
+            key,
+            order_id: earlier.order,
+            reverted: Some(forward.key),
+            digest: earlier.digest,
+            ..forward
+        }
+    }
+
+    /// A source that has lost its manifest hashes its files again, and they may be another build by then.
+    fn required_digest(&self) -> Option<String> {
+        let tree = self.fleet.orders.releases().release(self.switch.ledger.id)?.1.tree.clone()?;
+        (*self.switch.root.as_ref()? != tree.root?).then_some(tree.digest)
+    }
+
+    /// The author refuses nested destinations, but a change of labels can bring two of them to one site.
+    fn nesting(&self) -> Option<String> {
+        let assigned = assigned_here(self.fleet);
+        let book = self.fleet.orders.book();
+        let has_tree = |path: &str| book.trees(path).runs.is_some();
+        let mut others = assigned.iter().filter(|(path, it)| it.is_standing && are_nested(path, &self.path));
+        let (other, _) = others.find(|(path, _)| has_tree(path)).filter(|_| !has_tree(&self.path))?;
+        Some(format!(
+            "not switched, because it would overlap the release at {}; label this site for only one of them",
+            shell_word(other)
+        ))
+    }
+}
+
+fn unless_transient<T>(result: Result<T, SwarmError>) -> Result<Result<T, SwarmError>, Stop> {
+    match result {
+        Err(SwarmError {
+            code: ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout | ErrorCode::NoSpace,
+            ..
+        }) => Err(Stop::Again),
+        result => Ok(result),
+    }
+}
+
+/// A hook that has not ended in this many starts of the node probably resets the machine.
+const INTERRUPTIONS_MAX: u32 = 3;

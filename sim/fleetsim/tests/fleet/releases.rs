@@ -1,0 +1,199 @@
+//! Scenarios of releases whose exact results the seeded runs do not check.
+use dwcp_api::{OrderState, ReleaseSiteState, ReleaseState};
+use dwcp_fleetsim::fleet::{Behaviour, Event, HUB, Layout, World};
+use dwcp_fleetsim::releases::Command;
+use dwcp_member::fleet::{orders, releases};
+use serde_json::json;
+
+use crate::shops::{BAD, Shops, steps};
+
+fn on_v1(count: usize) -> Shops {
+    let mut shops = Shops::new(count);
+    shops.release("land=fr", 1, json!({}));
+    shops
+}
+
+#[test]
+fn every_way_to_undo_a_candidate_leaves_the_other_sites_alone() {
+    for commands in [
+        &["releases abort till/live"][..],
+        &["releases rollback till/live"],
+        &["releases rollback till/live v2"],
+        &["orders cancel 3", "releases rollback till/live"],
+    ] {
+        let mut shops = on_v1(3);
+        shops.0.crash(3);
+        shops.release("land=fr", 2, json!({"switch_at": "2s", "switch_until": "8s"}));
+        shops.0.start(3);
+        shops.edit(2);
+        shops.release("land=fr", BAD, json!({"canaries": "n1", "auto_repair": true}));
+        shops.0.events.clear();
+        for command in commands {
+            shops.dwcp(command).unwrap();
+        }
+        shops.0.run(60);
+        assert_eq!(shops.builds(), [2, 2, 1], "{commands:?}");
+        assert!(shops.0.nodes[2].trees.current.as_ref().unwrap().is_edited);
+        assert!(!shops.0.events.iter().any(|event| matches!(event, Event::HookStarted(2.., ..))));
+        let failed = shops.listed().failed.unwrap();
+        assert_eq!(failed.failure.unwrap().sites, ["n1"]);
+        assert_eq!(failed.ended_by.as_deref(), Some("operator"));
+        assert!(shops.dwcp("releases rollback till/live").unwrap_err().contains("back already"));
+    }
+}
+
+#[test]
+fn a_rollback_does_not_inherit_the_repairs_of_the_release_that_it_undoes() {
+    let mut shops = on_v1(1);
+    shops.release("land=fr", 2, json!({"auto_repair": true}));
+    shops.dwcp("releases rollback till/live").unwrap();
+    shops.edit(1);
+    shops.0.run(70);
+    assert_eq!(shops.builds(), [1]);
+    assert_eq!(shops.listed().sites[0].state, ReleaseSiteState::Edited);
+}
+
+#[test]
+fn an_abort_names_the_hook_for_which_it_waits() {
+    let mut shops = on_v1(2);
+    shops.0.behaviours.insert(2, Behaviour::Hangs);
+    shops.submit("land=fr", 2, json!({"canaries": "n1"}));
+    shops.0.run(5);
+    shops.dwcp("releases abort till/live").unwrap();
+    assert!(shops.listed().sites[0].reason.as_ref().unwrap().contains("hook is still running for v2"));
+    let state = |shops: &Shops| orders::status(shops.0.fleet(HUB).unwrap(), 1).unwrap().state;
+    assert!(!state(&shops).is_final());
+    shops.0.run(20);
+    assert_eq!((shops.builds(), state(&shops)), (vec![1, 1], OrderState::Done));
+}
+
+#[test]
+fn a_site_returns_alone_after_a_crash_at_any_durable_step() {
+    for behaviour in [Behaviour::CutsLine, Behaviour::FillsDisk, Behaviour::Resets] {
+        for steps in 0..14 {
+            let mut shops = on_v1(1);
+            shops.0.behaviours.insert(2, behaviour);
+            shops.0.nodes[1].crashes_after = Some(steps);
+            shops.submit("land=fr", 2, json!({"auto_rollback": true}));
+            while shops.builds() != [2] && shops.0.step_until(60_000) {}
+            assert_eq!(shops.builds(), [2]);
+            shops.0.crash(HUB);
+            shops.0.events.clear();
+            shops.0.run(60);
+            assert_eq!(shops.builds(), [1], "{behaviour:?}, {steps}");
+            assert!(shops.0.events.contains(&Event::HookEnded(1, 2, 1, true)));
+        }
+    }
+}
+
+#[test]
+fn a_hold_of_the_waves_outlasts_a_promotion_an_abort_and_a_new_release() {
+    let mut shops = on_v1(2);
+    shops.release("land=fr", 2, json!({"canaries": "n1", "steps": steps(10, 3600)}));
+    shops.dwcp("releases hold till/live").unwrap();
+    assert!(shops.dwcp("releases promote till/live").unwrap_err().contains("unhold"));
+    shops.dwcp("releases abort till/live").unwrap();
+    shops.release("land=fr", 3, json!({}));
+    assert_eq!((shops.builds(), shops.listed().state), (vec![1, 1], ReleaseState::Held));
+    shops.dwcp("releases unhold till/live").unwrap();
+    assert_eq!(shops.builds(), [3, 3]);
+}
+
+#[test]
+fn a_promotion_must_name_a_failing_release_that_has_replaced_a_healthy_one() {
+    let mut shops = on_v1(2);
+    for build in [2, BAD] {
+        shops.release("land=fr", build, json!({"canaries": "n1", "steps": steps(10, 3600)}));
+    }
+    assert!(shops.dwcp("releases promote till/live").unwrap_err().contains("promote till/live v666"));
+    assert!(shops.dwcp("releases promote till/live v2").unwrap_err().contains("is v666, not 'v2'"));
+    assert!(shops.dwcp("releases promote till/live v666").unwrap().ends_with("it has failed at n1"));
+}
+
+#[test]
+fn a_wave_without_a_hook_admits_no_site_that_has_one() {
+    let till = |hook| format!("exports: [{{name: till, path: /till, access: write, members: n0{hook}}}]");
+    let hub = "exports: [{name: builds, path: /builds, access: read}]".to_owned();
+    let mut shops = Shops::of(World::new(0, Layout::OneVoter, &[hub, till(""), till(", hook: /reload")]));
+    shops.0.run(3);
+    shops.release("all", 1, json!({}));
+    shops.release("all", BAD, json!({"canaries": "n1"}));
+    assert_eq!(shops.builds(), [BAD, 1]);
+    assert!(shops.listed().notice.unwrap().starts_with("no hook has run at n1"));
+    shops.release("all", 3, json!({"steps": steps(10, 3600)}));
+    assert_eq!(shops.builds(), [1, 3], "a share prefers the site with a hook");
+}
+
+#[test]
+fn a_mislabelled_site_stays_listed_and_counts_as_behind() {
+    let mut shops = on_v1(2);
+    shops.label(2, "fra");
+    shops.release("land=fr", 2, json!({}));
+    let listed = shops.listed();
+    let behind = releases::sites_behind(&listed).map(|site| (site.name.as_str(), site.has.as_deref()));
+    assert_eq!(Vec::from_iter(behind), [("n2", Some("v1"))]);
+}
+
+#[test]
+fn only_new_failures_beyond_the_budget_halt() {
+    for (max_failures, state) in [(0, ReleaseState::Halted), (1, ReleaseState::Stable)] {
+        let mut shops = Shops::new(4);
+        shops.0.nodes[1].is_broken = true;
+        shops.release("all", 1, json!({}));
+        shops.release("all", 2, json!({"steps": steps(50, 0)}));
+        assert_eq!(shops.listed().stable.unwrap().order, 2);
+        shops.0.nodes[2].is_broken = true;
+        shops.release("all", 3, json!({"steps": steps(50, 0), "max_failures": max_failures}));
+        assert_eq!(shops.listed().state, state);
+    }
+}
+
+#[test]
+fn a_site_that_misses_the_window_waits_for_the_next_day_unless_it_is_new() {
+    let mut shops = Shops::new(3);
+    shops.0.crash(3);
+    shops.release("all", 1, json!({}));
+    shops.0.crash(2);
+    let tomorrow_ms = shops.0.nodes[2].unix_ms() + 86_400_000;
+    shops.release("all", 2, json!({"switch_at": "2s", "switch_until": "8s"}));
+    (2..=3).for_each(|shop| shops.0.start(shop));
+    shops.0.run(10);
+    assert_eq!(shops.builds(), [2, 1, 2]);
+    shops.0.nodes[2].set_clock(tomorrow_ms);
+    shops.0.run(10);
+    assert_eq!(shops.builds(), [2, 2, 2]);
+}
+
+#[test]
+fn a_rollback_leaves_out_the_sites_of_a_later_release_and_its_release_stays_rejected() {
+    let mut shops = Shops::new(2);
+    for (build, selector) in (1..).zip(["all", "all", "n2"]) {
+        shops.release(selector, build, json!({}));
+    }
+    for expected in [[1, 3], [1, 1]] {
+        shops.dwcp("releases rollback till/live --to all").unwrap();
+        assert_eq!(shops.builds(), expected);
+        shops.release("all", 4, json!({}));
+    }
+}
+
+#[test]
+fn a_site_undoes_edits_and_a_cancelled_candidate_only_if_it_is_told_to() {
+    let mut shops = on_v1(2);
+    shops.release("land=fr", BAD, json!({"canaries": "n1"}));
+    shops.edit(2);
+    shops.dwcp("orders cancel 2").unwrap();
+    shops.0.run(60);
+    assert!(shops.listed().sites.iter().all(|site| site.differs()));
+    shops.dwcp("releases repair till/live").unwrap();
+    assert_eq!((shops.builds(), shops.listed().sites_current), (vec![1, 1], 2));
+}
+
+#[test]
+fn a_candidate_can_be_promoted_to_its_last_wave_before_it_arrives_but_no_further() {
+    let mut shops = on_v1(2);
+    shops.submit("land=fr", 2, json!({"steps": steps(50, 0), "switch_at": "1h"}));
+    let promote = Command::parse("dwcp releases promote till/live").unwrap();
+    shops.send(promote.clone()).unwrap();
+    assert!(shops.send(promote).unwrap_err().contains("none has switched"));
+}
