@@ -65,7 +65,7 @@ pub(super) async fn retry(context: &Context, arguments: &FollowUp) -> Result<Cod
 pub(super) async fn revert(context: &Context, arguments: &FollowUp) -> Result<Code, CliError> {
     let created = context.client_with_timeout(SUBMIT_TIMEOUT)?.revert_order(arguments.id).await;
     let order = created.map_err(|error| submission_error(error, FOLLOW_UP_RECOVERY))?;
-    show_submitted(context, &order, arguments.submission, OnAbsence::Exit(Code::Unfinished)).await
+    show_submitted(context, &order, arguments.submission, OnAbsence::ExitUndone).await
 }
 
 /// A `MEMBER:PATH` argument.

@@ -22,7 +22,7 @@ pub(super) async fn abort(
     let changed = send(context, &request(target, ReleaseAction::Abort)).await?;
     let Some(order) = &changed.order else { return report(context, &changed) };
     context.note(&plain(&changed.summary));
-    orders::show_submitted(context, order, submission, OnAbsence::Exit(Code::Unfinished)).await
+    orders::show_submitted(context, order, submission, OnAbsence::ExitUndone).await
 }
 
 pub(super) async fn hold(

@@ -90,7 +90,7 @@ async fn roll_back(context: &Context, arguments: RollBack) -> Result<Code, CliEr
     let created = context.client_with_timeout(REQUEST_TIMEOUT)?.roll_back_release(&request).await;
     let recovery = "the rollback may still take effect: see `dwcp releases` before you repeat it";
     let order = created.map_err(|error| orders::submission_error(error, recovery))?;
-    orders::show_submitted(context, &order, arguments.submission, OnAbsence::Exit(Code::Unfinished)).await
+    orders::show_submitted(context, &order, arguments.submission, OnAbsence::ExitUndone).await
 }
 
 async fn ask(

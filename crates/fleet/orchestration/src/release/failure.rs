@@ -42,7 +42,7 @@ impl Catalog {
         // A site reports its failure before its part ends, because it may return to an earlier tree first.
         let reports = self.reports(&group.record.path).take_while(|_| group.origin != Origin::Once);
         let reports: Vec<_> = reports
-            .filter(|(site, trees)| trees.failed == Some(release.id) && group.sites.contains(*site))
+            .filter(|(site, trees)| trees.rejected.contains(&release.id) && group.sites.contains(*site))
             .collect();
         let mut failing: Vec<&str> = ledger.into_iter().flat_map(Ledger::failed_hooks).collect();
         failing.extend(reports.iter().map(|(site, _)| site.as_str()));
@@ -68,10 +68,11 @@ impl Catalog {
         }
         let of_ends =
             ledger.iter().flat_map(|ledger| ledger.ends.values()).map(|end| &end.report.hook_output);
-        let mut outputs = [&failure.hook_output]
+        let of_reports = reports.iter().filter(|(_, trees)| trees.failed == Some(release.id)).map(|(_, trees)| &trees.hook_output);
+let mut outputs = [&failure.hook_output]
             .into_iter()
             .chain(of_ends)
-            .chain(reports.iter().map(|(_, trees)| &trees.hook_output));
+            .chain(of_reports);
         let hook_output =
             outputs.find_map(Option::as_deref).map(|output| last_lines(output, OUTPUT_BYTES_MAX));
         Some(Failure { hook_output, ..failure })
