@@ -142,7 +142,10 @@ fn no_site_changes_its_tree_if_the_members_are_upgraded_during_a_halt() {
     }
     // The indexes are those of the hub, the canary and the other site.
     for sequence in [[0, 1, 2], [2, 1, 0]] {
-        sandboxed(|| check_upgrade_during_halt(&released, sequence, upgrade));
+        sandboxed(|| check_upgrade_during_halt(&released, sequence, false, upgrade));
+        if !version(&released).starts_with(b"dwcp 0.4.0") {
+            sandboxed(|| check_upgrade_during_halt(&released, sequence, true, upgrade));
+        }
     }
 }
 

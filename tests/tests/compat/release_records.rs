@@ -71,7 +71,7 @@ fn check(hub: &Node, canary: &Node, other: &Node) {
     assert_eq!(hook_calls(other, HELD_WAVES), ["order v1"]);
 
     fs::remove_file(path("c/rejected")).unwrap();
-hub.run(&format!("releases unhold {HELD_WAVES}"));
+    hub.run(&format!("releases unhold {HELD_WAVES}"));
     for (destination, command) in
         [(HELD_SITE, "unhold --sites c"), (HELD_WAVES, "promote"), (RETURNED, "rerun-hook")]
     {

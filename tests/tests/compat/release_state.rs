@@ -97,8 +97,14 @@ fn a_lost_hub_is_restored_from_its_backup_and_its_sites() {
     });
 }
 
-/// Halts a release with the programs of an earlier version, and upgrades the members in this sequence.
-pub(crate) fn check_upgrade_during_halt(binaries: &Path, sequence: [usize; 3], upgrade: fn(Node) -> Node) {
+/// Halts a release with the programs of an earlier version, and upgrades the members in this sequence. With `holds`, an
+/// operator also holds the waves and the site that has not switched.
+pub(crate) fn check_upgrade_during_halt(
+    binaries: &Path,
+    sequence: [usize; 3],
+    holds: bool,
+    upgrade: fn(Node) -> Node,
+) {
     let mut nodes = Vec::from(['a', 'b', 'c'].map(|name| Node::start(name, binaries)));
     Node::form_cluster(&[&nodes[0]]);
     nodes[1..].iter().for_each(|site| enrol(site, &nodes[0]));
@@ -107,6 +113,10 @@ pub(crate) fn check_upgrade_during_halt(binaries: &Path, sequence: [usize; 3], u
     write("b/rejected", path(&format!("b/{HALTED}")));
     nodes[0].run(&format!("{} --name v2 --canaries b --detach", candidate.prepare()));
     wait_for_halt(&nodes[0]);
+    if holds {
+        nodes[0].run(&format!("releases hold {HALTED}"));
+        nodes[0].run(&format!("releases hold {HALTED} --sites c"));
+    }
     wait_for_journals();
     let inodes = || ['b', 'c'].map(|name| fs::metadata(path(&format!("{name}/{HALTED}"))).unwrap().ino());
     let before = inodes();
@@ -116,7 +126,12 @@ pub(crate) fn check_upgrade_during_halt(binaries: &Path, sequence: [usize; 3], u
         let [hub, canary, other] = &nodes[..] else { unreachable!() };
         // While a whole release passes through its waves, the halted one has every chance to advance wrongly.
         hub.run(&format!("{} --canaries b", Build { destination: "apps/unrelated", version }.prepare()));
-        wait_for_halt(hub);
+        if holds {
+            wait_for_site(hub, HALTED, &json!({"name": "c", "held": true}));
+            assert!(listed(hub, HALTED)["candidate"]["held_at"].is_string());
+        } else {
+            wait_for_halt(hub);
+        }
         assert_eq!(listed(hub, HALTED)["desired"]["halted"], true);
         candidate.assert_at(canary);
         stable.assert_at(other);

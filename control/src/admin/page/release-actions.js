@@ -14,7 +14,9 @@ const REPAIR_EFFECT = "reads all of its files, and gets its release again if any
 /** @param {Api.ReleaseDestination} destination @param {Api.FleetView} fleet @returns {Action[]} */
 export function destinationActions(destination, fleet) {
   const { candidate, selector, path } = destination;
-  const actions = candidate ? [promote(destination, candidate), holdWaves(destination, candidate), abort(destination)] : [];
+  const actions = candidate ? [holdWaves(destination, candidate), abort(destination)] : [];
+  // Held waves refuse a promotion.
+  if (candidate && !candidate.held_at) actions.unshift(promote(destination, candidate));
   // A repair covers every selector at the path.
   const asked = (fleet.releases ?? []).filter(other => other.path === path).flatMap(unheld);
   const failed = asked.filter(site => site.state === "hook_failed");
@@ -42,7 +44,7 @@ export function destinationActions(destination, fleet) {
 }
 
 /** @param {Api.ReleaseDestination} destination @param {Api.ReleaseCandidate} candidate @returns {Action} */
-function promote(destination, { wave, waves, failures, halt, held_at: heldAt }) {
+function promote(destination, { wave, waves, failures, halt }) {
   // Waves are numbered from 1, so the current number is the index of the next wave.
   const next = waves.at(wave);
   return {
@@ -50,7 +52,6 @@ function promote(destination, { wave, waves, failures, halt, held_at: heldAt }) 
     question: `Promote ${candidateName(destination)}?`,
     effect: [
       halt && `This accepts the failures at ${names(halt.sites)} and lifts the halt. `,
-      heldAt && "The hold ends. ",
       next ? `Wave ${wave + 1} of ${waves.length} starts, and admits ${next.percent} % of the sites.`
         : "The candidate becomes the stable release of all sites.",
     ],

@@ -50,7 +50,8 @@ fn list(run: &Run) -> Vec<ReleaseDestination> {
 
 fn is_settled(destination: &ReleaseDestination) -> bool {
     // An exchange does not stay in force, so only a new release changes its sites.
-destination.selector.is_none() || destination.sites.iter().all(|site| site.state == ReleaseSiteState::Current)
+    destination.selector.is_none()
+        || destination.sites.iter().all(|site| site.state == ReleaseSiteState::Current)
 }
 
 fn suggestions(destination: &ReleaseDestination, round: usize) -> Vec<String> {

@@ -15,9 +15,9 @@ pub(crate) enum OnAbsence {
     Wait,
     /// It exits with this code, or with 6 if a receiver has failed.
     Exit(Code),
-/// It has undone a release, and exits with 10. It does not wait for the sites that still await the stable release's
-/// window, because they have nothing to undo.
-ExitUndone,
+    /// It has undone a release, and exits with 10. It does not wait for the sites that still await the stable release's
+    /// window, because they have nothing to undo.
+    ExitUndone,
 }
 
 /// A result that replaces the one of the order's state.
@@ -55,13 +55,13 @@ pub(super) fn verdict(order: &Order, succeed_at: Option<u8>, on_absence: OnAbsen
         return Some(stop(order, Code::Partial, "too many have failed for --succeed-at"));
     }
     let is_awaited = |part: &&OrderPart| !(matches!(on_absence, OnAbsence::ExitUndone) && is_ready(part));
-let has_awaited = unfinished(order).any(|part| is_awaited(&part));
-let code = match on_absence {
-OnAbsence::Wait => return None,
-OnAbsence::Exit(code) => code,
-OnAbsence::ExitUndone if has_awaited => Code::Unfinished,
-OnAbsence::ExitUndone => Code::Ok,
-};
+    let has_awaited = unfinished(order).any(|part| is_awaited(&part));
+    let code = match on_absence {
+        OnAbsence::Wait => return None,
+        OnAbsence::Exit(code) => code,
+        OnAbsence::ExitUndone if has_awaited => Code::Unfinished,
+        OnAbsence::ExitUndone => Code::Ok,
+    };
     let code = if complete + remaining < total {
         Code::Partial
     } else if needed.is_some() {
@@ -71,9 +71,10 @@ OnAbsence::ExitUndone => Code::Ok,
         code
     };
     if !has_awaited {
-return Some(stop(order, code, "the others wait for their window"));
-}
-let are_absent = unfinished(order).filter(is_awaited).all(|part| part.state == OrderPartState::Unreachable);
+        return Some(stop(order, code, "the others wait for their window"));
+    }
+    let are_absent =
+        unfinished(order).filter(is_awaited).all(|part| part.state == OrderPartState::Unreachable);
     are_absent.then(|| stop(order, code, "only unreachable ones remain"))
 }
 
@@ -90,21 +91,20 @@ pub(super) fn stop(order: &Order, code: Code, reason: &str) -> Verdict {
 
 /// Whether every remaining receiver is unreachable or waits, and not all of them wait only for their turn to switch.
 pub(super) fn is_stalled(order: &Order) -> bool {
-    
     !unfinished(order).all(is_ready)
         && unfinished(order)
             .all(|part| matches!(part.state, OrderPartState::Unreachable | OrderPartState::Waiting))
 }
 
 fn is_ready(part: &OrderPart) -> bool {
-let kind = part.cause.as_ref().map(|cause| cause.kind);
-kind.or_else(|| part.error.as_deref().map(released::wait_kind)) == Some(CauseKind::Ready)
+    let kind = part.cause.as_ref().map(|cause| cause.kind);
+    kind.or_else(|| part.error.as_deref().map(released::wait_kind)) == Some(CauseKind::Ready)
 }
 
 fn stopped_release(order: &Order) -> Option<String> {
     let release = order.release.as_ref()?;
     // After an abort, that is the earlier order of the stable release.
-let event = match release.rolled_back_by.filter(|rollback| *rollback > order.id) {
+    let event = match release.rolled_back_by.filter(|rollback| *rollback > order.id) {
         Some(rollback) => format!("was rolled back by order {rollback}"),
         None if release.halted => "is halted".to_owned(),
         None if release.outcome == Some(ReleaseOutcome::Aborted) => match &release.ended_by {

@@ -68,11 +68,11 @@ impl Catalog {
         }
         let of_ends =
             ledger.iter().flat_map(|ledger| ledger.ends.values()).map(|end| &end.report.hook_output);
-        let of_reports = reports.iter().filter(|(_, trees)| trees.failed == Some(release.id)).map(|(_, trees)| &trees.hook_output);
-let mut outputs = [&failure.hook_output]
-            .into_iter()
-            .chain(of_ends)
-            .chain(of_reports);
+        let of_reports = reports
+            .iter()
+            .filter(|(_, trees)| trees.failed == Some(release.id))
+            .map(|(_, trees)| &trees.hook_output);
+        let mut outputs = [&failure.hook_output].into_iter().chain(of_ends).chain(of_reports);
         let hook_output =
             outputs.find_map(Option::as_deref).map(|output| last_lines(output, OUTPUT_BYTES_MAX));
         Some(Failure { hook_output, ..failure })
