@@ -1,5 +1,5 @@
 # promtool test rules configs/prometheus/dwcp.rules.day.test.yml
-# These tests span a day. promtool has one evaluation interval per file, and a longer one makes them much faster.
+# These tests span days. promtool has one evaluation interval per file, and a longer one makes them much faster.
 rule_files: [dwcp.rules.yml]
 evaluation_interval: 5m
 tests:
@@ -29,3 +29,13 @@ tests:
         eval_time: 24h5m
         exp_samples:
           - {labels: '{alertname="DWCPSitesBehind", destination="menu"}', value: 1}
+  - name: a site that stays behind alerts after three days
+    interval: 4m
+    input_series:
+      - {series: 'dwcp_release_sites_behind{job="dwcp-manager",instance="a",destination="app"}', values: '1x1085'}
+      - {series: 'dwcp_release_sites_behind{job="dwcp-manager",instance="a",destination="menu"}', values: '0x300 2x785'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, destination) (ALERTS{alertstate="firing",destination!=""})'
+        eval_time: 72h5m
+        exp_samples:
+          - {labels: '{alertname="DWCPReleaseStalled", destination="app"}', value: 1}

@@ -331,6 +331,14 @@ groups:
         annotations:
           summary: "Sites that still lack their release at {{ $labels.destination }}: {{ $value }}"
           runbook_url: docs/runbook.md#dwcpsitesbehind
+      - alert: DWCPReleaseStalled
+        # A hold or a halt may last for a weekend.
+        expr: max by (job, destination) (dwcp_release_sites_behind) > 0
+        for: 3d
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "Sites that stay behind the latest release at {{ $labels.destination }}: {{ $value }}"
+          runbook_url: docs/runbook.md#dwcpreleasestalled
       - alert: DWCPCopiesMissing
         # A repair starts after fleet.repair_after, which is 30 minutes by default.
         expr: dwcp_itp_missing_copies > 0
