@@ -54,6 +54,40 @@ fn only_tests_use_outside_paths(files: &[File]) -> Vec<String> {
         .collect()
 }
 
+/// The simulator controls only what the member's core gets from its driver.
+fn the_member_is_sans_io(files: &[File]) -> Vec<String> {
+    const FORBIDDEN: [&str; 8] = [
+        "::now()",
+        ".elapsed()",
+        "fs::",
+        "thread::",
+        "tokio::net",
+        "tokio::spawn",
+        "tokio::task",
+        "tokio::time",
+    ];
+    let is_core =
+        |file: &&File| file.path.starts_with("crates/fleet/member/src/") && !file.path.ends_with("/tests.rs");
+    let mut complaints = Vec::new();
+    for file in files.iter().filter(is_core) {
+        let code = file.text().unwrap_or_default().lines().take_while(|line| *line != "mod tests {");
+        for (number, line) in code.enumerate() {
+            if let Some(call) = FORBIDDEN.iter().find(|call| line.contains(*call)) {
+                complaints.push(format!("{}:{}: `{call}` belongs to the driver", file.path, number + 1));
+            }
+        }
+    }
+    complaints
+}
+
+#[test]
+fn the_member_uses_no_clock_thread_or_file() {
+    holds(the_member_is_sans_io);
+    let check = |code| the_member_is_sans_io(&[File::new("crates/fleet/member/src/a.rs", code)]);
+    assert_eq!(check("let start = Instant::now();").len(), 1);
+    assert!(check("let start = fleet.now();\nmod tests {\nInstant::now()").is_empty());
+}
+
 #[test]
 fn unsafe_is_only_in_allowed_directories() {
     holds(no_unsafe_elsewhere);
