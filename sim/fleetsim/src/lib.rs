@@ -1,8 +1,9 @@
 //! Simulates a fleet in virtual time, with the real planner and piece picker. Not shipped.
 //!
-//! Data is a fluid that shares each site's uplink and downlink fairly. Everything that decides is the production code:
-//! the forwarding core, the planner, the meters, the calendar and each node's scheduler. docs/design/scheduling.md
-//! describes the model.
+//! [`fleet`] runs the members' core, and [`releases`] adds operators and faults; see docs/design/member.md.
+//!
+//! In the simulations of rates and deadlines, data is a fluid that shares each site's uplink and downlink fairly. They
+//! call the production forwarding core, planner, meters, calendar and scheduler; see docs/design/scheduling.md.
 mod campaign;
 pub mod fleet;
 mod foresight;

@@ -220,6 +220,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/design/control.md",
     "docs/design/delta.md",
     "docs/design/ebpf.md",
+    "docs/design/member.md",
     "docs/design/non-voters.md",
     "docs/design/orders.md",
     "docs/design/paths.md",
