@@ -83,7 +83,9 @@ const WHOLE: [&str; 16] = [
 ];
 
 /// One end-to-end test for each system. Each runs on loopback without privileges.
-const SAMPLE: [(&str, &[&str]); 4] = [
+const SAMPLE: [(&str, &[&str]); 5] = [
+    // Its seeded runs take minutes in this build.
+    ("sim/fleetsim/fleet", &["records::", "releases::"]),
     (
         "tests/appliance",
         &[

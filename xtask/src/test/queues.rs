@@ -112,7 +112,7 @@ const SIMULATIONS: [&str; 13] = [
 ];
 
 /// The largest suites start first, so that none of them runs alone at the end. The runner prints each suite's duration.
-const LONGEST_FIRST: [&str; 11] = [
+const LONGEST_FIRST: [&str; 12] = [
     "tests/appliance",
     "control/control",
     "dataplane/pair",
@@ -122,6 +122,7 @@ const LONGEST_FIRST: [&str; 11] = [
     "tests/recipes",
     "tests/acceptance",
     "tests/differential",
+    "sim/fleetsim/fleet",
     "crates/fleet/consensus/simulation",
     "sim/transfersim/simulation",
 ];

@@ -37,8 +37,7 @@ static SEED: LazyLock<u64> = LazyLock::new(|| {
 
 const FIRST_SEED: &str = "DWCP_FIRST_SEED";
 /// The variable that sets each simulator's number of seeds, and a tenth of its default.
-const TENTHS: [(&str, u64); 5] = [
-    ("DWCP_FLEET_SEEDS", 20),
+const TENTHS: [(&str, u64); 4] = [
     ("DWCP_SIM_SEEDS", 100),
     ("DWCP_TUNNEL_SEEDS", 100),
     ("DWCP_CONSENSUS_SEEDS", 25),
