@@ -119,7 +119,8 @@ fn a_first_release_is_aborted_once_its_canary_has_returned_to_its_own_tree() {
     fs::create_dir(live(lyon)).unwrap();
     fs::write(live(lyon).join("VERSION"), "own").unwrap();
     assert_code(&release(paris, "bad", "--canaries lyon --auto-rollback"), 6);
-    paris.until("the candidate is gone", || destination(paris).is_null());
+    paris.until("the candidate is gone", || destination(paris)["state"] == "ended");
+    assert_eq!(destination(paris)["failed"]["name"], "bad");
     assert_eq!([version(lyon), version(tokyo)], ["own", ""]);
 
     // Only lyon can undo the next one, and the other site must stay in sight.

@@ -53,7 +53,7 @@ fn a_site_that_returns_to_its_group_loses_no_local_data() {
             fs::write(live(lyon).join(name), format!("{name} {round}")).unwrap();
         }
         paris.ok("cluster label lyon tier=repair");
-        lyon.until("it has left the group", || shops::destination(lyon)["unselected"][0] == "lyon");
+        lyon.until("it has left the group", || shops::destination(lyon)["unselected"][0]["name"] == "lyon");
         // Its own write follows the deletion of its end.
         lyon.until("its part is gone", || names(&lyon.home.join("state/swarms")).is_empty());
         lyon.ok("cluster set left yes");
