@@ -166,7 +166,11 @@ fn judge<'a>(site: &'a str, trees: Trees, assignment: &Assignment<'a>) -> Verdic
     let id = desired.release.id;
     let is_switching =
         trees.has_tried(id) && (trees.last_order < id || (trees.is_working && trees.failed != Some(id)));
-    let is_on_stable = stable.is_some_and(|stable| condition_of(&stable) == Condition::Current);
+    // A single order, such as a revert, hides the group's stable release, but does not end it.
+    let lacks_hidden = stable.is_some_and(|stable| stable.group.origin == Origin::Once)
+        && desired.group.record.stable.as_ref().is_some_and(|release| !trees.runs_tree_of(release));
+    let is_on_stable =
+        !lacks_hidden && stable.is_some_and(|stable| condition_of(&stable) == Condition::Current);
     let is_on_schedule = match condition {
         Condition::Unfinished => is_staged && (is_on_stable || is_switching),
         Condition::Held => is_on_stable,
