@@ -346,7 +346,7 @@ impl Oracle {
             let may_stay = site.interruptions > 0
                 && !self.builds.get(&build).is_some_and(|it| must_return(site, it, build));
             if !node.is_up() || site.is_hook_running || may_stay {
-                site.unfinished_ms = Some(world.now_ms());
+                site.unfinished_ms = (!may_stay).then(|| world.now_ms());
                 continue;
             }
             let violation = if node.is_full {
