@@ -91,10 +91,13 @@ fn a_hold_of_the_waves_outlasts_a_promotion_an_abort_and_a_new_release() {
     let mut shops = on_v1(2);
     shops.release("land=fr", 2, json!({"canaries": "n1", "steps": steps(10, 3600)}));
     shops.dwcp("releases hold till/live").unwrap();
-    assert!(shops.dwcp("releases promote till/live").unwrap_err().contains("unhold"));
+    assert!(
+        shops.dwcp("releases promote till/live").unwrap_err().contains("`dwcp releases unhold till/live`")
+    );
     shops.dwcp("releases abort till/live").unwrap();
     shops.release("land=fr", 3, json!({}));
     assert_eq!((shops.builds(), shops.listed().state), (vec![1, 1], ReleaseState::Held));
+    assert_eq!(shops.listed().sites[0].state, dwcp_api::ReleaseSiteState::Ready);
     shops.dwcp("releases unhold till/live").unwrap();
     assert_eq!(shops.builds(), [3, 3]);
 }

@@ -54,7 +54,8 @@ fn a_halt_outlasts_its_canary_and_a_new_site_gets_the_stable_release() {
     assert_eq!(wait_for(paris, "halt")["sites"], json!(["lyon"]));
     assert_eq!([version(lyon), version(tokyo)], ["bad", "v1"]);
 
-    paris.ok("releases abort data/live");
+    let aborted = paris.run("releases abort data/live");
+    assert!(aborted.code == 0 && aborted.stdout.starts_with("release v1 "), "{aborted:?}");
     paris.ok("cluster label lyon tier=edge");
     wait_until_current(paris, &fleet[1..], "v1");
     assert_eq!(calls(tokyo).len(), 1);

@@ -179,7 +179,11 @@ pub(crate) async fn show_submitted(
     submission: Submission,
     on_absence: OnAbsence,
 ) -> Result<Code, CliError> {
-    context.note(&text::accepted(order));
+    if super::waiting::is_return_to_stable(order, on_absence) {
+        context.note(&format!("order {} has the stable release", order.id));
+    } else {
+        context.note(&text::accepted(order));
+    }
     if let Some(standing) = text::standing(order) {
         let next = match order.release {
             Some(_) => "`dwcp releases` shows what each site runs".to_owned(),

@@ -273,7 +273,7 @@ fn source(order: &Order) -> String {
     plain(&format!("{}:{}", names.join(","), order.path))
 }
 
-fn receivers(order: &Order) -> String {
+pub(super) fn receivers(order: &Order) -> String {
     match &order.receivers[..] {
         [only] => plain(&only.name),
         all => format!("{} nodes", all.len()),

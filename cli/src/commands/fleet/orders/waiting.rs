@@ -1,7 +1,7 @@
 //! Decides when a command stops waiting for an order that not every receiver has finished, and with which exit code.
 use std::time::Duration;
 
-use dwcp_api::{Order, OrderPart, OrderPartState, ReleaseOutcome};
+use dwcp_api::{Order, OrderPart, OrderPartState, OrderState, ReleaseOutcome};
 use dwcp_outcome::{CauseKind, released};
 
 use super::text;
@@ -18,6 +18,14 @@ pub(crate) enum OnAbsence {
     /// It has undone a release, and exits with 10. It does not wait for the sites that still await the stable release's
     /// window, because they have nothing to undo.
     ExitUndone,
+}
+
+/// Whether a command has undone a candidate, and follows the stable release's original order. That order's size, duration
+/// and receivers do not describe the command's work.
+pub(super) fn is_return_to_stable(order: &Order, on_absence: OnAbsence) -> bool {
+    matches!(on_absence, OnAbsence::ExitUndone)
+        && order.release.is_some()
+        && release_text::of_rollback(order).is_none()
 }
 
 /// A result that replaces the one of the order's state.
@@ -38,6 +46,13 @@ pub(super) fn verdict(order: &Order, succeed_at: Option<u8>, on_absence: OnAbsen
     // A release that was stopped has failed, however many sites have it.
     if let Some(text) = stopped_release(order) {
         return Some(Verdict { code: Code::Partial, text });
+    }
+    if order.state == OrderState::Done && is_return_to_stable(order, on_absence) {
+        let release = release_text::of_order(order).unwrap_or_else(|| format!("order {}", order.id));
+        return Some(Verdict {
+            code: Code::Ok,
+            text: format!("{release} is in place at {}", text::receivers(order)),
+        });
     }
     let total = order.receivers.len();
     // A receiver that is done has an error if entries were left out.

@@ -166,7 +166,11 @@ fn history_table(destination: &ReleaseDestination) -> String {
             release.restores.map(|order| format!("rollback to order {order}")),
             stable.as_ref().filter(|stable| stable.order == release.order).map(|_| "stable".to_owned()),
             ending(release),
-            release.rolled_back_by.map(|order| format!("rolled back by order {order}")),
+            // After an abort, that is the earlier order of the stable release.
+            release
+                .rolled_back_by
+                .filter(|order| *order > release.order)
+                .map(|order| format!("rolled back by order {order}")),
         ];
         table.row([
             release.order.to_string(),

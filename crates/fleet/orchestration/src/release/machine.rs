@@ -67,7 +67,7 @@ pub enum Refusal {
     #[error("every site is admitted already, and none has switched yet")]
     NotArrived,
     /// Only an operator who ends a hold may let further sites switch.
-    #[error("an operator holds the waves; end that with `dwcp releases unhold` first")]
+    #[error("an operator holds the waves")]
     Held,
     /// The record cannot list the holds.
     #[error("at most {SITES_MAX} sites can be held; give the sites a label that the release does not select")]

@@ -86,12 +86,19 @@ pub(super) fn waits<'a>(fleet: &Fleet, recorded: &Ledger, names: &[&'a String]) 
         ages: &absences(fleet),
         etas: &BTreeMap::new(),
         announcers: is_in_force(fleet, ledger.id).then(|| announcers(fleet)),
+        is_held: is_held(fleet, ledger.id),
     };
     let wait = |name: &&'a String| {
         let (state, cause) = view.unfinished(name, causes::role_of(&ledger, name));
         Some((name.as_str(), cause.filter(|_| !state.is_final())?))
     };
     names.iter().filter(|name| !ledger.ends.contains_key(**name)).filter_map(wait).collect()
+}
+
+fn is_held(fleet: &Fleet, id: OrderId) -> bool {
+    let catalog = fleet.orders.releases();
+    let candidate = catalog.release(id).and_then(|(group, _)| group.record.candidate_of(id));
+    candidate.is_some_and(|candidate| candidate.held_at_ms.is_some())
 }
 
 fn absences(fleet: &Fleet) -> BTreeMap<String, Duration> {
@@ -104,8 +111,10 @@ fn describe(fleet: &Fleet, recorded: &Ledger, ages: &BTreeMap<String, Duration>)
     let stale_s = fleet.stale_s();
     let (progress, etas) = (&progress(fleet, ledger.id), &deadlines::receiver_etas(fleet, ledger.id));
     let announcers = is_in_force(fleet, ledger.id).then(|| announcers(fleet));
-    let order = View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas, announcers }
-        .order(stale_s, deadlines::outlook(fleet, &ledger));
+    let is_held = is_held(fleet, ledger.id);
+    let order =
+        View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas, announcers, is_held }
+            .order(stale_s, deadlines::outlook(fleet, &ledger));
     let obstacle = crate::fleet::placement::fetch_obstacle(fleet, &ledger);
     let described = releases::of_order(fleet, &ledger);
     let notice = obstacle
@@ -127,6 +136,8 @@ struct View<'a> {
     etas: &'a BTreeMap<String, OrderEta>,
     /// If the order is in force, the members that are known to understand it.
     announcers: Option<Vec<String>>,
+    /// The order carries a candidate whose waves are held.
+    is_held: bool,
 }
 
 impl View<'_> {
@@ -307,6 +318,9 @@ impl View<'_> {
             }
             if options.ready_percent() > 0 {
                 return waiting(CauseKind::Ready, "it is ready, and switches when enough receivers are");
+            }
+            if self.is_held {
+                return waiting(CauseKind::Ready, "it is ready, and switches when the hold ends");
             }
         }
         match self.progress.get(name).map(|progress| progress.phase).unwrap_or_default() {

@@ -154,6 +154,10 @@ fn choose<'a>(snapshot: &'a Snapshot, request: &ReleaseChange) -> Result<&'a Gro
     if needs_candidate && !is_changeable(record) {
         return Err(no_candidate(snapshot, group, request.action));
     }
+    if request.action == ReleaseAction::Promote && record.are_waves_held() {
+        let unhold = command(&snapshot.catalog, group, "unhold");
+        return Err(OrderError::Conflict(format!("{}; end that with `{unhold}` first", Refusal::Held)));
+    }
     if request.action == ReleaseAction::Promote && request.order.is_none() && request.release.is_none() {
         check_unambiguous(snapshot, group)?;
     }
