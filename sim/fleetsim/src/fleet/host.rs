@@ -1,22 +1,20 @@
 //! What a simulated core reads about its node.
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_cluster::{ClusterError, Finding, OwnerKey, Roster, RosterMember};
-use dwcp_config::{Config, LocalClock, Transport, WeekTime};
+use dwcp_config::{Config, LocalClock};
 use dwcp_consensus::ReplicaId;
 use dwcp_member::mesh::{Member, Membership, Mesh, Roles};
-use dwcp_member::ports::{Gossip, Host, Links, PartTable, Replica, SILENT_AFTER};
+use dwcp_member::ports::{Gossip, Host, PartTable, Replica, SILENT_AFTER};
 use dwcp_member::swarm::{FoundDamage, OrderKey, PartStatus};
-use dwcp_orchestration::calendar::{Forecast, PromisedTransfer};
-use dwcp_orchestration::quote::Direction;
 
 use super::dataplane::Part;
 
-pub(super) struct SimulatedHost {
+pub(crate) struct SimulatedHost {
     index: usize,
     config: Config,
     now_ms: Rc<Cell<u64>>,
@@ -24,19 +22,19 @@ pub(super) struct SimulatedHost {
     /// The roster from which the mesh was derived. Both survive a crash, as control's stored membership does.
     roster: RefCell<Arc<Roster>>,
     mesh: RefCell<Arc<Mesh>>,
-    pub(super) memory: RefCell<Memory>,
+    pub(crate) memory: RefCell<Memory>,
 }
 
 /// What a crash erases.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     started_ms: u64,
     /// When the node last reached a quorum.
     pub(super) contact_ms: Option<u64>,
     pub(super) facts: Rc<Facts>,
     /// The other members' gossip, by their index.
     pub(super) heard: BTreeMap<usize, Heartbeat>,
-    pub(super) parts: BTreeMap<OrderKey, Part>,
+    pub(crate) parts: BTreeMap<OrderKey, Part>,
 }
 
 /// One member's values, by topic.
@@ -268,32 +266,5 @@ impl PartTable for SimulatedHost {
 
     fn take_damage(&self) -> BTreeMap<String, FoundDamage> {
         BTreeMap::new()
-    }
-}
-
-/// A simulated node has one uplink, and no transfers outside orders.
-impl Links for SimulatedHost {
-    fn forecast(&self, _: Direction) -> Option<Forecast> {
-        None
-    }
-
-    fn uplinks(&self) -> BTreeSet<String> {
-        BTreeSet::new()
-    }
-
-    fn uplink_limit(&self, _: &BTreeSet<String>, _: &Transport, _: WeekTime) -> Option<u64> {
-        None
-    }
-
-    fn promised_transfers(&self) -> Vec<PromisedTransfer> {
-        Vec::new()
-    }
-
-    fn unscheduled_bytes(&self) -> BTreeMap<u64, u64> {
-        BTreeMap::new()
-    }
-
-    fn peer_error(&self, _: &str, _: u64) -> Option<String> {
-        None
     }
 }

@@ -4,8 +4,10 @@ mod cluster;
 mod dataplane;
 mod hooks;
 mod host;
+mod links;
 mod node;
 mod outputs;
+mod tree_dataplane;
 mod trees;
 
 use std::cell::Cell;
@@ -14,6 +16,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 pub use cluster::{Cluster, Layout};
+pub(crate) use dataplane::{Dataplane, Part};
 use dwcp_member::fleet::Fleet;
 use dwcp_member::runtime::Task;
 use dwcp_member::{Core, Input};
@@ -21,6 +24,7 @@ pub use hooks::Behaviour;
 pub use node::Node;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+pub(crate) use tree_dataplane::TreeDataplane;
 pub use trees::{Build, Tree, Trees, digest};
 
 /// The index of the first member, which is a voter.
@@ -40,6 +44,7 @@ pub struct World {
     pub random: StdRng,
     /// Whether to print each event.
     pub is_traced: bool,
+    dataplane: Rc<dyn Dataplane>,
     now_ms: Rc<Cell<u64>>,
     origin: Instant,
     /// By their time, and then by the sequence in which they were scheduled.
@@ -72,7 +77,7 @@ pub enum Event {
 
 impl World {
     /// Starts a member for each configuration in YAML. Their names are `n0`, `n1` and so on.
-    pub fn new(seed: u64, layout: Layout, configs: &[String]) -> Self {
+    pub(crate) fn new(seed: u64, layout: Layout, configs: &[String], dataplane: Rc<dyn Dataplane>) -> Self {
         let now_ms = Rc::new(Cell::new(0));
         let nodes: Vec<Node> =
             configs.iter().enumerate().map(|(index, yaml)| Node::new(index, yaml, &now_ms)).collect();
@@ -83,6 +88,7 @@ impl World {
             events: Vec::new(),
             random: StdRng::seed_from_u64(seed),
             is_traced: false,
+            dataplane,
             now_ms,
             origin: Instant::now(),
             steps: BTreeMap::new(),
@@ -193,7 +199,7 @@ impl World {
     }
 
     /// Takes a step of a node after a random delay, unless the node crashes first.
-    fn after(
+    pub(crate) fn after(
         &mut self,
         index: usize,
         delay_ms: std::ops::Range<u64>,
@@ -208,6 +214,10 @@ impl World {
         });
     }
 
+    fn dataplane(&self) -> Rc<dyn Dataplane> {
+        Rc::clone(&self.dataplane)
+    }
+
     fn note(&mut self, event: Event) {
         self.trace(format_args!("{event:?}"));
         self.events.push(event);
@@ -216,11 +226,11 @@ impl World {
     fn each_second(&mut self, index: usize) {
         self.after(index, 1000..1001, move |world| world.each_second(index));
         cluster::exchange(self, index);
-        dataplane::advance(self, index);
+        self.dataplane().advance(self, index);
     }
 
     /// Counts a step that survives a crash. Returns false if the node crashes before it learns of that step.
-    fn survives_durable_step(&mut self, index: usize) -> bool {
+    pub(crate) fn survives_durable_step(&mut self, index: usize) -> bool {
         let steps = &mut self.nodes[index].crashes_after;
         let is_due = *steps == Some(0);
         *steps = steps.and_then(|steps| steps.checked_sub(1));
@@ -231,7 +241,7 @@ impl World {
     }
 
     /// Gives a core one input, and performs its outputs.
-    fn give(&mut self, index: usize, input: Input) {
+    pub(crate) fn give(&mut self, index: usize, input: Input) {
         let node = &mut self.nodes[index];
         let now = node.now(self.origin);
         let Some(core) = &mut node.core else { return };

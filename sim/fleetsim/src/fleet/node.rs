@@ -33,7 +33,7 @@ pub struct Node {
     pub started_ms: u64,
     /// The real time that its core has taken.
     pub busy: Duration,
-    pub(super) host: Rc<SimulatedHost>,
+    pub(crate) host: Rc<SimulatedHost>,
     pub(super) commands: Vec<Task<()>>,
     pub(super) core: Option<Core>,
     pub(super) incarnation: u64,

@@ -11,7 +11,8 @@ pub(super) fn perform(world: &mut World, index: usize, output: Output) {
         Output::Write(write, _, reply) => cluster::write(world, index, write, reply),
         Output::Call(call, reply) => cluster::call(world, index, call, reply),
         Output::SetParts(parts) => dataplane::declare(world, index, parts),
-        Output::Query(query) => dataplane::query(world, index, *query),
+        Output::Query(query) => world.dataplane().query(world, index, *query),
+        Output::SetPartners(key, upstream) => world.dataplane().set_partners(world, index, key, upstream),
         Output::Hook(run, reply) => hooks::run(world, index, &run, reply),
         // The delay is fixed, so that the requests keep their sequence.
         Output::File(request) => world.after(index, 20..21, move |world| access_files(world, index, request)),
@@ -22,11 +23,7 @@ pub(super) fn perform(world: &mut World, index: usize, output: Output) {
         Output::Audit(entry) => {
             world.trace(format_args!("n{index}: order {:?}: {}", entry.order, entry.detail))
         }
-        Output::SetPartners(..)
-        | Output::Preconnect(_)
-        | Output::InhibitStop(_)
-        | Output::Failed(_)
-        | Output::PlacementError(_) => {}
+        Output::Preconnect(_) | Output::InhibitStop(_) | Output::Failed(_) | Output::PlacementError(_) => {}
     }
 }
 

@@ -8,6 +8,7 @@ mod oracle;
 mod recovery;
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 pub use commands::{Command, PATH};
 use operator::Operator;
@@ -15,7 +16,7 @@ use oracle::Oracle;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
-use crate::fleet::{HUB, Layout, Tree, World};
+use crate::fleet::{HUB, Layout, Tree, TreeDataplane, World};
 
 /// The result of one run.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -26,11 +27,16 @@ pub struct Report {
     pub situations: BTreeMap<&'static str, u64>,
 }
 
+/// Members with these configurations in YAML, whose dataplanes carry releases.
+pub fn world(seed: u64, layout: Layout, configs: &[String]) -> World {
+    World::new(seed, layout, configs, Rc::new(TreeDataplane))
+}
+
 /// A hub that exports its builds, and shops that have a hook and the label `land=fr`.
 pub fn shops(seed: u64, layout: Layout, count: usize) -> World {
     let mut configs = vec![SHOP.to_owned(); count + 1];
     configs[HUB] = "exports: [{name: builds, path: /builds, access: read}]".to_owned();
-    let mut world = World::new(seed, layout, &configs);
+    let mut world = world(seed, layout, &configs);
     world.cluster.change_members(|members| {
         members[1..].iter_mut().for_each(|shop| shop.labels = [("land".to_owned(), "fr".to_owned())].into());
     });

@@ -1,6 +1,6 @@
 //! Scenarios of releases whose exact results the seeded runs do not check.
 use dwcp_api::{OrderState, ReleaseSiteState, ReleaseState};
-use dwcp_fleetsim::fleet::{Behaviour, Event, HUB, Layout, World};
+use dwcp_fleetsim::fleet::{Behaviour, Event, HUB, Layout};
 use dwcp_fleetsim::releases::Command;
 use dwcp_member::fleet::{orders, releases};
 use serde_json::json;
@@ -117,7 +117,11 @@ fn a_promotion_must_name_a_failing_release_that_has_replaced_a_healthy_one() {
 fn a_wave_without_a_hook_admits_no_site_that_has_one() {
     let till = |hook| format!("exports: [{{name: till, path: /till, access: write, members: n0{hook}}}]");
     let hub = "exports: [{name: builds, path: /builds, access: read}]".to_owned();
-    let mut shops = Shops::of(World::new(0, Layout::OneVoter, &[hub, till(""), till(", hook: /reload")]));
+    let mut shops = Shops::of(dwcp_fleetsim::releases::world(
+        0,
+        Layout::OneVoter,
+        &[hub, till(""), till(", hook: /reload")],
+    ));
     shops.0.run(3);
     shops.release("all", 1, json!({}));
     shops.release("all", BAD, json!({"canaries": "n1"}));
