@@ -76,12 +76,12 @@ impl Faults {
                 let step_ms = choose(world, &[HOUR_MS, -HOUR_MS, -6 * 365 * 24 * HOUR_MS]);
                 world.nodes[node]
                     .set_clock(world.nodes[node].unix_ms().saturating_add_signed(step_ms).max(1 << 40));
-                oracle.sites[shop].changed_ms = world.now_ms();
+                oracle.history.handle_change(world, shop);
             }
             Fault::BreakHook => world.nodes[shop].is_broken ^= true,
             Fault::Edit => {
                 world.nodes[shop].trees.current.iter_mut().for_each(|tree| tree.is_edited = true);
-                oracle.sites[shop].changed_ms = world.now_ms();
+                oracle.history.handle_change(world, shop);
             }
             Fault::Relabel => {
                 let land = choose(world, &["fr", "de", "de", "none"]);
@@ -89,7 +89,7 @@ impl Faults {
                 world
                     .cluster
                     .change_members(|members| drop(members[shop].labels.insert("land".into(), land.into())));
-                oracle.handle_label(world, shop, land);
+                oracle.history.handle_label(world, shop, land);
             }
             Fault::RestoreShop => self.back_up_or_restore(world, oracle, shop),
             Fault::RestoreHub => {

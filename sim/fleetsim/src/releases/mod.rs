@@ -2,7 +2,6 @@
 //! invariants of docs/design/releases.md. At the end, the suggested commands must bring every site to its release.
 mod commands;
 mod faults;
-mod listing;
 mod operator;
 mod oracle;
 mod recovery;
@@ -25,6 +24,26 @@ pub struct Report {
     pub violations: BTreeMap<&'static str, String>,
     /// How often each situation has occurred.
     pub situations: BTreeMap<&'static str, u64>,
+}
+
+impl Report {
+    /// Notes a violation unless `holds`.
+    fn require(
+        &mut self,
+        world: &World,
+        holds: bool,
+        violation: &'static str,
+        subject: impl std::fmt::Debug,
+    ) {
+        if !holds && !self.violations.contains_key(violation) {
+            world.trace(format_args!("VIOLATION: {violation}: {subject:?}"));
+            self.violations.insert(violation, format!("at {} ms: {subject:?}", world.now_ms()));
+        }
+    }
+
+    fn count(&mut self, situation: &'static str) {
+        *self.situations.entry(situation).or_default() += 1;
+    }
 }
 
 /// Members with these configurations in YAML, whose dataplanes carry releases.
@@ -91,10 +110,7 @@ impl Run {
                     break;
                 }
             }
-            self.oracle.check_returns(&self.world);
-            if end_ms.is_multiple_of(LISTING_INTERVAL_MS) {
-                listing::check(&self.world, &mut self.oracle);
-            }
+            self.oracle.handle_second(&self.world);
         }
     }
 }
@@ -109,4 +125,3 @@ fn any_shop(world: &mut World) -> usize {
 
 const SHOP: &str = "fleet: {previous_releases: 1}\nexports: [{name: till, path: /till, access: write, members: n0, hook: /reload}]";
 const DURATION_S: u64 = 80;
-const LISTING_INTERVAL_MS: u64 = 5000;

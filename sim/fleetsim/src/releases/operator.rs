@@ -105,7 +105,7 @@ impl Operator {
 
 fn new_release(world: &mut World, oracle: &mut Oracle) -> Command {
     use Behaviour::{CutsLine, Fails, FailsAt, FillsDisk, Hangs, Resets};
-    let build = oracle.next_build();
+    let build = oracle.history.next_build();
     let selector = choose(world, &["land=fr", "land=fr", "land=fr", "land=fr", "land=fr", "land=de", "all"]);
     let mut options = ReleaseOptions::default();
     // Most fleets start with a release that works.

@@ -41,7 +41,7 @@ pub(super) fn recover(run: &mut Run) {
         .filter(|it| !is_settled(it))
         .map(|it| (&it.selector, it.state, &it.notice, it.sites.first()));
     let stuck: Vec<_> = stuck.collect();
-    run.oracle.require(&run.world, stuck.is_empty(), "the suggested commands do not help", stuck);
+    run.oracle.report.require(&run.world, stuck.is_empty(), "the suggested commands do not help", stuck);
 }
 
 fn list(run: &Run) -> Vec<ReleaseDestination> {
@@ -69,14 +69,14 @@ fn follow(run: &mut Run, line: &str, listed: &[ReleaseDestination]) {
         return;
     }
     let Some(command) = Command::parse(line) else {
-        return run.oracle.require(&run.world, false, "a suggested command is malformed", line);
+        return run.oracle.report.require(&run.world, false, "a suggested command is malformed", line);
     };
-    run.oracle.count("suggested commands");
+    run.oracle.report.count("suggested commands");
     run.operators[0].send(&mut run.world, &mut run.oracle, command);
     run.pass(2);
     if let Some(refusal) = run.operators[0].refusal.take().filter(|_| !run.operators[0].is_busy()) {
         let is_outdated = list(run) != listed;
-        run.oracle.require(&run.world, is_outdated, "a suggested command is refused", (line, refusal));
+        run.oracle.report.require(&run.world, is_outdated, "a suggested command is refused", (line, refusal));
     }
 }
 
@@ -84,7 +84,7 @@ fn follow(run: &mut Run, line: &str, listed: &[ReleaseDestination]) {
 fn open_a_window(run: &mut Run) {
     let world = &mut run.world;
     let now_ms = world.nodes[HUB].unix_ms();
-    let releases = run.oracle.records.values().flat_map(|record| record.active());
+    let releases = run.oracle.history.records.values().flat_map(|record| record.active());
     let windows: Vec<u64> = releases.filter_map(|release| release.plan().next_window_ms(now_ms)).collect();
     let next_ms = windows.choose(&mut world.random).copied().filter(|_| world.random.random_bool(0.7));
     world.nodes.iter().for_each(|node| node.set_clock(next_ms.unwrap_or(now_ms)));
