@@ -204,3 +204,63 @@ fn a_candidate_can_be_promoted_to_its_last_wave_before_it_arrives_but_no_further
     shops.send(promote.clone()).unwrap();
     assert!(shops.send(promote).unwrap_err().contains("none has switched"));
 }
+
+#[test]
+fn repeating_a_healthy_candidate_leaves_its_waves_running() {
+    let waves = json!({"steps": [{"percent": 25}, {"percent": 75, "soak_s": 3600}, {"percent": 100}]});
+    let mut shops = on_v1(4);
+    shops.release("land=fr", 2, waves.clone());
+    assert_eq!(shops.count(2), 3);
+    shops.0.reset(HUB);
+    shops.0.run(20);
+    shops.0.events.clear();
+    shops.release("land=fr", 2, waves.clone());
+    assert_eq!((shops.listed().desired.order, shops.count(2)), (2, 3));
+    assert!(!shops.0.events.iter().any(|event| matches!(event, Event::HookStarted(..))));
+
+    shops.release("land=fr", 2, json!({"steps": steps(25, 3600)}));
+    assert_eq!((shops.listed().desired.order, shops.count(2)), (3, 1), "other waves make another release");
+    for order in [4, 5] {
+        shops.release("land=fr", BAD, waves.clone());
+        assert_eq!(shops.listed().desired.order, order, "the repeat of a halted candidate tries again");
+    }
+}
+
+#[test]
+fn every_promotion_names_the_failures_that_it_passes_over() {
+    let mut shops = on_v1(3);
+    shops.0.behaviours.insert(2, Behaviour::FailsAt(1));
+    let waves = json!([{"percent": 1}, {"percent": 100, "soak_s": 3600}]);
+    shops.release("land=fr", 2, json!({"canaries": "n1", "steps": waves}));
+    for result in ["continues with wave 2 of 2", "is the stable release"] {
+        let summary = shops.dwcp("releases promote till/live").unwrap();
+        assert_eq!(summary, format!("v2 {result}, although it has failed at n1"));
+    }
+}
+
+#[test]
+fn a_hook_that_resets_its_machine_is_named_after_the_abort() {
+    let mut shops = on_v1(1);
+    shops.0.behaviours.insert(2, Behaviour::Resets);
+    shops.release("land=fr", 2, json!({"steps": [{"percent": 100}], "auto_rollback": true}));
+    shops.0.run(60);
+    let output = shops.listed().failed.unwrap().failure.unwrap().hook_output;
+    assert_eq!(output.as_deref(), Some("dwcp: the hook was interrupted by 3 restarts of the node"));
+}
+
+#[test]
+fn a_site_is_not_listed_as_blocked_while_it_finishes_an_earlier_release() {
+    let mut shops = on_v1(2);
+    shops.release("land=fr", BAD, json!({"canaries": "n1"}));
+    shops.edit(2);
+    let command = Command::parse("dwcp releases repair till/live --sites n2").unwrap();
+    let _result = shops.0.begin(HUB, async |fleet| command.send(fleet).await);
+    let end_ms = shops.0.now_ms() + 10_000;
+    let mut has_waited = false;
+    while shops.0.step_until(end_ms) {
+        let site = shops.listed().sites.into_iter().find(|site| site.name == "n2").unwrap();
+        assert_ne!(site.state, ReleaseSiteState::Blocked, "{site:?}");
+        has_waited |= site.reason.is_some_and(|reason| reason.contains("must end first"));
+    }
+    assert!(has_waited && !shops.0.nodes[2].trees.current.as_ref().unwrap().is_edited);
+}

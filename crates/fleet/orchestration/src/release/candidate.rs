@@ -40,6 +40,9 @@ pub struct Candidate {
     pub held_at_ms: Option<u64>,
     /// The wave in the order's terms when the record was written. If the terms differ, another member has changed them.
     pub published: Wave,
+    /// The stamp of the source at the submission. A later scan has the same one only if no file has been touched.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<u64>,
 }
 
 /// The pause of a wave.
@@ -89,6 +92,7 @@ impl Candidate {
             halt: None,
             held_at_ms: None,
             published: Wave::default(),
+            stamp: None,
         }
     }
 

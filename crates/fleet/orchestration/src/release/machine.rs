@@ -183,12 +183,16 @@ impl Record {
     fn submit(&mut self, ledger: &Ledger) {
         self.last_order = ledger.id;
         let operator = self.submitted_by.take();
+        let stamp = self.submitted_stamp.take();
         let mut release = Release { created_by: operator.clone(), ..Release::of(ledger) };
         let is_once = ledger.order.selector().is_none();
         if release.plan().restores.is_none() && !is_once {
             self.supersede();
-            self.candidate =
-                Some(Candidate { held_at_ms: self.waves_held_at_ms.take(), ..Candidate::new(release) });
+            self.candidate = Some(Candidate {
+                held_at_ms: self.waves_held_at_ms.take(),
+                stamp,
+                ..Candidate::new(release)
+            });
             return;
         }
         let rolled_back_by = Some(ledger.id);

@@ -40,6 +40,9 @@ pub struct Record {
     /// Who has submitted the order that follows `last_order`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitted_by: Option<String>,
+    /// The stamp of that order's source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submitted_stamp: Option<u64>,
 }
 
 /// One tree, and the order that carries it.

@@ -28,7 +28,14 @@ pub(crate) const CHECK_SERVICE: &str = "order check";
 #[serde(rename_all = "snake_case")]
 pub(super) enum Answer<R = Cause> {
     /// A source has scanned the data.
-    Scanned { bytes: u64, files: u64, coded_thousandths: u16 },
+    Scanned {
+        bytes: u64,
+        files: u64,
+        coded_thousandths: u16,
+        /// Equal stamps show that the data has not been touched. Versions up to 0.5.0 send none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stamp: Option<u64>,
+    },
     /// A source holds the data set, whose size the author knows.
     Holds,
     /// A receiver would accept the data.
@@ -51,8 +58,8 @@ impl<R> Answer<R> {
 
     fn map_refusal<T>(&self, convert: impl FnOnce(&R) -> T) -> Answer<T> {
         match self {
-            &Self::Scanned { bytes, files, coded_thousandths } => {
-                Answer::Scanned { bytes, files, coded_thousandths }
+            &Self::Scanned { bytes, files, coded_thousandths, stamp } => {
+                Answer::Scanned { bytes, files, coded_thousandths, stamp }
             }
             Self::Holds => Answer::Holds,
             &Self::Accepts { free_bytes } => Answer::Accepts { free_bytes },
@@ -192,6 +199,7 @@ async fn check(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u
             bytes: scan.bytes,
             files: scan.files,
             coded_thousandths: scan.coded_thousandths,
+            stamp: Some(scan.stamp),
         }),
         Role::Receiver => {
             if let Some(peer) = first_partner(fleet, &order, &node) {
@@ -254,7 +262,7 @@ mod tests {
     fn answers_cross_with_released_members() {
         let answers: [(Answer, &str); 6] = [
             (
-                Answer::Scanned { bytes: 1, files: 2, coded_thousandths: 3 },
+                Answer::Scanned { bytes: 1, files: 2, coded_thousandths: 3, stamp: None },
                 r#"{"scanned":{"bytes":1,"files":2,"coded_thousandths":3}}"#,
             ),
             (Answer::Holds, r#""holds""#),

@@ -5,7 +5,7 @@ use dwcp_api::{Order, OrderAction, OrderChange, OrderList, OrderQuery, OrderQuot
 use dwcp_cluster::OwnerKey;
 use dwcp_orchestration::order::{Intent, OrderId, Terms};
 
-use super::{OrderError, Submission, Submitted};
+use super::{OrderError, Prepared, Submission, Submitted};
 use crate::fleet::{Fleet, deadlines, orders, releases};
 
 /// Submits an order, and waits for the verdict on its deadline. `key` is an idempotency key.
@@ -62,7 +62,7 @@ async fn submit(
 
 /// Quotes an order without submitting it.
 pub async fn quote(fleet: &Rc<Fleet>, request: &SafeguardedOrderRequest) -> Result<OrderQuote, OrderError> {
-    let (order, warnings) = orders::prepare_with_warnings(fleet, orders::resolve(fleet, request)?).await?;
+    let Prepared { order, warnings, .. } = orders::prepare(fleet, orders::resolve(fleet, request)?).await?;
     Ok(OrderQuote { warnings, ..deadlines::dry_run(fleet, &order).await? })
 }
 

@@ -46,7 +46,7 @@ pub(crate) use standing::{is_in_force, standing_notice, version_in_force};
 pub(crate) use status::listing;
 pub use status::{list, status};
 pub use submit::Submitted;
-pub(crate) use submit::{Submission, prepare_with_warnings, replayed, submit, unless_in_doubt};
+pub(crate) use submit::{Prepared, Submission, prepare, replayed, submit, unless_in_doubt};
 pub(crate) use support::{announce_support, announcers};
 pub(crate) use troubles::{add_blocked, count_overdue};
 pub(crate) use versions::part_versions;

@@ -22,6 +22,7 @@ use super::options::parse;
 use super::records::{refresh, writable_member};
 use super::submit::{random_key, record};
 use crate::fleet::Fleet;
+use crate::fleet::releases::Provenance;
 use crate::ports::LocalMember;
 use crate::swarm::Scan;
 
@@ -175,7 +176,8 @@ pub async fn next_version(fleet: &Rc<Fleet>, first: OrderId) -> Result<Option<Or
     set_version(&mut order, Watched { first: Some(first), stamp: scan.stamp });
     // The selector may match no member at present.
     order.check(&current.author)?;
-    Ok(Some(record(fleet, &local, &random_key(fleet), &order, Some("watch")).await?.id))
+    let provenance = Provenance { operator: Some("watch".to_owned()), stamp: Some(scan.stamp) };
+    Ok(Some(record(fleet, &local, &random_key(fleet), &order, &provenance).await?.id))
 }
 
 /// The transfer whose source and filters are those of a watched order, for the watcher. It is never sent.

@@ -16,6 +16,7 @@ use super::routes::check_routes;
 use super::standing;
 use super::support::{announcers, check_understood};
 use crate::fleet::deadlines::{self, Admission};
+use crate::fleet::releases::Provenance;
 use crate::fleet::{Fleet, releases};
 use crate::ports::LocalMember;
 
@@ -30,12 +31,21 @@ pub(crate) struct Submission {
     pub(crate) operator: Option<String>,
 }
 
+/// An order whose participants have been asked.
+pub(crate) struct Prepared {
+    pub(crate) order: Order,
+    /// What would make receivers wait.
+    pub(crate) warnings: Vec<String>,
+    /// The stamp of the source's scan.
+    stamp: Option<u64>,
+}
+
 /// A recorded order.
 #[derive(Debug, Clone, Copy)]
 pub struct Submitted {
     /// Its ID.
     pub id: OrderId,
-    /// Whether an earlier submission with the same key created it.
+    /// Whether an earlier submission has created it: one with the same key, or that of an equal candidate.
     pub is_replay: bool,
 }
 
@@ -48,8 +58,12 @@ pub(crate) async fn submit(fleet: &Rc<Fleet>, submission: Submission) -> Result<
         return Ok(submitted);
     }
     check_limit(fleet)?;
-    let order = standing::with_stamp(fleet, prepare(fleet, order).await?).await?;
-    record(fleet, &local, &key, &order, operator.as_deref()).await
+    let Prepared { order, stamp, .. } = prepare(fleet, order).await?;
+    let order = standing::with_stamp(fleet, order).await?;
+    if let Some(id) = stamp.and_then(|stamp| releases::repeated_candidate(fleet, &local, &order, stamp)) {
+        return Ok(Submitted { id, is_replay: true });
+    }
+    record(fleet, &local, &key, &order, &Provenance { operator, stamp }).await
 }
 
 /// Records an order that is already prepared. It retries if a concurrent write invalidates a condition.
@@ -58,13 +72,13 @@ pub(super) async fn record(
     local: &LocalMember,
     key: &str,
     order: &Order,
-    operator: Option<&str>,
+    provenance: &Provenance,
 ) -> Result<Submitted, OrderError> {
     let mut attempts = 1;
     loop {
         let Admission { quoted, mut write } = deadlines::admit(fleet, order).await?;
         standing::cancel_replaced(fleet, local, order, &mut write).await?;
-        releases::add_submission(fleet, local, order, operator, &mut write)?;
+        releases::add_submission(fleet, local, order, provenance, &mut write)?;
         let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.as_recorded() };
         // Other submissions may have taken the last slots during the scan.
         check_limit(fleet)?;
@@ -163,15 +177,7 @@ pub(super) fn random_key(fleet: &Fleet) -> String {
 }
 
 /// Validates an order, asks all participants for rights and disk space, and fills in its size and time.
-async fn prepare(fleet: &Rc<Fleet>, order: Order) -> Result<Order, OrderError> {
-    prepare_with_warnings(fleet, order).await.map(|(order, _)| order)
-}
-
-/// As [`prepare`], and also returns what would make receivers wait.
-pub(crate) async fn prepare_with_warnings(
-    fleet: &Rc<Fleet>,
-    order: Order,
-) -> Result<(Order, Vec<String>), OrderError> {
+pub(crate) async fn prepare(fleet: &Rc<Fleet>, order: Order) -> Result<Prepared, OrderError> {
     let local = fleet.cluster.member()?;
     let roster = local.roster();
     check_support(&roster)?;
@@ -199,7 +205,8 @@ pub(crate) async fn prepare_with_warnings(
     check_understood(&shared, &answers, &announcers(fleet))?;
     let order = evaluate(Order { created_ms: fleet.now().unix_ms, ..order }, &answers)?;
     let warnings = warnings(&order, &answers[order.sources.len()..]);
-    Ok((order, warnings))
+    let stamp = if let Some(Answer::Scanned { stamp, .. }) = answers.first() { *stamp } else { None };
+    Ok(Prepared { order, warnings, stamp })
 }
 
 /// A lack of space is only a warning, because a receiver may already have most of the files.
@@ -268,7 +275,7 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
                     .into(),
             ));
         }
-        Some(&Answer::Scanned { bytes, files, coded_thousandths }) => {
+        Some(&Answer::Scanned { bytes, files, coded_thousandths, .. }) => {
             (order.bytes, order.entries, order.coded_thousandths) = (bytes, files, coded_thousandths);
         }
         Some(Answer::Holds) => {}
@@ -338,7 +345,7 @@ mod tests {
         }
     }
 
-    const SCANNED: Answer = Answer::Scanned { bytes: 100, files: 2, coded_thousandths: 500 };
+    const SCANNED: Answer = Answer::Scanned { bytes: 100, files: 2, coded_thousandths: 500, stamp: None };
     const FULL: Answer = Answer::Accepts { free_bytes: 99 };
 
     fn down() -> Answer {

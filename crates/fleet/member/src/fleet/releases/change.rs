@@ -80,9 +80,11 @@ pub async fn change(
     let record = apply(fleet, group, event).await?;
     let mut summary = summary(request.action, &record, &name);
     if request.action == ReleaseAction::Promote {
-        summary.extend(
-            accepted_failures(&group.record).map(|sites| format!(", although it has failed at {sites}")),
-        );
+        let earlier = group.record.candidate.iter().flat_map(|candidate| &candidate.excused);
+        let sites: BTreeSet<&String> = new_failures(&group.record).chain(earlier).collect();
+        if !sites.is_empty() {
+            summary += &format!(", although it has failed at {}", listed(sites));
+        }
     }
     Ok(Changed { summary, order: None })
 }
@@ -196,11 +198,11 @@ fn check_unambiguous(snapshot: &Snapshot, group: &Group) -> Result<(), OrderErro
         .first()
         .filter(is_newest)
         .filter(|it| it.fate == Some(Fate::Replaced) && it.failure.is_none());
-    let (Some(replaced), Some(desired), Some(sites)) =
-        (replaced, record.desired(), accepted_failures(record))
-    else {
+    let sites: BTreeSet<&String> = new_failures(record).collect();
+    let Some((replaced, desired)) = replaced.zip(record.desired()).filter(|_| !sites.is_empty()) else {
         return Ok(());
     };
+    let sites = listed(sites);
     Err(OrderError::Conflict(format!(
         "{} has replaced {}, and has failed at {sites}; to accept that, run `{}`",
         label(desired),
@@ -209,12 +211,12 @@ fn check_unambiguous(snapshot: &Snapshot, group: &Group) -> Result<(), OrderErro
     )))
 }
 
-/// The sites whose failure or silence a promotion would accept.
-fn accepted_failures(record: &Record) -> Option<String> {
-    let candidate = record.candidate.as_ref()?;
-    let halting = candidate.halt.iter().flat_map(|halt| &halt.sites);
-    let sites: BTreeSet<&String> = candidate.failed.iter().chain(&candidate.silent).chain(halting).collect();
-    (!sites.is_empty()).then(|| listed(sites))
+/// The sites whose failure or silence no operator has accepted yet.
+fn new_failures(record: &Record) -> impl Iterator<Item = &String> {
+    record.candidate.iter().flat_map(|candidate| {
+        let halting = candidate.halt.iter().flat_map(|halt| &halt.sites);
+        candidate.failed.iter().chain(&candidate.silent).chain(halting)
+    })
 }
 
 fn no_candidate(snapshot: &Snapshot, group: &Group, action: ReleaseAction) -> OrderError {

@@ -16,7 +16,7 @@ pub(super) struct View<'a> {
     snapshot: &'a Snapshot,
     /// The releases by which trees are named: the group's own, and then those of the others at its path.
     releases: Vec<&'a Release>,
-    /// The orders in which sites are unfinished.
+    /// The orders in which sites are unfinished, and those for which they wait.
     deliveries: BTreeMap<OrderId, Delivery>,
     ages: BTreeMap<String, Duration>,
     clock_offsets: BTreeMap<String, i64>,
@@ -30,6 +30,16 @@ struct Delivery {
     progress: BTreeMap<String, Progress>,
 }
 
+impl Delivery {
+    fn read(fleet: &Fleet, id: OrderId) -> Self {
+        let parts = orders::status(fleet, id).into_iter().flat_map(|order| order.receivers);
+        Self {
+            parts: parts.map(|part| (part.name.clone(), part)).collect(),
+            progress: orders::progress(fleet, id),
+        }
+    }
+}
+
 impl<'a> View<'a> {
     pub(super) fn new(
         fleet: &Fleet,
@@ -39,13 +49,11 @@ impl<'a> View<'a> {
     ) -> Self {
         let mut deliveries = BTreeMap::new();
         for verdict in verdicts.iter().filter(|verdict| verdict.condition == Condition::Unfinished) {
-            deliveries.entry(verdict.offer.release.id).or_insert_with_key(|id| {
-                let parts = orders::status(fleet, *id).into_iter().flat_map(|order| order.receivers);
-                Delivery {
-                    parts: parts.map(|part| (part.name.clone(), part)).collect(),
-                    progress: orders::progress(fleet, *id),
-                }
-            });
+            let read = |id: &OrderId| Delivery::read(fleet, *id);
+            let delivery = deliveries.entry(verdict.offer.release.id).or_insert_with_key(read);
+            if let Some(earlier) = delivery.progress.get(verdict.site).and_then(|it| it.waits_for) {
+                deliveries.entry(earlier).or_insert_with_key(read);
+            }
         }
         let others = snapshot.catalog.groups().iter().rev().filter(|it| it.record.path == group.record.path);
         Self {
@@ -214,11 +222,22 @@ impl<'a> View<'a> {
                 SiteState::Loading
             }
             OrderPartState::Waiting if progress.is_some_and(|it| it.is_ready) => SiteState::Ready,
+            OrderPartState::Waiting if progress.is_some_and(|it| self.follows_live_order(&site.name, it)) => {
+                SiteState::Loading
+            }
             OrderPartState::Waiting => SiteState::Blocked,
             // `Done` means that the part has ended, or was reopened, at this very moment.
             OrderPartState::Pending | OrderPartState::Running | OrderPartState::Done => SiteState::Loading,
             _ => SiteState::Failed,
         };
+    }
+
+    /// Whether a site waits only for an earlier order that it is finishing, or has just finished. That needs no operator.
+    fn follows_live_order(&self, site: &str, progress: &Progress) -> bool {
+        let earlier = progress.waits_for.and_then(|id| self.deliveries.get(&id)?.parts.get(site));
+        earlier.is_some_and(|part| {
+            part.state.is_final() || matches!(part.state, OrderPartState::Pending | OrderPartState::Running)
+        })
     }
 
     /// A tree has the name of its order unless its content differs, or else that of any release with its content.

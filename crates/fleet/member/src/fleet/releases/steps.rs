@@ -134,6 +134,8 @@ impl<'a> Steps<'a> {
 
     fn failed_hook(&self, mut arrived: End, reason: &str) -> End {
         arrived.report.has_hook_failed = true;
+        // The history keeps only the output, and this hook has left none.
+        arrived.report.hook_output = Some(format!("dwcp: the hook {reason}"));
         let error = Some(format!("{}the export's hook {reason}", orders::IN_PLACE));
         End { outcome: Outcome::Failed, at_ms: self.fleet.now().unix_ms, error, ..arrived }
     }

@@ -2,12 +2,10 @@
 use std::sync::Arc;
 
 use dwcp_cluster::{Condition, RecordId, RecordPut, RecordWrite, Records, WriteError};
-use dwcp_orchestration::order::{Order, PARTS, change_key};
-use dwcp_orchestration::release::{
-    Catalog, Event, Group, Record, Release, TABLE, TREES_PREFIX, Trees, Update,
-};
+use dwcp_orchestration::order::{PARTS, change_key};
+use dwcp_orchestration::release::{Catalog, Event, Group, Record, TABLE, TREES_PREFIX, Trees, Update};
 
-use super::words::{command, listed, shell_word};
+use super::words::shell_word;
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::ports::LocalMember;
@@ -70,7 +68,7 @@ impl Snapshot {
         Condition::Table { table, version: self.records.table_version(table) }
     }
 
-    fn add(&self, local: &LocalMember, update: &Update, write: &mut RecordWrite) {
+    pub(super) fn add(&self, local: &LocalMember, update: &Update, write: &mut RecordWrite) {
         let mut put = |table, key, value| {
             let id = RecordId::new(table, local.fingerprint(), key);
             write.conditions.push(self.unchanged(&id));
@@ -129,68 +127,6 @@ pub(super) fn changed_meanwhile(path: &str) -> OrderError {
         "the release at {} has changed meanwhile; look at it again",
         shell_word(path)
     ))
-}
-
-/// Adds the record of a release to the write of its order.
-pub(crate) fn add_submission(
-    fleet: &Fleet,
-    local: &LocalMember,
-    order: &Order,
-    operator: Option<&str>,
-    write: &mut RecordWrite,
-) -> Result<(), OrderError> {
-    if order.options.atomic.is_none() {
-        return Ok(());
-    }
-    let snapshot = Snapshot::current(fleet);
-    let Some(mut update) = snapshot.catalog.submission(&snapshot.name, order, snapshot.now_ms) else {
-        return Ok(());
-    };
-    // The sites are asked before a rollback is recorded, and it must not undo a release that has come since.
-    let is_later = |release: &Release| order.options.undone().is_some_and(|undone| release.id > undone);
-    // The same holds for the scan of a watch, whose stable release stays in force beside another candidate.
-    let first = order.watched().and_then(|watched| watched.first);
-    let desired =
-        snapshot.catalog.group(&snapshot.name, &update.record).and_then(|group| group.record.desired());
-    let desired = desired.and_then(|release| snapshot.catalog.order(release.id));
-    let is_overtaken = first.is_some() && desired.is_some_and(|ledger| ledger.first_version() != first);
-    if is_overtaken || update.record.active().any(is_later) {
-        return Err(changed_meanwhile(&update.record.path));
-    }
-    let path = &update.record.path;
-    if update.record.are_waves_held() && order.options.undone().is_none() {
-        // Such a site would not know that the hold applies to the new candidate until the record says so.
-        let older = listed(
-            order.receivers.iter().filter(|site| snapshot.catalog.is_before_recorded_waves(path, site)),
-        );
-        if !older.is_empty() {
-            return Err(OrderError::Conflict(format!(
-                "an operator holds the waves, and {older} would not keep that hold for a new release: run `dwcp releases unhold {}` first, or upgrade them",
-                shell_word(path)
-            )));
-        }
-    }
-    update.record.submitted_by = operator.map(str::to_owned);
-    snapshot.add(local, &update, write);
-    Ok(())
-}
-
-/// Refuses an atomic order whose switch would move the release of another destination away, or count as its edit.
-pub(crate) fn check_nesting(fleet: &Fleet, order: &Order) -> Result<(), OrderError> {
-    // Version 0.4.0 has accepted such destinations, and they can still be rolled back.
-    if order.options.atomic.is_none() || order.options.undone().is_some() {
-        return Ok(());
-    }
-    let Snapshot { catalog, name, .. } = Snapshot::recorded(fleet);
-    let Some(other) = catalog.nested_with(order, &name) else { return Ok(()) };
-    Err(OrderError::Invalid(format!(
-        "{} and the release at {} lie one inside the other, and would undo each other; choose a path beside it, or first \
-         run `{}` on {}",
-        shell_word(&order.arrival_path().unwrap_or_default()),
-        shell_word(&other.record.path),
-        command(&catalog, other, "remove"),
-        other.author
-    )))
 }
 
 /// The write that brings this node's reports of its trees up to date. If `cleans_up`, it also deletes those of former members.
