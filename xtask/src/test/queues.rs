@@ -72,8 +72,9 @@ pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
 /// This suite runs in steps of its own, mostly in the virtual machine.
 pub(super) const STORAGE: &str = "tests/storage";
 
-/// Suites and filters of tests that take a minute of CPU time, and check the simulator or a published figure.
-const LONG_TESTS: [(&str, &str); 2] = [
+/// Suites and filters of long tests that check a simulator or a published figure, or repeat a simulator's work on real nodes.
+const LONG_TESTS: [(&str, &str); 3] = [
+    ("tests/appliance", "fleet::sequences::"),
     ("crates/fleet/consensus/simulation", "mutants::"),
     ("crates/fleet/consensus/simulation", "performance::"),
 ];

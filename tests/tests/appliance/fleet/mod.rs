@@ -30,6 +30,7 @@ mod restore;
 mod rollout;
 mod router;
 mod rule_changes;
+mod sequences;
 mod setup;
 mod shops;
 mod standby;

@@ -72,6 +72,13 @@ pub(super) fn listed(hub: &Node, shop: &Node) -> Option<Value> {
     destination(hub)["sites"].as_array()?.iter().find(|site| site["name"] == shop.name).cloned()
 }
 
+/// Waits until a field of the candidate is set.
+pub(super) fn wait_for(hub: &Node, field: &str) -> Value {
+    hub.until(&format!("the candidate has {field}"), || {
+        Some(destination(hub)["candidate"][field].take()).filter(|it| !it.is_null())
+    })
+}
+
 /// Runs the command that the hub suggests for a shop.
 pub(super) fn run_advice(hub: &Node, shop: &Node) {
     let command =
