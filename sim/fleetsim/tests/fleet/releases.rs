@@ -264,3 +264,51 @@ fn a_site_is_not_listed_as_blocked_while_it_finishes_an_earlier_release() {
     }
     assert!(has_waited && !shops.0.nodes[2].trees.current.as_ref().unwrap().is_edited);
 }
+
+#[test]
+fn a_switch_that_an_outdated_journal_repeats_delays_no_later_release() {
+    let mut shops = Shops::new(1);
+    shops.submit("land=fr", 1, json!({}));
+    while shops.builds() != [1] && shops.0.step_until(60_000) {}
+    shops.0.nodes[1].is_full = true;
+    shops.0.run(10);
+    assert_eq!(shops.listed().sites_current, 1);
+    shops.0.crash(1);
+    shops.0.nodes[1].is_full = false;
+    shops.0.nodes[1].is_cut = true;
+    shops.0.start(1);
+    let is_loading = |event: &Event| matches!(event, Event::HookStarted(1, ..));
+    shops.0.events.clear();
+    while !shops.0.events.iter().any(is_loading) && shops.0.step_until(60_000) {}
+    shops.0.nodes[1].is_cut = false;
+    shops.0.run(10);
+    shops.release("land=fr", 2, json!({}));
+    assert_eq!(shops.builds(), [2]);
+}
+
+#[test]
+fn an_automatic_abort_of_a_groups_first_release_leaves_the_other_sites_alone() {
+    let mut shops = Shops::new(2);
+    shops.release("all", 1, json!({}));
+    shops.edit(2);
+    shops.0.events.clear();
+    shops.release("land=fr", BAD, json!({"canaries": "n1", "auto_rollback": true}));
+    shops.0.run(30);
+    assert_eq!(shops.builds(), [1, 1]);
+    assert!(shops.0.nodes[2].trees.current.as_ref().unwrap().is_edited);
+    assert!(!shops.0.events.iter().any(|event| matches!(event, Event::HookStarted(2, ..))));
+    let listed = releases::list(shops.0.fleet(HUB).unwrap()).destinations;
+    assert!(listed.iter().all(|it| it.candidate.is_none()) && listed.iter().any(|it| it.failed.is_some()));
+}
+
+#[test]
+fn a_site_that_is_held_during_its_switch_keeps_its_place_in_the_wave() {
+    let mut shops = on_v1(2);
+    shops.0.behaviours.insert(2, Behaviour::Hangs);
+    shops.submit("land=fr", 2, json!({"steps": steps(10, 0)}));
+    shops.0.run(5);
+    let canary = 1 + shops.builds().iter().position(|build| *build == 2).unwrap();
+    shops.dwcp(&format!("releases hold till/live --sites n{canary}")).unwrap();
+    shops.0.run(30);
+    assert_eq!((shops.count(2), shops.listed().state), (1, ReleaseState::Halted));
+}

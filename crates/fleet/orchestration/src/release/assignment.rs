@@ -163,6 +163,8 @@ impl Catalog {
                     // A held site may still repair the release that it runs.
                     self.holders(path, site).any(|it| it.author == group.author)
                         && !self.is_target(release, site)
+                        // It finishes a switch that it has begun, so it keeps its place in the wave.
+                        && self.report(path, site).is_none_or(|trees| trees.switching != Some(release.id))
                 };
                 let mut receivers = ledger.order.receivers.clone();
                 receivers.retain(|site| {

@@ -20,6 +20,8 @@ pub(crate) struct History {
     pub(super) recorded_ms: u64,
     /// A rollback may deliver any build to any site, and at any time.
     pub(super) has_rolled_back: bool,
+    /// The orders that an operator has tried to cancel.
+    pub(super) cancelled: BTreeSet<u64>,
     last_build: Build,
 }
 
@@ -114,6 +116,7 @@ impl History {
             Command::Order(_, OrderAction::Resume) => {
                 self.builds.values_mut().for_each(|it| it.overruled += 1)
             }
+            Command::Order(id, OrderAction::Cancel) => drop(self.cancelled.insert(*id)),
             Command::RollBack(_) => self.has_rolled_back = true,
             Command::Repair(request) => {
                 let index = named_site(request.sites.as_ref()).expect("a repair names its site");

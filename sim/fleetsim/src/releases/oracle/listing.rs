@@ -50,7 +50,12 @@ fn check_site(context: &mut Context<'_>, destinations: &[ReleaseDestination], in
     let candidates = records().filter_map(|record| Some(&record.candidate.as_ref()?.release));
     let allowed: Vec<_> = candidates.filter(|it| it.id > stable.precedence).chain([stable]).collect();
     let is_right = allowed.iter().any(|release| node.trees.build() == Some(build_of(&release.order)));
-    let is_intact = node.trees.current.as_ref().is_some_and(|tree| !tree.is_edited);
+    // A site checks its tree only while the order of that tree is in force.
+    let is_intact = node
+        .trees
+        .current
+        .as_ref()
+        .is_some_and(|tree| !tree.is_edited || history.cancelled.contains(&tree.order));
     let is_well = is_right && is_intact && history.sites[index].working_since_ms.is_some();
     let mut rows =
         destinations.iter().filter_map(|it| Some((it, it.sites.iter().find(|site| site.name == node.name)?)));

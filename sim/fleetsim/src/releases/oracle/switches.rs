@@ -9,6 +9,10 @@ pub(super) struct Switches(Vec<Switch>);
 
 #[derive(Default, Clone)]
 struct Switch {
+    /// The build that the site has decided to switch to, until it has.
+    decided: Option<Build>,
+    /// An order has delivered the current tree. A site does not return from a tree that an exchange has brought back.
+    is_delivered: bool,
     is_hook_running: bool,
     /// How often the hook was interrupted since it last ended or an operator ran it.
     interruptions: u32,
@@ -36,8 +40,10 @@ impl Switches {
     pub(super) fn handle_event(&mut self, context: &mut Context<'_>, event: Event) {
         let history = context.history;
         match event {
-            Event::Exchanged(index, _) => {
+            Event::Switching(index, _, build) => self.0[index].decided = Some(build),
+            Event::Exchanged(index, build) => {
                 let switch = &mut self.0[index];
+                switch.is_delivered = switch.decided.take() == Some(build);
                 context.require(!switch.is_hook_running, "a tree was exchanged under a running hook", event);
                 switch.unfinished_ms = Some(context.world.now_ms());
                 switch.interruptions = 0;
@@ -54,7 +60,7 @@ impl Switches {
                 let switch = &mut self.0[index];
                 switch.is_hook_running = false;
                 switch.interruptions = 0;
-                if !must_return(history, index, build) {
+                if !switch.must_return(history, index, build) {
                     switch.unfinished_ms = None;
                 } else if switch.unfinished_ms.is_some() {
                     context.report.count("returns");
@@ -65,7 +71,7 @@ impl Switches {
                 let switch = &mut self.0[index];
                 switch.interruptions += u32::from(std::mem::take(&mut switch.is_hook_running));
             }
-            Event::Switching(..) | Event::EditsSaved(..) | Event::EditsDeleted(..) | Event::Wrote(_) => {}
+            Event::EditsSaved(..) | Event::EditsDeleted(..) | Event::Wrote(_) => {}
         }
     }
 
@@ -75,7 +81,7 @@ impl Switches {
             let Some(unfinished_ms) = switch.unfinished_ms else { continue };
             let build = node.trees.build().unwrap_or_default();
             // A hook that was interrupted may count as failed, which ends the switch unless the site must return.
-            let may_stay = switch.interruptions > 0 && !must_return(context.history, index, build);
+            let may_stay = switch.interruptions > 0 && !switch.must_return(context.history, index, build);
             if !node.is_up() || switch.is_hook_running || may_stay {
                 switch.unfinished_ms = (!may_stay).then(|| world.now_ms());
                 continue;
@@ -96,10 +102,12 @@ impl Switches {
     }
 }
 
-fn must_return(history: &History, index: usize, build: Build) -> bool {
-    let site = &history.sites[index];
-    let has_option = history.builds.get(&build).is_some_and(|released| released.options.auto_rollback);
-    has_option && site.worked.is_some() && !site.succeeded.contains(&build)
+impl Switch {
+    fn must_return(&self, history: &History, index: usize, build: Build) -> bool {
+        let site = &history.sites[index];
+        let has_option = history.builds.get(&build).is_some_and(|released| released.options.auto_rollback);
+        has_option && self.is_delivered && site.worked.is_some() && !site.succeeded.contains(&build)
+    }
 }
 
 const INTERRUPTIONS_MAX: u32 = 5;

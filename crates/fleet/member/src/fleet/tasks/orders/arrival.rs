@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use dwcp_orchestration::order::{Clearance, End, Ledger, Observation, Outcome, Readiness, readiness};
+use dwcp_orchestration::order::{
+    Clearance, End, Ledger, Observation, OrderId, Outcome, Readiness, readiness,
+};
 use dwcp_outcome::CauseKind;
 
 use crate::fleet::releases::{self, Assigned};
@@ -61,6 +63,21 @@ impl Arrival {
         }
         *self = Self::Hook(fleet.runtime.spawn(run_hook(Rc::clone(fleet), ledger.clone())));
         None
+    }
+
+    /// Follows the steps of a part whose end is known already, and drops their result. That happens if an outdated journal
+    /// has repeated a switch, or if the part has expired during its hook. Later orders wait until the steps have ended.
+    pub(super) fn handle_known_end(&mut self, fleet: &Fleet, id: OrderId) {
+        let is_running = match self {
+            Self::Hook(hook) => !hook.is_finished(),
+            Self::Switching => {
+                fleet.orders.book().own.switches.get(&id).is_some_and(|it| it.result.is_none())
+            }
+            Self::Incomplete | Self::Ready | Self::Announced(_) => false,
+        };
+        if !is_running {
+            *self = Self::Incomplete;
+        }
     }
 
     fn await_turn(

@@ -186,9 +186,13 @@ impl Author<'_> {
             return;
         }
         let operator = Operator { name: "automatic rollback".to_owned(), owner_key: None };
-        let result = if group.record.stable.is_some() {
+        if group.record.stable.is_none() && !self.can_revert(candidate) {
+            return;
+        }
+        // If another group has had an earlier release here, a revert would deliver that to every site of this one.
+        let result = if group.record.stable.is_some() || snapshot.catalog.previous(group).is_some() {
             releases::abort(fleet, snapshot, group, &operator).await
-        } else if self.can_revert(candidate) {
+        } else {
             // A first release stays halted if its sites have nothing to return to.
             match releases::revert(fleet, id, &operator).await {
                 // They have all returned by themselves.
@@ -199,8 +203,6 @@ impl Author<'_> {
                 }
                 result => result.map(Some),
             }
-        } else {
-            return;
         };
         match result {
             Ok(order) => {

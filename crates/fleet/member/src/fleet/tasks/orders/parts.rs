@@ -226,6 +226,8 @@ impl<'a> Parts<'a> {
         if let Some(run) = run.as_mut().filter(|_| is_receiving) {
             observation.result = run.arrival.advance(fleet, &ledger, round.name, assigned, &observation);
             observation.is_ready = run.arrival.is_ready();
+        } else if let Some(run) = &mut run {
+            run.arrival.handle_known_end(fleet, id);
         }
         let mut action = next_action(&ledger, round.name, &observation);
         if is_receiving && run.as_ref().is_some_and(|run| run.arrival.is_running()) {
