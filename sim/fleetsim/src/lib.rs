@@ -4,24 +4,18 @@
 //!
 //! In the simulations of rates and deadlines, data is a fluid that shares each site's uplink and downlink fairly. They
 //! call the production forwarding core, planner, meters, calendar and scheduler; see docs/design/scheduling.md.
-mod campaign;
+mod deadlines;
 pub mod fleet;
-mod foresight;
-mod network;
+mod fluid;
 pub mod placement;
 pub mod releases;
-mod star;
-mod swarm;
-mod table;
 #[cfg(test)]
 mod tests;
-mod workload;
-mod world;
 
-pub use campaign::Tally;
-pub use network::Variation;
-pub use star::{Conditions, Outcome, Star, predict};
-pub use table::{Row, mean_time_over_bound, quote_seconds, table};
+pub use deadlines::campaign::Tally;
+pub use deadlines::star::{Conditions, Outcome, Star, predict};
+pub use deadlines::table::{Row, mean_time_over_bound, quote_seconds, table};
+pub use fluid::network::Variation;
 
 /// A site with one member. Its rates are goodput.
 #[derive(Debug, Clone, Copy)]

@@ -1,7 +1,7 @@
 //! Admission with perfect foresight, the yardstick for the calendar. It knows every future capacity and outage, keeps
 //! no margin, and its orders reach the physical bound. It shares no code with the calendar.
-use crate::network::Connection;
-use crate::workload::Arrival;
+use super::workload::Arrival;
+use crate::fluid::network::Connection;
 
 /// The number of deadlines that are admitted if each is accepted whenever an earliest-deadline-first schedule meets it
 /// and all earlier ones. Orders without a deadline get no bandwidth.

@@ -6,12 +6,13 @@ use dwcp_orchestration::quote::{Eta, Risk, Verdict, Watch, outlooks, quote};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::network::{Connection, Variation};
-use crate::star::mixed_site;
-use crate::swarm::Timing;
-use crate::workload::{Arrival, DUE_MAX_S, arrivals};
-use crate::world::{World, demand};
-use crate::{Site, foresight};
+use super::foresight;
+use super::star::mixed_site;
+use super::workload::{Arrival, DUE_MAX_S, arrivals};
+use super::world::{World, demand};
+use crate::Site;
+use crate::fluid::network::{Connection, Variation};
+use crate::fluid::swarm::Timing;
 
 /// The counts of one or more campaigns.
 #[derive(Debug, Clone, Default)]

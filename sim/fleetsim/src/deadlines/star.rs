@@ -3,10 +3,10 @@ use dwcp_orchestration::calendar::Demand;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::world::{World, demand};
 use crate::Site;
-use crate::network::Connection;
-use crate::swarm::{Shape, Timing};
-use crate::world::{World, demand};
+use crate::fluid::network::Connection;
+use crate::fluid::swarm::{Shape, Timing};
 
 /// One order and its sites.
 #[derive(Debug, Clone)]

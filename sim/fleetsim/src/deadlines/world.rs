@@ -6,8 +6,8 @@ use dwcp_orchestration::quote::{Direction, LinkProbe, probe_rounds};
 use dwcp_scheduler::steering::{CAP_MIN_BYTES_PER_S, Steering};
 use dwcp_scheduler::{Deadline, Job, Path, Priority, Queue, Rule, Weights};
 
-use crate::network::{Connection, fair_rates};
-use crate::swarm::{OrderSwarm, Shape, SimulatedLink, Timing, name};
+use crate::fluid::network::{Connection, fair_rates};
+use crate::fluid::swarm::{OrderSwarm, Shape, SimulatedLink, Timing, name};
 
 pub(crate) struct World {
     pub(crate) orders: Vec<Order>,

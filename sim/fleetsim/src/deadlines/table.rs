@@ -10,9 +10,9 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use crate::network::Connection;
-use crate::swarm::{Shape, Timing};
-use crate::world::{World, demand};
+use super::world::{World, demand};
+use crate::fluid::network::Connection;
+use crate::fluid::swarm::{Shape, Timing};
 use crate::{Conditions, Star, Tally, Variation};
 
 /// One measure and its targets.

@@ -4,9 +4,9 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand_distr::Exp1;
 
+use super::star::bound_s;
 use crate::Site;
-use crate::star::bound_s;
-use crate::swarm::Shape;
+use crate::fluid::swarm::Shape;
 
 pub(crate) struct Arrival {
     pub(crate) at_s: f64,
