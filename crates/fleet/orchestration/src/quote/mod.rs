@@ -94,15 +94,16 @@ pub fn quote(calendar: &Calendar, running: &[Demand], candidate: &Demand) -> Quo
     let (entry, end) = (&entries[entries.len() - 1], median_ends(calendar, &entries)[entries.len() - 1]);
     let utilisation = calendar.utilisation(&entry.median);
     let span = entry.span(end).map(|span| span.allowing_for_later_orders(utilisation, entry.median.rank));
+    // A lower bound on the limiting rate does not show how early the order can end.
+    let may_be_faster = entry.may_be_faster(calendar, end);
+    let span = span.map(|span| if may_be_faster { Span { low_s: START.low_s, ..span } } else { span });
     let due_s = calendar.due_s(&entry.median).unwrap_or(f64::INFINITY);
     let eta = span.map(|span| span.at_most(due_s).eta(calendar.now_ms()));
     let verdict = candidate.deadline_ms.map(|deadline_ms| match eta {
         _ if promised_s.is_some() => Verdict::Promised,
         _ if deadline_ms <= calendar.now_ms() => Verdict::Infeasible,
         Some(eta) if eta.expected_ms <= deadline_ms && unknown.is_none() => Verdict::AtRisk,
-        Some(eta) if eta.expected_ms > deadline_ms && !entry.may_be_faster(calendar, end) => {
-            Verdict::Infeasible
-        }
+        Some(eta) if eta.expected_ms > deadline_ms && !may_be_faster => Verdict::Infeasible,
         Some(_) | None => Verdict::Unknown,
     });
     let limit = unknown.filter(|_| verdict != Some(Verdict::Infeasible)).unwrap_or(end.constraint);
