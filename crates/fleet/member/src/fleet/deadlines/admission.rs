@@ -53,10 +53,15 @@ pub(crate) async fn admit(fleet: &Rc<Fleet>, order: &Order) -> Result<Admission,
     }
     // A refused `store` must leave no data set behind, so it gets its verdict before it starts.
     if demand.deadline_ms.is_some() && order.purpose == Purpose::Copy && needs_probes(fleet, &demand) {
-        let offer = offer(fleet, &local, demand.clone(), Forecasts::Recent).await?;
+        let mut offer = offer(fleet, &local, demand.clone(), Forecasts::Recent).await?;
         // Configured limits or an unreachable participant refuse an order whatever its links carry.
         let is_hopeless = offer.quote.verdict == Some(Verdict::Infeasible) || offer.unreachable.is_some();
         if !is_hopeless || order.terms.best_effort {
+            // This ETA assumes that the order has no promise, but the order continues only if it gets one. The quote
+            // that ends the probation therefore gives the first ETA.
+            if !offer.is_promised() && !order.terms.best_effort {
+                offer.quote.eta = None;
+            }
             return Ok(offer.admission(&local));
         }
     }
