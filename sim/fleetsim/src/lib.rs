@@ -1,21 +1,18 @@
-//! Simulates a fleet in virtual time, with the real planner and piece picker. Not shipped.
+//! Simulates a fleet in virtual time. Not shipped.
 //!
 //! [`fleet`] runs the members' core, and [`releases`] adds operators and faults; see docs/design/member.md.
 //!
-//! In the simulations of rates and deadlines, data is a fluid that shares each site's uplink and downlink fairly. They
-//! call the production forwarding core, planner, meters, calendar and scheduler; see docs/design/scheduling.md.
+//! [`Star`] and [`Tally`] run that core over links with limited rates; see docs/design/scheduling.md.
 mod deadlines;
 pub mod fleet;
 mod fluid;
 pub mod placement;
 pub mod releases;
-#[cfg(test)]
-mod tests;
 
-pub use deadlines::campaign::Tally;
-pub use deadlines::star::{Conditions, Outcome, Star, predict};
-pub use deadlines::table::{Row, mean_time_over_bound, quote_seconds, table};
-pub use fluid::network::Variation;
+pub use deadlines::{
+    Conditions, Outcome, Row, Star, Tally, mean_time_over_bound, predict, quote_seconds, table,
+};
+pub use fluid::Variation;
 
 /// A site with one member. Its rates are goodput.
 #[derive(Debug, Clone, Copy)]

@@ -1,18 +1,22 @@
-//! A campaign: hours of orders between twelve sites, each quoted when it arrives and run if it is accepted.
-use std::collections::BTreeMap;
+//! A campaign: many orders between six sites. Each is submitted at its source, and observed there until it has ended.
+use std::cell::Cell;
+use std::rc::Rc;
 
-use dwcp_orchestration::calendar::{Calendar, Demand, Member, Rank};
-use dwcp_orchestration::quote::{Eta, Risk, Verdict, Watch, outlooks, quote};
+use dwcp_api::{Order, PromiseState};
+use dwcp_member::fleet::orders::{self, OrderError, commands};
+use dwcp_member::fleet::{Fleet, deadlines};
+use dwcp_member::swarm::OrderKey;
+use dwcp_orchestration::calendar::{AccessLink, Member};
+use dwcp_orchestration::order::OrderId;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use super::foresight;
 use super::star::mixed_site;
+use super::testbed::{OPERATOR, Testbed};
 use super::workload::{Arrival, DUE_MAX_S, arrivals};
-use super::world::{World, demand};
 use crate::Site;
-use crate::fluid::network::{Connection, Variation};
-use crate::fluid::swarm::Timing;
+use crate::fluid::{Connection, Timing, Variation};
 
 /// The counts of one or more campaigns.
 #[derive(Debug, Clone, Default)]
@@ -37,11 +41,18 @@ pub struct Tally {
     pub errors: Vec<f64>,
 }
 
+/// A request that waits for its answer.
+struct Submission<'a> {
+    arrival: &'a Arrival,
+    answer: Rc<Cell<Option<Result<OrderId, OrderError>>>>,
+}
+
 /// An order that was accepted.
-struct Accepted {
-    at_ms: u64,
-    eta: Option<Eta>,
-    watch: Watch,
+struct Accepted<'a> {
+    arrival: &'a Arrival,
+    key: OrderKey,
+    /// The order as its author showed it after the answer.
+    order: Order,
     was_at_risk: bool,
     had_outage: bool,
 }
@@ -56,27 +67,37 @@ impl Tally {
         let vary = |&site: &Site| Connection::varying(site, variation, duration_s, &mut random);
         let connections: Vec<Connection> = sites.iter().map(vary).collect();
         self.foreseen += foresight::admitted(&connections, &arrivals);
-        let mut world = World::new(connections, Timing { step_ns: 500_000_000, rtt_ns: 40_000_000 });
-        let (mut waiting, mut accepted) = ((1..).zip(&arrivals).peekable(), BTreeMap::new());
-        while (waiting.peek().is_some() || !world.orders.is_empty()) && world.now_s() < 2.0 * duration_s {
-            while let Some((id, arrival)) = waiting.next_if(|(_, arrival)| arrival.at_s <= world.now_s()) {
-                accepted.extend(self.submit(&mut world, id, arrival).map(|order| (id, order)));
-            }
-            world.step();
-            if world.now_ms().is_multiple_of(WATCH_INTERVAL_MS) {
-                watch(&world, &mut accepted);
-            }
-            let now_ms = world.now_ms();
-            for order in
-                world.orders.extract_if(.., |it| it.swarm.parts.iter().all(|part| part.completed_s.is_some()))
-            {
-                self.score(&order.demand, &accepted[&order.demand.id], now_ms);
-            }
+        self.requested += arrivals.iter().filter(|arrival| arrival.deadline_s.is_some()).count();
+        let mut testbed = Testbed::new(seed, connections, TIMING);
+        let mut waiting: Vec<&Arrival> = arrivals.iter().collect();
+        let mut submissions: Vec<Submission> = Vec::new();
+        let mut running: Vec<Accepted> = Vec::new();
+        while waiting.len() + submissions.len() + running.len() > 0 && testbed.now_s() < 2.0 * duration_s {
+            let now_s = testbed.now_s();
+            let due = waiting.extract_if(.., |arrival| arrival.at_s <= now_s);
+            submissions.extend(due.map(|arrival| Submission::begin(&mut testbed, arrival)));
+            testbed.world.run(1);
+            submissions.retain(|&Submission { arrival, ref answer }| {
+                match answer.take() {
+                    None => return true,
+                    Some(Ok(id)) => running.push(self.accept(&testbed, arrival, id)),
+                    Some(Err(OrderError::Deadline(..))) => {}
+                    // The source is cut off. Its operator repeats the request, unless the deadline has passed.
+                    Some(Err(OrderError::Unavailable(_) | OrderError::InDoubt(_))) => {
+                        let is_open = arrival.deadline_s.is_none_or(|at_s| at_s > testbed.now_s() + 1.0);
+                        waiting.extend(is_open.then_some(arrival));
+                    }
+                    Some(Err(error)) => panic!("seed {seed}: a valid order is refused: {error}"),
+                }
+                false
+            });
+            running.retain_mut(|accepted| {
+                accepted.observe(&testbed);
+                let end_ms = testbed.last_end_ms(accepted.key, &accepted.arrival.shape.sites[1..]);
+                end_ms.inspect(|&end_ms| self.score(accepted, testbed.unix_ms(end_ms))).is_none()
+            });
         }
-        world
-            .orders
-            .iter()
-            .for_each(|order| self.score(&order.demand, &accepted[&order.demand.id], u64::MAX));
+        running.iter().for_each(|accepted| self.score(accepted, u64::MAX));
     }
 
     /// The share of promises that were kept.
@@ -101,81 +122,91 @@ impl Tally {
         errors.get(errors.len() / 2).copied().unwrap_or(f64::NAN)
     }
 
-    fn submit(&mut self, world: &mut World, id: u64, arrival: &Arrival) -> Option<Accepted> {
-        let deadline_ms = arrival.deadline_s.map(|at_s| (at_s * 1000.0) as u64);
-        let candidate = Demand { weight: arrival.weight, deadline_ms, ..demand(id, &arrival.shape) };
-        self.requested += usize::from(deadline_ms.is_some());
-        world.probe(&candidate);
-        let (members, mut running) = (world.members(), demands(world));
-        let quote = quote(&Calendar::new(world.now_ms(), &members), &running, &candidate);
-        let candidate = Demand { is_promised: quote.verdict == Some(Verdict::Promised), ..candidate };
-        if candidate.is_promised {
-            running.push(candidate.clone());
+    fn accept<'a>(&mut self, testbed: &Testbed, arrival: &'a Arrival, id: OrderId) -> Accepted<'a> {
+        let source = arrival.shape.sites[0];
+        let author = testbed.fleet(source);
+        let order = commands::show(author, id).expect("the author knows its order");
+        // An order with a deadline is accepted only with a promise.
+        if order.deadline.is_some() {
+            assert!(order.outlook.promise.is_some(), "{order:?}");
             self.promised += 1;
-            self.oversold += usize::from(is_oversold(&members, &running, world.now_ms()));
-        } else if deadline_ms.is_some() {
-            return None;
+            self.oversold +=
+                usize::from(is_oversold(author, &order, testbed.unix_ms(testbed.world.now_ms())));
         }
-        world.start(&arrival.shape, candidate);
-        Some(Accepted {
-            at_ms: world.now_ms(),
-            eta: quote.eta,
-            watch: Watch::default(),
-            was_at_risk: false,
-            had_outage: false,
-        })
+        Accepted { arrival, key: testbed.key(source, id), order, was_at_risk: false, had_outage: false }
     }
 
-    fn score(&mut self, demand: &Demand, order: &Accepted, end_ms: u64) {
-        if demand.is_promised {
-            let is_kept = Some(end_ms) <= demand.deadline_ms;
+    fn score(&mut self, accepted: &Accepted, end_ms: u64) {
+        let order = &accepted.order;
+        if let Some(deadline) = order.deadline {
+            let is_kept = end_ms <= deadline.unix_ms();
             self.kept += usize::from(is_kept);
-            self.warned += usize::from(!is_kept && order.was_at_risk);
-            self.false_alarms += usize::from(is_kept && order.was_at_risk && !order.had_outage);
+            self.warned += usize::from(!is_kept && accepted.was_at_risk);
+            self.false_alarms += usize::from(is_kept && accepted.was_at_risk && !accepted.had_outage);
         }
-        if let Some(eta) = order.eta {
-            self.covered += usize::from((eta.low_ms..=eta.high_ms).contains(&end_ms));
-            self.errors.push(eta.expected_ms.abs_diff(end_ms) as f64 / (end_ms - order.at_ms) as f64);
+        if let Some(eta) = order.outlook.first_eta {
+            let duration_ms = end_ms - order.created_at.unix_ms();
+            self.covered += usize::from((eta.low_at.unix_ms()..=eta.high_at.unix_ms()).contains(&end_ms));
+            self.errors.push(eta.expected_at.unix_ms().abs_diff(end_ms) as f64 / duration_ms as f64);
         }
     }
 }
 
-fn demands(world: &World) -> Vec<Demand> {
-    world.orders.iter().map(|order| order.demand.clone()).collect()
-}
-
-fn watch(world: &World, accepted: &mut BTreeMap<u64, Accepted>) {
-    let (running, now_ms) = (demands(world), world.now_ms());
-    for (demand, outlook) in running.iter().zip(outlooks(&Calendar::new(now_ms, &world.members()), &running))
-    {
-        let order = accepted.get_mut(&demand.id).expect("only accepted orders run");
-        let risk = order.watch.update(now_ms, demand, outlook, |member| world.is_silent(member)).risk;
-        order.had_outage |= matches!(risk, Some(Risk::Silent(_)));
-        order.was_at_risk |= risk.is_some() && Some(now_ms) < demand.deadline_ms;
+impl<'a> Submission<'a> {
+    fn begin(testbed: &mut Testbed, arrival: &'a Arrival) -> Self {
+        let due_in_s = arrival.deadline_s.map(|at_s| at_s - testbed.now_s());
+        let request = arrival.shape.request(arrival.priority, due_in_s);
+        // With an idempotency key, a repeated request cannot create a second order.
+        let key = arrival.shape.name.to_string();
+        let answer = testbed.world.begin(arrival.shape.sites[0], async move |fleet| {
+            Ok(commands::create(fleet, &request, Some(&key), OPERATOR).await?.id)
+        });
+        Self { arrival, answer }
     }
 }
 
-/// Whether a link of the last order must carry more for the promises up to its deadline than its median forecast
+impl Accepted<'_> {
+    /// Notes whether the author reports the promise at risk while there is still time to act.
+    fn observe(&mut self, testbed: &Testbed) {
+        let sites = &self.arrival.shape.sites;
+        self.had_outage |= sites.iter().any(|&site| testbed.world.nodes[site].is_cut);
+        if !self.was_at_risk && self.arrival.deadline_s.is_some_and(|at_s| testbed.now_s() < at_s) {
+            let order = commands::show(testbed.fleet(sites[0]), self.order.id);
+            let promise = order.expect("the author knows its order").outlook.promise;
+            self.was_at_risk = promise == Some(PromiseState::AtRisk);
+        }
+    }
+}
+
+/// Whether a link of the `new` order must carry more for the promises up to its deadline than its median forecast
 /// allows. This check is independent of the calendar.
-fn is_oversold(members: &[Member], running: &[Demand], now_ms: u64) -> bool {
-    let Some((new, deadline_ms)) = running.last().and_then(|new| Some((new, new.deadline_ms?))) else {
-        return false;
+fn is_oversold(author: &Fleet, new: &Order, now_ms: u64) -> bool {
+    let Some(deadline) = new.deadline else { return false };
+    let is_due = |order: &Order| {
+        matches!(order.outlook.promise, Some(PromiseState::Promised | PromiseState::AtRisk))
+            && order.deadline.is_some_and(|it| (now_ms..=deadline.unix_ms()).contains(&it.unix_ms()))
     };
-    let due = || {
-        let is_due = |it: &&Demand| matches!(it.rank(now_ms), Rank::Promised { deadline_ms: at_ms, .. } if at_ms <= deadline_ms);
-        running.iter().filter(is_due)
+    let due: Vec<Order> = orders::list(author).filter(is_due).collect();
+    let capacity = |link: &AccessLink| {
+        link.forecast.map_or(0, |it| it.median * deadline.unix_ms().saturating_sub(now_ms) / 1000)
     };
-    members.iter().any(|Member { name, report, .. }| {
-        let from_here = due().filter(|demand| demand.sources.contains(name));
-        let sent: u64 = from_here.filter_map(|demand| demand.bytes_left.values().min()).sum();
-        let received: u64 = due().filter_map(|demand| demand.bytes_left.get(name)).sum();
-        let capacity = |link: &dwcp_orchestration::calendar::AccessLink| {
-            link.forecast.map_or(0, |it| it.median * (deadline_ms - now_ms) / 1000)
-        };
-        new.sources.contains(name) && sent > capacity(&report.uplink)
-            || new.bytes_left.contains_key(name) && received > capacity(&report.downlink)
+    deadlines::members(author).iter().any(|Member { name, report, .. }| {
+        let is_source = |order: &Order| order.sources.iter().any(|part| part.name == *name);
+        let to_send =
+            |order: &Order| order.receivers.iter().filter_map(|it| bytes_left(order, &it.name)).min();
+        let sent: u64 = due.iter().filter(|order| is_source(order)).filter_map(to_send).sum();
+        let received: u64 = due.iter().filter_map(|order| bytes_left(order, name)).sum();
+        is_source(new) && sent > capacity(&report.uplink)
+            || bytes_left(new, name).is_some() && received > capacity(&report.downlink)
     })
 }
 
-const SITES: usize = 12;
-const WATCH_INTERVAL_MS: u64 = 5000;
+/// `None` unless the member `name` is a receiver.
+fn bytes_left(order: &Order, name: &str) -> Option<u64> {
+    let part = order.receivers.iter().find(|part| part.name == name)?;
+    Some(order.bytes_total - part.bytes_done)
+}
+
+/// Every core follows every order, so the CPU time grows with the square of this number.
+const SITES: usize = 6;
+const TIMING: Timing = Timing { step_ms: 250, rtt_ms: 40 };

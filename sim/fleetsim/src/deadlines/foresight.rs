@@ -1,11 +1,11 @@
 //! Admission with perfect foresight, the yardstick for the calendar. It knows every future capacity and outage, keeps
 //! no margin, and its orders reach the physical bound. It shares no code with the calendar.
 use super::workload::Arrival;
-use crate::fluid::network::Connection;
+use crate::fluid::Connection;
 
 /// The number of deadlines that are admitted if each is accepted whenever an earliest-deadline-first schedule meets it
 /// and all earlier ones. Orders without a deadline get no bandwidth.
-pub(crate) fn admitted(connections: &[Connection], arrivals: &[Arrival]) -> usize {
+pub(super) fn admitted(connections: &[Connection], arrivals: &[Arrival]) -> usize {
     let mut accepted: Vec<&Arrival> = Vec::new();
     for arrival in arrivals.iter().filter(|arrival| arrival.deadline_s.is_some()) {
         let mut trial = accepted.clone();

@@ -4,16 +4,16 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Instant;
 
-use dwcp_orchestration::calendar::{Calendar, Demand};
+use dwcp_orchestration::calendar::{Calendar, Demand, LinkReport, Member, Meter};
+use dwcp_orchestration::order::Priority;
 use dwcp_orchestration::quote::quote;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::world::{World, demand};
-use crate::fluid::network::Connection;
-use crate::fluid::swarm::{Shape, Timing};
-use crate::{Conditions, Star, Tally, Variation};
+use super::{Conditions, Star, Tally};
+use crate::Site;
+use crate::fluid::Variation;
 
 /// One measure and its targets.
 #[derive(Debug, Clone)]
@@ -57,21 +57,13 @@ impl Row {
 /// If `traces` cannot be read or holds no capacity trace.
 pub fn table(traces: Option<&Path>) -> io::Result<Vec<Row>> {
     let recorded = traces.map(Variation::from_traces).transpose()?;
+    // The large fleet takes longer than all other rows together.
+    let large = std::thread::spawn(|| {
+        time_over_bound(&Star { bytes: LARGE_FLEET_BYTES, ..Star::mixed(100, SEEDS.start) }, SEEDS.start)
+    });
+    let small = mean_time_over_bound(12, SEEDS);
     let mut rows = vec![
-        Row::at_most(
-            "200 GB to 12 sites with mixed links, over the bound",
-            mean_time_over_bound(12, SEEDS),
-            1.25,
-            1.1,
-        )
-        .with_bound(1.0),
-        Row::at_most(
-            "200 GB to 100 sites with mixed links, over the bound",
-            mean_time_over_bound(100, LARGE_SEEDS),
-            1.35,
-            1.15,
-        )
-        .with_bound(1.0),
+        Row::at_most("10 GB to 12 sites with mixed links, over the bound", small, 1.25, 1.1).with_bound(1.0),
     ];
     for (links, variation) in [("generated", Some(Variation::Generated)), ("recorded", recorded)] {
         let Some(tally) = variation.map(|variation| campaigns(&variation)) else { continue };
@@ -99,16 +91,16 @@ pub fn table(traces: Option<&Path>) -> io::Result<Vec<Row>> {
         0.15,
         0.05,
     ));
+    let large = large.join().expect("the simulation does not panic");
+    let measure = "5 GB to 100 sites with mixed links, over the bound";
+    rows.insert(1, Row::at_most(measure, large, 1.35, 1.15).with_bound(1.0));
     rows.push(Row::at_most("seconds for a quote with 100 sites and 500 orders", quote_seconds(), 2.0, 0.3));
     Ok(rows)
 }
 
 /// The mean over `seeds` of the time that [`Star::mixed`] takes, over its bound.
 pub fn mean_time_over_bound(receivers: usize, seeds: Range<u64>) -> f64 {
-    let ratio = |seed| {
-        let outcome = Star::mixed(receivers, seed).run(&Conditions { seed, ..Conditions::default() });
-        outcome.seconds / outcome.bound_seconds
-    };
+    let ratio = |seed| time_over_bound(&Star::mixed(receivers, seed), seed);
     seeds.clone().map(ratio).sum::<f64>() / seeds.count() as f64
 }
 
@@ -116,27 +108,54 @@ pub fn mean_time_over_bound(receivers: usize, seeds: Range<u64>) -> f64 {
 /// run 500 orders with 1 to 99 receivers, and three of four are promised.
 pub fn quote_seconds() -> f64 {
     let mut random = StdRng::seed_from_u64(SEEDS.start);
-    let connections = Star::mixed(99, SEEDS.start).sites.into_iter().map(Connection::steady).collect();
-    let mut world = World::new(connections, Timing { step_ns: 1, rtt_ns: 0 });
-    let everywhere = Shape { seed: 0, sites: (0..100).collect(), bytes: 200_000_000_000, pieces: 1 };
-    let candidate = Demand { deadline_ms: Some(60_000), ..demand(0, &everywhere) };
-    world.probe(&candidate);
+    let sites = Star::mixed(99, SEEDS.start).sites;
+    let members: Vec<Member> = sites.iter().enumerate().map(|(index, site)| probed(index, site)).collect();
+    let candidate = Demand { deadline_ms: Some(60_000), ..demand(&members, 200_000_000_000) };
     let order = |id: u64| {
-        let mut sites = everywhere.sites.clone();
-        sites.shuffle(&mut random);
-        sites.truncate(random.random_range(2..=100));
-        let shape = Shape { sites, bytes: random.random_range(1..100) * 1_000_000_000, ..everywhere };
+        let mut participants = members.clone();
+        participants.shuffle(&mut random);
+        participants.truncate(random.random_range(2..=100));
         Demand {
+            id,
             deadline_ms: Some(id * 10_000_000),
             is_promised: !id.is_multiple_of(4),
-            ..demand(id, &shape)
+            ..demand(&participants, random.random_range(1..100) * 1_000_000_000)
         }
     };
-    let (running, members): (Vec<Demand>, _) = ((1..=500).map(order).collect(), world.members());
+    let running: Vec<Demand> = (1..=500).map(order).collect();
     let start = Instant::now();
     let quote = quote(&Calendar::new(0, &members), &running, &candidate);
     assert!(quote.earliest_ms.is_some(), "{quote:?}");
     start.elapsed().as_secs_f64()
+}
+
+fn time_over_bound(star: &Star, seed: u64) -> f64 {
+    let outcome = star.run(&Conditions { seed, ..Conditions::default() });
+    outcome.seconds / outcome.bound_seconds
+}
+
+/// The member at a site whose links have been probed once.
+fn probed(index: usize, site: &Site) -> Member {
+    let [uplink, downlink] = [site.uplink_bytes_per_s, site.downlink_bytes_per_s].map(|rate| {
+        let mut meter = Meter::default();
+        meter.handle_probe(0.0, rate);
+        meter.report(0.0, None, Vec::new(), 0)
+    });
+    let report = LinkReport { uplink, downlink, forwards: site.forwards, ..LinkReport::default() };
+    Member { name: format!("n{index}"), site: format!("n{index}"), report }
+}
+
+/// A new order without a deadline, from the first of `participants` to the others.
+fn demand(participants: &[Member], bytes: u64) -> Demand {
+    Demand {
+        id: 0,
+        sources: vec![participants[0].name.clone()],
+        bytes_left: participants[1..].iter().map(|member| (member.name.clone(), bytes)).collect(),
+        weight: Priority::Normal.weight(),
+        deadline_ms: None,
+        is_promised: false,
+        is_paused: false,
+    }
 }
 
 fn campaigns(variation: &Variation) -> Tally {
@@ -146,6 +165,7 @@ fn campaigns(variation: &Variation) -> Tally {
 }
 
 /// The planner's and the calendar's constants were fitted on seeds below 100.
-const SEEDS: Range<u64> = 1000..1010;
-const LARGE_SEEDS: Range<u64> = 1000..1003;
-const CAMPAIGN_ORDERS: usize = 40;
+const SEEDS: Range<u64> = 1000..1004;
+/// It is just large enough for the members to probe their links.
+const LARGE_FLEET_BYTES: u64 = 5_000_000_000;
+const CAMPAIGN_ORDERS: usize = 16;

@@ -27,7 +27,7 @@ pub(crate) struct Connection {
     pub(crate) site: Site,
     /// The factors of the uplink and of the downlink in steps of [`STEP_S`]. The last one holds forever.
     factors: [Vec<f64>; 2],
-    pub(crate) outages: Vec<Range<f64>>,
+    pub(super) outages: Vec<Range<f64>>,
 }
 
 impl Variation {
@@ -66,7 +66,7 @@ impl Connection {
         Self { site, factors: [vec![1.0], vec![1.0]], outages: Vec::new() }
     }
 
-    /// A connection for `duration_s`. Unless it is steady, its node is also down from time to time.
+    /// A connection for `duration_s`. Unless it is steady, it is also down from time to time.
     pub(crate) fn varying(site: Site, variation: &Variation, duration_s: f64, random: &mut StdRng) -> Self {
         let factors = [(); 2].map(|()| variation.factors((duration_s / STEP_S) as usize, random));
         let (mut outages, mut at_s) = (Vec::new(), 0.0);
@@ -78,27 +78,22 @@ impl Connection {
         Self { site, factors, outages }
     }
 
-    /// For how long the node has been down.
-    pub(crate) fn down_for_s(&self, now_s: f64) -> Option<f64> {
-        self.outages.iter().find(|outage| outage.contains(&now_s)).map(|outage| now_s - outage.start)
-    }
-
     /// The uplink and the downlink.
     pub(crate) fn rates(&self, now_s: f64) -> [f64; 2] {
         let factor = |factors: &[f64]| factors[((now_s / STEP_S) as usize).min(factors.len() - 1)];
-        match self.down_for_s(now_s) {
-            Some(_) => [0.0; 2],
-            None => [
-                self.site.uplink_bytes_per_s * factor(&self.factors[0]),
-                self.site.downlink_bytes_per_s * factor(&self.factors[1]),
-            ],
+        if self.outages.iter().any(|outage| outage.contains(&now_s)) {
+            return [0.0; 2];
         }
+        [
+            self.site.uplink_bytes_per_s * factor(&self.factors[0]),
+            self.site.downlink_bytes_per_s * factor(&self.factors[1]),
+        ]
     }
 }
 
 /// The max-min fair rate of each flow, which is the outcome that TCP approaches. A flow lists the positions in
 /// `capacities` of the resources that it crosses.
-pub(crate) fn fair_rates(flows: &[[usize; 4]], mut capacities: Vec<f64>) -> Vec<f64> {
+pub(super) fn fair_rates(flows: &[[usize; 4]], mut capacities: Vec<f64>) -> Vec<f64> {
     let mut rates = vec![0.0; flows.len()];
     let mut open: Vec<usize> = (0..flows.len()).collect();
     let mut users = vec![0.0; capacities.len()];
@@ -131,8 +126,8 @@ const NOISE_MEMORY_S: f64 = 300.0;
 /// The mean length of a period at half the rate, and the mean time between two.
 const DIP_S: f64 = 300.0;
 const DIP_GAP_S: f64 = 7200.0;
-const OUTAGE_S: Range<f64> = 10.0..120.0;
-const OUTAGE_GAP_S: f64 = 4.0 * 3600.0;
+const OUTAGE_S: Range<f64> = 2.0..24.0;
+const OUTAGE_GAP_S: f64 = 48.0 * 60.0;
 
 #[cfg(test)]
 mod tests {

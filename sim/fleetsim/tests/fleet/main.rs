@@ -1,4 +1,5 @@
 //! Tests of the members' production core in the simulator.
+mod deadlines;
 mod records;
 mod releases;
 mod scale;

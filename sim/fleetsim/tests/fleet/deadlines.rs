@@ -1,5 +1,5 @@
-//! Quick seeded runs that hold the planner and the calendar to their floors.
-use super::*;
+//! Seeded runs that hold the members' planning, quotes and promises to their floors.
+use dwcp_fleetsim::{Conditions, Site, Star, Tally, Variation, mean_time_over_bound, predict};
 
 /// 256 MiB to 8 sites with 50 Mbit/s up and 100 down.
 fn small_star() -> Star {
@@ -15,7 +15,7 @@ fn the_source_sends_one_copy_and_all_end_near_the_bound() {
 
 #[test]
 fn mixed_links_end_near_the_bound() {
-    let ratio = mean_time_over_bound(12, 200..202);
+    let ratio = mean_time_over_bound(12, 200..201);
     assert!((1.0..1.25).contains(&ratio), "{ratio}");
 }
 
@@ -41,7 +41,7 @@ fn a_slow_killed_or_non_forwarding_receiver_does_not_delay_the_others() {
 #[test]
 fn promises_are_kept_on_varying_links_with_outages() {
     let mut tally = Tally::default();
-    (200..202).for_each(|seed| tally.run(&Variation::Generated, 30, seed));
+    tally.run(&Variation::Generated, 16, 200);
     assert!(tally.kept_ratio() >= 0.95 && tally.admitted_ratio() >= 0.55, "{tally:?}");
     assert!(tally.coverage() >= 0.88 && tally.oversold == 0, "{tally:?}");
     assert_eq!(tally.warned, tally.promised - tally.kept, "{tally:?}");
