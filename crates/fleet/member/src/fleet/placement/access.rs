@@ -4,7 +4,7 @@ use dwcp_orchestration::order::{Location, Order, OrderId, Role};
 use dwcp_orchestration::placement::{DataSet, Denial, Transfer, View};
 
 use super::pool::{copy_path, local_pool, own_pool};
-use super::view::{set_of, view};
+use super::view::{current_view, set_of, view};
 use crate::fleet::Fleet;
 use crate::mesh::Mesh;
 use crate::swarm::{LocalPath, Stored};
@@ -32,6 +32,13 @@ pub(crate) fn pool_access(
     };
     result.map_err(|reason| format!("{node}: data set {}: {reason}", set.rule.name))?;
     Ok((copy_path(&pool.path, &set.rule), Stored { rule: set.rule.to_bytes(), bytes_max: set.rule.bytes }))
+}
+
+/// Whether every participant of an order may have its data set, so that a receiver may serve them.
+pub(crate) fn may_forward(fleet: &Fleet, order: &Order) -> bool {
+    let view = current_view(fleet);
+    let Some(set) = set_of(&view.catalog, order) else { return false };
+    order.participants().all(|member| set.eligible.contains(member) || set.is_reader(member))
 }
 
 pub(super) fn no_pool(node: &str) -> String {

@@ -17,7 +17,7 @@ mod verify;
 mod view;
 mod witnesses;
 
-pub(crate) use access::pool_access;
+pub(crate) use access::{may_forward, pool_access};
 pub(crate) use amendments::{load_amendments, store_amendments};
 pub(crate) use calls::{SERVICE, answer};
 pub use change::change;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use dwcp_orchestration::order::{Ledger, Location, Restored, Role, State};
 
-use crate::fleet::Fleet;
 use crate::fleet::orders::{self, Access};
+use crate::fleet::{Fleet, placement};
 use crate::mesh::Mesh;
 use crate::swarm::{self, DeclaredPart, Origin, Versions};
 
@@ -55,7 +55,26 @@ impl Declaration<'_> {
             Some(target) => self.confine_rollback(part, target)?,
             None => part,
         };
-        Some(self.confine_to_overlay(part))
+        Some(self.confine_to_overlay(self.confine_copy(part)))
+    }
+
+    /// A part serves all its participants, but any member can become a source of a data set's order: it can claim a copy,
+    /// or write the order itself. Being a source therefore gives no right to the data.
+    fn confine_copy(&self, mut part: DeclaredPart) -> DeclaredPart {
+        let order = &self.ledger.order;
+        if order.dataset.is_none() {
+            return part;
+        }
+        match self.role {
+            // A holder pulls nothing, so it needs only the receivers, whose rights it has checked.
+            Role::Source => {
+                let receivers = self.ledger.swarm().filter(|name| order.role(name) == Some(Role::Receiver));
+                part.participants = self.peer_names(receivers);
+            }
+            // A receiver must list its sources in order to pull from them, so it can only stop serving altogether.
+            Role::Receiver => part.forwards &= placement::may_forward(self.fleet, order),
+        }
+        part
     }
 
     /// In a large cluster, a receiver of a standing order dials only the members that are certain to know it.
