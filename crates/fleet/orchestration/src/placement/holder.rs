@@ -238,9 +238,13 @@ impl Holder {
     /// Whether `member` may read pieces of this member's copy to check it. A record alone is only a claim, so the
     /// member must also be one that may hold a copy, or one that has shown that it has the data.
     pub fn may_read_back(&self, set: &DataSet, member: &str) -> bool {
+        set.copy_at(member).is_some() && (set.eligible.contains(member) || self.has_read_back(set, member))
+    }
+
+    /// Whether the copy of `member` has passed this member's last read-back, which shows that it has the data.
+    pub fn has_read_back(&self, set: &DataSet, member: &str) -> bool {
         let check = self.sets.get(&set.id).and_then(|memory| memory.checks.get(member));
-        let has_data = check.is_some_and(|check| matches!(check.result, Checked::Passed { .. }));
-        set.copy_at(member).is_some() && (set.eligible.contains(member) || has_data)
+        check.is_some_and(|check| matches!(check.result, Checked::Passed { .. }))
     }
 }
 

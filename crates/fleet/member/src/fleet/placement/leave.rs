@@ -4,11 +4,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dwcp_cluster::{Condition, RecordWrite, WriteError};
-use dwcp_orchestration::placement::{COPIES, LEAVING_KEY, POOLS, Verification, View};
+use dwcp_orchestration::placement::{COPIES, DataSet, LEAVING_KEY, Outcome, POOLS, Verification, View};
 use dwcp_outcome::text::clean;
 
 use super::datasets::put;
 use super::pool::own_pool;
+use super::read_back::read_back;
 use super::view::view;
 use super::witnesses::{Testimony, ask_witnesses, end_inquiry};
 use crate::fleet::Fleet;
@@ -28,8 +29,8 @@ pub enum Readiness {
 /// Why a witness does not count, by the ID of the data set and then by the holder.
 type Rejections = BTreeMap<String, BTreeMap<String, String>>;
 
-/// Has another holder of each of this node's data sets verify its whole copy. It then marks this node as leaving, so
-/// that no other holder deletes a copy in reliance on it.
+/// Has another holder of each of this node's data sets verify its whole copy, and pass a read-back. It then marks this
+/// node as leaving, so that no other holder deletes a copy in reliance on it.
 pub async fn prepare_leave(fleet: &Fleet) -> Result<Readiness, OrderError> {
     let local = &fleet.cluster.member()?;
     let result = verify_and_mark(fleet, local).await;
@@ -60,8 +61,17 @@ async fn verify_and_mark(fleet: &Fleet, local: &Rc<LocalMember>) -> Result<Readi
         for Testimony { holder, set, verification } in
             ask_witnesses(fleet, local, &Subject::Leave, wanted).await
         {
+            let dataset = &view.catalog.sets[&set];
             let reason = match verification {
-                Verification::Intact => continue,
+                Verification::Intact if !needs_read_back(fleet, dataset, name, &holder) => continue,
+                // The holder's routine read-backs continue meanwhile, so the next request has fewer to do.
+                Verification::Intact if fleet.elapsed(started) >= WAIT => None,
+                Verification::Intact => match read_back(fleet, local, dataset, &holder, PIECES).await {
+                    Outcome::Done => continue,
+                    Outcome::Postponed | Outcome::Refused(_) | Outcome::Corrupt => {
+                        Some(format!("the copy on {holder} did not pass a read-back"))
+                    }
+                },
                 Verification::Running(_) => None,
                 Verification::Damaged(text) => Some(format!("the copy on {holder} is damaged: {text}")),
                 Verification::Failed(text) => Some(format!("the copy on {holder} was not verified: {text}")),
@@ -90,6 +100,14 @@ async fn verify_and_mark(fleet: &Fleet, local: &Rc<LocalMember>) -> Result<Readi
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// A witness's answer is only a claim, so it must also have shown that it has the data. If the copy of the member `name`
+/// is damaged, that member has no manifest to check against, and takes no intact copy with it.
+fn needs_read_back(fleet: &Fleet, set: &DataSet, name: &str, witness: &str) -> bool {
+    let state = fleet.pools.state();
+    let has_passed = state.holder.as_ref().is_some_and(|holder| holder.has_read_back(set, witness));
+    !has_passed && !set.is_damaged_at(name)
 }
 
 /// Chooses one witness for each data set of the member `name`. The result lists the data sets by witness.
@@ -121,3 +139,5 @@ fn choose_witnesses(
 /// The time after which a request is answered, although the witnesses have not finished.
 const WAIT: Duration = Duration::from_secs(20);
 const CONFLICTS_MAX: usize = 10;
+/// The pieces of a read-back. As in a routine one, they only have to show that the witness has the data at all.
+const PIECES: u32 = 2;
