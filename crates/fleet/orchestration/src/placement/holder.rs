@@ -334,10 +334,13 @@ impl Context<'_> {
     fn replace(&self, own: &RecordedCopy, memory: &mut Memory) -> Option<Action> {
         let Self { view, set, name, .. } = *self;
         let present = || self.trusted(own, self.repair_after_ms).map(|copy| copy.holder.as_str());
-        // A stalled transfer does not count, or one faulty member could block the repair.
+        // A transfer does not count if it has stalled, or if its source may have no data. One faulty member could
+        // otherwise block the repair with one order after another.
+        let has_data =
+            |source: &String| set.copy_at(source).is_some() && !own.record.distrusts.contains(source);
         let incoming = || {
             view.incoming(set)
-                .filter(|transfer| !transfer.is_stalled)
+                .filter(|transfer| !transfer.is_stalled && transfer.sources.iter().all(has_data))
                 .filter_map(|transfer| transfer.target.as_deref())
         };
         let staying = present().filter(|holder| !view.catalog.evacuating.contains(*holder));

@@ -1,11 +1,14 @@
 //! Decides whether this node's pool takes part in an order. The order is only a request: the node checks the data set's
 //! rule and its own configuration, at submission and for as long as the part runs.
+use std::time::Duration;
+
 use dwcp_orchestration::order::{Location, Order, OrderId, Role};
 use dwcp_orchestration::placement::{DataSet, Denial, Transfer, View};
 
 use super::pool::{copy_path, local_pool, own_pool};
 use super::view::{current_view, set_of, view};
 use crate::fleet::Fleet;
+use crate::fleet::state::pools::DoubtedOrder;
 use crate::mesh::Mesh;
 use crate::swarm::{LocalPath, Stored};
 
@@ -88,6 +91,32 @@ impl Request<'_> {
         };
         let manifest = order.dataset.as_ref().and_then(|dataset| dataset.manifest.as_deref());
         view.check_receive(set, &transfer, manifest, &local_pool(fleet, mesh))
-            .map_err(|denial| denial.to_string())
+            .map_err(|denial| denial.to_string())?;
+        let is_doubted = !is_first && (set.copy_at(author).is_none() || set.distrust_of(author) > 0);
+        if is_doubted { self.limit_doubted_source(fleet, mesh, id) } else { Ok(()) }
+    }
+
+    /// An order reserves this pool for its data set, so a source without the data could keep every repair out of it. A
+    /// distrust may be false, however, so such a source gets one order in each period.
+    fn limit_doubted_source(&self, fleet: &Fleet, mesh: &Mesh, id: Option<OrderId>) -> Result<(), String> {
+        let Self { set, author, .. } = *self;
+        let now = fleet.now().instant;
+        let orders = &mut fleet.pools.state_mut().doubted_orders;
+        orders.retain(|_, order| now < order.expires_at);
+        let key = (set.id.clone(), author.to_owned());
+        if orders.get(&key).is_some_and(|earlier| Some(earlier.id) != id) {
+            return Err(format!(
+                "the copy on {author} is not recorded or has failed a read-back, and the pool has recently taken an \
+                 order from it; another holder or a later attempt can supply the copy"
+            ));
+        }
+        if let Some(id) = id {
+            let expires_at = now + mesh.config.fleet.repair_after + DOUBTED_SOURCE_PAUSE;
+            orders.entry(key).or_insert(DoubtedOrder { id, expires_at });
+        }
+        Ok(())
     }
 }
+
+/// An order without data ends after `fleet.repair_after`. In this further time, every other holder has had its turn.
+const DOUBTED_SOURCE_PAUSE: Duration = Duration::from_secs(600);

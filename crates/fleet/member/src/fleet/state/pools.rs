@@ -49,6 +49,8 @@ pub(crate) struct PoolsState {
     pub(crate) read_backs: BTreeMap<OrderKey, ReadBack>,
     /// The receivers, by order, that have made no progress for too long.
     pub(crate) stalled: BTreeSet<(OrderId, String)>,
+    /// The orders that this pool has taken from doubted sources, by the ID of the data set and the source.
+    pub(crate) doubted_orders: BTreeMap<(String, String), DoubtedOrder>,
     /// The finished receivers, by order, whose copies have appeared in the records.
     pub(crate) recorded: BTreeSet<(OrderId, String)>,
     /// The receivers of this node's own orders whose results are still to come.
@@ -105,6 +107,13 @@ pub(crate) struct ReadBack {
     pub(crate) part: DeclaredPart,
     /// The member that reads, unless it is this node.
     pub(crate) reader: Option<String>,
+    pub(crate) expires_at: Instant,
+}
+
+/// An order whose source has recorded no copy, or is distrusted.
+pub(crate) struct DoubtedOrder {
+    pub(crate) id: OrderId,
+    /// Until this time, the pool takes no other order of that source for the data set.
     pub(crate) expires_at: Instant,
 }
 
