@@ -11,6 +11,7 @@ use dwcp_cluster::{
 use dwcp_member::Input;
 use dwcp_member::fleet::Service;
 use dwcp_member::ports::{OutgoingCall, Replica as _, Reply};
+use rand::RngExt as _;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::host::{Heartbeat, index_of};
@@ -31,6 +32,12 @@ pub enum Layout {
 pub struct Cluster {
     /// The number of changes of the records and the roster.
     pub revision: u64,
+    /// Whether consensus decides writes. Gossip and calls continue without it.
+    pub has_quorum: bool,
+    /// The probability that a writer sees a timeout although its write is submitted.
+    pub in_doubt: f64,
+    /// The write that was applied last.
+    pub(crate) last_write: RecordWrite,
     layout: Layout,
     whole: View,
     /// Each shop's view in the partial layout.
@@ -74,6 +81,9 @@ impl Cluster {
         let shops = (1..nodes.len()).filter(|_| layout == Layout::Partial);
         let mut cluster = Self {
             revision: 0,
+            has_quorum: true,
+            in_doubt: 0.0,
+            last_write: RecordWrite::default(),
             layout,
             whole: View::default(),
             excerpts: shops.map(|index| (index, View::default())).collect(),
@@ -126,6 +136,7 @@ impl Cluster {
             excerpt.store.write(signer, &write, roster)?;
             excerpt.revision = self.revision;
         }
+        self.last_write = write;
         let is_private = self.excerpts.contains_key(&writer);
         Ok(if is_private { vec![HUB, writer] } else { roster.members.iter().map(index_of).collect() })
     }
@@ -174,7 +185,9 @@ pub(super) fn exchange(world: &mut World, index: usize) {
     let now_ms = world.now_ms();
     let host = Rc::clone(&world.nodes[index].host);
     let mut memory = host.memory.borrow_mut();
-    memory.contact_ms = Some(now_ms);
+    if world.cluster.has_quorum {
+        memory.contact_ms = Some(now_ms);
+    }
     let own = Heartbeat {
         sent_ms: now_ms,
         received_ms: now_ms,
@@ -211,13 +224,21 @@ pub(super) fn write(
     reply: Reply<Result<Arc<Records>, WriteError>>,
 ) {
     world.after(index, DELAY_MS, move |world| {
-        if !world.is_connected(index) {
+        if !world.is_connected(index) || !world.cluster.has_quorum {
             return time_out(world, index, reply);
         }
-        let result = world.cluster.write(index, write).map(|readers| {
-            world.note(Event::Wrote(index));
-            readers.into_iter().for_each(|reader| notify(world, reader));
-        });
+        if world.cluster.in_doubt > 0.0 && world.random.random_bool(world.cluster.in_doubt) {
+            // Consensus has the write, so it may apply it after the timeout, and after a crash of the writer.
+            let delay_ms = world.random.random_range(LATE_WRITE_MS);
+            world.schedule(delay_ms, move |world| {
+                if world.cluster.has_quorum {
+                    // The writer never learns the result.
+                    let _result = commit(world, index, write);
+                }
+            });
+            return time_out(world, index, reply);
+        }
+        let result = commit(world, index, write);
         if !world.survives_durable_step(index) {
             return;
         }
@@ -230,6 +251,13 @@ pub(super) fn write(
             world.give(index, Input::Completed(reply.with(result.map(|()| records))));
         });
     });
+}
+
+fn commit(world: &mut World, index: usize, write: RecordWrite) -> Result<(), WriteError> {
+    let readers = world.cluster.write(index, write)?;
+    world.note(Event::Wrote(index));
+    readers.into_iter().for_each(|reader| notify(world, reader));
+    Ok(())
 }
 
 fn time_out(world: &mut World, index: usize, reply: Reply<Result<Arc<Records>, WriteError>>) {
@@ -298,4 +326,5 @@ fn end_call(
 
 /// The time that a message takes in one direction.
 const DELAY_MS: Range<u64> = 5..100;
+const LATE_WRITE_MS: Range<u64> = 0..8000;
 const REPLICATION_MS: Range<u64> = 5..400;

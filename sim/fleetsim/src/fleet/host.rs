@@ -35,6 +35,8 @@ pub(crate) struct Memory {
     /// The other members' gossip, by their index.
     pub(super) heard: BTreeMap<usize, Heartbeat>,
     pub(crate) parts: BTreeMap<OrderKey, Part>,
+    /// The damage that parts have found, until the core takes it.
+    pub(crate) damage: BTreeMap<String, FoundDamage>,
 }
 
 /// One member's values, by topic.
@@ -265,6 +267,6 @@ impl PartTable for SimulatedHost {
     }
 
     fn take_damage(&self) -> BTreeMap<String, FoundDamage> {
-        BTreeMap::new()
+        std::mem::take(&mut self.memory.borrow_mut().damage)
     }
 }
