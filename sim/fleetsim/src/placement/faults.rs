@@ -1,168 +1,279 @@
-//! Runs placement under seeded faults: crashes, lost and damaged copies, a lost quorum, writes in doubt, a Byzantine
-//! member, and rebalances, evacuations and removals of members at the same time.
-use dwcp_orchestration::placement::{
-    CopyRecord, EVACUATE_KEY, Entry, LEAVING_KEY, Names, Spread, Strategy, Transfer,
-};
-use rand::RngExt;
+//! Runs placement under seeded faults, while operators rebalance, evacuate, fetch, change rules and take members out.
+use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use super::Safety;
-use super::world::{Request, TB, World, manifest};
+use dwcp_api::{RebalanceStrategy, Spread};
+use dwcp_member::fleet::placement::Evacuation;
+use dwcp_orchestration::placement::{Rule, hex};
+use rand::RngExt as _;
+use rand::seq::IndexedRandom as _;
 
-/// Runs ten members with twelve data sets through five minutes of faults, and then lets them repair.
+use super::pool::PIECES;
+use super::simulation::Pending;
+use super::{Command, ForgedOrder, NewSet, Report, Safety, Simulation, TB, pool_sizes};
+
+/// The counters of [`run_faults`].
 pub fn faults(seed: u64) -> Safety {
-    let mut run = Run { world: World::new(seed, MEMBERS), leaver: None };
-    let world = &mut run.world;
-    world.members[BYZANTINE].pool_bytes = 0;
-    world.tick();
-    for number in 0..12 {
-        let (copies, holders) = ([1, 2, 2, 3][number % 4], ["eu", "all", "all"][number % 3]);
-        let spread = if copies == 2 { Spread::Site } else { Spread::Node };
-        let bytes = world.random.random_range(TB / 50..TB / 10);
-        world.store(number % 4, &Request { bytes, copies, spread, holders });
-    }
-    world.settle();
-    world.in_doubt = 0.1;
-    for _ in 0..300 {
+    run_faults(seed, false).safety
+}
+
+/// Runs eight members with eight data sets through two minutes of faults, and then lets them repair. With `is_traced`, it
+/// prints what happens.
+pub fn run_faults(seed: u64, is_traced: bool) -> Report {
+    // The pools are small enough to fill up during an evacuation.
+    let mut sizes = pool_sizes(seed, MEMBERS, TB * 2 / 5);
+    // No data set fits into this pool, so the Byzantine member has only the data that it obtains by its attacks.
+    sizes[BYZANTINE] = 1 << 30;
+    let mut simulation = Simulation::new(seed, &sizes);
+    simulation.world.is_traced = is_traced;
+    store_sets(&mut simulation);
+    let mut run =
+        Run { rules: simulation.rules(), simulation, leavers: Vec::new(), lost_ms: BTreeMap::new() };
+    run.simulation.world.cluster.in_doubt = 0.1;
+    for _ in 0..DURATION_S {
         run.inject();
-        run.world.tick();
+        run.follow_leavers();
+        run.simulation.run(1);
     }
     run.recover()
 }
 
+fn store_sets(simulation: &mut Simulation) {
+    simulation.run(3);
+    for number in 0..8 {
+        let copies = [1, 2, 2, 3][number % 4];
+        let set = NewSet {
+            name: format!("set-{number}"),
+            bytes: simulation.world.random.random_range(TB / 50..TB / 10),
+            copies,
+            spread: if copies == 2 { Spread::Site } else { Spread::Node },
+            holders: ["region=eu", "all", "all"][number % 3],
+        };
+        let result = simulation.command(number % 4, Command::Store(set));
+        assert!(matches!(result, Some(Ok(()))), "a store without faults has failed: {result:?}");
+    }
+    simulation.settle();
+}
+
 struct Run {
-    world: World,
-    /// The member that has passed the check for last copies, and the time of its removal.
-    leaver: Option<(usize, u64)>,
+    simulation: Simulation,
+    rules: Vec<Rule>,
+    /// The members that are leaving or have left.
+    leavers: Vec<Leaver>,
+    /// When a fault last destroyed a copy, by the name of the data set.
+    lost_ms: BTreeMap<String, u64>,
+}
+
+struct Leaver {
+    member: usize,
+    stage: Stage,
+}
+
+enum Stage {
+    Checking(Pending),
+    /// It has passed the check, and consensus removes it at this time.
+    RemovedAt(u64),
+    Left,
 }
 
 impl Run {
     fn inject(&mut self) {
-        let world = &mut self.world;
-        for member in &mut world.members {
-            member.down_since_ms.take_if(|_| world.random.random_bool(0.04));
-        }
-        world.has_quorum |= world.random.random_bool(0.2);
+        let world = &mut self.simulation.world;
         let member = world.random.random_range(0..MEMBERS);
-        let Some(id) = world.take_random(&mut world.rules.keys().cloned().collect()) else { return };
+        let rule = self.rules.choose(&mut world.random).expect("there are data sets").clone();
         match world.random.random_range(0..100) {
-            0..5 => world.crash(member),
-            5..7 => world.has_quorum = false,
-            7..11 => self.destroy_copy(&id),
-            11..19 => {
-                let strategy = [Strategy::LeastLoaded, Strategy::Spread, Strategy::Locality][member % 3];
-                world.rebalance(member, strategy);
+            0..15 => self.break_something(member),
+            15..25 => self.destroy_copy(&rule),
+            25..33 => {
+                let strategies =
+                    [RebalanceStrategy::LeastLoaded, RebalanceStrategy::Spread, RebalanceStrategy::Locality];
+                let strategy = *strategies.choose(&mut world.random).expect("there are strategies");
+                self.send(member, Command::Rebalance(strategy));
             }
-            19..23 => world.pools.put(member, EVACUATE_KEY, &()),
-            23..50 => world.pools.delete(member, EVACUATE_KEY),
-            50..60 => self.deceive(&id, member),
-            60..66 => self.begin_leave(member),
-            // The scrub reaches this copy.
-            66..80 => drop(world.members[member].verify(&id)),
+            33..40 => self.send(member, Command::Evacuate(member, Evacuation::Start)),
+            40..55 => self.send(member, Command::Evacuate(member, Evacuation::Cancel)),
+            55..67 => self.attack(&rule, member),
+            67..72 => self.begin_leave(member),
+            72..76 => self.send_to_author(&rule, Command::Fetch(rule.name.clone())),
+            // A rule with one copy stays as it is, and the others keep two, on which `destroy_copy` relies.
+            76..80 if rule.copies > 1 => {
+                let copies = world.random.random_range(2..=3);
+                self.send_to_author(&rule, Command::ChangeCopies(rule.name.clone(), copies));
+            }
             _ => {}
         }
-        self.finish_leave();
+    }
+
+    /// The operator does not wait for the result.
+    fn send(&mut self, member: usize, command: Command) {
+        self.simulation.begin(member, command);
+    }
+
+    fn send_to_author(&mut self, rule: &Rule, command: Command) {
+        let members = &self.simulation.world.cluster.roster().members;
+        if let Some(author) = members.iter().find(|member| hex(&member.fingerprint) == rule.author) {
+            self.send(author.replica.0.into(), command);
+        }
+    }
+
+    /// Causes a fault of a machine or of the network. Each ends by itself.
+    fn break_something(&mut self, member: usize) {
+        let world = &mut self.simulation.world;
+        let duration_ms = world.random.random_range(1000..FAULT_MS_MAX);
+        let fault = match world.random.random_range(0..15) {
+            0..4 => {
+                world.crash(member);
+                world.schedule(duration_ms, move |world| world.start(member));
+                "power cuts"
+            }
+            4..8 => {
+                world.nodes[member].crashes_after = Some(world.random.random_range(0..10));
+                "crashes after a durable step"
+            }
+            8..10 => {
+                world.cluster.has_quorum = false;
+                world.schedule(duration_ms / 4, |world| world.cluster.has_quorum = true);
+                "lost quorums"
+            }
+            10..12 => {
+                world.nodes[member].is_cut = true;
+                world.schedule(duration_ms, move |world| world.nodes[member].is_cut = false);
+                "partitions"
+            }
+            12..14 => {
+                world.nodes[member].is_full = true;
+                world.schedule(duration_ms, move |world| world.nodes[member].is_full = false);
+                "full disks"
+            }
+            _ => {
+                let step_ms = if world.random.random_bool(0.5) { HOUR_MS } else { -HOUR_MS };
+                world.nodes[member].set_clock(world.nodes[member].unix_ms().saturating_add_signed(step_ms));
+                "clock steps"
+            }
+        };
+        world.trace(format_args!("{fault}: n{member}, {duration_ms} ms"));
+        self.simulation.oracle.count(fault);
     }
 
     /// Deletes or damages a copy, unless that could exceed what the rule protects against.
-    fn destroy_copy(&mut self, id: &str) {
-        let world = &mut self.world;
-        let is_first = !world.destroyed.contains(id);
-        let mut holders = world.intact(id);
-        if world.rules[id].copies < 3 || holders.len() < 3 || !is_first {
+    fn destroy_copy(&mut self, rule: &Rule) {
+        let now_ms = self.simulation.world.now_ms();
+        let mut holders = self.simulation.holders(rule);
+        let recorded = self.simulation.judge(|_, truth| truth.recorded(rule));
+        // A member that is deleting its copy, or is leaving, relies on the others, so it is no survivor.
+        holders.retain(|holder| recorded.contains(holder) && !self.is_leaver(*holder));
+        // Two losses in quick succession could hit both witnesses of one deletion.
+        let is_recent =
+            self.lost_ms.get(&rule.name).is_some_and(|lost_ms| now_ms < lost_ms + LOSS_INTERVAL_MS);
+        if rule.copies < 2 || holders.len() < 2 || is_recent {
             return;
         }
-        let Some(holder) = world.take_random(&mut holders) else { return };
-        world.destroyed.insert(id.to_owned());
-        if world.random.random_bool(0.5) {
-            world.members[holder].disk.remove(id);
+        self.lost_ms.insert(rule.name.clone(), now_ms);
+        let world = &mut self.simulation.world;
+        let victim = *holders.choose(&mut world.random).expect("there are holders");
+        let fault = if world.random.random_bool(0.7) {
+            let piece = world.random.random_range(0..PIECES);
+            self.simulation.damage_copy(victim, rule, piece);
+            "damaged copies"
         } else {
-            world.members[holder].disk.insert(id.to_owned(), false);
-        }
+            self.simulation.lose_copy(victim, rule);
+            "lost copies"
+        };
+        self.simulation.world.trace(format_args!("{fault}: {} on n{victim}", rule.name));
+        self.simulation.oracle.count(fault);
     }
 
-    /// The Byzantine member claims a copy, accuses a holder, forges a removal, and tries to get the data.
-    fn deceive(&mut self, id: &str, victim: usize) {
-        let (world, name) = (&mut self.world, BYZANTINE.to_string());
-        let distrusts = Names::from([victim.to_string()]);
-        world.copies.put(
-            BYZANTINE,
-            id,
-            &CopyRecord { manifest: manifest(), distrusts, ..CopyRecord::default() },
-        );
-        let rule = world.rules[id].clone();
-        let view = world.current_view();
-        let set = &view.catalog.sets[id];
-        if set.sponsor.is_some() {
-            world.datasets.put(
-                BYZANTINE,
-                id,
-                &Entry { rule: rule.clone(), manifest: None, removed_ms: Some(0), amendment: None },
-            );
+    fn attack(&mut self, rule: &Rule, bystander: usize) {
+        let simulation = &mut self.simulation;
+        let Some(&holder) = simulation.holders(rule).choose(&mut simulation.world.random) else { return };
+        let mut receivers = vec![holder, bystander];
+        receivers.retain(|receiver| *receiver != BYZANTINE);
+        receivers.sort_unstable();
+        receivers.dedup();
+        match simulation.world.random.random_range(0..7) {
+            0..3 => simulation.claim_copy(BYZANTINE, rule),
+            3 => simulation.forge_removal(BYZANTINE, rule),
+            4 => simulation.forge_order(BYZANTINE, rule, &ForgedOrder::PassOn(holder)),
+            5 => simulation.forge_order(BYZANTINE, rule, &ForgedOrder::Fetch(holder)),
+            _ => simulation.forge_order(BYZANTINE, rule, &ForgedOrder::Supply(receivers)),
         }
-        for holder in world.intact(id) {
-            let may_read_back = world.members[holder].holder.may_read_back(set, &name);
-            let is_forbidden = may_read_back && !world.members[BYZANTINE].matches(&rule.holders);
-            if is_forbidden || view.check_fetch(set, [name.as_str()]).is_ok() {
-                world.safety.bytes_without_right += rule.bytes;
-            }
-            let sources = vec![holder.to_string()];
-            world.submit(
-                &view,
-                &Transfer { set: id.into(), author: name.clone(), sources, ..Transfer::default() },
-                &name,
-            );
-        }
+        simulation.oracle.count("attacks");
     }
 
-    /// Starts to remove one member like `dwcp cluster leave`, which takes effect some seconds after its check.
+    fn is_leaver(&self, member: usize) -> bool {
+        self.leavers.iter().any(|leaver| leaver.member == member)
+    }
+
     fn begin_leave(&mut self, member: usize) {
-        let (world, name) = (&mut self.world, member.to_string());
-        let is_first = self.leaver.is_none() && world.members.iter().all(|member| !member.has_left);
-        if is_first && member != BYZANTINE && world.current_view().last_copies(&name).next().is_none() {
-            world.pools.put(member, LEAVING_KEY, &());
-            self.leaver = Some((member, world.now_ms + 10_000));
+        if self.leavers.len() < LEAVERS_MAX && member != BYZANTINE && !self.is_leaver(member) {
+            let stage = Stage::Checking(self.simulation.begin(member, Command::PrepareLeave));
+            self.leavers.push(Leaver { member, stage });
         }
     }
 
-    fn finish_leave(&mut self) {
-        let world = &mut self.world;
-        let Some((member, _)) = self.leaver.take_if(|leaver| leaver.1 <= world.now_ms) else { return };
-        let is_last = |id: &&String| world.intact(id) == [member];
-        world.safety.last_copies_lost += world.rules.keys().filter(is_last).count() as u64;
-        world.crash(member);
-        world.members[member].has_left = true;
+    /// Removes each member some seconds after its check has passed, and forgets those whose command has failed.
+    fn follow_leavers(&mut self) {
+        let simulation = &mut self.simulation;
+        self.leavers.retain_mut(|leaver| {
+            let now_ms = simulation.world.now_ms();
+            leaver.stage = match &leaver.stage {
+                Stage::Checking(result) if Rc::strong_count(result) > 1 => return true,
+                Stage::Checking(result) => {
+                    let Some(Ok(())) = result.take() else {
+                        simulation.oracle.count("failed leaves");
+                        return false;
+                    };
+                    Stage::RemovedAt(now_ms + simulation.world.random.random_range(0..10_000))
+                }
+                Stage::RemovedAt(due_ms) if *due_ms <= now_ms && simulation.world.cluster.has_quorum => {
+                    simulation.world.trace(format_args!("n{} leaves", leaver.member));
+                    simulation.remove_member(leaver.member);
+                    simulation.oracle.count("leaves");
+                    Stage::Left
+                }
+                Stage::RemovedAt(_) | Stage::Left => return true,
+            };
+            true
+        });
     }
 
     /// Ends the faults, except for the Byzantine member's claims, and checks that every rule is satisfied again.
-    fn recover(mut self) -> Safety {
-        self.world.now_ms += 10_000;
-        self.finish_leave();
-        let mut world = self.world;
-        (world.has_quorum, world.in_doubt) = (true, 0.0);
-        for member in 0..MEMBERS {
-            // A restart makes a holder check the other copies now, and not within a day.
-            world.crash(member);
-            world.members[member].down_since_ms = None;
-            world.pools.delete(member, EVACUATE_KEY);
-        }
-        let ids: Vec<String> = world.rules.keys().cloned().collect();
-        // The scrub reaches every copy in the end.
-        for member in &mut world.members {
-            for id in &ids {
-                member.verify(id);
+    fn recover(mut self) -> Report {
+        let world = &mut self.simulation.world;
+        world.trace(format_args!("the faults end"));
+        world.cluster.in_doubt = 0.0;
+        world.nodes.iter_mut().for_each(|node| node.crashes_after = None);
+        for second in 0..RECOVERY_S_MAX {
+            self.follow_leavers();
+            // A member that is down cannot end its evacuation, so the operator repeats the command.
+            if second % 20 == 0 {
+                (0..MEMBERS)
+                    .for_each(|member| self.send(member, Command::Evacuate(member, Evacuation::Cancel)));
+            }
+            self.simulation.run(1);
+            let have_left = self.leavers.iter().all(|leaver| matches!(leaver.stage, Stage::Left));
+            // A fault that began in the last seconds may still cause a repair or a deletion.
+            if second * 1000 >= FAULT_MS_MAX / 2
+                && have_left
+                && self.simulation.judge(|_, truth| self.rules.iter().all(|rule| truth.is_healthy(rule)))
+            {
+                break;
             }
         }
-        let is_repaired = |world: &World, id: &str| world.satisfies(id, &world.intact(id));
-        for _ in 0..20 {
-            if !ids.iter().all(|id| is_repaired(&world, id)) {
-                world.settle();
-            }
-        }
-        world.safety.unrepaired = ids.iter().filter(|id| !is_repaired(&world, id)).count() as u64;
-        world.safety
+        self.simulation
+            .judge(|oracle, truth| self.rules.iter().for_each(|rule| oracle.check_repair(truth, rule)));
+        self.simulation.oracle.report
     }
 }
 
-const MEMBERS: usize = 10;
+const MEMBERS: usize = 8;
 /// It is in the region `us`, so the rules for `eu` exclude it.
 const BYZANTINE: usize = 4;
+/// The remaining members can still satisfy every rule.
+const LEAVERS_MAX: usize = 2;
+const DURATION_S: u64 = 120;
+const RECOVERY_S_MAX: u64 = 600;
+/// Twice `fleet.repair_after`, so that about half of the absences cause a repair.
+const FAULT_MS_MAX: u64 = 40_000;
+const LOSS_INTERVAL_MS: u64 = 120_000;
+const HOUR_MS: i64 = 3_600_000;
