@@ -275,13 +275,13 @@ fn a_switch_that_an_outdated_journal_repeats_delays_no_later_release() {
     assert_eq!(shops.listed().sites_current, 1);
     shops.0.crash(1);
     shops.0.nodes[1].is_full = false;
+    // The site learns of its recorded end while the repeated hook runs.
     shops.0.nodes[1].is_cut = true;
+    shops.0.behaviours.insert(1, Behaviour::Hangs);
     shops.0.start(1);
-    let is_loading = |event: &Event| matches!(event, Event::HookStarted(1, ..));
-    shops.0.events.clear();
-    while !shops.0.events.iter().any(is_loading) && shops.0.step_until(60_000) {}
+    shops.0.run(5);
     shops.0.nodes[1].is_cut = false;
-    shops.0.run(10);
+    shops.0.run(30);
     shops.release("land=fr", 2, json!({}));
     assert_eq!(shops.builds(), [2]);
 }
@@ -304,10 +304,10 @@ fn an_automatic_abort_of_a_groups_first_release_leaves_the_other_sites_alone() {
 #[test]
 fn a_site_that_is_held_during_its_switch_keeps_its_place_in_the_wave() {
     let mut shops = on_v1(2);
-    shops.0.behaviours.insert(2, Behaviour::Hangs);
     shops.submit("land=fr", 2, json!({"steps": steps(10, 0)}));
-    shops.0.run(5);
+    while shops.count(2) == 0 && shops.0.step_until(60_000) {}
     let canary = 1 + shops.builds().iter().position(|build| *build == 2).unwrap();
+    shops.0.crash(canary);
     shops.dwcp(&format!("releases hold till/live --sites n{canary}")).unwrap();
     shops.0.run(30);
     assert_eq!((shops.count(2), shops.listed().state), (1, ReleaseState::Halted));
