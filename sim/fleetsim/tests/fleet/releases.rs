@@ -312,3 +312,33 @@ fn a_site_that_is_held_during_its_switch_keeps_its_place_in_the_wave() {
     shops.0.run(30);
     assert_eq!((shops.count(2), shops.listed().state), (1, ReleaseState::Halted));
 }
+
+#[test]
+fn the_failure_of_a_relabelled_canary_halts_its_release_after_a_restart_of_the_hub() {
+    let mut shops = on_v1(2);
+    shops.0.behaviours.insert(2, Behaviour::Hangs);
+    shops.submit("land=fr", 2, json!({"canaries": "n1"}));
+    shops.0.run(3);
+    shops.label(1, "de");
+    shops.0.crash(HUB);
+    shops.0.start(HUB);
+    shops.0.run(30);
+    assert_eq!(shops.listed().state, ReleaseState::Halted);
+    shops.0.behaviours.clear();
+    shops.dwcp("releases promote till/live").unwrap();
+    assert_eq!(shops.builds(), [2, 2]);
+}
+
+#[test]
+fn a_repair_lets_a_release_that_resets_its_machine_do_so_only_once() {
+    let mut shops = on_v1(1);
+    shops.0.behaviours.insert(2, Behaviour::Resets);
+    shops.release("land=fr", 2, json!({}));
+    shops.0.run(40);
+    shops.edit(1);
+    shops.0.events.clear();
+    shops.dwcp("releases repair till/live").unwrap();
+    shops.0.run(40);
+    assert_eq!(shops.0.events.iter().filter(|event| **event == Event::Crashed(1)).count(), 1);
+    assert_eq!(shops.listed().sites[0].state, ReleaseSiteState::HookFailed);
+}

@@ -15,8 +15,10 @@ impl Candidate {
 
     /// Gives the wave's free places to sites that are ready for them. Returns false if it must wait for its window first.
     pub(super) fn fill_wave(&mut self, step: Step, sites: &[Evidence<'_>], now_ms: u64) -> bool {
+        // A site that has left the group takes no place. The record keeps it, so that its result counts after a restart.
+        let departed = sites.iter().filter(|site| !site.is_in_group && site.has_begun).map(|site| site.name);
         if step.percent == 100 {
-            self.admitted = Some(super::SiteSet::default());
+            self.admitted = Some(departed.collect());
             return true;
         }
         let (mut placed, mut others): (Vec<&Evidence<'_>>, Vec<&Evidence<'_>>) =
@@ -37,7 +39,7 @@ impl Candidate {
             .iter()
             .filter(|site| site.has_hook.is_none() && !site.is_canary && site.trial == Trial::Pending);
         self.rank_max = older.map(|site| rank(site.name)).fold(self.rank_max, u64::max);
-        self.admitted = Some(placed.iter().map(|site| site.name).collect());
+        self.admitted = Some(placed.iter().map(|site| site.name).chain(departed).collect());
         is_filled
     }
 

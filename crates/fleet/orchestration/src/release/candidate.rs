@@ -15,7 +15,8 @@ pub struct Candidate {
     pub release: Release,
     /// The index of the current wave.
     pub wave: u8,
-    /// The sites that the waves before the last one admit. An author up to 0.5.0 records none.
+    /// The sites that the waves before the last one admit, and those that have left the group with the release. An author
+    /// up to 0.5.0 records none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admitted: Option<SiteSet>,
     /// The sites of versions up to 0.5.0 take themselves for admitted up to this rank.

@@ -95,6 +95,12 @@ impl Group {
         std::ptr::eq(self, other)
     }
 
+    /// Whether the records alone show that the candidate is meant for a member, or that a wave has included it.
+    pub(super) fn is_known_site(&self, name: &str) -> bool {
+        let admitted = self.record.candidate.as_ref().and_then(|candidate| candidate.admitted.as_ref());
+        self.sites.contains(name) || admitted.is_some_and(|admitted| admitted.contains(name))
+    }
+
     fn select_sites(&mut self, known: &Ledgers, membership: &impl Membership) {
         let Some(release) = self.record.releases().next() else { return };
         let mut sites = match known.get(&release.id) {
@@ -185,7 +191,10 @@ impl Catalog {
             let group = &self.groups[index];
             if group.record.candidate.is_some() {
                 let mut record = group.record.clone();
-                record.note(Event::Results(&self.evidence(group, |_| Presence::Active)), now_ms);
+                let mut sites = self.evidence(group, |_| Presence::Active);
+                // A site that halted by its own memory would wait for ever, because the author could not end that halt.
+                sites.retain(|site| group.is_known_site(site.name));
+                record.note(Event::Results(&sites), now_ms);
                 self.groups[index].record = record;
             }
             let group = &self.groups[index];

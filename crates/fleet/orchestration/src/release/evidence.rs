@@ -2,6 +2,7 @@
 use std::collections::BTreeSet;
 
 use super::catalog::{Catalog, Group};
+use super::trees::Trees;
 use crate::order::{End, Ledger, OrderId, Role};
 
 /// One site's evidence.
@@ -98,13 +99,14 @@ impl Catalog {
     /// The evidence for a group's candidate: that of its sites, and of those that have left the group with it.
     pub fn evidence<'a>(&'a self, group: &Group, presence: impl Fn(&str) -> Presence) -> Vec<Evidence<'a>> {
         let record = &group.record;
-        let Some(ledger) = record.candidate.as_ref().and_then(|it| self.carrier(group, &it.release)) else {
-            return Vec::new();
-        };
+        let Some(candidate) = &record.candidate else { return Vec::new() };
+        let Some(ledger) = self.carrier(group, &candidate.release) else { return Vec::new() };
         let stable = record.stable.as_ref().and_then(|stable| self.order(stable.id));
-        let departed = self
-            .reports(&record.path)
-            .filter(|(_, trees)| trees.has_tried(ledger.id) || trees.rejected.contains(&ledger.id));
+        let departed = self.reports(&record.path).filter(|(_, trees)| {
+            trees.has_tried(ledger.id)
+                || trees.rejected.contains(&ledger.id)
+                || trees.switching == Some(ledger.id)
+        });
         let names: BTreeSet<&String> =
             ledger.order.receivers.iter().chain(departed.map(|(name, _)| name)).collect();
         let describe = |name: &'a String| {
@@ -124,12 +126,15 @@ impl Catalog {
                 (None, Some(trees)) if trees.rejected.contains(&ledger.id) => Trial::Failed,
                 (None, _) => Trial::Pending,
             };
-            let has_begun =
-                report.is_some_and(|trees| trees.has_tried(ledger.id) || trees.switching == Some(ledger.id));
+            let is_canary = group.canaries.contains(name);
+            // A site may announce its switch just after it has lost its place. It then sees that, and does not switch.
+            let has_announced =
+                |trees: &Trees| trees.switching == Some(ledger.id) && candidate.admits(name, is_canary);
+            let has_begun = report.is_some_and(|trees| trees.has_tried(ledger.id) || has_announced(trees));
             Evidence {
                 name,
                 is_in_group,
-                is_canary: group.canaries.contains(name),
+                is_canary,
                 trial,
                 ended_ms: ledger.ends.get(name).map_or(0, |end| end.at_ms),
                 fails_stable: stable
@@ -146,7 +151,7 @@ impl Catalog {
             }
         };
         // Any member can write a report, so that of a member outside the group counts only if it was ever a receiver.
-        let counts = |name: &&String| group.sites.contains(*name) || self.was_receiver(ledger.id, name);
+        let counts = |name: &&String| group.is_known_site(name) || self.was_receiver(ledger.id, name);
         names.into_iter().filter(counts).map(describe).collect()
     }
 }

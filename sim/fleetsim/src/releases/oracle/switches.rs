@@ -1,4 +1,6 @@
 //! A site that has begun a switch finishes or undoes it alone, and never changes its tree under a running hook.
+use dwcp_orchestration::order::{ORDERS, Order};
+
 use super::history::History;
 use super::{Context, named_site};
 use crate::fleet::{Build, Event, World};
@@ -40,7 +42,11 @@ impl Switches {
     pub(super) fn handle_event(&mut self, context: &mut Context<'_>, event: Event) {
         let history = context.history;
         match event {
-            Event::Switching(index, _, build) => self.0[index].decided = Some(build),
+            Event::Switching(index, order, build) => {
+                self.0[index].decided = Some(build).filter(|_| !is_plain_rollback(context.world, order));
+            }
+            // An edit is a new reason to run the hook.
+            Event::EditsSaved(index, _) | Event::EditsDeleted(index, _) => self.0[index].interruptions = 0,
             Event::Exchanged(index, build) => {
                 let switch = &mut self.0[index];
                 switch.is_delivered = switch.decided.take() == Some(build);
@@ -71,7 +77,7 @@ impl Switches {
                 let switch = &mut self.0[index];
                 switch.interruptions += u32::from(std::mem::take(&mut switch.is_hook_running));
             }
-            Event::EditsSaved(..) | Event::EditsDeleted(..) | Event::Wrote(_) => {}
+            Event::Wrote(_) => {}
         }
     }
 
@@ -108,6 +114,14 @@ impl Switch {
         let has_option = history.builds.get(&build).is_some_and(|released| released.options.auto_rollback);
         has_option && self.is_delivered && site.worked.is_some() && !site.succeeded.contains(&build)
     }
+}
+
+/// Whether an order is a rollback that lacks `--auto-rollback`, as that to the result of an exchange does.
+fn is_plain_rollback(world: &World, id: u64) -> bool {
+    let records = world.cluster.records();
+    let record = records.table(ORDERS).find(|record| record.serial == id);
+    let order = record.and_then(|record| serde_json::from_slice::<Order>(&record.value).ok());
+    order.is_some_and(|order| order.options.undone().is_some() && !order.options.release.auto_rollback)
 }
 
 const INTERRUPTIONS_MAX: u32 = 5;

@@ -119,8 +119,13 @@ impl<'a> Steps<'a> {
     }
 
     async fn run_hook(&self, arrived: End) -> End {
-        let Switch { ledger, interruptions, .. } = &self.switch;
+        let Switch { ledger, interruptions, is_retry, .. } = &self.switch;
         let has_hook = orders::hook(self.fleet, ledger).is_some();
+        // Each attempt at a release that resets the machine would otherwise do so several times.
+        if has_hook && *is_retry && *interruptions > 0 {
+            return self
+                .failed_hook(arrived, "has failed before, and was now interrupted by a restart of the node");
+        }
         if has_hook && *interruptions >= INTERRUPTIONS_MAX {
             return self
                 .failed_hook(arrived, &format!("was interrupted by {interruptions} restarts of the node"));

@@ -8,8 +8,8 @@ use dwcp_orchestration::release::{Origin, Tree};
 
 use super::site::{Assigned, assigned_here};
 use super::steps::{Steps, Stop};
-use crate::fleet::Fleet;
 use crate::fleet::state::orders::Switch;
+use crate::fleet::{Fleet, orders};
 
 /// Whether the release's waves, its window and the holds let this site switch now.
 pub(crate) fn is_due(fleet: &Fleet, ledger: &Ledger, assigned: Option<&Assigned>) -> bool {
@@ -41,6 +41,7 @@ pub(crate) fn begin_switch(fleet: &Rc<Fleet>, ledger: &Ledger, assigned: Option<
         root: root.map(hex::encode),
         pinned: assigned.map(|it| it.pinned.clone()).unwrap_or_default(),
         fallback: trees.fallback(&Tree { order: ledger.id, digest: None }).filter(|_| returns_by_itself),
+        is_retry: trees.rejected.contains(&ledger.id),
         ..journal_entry(ledger, fleet.now().unix_ms)
     };
     book.own.switches.insert(ledger.id, switch);
@@ -70,6 +71,7 @@ fn journal_entry(ledger: &Ledger, began_ms: u64) -> Switch {
         pinned: Vec::new(),
         fallback: None,
         interruptions: 0,
+        is_retry: false,
         result: None,
     }
 }
@@ -122,6 +124,10 @@ async fn run(fleet: Rc<Fleet>, id: OrderId, is_resumed: bool) {
 }
 
 fn is_still_due(fleet: &Fleet, id: OrderId) -> bool {
+    // The task that reads new records may have waited for the same write.
+    if let Ok(local) = fleet.cluster.member() {
+        orders::refresh(fleet, &local);
+    }
     let assigned = assigned_here(fleet);
     let is_due =
         |ledger: &Ledger| is_due(fleet, ledger, ledger.release_path().and_then(|path| assigned.get(&path)));

@@ -50,6 +50,9 @@ pub(crate) struct Switch {
     pub(crate) fallback: Option<Fallback>,
     /// How often the node has restarted during the switch.
     pub(crate) interruptions: u32,
+    /// Whether the release's hook has failed here before.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_retry: bool,
     /// The end of the part, once there is one.
     pub(crate) result: Option<End>,
 }
