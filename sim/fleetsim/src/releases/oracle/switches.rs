@@ -87,7 +87,10 @@ impl Switches {
             let Some(unfinished_ms) = switch.unfinished_ms else { continue };
             let build = node.trees.build().unwrap_or_default();
             // A hook that was interrupted may count as failed, which ends the switch unless the site must return.
-            let may_stay = switch.interruptions > 0 && !switch.must_return(context.history, index, build);
+            // So may any restart on a full disk, because the site can neither tell whether the hook had begun nor count it.
+            let was_interrupted =
+                switch.interruptions > 0 || (node.is_full && node.started_ms >= unfinished_ms);
+            let may_stay = was_interrupted && !switch.must_return(context.history, index, build);
             if !node.is_up() || switch.is_hook_running || may_stay {
                 switch.unfinished_ms = (!may_stay).then(|| world.now_ms());
                 continue;
