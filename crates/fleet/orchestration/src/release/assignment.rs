@@ -41,7 +41,7 @@ impl<'a> Offer<'a> {
         self.carrier?.ends.get(site)
     }
 
-    fn is_standing_stable(&self) -> bool {
+    pub(super) fn is_standing_stable(&self) -> bool {
         self.candidate.is_none() && self.group.origin != Origin::Once
     }
 }

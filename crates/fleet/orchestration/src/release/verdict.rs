@@ -95,6 +95,13 @@ impl Catalog {
             return left_over(group, site, trees);
         };
         let mut verdict = assignment.desired.group.is(group).then(|| judge(site, trees, &assignment))?;
+        // A single order, such as a revert, hides the stable releases of all groups, but does not end them.
+        if verdict.is_on_schedule && assignment.stable.is_some_and(|it| it.group.origin == Origin::Once) {
+            let mut offers = self.offers(&group.record.path, site).into_iter().filter(counts);
+            let hidden = offers.find(Offer::is_standing_stable);
+            verdict.is_on_schedule = is_switching(&verdict.trees, assignment.desired.release.id)
+                || hidden.is_none_or(|offer| verdict.trees.runs_tree_of(offer.release));
+        }
         if self.is_returning(&verdict) {
             verdict.condition = Condition::Returning;
             verdict.is_on_schedule = false;
@@ -162,17 +169,9 @@ fn judge<'a>(site: &'a str, trees: Trees, assignment: &Assignment<'a>) -> Verdic
     };
     let plan = desired.release.plan();
     let is_staged = desired.candidate.is_some() && (!plan.steps.is_empty() || plan.switch_at_ms.is_some());
-    // Between its switch and the end of its part, a site runs the candidate, and no hook has failed with that.
-    let id = desired.release.id;
-    let is_switching =
-        trees.has_tried(id) && (trees.last_order < id || (trees.is_working && trees.failed != Some(id)));
-    // A single order, such as a revert, hides the group's stable release, but does not end it.
-    let lacks_hidden = stable.is_some_and(|stable| stable.group.origin == Origin::Once)
-        && desired.group.record.stable.as_ref().is_some_and(|release| !trees.runs_tree_of(release));
-    let is_on_stable =
-        !lacks_hidden && stable.is_some_and(|stable| condition_of(&stable) == Condition::Current);
+    let is_on_stable = stable.is_some_and(|stable| condition_of(&stable) == Condition::Current);
     let is_on_schedule = match condition {
-        Condition::Unfinished => is_staged && (is_on_stable || is_switching),
+        Condition::Unfinished => is_staged && (is_on_stable || is_switching(&trees, desired.release.id)),
         Condition::Held => is_on_stable,
         _ => false,
     };
@@ -180,6 +179,11 @@ fn judge<'a>(site: &'a str, trees: Trees, assignment: &Assignment<'a>) -> Verdic
     let checked = assignment.checked_orders(site);
     let checked_order = checked.iter().find(|id| **id == offer.release.id).or(checked.first()).copied();
     Verdict { site, checked_order, condition, offer, is_on_schedule, held_at_ms, trees, advice }
+}
+
+/// Between its switch and the end of its part, a site runs the candidate, and no hook has failed with that.
+fn is_switching(trees: &Trees, id: OrderId) -> bool {
+    trees.has_tried(id) && (trees.last_order < id || (trees.is_working && trees.failed != Some(id)))
 }
 
 fn condition(offer: &Offer<'_>, site: &str, trees: &Trees) -> Condition {
