@@ -342,3 +342,37 @@ fn a_repair_lets_a_release_that_resets_its_machine_do_so_only_once() {
     assert_eq!(shops.0.events.iter().filter(|event| **event == Event::Crashed(1)).count(), 1);
     assert_eq!(shops.listed().sites[0].state, ReleaseSiteState::HookFailed);
 }
+
+#[test]
+fn a_site_waits_for_the_window_of_a_release_that_follows_a_removal() {
+    let mut shops = on_v1(2);
+    // A repair deletes the site's end, which would otherwise tell for a day what the site runs.
+    shops.edit(1);
+    shops.send(Command::parse("dwcp releases repair till/live").unwrap()).unwrap();
+    shops.dwcp("releases remove till/live").unwrap();
+    shops.0.crash(1);
+    shops.release("land=fr", 2, json!({"switch_at": "2s", "switch_until": "8s"}));
+    shops.0.start(1);
+    shops.0.run(20);
+    assert_eq!(shops.builds(), [1, 2]);
+    assert_eq!(shops.listed().sites[0].state, ReleaseSiteState::Ready);
+}
+
+#[test]
+fn a_failure_keeps_its_output_if_its_site_is_rolled_back_during_the_hook() {
+    let mut shops = on_v1(2);
+    shops.0.behaviours.insert(2, Behaviour::Hangs);
+    shops.submit("land=fr", 2, json!({"canaries": "n1"}));
+    shops.0.run(3);
+    shops.dwcp("releases rollback till/live 1 --to n1").unwrap();
+    // The hub gets only the report that the site makes after both hooks.
+    shops.0.crash(HUB);
+    shops.0.run(30);
+    shops.0.start(HUB);
+    shops.0.run(10);
+    shops.dwcp("releases abort till/live --to land=fr").unwrap();
+    let listed = releases::list(shops.0.fleet(HUB).unwrap()).destinations;
+    let failure = listed.into_iter().find_map(|it| it.failed?.failure).unwrap();
+    assert_eq!(failure.sites, ["n1"]);
+    assert_eq!(failure.hook_output.as_deref(), Some("cannot load build 2"));
+}

@@ -198,7 +198,11 @@ impl Catalog {
                 self.groups[index].record = record;
             }
             let group = &self.groups[index];
-            let recent = group.record.active().chain(group.record.history.iter().take(2));
+            // Any number of rollbacks may follow the last release while one of its hooks still runs.
+            let last_sent = group.record.last_sent().map(|release| release.id);
+            let history = group.record.history.iter().enumerate();
+            let ended = history.filter(|(age, release)| *age < 2 || Some(release.id) == last_sent);
+            let recent = group.record.active().chain(ended.map(|(_, release)| release));
             let failures: Vec<_> =
                 recent.map(|release| (release.id, self.failure(group, release, now_ms))).collect();
             for (id, failure) in failures {

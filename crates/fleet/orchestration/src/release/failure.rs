@@ -67,17 +67,13 @@ impl Catalog {
             }
         }
         let of_ends =
-            ledger.iter().flat_map(|ledger| ledger.ends.values()).map(|end| &end.report.hook_output);
-        let of_reports = reports
-            .iter()
-            .filter(|(_, trees)| trees.failed == Some(release.id))
-            .map(|(_, trees)| &trees.hook_output);
-        let mut outputs = [&failure.hook_output].into_iter().chain(of_ends).chain(of_reports);
-        let hook_output =
-            outputs.find_map(Option::as_deref).map(|output| last_lines(output, OUTPUT_BYTES_MAX));
+            ledger.iter().flat_map(|ledger| ledger.ends.values()).flat_map(|end| &end.report.hook_output);
+        let of_reports = reports.iter().filter_map(|(_, trees)| trees.hook_outputs.get(&release.id));
+        let mut outputs = failure.hook_output.iter().chain(of_ends).chain(of_reports);
+        let hook_output = outputs.next().map(|output| last_lines(output, OUTPUT_BYTES_MAX));
         Some(Failure { hook_output, ..failure })
     }
 }
 
 const SITES_MAX: usize = 8;
-const OUTPUT_BYTES_MAX: usize = 300;
+pub(super) const OUTPUT_BYTES_MAX: usize = 300;

@@ -1,8 +1,11 @@
 //! What a site runs and keeps at one path. The report is the site's own record, so it outlasts orders and labels.
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+use super::failure::OUTPUT_BYTES_MAX;
 use super::record::{Release, hashed_key};
-use crate::order::{End, OrderId, is_digest};
+use crate::order::{End, OrderId, is_digest, last_lines};
 
 /// The start of the key of each site's [`Trees`].
 pub const TREES_PREFIX: &str = "trees/";
@@ -36,9 +39,9 @@ pub struct Trees {
     /// The export had no hook when the current tree arrived.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_untested: bool,
-    /// The end of the error output of the hook that has failed with the order `failed`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hook_output: Option<String>,
+    /// The end of the hook's error output, for the latest of the `rejected` orders. A site that moves on may record no end.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub hook_outputs: BTreeMap<OrderId, String>,
 }
 
 /// A tree on a site's disk.
@@ -109,14 +112,28 @@ impl Trees {
         self.last_order = self.last_order.max(id);
         self.is_working = !end.report.has_hook_failed;
         self.failed = end.report.has_hook_failed.then_some(id);
-        self.hook_output.clone_from(&end.report.hook_output);
         self.is_untested = self.has_hook == Some(false);
         self.rejected.retain(|rejected| *rejected != id);
         self.rejected.splice(..0, self.failed);
         self.rejected.truncate(REJECTED_MAX);
+        let output = end.report.hook_output.as_deref();
+        self.hook_outputs.extend(output.map(|output| (id, last_lines(output, OUTPUT_BYTES_MAX))));
+        self.hook_outputs.retain(|id, _| self.rejected.iter().take(OUTPUTS_MAX).any(|latest| latest == id));
         if self.is_working {
             self.worked.clone_from(&self.runs);
         }
+    }
+
+    /// Forgets which tree is in place, because nothing checks it once the path has no release. The next release still
+    /// needs to know that an application may be running, and which tree has worked if the current one does not.
+    pub fn retire(&mut self) {
+        *self = Self {
+            path: std::mem::take(&mut self.path),
+            last_order: self.last_order,
+            runs: self.runs.as_ref().map(|_| Tree::default()),
+            worked: self.worked.take().filter(|_| !self.is_working),
+            ..Self::default()
+        };
     }
 
     /// Derives the trees from the end of a part, because versions up to 0.4.0 report nothing else.
@@ -141,4 +158,5 @@ impl Tree {
 }
 
 const REJECTED_MAX: usize = 8;
+const OUTPUTS_MAX: usize = 3;
 const KEPT_MAX: usize = 16;

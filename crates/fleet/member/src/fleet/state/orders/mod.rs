@@ -4,6 +4,7 @@ mod files;
 mod own;
 
 use std::cell::{Ref, RefCell, RefMut};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
@@ -203,11 +204,21 @@ impl Book {
         self.is_caught_up = true;
     }
 
-    /// Adopts newly read releases, and forgets this node's trees at the paths that have none.
+    /// Adopts newly read releases, and retires this node's trees at the paths that have none.
     pub(crate) fn replace_releases(&mut self, releases: Catalog, records: Records) {
-        self.own
-            .trees
-            .retain(|path, _| releases.active_at(path).next().is_some() || releases.wants_reports(path));
+        let is_unused = |path: &&String| {
+            releases.active_at(path).next().is_none()
+                && !releases.wants_reports(path)
+                && !self.is_switching(path, None)
+        };
+        let mut unused: Vec<String> = self.own.trees.keys().filter(is_unused).cloned().collect();
+        unused.sort_by_key(|path| Reverse(self.own.trees[path].last_order));
+        for (age, path) in unused.iter().enumerate() {
+            match self.own.trees.get_mut(path) {
+                Some(trees) if trees.runs.is_some() && age < RETIRED_MAX => trees.retire(),
+                _ => drop(self.own.trees.remove(path)),
+            }
+        }
         self.releases = Arc::new(releases);
         self.records = records;
     }
@@ -268,6 +279,7 @@ impl Book {
     }
 }
 
+const RETIRED_MAX: usize = 64;
 const ARCHIVE_MAX: usize = 1000;
 const ARCHIVED_ENDS_MAX: usize = 100_000;
 
