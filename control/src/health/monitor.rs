@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dwcp_abi::shm::WorkerCounter;
 use dwcp_sys::service::Notifier;
 
 use crate::health::{HEARTBEAT_POLL_INTERVAL, HealthHandle, Round};
@@ -25,8 +26,7 @@ pub(crate) async fn run(handle: Arc<HealthHandle>, notifier: Arc<Notifier>) {
                 handle.node.change(|state, now| state.handle_tick(now));
                 handle.check(Round::Scheduled);
                 handle.node.store_history();
-                let workers = handle.node.lock().dataplane.stats().cores();
-                cores.handle_workers(workers);
+                update_affinity(&handle, &mut cores);
                 if let Some(horizon) = retention.poll(handle.node.now(), &handle.node.settings().config.state) {
                     handle.node.store.prune(horizon, handle.node.work.clone());
                     handle.node.prune_attachments();
@@ -51,6 +51,14 @@ pub(crate) async fn run(handle: Arc<HealthHandle>, notifier: Arc<Notifier>) {
         }
         handle.recover();
     }
+}
+
+fn update_affinity(handle: &HealthHandle, cores: &mut Cores) {
+    let state = handle.node.lock();
+    let workers = state.dataplane.stats().cores();
+    let cpu_time = Duration::from_nanos(state.dataplane.stats().sum(WorkerCounter::BusyNs));
+    drop(state);
+    cores.handle_workers(handle.node.now().uptime, workers, cpu_time);
 }
 
 /// Sleeps until the next recovery attempt is due.
