@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_cluster::{LocalMember, WriteError};
+use dwcp_cluster::{LocalMember, RosterMember, WriteError};
 
 use crate::cluster::ClusterHandle;
 use crate::util::ticks;
@@ -33,7 +33,16 @@ pub(crate) async fn run(handle: Arc<ClusterHandle>) {
 
 async fn announce(handle: &ClusterHandle, local: &LocalMember) -> Result<(), WriteError> {
     let Some(address) = local.address() else { return Ok(()) };
-    local.announce(&handle.data_address(&address)).await?;
+    let data_address = handle.data_address(&address);
+    let is_listed = |own: &RosterMember| {
+        own.supports_fleet
+            && own.supports_restriction
+            && own.data_address.as_deref().unwrap_or("") == data_address
+    };
+    // An announcement first polls for a quorum, which would keep a node busy for as long as it is cut off.
+    if !local.roster().by_replica(local.me).is_some_and(is_listed) {
+        local.announce(&data_address).await?;
+    }
     local.retract_outdated_announcements().await
 }
 

@@ -2,6 +2,7 @@
 //! outputs are performed on the async runtime.
 mod files;
 mod host;
+mod memo;
 mod outputs;
 mod replica;
 

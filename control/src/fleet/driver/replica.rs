@@ -5,16 +5,24 @@ use dwcp_cluster::{Cluster, ClusterHealth, Finding, LocalMember, RosterMember, S
 use dwcp_consensus::ReplicaId;
 use dwcp_member::ports::Replica;
 
+use super::memo::Memo;
 use crate::fleet::Fleet;
 
 pub(super) struct RunningReplica {
     cluster: Arc<Cluster>,
     local: Arc<LocalMember>,
+    signed: Memo<[u8; 64]>,
+    verified: Memo<bool>,
 }
 
 impl RunningReplica {
     pub(super) fn new(fleet: &Fleet, local: &Arc<LocalMember>) -> Self {
-        Self { cluster: Arc::clone(&fleet.cluster), local: Arc::clone(local) }
+        Self {
+            cluster: Arc::clone(&fleet.cluster),
+            local: Arc::clone(local),
+            signed: Memo::new(),
+            verified: Memo::new(),
+        }
     }
 }
 
@@ -54,10 +62,16 @@ impl Replica for RunningReplica {
     }
 
     fn sign(&self, domain: &str, bytes: &[u8]) -> [u8; 64] {
-        self.local.sign(domain, bytes)
+        self.signed.get(&[domain.as_bytes(), bytes], || self.local.sign(domain, bytes))
     }
 
     fn is_signed_by(&self, member: &RosterMember, domain: &str, bytes: &[u8], signature: &[u8; 64]) -> bool {
-        self.local.roster().is_signed_by(&member.fingerprint, domain, bytes, signature)
+        let roster = self.local.roster();
+        let Some(RosterMember { fingerprint, signing_key, .. }) = roster.by_fingerprint(&member.fingerprint)
+        else {
+            return false;
+        };
+        let verify = || roster.is_signed_by(fingerprint, domain, bytes, signature);
+        self.verified.get(&[signing_key, domain.as_bytes(), bytes, signature], verify)
     }
 }
