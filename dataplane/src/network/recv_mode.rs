@@ -1,5 +1,6 @@
 //! Selects the receive mode for large frames. It is measured once per kernel, shortly after the first start, and
 //! cached. Workers start with a safe default and adopt the result while running, so nothing waits for the measurement.
+use std::ffi::c_long;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use dwcp_sys::proactor::{IoModes, ReceiveMode, SendMode};
 use dwcp_sys::{io_calibration, scheduling};
+use nix::unistd::{SysconfVar, sysconf};
 
 /// The selected mode, shared by all workers.
 #[derive(Debug, Default)]
@@ -80,7 +82,10 @@ fn measure(state: &Path, choice: &Choice) {
         if let Err(error) = scheduling::lower_priority() {
             tracing::debug!(%error, "cannot lower the priority of the measurement");
         }
-        match io_calibration::choose_receive_path() {
+        // The measurement notices a busy host only after it has added its own load.
+        let loadavg = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+        let cpus = sysconf(SysconfVar::_NPROCESSORS_ONLN).ok().flatten().unwrap_or(c_long::MAX);
+        match if is_saturated(&loadavg, cpus) { Ok(None) } else { io_calibration::choose_receive_path() } {
             Ok(Some(receive)) => {
                 choice.apply(receive);
                 tracing::info!(?receive, "measured the receive mode for large frames");
@@ -95,6 +100,12 @@ fn measure(state: &Path, choice: &Choice) {
     }
 }
 
+/// Whether more threads are runnable than the host has CPUs (proc_loadavg(5)).
+fn is_saturated(loadavg: &str, cpus: c_long) -> bool {
+    let runnable = loadavg.split([' ', '/']).nth(3).and_then(|count| count.parse::<c_long>().ok());
+    runnable.is_some_and(|runnable| runnable > cpus)
+}
+
 /// Delays before each attempt. The first keeps the measurement out of start-up.
 const DELAYS: [Duration; 4] = [
     Duration::from_secs(20),
@@ -107,6 +118,13 @@ const DELAYS: [Duration; 4] = [
 mod tests {
     use super::*;
     use crate::shared::FirstSeen;
+
+    #[test]
+    fn a_host_is_saturated_if_threads_wait_for_its_cpus() {
+        assert!(is_saturated("0.20 0.18 0.12 3/80 11206\n", 2));
+        assert!(!is_saturated("9.20 9.18 9.12 2/80 11206\n", 2));
+        assert!(!is_saturated("", 2));
+    }
 
     #[test]
     fn a_cached_mode_is_loaded_from_the_shared_state_directory() {
