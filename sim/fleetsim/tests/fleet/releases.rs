@@ -376,3 +376,13 @@ fn a_failure_keeps_its_output_if_its_site_is_rolled_back_during_the_hook() {
     assert_eq!(failure.sites, ["n1"]);
     assert_eq!(failure.hook_output.as_deref(), Some("cannot load build 2"));
 }
+
+#[test]
+fn a_site_returns_to_the_tree_that_worked_before_a_removal() {
+    let mut shops = on_v1(1);
+    shops.dwcp("releases remove till/live").unwrap();
+    shops.0.behaviours.insert(2, Behaviour::Fails);
+    shops.release("land=fr", 2, json!({}));
+    shops.release("land=fr", BAD, json!({"auto_rollback": true}));
+    assert_eq!(shops.builds(), [1]);
+}
