@@ -69,7 +69,7 @@ pub(crate) enum ReleasesCommand {
     },
     /// Run the export's hook again, without moving data
     RerunHook(ReleaseSites),
-    /// End the releases at a destination, and forget their history and holds
+    /// End the releases and the holds at a destination
     Remove(ReleaseGroup),
 }
 

@@ -359,6 +359,18 @@ fn a_site_waits_for_the_window_of_a_release_that_follows_a_removal() {
 }
 
 #[test]
+fn a_removal_does_not_bring_an_earlier_revert_back_into_the_listing() {
+    let mut shops = on_v1(2);
+    shops.dwcp("releases remove till/live").unwrap();
+    shops.release("land=fr", BAD, json!({"canaries": "n1"}));
+    shops.dwcp("releases abort till/live").unwrap();
+    shops.release("land=fr", 3, json!({}));
+    shops.dwcp("releases remove till/live").unwrap();
+    assert_eq!(shops.builds(), [3, 3]);
+    assert_eq!(releases::list(shops.0.fleet(HUB).unwrap()).destinations, []);
+}
+
+#[test]
 fn a_failure_keeps_its_output_if_its_site_is_rolled_back_during_the_hook() {
     let mut shops = on_v1(2);
     shops.0.behaviours.insert(2, Behaviour::Hangs);

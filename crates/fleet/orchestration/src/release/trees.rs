@@ -91,14 +91,11 @@ impl Trees {
 
     /// Where the site goes from this state if it switches to `new`, and the hook fails.
     pub fn fallback(&self, new: &Tree) -> Option<Fallback> {
-        let is_unknown = self.runs.as_ref().is_none_or(|tree| tree.order == 0);
         match &self.worked {
-            // An operator may have changed a retired tree, so the site returns to whatever it has now.
-            _ if is_unknown && self.is_working => Some(Fallback::Original),
             Some(worked) if worked.is(new.order, new.digest.as_deref()) => None,
             Some(worked) => Some(Fallback::Worked(worked.clone())),
             // If a release has run here and none has worked, the previous tree is no better.
-            None => is_unknown.then_some(Fallback::Original),
+            None => self.runs.as_ref().is_none_or(|tree| tree.order == 0).then_some(Fallback::Original),
         }
     }
 
@@ -125,19 +122,6 @@ impl Trees {
         if self.is_working {
             self.worked.clone_from(&self.runs);
         }
-    }
-
-    /// Forgets which tree is in place, because nothing checks it once the path has no release. The next release still
-    /// needs to know that an application may be running, and which tree has worked.
-    pub fn retire(&mut self) {
-        *self = Self {
-            path: std::mem::take(&mut self.path),
-            last_order: self.last_order,
-            runs: self.runs.as_ref().map(|_| Tree::default()),
-            is_working: self.is_working,
-            worked: self.worked.take(),
-            ..Self::default()
-        };
     }
 
     /// Derives the trees from the end of a part, because versions up to 0.4.0 report nothing else.

@@ -243,7 +243,7 @@ fn no_candidate(snapshot: &Snapshot, group: &Group, action: ReleaseAction) -> Or
 fn abort_summary(record: &Record, name: &str) -> String {
     let result = match record.stable {
         Some(_) => "its sites return to their stable release",
-        None => "it stays at the sites that have no earlier tree",
+        None => "its sites return to their earlier trees, if they have any",
     };
     let exception = if record.holds.is_empty() { "" } else { "; held sites keep their trees" };
     format!("{name} is aborted, and {result}{exception}")

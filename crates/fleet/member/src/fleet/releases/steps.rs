@@ -215,8 +215,7 @@ impl<'a> Steps<'a> {
         let book = self.fleet.orders.book();
         let has_tree = |path: &str| book.trees(path).runs.is_some();
         let mut others = assigned.iter().filter(|(path, it)| it.is_standing && are_nested(path, &self.path));
-        let was_here_first = book.trees(&self.path).runs.is_some_and(|tree| tree.order != 0);
-        let (other, _) = others.find(|(path, _)| has_tree(path)).filter(|_| !was_here_first)?;
+        let (other, _) = others.find(|(path, _)| has_tree(path)).filter(|_| !has_tree(&self.path))?;
         Some(format!(
             "not switched, because it would overlap the release at {}; label this site for only one of them",
             shell_word(other)

@@ -40,7 +40,14 @@ pub fn sites_behind(destination: &ReleaseDestination) -> impl Iterator<Item = &R
 fn destination(fleet: &Fleet, snapshot: &Snapshot, group: &Group) -> Option<ReleaseDestination> {
     let catalog = &snapshot.catalog;
     let record = &group.record;
-    let verdicts = catalog.verdicts(group, snapshot.now_ms);
+    let mut verdicts = catalog.verdicts(group, snapshot.now_ms);
+    // A single order does not apply again once the release that has replaced it is removed.
+    verdicts.retain(|verdict| {
+        let offers = || catalog.offers(&record.path, verdict.site);
+        group.origin != Origin::Once
+            || verdict.trees.runs.as_ref().is_none_or(|tree| tree.order <= record.last_order)
+            || offers().iter().any(|offer| offer.group.origin != Origin::Once)
+    });
     // A halt stays in sight if its last site has left the group.
     let is_halt_alone = record.candidate.is_some() && group.sites.is_empty();
     // So does a failure, until the next release at the path.

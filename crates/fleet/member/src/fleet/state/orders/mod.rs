@@ -204,20 +204,17 @@ impl Book {
         self.is_caught_up = true;
     }
 
-    /// Adopts newly read releases, and retires this node's trees at the paths that have none.
+    /// Adopts newly read releases. Of the paths that have none, it remembers the trees at the latest ones, because a later
+    /// release there must not count as a first delivery.
     pub(crate) fn replace_releases(&mut self, releases: Catalog, records: Records) {
-        let is_unused = |path: &&String| {
-            releases.active_at(path).next().is_none()
-                && !releases.wants_reports(path)
-                && !self.is_switching(path, None)
-        };
-        let mut unused: Vec<String> = self.own.trees.keys().filter(is_unused).cloned().collect();
-        unused.sort_by_key(|path| Reverse(self.own.trees[path].last_order));
-        for (age, path) in unused.iter().enumerate() {
-            match self.own.trees.get_mut(path) {
-                Some(trees) if trees.runs.is_some() && age < RETIRED_MAX => trees.retire(),
-                _ => drop(self.own.trees.remove(path)),
-            }
+        let is_used = |path: &str| releases.active_at(path).next().is_some() || releases.wants_reports(path);
+        self.own.trees.retain(|path, trees| trees.runs.is_some() || is_used(path));
+        let unused = self.own.trees.iter().filter(|(path, _)| !is_used(path));
+        let mut unused: Vec<_> =
+            unused.map(|(path, trees)| (Reverse(trees.last_order), path.clone())).collect();
+        unused.sort();
+        for (_, path) in unused.iter().skip(UNUSED_PATHS_MAX) {
+            self.own.trees.remove(path);
         }
         self.releases = Arc::new(releases);
         self.records = records;
@@ -279,7 +276,7 @@ impl Book {
     }
 }
 
-const RETIRED_MAX: usize = 64;
+const UNUSED_PATHS_MAX: usize = 64;
 const ARCHIVE_MAX: usize = 1000;
 const ARCHIVED_ENDS_MAX: usize = 100_000;
 
