@@ -34,11 +34,7 @@ pub(crate) async fn run(handle: Arc<ClusterHandle>) {
 async fn announce(handle: &ClusterHandle, local: &LocalMember) -> Result<(), WriteError> {
     let Some(address) = local.address() else { return Ok(()) };
     let data_address = handle.data_address(&address);
-    let is_listed = |own: &RosterMember| {
-        own.supports_fleet
-            && own.supports_restriction
-            && own.data_address.as_deref().unwrap_or("") == data_address
-    };
+    let is_listed = |own: &RosterMember| own.supports_restriction && own.has_announced(&data_address);
     // An announcement first polls for a quorum, which would keep a node busy for as long as it is cut off.
     if !local.roster().by_replica(local.me).is_some_and(is_listed) {
         local.announce(&data_address).await?;

@@ -131,6 +131,11 @@ impl Roster {
 }
 
 impl RosterMember {
+    /// Whether the member has announced this data address. An empty one stands for none.
+    pub fn has_announced(&self, data_address: &str) -> bool {
+        self.supports_fleet && self.data_address.as_deref().unwrap_or("") == data_address
+    }
+
     fn of(state: &State, member: &Member) -> Option<Self> {
         let about = MemberInfo::decode(&member.about).ok()?;
         let profile = match &state.fleet {

@@ -83,9 +83,7 @@ impl LocalMember {
     /// Version 0.1.0 applies these commands identically until the cluster has applied its first signed action.
     async fn announce_data_address(&self, data_address: &str, deadline: Instant) -> Result<(), WriteError> {
         let roster = self.roster();
-        let is_current = |own: &RosterMember| {
-            own.supports_fleet && own.data_address.as_deref().unwrap_or("") == data_address
-        };
+        let is_current = |own: &RosterMember| own.has_announced(data_address);
         if roster.by_replica(self.me).is_none_or(is_current) {
             return Ok(());
         }
