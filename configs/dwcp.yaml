@@ -153,6 +153,7 @@ fleet: # orders and placement; these keys cannot be set for the whole cluster
   relay: 0 # rate at which this node relays for members that cannot reach each other; 0: never
   expect: "" # public owner key of a cluster that may admit this node remotely
   forward: true # pass received pieces on to an order's other receivers
+  share_uplink: true # give way to the deadlines of the other members of this site, and tell them about ours
   previous_releases: 1 # earlier releases that are kept at each destination, for rollbacks
   repair_after: 30m # time after which the copies on an unreachable member are replaced
   scrub_interval: 30d # time after which each copy in the pool is read and checked again; 0: never

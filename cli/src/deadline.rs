@@ -1,7 +1,7 @@
 //! `--by`: reads the deadline in this process's time zone, and describes the outlook.
 use std::time::Duration;
 
-use dwcp_api::{DeadlineState, Timestamp, Transfer, TransferDeadline};
+use dwcp_api::{DeadlineState, Timestamp, Transfer, TransferDeadline, Yield};
 use dwcp_terminal::clock;
 
 use crate::output::plain;
@@ -61,4 +61,21 @@ pub(crate) fn describe(deadline: &TransferDeadline) -> String {
         text.push_str(&format!("; the earliest safe deadline is {}", clock.show(earliest.unix_ms() + 999)));
     }
     text
+}
+
+/// The deadline to which some work gives way, the rate that it keeps, and who chose that rate.
+pub(crate) fn yields(to: &Yield) -> String {
+    let chooser = match to.chosen_by.as_str() {
+        "shield" => "the minimum, because a promise is behind".to_owned(),
+        source => format!("chosen by the {}", plain(source)),
+    };
+    let promised = if to.promised { " and promised" } else { "" };
+    format!(
+        "{} {} of {}, due {}{promised}; keeps {} ({chooser})",
+        plain(&to.kind),
+        to.id,
+        plain(&to.member),
+        local_time(to.deadline),
+        units::rate(to.cap_bytes_per_s)
+    )
 }

@@ -30,6 +30,7 @@ pub(crate) async fn start(app: &App, notifier: &Arc<Notifier>) {
     tokio::spawn(admin::contacts::run(Arc::clone(&app.cluster), Arc::clone(&app.watches)));
     tokio::spawn(hooks::tasks::run(Arc::clone(&app.node), Arc::clone(&app.arrivals)));
     tokio::spawn(models::tasks::run(Arc::clone(&app.models)));
+    tokio::spawn(scheduler::tasks::summaries::run(Arc::clone(&app.scheduler)));
     tokio::spawn(scheduler::tasks::forecasts::run(Arc::clone(&app.scheduler)));
     tokio::spawn(health::monitor::run(Arc::clone(&app.health), Arc::clone(notifier)));
 }

@@ -1,11 +1,11 @@
-//! `dwcp stats deadlines`: the outcomes of deadlines and placements, and the allocator's weights and caps.
-use dwcp_api::{CopyStats, PlacementCounts, PlacementStats};
+//! `dwcp stats deadlines`: the outcomes of deadlines and placements, and the allocator's weights and caps, and what yields.
+use dwcp_api::{CopyStats, PlacementCounts, PlacementStats, YieldingWork};
 
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::table::{Align, Table};
-use crate::units;
+use crate::{deadline, units};
 
 pub(super) async fn run(context: &Context) -> Result<Code, CliError> {
     let stats = context.client()?.placement_stats().await?;
@@ -24,7 +24,7 @@ fn render(stats: &PlacementStats) -> String {
     let mut summary = Table::new(&[("ALLOCATOR", Align::Left), ("VALUE", Align::Right)]);
     for (name, value) in [
         ("mode", plain(&stats.mode)),
-        ("ranking", plain(&stats.source)),
+        ("yielding decided by", plain(&stats.source)),
         ("deadlines met", format!("{} of {}", counts.met, counts.met + counts.missed)),
         ("promises kept", kept),
         ("deadlines at risk", stats.at_risk.to_string()),
@@ -33,12 +33,16 @@ fn render(stats: &PlacementStats) -> String {
             or_none(stats.optimization_ratio.map(|gain| format!("{:.1} %", 100.0 * gain))),
         ),
         ("common bottleneck", or_none((!peers.is_empty()).then(|| plain(&peers.join(", "))))),
+        (
+            "busy neighbours",
+            or_none((!stats.neighbours.is_empty()).then(|| plain(&stats.neighbours.join(", ")))),
+        ),
     ] {
         summary.row([name.to_owned(), value]);
     }
     let summary = summary.render() + &copies(&stats.copies);
     if stats.transfers.is_empty() {
-        return summary;
+        return summary + &yielding(stats);
     }
     let mut table = Table::new(&[
         ("ID", Align::Right),
@@ -54,7 +58,15 @@ fn render(stats: &PlacementStats) -> String {
             or_none(transfer.cap_bytes_per_s.map(units::rate)),
         ]);
     }
-    summary + "\n" + &table.render()
+    summary + "\n" + &table.render() + &yielding(stats)
+}
+
+fn yielding(stats: &PlacementStats) -> String {
+    let line = |work: &YieldingWork| {
+        format!("{} {} yields to {}\n", plain(&work.kind), work.id, deadline::yields(&work.yields))
+    };
+    let lines: String = stats.yielding.iter().map(line).collect();
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
 /// Empty on a node that has nothing to do with data sets.

@@ -209,12 +209,16 @@ fn table(transfers: &[Transfer]) -> String {
     table.render()
 }
 
-/// One line for each distinct reason why transfers are waiting.
+/// One line for each distinct reason why transfers are waiting, and one for each transfer that yields.
 fn reasons(transfers: &[Transfer]) -> Vec<String> {
     let mut texts = HashSet::new();
     let waiting = transfers.iter().filter_map(|transfer| Some((transfer, progress::waits_for(transfer)?)));
     let new = waiting.filter(|(_, reason)| texts.insert(reason.clone()));
+    let yielding = transfers.iter().filter_map(|transfer| {
+        Some(format!("transfer {} yields to {}", transfer.id, deadline::yields(transfer.yields.as_ref()?)))
+    });
     new.map(|(transfer, reason)| format!("transfer {} {}: {reason}", transfer.id, transfer.state.name()))
+        .chain(yielding)
         .collect()
 }
 
@@ -263,6 +267,9 @@ fn details(transfer: &Transfer) -> String {
     line("Share", &share(transfer));
     if let Some(deadline) = &transfer.deadline {
         line("Deadline", &deadline::describe(deadline));
+    }
+    if let Some(to) = &transfer.yields {
+        line("Yields to", &deadline::yields(to));
     }
     for filter in &transfer.options.filters {
         match filter {

@@ -1,5 +1,5 @@
 //! Records this node's contacts in a large cluster, so that partial excerpts include the members that its exports, tunnels,
-//! transfers and watches need. A voter records the relays and the rendezvous members, which every member needs.
+//! transfers, watches and deadlines need. A voter records the relays and the rendezvous members, which every member needs.
 //!
 //! The same task requests the full excerpt while a single order needs it.
 use std::collections::BTreeSet;
@@ -29,7 +29,11 @@ pub(crate) async fn run(handle: Arc<ClusterHandle>, watches: Arc<WatchesHandle>)
             let is_needed =
                 watches.fleet.core.summary().ledgers.values().any(|it| needs_everyone(it, &local.roster()));
             let _guard = is_needed.then(|| local.request_full_excerpt());
-            record(&local, required(&mesh, &peers_in_use(&watches).await)).await
+            let mut required = required(&mesh, &peers_in_use(&watches).await);
+            required.extend(
+                own_site(&mesh).filter(|_| watches.transfers.scheduler.scheduler.status().has_sent_deadline),
+            );
+            record(&local, required).await
         };
         if let Err(error) = result {
             tracing::debug!(component = "fleet", %error, "cannot record this node's contacts");
@@ -91,6 +95,13 @@ fn with_recent(required: &BTreeSet<String>, recorded: &[&str]) -> Vec<String> {
     let kept = recorded.iter().filter(|it| required.contains(**it) || recent.contains(it));
     let new = required.iter().map(String::as_str).filter(|selector| !recorded.contains(selector));
     new.chain(kept.copied()).map(str::to_owned).collect()
+}
+
+/// The selector of the members that must hear of this node's deadlines. A site with the node's own name has, as a rule,
+/// no others.
+fn own_site(mesh: &Mesh) -> Option<String> {
+    let local = mesh.local().filter(|local| mesh.config.fleet.share_uplink && local.site != local.name)?;
+    Some(format!("site={}", local.site))
 }
 
 fn required(mesh: &Mesh, peers: &[String]) -> BTreeSet<String> {

@@ -19,6 +19,7 @@ pub(super) struct ActiveJob {
     pub(super) passes: dwcp_job_adapter::Passes,
     pub(super) rate: RateMeter,
     pub(super) eta: Option<DatedEta>,
+    pub(super) yields: Option<dwcp_api::Yield>,
     /// The predictor's ticks for which the job has been running without interruption.
     pub(super) ticks_running: u32,
     pub(super) sampling: Sampling,
@@ -99,6 +100,7 @@ impl ActiveJob {
             phase,
             rate: RateMeter::new(RATE_WINDOW),
             eta: None,
+            yields: None,
             ticks_running: 0,
             sampling: Sampling::default(),
             current_file: None,
@@ -147,7 +149,15 @@ impl ActiveJob {
         }
         let current_file = self.current_file.as_ref().filter(|(attempt, _)| *attempt == record.attempt);
         let current_file = current_file.map(|(_, name)| name.clone());
-        (record, LiveStats { rate_bytes_per_s: rate as u64, eta: self.eta, current_file })
+        (
+            record,
+            LiveStats {
+                rate_bytes_per_s: rate as u64,
+                eta: self.eta,
+                current_file,
+                yields: self.yields.clone(),
+            },
+        )
     }
 
     /// Whether every attempt so far was refused for lack of a slot.

@@ -1,10 +1,11 @@
 //! The shares that the scheduler leases to jobs, and the fetches that it plans for. Part of the jobs' state machine.
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_abi::ipc::LeaseShare;
 use dwcp_abi::wire::JobShare;
-use dwcp_api::{Direction, TransferState};
+use dwcp_api::{Direction, TransferState, Yield};
 use dwcp_scheduler::steering::{CAP_MIN_BYTES_PER_S, Share};
 
 use super::active_job::{ActiveJob, Phase};
@@ -45,6 +46,13 @@ impl Jobs {
     /// The running fetches, oldest first.
     pub(crate) fn fetches(&self) -> Vec<Fetching> {
         self.active.values().filter_map(ActiveJob::fetching).collect()
+    }
+
+    /// Records to which deadline each job gives way, by job ID.
+    pub(crate) fn set_yields(&mut self, mut yields: BTreeMap<u64, Yield>) {
+        for (id, job) in &mut self.active {
+            job.yields = yields.remove(id);
+        }
     }
 
     /// Leases `share` to a running job, renews its lease, or returns the job to its own share.

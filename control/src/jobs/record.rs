@@ -50,6 +50,7 @@ pub(crate) struct LiveStats {
     pub(crate) current_file: Option<PathText>,
     pub(crate) rate_bytes_per_s: u64,
     pub(crate) eta: Option<DatedEta>,
+    pub(crate) yields: Option<dwcp_api::Yield>,
 }
 
 impl JobRecord {
@@ -105,6 +106,7 @@ impl JobRecord {
         Transfer {
             deadline: self.deadline_status(now_ms),
             eta: live.eta.filter(|_| self.state == TransferState::Running).map(|eta| eta.at(now_ms)),
+            yields: live.yields.filter(|_| self.state == TransferState::Running),
             ..status.document(&self.request, now_ms)
         }
     }

@@ -1,5 +1,5 @@
-//! Stores each gate's evidence, because the allocator is scored only once an hour and a restart would otherwise discard
-//! days of it. The files can be rebuilt, so they are not synced, and an invalid one is ignored.
+//! Stores each gate's evidence, because the allocator is scored only while a path yields, and a restart would otherwise
+//! discard days of it. The files can be rebuilt, so they are not synced, and an invalid one is ignored.
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 

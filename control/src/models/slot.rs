@@ -206,9 +206,9 @@ impl Slot {
         let reason = match (self.mode(), self.last_change) {
             (Mode::Heuristic, _) => "the configuration turns the model off",
             _ if self.active.model.as_ref().is_ok_and(AnyModel::is_obsolete) => {
-                "the model is from release 0.2.0 and has no effect (`dwcp ml rollback --component=allocator`)"
+                "the model is from an earlier release and has no effect (`dwcp ml rollback --component=allocator`)"
             }
-            (Mode::Shadow, _) => "in shadow mode, the model is only scored",
+            (Mode::Shadow, _) => "in shadow mode, the model never decides",
             _ if self.percent == 0 => "rollout.v3_percentage is 0",
             (Mode::Learned, _) => "the configuration selects the model",
             (Mode::Auto, _) if self.gate.source() == Source::Model => match self.gate.prior() {

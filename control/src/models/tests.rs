@@ -16,21 +16,28 @@ fn active_id(models: &Models) -> String {
     models.active(COMPONENT).id().unwrap()
 }
 
+/// Activates a copy of the built-in model, which is not trusted as that one is.
+fn import(models: &Models, seed: u64) -> ModelFile {
+    let shipped = AnyModel::shipped(COMPONENT).unwrap();
+    let card = Card { seed, ..shipped.file().card().clone() };
+    let file = ModelFile::new(&card, shipped.file().tensors()).unwrap();
+    models.directory.activate(&AnyModel::load(file.bytes()).unwrap()).unwrap();
+    assert!(models.refresh() && !models.refresh());
+    file
+}
+
 #[test]
 fn a_new_model_must_earn_its_own_promotion() {
     let state = tempfile::tempdir().unwrap();
     let models = Models::open(state.path(), &Config::default());
-    let old_id = active_id(&models);
+    assert_eq!(models.allocator().source, Source::Model, "the built-in model is trusted");
+    let old_id = import(&models, 998).id();
     record_wins(&models, &old_id);
     assert_eq!(models.allocator().source, Source::Model);
     models.reload(COMPONENT);
     assert_eq!(models.allocator().source, Source::Model, "reading the same model keeps the evidence");
 
-    let shipped = AnyModel::shipped(COMPONENT).unwrap();
-    let card = Card { seed: 999, ..shipped.file().card().clone() };
-    let file = ModelFile::new(&card, shipped.file().tensors()).unwrap();
-    models.directory.activate(&AnyModel::load(file.bytes()).unwrap()).unwrap();
-    assert!(models.refresh() && !models.refresh());
+    let file = import(&models, 999);
     record_wins(&models, &old_id);
     assert_eq!((models.allocator().source, models.status(COMPONENT).scored), (Source::Heuristic, 0));
     record_wins(&models, &file.id());
@@ -40,11 +47,11 @@ fn a_new_model_must_earn_its_own_promotion() {
 }
 
 #[test]
-fn by_default_the_built_in_predictor_and_selector_act_and_the_actor_does_not() {
+fn by_default_the_built_in_models_act() {
     let state = tempfile::tempdir().unwrap();
     let models = Models::open(state.path(), &Config::default());
     let sources = Component::ALL.map(|component| models.status(component).source);
-    assert_eq!(sources, [Source::Model, Source::Model, Source::Heuristic]);
+    assert_eq!(sources, [Source::Model; 3]);
 
     models.record_drift(Component::Predictor);
     models.store_evidence();
@@ -83,7 +90,7 @@ fn a_promotion_and_a_demotion_survive_a_restart() {
         Models::open(state.path(), &Config::default())
     };
     let models = Models::open(state.path(), &Config::default());
-    record_wins(&models, &active_id(&models));
+    record_wins(&models, &import(&models, 999).id());
     let models = restart(models);
     assert_eq!((models.allocator().source, models.status(COMPONENT).scored), (Source::Model, 100));
     models.record_drift(COMPONENT);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use dwcp_abi::ipc::IncomingLease;
 use dwcp_abi::wire::{Consent, JobShare, Promise};
 use dwcp_scheduler::Priority;
+use dwcp_scheduler::site::{DEBT_MAX_S, PEER_SHARE};
 use dwcp_scheduler::steering::Share;
 
 use super::claims::{Claim, Key, PeerJob};
@@ -135,7 +136,7 @@ impl Arbiter {
                 return Consent::Refused;
             }
         }
-        // A promise takes the link from an earlier deadline as soon as it runs short of slack, so a new one must fit
+        // A promise takes the link from an earlier deadline if both do not fit, so a new one must fit
         // behind those deadlines. A promise from an earlier attempt is exempt, because it was already made.
         let is_new = !self.consented_at.contains_key(&(incoming.peer.clone(), incoming.peer_job));
         let goes_first = |other: &&Claim| {
@@ -218,7 +219,3 @@ const UNRESTRICTED: Answer = Answer {
     statement: None,
 };
 const CONSENT_MEMORY: Duration = Duration::from_secs(600);
-/// The share of a contested link that a peer's statements can win in the long run.
-const PEER_SHARE: f64 = 0.5;
-/// A peer can have the whole link for about twice this time before its statements are ignored.
-const DEBT_MAX_S: f64 = 1800.0;

@@ -6,6 +6,7 @@ use dwcp_abi::wire::{RateGrant, Urgency};
 use dwcp_api::Counts;
 use dwcp_scheduler::{Deadline, Job, Priority};
 
+use super::sharing::Surroundings;
 use crate::jobs::{Fetching, priority_class, wire_bytes};
 use crate::swarm::OrderKey;
 
@@ -39,6 +40,8 @@ pub(crate) struct Traffic {
     pub(crate) parts: Vec<OrderPart>,
     /// What the peers allot to local jobs, by job ID.
     pub(crate) grants: BTreeMap<u64, RateGrant>,
+    /// `None` if the node has no neighbours.
+    pub(crate) surroundings: Option<Surroundings>,
 }
 
 /// A running job that a peer started.
@@ -59,6 +62,9 @@ pub(crate) struct PeerJob {
 #[derive(Debug, Clone)]
 pub(crate) struct OrderPart {
     pub(crate) key: OrderKey,
+    pub(crate) order: u64,
+    /// Whether the order has a receiver at another site.
+    pub(crate) leaves_site: bool,
     pub(crate) priority: Priority,
     pub(crate) deadline: Option<Deadline>,
     pub(crate) sending: Option<PartLoad>,

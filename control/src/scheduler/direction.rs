@@ -1,10 +1,8 @@
 //! Schedules the claims on one direction of the node's connection: measures them, and runs the steering loop.
 use std::collections::BTreeMap;
 
-use dwcp_scheduler::steering::{Share, Steering};
-use dwcp_scheduler::{
-    Feasibility, Job, LinkCapacity, Path, Queue, Rule, Weights, check_deadline, finish_times,
-};
+use dwcp_scheduler::steering::{Meter, Share, Steering};
+use dwcp_scheduler::{Feasibility, Job, LinkCapacity, Path, Queue, SCHEDULER, check_deadline, finish_times};
 
 use super::claims::{Claim, Key};
 
@@ -24,10 +22,12 @@ struct Counter {
     recent_bytes: f64,
     /// When the claim last moved data or was held back.
     active_s: f64,
+    meter: Meter,
 }
 
 impl Direction {
-    /// Returns the share of each claim. `link` and `path` give the configured limits and the forecasts.
+    /// Returns the share of each claim. `link` and `path` give the configured limits and the forecasts. The claims
+    /// must have been [measured](Self::measure) in this round.
     pub(super) fn schedule(
         &mut self,
         now_s: f64,
@@ -35,15 +35,7 @@ impl Direction {
         link: LinkCapacity,
         path: impl Fn(&Claim) -> LinkCapacity,
     ) -> Vec<Share> {
-        self.measure(now_s, claims);
-        // A claim that waits for its peer, its source or its disk must not keep the link from the others.
-        let is_active = |at: &usize| {
-            let claim = &claims[*at];
-            let is_flushing =
-                claim.job.deadline.is_some() && claim.job.bytes_left == 0.0 && claim.moved_bytes > 0;
-            !is_flushing && now_s - self.counters[&claim.key].active_s < IDLE_S
-        };
-        let active: Vec<usize> = (0..claims.len()).filter(is_active).collect();
+        let active: Vec<usize> = (0..claims.len()).filter(|at| self.is_moving(now_s, &claims[*at])).collect();
         let mut queue = Queue { uplink: link, ..Queue::default() };
         let mut paths: Vec<String> = Vec::new();
         for claim in active.iter().map(|at| &claims[*at]) {
@@ -56,7 +48,7 @@ impl Direction {
             queue.jobs.push(Job { path: index, ..claim.job });
         }
         self.queued = active.iter().map(|at| claims[*at].key).collect();
-        let steered = self.steering.step(now_s, &queue, &paths, &RULE);
+        let steered = self.steering.step(now_s, &queue, &paths, &SCHEDULER);
         let weight_max = steered.iter().filter_map(|share| share.weight).max().unwrap_or(0);
         let mut shares = vec![Share::default(); claims.len()];
         for (at, share) in active.into_iter().zip(steered) {
@@ -73,17 +65,34 @@ impl Direction {
         shares
     }
 
-    fn measure(&mut self, now_s: f64, claims: &[Claim]) {
-        let before = std::mem::take(&mut self.counters);
+    /// Whether a claim uses the link. One that waits for its peer, its source or its disk must not keep the link from the
+    /// others.
+    pub(super) fn is_moving(&self, now_s: f64, claim: &Claim) -> bool {
+        let is_flushing =
+            claim.job.deadline.is_some() && claim.job.bytes_left == 0.0 && claim.moved_bytes > 0;
+        !is_flushing && self.counters.get(&claim.key).is_some_and(|counter| now_s - counter.active_s < IDLE_S)
+    }
+
+    /// The rate of a claim in the last two seconds.
+    pub(super) fn rate(&self, key: Key) -> f64 {
+        self.counters.get(&key).map_or(0.0, |counter| counter.meter.rate())
+    }
+
+    /// Begins a round.
+    pub(super) fn measure(&mut self, now_s: f64, claims: &[Claim]) {
+        let mut before = std::mem::take(&mut self.counters);
         for claim in claims {
-            let last = before.get(&claim.key);
+            let last = before.remove(&claim.key);
             // A claim may have run before this process, and a new attempt counts from zero again.
             let recent_bytes =
-                last.map_or(0, |last| claim.moved_bytes.saturating_sub(last.moved_bytes)) as f64;
-            let active_s = last.filter(|_| recent_bytes == 0.0).map_or(now_s, |last| last.active_s);
+                last.as_ref().map_or(0, |last| claim.moved_bytes.saturating_sub(last.moved_bytes)) as f64;
+            let active_s = last.as_ref().filter(|_| recent_bytes == 0.0).map_or(now_s, |last| last.active_s);
             self.steering.record(&claim.path(), recent_bytes);
+            let mut meter = last.map(|last| last.meter).unwrap_or_default();
+            meter.add(recent_bytes);
+            meter.sample(now_s);
             self.counters
-                .insert(claim.key, Counter { moved_bytes: claim.moved_bytes, recent_bytes, active_s });
+                .insert(claim.key, Counter { moved_bytes: claim.moved_bytes, recent_bytes, active_s, meter });
         }
     }
 
@@ -119,10 +128,9 @@ impl Direction {
             Key::Job(id) => Some((*id, finish_s * queue.uplink.rate)),
             Key::Incoming(_) | Key::Part(_) => None,
         };
-        self.queued.iter().zip(finish_times(queue, &RULE)).filter_map(backlog).collect()
+        self.queued.iter().zip(finish_times(queue, &SCHEDULER)).filter_map(backlog).collect()
     }
 }
 
-pub(super) const RULE: Rule = Rule::Index(Weights::HEURISTIC);
 /// A claim that could have sent for this long and has not is left out until it does.
 const IDLE_S: f64 = 3.0;

@@ -27,11 +27,20 @@ pub(crate) struct OrderLoad {
     pub(crate) reserved_bytes_per_s: f64,
 }
 
+/// The other members with which the node shares its site's uplink.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SiteLoad {
+    pub(crate) neighbours: usize,
+    /// Their deadlines that admission must allow for.
+    pub(crate) deadlines: Vec<Job>,
+}
+
 /// What is known about the node's links.
 pub(crate) struct Links<'a> {
     pub(crate) config: &'a Config,
     pub(crate) now: Now,
     pub(crate) orders: OrderLoad,
+    pub(crate) site: &'a SiteLoad,
     pub(crate) usage: Arc<PathUsage>,
     /// Returns the forecast over a horizon for the path to a peer, or for the uplink if the peer is `None`.
     pub(crate) forecast: &'a dyn Fn(Option<&str>, Duration) -> Option<Estimate>,

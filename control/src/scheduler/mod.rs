@@ -1,10 +1,13 @@
 //! The node's scheduler. It divides the uplink and the downlink among all claims by deadline and priority, and judges
 //! deadlines. The rules are in `dwcp_scheduler`; this module feeds them with the node's jobs, limits and
 //! forecasts. [`tasks`] owns the [`Planner`], and publishes its results in [`Scheduler`].
+mod allocator;
 mod arbiter;
 mod claims;
 mod direction;
 mod links;
+mod mailbox;
+mod neighbourhood;
 mod node;
 #[cfg(test)]
 mod node_tests;
@@ -13,6 +16,9 @@ mod order_parts;
 mod outlook;
 mod planner;
 mod recorder;
+mod sharing;
+#[cfg(test)]
+mod sharing_tests;
 mod statements;
 pub(crate) mod tasks;
 #[cfg(test)]
@@ -22,12 +28,13 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use dwcp_api::{DeadlineCounts, TransferAllocation};
+use dwcp_api::{DeadlineCounts, TransferAllocation, YieldingWork};
 use dwcp_inference::gate::SCORED_MIN;
-use dwcp_scheduler::PairedScore;
+use dwcp_scheduler::ReplayScore;
 
 pub(crate) use claims::{OrderPart, PartLoad, PeerJob, Traffic};
-pub(crate) use links::OrderLoad;
+pub(crate) use links::{OrderLoad, SiteLoad};
+use mailbox::Mailbox;
 pub(crate) use node::Decisions;
 pub(crate) use planner::Planner;
 pub(crate) use verdict::Circumstances;
@@ -51,6 +58,7 @@ pub(crate) struct SchedulerHandle {
 pub(crate) struct Scheduler {
     pub(crate) allocation_times: Histogram,
     pub(crate) inference_times: Histogram,
+    mailbox: Mailbox,
     status: Mutex<Status>,
     backlogs: Mutex<BTreeMap<u64, f64>>,
 }
@@ -60,10 +68,16 @@ pub(crate) struct Scheduler {
 pub(crate) struct Status {
     pub(crate) transfers: Vec<TransferAllocation>,
     pub(crate) shared_bottleneck: Vec<String>,
+    pub(crate) yielding: Vec<YieldingWork>,
+    /// The neighbours that have sent a summary.
+    pub(crate) neighbours: Vec<String>,
+    pub(crate) site: SiteLoad,
+    /// Whether this node has sent anything with a deadline since control started.
+    pub(crate) has_sent_deadline: bool,
     replayed: u64,
-    /// The replayed deadlines that were met under fair sharing, and under the rule in use.
+    /// The replayed deadlines that were met under fair sharing, and under the scheduler.
     met_fair: f64,
-    met_acting: f64,
+    met_scheduled: f64,
 }
 
 impl Default for Scheduler {
@@ -71,6 +85,7 @@ impl Default for Scheduler {
         Self {
             allocation_times: Histogram::new(TIME_BOUNDS_US),
             inference_times: Histogram::new(TIME_BOUNDS_US),
+            mailbox: Mailbox::default(),
             status: Mutex::default(),
             backlogs: Mutex::default(),
         }
@@ -82,9 +97,9 @@ impl Scheduler {
         lock(&self.status).clone()
     }
 
-    pub(crate) fn publish(&self, transfers: Vec<TransferAllocation>, shared_bottleneck: Vec<String>) {
-        let mut status = lock(&self.status);
-        (status.transfers, status.shared_bottleneck) = (transfers, shared_bottleneck);
+    /// Changes the status.
+    fn publish(&self, change: impl FnOnce(&mut Status)) {
+        change(&mut lock(&self.status));
     }
 
     /// The [`Decisions::backlogs`] of the last round.
@@ -96,19 +111,18 @@ impl Scheduler {
         *lock(&self.backlogs) = backlogs;
     }
 
-    /// Adds a replay in which the acting rule scored `acting`.
-    pub(crate) fn record_replay(&self, score: &PairedScore, acting: f64) {
+    pub(crate) fn record_replay(&self, score: &ReplayScore) {
         let mut status = lock(&self.status);
         status.replayed += u64::from(score.deadlines);
         status.met_fair += score.fair * f64::from(score.deadlines);
-        status.met_acting += acting * f64::from(score.deadlines);
+        status.met_scheduled += score.scheduler * f64::from(score.deadlines);
     }
 }
 
 impl Status {
     /// The relative gain in deadlines met over fair sharing.
     pub(crate) fn optimization_ratio(&self) -> Option<f64> {
-        (self.replayed >= SCORED_MIN as u64).then(|| self.met_acting / self.met_fair.max(1.0) - 1.0)
+        (self.replayed >= SCORED_MIN as u64).then(|| self.met_scheduled / self.met_fair.max(1.0) - 1.0)
     }
 }
 

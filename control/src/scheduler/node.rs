@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use dwcp_abi::ipc::{IncomingLease, LocalUrgency};
 use dwcp_api::TransferState;
 use dwcp_scheduler::steering::Share;
-use dwcp_scheduler::{Job, LinkCapacity, Path, Queue, allocate};
+use dwcp_scheduler::{Job, LinkCapacity, divide};
 
+use super::allocator::Chooser;
 use super::arbiter::{Arbiter, Round};
 use super::claims::{Claim, Key, PeerJob, Traffic, as_limit};
-use super::direction::{Direction, RULE};
+use super::direction::Direction;
 use super::links::{Links, NamedQueue};
+use super::sharing::{Shared, Sharing, Uplink};
 use super::statements::{LocalJob, Statements};
 use crate::jobs::{LEASE, Outgoing, Outlook, leased_rate};
 use crate::swarm::{Lease, OrderKey};
@@ -25,8 +27,7 @@ pub(super) struct Node {
     receiving: Arbiter,
     statements: Statements,
     capped_parts: BTreeSet<OrderKey>,
-    /// The most that all claims to a peer may send together.
-    pub(super) path_caps: BTreeMap<String, f64>,
+    pub(super) sharing: Sharing,
 }
 
 /// What a round has decided.
@@ -42,10 +43,14 @@ pub(crate) struct Decisions {
     /// The weight of each part on the uplink, if it is not that of its priority.
     pub(crate) part_weights: Vec<(OrderKey, Option<u8>)>,
     /// For each local job that competes with claims of another rank, the wire bytes that the node's link carries until
-    /// the job ends. They are infinite if the job waits for a turn that only its peer knows.
+    /// the job ends. They are infinite if the job waits for a turn that only its peer or a neighbour knows.
     pub(crate) backlogs: BTreeMap<u64, f64>,
     /// The incoming deadlines that this node has promised, or has consented to.
     pub(crate) promised_incoming: Vec<Job>,
+    /// What gives way to the neighbours' deadlines, and what they must be told.
+    pub(crate) shared: Shared,
+    /// Whether a claim on the uplink has a deadline.
+    pub(crate) sends_deadline: bool,
     /// Claims compete or a peer is about to answer, so the next round should come soon.
     pub(crate) is_busy: bool,
 }
@@ -64,22 +69,32 @@ impl Node {
         traffic: &Traffic,
         links: &Links,
         outlooks: Vec<(u64, Outlook)>,
+        chooser: &mut dyn Chooser,
     ) -> Decisions {
         let now = links.now.uptime;
         let served: Vec<&PeerJob> = traffic.peer_jobs.iter().filter(|job| job.is_fetch).collect();
         // A sender that states nothing obeys no grant either. It is cross traffic, like that of any other program.
         let received: Vec<&PeerJob> =
             traffic.peer_jobs.iter().filter(|job| !job.is_fetch && job.urgency.is_some()).collect();
-        let outgoing = self.uplink_claims(sends, &served, traffic);
+        let mut outgoing = self.uplink_claims(sends, &served, traffic);
         let incoming = self.downlink_claims(&received, traffic, links.now.unix_ms);
+        self.uplink.measure(now.as_secs_f64(), &outgoing);
+        self.downlink.measure(now.as_secs_f64(), &incoming);
 
+        let link = sends.named.queue.uplink;
+        let forecast = link.forecast.map(|forecast| forecast.median);
+        let uplink = Uplink { claims: &outgoing, direction: &self.uplink, traffic, links, forecast };
+        let shared = self.sharing.step(&uplink, chooser);
+        // Like a receiver's grant, a yield is the claim's own limit, so that steering does not take it for the link's.
+        for (at, cap) in &shared.caps {
+            outgoing[*at].job.rate_max = outgoing[*at].job.rate_max.min(*cap);
+        }
         let path = |claim: &Claim| {
             let Some(peer) = &claim.peer else { return UNLIMITED };
-            let cap = self.path_caps.get(peer).copied().unwrap_or(f64::INFINITY);
-            LinkCapacity { rate: links.present_limit(Some(peer)).min(cap), forecast: None }
+            LinkCapacity { rate: links.present_limit(Some(peer)), forecast: None }
         };
-        let mut sending = self.uplink.schedule(now.as_secs_f64(), &outgoing, sends.named.queue.uplink, path);
-        self.apply_path_caps(&outgoing, &mut sending);
+        let mut sending = self.uplink.schedule(now.as_secs_f64(), &outgoing, link, path);
+        shared.caps.iter().for_each(|(at, cap)| lower_cap(&mut sending[*at], *cap));
         let mut receiving = self.downlink.schedule(now.as_secs_f64(), &incoming, UNLIMITED, |_| UNLIMITED);
         self.apply_receive_limit(links, &incoming, &mut receiving);
 
@@ -95,7 +110,7 @@ impl Node {
                 .iter()
                 .map(|part| (part.key, up.share(Key::Part(part.key)).weight))
                 .collect(),
-            backlogs: backlogs(&up, traffic).chain(backlogs(&down, traffic)).collect(),
+            backlogs: backlogs(&up, traffic, &shared.caps).chain(backlogs(&down, traffic, &[])).collect(),
             promised_incoming: incoming
                 .iter()
                 .filter(|claim| claim.is_promised() && claim.peer.is_some())
@@ -112,8 +127,13 @@ impl Node {
         };
         decisions.outlooks = outlooks.into_iter().filter_map(with_consent).collect();
         decisions.statements = self.statements.state(&local, now);
-        decisions.is_busy =
-            is_contested(&outgoing) || is_contested(&incoming) || self.statements.is_pending();
+        let has_busy_neighbour = !outgoing.is_empty() && self.sharing.site.neighbours().next().is_some();
+        decisions.is_busy = is_contested(&outgoing)
+            || is_contested(&incoming)
+            || self.statements.is_pending()
+            || has_busy_neighbour;
+        decisions.sends_deadline = outgoing.iter().any(|claim| claim.job.deadline.is_some());
+        decisions.shared = shared;
         decisions
     }
 
@@ -141,15 +161,6 @@ impl Node {
         fetches.chain(received.iter().map(|job| self.receiving.claim(job))).chain(parts).collect()
     }
 
-    /// Divides the cap of each path among its claims. The dataplane knows only the caps of jobs.
-    fn apply_path_caps(&self, claims: &[Claim], shares: &mut [Share]) {
-        for (peer, cap) in &self.path_caps {
-            let members: Vec<usize> =
-                (0..claims.len()).filter(|at| claims[*at].peer.as_ref() == Some(peer)).collect();
-            divide_cap(*cap, &members, claims, shares);
-        }
-    }
-
     /// Divides the limit of the uplinks among the claims that receive through them. Each sender keeps to that limit by
     /// itself, but it cannot see the other senders.
     fn apply_receive_limit(&self, links: &Links, claims: &[Claim], shares: &mut [Share]) {
@@ -168,12 +179,7 @@ impl Node {
 
 /// Divides a rate among the claims at the positions `members`.
 fn divide_cap(cap: f64, members: &[usize], claims: &[Claim], shares: &mut [Share]) {
-    let queue = Queue {
-        uplink: LinkCapacity::steady(cap),
-        paths: vec![Path { link: UNLIMITED, contention: 0.0 }],
-        jobs: members.iter().map(|at| Job { path: 0, ..claims[*at].job }).collect(),
-    };
-    for (at, rate) in members.iter().zip(allocate(&queue, &RULE)) {
+    for (at, rate) in members.iter().zip(divide(cap, members.iter().map(|at| claims[*at].job))) {
         lower_cap(&mut shares[*at], rate);
     }
 }
@@ -194,12 +200,23 @@ fn local_shares(up: &Round, down: &Round, traffic: &Traffic) -> Vec<(u64, Share)
 }
 
 /// The backlogs of the local jobs in one direction. A later entry for a job replaces an earlier one.
-fn backlogs<'a>(round: &'a Round, traffic: &'a Traffic) -> impl Iterator<Item = (u64, f64)> + 'a {
+/// `yields` has the positions and caps of the claims that give way to a neighbour.
+fn backlogs<'a>(
+    round: &'a Round,
+    traffic: &'a Traffic,
+    yields: &'a [(usize, f64)],
+) -> impl Iterator<Item = (u64, f64)> + 'a {
     // The scheduler leaves claims of one rank to TCP, so its schedule says nothing about them.
     let scheduled = if is_contested(round.claims) { round.direction.backlogs() } else { Vec::new() };
-    let waiting = round.claims.iter().filter_map(|claim| {
+    let waiting = round.claims.iter().enumerate().filter_map(|(at, claim)| {
         let Key::Job(id) = claim.key else { return None };
-        let granted_bytes = granted(traffic, id)? * claim.job.deadline?.due_in_s;
+        let yielded = yields.iter().find(|(other, _)| *other == at).map(|(_, cap)| *cap);
+        // The rate of a job that yields says nothing about its rate after the neighbour's deadline.
+        if yielded.is_some() && claim.job.deadline.is_none() {
+            return Some((id, f64::INFINITY));
+        }
+        let granted_bytes =
+            granted(traffic, id).into_iter().chain(yielded).reduce(f64::min)? * claim.job.deadline?.due_in_s;
         (granted_bytes < claim.job.bytes_left).then_some((id, f64::INFINITY))
     });
     scheduled.into_iter().chain(waiting)

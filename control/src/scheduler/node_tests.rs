@@ -9,7 +9,7 @@ use dwcp_scheduler::steering::CAP_MIN_BYTES_PER_S;
 use dwcp_scheduler::{Deadline, Priority};
 
 use super::links::Links;
-use super::tests::{at, job};
+use super::tests::{Fixed, at, job};
 use super::*;
 use crate::jobs::{Outgoing, Outlook};
 use crate::peers::usage::{PathUsage, PeerUsage};
@@ -33,10 +33,11 @@ impl Fixture {
             config: &self.config,
             now: at(self.now_s),
             orders: OrderLoad::default(),
+            site: &SiteLoad::default(),
             usage: Arc::new(self.usage.clone()),
             forecast: &|_, _| None,
         };
-        let decisions = self.planner.share(&self.sends, &self.traffic, &links, outlooks);
+        let decisions = self.planner.share(&self.sends, &self.traffic, &links, outlooks, &mut Fixed(1.0));
         for (_, lease) in &decisions.incoming_leases {
             self.answers.insert(lease.serial, (lease.share.bytes_per_s, lease.consent));
         }
@@ -117,8 +118,15 @@ fn a_promised_order_holds_back_a_peers_send_and_a_peers_fetch() {
     let mut node = Fixture::default();
     let load = Some(PartLoad { bytes_left: 10e6, moved_bytes: 0 });
     let deadline = Some(Deadline { due_in_s: 13.0, is_promised: true });
-    node.traffic.parts =
-        vec![OrderPart { key: [1; 16], priority: Priority::Low, deadline, sending: load, receiving: load }];
+    node.traffic.parts = vec![OrderPart {
+        key: [1; 16],
+        order: 1,
+        leaves_site: true,
+        priority: Priority::Low,
+        deadline,
+        sending: load,
+        receiving: load,
+    }];
     let old_fetch = PeerJob { is_fetch: true, urgency: None, ..peer_send(2, 0, 0, Promise::None) };
     let old_send = PeerJob { urgency: None, ..peer_send(3, 0, 0, Promise::None) };
     node.traffic.peer_jobs = vec![peer_send(1, 100, 0, Promise::None), old_fetch, old_send];
@@ -214,11 +222,4 @@ fn a_sender_obeys_its_grant_and_promises_only_with_consent() {
         assert_eq!(decisions.outlooks[0].1.state, state);
         assert_eq!(decisions.shares[0].1.cap, Some(50_000.0));
     }
-}
-
-#[test]
-fn the_cap_of_a_path_holds_for_a_single_job() {
-    let mut node = Fixture { sends: vec![job(1, 10.0, 100)], ..Fixture::default() };
-    node.planner.set_path_caps([("paris".to_owned(), 2e5)].into());
-    assert_eq!(node.round(Vec::new()).shares[0].1.cap, Some(2e5));
 }

@@ -15,6 +15,7 @@ impl SchedulerHandle {
             config,
             now: self.node.now(),
             orders,
+            site: crate::util::lock(&self.scheduler.status).site.clone(),
             predictions: &self.predictions,
         }
     }
@@ -37,6 +38,8 @@ impl SchedulerHandle {
             shared_bottleneck: status.shared_bottleneck,
             transfers: status.transfers,
             copies: self.fleet.core.summary().copies,
+            neighbours: status.neighbours,
+            yielding: status.yielding,
         }
     }
 }

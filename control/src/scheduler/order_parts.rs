@@ -5,6 +5,7 @@ use dwcp_scheduler::{Deadline, Priority};
 
 use crate::fleet::Fleet;
 use crate::jobs::LEASE;
+use crate::scheduler::neighbourhood::site_members;
 use crate::scheduler::{OrderPart, PartLoad};
 use crate::swarm::{PartState, PartStatus};
 
@@ -16,6 +17,8 @@ pub(crate) fn running_parts(fleet: &Fleet) -> Vec<OrderPart> {
     }
     let now_ms = fleet.node.now().unix_ms;
     let summary = fleet.core.summary();
+    let mesh = fleet.node.mesh();
+    let site: Vec<&str> = site_members(&mesh).map(|member| member.name.as_str()).collect();
     let part = |ledger: &Ledger| {
         let key = ledger.swarm_key();
         let (_, status) = statuses.iter().find(|(other, status)| *other == key && status.age < LEASE)?;
@@ -27,6 +30,8 @@ pub(crate) fn running_parts(fleet: &Fleet) -> Vec<OrderPart> {
         let has_sent_all = is_drained && ledger.order.receivers.len() == 1;
         Some(OrderPart {
             key,
+            order: ledger.id,
+            leaves_site: ledger.order.receivers.iter().any(|name| !site.contains(&name.as_str())),
             priority: Priority::from_weight(ledger.terms.priority.weight()),
             deadline: due_in_s
                 .filter(|due_in_s| *due_in_s > 0.0)

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use dwcp_api::{DeadlineState, Direction, TransferState};
 use dwcp_scheduler::steering::Steering;
-use dwcp_scheduler::{Bottleneck, Feasibility, Queue, Quote, check_deadline};
+use dwcp_scheduler::{Bottleneck, Feasibility, Job, Queue, Quote, check_deadline};
 
 use super::links::Links;
 use crate::jobs::{Outgoing, Outlook, priority_class};
@@ -34,11 +34,15 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
     let need = format!("it needs {}", megabits(job.bytes_left / due_in_s));
     let limit = links.mean_limit(job, horizon, f64::INFINITY);
     let is_over_limit = job.bytes_left > limit * due_in_s;
-    let was_never_full =
-        (links.forecast)(Some(&job.request.peer), horizon).is_some_and(|it| it.is_lower_bound);
+    let forecast = (links.forecast)(Some(&job.request.peer), horizon);
+    let was_never_full = forecast.is_some_and(|it| it.is_lower_bound);
+    let site_rate = forecast.map_or(0.0, |it| it.median) * (links.site.neighbours + 1) as f64;
+    let may_fit_site = links.site.neighbours > 0 && job.bytes_left <= site_rate * due_in_s;
     // A job that waits for an earlier deadline will become faster, so its present rate says little.
     let is_earlier = |other: &Outgoing| links.due_in_s(other).is_some_and(|due| 0.0 < due && due < due_in_s);
-    let slow_s = job.ends_after_s.filter(|&end_s| end_s > due_in_s && !jobs.iter().any(is_earlier));
+    let is_before = |other: &Job| other.deadline.is_some_and(|it| it.due_in_s < due_in_s);
+    let waits = || jobs.iter().any(is_earlier) || links.site.deadlines.iter().any(is_before);
+    let slow_s = job.ends_after_s.filter(|&end_s| end_s > due_in_s && !waits());
     let too_slow = slow_s.map(|end_s| {
         (DeadlineState::AtRisk, format!("{need}, but is running at {}", megabits(job.bytes_left / end_s)))
     });
@@ -58,6 +62,11 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
             too_slow.unwrap_or_else(|| {
                 (DeadlineState::Unknown, format!("{need}, and {path} has not been measured at that rate yet"))
             })
+        }
+        // The forecast may show only the share that the node got beside neighbours that will now yield.
+        Feasibility::Infeasible if may_fit_site && quote.bottleneck != Bottleneck::EarlierPromises => {
+            let reason = "which is too much unless the other members of the site give way";
+            (DeadlineState::AtRisk, format!("{need}, {reason}"))
         }
         Feasibility::Infeasible => {
             (DeadlineState::Infeasible, format!("{need}, which is too much for {bottleneck}"))
@@ -104,7 +113,7 @@ fn check(question: &Question, links: &Links, steering: &Steering) -> (Quote, Que
     if job.is_promised && likely.feasibility == Feasibility::Promised {
         return (likely, expected);
     }
-    // A promise would take the link from an earlier deadline as soon as it ran short of slack.
+    // A promise would take the link from an earlier deadline if both did not fit.
     let goes_first = |other: &&Outgoing| {
         let is_earlier = links.due_in_s(other).is_some_and(|due| 0.0 < due && due < due_in_s);
         let priority = |job: &Outgoing| priority_class(job.request.options.priority);
@@ -119,7 +128,12 @@ fn check(question: &Question, links: &Links, steering: &Steering) -> (Quote, Que
         let capacity = forecast.map_or(0.0, |forecast| forecast.low);
         let encoding_bytes = outgoing.size.payload_left * (capacity / ENCODING_BYTES_PER_S).min(1.0);
         job.bytes_left = job.bytes_left.max(outgoing.size.left_high).max(encoding_bytes);
-        job.bytes_left += (HANDOVER_S * capacity).min(HANDOVER_SHARE_MAX * job.bytes_left);
+        // Neighbours resume while a job's last bytes are still queued, so beside them a short job loses as much as a long one.
+        job.bytes_left = if links.site.neighbours > 0 && outgoing.id == question.job.id {
+            job.bytes_left + HANDOVER_S * capacity
+        } else {
+            with_handover(job.bytes_left, capacity)
+        };
         // Admission ignores a job that is clearly late, so the margins must not make another job look that late.
         if let Some(deadline) = job.deadline.filter(|_| outgoing.id != question.job.id) {
             let timely_bytes = deadline.due_in_s * capacity.min(job.rate_max);
@@ -132,6 +146,15 @@ fn check(question: &Question, links: &Links, steering: &Steering) -> (Quote, Que
         }
         job.deadline.iter_mut().for_each(|deadline| deadline.is_promised = true);
     }
+    // A neighbour may use another link, so its deadlines can prevent a promise, but never make a deadline infeasible.
+    let priority = priority_class(job.request.options.priority);
+    let capacity = worst.uplink.forecast.map_or(0.0, |forecast| forecast.low);
+    let counts = |other: &&Job| {
+        other.is_promised()
+            || other.priority >= priority && other.deadline.is_some_and(|it| it.due_in_s < due_in_s)
+    };
+    let with_handover = |other: &Job| Job { bytes_left: with_handover(other.bytes_left, capacity), ..*other };
+    worst.reserve_for_neighbours(links.site.deadlines.iter().filter(counts).map(with_handover));
     let safe = check_last(&mut worst);
     let quote = match (likely.feasibility, safe.feasibility) {
         (Feasibility::Promised, Feasibility::Promised) => safe,
@@ -159,13 +182,17 @@ fn planned_queue(planned: &[&Outgoing], due_in_s: f64, links: &Links, steering: 
     expected
 }
 
+fn with_handover(bytes: f64, capacity: f64) -> f64 {
+    bytes + (HANDOVER_S * capacity).min(HANDOVER_SHARE_MAX * bytes)
+}
+
 fn megabits(bytes_per_s: f64) -> String {
     let megabits = bytes_per_s * 8e-6;
     format!("{megabits:.*} Mbit/s", if megabits < 1.0 { 3 } else { 1 })
 }
 
 /// The time that each job loses while other jobs drain their queues and rate control takes up the freed capacity.
-const HANDOVER_S: f64 = 3.0;
+pub(super) const HANDOVER_S: f64 = 3.0;
 /// A short job loses at most this share of its own time.
 const HANDOVER_SHARE_MAX: f64 = 0.5;
 /// A deadline that needs more than this multiple of its time is certain to be given up.

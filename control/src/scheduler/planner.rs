@@ -2,8 +2,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dwcp_scheduler::site::Site;
 use dwcp_scheduler::{History, Queue};
 
+use super::allocator::Chooser;
 use super::claims::{PART_PATH, Traffic};
 use super::links::Links;
 use super::node::{Decisions, Node, Sends};
@@ -30,18 +32,19 @@ impl Planner {
         traffic: &Traffic,
         links: &Links,
         outlooks: Vec<(u64, Outlook)>,
+        chooser: &mut dyn Chooser,
     ) -> Decisions {
         let running: Vec<&Outgoing> = jobs.iter().filter(|job| job.is_running).collect();
         let due = running.iter().filter_map(|job| links.due_in_s(job)).filter(|due_in_s| *due_in_s > 0.0);
         let horizon = due.reduce(f64::min).map_or(HORIZON, Duration::from_secs_f64);
         let named = links.queue(&running, horizon, &self.node.uplink.steering);
         self.recorder.record(links.now.uptime, &running, &at_expected_rates(&named.queue), &named.peers);
-        self.node.schedule(&Sends { jobs: &running, named: &named }, traffic, links, outlooks)
+        self.node.schedule(&Sends { jobs: &running, named: &named }, traffic, links, outlooks, chooser)
     }
 
-    /// Replaces the caps on all that is sent to each peer, in wire bytes per second.
-    pub(crate) fn set_path_caps(&mut self, caps: BTreeMap<String, f64>) {
-        self.node.path_caps = caps;
+    /// What the node knows about its neighbours.
+    pub(crate) fn site(&mut self) -> &mut Site<String> {
+        &mut self.node.sharing.site
     }
 
     /// Judges new deadlines first, then those that were judged longest ago, until the round's time budget is used up.

@@ -5,11 +5,12 @@ use std::time::Duration;
 use dwcp_api::DeadlineState::{AtRisk, Feasible, Infeasible, Unknown};
 use dwcp_api::{DeadlineState, Direction, PathText, TransferState};
 use dwcp_config::Config;
-use dwcp_inference::allocator::{Model, SHIPPED};
-use dwcp_inference::model::ModelFile;
+use dwcp_inference::allocator::Observation;
+use dwcp_inference::gate::Source;
 use dwcp_job_adapter::JobOptions;
 use dwcp_scheduler::replay;
 
+use super::allocator::Chooser;
 use super::links::{Estimate, Links};
 use super::*;
 use crate::jobs::{Deadline, JobRequest, Outgoing, Outlook, WireBytes};
@@ -48,12 +49,24 @@ pub(crate) fn at(seconds: u64) -> Now {
     Now { uptime: Duration::from_secs(seconds), unix_ms: START_MS + 1000 * seconds }
 }
 
+/// Always chooses this factor.
+pub(super) struct Fixed(pub(super) f64);
+
+impl Chooser for Fixed {
+    fn factor(&mut self, _: &[u64], _: &Observation) -> (f64, Source) {
+        (self.0, Source::Heuristic)
+    }
+
+    fn record(&mut self, _: f64, _: f64) {}
+}
+
 fn judge(config: &Config, estimate: Option<Estimate>, jobs: Vec<Outgoing>) -> Vec<Outlook> {
     judge_all(
         &Links {
             config,
             now: at(0),
             orders: OrderLoad::default(),
+            site: &SiteLoad::default(),
             usage: Arc::default(),
             forecast: &|_, _| estimate,
         },
@@ -101,6 +114,7 @@ fn a_round_that_runs_out_of_time_leaves_the_other_deadlines_to_the_next() {
             config: &config,
             now: at(second),
             orders: OrderLoad::default(),
+            site: &SiteLoad::default(),
             usage: Arc::default(),
             forecast: &|_, _| Some(MEASURED),
         };
@@ -203,6 +217,7 @@ fn jobs_are_promised_only_what_the_uplinks_in_use_allow() {
             config: &config,
             now: at(0),
             orders: OrderLoad::default(),
+            site: &SiteLoad::default(),
             usage,
             forecast: &|_, _| Some(MEASURED),
         };
@@ -219,6 +234,7 @@ fn jobs_are_promised_only_what_orders_leave() {
         config: &config,
         now: at(0),
         orders,
+        site: &SiteLoad::default(),
         usage: Arc::default(),
         forecast: &|_, _| Some(MEASURED),
     };
@@ -234,19 +250,25 @@ fn an_hour_is_replayed_once_and_shows_the_gain_over_fair_sharing() {
         config: &config,
         now: at(0),
         orders: OrderLoad::default(),
+        site: &SiteLoad::default(),
         usage: Arc::default(),
         forecast: &|_, _| Some(MEASURED),
     };
-    planner.share(&[job(1, 4000.0, 500), job(2, 4000.0, 1000)], &Traffic::default(), &links, Vec::new());
+    planner.share(
+        &[job(1, 4000.0, 500), job(2, 4000.0, 1000)],
+        &Traffic::default(),
+        &links,
+        Vec::new(),
+        &mut Fixed(1.0),
+    );
     assert!(planner.poll_history(at(3599)).is_none());
-    let model = Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap();
-    let score = replay(&planner.poll_history(at(3600)).unwrap(), &model).unwrap();
-    assert_eq!((score.deadlines, score.fair, score.heuristic), (2, 0.5, 1.0));
+    let score = replay(&planner.poll_history(at(3600)).unwrap()).unwrap();
+    assert_eq!((score.deadlines, score.fair, score.scheduler), (2, 0.5, 1.0));
     assert!(planner.poll_history(at(7200)).is_none());
     let scheduler = Scheduler::default();
     for _ in 0..50 {
         assert_eq!(scheduler.status().optimization_ratio(), None);
-        scheduler.record_replay(&score, score.heuristic);
+        scheduler.record_replay(&score);
     }
     assert_eq!(scheduler.status().optimization_ratio(), Some(1.0));
 }
@@ -256,4 +278,58 @@ fn arrivals_are_written_oldest_first() {
     let record = |id| crate::jobs::JobRecord::new(id, job(id, 1.0, 1).request, START_MS + 1500 * id);
     let expected = "TIMESTAMP,bytes\n2027-01-15T08:00:01.500Z,0\n2027-01-15T08:00:03.000Z,0\n";
     assert_eq!(crate::models::arrivals::arrivals_csv(&[record(2), record(1)]), expected);
+}
+
+#[test]
+fn a_neighbours_deadline_can_prevent_a_promise_but_never_makes_a_deadline_infeasible() {
+    let state = |megabytes: f64, due_in_s, is_promised| {
+        let neighbour = dwcp_scheduler::Job {
+            path: 0,
+            priority: dwcp_scheduler::Priority::Normal,
+            bytes_left: megabytes * 1e6,
+            bytes_total: megabytes * 1e6,
+            rate_max: f64::INFINITY,
+            deadline: Some(dwcp_scheduler::Deadline { due_in_s, is_promised }),
+        };
+        let links = Links {
+            config: &Config::default(),
+            now: at(0),
+            orders: OrderLoad::default(),
+            site: &SiteLoad { neighbours: 1, deadlines: vec![neighbour] },
+            usage: Arc::default(),
+            forecast: &|_, _| Some(MEASURED),
+        };
+        judge_all(&links, vec![job(1, 400.0, 100)]).remove(0).state
+    };
+    assert_eq!(state(10.0, 50.0, true), Feasible);
+    assert_eq!(state(200.0, 110.0, true), AtRisk);
+    assert_eq!(state(200.0, 110.0, false), Feasible);
+    assert_eq!(state(200.0, 90.0, false), AtRisk);
+    assert_eq!(state(9000.0, 90.0, true), AtRisk);
+}
+
+fn state_beside(neighbours: usize, job: Outgoing) -> DeadlineState {
+    let links = Links {
+        config: &Config::default(),
+        now: at(0),
+        orders: OrderLoad::default(),
+        site: &SiteLoad { neighbours, deadlines: Vec::new() },
+        usage: Arc::default(),
+        forecast: &|_, _| Some(MEASURED),
+    };
+    judge_all(&links, vec![job]).remove(0).state
+}
+
+#[test]
+fn beside_neighbours_a_short_job_is_promised_only_with_the_whole_margin() {
+    assert_eq!(state_beside(0, job(1, 4.0, 2)), Feasible);
+    assert_eq!(state_beside(1, job(1, 4.0, 2)), AtRisk);
+    assert_eq!(state_beside(1, job(1, 4.0, 5)), Feasible);
+}
+
+#[test]
+fn a_deadline_is_not_infeasible_if_the_shares_of_the_neighbours_would_suffice() {
+    assert_eq!(state_beside(0, job(1, 1500.0, 100)), Infeasible);
+    assert_eq!(state_beside(1, job(1, 1500.0, 100)), AtRisk);
+    assert_eq!(state_beside(1, job(1, 2500.0, 100)), Infeasible);
 }

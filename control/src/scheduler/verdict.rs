@@ -5,7 +5,7 @@ use dwcp_api::{DeadlineState, Direction};
 use dwcp_config::Config;
 use dwcp_scheduler::steering::Steering;
 
-use super::links::{Estimate, Links, OrderLoad};
+use super::links::{Estimate, Links, OrderLoad, SiteLoad};
 use super::outlook::{Question, judge};
 use crate::jobs::{Outgoing, Outlook};
 use crate::prediction::{ForecastLink, Predictions};
@@ -16,6 +16,7 @@ pub(crate) struct Circumstances<'a> {
     pub(crate) config: &'a Config,
     pub(crate) now: Now,
     pub(crate) orders: OrderLoad,
+    pub(crate) site: SiteLoad,
     pub(crate) predictions: &'a Predictions,
 }
 
@@ -34,14 +35,20 @@ impl Circumstances<'_> {
         let now = self.now;
         let usage = self.predictions.path_usage();
         match direction {
-            Direction::Send => {
-                decide(&Links { config: self.config, now, orders: self.orders, usage, forecast: &forecast })
-            }
-            // The node's limits and the orders' reservations apply only to what it sends.
+            Direction::Send => decide(&Links {
+                config: self.config,
+                now,
+                orders: self.orders,
+                site: &self.site,
+                usage,
+                forecast: &forecast,
+            }),
+            // The node's limits, the orders' reservations and the neighbours' deadlines apply only to what it sends.
             Direction::Fetch => decide(&Links {
                 config: &Config::default(),
                 now,
                 orders: OrderLoad::default(),
+                site: &SiteLoad::default(),
                 usage,
                 forecast: &forecast,
             }),

@@ -42,6 +42,54 @@ fn a_deadline_is_met_on_a_shared_link() {
     assert_met(&nodes[0], &urgent);
 }
 
+/// The two senders are non-voters, so their summaries cross the congested link.
+#[test]
+fn a_backup_yields_to_the_deadline_of_a_neighbour() {
+    if let Some(reason) = unavailable() {
+        return println!("skipped: {reason}");
+    }
+    let emulator = Emulator::start(&LinkSpec::both_ways("rate=8500kbit,delay=10ms").unwrap()).unwrap();
+    let (directory, [near, far]) = (TempDir::new().unwrap(), Emulator::ADDRESSES);
+    let places = [("vault", far, 0), ("depot", far, 1), ("bulk", near, 0), ("urgent", near, 1)];
+    let [vault, depot, bulk, urgent] = places.map(|(name, address, number)| {
+        let host =
+            Host::default().in_network(if address == far { emulator.second() } else { emulator.first() });
+        let setup =
+            Setup::for_test(name, directory.path()).on(host).listening_at(&format!("{address}:900{number}"));
+        Node::start_with(setup.with(&json!({"consensus": {"listen": format!("{address}:600{number}")}})))
+    });
+    vault.ok(&["cluster", "init"]);
+    for (node, site) in [(&depot, "depot"), (&bulk, "office"), (&urgent, "office")] {
+        let token = vault.ok(&["cluster", "token", "--non-voter", "--site", site]);
+        node.ok(&["cluster", "join", "--token", token.trim()]);
+    }
+    let send = |from: &Node, to: &Node, bytes, options: &[&str]| {
+        let inbox = to.incoming().display().to_string();
+        to.ok(&["exports", "add", "inbox", &inbox, "--access", "write", "--members", "all"]);
+        let (source, destination) = (
+            random_file(directory.path(), &format!("{}.bin", from.name), bytes),
+            format!("{}:inbox/", to.name),
+        );
+        from.ok(&[&["send", "--detach", &source, &destination], options].concat());
+    };
+    let transfer = |node: &Node| node.get("/api/v1/dwcp/transfers/1");
+    send(&bulk, &vault, BULK_BYTES, &[]);
+    bulk.until("the backup runs", || {
+        transfer(&bulk).filter(|it| it["counts"]["bytes_done"].as_u64() > Some(1 << 20))
+    });
+    // With an equal share, it would take 32 s.
+    send(&urgent, &depot, URGENT_BYTES, &["--by=28s"]);
+    bulk.until("both listings name the deadline", || {
+        let names =
+            |words: &[&str]| bulk.run(words).output().contains("transfer 1 yields to transfer 1 of urgent");
+        names(&["transfers"]) && names(&["stats", "deadlines"])
+    });
+    let ended =
+        urgent.until("the urgent transfer ends", || transfer(&urgent).filter(|it| it["state"] == "done"));
+    assert_eq!(ended["deadline"]["state"], "met", "{ended}");
+    bulk.until("the backup has the link again", || transfer(&bulk).filter(|it| it["yields"].is_null()));
+}
+
 /// A node never caps its only transfer, so the cap must come from the hub.
 #[test]
 fn a_hub_slows_one_sender_down_for_the_deadline_of_another() {

@@ -19,11 +19,11 @@ pub(super) struct Search {
     pub(super) scenarios: usize,
 }
 
-/// The rule from which the search starts: a path yields unless it has a reachable deadline.
-pub(super) const START: YieldRule = YieldRule([1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0]);
+/// The rule from which the search starts.
+pub(super) const START: YieldRule = YieldRule::HEURISTIC;
 
 impl Search {
-    /// Searches for the rule that meets the most deadlines.
+    /// Searches for the rule with the highest score.
     pub(super) fn run(&self, corpus: &Corpus, rng: &mut StdRng, budget: Budget) -> YieldRule {
         self.maximise(rng, budget, |rng| {
             let scenarios = scenarios::draw_many(corpus, self.scenarios, rng);
@@ -40,7 +40,7 @@ impl Search {
         draw_objective: impl Fn(&mut StdRng) -> Objective,
     ) -> YieldRule {
         let mut mean = self.start.0;
-        let mut deviation = [1.0; COEFFICIENTS];
+        let mut deviation = [DEVIATION; COEFFICIENTS];
         for _ in 0..self.generations {
             let objective = draw_objective(rng);
             let scored = |_| {
@@ -68,4 +68,6 @@ impl Search {
     }
 }
 
-const DEVIATION_MIN: f32 = 0.1;
+/// The factor is the sum of all terms and is bounded by 1, so larger steps would give only its bounds.
+const DEVIATION: f32 = 0.3;
+const DEVIATION_MIN: f32 = 0.03;

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use dwcp_inference::allocator::{ACTIONS, Action, Model, Observation};
-use dwcp_scheduler::simulator::{Policy, SCHEDULER, Scenario, Simulation};
+use dwcp_scheduler::simulator::{Policy, Scenario, Simulation};
 use rand::{RngExt, rngs::StdRng};
 use rand_distr::StandardNormal;
 
 /// One run of a scenario in which each site has one path.
 pub(super) struct Episode {
     sites: usize,
-    /// These three have one entry for every site at every decision. A path that must not yield has zeros.
+    /// These three have one entry for every site at every decision. A path that makes no decision has zeros.
     observations: Vec<Observation>,
     actions: Vec<Action>,
     rewards: Vec<f32>,
@@ -21,11 +21,11 @@ pub(super) struct Episode {
 impl Episode {
     /// Runs `model` with exploration noise.
     ///
-    /// The reward is the total class weight of the deadlines that the searched rule misses on the same scenario, minus
-    /// that of the deadlines that the model misses. The first term does not depend on the actions, and removes much of
+    /// The reward is the cost of the searched rule on the same scenario, minus the cost of the model: missed deadlines,
+    /// broken promises and idle links. The first term does not depend on the actions, and removes much of
     /// the variance that arrivals cause. All sites get the same reward, because yielding only ever helps the others.
     pub(super) fn collect(scenario: &Scenario, model: &Model, rng: &mut StdRng) -> Self {
-        let sites = scenario.sites.len();
+        let sites = scenario.senders.len();
         let mut episode = Self {
             sites,
             observations: Vec::new(),
@@ -37,24 +37,22 @@ impl Episode {
         let mut base = Simulation::new(scenario);
         let mut noises = vec![[0.0; ACTIONS]; sites];
         let mut lead = 0.0;
-        let missed =
-            |simulation: &Simulation| simulation.outcomes().map(|site| site.weight_missed).sum::<f64>();
         while !(explored.is_finished() && base.is_finished()) {
-            let observations: Vec<Option<Observation>> = explored.observations().collect();
-            if observations.iter().any(Option::is_some) {
+            let mut decisions: Vec<Option<(Observation, Action)>> = vec![None; sites];
+            explored.advance(&mut |site, input| {
+                let action = explore(model.action(input), &mut noises[site], rng);
+                decisions[site] = Some((*input, action));
+                model.rule().corrected_factor(input, &action)
+            });
+            if decisions.iter().any(Option::is_some) {
                 episode.choices.push(episode.decisions());
             }
-            let mut factors = Vec::with_capacity(sites);
-            for (observation, noise) in observations.into_iter().zip(&mut noises) {
-                let action =
-                    observation.map_or([0.0; ACTIONS], |input| explore(model.action(&input), noise, rng));
-                factors.push(observation.map_or(1.0, |input| model.rule().corrected_factor(&input, &action)));
-                episode.observations.push(observation.unwrap_or_default());
+            for (observation, action) in decisions.into_iter().map(Option::unwrap_or_default) {
+                episode.observations.push(observation);
                 episode.actions.push(action);
             }
-            explored.advance(&SCHEDULER, &factors);
             base.advance_under(Policy::Searched(model.rule()));
-            let new_lead = (missed(&base) - missed(&explored)) as f32;
+            let new_lead = (base.outcome().cost() - explored.outcome().cost()) as f32;
             episode.rewards.extend(std::iter::repeat_n(REWARD_SCALE * (new_lead - lead), sites));
             lead = new_lead;
         }
@@ -130,8 +128,8 @@ impl ReplayBuffer {
 const NOISE: f32 = 0.3;
 const NOISE_CORRELATION: f32 = 0.9;
 const REWARD_SCALE: f32 = 0.3;
-const DISCOUNT: f32 = 0.98;
+const DISCOUNT: f32 = 0.99;
 /// A deadline is missed minutes after the decision that caused it, so a transition spans this many decisions.
-const RETURN_STEPS: usize = 30;
+const RETURN_STEPS: usize = 60;
 const BATCH_ROWS: usize = 200;
 const EPISODES_MAX: usize = 150;

@@ -48,10 +48,10 @@ struct Effort {
 }
 
 const FULL: Effort = Effort {
-    search: Search { start: cem::START, generations: 14, population: 28, scenarios: 18 },
+    search: Search { start: cem::START, generations: 10, population: 16, scenarios: 18 },
     schedule: Schedule { rounds: 120, warm_up_rounds: 40, rounds_per_checkpoint: 20, steps_per_round: 18 },
-    seeds: 5,
-    validation_scenarios: 90,
+    seeds: 3,
+    validation_scenarios: 150,
     test_scenarios: 300,
 };
 
@@ -65,9 +65,9 @@ fn train_on(split: &Split, request: &Request, effort: &Effort, budget: Budget) -
 
     let searched = effort.search.run(&split.training, &mut rng, budget.part(0.3));
     // A search on little data can end below the rules that need none.
-    let scored = [YieldRule::NEVER, cem::START, searched].map(|rule| {
+    let scored = [cem::START, YieldRule::PLANNED, YieldRule::PROPORTIONAL, searched].map(|rule| {
         let score = scenarios::score(&validation, Policy::Searched(rule));
-        eprintln!("rule {:?}: {score:.4} of deadlines met", rule.0);
+        eprintln!("rule {:?}: score {score:.4}", rule.0);
         (score, rule)
     });
     let (rule_score, base) = scored.into_iter().fold(scored[0], |a, b| if b.0 > a.0 { b } else { a });
@@ -76,12 +76,13 @@ fn train_on(split: &Split, request: &Request, effort: &Effort, budget: Budget) -
     let run = Run { schedule: effort.schedule, base, training: &split.training, validation: &validation };
     let mut train_seed = |seed: u64, budget: Budget| -> Result<(Checkpoint, f64)> {
         let checkpoint = run.train(seed, budget)?;
-        let test_score = scenarios::score(&test, Policy::Learned(&Model::from_file(&checkpoint.file)?));
+        let test_score =
+            scenarios::deadlines_met(&test, Policy::Learned(&Model::from_file(&checkpoint.file)?));
         scores.insert(format!("validation.seed_{seed}"), checkpoint.score);
         scores.insert(format!("test.seed_{seed}"), test_score);
         Ok((checkpoint, test_score))
     };
-    // A short budget is better spent on one complete run than on five that end during the warm-up.
+    // A short budget is better spent on one complete run than on several that end during the warm-up.
     let mut best = train_seed(request.seed, budget.part(0.9))?;
     for seed in (1..effort.seeds).map(|n| request.seed.wrapping_add(n)).take_while(|_| !budget.is_spent()) {
         let other = train_seed(seed, budget)?;
@@ -91,11 +92,11 @@ fn train_on(split: &Split, request: &Request, effort: &Effort, budget: Budget) -
     }
 
     let (checkpoint, candidate) = best;
-    let heuristic = scenarios::score(&test, Policy::HEURISTIC);
+    let heuristic = scenarios::deadlines_met(&test, Policy::HEURISTIC);
     scores.extend([
         ("model.deadlines_met".to_owned(), candidate),
-        ("searched_rule.deadlines_met".to_owned(), scenarios::score(&test, Policy::Searched(base))),
-        ("heuristic.deadlines_met".to_owned(), heuristic),
+        ("searched_rule.deadlines_met".to_owned(), scenarios::deadlines_met(&test, Policy::Searched(base))),
+        ("no_yielding.deadlines_met".to_owned(), scenarios::deadlines_met(&test, Policy::ALONE)),
     ]);
     let card = Card {
         seed: request.seed,
@@ -108,7 +109,7 @@ fn train_on(split: &Split, request: &Request, effort: &Effort, budget: Budget) -
         loss: "deadlines_missed",
         candidate: 1.0 - candidate,
         heuristic: 1.0 - heuristic,
-        present: present.map(|model| 1.0 - scenarios::score(&test, Policy::Learned(&model))),
+        present: present.map(|model| 1.0 - scenarios::deadlines_met(&test, Policy::Learned(&model))),
     };
     Ok(Trained { model: ModelFile::new(&card, checkpoint.file.tensors())?, validation })
 }

@@ -69,7 +69,7 @@ impl Run<'_> {
             if is_last || round > warm_up_rounds && round.is_multiple_of(rounds_per_checkpoint) {
                 let file = ModelFile::new(&card, &learner.actor().tensors(&self.base))?;
                 let score = scenarios::score(self.validation, Policy::Learned(&Model::from_file(&file)?));
-                eprintln!("seed {seed}, round {round}: {score:.4} of deadlines met");
+                eprintln!("seed {seed}, round {round}: score {score:.4}");
                 let checkpoint =
                     best.take().filter(|best| best.score >= score).unwrap_or(Checkpoint { file, score });
                 if is_last {

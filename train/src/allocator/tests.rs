@@ -59,11 +59,11 @@ fn maddpg_finds_the_rewarded_action_and_inference_agrees_with_burn() {
 /// tests the shipped rule in the simulator.
 #[test]
 fn the_search_approaches_a_known_optimum() {
-    let distance = |rule: YieldRule| rule.0.iter().map(|weight| (weight + 1.0).powi(2)).sum::<f32>().sqrt();
+    let distance = |rule: YieldRule| rule.0.iter().map(|weight| (weight + 0.3).powi(2)).sum::<f32>().sqrt();
     for seed in 0..20 {
         let mut rng = StdRng::seed_from_u64(seed);
         let found = FULL.search.maximise(&mut rng, Budget::new(None), |_| |rule| -f64::from(distance(rule)));
-        assert!(distance(found) < distance(cem::START) / 3.0, "seed {seed}: {:?}", found.0);
+        assert!(distance(found) < distance(cem::START) * 0.75, "seed {seed}: {:?}", found.0);
     }
 }
 

@@ -37,7 +37,7 @@ function ownTable(transfers, view) {
       { title: "Peer", cell: ({ direction, peer }) => `${direction === "send" ? "to" : "from"} ${peer}` },
       { title: "Progress", cell: ownProgress },
       { title: "Rate", kind: "number", cell: transfer => rate(transfer.rate_bytes_per_s) },
-      { title: "Path", kind: "text", cell: transfer => [ownPaths(transfer), outlook(transfer), errorOf(transfer)] },
+      { title: "Path", kind: "text", cell: transfer => [ownPaths(transfer), outlook(transfer), yielding(transfer), errorOf(transfer)] },
       { title: "Actions", kind: "actions", cell: transfer => actionButtons(view, transferActions(transfer)) },
     ],
   });
@@ -95,6 +95,15 @@ function outlook(transfer) {
   return element("div", element("small", clauses(
     typeof seconds === "number" && `${duration(seconds)} left${interval}`,
     deadline && `${due(deadline.at, new Date().toISOString())}, ${spaced(deadline.state)}`)));
+}
+
+/** @param {Api.Transfer} transfer */
+function yielding({ yields }) {
+  if (!yields) return null;
+  const { kind, id, member, deadline, cap_bytes_per_s: cap, chosen_by: source } = yields;
+  const chooser = source === "shield" ? "the minimum, because a promise is behind" : `chosen by the ${source}`;
+  return element("div", element("small",
+    `Yields to ${kind} ${id} of ${member}, ${due(deadline, new Date().toISOString())}; keeps ${rate(cap)} (${chooser})`));
 }
 
 /** @param {{error?: string | null}} transfer */

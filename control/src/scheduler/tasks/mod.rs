@@ -1,26 +1,25 @@
 //! Runs the scheduler every second, four times a second while claims compete, and whenever a job or a part begins,
-//! changes or ends. Once an hour it replays that hour's jobs under the heuristic and the model, which gives the gate its
-//! evidence.
+//! changes or ends, or a neighbour reports. Once an hour it replays that hour's jobs, to compare them with fair sharing.
 pub(crate) mod forecasts;
-pub(crate) mod yielding;
+pub(crate) mod summaries;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_api::{Direction, IncomingDirection, IncomingTransfer, TransferAllocation, TransferId};
-use dwcp_inference::gate::{Losses, Source};
-use dwcp_inference::model::Component;
 use dwcp_orchestration::calendar::PromisedTransfer;
 use dwcp_scheduler::steering::Share;
-use dwcp_scheduler::{History, Job, replay};
+use dwcp_scheduler::{Job, replay};
 
 use crate::jobs::Outgoing;
 use crate::node::state::NodeState;
+use crate::scheduler::allocator::{Allocator, Turn};
+use crate::scheduler::neighbourhood::{neighbours, peers_in_site};
 use crate::scheduler::order_parts::running_parts;
+use crate::scheduler::sharing::{Surroundings, TRANSFER};
 use crate::scheduler::{Circumstances, Decisions, PeerJob, Planner, SchedulerHandle, Traffic};
 use crate::util::Now;
-use yielding::Yielding;
 
 /// Runs until the process ends.
 pub(crate) async fn run(handle: Arc<SchedulerHandle>) {
@@ -31,6 +30,7 @@ pub(crate) async fn run(handle: Arc<SchedulerHandle>) {
         tokio::select! {
             () = tokio::time::sleep(tick - ROUND_GAP) => {}
             () = handle.node.jobs_changed.notified() => {}
+            () = handle.scheduler.mailbox.arrival.notified() => {}
             // A new part needs its cap before it requests its first pieces.
             Ok(()) = parts.changed() => {}
         }
@@ -52,7 +52,7 @@ struct Rounds {
     planner: Planner,
     /// Judges the deadlines of fetches, which rest on the forecasts of the downlink.
     fetch_judge: Planner,
-    yielding: Yielding,
+    allocator: Allocator,
     is_busy: bool,
 }
 
@@ -66,6 +66,14 @@ impl Rounds {
         let mut traffic = traffic(&state, now);
         drop(state);
         traffic.parts = running_parts(&handle.fleet);
+        let mesh = handle.node.mesh();
+        let neighbours = neighbours(&mesh).len();
+        if neighbours > 0 {
+            traffic.surroundings = Some(Surroundings { peers_in_site: peers_in_site(&mesh), paths });
+        }
+        self.hear_neighbours(handle, now);
+        let deadlines = self.planner.site().deadlines(now.uptime.as_secs_f64());
+        handle.scheduler.publish(|status| status.site = super::SiteLoad { neighbours, deadlines });
         let circumstances = Circumstances { now, ..handle.circumstances(&settings.config) };
         let clock = || handle.node.now().uptime;
         let mut outlooks = circumstances
@@ -76,18 +84,33 @@ impl Rounds {
                 circumstances.with_links(Direction::Fetch, |links| judge.judge(&mut fetches, links, &clock)),
             );
         }
-        self.planner.set_path_caps(self.yielding.poll(handle, &jobs, &paths));
+        let mut turn = Turn { allocator: &mut self.allocator, handle, clock: &clock };
         let start = Instant::now();
-        let decisions = circumstances
-            .with_links(Direction::Send, |links| self.planner.share(&jobs, &traffic, links, outlooks));
+        let decisions = circumstances.with_links(Direction::Send, |links| {
+            self.planner.share(&jobs, &traffic, links, outlooks, &mut turn)
+        });
         if !decisions.shares.is_empty() {
             handle.scheduler.allocation_times.observe(start.elapsed());
         }
         self.is_busy = decisions.is_busy;
-        handle.scheduler.publish(allocations(&jobs, &decisions), self.planner.sharing_peers());
+        handle.scheduler.publish(|status| {
+            status.transfers = allocations(&jobs, &decisions);
+            status.shared_bottleneck = self.planner.sharing_peers();
+            status.yielding.clone_from(&decisions.shared.yielding);
+            status.neighbours = self.planner.site().neighbours().cloned().collect();
+            status.has_sent_deadline |= decisions.sends_deadline;
+        });
         apply(handle, decisions, now);
-        if let Some(history) = self.planner.poll_history(now) {
-            score(handle, &history);
+        if let Some(score) = self.planner.poll_history(now).and_then(|history| replay(&history)) {
+            handle.scheduler.record_replay(&score);
+        }
+    }
+
+    /// Takes the new summaries, so that the verdicts of this round allow for them.
+    fn hear_neighbours(&mut self, handle: &SchedulerHandle, now: Now) {
+        let site = self.planner.site();
+        for (neighbour, (at, summary)) in handle.scheduler.mailbox.take() {
+            site.handle_summary(at.min(now.uptime).as_secs_f64(), neighbour, summary);
         }
     }
 }
@@ -105,8 +128,8 @@ fn traffic(state: &NodeState, now: Now) -> Traffic {
     Traffic {
         fetches: state.jobs.fetches(),
         peer_jobs: state.incoming.moving().map(peer_job).collect(),
-        parts: Vec::new(),
         grants: state.peer_messages.grants(),
+        ..Traffic::default()
     }
 }
 
@@ -124,13 +147,18 @@ fn allocations(jobs: &[Outgoing], decisions: &Decisions) -> Vec<TransferAllocati
 }
 
 fn apply(handle: &Arc<SchedulerHandle>, decisions: Decisions, now: Now) {
-    let Decisions { outlooks, mut shares, statements, mut incoming_leases, part_leases, .. } = decisions;
+    let Decisions { outlooks, mut shares, statements, mut incoming_leases, part_leases, shared, .. } =
+        decisions;
+    shared.summary.into_iter().for_each(|summary| handle.scheduler.mailbox.send(summary));
+    let transfers = shared.yielding.into_iter().filter(|work| work.kind == TRANSFER);
+    let yields = transfers.map(|work| (work.id, work.yields)).collect();
     // If the caps of a path end, the first job to lose its cap fills the lanes, so that must be the heaviest.
     shares.sort_by_key(|(_, share)| Reverse(share.weight));
     incoming_leases.sort_by_key(|(_, lease)| Reverse(lease.share.weight));
     handle.node.change(|state, now| {
         outlooks.into_iter().for_each(|(id, outlook)| state.jobs.set_outlook(id, outlook));
         shares.into_iter().for_each(|(id, share)| state.jobs.lease(id, share, now));
+        state.jobs.set_yields(yields);
         statements.into_iter().for_each(|statement| state.jobs.command_urgency(statement));
         incoming_leases.into_iter().for_each(|(job, lease)| state.jobs.command_lease_incoming(job, lease));
     });
@@ -143,17 +171,6 @@ fn apply(handle: &Arc<SchedulerHandle>, decisions: Decisions, now: Now) {
     };
     let transfers = decisions.promised_incoming.iter().filter_map(promised).collect();
     handle.fleet.core.give(|| dwcp_member::Input::PromisedIncoming(transfers));
-}
-
-fn score(handle: &SchedulerHandle, history: &History) {
-    let choice = handle.models.allocator();
-    let Some(loaded) = choice.loaded else { return };
-    let Some(score) = replay(history, &loaded.model) else { return };
-    let losses = Losses { heuristic: 1.0 - score.heuristic, model: 1.0 - score.model };
-    handle.models.record(Component::Allocator, &loaded.file.id(), losses);
-    handle
-        .scheduler
-        .record_replay(&score, if choice.source == Source::Model { score.model } else { score.heuristic });
 }
 
 const TICK: Duration = Duration::from_secs(1);

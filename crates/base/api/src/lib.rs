@@ -85,6 +85,7 @@ mod validation;
 mod watch;
 pub mod watcher;
 mod work;
+mod yielding;
 
 pub use access::{
     AuditEntry, AuditList, AuditQuery, KeyCreated, KeyList, KeyRequest, KeyStats, Role, TokenIssued,
@@ -207,6 +208,7 @@ pub use validation::{
 };
 pub use watch::{ChangeBatch, Watch, WatchList, WatchState};
 pub use work::WorkReport;
+pub use yielding::{Yield, YieldingWork};
 
 /// In a request, this header says that the members which a non-voter knows are enough. In a response, it says that other
 /// members are missing.

@@ -2,7 +2,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::schema::documents;
-use crate::{SchemaName, TransferId};
+use crate::{SchemaName, TransferId, YieldingWork};
 
 documents!(PlacementStats = "dwcp.placement/1");
 
@@ -14,7 +14,7 @@ pub struct PlacementStats {
     pub schema: SchemaName,
     /// The value of `ml.allocator.mode`.
     pub mode: String,
-    /// What ranks the transfers: `heuristic` or `model`.
+    /// What decides how much a path yields: `heuristic` or `model`.
     pub source: String,
     /// The deadlines of the transfers that have ended since control started.
     pub deadlines: DeadlineCounts,
@@ -32,6 +32,12 @@ pub struct PlacementStats {
     /// The copies of data sets.
     #[serde(default)]
     pub copies: crate::CopyStats,
+    /// The other members of this site that have reported what they send in the last seconds.
+    #[serde(default)]
+    pub neighbours: Vec<String>,
+    /// The work that gives way to their deadlines.
+    #[serde(default)]
+    pub yielding: Vec<YieldingWork>,
 }
 
 /// Counts of decided deadlines.

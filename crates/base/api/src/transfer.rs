@@ -268,6 +268,9 @@ pub struct Transfer {
     /// The predicted time left, with its interval; absent unless the transfer is running and its size is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub eta: Option<crate::TransferEta>,
+    /// The deadline of another member of the site to which the transfer gives way; absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub yields: Option<crate::Yield>,
     /// Why less data was sent than written. It is absent until the transfer has ended, and if nothing was saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub savings: Option<Savings>,

@@ -22,6 +22,7 @@ pub struct Fleet {
     pub relay: Rate,
     pub expect: Option<OwnerKey>,
     pub forward: bool,
+    pub share_uplink: bool,
     pub previous_releases: u8,
     pub repair_after: Duration,
     /// Zero = never.
@@ -40,6 +41,7 @@ impl Default for Fleet {
             relay: Rate { bits_per_s: 0 },
             expect: None,
             forward: true,
+            share_uplink: true,
             previous_releases: 1,
             repair_after: Duration::from_secs(30 * 60),
             scrub_interval: Duration::from_secs(30 * 86_400),

@@ -118,6 +118,7 @@ impl Status<'_> {
             ratio: ratio(moved, self.counts.bytes_wire),
             eta_seconds: has_end.then(|| left.div_ceil(rate.max(1))),
             eta: None,
+            yields: None,
             savings: self.savings(request),
             created_at: timestamp(self.created_ms),
             started_at: self.started_ms.map(timestamp),

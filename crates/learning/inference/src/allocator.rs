@@ -7,7 +7,7 @@ use crate::nn::Dense;
 /// The model that is built into the binaries.
 pub const SHIPPED: &[u8] = include_bytes!("../models/allocator.safetensors");
 /// The version of the inputs and of the tensor layout.
-pub const SCHEMA: u32 = 2;
+pub const SCHEMA: u32 = 3;
 /// The width of both hidden layers.
 pub const HIDDEN: usize = 64;
 /// The number of outputs.
@@ -15,11 +15,11 @@ pub const ACTIONS: usize = 1;
 /// The number of coefficients of a [`YieldRule`].
 pub const COEFFICIENTS: usize = OBSERVATIONS + 1;
 
-/// The schema of release 0.2.0, whose actor moved the index weights.
-const SCHEMA_OBSOLETE: u32 = 1;
+/// The actor of release 0.2.0 moved the index weights, and that of releases 0.3.0 to 0.5.0 knew nothing of its neighbours.
+const SCHEMAS_OBSOLETE: [u32; 2] = [1, 2];
 
 /// The number of inputs of the actor.
-pub const OBSERVATIONS: usize = 8;
+pub const OBSERVATIONS: usize = 15;
 
 /// The names of the inputs, for the model card.
 pub const OBSERVATION_NAMES: [&str; OBSERVATIONS] = [
@@ -31,6 +31,13 @@ pub const OBSERVATION_NAMES: [&str; OBSERVATIONS] = [
     "log_loss",
     "achieved_share",
     "last_factor",
+    "winner_progress",
+    "log_winner_time_left",
+    "winner_response",
+    "inverse_yielders",
+    "summary_age",
+    "planned_factor",
+    "unused_share",
 ];
 
 /// The actor's input, in the order of [`OBSERVATION_NAMES`]. Every value is between 0 and 1.
@@ -44,12 +51,21 @@ pub type Action = [f32; ACTIONS];
 pub struct YieldRule(pub [f32; COEFFICIENTS]);
 
 impl YieldRule {
-    /// The rule whose factor is always 1.
-    pub const NEVER: Self = {
+    /// The rule that decides if the model does not: a path yields all that it may. No search has found a better one.
+    pub const HEURISTIC: Self = Self::constant(0.0);
+    /// The path keeps what one scheduler for the whole site would give it.
+    pub const PLANNED: Self =
+        Self([0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 1.0, 0.0, 0.0]);
+    /// A proportional controller, which moves the last factor until the winner has 1.25 times the rate that it needs.
+    pub const PROPORTIONAL: Self =
+        Self([0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 1.0, 1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, -0.625]);
+
+    /// The rule that ignores its inputs.
+    pub const fn constant(factor: f32) -> Self {
         let mut coefficients = [0.0; COEFFICIENTS];
-        coefficients[OBSERVATIONS] = 1.0;
+        coefficients[OBSERVATIONS] = factor;
         Self(coefficients)
-    };
+    }
 
     /// The factor, which the scheduler bounds.
     pub fn factor(&self, observation: &Observation) -> f64 {
@@ -81,14 +97,14 @@ struct Network {
 }
 
 impl Model {
-    /// Loads the tensor `base` and the layers `first`, `second` and `output`. A model of release 0.2.0 loads as one that
-    /// never yields, so that a node that has stored one stays healthy.
+    /// Loads the tensor `base` and the layers `first`, `second` and `output`. A model of an earlier release loads as
+    /// obsolete, so that a node that has stored one stays healthy.
     ///
     /// # Errors
     /// If the file is for another component or schema, or a tensor or an input range is missing.
     pub fn from_file(file: &ModelFile) -> Result<Self, ModelError> {
-        if file.require(Component::Allocator, SCHEMA_OBSOLETE).is_ok() {
-            return Ok(Self { rule: YieldRule::NEVER, network: None });
+        if SCHEMAS_OBSOLETE.into_iter().any(|schema| file.require(Component::Allocator, schema).is_ok()) {
+            return Ok(Self { rule: YieldRule::HEURISTIC, network: None });
         }
         file.require(Component::Allocator, SCHEMA)?;
         let ranges = file.card().feature_ranges.clone();
@@ -119,7 +135,7 @@ impl Model {
     /// The factor for the next decision interval.
     ///
     /// # Errors
-    /// If an input is outside the training range, or the output is not finite. The path then does not yield.
+    /// If an input is outside the training range, or the output is not finite. The heuristic then decides.
     pub fn factor(&self, observation: &Observation) -> Result<f64, Fallback> {
         let ranges = self.network.iter().flat_map(|network| &network.ranges);
         if !ranges.zip(observation).all(|(range, value)| range.contains(*value)) {

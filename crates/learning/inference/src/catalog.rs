@@ -92,7 +92,7 @@ impl AnyModel {
 
 /// What is known about the model in `file` before a node has scored it. The cards in docs/models have the evidence.
 pub fn prior(file: &ModelFile) -> Prior {
-    let is_trusted = [selector::SHIPPED, predictor::SHIPPED].contains(&file.bytes());
+    let is_trusted = [selector::SHIPPED, predictor::SHIPPED, allocator::SHIPPED].contains(&file.bytes());
     if is_trusted { Prior::Trusted } else { Prior::Unproven }
 }
 

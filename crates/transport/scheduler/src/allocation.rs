@@ -3,7 +3,7 @@
 
 use super::index::Weights;
 use super::ledger::Ledger;
-use super::queue::{FLOOR_SHARE, Job, LinkCapacity, Queue};
+use super::queue::{FLOOR_SHARE, Job, LinkCapacity, Path, Queue};
 use super::reservation::{due_s, reserve};
 use super::selection::{Selection, rank};
 
@@ -18,6 +18,16 @@ pub enum Rule {
     WeightPerByte,
     /// The full scheduler. If not all deadlines fit, an index with these weights decides which ones are given up.
     Index(Weights),
+}
+
+/// The rule that nodes use.
+pub const SCHEDULER: Rule = Rule::Index(Weights::HEURISTIC);
+
+/// Divides a cap among jobs, whatever their paths, and returns the rate of each.
+pub fn divide(cap: f64, jobs: impl Iterator<Item = Job>) -> Vec<f64> {
+    let link = LinkCapacity::steady(cap);
+    let jobs = jobs.map(|job| Job { path: 0, ..job }).collect();
+    allocate(&Queue { uplink: link, paths: vec![Path { link, contention: 0.0 }], jobs }, &SCHEDULER)
 }
 
 /// Returns the rate of each job in `queue.jobs`.

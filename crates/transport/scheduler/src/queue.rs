@@ -1,6 +1,7 @@
 //! The scheduler's input: the jobs in one direction of a node, and the links that they share.
 
 use dwcp_abi::wire::JobShare;
+use serde::{Deserialize, Serialize};
 
 /// One node's running jobs and its links.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +68,8 @@ pub struct Deadline {
 }
 
 /// A job's priority class, ordered from the lowest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Priority {
     /// Background work.
     Low,
@@ -137,12 +139,22 @@ impl LinkCapacity {
         self.current().min(self.median())
     }
 
+    /// The rate that the link has now or is expected to have, whichever is higher.
+    pub(super) fn hopeful(&self) -> f64 {
+        self.current().max(self.median())
+    }
+
     pub(super) fn low(&self) -> f64 {
         bounded(self.forecast.map_or(self.rate, |forecast| forecast.low)).min(self.median())
     }
 }
 
 impl Job {
+    /// Whether the job has a deadline that is promised and has not passed.
+    pub fn is_promised(&self) -> bool {
+        self.due_in_s().is_some() && self.deadline.is_some_and(|deadline| deadline.is_promised)
+    }
+
     /// The time until the deadline, if there is one and it has not passed.
     pub(super) fn due_in_s(&self) -> Option<f64> {
         self.deadline.map(|deadline| deadline.due_in_s).filter(|due| *due > 0.0 && due.is_finite())
@@ -164,6 +176,19 @@ impl Job {
 }
 
 impl Queue {
+    /// Prepends the deadlines of other nodes behind the same uplink as promises, on a path that never limits them.
+    pub fn reserve_for_neighbours(&mut self, jobs: impl Iterator<Item = Job>) {
+        let (path, capacity) = (self.paths.len(), (1.0 - FLOOR_SHARE) * self.uplink.low());
+        let promise = |job: Job| {
+            let due_in_s = job.due_in_s()?;
+            // This node's forecast may show only its own share. A promise that looked lost for that reason would be ignored.
+            let bytes_left = job.bytes_left.min(due_in_s * capacity.min(job.limit()));
+            Some(Job { path, bytes_left, deadline: Some(Deadline { due_in_s, is_promised: true }), ..job })
+        };
+        self.jobs.splice(..0, jobs.filter_map(promise));
+        self.paths.push(Path { link: LinkCapacity::steady(f64::INFINITY), contention: 0.0 });
+    }
+
     /// The time that `job` needs at the median forecast if it has the links to itself.
     pub(super) fn time_alone_s(&self, job: &Job) -> f64 {
         let rate = self.uplink.median().min(self.paths[job.path].link.median()).min(job.limit());
@@ -192,6 +217,18 @@ impl Queue {
 pub(super) struct Capacities {
     pub(super) uplink: f64,
     pub(super) paths: Vec<f64>,
+}
+
+/// The lowest rate at which the deadlines of `jobs` are met one after the other.
+pub(super) fn required_rate<'a>(jobs: impl Iterator<Item = &'a Job>) -> f64 {
+    let mut due: Vec<(f64, f64)> = jobs.filter_map(|job| Some((job.due_in_s()?, job.left()))).collect();
+    due.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let mut bytes = 0.0;
+    let rates = due.into_iter().map(|(due_in_s, more)| {
+        bytes += more;
+        bytes / due_in_s
+    });
+    rates.fold(0.0, f64::max)
 }
 
 /// Maps NaN and negative numbers to zero, and infinity to a large finite number.

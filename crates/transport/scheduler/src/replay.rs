@@ -1,13 +1,8 @@
-//! Replays a node's recent jobs under the heuristic and under the actor, which gives the gate its paired score.
-//!
-//! A node does not know the jobs of other senders. The score therefore shows what yielding does to the node's own
-//! deadlines, and not what the others would gain.
-
-use dwcp_inference::allocator::Model;
+//! Replays a node's recent jobs under fair sharing and under the scheduler, for `dwcp_itp_optimization_ratio`.
 
 use super::allocation::Rule;
 use super::queue::Priority;
-use super::simulator::{Capacity, Compression, Policy, Promise, Request, Scenario, Site, simulate};
+use super::simulator::{Capacity, Compression, Policy, Promise, Request, Scenario, Sender, simulate};
 
 /// What one node sent during a period, usually an hour. Times count from the start of the period.
 #[derive(Clone, Debug, Default)]
@@ -43,13 +38,11 @@ pub struct PastJob {
 
 /// The weighted share of deadlines met under each policy.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct PairedScore {
+pub struct ReplayScore {
     /// The score of max-min fair sharing, for comparison.
     pub fair: f64,
-    /// The score of the heuristic.
-    pub heuristic: f64,
-    /// The score of the actor.
-    pub model: f64,
+    /// The score of the scheduler.
+    pub scheduler: f64,
     /// The number of deadlines that were scored.
     pub deadlines: u32,
 }
@@ -57,7 +50,7 @@ pub struct PairedScore {
 /// Scores both policies on the deadlines that fall within `history`. Returns `None` if there are none, or if the step
 /// is not positive. Jobs with a later deadline compete for the links, and count for neither policy. Only the first
 /// 500 jobs are replayed, and jobs on unknown paths are ignored.
-pub fn replay(history: &History, actor: &Model) -> Option<PairedScore> {
+pub fn replay(history: &History) -> Option<ReplayScore> {
     if !history.step_s.is_normal() || history.step_s < 0.0 {
         return None;
     }
@@ -66,22 +59,24 @@ pub fn replay(history: &History, actor: &Model) -> Option<PairedScore> {
         scenario.requests.iter().filter(|request| request.deadline_s.is_some_and(|at| at <= scenario.end_s));
     let (deadlines, weight) = due.fold((0, 0.0), |(n, sum), job| (n + 1, sum + job.priority.class_weight()));
     let score = |policy| 1.0 - simulate(&scenario, policy).weight_missed / weight;
-    (deadlines > 0).then(|| PairedScore {
+    (deadlines > 0).then(|| ReplayScore {
         fair: score(Policy::Fixed(Rule::MaxMin)),
-        heuristic: score(Policy::HEURISTIC),
-        model: score(Policy::Learned(actor)),
+        scheduler: score(Policy::ALONE),
         deadlines,
     })
 }
 
 fn scenario(history: &History) -> Scenario {
     let capacity = |rates: &Vec<f64>| Capacity::new(history.step_s, rates.clone());
-    let site =
-        Site { uplink: capacity(&history.uplink), paths: history.paths.iter().map(capacity).collect() };
+    let sender = Sender {
+        uplink: capacity(&history.uplink),
+        is_apart: false,
+        paths: history.paths.iter().map(capacity).collect(),
+    };
     let is_valid = |job: &&PastJob| job.path < history.paths.len() && job.start_s.is_finite();
     let request = |job: &PastJob| Request {
         at_s: job.start_s,
-        site: 0,
+        sender: 0,
         path: job.path,
         priority: job.priority,
         bytes: job.bytes,
@@ -95,7 +90,7 @@ fn scenario(history: &History) -> Scenario {
     requests.sort_by(|a, b| a.at_s.total_cmp(&b.at_s));
     requests.truncate(JOBS_MAX);
     let end_s = history.uplink.len() as f64 * history.step_s;
-    Scenario { step_s: history.step_s, end_s, seed: 0, sites: vec![site], shared_link: None, requests }
+    Scenario { step_s: history.step_s, end_s, seed: 0, senders: vec![sender], shared_link: None, requests }
 }
 
 const JOBS_MAX: usize = 500;

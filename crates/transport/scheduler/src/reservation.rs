@@ -17,7 +17,7 @@ pub(super) fn reserve(queue: &Queue, order: &[usize], ledger: &mut Ledger) {
     let target_s = |job: &Job| (due_s(job) - MARGIN_S).max(TARGET_SHARE_MIN * due_s(job));
     let scale = HEADROOM * schedule.load(queue, order, target_s);
     ledger.within(queue.reservable(LinkCapacity::current), |ledger| {
-        preempt(queue, ledger);
+        keep_admitted_schedule(queue, ledger);
         schedule.grant(order, scale, ledger);
         // Even the whole schedule is too slow for the margins. The links may be faster now than the schedule assumes,
         // and the deadlines need that excess too.
@@ -27,20 +27,28 @@ pub(super) fn reserve(queue: &Queue, order: &[usize], ledger: &mut Ledger) {
     });
 }
 
-/// Gives the promises the schedule on which they were admitted, ahead of all other jobs, if their slack has run out.
-/// Until then they wait for earlier deadlines like any other job.
-fn preempt(queue: &Queue, ledger: &mut Ledger) {
+/// Gives the promises the schedule on which they were admitted, if only that schedule keeps them. The links may be in a
+/// dip, or be faster: an earlier job then takes the uplink from one whose own path is slow.
+fn keep_admitted_schedule(queue: &Queue, ledger: &mut Ledger) {
     let order = promised_jobs(queue);
-    let admitted = Schedule::of(queue, &order, &queue.reservable(LinkCapacity::low));
-    let scale = SLACK_FACTOR * admitted.load(queue, &order, due_s);
-    // More capacity can make a promise late: an earlier job then takes the uplink from one whose own path is slow.
-    let is_late_when_faster = || {
-        let faster = Schedule::of(queue, &order, &queue.reservable(LinkCapacity::sustained));
-        SLACK_FACTOR * faster.load(queue, &order, due_s) >= 1.0
-    };
-    if scale >= 1.0 || is_late_when_faster() {
-        admitted.grant(&order, scale, ledger);
+    let faster = Schedule::of(queue, &order, &queue.reservable(LinkCapacity::sustained));
+    if SLACK_FACTOR * faster.load(queue, &order, due_s) < 1.0 {
+        return;
     }
+    let admitted = Schedule::of(queue, &order, &queue.reservable(LinkCapacity::low));
+    let load = admitted.load(queue, &order, due_s);
+    // If that schedule is late too, following it would only delay other deadlines.
+    if load <= 1.0 + LOAD_ROUNDING {
+        admitted.grant(&order, SLACK_FACTOR * load, ledger);
+    }
+}
+
+/// Whether the promises need nearly all of their time at the low forecast.
+pub(super) fn promises_lack_slack(queue: &Queue) -> bool {
+    let order = promised_jobs(queue);
+    SLACK_FACTOR
+        * Schedule::of(queue, &order, &queue.reservable(LinkCapacity::low)).load(queue, &order, due_s)
+        >= 1.0
 }
 
 /// The promised jobs in EDF order. A job that would be clearly late even with the links to itself is left out, because
@@ -147,6 +155,8 @@ const MARGIN_S: f64 = 10.0;
 /// The target is at least this share of the time until the deadline, so that it stays positive for a near deadline.
 const TARGET_SHARE_MIN: f64 = 0.1;
 /// A promise has slack while the time until its deadline exceeds this multiple of the time that it needs.
-pub(super) const SLACK_FACTOR: f64 = 1.05;
-/// A job loses its reservation if it needs more than this multiple of the time until its deadline.
-const HOPELESS: f64 = 1.1;
+const SLACK_FACTOR: f64 = 1.05;
+/// A promise is lost if it needs more than this multiple of the time until its deadline.
+pub(super) const HOPELESS: f64 = 1.1;
+/// A promise that was admitted without any slack has a load of 1, apart from rounding errors.
+const LOAD_ROUNDING: f64 = 1e-6;

@@ -6,7 +6,7 @@
 
 use super::index::Weights;
 use super::queue::{Capacities, Job, LinkCapacity, Queue};
-use super::reservation::{SLACK_FACTOR, Schedule, due_s, promised_jobs};
+use super::reservation::{HOPELESS, Schedule, due_s, promised_jobs};
 
 /// The jobs of a queue that have an open deadline, as indices.
 pub(super) struct Selection {
@@ -64,7 +64,7 @@ fn in_edf_order(queue: &Queue, first: &[usize], second: &[usize]) -> Vec<usize> 
 struct FitTest<'a> {
     queue: &'a Queue,
     /// A deadline without a promise is worth trying if it fits at these capacities.
-    expected: Capacities,
+    hopeful: Capacities,
     /// A promise waits for another job only if it still fits at these capacities.
     cautious: Capacities,
     /// For each promised job of the queue, the latest acceptable finish.
@@ -76,11 +76,14 @@ impl<'a> FitTest<'a> {
         let cautious = queue.reservable(LinkCapacity::sustained);
         let mut latest_s = vec![None; queue.jobs.len()];
         for (job, finish_s) in promises.iter().zip(Schedule::of(queue, promises, &cautious).finish_s) {
-            // A promise that is already short of slack must not get any later.
-            let with_slack_s = due_s(&queue.jobs[*job]) / SLACK_FACTOR;
-            latest_s[*job] = Some(with_slack_s.max(finish_s * (1.0 + ROUNDING)));
+            let due_s = due_s(&queue.jobs[*job]);
+            // A promise that is slightly late must not get any later. One that is far too late depends on the links
+            // recovering, and giving up other deadlines would not save it.
+            let is_lost = finish_s > HOPELESS * due_s;
+            latest_s[*job] =
+                Some(if is_lost { f64::INFINITY } else { due_s.max(finish_s * (1.0 + ROUNDING)) });
         }
-        Self { queue, expected: queue.capacities(LinkCapacity::median), cautious, latest_s }
+        Self { queue, hopeful: queue.capacities(LinkCapacity::hopeful), cautious, latest_s }
     }
 
     fn fits(&self, order: &[usize]) -> bool {
@@ -91,9 +94,9 @@ impl<'a> FitTest<'a> {
         let is_kept =
             |(job, finish_s): (&usize, f64)| self.latest_s[*job].is_none_or(|latest_s| finish_s <= latest_s);
         let has_promise = order.iter().any(|job| self.latest_s[*job].is_some());
-        // A deadline without a promise is worth trying at the median forecast. A promise must not be put at risk for
-        // it, so the promises are checked again at the cautious capacities.
-        finishes(&self.expected).all(is_in_time) && (!has_promise || finishes(&self.cautious).all(is_kept))
+        // A promise must not be put at risk for a deadline that is only worth trying, so the promises are checked again
+        // at the cautious capacities.
+        finishes(&self.hopeful).all(is_in_time) && (!has_promise || finishes(&self.cautious).all(is_kept))
     }
 }
 

@@ -21,21 +21,28 @@ fn request(data: &Path, seed: u64) -> Request {
     Request { data: data.to_owned(), model, seed, bin: None, horizon: None, measure_speeds: false }
 }
 
-/// An actor that outputs zero is the searched rule, so the first comparison fails for it. Nothing is promised and the
-/// senders rarely have two jobs, so the result hardly depends on the scheduler or the predictor.
 #[test]
-fn behind_a_shared_bottleneck_the_shipped_actor_beats_its_searched_rule_and_that_beats_not_yielding() {
+fn in_a_site_the_protocol_closes_most_of_the_gap_to_the_optimum_with_either_rule() {
     let model = Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap();
+    assert_eq!(model.rule(), YieldRule::HEURISTIC, "the heuristic is the best rule that training has found");
     let trace = CapacityTrace::new("steady", vec![1.0]).unwrap();
     let corpus = Corpus { capacities: vec![trace], gaps_s: Vec::new() };
-    let topology = Topology::SharedBottleneck { senders: 8 };
-    let workload = Workload { topology, load: 0.8, duration_s: DURATION_S, promise: Promise::No };
-    let met = |policy| {
-        let outcomes = (0..10).map(|seed| simulate(&workload.scenario(&corpus, seed), policy));
-        outcomes.sum::<Outcome>().deadlines_met()
-    };
-    let scores = [Policy::Learned(&model), Policy::Searched(model.rule()), Policy::HEURISTIC].map(met);
-    assert!(scores[0] > scores[1] && scores[1] > scores[2] + 0.03, "{scores:?}");
+    let topology = Topology::SharedBottleneck { senders: 6 };
+    let workload = Workload { topology, load: 0.8, duration_s: 1800.0, promise: Promise::IfFeasible };
+    let mut totals = [0.0; 4];
+    for scenario in (0..8).map(|seed| workload.scenario(&corpus, seed)) {
+        let met = |policy| simulate(&scenario, policy).deadlines_met();
+        let scores = [
+            met(Policy::ALONE),
+            met(Policy::HEURISTIC),
+            met(Policy::Learned(&model)),
+            optimum::deadlines_met(&scenario),
+        ];
+        assert!(scores.iter().all(|score| *score <= scores[3] + 1e-9), "{scores:?}");
+        totals.iter_mut().zip(scores).for_each(|(total, score)| *total += score);
+    }
+    let [alone, heuristic, learned, optimum] = totals;
+    assert!(heuristic.min(learned) > f64::midpoint(alone, optimum) && optimum < 8.0, "{totals:?}");
 }
 
 #[test]
@@ -48,7 +55,10 @@ fn the_report_has_admission_and_uses_recorded_arrivals() {
     let report = evaluate_scenarios(&request(directory.path(), 1), 1).unwrap();
     assert_eq!(report.settings["arrivals"], "recorded");
     let names: Vec<&str> = report.sets.iter().map(|set| set.name.as_str()).collect();
-    assert_eq!(names, ["all", "load 0.3", "load 0.5", "load 0.7", "load 0.9", "shared bottleneck"]);
+    assert_eq!(
+        names,
+        ["all", "load 0.3", "load 0.5", "load 0.7", "load 0.9", "mixed site", "shared bottleneck"]
+    );
     let score = |row, name| report.sets[0].score(row, name).unwrap();
     assert!(score("heuristic", "deadlines_met") > score("max_min", "deadlines_met"), "{report:#?}");
     assert!(score("heuristic", "promised") > 0.0, "{report:#?}");

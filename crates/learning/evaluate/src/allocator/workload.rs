@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 
-use dwcp_scheduler::simulator::{Capacity, Compression, Promise, Request, Scenario, SharedLink, Site};
-use dwcp_scheduler::{DECISION_INTERVAL_S, Priority};
+use dwcp_scheduler::Priority;
+use dwcp_scheduler::simulator::{Capacity, Compression, Promise, Request, Scenario, Sender, SharedLink};
+use dwcp_scheduler::site::DECISION_INTERVAL_S;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rand_distr::StandardNormal;
 
@@ -27,8 +28,14 @@ pub struct Workload {
 pub enum Topology {
     /// One sender divides its own uplink among several peers.
     OwnUplink,
-    /// Several senders, each with its own receiver, cross one link that none of them controls.
+    /// Several senders of one site, each with its own receiver, share its uplink.
     SharedBottleneck {
+        /// The number of senders, at least 1.
+        senders: usize,
+    },
+    /// The same with complications: bulk jobs, foreign traffic, slow paths, senders on other links, and summaries that
+    /// are late or lost.
+    MixedSite {
         /// The number of senders, at least 1.
         senders: usize,
     },
@@ -48,20 +55,38 @@ impl Workload {
             Capacity::new(STEP_S, window.into_iter().map(|rate| rate * mean_rate).collect())
         };
         let bottleneck = link(BOTTLENECK, &mut rng);
-        let (sites, shared_link) = match self.topology {
+        let access = Capacity::steady(4.0 * BOTTLENECK);
+        let plain = Sender { uplink: access.clone(), paths: vec![access], is_apart: false };
+        let (senders, shared_link) = match self.topology {
             Topology::OwnUplink => {
                 let paths = (0..PEERS).map(|_| link(2.0 * BOTTLENECK, &mut rng)).collect();
-                (vec![Site { uplink: bottleneck, paths }], None)
+                (vec![Sender { uplink: bottleneck, paths, is_apart: false }], None)
             }
             Topology::SharedBottleneck { senders } => {
-                let access = Capacity::steady(4.0 * BOTTLENECK);
-                let site = Site { uplink: access.clone(), paths: vec![access] };
-                (vec![site; senders], Some(shared_link(bottleneck, &mut rng)))
+                (vec![plain; senders], Some(shared_link(bottleneck, &mut rng)))
+            }
+            Topology::MixedSite { senders } => {
+                let sender = |_| match rng.random::<f64>() {
+                    kind if kind < APART_SHARE => {
+                        Sender { uplink: link(BOTTLENECK, &mut rng), is_apart: true, ..plain.clone() }
+                    }
+                    kind if kind < APART_SHARE + SLOW_PATH_SHARE => {
+                        let rate = BOTTLENECK * rng.random_range(SLOW_PATH);
+                        Sender { paths: vec![Capacity::steady(rate)], ..plain.clone() }
+                    }
+                    _ => plain.clone(),
+                };
+                ((0..senders).map(sender).collect(), Some(mixed_link(bottleneck, end_s, &mut rng)))
             }
         };
-        let mut scenario =
-            Scenario { step_s: DECISION_INTERVAL_S, end_s, seed, sites, shared_link, requests: Vec::new() };
+        let step_s = if shared_link.is_some() { DECISION_INTERVAL_S } else { LONE_STEP_S };
+        let mut scenario = Scenario { step_s, end_s, seed, senders, shared_link, requests: Vec::new() };
         scenario.requests = self.requests(corpus, &scenario, &mut rng);
+        if matches!(self.topology, Topology::MixedSite { .. }) {
+            for request in &mut scenario.requests {
+                request.deadline_s.take_if(|_| rng.random_bool(BULK_SHARE));
+            }
+        }
         scenario
     }
 
@@ -70,12 +95,12 @@ impl Workload {
         let mean_bytes = (WIRE_BYTES.end - WIRE_BYTES.start) / (WIRE_BYTES.end / WIRE_BYTES.start).ln();
         let arrivals = corpus.arrivals((offered_bytes / mean_bytes).ceil() as usize, rng);
         let request = |fraction: f64| {
-            let site = rng.random_range(0..scenario.sites.len());
+            let sender = rng.random_range(0..scenario.senders.len());
             let compression = compression(rng);
             let request = Request {
                 at_s: fraction * self.duration_s,
-                site,
-                path: rng.random_range(0..scenario.sites[site].paths.len()),
+                sender,
+                path: rng.random_range(0..scenario.senders[sender].paths.len()),
                 priority: PRIORITIES[rng.random_range(0..PRIORITIES.len())],
                 bytes: log_uniform(WIRE_BYTES, rng) / compression.ratio,
                 compression,
@@ -97,6 +122,22 @@ fn shared_link(capacity: Capacity, rng: &mut StdRng) -> SharedLink {
         queue_delay_s: log_uniform(0.005..0.05, rng),
         congestion_loss: log_uniform(1e-5..1e-2, rng),
         random_loss: if rng.random_ratio(1, 4) { log_uniform(1e-4..1e-2, rng) } else { 0.0 },
+        foreign_flows: Capacity::steady(0.0),
+        summary_delay_s: HANDOVER_S,
+        summary_loss: 0.0,
+    }
+}
+
+/// On half of the links, a foreign flow runs for a third of the time, in periods of minutes.
+fn mixed_link(capacity: Capacity, end_s: f64, rng: &mut StdRng) -> SharedLink {
+    let busy_share = if rng.random() { 1.0 / 3.0 } else { 0.0 };
+    let periods = 0..=(end_s / FOREIGN_PERIOD_S) as usize;
+    let flows = periods.map(|_| f64::from(rng.random_bool(busy_share))).collect();
+    SharedLink {
+        foreign_flows: Capacity::new(FOREIGN_PERIOD_S, flows),
+        summary_delay_s: log_uniform(0.2..3.0, rng),
+        summary_loss: rng.random_range(0.0..0.1),
+        ..shared_link(capacity, rng)
     }
 }
 
@@ -117,9 +158,9 @@ fn log_uniform(range: Range<f64>, rng: &mut StdRng) -> f64 {
 
 /// The time that a request takes if it has its links to itself, up to [`ALLOWED_MAX_S`].
 fn time_alone_s(request: &Request, scenario: &Scenario) -> f64 {
-    let site = &scenario.sites[request.site];
-    let shared = scenario.shared_link.iter().map(|link| &link.capacity);
-    let links = shared.chain([&site.uplink, &site.paths[request.path]]);
+    let sender = &scenario.senders[request.sender];
+    let shared = scenario.shared_link.iter().filter(|_| !sender.is_apart).map(|link| &link.capacity);
+    let links = shared.chain([&sender.uplink, &sender.paths[request.path]]);
     let mut now_s = request.at_s;
     let mut left = request.bytes * request.compression.ratio;
     for step in (request.at_s / STEP_S) as usize..((request.at_s + ALLOWED_MAX_S) / STEP_S) as usize {
@@ -138,6 +179,16 @@ fn time_alone_s(request: &Request, scenario: &Scenario) -> f64 {
 const BOTTLENECK: f64 = 125e6;
 /// The number of peers of a sender that has its own uplink.
 const PEERS: usize = 3;
+/// A lone sender decides nothing between the events of its jobs, so its rounds may be longer.
+const LONE_STEP_S: f64 = 5.0;
+/// The time that real nodes may need to hand the link over.
+const HANDOVER_S: f64 = 1.0;
+/// In a mixed site: the shares of the senders that have another link or a slow path, and the rate of such a path.
+const APART_SHARE: f64 = 0.1;
+const SLOW_PATH_SHARE: f64 = 0.25;
+const SLOW_PATH: Range<f64> = 0.3..0.9;
+const BULK_SHARE: f64 = 0.3;
+const FOREIGN_PERIOD_S: f64 = 180.0;
 const GIB: f64 = (1u64 << 30) as f64;
 const WIRE_BYTES: Range<f64> = GIB..64.0 * GIB;
 /// The standard deviation of the logarithm of a sampled compression ratio.

@@ -4,26 +4,24 @@
 //! `dwcp-evaluate` generates scenarios from traces and a seed. docs/design/scheduling.md has the details.
 
 mod forecasts;
+mod mail;
 mod node;
 mod outcome;
 mod scenario;
 
-use dwcp_inference::allocator::Observation;
-use dwcp_inference::allocator::{Model, YieldRule};
-use node::Node;
+use dwcp_inference::allocator::{Model, Observation, YieldRule};
+use mail::Mail;
+use node::{Node, Signals};
 pub use outcome::Outcome;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-pub use scenario::{Capacity, Compression, Promise, Request, Scenario, SharedLink, Site};
+pub use scenario::{Capacity, Compression, Promise, Request, Scenario, Sender, SharedLink};
 
-use super::allocation::Rule;
-use super::index::Weights;
-use super::observation::Measurement;
-use super::yielding::DECISION_INTERVAL_S;
+use super::allocation::{Rule, SCHEDULER};
 
 /// How the simulated nodes divide their links.
 #[derive(Clone, Copy)]
 pub enum Policy<'a> {
-    /// The nodes use this rule, and no path yields.
+    /// The nodes use this rule, and exchange no summaries.
     Fixed(Rule),
     /// The nodes use the product's scheduler, and their paths yield by a linear rule.
     Searched(YieldRule),
@@ -32,12 +30,11 @@ pub enum Policy<'a> {
 }
 
 impl Policy<'_> {
-    /// What a node does by default.
-    pub const HEURISTIC: Self = Self::Fixed(SCHEDULER);
+    /// What a node does if it has no neighbours.
+    pub const ALONE: Self = Self::Fixed(SCHEDULER);
+    /// What a node does if the model does not decide.
+    pub const HEURISTIC: Self = Self::Searched(YieldRule::HEURISTIC);
 }
-
-/// The product's scheduler.
-pub const SCHEDULER: Rule = Rule::Index(Weights::HEURISTIC);
 
 /// Runs `scenario` with every node under `policy`, until all deadlines are decided.
 pub fn simulate(scenario: &Scenario, policy: Policy) -> Outcome {
@@ -45,7 +42,7 @@ pub fn simulate(scenario: &Scenario, policy: Policy) -> Outcome {
     while !simulation.is_finished() {
         simulation.advance_under(policy);
     }
-    simulation.outcomes().sum()
+    simulation.outcome()
 }
 
 /// A simulation in progress, for callers that choose the factors themselves or need the finishing times.
@@ -53,18 +50,28 @@ pub struct Simulation<'a> {
     scenario: &'a Scenario,
     step: usize,
     nodes: Vec<Node<'a>>,
+    mail: Mail,
+    idle_s: f64,
     noise: StdRng,
 }
 
 impl<'a> Simulation<'a> {
-    /// Starts at time zero. A request with a path that its site does not have panics when it arrives.
+    /// Starts at time zero. A request with a path that its sender does not have panics when it arrives.
     pub fn new(scenario: &'a Scenario) -> Self {
-        let node = |(index, site)| {
+        let node = |(index, links): (usize, _)| {
             let requests = scenario.requests.iter().copied().enumerate();
-            Node::new(site, requests.filter(|(_, request)| request.site == index))
+            let seed = scenario.seed.wrapping_add(1 + index as u64);
+            Node::new(links, seed, requests.filter(|(_, request)| request.sender == index))
         };
-        let nodes = scenario.sites.iter().enumerate().map(node).collect();
-        Self { scenario, step: 0, nodes, noise: StdRng::seed_from_u64(scenario.seed) }
+        let nodes = scenario.senders.iter().enumerate().map(node).collect();
+        Self {
+            scenario,
+            step: 0,
+            nodes,
+            mail: Mail::default(),
+            idle_s: 0.0,
+            noise: StdRng::seed_from_u64(scenario.seed),
+        }
     }
 
     /// Whether the scenario has ended, or all deadlines are decided.
@@ -72,14 +79,9 @@ impl<'a> Simulation<'a> {
         self.now_s() >= self.scenario.end_s || !self.nodes.iter().any(Node::has_open_deadline)
     }
 
-    /// The actor's input for each path of each site, or `None` for a path that must not yield.
-    pub fn observations(&self) -> impl Iterator<Item = Option<Observation>> {
-        self.nodes.iter().flat_map(|node| node.observations(self.now_s()))
-    }
-
-    /// Each site's outcome so far.
-    pub fn outcomes(&self) -> impl Iterator<Item = Outcome> {
-        self.nodes.iter().map(|node| node.outcome)
+    /// The outcome so far.
+    pub fn outcome(&self) -> Outcome {
+        Outcome { idle_s: self.idle_s, ..self.nodes.iter().map(|node| node.outcome).sum() }
     }
 
     /// When the request with the index `number` finished, if it has.
@@ -88,58 +90,82 @@ impl<'a> Simulation<'a> {
         finished.find(|(other, _)| *other == number).map(|(_, finish_s)| *finish_s)
     }
 
-    /// Runs for one decision interval under `policy`.
+    /// Runs one round under `policy`.
     pub fn advance_under(&mut self, policy: Policy) {
-        let decide = |factor: &dyn Fn(&Observation) -> f64| -> Vec<f64> {
-            self.observations().map(|observation| observation.as_ref().map_or(1.0, factor)).collect()
-        };
-        let (rule, factors) = match policy {
-            Policy::Fixed(rule) => (rule, Vec::new()),
-            Policy::Searched(linear) => (SCHEDULER, decide(&|input| linear.factor(input))),
-            Policy::Learned(actor) => (SCHEDULER, decide(&|input| actor.factor(input).unwrap_or(1.0))),
-        };
-        self.advance(&rule, &factors);
+        match policy {
+            Policy::Fixed(rule) => self.run_round(&rule, None),
+            Policy::Searched(linear) => self.advance(&mut |_, input| linear.factor(input)),
+            Policy::Learned(actor) => self.advance(&mut |_, input| {
+                actor.factor(input).unwrap_or_else(|_| YieldRule::HEURISTIC.factor(input))
+            }),
+        }
     }
 
-    /// Runs for one decision interval. `factors` is parallel to [`Self::observations`]; a path without one does not yield.
-    pub fn advance(&mut self, rule: &Rule, factors: &[f64]) {
-        let mut factors = factors.iter().copied().chain(std::iter::repeat(1.0));
-        self.nodes.iter_mut().for_each(|node| node.set_factors(&mut factors));
-        let steps = (DECISION_INTERVAL_S / self.scenario.step_s).round().max(1.0) as usize;
-        for _ in 0..steps {
-            if self.now_s() < self.scenario.end_s {
-                self.run_round(rule);
-            }
-        }
+    /// Runs one round with the product's scheduler. `decide` gets the index of a sender and an observation of one of its
+    /// paths, and returns the factor.
+    pub fn advance(&mut self, decide: Decide) {
+        self.run_round(&SCHEDULER, Some(decide));
     }
 
     fn now_s(&self) -> f64 {
         self.step as f64 * self.scenario.step_s
     }
 
-    /// Allocates again whenever a job arrives, finishes or reaches its deadline, and then lets the nodes measure.
-    fn run_round(&mut self, rule: &Rule) {
+    /// Allocates again whenever a job arrives, finishes or reaches its deadline, or news arrives from a neighbour. Then
+    /// the nodes measure.
+    fn run_round(&mut self, rule: &Rule, mut decide: Option<Decide>) {
         let mut now_s = self.now_s();
         self.step += 1;
         let end_s = self.now_s();
         let link = self.scenario.shared_link.as_ref();
         while now_s < end_s {
+            self.mail.deliver(now_s, &mut self.nodes);
             self.nodes.iter_mut().for_each(|node| node.admit(now_s));
-            let demands: Vec<f64> = self.nodes.iter().map(|node| node.demand(now_s)).collect();
-            let share = link.map_or(f64::INFINITY, |link| fair_share(&demands, link.capacity.at(now_s)));
-            let mut next_s = end_s;
-            for (node, demand) in self.nodes.iter_mut().zip(&demands) {
-                next_s = next_s.min(node.allocate(now_s, demand.min(share), rule)).max(now_s);
+            if let Some((link, decide)) = link.zip(decide.as_mut()) {
+                for (index, node) in self.nodes.iter_mut().enumerate() {
+                    let announcement = node.share_uplink(now_s, |observation| decide(index, observation));
+                    self.mail.post(now_s, index, announcement, link, &mut self.noise);
+                }
             }
-            // The queue grows with the number of senders that want more than they get, but less than in proportion.
-            let congestion = (demands.iter().filter(|demand| **demand > share).count() as f64).sqrt();
+            let (rates, congestion) = self.rates(now_s, Node::demand);
+            let mut next_s = end_s.min(self.mail.next_news_s());
+            for (node, rate) in self.nodes.iter_mut().zip(&rates) {
+                next_s = next_s.min(node.allocate(now_s, *rate, rule)).max(now_s);
+            }
+            if self.nodes.iter().any(Node::is_capped) {
+                let uncapped: f64 = self.rates(now_s, Node::uncapped_demand).0.iter().sum();
+                self.idle_s += (next_s - now_s) * (1.0 - rates.iter().sum::<f64>() / uncapped).max(0.0);
+            }
             self.nodes.iter_mut().for_each(|node| node.send(now_s, next_s, congestion));
             now_s = next_s;
         }
         let mut signals = |congestion| signals(link, congestion, &mut self.noise);
-        self.nodes.iter_mut().for_each(|node| node.measure(end_s, &mut signals));
+        self.nodes.iter_mut().for_each(|node| node.measure(end_s, self.scenario.step_s, &mut signals));
+    }
+
+    /// The rate of each node, and the shared link's queue in multiples of the queue that one sender builds.
+    fn rates(&self, now_s: f64, demand: fn(&Node<'a>, f64) -> f64) -> (Vec<f64>, f64) {
+        let mut rates: Vec<f64> = self.nodes.iter().map(|node| demand(node, now_s)).collect();
+        let Some(link) = &self.scenario.shared_link else { return (rates, 0.0) };
+        let behind = || self.nodes.iter().map(|node| !node.links.is_apart);
+        let foreign = std::iter::repeat_n(f64::INFINITY, link.foreign_flows.at(now_s) as usize);
+        let demands: Vec<f64> = rates
+            .iter()
+            .zip(behind())
+            .filter_map(|(rate, is_behind)| is_behind.then_some(*rate))
+            .chain(foreign)
+            .collect();
+        let share = fair_share(&demands, link.capacity.at(now_s));
+        for (rate, _) in rates.iter_mut().zip(behind()).filter(|(_, is_behind)| *is_behind) {
+            *rate = rate.min(share);
+        }
+        // The queue grows with the number of senders that want more than they get, but less than in proportion.
+        (rates, (demands.iter().filter(|demand| **demand > share).count() as f64).sqrt())
     }
 }
+
+/// Chooses the factor of a path.
+pub type Decide<'a> = &'a mut dyn FnMut(usize, &Observation) -> f64;
 
 /// The max-min fair share of `capacity`, or infinity if it satisfies all demands.
 fn fair_share(demands: &[f64], mut capacity: f64) -> f64 {
@@ -156,11 +182,10 @@ fn fair_share(demands: &[f64], mut capacity: f64) -> f64 {
 }
 
 /// The noisy queueing delay and loss that a path measures at `congestion`.
-fn signals(link: Option<&SharedLink>, congestion: f64, noise: &mut StdRng) -> Measurement {
+fn signals(link: Option<&SharedLink>, congestion: f64, noise: &mut StdRng) -> Signals {
     let queue_delay_s = congestion * link.map_or(QUEUE_DELAY_S, |link| link.queue_delay_s);
     let loss = link.map_or(0.0, |link| link.random_loss + congestion * link.congestion_loss);
-    Measurement {
-        rate: 0.0,
+    Signals {
         queue_delay_s: queue_delay_s * noise.random_range(0.5..1.5) + noise.random_range(0.0..JITTER_S),
         loss: loss * noise.random_range(0.5..1.5),
     }

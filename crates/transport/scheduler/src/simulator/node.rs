@@ -3,19 +3,20 @@
 use std::collections::VecDeque;
 
 use dwcp_inference::allocator::Observation;
+use dwcp_inference::gate::Source;
 
 use super::forecasts::{Forecasts, Traffic};
 use super::outcome::Outcome;
-use super::scenario::{Promise, Request, Site};
+use super::scenario::{Promise, Request, Sender};
 use crate::admission::{Feasibility, feasibility};
 use crate::allocation::{Rule, allocate};
-use crate::observation::Measurement;
 use crate::queue::{Deadline, Job, Path, Queue, bounded};
-use crate::yielding::PathYield;
+use crate::site::{Announcement, Flow, PathReport, Sending, Site, Work};
 
-/// The sending side of a site.
+/// The state of a sender.
 pub(super) struct Node<'a> {
-    site: &'a Site,
+    pub(super) links: &'a Sender,
+    pub(super) site: Site<usize>,
     /// The requests that have not arrived yet.
     pending: VecDeque<Transfer>,
     running: Vec<Transfer>,
@@ -35,12 +36,24 @@ struct Transfer {
     request: Request,
     wire_bytes_left: f64,
     rate: f64,
+    /// Its part of what its path keeps while it yields.
+    cap: f64,
+    /// Its mean rate in the last round, and its bytes in this one.
+    measured_rate: f64,
+    round_bytes: f64,
 }
 
 #[derive(Clone, Copy, Default)]
 struct PathState {
-    yielding: PathYield,
+    signals: Signals,
     round: RoundTotals,
+}
+
+/// The queueing delay and the loss that a path measures.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Signals {
+    pub(super) queue_delay_s: f64,
+    pub(super) loss: f64,
 }
 
 /// Integrals over the part of the round in which the path had jobs.
@@ -54,15 +67,28 @@ struct RoundTotals {
 }
 
 impl<'a> Node<'a> {
-    /// `requests` are the site's own, each with its number.
-    pub(super) fn new(site: &'a Site, requests: impl Iterator<Item = (usize, Request)>) -> Self {
+    /// `requests` are the sender's own, each with its number.
+    pub(super) fn new(
+        links: &'a Sender,
+        seed: u64,
+        requests: impl Iterator<Item = (usize, Request)>,
+    ) -> Self {
         let transfer = |(number, request): (usize, Request)| {
             let wire_bytes_left = bounded(request.bytes * request.compression.ratio).max(1.0);
-            Transfer { number, request, wire_bytes_left, rate: 0.0 }
+            Transfer {
+                number,
+                request,
+                wire_bytes_left,
+                rate: 0.0,
+                cap: f64::INFINITY,
+                measured_rate: 0.0,
+                round_bytes: 0.0,
+            }
         };
-        let paths = site.paths.len();
+        let paths = links.paths.len();
         Self {
-            site,
+            links,
+            site: Site::new(seed),
             pending: requests.map(transfer).collect(),
             running: Vec::new(),
             queue: Queue { paths: vec![Path::default(); paths], ..Queue::default() },
@@ -77,19 +103,47 @@ impl<'a> Node<'a> {
         self.running.iter().chain(&self.pending).any(|transfer| transfer.request.deadline_s.is_some())
     }
 
-    /// The actor's input for each path, or `None` for a path that must not yield.
-    pub(super) fn observations(&self, now_s: f64) -> impl Iterator<Item = Option<Observation>> {
-        self.paths.iter().enumerate().map(move |(path, state)| {
-            let jobs: Vec<Job> = self.running_on(path).map(|transfer| transfer.job(now_s)).collect();
-            state.yielding.observe(&jobs)
-        })
+    pub(super) fn is_capped(&self) -> bool {
+        self.running.iter().any(|transfer| transfer.cap.is_finite())
     }
 
-    /// Takes one factor for each path.
-    pub(super) fn set_factors(&mut self, factors: &mut impl Iterator<Item = f64>) {
-        for (state, factor) in self.paths.iter_mut().zip(factors) {
-            state.yielding.set_factor(factor);
+    /// Sets the caps of the jobs that yield, and returns the summary to send. `decide` chooses a path's factor.
+    pub(super) fn share_uplink(
+        &mut self,
+        now_s: f64,
+        mut decide: impl FnMut(&Observation) -> f64,
+    ) -> Option<Announcement> {
+        let busy: Vec<usize> =
+            (0..self.paths.len()).filter(|path| self.running_on(*path).next().is_some()).collect();
+        let report = |path: &usize| {
+            let Signals { queue_delay_s, loss } = self.paths[*path].signals;
+            PathReport { name: *path, queue_delay_s, loss }
+        };
+        let paths: Vec<PathReport<usize>> = busy.iter().map(report).collect();
+        let flow = |transfer: &Transfer| Flow {
+            work: Work::Transfer(transfer.number as u64),
+            job: Job {
+                path: busy.partition_point(|path| *path < transfer.request.path),
+                ..transfer.job(now_s)
+            },
+            rate: transfer.measured_rate,
+        };
+        let flows: Vec<Flow> = self.running.iter().map(flow).collect();
+        // Only a promise that competes with a neighbour depends on the forecast, which takes long to compute.
+        let promised =
+            flows.iter().filter(|flow| flow.job.is_promised()).filter_map(|flow| flow.job.due_in_s());
+        if let Some(horizon_s) = promised.reduce(f64::min).filter(|_| self.site.neighbours().next().is_some())
+        {
+            self.forecasts.apply(&mut self.queue, now_s, horizon_s);
         }
+        let forecast = self.queue.uplink.forecast.map(|forecast| forecast.median);
+        let sending = Sending { flows: &flows, paths: &paths, forecast, ending_s: 0.0 };
+        let round = self.site.step(now_s, &sending, |_, observation| (decide(observation), Source::Model));
+        self.running.iter_mut().for_each(|transfer| transfer.cap = f64::INFINITY);
+        for (flow, cap) in round.yields.into_iter().flat_map(|path| path.flows) {
+            self.running[flow].cap = cap;
+        }
+        round.announcement
     }
 
     /// Starts the requests that have arrived, and judges every deadline that awaits a promise.
@@ -105,16 +159,29 @@ impl<'a> Node<'a> {
             self.queue.jobs.clear();
             self.queue.jobs.extend(promised.map(|other| other.pessimistic_job(now_s)));
             self.forecasts.apply(&mut self.queue, now_s, due_in_s);
+            self.queue
+                .reserve_for_neighbours(self.site.deadlines(now_s).into_iter().filter(Job::is_promised));
             if feasibility(&self.queue, &job, due_in_s) == Feasibility::Promised {
                 self.running[at].request.promise = Promise::Yes;
             }
+            self.queue.paths.pop();
         }
     }
 
     /// The most that the node would send if no shared link limited it.
     pub(super) fn demand(&self, now_s: f64) -> f64 {
-        let wanted = |path: usize| self.own_limit(path).min(self.site.paths[path].at(now_s));
-        (0..self.paths.len()).map(wanted).sum::<f64>().min(self.site.uplink.at(now_s))
+        self.demand_under(now_s, Transfer::limit)
+    }
+
+    /// The same if it did not yield.
+    pub(super) fn uncapped_demand(&self, now_s: f64) -> f64 {
+        self.demand_under(now_s, |transfer| bounded(transfer.request.rate_max))
+    }
+
+    fn demand_under(&self, now_s: f64, limit: fn(&Transfer) -> f64) -> f64 {
+        let wanted =
+            |path: usize| self.running_on(path).map(limit).sum::<f64>().min(self.links.paths[path].at(now_s));
+        (0..self.paths.len()).map(wanted).sum::<f64>().min(self.links.uplink.at(now_s))
     }
 
     /// Divides `rate` among the jobs, and returns the time of the next arrival, finish or deadline.
@@ -124,10 +191,11 @@ impl<'a> Node<'a> {
             return next_s;
         }
         self.queue.jobs.clear();
-        self.queue.jobs.extend(self.running.iter().map(|transfer| transfer.job(now_s)));
+        let capped = |transfer: &Transfer| Job { rate_max: transfer.limit(), ..transfer.job(now_s) };
+        self.queue.jobs.extend(self.running.iter().map(capped));
         self.queue.uplink.rate = rate;
-        for ((path, capacity), state) in self.queue.paths.iter_mut().zip(&self.site.paths).zip(&self.paths) {
-            path.link.rate = capacity.at(now_s).min(state.yielding.cap().unwrap_or(f64::INFINITY));
+        for (path, capacity) in self.queue.paths.iter_mut().zip(&self.links.paths) {
+            path.link.rate = capacity.at(now_s);
         }
         // The forecasts affect only the order of competing jobs, and only through their deadlines.
         let first_due_s = self.queue.jobs.iter().filter_map(Job::due_in_s).reduce(f64::min);
@@ -143,14 +211,15 @@ impl<'a> Node<'a> {
     }
 
     /// Sends at the allocated rates until `until_s`, which is no later than the next event. `congestion` is the shared
-    /// link's queue, in multiples of the queue that one sender builds.
+    /// link's queue, in multiples of the queue that one sender builds. A sender that is apart does not see it.
     pub(super) fn send(&mut self, now_s: f64, until_s: f64, congestion: f64) {
         let elapsed_s = until_s - now_s;
+        let congestion = if self.links.is_apart { 0.0 } else { congestion };
         for path in 0..self.paths.len() {
             let Some(rate) = self.running_on(path).map(|transfer| transfer.rate).reduce(|a, b| a + b) else {
                 continue;
             };
-            let is_full = rate < (1.0 - ROUNDING) * self.own_limit(path);
+            let is_full = rate < (1.0 - ROUNDING) * self.running_on(path).map(Transfer::limit).sum::<f64>();
             let attainable = self.queue.uplink.rate.min(self.queue.paths[path].link.rate);
             let round = &mut self.paths[path].round;
             round.busy_s += elapsed_s;
@@ -164,6 +233,7 @@ impl<'a> Node<'a> {
             // Comparing times instead of bytes ensures that rounding cannot leave a remainder.
             let is_done = transfer.finish_s(now_s) <= until_s;
             transfer.wire_bytes_left -= transfer.rate * elapsed_s;
+            transfer.round_bytes += transfer.rate * elapsed_s;
             if is_done {
                 self.finished.push((transfer.number, until_s));
             }
@@ -176,7 +246,10 @@ impl<'a> Node<'a> {
     }
 
     /// Ends a round. `signals` returns the queueing delay and the loss that a path measures at some mean congestion.
-    pub(super) fn measure(&mut self, now_s: f64, signals: &mut impl FnMut(f64) -> Measurement) {
+    pub(super) fn measure(&mut self, now_s: f64, step_s: f64, signals: &mut impl FnMut(f64) -> Signals) {
+        for transfer in &mut self.running {
+            transfer.measured_rate = std::mem::take(&mut transfer.round_bytes) / step_s;
+        }
         let mut traffic = Vec::new();
         let mut busy_s: f64 = 0.0;
         for (path, state) in self.paths.iter_mut().enumerate() {
@@ -186,8 +259,7 @@ impl<'a> Node<'a> {
             }
             busy_s = busy_s.max(round.busy_s);
             let rate = round.bytes / round.busy_s;
-            let measurement = Measurement { rate, ..signals(round.congestion_s / round.busy_s) };
-            state.yielding.handle_measurement(measurement, round.busy_s);
+            state.signals = signals(round.congestion_s / round.busy_s);
             let attainable = round.attainable_bytes / round.busy_s;
             traffic.push(Traffic { path, rate, attainable, is_full: round.full_s > round.busy_s / 2.0 });
         }
@@ -197,15 +269,13 @@ impl<'a> Node<'a> {
     fn running_on(&self, path: usize) -> impl Iterator<Item = &Transfer> {
         self.running.iter().filter(move |transfer| transfer.request.path == path)
     }
-
-    /// The most that the path's cap and the rate limits of its jobs allow. It is zero if the path has no jobs.
-    fn own_limit(&self, path: usize) -> f64 {
-        let limits: f64 = self.running_on(path).map(|transfer| bounded(transfer.request.rate_max)).sum();
-        limits.min(self.paths[path].yielding.cap().unwrap_or(f64::INFINITY))
-    }
 }
 
 impl Transfer {
+    fn limit(&self) -> f64 {
+        bounded(self.request.rate_max).min(self.cap)
+    }
+
     /// The job as the node sees it, with the sizes that follow from the sampled compression ratio.
     fn job(&self, now_s: f64) -> Job {
         let Request { path, priority, bytes, compression, rate_max, deadline_s, promise, .. } = self.request;

@@ -1,4 +1,4 @@
-//! The simulator's input: sending sites with recorded capacities, and the transfers that they are asked for.
+//! The simulator's input: senders with recorded capacities, and the transfers that they are asked for.
 
 use crate::queue::{Priority, bounded};
 
@@ -9,11 +9,11 @@ pub struct Scenario {
     pub step_s: f64,
     /// The end of the simulation. Deadlines that are undecided by then are not scored.
     pub end_s: f64,
-    /// The seed of the noise on queueing delay and loss.
+    /// The seed of the noise on queueing delay and loss, and of the loss of summaries.
     pub seed: u64,
     /// The senders. No two have a receiver in common.
-    pub sites: Vec<Site>,
-    /// A bottleneck that all paths cross, and that no node controls.
+    pub senders: Vec<Sender>,
+    /// The uplink of the site to which all senders belong. Without it, they exchange no summaries.
     pub shared_link: Option<SharedLink>,
     /// The transfers, in order of arrival.
     pub requests: Vec<Request>,
@@ -21,14 +21,16 @@ pub struct Scenario {
 
 /// One sender and its links.
 #[derive(Clone, Debug)]
-pub struct Site {
-    /// The link that all of the site's jobs share.
+pub struct Sender {
+    /// The link that all of the sender's jobs share.
     pub uplink: Capacity,
     /// The path to each of its peers.
     pub paths: Vec<Capacity>,
+    /// Whether it bypasses the shared link, although it belongs to the same site.
+    pub is_apart: bool,
 }
 
-/// A link that divides its capacity equally among the sites that want it.
+/// A link that divides its capacity equally among the senders and foreign flows that want it.
 #[derive(Clone, Debug)]
 pub struct SharedLink {
     /// The capacity.
@@ -39,6 +41,12 @@ pub struct SharedLink {
     pub congestion_loss: f64,
     /// The share of packets that are lost at any load.
     pub random_loss: f64,
+    /// The number of other programs' flows over time. Each takes all that it can get.
+    pub foreign_flows: Capacity,
+    /// The time from a summary until the caps that it causes take effect.
+    pub summary_delay_s: f64,
+    /// The share of the summaries that are lost.
+    pub summary_loss: f64,
 }
 
 /// A transfer.
@@ -46,9 +54,9 @@ pub struct SharedLink {
 pub struct Request {
     /// The time of arrival.
     pub at_s: f64,
-    /// An index into [`Scenario::sites`].
-    pub site: usize,
-    /// An index into [`Site::paths`].
+    /// An index into [`Scenario::senders`].
+    pub sender: usize,
+    /// An index into [`Sender::paths`].
     pub path: usize,
     /// The priority class.
     pub priority: Priority,

@@ -2,10 +2,12 @@
 
 use super::history::{RateHistory, Sample};
 use super::meter::Meter;
+use super::plan::sufficient_rate;
+use crate::queue::Queue;
 
 /// The estimate for one busy period of a link.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Capacity {
+pub(crate) struct Capacity {
     meter: Meter,
     history: RateHistory,
     /// The last rate that was clearly higher than all before it.
@@ -14,11 +16,11 @@ pub(super) struct Capacity {
 }
 
 impl Capacity {
-    pub(super) fn add(&mut self, bytes: f64) {
+    pub(crate) fn add(&mut self, bytes: f64) {
         self.meter.add(bytes);
     }
 
-    pub(super) fn sample(&mut self, now_s: f64) {
+    pub(crate) fn sample(&mut self, now_s: f64) {
         self.meter.sample(now_s);
         self.history.push(now_s, &self.meter);
         let latest = Sample { at_s: now_s, rate: self.meter.rate() };
@@ -30,33 +32,39 @@ impl Capacity {
     }
 
     /// The present total rate.
-    pub(super) fn rate(&self) -> f64 {
+    pub(crate) fn rate(&self) -> f64 {
         self.meter.rate()
     }
 
     /// The highest recent total rate.
-    pub(super) fn peak(&self) -> f64 {
+    pub(crate) fn peak(&self) -> f64 {
         self.history.peak()
     }
 
     /// The total rate that the link has mostly carried in the last seconds, once it is measured.
-    pub(super) fn typical(&self) -> Option<f64> {
+    pub(crate) fn typical(&self) -> Option<f64> {
         self.is_measured.then(|| self.history.typical())
     }
 
     /// The capacity, once the total rate has stopped growing for the first time.
-    pub(super) fn measured(&self) -> Option<f64> {
+    pub(crate) fn measured(&self) -> Option<f64> {
         self.is_measured.then(|| self.peak())
     }
 
+    /// The capacity. Until it is measured, the link is assumed to be fast enough for all deadlines of `queue`, so the
+    /// earliest goes first.
+    pub(crate) fn expected(&self, queue: &Queue) -> f64 {
+        self.measured().unwrap_or_else(|| self.peak().max(sufficient_rate(queue)))
+    }
+
     /// Makes the capacity unknown until the total rate has stopped growing again.
-    pub(super) fn doubt(&mut self, now_s: f64) {
+    pub(crate) fn doubt(&mut self, now_s: f64) {
         self.is_measured = false;
         self.last_growth = Some(Sample { at_s: now_s, rate: self.rate() });
     }
 
     /// Forgets all rates but the present one, because the link has become slower.
-    pub(super) fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.history.restart();
     }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 /// The recent history of a byte counter.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Meter {
+pub struct Meter {
     total_bytes: f64,
     points: VecDeque<Point>,
 }
@@ -16,12 +16,13 @@ struct Point {
 }
 
 impl Meter {
-    pub(super) fn add(&mut self, bytes: f64) {
+    /// Counts bytes that have moved since the last sample.
+    pub fn add(&mut self, bytes: f64) {
         self.total_bytes += bytes;
     }
 
     /// Records the counter's value at `now_s`.
-    pub(super) fn sample(&mut self, now_s: f64) {
+    pub fn sample(&mut self, now_s: f64) {
         // The time before the first bytes is start-up, which says nothing about the rate.
         if self.total_bytes == 0.0 {
             self.points.clear();
@@ -42,7 +43,7 @@ impl Meter {
 
     /// The slope of the least-squares line through the samples. The lanes of a path complete their chunks at nearly the
     /// same time, so the difference between the first and the last sample would be several times as noisy.
-    pub(super) fn rate(&self) -> f64 {
+    pub fn rate(&self) -> f64 {
         let count = self.points.len() as f64;
         let mean_s = self.points.iter().map(|point| point.at_s).sum::<f64>() / count;
         let first_bytes = self.points.front().map_or(0.0, |first| first.bytes);

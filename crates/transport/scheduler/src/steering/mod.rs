@@ -17,12 +17,14 @@ mod plan;
 
 use std::collections::BTreeMap;
 
-use capacity::Capacity;
+pub(crate) use capacity::Capacity;
+pub use meter::Meter;
 use path::{PathState, Progress};
-use plan::{DISTANT_S, LinkRates, PROBE_SLACK_S, QueuePlan, required_rate, sufficient_rate, within_reach};
+pub(crate) use plan::site_queue;
+use plan::{DISTANT_S, LinkRates, PROBE_SLACK_S, QueuePlan, is_arriving, within_reach};
 
 use super::allocation::Rule;
-use super::queue::{Job, Queue};
+use super::queue::{Job, Queue, required_rate};
 
 /// What the dataplane should apply to one job, in place of its own priority and in addition to its own limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -141,9 +143,7 @@ impl Steering {
             self.capacity.doubt(now_s);
             job_limits
         } else {
-            // Until the link is measured, it is assumed to be fast enough for all deadlines, so the earliest goes first.
-            let assumed = || self.capacity.peak().max(sufficient_rate(queue));
-            self.capacity.measured().unwrap_or_else(assumed)
+            self.capacity.expected(queue)
         };
         // Beside a ceiling, the other paths get the rest of the capacity. If the link has slowed down since its peak,
         // they would take that rest from the path with the ceiling. If a deadline depends on that path, their share
@@ -160,6 +160,10 @@ impl Steering {
     fn is_probe_due(&self, now_s: f64, queue: &Queue, peers: &[String], plan: &QueuePlan) -> bool {
         // No probe can find more capacity than the configured limit allows.
         if self.capacity.peak() >= LIMIT_BINDS * queue.uplink.rate {
+            return false;
+        }
+        // The slack of a deadline is not known before its size.
+        if queue.jobs.iter().any(is_arriving) {
             return false;
         }
         // The effect of caps on a new path cannot be judged without its uncapped rate, so it is probed sooner.

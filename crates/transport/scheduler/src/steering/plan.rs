@@ -1,9 +1,11 @@
 //! Applies the allocation to measured rates, and converts its result into weights and caps.
 
+use super::capacity::Capacity;
 use super::path::PathState;
 use crate::allocation::{Rule, allocate};
 use crate::index::Weights;
-use crate::queue::{FLOOR_SHARE, Forecast, Job, LinkCapacity, Queue, bounded};
+use crate::queue::{FLOOR_SHARE, Forecast, Job, LinkCapacity, Queue, bounded, required_rate};
+use crate::reservation::{due_s, promised_jobs, promises_lack_slack};
 use crate::selection::{ROUNDING, Selection};
 
 /// A queue at measured rates, and its allocation.
@@ -47,8 +49,9 @@ impl QueuePlan {
                 link.rate = link.rate.min(within_reach(state.rate().max(open_rate), rates.capacity));
             }
         }
-        let mut jobs = allocate(&queue, rule);
-        lend_floor(&queue, &mut jobs);
+        let contenders = contenders(&queue);
+        let mut jobs = allocate(&contenders, rule);
+        lend_floor(&contenders, &mut jobs);
         let mut paths = vec![0.0; states.len()];
         queue.jobs.iter().zip(&jobs).for_each(|(job, rate)| paths[job.path] += rate);
         let is_bounded = paths.iter().zip(demands).map(|(rate, demand)| *rate >= AT_BOUND * demand).collect();
@@ -123,6 +126,23 @@ impl QueuePlan {
     }
 }
 
+/// The queue to allocate. Steering errs on the high side, which must not cost a promise.
+fn contenders(measured: &Queue) -> Queue {
+    let mut queue = measured.clone();
+    let Some(last_due_s) = promised_jobs(measured).last().map(|last| due_s(&measured.jobs[*last])) else {
+        return queue;
+    };
+    // After the link has slowed down, its peak rate would make a lost deadline look worth trying.
+    queue.uplink.rate = queue.uplink.sustained();
+    // A promise without slack at the measured rate waits for no other deadline.
+    if promises_lack_slack(measured) {
+        for job in &mut queue.jobs {
+            job.deadline.take_if(|deadline| !deadline.is_promised && deadline.due_in_s < last_due_s);
+        }
+    }
+    queue
+}
+
 /// The near deadlines among `served` that have less than `slack_min_s` to spare.
 fn short_of_slack(queue: &Queue, served: &[usize], slack_min_s: f64) -> Vec<usize> {
     let mut bytes = 0.0;
@@ -179,6 +199,10 @@ fn at_rates(configured: &Queue, rates: LinkRates) -> Queue {
         path.link.forecast = Some(Forecast { low: low.min(limit), median: (OPTIMISM * typical).min(limit) });
     }
     for job in &mut queue.jobs {
+        if let Some(due_in_s) = job.due_in_s().filter(|_| is_arriving(job)) {
+            job.bytes_left = ARRIVING_SHARE * due_in_s * typical.min(job.limit());
+            continue;
+        }
         // Bytes count as sent only once they are acknowledged and reported. A job would look late in its last seconds.
         let unreported = (UNREPORTED_S * typical).min(UNREPORTED_SHARE_MAX * job.left());
         job.bytes_left -= unreported.min(bounded(job.bytes_total - job.bytes_left));
@@ -186,21 +210,22 @@ fn at_rates(configured: &Queue, rates: LinkRates) -> Queue {
     queue
 }
 
+/// Whether the job has a near deadline, and has been neither sampled nor scanned yet. It is presumed to be urgent, so that
+/// the other paths drain their queues while it connects.
+pub(super) fn is_arriving(job: &Job) -> bool {
+    job.bytes_total == 0.0 && job.due_in_s().is_some_and(|due_in_s| due_in_s < DISTANT_S)
+}
+
+/// The work of a whole site on the link that `capacity` measures. The deadlines are judged as on one node.
+pub(crate) fn site_queue(configured: &Queue, capacity: &Capacity) -> Queue {
+    let peak = capacity.expected(configured).max(1.0);
+    let typical = capacity.typical().unwrap_or(peak).clamp(1.0, peak);
+    at_rates(configured, LinkRates { capacity: peak, typical })
+}
+
 /// The rate at which a link meets all deadlines of `queue` with room to spare, or 0 if there are none.
 pub(super) fn sufficient_rate(queue: &Queue) -> f64 {
     SUFFICIENT * required_rate(queue.jobs.iter())
-}
-
-/// The lowest rate at which the deadlines of `jobs` are met one after the other.
-pub(super) fn required_rate<'a>(jobs: impl Iterator<Item = &'a Job>) -> f64 {
-    let mut due: Vec<(f64, f64)> = jobs.filter_map(|job| Some((job.due_in_s()?, job.left()))).collect();
-    due.sort_by(|a, b| a.0.total_cmp(&b.0));
-    let mut bytes = 0.0;
-    let rates = due.into_iter().map(|(due_in_s, more)| {
-        bytes += more;
-        bytes / due_in_s
-    });
-    rates.fold(0.0, f64::max)
 }
 
 /// The most that is set aside for a path that now carries `rate`. It bounds the waste while rate control speeds the
@@ -213,16 +238,17 @@ pub(super) fn within_reach(rate: f64, capacity: f64) -> f64 {
 pub(super) const DISTANT_S: f64 = 120.0;
 /// The slack that a nearer deadline needs for a probe, which costs it about 2 s.
 pub(super) const PROBE_SLACK_S: f64 = 8.0;
+/// The share of the link that a job is presumed to need until its size is known.
+const ARRIVING_SHARE: f64 = 0.8;
 const WEIGHT_PER_COMPETITOR: f64 = 57.0;
 const AT_BOUND: f64 = 0.97;
 const ALL_CAPPED_GAIN: f64 = 1.03;
 const OPTIMISM: f64 = 1.2;
-/// A wide forecast reflects a lack of history more than the present measurement does, and must not make promises
-/// pre-empt deadlines that fit.
+/// A wide forecast reflects a lack of history more than the present measurement does.
 const LOW_SHARE_MIN: f64 = 0.9;
 /// With more, a deadline that is already lost would keep the link, and make the next one late too.
 const UNREPORTED_S: f64 = 0.75;
 /// A job without any bytes left would get no reservation.
 const UNREPORTED_SHARE_MAX: f64 = 0.75;
-/// Covers the floor, the low forecast and the slack of promises, so that no promise pre-empts.
+/// Covers the floor, the low forecast and the slack of promises, so that every deadline is served.
 const SUFFICIENT: f64 = 1.3;

@@ -56,18 +56,26 @@ fn deadlines_that_fit_are_served_earliest_first_whatever_their_priority_or_promi
 }
 
 #[test]
-fn a_promise_preempts_only_when_its_slack_runs_out() {
+fn a_promise_waits_for_an_earlier_deadline_unless_that_would_break_it() {
     let rates_if_due_in = |due_in_s| {
         let jobs = vec![promised(job(0, Normal, 1_900.0), due_in_s), due(job(0, Normal, 500.0), 10.0)];
         let mut queue = queue(100.0, &[500.0], jobs);
         queue.uplink.forecast = Some(Forecast { low: 40.0, median: 100.0 });
         rates(&queue)
     };
-    assert_close(&rates_if_due_in(60.0), &[0.0, 100.0]);
-    // The promise needs 50 s at the low forecast, and takes only that rate.
-    assert_close(&rates_if_due_in(50.0), &[38.0, 62.0]);
+    // The promise needs 50 s at the low forecast, but the link is much faster than that.
+    assert_close(&rates_if_due_in(50.0), &[0.0, 100.0]);
+    assert_close(&rates_if_due_in(26.0), &[0.0, 100.0]);
     // Both jobs no longer fit even at the present rate.
     assert!(rates_if_due_in(22.0)[0] >= 95.0);
+}
+
+#[test]
+fn a_promise_that_depends_on_the_links_recovery_does_not_block_other_deadlines() {
+    let jobs = vec![promised(job(0, Normal, 8_000.0), 100.0), due(job(0, Normal, 200.0), 10.0)];
+    let mut queue = queue(100.0, &[500.0], jobs);
+    queue.uplink = LinkCapacity { rate: 40.0, forecast: Some(Forecast { low: 30.0, median: 100.0 }) };
+    assert_close(&rates(&queue), &[0.0, 40.0]);
 }
 
 #[test]

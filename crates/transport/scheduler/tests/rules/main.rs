@@ -5,4 +5,5 @@ mod admission;
 mod allocation;
 mod queues;
 mod simulator;
+mod site;
 mod steering;

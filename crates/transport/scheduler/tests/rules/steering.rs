@@ -2,7 +2,7 @@
 
 use dwcp_scheduler::Priority::{High, Low, Normal};
 use dwcp_scheduler::steering::{Share, Steering};
-use dwcp_scheduler::{Job, LinkCapacity, Path, Queue, Rule, Weights};
+use dwcp_scheduler::{Job, LinkCapacity, Path, Queue, SCHEDULER};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::queues::{due, job, promised};
@@ -74,7 +74,7 @@ impl Network {
             jobs: running.iter().map(|at| renumbered(self.queue.jobs[*at])).collect(),
         };
         let peers: Vec<String> = paths.iter().map(|path| peer(*path)).collect();
-        let shares = self.steering.step(self.now_s, &queue, &peers, &Rule::Index(Weights::HEURISTIC));
+        let shares = self.steering.step(self.now_s, &queue, &peers, &SCHEDULER);
         self.shares = vec![Share::default(); self.queue.jobs.len()];
         running.into_iter().zip(shares).for_each(|(at, share)| self.shares[at] = share);
     }
@@ -315,4 +315,16 @@ fn a_burst_does_not_count_as_attainable() {
     network.run(1);
     let attainable = network.steering.attainable(&peer(0), network.now_s);
     assert!((90.0..110.0).contains(&attainable), "{attainable}");
+}
+
+#[test]
+fn a_near_deadline_gets_the_link_before_its_size_is_known() {
+    for (due_in_s, is_capped) in [(15.0, true), (100.0, true), (3600.0, false)] {
+        let mut network = Network::new(100.0, &[1e3; 2], vec![job(0, Normal, LARGE)]);
+        network.run(10);
+        network.queue.jobs.push(due(job(1, High, 0.0), due_in_s));
+        let shares =
+            network.steering.step(network.now_s + 0.1, &network.queue, &[peer(0), peer(1)], &SCHEDULER);
+        assert_eq!(shares[0].cap.is_some_and(|cap| cap < 10.0), is_capped, "{due_in_s}: {shares:?}");
+    }
 }
