@@ -206,6 +206,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/benchmarks/peers.svg",
     "docs/benchmarks/rdma.md",
     "docs/benchmarks/rollout.md",
+    "docs/benchmarks/site.svg",
     "docs/benchmarks/soak.md",
     "docs/benchmarks/ssh.md",
     "docs/benchmarks/stages.svg",

@@ -10,49 +10,62 @@
 //! | `DWCP_BENCH_SITES_MBIT` | A different rate for all sites but site 0 | |
 //! | `DWCP_BENCH_RTT_MS` | The RTT between two sites | 40 |
 //! | `DWCP_BENCH_SECONDS` | The mean size of a job, in seconds at that rate | 12 |
-//! | `DWCP_BENCH_SAMPLES` | With 1, the kilobytes that each site has moved are printed twice a second. | 0 |
+//! | `DWCP_BENCH_SAMPLES` | With 1, the kilobytes that each site has moved are printed. | 0 |
+pub(super) mod handover;
 mod set;
+pub(super) mod site;
 mod trial;
 
 use anyhow::Result;
 use dwcp_testkit::bench::Scratch;
 
 use self::set::{Links, Set};
-use self::trial::Outcome;
+use self::trial::{Outcome, Run};
 use crate::harness::link;
-use crate::runner::{
-    Build, Runner, Scenario, Stats, Target, at_least, at_most, concurrently, named, setting, stat,
-};
+use crate::runner::{Build, Runner, Scenario, Stats, at_least, at_most, concurrently, named, setting, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     let rows = [("constant", Links::Constant), ("varying", Links::Varying)];
     for &(name, links) in named(&runner.words, &rows, |row| row.0)? {
-        runner.run(Scenario::new(name).dwcp("dwcp", |build| run_sets(build, links)));
+        let measure = |build: &Build| {
+            Ok(count(
+                &run_sets(build, SETS, |seed| Set::draw(seed, links))?,
+                (links == Links::Constant).then_some(MET_SHARE_MIN),
+            ))
+        };
+        runner.run(Scenario::new(name).dwcp("dwcp", measure));
     }
     Ok(())
 }
 
 /// Runs the sets of one row, several at a time, and prints each as it ends.
-fn run_sets(build: &Build, links: Links) -> Result<Stats> {
+fn run_sets(build: &Build, sets: u64, draw: impl Fn(u64) -> Set + Sync) -> Result<Vec<Run>> {
     link::require_emulator()?;
     let seeds: Vec<u64> =
-        (setting("DWCP_BENCH_SEED", 1)..).take(setting("DWCP_BENCH_SETS", 24).max(1) as usize).collect();
+        (setting("DWCP_BENCH_SEED", 1)..).take(setting("DWCP_BENCH_SETS", sets).max(1) as usize).collect();
     let run_set = |seed: &u64| {
-        let set = Set::draw(*seed, links);
+        let set = draw(*seed);
         trial::run(build, &set, &Scratch::new()?)
-            .inspect(|outcomes| eprintln!("{}", describe(&set, outcomes)))
+            .inspect(|run| eprintln!("{}", describe(&set, &run.outcomes)))
     };
-    let sets = concurrently(&seeds, setting("DWCP_BENCH_LINKS", 4), |_| 1, run_set);
-    let sets = sets.into_iter().collect::<Result<Vec<_>>>()?;
-    let jobs = |counts: fn(&&Outcome) -> bool| sets.iter().flatten().filter(counts).count() as f64;
-    let if_constant = |target: Target| (links == Links::Constant).then_some(target.required());
-    Ok(stat("met", jobs(|job| job.is_met))
-        .target(if_constant(at_least(MET_SHARE_MIN * jobs(|_| true))))
+    concurrently(&seeds, setting("DWCP_BENCH_LINKS", 4), |_| 1, run_set).into_iter().collect()
+}
+
+/// Counts the deadlines and the promises. With `met_share_min`, that share must be met and no promise may be broken.
+fn count(runs: &[Run], met_share_min: Option<f64>) -> Stats {
+    let jobs = |counts: fn(&&Outcome) -> bool| {
+        runs.iter().flat_map(|run| &run.outcomes).filter(counts).count() as f64
+    };
+    stat("met", jobs(|job| job.is_met))
+        .target(met_share_min.map(|share| at_least(share * jobs(|_| true)).required()))
         .and("deadlines", jobs(|_| true))
-        .and("sets met in full", sets.iter().filter(|set| set.iter().all(|job| job.is_met)).count() as f64)
+        .and(
+            "sets met in full",
+            runs.iter().filter(|run| run.outcomes.iter().all(|job| job.is_met)).count() as f64,
+        )
         .and("promises", jobs(|job| job.is_promised))
         .and("broken", jobs(|job| job.is_promised && !job.is_met))
-        .target(if_constant(at_most(0.0))))
+        .target(met_share_min.map(|_| at_most(0.0).required()))
 }
 
 fn describe(set: &Set, outcomes: &[Outcome]) -> String {
@@ -70,4 +83,5 @@ fn describe(set: &Set, outcomes: &[Outcome]) -> String {
     line
 }
 
+const SETS: u64 = 24;
 const MET_SHARE_MIN: f64 = 0.9;
