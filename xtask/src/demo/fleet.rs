@@ -1,7 +1,8 @@
 //! `demo --fleet`: four sites form a cluster and are promised a deadline for replicating a tree. One receiver is killed
 //! during the transfer and started again, and the promise is kept. Then all sites switch to a release, and a fifth site
-//! joins and catches up. Last, a canary stops a bad release. Two of the sites are behind NAT.
+//! joins and catches up. A canary stops a bad release, and a backup yields to a neighbour. Two of the sites are behind NAT.
 mod canary;
+mod neighbour;
 mod standing;
 
 use std::ffi::OsStr;
@@ -58,8 +59,10 @@ pub(super) fn show(programs: &Path, afterwards: Afterwards, janitor: &mut Janito
     let nodes: Vec<Node> = NAMES.into_iter().zip(sites).map(start).collect::<Result<_>>()?;
     dialling_out.iter().try_for_each(|&index| self::run(&nodes[index], "config set fleet.dial_out=true"))?;
     perform(&nodes, janitor)?;
+    let second = neighbour::start(&nodes[0], &run, programs, janitor)?;
+    neighbour::show(&nodes[0], &second, &nodes[1], &nodes[4])?;
     if afterwards == Afterwards::Keep {
-        super::print_keep_instructions(&run, programs, &nodes.iter().collect::<Vec<_>>());
+        super::print_keep_instructions(&run, programs, &nodes.iter().chain([&second]).collect::<Vec<_>>());
     }
     Ok(())
 }

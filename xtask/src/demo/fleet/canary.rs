@@ -1,4 +1,4 @@
-//! The last part of `demo --fleet`: the hook of a canary rejects a bad release, so no other site switches to it.
+//! A part of `demo --fleet`: the hook of a canary rejects a bad release, so no other site switches to it.
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
