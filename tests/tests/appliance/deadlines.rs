@@ -64,6 +64,7 @@ fn a_backup_yields_to_the_deadline_of_a_neighbour() {
         node.ok(&["cluster", "join", "--token", token.trim()]);
     }
     let send = |from: &Node, to: &Node, bytes, options: &[&str]| {
+        std::fs::create_dir_all(to.incoming()).unwrap();
         let inbox = to.incoming().display().to_string();
         to.ok(&["exports", "add", "inbox", &inbox, "--access", "write", "--members", "all"]);
         let (source, destination) = (
