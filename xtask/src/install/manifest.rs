@@ -242,6 +242,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/design/watch.md",
     "docs/design/window.md",
     "docs/design/wire-protocol.md",
+    "docs/design/yielding.md",
     "docs/design/worker.md",
     "docs/glossary.md",
     "docs/guide/api.md",
