@@ -70,11 +70,11 @@ pub struct SelectorModel {
 /// A listener whose connections are forwarded to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnel {
-    /// `address:port`.
+    /// `address:port`, or on a temporary node the absolute path of a Unix socket.
     pub listen: String,
     /// The peer.
     pub peer: PeerName,
-    /// `host:port`, as seen from the peer.
+    /// `host:port` or such a path, as seen from the peer.
     pub target: String,
 }
 
@@ -231,6 +231,14 @@ impl RuntimeConfig {
             }],
             None => named.map(export).collect(),
         };
+        if let Some(peer) = self.peers.first() {
+            let tunnel = |path: &String| Tunnel {
+                listen: path.clone(),
+                peer: peer.name.clone(),
+                target: path.clone(),
+            };
+            self.tunnels = temporary.forwarded_sockets.iter().map(tunnel).collect();
+        }
         self.temporary = Some(Arc::clone(temporary));
     }
 

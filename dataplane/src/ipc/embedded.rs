@@ -39,7 +39,7 @@ pub struct EmbeddedSettings {
     pub temporary: Temporary,
     /// Without a listener, the peer cannot dial this node.
     pub listener: Option<TcpListener>,
-    /// Whether to start the tunnel thread, which answers pings.
+    /// Whether to start the tunnel thread, which answers pings. A node with tunnels starts it in any case.
     pub answers_pings: bool,
     /// How many workers, buffers and lanes there are.
     pub scale: Scale,
@@ -71,7 +71,7 @@ impl Embedded {
         let streams = Arc::new(Streams::new(state));
         let (mut running, inboxes) =
             Running::start_workers(scale.settings(connector), identity, state, &streams)?;
-        if answers_pings {
+        if answers_pings || !temporary.forwarded_sockets.is_empty() || !temporary.served_sockets.is_empty() {
             running.start_tunnels(inboxes.tunnels)?;
         }
         Ok(Self { running, temporary: Arc::new(temporary), parameters })

@@ -32,6 +32,10 @@ pub struct Temporary {
     pub removes_sources: bool,
     /// If it is set, it replaces all paths above.
     pub confinement: Option<Confinement>,
+    /// The absolute paths at which this node listens. Each leads through a tunnel to the same path at the peer.
+    pub forwarded_sockets: Vec<String>,
+    /// The absolute paths of the Unix sockets that the peer's tunnels may reach.
+    pub served_sockets: Vec<String>,
     /// The sources that are not files, by the path with which this node's own jobs name them. The peer cannot fetch them.
     pub providers: HashMap<Vec<u8>, Arc<dyn Provider>>,
     /// Both nodes of a local copy have the same value here.
@@ -71,6 +75,11 @@ impl Temporary {
     /// Whether the destination of a new sending job is empty. That holds for one job at most.
     pub(crate) fn take_empty_destination(&self) -> bool {
         self.is_destination_empty.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether the peer may connect to this Unix socket. A confined peer may connect to none.
+    pub(crate) fn serves_socket(&self, path: &str) -> bool {
+        self.confinement.is_none() && self.served_sockets.iter().any(|served| served == path)
     }
 
     /// Whether `path` is exactly one of the named paths.

@@ -19,6 +19,7 @@ use super::peer::Peer;
 use super::poller::{Poller, Ready, Source};
 use super::relay::Relay;
 use super::stats::Reporter;
+use super::stream::Acceptor;
 use super::target::Target;
 use crate::connector::resolve::Resolver;
 use crate::connector::{no_address, no_peer};
@@ -338,7 +339,7 @@ impl EventLoop {
         self.expire_targets(now);
         for (id, listener) in &mut self.listeners {
             if listener.is_due(now) {
-                let watch = |socket: &std::net::TcpListener| self.poller.add(socket, Source::Listener(*id));
+                let watch = |socket: &Acceptor| self.poller.add(socket, Source::Listener(*id));
                 listener.open(now, &self.node.listeners, watch);
                 self.reporter.force_report(now);
             }

@@ -1,8 +1,10 @@
 //! The configured tunnel listeners. One that cannot be opened is retried. Used by [`super::event_loop`].
 use std::io;
-use std::net::{TcpListener, TcpStream, ToSocketAddrs as _};
+use std::net::ToSocketAddrs as _;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use super::stream::{Acceptor, Stream};
 use crate::connector::is_resource_exhaustion;
 use crate::network::listeners::{Listeners, explain};
 use crate::runtime_config::Tunnel;
@@ -18,7 +20,7 @@ pub(super) struct Listener {
 }
 
 enum State {
-    Listening { listener: TcpListener, number: u64, is_ready: bool },
+    Listening { listener: Acceptor, number: u64, is_ready: bool },
     Failed { text: String, retry_at: Instant },
 }
 
@@ -38,7 +40,7 @@ impl Listener {
         &mut self,
         now: Instant,
         listeners: &Listeners,
-        watch: impl FnOnce(&TcpListener) -> io::Result<u64>,
+        watch: impl FnOnce(&Acceptor) -> io::Result<u64>,
     ) {
         let opened = open(&self.tunnel.listen, listeners).and_then(|listener| {
             let number = watch(&listener)?;
@@ -83,16 +85,13 @@ impl Listener {
     }
 
     /// Accepts the next connection, if any. Without free descriptors, it is retried in the next iteration.
-    pub(super) fn accept(&mut self) -> Option<TcpStream> {
+    pub(super) fn accept(&mut self) -> Option<Stream> {
         let State::Listening { listener, is_ready: true, .. } = &self.state else { return None };
-        let accepted = listener.accept().and_then(|(stream, _)| {
-            stream.set_nonblocking(true)?;
-            Ok(stream)
-        });
+        let accepted = listener.accept();
         self.handle_accepted(accepted)
     }
 
-    fn handle_accepted(&mut self, accepted: io::Result<TcpStream>) -> Option<TcpStream> {
+    fn handle_accepted(&mut self, accepted: io::Result<Stream>) -> Option<Stream> {
         let listen = &self.tunnel.listen;
         match accepted {
             Ok(stream) => {
@@ -119,7 +118,7 @@ impl Listener {
 
     /// Removes the listener permanently, including the service manager's copy.
     pub(super) fn close(&self, listeners: &Listeners) {
-        if let State::Listening { listener, .. } = &self.state {
+        if let State::Listening { listener: Acceptor::Tcp(listener), .. } = &self.state {
             listeners.forget(listener);
         }
     }
@@ -147,15 +146,20 @@ impl Listener {
     }
 }
 
-fn open(listen: &str, listeners: &Listeners) -> io::Result<TcpListener> {
+fn open(listen: &str, listeners: &Listeners) -> io::Result<Acceptor> {
+    if listen.starts_with('/') {
+        return Acceptor::bind_unix(Path::new(listen));
+    }
     let address = listen.to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable)?;
-    listeners.listen(address)
+    listeners.listen(address).map(Acceptor::Tcp)
 }
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use nix::errno::Errno;
 
     use super::*;
@@ -169,7 +173,9 @@ mod tests {
         let (listeners, now) = (Listeners::default(), Instant::now());
         let mut listener = Listener::new(tunnel, now);
         listener.open(now, &listeners, |_| Ok(1));
-        let State::Listening { listener: socket, .. } = &listener.state else { panic!("it does not listen") };
+        let State::Listening { listener: Acceptor::Tcp(socket), .. } = &listener.state else {
+            panic!("it does not listen")
+        };
         let (copy, address) = (socket.try_clone().unwrap(), socket.local_addr().unwrap());
         listener.close(&listeners);
         drop(listener);

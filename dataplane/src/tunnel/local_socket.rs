@@ -1,7 +1,7 @@
 //! A local application's socket, which exchanges data with the core. [`super::peer`] uses it on both sides of a tunnel:
 //! for clients of a listener, and for connections to targets.
-use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, TcpStream};
+use std::io;
+use std::net::Shutdown;
 use std::time::Duration;
 
 use dwcp_abi::wire::ErrorCode;
@@ -11,10 +11,11 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use super::lane::Progress;
 use super::poller::Ready;
+use super::stream::Stream;
 
 /// The socket of a local client or target.
 pub(super) struct LocalSocket {
-    stream: TcpStream,
+    stream: Stream,
     pub(super) number: u64,
     pub(super) role: Role,
     /// Bytes read before the target was connected; `None` once it is.
@@ -43,7 +44,7 @@ pub(super) struct Moved {
 }
 
 impl LocalSocket {
-    pub(super) fn new(stream: TcpStream, role: Role) -> Self {
+    pub(super) fn new(stream: Stream, role: Role) -> Self {
         tune(&stream);
         Self {
             stream,
@@ -57,7 +58,7 @@ impl LocalSocket {
         }
     }
 
-    pub(super) fn stream(&self) -> &TcpStream {
+    pub(super) fn stream(&self) -> &Stream {
         &self.stream
     }
 
@@ -145,11 +146,11 @@ impl LocalSocket {
 }
 
 /// Makes closing the socket send RST, even if the kernel closes it because this process was killed.
-pub(super) fn reset_on_close(stream: &TcpStream) {
+pub(super) fn reset_on_close(stream: &Stream) {
     linger(stream, true);
 }
 
-fn linger(stream: &TcpStream, resets: bool) {
+fn linger(stream: &Stream, resets: bool) {
     let wanted = nix::libc::linger { l_onoff: resets.into(), l_linger: 0 };
     if let Err(error) = setsockopt(stream, sockopt::Linger, &wanted) {
         tracing::debug!(%error, resets, "cannot set SO_LINGER");
@@ -166,8 +167,9 @@ pub(super) fn reset_reason(error: &io::Error) -> (ErrorCode, String) {
     }
 }
 
-fn tune(stream: &TcpStream) {
+fn tune(stream: &Stream) {
     reset_on_close(stream);
+    let Stream::Tcp(stream) = stream else { return };
     let keepalive = Keepalive { idle: Duration::from_secs(60), interval: Duration::from_secs(10), probes: 6 };
     for result in [set_no_delay(stream), set_keepalive(stream, keepalive)] {
         if let Err(error) = result {

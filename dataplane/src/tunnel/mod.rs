@@ -19,6 +19,7 @@ mod relay;
 #[cfg(test)]
 mod relay_tests;
 mod stats;
+mod stream;
 mod target;
 
 use std::io;

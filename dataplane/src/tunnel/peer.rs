@@ -6,7 +6,6 @@ mod paths;
 mod stripes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
@@ -19,6 +18,7 @@ use super::history::LaneContext;
 use super::lane::{Lane, Progress};
 use super::local_socket::{LocalSocket, Role};
 use super::poller::{Ready, Source};
+use super::stream::Stream;
 use super::target::{Refusal, check_target};
 use crate::connector::{Direction, LaneReady, Purpose, no_address};
 use crate::network::paths::{LaneRequest, PathLease};
@@ -165,7 +165,7 @@ impl Peer {
     /// The reason for refusing it; the socket is closed.
     pub(super) fn open_connection(
         &mut self,
-        stream: TcpStream,
+        stream: Stream,
         listener: u64,
         target: &str,
         cx: &mut LoopContext<'_>,
@@ -187,7 +187,7 @@ impl Peer {
         &mut self,
         key: ConnectionKey,
         target: String,
-        stream: TcpStream,
+        stream: Stream,
         number: u64,
         cx: &mut LoopContext<'_>,
     ) {

@@ -1,7 +1,8 @@
 //! Connects to the targets that peers request: checks the allow list, resolves names, and tries each address in turn.
 //! Used by [`super::event_loop`].
 use std::io;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::ConnectionKey;
 
 use super::local_socket::reset_on_close;
+use super::stream::Stream;
 use crate::connector::{SocketOptions, socket};
 use crate::network::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
@@ -20,11 +22,13 @@ pub(super) struct Target {
     pub(super) key: ConnectionKey,
     pub(super) text: String,
     addresses: Arc<[SocketAddr]>,
+    /// The Unix socket that is still to be tried.
+    pub(super) path: Option<PathBuf>,
     next: usize,
     deadline: Instant,
     /// The deadline for the current address.
     until: Instant,
-    pub(super) stream: Option<TcpStream>,
+    pub(super) stream: Option<Stream>,
     /// The socket's number in the poller.
     pub(super) number: u64,
     last_error: Option<String>,
@@ -39,6 +43,8 @@ pub(super) enum TargetAddress {
     Address(SocketAddr),
     /// A name to look up: `host:port`.
     Name(String),
+    /// A Unix socket.
+    Path(PathBuf),
 }
 
 /// Parses a requested target and checks it against `tunnels.allow`.
@@ -53,6 +59,9 @@ pub(super) fn check_target(
     let shown = String::from_utf8_lossy(target).into_owned();
     let malformed = || (ErrorCode::Protocol, format!("{shown}: expected host:port such as db.example:5432"));
     let text = std::str::from_utf8(target).map_err(|_| malformed())?;
+    if config.temporary.as_ref().is_some_and(|temporary| temporary.serves_socket(text)) {
+        return Ok(TargetAddress::Path(Path::new(text).to_owned()));
+    }
     let (host, port) = text.rsplit_once(':').ok_or_else(malformed)?;
     let port: u16 = port.parse().ok().filter(|&port| port != 0).ok_or_else(malformed)?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
@@ -79,6 +88,7 @@ impl Target {
             key,
             text: String::from_utf8_lossy(target).into_owned(),
             addresses: Arc::new([]),
+            path: None,
             next: 0,
             deadline,
             until: deadline,
@@ -102,7 +112,13 @@ impl Target {
     }
 
     /// Starts connecting to the next address. The socket becomes writable once it has connected or failed.
-    pub(super) fn connect_next(&mut self, now: Instant) -> Result<&TcpStream, Refusal> {
+    pub(super) fn connect_next(&mut self, now: Instant) -> Result<&Stream, Refusal> {
+        if let Some(path) = self.path.take() {
+            match Stream::connect_unix(&path) {
+                Ok(stream) => return Ok(self.stream.insert(stream)),
+                Err(error) => self.last_error = Some(error.to_string()),
+            }
+        }
         loop {
             let left = self.addresses.len() - self.next;
             let Some(&address) = self.addresses.get(self.next) else {
@@ -113,7 +129,7 @@ impl Target {
             // Divide the remaining time, so that an unresponsive address leaves some for the others.
             let share = self.deadline.saturating_duration_since(now) / left.max(1) as u32;
             self.until = now + share;
-            match socket::start_connect(address, &options(address)) {
+            match socket::start_connect(address, &options(address)).map(Stream::Tcp) {
                 Ok(stream) => {
                     // If the socket is closed before it is attached, the target must see a reset.
                     reset_on_close(&stream);
@@ -125,9 +141,10 @@ impl Target {
     }
 
     /// Call this when the socket is writable. Returns the connection, or `None` if the next address must be tried.
-    pub(super) fn finish(&mut self) -> Option<TcpStream> {
+    pub(super) fn finish(&mut self) -> Option<Stream> {
         let stream = self.stream.take()?;
-        match socket::connected(&stream) {
+        let Stream::Tcp(connecting) = &stream else { return Some(stream) };
+        match socket::connected(connecting) {
             Ok(()) => Some(stream),
             Err(error) => {
                 self.last_error = Some(error.to_string());
@@ -170,6 +187,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 mod tests {
     use super::*;
     use crate::runtime_config::TunnelAllow;
+    use crate::sync_node::Temporary;
     use dwcp_engine::Opener;
     use nix::sys::socket::{getsockopt, sockopt};
     use std::net::TcpListener;
@@ -188,6 +206,18 @@ mod tests {
             assert_eq!(service >> 2, i32::from(TUNNEL_TARGET_DSCP), "{ip}");
         }
         assert_eq!(options("192.0.2.1:80".parse().unwrap()).dscp, 0);
+    }
+
+    #[test]
+    fn only_the_named_sockets_of_a_temporary_node_are_targets() {
+        let (west, mut config) = (PeerName::from("west"), RuntimeConfig::default());
+        assert!(check_target(&config, &west, b"/run/a").is_err());
+        let temporary = Temporary { served_sockets: vec!["/run/a".to_owned()], ..Temporary::default() };
+        config.make_temporary(&Arc::new(temporary));
+        assert!(matches!(check_target(&config, &west, b"/run/a"), Ok(TargetAddress::Path(_))));
+        for other in ["/run/b", "/run/a/../b", "127.0.0.1:22"] {
+            assert!(check_target(&config, &west, other.as_bytes()).is_err(), "{other}");
+        }
     }
 
     #[test]

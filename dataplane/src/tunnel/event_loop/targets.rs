@@ -36,6 +36,11 @@ impl EventLoop {
                             self.targets.insert(id, state);
                             self.connect(id);
                         }
+                        TargetAddress::Path(path) => {
+                            state.path = Some(path);
+                            self.targets.insert(id, state);
+                            self.connect(id);
+                        }
                         TargetAddress::Name(name) => {
                             self.targets.insert(id, state);
                             self.names.push((id, name));

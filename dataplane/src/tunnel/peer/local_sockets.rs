@@ -1,5 +1,4 @@
 //! Attaches, pumps and detaches the local sockets of a peer's connections, and counts their bytes.
-use std::net::TcpStream;
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::ConnectionKey;
@@ -9,12 +8,13 @@ use crate::tunnel::event_loop::LoopContext;
 use crate::tunnel::lane::Progress;
 use crate::tunnel::local_socket::{LocalSocket, Moved, Role, reset_reason};
 use crate::tunnel::poller::Source;
+use crate::tunnel::stream::Stream;
 
 impl Peer {
     pub(super) fn attach(
         &mut self,
         key: ConnectionKey,
-        stream: TcpStream,
+        stream: Stream,
         role: Role,
         number: Option<u64>,
         cx: &mut LoopContext<'_>,
