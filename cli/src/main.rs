@@ -33,6 +33,7 @@ mod upgrade;
 mod usage;
 mod validate;
 mod view;
+mod vm;
 mod work;
 
 use std::ffi::OsString;

@@ -17,6 +17,7 @@ use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
+use crate::guests::GuestThread;
 use crate::link::{Event, HEARTBEAT_INTERVAL, LinkEnd};
 use crate::message::{LaneOffer, Listen, Message, Peer, Prepare, Prepared};
 use crate::relay::Target;
@@ -86,6 +87,8 @@ struct Host {
     offer: Option<LaneOffer>,
     /// The sockets of new attached lanes, from this link and from those that have joined.
     lanes: mpsc::Receiver<UnixStream>,
+    /// It is `None` under a forced command, whose client must not reach libvirt.
+    guests: Option<GuestThread>,
 }
 
 impl Host {
@@ -111,6 +114,9 @@ impl Host {
                     has_peer = true;
                     link.send(Message::Ready).await;
                 }
+                Event::Message(Message::GuestRequest(request)) => {
+                    self.guests.as_mut().ok_or_else(unexpected)?.submit(request, link)?;
+                }
                 Event::Message(Message::Echo) => link.send(Message::Echo).await,
                 Event::Message(_) | Event::Noise(_) => return Err(unexpected()),
             }
@@ -127,6 +133,7 @@ async fn prepare(
 ) -> Result<Host, Failure> {
     let storage_concurrency =
         request.storage_concurrency.map(|limit| storage_concurrency::granted(limit, confinement.as_ref()));
+    let guests = confinement.is_none().then(GuestThread::default);
     let paths = NamedPaths::resolve(request, confinement, home)?;
     let offer = request.attached.filter(|offer| Node::accepts(*offer));
     // Attached lanes do not pass through loopback.
@@ -144,6 +151,8 @@ async fn prepare(
         omits_directory: false,
         storage_concurrency,
         always_compresses: request.always_compresses,
+        forwarded_sockets: Vec::new(),
+        served_sockets: request.sockets.clone(),
     };
     let (node, mut rings) = Node::start(setup)?;
     if request.prints_notes {
@@ -172,9 +181,10 @@ async fn prepare(
         attached: offer.map(|_| node.offer()),
         open_files: Some(dwcp_sys::limits::open_files()),
         heartbeat_ms: request.heartbeat_ms,
+        guest_protocol: guests.as_ref().map(|_| dwcp_vm::libvirt::PROTOCOL),
     };
     link.send(Message::Prepared(prepared)).await;
-    Ok(Host { node, rings, offer, lanes })
+    Ok(Host { node, rings, offer, lanes, guests })
 }
 
 fn unexpected() -> Failure {

@@ -5,6 +5,7 @@ mod confinement;
 mod descriptor_table;
 mod directory;
 mod failure;
+mod guests;
 mod home;
 mod host;
 mod join;

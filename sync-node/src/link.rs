@@ -37,6 +37,11 @@ impl MessageSender {
     pub async fn send(&self, message: Message) {
         drop(self.0.send(Frame::Message(message)).await);
     }
+
+    /// As [`Self::send`], for a thread outside the runtime.
+    pub(crate) fn blocking_send(&self, message: Message) {
+        drop(self.0.blocking_send(Frame::Message(message)));
+    }
 }
 
 /// Something that a link has received.

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use dwcp_api::PathText;
 use dwcp_dataplane::connector::LaneParameters;
+use dwcp_vm::libvirt::{Request, Response};
 use serde::{Deserialize, Serialize};
 
 /// One message.
@@ -26,6 +27,11 @@ pub enum Message {
     Ready,
     /// The node sends it back, so that the command can measure the RTT.
     Echo,
+    /// A request of `dwcp vm`, which the command sends only if [`Prepared::guest_protocol`] is its own. The answer is
+    /// `GuestResponse`.
+    GuestRequest(Request),
+    /// The result of that request.
+    GuestResponse(Box<Response>),
     /// The node cannot start or has ended.
     Failed {
         /// The cause.
@@ -66,6 +72,9 @@ pub struct Prepare {
     /// The node may print notes for the user on its standard error.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prints_notes: bool,
+    /// The Unix sockets that the near node's tunnels may reach.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sockets: Vec<String>,
 }
 
 /// A node's parameters for attached lanes, which replace the handshake of each lane.
@@ -137,6 +146,9 @@ pub struct Prepared {
     /// Repeats [`Prepare::heartbeat_ms`] if the node honours it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat_ms: Option<u64>,
+    /// The version of the requests of `dwcp vm`. A confined node and releases before 0.6.0 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guest_protocol: Option<u32>,
 }
 
 /// A temporary node's only peer.

@@ -53,6 +53,10 @@ pub struct Setup {
     pub storage_concurrency: Option<u16>,
     /// It compresses with Zstandard, whatever the speed of the path.
     pub always_compresses: bool,
+    /// The paths of the Unix sockets at which it listens. Each leads to the same path at its peer.
+    pub forwarded_sockets: Vec<String>,
+    /// The Unix sockets that its peer's tunnels may reach.
+    pub served_sockets: Vec<String>,
 }
 
 impl Node {
@@ -69,6 +73,8 @@ impl Node {
             omits_directory,
             storage_concurrency,
             always_compresses,
+            forwarded_sockets,
+            served_sockets,
         } = setup;
         prepare_process();
         let is_limited =
@@ -85,7 +91,7 @@ impl Node {
         let state =
             directory.as_ref().map_or_else(|| format!("/dev/null/{fingerprint}").into(), Directory::state);
         let state_files = InMemory::new(&state);
-        let temporary = Temporary { local_sources, ..access(&paths) };
+        let temporary = Temporary { local_sources, forwarded_sockets, served_sockets, ..access(&paths) };
         let settings = EmbeddedSettings { temporary, listener, answers_pings, scale };
         let dataplane = Embedded::start(settings, &identity, &state).map_err(cannot_start_dataplane)?;
         let node = Self {

@@ -16,6 +16,7 @@ mod rollout;
 mod service;
 mod transfers;
 mod validate;
+mod vm;
 mod watches;
 
 use std::ffi::OsString;
@@ -60,6 +61,7 @@ pub(crate) use transfers::{
     TransfersList,
 };
 pub(crate) use validate::Validate;
+pub(crate) use vm::{Vm, VmList, VmOptions};
 pub(crate) use watches::{Watches, WatchesCommand};
 
 pub(crate) const HELP_WIDTH_MAX: usize = 100;
@@ -158,6 +160,14 @@ pub(crate) enum Command {
     /// Forward connections from a local address to a target through a peer
     #[command(subcommand)]
     Tunnel(Tunnel),
+    /// Keep standbys of libvirt guests on another host, or move running guests there
+    #[command(
+        after_help = "Needs root, libvirt and an ssh login, but no service. --timeout limits an outage [default: 10m]."
+    )]
+    Vm {
+        #[command(subcommand)]
+        command: Option<Vm>,
+    },
     /// Show the node's status; exits 0 if it is healthy
     #[command(visible_alias = "health", after_help = STATUS_NOTES)]
     Status(StatusArguments),

@@ -119,6 +119,7 @@ async fn dispatch(context: Context, command: Command) -> Result<Code, CliError> 
         Command::Path { peer } => path::run(&context, &peer).await,
         Command::Baseline(command) => baseline::run(&context, command).await,
         Command::Tunnel(command) => tunnel::run(&context, command).await,
+        Command::Vm { command } => crate::vm::run(&context, command).await,
         Command::Watches(arguments) => watches::run(&context, arguments).await,
         Command::Ping(arguments) => ping::run(&context, &arguments).await,
         Command::Peers { command } => peers::run(&context, command).await,

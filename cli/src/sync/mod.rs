@@ -19,6 +19,7 @@ use crate::output;
 pub(crate) use diff::check;
 pub(crate) use follow::report::with_report;
 pub(crate) use list::ls;
+pub(crate) use route::far_program;
 
 pub(crate) async fn run(context: &Context, plan: Plan) -> Result<Code, CliError> {
     match plan {

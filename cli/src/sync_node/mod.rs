@@ -25,12 +25,15 @@ use std::ffi::OsString;
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use dwcp_api::{DetailedReport, PathText, SafeguardedRequest, TransferId};
 use dwcp_sync_node::Failure;
+use dwcp_sync_node::message::Message;
 pub(crate) use dwcp_sync_node::{SUBCOMMAND, has_wildcard, protecting_rules};
 use dwcp_sys::roots::{Attachments, JobFiles};
 use dwcp_sys::state_files;
+use dwcp_vm::libvirt::{Request, Response};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::context::Context;
@@ -66,6 +69,10 @@ pub(crate) struct Access {
     pub(crate) has_lane_count: bool,
     /// The user has asked for compression.
     pub(crate) always_compresses: bool,
+    /// The Unix sockets at which the near node listens. Each leads through a tunnel to the same path at the far end.
+    pub(crate) sockets: Vec<String>,
+    /// The interval of the far end's heartbeats, if the command watches [`Pair::silence`].
+    pub(crate) heartbeat: Option<Duration>,
 }
 
 /// Two running temporary nodes that are each other's only peer. Dropping it stops both.
@@ -178,6 +185,38 @@ impl Pair {
     /// [`Access::write`] as a request must name it, in the same order.
     pub(crate) fn write_paths(&self) -> &[PathText] {
         &self.started.write
+    }
+
+    /// The version of the requests of `dwcp vm` that the far end serves.
+    pub(crate) fn guest_protocol(&self) -> Option<u32> {
+        self.started.guests.as_ref().map(|guests| guests.protocol)
+    }
+
+    /// Sends a request of `dwcp vm`, and waits for its response. If this future is dropped, the pair must be closed.
+    pub(crate) async fn ask(&self, request: Request) -> Result<Response, CliError> {
+        let guests =
+            self.started.guests.as_ref().ok_or_else(|| CliError::general("the far end serves no guests"))?;
+        let mut responses = guests.responses.clone();
+        responses.mark_unchanged();
+        guests.requests.send(Message::GuestRequest(request)).await;
+        if responses.changed().await.is_err() {
+            return Err(self.lost().await);
+        }
+        let response = responses.borrow().clone();
+        response.ok_or_else(|| CliError::general("the far end has sent no response"))
+    }
+
+    /// Completes once nothing has arrived through ssh for this long.
+    pub(crate) async fn silence(&self, limit: Duration) {
+        let Some(mut arrivals) = self.started.guests.as_ref().map(|guests| guests.arrivals.clone()) else {
+            return;
+        };
+        while let Ok(arrived) = tokio::time::timeout(limit, arrivals.changed()).await {
+            // [`Self::lost`] explains a link that has ended.
+            if arrived.is_err() {
+                return tokio::time::sleep(limit).await;
+            }
+        }
     }
 
     /// Completes if ssh or one of the nodes ends.

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_api::PathText;
+use dwcp_sync_node::link::MessageSender;
 use dwcp_sync_node::message::{Listen, Message, Peer, Prepare, Route};
 use dwcp_sync_node::{NamedPaths, Node, Setup, storage_concurrency};
+use dwcp_vm::libvirt::Response;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::backlog::Backlog;
@@ -40,6 +42,16 @@ pub(super) struct Started {
     pub(super) features: u64,
     /// The near node's state directory.
     pub(super) state: PathBuf,
+    /// It is set if the far end serves `dwcp vm`.
+    pub(super) guests: Option<Guests>,
+}
+
+/// The command's access to the link, for `dwcp vm`.
+pub(super) struct Guests {
+    pub(super) protocol: u32,
+    pub(super) requests: MessageSender,
+    pub(super) responses: watch::Receiver<Option<Response>>,
+    pub(super) arrivals: watch::Receiver<()>,
 }
 
 /// The session's ends of its channels to the command.
@@ -63,7 +75,11 @@ impl SessionSetup {
             write: access.write.iter().map(text).collect::<Result<_, _>>()?,
             attached: None,
             open_files: None,
-            heartbeat_ms: silence::heartbeat_ms(context),
+            heartbeat_ms: access
+                .heartbeat
+                .map(|interval| interval.as_millis() as u64)
+                .or(silence::heartbeat_ms(context)),
+            sockets: access.sockets.clone(),
             storage_concurrency: storage_concurrency::from_environment().map_err(node_error)?,
             always_compresses: access.always_compresses,
             prints_notes: context.prints_notes(),
@@ -130,6 +146,7 @@ async fn serve_local(plan: &SessionSetup, channels: Channels) -> Result<Infallib
         write: paths.write.clone(),
         features: near.offer().features(),
         state: near.state(),
+        guests: None,
     };
     let (far, mut far_rings) =
         Node::start(Setup { paths, local_sources, ..plan.node_setup() }).map_err(node_error)?;
@@ -157,21 +174,31 @@ async fn serve_remote(
     // The lookup and the start of the near node run during the login.
     let login_started = Instant::now();
     let named = (plan.far.listen != Listen::Loopback).then(|| tokio::spawn(route::look_up(shell.clone())));
-    let (near, mut rings) =
-        Node::start(Setup { omits_directory: shell.login.changes_user, ..plan.node_setup() })
-            .map_err(node_error)?;
+    let (near, mut rings) = Node::start(Setup {
+        omits_directory: shell.login.changes_user,
+        forwarded_sockets: plan.far.sockets.clone(),
+        ..plan.node_setup()
+    })
+    .map_err(node_error)?;
     if plan.far.prints_notes {
         rings.enable_notes();
     }
     let open_files = Some(dwcp_sys::limits::open_files());
-    far.link
-        .send(Message::Prepare(Prepare { attached: Some(near.offer()), open_files, ..plan.far.clone() }))
-        .await;
+    // An attached lane carries only jobs. Tunnels need dialled lanes, which pass through ssh if the port is closed.
+    let attached = plan.far.sockets.is_empty().then(|| near.offer());
+    far.link.send(Message::Prepare(Prepare { attached, open_files, ..plan.far.clone() })).await;
     far.link.send(Message::Start(peer(CLIENT, near.fingerprint(), Route::Direct))).await;
     let prepared = far.prepared().await?;
     near.set_peer_open_files(prepared.open_files);
     let peer = peer(&peer_name(&shell.host()), &prepared.fingerprint, Route::Direct);
+    let responses = watch::Sender::default();
     let started = Started {
+        guests: prepared.guest_protocol.map(|protocol| Guests {
+            protocol,
+            requests: far.link.sender(),
+            responses: responses.subscribe(),
+            arrivals: far.link.arrivals.clone(),
+        }),
         peer: peer.name.clone(),
         read: prepared.read.clone(),
         write: prepared.write.clone(),
@@ -203,7 +230,7 @@ async fn serve_remote(
     tokio::select! {
         // The echo must enter the link before any data, or it would measure a queue.
         biased;
-        result = listen(far, &answers) => result,
+        result = listen(far, &answers, &responses) => result,
         result = lanes.run(named, || drop(channels.started.send(started))) => result,
         result = jobs::serve(&near, &mut rings, channels.submissions, &activity) => result,
         failure = near.failure() => Err(node_error(failure)),
@@ -216,7 +243,11 @@ async fn serve_remote(
 }
 
 /// Measures the RTT of ssh, and publishes the far end's answers until it fails.
-async fn listen(far: &mut Process, answers: &watch::Sender<Answers>) -> Result<Infallible, CliError> {
+async fn listen(
+    far: &mut Process,
+    answers: &watch::Sender<Answers>,
+    responses: &watch::Sender<Option<Response>>,
+) -> Result<Infallible, CliError> {
     let sent = Instant::now();
     far.link.send(Message::Echo).await;
     loop {
@@ -226,6 +257,7 @@ async fn listen(far: &mut Process, answers: &watch::Sender<Answers>) -> Result<I
                 answers.rtt.get_or_insert_with(|| sent.elapsed());
                 answers.echoes += 1;
             }),
+            Message::GuestResponse(response) => drop(responses.send_replace(Some(*response))),
             _ => {}
         }
     }

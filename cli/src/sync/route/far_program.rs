@@ -25,7 +25,7 @@ pub(crate) fn login(ssh: &SshPlan) -> Login {
 }
 
 /// Starts a pair of temporary nodes whose far end is on another host.
-pub(super) async fn start(context: &Context, ssh: &SshPlan, access: &Access) -> Result<Pair, CliError> {
+pub(crate) async fn start(context: &Context, ssh: &SshPlan, access: &Access) -> Result<Pair, CliError> {
     // The default action of a signal would leave no error in the log.
     let mut interrupts = Interrupts::new()?;
     tokio::select! {

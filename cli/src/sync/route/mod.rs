@@ -3,7 +3,7 @@ mod configured;
 mod copy_as;
 mod far_home;
 mod far_paths;
-pub(super) mod far_program;
+pub(crate) mod far_program;
 mod install;
 mod temporary;
 

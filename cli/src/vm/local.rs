@@ -1,0 +1,100 @@
+//! `dwcp vm start` and `dwcp vm forget`, which contact no other host.
+use dwcp_vm::decide::{State, View, local};
+use dwcp_vm::libvirt;
+use dwcp_vm::record::Role;
+
+use super::{error_of, now_ms};
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::units;
+
+/// The operator has passed `--yes`.
+pub(super) struct Confirmed;
+
+pub(super) fn start(context: &Context, guest: &str, confirmed: Option<Confirmed>) -> Result<Code, CliError> {
+    let host = super::open(context, guest)?;
+    let first = host.act(&[]).map_err(error_of)?;
+    let number = libvirt::random();
+    let name = plain(guest);
+    // A refusal comes before the question.
+    let is_needed = local::start(guest, &first, number).map_err(error_of)?.is_some();
+    if let Some(record) = first.record.as_ref().filter(|record| local::needs_confirmation(record, &first)) {
+        let peer = plain(&record.peer);
+        let warning = format!(
+            "Only you can know that {peer} no longer runs '{name}', and will not start it again.\nIf it does, two copies run.{}",
+            loss(&first)
+        );
+        confirm(context, &warning, confirmed)?;
+    }
+    let mut view = first;
+    while let Some(actions) = local::start(guest, &view, number).map_err(error_of)? {
+        view = host.act(&actions).map_err(error_of)?;
+    }
+    if view.domain.is_none_or(|domain| domain.state != State::Running) {
+        return Err(CliError::new(
+            Code::Refused,
+            format!("'{name}' belongs to this host already, but is not running"),
+        )
+        .with_hint("use `virsh start` or `virsh resume`"));
+    }
+    let (outcome, text) = if is_needed {
+        ("started", "started on this host")
+    } else {
+        ("already_running", "runs on this host already")
+    };
+    print(context, guest, outcome, text)
+}
+
+/// What the guest loses by starting here.
+fn loss(view: &View) -> String {
+    let is_current = view.domain.as_ref().is_some_and(|domain| domain.is_persistent);
+    let older = view.record.as_ref().filter(|record| !is_current && !matches!(record.role, Role::Leaving(_)));
+    let age = older
+        .and_then(|record| record.taken_ms)
+        .map(|taken_ms| units::seconds(now_ms().saturating_sub(taken_ms) / 1000));
+    age.map(|age| format!(" This standby is {age} old, and lacks all later writes.")).unwrap_or_default()
+}
+
+fn confirm(context: &Context, warning: &str, confirmed: Option<Confirmed>) -> Result<(), CliError> {
+    let refusal = |message: String| CliError::new(Code::Refused, message);
+    if confirmed.is_some() {
+        context.note(warning);
+        return Ok(());
+    }
+    if !output::is_interactive() {
+        return Err(refusal(warning.replace('\n', " ")).with_hint("nothing was started; confirm with --yes"));
+    }
+    output::confirm(&format!("{warning}\nStart it here?"))
+        .then_some(())
+        .ok_or_else(|| refusal("nothing was started".to_owned()))
+}
+
+pub(super) fn forget(context: &Context, guest: &str) -> Result<Code, CliError> {
+    let host = super::open(context, guest)?;
+    let mut view = host.act(&[]).map_err(error_of)?;
+    let Some(record) = view.record.clone() else {
+        return print(context, guest, "unknown", "this host has no record of it");
+    };
+    while let Some(actions) = local::forget(guest, &view).map_err(error_of)? {
+        view = host.act(&actions).map_err(error_of)?;
+    }
+    let files: String = record.layout.files.iter().map(|file| format!("\n  {}", plain(&file.path))).collect();
+    print(
+        context,
+        guest,
+        "forgotten",
+        &if files.is_empty() { "forgotten".to_owned() } else { format!("forgotten; its files stay:{files}") },
+    )
+}
+
+fn print(context: &Context, guest: &str, outcome: &str, text: &str) -> Result<Code, CliError> {
+    if context.json {
+        output::json_line(
+            &serde_json::json!({"schema": "dwcp.vm.result/1", "guests": [{"guest": guest, "outcome": outcome}]}),
+        )?;
+    } else {
+        output::result(&format!("{}: {text}\n", plain(guest)))?;
+    }
+    Ok(Code::Ok)
+}

@@ -1,0 +1,130 @@
+//! Runs `virsh` and `qemu-img`. No shell is involved, and domains are named by their UUIDs, because `virsh` would take a
+//! numeric name for an ID.
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Output, Stdio};
+
+use tempfile::NamedTempFile;
+
+use crate::Problem;
+use crate::decide::{Domain, State};
+
+/// Starts the programs that work on one guest.
+#[derive(Default)]
+pub(super) struct Programs {
+    /// Each program inherits the guest's lock, so a rerun waits for those that a killed command has left running.
+    pub(super) lock: Option<File>,
+}
+
+impl Programs {
+    /// The program gets its own process group, so that Ctrl-C cannot interrupt it halfway.
+    pub(super) fn command(&self, program: &str) -> Result<Command, Problem> {
+        let lock =
+            self.lock.as_ref().map(File::try_clone).transpose().map_err(Problem::at("run", program))?;
+        let mut command = Command::new(program);
+        command.env("LC_ALL", "C").process_group(0).stdin(lock.map_or_else(Stdio::null, Stdio::from));
+        if program == "virsh" {
+            command.args(["--connect", "qemu:///system"]);
+        }
+        Ok(command)
+    }
+
+    /// Returns the program's standard output.
+    pub(super) fn run(&self, program: &str, arguments: &[&str]) -> Result<String, Problem> {
+        result_of(program, arguments[0], self.command(program)?.args(arguments).output())
+    }
+
+    pub(super) fn virsh(&self, arguments: &[&str]) -> Result<String, Problem> {
+        self.run("virsh", arguments)
+    }
+
+    /// The UUID and the name of each domain.
+    pub(super) fn domains(&self) -> Result<Vec<(String, String)>, Problem> {
+        let listed = self.virsh(&["list", "--all", "--uuid", "--name"]).map_err(|problem| {
+            let hint = problem
+                .hint
+                .unwrap_or_else(|| "start libvirt, which must have version 7.0 or later".to_owned());
+            Problem::refusal(problem.message, hint)
+        })?;
+        let columns = listed.lines().filter_map(|line| line.split_once(' '));
+        Ok(columns.map(|(uuid, name)| (uuid.to_owned(), name.trim_end().to_owned())).collect())
+    }
+
+    pub(super) fn domain(&self, name: &str) -> Result<Option<Domain>, Problem> {
+        let find = || Ok(self.domains()?.into_iter().find(|(_, own)| own == name).map(|(uuid, _)| uuid));
+        let Some(uuid) = find()? else { return Ok(None) };
+        let info = match self.virsh(&["dominfo", &uuid]) {
+            // A domain can vanish between the two calls.
+            Err(_) if find()?.is_none() => return Ok(None),
+            info => info?,
+        };
+        let state = match field(&info, "State") {
+            Some("running" | "idle" | "in shutdown") => State::Running,
+            Some("shut off") => State::Off,
+            _ => State::Paused,
+        };
+        Ok(Some(Domain { uuid, state, is_persistent: field(&info, "Persistent") == Some("yes") }))
+    }
+
+    /// The definition with which the domain will start the next time, in the form for another host.
+    pub(super) fn persistent_xml(&self, uuid: &str) -> Result<String, Problem> {
+        self.virsh(&["dumpxml", uuid, "--inactive", "--migratable", "--security-info"])
+    }
+
+    /// Runs a subcommand of `virsh` whose last argument is a file with this document.
+    pub(super) fn virsh_with_xml(&self, arguments: &[&str], xml: &str) -> Result<String, Problem> {
+        let file = document(xml)?;
+        self.virsh(&[arguments, &[&file.path().to_string_lossy()]].concat())
+    }
+
+    /// What `qemu-img info` reports, even about an image that a guest is using.
+    pub(super) fn image_info(&self, format: &str, path: &str) -> Result<serde_json::Value, Problem> {
+        let info = self.run("qemu-img", &["info", "--force-share", "--output=json", "-f", format, path])?;
+        serde_json::from_str(&info).map_err(Problem::at("understand what qemu-img reports about", path))
+    }
+
+    /// The user and the group as which libvirt runs QEMU.
+    pub(super) fn qemu_owner(&self) -> Result<(u32, u32), Problem> {
+        let capabilities = self.virsh(&["capabilities"])?;
+        let document = super::definition::parse(&capabilities)?;
+        let labels = document.descendants().filter(|node| node.has_tag_name("baselabel"));
+        let owner = labels.filter_map(|label| label.text()?.split_once(':')).find_map(|(user, group)| {
+            Some((user.strip_prefix('+')?.parse().ok()?, group.strip_prefix('+')?.parse().ok()?))
+        });
+        Ok(owner.unwrap_or((0, 0)))
+    }
+}
+
+pub(super) fn result_of(program: &str, subject: &str, output: io::Result<Output>) -> Result<String, Problem> {
+    let output = output.map_err(|error| {
+        Problem::refusal(format!("cannot run {program}: {error}"), "install libvirt's client and qemu-img")
+    })?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let text =
+        String::from_utf8_lossy(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });
+    let lines =
+        text.lines().map(|line| line.trim().trim_start_matches("error: ")).filter(|line| !line.is_empty());
+    let reason = Some(lines.collect::<Vec<_>>().join("; ")).filter(|reason| !reason.is_empty());
+    Err(Problem::failure(format!(
+        "{program} {subject}: {}",
+        reason.unwrap_or_else(|| output.status.to_string())
+    )))
+}
+
+/// A private file, because a definition may contain the password of a display.
+pub(super) fn document(xml: &str) -> Result<NamedTempFile, Problem> {
+    let write = || {
+        let mut file = tempfile::Builder::new().prefix("dwcp-vm.").tempfile()?;
+        file.write_all(xml.as_bytes())?;
+        io::Result::Ok(file)
+    };
+    write().map_err(Problem::at("create a file in", std::env::temp_dir()))
+}
+
+/// The value in a line of the form `name: value`.
+pub(super) fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
+}
