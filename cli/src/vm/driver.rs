@@ -17,6 +17,13 @@ use crate::exit::{CliError, Code};
 use crate::output;
 use crate::signals::{self, Interrupts};
 
+/// Whether the user has named the guest.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Selection {
+    One,
+    All,
+}
+
 struct Driver<'a> {
     context: &'a Context,
     settings: Settings,
@@ -27,6 +34,7 @@ struct Driver<'a> {
     progress: &'a Progress<'a>,
     /// Becomes true at the first signal.
     is_cancelled: watch::Receiver<bool>,
+    selection: Selection,
     logins: u32,
     /// The exit code and the message of the latest lost connection.
     lost: Option<(Code, String)>,
@@ -38,6 +46,7 @@ pub(super) async fn run(
     context: &Context,
     goal: Goal,
     guest: &str,
+    selection: Selection,
     destination: &Destination,
     options: &VmOptions,
 ) -> Result<Report, CliError> {
@@ -65,6 +74,7 @@ pub(super) async fn run(
         connection: None,
         progress,
         is_cancelled,
+        selection,
         logins: 0,
         lost: None,
         measured: Measured::default(),
@@ -195,6 +205,15 @@ impl Driver<'_> {
     async fn check(&mut self) -> Result<Input, Setback> {
         let (settings, maps) = (self.settings.clone(), self.options.map.clone());
         let survey = self.blocking(move |host| host.survey(&settings, &maps)).await?;
+        // With `--all`, a map may be meant for another guest.
+        if let Some(path) = survey.unused_maps.first().filter(|_| self.selection == Selection::One) {
+            let message =
+                format!("--map names {path}, but '{}' has no disk or other file there", self.settings.guest);
+            return Err(Setback::Failed(Problem::refusal(
+                message,
+                "`virsh domblklist` shows the paths of its disks",
+            )));
+        }
         let far = self.connection().ask(Request::Check(Box::new(survey.needs.clone()))).await?;
         if self.settings.is_dry_run {
             self.measured.estimate = Some(estimate::of(self.connection(), &survey.needs, &far).await?);

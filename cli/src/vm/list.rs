@@ -39,7 +39,7 @@ pub(super) fn run(context: &Context, arguments: &VmList) -> Result<Code, CliErro
         return Err(CliError::general(format!("this host has no guest or standby named '{}'", plain(guest))));
     }
     if context.json {
-        output::json(&serde_json::json!({"schema": "dwcp.vm.list/1", "guests": guests}))?;
+        output::json_line(&serde_json::json!({"schema": "dwcp.vm.list/1", "guests": guests}))?;
     } else if guests.is_empty() {
         output::result("this host has no guests or standbys\n")?;
     } else {
@@ -126,16 +126,24 @@ impl Guest {
     }
 
     fn warning(&self) -> Option<String> {
+        let peer = plain(self.peer.as_deref().unwrap_or_default());
         let text = match (&self.conflict, self.role) {
             (Some(host), _) => format!(
                 "CONFLICT: its standby on {} has been started; two copies may be running",
                 plain(host)
             ),
-            (None, "leaving" | "arriving" | "starting") => {
-                "a move or a start is in progress; if its command has ended, run it again".to_owned()
+            (None, "leaving") => {
+                format!("is moving to {peer}; if that command has ended, run `dwcp vm move` here again")
+            }
+            (None, "arriving") => {
+                format!("is arriving; if that command has ended, run `dwcp vm move` on {peer} again")
+            }
+            (None, "starting") => {
+                "is being started; if that command has ended, run `dwcp vm start` here".to_owned()
             }
             (None, "primary") if self.has_overlays => {
-                "a copy is in progress; if its command has ended, run it again".to_owned()
+                "is being copied; if that command has ended, run `dwcp vm sync` or `move` here again"
+                    .to_owned()
             }
             (None, _) => return None,
         };

@@ -79,13 +79,17 @@ pub(super) fn forget(context: &Context, guest: &str) -> Result<Code, CliError> {
     while let Some(actions) = local::forget(guest, &view).map_err(error_of)? {
         view = host.act(&actions).map_err(error_of)?;
     }
+    if view.domain.is_some() {
+        return print(
+            context,
+            guest,
+            "forgotten",
+            "forgotten; the guest stays, and a sync to an existing standby needs --overwrite",
+        );
+    }
     let files: String = record.layout.files.iter().map(|file| format!("\n  {}", plain(&file.path))).collect();
-    print(
-        context,
-        guest,
-        "forgotten",
-        &if files.is_empty() { "forgotten".to_owned() } else { format!("forgotten; its files stay:{files}") },
-    )
+    let list = if files.is_empty() { "" } else { "; its files stay:" };
+    print(context, guest, "forgotten", &format!("forgotten{list}{files}"))
 }
 
 fn print(context: &Context, guest: &str, outcome: &str, text: &str) -> Result<Code, CliError> {

@@ -23,6 +23,7 @@ use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::signals;
 use connection::Destination;
+use driver::Selection;
 use report::Report;
 
 pub(crate) async fn run(context: &Context, command: Option<Vm>) -> Result<Code, CliError> {
@@ -46,11 +47,12 @@ async fn copy(
     signals::include_hangup();
     let destination = Destination::new(context, host, options).await?;
     let is_single = guest.is_some();
+    let selection = if is_single { Selection::One } else { Selection::All };
     let guests = guest.map_or_else(own_guests, |guest| Ok(vec![guest]))?;
     let mut reports = Vec::new();
     let mut stopped = None;
     for guest in &guests {
-        let report = match driver::run(context, goal, guest, &destination, options).await {
+        let report = match driver::run(context, goal, guest, selection, &destination, options).await {
             Ok(report) => report,
             Err(error) if is_single => return Err(error),
             // One guest that cannot move does not keep the others here. A signal or a lost host stops them all.

@@ -56,7 +56,7 @@ impl Phase {
             Self::Connect => "connecting",
             Self::Check => "checking both hosts",
             Self::Prepare => "preparing the destination",
-            Self::Freeze => "freezing the disks",
+            Self::Freeze => "taking a snapshot of the disks",
             Self::Send => "sending",
             Self::Install => "installing the disks",
             Self::Migrate => "migrating RAM and recent writes",

@@ -183,7 +183,14 @@ impl Procedure {
                 (Step::Send, Phase::Sent)
             }
             Phase::Sent => self.commit(&near),
-            Phase::Committed => (Step::Act(End::Near, self.note_standby(&near)), Phase::Settling),
+            Phase::Committed => {
+                self.outcome = near
+                    .record
+                    .as_ref()
+                    .and_then(|record| Some(Outcome::Synced { taken_ms: record.taken_ms? }));
+                self.phase = Phase::Settling;
+                self.settle(&near)
+            }
             Phase::Arriving(handover) => self.leave(&near, handover),
             Phase::Leaving => (Step::Migrate, Phase::Migrated),
             Phase::Migrated => {
@@ -237,8 +244,12 @@ impl Procedure {
         if let Some(handover) = handover {
             return (self.hand_over(near, &far, handover), Phase::Settling);
         }
-        if let Some(actions) = settle_far(near, &far) {
+        if let Some(actions) = recovery::settle_far(near, &far) {
             return act(End::Far, actions);
+        }
+        let noted = recovery::note_standby(near, &far, &self.settings.far_host);
+        if let Some(actions) = noted.filter(|_| !self.settings.is_dry_run) {
+            return act(End::Near, actions);
         }
         if is_over {
             return (self.finish(), Phase::Settling);
@@ -308,12 +319,7 @@ impl Procedure {
             return finish(if is_there { Ok(Outcome::AlreadyMoved) } else { Err(problem) });
         }
         if let Err(problem) = admission::check_destination(&self.settings, near, far) {
-            self.problem = Some(problem);
-            // The note lets `dwcp vm` show the conflict, which a timer's log could hide.
-            let noted = near.record.clone().filter(|_| admission::is_conflict(near, far));
-            let conflict = Some(self.settings.far_host.clone());
-            let actions = noted.map(|record| store(Record { conflict, ..record }));
-            return (Step::Act(End::Near, Vec::from_iter(actions)), Phase::Settling);
+            return finish(Err(problem));
         }
         if self.settings.is_dry_run {
             self.outcome = Some(Outcome::Checked);
@@ -391,19 +397,6 @@ impl Procedure {
         (Step::Act(End::Far, vec![arriving, install]), Phase::Arriving(handover))
     }
 
-    fn note_standby(&mut self, near: &View) -> Vec<Action> {
-        self.outcome =
-            near.record.as_ref().and_then(|record| Some(Outcome::Synced { taken_ms: record.taken_ms? }));
-        let noted = near.record.clone().map(|mut record| {
-            let host = &self.settings.far_host;
-            record.standbys.retain(|standby| standby.host != *host);
-            record.standbys.extend(record.taken_ms.map(|taken_ms| Standby { host: host.clone(), taken_ms }));
-            record.conflict.take_if(|conflict| conflict == host);
-            store(record)
-        });
-        Vec::from_iter(noted)
-    }
-
     fn leave(&mut self, near: &View, handover: Handover) -> (Step, Phase) {
         let peer = self.settings.far_host.clone();
         let leaving =
@@ -425,23 +418,12 @@ impl Procedure {
                 "the guest has left this host, and may be paused on {0}; run the command again, or `dwcp vm start` on {0}",
                 self.settings.far_host
             ))),
+            (Some(problem), _) if problem.hint.is_none() && !problem.is_refusal && self.passes > 0 && !self.is_stuck => {
+                Err(problem.with_hint("the guest stays on this host; run the command again to continue"))
+            }
             (Some(problem), _) => Err(problem),
             (None, outcome) => Ok(outcome.expect("a command ends only with a problem or an outcome")),
         })
-    }
-}
-
-/// Brings the far host to rest, if it holds a copy of the near host's guest.
-fn settle_far(near: &View, far: &View) -> Option<Vec<Action>> {
-    let record = far.record.as_ref()?;
-    match record.role {
-        // The near host has kept its domain, so this arrival can never be released.
-        Role::Arriving(_) if admission::is_older_copy(record, near) => {
-            Some(recovery::abandon_arrival(record))
-        }
-        Role::Leaving(_) => recovery::retire(far, near),
-        Role::Standby if far.domain.is_none() => recovery::settle(far),
-        Role::Primary | Role::Starting { .. } | Role::Arriving(_) | Role::Standby => None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! The rules that bring a host from any intermediate state to rest. A command that succeeds ends by the same rules as the
 //! rerun of one that was killed.
-use super::{Action, State, View, store};
-use crate::record::{Record, Role};
+use super::{Action, State, View, admission, store};
+use crate::record::{Record, Role, Standby};
 
 /// The actions that a host can take without asking another. Returns `None` if there are none. A migration from this host
 /// must have ended.
@@ -60,4 +60,34 @@ pub(super) fn retire(view: &View, other: &View) -> Option<Vec<Action>> {
     let has_taken_over = other.record.as_ref()?.history.contains(&handover.ticket);
     let standby = Record { role: Role::Standby, standbys: Vec::new(), conflict: None, ..record.clone() };
     has_taken_over.then(|| vec![store(standby)])
+}
+
+/// Brings the far host to rest, if it holds a copy of the near host's guest.
+pub(super) fn settle_far(near: &View, far: &View) -> Option<Vec<Action>> {
+    let record = far.record.as_ref()?;
+    match record.role {
+        // The near host has kept its domain, so this arrival can never be released.
+        Role::Arriving(_) if admission::is_older_copy(record, near) => Some(abandon_arrival(record)),
+        Role::Leaving(_) => retire(far, near),
+        Role::Standby if far.domain.is_none() => settle(far),
+        Role::Primary | Role::Starting { .. } | Role::Arriving(_) | Role::Standby => None,
+    }
+}
+
+/// Makes a primary's note of its standby agree with what that host has. The note also lets `dwcp vm` show a conflict,
+/// which a timer's log could hide.
+pub(super) fn note_standby(near: &View, far: &View, far_host: &str) -> Option<Vec<Action>> {
+    let record = near.record.as_ref().filter(|record| record.role == Role::Primary)?;
+    let copy = far.record.as_ref().filter(|other| admission::is_older_copy(other, near));
+    let mut noted = record.clone();
+    noted.standbys.retain(|standby| standby.host != far_host);
+    noted
+        .standbys
+        .extend(copy.and_then(|copy| Some(Standby { host: far_host.to_owned(), taken_ms: copy.taken_ms? })));
+    noted.standbys.sort_by(|first, second| first.host.cmp(&second.host));
+    noted.conflict.take_if(|host| host == far_host);
+    if admission::is_conflict(near, far) {
+        noted.conflict = Some(far_host.to_owned());
+    }
+    (noted != *record).then(|| vec![store(noted)])
 }

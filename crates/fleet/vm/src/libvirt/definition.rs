@@ -186,18 +186,29 @@ pub(super) fn rewritten(xml: &str, files: &[GuestFile], maps: &[PathMap]) -> Res
         .chain(variables.filter(|_| in_source.is_none()))
         .filter_map(|node| node.first_child());
     edits.extend(texts.filter(Node::is_text).filter_map(|text| Some((text.range(), mapped(text.text()?)))));
-    // A generated label names this host's security driver, which the other host may lack. That host generates its own.
-    let labels =
-        root.children().filter(|node| node.has_tag_name("seclabel") && child(*node, "label").is_some());
-    edits.extend(
-        labels
-            .filter(|node| node.attribute("type") == Some("dynamic"))
-            .map(|node| (node.range(), String::new())),
-    );
     // Later edits come first, so that the earlier ranges stay valid.
     edits.sort_by_key(|(range, _)| std::cmp::Reverse(range.start));
     let mut xml = xml.to_owned();
     edits.into_iter().for_each(|(range, text)| xml.replace_range(range, &text));
+    Ok(xml)
+}
+
+/// Drops the security labels that libvirt has added at the guest's start. They name this host's security driver, which
+/// the other host may lack. That host adds its own.
+pub(super) fn without_added_labels(live: &str, persistent: &str) -> Result<String, Problem> {
+    let labels = |xml| {
+        let document = parse(xml)?;
+        let labels = document.root_element().children().filter(|node| node.has_tag_name("seclabel"));
+        Ok(Vec::from_iter(labels.map(|node| (node.attribute("model").map(str::to_owned), node.range()))))
+    };
+    let configured = labels(persistent)?;
+    let mut xml = live.to_owned();
+    for (model, range) in labels(live)?.into_iter().rev() {
+        // A configured label without a model applies to the host's own driver.
+        if !configured.iter().any(|(own, _)| own.is_none() || *own == model) {
+            xml.replace_range(range, "");
+        }
+    }
     Ok(xml)
 }
 
@@ -291,10 +302,11 @@ mod tests {
     }
 
     #[test]
-    fn only_generated_security_labels_are_dropped() {
-        let kept = "<seclabel type='static'><label>a</label></seclabel><seclabel type='dynamic'/>";
-        let xml = format!("<domain>{kept}<seclabel type='dynamic'><label>b</label></seclabel></domain>");
-        assert_eq!(rewritten(&xml, &[], &[]).unwrap(), format!("<domain>{kept}</domain>"));
+    fn only_added_security_labels_are_dropped() {
+        let kept = "<seclabel type='static' model='dac'/>";
+        let live = format!("<domain><seclabel type='dynamic' model='apparmor'/>{kept}</domain>");
+        let persistent = format!("<domain>{kept}</domain>");
+        assert_eq!(without_added_labels(&live, &persistent).unwrap(), persistent);
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub(super) fn check(host: &Host, view: &View, needs: &Needs) -> Result<(), Probl
             needs.memory_bytes >> 20
         ));
     }
-    survey::refuse(&format!("it cannot take '{}'", host.guest), obstacles)
+    survey::refuse(&format!("cannot take '{}'", host.guest), obstacles)
 }
 
 fn of_machine(host: &Host, needs: &Needs) -> Option<String> {
@@ -129,6 +129,10 @@ fn of_file(need: &FileNeed, owned: &[GuestFile], overwrites: bool) -> Option<Str
             "{path} is on storage that both hosts share; use `virsh migrate`, or choose another path with --map"
         ));
     }
+    // A rename would replace a link, and put the disk on another file system.
+    if file.kind != FileKind::Device && fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
+        return Some(format!("{path} is not a regular file; name the real file with --map"));
+    }
     let earlier = owned.iter().find(|own| own.target == file.target);
     if let Some(earlier) = earlier.filter(|earlier| earlier.path != *path && !overwrites) {
         return Some(format!(
@@ -141,13 +145,10 @@ fn of_file(need: &FileNeed, owned: &[GuestFile], overwrites: bool) -> Option<Str
         return of_device(need, may_replace);
     }
     match fs::symlink_metadata(path) {
-        _ if !directory.is_dir() => {
-            Some(format!("it has no directory {}; create it, or pass --map", directory.display()))
-        }
-        // A rename would replace the link, and put the disk on another file system.
-        Ok(found) if !found.is_file() => {
-            Some(format!("{path} is not a regular file; name the real file with --map"))
-        }
+        _ if !directory.is_dir() => Some(format!(
+            "there is no directory {}; create it, or name another with --map",
+            directory.display()
+        )),
         Ok(_) if !may_replace => Some(format!(
             "{path} exists, and is not a standby of this guest; pass --map, or --overwrite to replace it"
         )),

@@ -44,6 +44,7 @@ impl Migration {
         let uuid = &record.layout.uuid;
         host.require_unchanged(&record)?;
         let live = host.programs.virsh(&["dumpxml", uuid, "--migratable", "--security-info"])?;
+        let live = definition::without_added_labels(&live, &plan.near.xml)?;
         let targets = Vec::from_iter(overlays::disks(&record).map(|file| file.target.as_str()));
         if Definition::parse(&live)?.files.len() > plan.near.files.len() {
             return Err(

@@ -23,6 +23,11 @@ impl FromStr for PathMap {
 }
 
 impl PathMap {
+    /// The map's first path, if it applies to none of these paths.
+    pub(super) fn unused<'a>(&self, mut paths: impl Iterator<Item = &'a String>) -> Option<String> {
+        (!paths.any(|path| Path::new(path).starts_with(&self.from))).then(|| self.from.display().to_string())
+    }
+
     /// Applies the map with the longest matching prefix. Only whole components match.
     pub(super) fn apply(maps: &[Self], path: &str) -> String {
         let matches =

@@ -22,6 +22,8 @@ pub struct Survey {
     pub plan: Plan,
     /// The request for the destination's checks.
     pub needs: Needs,
+    /// The first path of each map that applies to nothing of this guest.
+    pub unused_maps: Vec<String>,
     /// The files that [`FileNeed::marker`] names, which are removed with this value.
     _markers: Vec<NamedTempFile>,
 }
@@ -160,7 +162,10 @@ impl Host {
             files: files.collect::<Result<_, _>>()?,
             memory_bytes: if is_live { present.memory_bytes } else { 0 },
         };
-        Ok(Survey { plan, needs, _markers: markers })
+        let paths =
+            || present.files.iter().map(|file| &file.path).chain(&present.media).chain(&persistent.media);
+        let unused_maps = maps.iter().filter_map(|map| map.unused(paths())).collect();
+        Ok(Survey { plan, needs, unused_maps, _markers: markers })
     }
 
     fn obstacles_of_files(&self, guest: &Definition, maps: &[PathMap]) -> Result<Vec<String>, Problem> {

@@ -125,6 +125,15 @@ fn the_source_takes_its_guest_back_if_the_destination_dies_before_it_runs() {
 }
 
 #[test]
+fn a_primary_drops_its_note_of_a_standby_that_has_gone() {
+    let mut world = beginnings().remove(1);
+    assert_eq!(world.hosts[0].record.as_ref().unwrap().standbys.len(), 1);
+    world.hosts[1].record.as_mut().unwrap().history = vec![7];
+    assert!(world.run(Command::new(0, Goal::Sync)).unwrap_err().is_refusal);
+    assert_eq!(world.hosts[0].record.as_ref().unwrap().standbys, []);
+}
+
+#[test]
 fn a_dry_run_changes_nothing() {
     with_each_fault(&beginnings()[4], Goal::Move, |mut world, _, _| {
         // Only the guest's own writes continue.
