@@ -221,6 +221,21 @@ pub(super) fn active_source(xml: &str, target: &str) -> Result<Option<(String, b
     }))
 }
 
+/// The state of a block job that copies a disk to the file which the guest is to use next.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Mirror {
+    Copying,
+    Ready,
+}
+
+pub(super) fn mirror(xml: &str, target: &str) -> Result<Option<Mirror>, Problem> {
+    let document = parse(xml)?;
+    let disk = disks(document.root_element()).find(|disk| target_of(*disk) == target);
+    let mirror = disk.and_then(|disk| child(disk, "mirror"));
+    Ok(mirror
+        .map(|mirror| if mirror.attribute("ready") == Some("yes") { Mirror::Ready } else { Mirror::Copying }))
+}
+
 /// Every path in a `<source>`, including those of backing files.
 pub(super) fn all_sources(xml: &str) -> Result<Vec<String>, Problem> {
     let document = parse(xml)?;

@@ -1,5 +1,6 @@
 //! One host's side of `dwcp vm`. Both ends run a [`Host`], and the far one gets its [`Request`]s through ssh. Every call
 //! blocks.
+mod block_job;
 mod definition;
 mod fitness;
 mod host;

@@ -3,6 +3,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use super::block_job::Disk;
 use super::definition::{self, Definition, active_source, escaped};
 use super::{Host, stage, state};
 use crate::Problem;
@@ -126,23 +127,21 @@ fn merge_disk(host: &Host, record: &Record, file: &GuestFile) -> Result<(), Prob
     if programs.domain(&host.guest)?.is_some_and(|domain| domain.state == State::Off) {
         return merge_offline(host, file, &overlay);
     }
-    // This ends the job of a killed command, and fails if there is none.
-    drop(programs.virsh(&["blockjob", uuid, &file.target, "--abort"]));
+    let disk = Disk { programs, uuid, target: &file.target };
+    disk.abort();
     let Some((_, has_backing)) = source()? else { return Ok(()) };
     if has_backing {
-        match programs.virsh(&["blockcommit", uuid, &file.target, "--active", "--pivot", "--wait"]) {
+        match disk.mirror("blockcommit", &["--active"]) {
             // Whenever libvirt rewrites a guest's AppArmor profile, as after each pivot, it denies writes to all backing
             // files (`add_file_path` in virt-aa-helper.c). Once the overlay has all data, the disk is no longer one.
-            Err(problem) if problem.message.contains("Permission denied") => {
-                programs.virsh(&["blockpull", uuid, &file.target, "--wait"])?;
-            }
-            committed => return committed.map(drop),
+            Err(problem) if problem.message.contains("Permission denied") => disk.pull()?,
+            committed => return committed,
         }
     }
-    let copy = ["blockcopy", uuid, &file.target, "--dest", &file.path, "--format", &file.format];
-    let options = ["--reuse-external", "--transient-job", "--pivot", "--wait"];
-    let device = Vec::from_iter((file.kind == FileKind::Device).then_some("--blockdev"));
-    programs.virsh(&[&copy[..], &options, &device].concat()).map(drop)
+    let mut options =
+        vec!["--dest", &file.path, "--format", &file.format, "--reuse-external", "--transient-job"];
+    options.extend((file.kind == FileKind::Device).then_some("--blockdev"));
+    disk.mirror("blockcopy", &options)
 }
 
 fn merge_offline(host: &Host, file: &GuestFile, overlay: &str) -> Result<(), Problem> {
