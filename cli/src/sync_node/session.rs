@@ -43,7 +43,7 @@ pub(super) struct Started {
     /// The near node's state directory.
     pub(super) state: PathBuf,
     /// It is set if the far end serves `dwcp vm`.
-    pub(super) guests: Option<Guests>,
+    pub(super) guests: Option<Box<Guests>>,
 }
 
 /// The command's access to the link, for `dwcp vm`.
@@ -193,11 +193,13 @@ async fn serve_remote(
     let peer = peer(&peer_name(&shell.host()), &prepared.fingerprint, Route::Direct);
     let responses = watch::Sender::default();
     let started = Started {
-        guests: prepared.guest_protocol.map(|protocol| Guests {
-            protocol,
-            requests: far.link.sender(),
-            responses: responses.subscribe(),
-            arrivals: far.link.arrivals.clone(),
+        guests: prepared.guest_protocol.map(|protocol| {
+            Box::new(Guests {
+                protocol,
+                requests: far.link.sender(),
+                responses: responses.subscribe(),
+                arrivals: far.link.arrivals.clone(),
+            })
         }),
         peer: peer.name.clone(),
         read: prepared.read.clone(),
