@@ -7,6 +7,7 @@
 //! - [`until`] and [`Wait`] poll a condition with a timeout.
 //! - A [`FaultProxy`] stalls, cuts or damages the TCP connections between two nodes.
 //! - A [`Browser`] uses the web page in headless Chromium.
+//! - [`guests`] has hosts with libvirt, and a guest that checks its RAM and disks.
 //! - A [`Log`] takes a daemon's output. If the test panics, all of its logs are printed and kept.
 //! - [`Permits`] limit the number of daemons that the tests on one machine run at a time.
 //! - [`require`] skips a test if the machine does not meet a [`Need`].
@@ -19,6 +20,7 @@ mod daemon;
 pub mod data;
 mod fleet;
 pub mod fuse;
+pub mod guests;
 pub mod logs;
 pub mod mount;
 mod needs;

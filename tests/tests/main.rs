@@ -7,6 +7,7 @@ mod booted;
 mod callers;
 mod compat;
 mod differential;
+mod guests;
 mod recipes;
 mod storage;
 mod tidy;

@@ -1,6 +1,7 @@
 //! `setup`: installs the tools that a fresh Debian 12 lacks, and reports what it installed and what it could not. Other
 //! commands call it as needed. A failed installation is not an error; the step that needs the tool reports it.
 pub(crate) mod apt;
+mod guest_tools;
 mod kernel_toolchain;
 mod tools;
 pub(crate) mod vm_kernel;
@@ -26,7 +27,7 @@ pub(crate) enum Group {
     Ebpf,
     /// `cargo xtask test --workspace`. A plain `cargo xtask test` needs no group.
     Test,
-    /// `cargo xtask test --full`, in addition to `Test` and `Vm`.
+    /// `cargo xtask test --full`, in addition to `Test`, `Vm` and `Guests`.
     Full,
     /// `cargo xtask test --all`, in addition to the other test groups.
     All,
@@ -34,12 +35,14 @@ pub(crate) enum Group {
     Callers,
     /// `cargo xtask vm`.
     Vm,
+    /// The tests and the benchmark of `dwcp vm`.
+    Guests,
     /// `cargo xtask bench`.
     Bench,
 }
 
 impl Group {
-    const ALL: [(&'static str, Self); 9] = [
+    const ALL: [(&'static str, Self); 10] = [
         ("demo", Self::Demo),
         ("nat", Self::Nat),
         ("ebpf", Self::Ebpf),
@@ -48,6 +51,7 @@ impl Group {
         ("all", Self::All),
         ("callers", Self::Callers),
         ("vm", Self::Vm),
+        ("guests", Self::Guests),
         ("bench", Self::Bench),
     ];
 
@@ -133,6 +137,21 @@ impl Group {
                 "ibverbs-providers",
                 "perftest",
             ],
+            // Without libvirt-daemon-system, no service starts.
+            Self::Guests => &[
+                "libvirt-daemon",
+                "libvirt-daemon-driver-qemu",
+                "libvirt-clients",
+                "qemu-system-x86",
+                "qemu-utils",
+                "ovmf",
+                "attr",
+                "busybox-static",
+                "kmod",
+                "procps",
+                "openssh-client",
+                SSH_SERVER,
+            ],
             Self::Bench => &[
                 "iperf3",
                 "mptcpize",
@@ -195,6 +214,10 @@ pub(crate) fn prepare(groups: &[Group]) {
         vm_kernel::fetch(vm_kernel::Series::Default, &mut report);
         vm_kernel::fetch(vm_kernel::Series::Newer, &mut report);
         vm_storage::fetch(&mut report);
+    }
+    if groups.contains(&Group::Guests) {
+        vm_kernel::fetch(vm_kernel::Series::Default, &mut report);
+        guest_tools::fetch(&mut report);
     }
     if groups.contains(&Group::Test) {
         tools::fetch(&mut report);
@@ -340,7 +363,7 @@ mod tests {
             parse(&words("--for=test,vm --for bench")).unwrap(),
             [Group::Test, Group::Vm, Group::Bench]
         );
-        assert_eq!(parse(&[]).unwrap().len(), 9);
+        assert_eq!(parse(&[]).unwrap().len(), 10);
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod container;
 mod demo;
 mod dependencies;
 mod features;
+mod guests;
 mod last_release;
 mod newcomer;
 mod package;
@@ -78,7 +79,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 28] = [
+const OPTIONS: [(&str, Steps); 29] = [
     ("--workspace", |session| suite(session, Scope::Workspace)),
     // The earlier name of `--workspace`.
     ("--quick", |session| suite(session, Scope::Workspace)),
@@ -107,6 +108,7 @@ const OPTIONS: [(&str, Steps); 28] = [
     ("--storage", |session| with_binaries(session, file_systems)),
     ("--power", |session| with_binaries(session, power_failures)),
     ("--campaigns", |session| with_binaries(session, |session| campaigns(session, &[]))),
+    ("--guests", |session| with_binaries(session, guest_moves)),
     ("--mixed", |session| with_binaries(session, |session| session.step(MIXED_STEP, last_release::mixed))),
     ("--seeds", new_seeds),
     ("--doc", |session| session.step(DOC_STEP, doc_tests)),
@@ -177,6 +179,7 @@ fn build_tests(session: &mut Session, scope: Scope) -> Vec<Suite> {
         {
             session.step(MACHINE_STEP, || vm::essential(&divided));
             session.step(POWER_STEP, || storage::few_power_failures(&divided));
+            session.step("a guest moves there and back", || guests::few(&divided));
         }
         session.step("test binaries", || {
             suites = joined(built)?;
@@ -219,7 +222,7 @@ fn workspace_tests(session: &mut Session, scope: Scope, suites: &[Suite]) {
 fn set_up_and_build(session: &mut Session, scope: Scope) {
     let rest = (scope >= Scope::Full).then(|| {
         setup::prepare_build();
-        parallel::Run::begin(&["setup", "--for=test,full,vm"], "setup.log")
+        parallel::Run::begin(&["setup", "--for=test,full,vm,guests"], "setup.log")
     });
     session.step("format", || checked(&mut shell::cargo(["fmt", "--all", "--check"])));
     session.step("binaries", binaries);
@@ -242,6 +245,7 @@ fn all(session: &mut Session) {
     confined(session);
     callers(session);
     machine(session);
+    guest_moves(session);
     file_systems(session);
     power_failures(session);
     session.step(LINKS_STEP, vm::long_links);
@@ -385,6 +389,11 @@ fn machine(session: &mut Session) {
     session.step(MACHINE_STEP, || vm::all(&build()?));
     session.step("the package in the virtual machine", || package::test(&build()?, System::Machine));
     session.step("RDMA against perftest in the virtual machine", vm::against_perftest);
+}
+
+fn guest_moves(session: &mut Session) {
+    session.step("moves of guests", guests::all);
+    session.step("moves of guests under AppArmor", guests::under_apparmor);
 }
 
 fn file_systems(session: &mut Session) {

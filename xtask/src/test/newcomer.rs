@@ -139,7 +139,7 @@ const SAMPLE: [(&str, &[&str]); 5] = [
 ];
 
 /// The suites that need other programs, a virtual machine or the complete build.
-const OMITTED: [&str; 12] = [
+const OMITTED: [&str; 13] = [
     "crates/base/sys/rdma",
     "dataplane/bpf",
     "tests/acceptance",
@@ -148,6 +148,7 @@ const OMITTED: [&str; 12] = [
     "tests/callers",
     "tests/compat",
     "tests/differential",
+    "tests/guests",
     "tests/recipes",
     "tests/storage",
     "tests/units",

@@ -20,7 +20,7 @@ impl Queues {
         let rank = |suite: &Suite| LONGEST_FIRST.iter().position(|name| *name == suite.name);
         suites.sort_by_cached_key(|suite| (rank(suite).unwrap_or(usize::MAX), suite.name.clone()));
         let mut queues = Self::default();
-        for mut suite in suites.into_iter().filter(|suite| suite.name != STORAGE) {
+        for mut suite in suites.into_iter().filter(|suite| suite.name != STORAGE && suite.name != GUESTS) {
             if SIMULATIONS.iter().any(|prefix| suite.name.starts_with(prefix)) {
                 queues.simulations.push_back(suite);
                 continue;
@@ -71,6 +71,8 @@ pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
 
 /// This suite runs in steps of its own, mostly in the virtual machine.
 pub(super) const STORAGE: &str = "tests/storage";
+/// Its emulated guests keep two cores busy, so this suite has steps of its own too.
+pub(super) const GUESTS: &str = "tests/guests";
 
 /// Suites and filters of long tests that check a simulator or a published figure, or repeat a simulator's work on real nodes.
 const LONG_TESTS: [(&str, &str); 3] = [
@@ -96,12 +98,13 @@ const MOSTLY_IDLE: [(&str, usize); 4] =
     [("tests/appliance", 5), ("control/control", 2), ("dataplane/pair", 2), ("tests/recipes", 2)];
 
 /// Prefixes of the names of suites that run in virtual time or do not use a clock.
-const SIMULATIONS: [&str; 13] = [
+const SIMULATIONS: [&str; 14] = [
     "crates/fleet/orchestration/",
     "sim/fleetsim/",
     "crates/fleet/swarm/",
     "crates/fleet/consensus/",
     "crates/fleet/crdt/",
+    "crates/fleet/vm/",
     "crates/transport/engine/",
     "crates/learning/evaluate/",
     "crates/transport/compression/",

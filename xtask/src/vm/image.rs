@@ -216,6 +216,7 @@ const MODULES: &[&str] = &[
     "overlay",
     "virtio_net",
     "veth",
+    "tun",
     "sch_fq",
     "sch_fq_codel",
     "sch_netem",
