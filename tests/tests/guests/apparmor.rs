@@ -1,6 +1,11 @@
-//! libvirt's AppArmor profile denies the sockets that it does not know, and every merge after a guest's first. The test
-//! loads profiles, so `cargo xtask test --all` runs it in a virtual machine.
+//! libvirt's AppArmor profile denies the sockets that it does not know, and the merge of an overlay with which the guest
+//! has started. The test loads profiles, so `cargo xtask test --all` runs it in a virtual machine.
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use dwcp_testkit::Process;
 use dwcp_testkit::guests::{Confinement, Guest};
+use dwcp_wan::BlackHole;
 
 use super::{BERLIN, PARIS, Sites};
 
@@ -18,6 +23,7 @@ fn a_confined_guest_with_two_disks_is_merged_and_moved() {
     guest.define_without_kernel(paris).unwrap();
     paris.run(&["virsh", "start", "web"]).unwrap();
     assert!(paris.run(&["virsh", "dominfo", "web"]).unwrap().contains("(enforcing)"));
+    restart_on_overlays(&sites);
     let mut expected = Vec::new();
     for (from, command, login, to) in [
         (PARIS, "sync", "root@berlin", PARIS),
@@ -47,4 +53,19 @@ fn a_confined_guest_with_two_disks_is_merged_and_moved() {
             .iter()
             .for_each(|read| drop(paris.run(&["qemu-io", "-f", format, "-c", read, &disk.path]).unwrap()));
     }
+}
+
+/// Kills a `dwcp vm sync` while it sends, and restarts the guest, so that libvirt writes a new profile.
+fn restart_on_overlays(sites: &Sites) {
+    let paris = sites.host(PARIS);
+    let words = ["dwcp", "vm", "sync", "web", "root@berlin", "--progress=json"];
+    let mut command = Process::spawn(paris.command(&words).stdout(Stdio::piped())).unwrap();
+    let mut lines = BufReader::new(command.stdout.take().unwrap()).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("\"phase\":\"send\"")));
+    sites.wan.set_black_hole(BlackHole::All);
+    paris.run(&["pkill", "-KILL", "-x", "dwcp"]).unwrap();
+    sites.wan.set_black_hole(BlackHole::Off);
+    paris.run(&["virsh", "destroy", "web"]).unwrap();
+    paris.run(&["virsh", "start", "web"]).unwrap();
+    assert_eq!(paris.run(&["virsh", "domblklist", "web"]).unwrap().matches("dwcp-overlay").count(), 2);
 }

@@ -80,10 +80,12 @@ fn devices_variables_an_agent_and_odd_names_move_live_and_shut_off() {
 }
 
 #[test]
-fn a_move_needs_no_port_but_that_of_ssh() {
+fn a_move_needs_no_program_and_no_port_but_ssh() {
     let Some(sites) = runs_long_tests().then(Sites::start).flatten() else { return };
     let consoles = sites.launch(&Guest::small("7", &["a.raw"]));
-    sites.host(PARIS).run(&["env", "DWCP_SYNC_PORTS=none", "dwcp", "vm", "move", "7", "berlin:"]).unwrap();
+    sites.host(BERLIN).run(&["umount", "/usr/local/bin"]).unwrap();
+    let words = ["env", "DWCP_SYNC_PORTS=none", "dwcp", "vm", "move", "7", "berlin:", "--install-remote"];
+    sites.host(PARIS).run(&words).unwrap();
     consoles.wait_for_work(BERLIN).unwrap();
     sites.assert_at_rest("7", BERLIN, "running");
     sites.assert_no_write_is_lost("7", BERLIN, &consoles);

@@ -81,7 +81,7 @@ pub(super) fn merge(host: &Host, record: &Record) -> Result<(), Problem> {
     // libvirt's daemon may have died between the freeze and the thaw.
     thaw(host, uuid, &Definition::parse(&xml)?);
     let mut files = Vec::from_iter(disks(record));
-    // Under AppArmor, only the first disk gets the cheap kind of merge.
+    // Under AppArmor, a pivot can deny the cheap kind of merge to the remaining disks.
     files.sort_by_key(|file| {
         std::cmp::Reverse(super::survey::sizes(&file.path).unwrap_or_default().allocated)
     });
@@ -132,8 +132,8 @@ fn merge_disk(host: &Host, record: &Record, file: &GuestFile) -> Result<(), Prob
     let Some((_, has_backing)) = source()? else { return Ok(()) };
     if has_backing {
         match disk.mirror("blockcommit", &["--active"]) {
-            // Whenever libvirt rewrites a guest's AppArmor profile, as after each pivot, it denies writes to all backing
-            // files (`add_file_path` in virt-aa-helper.c). Once the overlay has all data, the disk is no longer one.
+            // Whenever libvirt rewrites a guest's AppArmor profile, as at its start, it denies writes to all backing files
+            // (`add_file_path` in virt-aa-helper.c). Once the overlay has all data, the disk is no longer one.
             Err(problem) if problem.message.contains("Permission denied") => disk.pull()?,
             committed => return committed,
         }
