@@ -26,7 +26,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         }
     };
 
-    setup::prepare(&[Group::Bench]);
+    setup::prepare(&[Group::Bench, Group::Guests]);
     // The benchmarks take all programs from this directory if it is given. Only `kernel` needs the eBPF object too.
     if std::env::var_os("DWCP_BENCH_PROGRAMS").is_none() || chosen.iter().any(|(name, _)| *name == "kernel") {
         build::optimised()?;

@@ -3,6 +3,7 @@ mod disks;
 mod images;
 mod nas;
 mod sync;
+mod vm;
 mod watch;
 
 use crate::runner::Benchmark;
@@ -12,5 +13,6 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     Benchmark { name: "images", run: images::run },
     Benchmark { name: "nas", run: nas::run },
     Benchmark { name: "sync", run: sync::run },
+    Benchmark { name: "vm", run: vm::run },
     Benchmark { name: "watch", run: watch::run },
 ];
