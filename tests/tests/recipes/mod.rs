@@ -3,6 +3,7 @@
 mod btrfs_send;
 mod container;
 mod filters;
+mod hourly_standby;
 mod migration;
 mod nightly_backup;
 mod page;
