@@ -84,7 +84,11 @@ impl SessionSetup {
             always_compresses: access.always_compresses,
             prints_notes: context.prints_notes(),
         };
-        let shell = login.map(RemoteShell::new).transpose()?;
+        let mut shell = login.map(RemoteShell::new).transpose()?;
+        if let Some(shell) = &mut shell {
+            // The programs that use the tunnels must be stopped first.
+            shell.outlives_interrupt = !access.sockets.is_empty();
+        }
         Ok(Self { context: context.clone(), shell, far, has_lane_count: access.has_lane_count })
     }
 

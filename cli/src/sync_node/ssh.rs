@@ -51,6 +51,8 @@ pub(crate) struct RemoteShell {
     unattended_options: Option<Vec<OsString>>,
     /// The program must not reach the user's terminal or display.
     is_unattended: bool,
+    /// The command decides when the connection ends after Ctrl-C.
+    pub(super) outlives_interrupt: bool,
 }
 
 impl RemoteShell {
@@ -79,6 +81,7 @@ impl RemoteShell {
             has_proxy: false,
             unattended_options: None,
             is_unattended: false,
+            outlives_interrupt: false,
         })
     }
 
@@ -172,6 +175,9 @@ impl RemoteShell {
             // The ssh of a jump host does not inherit `BatchMode`.
             dwcp_sys::process::detach_from_terminal(command.as_std_mut());
             command.env("SSH_ASKPASS_REQUIRE", "never").env_remove("DISPLAY").stderr(Stdio::null());
+        }
+        if self.outlives_interrupt {
+            dwcp_sys::process::ignore_interrupts(command.as_std_mut());
         }
         // SIGTERM lets ssh restore the terminal if it is asking for a password.
         dwcp_sys::process::end_with_this_thread(command.as_std_mut(), Signal::SIGTERM);

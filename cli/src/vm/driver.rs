@@ -124,6 +124,7 @@ pub(super) async fn run(
 impl Driver<'_> {
     async fn perform(&mut self, step: Step, plan: &Plan) -> Input {
         self.progress.begin(Phase::of(&step));
+        let is_migration = step == Step::Migrate;
         let result = match step {
             Step::Act(End::Near, actions) => self
                 .blocking(move |host| host.act(&actions))
@@ -141,6 +142,10 @@ impl Driver<'_> {
                 self.progress.note(&format!("{}; connecting again", error.message));
             }
             self.lost = Some((error.code, error.message.clone())).filter(|_| !error.message.is_empty());
+            if let Some(connection) = self.connection.take_if(|_| is_migration) {
+                self.measured.paused_at.get_or_insert_with(Instant::now);
+                migration::end(Arc::clone(&self.host), connection, error.code == Code::Interrupted).await;
+            }
             self.disconnect().await;
         }
         result.unwrap_or_else(Input::from)

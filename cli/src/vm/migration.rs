@@ -1,10 +1,11 @@
 //! Runs libvirt's migration, shows its progress, and ends it if the link falls silent.
 use std::convert::Infallible;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_vm::libvirt::Request;
 use dwcp_vm::libvirt::migration::{self, Migration};
+use dwcp_vm::libvirt::{Host, Request};
 use nix::sys::signal::Signal;
 use tokio::process::Command;
 
@@ -12,14 +13,14 @@ use super::connection::{Connection, Setback};
 use super::progress::Progress;
 use crate::exit::{CliError, Code};
 
-/// Also returns when the source has paused the guest. After [`Setback::Lost`], libvirt may still be working.
+/// Also returns when the source has paused the guest. After [`Setback::Lost`], the caller must call [`end`].
 pub(super) async fn run(
     commands: Migration,
     connection: &Connection,
     progress: &Progress<'_>,
     cancelled: impl Future<Output = Setback>,
 ) -> (Result<(), Setback>, Option<Instant>) {
-    let Migration { migrate, mut wait_for_pause, progress: query, abort, documents: _documents } = commands;
+    let Migration { migrate, mut wait_for_pause, progress: query, documents: _documents } = commands;
     dwcp_sys::process::end_with_this_thread(&mut wait_for_pause, Signal::SIGKILL);
     let mut paused_at = None;
     let watch_pause = async {
@@ -43,7 +44,6 @@ pub(super) async fn run(
         never = show_progress(query.into(), progress) => match never {},
     };
     let result = match result {
-        Ok(()) => Ok(()),
         // libvirt also fails if the tunnels have gone, and that failure is worth another attempt.
         Err(Setback::Failed(problem)) => {
             match tokio::time::timeout(SILENCE_MAX, connection.ask(Request::Act(Vec::new()))).await {
@@ -52,13 +52,30 @@ pub(super) async fn run(
                 Err(_) => Err(silent()),
             }
         }
-        Err(lost) => {
-            // The procedure repeats this, and checks its effect.
-            drop(Command::from(abort).stdout(Stdio::null()).stderr(Stdio::null()).spawn());
-            Err(lost)
-        }
+        other => other,
     };
     (result, paused_at)
+}
+
+/// Ends a migration by closing its tunnels, as soon as the guest is paused. libvirt or the procedure resumes it.
+pub(super) async fn end(host: Arc<Host>, connection: Connection, is_link_up: bool) {
+    let mut pausing = tokio::task::spawn_blocking(move || migration::pause(&host));
+    // On a dead link, QEMU begins to pause the guest, but can finish only after the tunnels have closed.
+    let link_is_dead = async {
+        if is_link_up {
+            drop(tokio::time::timeout(PAUSE_TIMEOUT, connection.pair.silence(SILENCE_MAX)).await);
+        } else {
+            tokio::time::sleep(PAUSE_START).await;
+        }
+    };
+    let is_paused = tokio::select! {
+        _ = &mut pausing => true,
+        () = link_is_dead => false,
+    };
+    connection.pair.close().await;
+    if !is_paused {
+        drop(pausing.await);
+    }
 }
 
 fn silent() -> Setback {
@@ -88,3 +105,6 @@ async fn show_progress(mut query: Command, progress: &Progress<'_>) -> Infallibl
 }
 
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The time in which the request to pause reaches QEMU.
+const PAUSE_START: Duration = Duration::from_millis(500);
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);

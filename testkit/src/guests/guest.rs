@@ -163,6 +163,8 @@ impl Guest {
         let options = ["-m", &odd, "-object", &backend, "-machine", "memory-backend=odd"]
             .map(|word| format!("<q:arg value='{word}'/>"))
             .concat();
+        // glibc keeps this threshold at its default, so that QEMU fails at once if it uses a large block after freeing it.
+        let options = options + "<q:env name='MALLOC_MMAP_THRESHOLD_' value='131072'/>";
         let firmware = if self.has_uefi { FIRMWARE } else { "" };
         let agent = if self.has_agent {
             "<channel type='unix'><target type='virtio' name='org.qemu.guest_agent.0'/></channel>"

@@ -141,6 +141,16 @@ impl Hypervisor {
     }
 }
 
+impl Drop for Hypervisor {
+    /// Only QEMU's own log says why a guest has died.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let ends = self.run(&["sh", "-c", "tail -v -n 8 /var/log/libvirt/qemu/*.log"]);
+            eprintln!("QEMU on {}:\n{}", self.name, ends.unwrap_or_default());
+        }
+    }
+}
+
 const PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The last mounts may hide the directory that contains the others, so all sources are mounted or copied before them.

@@ -15,7 +15,9 @@ fn a_confined_guest_with_two_disks_is_merged_and_moved() {
         return println!("skipped: it wants a system of its own");
     }
     // Both hosts share a kernel, in which a guest can have only one profile.
-    let Some(sites) = Sites::start_with([Confinement::AppArmor, Confinement::User]) else { return };
+    let Some(sites) = Sites::start_with(super::LINK, [Confinement::AppArmor, Confinement::User]) else {
+        return;
+    };
     let paris = sites.host(PARIS);
     let guest = Guest::small("web", &["a.raw", "b.qcow2"]);
     guest.create_disks(paris, &[], 1).unwrap();

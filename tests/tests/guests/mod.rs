@@ -1,4 +1,5 @@
 //! `dwcp vm` with Debian's libvirt and emulated guests, on two hosts in namespaces.
+mod aborts;
 mod apparmor;
 mod campaign;
 mod kinds;
@@ -23,6 +24,7 @@ struct Sites {
     _permits: Permits,
 }
 
+const LINK: &str = "rate=400mbit,delay=5ms";
 const PARIS: usize = 0;
 const BERLIN: usize = 1;
 const NAMES: [&str; 2] = ["paris", "berlin"];
@@ -31,15 +33,15 @@ const LOGINS: [&str; 2] = ["root@paris", "root@berlin"];
 impl Sites {
     /// Returns `None` if the test must be skipped.
     fn start() -> Option<Self> {
-        Self::start_with([Confinement::User; 2])
+        Self::start_with(LINK, [Confinement::User; 2])
     }
 
-    fn start_with(confinements: [Confinement; 2]) -> Option<Self> {
+    fn start_with(link: &str, confinements: [Confinement; 2]) -> Option<Self> {
         if !require(NEEDS) {
             return None;
         }
         let _permits = Permits::take(4);
-        let wan = Emulator::start(&LinkSpec::both_ways("rate=400mbit,delay=5ms").unwrap()).unwrap();
+        let wan = Emulator::start(&LinkSpec::both_ways(link).unwrap()).unwrap();
         let mut sites = Self { hosts: [None, None], wan, directory: tempfile::tempdir().unwrap(), _permits };
         [PARIS, BERLIN].into_iter().for_each(|index| sites.boot(index, confinements[index]));
         Some(sites)

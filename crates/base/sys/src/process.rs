@@ -44,6 +44,13 @@ pub fn detach_from_terminal(command: &mut Command) {
     unsafe { command.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?)) };
 }
 
+/// Makes `command` start its process with `SIGINT` ignored, so that it outlives Ctrl-C but can still use the terminal.
+pub fn ignore_interrupts(command: &mut Command) {
+    let action = SigAction::new(SigHandler::SigIgn, SaFlags::empty(), SigSet::empty());
+    // SAFETY: between fork and exec, the closure makes only a system call, which installs no handler.
+    unsafe { command.pre_exec(move || Ok(sigaction(Signal::SIGINT, &action).map(drop)?)) };
+}
+
 /// Makes `command` start its process with the lowest priority (nice 19). The kernel kills that process when the thread
 /// that started it exits.
 pub fn run_in_background(command: &mut Command) {

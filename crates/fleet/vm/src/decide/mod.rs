@@ -34,6 +34,8 @@ pub struct Domain {
     pub state: State,
     /// It is defined. An incoming migration defines its domain only after all RAM and disks have arrived.
     pub is_persistent: bool,
+    /// It is off because QEMU has died.
+    pub has_crashed: bool,
 }
 
 /// The state of a domain.
@@ -71,7 +73,7 @@ pub enum Action {
     InstallCopy,
     /// Deletes the stage files.
     RemoveStage,
-    /// Ends an outgoing migration, and waits until libvirt has decided its result.
+    /// Ends an outgoing migration, and waits until libvirt has decided its result. The guest may be paused afterwards.
     AbortMigration,
     /// Defines the domain, on its overlays if the record has any.
     Define,

@@ -195,8 +195,12 @@ impl Procedure {
             Phase::Leaving => (Step::Migrate, Phase::Migrated),
             Phase::Migrated => {
                 // libvirt has reported the far domain, so asking for it would only add an RTT to the downtime.
-                let domain =
-                    Domain { uuid: self.plan.far.uuid.clone(), state: State::Paused, is_persistent: true };
+                let domain = Domain {
+                    uuid: self.plan.far.uuid.clone(),
+                    state: State::Paused,
+                    is_persistent: true,
+                    has_crashed: false,
+                };
                 self.far = Some(View { domain: Some(domain), ..far });
                 self.is_source_quiet = true;
                 (Step::Act(End::Near, vec![Action::Flush]), Phase::Settling)
@@ -213,6 +217,16 @@ impl Procedure {
         });
         if handover.is_some() && !std::mem::replace(&mut self.is_source_quiet, true) {
             return act(End::Near, vec![Action::AbortMigration, Action::Flush]);
+        }
+        let has_crashed = near.domain.as_ref().is_some_and(|domain| domain.has_crashed);
+        if has_crashed && handover.is_some_and(|handover| handover.is_live) && !self.settings.is_dry_run {
+            // The guest is booted next. Another attempt would report a success, and hide that the RAM is lost.
+            let message = format!(
+                "QEMU has crashed during the move, so '{}' was booted here, with all its writes",
+                self.settings.guest
+            );
+            self.problem =
+                Some(Problem::failure(message).with_hint("QEMU's log has the cause; run the command again"));
         }
         // A standby that was defined by hand must keep its disks.
         let is_foreign =

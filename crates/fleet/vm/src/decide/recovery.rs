@@ -16,7 +16,9 @@ pub(super) fn settle(view: &View) -> Option<Vec<Action>> {
         // The destination is released only after the domain has gone, so the guest is still this host's.
         Role::Leaving(handover) => domain.map(|domain| {
             let define = (!domain.is_persistent).then_some(Action::Define);
-            let resume = (handover.is_live && domain.state == State::Paused).then_some(Action::Run);
+            // A guest that someone has shut down stays off.
+            let has_stopped = domain.state == State::Paused || domain.has_crashed;
+            let resume = (handover.is_live && has_stopped).then_some(Action::Run);
             define
                 .into_iter()
                 .chain(resume)

@@ -3,13 +3,13 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use tempfile::NamedTempFile;
 
 use super::definition::{self, Definition};
-use super::virsh::{self, Programs, field};
+use super::virsh::{self, Document, Programs, field};
 use super::{Host, PathMap, Sockets, overlays};
 use crate::Problem;
 use crate::decide::{Plan, State};
+use crate::record::Role;
 
 /// The commands of one migration. The caller runs them, because it must watch the link meanwhile.
 pub struct Migration {
@@ -19,10 +19,8 @@ pub struct Migration {
     pub wait_for_pause: Command,
     /// Pass its output to [`Progress::parse`].
     pub progress: Command,
-    /// Asks libvirt to give the migration up.
-    pub abort: Command,
     /// The files that `migrate` reads.
-    pub documents: [NamedTempFile; 2],
+    pub documents: [Document; 2],
 }
 
 /// How far a migration has come.
@@ -52,8 +50,8 @@ impl Migration {
             );
         }
         let documents = [
-            virsh::document(&definition::rewritten(&live, &plan.far.files, maps)?)?,
-            virsh::document(&plan.far.xml)?,
+            Document::new(&definition::rewritten(&live, &plan.far.files, maps)?)?,
+            Document::new(&plan.far.xml)?,
         ];
         let [daemon, memory, disks] =
             sockets.paths().map(|path| utf8_percent_encode(&path, IN_PATH).to_string());
@@ -86,7 +84,7 @@ impl Migration {
             &format!("unix://{disks}"),
         ]);
         migrate.arg("--xml").arg(documents[0].path()).arg("--persistent-xml").arg(documents[1].path());
-        // These only observe or end the job, so a rerun need not wait for them.
+        // These only observe the job, so a rerun need not wait for them.
         let unlocked = |arguments: &[&str]| {
             let mut command = Programs::default().command("virsh")?;
             command.args(arguments);
@@ -96,7 +94,6 @@ impl Migration {
             migrate,
             wait_for_pause: unlocked(&["event", "--domain", uuid, "--event", "lifecycle"])?,
             progress: unlocked(&["domjobinfo", uuid, "--rawstats"])?,
-            abort: unlocked(&["domjobabort", uuid])?,
             documents,
         })
     }
@@ -120,22 +117,36 @@ impl Progress {
     }
 }
 
+/// Pauses the guest, which must precede any end of its migration that DWCP causes. QEMU frees the bitmap of a cancelled
+/// mirror without waiting for the guest's writes (`mirror_run`), and crashes when one of them ends.
+///
+/// The call returns when those writes have ended, which takes until the tunnel closes if the link is dead.
+pub fn pause(host: &Host) {
+    // This fails if the guest has stopped or left, and then it has no writes.
+    if let Ok(record) = host.record() {
+        drop(host.programs.virsh(&["suspend", &record.layout.uuid]));
+    }
+}
+
+/// The guest may be paused afterwards.
 pub(super) fn abort(host: &Host) -> Result<(), Problem> {
     let started = Instant::now();
+    let is_live = matches!(host.record()?.role, Role::Leaving(handover) if handover.is_live);
     while let Some(domain) = host.programs.domain(&host.guest)? {
         if domain.state == State::Off {
-            // A migration that succeeds stops the process, and removes the definition a moment later.
-            if matches!(host.record()?.role, crate::record::Role::Leaving(handover) if handover.is_live) {
-                std::thread::sleep(UNDEFINE_DELAY);
+            // A migration that succeeds stops the process, and removes the definition after one more RTT.
+            if !(is_live && host.programs.is_off_because(&domain.uuid, "migrated")) {
+                break;
             }
-            break;
+        } else {
+            // These calls fail if the job or the domain has just ended, which the next round notices.
+            let job = host.programs.virsh(&["domjobinfo", &domain.uuid]).unwrap_or_default();
+            if field(&job, "Job type") == Some("None") {
+                break;
+            }
+            pause(host);
+            drop(host.programs.virsh(&["domjobabort", &domain.uuid]));
         }
-        // These calls fail if the job or the domain has just ended, which the next round notices.
-        let job = host.programs.virsh(&["domjobinfo", &domain.uuid]).unwrap_or_default();
-        if field(&job, "Job type") == Some("None") {
-            break;
-        }
-        drop(host.programs.virsh(&["domjobabort", &domain.uuid]));
         if started.elapsed() > ABORT_TIMEOUT {
             return Err(Problem::failure("libvirt does not end the migration")
                 .with_hint("restart libvirt's daemon, and run the command again"));
@@ -146,5 +157,4 @@ pub(super) fn abort(host: &Host) -> Result<(), Problem> {
 }
 
 const IN_PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.');
-const UNDEFINE_DELAY: Duration = Duration::from_secs(2);
 const ABORT_TIMEOUT: Duration = Duration::from_secs(120);

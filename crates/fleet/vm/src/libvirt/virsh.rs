@@ -2,10 +2,9 @@
 //! numeric name for an ID.
 use std::fs::File;
 use std::io::{self, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Output, Stdio};
-
-use tempfile::NamedTempFile;
 
 use crate::Problem;
 use crate::decide::{Domain, State};
@@ -64,7 +63,19 @@ impl Programs {
             Some("shut off") => State::Off,
             _ => State::Paused,
         };
-        Ok(Some(Domain { uuid, state, is_persistent: field(&info, "Persistent") == Some("yes") }))
+        let has_crashed = state == State::Off && self.is_off_because(&uuid, "crashed");
+        Ok(Some(Domain {
+            uuid,
+            state,
+            is_persistent: field(&info, "Persistent") == Some("yes"),
+            has_crashed,
+        }))
+    }
+
+    /// libvirt forgets the reason when its daemon restarts.
+    pub(super) fn is_off_because(&self, uuid: &str, reason: &str) -> bool {
+        self.virsh(&["domstate", uuid, "--reason"])
+            .is_ok_and(|state| state.trim() == format!("shut off ({reason})"))
     }
 
     /// The definition with which the domain will start the next time, in the form for another host.
@@ -74,8 +85,8 @@ impl Programs {
 
     /// Runs a subcommand of `virsh` whose last argument is a file with this document.
     pub(super) fn virsh_with_xml(&self, arguments: &[&str], xml: &str) -> Result<String, Problem> {
-        let file = document(xml)?;
-        self.virsh(&[arguments, &[&file.path().to_string_lossy()]].concat())
+        let document = Document::new(xml)?;
+        self.virsh(&[arguments, &[&document.path()]].concat())
     }
 
     /// What `qemu-img info` reports, even about an image that a guest is using.
@@ -114,14 +125,22 @@ pub(super) fn result_of(program: &str, subject: &str, output: io::Result<Output>
     )))
 }
 
-/// A private file, because a definition may contain the password of a display.
-pub(super) fn document(xml: &str) -> Result<NamedTempFile, Problem> {
-    let write = || {
-        let mut file = tempfile::Builder::new().prefix("dwcp-vm.").tempfile()?;
-        file.write_all(xml.as_bytes())?;
-        io::Result::Ok(file)
-    };
-    write().map_err(Problem::at("create a file in", std::env::temp_dir()))
+/// An XML file for `virsh`. It may contain the password of a display, so it has no name that a killed command could leave.
+pub struct Document(File);
+
+impl Document {
+    pub(super) fn new(xml: &str) -> Result<Self, Problem> {
+        let write = || {
+            let mut file = tempfile::tempfile()?;
+            file.write_all(xml.as_bytes())?;
+            io::Result::Ok(Self(file))
+        };
+        write().map_err(Problem::at("create a file in", std::env::temp_dir()))
+    }
+
+    pub(super) fn path(&self) -> String {
+        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
+    }
 }
 
 /// The value in a line of the form `name: value`.

@@ -40,7 +40,11 @@ fn with_each_fault(world: &World, goal: Goal, mut then: impl FnMut(World, Fault,
 fn finish(mut world: World, goal: Goal) {
     let result = world.run(Command::new(0, goal));
     let result = result.or_else(|problem| {
-        assert!(problem.message.contains("did not reach"), "{problem:?}\n{}", world.trace());
+        assert!(
+            ["did not reach", "QEMU has crashed"].iter().any(|part| problem.message.contains(part)),
+            "{problem:?}\n{}",
+            world.trace()
+        );
         world.run(Command::new(0, goal))
     });
     assert!(result.is_ok(), "{result:?}\n{}", world.trace());
@@ -60,6 +64,14 @@ fn a_rerun_finishes_after_any_fault_at_any_step() {
                 );
                 if fault == Fault::Interrupt && outcome.is_none() {
                     world.assert_left_at_source();
+                }
+                if world.crashes > 0 {
+                    assert!(
+                        outcome.is_none() && world.trace().contains("QEMU has crashed"),
+                        "{}",
+                        world.trace()
+                    );
+                    assert_eq!(world.hosts[0].domain.unwrap().state, State::Running, "{}", world.trace());
                 }
                 cases += 1;
                 finish(world, goal);

@@ -7,6 +7,7 @@ pub(crate) struct Host {
     pub(crate) record: Option<Record>,
     pub(crate) domain: Option<Guest>,
     pub(crate) disks: [Disk; 2],
+    pub(crate) has_crashed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +40,7 @@ impl Host {
             uuid: UUID.to_owned(),
             state,
             is_persistent,
+            has_crashed: self.has_crashed && state == State::Off,
         });
         let is_written = |disk: &Disk| disk.overlay.is_some_and(|last| disk.file != Content::Version(last));
         View {
@@ -108,7 +110,10 @@ impl Host {
                 let active = self.domain.filter(|domain| domain.state != State::Off);
                 self.domain = active.map(|domain| Guest { is_persistent: false, ..domain });
             }
-            Action::Run => self.domain.as_mut().ok_or("no domain to run")?.state = State::Running,
+            Action::Run => {
+                self.domain.as_mut().ok_or("no domain to run")?.state = State::Running;
+                self.has_crashed = false;
+            }
             _ => {}
         }
         Ok(())

@@ -16,6 +16,8 @@ pub(crate) struct World {
     pub(crate) faults_left: usize,
     /// The successful logins of the latest command.
     pub(crate) logins: u32,
+    /// How often the source's QEMU has died.
+    pub(crate) crashes: u32,
     had_standby: [bool; 2],
     /// A host has rebooted, so the guest may be off.
     has_rebooted: bool,
@@ -50,10 +52,12 @@ pub(crate) enum Fault {
     GuestRunsBriefly,
     /// Someone destroys and undefines the paused copy.
     ArrivalVanishes,
+    /// The link fails, and the source's QEMU dies if it is migrating.
+    CutAndCrash,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Cut,
         Self::Kill,
         Self::Interrupt,
@@ -63,6 +67,7 @@ impl Fault {
         Self::GuestStarts,
         Self::GuestRunsBriefly,
         Self::ArrivalVanishes,
+        Self::CutAndCrash,
     ];
 }
 
@@ -87,6 +92,7 @@ struct Run<'a> {
     is_connected: bool,
     failing_logins: u32,
     is_interrupted: bool,
+    is_migrating: bool,
 }
 
 impl World {
@@ -99,6 +105,7 @@ impl World {
             acknowledged: 0,
             faults_left: 0,
             logins: 0,
+            crashes: 0,
             had_standby: [false; 2],
             has_rebooted: false,
             state,
@@ -128,6 +135,7 @@ impl World {
             is_connected: false,
             failing_logins: 0,
             is_interrupted: false,
+            is_migrating: false,
         };
         let result = run.drive(&mut procedure);
         self.faults_left = run.command.faults.len();
@@ -251,6 +259,7 @@ impl Run<'_> {
 
     fn perform(&mut self, step: &Step) -> Result<Input, Stop> {
         let (near, far) = (self.command.near, 1 - self.command.near);
+        self.is_migrating = *step == Step::Migrate;
         match step {
             Step::Act(end, actions) => {
                 let index = if *end == End::Near { near } else { far };
@@ -327,10 +336,8 @@ impl Run<'_> {
             self.moment(End::Far)
         };
         if let Err(stop) = phases() {
-            // After a failure of libvirt itself, the source may stay paused.
-            if !matches!(stop, Stop::Failed(_)) {
-                set_state(self.world, State::Running);
-            }
+            // The command pauses the guest before it ends a migration, and libvirt may leave it paused after a failure.
+            set_state(self.world, if stop == Stop::Dead { State::Running } else { State::Paused });
             return Err(stop);
         }
         self.world.hosts[near].domain = None;
@@ -353,6 +360,17 @@ impl Run<'_> {
         let (near, far) = (self.command.near, 1 - self.command.near);
         match fault {
             Fault::Cut => (self.is_connected, self.failing_logins) = (false, 2),
+            Fault::CutAndCrash => {
+                (self.is_connected, self.failing_logins) = (false, 2);
+                let host = &mut self.world.hosts[near];
+                if let Some(domain) =
+                    host.domain.as_mut().filter(|domain| self.is_migrating && domain.state != State::Off)
+                {
+                    domain.state = State::Off;
+                    host.has_crashed = true;
+                    self.world.crashes += 1;
+                }
+            }
             Fault::Kill => return Err(Stop::Dead),
             Fault::Interrupt => (self.is_connected, self.is_interrupted) = (false, true),
             Fault::Failure => return Err(Stop::Failed("an error")),
