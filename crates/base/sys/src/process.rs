@@ -47,8 +47,10 @@ pub fn detach_from_terminal(command: &mut Command) {
 /// Makes `command` start its process with `SIGINT` ignored, so that it outlives Ctrl-C but can still use the terminal.
 pub fn ignore_interrupts(command: &mut Command) {
     let action = SigAction::new(SigHandler::SigIgn, SaFlags::empty(), SigSet::empty());
-    // SAFETY: between fork and exec, the closure makes only a system call, which installs no handler.
-    unsafe { command.pre_exec(move || Ok(sigaction(Signal::SIGINT, &action).map(drop)?)) };
+    // SAFETY: the call installs no handler, and the previous one is never called.
+    let ignore = move || Ok(unsafe { sigaction(Signal::SIGINT, &action) }.map(drop)?);
+    // SAFETY: between fork and exec, the closure makes only a system call. It allocates nothing and takes no lock.
+    unsafe { command.pre_exec(ignore) };
 }
 
 /// Makes `command` start its process with the lowest priority (nice 19). The kernel kills that process when the thread
