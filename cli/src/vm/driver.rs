@@ -143,6 +143,7 @@ impl Driver<'_> {
             }
             self.lost = Some((error.code, error.message.clone())).filter(|_| !error.message.is_empty());
             if let Some(connection) = self.connection.take_if(|_| is_migration) {
+                // The migration may still succeed, and the guest may be paused from now on.
                 self.measured.paused_at.get_or_insert_with(Instant::now);
                 migration::end(Arc::clone(&self.host), connection, error.code == Code::Interrupted).await;
             }

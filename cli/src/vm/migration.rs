@@ -35,7 +35,13 @@ pub(super) async fn run(
     };
     let mut migrate = Command::from(migrate);
     let result = tokio::select! {
-        output = migrate.output() => migration::result(output).map_err(Setback::Failed),
+        output = migrate.output() => match output {
+            // The migration outlives a client that is killed.
+            Ok(output) if output.status.code().is_none() => {
+                Err(Setback::Lost(CliError::new(Code::Interrupted, "virsh was killed")))
+            }
+            output => migration::result(output).map_err(Setback::Failed),
+        },
         // Each write of the guest waits for the far host, so the guest must be freed long before the link times out.
         () = connection.pair.silence(SILENCE_MAX) => Err(silent()),
         error = connection.pair.lost() => Err(Setback::Lost(error)),
@@ -45,37 +51,38 @@ pub(super) async fn run(
     };
     let result = match result {
         // libvirt also fails if the tunnels have gone, and that failure is worth another attempt.
-        Err(Setback::Failed(problem)) => {
-            match tokio::time::timeout(SILENCE_MAX, connection.ask(Request::Act(Vec::new()))).await {
-                Ok(Err(lost @ Setback::Lost(_))) => Err(lost),
-                Ok(_) => Err(Setback::Failed(problem)),
-                Err(_) => Err(silent()),
-            }
-        }
+        Err(Setback::Failed(problem)) => match probe(connection).await {
+            Some(Err(lost @ Setback::Lost(_))) => Err(lost),
+            Some(_) => Err(Setback::Failed(problem)),
+            None => Err(silent()),
+        },
         other => other,
     };
     (result, paused_at)
 }
 
-/// Ends a migration by closing its tunnels, as soon as the guest is paused. libvirt or the procedure resumes it.
-pub(super) async fn end(host: Arc<Host>, connection: Connection, is_link_up: bool) {
+/// Ends a migration by closing its tunnels. libvirt or the procedure resumes the guest.
+pub(super) async fn end(host: Arc<Host>, connection: Connection, may_be_up: bool) {
+    let is_up = may_be_up && matches!(probe(&connection).await, Some(Ok(())));
+    if !is_up {
+        return connection.pair.close().await;
+    }
     let mut pausing = tokio::task::spawn_blocking(move || migration::pause(&host));
-    // On a dead link, QEMU begins to pause the guest, but can finish only after the tunnels have closed.
-    let link_is_dead = async {
-        if is_link_up {
-            drop(tokio::time::timeout(PAUSE_TIMEOUT, connection.pair.silence(SILENCE_MAX)).await);
-        } else {
-            tokio::time::sleep(PAUSE_START).await;
-        }
-    };
+    // If the link fails now, the guest's writes end only when the tunnels close.
     let is_paused = tokio::select! {
         _ = &mut pausing => true,
-        () = link_is_dead => false,
+        _ = tokio::time::timeout(PAUSE_TIMEOUT, connection.pair.silence(SILENCE_MAX)) => false,
     };
     connection.pair.close().await;
     if !is_paused {
         drop(pausing.await);
     }
+}
+
+/// Returns `None` if the destination does not answer.
+async fn probe(connection: &Connection) -> Option<Result<(), Setback>> {
+    let answer = tokio::time::timeout(SILENCE_MAX, connection.ask(Request::Act(Vec::new()))).await;
+    Some(answer.ok()?.map(drop))
 }
 
 fn silent() -> Setback {
@@ -105,6 +112,4 @@ async fn show_progress(mut query: Command, progress: &Progress<'_>) -> Infallibl
 }
 
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The time in which the request to pause reaches QEMU.
-const PAUSE_START: Duration = Duration::from_millis(500);
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);

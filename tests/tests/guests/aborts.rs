@@ -6,7 +6,7 @@ use dwcp_testkit::guests::{Confinement, Guest};
 use dwcp_testkit::{Process, Wait};
 use dwcp_wan::BlackHole;
 
-use super::{PARIS, Sites, runs_long_tests};
+use super::{BERLIN, PARIS, Sites, runs_long_tests};
 
 /// QEMU frees the bitmap of a cancelled mirror before such a write has ended. The bitmap of a large disk has its own
 /// mapping, so the late access kills QEMU every time.
@@ -18,19 +18,22 @@ fn a_guest_with_a_large_disk_survives_the_end_of_its_mirror_and_is_booted_after_
     guest.disks[0].mib = 1 << 20;
     let consoles = sites.launch(&guest);
     let paris = sites.host(PARIS);
-    // libvirt reports the files as soon as the mirror runs, and the memory once the mirror is ready.
-    for (phase, link, signal, program, code) in [
-        ("File processed", BlackHole::Off, "-INT", "dwcp|ssh", 130),
-        ("File processed", BlackHole::Off, "-KILL", "virsh", 1),
-        ("Dirty rate", BlackHole::All, "-INT", "dwcp|ssh", 130),
-        ("File processed", BlackHole::Off, "-KILL", "qemu-system-x86", 1),
-    ] {
+    let start_move = |phase: &str| {
         let mut command = paris.command(&["dwcp", "vm", "move", "web", "root@berlin"]);
-        let mut command = Process::spawn(command.stdout(Stdio::null())).unwrap();
+        let command = Process::spawn(command.stdout(Stdio::null())).unwrap();
         let is_mirroring = || paris.run(&["virsh", "domjobinfo", "web"]).is_ok_and(|job| job.contains(phase));
         Wait::up_to(Duration::from_secs(120)).until("the mirror runs", is_mirroring);
         // The guest's next write begins within 50 ms, and takes an RTT.
         std::thread::sleep(Duration::from_millis(300));
+        command
+    };
+    // libvirt reports the files as soon as the mirror runs, and the memory once the mirror is ready.
+    for (phase, link, signal, program, code) in [
+        ("File processed", BlackHole::Off, "-INT", "dwcp|ssh", 130),
+        ("Dirty rate", BlackHole::All, "-INT", "dwcp|ssh", 130),
+        ("File processed", BlackHole::Off, "-KILL", "qemu-system-x86", 1),
+    ] {
+        let mut command = start_move(phase);
         sites.wan.set_black_hole(link);
         paris.run(&["pkill", signal, "-x", program]).unwrap();
         consoles.wait_for_work(PARIS).unwrap();
@@ -40,5 +43,10 @@ fn a_guest_with_a_large_disk_survives_the_end_of_its_mirror_and_is_booted_after_
         sites.assert_at_rest("web", PARIS, "running");
         assert_eq!(consoles.boots().len(), if program.starts_with("qemu") { 2 } else { 1 }, "{program}");
     }
-    sites.assert_no_write_is_lost("web", PARIS, &consoles);
+    let mut command = start_move("File processed");
+    paris.run(&["pkill", "-KILL", "-x", "virsh"]).unwrap();
+    assert!(command.wait().unwrap().success());
+    consoles.wait_for_work(BERLIN).unwrap();
+    assert_eq!(consoles.boots().len(), 2);
+    sites.assert_no_write_is_lost("web", BERLIN, &consoles);
 }

@@ -43,10 +43,8 @@ pub fn start(guest: &str, view: &View, number: u64) -> Result<Option<Vec<Action>
         (Role::Arriving(_), _) => recovery::abandon_arrival(record),
         // A guest that was leaving keeps its overlays, so that it loses no write.
         (Role::Leaving(_), None) => vec![store(record.promoted(number, starting))],
-        (Role::Leaving(handover), Some(_)) => {
-            // The view is from before the abort, which may pause the guest.
-            let resume = Vec::from_iter(handover.is_live.then_some(Action::Run));
-            [vec![Action::AbortMigration], resume, recovery::settle(view).unwrap_or_default()].concat()
+        (Role::Leaving(_), Some(_)) => {
+            [vec![Action::AbortMigration], recovery::settle(view).unwrap_or_default()].concat()
         }
         (Role::Standby | Role::Starting { .. }, _) => {
             recovery::settle(view).unwrap_or_else(|| vec![store(record.promoted(number, starting))])

@@ -73,7 +73,7 @@ pub enum Action {
     InstallCopy,
     /// Deletes the stage files.
     RemoveStage,
-    /// Ends an outgoing migration, and waits until libvirt has decided its result. The guest may be paused afterwards.
+    /// Ends an outgoing migration, and waits until libvirt has decided its result.
     AbortMigration,
     /// Defines the domain, on its overlays if the record has any.
     Define,

@@ -117,10 +117,10 @@ impl Progress {
     }
 }
 
-/// Pauses the guest, which must precede any end of its migration that DWCP causes. QEMU frees the bitmap of a cancelled
-/// mirror without waiting for the guest's writes (`mirror_run`), and crashes when one of them ends.
+/// Pauses the guest, and waits for its writes, so that its migration can end safely. QEMU frees the bitmap of a mirror
+/// without waiting for those writes (`mirror_run`), and can crash when one of them ends.
 ///
-/// The call returns when those writes have ended, which takes until the tunnel closes if the link is dead.
+/// The link must be up. If a mirror fails during the pause, QEMU keeps its filter, which prevents the merge.
 pub fn pause(host: &Host) {
     // This fails if the guest has stopped or left, and then it has no writes.
     if let Ok(record) = host.record() {
@@ -128,7 +128,7 @@ pub fn pause(host: &Host) {
     }
 }
 
-/// The guest may be paused afterwards.
+/// The tunnels must have closed, unless the migration has already failed.
 pub(super) fn abort(host: &Host) -> Result<(), Problem> {
     let started = Instant::now();
     let is_live = matches!(host.record()?.role, Role::Leaving(handover) if handover.is_live);
@@ -144,7 +144,6 @@ pub(super) fn abort(host: &Host) -> Result<(), Problem> {
             if field(&job, "Job type") == Some("None") {
                 break;
             }
-            pause(host);
             drop(host.programs.virsh(&["domjobabort", &domain.uuid]));
         }
         if started.elapsed() > ABORT_TIMEOUT {
