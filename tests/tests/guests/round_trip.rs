@@ -1,5 +1,5 @@
 //! The life of one running guest, as the guide describes it.
-use dwcp_testkit::guests::{Confinement, Guest};
+use dwcp_testkit::guests::{Confinement, Guest, Hypervisor};
 
 use super::{BERLIN, PARIS, Sites, runs_long_tests};
 
@@ -7,6 +7,10 @@ use super::{BERLIN, PARIS, Sites, runs_long_tests};
 fn a_running_guest_moves_there_and_back() {
     let Some(sites) = Sites::start() else { return };
     let consoles = sites.launch(&Guest::small("web", &["a.raw", "b.qcow2"]));
+    // A command that is killed during its checks leaves such a file.
+    let uuid = sites.host(PARIS).run(&["virsh", "domuuid", "web"]).unwrap();
+    let marker = format!("{}/.dwcp-probe.{}.old", Hypervisor::IMAGES, uuid.trim());
+    sites.host(PARIS).run(&["touch", &marker]).unwrap();
     assert_eq!(sites.vm(PARIS, &["sync", "web", "root@berlin"])["outcome"], "synced");
     sites.assert_at_rest("web", PARIS, "running");
     assert_eq!(sites.vm(BERLIN, &[])["role"], "standby");

@@ -215,10 +215,10 @@ fn of_space(host: &Host, needs: &Needs) -> Result<Vec<String>, Problem> {
 }
 
 fn has_reflinks(host: &Host, directory: &Path) -> bool {
-    let create = || tempfile::Builder::new().prefix(".dwcp-probe.").tempfile_in(directory).ok();
+    let create = || tempfile::tempfile_in(directory).ok();
     let (Some(from), Some(to)) = (create(), create()) else { return false };
-    let arguments = ["--reflink=always", &from.path().to_string_lossy(), &to.path().to_string_lossy()];
-    fs::write(from.path(), [1; 4096]).is_ok() && host.programs.run("cp", &arguments).is_ok()
+    let [from, to] = [&from, &to].map(super::virsh::path_of);
+    fs::write(&from, [1; 4096]).is_ok() && host.programs.run("cp", &["--reflink=always", &from, &to]).is_ok()
 }
 
 /// Partition tables and the superblocks of common file systems lie in the first MiB.

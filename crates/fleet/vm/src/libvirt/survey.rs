@@ -148,9 +148,14 @@ impl Host {
         let medium = |path: String| {
             Ok((PathMap::apply(maps, &path), sizes(&path).map_err(Problem::at("read", &path))?.length))
         };
+        let prefix = format!(".dwcp-probe.{}.", domain.uuid);
+        persistent.files.iter().try_for_each(|file| remove_markers(file, &prefix))?;
         let mut markers = Vec::new();
-        let files =
-            persistent.files.iter().zip(far_files).map(|(near, far)| file_need(near, far, &mut markers));
+        let files = persistent
+            .files
+            .iter()
+            .zip(far_files)
+            .map(|(near, far)| file_need(near, far, &prefix, &mut markers));
         let needs = Needs {
             uuid: domain.uuid.clone(),
             overwrites: settings.overwrites,
@@ -263,9 +268,18 @@ fn mapped(file: &GuestFile, maps: &[PathMap]) -> GuestFile {
     GuestFile { path, kind, ..file.clone() }
 }
 
+/// Removes the markers that a killed command has left beside a file. The guest's lock excludes any that are in use.
+fn remove_markers(file: &GuestFile, prefix: &str) -> Result<(), Problem> {
+    let entries = fs::read_dir(state::parent(Path::new(&file.path))).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()))
+        .try_for_each(|entry| state::remove(&entry.path()))
+}
+
 fn file_need(
     near: &GuestFile,
     far: GuestFile,
+    prefix: &str,
     markers: &mut Vec<NamedTempFile>,
 ) -> Result<FileNeed, Problem> {
     let sizes = sizes(&near.path).map_err(Problem::at("read", &near.path))?;
@@ -273,7 +287,7 @@ fn file_need(
         device_identity(&near.path).unwrap_or_default()
     } else {
         let directory = state::parent(Path::new(&near.path));
-        let marker = tempfile::Builder::new().prefix(".dwcp-probe.").rand_bytes(16).tempfile_in(directory);
+        let marker = tempfile::Builder::new().prefix(prefix).rand_bytes(16).tempfile_in(directory);
         let marker = marker.map_err(Problem::at("create a file in", directory))?;
         let name = marker.path().file_name().unwrap_or_default().display().to_string();
         markers.push(marker);

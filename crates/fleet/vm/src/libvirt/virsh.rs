@@ -139,8 +139,13 @@ impl Document {
     }
 
     pub(super) fn path(&self) -> String {
-        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
+        path_of(&self.0)
     }
+}
+
+/// The path by which a program can open one of this process's files, even one without a name.
+pub(super) fn path_of(file: &File) -> String {
+    format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd())
 }
 
 /// The value in a line of the form `name: value`.
