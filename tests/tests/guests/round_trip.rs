@@ -25,6 +25,10 @@ fn a_running_guest_moves_there_and_back() {
         assert_eq!(sites.vm(from, &["move", "web", login])["outcome"], "already_moved");
     }
     assert_eq!(consoles.boots(), [0]);
+
+    assert_eq!(sites.vm(BERLIN, &["forget", "web"])["outcome"], "forgotten");
+    sites.refused(BERLIN, &["start", "web", "--yes"], &["no standby"]);
+    assert!(sites.host(BERLIN).path(&format!("{}/a.raw", Hypervisor::IMAGES)).exists());
     sites.assert_no_write_is_lost("web", PARIS, &consoles);
 }
 
