@@ -1,5 +1,6 @@
 //! Guests with other kinds of storage, names and states, and other ways to reach the destination.
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 
 use dwcp_testkit::guests::{Disk, Guest, Hypervisor};
 use dwcp_testkit::{Need, require, until};
@@ -13,7 +14,17 @@ impl Volume {
     fn new(host: &Hypervisor, mib: u64) -> Self {
         let file = "/var/lib/home/volume";
         fs::File::create(host.path(file)).unwrap().set_len(mib << 20).unwrap();
-        Self(host.run(&["losetup", "--find", "--show", file]).unwrap().trim().to_owned())
+        let volume = Self(host.run(&["losetup", "--find", "--show", file]).unwrap().trim().to_owned());
+        // libvirt gives the node of a running guest's disk to QEMU's user, and the test ends with a running guest.
+        // The host gets its own node, because the machine's node outlives the test, and other tests must open it.
+        let cover = r#"cp -a "$0" /run/volume; mount --bind /run/volume "$0""#;
+        host.run(&["sh", "-ec", cover, &volume.0]).unwrap();
+        volume
+    }
+
+    /// The owner of the machine's node, and not of the host's.
+    fn owner(&self) -> u32 {
+        fs::metadata(&self.0).unwrap().uid()
     }
 }
 
@@ -32,6 +43,7 @@ fn devices_variables_an_agent_and_odd_names_move_live_and_shut_off() {
     };
     let [paris, berlin] = [PARIS, BERLIN].map(|index| sites.host(index));
     let [here, there] = [paris, berlin].map(|host| Volume::new(host, 80));
+    let owners = [&here, &there].map(Volume::owner);
     let name = "it's $(a) <b>, 100%";
     let mut guest = Guest {
         has_uefi: true,
@@ -77,6 +89,7 @@ fn devices_variables_an_agent_and_odd_names_move_live_and_shut_off() {
     assert!(consoles.boots()[1] >= acknowledged);
     sites.vm(PARIS, &["move", name, "root@berlin", &forward[0], &forward[1]]);
     consoles.wait_for_work(BERLIN).unwrap();
+    assert_eq!([&here, &there].map(Volume::owner), owners, "the test has changed the machine's /dev");
 }
 
 #[test]
