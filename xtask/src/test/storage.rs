@@ -1,5 +1,5 @@
-//! Runs `tests/tests/storage` in the virtual machine. Its clock counts instructions, so the daemons' timeouts do not
-//! expire because the emulation is slow or the host is busy. Only the power failures run on the host.
+//! Runs `tests/tests/storage` in the virtual machine. Its clock counts instructions while it is busy, so the daemons'
+//! timeouts do not expire because the emulation is slow or the host is busy. Only the power failures run on the host.
 use std::process::Command;
 
 use anyhow::Result;
@@ -64,7 +64,7 @@ fn power_failures(suites: &[Suite]) -> Result<Command> {
 fn machine_arguments(suites: &[Suite], kernel: Series, groups: &[&[&str]]) -> Result<Vec<String>> {
     let suite = suites::find(suites, STORAGE)?;
     let programs = quoted(&shell::target().join("debug").to_string_lossy());
-    // The guest's clock jumps while it waits for the host's files, so the programs are read in advance.
+    // The guest's clock runs while it waits for the host's files, so the largest programs are read in advance.
     let mut commands = vec![format!(
         "cat {programs}/dwcp {programs}/dwcp-control {programs}/dwcp-dataplane {} > /dev/null",
         quoted(&suite.program.to_string_lossy())
@@ -73,7 +73,7 @@ fn machine_arguments(suites: &[Suite], kernel: Series, groups: &[&[&str]]) -> Re
         commands.push(vm::shell_line(&suite.select(filters)?));
     }
     let script = vm::script_without_skips(&commands);
-    let mut words = vec!["--storage", "--counted", "--timeout", "5400"];
+    let mut words = vec!["--storage", "--counted-while-busy", "--timeout", "5400"];
     words.extend((kernel == Series::Newer).then_some("--newer-kernel"));
     words.extend(["--", "env", "DWCP_TEST_STORAGE=1", "RUST_BACKTRACE=0", "sh", "-c", &script]);
     Ok(words.into_iter().map(String::from).collect())

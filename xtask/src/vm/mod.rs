@@ -1,8 +1,9 @@
 //! `vm -- COMMAND…`: boots Debian's kernel under QEMU with the host's files read-only, runs the command as root and
 //! returns its exit status. It provides features that the host's kernel may lack: RDMA, fq and netem. A failed boot is
 //! retried, but the command never is. With `--systemd`, the command runs as a systemd service. With `--counted`, the
-//! guest's clock counts instructions, so measured rates do not depend on host load. `--storage` adds file systems
-//! and their servers, and `--newer-kernel` selects the second kernel.
+//! guest's clock counts instructions, so measured rates do not depend on host load. With `--counted-while-busy`, it does
+//! so only while the guest is not idle. `--storage` adds file systems and their servers, and `--newer-kernel` selects the
+//! second kernel.
 pub(crate) mod image;
 pub(crate) mod namespaces;
 mod storage;
@@ -37,8 +38,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         Ok(request) => request,
         Err(message) => {
             eprintln!(
-                "xtask vm: {message}; use: cargo xtask vm [--systemd] [--rdma] [--counted] [--timeout SECONDS] \
-                 [--storage] [--newer-kernel] [--memory MIB] -- COMMAND…"
+                "xtask vm: {message}; use: cargo xtask vm [--systemd] [--rdma] [--counted | --counted-while-busy] \
+                 [--timeout SECONDS] [--storage] [--newer-kernel] [--memory MIB] -- COMMAND…"
             );
             return Ok(Outcome::Usage);
         }
@@ -78,9 +79,12 @@ pub(crate) enum Files {
 pub(crate) enum Clock {
     /// Wall-clock time, with two cores.
     Wall,
-    /// One core, on which each instruction takes a nanosecond and idle time is skipped. Measurements do not depend on
-    /// the host, and waiting for host files takes no time.
+    /// One core, on which each instruction takes a nanosecond and idle time is skipped, so measurements do not depend on
+    /// the host. A guest that waits for the host's files is idle too: a tenth of a second can then become minutes.
     Instructions,
+    /// Like [`Self::Instructions`], but idle time passes at the rate of the wall clock. This suits tests with timeouts,
+    /// because each start of a program waits for the host's files.
+    InstructionsWhileBusy,
 }
 
 /// Boots the image that `make` writes into a directory, and waits until its command has finished.
@@ -172,6 +176,7 @@ impl Request {
                 "--storage" => request.storage = true,
                 "--newer-kernel" => request.kernel = Series::Newer,
                 "--counted" => request.clock = Clock::Instructions,
+                "--counted-while-busy" => request.clock = Clock::InstructionsWhileBusy,
                 "--" => request.command.extend(words.by_ref().cloned()),
                 other => return Err(format!("unknown argument '{other}'")),
             }
@@ -251,6 +256,7 @@ fn qemu(guest: &Guest, kernel: &Path, initial: &Path, directory: &Path) -> Comma
     qemu.args(match guest.clock {
         Clock::Wall => ["-accel", "tcg,thread=multi", "-smp", "2"],
         Clock::Instructions => ["-accel", "tcg,thread=single", "-icount", "shift=0,sleep=off"],
+        Clock::InstructionsWhileBusy => ["-accel", "tcg,thread=single", "-icount", "shift=0,sleep=on"],
     });
     // With ERMS, programs copy memory with `rep movsb`, which QEMU emulates byte by byte.
     let cpu = if guest.is_tuned { "max,erms=off,fsrm=off,la57=off,smap=off" } else { "max" };
