@@ -7,8 +7,8 @@ use dwcp_cluster::{Cluster, Timeouts};
 use crate::monitoring::log_buffer::LogBuffer;
 use crate::node::{Node, NodeParts, Subscribers, node_id};
 use crate::{
-    auth, cluster, fleet, health, hooks, http, metrics, models, monitoring, prediction, rollout, scheduler,
-    selector, traces, transfers, validation, watches,
+    auth, cluster, fleet, health, hooks, http, metrics, models, monitoring, pairing, prediction, rollout,
+    scheduler, selector, traces, transfers, validation, watches,
 };
 
 /// Defines [`App`], and lets a handler extract each of its fields as `State`.
@@ -43,6 +43,7 @@ app! {
     scheduler: scheduler::SchedulerHandle,
     transfers: transfers::TransfersHandle,
     watches: watches::WatchesHandle,
+    pairing: pairing::PairingHandle,
     health: health::HealthHandle,
     metrics: metrics::MetricsHandle,
 }
@@ -92,6 +93,7 @@ impl App {
             handle!(transfers::TransfersHandle: node, cluster, scheduler; sampler_wake: Default::default());
         Self {
             models: handle!(models::ModelsHandle: node, predictions, models),
+            pairing: handle!(pairing::PairingHandle: node; ledger_lock: Default::default()),
             watches: handle!(watches::WatchesHandle: node, fleet, transfers; watches: Default::default()),
             metrics: handle!(metrics::MetricsHandle: node, fleet, scheduler, rollout, selector, health, http, listeners;
                 nic_speeds: Default::default(), host_limits: monitoring::stats::HostLimits::read()),

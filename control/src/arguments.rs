@@ -134,8 +134,12 @@ fn create_directory(directory: &Path, mode: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The dataplane's sockets in the runtime directory.
-const DATAPLANE_SOCKETS: [&str; 3] =
-    ["dataplane.sock", dwcp_abi::ipc::STREAM_SOCKET, dwcp_abi::ipc::PATHS_SOCKET];
+/// The sockets in the runtime directory that the dataplane uses.
+const DATAPLANE_SOCKETS: [&str; 4] = [
+    "dataplane.sock",
+    dwcp_abi::ipc::STREAM_SOCKET,
+    dwcp_abi::ipc::PATHS_SOCKET,
+    dwcp_abi::wire::PAIRING_SOCKET,
+];
 /// The job store, in the state directory.
 pub(crate) const STORE_NAME: &str = "control.db";

@@ -17,6 +17,7 @@ mod metrics;
 mod models;
 mod monitoring;
 mod node;
+mod pairing;
 mod peers;
 mod prediction;
 mod rollout;

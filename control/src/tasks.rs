@@ -5,13 +5,14 @@ use dwcp_sys::service::Notifier;
 
 use crate::app::App;
 use crate::{
-    admin, cluster, fleet, health, hooks, metrics, models, rollout, scheduler, selector, traces, transfers,
-    validation, watches,
+    admin, cluster, fleet, health, hooks, metrics, models, pairing, rollout, scheduler, selector, traces,
+    transfers, validation, watches,
 };
 
 /// Spawns the tasks that run on the async runtime until the process exits. The IPC thread is started separately.
 pub(crate) async fn start(app: &App, notifier: &Arc<Notifier>) {
     app.node.publish_peer_names();
+    pairing::listener::start(&app.pairing);
     let fleet = Arc::clone(&app.fleet);
     let is_busy = move || {
         let has_order = fleet.core.summary().ledgers.values().any(|ledger| !ledger.state().is_final());

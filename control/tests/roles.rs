@@ -19,7 +19,7 @@ const ROLES: [(&str, &str); 3] = [
             incoming/7 jobs/7 kernel logs ml/models ml/models/transport mode orders orders/7 orders/7/events
             orders/7/explanation peers pools prediction/traces releases rollout rollout/reports/7 stats
             stats/placement stats/transport status transfers transfers/7 transfers/7/events tunnels
-            validation/installation watches;
+            validation/installation watches invitations;
         POST /api/v1/auth/token /api/v1/compression/select config/validate",
     ),
     (
@@ -39,11 +39,11 @@ const ROLES: [(&str, &str); 3] = [
             cluster/roles cluster/roster cluster/token config/reload datasets/paris/change datasets/paris/remove
             ml/models ml/models/transport/promote ml/models/transport/rollback ml/retrain pools/rescan rebalance
             restore rollout/pause rollout/promote rollout/resume rollout/rollback rollout/start tunnels validation
-            validation/store;
+            validation/store invitations pairings cluster/invitation-terms;
         PUT cluster/values/a consensus/cluster exports/paris mode peers/paris pools/paris/evacuation rollout;
         PATCH cluster/roster/paris config;
         DELETE /api/v1/auth/keys/7 cluster/members cluster/values/a exports/paris hde/baselines peers/paris
-            pools/paris/evacuation tunnels",
+            pools/paris/evacuation tunnels invitations/7",
     ),
 ];
 

@@ -135,6 +135,9 @@ pub(crate) struct ClusterTokens {
     /// Lifetime of the invitations, up to 30d [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) expires: Option<Duration>,
+    /// Ask the invited node for an export with this name, to which this member may write; see `join --directory`
+    #[arg(long, value_name = "NAME")]
+    pub(crate) export: Option<String>,
     #[command(flatten)]
     pub(crate) role: ClusterRoleOptions,
     #[command(flatten)]
@@ -149,6 +152,9 @@ pub(crate) struct ClusterJoin {
     /// Invitation or token from `dwcp cluster token`
     #[arg(long, conflicts_with_all = ["site", "label", "owner_key", "fingerprint", "yes", "voter", "non_voter"])]
     pub(crate) token: Option<String>,
+    /// Directory of the export that the invitation asks for; it is created if it is missing
+    #[arg(long, value_name = "DIRECTORY", requires = "token", value_hint = clap::ValueHint::DirPath)]
+    pub(crate) directory: Option<String>,
     /// Cluster address of a member; needed with --owner-key or a dwcp1- token
     #[arg(long, value_name = "HOST:PORT", value_parser = address_parser(CLUSTER_PORT), conflicts_with_all = ["fingerprint", "yes"])]
     pub(crate) peer: Option<String>,

@@ -48,7 +48,7 @@ pub(crate) use orders::{
     ChangeOrder, CopyOrder, Delivery, FollowUp, OrderFollowing, OrderOptions, Orders, OrdersCommand,
     OrdersList, OwnedOrder, Replicate, Submission,
 };
-pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
+pub(crate) use peers::{AcceptedInvitation, Exports, NewExport, NewInvitation, NewPeer, Peers, Ping, Tunnel};
 pub(crate) use placement::{ChangeDataset, Datasets, Evacuate, Rebalance, Store};
 pub(crate) use releases::{
     CreateRelease, ReleaseGroup, ReleaseHold, ReleaseSites, ReleaseTarget, Releases, ReleasesCommand,

@@ -11,13 +11,69 @@ use crate::units::parse_duration;
 /// Subcommands of `peers`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Peers {
-    /// Add a peer persistently and print the command to run on it
+    /// List the peers and their connections
+    List,
+    /// Print an invitation with which one other node can use a directory
+    ///
+    /// The invitation is a secret. The node that accepts it gets this directory and nothing else, until you revoke the
+    /// invitation. A missing directory is created, unless the access is `read`.
+    Invite(NewInvitation),
+    /// Accept an invitation, and so become a peer of the node that printed it
+    ///
+    /// The inviter gets no access to this node.
+    Accept(AcceptedInvitation),
+    /// List this node's invitations, and who has accepted them
+    Invitations,
+    /// Revoke an invitation, and the access of the node that has accepted it
+    Revoke {
+        /// ID of an invitation, or name of a peer to revoke all of its invitations
+        #[arg(value_name = "ID|PEER")]
+        invitation: String,
+    },
+    /// Add a peer by its fingerprint, and print the command to run on it
     Add(NewPeer),
     /// Remove a peer; its transfers wait for up to a day
     Remove {
         /// Peer name
         name: String,
     },
+}
+
+/// Arguments of `peers invite`.
+#[derive(Debug, Args)]
+pub(crate) struct NewInvitation {
+    /// The directory to export
+    #[arg(value_hint = ValueHint::DirPath)]
+    pub(crate) directory: String,
+    /// Whether the invited node may fetch (read), send (write), or both
+    #[arg(long, default_value = "read-write", value_parser = PossibleValuesParser::new(["read", "write", "read-write"]))]
+    pub(crate) access: String,
+    /// Name of the export, as used in berlin:NAME/subdir [default: the directory's name]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: Option<String>,
+    /// Name that the invited node gets here [default: its own name and the invitation's ID]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) peer: Option<String>,
+    /// Address at which the invited node reaches this one, or up to 4 separated by commas [default: this host's addresses]
+    #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
+    pub(crate) address: Vec<String>,
+    /// Time within which the invitation must be accepted, up to 30d
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
+    pub(crate) expires: Duration,
+}
+
+/// Arguments of `peers accept`.
+#[derive(Debug, Args)]
+pub(crate) struct AcceptedInvitation {
+    /// The line that `dwcp peers invite` printed, or - to read it from standard input
+    #[arg(required = true)]
+    pub(crate) invitation: Vec<String>,
+    /// Name that the inviter gets here, as used in NAME:PATH [default: its own name]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) peer: Option<String>,
+    /// Address of the inviter, instead of those in the invitation
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub(crate) address: Option<String>,
 }
 
 /// Arguments of `peers add`.
@@ -34,11 +90,16 @@ pub(crate) struct NewPeer {
     /// Keep lanes open to a peer that cannot dial this node, for example because of NAT
     #[arg(long, requires = "address")]
     pub(crate) stay_connected: bool,
+    /// Exclude the peer from exports for all peers, and from tunnel rules for *
+    #[arg(long)]
+    pub(crate) named_only: bool,
 }
 
 /// Subcommands of `exports`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Exports {
+    /// List the exports
+    List,
     /// Export a directory to peers or cluster members, persistently
     Add(NewExport),
     /// Remove an export; transfers that use it are stopped
@@ -77,6 +138,12 @@ pub(crate) struct NewExport {
     /// Kill the hook after this time [default: 1m]
     #[arg(long, value_name = "DURATION", requires = "hook")]
     pub(crate) hook_timeout: Option<String>,
+    /// Create the directory for the node's user if it is missing
+    #[arg(long)]
+    pub(crate) create: bool,
+    /// Accept a directory that does not exist yet, for example on a disk that is mounted later
+    #[arg(long, conflicts_with = "create")]
+    pub(crate) allow_missing: bool,
 }
 
 fn parse_pool(text: &str) -> Result<ByteSize, String> {

@@ -7,6 +7,7 @@ use dwcp_api::{
     ClusterJoinRequest, ClusterNode, ClusterRoster,
 };
 
+use super::cluster_export::{self, PendingExport};
 use super::cluster_members::show;
 use super::cluster_roster::{UNCONFIRMED_REGION, read_owner_key, warn_about_owner_key};
 use crate::arguments::{
@@ -47,10 +48,16 @@ pub(super) async fn token(
     client: &Client,
     arguments: ClusterTokens,
 ) -> Result<(), CliError> {
+    let mut attributes = with_role(convert(arguments.attributes), &arguments.role);
+    let has_export = arguments.export.is_some();
+    if let Some(export) = arguments.export {
+        let roster = client.accepting_partial_roster().cluster_roster().await?;
+        cluster_export::request(&mut attributes, export, &roster)?;
+    }
     let request = ClusterInvitationRequest {
         count: arguments.count,
         expires_in_seconds: arguments.expires.map(|lifetime| lifetime.as_secs().max(1)),
-        attributes: with_role(convert(arguments.attributes), &arguments.role),
+        attributes,
         owner_key: read_owner_key(&arguments.key)?,
     };
     let has_options = request != ClusterInvitationRequest::default();
@@ -68,7 +75,8 @@ pub(super) async fn token(
     output::result(&lines.collect::<String>())?;
     let lifetime = units::seconds(first.expires_in_seconds);
     context.note(&format!("each invitation admits one node within {lifetime}; on that node, run:"));
-    context.note("  dwcp cluster join --token INVITATION");
+    let directory = if has_export { " --directory DIRECTORY" } else { "" };
+    context.note(&format!("  dwcp cluster join --token INVITATION{directory}"));
     Ok(())
 }
 
@@ -96,7 +104,8 @@ async fn member_token(
 
 pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Code, CliError> {
     let client = &context.client_with_timeout(JOIN_TIMEOUT)?;
-    let ClusterJoin { token, peer, node_id, address, attributes, key, role, fingerprint, yes } = arguments;
+    let ClusterJoin { token, directory, peer, node_id, address, attributes, key, role, fingerprint, yes } =
+        arguments;
     let attributes = with_role(convert(attributes), &role);
     let owner_key = read_owner_key(&key)?;
     // On a member, the address is that of the new node's HTTP interface.
@@ -112,8 +121,12 @@ pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Co
             let region = Some(attributes.region).filter(|region| !region.is_empty());
             let peer = peer.unwrap_or_default();
             let states_region = region.is_some();
+            let export = PendingExport::prepare(context, client, &token, directory.as_deref()).await?;
             let members =
                 client.join_cluster(&ClusterJoinRequest { peer, token, node_id, address, region }).await?;
+            if let Some(export) = export {
+                export.add(context, client).await?;
+            }
             if states_region
                 && client
                     .accepting_partial_roster()

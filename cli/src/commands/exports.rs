@@ -1,21 +1,19 @@
 //! `dwcp exports`: lists, adds and removes the directories that peers may access.
-use std::path::Path;
-
 use dwcp_api::paths;
 use serde_json::{Value, json};
 
 use super::config;
+use super::export_directory::{ExportDirectory, IfMissing};
 use crate::arguments::{Exports, NewExport};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::table::{Align, Table};
 use crate::units;
-use crate::view::{self, DataplaneView};
 
 pub(super) async fn run(context: &Context, command: Option<Exports>) -> Result<Code, CliError> {
     match command {
-        None => list(context).await,
+        None | Some(Exports::List) => list(context).await,
         Some(Exports::Add(export)) => add(context, &export).await,
         Some(Exports::Remove { name }) => {
             config::set_entry(context, paths::EXPORT_PATTERN, &name, None).await
@@ -24,8 +22,28 @@ pub(super) async fn run(context: &Context, command: Option<Exports>) -> Result<C
 }
 
 async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
-    let NewExport { name, path, access, peers, members, within, pool, hook, hook_timeout } = export;
-    let path = &if context.has_address() { path.clone() } else { absolute(path)? };
+    let NewExport {
+        name,
+        path,
+        access,
+        peers,
+        members,
+        within,
+        pool,
+        hook,
+        hook_timeout,
+        create,
+        allow_missing,
+    } = export;
+    let if_missing = match (create, allow_missing) {
+        (true, _) => IfMissing::Create,
+        (false, true) => IfMissing::Allow,
+        (false, false) => {
+            IfMissing::Refuse("check the path; --create creates it, and --allow-missing accepts it as it is")
+        }
+    };
+    let directory = ExportDirectory::open(context, path, if_missing).await?;
+    let path = &directory.path;
     // The node applies its default to an absent list.
     let peers = Some(peers).filter(|peers| !peers.is_empty());
     let mut entry = json!({"path": path, "access": access, "peers": peers});
@@ -43,30 +61,18 @@ async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
         // The doctor and the listing then show that the node writes there.
         (entry["pool"], entry["access"]) = (size.0.into(), "read-write".into());
     }
+    let obstacle = directory.obstacle(context, entry["access"].as_str().unwrap_or_default()).await;
     let code = config::set_entry(context, paths::EXPORT_PATTERN, name, Some(entry)).await?;
-    if let Some(why) = DataplaneView::open(context).compare_directory(Path::new(path)) {
-        context.note(&format!("dwcp: warning: {why}\n      {}", view::FIX));
+    directory.keep(context);
+    // This is no error, because a grant or a change of owner may well follow.
+    if let Some(CliError { message, hint, .. }) = obstacle {
+        context.note(&format!("dwcp: warning: {message}\n      {}", hint.unwrap_or_default()));
     }
     if pool.is_some() && members.is_none() {
         context
             .note("only this node may store data sets in the pool; add `--members SELECTOR` to allow others");
     }
-    context.note("run `dwcp doctor` to check that the node can access the directory");
     Ok(code)
-}
-
-/// Resolves a relative path against the current directory, which the daemon does not know.
-fn absolute(path: &str) -> Result<String, CliError> {
-    // The daemon refuses a `~` that the shell has not expanded.
-    if path.is_empty() || path.starts_with(['/', '~']) {
-        return Ok(path.to_owned());
-    }
-    let resolved = std::fs::canonicalize(path).or_else(|_| std::path::absolute(path));
-    let resolved = resolved.map_err(|error| CliError::usage(format!("{}: {error}", plain(path))))?;
-    let text = resolved.into_os_string().into_string();
-    text.map_err(|path| {
-        CliError::usage(format!("{}: the path of an export must be UTF-8", plain(&path.to_string_lossy())))
-    })
 }
 
 async fn list(context: &Context) -> Result<Code, CliError> {
@@ -112,14 +118,6 @@ fn render(exports: &[Value]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_relative_path_starts_at_the_current_directory() {
-        let here = std::env::current_dir().unwrap();
-        assert_eq!(Path::new(&absolute("./not-there").unwrap()), here.join("not-there"));
-        assert_eq!(Path::new(&absolute("..").unwrap()), here.parent().unwrap());
-        assert_eq!(absolute("/srv/../in").unwrap(), "/srv/../in");
-    }
 
     #[test]
     fn lists_members_and_pools_if_they_are_used() {

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use dwcp_api::{PeerStats, Timestamp, paths};
 use serde_json::json;
 
-use super::{config, identity};
+use super::{config, identity, pairing};
 use crate::arguments::{NewPeer, Peers};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -15,20 +15,28 @@ use crate::units;
 
 pub(super) async fn run(context: &Context, command: Option<Peers>) -> Result<Code, CliError> {
     match command {
-        None => list(context).await,
+        None | Some(Peers::List) => list(context).await,
+        Some(Peers::Invite(invitation)) => pairing::invite(context, invitation).await,
+        Some(Peers::Accept(invitation)) => pairing::accept(context, invitation).await,
+        Some(Peers::Invitations) => pairing::list(context).await,
+        Some(Peers::Revoke { invitation }) => pairing::revoke(context, &invitation).await,
         Some(Peers::Add(peer)) => add(context, &peer).await,
         Some(Peers::Remove { name }) => remove(context, &name).await,
     }
 }
 
 async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
-    let NewPeer { name, address, identity, stay_connected } = peer;
+    let NewPeer { name, address, identity, stay_connected, named_only } = peer;
     let identity = identity.to_string();
     let mut entry =
         json!({"address": address.first(), "identity": identity, "stay_connected": stay_connected});
     // Releases up to 0.3.0 refuse this key, so a peer with one address is stored without it.
     if address.len() > 1 {
         entry["addresses"] = json!(address[1..]);
+    }
+    // The same holds for this key, up to 0.5.0.
+    if *named_only {
+        entry["named_only"] = true.into();
     }
     let code = config::set_entry(context, paths::PEER_PATTERN, name, Some(entry)).await?;
     context.note(&format!(
@@ -42,7 +50,8 @@ async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
             "unless {name} already lists this node, run this there to add it and export a directory to it:"
         ));
         context.note(&format!("  {command}"));
-        context.note(&format!("  dwcp exports add incoming /srv/incoming --access write --peer {own}"));
+        context
+            .note(&format!("  dwcp exports add incoming /srv/incoming --create --access write --peer {own}"));
     }
     Ok(code)
 }
@@ -106,7 +115,7 @@ async fn list(context: &Context) -> Result<Code, CliError> {
         return Ok(Code::Ok);
     }
     if list.peers.is_empty() {
-        context.note("no peers: add one with `dwcp peers add`");
+        context.note("no peers: invite one with `dwcp peers invite DIRECTORY`");
         return Ok(Code::Ok);
     }
     output::result(&render(&list.peers))?;

@@ -125,16 +125,22 @@ pub(crate) async fn set(
     expected_hash: Option<String>,
     persist: Persist,
 ) -> Result<ConfigChange, ApiError> {
-    if caller.auth_method != AuthMethod::Local
-        && changes.keys().any(|key| dwcp_config::entry_of(key).is_some())
-    {
-        crate::http::refuse(
-            "peers and exports can be changed only on the node itself, or through its socket with `ssh -L`",
-        )?;
+    if changes.keys().any(|key| dwcp_config::entry_of(key).is_some()) {
+        require_local(caller)?;
     }
     crate::http::run_blocking(move || node.set(&changes, expected_hash.as_deref(), persist))
         .await?
         .map_err(not_set)
+}
+
+/// Refuses a change of peers or exports by a remote caller.
+pub(crate) fn require_local(caller: &Caller) -> Result<(), ApiError> {
+    if caller.auth_method == AuthMethod::Local {
+        return Ok(());
+    }
+    crate::http::refuse(
+        "peers and exports can be changed only on the node itself, or through its socket with `ssh -L`",
+    )
 }
 
 /// Builds the response and attaches the changes for the audit log.

@@ -114,7 +114,7 @@ async fn read(headers: &HeaderMap, body: Body) -> Result<String, ApiError> {
 }
 
 /// Refuses an entry of `exports`, given in JSON, with which a peer could replace its hook or that of another export.
-async fn check_hooks(node: &Node, name: &str, entry: &str) -> Result<(), ApiError> {
+pub(crate) async fn check_hooks(node: &Node, name: &str, entry: &str) -> Result<(), ApiError> {
     let entry: Value = serde_json::from_str(entry).unwrap_or_default();
     let mut others = node.settings().config.exports.clone();
     others.retain(|export| export.name != name);

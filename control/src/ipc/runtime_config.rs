@@ -111,8 +111,9 @@ fn send_peers(socket: &UnixStream, mesh: &Mesh, limits: &[u64]) -> Result<(), Li
             pacing_bytes_per_s,
             stay_connected: peer.stay_connected,
         };
-        let is_configured = number < mesh.configured_peers().len();
-        send_message(socket, &if is_configured { Setup::Peer(message) } else { Setup::Member(message) })?;
+        // The dataplane excludes a `Member` from the rules for all peers, and treats it like a `Peer` otherwise.
+        let is_among_all = number < mesh.configured_peers().len() && !peer.named_only;
+        send_message(socket, &if is_among_all { Setup::Peer(message) } else { Setup::Member(message) })?;
         for address in &peer.addresses.0 {
             send_message(socket, &Setup::Address(PeerAddress { address: address.as_bytes() }))?;
         }

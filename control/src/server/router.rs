@@ -9,8 +9,8 @@ use utoipa_axum::routes;
 use super::{fallback, middleware, openapi, roster};
 use crate::app::App;
 use crate::{
-    admin, cluster, fleet, health, metrics, models, prediction, rollout, selector, transfers, validation,
-    watches,
+    admin, cluster, fleet, health, metrics, models, pairing, prediction, rollout, selector, transfers,
+    validation, watches,
 };
 
 /// Builds the router. [`openapi`] is generated from the annotations on the handlers.
@@ -72,6 +72,7 @@ pub(super) fn documented() -> OpenApiRouter<App> {
         .routes(routes!(fleet::routes::restore::restore_cluster))
         .routes(routes!(cluster::routes::bootstrap::bootstrap))
         .routes(routes!(cluster::routes::invitations::invite))
+        .routes(routes!(cluster::routes::invitations::read_terms))
         .routes(routes!(cluster::routes::invitations::contact))
         .routes(routes!(cluster::routes::invitations::admit))
         .routes(routes!(cluster::routes::membership::state))
@@ -150,6 +151,9 @@ pub(super) fn documented() -> OpenApiRouter<App> {
         .routes(routes!(admin::config::mode, admin::config::set_mode))
         .routes(routes!(admin::peers_exports::set_peer, admin::peers_exports::remove_peer))
         .routes(routes!(admin::peers_exports::set_export, admin::peers_exports::remove_export))
+        .routes(routes!(pairing::routes::list, pairing::routes::invite))
+        .routes(routes!(pairing::routes::revoke))
+        .routes(routes!(pairing::routes::accept))
         .routes(routes!(admin::backup::backup))
         .routes(routes!(admin::backup::restore))
         .routes(routes!(transfers::routes::deadlines::stats))

@@ -43,7 +43,7 @@ pub(super) enum Phase {
         /// When to report that the peer has not responded; `None` if that was already reported or is not needed.
         silent: Option<Instant>,
     },
-    /// An accepted connection has started with a bind instead of TLS.
+    /// An accepted connection has started with a bind or the pairing preface instead of TLS.
     Binding {
         bytes: [u8; BIND_BYTES],
         length: usize,

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
+use dwcp_abi::wire::PAIRING_PREFACE;
 use dwcp_abi::wire::hello::FEATURE_RDMA;
 use dwcp_abi::wire::signalling::{BIND_BYTES, BIND_MAGIC, decode_bind, encode_bind};
 use nix::errno::Errno;
@@ -356,6 +357,7 @@ impl EventLoop {
                 match decode_bind(bytes) {
                     _ if *length < BIND_BYTES => drop(self.attempts.insert(id, attempt)),
                     Some(ticket) => self.handle_bind(id, ticket, attempt.stream, attempt.remote),
+                    None if *bytes == PAIRING_PREFACE => self.pass_pairing(&attempt.stream),
                     None => self.parts.counters.count(FailureKind::Failed),
                 }
             }
@@ -383,6 +385,16 @@ impl EventLoop {
                     self.attempts.insert(id, attempt);
                 }
             }
+        }
+    }
+
+    fn pass_pairing(&mut self, stream: &TcpStream) {
+        let Some(socket) = &self.config.pairing_socket else {
+            return self.parts.counters.count(FailureKind::Failed);
+        };
+        if let Err(error) = super::pairing::pass_to_control(socket, stream) {
+            self.parts.counters.count(FailureKind::Failed);
+            self.warn(|| tracing::warn!(%error, "cannot pass a pairing connection to control"));
         }
     }
 

@@ -22,6 +22,7 @@ mod handshake;
 mod incarnation;
 mod indirect;
 mod linger;
+mod pairing;
 mod rdma_setup;
 mod record_reader;
 mod relay_setup;
@@ -96,6 +97,8 @@ pub struct ConnectorConfig {
     pub limits: ConnectorLimits,
     /// Whether lanes may go over RDMA.
     pub rdma: Arc<Rdma>,
+    /// Control's socket for pairing connections. Without one, they are closed.
+    pub pairing_socket: Option<std::path::PathBuf>,
 }
 
 /// Resource limits of the connector.
@@ -420,6 +423,7 @@ impl ConnectorConfig {
         Self {
             listen,
             listeners: Arc::default(),
+            pairing_socket: None,
             instance,
             versions: VERSIONS,
             features: FEATURE_OFFERS

@@ -81,6 +81,7 @@ impl Running {
         let layout = WorkerLayout::of(attach, &topology, Path::new("/sys/class/net"));
         let mut connector = ConnectorConfig::new(listen(attach)?, instance, CHUNK_BYTES);
         connector.listeners = Arc::clone(&manager.listeners);
+        connector.pairing_socket = Some(paths.runtime.join(dwcp_abi::wire::PAIRING_SOCKET));
         let settings = Settings {
             numa_nodes: memory_nodes(&topology, &layout.cores),
             layout,

@@ -10,9 +10,10 @@ use axum::response::Response;
 use dwcp_api::client::{Client, Endpoint};
 use dwcp_api::{
     ClusterAdmission, ClusterAdmissionRequest, ClusterAttributes, ClusterContact, ClusterEntryRequest,
-    ClusterInvitationRequest, ClusterInvitations, ClusterMembers, ClusterNode, ClusterToken, Problem, paths,
+    ClusterInvitationQuery, ClusterInvitationRequest, ClusterInvitationTerms, ClusterInvitations,
+    ClusterMembers, ClusterNode, ClusterToken, Problem, RequestedExport, paths,
 };
-use dwcp_cluster::{Attributes, ClusterError, Invitee, JoinPermit, OwnerKey, Terms};
+use dwcp_cluster::{Attributes, ClusterError, Invitation, Invitee, JoinPermit, OwnerKey, Terms};
 use dwcp_config::Identity;
 
 use super::membership::{members, owner_key};
@@ -90,6 +91,24 @@ pub(crate) async fn invite(
     let document = ClusterInvitations { schema: ClusterInvitations::SCHEMA, invitations };
     let detail = format!("{count} invitations for {lifetime_s} s: {}", terms.attributes);
     Ok(changed(json(StatusCode::CREATED, &document), detail))
+}
+
+/// Returns what an invitation asks of the node that joins with it. It changes nothing, and contacts no member.
+#[utoipa::path(post, path = paths::CLUSTER_INVITATION_TERMS, tag = "cluster", request_body = ClusterInvitationQuery,
+    responses((status = 200, body = ClusterInvitationTerms), (status = 400, body = Problem), (status = 413, body = Problem),
+        (status = 415, body = Problem)))]
+pub(crate) async fn read_terms(headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
+    let query: ClusterInvitationQuery = read_json(&headers, body, "an invitation").await?;
+    let mut export = None;
+    // A member's own token has no terms.
+    if query.token.0.trim().starts_with(Invitation::PREFIX) {
+        let invitation: Invitation = query.token.0.parse().map_err(ApiError::invalid)?;
+        let labels = invitation
+            .label(RequestedExport::NAME_LABEL)
+            .zip(invitation.label(RequestedExport::WRITER_LABEL));
+        export = labels.map(|(name, writer)| RequestedExport { name, writer });
+    }
+    Ok(json(StatusCode::OK, &ClusterInvitationTerms { schema: ClusterInvitationTerms::SCHEMA, export }))
 }
 
 /// Returns this node's fingerprint and cluster port, so that a member can invite it.

@@ -61,6 +61,11 @@ pub(crate) async fn join(
 ) -> Result<Response, ApiError> {
     let request: ClusterJoinRequest = read_json(&headers, body, "a request to join").await?;
     let ClusterJoinRequest { peer, token, node_id, address, region } = request;
+    if token.trim().starts_with(dwcp_cluster::pairing::PeerInvitation::PREFIX) {
+        return Err(ApiError::invalid(
+            "this invitation pairs two nodes; use it with `dwcp peers accept INVITATION`",
+        ));
+    }
     let permit = if token.trim().starts_with(Invitation::PREFIX) {
         JoinPermit::Invitation(token.parse().map_err(ApiError::invalid)?)
     } else {

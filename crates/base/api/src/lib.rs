@@ -61,6 +61,7 @@ mod latency;
 mod mirrored;
 mod models;
 mod node;
+mod pairing;
 mod path_text;
 pub mod paths;
 mod peers;
@@ -153,6 +154,10 @@ pub use models::{
 pub use node::{
     ActiveTransfer, AlgorithmStats, ComponentList, ComponentStats, CompressionStats, DrainStatus, EventList,
     EventQuery, LogLines, ModeDocument, NodeEvent,
+};
+pub use pairing::{
+    ClusterInvitationQuery, ClusterInvitationTerms, InvitationText, Pairing, PairingRequest, PeerInvitation,
+    PeerInvitationList, PeerInvitationRequest, PeerInvitationState, RequestedExport,
 };
 pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError, STREAM_PATH, needs_escape};
 pub use peers::network_path::{NetworkPath, PathFault, PathRoute, PathState};

@@ -143,6 +143,14 @@ pub const TRANSFER_PATTERN: &str = "/api/v1/dwcp/transfers/{id}";
 pub const TRANSFER_PAUSE_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/pause";
 /// Route pattern that resumes a transfer (POST).
 pub const TRANSFER_RESUME_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/resume";
+/// The invitations with which other nodes become peers.
+pub const INVITATIONS: &str = "/api/v1/dwcp/invitations";
+/// Route pattern of one such invitation.
+pub const INVITATION_PATTERN: &str = "/api/v1/dwcp/invitations/{id}";
+/// Accepts another node's invitation (POST).
+pub const PAIRINGS: &str = "/api/v1/dwcp/pairings";
+/// Reads the terms of an invitation to a cluster (POST).
+pub const CLUSTER_INVITATION_TERMS: &str = "/api/v1/dwcp/cluster/invitation-terms";
 /// The stored watches.
 pub const WATCHES: &str = "/api/v1/dwcp/watches";
 /// Route pattern of one stored watch.

@@ -47,6 +47,8 @@ impl Problem {
     pub const UNKNOWN_TUNNEL: &str = "urn:dwcp:problem:unknown-tunnel";
     /// No stored watch has that ID.
     pub const UNKNOWN_WATCH: &str = "urn:dwcp:problem:unknown-watch";
+    /// No invitation has this ID.
+    pub const UNKNOWN_INVITATION: &str = "urn:dwcp:problem:unknown-invitation";
     /// The deadline of an order cannot be promised.
     pub const DEADLINE: &str = "urn:dwcp:problem:deadline";
     /// The cluster has not decided in time, and may still apply the request. This is not a refusal.

@@ -305,6 +305,7 @@ pub const PEER_KEYS: &[Key<Peer>] = keys! { Peer;
     "identity" => identity, Any, Reload, Identifying, "SHA-256 of the peer's certificate.";
     "bandwidth_limit" => bandwidth_limit, Any, Reload, Public, "Rate limit for all lanes to this peer, in the format of `transport.bandwidth_limit`.";
     "stay_connected" => stay_connected, Any, Reload, Public, "Keep lanes to the peer open at all times, so that it can start transfers and tunnels without an address for this node, for example if this node is behind NAT. Requires `address`.";
+    "named_only" => named_only, Any, Reload, Public, "If true, `all` in an export's `peers` and `*` in `tunnels.allow` do not include this peer, so it has only the access that names it. Pairing with an invitation sets this on both nodes.";
 };
 
 /// Keys of an entry in `exports:`.

@@ -84,4 +84,5 @@ pub use traffic_match::{Protocol, Selector, Selectors};
 pub use tunnels::{Tunnel, TunnelAllow, Tunnels};
 pub use units::{ByteSize, Rate, is_bare_rate, parse_duration, parse_rate, parse_size, show_duration};
 pub use uplinks::UPLINKS_MAX;
+pub use validate::check_name;
 pub use yaml::Position;

@@ -93,7 +93,10 @@ fn items<T: Default>(name: &str, keys: &[Key<T>], items: &[T], text: &mut String
     let default = T::default();
     // An empty value must be written if the default is not empty. For example, `peers: []` allows no peer, but the
     // default allows all.
-    let is_needed = |key: &Key<T>, value: &str| !value.is_empty() || !key.text(&default).is_empty();
+    let has_value = |key: &Key<T>, value: &str| !value.is_empty() || !key.text(&default).is_empty();
+    // Releases up to 0.5.0 refuse `named_only`, so it is written only if it is set.
+    let is_needed =
+        |key: &Key<T>, value: &str| has_value(key, value) && (key.name, value) != ("named_only", "false");
     writeln!(text, "{name}:").expect("writing to a String cannot fail");
     for item in items {
         let values =

@@ -329,6 +329,8 @@ pub struct Peer {
     pub bandwidth_limit: Schedule,
     /// Whether lanes to this peer are kept open at all times.
     pub stay_connected: bool,
+    /// Whether only the exports and tunnel rules that name this peer apply to it.
+    pub named_only: bool,
 }
 
 /// One of `exports:`.

@@ -144,7 +144,10 @@ fn duplicates<'a>(list: &str, names: impl Iterator<Item = &'a str>, violations: 
 }
 
 /// Checks the name of a peer, an export or an uplink.
-pub(crate) fn check_name(name: &str) -> Result<(), String> {
+///
+/// # Errors
+/// The rule that the name breaks.
+pub fn check_name(name: &str) -> Result<(), String> {
     let usable = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if name.len() <= NAME_MAX && name.chars().all(usable) && !name.starts_with(['.', '-']) {
         return Ok(());

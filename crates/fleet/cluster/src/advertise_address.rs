@@ -1,4 +1,5 @@
-//! Chooses the address to advertise to other members if the operator gave none. Used by init and join.
+//! Chooses the address to advertise to other members if the operator gave none. Used by init, join and
+//! pairing.
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
@@ -35,6 +36,21 @@ pub async fn address_towards(listen: SocketAddr, member: &str) -> Option<SocketA
     let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
     socket.connect(target).ok()?;
     Some(SocketAddr::new(socket.local_addr().ok()?.ip(), listen.port()))
+}
+
+/// The addresses at which another node may reach a listener, for a caller that tries them all. Public ones come first,
+/// and IPv4 before IPv6. A host without a network has only its loopback address.
+pub fn host_addresses(listen: SocketAddr) -> Vec<SocketAddr> {
+    if !listen.ip().is_unspecified() {
+        return vec![listen];
+    }
+    let ips = addresses().into_iter().map(|address| address.ip);
+    let mut ips: Vec<IpAddr> = ips.filter(|ip| is_global(ip) && (ip.is_ipv4() || listen.is_ipv6())).collect();
+    ips.sort_by_key(|ip| (ip.is_ipv6(), !is_public(*ip)));
+    if ips.is_empty() {
+        ips.push(std::net::Ipv4Addr::LOCALHOST.into());
+    }
+    ips.into_iter().map(|ip| SocketAddr::new(ip, listen.port())).collect()
 }
 
 /// Chooses the family for a listener on `[::]`, which accepts both. IPv4 is preferred, unless this host has no IPv4

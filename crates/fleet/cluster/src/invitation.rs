@@ -2,12 +2,10 @@
 //!
 //! Each invitation has its own key pair. The owner key signs the public half, and the joining node signs its request
 //! with the secret half. The members that relay and approve the request never see the secret, so they cannot use the
-//! invitation for another node. The text form is `dwcp2-` followed by unpadded base64url (RFC 4648 section 5).
+//! invitation for another node.
 use std::fmt;
 use std::str::FromStr;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dwcp_abi::codec::{Encoded, Reader};
 use dwcp_abi::wire::{
     Enrollment, InvitationContact, InvitationTerms, InvitationToken, MemberInfo, ReplicatedNode,
@@ -19,6 +17,7 @@ use crate::encoding::{append, to_vec};
 use crate::owner_key::OwnerKey;
 use crate::signature::{Purpose, SecretKey, Statement};
 use crate::text::printable;
+use crate::token_text;
 
 /// Everything that a node needs in order to join.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,6 +77,12 @@ impl Invitation {
         signed.is_ok_and(|signed| signed.terms.attributes.region == region.as_bytes())
     }
 
+    /// The value of a label that the invitation gives the node. The cluster verifies it only during the join.
+    pub fn label(&self, key: &str) -> Option<String> {
+        let signed = SignedInvitation::decode(&self.signed).ok()?;
+        Attributes::from_wire(&signed.terms.attributes).labels.remove(key)
+    }
+
     /// Proves that the holder of this invitation wants to admit `node`.
     pub(crate) fn prove(&self, node: &ReplicatedNode<'_>) -> [u8; 64] {
         self.secret.sign(&proof_statement(node))
@@ -89,15 +94,11 @@ impl Invitation {
         for Contact { fingerprint, address } in contacts {
             append(&mut bytes, &InvitationContact { fingerprint: *fingerprint, address: address.as_bytes() });
         }
-        bytes.extend(checksum(&bytes));
-        bytes
+        token_text::with_checksum(bytes)
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (bytes, sum) = bytes.split_last_chunk()?;
-        if bytes.len() > TOKEN_BYTES_MAX || checksum(bytes) != *sum {
-            return None;
-        }
+        let bytes = token_text::without_checksum(bytes).filter(|bytes| bytes.len() <= TOKEN_BYTES_MAX)?;
         let mut reader = Reader::new(bytes);
         let InvitationToken { cluster, secret, invitation } = InvitationToken::read(&mut reader).ok()?;
         SignedInvitation::decode(invitation).ok()?;
@@ -113,7 +114,7 @@ impl Invitation {
 
 impl fmt::Display for Invitation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}{}", Self::PREFIX, URL_SAFE_NO_PAD.encode(self.to_bytes()))
+        formatter.write_str(&token_text::encode(Self::PREFIX, &self.to_bytes()))
     }
 }
 
@@ -121,8 +122,7 @@ impl FromStr for Invitation {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let bytes = text.trim().strip_prefix(Self::PREFIX).and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
-        bytes.and_then(|bytes| Self::from_bytes(&bytes)).ok_or(
+        token_text::decode(Self::PREFIX, text).and_then(|bytes| Self::from_bytes(&bytes)).ok_or(
             "the invitation is incomplete or damaged; copy the whole line that `dwcp cluster token` printed",
         )
     }
@@ -163,12 +163,6 @@ fn statement(cluster: &[u8; 32], terms: &InvitationTerms<'_>) -> Statement {
 
 fn proof_statement(node: &ReplicatedNode<'_>) -> Statement {
     Statement::new(Purpose::InvitationProof, &[&to_vec(node)])
-}
-
-/// Detects a token that was truncated or mistyped.
-fn checksum(bytes: &[u8]) -> [u8; 4] {
-    let [a, b, c, d, ..] = *blake3::hash(bytes).as_bytes();
-    [a, b, c, d]
 }
 
 /// The most members that an invitation lists.

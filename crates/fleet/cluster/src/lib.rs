@@ -39,6 +39,7 @@ mod membership_proof;
 mod outcome;
 mod owner_key;
 mod ownership;
+pub mod pairing;
 mod partners;
 mod paths;
 mod pending;
@@ -62,6 +63,7 @@ mod submission;
 mod text;
 mod timeouts;
 mod tls;
+mod token_text;
 mod views;
 
 use std::net::SocketAddr;
@@ -74,7 +76,7 @@ use dwcp_consensus::{Anchor, Digest, EpochConfig, Member, ProtocolKind, ReplicaI
 use dwcp_sys::identity::Identity;
 use tokio::sync::{Notify, watch};
 
-pub use advertise_address::{address_towards, advertise_address};
+pub use advertise_address::{address_towards, advertise_address, host_addresses};
 pub use approver::Approver;
 pub use attributes::Attributes;
 pub use contacts::CONTACTS_MAX;

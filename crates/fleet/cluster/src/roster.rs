@@ -150,6 +150,8 @@ impl RosterMember {
         let Attributes { site, region, mut labels } = attributes;
         labels.remove(REGION_LABEL);
         labels.remove(role::ROLE_LABEL);
+        // These labels only carried the export that the member's invitation asked for.
+        labels.retain(|key, _| !["dwcp.export", "dwcp.export-writer"].contains(&key.as_str()));
         Some(Self {
             site: if site.is_empty() { name.clone() } else { site },
             name,

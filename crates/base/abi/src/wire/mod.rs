@@ -37,6 +37,7 @@ pub mod manifest;
 pub mod options;
 mod owner_map;
 mod pack;
+mod pairing;
 mod patch;
 mod path;
 mod pattern;
@@ -127,6 +128,9 @@ pub use job::{
 pub use options::TreeOptions;
 pub use owner_map::{InvalidOwnerMapping, MappedOwners, OwnerMapping, owner_mappings};
 pub use pack::{PACK_DIGEST_BYTES, Pack, PackWriter, open_pack};
+pub use pairing::{
+    PAIRING_FRAME_BYTES_MAX, PAIRING_PREFACE, PAIRING_SOCKET, PairingGrant, PairingRequest, PairingToken,
+};
 pub use patch::{
     BLOCK_SUM_BYTES, OLD_VERSION_SIGNATURE_BYTES, OLD_VERSIONS_HEAD_BYTES, OldVersionSignature,
     OldVersionsHead, PATCH_HEAD_BYTES, PATCH_STEP_BYTES, PATCHED_BYTES_MAX, PatchHead, PatchStep,

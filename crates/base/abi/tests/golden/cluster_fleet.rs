@@ -128,3 +128,13 @@ fn non_voters() {
     }
     assert_golden("cluster_non_voters.txt", &text);
 }
+
+#[test]
+fn pairing_formats() {
+    let mut text = format!("preface {}\n", hex::encode(PAIRING_PREFACE));
+    let secret = [4; 16];
+    pin!(text, PairingToken: PairingToken { fingerprint: [2; 32], secret, name: b"berlin", addresses: b"a:1,b:2" });
+    pin!(text, PairingRequest: PairingRequest { secret, name: b"paris" });
+    pin!(text, PairingGrant: PairingGrant { export: b"in", access: b"write", peer: b"paris", is_repeat: true });
+    assert_golden("pairing.txt", &text);
+}

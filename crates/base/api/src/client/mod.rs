@@ -10,6 +10,7 @@ mod incoming;
 mod models;
 mod node;
 mod orders;
+mod pairing;
 mod prediction;
 mod releases;
 mod reports;

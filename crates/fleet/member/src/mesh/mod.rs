@@ -112,7 +112,8 @@ impl Mesh {
         &self.membership
     }
 
-    /// The peers in the configuration. Only these are meant by `peers: all` and by `*` in `tunnels.allow`.
+    /// The peers in the configuration. Only these are meant by `peers: all` and by `*` in `tunnels.allow`, unless
+    /// they have `named_only`.
     pub fn configured_peers(&self) -> &[Peer] {
         &self.config.peers[..self.configured]
     }
@@ -167,7 +168,7 @@ impl Mesh {
     pub fn is_listed_peer(&self, export: &Export, fingerprint: &[u8; 32]) -> bool {
         let peer = self.configured_peers().iter().find(|peer| peer.identity.0 == *fingerprint);
         peer.is_some_and(|peer| match &export.peers {
-            ExportPeers::All => true,
+            ExportPeers::All => !peer.named_only,
             ExportPeers::Only(names) => names.contains(&peer.name),
         })
     }

@@ -1,0 +1,146 @@
+//! Checks the directory of a new export as the dataplane sees it, and creates it if the operator wants that.
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use dwcp_config::{Access, Config, Export};
+use nix::errno::Errno;
+
+use crate::checks::host::Host;
+use crate::checks::{Verdict, exports, shown};
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::plain;
+use crate::view::DataplaneView;
+
+/// The directory of a new export. If this command has created it, it is removed again unless [`Self::keep`] is called.
+pub(super) struct ExportDirectory {
+    /// The absolute path.
+    pub(super) path: String,
+    is_created: bool,
+}
+
+/// What to do about a directory that does not exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum IfMissing {
+    Create,
+    /// Fail with this hint.
+    Refuse(&'static str),
+    Allow,
+}
+
+impl ExportDirectory {
+    /// With `--addr`, or through a forwarded socket, the path is on another host and nothing is checked.
+    pub(super) async fn open(context: &Context, path: &str, if_missing: IfMissing) -> Result<Self, CliError> {
+        let path = if context.has_address() { path.to_owned() } else { absolute(path)? };
+        let mut directory = Self { path, is_created: false };
+        let path = PathBuf::from(&directory.path);
+        // The daemon explains why it refuses a path that is not absolute.
+        let seen = if path.is_absolute() { DataplaneView::open(context).stat(&path) } else { None };
+        match (seen, path.metadata()) {
+            (Some(Ok(())), Ok(found)) if !found.is_dir() => {
+                let failure = CliError::usage(format!("{} is not a directory", shown(&path)));
+                return Err(failure.with_hint("export the directory that contains it"));
+            }
+            (Some(Err(Errno::ENOENT | Errno::ENOTDIR)), Err(_)) => match if_missing {
+                IfMissing::Create => {
+                    create(&path, dataplane_pid(context).await)?;
+                    directory.is_created = true;
+                }
+                IfMissing::Refuse(hint) => {
+                    return Err(CliError::usage(format!("{} does not exist", shown(&path))).with_hint(hint));
+                }
+                IfMissing::Allow => {}
+            },
+            // `obstacle` reports a directory that the dataplane does not see, or may not use.
+            (Some(_) | None, _) => {}
+        }
+        Ok(directory)
+    }
+
+    /// Why the dataplane cannot use the directory for `access`, with the fix as a hint.
+    pub(super) async fn obstacle(&self, context: &Context, access: &str) -> Option<CliError> {
+        let mut view = DataplaneView::open(context);
+        let path = Path::new(&self.path);
+        view.stat(Path::new("/"))?.ok()?;
+        let access = [Access::Write, Access::ReadWrite].into_iter().find(|known| known.as_str() == access);
+        let export =
+            Export { path: path.into(), access: access.unwrap_or(Access::Read), ..Export::default() };
+        let config = Config { exports: vec![export], ..Config::default() };
+        // A path that only the dataplane sees is meant for its container.
+        if !path.exists() && view.stat(path) == Some(Ok(())) {
+            return None;
+        }
+        let checks = exports::checks(&Host::new("/"), dataplane_pid(context).await, &config);
+        let failed =
+            exports::compared(checks, &config, &mut view).pop().filter(|it| it.verdict == Verdict::Fail)?;
+        Some(CliError::general(failed.evidence).with_hint(failed.next.unwrap_or_default()))
+    }
+
+    /// Keeps the directory, because the export exists now or is promised.
+    pub(super) fn keep(mut self, context: &Context) {
+        if std::mem::take(&mut self.is_created) {
+            context.note(&format!("created {}", shown(Path::new(&self.path))));
+        }
+    }
+}
+
+impl Drop for ExportDirectory {
+    fn drop(&mut self) {
+        if self.is_created {
+            // This fails only if the directory has been used meanwhile, and then it should stay.
+            drop(fs::remove_dir(&self.path));
+        }
+    }
+}
+
+async fn dataplane_pid(context: &Context) -> Option<u32> {
+    context.client().ok()?.status().await.ok()?.dataplane.pid
+}
+
+/// Creates a directory for the dataplane's user. Its parent must exist, because a missing one suggests a typing error or
+/// an unmounted disk.
+fn create(path: &Path, dataplane_pid: Option<u32>) -> Result<(), CliError> {
+    let failure = |error: io::Error| {
+        let hint = match error.kind() {
+            io::ErrorKind::NotFound => "check the path, or create its parent directory",
+            _ => "create it as a user who may, or choose another directory",
+        };
+        CliError::new(Code::General, format!("cannot create {}: {error}", shown(path))).with_hint(hint)
+    };
+    fs::create_dir(path).map_err(failure)?;
+    let owner = dataplane_pid.filter(|_| nix::unistd::geteuid().is_root());
+    let Some((uid, gid)) = owner.and_then(|pid| exports::user_of(&Host::new("/"), pid)) else {
+        return Ok(());
+    };
+    // `lchown` does not follow a link that another user may have put there meanwhile.
+    let is_owned = path.symlink_metadata().is_ok_and(|found| found.uid() == uid);
+    if is_owned { Ok(()) } else { std::os::unix::fs::lchown(path, Some(uid), Some(gid)).map_err(failure) }
+}
+
+/// Resolves a relative path against the current directory, which the daemon does not know.
+fn absolute(path: &str) -> Result<String, CliError> {
+    // The daemon refuses a `~` that the shell has not expanded.
+    if path.is_empty() || path.starts_with(['/', '~']) {
+        return Ok(path.to_owned());
+    }
+    let resolved = fs::canonicalize(path).or_else(|_| std::path::absolute(path));
+    let resolved = resolved.map_err(|error| CliError::usage(format!("{}: {error}", plain(path))))?;
+    let text = resolved.into_os_string().into_string();
+    text.map_err(|path| {
+        CliError::usage(format!("{}: the path of an export must be UTF-8", plain(&path.to_string_lossy())))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_relative_path_starts_at_the_current_directory() {
+        let here = std::env::current_dir().unwrap();
+        assert_eq!(Path::new(&absolute("./not-there").unwrap()), here.join("not-there"));
+        assert_eq!(Path::new(&absolute("..").unwrap()), here.parent().unwrap());
+        assert_eq!(absolute("/srv/../in").unwrap(), "/srv/../in");
+    }
+}

@@ -1,0 +1,281 @@
+//! The inviter's side: it creates, lists and revokes invitations, and grants what one promises. Every function blocks on
+//! disk.
+use std::net::SocketAddr;
+use std::path::Path;
+
+use dwcp_api::{
+    InvitationText, PeerInvitation, PeerInvitationRequest, PeerInvitationState, Problem, Timestamp, paths,
+};
+use dwcp_cluster::pairing::{self, Acceptance, Grant};
+use dwcp_config::{Changes, Identity};
+
+use super::PairingHandle;
+use super::grants::{Configuration, Terms};
+use super::ledger::{Holder, Ledger, Record, Use};
+use crate::auth::api_keys::AuditRecord;
+use crate::http::ApiError;
+use crate::node::node_id;
+use crate::settings::Persist;
+use crate::util::lock;
+
+impl PairingHandle {
+    pub(super) fn invite(&self, request: PeerInvitationRequest) -> Result<PeerInvitation, ApiError> {
+        let lifetime_s = request.expires_in_seconds.unwrap_or(LIFETIME_DEFAULT_S);
+        if !(1..=LIFETIME_MAX_S).contains(&lifetime_s) {
+            return Err(ApiError::unprocessable("an invitation's lifetime must be from 1 second to 30 days"));
+        }
+        let terms = terms(&request).map_err(ApiError::unprocessable)?;
+        let config = &self.node.settings().config;
+        let addresses = addresses(request.addresses, config.peer_listen).map_err(ApiError::unprocessable)?;
+        // Terms that cannot be granted must fail here, and not at the invited node.
+        self.configure(Persist::No, |configuration| {
+            let known = terms.peer.as_ref().and_then(|name| configuration.mesh.resolve_peer(name));
+            let known = configuration.mesh.config.peers.iter().find(|peer| Some(peer.name.as_str()) == known);
+            let fingerprint = known.map_or(PLACEHOLDER, |peer| peer.identity.0);
+            let name =
+                configuration.name_for(&fingerprint, terms.peer.as_deref().unwrap_or("invited-node"))?;
+            configuration.grant(&terms, &fingerprint, &name)
+        })?;
+        let (fingerprint, name) = (self.identity()?.fingerprint().0, short_name(&node_id(config)));
+        let expires_at = Timestamp::from_unix_ms(self.now().unix_ms() + lifetime_s * 1000);
+        let _one_at_a_time = lock(&self.ledger_lock);
+        let mut ledger = self.load()?;
+        // The IDs are short, so a new one may be taken. At most one in 64 is.
+        let (record, token) = loop {
+            let token = pairing::PeerInvitation::new(fingerprint, name.clone(), addresses.clone());
+            let token = token.map_err(|error| ApiError::refused(error.to_string()))?;
+            let (digest, terms, addresses) = (hex::encode(token.digest()), terms.clone(), addresses.clone());
+            let record = Record { digest, terms, addresses, expires_at, holder: None, is_revoked: false };
+            if ledger.invitations.iter().all(|other| other.id() != record.id()) {
+                break (record, token);
+            }
+        };
+        let invitation =
+            PeerInvitation { token: Some(InvitationText(token.to_string())), ..self.describe(&record) };
+        let has_ended = |it: &Record| {
+            matches!(self.state(it), PeerInvitationState::Expired | PeerInvitationState::Revoked)
+        };
+        ledger.add(record, has_ended).map_err(ApiError::refused)?;
+        self.store(&ledger)?;
+        Ok(invitation)
+    }
+
+    pub(super) fn invitations(&self) -> Result<Vec<PeerInvitation>, ApiError> {
+        Ok(self.load()?.invitations.iter().map(|record| self.describe(record)).collect())
+    }
+
+    /// Revokes the invitation with this ID, or else all that the peer with this name has accepted.
+    pub(super) fn revoke(&self, id_or_peer: &str) -> Result<Vec<PeerInvitation>, ApiError> {
+        let _one_at_a_time = lock(&self.ledger_lock);
+        let mut ledger = self.load()?;
+        let indices = self.find(&ledger, id_or_peer)?;
+        // An invitation that was revoked before must not take away what a later one has granted.
+        let live =
+            indices.iter().map(|index| &ledger.invitations[*index]).filter(|record| !record.is_revoked);
+        let holder = live.clone().find_map(|record| record.holder.as_ref());
+        let exports: Vec<&str> = live.map(|record| record.terms.export.as_str()).collect();
+        // The access goes first. If the ledger cannot be stored then, a used invitation still grants nothing again.
+        self.configure(Persist::Yes, |configuration| {
+            let Some(peer) = holder.and_then(|holder| configuration.peer(&holder.fingerprint)) else {
+                return Ok(Changes::new());
+            };
+            let mut changes = configuration.revoke(&exports, peer)?;
+            if configuration.is_unused_without(&exports, peer) {
+                changes.insert(format!("peers.{}", peer.name), None);
+            }
+            Ok(changes)
+        })?;
+        indices.iter().for_each(|index| ledger.invitations[*index].is_revoked = true);
+        self.store(&ledger)?;
+        Ok(indices.iter().map(|index| self.describe(&ledger.invitations[*index])).collect())
+    }
+
+    /// Grants the invitation that a node has presented. An error is the reason for that node.
+    pub(super) fn admit(&self, acceptance: &Acceptance) -> Result<Grant, String> {
+        let _one_at_a_time = lock(&self.ledger_lock);
+        let mut ledger = self.load().map_err(|error| withhold(&error))?;
+        let (index, usage) = ledger.admit(&acceptance.digest, &acceptance.fingerprint, self.now())?;
+        let record = &ledger.invitations[index];
+        let (terms, id) = (record.terms.clone(), record.id().to_owned());
+        let grant = |peer, is_repeat| Grant {
+            export: terms.export.clone(),
+            access: terms.access.clone(),
+            peer,
+            is_repeat,
+        };
+        if usage == Use::Repeat {
+            let peer = record.holder.as_ref().filter(|_| self.state(record) == PeerInvitationState::Accepted);
+            let peer = peer.ok_or("the inviter has removed the access that this invitation granted")?;
+            return Ok(grant(peer.peer.clone(), true));
+        }
+        // The invited node must not choose its whole name: `dwcp sync NAME:` would send it data that is meant for an
+        // ssh host with that name.
+        let wanted = terms.peer.clone().unwrap_or_else(|| format!("{}-{id}", short_name(&acceptance.name)));
+        let fingerprint = acceptance.fingerprint;
+        let peer = self.with_configuration(|it| it.name_for(&fingerprint, &wanted));
+        let peer = peer.map_err(|error| withhold(&ApiError::unprocessable(error)))?;
+        let address = acceptance.remote.ip().to_canonical().to_string();
+        let detail = format!("{peer} ({}) at {address} accepted {id}", Identity(fingerprint));
+        let holder = Holder { fingerprint, peer, address, accepted_at: self.now(), is_granted: false };
+        self.bind_and_grant(&mut ledger, index, holder.clone()).map_err(|error| withhold(&error))?;
+        self.audit(&format!("{detail}: {} access to {}", terms.access, terms.export));
+        Ok(grant(holder.peer, false))
+    }
+
+    /// The ledger binds the invitation to its holder before the configuration changes, so that no crash lets a second
+    /// node use it.
+    fn bind_and_grant(&self, ledger: &mut Ledger, index: usize, holder: Holder) -> Result<(), ApiError> {
+        ledger.invitations[index].holder = Some(holder.clone());
+        self.store(ledger)?;
+        let terms = &ledger.invitations[index].terms;
+        self.configure(Persist::Yes, |it| it.grant(terms, &holder.fingerprint, &holder.peer))?;
+        ledger.invitations[index].holder = Some(Holder { is_granted: true, ..holder });
+        self.store(ledger)
+    }
+
+    /// The indices of the invitations that the operator means. They have at most one holder.
+    fn find(&self, ledger: &Ledger, id_or_peer: &str) -> Result<Vec<usize>, ApiError> {
+        if let Some(index) = ledger.invitations.iter().position(|it| it.id().eq_ignore_ascii_case(id_or_peer))
+        {
+            return Ok(vec![index]);
+        }
+        let config = &self.node.settings().config;
+        let peer = config.peers.iter().find(|peer| peer.name == id_or_peer);
+        let is_held = |index: &usize| {
+            let holder = ledger.invitations[*index].holder.as_ref();
+            holder.zip(peer).is_some_and(|(holder, peer)| holder.fingerprint == peer.identity.0)
+        };
+        let indices: Vec<usize> = (0..ledger.invitations.len()).filter(is_held).collect();
+        if indices.is_empty() {
+            let detail = "no invitation has this ID, and no peer with this name has accepted one; see `dwcp peers invitations`";
+            let status = axum::http::StatusCode::NOT_FOUND;
+            return Err(ApiError::new(status, Problem::UNKNOWN_INVITATION, "Unknown invitation", detail));
+        }
+        Ok(indices)
+    }
+
+    fn state(&self, record: &Record) -> PeerInvitationState {
+        let has_grant =
+            |holder: &Holder| self.with_configuration(|it| it.has_grant(&record.terms, &holder.fingerprint));
+        match &record.holder {
+            _ if record.is_revoked => PeerInvitationState::Revoked,
+            Some(holder) if has_grant(holder) => PeerInvitationState::Accepted,
+            Some(holder) if holder.is_granted => PeerInvitationState::Revoked,
+            _ if self.now() >= record.expires_at => PeerInvitationState::Expired,
+            Some(_) | None => PeerInvitationState::Open,
+        }
+    }
+
+    fn describe(&self, record: &Record) -> PeerInvitation {
+        let (Terms { export, path, access, peer }, holder) = (record.terms.clone(), record.holder.as_ref());
+        PeerInvitation {
+            schema: PeerInvitation::SCHEMA,
+            id: record.id().to_owned(),
+            state: self.state(record),
+            export,
+            path,
+            access,
+            addresses: record.addresses.clone(),
+            expires_at: record.expires_at,
+            peer: holder.map(|holder| holder.peer.clone()).or(peer),
+            identity: holder.map(|holder| Identity(holder.fingerprint).to_string()),
+            accepted_from: holder.map(|holder| holder.address.clone()),
+            accepted_at: holder.map(|holder| holder.accepted_at),
+            token: None,
+        }
+    }
+
+    pub(super) fn with_configuration<T>(&self, work: impl FnOnce(&Configuration<'_>) -> T) -> T {
+        let (settings, mesh) = (self.node.settings(), self.node.mesh());
+        work(&Configuration { config: &settings.config, overrides: &settings.overrides, mesh: &mesh })
+    }
+
+    /// No request to this node's API has caused the change, so the middleware does not record it.
+    fn audit(&self, detail: &str) {
+        tracing::info!(component = "audit", who = "invitation", detail, "peer added");
+        self.node.audit(AuditRecord {
+            number: 0,
+            at_ms: self.now().unix_ms(),
+            who: "invitation".into(),
+            role: String::new(),
+            method: "PATCH".into(),
+            path: paths::INVITATIONS.into(),
+            status: 200,
+            request_id: String::new(),
+            detail: detail.to_owned(),
+        });
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::from_unix_ms(self.node.now().unix_ms)
+    }
+
+    fn load(&self) -> Result<Ledger, ApiError> {
+        Ledger::load(&self.node.files.state_dir).map_err(|error| ApiError::refused(error.to_string()))
+    }
+
+    fn store(&self, ledger: &Ledger) -> Result<(), ApiError> {
+        let stored = ledger.store(&self.node.files.state_dir);
+        stored.map_err(|error| ApiError::refused(format!("cannot store the invitations: {error}")))
+    }
+}
+
+/// Logs an error, and returns a reason that reveals no path or name to the other node.
+fn withhold(error: &ApiError) -> String {
+    tracing::warn!(component = "pairing", error = error.detail(), "cannot grant an invitation");
+    "the inviter cannot apply the invitation; `dwcp logs` shows the reason there".to_owned()
+}
+
+fn terms(request: &PeerInvitationRequest) -> Result<Terms, String> {
+    let directory = Path::new(&request.path).file_name().unwrap_or_default().to_string_lossy();
+    let export = request.export.clone().unwrap_or_else(|| as_name(&directory));
+    if export.is_empty() {
+        return Err("the export needs a name; pass --name NAME".to_owned());
+    }
+    dwcp_config::check_name(&export)?;
+    let access = request.access.clone().unwrap_or_else(|| "read-write".to_owned());
+    if !["read", "write", "read-write"].contains(&access.as_str()) {
+        return Err("the access must be read, write or read-write".to_owned());
+    }
+    Ok(Terms { export, path: request.path.clone(), access, peer: request.peer.clone() })
+}
+
+fn addresses(requested: Vec<String>, listen: SocketAddr) -> Result<Vec<String>, String> {
+    let count_max = pairing::PeerInvitation::ADDRESSES_MAX;
+    if requested.is_empty() {
+        return Ok(dwcp_cluster::host_addresses(listen)
+            .iter()
+            .take(count_max)
+            .map(ToString::to_string)
+            .collect());
+    }
+    let with_port = requested.iter().map(|address| dwcp_config::with_default_port(address, listen.port()));
+    let addresses: Vec<String> = with_port.collect();
+    if addresses.len() > count_max || !addresses.iter().all(|address| is_address(address)) {
+        return Err(format!("an invitation lists up to {count_max} addresses, each as HOST or HOST:PORT"));
+    }
+    Ok(addresses)
+}
+
+pub(super) fn is_address(address: &str) -> bool {
+    dwcp_config::is_host_and_port(address)
+        && address.len() <= dwcp_abi::wire::CLUSTER_TEXT_BYTES_MAX
+        && address.chars().all(|c| c.is_ascii_graphic() && c != ',')
+}
+
+/// A valid name for a node that calls itself `name`.
+pub(super) fn short_name(name: &str) -> String {
+    Some(as_name(name)).filter(|name| !name.is_empty()).unwrap_or_else(|| "node".to_owned())
+}
+
+/// Replaces the characters that a name may not have. The result leaves room for an ID, and may be empty.
+fn as_name(text: &str) -> String {
+    let usable = text.chars().map(|c| if c.is_ascii_alphanumeric() || "._".contains(c) { c } else { '-' });
+    usable.collect::<String>().trim_matches(['.', '-']).chars().take(NAME_CHARS_MAX).collect()
+}
+
+/// Stands for the invited node while the terms are validated.
+const PLACEHOLDER: [u8; 32] = [0xff; 32];
+const NAME_CHARS_MAX: usize = 58;
+const LIFETIME_DEFAULT_S: u64 = 3600;
+const LIFETIME_MAX_S: u64 = 30 * 24 * 3600;

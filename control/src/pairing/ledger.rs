@@ -1,0 +1,175 @@
+//! The invitations that this node has issued, and the rules of their use. They are a file of the state directory and no
+//! table of the database, so that restoring a backup cannot make a used invitation valid again.
+use std::io;
+use std::path::Path;
+
+use dwcp_api::Timestamp;
+use dwcp_sys::fs::{Durability, PRIVATE, replace};
+use serde::{Deserialize, Serialize};
+
+use super::grants::Terms;
+
+/// The stored invitations, the oldest first.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Ledger {
+    pub(super) invitations: Vec<Record>,
+}
+
+/// One invitation.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The digest of its secret, in hexadecimal.
+    pub(super) digest: String,
+    pub(super) terms: Terms,
+    pub(super) addresses: Vec<String>,
+    pub(super) expires_at: Timestamp,
+    pub(super) holder: Option<Holder>,
+    pub(super) is_revoked: bool,
+}
+
+/// The node that has accepted an invitation.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Holder {
+    pub(super) fingerprint: [u8; 32],
+    /// Its name on this node.
+    pub(super) peer: String,
+    pub(super) address: String,
+    pub(super) accepted_at: Timestamp,
+    /// False until the configuration has the grant. After a crash in between, the same node can complete it.
+    pub(super) is_granted: bool,
+}
+
+/// How a request may proceed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Use {
+    /// The node may get the grant.
+    First,
+    /// The node has had the grant, but may have missed the response. It must not get the grant again, because the
+    /// operator may have removed it.
+    Repeat,
+}
+
+impl Ledger {
+    pub(super) fn load(state_dir: &Path) -> io::Result<Self> {
+        let file = state_dir.join(FILE_NAME);
+        let loaded = match std::fs::read(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+        };
+        loaded.map_err(|error| {
+            let advice =
+                "if it is damaged, delete it; that cancels the open invitations, and keeps all peers";
+            io::Error::other(format!("cannot read {}: {error}; {advice}", file.display()))
+        })
+    }
+
+    pub(super) fn store(&self, state_dir: &Path) -> io::Result<()> {
+        replace(&state_dir.join(FILE_NAME), &serde_json::to_vec(self)?, PRIVATE, Durability::Synced)
+    }
+
+    /// Adds an invitation. If the ledger is full, the oldest one for which `has_ended` holds is dropped.
+    pub(super) fn add(&mut self, record: Record, has_ended: impl Fn(&Record) -> bool) -> Result<(), String> {
+        if self.invitations.len() >= INVITATIONS_MAX {
+            let oldest = self.invitations.iter().position(has_ended).ok_or_else(|| {
+                format!("the limit of {INVITATIONS_MAX} open or accepted invitations is reached; revoke some")
+            })?;
+            self.invitations.remove(oldest);
+        }
+        self.invitations.push(record);
+        Ok(())
+    }
+
+    /// Decides whether the node `fingerprint` may use an invitation. Returns its index, or the reason for that node.
+    pub(super) fn admit(
+        &self,
+        digest: &[u8; 32],
+        fingerprint: &[u8; 32],
+        now: Timestamp,
+    ) -> Result<(usize, Use), String> {
+        let digest = hex::encode(digest);
+        let refuse =
+            |reason: &str| Err(format!("{reason}; create another with `dwcp peers invite` on the inviter"));
+        let Some(index) = self.invitations.iter().position(|record| record.digest == digest) else {
+            return refuse("the inviter does not know this invitation");
+        };
+        let record = &self.invitations[index];
+        match &record.holder {
+            _ if record.is_revoked => refuse("the invitation was revoked"),
+            Some(holder) if holder.fingerprint != *fingerprint => {
+                refuse("another node has already accepted this invitation")
+            }
+            Some(holder) if holder.is_granted => Ok((index, Use::Repeat)),
+            _ if now >= record.expires_at => {
+                refuse(&format!("the invitation expired at {}", record.expires_at))
+            }
+            Some(_) | None => Ok((index, Use::First)),
+        }
+    }
+}
+
+impl Record {
+    /// The name by which the operator refers to it.
+    pub(super) fn id(&self) -> &str {
+        self.digest.get(..ID_DIGITS).unwrap_or_default()
+    }
+}
+
+const FILE_NAME: &str = "invitations.json";
+const ID_DIGITS: usize = 4;
+const INVITATIONS_MAX: usize = 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DIGEST: [u8; 32] = [1; 32];
+    const PARIS: [u8; 32] = [2; 32];
+
+    fn at(unix_ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(unix_ms)
+    }
+
+    fn record(is_granted: Option<bool>, is_revoked: bool) -> Record {
+        let holder = is_granted.map(|is_granted| Holder {
+            fingerprint: PARIS,
+            peer: "paris".into(),
+            address: "192.0.2.1".into(),
+            accepted_at: at(1),
+            is_granted,
+        });
+        let (digest, terms, addresses) = (hex::encode(DIGEST), Terms::default(), Vec::new());
+        Record { digest, terms, addresses, expires_at: at(1000), holder, is_revoked }
+    }
+
+    #[test]
+    fn one_node_may_use_an_invitation_until_it_expires() {
+        for (record, node, now, expected) in [
+            (record(None, false), PARIS, 999, Ok(Use::First)),
+            (record(None, false), PARIS, 1000, Err("expired")),
+            (record(None, true), PARIS, 0, Err("revoked")),
+            (record(Some(false), false), PARIS, 999, Ok(Use::First)),
+            (record(Some(false), false), PARIS, 1000, Err("expired")),
+            (record(Some(false), false), [3; 32], 0, Err("another node")),
+            (record(Some(true), false), PARIS, 2000, Ok(Use::Repeat)),
+            (record(Some(true), false), [3; 32], 0, Err("another node")),
+            (record(Some(true), true), PARIS, 0, Err("revoked")),
+        ] {
+            let ledger = Ledger { invitations: vec![record] };
+            match (ledger.admit(&DIGEST, &node, at(now)), expected) {
+                (Ok((_, found)), Ok(expected)) => assert_eq!(found, expected, "{ledger:?}"),
+                (Err(found), Err(expected)) => assert!(found.contains(expected), "{found}"),
+                (found, _) => panic!("{found:?} instead of {expected:?} for {ledger:?}"),
+            }
+            assert!(ledger.admit(&[9; 32], &PARIS, at(0)).unwrap_err().contains("does not know"));
+        }
+    }
+
+    #[test]
+    fn a_full_ledger_drops_only_an_invitation_that_has_ended() {
+        let mut ledger = Ledger { invitations: vec![record(None, false); INVITATIONS_MAX] };
+        assert!(ledger.add(record(None, false), |it| it.is_revoked).unwrap_err().contains("1024"));
+        ledger.invitations[5].is_revoked = true;
+        ledger.add(record(None, false), |it| it.is_revoked).unwrap();
+        assert_eq!(ledger.invitations.iter().filter(|it| !it.is_revoked).count(), INVITATIONS_MAX);
+    }
+}
