@@ -104,7 +104,7 @@ pub struct Peer {
     pub pacing_bytes_per_s: u64,
     /// Keep a lane open at all times, because the peer may have no address for this node.
     pub stay_connected: bool,
-    /// False for a node that is only a cluster member. Rules for all peers do not apply to it.
+    /// False for a node that is only a cluster member, and for a peer with `named_only`. Rules for all peers do not apply to it.
     pub is_configured: bool,
 }
 
@@ -436,7 +436,9 @@ impl RuntimeConfig {
         };
         let known = self.peer(peer);
         if !known.is_some_and(|peer| export.admits(peer, access)) {
-            let flag = if known.is_some_and(|peer| !peer.is_configured) { "--members" } else { "--peer" };
+            let is_member = known
+                .is_some_and(|peer| !peer.is_configured && self.routing.roles(&peer.fingerprint).is_some());
+            let flag = if is_member { "--members" } else { "--peer" };
             let verb = if access == Access::Read { "read" } else { "write" };
             let (name, peer) = (String::from_utf8_lossy(&export.name), String::from_utf8_lossy(&peer.0));
             let text = format!(

@@ -194,7 +194,9 @@ async fn own_ports(config: &Known<Config>) -> Known<Vec<Port>> {
 async fn remote_ports(neighbours: &Known<Neighbours>) -> Known<Vec<Port>> {
     let Neighbours { peers, members } = neighbours.as_ref()?;
     let peers = peers.iter().filter_map(|peer| Some((format!("peer {}", peer.name), peer.address.clone()?)));
-    let members = members.iter().map(|member| (format!("member {}", member.name), member.address.clone()));
+    // A member that only dials out has no address.
+    let members = members.iter().filter(|member| !member.address.is_empty());
+    let members = members.map(|member| (format!("member {}", member.name), member.address.clone()));
     Ok(concurrently(peers.chain(members).map(|(owner, address)| probe_port(owner, address)).collect()).await)
 }
 

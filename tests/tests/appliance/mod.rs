@@ -13,6 +13,7 @@ mod incoming;
 mod members;
 mod multipath;
 mod pair;
+mod pairing;
 mod path;
 mod prediction;
 mod programs;

@@ -52,7 +52,7 @@ const OPTIONS: &[(u64, &[&str])] = &[
     (300, &["-z", "-S", "-W", "-x", "--partial", "--bwlimit=100M", "--timeout=600", "--mkpath"]),
 ];
 
-/// Pairs of options whose combination is a row of docs/rsync-differences.md or docs/guide/sync.md.
+/// Pairs of options whose combination is a row of docs/rsync-differences.md.
 const DIFFERENT: &[(&str, &str)] = &[
     ("--remove-source-files", "--delete"),
     ("-I", "-b"),

@@ -1,5 +1,5 @@
 //! Records what a command did, as lines that can be compared: its exit code, its output and the files afterwards.
-//! Whatever is left out here is a row of docs/rsync-differences.md or docs/guide/sync.md.
+//! Whatever is left out here is a row of docs/rsync-differences.md.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File, Metadata};
 use std::os::unix::fs::MetadataExt as _;

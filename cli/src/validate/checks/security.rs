@@ -14,7 +14,7 @@ pub(in crate::validate) fn user(facts: &Facts<'_>) -> Outcome {
             View::Unit(unit) => unit.text("User").to_owned(),
         };
         if ["", "0", "root"].contains(&user.as_str()) {
-            let fix = advice(facts, "restore User=dwcp in the unit", "--user 65532");
+            let fix = advice(facts, "restore User=dwcp in the unit", "--user 10001");
             return Err(fail(format!("{} runs as root", daemon.name), fix));
         }
         Ok(format!("{} runs as user {user}", daemon.name))
