@@ -77,7 +77,7 @@ fn check_one(program: &Path, sections: &str, host: Glibc) -> Result<Glibc> {
     Ok(version)
 }
 
-/// The requirement in `docs/guide/install.md`. RHEL 9 and Amazon Linux 2023 have this version.
+/// The requirement in `docs/reference/installation.md`. RHEL 9 and Amazon Linux 2023 have this version.
 const STATED: Glibc = Glibc { major: 2, minor: 34 };
 const DEBIAN_12: Glibc = Glibc { major: 2, minor: 36 };
 /// The beginnings of the names of glibc's libraries and its loader, and of libgcc_s.
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn the_manual_states_the_requirement() {
-        let manual = fs::read_to_string(shell::root().join("docs/guide/install.md")).unwrap();
+        let manual = fs::read_to_string(shell::root().join("docs/reference/installation.md")).unwrap();
         assert!(manual.contains(&format!("glibc {STATED} or later")));
     }
 }

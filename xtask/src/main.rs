@@ -5,6 +5,7 @@ mod compiler;
 mod dashboards;
 mod demo;
 mod dist;
+mod docs;
 mod ebpf;
 mod fuzz;
 mod install;
@@ -127,6 +128,12 @@ const COMMANDS: &[Command] = &[
         arguments: "[FILTER] [--full | --all | --workspace | --aarch64 | --alerts | --callers | --campaigns | --checks | --confined | --demo | --dependencies | --doc | --end-to-end | --hwloc | --image | --interface | --links | --lints | --loom | --machine | --mixed | --package | --page | --power | --seeds | --storage | --trainer]",
         summary: "unit, simulator and tree tests, and one end-to-end test of each system; --full is what CI runs, and --all runs every check; FILTER selects tests by name; docs/testing.md describes the other options",
         run: test::run,
+    },
+    Command {
+        name: "docs",
+        arguments: "",
+        summary: "build the manual as a searchable site in target/manual/site, with mdBook",
+        run: docs::run,
     },
     Command {
         name: "train",

@@ -179,7 +179,7 @@ const LEGACY_NAMES: [&str; 3] = ["dwcp-manager", "dwcp-api-server", "dwcp-config
 
 /// The manual's pages. They keep these relative paths below `share/doc/dwcp`, so that links from other pages, from
 /// alerts and from the configuration still resolve.
-const DOCUMENTS: &[&str] = &[
+pub(crate) const DOCUMENTS: &[&str] = &[
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "CONTRIBUTING.md",
@@ -191,6 +191,7 @@ const DOCUMENTS: &[&str] = &[
     "configs/grafana/dwcp-v3-deployment.json",
     "configs/grafana/dwcp-v3-overview.json",
     "configs/prometheus/dwcp.rules.yml",
+    "docs/README.md",
     "docs/benchmarks.md",
     "docs/benchmarks/build.md",
     "docs/benchmarks/consensus.md",
@@ -216,6 +217,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/benchmarks/wan.md",
     "docs/causes.md",
     "docs/compatibility.md",
+    "docs/concepts.md",
     "docs/configuration.md",
     "docs/design/cluster.md",
     "docs/design/consensus.md",
@@ -244,9 +246,11 @@ const DOCUMENTS: &[&str] = &[
     "docs/design/watch.md",
     "docs/design/window.md",
     "docs/design/wire-protocol.md",
-    "docs/design/yielding.md",
     "docs/design/worker.md",
+    "docs/design/yielding.md",
+    "docs/fleet.png",
     "docs/glossary.md",
+    "docs/guarantees.md",
     "docs/guide/api.md",
     "docs/guide/backup.md",
     "docs/guide/bandwidth.md",
@@ -262,6 +266,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/guide/nat.md",
     "docs/guide/operations.md",
     "docs/guide/page.md",
+    "docs/guide/pairing.md",
     "docs/guide/paths.md",
     "docs/guide/placement.md",
     "docs/guide/rdma.md",
@@ -292,9 +297,24 @@ const DOCUMENTS: &[&str] = &[
     "docs/recipes/stuck-or-slow.md",
     "docs/recipes/two-uplinks.md",
     "docs/recipes/vm-disk.md",
+    "docs/reference/cluster.md",
+    "docs/reference/compression.md",
+    "docs/reference/data-sets.md",
+    "docs/reference/deadlines.md",
+    "docs/reference/installation.md",
+    "docs/reference/orders.md",
+    "docs/reference/paths.md",
+    "docs/reference/releases.md",
+    "docs/reference/storage.md",
+    "docs/reference/sync.md",
+    "docs/reference/transfers.md",
+    "docs/reference/tunnels.md",
+    "docs/reference/vm.md",
+    "docs/reference/watch.md",
     "docs/rsync-differences.md",
     "docs/runbook.md",
     "docs/testing.md",
+    "docs/tutorial.md",
 ];
 
 const UNITS: [(&str, &str); 6] = [

@@ -1,6 +1,6 @@
 //! `install` and `install --uninstall`: installs the binaries, eBPF object, units, completions and manual pages under a
 //! prefix. It never overwrites a configuration and starts nothing.
-mod manifest;
+pub(crate) mod manifest;
 
 use std::{
     fs,

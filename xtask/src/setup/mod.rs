@@ -12,6 +12,7 @@ use std::time::Instant;
 use anyhow::Result;
 
 use crate::{Outcome, shell, suggest};
+pub(crate) use tools::mdbook;
 
 /// Debian's cross compiler and emulator for aarch64. Build scripts compile C code even for `cargo check`.
 const CROSS_PACKAGES: &[&str] = &["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross", "qemu-user"];

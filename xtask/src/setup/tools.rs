@@ -72,6 +72,21 @@ pub(super) fn install_deny(report: &mut Report) {
     }
 }
 
+/// Returns the path of mdBook, which Debian 12 does not package. The first call builds it under `target/tools`. An
+/// installed one is not used, because its version may name anchors and settings differently.
+pub(crate) fn mdbook() -> Result<PathBuf> {
+    let root = location(&format!("mdbook-{MDBOOK}"));
+    let program = root.join("bin/mdbook");
+    if !program.is_file() {
+        println!("setup: building mdBook {MDBOOK} into target/tools (a few minutes)");
+        let mut install =
+            shell::cargo(["install", "mdbook", "--version", MDBOOK, "--locked", "--quiet", "--debug"]);
+        install.args(["--no-default-features", "--features", "search", "--root"]).arg(&root);
+        shell::run_quietly(&mut shell::bounded(&install, CARGO_LIMIT))?;
+    }
+    Ok(program)
+}
+
 /// The location that tests search in addition to `PATH`.
 fn location(program: &str) -> PathBuf {
     shell::target().join("tools").join(program)
@@ -104,4 +119,5 @@ fn download(package: &str, program: &str) -> Result<()> {
 const SCHEMATHESIS: &str = "schemathesis==4.32.5";
 const PYTHON_LIMIT: Duration = Duration::from_secs(1800);
 const CARGO_DENY: &str = "0.20.2";
+const MDBOOK: &str = "0.5.4";
 const CARGO_LIMIT: Duration = Duration::from_secs(1800);

@@ -253,6 +253,7 @@ fn all(session: &mut Session) {
     other_architecture(session);
     hwloc(session);
     dependency_checks(session);
+    session.step("the manual's site", || crate::docs::build().map(|_| Tally::passed()));
     // Long logs are often truncated to their tail, which lists the failures.
     seeds::print_replay();
 }
