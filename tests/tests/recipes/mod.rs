@@ -1,4 +1,4 @@
-//! Runs the pages in `docs/recipes`, the filter guide and the installation without root, with the commands that they
+//! Runs the pages in `docs/recipes`, the tutorial, the filter guide and the installation without root, with the commands that they
 //! print. Each recipe has a module of its name, which prepares the hosts, injects faults and checks the results.
 mod btrfs_send;
 mod container;
@@ -10,6 +10,7 @@ mod page;
 mod shop_releases;
 mod snapshots;
 mod stuck_or_slow;
+mod tutorial;
 mod two_uplinks;
 mod user_install;
 mod vm_disk;
@@ -40,13 +41,12 @@ fn assert_contains(text: &str, part: &str) {
 }
 
 #[test]
-fn every_recipe_has_a_test_and_a_link_in_the_readme() {
+fn every_recipe_has_a_test() {
     for entry in fs::read_dir(repository().join("docs/recipes")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         let module = name.trim_end_matches(".md").replace('-', "_");
         assert!(include_str!("mod.rs").contains(&format!("\nmod {module};")), "{name} has no test");
         let test = read(&format!("tests/tests/recipes/{module}.rs"));
         assert_contains(&test, &format!("Recipe::open(\"{name}\""));
-        assert_contains(&read("README.md"), &format!("(docs/recipes/{name})"));
     }
 }

@@ -8,25 +8,28 @@ use serde_json::json;
 use super::data::{assert_same, write_tree};
 
 #[test]
-fn the_readme_copies_and_sends_a_directory() {
-    let fleet = Fleet::start(2, |_| json!({}));
-    let [paris, berlin] = &fleet[..] else { unreachable!() };
+fn the_readme_leads_to_a_first_send_in_three_commands_and_then_to_a_cluster() {
+    let fleet = Fleet::start(3, |index| json!({"node": {"name": (["paris", "berlin", "lyon"][index])}}));
+    let [paris, berlin, lyon] = &fleet[..] else { unreachable!() };
     write_tree(&paris.home.join("src"), 1000, 1);
     write_tree(&paris.home.join("srv/images"), 1000, 2);
-    let hosts = [("paris", paris), ("berlin", berlin)];
-    Reader::new("README.md", "## Send data", &hosts).run_at(&[berlin, berlin, berlin, berlin, paris, paris]);
-    Reader::new("README.md", "If you use rsync", &hosts).run_at(&[paris]);
+    write_tree(&paris.home.join("srv/builds/v42"), 1000, 3);
+    let mut reader = Reader::new("README.md", "## Use it in place of rsync", &[]);
+    reader.run_at(&[paris]);
     assert_same(&paris.home.join("src"), &paris.home.join("dst"));
+    reader.run_at(&[berlin, paris, paris]);
     assert_same(&paris.home.join("srv/images"), &berlin.home.join("srv/backups/images"));
+    reader.run_at(&[paris, paris, lyon, paris]);
+    assert_same(&paris.home.join("srv/builds/v42"), &lyon.home.join("srv/data/v42"));
 }
 
 #[test]
-fn the_installation_guide_connects_two_nodes() {
+fn the_pairing_guide_connects_two_nodes_by_fingerprint() {
     let fleet = Fleet::start(2, |_| json!({}));
     let [paris, berlin] = &fleet[..] else { unreachable!() };
     let hosts = [("paris", paris), ("berlin", berlin)];
-    let mut reader = Reader::new("docs/guide/install.md", "## Connect two nodes", &hosts);
-    reader.run_at(&[paris, berlin, berlin, berlin, paris]);
+    let mut reader = Reader::new("docs/guide/pairing.md", "## Pair by fingerprint", &hosts);
+    reader.run_at(&[paris, berlin, berlin, paris]);
     assert!(reader.output.contains("berlin"), "{}", reader.output);
 }
 
@@ -37,16 +40,7 @@ fn the_fleet_guide_replicates_a_directory() {
     let source = paris.home.join("srv/builds/v42");
     write_tree(&source, 1000, 1);
     let hosts = [("paris", paris), ("lyon", lyon)];
-    let mut reader = Reader::new("docs/guide/fleet.md", "## From three machines", &hosts);
-    reader.run_at(&[paris, paris, lyon]);
-    fleet.wait_for_members(2);
-    reader.run_at(&[lyon, lyon, paris]);
-    assert_same(&source, &lyon.home.join("srv/data/v42"));
-
-    // The README's example for a fleet continues from here.
-    paris.ok(&format!("exports add builds {}/srv/builds --members paris", paris.home.display()));
-    fs::remove_dir_all(lyon.home.join("srv/data/v42")).unwrap();
-    Reader::new("README.md", "To reach many sites", &hosts).run_at(&[paris]);
+    Reader::new("docs/guide/fleet.md", "## From three machines", &hosts).run_at(&[paris, paris, lyon, paris]);
     assert_same(&source, &lyon.home.join("srv/data/v42"));
 }
 
@@ -66,9 +60,10 @@ impl<'a> Reader<'a> {
         let rest = &text[text.find(start).unwrap_or_else(|| panic!("{page} lacks '{start}'"))..];
         let lines = rest.split("```").skip(1).step_by(2).flat_map(str::lines);
         let commands = lines.flat_map(|line| line.split('#').next().unwrap().split("&&"));
-        let commands = commands.map(|command| command.trim().trim_start_matches("$ ").to_owned());
-        let is_wanted = |command: &String| command.starts_with("dwcp ") || command.starts_with("install -d ");
-        let commands: Vec<String> = commands.filter(is_wanted).collect();
+        let commands =
+            commands.map(|command| command.split_once("$ ").map_or(command, |(_prompt, rest)| rest).trim());
+        let commands: Vec<String> =
+            commands.filter_map(|command| Some(command.strip_prefix("dwcp ")?.to_owned())).collect();
         Self { commands: commands.into_iter(), hosts: hosts.to_vec(), output: String::new() }
     }
 
@@ -76,11 +71,8 @@ impl<'a> Reader<'a> {
     fn run_at(&mut self, nodes: &[&Node]) {
         for node in nodes {
             let printed = self.commands.next().expect("the page has another command");
-            let command = self.fill_in(&printed, node);
-            match command.strip_prefix("dwcp ") {
-                Some(words) => self.output = node.ok(words),
-                None => fs::create_dir_all(command.rsplit(' ').next().unwrap()).unwrap(),
-            }
+            fs::create_dir_all(node.home.join("srv")).unwrap();
+            self.output = node.ok(&self.fill_in(&printed, node));
         }
     }
 
@@ -88,6 +80,8 @@ impl<'a> Reader<'a> {
         let mut command = printed.replace("/srv/", &format!("{}/srv/", node.home.display()));
         // The tests in `ssh` have a real login.
         command = command.replace("user@host:", "");
+        // The page's time of day may be only a moment away.
+        command = command.replace("--by 06:00", "--by 1h");
         command = command.replace("INVITATION", self.output.lines().next().unwrap_or_default());
         for (name, host) in &self.hosts {
             let domain = format!("{name}.example.net");
