@@ -7,6 +7,7 @@ mod hourly_standby;
 mod migration;
 mod nightly_backup;
 mod page;
+mod service_pairing;
 mod shop_releases;
 mod snapshots;
 mod stuck_or_slow;

@@ -32,7 +32,7 @@ fn a_lone_program_syncs_to_a_far_end_without_root() {
     };
     let assert_syncs = |command: &str| {
         laptop.ok(&as_user("sh -c 'mkdir -p src; head -c 300K /dev/urandom >> src/file'"));
-        println!("{}", laptop.ok(&format!("exec 2>&1; {}", as_user(command))));
+        laptop.ok(&as_user(command));
         assert_eq!(host.listing("/home/user/dst"), laptop.listing("/home/user/src"));
     };
     assert_syncs(first_sync);
