@@ -1,8 +1,8 @@
 //! `dwcp-bench NAME [WORD…] [--publish]` runs one benchmark; docs/benchmarks.md is its manual.
 //!
 //! [`runner`] selects, repeats and reports scenarios, and [`harness`] has the measurements that several benchmarks share.
-//! Every other folder is a subject, with one module for each benchmark. `cargo xtask bench` takes the names from those
-//! folders. It starts a process for each benchmark, because some change their CPU affinity or their namespaces.
+//! Every other folder is a subject, with one module for each benchmark. `cargo xtask bench` takes the names from their
+//! lists. It starts a process for each benchmark, because some change their CPU affinity or their namespaces.
 mod api;
 mod cluster;
 mod compression;

@@ -1,6 +1,6 @@
 //! `bench [NAME [WORD…]]…`: builds the program of the `benches` crate in release mode, and runs it once for each
 //! benchmark. Arguments after a name are passed to that benchmark and select its rows.
-use std::{ffi::OsString, path::Path, time::Instant};
+use std::{ffi::OsString, time::Instant};
 
 use anyhow::{Context as _, Result};
 
@@ -93,27 +93,19 @@ fn chosen<'a>(arguments: &'a [String], known: &'a [String]) -> Result<Vec<(&'a s
     Ok(chosen)
 }
 
-/// The benchmarks are the modules in the folders of the subjects.
+/// Reads the names from each subject's list of benchmarks, so that a misspelt name is reported before a long build.
 fn names() -> Result<Vec<String>> {
     let source = shell::root().join("benches/src");
     let mut names = Vec::new();
-    for subject in
-        modules(&source)?.iter().filter(|name| !["main", "harness", "runner"].contains(&name.as_str()))
-    {
-        names.extend(modules(&source.join(subject))?.into_iter().filter(|name| name != "mod"));
+    for entry in std::fs::read_dir(&source).with_context(|| source.display().to_string())? {
+        let list = entry?.path().join("mod.rs");
+        if list.is_file() {
+            let text = std::fs::read_to_string(&list).with_context(|| list.display().to_string())?;
+            let entries = text.split("Benchmark { name: \"").skip(1);
+            names.extend(entries.filter_map(|entry| Some(entry.split_once('"')?.0.to_owned())));
+        }
     }
     names.sort();
-    Ok(names)
-}
-
-fn modules(directory: &Path) -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in std::fs::read_dir(directory).with_context(|| directory.display().to_string())? {
-        let path = entry?.path();
-        let is_module =
-            path.extension().is_some_and(|extension| extension == "rs") || path.join("mod.rs").is_file();
-        names.extend(path.file_stem().filter(|_| is_module).map(|stem| stem.to_string_lossy().into_owned()));
-    }
     Ok(names)
 }
 
@@ -121,10 +113,11 @@ fn modules(directory: &Path) -> Result<Vec<String>> {
 pub(crate) const PROGRAM: &str = "dwcp-bench";
 const REFERENCE: &str = "DWCP_BENCH_REFERENCE";
 /// Each benchmark, with a row that has the name of another benchmark.
-const AMBIGUOUS_ROWS: [(&str, &str); 6] = [
+const AMBIGUOUS_ROWS: [(&str, &str); 7] = [
     ("disks", "file"),
     ("disks", "first"),
     ("disks", "small"),
+    ("fleet", "small"),
     ("sync", "memory"),
     ("tunnel", "loopback"),
     ("wan", "file"),
@@ -148,6 +141,22 @@ mod tests {
     fn a_row_may_have_the_name_of_a_benchmark() {
         let arguments = ["wan", "file", "small"].map(String::from);
         assert_eq!(chosen(&arguments, &names().unwrap()), Ok(vec![("wan", vec!["file"]), ("small", vec![])]));
+    }
+
+    #[test]
+    fn every_marker_of_the_manual_is_the_command_of_one_benchmark() {
+        let known = names().unwrap();
+        let mut markers = 0;
+        for entry in std::fs::read_dir(shell::root().join("docs/benchmarks")).unwrap() {
+            let page = std::fs::read_to_string(entry.unwrap().path()).unwrap();
+            for command in page.lines().filter_map(|line| line.strip_prefix("<!-- bench ")) {
+                let words: Vec<String> =
+                    command.trim_end_matches(" -->").split(' ').map(String::from).collect();
+                assert_eq!(chosen(&words, &known).map(|chosen| chosen.len()), Ok(1), "{command}");
+                markers += 1;
+            }
+        }
+        assert!(markers > 0);
     }
 
     #[test]
