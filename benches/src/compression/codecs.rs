@@ -12,7 +12,6 @@ use dwcp_compression::selector::{
     CodecSelector, Conditions, Configured, ObjectState, Outcome, candidate_index, reference_ns_per_byte,
 };
 use dwcp_compression::{BlockCodec, Choice, Decoder, Encoder, Limits, encoded_length_max};
-use dwcp_testkit::bench::corpus;
 use dwcp_testkit::data::random_bytes;
 
 use crate::harness::measure::thread_cpu_s;
@@ -21,7 +20,7 @@ use crate::runner::{Runner, Scenario, Stats, at_least, at_most, setting, stat};
 const BLOCK_BYTES: usize = 512 * 1024;
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
-    let objects = super::load(runner, corpus::objects)?;
+    let objects = super::objects(runner)?;
     let blocks: Vec<&[u8]> = objects.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES)).collect();
     for choice in choices()? {
         runner.record(&format!("{:?} {}", choice.codec(), choice.level()), measure(&blocks, choice)?);

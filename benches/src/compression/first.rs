@@ -10,7 +10,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use dwcp_abi::ipc::Transport;
-use dwcp_testkit::bench::{Scratch, corpus};
+use dwcp_testkit::bench::Scratch;
 
 use crate::harness::dataplane::{PairOptions, defaults};
 use crate::harness::link;
@@ -47,7 +47,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
 
     let source = scratch.fresh("source")?;
     let mut bytes = 0;
-    for (name, content) in super::load(runner, corpus::objects)? {
+    for (name, content) in super::objects(runner)? {
         fs::write(source.join(name), &content)?;
         bytes += content.len() as u64;
     }

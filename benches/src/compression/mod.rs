@@ -5,9 +5,10 @@ mod first;
 mod versions;
 
 use anyhow::{Result, ensure};
-use dwcp_testkit::bench::corpus;
+use dwcp_testkit::bench::corpus::{self, Object, Versions};
 
-use crate::runner::{Benchmark, Runner, Skipped};
+use crate::harness::packages;
+use crate::runner::{Benchmark, Runner};
 
 pub(crate) const BENCHMARKS: &[Benchmark] = &[
     Benchmark { name: "codecs", run: codecs::run },
@@ -16,10 +17,18 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     Benchmark { name: "versions", run: versions::run },
 ];
 
+fn pairs(runner: &Runner) -> Result<Vec<Versions>> {
+    load(runner, |only| corpus::pairs(only)?.map_or_else(|| packages::pairs(only), Ok))
+}
+
+fn objects(runner: &Runner) -> Result<Vec<Object>> {
+    load(runner, |only| corpus::objects(only)?.map_or_else(|| packages::objects(only), Ok))
+}
+
 /// Loads the entries of the data set whose name contains the first word.
-fn load<T>(runner: &Runner, entries: fn(&str) -> Result<Option<Vec<T>>>) -> Result<Vec<T>> {
+fn load<T>(runner: &Runner, entries: fn(&str) -> Result<Vec<T>>) -> Result<Vec<T>> {
     let only = runner.words.first().map_or("", String::as_str);
-    let entries = entries(only)?.ok_or_else(|| Skipped(corpus::MISSING.to_owned()))?;
+    let entries = entries(only)?;
     ensure!(!entries.is_empty(), "no name in the data set contains '{only}'");
     Ok(entries)
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use dwcp_testkit::bench::Scratch;
-use dwcp_testkit::bench::corpus::{self, Versions};
+use dwcp_testkit::bench::corpus::Versions;
 use dwcp_testkit::bench::payload::same;
 
 use crate::harness::link;
@@ -26,7 +26,7 @@ use crate::runner::{Build, Runner, Scenario, Stats, at_least, stat};
 pub(super) fn run(runner: &Runner) -> Result<()> {
     link::require_emulator()?;
     let mut outcomes = Vec::new();
-    for versions in &super::load(runner, corpus::pairs)? {
+    for versions in &super::pairs(runner)? {
         let scenario = Scenario::new(&versions.name)
             .dwcp("stored", |build| dwcp(build, versions, Baseline::Stored))
             .dwcp("signature", |build| dwcp(build, versions, Baseline::Signature))
@@ -36,12 +36,16 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         );
     }
     let sum = |label, column| outcomes.iter().map(|outcome| outcome.value(label, column)).sum::<f64>();
-    for (label, floor) in [("stored", Some(2.0)), ("signature", Some(1.2)), ("rsync -z", None)] {
-        let sums =
-            stat("s", sum(label, "s")).and("bytes", sum(label, "bytes")).and("CPU s", sum(label, "CPU s"));
-        let speed = sum("rsync -z", "s") / sum(label, "s");
-        runner.record(&format!("all, {label}"), sums.and("speed", speed).target(floor.map(at_least)));
-    }
+    let total = |label| stat("s", sum(label, "s")).and("bytes", sum(label, "bytes"));
+    let ours = |label| Ok(total(label).and("CPU s", sum(label, "CPU s")));
+    let all = Scenario::new("all")
+        .own("stored", || ours("stored"))
+        .own("signature", || ours("signature"))
+        .rival("rsync -z", || Ok(total("rsync -z")))
+        .speed("speed", "s", "rsync")
+        .target_of("stored", at_least(2.0))
+        .target_of("signature", at_least(1.2));
+    runner.run(all);
     Ok(())
 }
 

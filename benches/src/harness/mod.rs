@@ -7,5 +7,6 @@ pub(crate) mod http;
 pub(crate) mod iperf3;
 pub(crate) mod link;
 pub(crate) mod measure;
+pub(crate) mod packages;
 pub(crate) mod pair;
 pub(crate) mod rivals;

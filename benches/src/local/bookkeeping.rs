@@ -36,7 +36,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         "everything else",
         per_byte(sum(&rest)).and("% of a core per Gbit/s", percent).target(at_most(2.0)),
     );
-    runner.table("The most expensive other functions");
+    runner.details("The most expensive other functions");
     rest.sort_by(|(_, one), (_, other)| other.total_cmp(one));
     rest.iter().take(LISTED).for_each(|(name, count)| runner.record(&format!("`{name}`"), per_byte(*count)));
     Ok(())

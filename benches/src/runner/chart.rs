@@ -89,6 +89,14 @@ pub(crate) fn timelines(seconds: f64, timelines: &[Timeline]) -> Result<String> 
     Ok(svg)
 }
 
+/// Writes a line of small text into the bottom margin of a chart.
+pub(super) fn with_footer(svg: &str, text: &str) -> String {
+    let escaped = text.replace('&', "&amp;").replace('<', "&lt;");
+    let position = r#"x="99%" y="100%" dy="-5" text-anchor="end""#;
+    let style = format!(r##"font-family="{FONT}" font-size="11" fill="#555555""##);
+    svg.replacen("</svg>", &format!("<text {position} {style}>\n{escaped}\n</text>\n</svg>"), 1)
+}
+
 const SIZE: (u32, u32) = (760, 300);
 const TIMELINE_HEIGHT: u32 = 250;
 const FONT: &str = "sans-serif";

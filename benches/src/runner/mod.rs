@@ -4,9 +4,13 @@
 //! [`Runner::record`] instead.
 pub(crate) mod chart;
 mod concurrency;
+mod headlines;
+#[cfg(test)]
+mod manual_tests;
 mod page;
 mod scenario;
 mod settings;
+mod stamp;
 pub(crate) mod statistics;
 mod stats;
 mod table;
@@ -23,6 +27,7 @@ use dwcp_testkit::Need;
 use serde_json::{Value, json};
 
 use self::page::Page;
+use self::stamp::Stamp;
 use self::table::{Role, Row, Status, Table};
 
 pub(crate) use self::concurrency::concurrently;
@@ -62,12 +67,14 @@ impl Runner {
         let command = format!("bench {} {}", benchmark.name, words.join(" "));
         // A missing marker is reported before the run, which may take an hour.
         let page = publishes.then(|| Page::find(Path::new(PAGES), command.trim_end())).transpose()?;
+        let build = Build::current()?;
         // The benchmark may change this process's CPU affinity, and the checkout may change meanwhile.
-        let origin = settings::origin();
-        let runner =
-            Self { words, build: Build::current()?, release: Build::release()?, report: Mutex::default() };
+        let stamp = Stamp::of(&build);
+        // A page describes one version, so the last release takes no part in a run for it.
+        let release = if publishes { None } else { Build::release()? };
+        let runner = Self { words, build, release, report: Mutex::default() };
         runner.attempt(benchmark.name, || (benchmark.run)(&runner));
-        runner.finish(benchmark.name, &origin, page.as_ref())
+        runner.finish(benchmark.name, &stamp, page.as_ref())
     }
 
     /// Selects a label if it contains all words.
@@ -81,7 +88,12 @@ impl Runner {
 
     /// Begins a new table.
     pub(crate) fn table(&self, title: &str) {
-        self.report().tables.push(Table { title: title.to_owned(), rows: Vec::new() });
+        self.report().tables.push(Table { title: title.to_owned(), rows: Vec::new(), is_published: true });
+    }
+
+    /// Begins a table that helps to find the cause of a result. It is printed, but not published.
+    pub(crate) fn details(&self, title: &str) {
+        self.report().tables.push(Table { title: title.to_owned(), rows: Vec::new(), is_published: false });
     }
 
     /// Measures a scenario, and adds its rows to the table.
@@ -121,7 +133,7 @@ impl Runner {
         let tables = &mut self.report().tables;
         match tables.last_mut() {
             Some(table) => table.rows.push(row),
-            None => tables.push(Table { title: String::new(), rows: vec![row] }),
+            None => tables.push(Table { title: String::new(), rows: vec![row], is_published: true }),
         }
     }
 
@@ -129,14 +141,14 @@ impl Runner {
         self.report.lock().expect("no thread panics with the lock")
     }
 
-    fn finish(&self, name: &str, origin: &str, page: Option<&Page>) -> Result<()> {
+    fn finish(&self, name: &str, stamp: &Stamp, page: Option<&Page>) -> Result<()> {
         let mut report = self.report();
         report.tables.retain(|table| !table.rows.is_empty());
         ensure!(!report.tables.is_empty(), "no row matches {:?}\n{}", self.words, report.rejected.join("\n"));
-        let tables: String = report.tables.iter().map(Table::markdown).collect();
-        let text = format!("{tables}{origin} The load average was {}.\n", settings::load_average());
+        let text: String = report.tables.iter().map(Table::markdown).collect();
         let tables: Vec<Value> = report.tables.iter().map(Table::json).collect();
-        println!("\n{text}{}", json!({"bench": name, "tables": tables}));
+        println!("\n{text}{}\nThe load average was {}.", stamp.markdown(), settings::load_average());
+        println!("{}", json!({"bench": name, "tables": tables}));
 
         let rows = || report.tables.iter().flat_map(|table| &table.rows);
         if let Some(page) = page {
@@ -149,11 +161,22 @@ impl Runner {
             if let Some(row) = rows().find(is_gap) {
                 bail!("the page is unchanged, because '{}' has no result", row.label());
             }
-            page.write(&text, &report.charts)?;
+            report.publish(page, stamp)?;
         }
         let failed: Vec<String> = rows().filter(|row| row.fails_benchmark()).map(Row::label).collect();
         ensure!(failed.is_empty(), "these rows failed or missed a required target: {}", failed.join("; "));
         Ok(())
+    }
+}
+
+impl Report {
+    fn publish(&self, page: &Page, stamp: &Stamp) -> Result<()> {
+        let tables = self.tables.iter().filter(|table| table.is_published);
+        let texts: Vec<String> =
+            tables.map(|table| format!("{}{}\n", table.for_page().markdown(), stamp.markdown())).collect();
+        let charts = self.charts.iter().map(|(name, svg)| (*name, chart::with_footer(svg, &stamp.origin)));
+        page.write(&texts.join("\n"), &charts.collect())?;
+        headlines::publish(page.directory(), &page.command, &self.tables)
     }
 }
 

@@ -2,23 +2,24 @@
 //! words of the command, so a run of fewer rows cannot replace a table of all rows.
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
 pub(super) struct Page {
-    path: PathBuf,
-    marker: String,
+    pub(super) path: PathBuf,
+    pub(super) command: String,
 }
 
 impl Page {
     /// Finds the page in `directory` that has the markers of `command`.
     pub(super) fn find(directory: &Path, command: &str) -> Result<Self> {
-        let marker = format!("<!-- {command} -->\n");
+        let marker = marker(command);
         for entry in fs::read_dir(directory).with_context(|| directory.display().to_string())? {
-            let page = Self { path: entry?.path(), marker: marker.clone() };
+            let page = Self { path: entry?.path(), command: command.to_owned() };
             if fs::read_to_string(&page.path).is_ok_and(|text| text.contains(&marker)) {
-                page.with_results("")?;
+                page.results()?;
                 return Ok(page);
             }
         }
@@ -33,15 +34,34 @@ impl Page {
         Ok(())
     }
 
-    fn with_results(&self, results: &str) -> Result<String> {
-        let text = fs::read_to_string(&self.path)?;
-        let (before, rest) =
-            text.split_once(&self.marker).context("the marker was removed during the run")?;
-        // Only the next comment may end the block. A later one belongs to another benchmark.
-        let after = rest.find("<!--").map(|start| &rest[start..]).filter(|after| after.starts_with(END));
-        let after = after.with_context(|| format!("{}: `{END}` is missing", self.path.display()))?;
-        Ok(format!("{before}{}\n{results}\n{after}", self.marker))
+    pub(super) fn directory(&self) -> &Path {
+        self.path.parent().expect("a page was found in a directory")
     }
+
+    /// The text between the markers.
+    pub(super) fn results(&self) -> Result<String> {
+        let text = fs::read_to_string(&self.path)?;
+        Ok(text[self.block(&text)?].to_owned())
+    }
+
+    fn with_results(&self, results: &str) -> Result<String> {
+        let mut text = fs::read_to_string(&self.path)?;
+        text.replace_range(self.block(&text)?, &format!("\n{results}\n"));
+        Ok(text)
+    }
+
+    fn block(&self, text: &str) -> Result<Range<usize>> {
+        let marker = marker(&self.command);
+        let start = text.find(&marker).context("the marker was removed during the run")? + marker.len();
+        // Only the next comment may end the block. A later one belongs to another benchmark.
+        let end = text[start..].find("<!--").map(|length| start + length);
+        let end = end.filter(|&end| text[end..].starts_with(END));
+        Ok(start..end.with_context(|| format!("{}: `{END}` is missing", self.path.display()))?)
+    }
+}
+
+fn marker(command: &str) -> String {
+    format!("<!-- {command} -->\n")
 }
 
 const END: &str = "<!-- end -->";

@@ -1,7 +1,6 @@
-//! The environment of a run: its variables, the programs that it measures, and the machine.
+//! The environment of a run: its variables, the programs that it measures, and the load.
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 
 use anyhow::Result;
 use dwcp_testkit::Host;
@@ -40,39 +39,6 @@ impl Build {
 /// The result is absolute, because nodes and the far end of `dwcp sync` start in other directories.
 fn path(name: &str) -> Result<Option<PathBuf>> {
     Ok(std::env::var_os(name).filter(|value| !value.is_empty()).map(std::path::absolute).transpose()?)
-}
-
-/// States the commit, the machine, the release and the variables of this run.
-pub(super) fn origin() -> String {
-    let mut git = Command::new("git");
-    git.args(["-C", env!("CARGO_MANIFEST_DIR"), "describe", "--always", "--dirty", "--exclude=*"]);
-    let commit = first_line(&mut git);
-    let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let cpus = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model =
-        cpus.lines().find_map(|line| line.strip_prefix("model name\t: ")).unwrap_or(std::env::consts::ARCH);
-    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let mut text =
-        format!("Measured at commit {commit} on {cores} cores of {model} with Linux {}", kernel.trim());
-    for (name, value) in
-        std::env::vars().filter(|(name, value)| name.starts_with("DWCP_BENCH_") && !value.is_empty())
-    {
-        // A path means nothing on another machine, so programs are identified by their version.
-        let shown = if name == "DWCP_BENCH_REFERENCE" || name == "DWCP_BENCH_PROGRAMS" {
-            first_line(Command::new(Path::new(&value).join("dwcp")).arg("--version"))
-        } else if value.contains('/') {
-            "…".to_owned()
-        } else {
-            value
-        };
-        text += &format!(",\n`{name}={shown}`");
-    }
-    text + "."
-}
-
-fn first_line(command: &mut Command) -> String {
-    let output = command.output().map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&output).lines().next().unwrap_or("unknown").to_owned()
 }
 
 pub(super) fn load_average() -> String {

@@ -107,6 +107,11 @@ impl Stat {
         !self.is_void && self.target.is_some_and(|target| target.is_required && !target.is_met_by(self.value))
     }
 
+    pub(super) fn keep_only_required_limit(&mut self) {
+        let required = self.target.filter(|target| target.is_required);
+        self.target = required.map(|target| Target { goal: None, ..target });
+    }
+
     /// The value, followed by its target.
     pub(super) fn text(&self) -> String {
         let value = number(self.value) + if self.is_void { "\\*" } else { "" };

@@ -6,9 +6,11 @@ use serde_json::{Value, json};
 use super::Stats;
 use super::stats::Stat;
 
+#[derive(Clone)]
 pub(super) struct Table {
     pub(super) title: String,
     pub(super) rows: Vec<Row>,
+    pub(super) is_published: bool,
 }
 
 #[derive(Clone)]
@@ -56,10 +58,21 @@ impl Table {
         }
         self.append_column(&mut lines, "Notes", Row::notes);
         if self.rows.iter().flat_map(Row::stats).any(|stat| stat.is_void) {
-            lines.push("\n\\* The result is void, because the machine did not keep up.".to_owned());
+            lines.push(format!("\n{VOID_NOTE}"));
         }
         let title = if self.title.is_empty() { String::new() } else { format!("{}:\n\n", self.title) };
         format!("{title}{}\n\n", lines.join("\n"))
+    }
+
+    /// The manual states no aims, so this keeps only the limits whose miss fails the benchmark.
+    pub(super) fn for_page(&self) -> Self {
+        let mut table = self.clone();
+        for row in &mut table.rows {
+            if let Status::Measured(stats) = &mut row.status {
+                stats.all.iter_mut().for_each(Stat::keep_only_required_limit);
+            }
+        }
+        table
     }
 
     /// A column without content is omitted.
@@ -140,5 +153,6 @@ impl fmt::Display for Skipped {
 
 impl std::error::Error for Skipped {}
 
+pub(super) const VOID_NOTE: &str = "\\* The result is void, because the machine did not keep up.";
 /// One long note must not widen every line.
 const PADDING_MAX: usize = 56;

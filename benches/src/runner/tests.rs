@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use dwcp_testkit::bench::Scratch;
 
 use super::page::Page;
+use super::stamp::Stamp;
 use super::statistics::{median, percentile};
 use super::{Build, Runner, Scenario, Skipped, Stats, at_least, concurrently, named, stat, tool};
 
@@ -26,7 +27,7 @@ fn times(seconds: &[f64]) -> impl FnMut() -> Result<Stats> {
 fn passes(scenario: Scenario<'_>) -> bool {
     let runner = runner();
     runner.run(scenario);
-    runner.finish("test", "", None).is_ok()
+    runner.finish("test", &Stamp::default(), None).is_ok()
 }
 
 #[test]
@@ -69,7 +70,7 @@ fn a_failed_rival_is_shown_and_the_others_continue() {
     assert_eq!(outcome.valid("dwcp", "s"), Some(2.0));
     assert_eq!(outcome.valid("dwcp", "speed"), None);
     assert!(runner.report().tables[0].markdown().contains("FAILED: it crashed"));
-    runner.finish("test", "", None).unwrap();
+    runner.finish("test", &Stamp::default(), None).unwrap();
 }
 
 #[test]
@@ -110,16 +111,23 @@ fn publishing_replaces_only_the_block_of_the_command() {
     assert_eq!(fs::read_to_string(&path).unwrap(), text("\nnew\n\n"));
 
     let runner = runner();
-    runner.record("copy", stat("s", 2.0));
-    runner.finish("a", "At commit 1.", Some(&page)).unwrap();
+    let stamp = |origin: &str| Stamp { origin: origin.to_owned(), variables: vec!["A=1".to_owned()] };
+    runner.record("copy", stat("s", 2.0).target(at_least(3.0)));
+    runner.details("Functions");
+    runner.record("read", stat("s", 1.0));
+    runner.table("Checks");
+    runner.record("move", stat("s", 4.0).target(at_least(3.0).goal(5.0).required()));
+    runner.chart("chart.svg", "<svg></svg>".to_owned());
+    runner.finish("a", &stamp("First"), Some(&page)).unwrap();
     let published = fs::read_to_string(&path).unwrap();
-    assert!(
-        published.contains("| Scenario | s |\n| -------- | - |\n| copy     | 2 |\n\nAt commit 1."),
-        "{published}"
-    );
+    let first = "| Scenario | s |\n| -------- | - |\n| copy     | 2 |\n\n*First, `A=1`.*\n";
+    let second =
+        "| Scenario | s       |\n| -------- | ------- |\n| move     | 4 (≥ 3) |\n\n*First, `A=1`.*\n";
+    assert_eq!(published, text(&format!("\n{first}\nChecks:\n\n{second}\n")));
+    assert!(fs::read_to_string(scratch.path().join("chart.svg")).unwrap().contains("\nFirst\n</text>"));
 
     runner.attempt("link", || bail!(Skipped("it needs root".to_owned())));
-    assert!(runner.finish("a", "At commit 2.", Some(&page)).is_err());
+    assert!(runner.finish("a", &stamp("Second"), Some(&page)).is_err());
     assert_eq!(fs::read_to_string(&path).unwrap(), published);
 }
 

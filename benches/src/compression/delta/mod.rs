@@ -40,7 +40,7 @@ pub(crate) struct Row {
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     let level = u8::try_from(setting("DWCP_BENCH_LEVEL", 3))?;
-    let pairs = super::load(runner, corpus::pairs)?;
+    let pairs = super::pairs(runner)?;
     let outcomes: Vec<Outcome> = pairs.iter().map(|pair| runner.run(compare(pair, level))).collect();
 
     let singles = corpus::singles(runner.words.first().map_or("", String::as_str))?.unwrap_or_default();
@@ -64,13 +64,13 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     }
     runner.run(all);
 
-    runner.table("The whole set, including the objects without a baseline");
+    runner.details("The whole set, including the objects without a baseline");
     for label in [SENT, LONG] {
         let share = (sum(label, "bytes") + singles_sent as f64) / (plain + singles_plain) as f64;
         runner.record(label, stat("% saved", 100.0 - 100.0 * share).target(at_least(93.0)));
     }
     identical(runner, pairs.iter().max_by_key(|pair| pair.target.len()).context("there is no pair")?, level);
-    runner.table("Two threads");
+    runner.details("Two threads");
     // Small pairs finish too quickly to measure with two threads.
     for pair in pairs.iter().filter(|pair| pair.target.len() >= 20 << 20) {
         runner.record(&pair.name, stat("speed / one thread", ours::two_thread_speedup(pair, level)?));
@@ -121,7 +121,7 @@ fn identical(runner: &Runner, pair: &Versions, level: u8) {
         ensure!(black_box(&copies.target) == black_box(&copies.baseline), "copies differ");
         rate(thread_cpu_s()? - start)
     };
-    runner.table("Identical content");
+    runner.details("Identical content");
     let scenario = Scenario::new(&pair.name)
         .rival("plain comparison", compare)
         .own(LONG, || rate(ours::measure(&copies, level)?.encode_s))

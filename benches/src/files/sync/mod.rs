@@ -1,5 +1,6 @@
 //! `bench sync`: `dwcp sync -a` with temporary nodes against rsync and syq, from disk to disk. Remote rows use a real
 //! sshd on an emulated link, and include the login. Arguments select the rows whose label contains all of them.
+//! Each label starts with the name of its table: `copies`, `peers`, `reuse`, `rivals` or `memory`.
 //!
 //! DWCP flushes what it writes and its rivals do not, so each tool is also timed with a following `sync -f`.
 //! `DWCP_BENCH_FILES` and `DWCP_BENCH_MIB` set the size of the tree and of the large file.
@@ -28,7 +29,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     let scratch = Scratch::on_disk()?;
     for row in &ROWS {
         let label = format!("{}, {}", row.route.name, row.work.name());
-        if runner.selects(&label) {
+        if runner.selects(&format!("copies {label}")) {
             runner.attempt(&label, || compare(runner, &label, row, &scratch));
         }
     }

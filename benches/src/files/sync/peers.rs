@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use dwcp_testkit::bench::payload::same;
 use dwcp_testkit::bench::{Scratch, SshServer};
 
@@ -12,7 +12,7 @@ use super::{Bench, LAN, WAN, Work, full_path, large_mib};
 use crate::harness::link::SECOND;
 use crate::harness::measure::children_cpu;
 use crate::runner::chart::{self, Panel};
-use crate::runner::{Runner, Scenario, tool};
+use crate::runner::{Runner, Scenario, Skipped, tool};
 
 pub(super) fn run(runner: &Runner, scratch: &Scratch) -> Result<()> {
     let source = &Work::LargeFile.create(scratch)?;
@@ -39,15 +39,21 @@ pub(super) fn run(runner: &Runner, scratch: &Scratch) -> Result<()> {
             .rival("rclone", || copy(rclone(server, source, to)?))
             .rival("qcp", || copy(qcp(server, tuning, source, to)?));
         let outcome = runner.run(scenario.rounds(3));
-        let bar = |name: &str| Some((name.to_owned(), outcome.valid(name, "s")?));
-        let bars: Option<_> = ["DWCP", "rsync", "syq", "rclone", "qcp"].into_iter().map(bar).collect();
+        // A tool that is not installed gets no bar.
+        let names = ["DWCP", "rsync", "syq", "rclone", "qcp"].into_iter();
+        let measured = names.filter(|name| !outcome.value(name, "s").is_nan());
+        let bars: Option<Vec<_>> =
+            measured.map(|name| Some((name.to_owned(), outcome.valid(name, "s")?))).collect();
+        let bars = bars.filter(|bars| bars.len() > 1);
         panels.extend(bars.map(|bars| Panel { title: format!("{} RTT", route.name), bars }));
     }
-    // A partial or void run must not replace the manual's chart.
-    if panels.len() == 2 {
-        let title = format!("Time to copy {} MiB, including the ssh login (lower is better)", large_mib());
-        runner.chart("peers.svg", chart::bars(&title, "s", &panels)?);
-    }
+    // Otherwise the page would get a new table beside an old chart.
+    ensure!(
+        panels.len() == 2,
+        Skipped("the chart needs two tools on each link, and no void time".to_owned())
+    );
+    let title = format!("Time to copy {} MiB, including the ssh login (lower is better)", large_mib());
+    runner.chart("peers.svg", chart::bars(&title, "s", &panels)?);
     Ok(())
 }
 

@@ -29,6 +29,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     let mut outcomes =
         concurrently(&cases, setting("DWCP_BENCH_MBIT", 1000), cost, |case| compare(runner, case));
     outcomes.sort_by(|one, other| one.value("dwcp", "ratio").total_cmp(&other.value("dwcp", "ratio")));
+    runner.details("All links");
     outcomes.iter().for_each(|outcome| runner.add(outcome));
 
     let ratios: Vec<f64> = outcomes.iter().filter_map(|outcome| outcome.valid("dwcp", "ratio")).collect();

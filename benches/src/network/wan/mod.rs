@@ -9,7 +9,8 @@
 //! row, that row is marked void.
 //!
 //! Arguments select the rows whose label contains all of them. `DWCP_BENCH_SECONDS` sets the length of a stream, and
-//! `DWCP_BENCH_ROUNDS` the number of interleaved `fair` rounds.
+//! `DWCP_BENCH_ROUNDS` the number of interleaved `fair` rounds. `DWCP_BENCH_SLOW=1` adds the other links of `file`, scp,
+//! and the rivals with CUBIC or other numbers of streams, which takes about half an hour.
 mod ours;
 mod rivals;
 mod samples;
@@ -40,11 +41,12 @@ struct Link {
 const LONG: Link =
     Link { name: "1 Gbit/s 100 ms 0%", mbit_per_s: 1000, delay_ms: 50, jitter_ms: 0, loss_percent: 0.0 };
 const SHARED: Link = Link { name: "100 Mbit/s 80 ms 0%", mbit_per_s: 100, delay_ms: 40, ..LONG };
+const LOSSY: Link = Link { name: "1 Gbit/s 100 ms 1%", loss_percent: 1.0, ..LONG };
 const LINKS: [Link; 6] = [
     Link { name: "1 Gbit/s 20 ms 0%", delay_ms: 10, ..LONG },
     LONG,
     Link { name: "1 Gbit/s 100 ms 0.1%", loss_percent: 0.1, ..LONG },
-    Link { name: "1 Gbit/s 100 ms 1%", loss_percent: 1.0, ..LONG },
+    LOSSY,
     Link { name: "100 Mbit/s 200 ms 2%", delay_ms: 100, loss_percent: 2.0, ..SHARED },
     // As on a radio link, the one-way delay varies between 20 and 40 ms.
     Link { name: "100 Mbit/s 40-80 ms 0.1%", delay_ms: 20, jitter_ms: 20, loss_percent: 0.1, ..SHARED },
@@ -88,9 +90,10 @@ const TUNED_CUBIC: Hosts = Hosts { congestion: "cubic", is_tuned: true };
 pub(super) fn run(runner: &Runner) -> Result<()> {
     link::require_emulator()?;
     let bench = &Bench { seconds: setting("DWCP_BENCH_SECONDS", 10).clamp(3, 600), scratch: Scratch::new()? };
+    let is_thorough = setting("DWCP_BENCH_SLOW", 0) == 1;
     let kinds = [
         ("stream", Kind::Stream, &LINKS[..]),
-        ("file", Kind::File, &LINKS),
+        ("file", Kind::File, if is_thorough { &LINKS } else { &[LONG, LOSSY] }),
         ("tree", Kind::Tree, &[LONG]),
         ("tree of texts", Kind::Texts, &[LONG]),
         ("fair", Kind::Fair, &[SHARED]),
@@ -103,7 +106,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
             if kind == Kind::Fair {
                 scenario = scenario.rounds(3).target(at_least(1.0));
             }
-            for tool in kind.tools() {
+            for tool in kind.tools().into_iter().filter(|tool| is_thorough || !tool.is_optional()) {
                 let label = tool.label();
                 if !runner.selects(&format!("{title}, {}, {label}", link.name)) {
                     continue;
@@ -146,14 +149,23 @@ impl Kind {
 }
 
 impl Tool {
+    /// Whether the row runs only with `DWCP_BENCH_SLOW=1`.
+    fn is_optional(self) -> bool {
+        match self {
+            Self::Iperf3(streams, hosts) => streams != 8 || hosts != TUNED_BBR,
+            Self::Copier(name, hosts) => name == "scp" || hosts == TUNED_CUBIC,
+            Self::Dwcp | Self::Cold | Self::Packed | Self::Connection => false,
+        }
+    }
+
     fn label(self) -> String {
         let on = |hosts: Hosts| {
             format!("{}, {}", hosts.congestion, if hosts.is_tuned { "tuned" } else { "untuned" })
         };
         match self {
             Self::Dwcp => "dwcp".to_owned(),
-            Self::Cold => "dwcp at first".to_owned(),
-            Self::Packed => "dwcp, one file".to_owned(),
+            Self::Cold => "dwcp, cold".to_owned(),
+            Self::Packed => "dwcp, as one object".to_owned(),
             Self::Connection => "another connection".to_owned(),
             Self::Iperf3(streams, hosts) => format!("iperf3 -P{streams}, {}", on(hosts)),
             Self::Copier(name, hosts) => format!("{name}, {}", on(hosts)),
