@@ -1,5 +1,5 @@
 //! `soak [MINUTES]`: three nodes in a cluster run mixed work, for an hour by default. The benchmark verifies every result
-//! on disk, and fails if a node's resources grow in the second half or if the API is slow. A much shorter run reaches
+//! on disk, and fails if a node's resources keep growing or if the API is slow. A much shorter run reaches
 //! no retention limit, so it reports growth.
 //!
 //! `DWCP_BENCH_PROGRAMS` selects other programs, and `DWCP_BENCH_DISK` the directory of the nodes.
@@ -8,6 +8,7 @@ mod latency;
 mod samples;
 mod schedule;
 mod tree;
+mod trend;
 mod work;
 
 use std::thread;
@@ -42,6 +43,8 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     schedule.report(runner);
     runner.table("Resources at the end of each half");
     series.iter().for_each(|series| series.report(runner, duration, cycle));
+    runner.details("The parts that have changed");
+    series.iter().for_each(|series| series.report_parts(runner, duration, cycle));
     cluster.latencies.report(runner);
     runner.table("Deltas");
     let matched_bytes = cluster.lyon().metric("dwcp_hde_matched_bytes_total")?;

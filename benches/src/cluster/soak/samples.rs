@@ -1,6 +1,7 @@
-//! Samples the resources of each node, and computes their growth over the second half of the run.
+//! Samples the resources of each node, and computes their growth.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use dwcp_testkit::process::threads;
 
 use super::cluster::{Cluster, Member};
 use super::schedule::{Activity, Kind, Schedule};
+use super::trend;
 use crate::harness::measure::{family_cpu_s, status_bytes};
 use crate::runner::statistics::interquartile_mean;
 use crate::runner::{Runner, at_most, stat};
@@ -50,34 +52,52 @@ pub(crate) fn collect(cluster: &Cluster, schedule: &Schedule) -> [Series; 3] {
 }
 
 impl Series {
-    /// Compares the last `window` of each half, and lists the parts that have changed.
-    pub(crate) fn report(&self, runner: &Runner, duration: Duration, window: Duration) {
-        let level = |end: Duration, amount: &dyn Fn(&Sample) -> f64| {
-            let samples = self.samples.iter().filter(|sample| (end - window..end).contains(&sample.at));
-            // This ignores the peaks that running jobs cause. A median of 20 threads could only change in steps of 5 %.
-            interquartile_mean(samples.map(amount).collect())
-        };
-
+    /// Records each resource's level in the last cycle of each half, and its growth in half of the run.
+    pub(crate) fn report(&self, runner: &Runner, duration: Duration, cycle: Duration) {
         for resource in RESOURCES {
-            let middle = level(duration / 2, &|sample| sample.total(resource));
-            let end = level(duration, &|sample| sample.total(resource));
-            let percent = (end / middle - 1.0) * 100.0;
+            let total = |sample: &Sample| sample.total(resource);
+            let [middle, end] = self.levels(duration, cycle, total);
+            let percent = if resource == THREADS {
+                // One thread of a pool is nearly the whole limit, so two cycles cannot tell a leak from a busy pool.
+                let count = (duration.as_secs() / cycle.as_secs()) as u32;
+                let ends = (0..count).rev().map(|later_cycles| duration - cycle * later_cycles);
+                let cycles: Vec<_> = ends.map(|end| self.amounts(end - cycle..end, total)).collect();
+                trend::growth_percent(&cycles)
+            } else {
+                // The others vary little. They may leak in rare steps, which a robust slope would ignore.
+                (end / middle - 1.0) * 100.0
+            };
             let levels = stat("middle", middle).and("end", end).and("% growth", percent);
             runner.record(
                 &format!("{}: {resource}", self.node),
                 levels.target(at_most(GROWTH_PERCENT_MAX).required()),
             );
+        }
+    }
+
+    /// Lists the processes, metrics and files whose level has changed in the second half.
+    pub(crate) fn report_parts(&self, runner: &Runner, duration: Duration, cycle: Duration) {
+        for resource in RESOURCES {
             let parts: BTreeSet<&String> =
                 self.samples.iter().flat_map(|sample| sample.amounts[resource].keys()).collect();
             for part in parts {
                 let amount = |sample: &Sample| sample.amounts[resource].get(part).copied().unwrap_or(0.0);
-                let middle = level(duration / 2, &amount);
-                let end = level(duration, &amount);
+                let [middle, end] = self.levels(duration, cycle, amount);
                 if (end - middle).abs() >= 0.5 {
-                    runner.record(&format!("of which {part}"), stat("middle", middle).and("end", end));
+                    let label = format!("{}: {resource} of {part}", self.node);
+                    runner.record(&label, stat("middle", middle).and("end", end));
                 }
             }
         }
+    }
+
+    /// The level in the last cycle of each half, without the peaks that running jobs cause.
+    fn levels(&self, duration: Duration, cycle: Duration, amount: impl Fn(&Sample) -> f64) -> [f64; 2] {
+        [duration / 2, duration].map(|end| interquartile_mean(self.amounts(end - cycle..end, &amount)))
+    }
+
+    fn amounts(&self, period: Range<Duration>, amount: impl Fn(&Sample) -> f64) -> Vec<f64> {
+        self.samples.iter().filter(|sample| period.contains(&sample.at)).map(amount).collect()
     }
 }
 
@@ -144,5 +164,5 @@ const THREADS: &str = "threads";
 const SERIES: &str = "metric series";
 const STATE: &str = "state (KiB)";
 const RESOURCES: [&str; 5] = [MEMORY, DESCRIPTORS, THREADS, SERIES, STATE];
-const GROWTH_PERCENT_MAX: f64 = 5.0;
+pub(super) const GROWTH_PERCENT_MAX: f64 = 5.0;
 const PRINTED_KIB_MIN: f64 = 16.0;
