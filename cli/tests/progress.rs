@@ -97,9 +97,10 @@ fn the_idempotency_key_is_sent() {
 #[test]
 fn progress_off_a_terminal_is_lines_on_stderr() {
     let ran = taking("done").run(&["send", "/srv/a", "berlin:data/in"]);
-    let expected =
-        "transfer 7 done: 44 %, 1.2 GiB of 2.7 GiB, 3 of 10 entries, 120 MiB/s, ratio 2.31, 32 lanes";
+    let expected = "transfer 7 done: 44 %, 1.2 GiB of 2.7 GiB, 3 of 10 entries";
     assert!(ran.stderr.lines().any(|line| line == expected), "{}", ran.stderr);
+    let with_bar = taking("done").run(&["send", "/srv/a", "berlin:data/in", "--progress=bar"]);
+    assert_eq!(ran.stdout, with_bar.stdout);
 }
 
 #[test]

@@ -223,7 +223,7 @@ fn reasons(transfers: &[Transfer]) -> Vec<String> {
 }
 
 fn rate(transfer: &Transfer) -> String {
-    if progress::has_pace(transfer) { units::rate(transfer.rate_bytes_per_s) } else { "-".to_owned() }
+    if progress::has_rate(transfer) { units::rate(transfer.rate_bytes_per_s) } else { "-".to_owned() }
 }
 
 /// The first source, the number of others, and any deadline. Dry runs are marked, because they otherwise look like real transfers.
@@ -283,8 +283,7 @@ fn details(transfer: &Transfer) -> String {
         &format!("{} of {}{growing}", units::bytes(counts.bytes_done), units::bytes(counts.bytes_total)),
     );
     line("Entries", &format!("{} of {}{growing}", counts.entries_done, counts.entries_total));
-    let ratio = units::ratio(transfer.ratio.filter(|_| progress::has_pace(transfer)));
-    line("Wire", &format!("{}, ratio {ratio}", units::bytes(counts.bytes_wire)));
+    line("Wire", &units::bytes(counts.bytes_wire));
     line("Resent", &units::bytes(counts.bytes_resent));
     if counts.bytes_resumed > 0 {
         line(

@@ -2,7 +2,6 @@
 use dwcp_api::{Transfer, TransferState};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::pace;
 use crate::arguments::Progress;
 use crate::context::Context;
 use crate::exit::CliError;
@@ -170,8 +169,8 @@ fn bar_text(transfer: &Transfer) -> String {
     let done = units::bytes(transfer.counts.bytes_done);
     let rate = units::rate(transfer.rate_bytes_per_s);
     let share = share(transfer).map_or_else(String::new, |share| format!("{share:>5}  "));
-    let (ratio, deadline) = (units::ratio(transfer.ratio), deadline_text(transfer));
-    format!("{share}{done} of {}  {rate}  ratio {ratio}  {left}{deadline}", total(transfer))
+    let saved = saved_share(transfer).map_or_else(String::new, |saved| format!("  {saved}"));
+    format!("{share}{done} of {}  {rate}{saved}  {left}{}", total(transfer), deadline_text(transfer))
 }
 
 /// The line below the bar, if there is a current file. A long path loses its beginning, because its end identifies it.
@@ -182,24 +181,28 @@ fn file_line(transfer: &Transfer, columns: usize) -> String {
     format!("{mark}{}", name.chars().skip(excess + mark.chars().count()).collect::<String>())
 }
 
-/// `transfer 7 running: 44 %, 1.2 GiB of 2.7 GiB, 3 of 10 entries, 120 MiB/s, ratio 2.31, 12 s left, 32 lanes`
+/// `transfer 7 running: 44 %, 1.2 GiB of 2.7 GiB, 3 of 10 entries, 120 MiB/s, 56 % saved, 12 s left, 32 lanes`
 fn line(transfer: &Transfer) -> String {
     let counts = &transfer.counts;
     let share = share(transfer).map_or_else(String::new, |share| format!("{share}, "));
     let mut text = format!(
-        "transfer {} {}: {share}{} of {}, {} of {} entries, {}",
+        "transfer {} {}: {share}{} of {}, {} of {} entries",
         transfer.id,
         transfer.state.name(),
         units::bytes(counts.bytes_done),
         total(transfer),
         counts.entries_done,
         counts.entries_total,
-        pace(transfer),
     );
-    if let Some(left) = time_left(transfer, " left") {
-        text.push_str(&format!(", {left}"));
+    // A transfer that waits has no rate, and the summary follows one that has ended.
+    let is_moving = matches!(transfer.state, TransferState::Running | TransferState::Finishing);
+    if is_moving && counts.bytes_done > 0 {
+        text.push_str(&format!(", {}", units::rate(transfer.rate_bytes_per_s)));
+        text.extend(saved_share(transfer).map(|saved| format!(", {saved}")));
+        text.extend(time_left(transfer, " left").map(|left| format!(", {left}")));
+        text.push_str(&format!(", {}", units::count(transfer.lanes.into(), "lane", "lanes")));
     }
-    text.push_str(&format!("{}, {} lanes", deadline_text(transfer), transfer.lanes));
+    text.push_str(&deadline_text(transfer));
     if transfer.attempt > 1 {
         text.push_str(&format!(", attempt {}", transfer.attempt));
     }
@@ -207,6 +210,12 @@ fn line(transfer: &Transfer) -> String {
         text.push_str(&format!(" ({reason})"));
     }
     text
+}
+
+/// The share of the bytes so far that deltas and compression have kept off the wire, such as `56 % saved`.
+fn saved_share(transfer: &Transfer) -> Option<String> {
+    let percent = (100.0 - 100.0 / transfer.ratio?).floor();
+    (percent >= 1.0).then(|| format!("{percent} % saved"))
 }
 
 /// Formats the time left, such as `12 s left (9 s to 20 s)` if `suffix` is ` left`. Until the transfer has an ETA, the
@@ -295,6 +304,14 @@ mod tests {
     }
 
     #[test]
+    fn a_line_says_what_is_saved_so_far() {
+        let mut transfer = transfer();
+        assert!(line(&transfer).ends_with(" entries, 120 MiB/s, 56 % saved, 12 s left, 32 lanes"));
+        transfer.ratio = Some(0.99);
+        assert!(line(&transfer).ends_with(" entries, 120 MiB/s, 12 s left, 32 lanes"));
+    }
+
+    #[test]
     fn the_bar_shows_the_percentage_and_the_end_of_the_current_path() {
         let mut transfer = transfer();
         assert!(bar_text(&transfer).starts_with(" 44 %  1.2 GiB of 2.7 GiB  "), "{}", bar_text(&transfer));
@@ -338,7 +355,7 @@ mod tests {
         transfer.error = Some("the peer is draining".to_owned());
         transfer.state = TransferState::Interrupted;
         assert_eq!(bar_text(&transfer), "interrupted: the peer is draining");
-        assert!(line(&transfer).ends_with(" lanes (the peer is draining)"));
+        assert!(line(&transfer).ends_with(" entries (the peer is draining)"));
         transfer.state = TransferState::Finishing;
         transfer.error = Some("the disk is full".to_owned());
         assert_eq!(bar_text(&transfer), "finishing: the disk is full");

@@ -3,13 +3,13 @@
 pub(crate) mod changes;
 mod display;
 mod loss_check;
+mod summary;
 
 use std::time::Duration;
 
 use dwcp_api::client::{Client, ClientError, TransferEvent};
 use dwcp_api::{
-    DeadlineState, Direction, Problem, SafeguardedRequest, Transfer, TransferFailure, TransferId,
-    TransferState,
+    DeadlineState, Problem, SafeguardedRequest, Transfer, TransferFailure, TransferId, TransferState,
 };
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -22,6 +22,8 @@ use crate::signals::Interrupts;
 use crate::units;
 pub(crate) use display::{Display, share, time_left, waits_for};
 pub(crate) use loss_check::LossCheck;
+use summary::summary;
+pub(crate) use summary::{has_rate, resumed_reason};
 
 /// The process that a transfer's lifetime depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -338,63 +340,6 @@ pub(crate) fn failures(transfer: &Transfer) -> Vec<(EntryOutcome, String)> {
     lines
 }
 
-/// Formats rate and ratio, such as `120 MiB/s, ratio 2.31`.
-fn pace(transfer: &Transfer) -> String {
-    if !has_pace(transfer) {
-        return "rate -, ratio -".to_owned();
-    }
-    format!("{}, ratio {}", units::rate(transfer.rate_bytes_per_s), units::ratio(transfer.ratio))
-}
-
-/// Whether rate and ratio are meaningful. If the receiver already had nearly everything, the time and bytes were spent
-/// on comparison.
-pub(crate) fn has_pace(transfer: &Transfer) -> bool {
-    let counts = &transfer.counts;
-    // An older daemon does not report `bytes_moved`, so fall back to the last attempt's bytes.
-    let moved = counts.bytes_moved.max(counts.bytes_done.saturating_sub(counts.bytes_resumed));
-    !transfer.state.is_final() || moved.saturating_mul(PACE_SHARE) >= counts.bytes_done
-}
-
-fn summary(transfer: &Transfer, names: bool) -> String {
-    let Some(changes) = &transfer.changes else { return moved(transfer) };
-    let listed = if names { changes::names(changes) } else { String::new() };
-    let moved = if transfer.options.dry_run { String::new() } else { moved(transfer) };
-    let changed = changes::line(changes, transfer.direction, transfer.options.dry_run);
-    format!("{listed}{moved}{changed}\n")
-}
-
-fn moved(transfer: &Transfer) -> String {
-    let counts = &transfer.counts;
-    let peer = plain(&transfer.peer);
-    let way = match transfer.direction {
-        Direction::Send => format!("sent to {peer}:{}", transfer.destination),
-        Direction::Fetch => format!("fetched from {peer} into {}", transfer.destination),
-    };
-    let held = match counts.bytes_resumed {
-        0 => String::new(),
-        held => format!(", of which {} {}", units::bytes(held), resumed_reason(transfer)),
-    };
-    format!(
-        "{way}: {} in {}{held}, {} ({}, {} lanes)\n{}",
-        units::bytes(counts.bytes_done),
-        units::count(counts.entries_done, "entry", "entries"),
-        units::elapsed(transfer.elapsed_seconds),
-        pace(transfer),
-        transfer.lanes,
-        units::savings(transfer).map(|saved| format!("saved {saved}\n")).unwrap_or_default(),
-    )
-}
-
-/// Explains why the last attempt did not have to send the resumed bytes.
-pub(crate) fn resumed_reason(transfer: &Transfer) -> &'static str {
-    let leaves_out = transfer.options.skip_unchanged || transfer.options.checksum;
-    match (transfer.attempt > 1, leaves_out) {
-        (false, _) => "were there already",
-        (true, false) => "came from an earlier attempt",
-        (true, true) => "were there already or came from an earlier attempt",
-    }
-}
-
 /// Printed once each time the connection is lost.
 pub(crate) const AWAY: &str = "the connection to the daemon was lost; reconnecting";
 /// Queue capacity. A full queue applies backpressure to the daemon, so that a slow terminal cannot exhaust memory.
@@ -402,8 +347,6 @@ const REPORTS_MAX: usize = 16;
 /// The node walks and samples the sources before it answers.
 const QUOTE_TIMEOUT: Duration = Duration::from_secs(60);
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
-/// Rate and ratio are shown if at least 1/N of the bytes were transferred.
-const PACE_SHARE: u64 = 10;
 
 #[cfg(test)]
 mod tests {
@@ -437,33 +380,5 @@ mod tests {
         // Printed only once, as the transfer's error.
         (transfer.state, transfer.error) = (TransferState::Failed, Some(pipe.to_owned()));
         assert!(failures(&transfer).is_empty());
-    }
-
-    #[test]
-    fn no_rate_is_shown_if_almost_nothing_was_sent() {
-        let mut transfer = ended(TransferState::Done);
-        assert!(moved(&transfer).contains("(120 MiB/s, ratio 2.31, 32 lanes)"), "{}", moved(&transfer));
-        transfer.counts.bytes_resumed = transfer.counts.bytes_done - 355;
-        assert!(moved(&transfer).contains("(rate -, ratio -, 32 lanes)"), "{}", moved(&transfer));
-        // A running transfer always shows its rate.
-        transfer.state = TransferState::Running;
-        assert!(has_pace(&transfer));
-    }
-
-    /// The connection broke after nearly all data had arrived.
-    #[test]
-    fn resumed_bytes_are_distinguished_from_unchanged_ones() {
-        let mut transfer = ended(TransferState::Done);
-        let done = transfer.counts.bytes_done;
-        (transfer.counts.bytes_moved, transfer.counts.bytes_resumed) = (done, done - 355);
-        for (attempt, skip_unchanged, expected) in [
-            (1, true, ", of which 1.2 GiB were there already, "),
-            (2, false, ", of which 1.2 GiB came from an earlier attempt, "),
-            (2, true, ", of which 1.2 GiB were there already or came from an earlier attempt, "),
-        ] {
-            (transfer.attempt, transfer.options.skip_unchanged) = (attempt, skip_unchanged);
-            let text = moved(&transfer);
-            assert!(text.contains(expected) && text.contains("(120 MiB/s, ratio 2.31, "), "{text}");
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Human-readable numbers: binary multiples for bytes, and two units for durations.
 use std::time::Duration;
 
-use dwcp_api::Transfer;
+use dwcp_api::{Transfer, TransferState};
 
 /// `1023 B`, `1.5 KiB`, `12 MiB`, `117 GiB`.
 pub fn bytes(count: u64) -> String {
@@ -64,16 +64,25 @@ pub fn ratio(ratio: Option<f64>) -> String {
     ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"))
 }
 
-/// What reuse, deltas and compression have saved. Returns `None` if the receiver used none of its own data, because the
-/// ratio then says the same.
+/// What a finished transfer did not have to send, such as `1.0 GiB by deltas, 12 MiB by compression`. Returns `None` if it
+/// has saved nothing.
 pub fn savings(transfer: &Transfer) -> Option<String> {
-    let saved = transfer.savings.filter(|saved| saved.reused_bytes > 0 || saved.delta_bytes > 0)?;
-    Some(format!(
-        "{} by reusing other files, {} by deltas, {} by compression",
-        bytes(saved.reused_bytes),
-        bytes(saved.delta_bytes),
-        bytes(saved.compression_bytes)
-    ))
+    let parts = match transfer.savings {
+        Some(saved) => vec![
+            (saved.reused_bytes, "reusing other files"),
+            (saved.delta_bytes, "deltas"),
+            (saved.compression_bytes, "compression"),
+        ],
+        // A stream has only its totals, and so has every transfer of an older daemon.
+        None if transfer.state == TransferState::Done && !transfer.options.dry_run => {
+            let saved_bytes = transfer.counts.bytes_moved.saturating_sub(transfer.counts.bytes_wire);
+            vec![(saved_bytes, "deltas or compression")]
+        }
+        None => Vec::new(),
+    };
+    let parts = parts.into_iter().filter(|(count, _)| *count > 0);
+    let parts: Vec<String> = parts.map(|(count, method)| format!("{} by {method}", bytes(count))).collect();
+    (!parts.is_empty()).then(|| parts.join(", "))
 }
 
 /// Parses a duration argument such as `2s` or `500ms`. A bare number is seconds, as in ping, curl and rsync.

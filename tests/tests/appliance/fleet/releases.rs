@@ -36,6 +36,10 @@ fn a_next_version_travels_as_a_delta_also_to_a_write_only_export() {
         });
         // If the source chooses a piece, the request only guesses its encoding, so a changed piece may travel whole.
         assert_eq!(sent < 1 << 20, id > 1, "{paths}: {sent} bytes");
+        if id > 1 {
+            let summary = paris.ok(&format!("orders follow {id}"));
+            assert!(summary.contains("\nsaved ") && summary.contains(" for 1 copy of "), "{summary}");
+        }
     }
     assert_eq!(paris.run("copy paris:builds/9ce lyon:data/ --base private/x").code, 7);
 }

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use super::waiting::{self, OnAbsence, Verdict};
-use super::{entries, text};
+use super::{entries, savings, text};
 use crate::arguments::OrderFollowing;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -88,6 +88,8 @@ pub(crate) async fn follow(
     };
     display.clear();
     let (order, verdict) = ended?;
+    // The savings take a moment to arrive, which `--quiet` and JSON must not cost a script.
+    let prints_savings = verdict.is_none() && !display.is_json() && !context.json && !context.quiet;
     let verdict = verdict.unwrap_or_else(|| Verdict {
         code: cancelled.filter(|_| order.state == OrderState::Cancelled).unwrap_or_else(|| exit_code(&order)),
         text: text::outcome(&order),
@@ -98,6 +100,9 @@ pub(crate) async fn follow(
         (false, false) => print_outcome(context, &order, &verdict),
     };
     output::ignore_closed(printed)?;
+    if prints_savings && let Some(saved) = savings::wait_and_describe(&client, &order).await {
+        output::ignore_closed(context.result(&format!("saved {saved}\n")))?;
+    }
     if verdict.code != Code::Ok {
         let releases = if order.release.is_some() { ", and `dwcp releases` suggests a fix" } else { "" };
         return Err(CliError::new(verdict.code, verdict.text)

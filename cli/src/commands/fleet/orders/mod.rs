@@ -3,6 +3,7 @@ mod deadlines;
 mod doubt;
 mod entries;
 mod following;
+mod savings;
 mod submit;
 mod text;
 mod waiting;

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 use dwcp_api::{CauseKind, OnMiss, Order, OrderPart, OrderPartState, OrderState, Timestamp};
 use serde_json::Value;
 
-use super::{deadlines, entries};
+use super::{deadlines, entries, savings};
 use crate::output::plain;
 use crate::table::{Align, Table};
 use crate::{deadline, release_text, units};
@@ -186,6 +186,7 @@ pub(super) fn details(order: &Order) -> String {
                 units::count(order.entries_total, "file", "files")
             )),
         ),
+        ("Saved", savings::describe(order)),
         ("Backups", order.backup_dir.as_deref().map(plain)),
         ("Options", options(order)),
         ("Priority", Some(order.priority.name().to_owned())),
