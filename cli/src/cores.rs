@@ -8,14 +8,14 @@ use crate::units;
 pub(crate) type Column = (&'static str, Align, fn(&CoreStatus) -> String);
 
 /// One row for each core; the columns of `more` come last.
-pub(crate) fn table(cores: &[CoreStatus], more: &[Column]) -> String {
+pub(crate) fn table(cores: &[CoreStatus], more: &[Column]) -> Table {
     let columns: Vec<&Column> = COMMON.iter().chain(more).collect();
     let heads: Vec<(&str, Align)> = columns.iter().map(|(head, side, _)| (*head, *side)).collect();
-    let mut table = Table::new(&heads);
+    let mut table = Table::new(&heads).dropping(&["CPU", "LANES"]);
     for core in cores {
         table.row(columns.iter().map(|(.., shown)| shown(core)));
     }
-    table.render()
+    table
 }
 
 const COMMON: [Column; 5] = [

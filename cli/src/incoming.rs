@@ -31,7 +31,8 @@ pub(crate) fn table(transfers: &[IncomingTransfer]) -> String {
         ("DELETED", Align::Right),
         ("STARTED", Align::Left),
         ("WHAT", Align::Left),
-    ]);
+    ])
+    .dropping(&["STARTED", "EXPORT", "DELETED", "ENTRIES", "DIRECTION"]);
     for transfer in transfers {
         table.row([
             transfer.id.to_string(),

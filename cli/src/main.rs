@@ -10,6 +10,7 @@ mod cores;
 mod deadline;
 mod doctor;
 mod endpoint;
+mod fit;
 mod fleet_view;
 mod grant;
 mod help;

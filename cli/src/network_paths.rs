@@ -50,7 +50,8 @@ pub(crate) fn render(paths: &[NetworkPath]) -> String {
         ("CAPACITY", Align::Right),
         ("RESENT", Align::Right),
         ("FAILURES", Align::Right),
-    ]);
+    ])
+    .dropping(&["FAILURES", "RESENT", "CAPACITY", "RECEIVING", "LANES"]);
     let mut notes = String::new();
     let none = || "-".to_owned();
     for path in paths {

@@ -1,7 +1,7 @@
 //! Compares help pages and command output with golden files.
 use std::process::Command;
 
-use crate::support::{Daemon, Ran, Request, answer, assert_golden, fixture, run};
+use crate::support::{Daemon, Ran, Request, answer, assert_golden, at_terminal, fixture, run};
 
 /// A daemon that serves every response from its fixture.
 fn node() -> Daemon {
@@ -382,4 +382,22 @@ fn an_error_of_a_tunnel_has_its_age_too() {
     });
     let ran = daemon.run(&["tunnel", "list"]);
     assert!(ran.stdout.contains("no route, ") && ran.stdout.contains(" h ago"), "{}", ran.stdout);
+}
+
+#[test]
+fn tables_fit_a_terminal_of_80_columns() {
+    let node = node();
+    for (line, kept) in [
+        ("transfers", "120 MiB/s"),
+        ("peers", "identity differs"),
+        ("tunnel list", "another program"),
+        ("flows", "119 MiB/s"),
+        ("baseline list", "/srv/images/disk.img"),
+        ("history --since 2h --points 4", "ERRORS"),
+        ("history allocations", "RATE"),
+        ("stats compression --detailed", "RATIO"),
+    ] {
+        let text = at_terminal(node.command(&line.split(' ').collect::<Vec<_>>()), 80);
+        assert!(text.lines().all(|line| line.chars().count() <= 80) && text.contains(kept), "{text}");
+    }
 }

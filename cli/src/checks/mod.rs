@@ -17,6 +17,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
+use crate::fit;
 use crate::output::{Colour, Tone, plain, quoted};
 use finding::{Outcome, SUDO, fail, skip};
 
@@ -85,7 +86,10 @@ impl Check {
         };
         let word = colour.paint(tone, &format!("{word:<4}"));
         let fix = self.next.iter().map(|next| format!("→ {}", plain(next)));
-        let lines: Vec<String> = self.evidence.lines().map(plain).chain(fix).collect();
+        // The fix is not wrapped, because it may be a command to copy.
+        let columns = fit::stdout_columns().saturating_sub(width + 8).max(EVIDENCE_WIDTH_MIN);
+        let evidence = self.evidence.lines().flat_map(|line| fit::wrap(&plain(line), columns));
+        let lines: Vec<String> = evidence.chain(fix).collect();
         let indented = lines.join(&format!("\n{:indent$}", "", indent = width + 8));
         format!("{word}  {:<width$}  {indented}\n", plain(&self.id))
     }
@@ -95,3 +99,5 @@ impl Check {
 pub(crate) fn shown(path: &Path) -> String {
     quoted(&path.to_string_lossy())
 }
+
+const EVIDENCE_WIDTH_MIN: usize = 30;

@@ -86,7 +86,7 @@ fn table(keys: &[KeyStats]) -> String {
         ("EXPIRES", Align::Left),
         ("NAME", Align::Left),
     ];
-    let mut table = Table::new(&columns);
+    let mut table = Table::new(&columns).dropping(&["CREATED"]);
     for key in keys {
         let expires = key.expires_at.map_or_else(|| "never".to_owned(), |at| at.to_string());
         table.row([
@@ -127,7 +127,7 @@ fn audit_table(entries: &[AuditEntry]) -> String {
         ("PATH", Align::Left),
         ("WHAT", Align::Left),
     ];
-    let mut table = Table::new(&columns);
+    let mut table = Table::new(&columns).dropping(&["ROLE", "METHOD", "PATH"]);
     for entry in entries {
         let (who, role, path) = (plain(&entry.who), plain(&entry.role), plain(&entry.path));
         table.row([

@@ -194,7 +194,8 @@ fn list(context: &Context, directory: &Path) -> Result<Code, CliError> {
         ("SIZE", Align::Right),
         ("SEALED", Align::Left),
         ("FILE", Align::Left),
-    ]);
+    ])
+    .dropping(&["SEALED", "SIZE"]);
     for copy in copies {
         let sealed = if copy.is_sealed { "yes" } else { "no" };
         let file = plain(&copy.file.display().to_string());

@@ -69,7 +69,8 @@ fn render(list: &BaselineList) -> String {
         ("BYTES", Align::Right),
         ("KEPT", Align::Left),
         ("LAST USED", Align::Left),
-    ]);
+    ])
+    .dropping(&["KEPT", "AS DIFFERENCES", "VERSIONS", "LAST USED"]);
     for object in &list.objects {
         table.row([
             object.path.as_ref().map_or_else(|| "(unknown)".to_owned(), ToString::to_string),

@@ -163,7 +163,8 @@ fn render(result: &BenchResult) -> String {
         ("CPU S/GIB", Align::Right),
         ("TAKEN", Align::Left),
         ("WHY", Align::Left),
-    ]);
+    ])
+    .dropping(&["CPU S/GIB"]);
     for row in &result.ways {
         ways.row([
             row.way.to_owned(),

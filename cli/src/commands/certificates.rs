@@ -39,7 +39,7 @@ fn table(list: &CertificateList) -> String {
         ("IN USE", Align::Left),
         ("SUBJECT", Align::Left),
     ];
-    let mut table = Table::new(&columns);
+    let mut table = Table::new(&columns).dropping(&["DAYS", "IN USE"]);
     for certificate in &list.certificates {
         table.row([
             plain(&certificate.name),

@@ -19,7 +19,7 @@ pub(super) fn show(context: &Context, members: &ClusterMembers) -> Result<(), Cl
         ("TRUST", Align::Right),
         ("NOTE", Align::Left),
     ];
-    let mut table = Table::new(&columns);
+    let mut table = Table::new(&columns).dropping(&["NUMBER", "REGION", "TRUST", "ADDRESS"]);
     for member in &members.members {
         let note = match (member.suspect, member.replica == members.replica) {
             (true, _) => "proven Byzantine",

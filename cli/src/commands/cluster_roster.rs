@@ -22,7 +22,7 @@ pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), Cl
     }
     let columns =
         ["NAME", "SITE", "REGION", "LABELS", "DATA ADDRESS", "ROLE", "STATE"].map(|name| (name, Align::Left));
-    let mut table = Table::new(&columns);
+    let mut table = Table::new(&columns).dropping(&["SITE", "REGION", "DATA ADDRESS", "LABELS"]);
     for member in &roster.members {
         let labels: Vec<String> = member.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let state = match (member.reached, member.supports_fleet && !member.needs_upgrade) {

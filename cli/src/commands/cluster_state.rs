@@ -15,13 +15,14 @@ pub(super) async fn nodes(context: &Context) -> Result<(), CliError> {
         ("AGE", Align::Right),
         ("HEALTH", Align::Left),
         ("BREAKER", Align::Left),
-        ("STREAMS", Align::Right),
+        ("LANES", Align::Right),
         ("TRANSFERS", Align::Right),
         ("THROUGHPUT", Align::Right),
         ("KEPT", Align::Right),
         ("VERSION", Align::Left),
     ];
-    let mut table = Table::new(&columns);
+    let mut table =
+        Table::new(&columns).dropping(&["KEPT", "BREAKER", "LANES", "AGE", "TRANSFERS", "THROUGHPUT"]);
     state.nodes.iter().for_each(|node| table.row(row(node)));
     output::result(&table.render())?;
     context.note(&format!("sent by all nodes: {}", units::bytes(state.carried_bytes)));

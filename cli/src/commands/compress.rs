@@ -251,7 +251,8 @@ fn render(analysis: &Analysis) -> String {
         ("AT 100 MBIT/S", Align::Right),
         ("AT 1 GBIT/S", Align::Right),
         ("AT 10 GBIT/S", Align::Right),
-    ]);
+    ])
+    .dropping(&["BYTES", "DECODE", "AT 10 GBIT/S"]);
     for row in &analysis.rows {
         let saved = 1000.0 - 1000.0 * row.coded_bytes as f64 / row.plain_bytes.max(1) as f64;
         // A slightly negative value rounds to -0.0; adding 0.0 normalizes it.

@@ -46,7 +46,8 @@ fn render(list: &FlowList, arguments: &Flows) -> String {
         ("RTT", Align::Right),
         ("RESENT", Align::Right),
         ("IDLE", Align::Right),
-    ]);
+    ])
+    .dropping(&["IDLE", "CEILING", "LOCAL", "RECEIVED", "RESENT", "SENT", "STATE"]);
     for flow in &shown {
         let proto = plain(&flow.protocol);
         table.row([

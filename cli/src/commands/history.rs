@@ -50,7 +50,8 @@ fn render_performance(history: &PerformanceHistory) -> String {
         ("P99", Align::Right),
         ("REQUESTS", Align::Right),
         ("ERRORS", Align::Right),
-    ]);
+    ])
+    .dropping(&["REQUESTS", "P50", "LANES", "RATIO", "P99"]);
     let latency = |ms: Option<f64>| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
     for point in &history.points {
         table.row([

@@ -68,7 +68,8 @@ fn links(links: &[LinkForecast]) -> String {
         ("AGE", Align::Right),
         ("BINS", Align::Right),
         ("SOURCE", Align::Left),
-    ]);
+    ])
+    .dropping(&["BINS", "AGE", "SOURCE"]);
     for link in links {
         let cell =
             |text: fn(&RateForecast) -> String| link.forecast.as_ref().map_or_else(|| "-".to_owned(), text);

@@ -177,7 +177,7 @@ fn render(snapshot: &Snapshot, context: &Context) -> String {
         }
     }
     line("Mode", status.mode.name());
-    line("Streams", &status.streams.to_string());
+    line("Lanes", &status.streams.to_string());
     if status.rollout_percentage < 100 && status.phase != OUTSIDE_CLUSTER {
         line("Rollout", &format!("learned models act on {} % of the transfers", status.rollout_percentage));
     }
@@ -195,7 +195,7 @@ fn render(snapshot: &Snapshot, context: &Context) -> String {
     }
     if !status.cores.is_empty() {
         text.push('\n');
-        text.push_str(&cores::table(&status.cores, &TOTALS));
+        text.push_str(&cores::table(&status.cores, &TOTALS).render());
     }
     text
 }

@@ -190,7 +190,8 @@ fn table(transfers: &[Transfer]) -> String {
         ("PRIORITY", Align::Left),
         ("CREATED", Align::Left),
         ("WHAT", Align::Left),
-    ]);
+    ])
+    .dropping(&["CREATED", "PRIORITY", "DIRECTION", "OF", "LEFT", "RATE"]);
     for transfer in transfers {
         table.row([
             transfer.id.to_string(),

@@ -84,7 +84,8 @@ fn render(list: &TunnelList) -> String {
             ("SENT", Align::Right),
             ("RECEIVED", Align::Right),
             ("LAST ERROR", Align::Left),
-        ]);
+        ])
+        .dropping(&["TOTAL", "REFUSED", "RECEIVED", "SENT", "OPEN"]);
         for tunnel in &list.tunnels {
             table.row([
                 plain(&tunnel.listen),
@@ -123,7 +124,8 @@ fn render_peers(list: &TunnelList) -> String {
         ("REFUSED", Align::Right),
         ("SENT", Align::Right),
         ("RECEIVED", Align::Right),
-    ]);
+    ])
+    .dropping(&["TOTAL", "LOST", "REFUSED"]);
     for peer in &list.peers {
         table.row([
             plain(&peer.peer),

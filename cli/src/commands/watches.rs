@@ -43,7 +43,8 @@ fn render(list: &WatchList) -> String {
         ("STATE", Align::Left),
         ("LAST CHANGE", Align::Right),
         ("LAST ERROR", Align::Left),
-    ]);
+    ])
+    .dropping(&["LAST CHANGE", "SOURCE"]);
     let now_ms = Timestamp::from(SystemTime::now()).unix_ms();
     let ago = |at: Timestamp| format!("{} ago", units::seconds(now_ms.saturating_sub(at.unix_ms()) / 1000));
     for watch in &list.watches {

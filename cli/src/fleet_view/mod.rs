@@ -10,17 +10,12 @@ use dwcp_api::{Dataset, DatasetState, FleetMemberState, FleetView, OrderState, T
 
 use crate::output::{Tone, plain};
 use crate::{release_text, units};
-pub(crate) use layout::Row;
+pub(crate) use layout::{Area, Row};
 #[cfg(feature = "top")]
 pub(crate) use sections::describe_unfinished;
 
-/// At most `height` rows. `transfers` are those that this node started; only the unfinished ones are shown.
-pub(crate) fn rows(
-    fleet: &FleetView,
-    datasets: &[Dataset],
-    transfers: &[Transfer],
-    height: usize,
-) -> Vec<Row> {
+/// At most `area.height` rows. `transfers` are those that this node started; only the unfinished ones are shown.
+pub(crate) fn rows(fleet: &FleetView, datasets: &[Dataset], transfers: &[Transfer], area: Area) -> Vec<Row> {
     let mut rows = vec![summary(fleet, datasets)];
     rows.extend(fleet.stale_s.map(|stale_s| Row {
         text: format!("no quorum for {}: newer orders and changes may be missing", units::seconds(stale_s)),
@@ -35,8 +30,8 @@ pub(crate) fn rows(
         sections::datasets(datasets),
         sections::ended_orders(fleet),
     ];
-    rows.extend(layout::fit(&sections, height.saturating_sub(rows.len())));
-    rows.truncate(height);
+    rows.extend(layout::fit(&sections, Area { height: area.height.saturating_sub(rows.len()), ..area }));
+    rows.truncate(area.height);
     rows
 }
 

@@ -36,7 +36,7 @@ pub(super) fn troubled_sites(fleet: &FleetView) -> Section {
         ("DESIRED", Left),
         ("REASON", Left),
     ];
-    Section { columns, entries: entries.collect() }
+    Section { columns, optional: &["DESIRED", "HAS"], entries: entries.collect() }
 }
 
 /// Each member's state at each of its destinations, the worst first.

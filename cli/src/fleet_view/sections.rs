@@ -43,7 +43,7 @@ pub(super) fn unfinished_orders(fleet: &FleetView) -> Section {
         ("LEFT (95 %)", Left),
         ("WHAT", Left),
     ];
-    Section { columns, entries }
+    Section { columns, optional: &["RATE"], entries }
 }
 
 fn order_entry(order: &Order, now: Timestamp) -> Entry {
@@ -95,6 +95,7 @@ pub(super) fn ended_orders(fleet: &FleetView) -> Section {
     };
     Section {
         columns: vec![("ORDER", Left), ("STATE", Left), ("DONE", Right), ("ENDED", Right), ("WHAT", Left)],
+        optional: &["ENDED"],
         entries: fleet.orders.iter().filter(|order| order.state.is_final()).map(entry).collect(),
     }
 }
@@ -135,6 +136,7 @@ pub(super) fn transfers(fleet: &FleetView, own: &[Transfer]) -> Section {
             ("RATE", Right),
             ("WHAT", Left),
         ],
+        optional: &["RATE"],
         entries: fleet.incoming.iter().map(incoming).chain(own).collect(),
     }
 }
@@ -192,6 +194,7 @@ pub(super) fn members(fleet: &FleetView) -> Section {
             ("SITE", Left),
             ("LABELS", Left),
         ],
+        optional: &["LABELS", "SITE", "IN", "DOWNLINK", "UPLINK", "RECEIVING"],
         entries: members.iter().enumerate().map(|(index, member)| entry(index, member)).collect(),
     };
     if !releases.is_empty() {
@@ -235,6 +238,7 @@ pub(super) fn pools(fleet: &FleetView) -> Section {
             ("SIZE", Right),
             ("COPIES", Right),
         ],
+        optional: &["COPIES", "USED"],
         entries: pools.into_iter().enumerate().map(|(index, pool)| entry(index, pool)).collect(),
     }
 }
@@ -267,6 +271,7 @@ pub(super) fn datasets(datasets: &[Dataset]) -> Section {
             ("COPIES", Right),
             ("HOLDERS", Left),
         ],
+        optional: &["SIZE"],
         entries: datasets.iter().enumerate().map(entry).collect(),
     }
 }

@@ -8,7 +8,7 @@ fn fixture() -> FleetView {
 }
 
 fn lines(fleet: &FleetView, height: usize) -> Vec<String> {
-    rows(fleet, &[], &[], height).into_iter().map(|row| row.text).collect()
+    rows(fleet, &[], &[], Area { height, ..Area::UNLIMITED }).into_iter().map(|row| row.text).collect()
 }
 
 fn line_of(lines: &[String], start: &str) -> String {
@@ -87,8 +87,10 @@ fn an_order_is_shown_with_its_deadline_and_its_promise() {
 #[test]
 fn a_data_set_that_lacks_copies_gets_space_before_a_healthy_one() {
     let list: DatasetList = serde_json::from_str(include_str!("../../tests/fixtures/datasets.json")).unwrap();
-    let lines: Vec<String> =
-        rows(&fixture(), &list.datasets, &[], 10).into_iter().map(|row| row.text).collect();
+    let lines: Vec<String> = rows(&fixture(), &list.datasets, &[], Area { height: 10, ..Area::UNLIMITED })
+        .into_iter()
+        .map(|row| row.text)
+        .collect();
     assert!(lines[0].ends_with("; 1 data set lacks copies"), "{lines:#?}");
     assert_eq!(line_of(&lines, "scan"), "scan<i id=w>\\u{1b}[2J degraded 1.0 GiB 1/2 lyon");
     assert!(!lines.concat().contains("models"), "{lines:#?}");

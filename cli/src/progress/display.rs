@@ -5,6 +5,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use crate::arguments::Progress;
 use crate::context::Context;
 use crate::exit::CliError;
+use crate::fit::{self, Field};
 use crate::output::{self, plain};
 use crate::units;
 
@@ -41,9 +42,7 @@ impl Display {
             Self::Bar(bar) => {
                 bar.set_length(transfer.counts.bytes_total.max(1));
                 bar.set_position(if is_growing(transfer) { 0 } else { transfer.counts.bytes_done });
-                bar.set_message(bar_text(transfer));
-                let size = terminal_size::terminal_size_of(std::io::stderr());
-                bar.set_prefix(file_line(transfer, size.map_or(80, |(width, _)| width.0.into())));
+                BarText::of_transfer(transfer, fit::stderr_columns()).show(bar);
             }
             Self::Lines(lines) => lines.latest = Some(line(transfer)),
             Self::Json => output::json_line(transfer)?,
@@ -64,7 +63,7 @@ impl Display {
             Self::Bar(bar) => {
                 bar.set_length(total.max(1));
                 bar.set_position(done);
-                bar.set_message(text);
+                BarText::of_sentence(&text, fit::stderr_columns()).show(bar);
             }
             Self::Lines(lines) => lines.latest = Some(text),
             Self::Json => output::json_line(report)?,
@@ -161,16 +160,51 @@ impl Lines {
     }
 }
 
-fn bar_text(transfer: &Transfer) -> String {
-    if let Some(reason) = waits_for(transfer) {
-        return format!("{}: {reason}", transfer.state.name());
+/// The text of a bar, fitted to the terminal.
+struct BarText {
+    beside: String,
+    below: String,
+}
+
+impl BarText {
+    fn of_transfer(transfer: &Transfer, columns: usize) -> Self {
+        if let Some(reason) = waits_for(transfer) {
+            return Self::of_sentence(&format!("{}: {reason}", transfer.state.name()), columns);
+        }
+        let left = time_left(transfer, " left").unwrap_or_else(|| transfer.state.name().to_owned());
+        let (left, interval) = left.split_at(left.find(" (").unwrap_or(left.len()));
+        let done = units::bytes(transfer.counts.bytes_done);
+        let share = share(transfer);
+        // Without a percentage, only the bytes show the progress.
+        let bytes_importance = if share.is_some() { 2 } else { 6 };
+        let fields = vec![
+            Field { importance: 6, text: share.map(|share| format!("{share:>5}  ")).unwrap_or_default() },
+            Field { importance: bytes_importance, text: format!("{done} of {}  ", total(transfer)) },
+            Field { importance: 3, text: format!("{}  ", units::rate(transfer.rate_bytes_per_s)) },
+            Field {
+                importance: 0,
+                text: saved_share(transfer).map(|saved| saved + "  ").unwrap_or_default(),
+            },
+            Field { importance: 5, text: left.to_owned() },
+            Field { importance: 1, text: interval.to_owned() },
+            Field { importance: 4, text: deadline_text(transfer) },
+        ];
+        Self {
+            beside: fit::line(fields, columns.saturating_sub(BAR_COLUMNS)),
+            below: file_line(transfer, columns),
+        }
     }
-    let left = time_left(transfer, " left").unwrap_or_else(|| transfer.state.name().to_owned());
-    let done = units::bytes(transfer.counts.bytes_done);
-    let rate = units::rate(transfer.rate_bytes_per_s);
-    let share = share(transfer).map_or_else(String::new, |share| format!("{share:>5}  "));
-    let saved = saved_share(transfer).map_or_else(String::new, |saved| format!("  {saved}"));
-    format!("{share}{done} of {}  {rate}{saved}  {left}{}", total(transfer), deadline_text(transfer))
+
+    /// The clauses that do not fit next to the bar continue below it.
+    fn of_sentence(text: &str, columns: usize) -> Self {
+        let (beside, rest) = fit::split(text, columns.saturating_sub(BAR_COLUMNS));
+        Self { beside: beside.to_owned(), below: fit::shorten(rest, columns.saturating_sub(1)) }
+    }
+
+    fn show(self, bar: &ProgressBar) {
+        bar.set_message(self.beside);
+        bar.set_prefix(self.below);
+    }
 }
 
 /// The line below the bar, if there is a current file. A long path loses its beginning, because its end identifies it.
@@ -279,6 +313,8 @@ pub(crate) fn share(transfer: &Transfer) -> Option<String> {
     Some(format!("{} %", percent.min(100)))
 }
 
+/// The width of the bar, with its brackets and the space after it.
+const BAR_COLUMNS: usize = 19;
 /// Maximum redraws per second, so that a slow terminal does not delay the reports.
 const BAR_HZ: u8 = 10;
 /// Ticks before an unchanged line is repeated: one minute.
@@ -290,6 +326,27 @@ mod tests {
 
     fn transfer() -> Transfer {
         serde_json::from_str(include_str!("../../tests/fixtures/transfer.json")).unwrap()
+    }
+
+    fn bar_text(transfer: &Transfer) -> String {
+        BarText::of_transfer(transfer, 200).beside
+    }
+
+    #[test]
+    fn a_narrow_bar_loses_whole_fields() {
+        let mut transfer = transfer();
+        transfer.eta_seconds = Some(127);
+        let beside = |columns| BarText::of_transfer(&transfer, columns).beside;
+        assert_eq!(beside(100), " 44 %  1.2 GiB of 2.7 GiB  120 MiB/s  56 % saved  2 min 07 s left");
+        assert_eq!(beside(80), " 44 %  1.2 GiB of 2.7 GiB  120 MiB/s  2 min 07 s left");
+        assert_eq!(beside(60), " 44 %  120 MiB/s  2 min 07 s left");
+    }
+
+    #[test]
+    fn a_long_report_continues_below_the_bar() {
+        let first = "order 17 running: 44 % of 186 GiB, 3 of 12 receivers done,";
+        let text = BarText::of_sentence(&format!("{first} 120 MiB/s (lima is unreachable)"), 80);
+        assert_eq!([text.beside, text.below], [first, "120 MiB/s (lima is unreachable)"]);
     }
 
     #[test]

@@ -2,11 +2,12 @@
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect, Size};
 use ratatui::style::{Color, Style};
-use ratatui::text::{Line, Span};
+use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::Widget;
 
 use super::panes;
 use super::view::View;
+use crate::fit;
 use crate::output::{Colour, Tone, plain};
 
 /// One frame of `dwcp top`.
@@ -19,11 +20,12 @@ impl Widget for Screen<'_> {
     fn render(self, area: Rect, buffer: &mut Buffer) {
         let [mut rest, bottom] = Layout::vertical([Constraint::Fill(1), Constraint::Length(1)]).areas(area);
         for pane in panes::all(self.view, area.as_size()) {
+            let pane: Text<'_> = pane.into_iter().map(|line| shorten(line, area.width.into())).collect();
             let height = u16::try_from(pane.height()).unwrap_or(u16::MAX).min(rest.height);
             pane.render(Rect { height, ..rest }, buffer);
             rest = Rect { y: rest.y + height, height: rest.height - height, ..rest };
         }
-        self.status_line().render(bottom, buffer);
+        shorten(self.status_line(), area.width.into()).render(bottom, buffer);
         if self.colour == Colour::Never {
             buffer.set_style(area, Style::reset());
         }
@@ -36,7 +38,11 @@ impl Screen<'_> {
         let mut lines: Vec<Line<'_>> = panes::all(self.view, size).into_iter().flatten().collect();
         lines.resize(usize::from(size.height).saturating_sub(1), Line::default());
         lines.push(self.status_line());
-        lines.iter().map(|line| self.line_text(line, size.width.into())).collect::<Vec<_>>().join("\n")
+        lines
+            .into_iter()
+            .map(|line| self.line_text(&shorten(line, size.width.into())))
+            .collect::<Vec<_>>()
+            .join("\n")
     }
 
     fn status_line(&self) -> Line<'static> {
@@ -50,11 +56,9 @@ impl Screen<'_> {
         }
     }
 
-    /// Truncates to `width` characters before it adds colours, so that no escape sequence is cut.
-    fn line_text(&self, line: &Line<'_>, mut width: usize) -> String {
+    fn line_text(&self, line: &Line<'_>) -> String {
         let span_text = |span: &Span<'_>| {
-            let text: String = span.content.chars().take(width).collect();
-            width -= text.chars().count();
+            let text = span.content.to_string();
             match span.style.fg {
                 Some(Color::Green) => self.colour.paint(Tone::Good, &text),
                 Some(Color::Yellow) => self.colour.paint(Tone::Odd, &text),
@@ -64,6 +68,16 @@ impl Screen<'_> {
         };
         line.iter().map(span_text).collect()
     }
+}
+
+/// Ends a line that is too long after a whole word.
+fn shorten(mut line: Line<'_>, mut columns: usize) -> Line<'_> {
+    for span in &mut line.spans {
+        let width = fit::width(&span.content);
+        span.content = fit::shorten(&span.content, columns).into();
+        columns = columns.saturating_sub(width);
+    }
+    line
 }
 
 #[cfg(test)]
@@ -168,6 +182,21 @@ mod tests {
     }
 
     #[test]
+    fn no_word_is_cut_at_any_width() {
+        let words = |view: &View, width| {
+            let text = Screen { view, colour: Colour::Never }.text(Size::new(width, 60));
+            let words = text.split(|character: char| !character.is_ascii_alphabetic());
+            words.map(str::to_owned).collect::<std::collections::BTreeSet<_>>()
+        };
+        for view in [view_with_peers(2), view_with_fleet()] {
+            let all = words(&view, 250);
+            for width in (20..=100).step_by(7) {
+                assert_eq!(words(&view, width).difference(&all).next(), None, "{width}");
+            }
+        }
+    }
+
+    #[test]
     fn many_peers_do_not_push_the_transfers_off_the_screen() {
         let rows = rows(&draw(&view_with_peers(30), Colour::Never, Size::new(80, 24)));
         assert!(rows.iter().any(|row| row == "… 26 more"), "{rows:#?}");
@@ -189,7 +218,7 @@ mod tests {
         let mut view = View::default();
         view.handle_error("control\x1b[2J is down".to_owned());
         let rows = rows(&draw(&view, Colour::Never, Size::new(20, 4)));
-        assert_eq!(rows, ["no answer yet", "", "", "control\\u{1b}[2J is"]);
+        assert_eq!(rows, ["no answer yet", "", "", "control\\u{1b}[2J is…"]);
         assert_eq!(Screen { view: &view, colour: Colour::Never }.text(Size::ZERO), "");
     }
 }

@@ -160,7 +160,8 @@ fn render(outcome: &Outcome) -> String {
         ("IS", Align::Left),
         ("SHALL BE", Align::Left),
         ("WHY", Align::Left),
-    ]);
+    ])
+    .dropping(&["KIND"]);
     for StepResult { step, error } in &outcome.steps {
         let why = match error {
             Some(error) => format!("REFUSED: {error}"),

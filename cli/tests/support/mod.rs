@@ -97,6 +97,20 @@ pub(crate) fn run(arguments: &[&str]) -> Ran {
     Ran::from(dwcp(arguments).output().unwrap())
 }
 
+/// Runs a command whose stdout is a terminal of this width, and returns what it has printed there.
+pub(crate) fn at_terminal(mut command: Command, columns: u16) -> String {
+    let size = nix::pty::Winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+    let terminal = nix::pty::openpty(&size, None).unwrap();
+    let mut child =
+        command.env("NO_COLOR", "1").stdout(terminal.slave).stderr(Stdio::null()).spawn().unwrap();
+    drop(command);
+    let mut bytes = Vec::new();
+    // Reading ends with EIO once the command has closed the terminal.
+    drop(std::fs::File::from(terminal.master).read_to_end(&mut bytes));
+    assert!(child.wait().unwrap().success());
+    String::from_utf8(bytes).unwrap().replace('\r', "")
+}
+
 /// Exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct Ran {

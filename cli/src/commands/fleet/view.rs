@@ -1,8 +1,8 @@
 //! `dwcp fleet`: prints the cluster's running work, its members, pools and data sets once.
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::fleet_view::{self, Row};
-use crate::output;
+use crate::fleet_view::{self, Area, Row};
+use crate::{fit, output};
 
 /// On a terminal the text fits on one screen unless `shows_all`, so that running work does not scroll away.
 pub(crate) async fn run(context: &Context, shows_all: bool) -> Result<Code, CliError> {
@@ -14,16 +14,19 @@ pub(crate) async fn run(context: &Context, shows_all: bool) -> Result<Code, CliE
     }
     let datasets = client.datasets().await?.datasets;
     let size = terminal_size::terminal_size().filter(|_| !shows_all && output::stdout_is_terminal());
-    let (width, height) = size.map_or((usize::MAX, usize::MAX), |size| (size.0.0.into(), size.1.0.into()));
     // The note and the shell's prompt take two lines.
-    let rows = fleet_view::rows(&fleet, &datasets, &[], height.saturating_sub(2));
+    let area = size.map_or(Area::UNLIMITED, |(width, height)| Area {
+        width: width.0.into(),
+        height: usize::from(height.0).saturating_sub(2),
+    });
+    let rows = fleet_view::rows(&fleet, &datasets, &[], area);
     let line = |row: &Row| {
-        let text: String = row.text.chars().take(width).collect();
+        let text = fit::shorten(&row.text, area.width);
         row.tone.map_or_else(|| text.clone(), |tone| context.colour.paint(tone, &text)) + "\n"
     };
     output::result(&rows.iter().map(line).collect::<String>())?;
-    let is_cut = rows.iter().any(|row| row.text.chars().count() > width);
-    if is_cut || rows != fleet_view::rows(&fleet, &datasets, &[], usize::MAX) {
+    let is_cut = rows.iter().any(|row| fit::width(&row.text) > area.width);
+    if is_cut || rows != fleet_view::rows(&fleet, &datasets, &[], Area::UNLIMITED) {
         context.note("cut to fit the terminal; --all prints everything");
     }
     Ok(Code::Ok)

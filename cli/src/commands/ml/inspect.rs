@@ -33,7 +33,8 @@ fn render_status(list: &ModelList) -> String {
         ("GAIN", Align::Right),
         ("FALLBACKS", Align::Right),
         ("REASON", Align::Left),
-    ]);
+    ])
+    .dropping(&["SCORED", "FALLBACKS", "MODEL", "MODE", "GAIN"]);
     for described in &list.components {
         let LearnedComponent { component, mode, source, reason, scored, gain, fallbacks, models, .. } =
             described;
@@ -73,7 +74,8 @@ pub(super) fn render_models(list: &ModelList) -> String {
         ("SIZE", Align::Right),
         ("SEED", Align::Right),
         ("FILE", Align::Left),
-    ]);
+    ])
+    .dropping(&["SEED", "SIZE", "FILE"]);
     let unknown = || "-".to_owned();
     for (component, model) in each_model(list) {
         table.row([

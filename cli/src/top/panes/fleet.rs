@@ -3,12 +3,12 @@ use dwcp_api::FleetView;
 use ratatui::style::Color;
 use ratatui::text::{Line, Span, Text};
 
-use crate::fleet_view::{self, Row};
+use crate::fleet_view::{self, Area, Row};
 use crate::output::Tone;
 use crate::top::view::Snapshot;
 
-pub(super) fn pane(fleet: &FleetView, snapshot: &Snapshot, height: usize) -> Text<'static> {
-    fleet_view::rows(fleet, &snapshot.datasets, &snapshot.transfers, height).into_iter().map(line).collect()
+pub(super) fn pane(fleet: &FleetView, snapshot: &Snapshot, area: Area) -> Text<'static> {
+    fleet_view::rows(fleet, &snapshot.datasets, &snapshot.transfers, area).into_iter().map(line).collect()
 }
 
 /// One line for the node's view.

@@ -10,11 +10,13 @@ use ratatui::layout::Size;
 use ratatui::text::{Line, Text};
 
 use super::view::{Snapshot, View};
+use crate::fleet_view::Area;
 
 /// The panes from top to bottom. The screen cuts off whatever does not fit.
 pub(super) fn all(view: &View, size: Size) -> Vec<Text<'static>> {
     let Some(snapshot) = &view.latest else { return vec!["no answer yet".into()] };
-    let mut panes = vec![summary::pane(snapshot, view.stale_s())];
+    let width = usize::from(size.width);
+    let mut panes = vec![summary::pane(snapshot, view.stale_s(), width)];
     if view.shows_fleet {
         panes.extend(fleet_panes(view, snapshot, size));
         return panes;
@@ -26,11 +28,11 @@ pub(super) fn all(view: &View, size: Size) -> Vec<Text<'static>> {
     let running = snapshot.status.transfers_active.saturating_add(snapshot.status.incoming_active);
     let running = running.saturating_add(orders.len() as u64);
     let transfers =
-        table_pane(&transfers::table(orders, &snapshot.transfers, &snapshot.incoming), usize::MAX);
+        table_pane(&transfers::table(orders, &snapshot.transfers, &snapshot.incoming, width), usize::MAX);
     let others = [
-        rates::pane(view, size.width.into()),
-        table_pane(&workers::table(&snapshot.status.cores), rows_max),
-        table_pane(&peers::table(&snapshot.peers), rows_max),
+        rates::pane(view, width),
+        table_pane(&workers::table(&snapshot.status.cores, width), rows_max),
+        table_pane(&peers::table(&snapshot.peers, width), rows_max),
     ];
     // On a small screen, the other panes give way to running transfers and orders.
     let needed = if running == 0 { 0 } else { 3 + running.min(size.height.into()) as usize };
@@ -51,13 +53,15 @@ fn fleet_panes(view: &View, snapshot: &Snapshot, size: Size) -> Vec<Text<'static
     };
     // The summary and the status line take one line each.
     let height = usize::from(size.height).saturating_sub(2);
+    let width = usize::from(size.width);
     let transfers = snapshot.transfers.iter().filter(|transfer| !transfer.state.is_final()).count();
     let orders = fleet.orders.iter().filter(|order| !order.state.is_final()).count();
     if height < GRAPH_HEIGHT_MIN + orders + transfers + fleet.incoming.len() {
-        return vec![fleet::pane(fleet, snapshot, height)];
+        return vec![fleet::pane(fleet, snapshot, Area { width, height })];
     }
-    let rates = rates::pane(view, size.width.into());
-    vec![fleet::pane(fleet, snapshot, height - rates.height() - 1), Line::default().into(), rates]
+    let rates = rates::pane(view, width);
+    let area = Area { width, height: height - rates.height() - 1 };
+    vec![fleet::pane(fleet, snapshot, area), Line::default().into(), rates]
 }
 
 /// A blank line, the table's header and up to `rows_max` rows, then the number of hidden rows.

@@ -9,7 +9,7 @@ use crate::table::{Align, Table};
 use crate::units;
 
 /// Peers that are down come first, so that they stay visible if the table is truncated.
-pub(super) fn table(peers: &[PeerStats]) -> String {
+pub(super) fn table(peers: &[PeerStats], columns: usize) -> String {
     let mut peers: Vec<&PeerStats> = peers.iter().collect();
     peers.sort_by_key(|peer| peer.state != PeerState::Down);
     let now = Timestamp::from(SystemTime::now());
@@ -22,7 +22,8 @@ pub(super) fn table(peers: &[PeerStats]) -> String {
         ("DELIVERED", Align::Right),
         ("CEILING", Align::Right),
         ("RESENT", Align::Right),
-    ]);
+    ])
+    .dropping(&["BUSY", "CEILING", "RESENT", "LANES"]);
     for peer in peers {
         let none = || "-".to_owned();
         let path = peer.path.as_ref();
@@ -45,7 +46,7 @@ pub(super) fn table(peers: &[PeerStats]) -> String {
             peer.paths.iter().for_each(|path| table.row(path_row(path)));
         }
     }
-    table.render()
+    table.render_unwrapped(columns)
 }
 
 fn path_row(path: &NetworkPath) -> [String; 8] {
@@ -75,7 +76,7 @@ mod tests {
             let peer = serde_json::json!({"name": name, "fingerprint": "", "state": state, "lanes": 0});
             serde_json::from_value(peer).unwrap()
         };
-        let table = table(&[("berlin", "idle"), ("oslo", "up"), ("paris", "down")].map(peer));
+        let table = table(&[("berlin", "idle"), ("oslo", "up"), ("paris", "down")].map(peer), 80);
         let names: Vec<&str> = table.lines().skip(1).filter_map(|row| row.split(' ').next()).collect();
         assert_eq!(names, ["paris", "berlin", "oslo"]);
     }

@@ -13,6 +13,7 @@ pub(super) fn table(
     orders: Vec<[String; 7]>,
     transfers: &[Transfer],
     incoming: &[IncomingTransfer],
+    columns: usize,
 ) -> String {
     let mut table = Table::new(&[
         ("TRANSFER", Align::Right),
@@ -22,7 +23,8 @@ pub(super) fn table(
         ("RATE", Align::Right),
         ("LEFT", Align::Right),
         ("WHAT", Align::Left),
-    ]);
+    ])
+    .dropping(&["PEER", "RATE", "LEFT"]);
     let now = Timestamp::from(SystemTime::now());
     orders.into_iter().for_each(|row| table.row(row));
     let (running, ended): (Vec<_>, Vec<_>) =
@@ -50,7 +52,7 @@ pub(super) fn table(
         ]);
     }
     ended.into_iter().for_each(|transfer| table.row(incoming_row(transfer)));
-    table.render()
+    table.render_unwrapped(columns)
 }
 
 /// A row for each order in which this node has an unfinished part.

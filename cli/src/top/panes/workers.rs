@@ -5,8 +5,8 @@ use super::gauge;
 use crate::cores::{self, Column};
 use crate::table::Align;
 
-pub(super) fn table(workers: &[CoreStatus]) -> String {
-    cores::table(workers, &[BUSY])
+pub(super) fn table(workers: &[CoreStatus], columns: usize) -> String {
+    cores::table(workers, &[BUSY]).render_unwrapped(columns)
 }
 
 /// A worker's load as a gauge.

@@ -128,7 +128,8 @@ fn quote_text(quote: &OrderQuote) -> String {
 fn explanation_text(explanation: &OrderExplanation) -> String {
     let mut table = Table::new(
         &["MEMBER", "SITE", "UPLINK", "DOWNLINK", "RECEIVES FROM"].map(|name| (name, Align::Left)),
-    );
+    )
+    .dropping(&["SITE"]);
     for part in &explanation.participants {
         let upstream =
             if part.upstream.is_empty() { "-".to_owned() } else { plain(&part.upstream.join(", ")) };

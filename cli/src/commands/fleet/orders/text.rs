@@ -142,7 +142,8 @@ pub(super) fn table(orders: &[Order]) -> String {
         ("TO", Align::Left),
         ("AUTHOR", Align::Left),
         (if has_releases { "RELEASE" } else { "" }, Align::Left),
-    ]);
+    ])
+    .dropping(&["AUTHOR", "SIZE", "DONE", "FROM"]);
     for order in orders {
         let in_force = if order.in_force_for.is_some() { ", in force" } else { "" };
         table.row([
@@ -231,7 +232,8 @@ fn parts_table(order: &Order) -> String {
         ("SENT", Align::Right),
         ("ETA", Align::Right),
         ("NOTE", Align::Left),
-    ]);
+    ])
+    .dropping(&["SENT", "ROLE", "RATE", "ETA"]);
     let sources = order.sources.iter().map(|part| (part, "source", "-".to_owned()));
     let receivers = order.receivers.iter().map(|part| {
         let is_done = part.state == OrderPartState::Done;

@@ -15,7 +15,8 @@ pub(super) fn table(datasets: &[Dataset]) -> String {
         ("COPIES", Right),
         ("AUTHOR", Left),
         ("HOLDERS", Left),
-    ]);
+    ])
+    .dropping(&["AUTHOR", "SIZE"]);
     for dataset in datasets {
         let copies = format!("{}/{}", verified(dataset), dataset.copies_wanted);
         table.row([
@@ -95,7 +96,8 @@ pub(super) fn pools(pools: &[PoolStatus]) -> String {
         ("LOAD", Right),
         ("COPIES", Right),
         ("MOVING", Right),
-    ]);
+    ])
+    .dropping(&["LOAD", "MOVING", "USED"]);
     for pool in pools {
         let [used, size] = [pool.used_bytes, pool.size_bytes].map(units::bytes);
         let [copies, moving] = [pool.copies, pool.copies_moving].map(|count| count.to_string());

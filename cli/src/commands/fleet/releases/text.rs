@@ -9,7 +9,7 @@ use crate::arguments::ReleasesList;
 use crate::output::plain;
 use crate::table::Align::{Left, Right};
 use crate::table::Table;
-use crate::{deadline, release_text, units};
+use crate::{deadline, fit, release_text, units};
 
 pub(super) fn destination(destination: &ReleaseDestination, wanted: &ReleasesList) -> String {
     let ReleaseDestination { path, selector, desired, notice, sites, history, .. } = destination;
@@ -123,7 +123,8 @@ fn site_table(sites: &[&ReleaseSite]) -> String {
         return String::new();
     }
     let mut table =
-        Table::new(&[("SITE", Left), ("STATE", Left), ("HAS", Left), ("KEEPS", Left), ("REASON", Left)]);
+        Table::new(&[("SITE", Left), ("STATE", Left), ("HAS", Left), ("KEEPS", Left), ("REASON", Left)])
+            .dropping(&["KEEPS"]);
     for site in sites {
         let is_outdated = !site.reachable && site.state != ReleaseSiteState::Absent;
         table.row([
@@ -144,10 +145,10 @@ fn site_table(sites: &[&ReleaseSite]) -> String {
 
 /// Renders a table with further lines below each row.
 fn with_details(table: &Table, details: impl Iterator<Item = String>) -> String {
-    let rendered = table.render();
-    let mut rows = rendered.split_inclusive('\n');
-    let heading = rows.next().unwrap_or_default().to_owned();
-    rows.zip(details).fold(heading, |text, (row, lines)| text + row + &lines)
+    // The caller may indent the table by two columns.
+    let mut rows = table.wrapped_rows(fit::stdout_columns().saturating_sub(2)).into_iter();
+    let heading = rows.next().unwrap_or_default();
+    rows.zip(details).fold(heading, |text, (row, lines)| text + &row + &lines)
 }
 
 fn history_table(destination: &ReleaseDestination) -> String {
@@ -160,7 +161,8 @@ fn history_table(destination: &ReleaseDestination) -> String {
         ("BY", Left),
         ("FROM", Left),
         ("NOTE", Left),
-    ]);
+    ])
+    .dropping(&["BY", "DIGEST", "FROM", "SUBMITTED"]);
     for release in history {
         let notes = [
             release.restores.map(|order| format!("rollback to order {order}")),
