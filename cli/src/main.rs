@@ -15,6 +15,7 @@ mod fleet_view;
 mod grant;
 mod help;
 mod incoming;
+mod listing;
 mod multicall;
 mod network_paths;
 mod older_node;
@@ -50,7 +51,7 @@ fn main() -> ExitCode {
     dwcp_sync_node::grow_descriptor_table();
     let arguments = multicall::rewrite(std::env::args_os().collect());
     let sync = dwcp_rsync::Call::of::<arguments::Global>(&arguments);
-    let arguments = dwcp_rsync::words::prepare(arguments);
+    let arguments = listing::without_list(dwcp_rsync::words::prepare(arguments));
     // Detected before parsing, so that usage errors are printed as JSON too.
     let mut options = arguments.iter().take_while(|argument| *argument != "--");
     let is_json = options.any(|argument| argument == "--json");

@@ -155,7 +155,7 @@ fn related<'a>(typed: &str, names: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// The last subcommand that the arguments name.
-fn innermost(arguments: &[OsString]) -> Command {
+pub(crate) fn innermost(arguments: &[OsString]) -> Command {
     let mut root = Cli::command();
     root.build();
     let words = arguments.iter().skip(1);

@@ -77,6 +77,22 @@ fn the_list_explains_each_site_that_differs() {
 }
 
 #[test]
+fn list_is_a_subcommand_unless_a_destination_has_that_name() {
+    let node = Daemon::start(|_, stream| answer(stream, "200 OK", &fixture("releases.json")));
+    for (line, bare) in [("list", ""), ("--all list", " --all"), ("list data/live", " data/live")] {
+        let ran = run(&node, &format!("releases {line}"));
+        assert_eq!((ran.code, ran.stdout), (0, run(&node, &format!("releases{bare}")).stdout), "{line}");
+    }
+    let mut list = document("releases.json");
+    let mut named = list["destinations"][0].clone();
+    named["path"] = json!("list");
+    list["destinations"].as_array_mut().unwrap().push(named);
+    let node = Daemon::start(move |_, stream| answer(stream, "200 OK", &list.to_string()));
+    let text = run(&node, "releases list").stdout;
+    assert!(text.starts_with("list for tier=edge") && !text.contains("data/live for"), "{text}");
+}
+
+#[test]
 fn a_failed_release_is_listed_and_fails_the_check_only_without_a_stable_one() {
     let node = Daemon::start(|_, stream| answer(stream, "200 OK", &fixture("releases-failed.json")));
     let ran = run(&node, "releases data/live --check");

@@ -401,3 +401,12 @@ fn tables_fit_a_terminal_of_80_columns() {
         assert!(text.lines().all(|line| line.chars().count() <= 80) && text.contains(kept), "{text}");
     }
 }
+
+#[test]
+fn a_noun_lists_with_and_without_the_verb() {
+    let node = node();
+    for noun in ["baseline", "tunnel", "flows", "stats"] {
+        let [bare, listed] = [&[noun][..], &[noun, "list"]].map(|arguments| node.run(arguments));
+        assert!(!bare.stdout.is_empty() && bare.stdout == listed.stdout, "{bare:?} {listed:?}");
+    }
+}

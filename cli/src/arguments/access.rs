@@ -11,8 +11,12 @@ use crate::units::parse_duration;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Auth {
     /// Manage API keys, used as `Authorization: Bearer` at api.tls_listen
-    #[command(subcommand)]
-    Key(AuthKey),
+    Key {
+        #[command(subcommand)]
+        command: Option<AuthKey>,
+    },
+    /// Same as `auth key list`; the node keeps no list of tokens
+    List,
     /// Issue a token: it works like an API key and expires within security.jwt_ttl
     Token(TokenArguments),
     /// Replace the token signing key, which invalidates all existing tokens
@@ -34,7 +38,7 @@ pub(crate) enum AuthKey {
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         ttl: Option<Duration>,
     },
-    /// List the keys, without their secrets
+    /// List the keys, without their secrets (the default)
     List,
     /// Revoke a key
     Revoke {
@@ -71,7 +75,7 @@ pub(crate) struct TokenArguments {
 /// Subcommands of `cert`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cert {
-    /// List the certificates and their expiry dates
+    /// List the certificates and their expiry dates (the default)
     List,
     /// Show the certificates in detail
     Show {

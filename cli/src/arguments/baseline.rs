@@ -9,7 +9,7 @@ use crate::units::parse_age;
 /// Subcommands of `baseline`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Baseline {
-    /// List stored versions by file, most recently used first
+    /// List stored versions by file, most recently used first (the default)
     List,
     /// Delete the versions that match all given conditions, least recently used first
     Prune(Prune),

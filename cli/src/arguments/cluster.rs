@@ -226,6 +226,7 @@ pub(crate) struct ClusterLabel {
 #[derive(Debug, Subcommand)]
 pub(crate) enum OwnerKeyCommand {
     /// Print the public key, as fleet.expect takes it
+    #[command(alias = "list")]
     Show,
     /// Create a key, store it on this node, and propose it to the cluster
     Create {

@@ -13,6 +13,7 @@ pub(crate) enum Config {
         file: Option<PathBuf>,
     },
     /// Show the effective configuration of the daemon or of a file
+    #[command(visible_alias = "list")]
     Show {
         /// Show this file instead of the daemon's values
         file: Option<PathBuf>,

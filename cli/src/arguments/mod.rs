@@ -155,11 +155,15 @@ pub(crate) enum Command {
     /// Move copies of data sets between pools
     Rebalance(Rebalance),
     /// List or delete baselines: stored versions of sent files, used for delta transfer
-    #[command(subcommand)]
-    Baseline(Baseline),
+    Baseline {
+        #[command(subcommand)]
+        command: Option<Baseline>,
+    },
     /// Forward connections from a local address to a target through a peer
-    #[command(subcommand)]
-    Tunnel(Tunnel),
+    Tunnel {
+        #[command(subcommand)]
+        command: Option<Tunnel>,
+    },
     /// Keep standbys of libvirt guests on another host, or move running guests there
     #[command(
         after_help = "Needs root, libvirt and an ssh login, but no service. --timeout limits an outage [default: 10m]."
@@ -209,8 +213,10 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Config(Config),
     /// Show or reset the circuit breakers
-    #[command(subcommand, name = "circuit-breaker")]
-    CircuitBreaker(CircuitBreaker),
+    CircuitBreaker {
+        #[command(subcommand)]
+        command: Option<CircuitBreaker>,
+    },
     /// Manage cluster membership and replicated values
     #[command(subcommand)]
     Cluster(Cluster),
@@ -239,8 +245,10 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Auth(Auth),
     /// Manage the certificates of the HTTPS interface
-    #[command(subcommand)]
-    Cert(Cert),
+    Cert {
+        #[command(subcommand)]
+        command: Option<Cert>,
+    },
     /// Show the audit log, newest first
     Audit {
         /// Maximum number of entries [default: 100]

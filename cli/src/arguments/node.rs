@@ -183,7 +183,8 @@ impl HostRole {
 /// Subcommands of `circuit-breaker`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CircuitBreaker {
-    /// Show the breakers of the node and of each peer
+    /// Show the breakers of the node and of each peer (the default)
+    #[command(visible_alias = "list")]
     State,
     /// Close all breakers so that waiting transfers resume
     Reset {

@@ -34,6 +34,8 @@ pub(crate) struct ReleasesList {
 /// Subcommands of `releases`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReleasesCommand {
+    /// List the destinations and the sites that differ (the default)
+    List(ReleasesList),
     /// Release a directory to a group of sites, including later ones
     Create(Box<CreateRelease>),
     /// Accept the candidate's failures and start its next wave now

@@ -12,6 +12,7 @@ pub(crate) enum Rollout {
     /// Let the learned models act on a growing share of the transfers, or apply settings to a growing share of the members
     Start(RolloutStart),
     /// Show the percentage, and compare the canary with the control group
+    #[command(visible_alias = "list")]
     Status,
     /// Stay at the current step; a breach still rolls back
     Pause,

@@ -51,7 +51,7 @@ mod watches;
 
 use dwcp_api::AuditQuery;
 
-use crate::arguments::{Auth, Cli, Command};
+use crate::arguments::{Auth, AuthKey, Baseline, Cert, CircuitBreaker, Cli, Command, Tunnel};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::{doctor, server, top, tune, validate};
@@ -97,7 +97,9 @@ async fn dispatch(context: Context, command: Command) -> Result<Code, CliError> 
         Command::Compress(command) => compress::run(&context, &command),
         Command::Ml(command) => ml::run(&context, command).await,
         Command::Config(command) => config::run(&context, command).await,
-        Command::CircuitBreaker(command) => breaker::run(&context, command).await,
+        Command::CircuitBreaker { command } => {
+            breaker::run(&context, command.unwrap_or(CircuitBreaker::State)).await
+        }
         Command::Cluster(command) => cluster::run(&context, command).await,
         Command::Events(arguments) => events::run(&context, events::Source::Events, &arguments).await,
         Command::Logs(arguments) => events::run(&context, events::Source::Logs, &arguments).await,
@@ -105,10 +107,11 @@ async fn dispatch(context: Context, command: Command) -> Result<Code, CliError> 
         Command::Shutdown { drain: _ } | Command::Drain => drain::drain(&context).await,
         Command::Undrain => drain::undrain(&context).await,
         Command::Report(arguments) => report::run(&context, &arguments).await,
-        Command::Auth(Auth::Key(command)) => auth::keys(&context, command).await,
+        Command::Auth(Auth::Key { command }) => auth::keys(&context, command.unwrap_or(AuthKey::List)).await,
+        Command::Auth(Auth::List) => auth::keys(&context, AuthKey::List).await,
         Command::Auth(Auth::Token(arguments)) => auth::token(&context, arguments).await,
         Command::Auth(Auth::Rotate) => auth::rotate(&context).await,
-        Command::Cert(command) => certificates::run(&context, command).await,
+        Command::Cert { command } => certificates::run(&context, command.unwrap_or(Cert::List)).await,
         Command::Audit { lines, cursor } => auth::audit(&context, &AuditQuery { limit: lines, cursor }).await,
         Command::Backup(command) => backup::back_up(&context, command).await,
         Command::Restore(command) => backup::restore(&context, command).await,
@@ -120,8 +123,8 @@ async fn dispatch(context: Context, command: Command) -> Result<Code, CliError> 
         Command::ReloadService(arguments) => reload_service::request(&context, &arguments.name).await,
         Command::Identity => identity::run(&context).await,
         Command::Path { peer } => path::run(&context, &peer).await,
-        Command::Baseline(command) => baseline::run(&context, command).await,
-        Command::Tunnel(command) => tunnel::run(&context, command).await,
+        Command::Baseline { command } => baseline::run(&context, command.unwrap_or(Baseline::List)).await,
+        Command::Tunnel { command } => tunnel::run(&context, command.unwrap_or(Tunnel::List)).await,
         Command::Vm { command } => crate::vm::run(&context, command).await,
         Command::Watches(arguments) => watches::run(&context, arguments).await,
         Command::Ping(arguments) => ping::run(&context, &arguments).await,

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use dwcp_api::client::Client;
 use dwcp_api::{
-    ReleaseAction, ReleaseDestination, ReleaseSite, ReleaseSiteState, ReleaseState, RepairAction,
-    RepairRequest, RepairResult, RollbackRequest,
+    ReleaseAction, ReleaseDestination, ReleaseList, ReleaseSite, ReleaseSiteState, ReleaseState,
+    RepairAction, RepairRequest, RepairResult, RollbackRequest,
 };
 
 use super::orders::{self, OnAbsence};
@@ -19,13 +19,17 @@ use crate::output::{self, plain};
 use crate::{release_text, units};
 
 pub(crate) async fn run(context: &Context, arguments: Releases) -> Result<Code, CliError> {
-    let Some(command) = arguments.command else { return list(context, &arguments.list).await };
-    if arguments.list != ReleasesList::default() {
+    let Some(command) = arguments.command else {
+        return list(context, context.client()?.releases().await?, &arguments.list);
+    };
+    let is_list = matches!(command, ReleasesCommand::List(_));
+    if arguments.list.path.is_some() || !is_list && arguments.list != ReleasesList::default() {
         return Err(CliError::usage(
             "put the path after the subcommand; --all and --check apply only to the list",
         ));
     }
     match command {
+        ReleasesCommand::List(after) => list_subcommand(context, &arguments.list, after).await,
         ReleasesCommand::Create(arguments) => orders::create_release(context, &arguments).await,
         ReleasesCommand::Promote { target, full } => change::promote(context, target, full).await,
         ReleasesCommand::Abort { target, submission } => change::abort(context, target, submission).await,
@@ -41,8 +45,23 @@ pub(crate) async fn run(context: &Context, arguments: Releases) -> Result<Code, 
     }
 }
 
-async fn list(context: &Context, wanted: &ReleasesList) -> Result<Code, CliError> {
-    let mut list = context.client()?.releases().await?;
+/// Released versions read `list` as a destination, with options on either side. It keeps that meaning if one has this name.
+async fn list_subcommand(
+    context: &Context,
+    before: &ReleasesList,
+    after: ReleasesList,
+) -> Result<Code, CliError> {
+    let releases = context.client()?.releases().await?;
+    let is_destination = releases.destinations.iter().any(|destination| is_at(destination, "list"));
+    let path = after.path.or_else(|| is_destination.then(|| "list".to_owned()));
+    list(
+        context,
+        releases,
+        &ReleasesList { path, all: before.all || after.all, check: before.check || after.check },
+    )
+}
+
+fn list(context: &Context, mut list: ReleaseList, wanted: &ReleasesList) -> Result<Code, CliError> {
     if let Some(path) = &wanted.path {
         list.destinations.retain(|destination| is_at(destination, path));
         // A misspelt path must not pass `--check`.
