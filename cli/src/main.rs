@@ -13,6 +13,7 @@ mod endpoint;
 mod fit;
 mod fleet_view;
 mod grant;
+mod guesses;
 mod help;
 mod incoming;
 mod listing;

@@ -22,8 +22,7 @@ impl Remote {
         let shown = argument.to_string_lossy();
         let bytes = argument.as_bytes();
         let Some(colon) = bytes.iter().position(|&byte| byte == b':') else {
-            return Err(CliError::usage(format!("'{shown}' names no peer"))
-                .with_hint("write PEER:PATH, such as berlin:/srv/data; `dwcp peers` lists the peers"));
+            return Err(without_colon(&shown));
         };
         if looks_like_ipv6(bytes) {
             return Err(CliError::usage(format!("'{shown}' looks like an IPv6 address"))
@@ -37,7 +36,7 @@ impl Remote {
             return Err(CliError::usage(format!(
                 "'{shown}' is a local path: its first '/' is before its first ':'"
             ))
-            .with_hint("write PEER:PATH, such as berlin:/srv/data; `dwcp peers` lists the peers"));
+            .with_hint(WRITE_PEER));
         }
         let Ok(peer) = String::from_utf8(name.to_vec()) else {
             return Err(CliError::usage(format!("the peer name in '{shown}' is not UTF-8")));
@@ -49,6 +48,16 @@ impl Remote {
         let path = PathText::new(path).map_err(|error| CliError::usage(format!("'{shown}': {error}")))?;
         Ok(Self { peer, path })
     }
+}
+
+/// A single word may be a peer whose path was forgotten. Anything else is a local path.
+fn without_colon(shown: &str) -> CliError {
+    if shown.is_empty() || shown.contains('/') || shown.starts_with(['.', '-']) {
+        return CliError::usage(format!("'{shown}' is a local path, not PEER:PATH")).with_hint(WRITE_PEER);
+    }
+    CliError::usage(format!("'{shown}' is not PEER:PATH: the colon and the path are missing")).with_hint(format!(
+        "write {shown}:EXPORT/PATH (`dwcp ls {shown}:` lists its exports); `dwcp sync -a SRC DEST` copies local paths"
+    ))
 }
 
 /// Makes a local path absolute, because the daemon has a different working directory. Symlinks are not resolved.
@@ -76,6 +85,9 @@ fn looks_like_ipv6(bytes: &[u8]) -> bool {
     let candidates = [&bytes[..last], bytes];
     candidates.iter().any(|text| std::str::from_utf8(text).is_ok_and(|text| text.parse::<Ipv6Addr>().is_ok()))
 }
+
+const WRITE_PEER: &str =
+    "write PEER:PATH, such as berlin:/srv/data; `dwcp sync -a SRC DEST` copies local paths";
 
 #[cfg(test)]
 mod tests {
@@ -108,8 +120,9 @@ mod tests {
     #[test]
     fn invalid_arguments_are_explained() {
         for (argument, part) in [
-            (&b"/srv/data"[..], "names no peer"),
-            (b"", "names no peer"),
+            (&b"/srv/data"[..], "is a local path"),
+            (b"", "is a local path"),
+            (b"berlin", "the path are missing"),
             (b"./a:b", "is a local path"),
             (b"/srv:x", "is a local path"),
             (b":/srv", "no peer name"),

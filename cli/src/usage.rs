@@ -9,7 +9,7 @@ use dwcp_config::{choose, similar};
 use dwcp_rsync::SyncArguments;
 
 use crate::arguments::{Cli, Global, TemporaryNode};
-use crate::help;
+use crate::{guesses, help};
 
 /// Parses the whole command line, program name included.
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {
@@ -65,14 +65,37 @@ pub(crate) fn help_request(page: StyledStr, flags: &[&str]) -> Error {
 }
 
 fn improve(error: Error, arguments: &[OsString]) -> Error {
-    let command = innermost(arguments);
+    // The words after an unknown subcommand do not select a command, as in `dwcp list peers`.
+    let unknown =
+        text(&error, ContextKind::InvalidSubcommand).filter(|_| error.kind() == ErrorKind::InvalidSubcommand);
+    let end = unknown.and_then(|unknown| arguments.iter().position(|word| word == unknown));
+    let command = innermost(&arguments[..end.unwrap_or(arguments.len())]);
     let asks_for_all = arguments.iter().any(|word| word == "--help");
-    match error.kind() {
-        ErrorKind::DisplayHelp if asks_for_all => help_request(help::full(&command), &["--help"]),
-        ErrorKind::DisplayHelp => help_request(help::summary(&command), &["--help"]),
-        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help_request(help::summary(&command), &[]),
+    let help_page = |page, flags| help_request(as_typed(&page, arguments), flags);
+    let mut error = match error.kind() {
+        ErrorKind::DisplayHelp if asks_for_all => return help_page(help::full(&command), &["--help"]),
+        ErrorKind::DisplayHelp => return help_page(help::summary(&command), &["--help"]),
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            return help_page(help::summary(&command), &[]);
+        }
         _ => with_suggestions(error, command),
+    };
+    if let Some(ContextValue::StyledStr(usage)) = error.get(ContextKind::Usage) {
+        error.insert(ContextKind::Usage, ContextValue::StyledStr(as_typed(usage, arguments)));
     }
+    error
+}
+
+/// Spells the command in `text` as the arguments do, so that the usage of `dwcp diff` does not say `dwcp check`.
+pub(crate) fn as_typed(text: &StyledStr, arguments: &[OsString]) -> StyledStr {
+    let command = innermost(arguments);
+    let alias = command.get_all_aliases().find(|alias| arguments.iter().any(|word| word == alias));
+    let Some(alias) = alias.filter(|_| arguments.iter().all(|word| word != command.get_name())) else {
+        return text.clone();
+    };
+    let path = command.get_bin_name().unwrap_or_default();
+    let typed = format!("{}{alias}", path.trim_end_matches(command.get_name()));
+    text.ansi().to_string().replace(path, &typed).into()
 }
 
 /// The arguments with the refused value in its listed spelling, such as `high` for `HIGH`.
@@ -122,7 +145,11 @@ fn with_suggestions(mut error: Error, mut command: Command) -> Error {
         _ => return error,
     };
     error.remove(kind);
-    if !suggestions.is_empty() {
+    let typed = text(&error, ContextKind::InvalidSubcommand).or(text(&error, ContextKind::InvalidArg));
+    let is_value = error.kind() == ErrorKind::InvalidValue;
+    if let Some(tip) = typed.filter(|_| !is_value).and_then(|typed| guesses::tip(&command, typed)) {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    } else if !suggestions.is_empty() {
         error.insert(kind, ContextValue::Strings(suggestions));
     }
     error
@@ -183,7 +210,8 @@ const SAME_MEANING: &[&[&str]] = &[
     &["list", "ls"],
     &["send", "push", "put", "upload"],
     &["fetch", "pull", "get", "download"],
-    &["cancel", "abort", "kill"],
+    &["cancel", "abort", "kill", "stop"],
+    &["show", "status", "info", "describe"],
     &["transfers", "jobs"],
     &["bwlimit", "bandwidth", "bandwidth-limit", "limit-rate", "rate-limit"],
     &["streams", "parallel", "lanes"],
@@ -262,6 +290,20 @@ mod tests {
     }
 
     #[test]
+    fn the_usage_spells_the_command_as_it_was_typed() {
+        for (line, usage) in [
+            ("diff a", "dwcp diff"),
+            ("diff -h", "dwcp diff"),
+            ("diff --unknown", "dwcp diff"),
+            ("check diff", "dwcp check"),
+            ("config list a b", "dwcp config list"),
+        ] {
+            let message = parsed(line).unwrap_err();
+            assert!(message.contains(&format!("Usage: {usage} ")), "{line}: {message}");
+        }
+    }
+
+    #[test]
     fn suggestions_are_related_to_the_input() {
         for (line, expected) in [
             ("status --partial", None),
@@ -276,6 +318,16 @@ mod tests {
             ("cancel 7", Some("'transfers cancel', 'orders cancel'")),
             ("peers rm b", Some("'remove'")),
             ("priority 7 hihg", Some("'high'")),
+            ("cp a b", Some("`dwcp sync -a SRC DEST`")),
+            ("-av a host:b", Some("`dwcp sync -a SRC DEST`")),
+            ("a/ host:b", Some("`dwcp sync -a SRC DEST`")),
+            ("copy a b c", Some("`dwcp sync -a SRC DEST`")),
+            ("stop", Some("`systemctl stop dwcp`")),
+            ("list peers", Some("the noun comes first")),
+            ("orders 7", Some("`dwcp orders show 7`")),
+            ("transfers stop 7", Some("'cancel'")),
+            ("transfers status 7", Some("'show'")),
+            ("cluster members", Some("`dwcp cluster list`")),
         ] {
             let message = parsed(line).unwrap_err();
             let tips: Vec<&str> = message.lines().filter(|line| line.contains("tip:")).collect();

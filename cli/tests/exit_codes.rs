@@ -236,3 +236,24 @@ fn help_exits_0_only_if_nothing_else_was_asked_for() {
     assert_eq!((ran.code, ran.stdout.as_str()), (3, ""), "the transfer is attempted");
     assert!(ran.stderr.contains("means 100000 bit/s"), "{}", ran.stderr);
 }
+
+#[test]
+fn a_wrong_guess_at_the_operands_gets_the_right_form() {
+    let refusal =
+        r#"{"type":"urn:dwcp:problem:unknown-peer","title":"Unknown peer","status":422,"detail":"no peer"}"#;
+    let daemon = Daemon::start(|_, stream| answer(stream, "422 Unprocessable Entity", refusal));
+    for (line, expected) in [
+        ("copy src dst", "`dwcp sync -a SRC DEST`"),
+        ("copy src/ host:dst", "`dwcp sync -a SRC DEST`"),
+        ("send /srv/a /srv/b", "`dwcp sync -a SRC DEST`"),
+        ("send a b", "`dwcp sync -a SRC DEST`"),
+        ("send /srv/images berlin", "write berlin:EXPORT/PATH"),
+        ("fetch berlin .", "write berlin:EXPORT/PATH"),
+        ("ls berlin", "the colon is missing"),
+        ("send /srv/a ada@host:b", "over ssh"),
+        ("fetch berlin:a oslo:b", "'oslo:b' is a local name"),
+    ] {
+        let ran = daemon.run(&line.split(' ').collect::<Vec<_>>());
+        assert!(ran.code == 2 && ran.stderr.contains(expected), "{line}: {ran:?}");
+    }
+}

@@ -11,8 +11,10 @@ use crate::{help, output, usage};
 
 pub(super) fn help(names: &[String]) -> Result<Code, CliError> {
     let command = usage::find_command(names)?;
+    let words = ["dwcp"].into_iter().chain(names.iter().map(String::as_str));
+    let page = usage::as_typed(&help::full(&command), &Vec::from_iter(words.map(Into::into)));
     // Like `--help`, this succeeds even if the reader has closed the pipe.
-    drop(usage::help_request(help::full(&command), &["--help"]).print());
+    drop(usage::help_request(page, &["--help"]).print());
     Ok(Code::Ok)
 }
 

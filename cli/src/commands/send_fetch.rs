@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use dwcp_abi::wire::JOB_SOURCES_MAX;
 use dwcp_api::client::ClientError;
-use dwcp_api::{Direction, PathText, STREAM_PATH, SafeguardedRequest, SyncFlag, TransferId};
+use dwcp_api::{Direction, PathText, Problem, STREAM_PATH, SafeguardedRequest, SyncFlag, TransferId};
 use dwcp_rsync::{Flow, Origin, Printer, ResolvedOptions};
 
 use super::stream::{self, Source};
@@ -40,6 +40,11 @@ pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
         return Err(CliError::usage("--max-wait applies only to a data set: omit it, or use --detach"));
     }
     let request = fetch_request(arguments)?;
+    if let Some(destination) = arguments.places.last().filter(|place| Remote::parse(place).is_ok()) {
+        let shown = output::plain(&destination.to_string_lossy());
+        context
+            .note(&format!("dwcp: note: '{shown}' is a local name here; `dwcp copy` copies between members"));
+    }
     context.warn_if_unitless(&arguments.job.bwlimit);
     if is_stream(&request) {
         refuse_deadline(&arguments.job)?;
@@ -173,7 +178,7 @@ async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) ->
     let key = job.idempotency_key.as_deref();
     let create = async |request: &_| client.create_safeguarded_transfer(request, key).await;
     let created = older_node::submit(&request, create).await;
-    let mut transfer = created.map_err(uncertain)?;
+    let mut transfer = created.map_err(creation_error)?;
     if job.following.strict_deadline {
         transfer = strict_deadline::cancel_if_infeasible(&client, transfer).await?;
     }
@@ -212,10 +217,15 @@ async fn follow(
     Ok(code)
 }
 
-/// Adds a hint if there was no response, because the daemon may still have created the transfer.
-fn uncertain(error: ClientError) -> CliError {
+/// Adds a hint if the peer is unknown, or if there was no response and the daemon may still have created the transfer.
+fn creation_error(error: ClientError) -> CliError {
     let is_uncertain = matches!(error, ClientError::Timeout { .. } | ClientError::Lost(_));
+    let is_unknown_peer =
+        matches!(&error, ClientError::Refused(problem) if problem.kind == Problem::UNKNOWN_PEER);
     let failure = CliError::from(error);
+    if is_unknown_peer {
+        return failure.with_hint("`dwcp sync` reaches a host that is not a peer over ssh");
+    }
     if is_uncertain {
         return failure.with_hint("the transfer may have been created anyway: check with `dwcp transfers`");
     }

@@ -76,8 +76,13 @@ struct Place {
 
 impl Place {
     fn parse(argument: &OsStr) -> Result<Self, CliError> {
-        let hint =
-            "write MEMBER:EXPORT/PATH, such as paris:builds/v42; `dwcp cluster list` lists the members";
+        let hint = "an order copies between members of a cluster: write MEMBER:EXPORT/PATH, such as paris:builds/v42; \
+                    `dwcp sync -a SRC DEST` copies locally or over ssh";
+        if !argument.as_encoded_bytes().contains(&b':') {
+            return Err(
+                CliError::usage(format!("'{}' is not MEMBER:PATH", argument.display())).with_hint(hint)
+            );
+        }
         let Remote { peer, path } = Remote::parse(argument).map_err(|error| error.with_hint(hint))?;
         let text = String::from_utf8(path.as_bytes().to_vec());
         Ok(Self {

@@ -64,10 +64,11 @@ impl LsArguments {
     pub async fn into_plan(self, verbosity: Verbosity, hosts: &impl Hosts) -> Result<LsPlan, CliError> {
         let mut place = Place::parse(&self.place)?;
         if place.host.is_none() {
-            return Err(CliError::usage(format!("'{}' names no host", plain(&self.place.to_string_lossy())))
-                .with_hint(
-                    "write PEER: for its exports, or PEER:EXPORT/PATH; `dwcp peers` lists the peers",
-                ));
+            return Err(CliError::usage(format!(
+                "'{}' is not HOST:[PATH]: the colon is missing",
+                plain(&self.place.to_string_lossy())
+            ))
+            .with_hint("write PEER: for its exports, or PEER:EXPORT/PATH; `dwcp peers` lists the peers"));
         }
         let parsed = self.rsync.0.with(&LISTING);
         let route = RoutePlan::choose(&parsed, place.host.as_ref(), hosts).await?;

@@ -1,0 +1,115 @@
+//! Tips for command lines that other programs suggest, such as `dwcp cp`. Their spelling does not lead to the right
+//! command, so [`crate::usage`] prefers these tips to a similar name.
+use clap::Command;
+
+/// The tip for a word that is neither a subcommand nor an operand of `command`.
+pub(crate) fn tip(command: &Command, typed: &str) -> Option<String> {
+    let path = command.get_bin_name().unwrap_or(command.get_name());
+    let is_match = |guess: &&Guess| guess.after == path && guess.words.split(' ').any(|word| word == typed);
+    if let Some(guess) = GUESSES.iter().find(is_match) {
+        return Some(guess.tip.to_owned());
+    }
+    let is_place = typed.contains(['/', ':']);
+    let is_id = typed.trim_start_matches("in-").parse::<u64>().is_ok();
+    match path {
+        "dwcp" if is_place || ["-a", "-r"].contains(&typed) => Some(SYNC.to_owned()),
+        "dwcp copy" | "dwcp replicate" if !typed.starts_with('-') => {
+            Some(format!("`{path}` takes one source, at a member of a cluster; {SYNC}"))
+        }
+        _ if is_id && command.find_subcommand("show").is_some() => {
+            Some(format!("write `{path} show {typed}`"))
+        }
+        _ => None,
+    }
+}
+
+struct Guess {
+    /// The command that precedes the word.
+    after: &'static str,
+    /// The words that get this tip, separated by spaces.
+    words: &'static str,
+    tip: &'static str,
+}
+
+const SYNC: &str = "`dwcp sync -a SRC DEST` copies files, locally or over ssh";
+
+const GUESSES: &[Guess] = &[
+    Guess { after: "dwcp", words: "cp scp rsync mirror clone", tip: SYNC },
+    Guess {
+        after: "dwcp",
+        words: "mv move migrate",
+        tip: "`dwcp sync -a --remove-source-files SRC DEST` moves files, and `dwcp vm move` moves a guest",
+    },
+    Guess {
+        after: "dwcp",
+        words: "rm delete",
+        tip: "`dwcp sync -a --delete SRC/ DEST` deletes what SRC does not have",
+    },
+    Guess {
+        after: "dwcp",
+        words: "compare cmp verify",
+        tip: "`dwcp diff FIRST SECOND` compares files by content",
+    },
+    Guess { after: "dwcp", words: "watch", tip: "`dwcp sync -a --watch SRC DEST` keeps sending changes" },
+    Guess {
+        after: "dwcp",
+        words: "list",
+        tip: "the noun comes first, as in `dwcp transfers list`; `dwcp ls HOST:PATH` lists files",
+    },
+    Guess { after: "dwcp", words: "ps queue", tip: "`dwcp transfers` lists the transfers" },
+    Guess { after: "dwcp", words: "info", tip: "`dwcp status` describes this node" },
+    Guess {
+        after: "dwcp",
+        words: "nodes members hosts",
+        tip: "`dwcp peers` lists the peers, and `dwcp cluster list` the members",
+    },
+    Guess { after: "dwcp", words: "keys", tip: "`dwcp auth key list` lists the API keys" },
+    Guess {
+        after: "dwcp",
+        words: "start serve daemon listen receive",
+        tip: "`systemctl start dwcp` starts the node, and `dwcp server` runs it in the foreground",
+    },
+    Guess {
+        after: "dwcp",
+        words: "stop",
+        tip: "`systemctl stop dwcp` stops the node, and `dwcp transfers cancel` a transfer",
+    },
+    Guess { after: "dwcp", words: "restart", tip: "`systemctl restart dwcp` restarts the node" },
+    Guess { after: "dwcp cluster", words: "members nodes", tip: "`dwcp cluster list` lists the members" },
+    Guess {
+        after: "dwcp cluster",
+        words: "add invite",
+        tip: "`dwcp cluster token` prints an invitation for a new member",
+    },
+    Guess {
+        after: "dwcp peers",
+        words: "show status info",
+        tip: "`dwcp path PEER` describes the connection to a peer",
+    },
+];
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::arguments::Cli;
+
+    /// Follows the leading words in lower case. Returns `None` if one of them is no subcommand.
+    fn find<'a>(root: &'a Command, line: &str) -> Option<&'a Command> {
+        let mut names = line.split(' ').skip(1).take_while(|word| word.starts_with(char::is_lowercase));
+        names.try_fold(root, |command, name| command.find_subcommand(name))
+    }
+
+    #[test]
+    fn a_guess_is_no_command_and_its_tip_names_only_commands() {
+        let root = Cli::command();
+        for guess in GUESSES {
+            let parent = find(&root, guess.after).expect(guess.after);
+            assert_eq!(guess.words.split(' ').find(|word| parent.find_subcommand(word).is_some()), None);
+            for line in guess.tip.split('`').filter(|part| part.starts_with("dwcp ")) {
+                assert!(find(&root, line).is_some(), "{line}");
+            }
+        }
+    }
+}
