@@ -1,5 +1,6 @@
 //! Warns about rates without a unit in `--bwlimit` and `dwcp transfers limit`. DWCP reads `100000` and `10M` as bits per second,
-//! but rsync reads them as KiB/s and MiB/s.
+//! but `dwcp sync` and rsync read them as KiB/s and MiB/s.
+use crate::units;
 
 /// Parses the limit of an order, which must have its units.
 pub(crate) fn parse_with_units(limit: &str) -> Result<String, String> {
@@ -10,19 +11,36 @@ pub(crate) fn parse_with_units(limit: &str) -> Result<String, String> {
     }
 }
 
-/// The warning about the first rate without a unit in a valid rate or schedule.
+/// The warning about the first rate in a valid rate or schedule that `dwcp sync` would read differently.
 pub(crate) fn warning(limit: &str) -> Option<String> {
     limit.parse::<dwcp_config::Schedule>().ok()?;
-    let rate = entries(limit).into_iter().find_map(unitless)?;
-    let (meaning, in_rsync) = match rate.ends_with(char::is_alphabetic) {
-        true => {
-            (dwcp_config::parse_rate(rate).ok()?.to_string(), format!("{}iB/s", rate.to_ascii_uppercase()))
-        }
-        false => (format!("{rate} bit/s"), format!("{rate}KiB/s")),
-    };
-    Some(format!(
-        "dwcp: warning: the limit {rate} has no unit and means {meaning}; rsync's --bwlimit={rate} is {in_rsync}"
-    ))
+    entries(limit).into_iter().find_map(|entry| {
+        let rate = entry.rsplit(',').next()?;
+        let bits_per_s = dwcp_config::parse_rate(rate).ok()?.bits_per_s;
+        let sync_bits_per_s = dwcp_config::parse_rate(&dwcp_rsync::bandwidth_limit(rate)).ok()?.bits_per_s;
+        (bits_per_s != sync_bits_per_s).then(|| {
+            format!(
+                "dwcp: warning: the limit {rate} means {} here, but {} in `dwcp sync --bwlimit={rate}` and in rsync; \
+                 write a unit such as Mbit/s or MiB/s",
+                in_both_units(bits_per_s),
+                units::rate(sync_bits_per_s / 8),
+            )
+        })
+    })
+}
+
+/// The note of `-v` about a limit that is a single rate.
+pub(crate) fn note(limit: &str) -> Option<String> {
+    let bits_per_s = dwcp_config::parse_rate(limit).ok()?.bits_per_s;
+    (bits_per_s > 0).then(|| format!("dwcp: limit: {}", in_both_units(bits_per_s)))
+}
+
+/// `10 Mbit/s (1.2 MiB/s)`
+fn in_both_units(bits_per_s: u64) -> String {
+    let scales = [(1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s")];
+    let (factor, unit) =
+        scales.into_iter().find(|(factor, _)| bits_per_s as f64 >= *factor).unwrap_or((1.0, "bit/s"));
+    format!("{} {unit} ({})", (bits_per_s as f64 / factor * 10.0).round() / 10.0, units::rate(bits_per_s / 8))
 }
 
 /// The limit as the daemon should store it: in a spelling that survives a rollback to version 0.1.0. An invalid limit is
@@ -56,10 +74,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_alone_is_explained_with_its_meaning_in_rsync() {
-        assert!(warning("1.5m").unwrap().ends_with("means 1500kbps; rsync's --bwlimit=1.5m is 1.5MiB/s"));
+    fn a_rate_that_sync_reads_differently_is_explained() {
+        for (limit, expected) in [
+            ("1.5m", "1.5m means 1.5 Mbit/s (183 KiB/s) here, but 1.5 MiB/s in `dwcp sync --bwlimit=1.5m`"),
+            ("100000", "100000 means 100 kbit/s (12 KiB/s) here, but 98 MiB/s in"),
+            ("8Mb", "8Mb means 8 Mbit/s (977 KiB/s) here, but 7.6 MiB/s in"),
+            ("08:00,10Mbps 18:00,10M", "10M means 10 Mbit/s (1.2 MiB/s) here, but 10 MiB/s in"),
+        ] {
+            let warning = warning(limit).unwrap();
+            assert!(warning.contains(expected), "{warning}");
+        }
         assert_eq!(with_units("10M"), "10Mbit/s");
-        assert_eq!(["10Mbit", "10MB/s", "off", "1000"].map(warning), [None, None, None, None]);
+        assert_eq!(["", "0", "off"].map(warning), [None, None, None]);
+    }
+
+    #[test]
+    fn explicit_units_mean_the_same_in_sync_and_send() {
+        for unit in "bps kbps Mbps Gbps Mbit Mbit/s Mb/s B KB kB MB GB MB/s KiB MiB GiB MiB/s".split(' ') {
+            let limit = format!("12{unit}");
+            let in_send = dwcp_config::parse_rate(&portable(&limit)).expect(unit);
+            assert_eq!(dwcp_config::parse_rate(&dwcp_rsync::bandwidth_limit(&limit)), Ok(in_send), "{unit}");
+            assert_eq!(warning(&limit), None);
+        }
+    }
+
+    #[test]
+    fn the_note_states_the_unit() {
+        assert_eq!(note(&dwcp_rsync::bandwidth_limit("10M")).unwrap(), "dwcp: limit: 83.9 Mbit/s (10 MiB/s)");
+        assert_eq!(["", "off", "08:00,10Mbps 18:00,off"].map(note), [None, None, None]);
     }
 
     #[test]

@@ -158,10 +158,11 @@ impl Context {
         !self.quiet && (!self.json || self.verbose)
     }
 
-    /// Warns if a rate or schedule has a rate without a unit.
-    pub(crate) fn warn_if_unitless(&self, limit: &str) {
-        if let Some(warning) = crate::bwlimit::warning(limit) {
-            self.note(&warning);
+    /// Warns if a rate or schedule has an ambiguous unit. Otherwise `-v` prints the limit in bits and in bytes.
+    pub(crate) fn explain_limit(&self, limit: &str) {
+        let note = || crate::bwlimit::note(limit).filter(|_| self.verbosity > 0);
+        if let Some(text) = crate::bwlimit::warning(limit).or_else(note) {
+            self.note(&text);
         }
     }
 }

@@ -234,7 +234,7 @@ fn help_exits_0_only_if_nothing_else_was_asked_for() {
     }
     let ran = run(&["--socket", "/nonexistent/control.sock", "send", "-avh", "--bwlimit=100000", "a", "b:c"]);
     assert_eq!((ran.code, ran.stdout.as_str()), (3, ""), "the transfer is attempted");
-    assert!(ran.stderr.contains("means 100000 bit/s"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("means 100 kbit/s"), "{}", ran.stderr);
 }
 
 #[test]

@@ -316,3 +316,14 @@ fn a_transfer_that_ends_before_it_is_cancelled_has_its_own_end() {
     assert_eq!(ran.code, 0, "{}", ran.stderr);
     assert!(ran.stdout.contains("\"done\""), "{}", ran.stdout);
 }
+
+#[test]
+fn verbose_states_the_unit_of_the_limit() {
+    let sent = taking("done").run(&["send", "-v", "--bwlimit=10MiB", "/srv/a", "berlin:data/in"]);
+    let directory = tempfile::tempdir().unwrap();
+    let mut sync = crate::support::dwcp(&["sync", "-av", "--bwlimit=10M", "missing", "copy"]);
+    let synced = Ran::of(sync.current_dir(directory.path()));
+    for ran in [sent, synced] {
+        assert!(ran.stderr.contains("dwcp: limit: 83.9 Mbit/s (10 MiB/s)\n"), "{ran:?}");
+    }
+}

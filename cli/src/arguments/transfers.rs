@@ -84,8 +84,8 @@ pub(crate) struct Job {
     /// Priority relative to the other transfers that share a link; `dwcp transfers priority` changes it
     #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
     pub(crate) priority: Priority,
-    /// Bandwidth limit: a rate such as 10Mbps, or a schedule such as '08:00,10Mbps 18:00,off'. A number without a unit
-    /// is bit/s, not KiB/s as in rsync. `dwcp transfers limit` changes it
+    /// Bandwidth limit: a rate such as 10Mbps, or a schedule such as '08:00,10Mbps 18:00,off'. Without a unit, 100000
+    /// means bit/s and 10M means Mbit/s, unlike in `dwcp sync` and rsync. `dwcp transfers limit` changes it
     #[arg(long, value_name = "RATE|SCHEDULE", default_value = "", hide_default_value = true)]
     pub(crate) bwlimit: String,
     /// If a transfer with this KEY already exists, follow it instead of starting another. Up to 64 letters, digits,
@@ -192,7 +192,8 @@ pub(crate) enum ChangeTransfer {
     Limit {
         /// Transfer ID
         id: TransferId,
-        /// Rate or schedule, such as 10Mbps, 'mon-fri@08:00,10Mbps mon-fri@18:00,off', or off
+        /// Rate or schedule, such as 10Mbps, 'mon-fri@08:00,10Mbps mon-fri@18:00,off', or off. Without a unit,
+        /// 10M means Mbit/s
         #[arg(value_name = "RATE|SCHEDULE")]
         limit: String,
     },

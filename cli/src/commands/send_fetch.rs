@@ -18,7 +18,7 @@ use crate::{bwlimit, deadline, older_node, output, progress, sync};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
     let request = send_request(arguments)?;
-    context.warn_if_unitless(&arguments.job.bwlimit);
+    context.explain_limit(&arguments.job.bwlimit);
     if !is_stream(&request) {
         return start(context, request, &arguments.job).await;
     }
@@ -45,7 +45,7 @@ pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
         context
             .note(&format!("dwcp: note: '{shown}' is a local name here; `dwcp copy` copies between members"));
     }
-    context.warn_if_unitless(&arguments.job.bwlimit);
+    context.explain_limit(&arguments.job.bwlimit);
     if is_stream(&request) {
         refuse_deadline(&arguments.job)?;
         return stream::run(context, &request.into_parts().0, &arguments.job, None).await;

@@ -131,7 +131,7 @@ pub(super) async fn change(context: &Context, command: ChangeTransfer) -> Result
                 .await
         }
         ChangeTransfer::Limit { id, limit } => {
-            context.warn_if_unitless(&limit);
+            context.explain_limit(&limit);
             let bandwidth_limit = Some(bwlimit::portable(&limit));
             change_share(context, id, TransferChange { priority: None, bandwidth_limit }).await
         }

@@ -15,6 +15,9 @@ use crate::{older_node, output};
 pub(super) async fn run(context: &Context, plan: TransferPlan) -> Result<Code, CliError> {
     let TransferPlan { job, run, mut supervision } = plan;
     let destination = job.operands.destination.clone();
+    if !dwcp_rsync::is_rsync() {
+        context.explain_limit(&job.resolved.options.bandwidth_limit);
+    }
     let (route, mut request) = Route::open(context, job).await?;
     if reads_device(&request) {
         // The time of a device does not show whether its content has changed.

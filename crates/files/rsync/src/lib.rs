@@ -28,10 +28,11 @@ pub mod words;
 
 pub use arguments::{CheckArguments, LsArguments, RsyncOptions, SyncArguments};
 pub use call::Call;
+pub use mode::is_rsync;
 pub use output::{
     Ended, Failure, Flow, ListPrinter, LsPrinter, Owners, Printer, Verbosity, arrange, escaped,
 };
 pub use plan::{
     CheckOperand, CheckPlan, Host, Hosts, JobPlan, ListPlan, LsPlan, Operands, Origin, Plan, ResolvedOptions,
-    RoutePlan, Run, SshPlan, Supervision, TransferPlan, WatchPlan, split_at_marker,
+    RoutePlan, Run, SshPlan, Supervision, TransferPlan, WatchPlan, bandwidth_limit, split_at_marker,
 };

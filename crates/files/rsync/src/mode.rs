@@ -4,6 +4,6 @@ use std::ffi::OsStr;
 use std::path::Path;
 
 /// Whether this process was called through a link named `rsync`.
-pub(crate) fn is_rsync() -> bool {
+pub fn is_rsync() -> bool {
     std::env::args_os().next().is_some_and(|first| Path::new(&first).file_name() == Some(OsStr::new("rsync")))
 }

@@ -25,7 +25,8 @@ pub struct SyncArguments {
     /// reached with ssh; see --route. SRC/ means the contents of SRC. A source without a destination is listed
     #[arg(value_name = "SRC|DEST", value_hint = clap::ValueHint::AnyPath)]
     pub(crate) places: Vec<OsString>,
-    /// Bandwidth limit in KiB/s, or with a unit of bytes as in 10M; also a rate such as 10Mbps, or a schedule
+    /// Bandwidth limit. As in rsync, 1000 means KiB/s and 10M means MiB/s, unlike in `dwcp send`. A rate with its unit,
+    /// such as 10Mbps or 10MiB/s, means the same in both, and so does a schedule
     #[arg(
         long,
         value_name = "RATE",

@@ -18,7 +18,7 @@ pub use job::JobPlan;
 pub use list::{ListPlan, LsPlan};
 pub(crate) use places::Place;
 pub use places::{Host, Operands, Origin, split_at_marker};
-pub use request::ResolvedOptions;
 pub(crate) use request::read_once;
+pub use request::{ResolvedOptions, bandwidth_limit};
 pub use route::{Hosts, RoutePlan, SshPlan};
 pub use sync::{Plan, Run, Supervision, TransferPlan, WatchPlan};

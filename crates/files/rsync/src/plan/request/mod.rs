@@ -19,7 +19,7 @@ use dwcp_terminal::exit::CliError;
 use super::places::{Origin, Selections};
 use super_user::SuperUser;
 pub(super) use super_user::without_fake_super;
-pub(super) use values::bandwidth_limit;
+pub use values::bandwidth_limit;
 
 /// The validated options, with the contents of the files that they name.
 #[derive(Debug, Clone, Default)]

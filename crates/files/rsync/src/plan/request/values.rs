@@ -28,7 +28,7 @@ pub(super) fn size(text: &str, unit: u64) -> Option<u64> {
 
 /// Converts rsync's `--bwlimit`, which counts KiB/s or has a unit of bytes, to a limit in bit/s. Any other text is a rate
 /// or a schedule of DWCP and stays.
-pub(crate) fn bandwidth_limit(text: &str) -> String {
+pub fn bandwidth_limit(text: &str) -> String {
     match size(text, 1024) {
         Some(0) => String::new(),
         Some(bytes) => format!("{}bps", bytes.saturating_mul(8)),
