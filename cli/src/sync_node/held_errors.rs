@@ -1,5 +1,5 @@
-//! Holds back the error output of a remote shell until the far end has answered. If the far end has no DWCP and rsync
-//! takes over, that output describes a problem that has been solved, and cron would mail it after every run.
+//! Holds back the error output of a remote shell until the far end has answered. If the far end lacks one program and
+//! another takes over, that output describes a problem that has been solved, and cron would mail it after every run.
 use std::io::Write as _;
 use std::time::Duration;
 
@@ -7,6 +7,15 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::ChildStderr;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+/// How long the output is held back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hold {
+    UntilAnswer,
+    /// At most [`BRIEF_HOLD`] from its arrival. A shell that lacks a program exits sooner than that.
+    Briefly,
+}
 
 /// The error output of one remote shell.
 pub(super) struct HeldErrors {
@@ -18,10 +27,10 @@ pub(super) struct HeldErrors {
 }
 
 impl HeldErrors {
-    pub(super) fn new(pipe: ChildStderr) -> Self {
+    pub(super) fn new(pipe: ChildStderr, duration: Hold) -> Self {
         let (hold, released) = oneshot::channel();
         let (finish, finished) = oneshot::channel();
-        Self { hold: Some(hold), finish, task: tokio::spawn(forward(pipe, released, finished)) }
+        Self { hold: Some(hold), finish, task: tokio::spawn(forward(pipe, duration, released, finished)) }
     }
 
     /// Prints the output so far, and all later output as it arrives.
@@ -43,6 +52,7 @@ impl HeldErrors {
 
 async fn forward(
     mut pipe: ChildStderr,
+    duration: Hold,
     mut released: oneshot::Receiver<()>,
     finished: oneshot::Receiver<()>,
 ) -> Vec<u8> {
@@ -53,15 +63,21 @@ async fn forward(
     });
     let mut text = Vec::new();
     let mut is_held = true;
+    let mut due = None;
     loop {
         tokio::select! {
+            () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             read = pipe.read_buf(&mut text) => if !matches!(read, Ok(1..)) { return text },
             _ = &mut released, if is_held => is_held = false,
             () = &mut deadline => return text,
         }
-        if !is_held || text.len() > HELD_BYTES_MAX {
+        let is_due = due.is_some_and(|due| Instant::now() >= due);
+        if !is_held || is_due || text.len() > HELD_BYTES_MAX {
             print(&text);
             text.clear();
+            due = None;
+        } else if duration == Hold::Briefly && !text.is_empty() {
+            due.get_or_insert(Instant::now() + BRIEF_HOLD);
         }
     }
 }
@@ -72,4 +88,5 @@ fn print(text: &[u8]) {
 }
 
 const HELD_BYTES_MAX: usize = 64 << 10;
+const BRIEF_HOLD: Duration = Duration::from_secs(2);
 const LINGER: Duration = Duration::from_millis(100);

@@ -8,7 +8,7 @@ use dwcp_sync_node::message::{Message, Prepared};
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use super::held_errors::HeldErrors;
+use super::held_errors::{HeldErrors, Hold};
 use super::ssh::RemoteShell;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -45,8 +45,8 @@ impl Process {
         link.start_heartbeats(link::HEARTBEAT_INTERVAL);
         Ok(Self {
             context: context.clone(),
+            errors: child.stderr.take().zip(shell.hold()).map(|(pipe, hold)| HeldErrors::new(pipe, hold)),
             shell,
-            errors: child.stderr.take().map(HeldErrors::new),
             child,
             link,
             noise: None,
@@ -94,11 +94,16 @@ impl Process {
         }
     }
 
-    /// If rsync may take over after this error, the remote shell's output becomes part of the message, so it appears only
-    /// if rsync does not.
+    /// If another program may take over after this error, the remote shell's output becomes part of the message, so it
+    /// appears only if none does.
     async fn add_held_errors(&mut self, mut error: CliError) -> CliError {
-        let may_fall_back = matches!(error.code, Code::NoFarProgram | Code::NoFarNode);
-        let Some(errors) = self.errors.take_if(|_| may_fall_back) else { return error };
+        let Some(errors) = self.errors.take() else { return error };
+        let may_fall_back = error.code == Code::NoFarProgram
+            || error.code == Code::NoFarNode && self.shell.hold() == Some(Hold::UntilAnswer);
+        if !may_fall_back {
+            errors.flush().await;
+            return error;
+        }
         let text = errors.take().await;
         if !text.is_empty() {
             error.message = format!("{}; it reported: {}", error.message, excerpt(&text));
@@ -141,7 +146,7 @@ impl Process {
                 Code::LoginFailed,
                 format!("cannot log in to {host}: {name} failed ({ended}){printed}"),
             )
-            .with_hint(format!("check that `{name} {host} true` works")),
+            .with_hint(format!("check that `{name} {} true` works", shell.account())),
             Some(126 | 127) => CliError::new(
                 Code::NoFarProgram,
                 format!("cannot run {program} on {host} ({ended}){printed}"),

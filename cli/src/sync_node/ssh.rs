@@ -12,6 +12,7 @@ use nix::sys::signal::Signal;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::held_errors::Hold;
 use crate::exit::CliError;
 use crate::output::plain;
 
@@ -31,6 +32,8 @@ pub(crate) struct Login {
     pub(crate) passes_home: bool,
     /// rsync or another login takes over if the far end starts no node.
     pub(crate) has_fallback: bool,
+    /// Several programs are tried, so the login shell's complaint about a missing one may not matter.
+    pub(crate) has_other_programs: bool,
     /// This process becomes another user after the login, so it can neither log in again nor remove a directory.
     pub(crate) changes_user: bool,
 }
@@ -94,6 +97,24 @@ impl RemoteShell {
         plain(&self.host.to_string_lossy())
     }
 
+    /// `[USER@]HOST`, for a command that the user is to run.
+    pub(super) fn account(&self) -> String {
+        let user = self.login.user.as_ref().map(|user| format!("{}@", plain(&user.to_string_lossy())));
+        user.unwrap_or_default() + &self.host()
+    }
+
+    /// How the error output is held back until the far end has answered, if it is.
+    pub(super) fn hold(&self) -> Option<Hold> {
+        if self.is_unattended {
+            return None;
+        }
+        // A user at a terminal must see the login's messages soon, because they may ask for an action.
+        if self.login.has_fallback && !std::io::stderr().is_terminal() {
+            return Some(Hold::UntilAnswer);
+        }
+        self.login.has_other_programs.then_some(Hold::Briefly)
+    }
+
     /// The remote program's name, for messages.
     pub(super) fn program(&self) -> String {
         plain(&self.program.to_string_lossy())
@@ -102,8 +123,7 @@ impl RemoteShell {
     /// The command that starts the far node. It stays in this process group, so that it can ask for a password.
     pub(super) fn command(&self) -> Command {
         let mut command = self.command_for(&[&self.program, SUBCOMMAND.as_ref()]);
-        // A user at a terminal must see the login's messages at once, because they may ask for an action.
-        if self.login.has_fallback && !self.is_unattended && !std::io::stderr().is_terminal() {
+        if self.hold().is_some() {
             command.stderr(Stdio::piped());
         }
         if self.login.passes_home {

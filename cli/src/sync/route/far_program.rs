@@ -44,7 +44,9 @@ async fn try_programs(context: &Context, ssh: &SshPlan, access: &Access) -> Resu
         installed = Some(path);
     }
     let mut failure = None;
-    for program in ssh.commands(installed.as_deref(), install::CACHED.as_ref()) {
+    let programs = ssh.commands(installed.as_deref(), install::CACHED.as_ref());
+    login.has_other_programs = programs.len() > 1;
+    for program in programs {
         login.program = Some(program);
         match within_timeout(context, &login, far_home::start(context, &login, access)).await {
             Err(error) if error.code == Code::NoFarProgram => {

@@ -197,7 +197,8 @@ fn an_installed_program_is_verified_and_found_again() {
            own/dwcp sync -a --install-remote s/ far:d; diff -r s far/d
            cmp own/dwcp-remote-* far/.cache/dwcp/dwcp-remote
            rm logins; dwcp sync -a s/a far:e; test $(wc -l < logins) = 1
-           rm -r .cache; dwcp sync -a s/a far:f; cmp s/a far/f"#,
+           rm -r .cache; dwcp sync -a s/a far:f 2> err; cmp s/a far/f; test ! -s err
+           rm -r far/.cache; exits 3 dwcp sync -a s/a far:g 2> err; grep -q 'dwcp: .*not found' err"#,
     );
 }
 

@@ -162,6 +162,7 @@ fn failures_to_start_name_their_cause() {
     fill(&rig.path("local/source"), 0);
     for (program, host, expected) in [
         (program().as_str(), "closed", "cannot log in to closed"),
+        (program().as_str(), "ada@closed", "`ssh ada@closed true`"),
         ("no-such-dwcp", "far", "--dwcp-path"),
         ("echo This account is disabled; exit 1;", "far", "it printed: \"This account is disabled\""),
         (program().as_str(), "-oProxyCommand=false", "'-'"),
