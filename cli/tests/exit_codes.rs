@@ -257,3 +257,10 @@ fn a_wrong_guess_at_the_operands_gets_the_right_form() {
         assert!(ran.code == 2 && ran.stderr.contains(expected), "{line}: {ran:?}");
     }
 }
+
+#[cfg(feature = "top")]
+#[test]
+fn top_in_a_pipe_fails_at_once_without_a_node() {
+    let ran = run(&["top", "--count", "2", "--socket", "/nonexistent/control.sock"]);
+    assert_eq!((ran.code, ran.stdout.as_str()), (3, ""), "{ran:?}");
+}

@@ -60,7 +60,7 @@ impl Driver<'_> {
             tokio::select! {
                 _ = ticks.tick() => {
                     if !self.view.is_paused {
-                        self.refresh().await;
+                        self.refresh().await?;
                         left = left.map(|left| left - 1);
                     }
                 }
@@ -81,11 +81,14 @@ impl Driver<'_> {
     }
 
     /// Polls the daemon. If it does not respond, the error is shown and the last snapshot stays on screen.
-    async fn refresh(&mut self) {
+    async fn refresh(&mut self) -> Result<(), CliError> {
         match snapshot(&self.client).await {
             Ok(snapshot) => self.view.handle_snapshot(snapshot),
+            // A pipe has no user who could see that there is no node, and quit.
+            Err(error) if self.terminal.is_none() && self.view.latest.is_none() => return Err(error.into()),
             Err(error) => self.view.handle_error(CliError::from(error).message),
         }
+        Ok(())
     }
 
     fn draw(&mut self) -> Result<(), CliError> {
