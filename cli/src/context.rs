@@ -108,6 +108,11 @@ impl Context {
         self.wanted.address.is_some()
     }
 
+    /// Whether an option or a variable says where the daemon is, and so shows that the user expects one.
+    pub(crate) fn names_daemon(&self) -> bool {
+        self.has_address() || self.wanted.socket.is_some() || self.wanted.runtime_directory.is_some()
+    }
+
     /// How long to wait for an unreachable daemon to come back.
     pub(crate) fn return_timeout(&self) -> Duration {
         self.timeout.unwrap_or(Client::RETURN_TIMEOUT)

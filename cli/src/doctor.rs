@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::arguments::{Doctor, StateDirectory};
 use crate::checks::host::{self, Host};
-use crate::checks::{Check, Verdict, cluster, disk_space, exports, node, paths, ports, role};
+use crate::checks::{Check, Verdict, cluster, disk_space, exports, node, paths, ports, role, sync_only};
 use crate::configuration::{self, Node};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -82,6 +82,10 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Cli
         checks.extend(paths::uplinks(&wanted.transport.uplinks, &peers));
     }
     checks.extend(node::peers(wanted, daemon.is_reachable().then_some(&client)).await);
+    let expects_node = context.names_daemon() || arguments.config.is_some() || arguments.role.is_some();
+    if !expects_node && context.is_stopped() && sync_only::applies(place, wanted) {
+        return Ok(checks.into_iter().map(sync_only::adapt).collect());
+    }
     Ok(checks)
 }
 

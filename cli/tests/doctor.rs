@@ -166,3 +166,16 @@ fn a_report_contains_responses_and_errors() {
     );
     assert!(!text.contains("paris") && !text.contains("ccdd"), "{text}");
 }
+
+#[test]
+fn a_host_that_only_uses_sync_does_not_lack_a_daemon() {
+    let state = tempfile::tempdir().unwrap();
+    let verdict = |options: &[&str]| {
+        let ran = Ran::of(dwcp(&["doctor", "--json"]).args(options).env("DWCP_STATE_DIR", state.path()));
+        check(&ran, "daemon")["verdict"].take()
+    };
+    // An installed node may be running on this host.
+    let expected = if run(&["status"]).code == 3 { "skipped" } else { "ok" };
+    assert_eq!(verdict(&[]), expected);
+    assert_eq!(verdict(&["--socket", "/nonexistent/control.sock"]), "fail");
+}

@@ -161,10 +161,13 @@ fn cgroup2(host: &Host) -> Check {
 
 fn hugepages(host: &Host, dataplane_pid: Option<u32>, config: &Config) -> Check {
     let Some(pool) = HugepagePool::read(&host.root, dataplane_pid) else {
-        return Check::skipped("hugepages", "the kernel has none of 2 MiB");
+        return Check::skipped("hugepages", "the kernel has no huge pages of 2 MiB");
     };
-    let counts =
-        format!("the workers need {} of 2 MiB, and {} are available", pool.needed(config), pool.available);
+    let counts = format!(
+        "the workers need {} huge pages of 2 MiB each, and {} are available",
+        pool.needed(config),
+        pool.available
+    );
     match pool.wanted(config) {
         Some(wanted) => {
             Check::warn("hugepages", counts, format!("echo {wanted} > /{}, then restart the node", pool.file))

@@ -11,6 +11,7 @@ pub(crate) mod node;
 pub(crate) mod paths;
 pub(crate) mod ports;
 pub(crate) mod role;
+pub(crate) mod sync_only;
 mod tunnels;
 
 use std::path::Path;

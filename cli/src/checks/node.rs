@@ -39,6 +39,11 @@ pub(crate) fn config(config: &Result<Loaded, Diagnostics>, is_closed: bool) -> C
     }
 }
 
+/// Whether the key exists, or this user may not find that out.
+pub(crate) fn may_have_identity(state_directory: &Path) -> bool {
+    state_directory.join(KEY_NAME).try_exists().unwrap_or(true)
+}
+
 pub(crate) fn identity(state_directory: &Path) -> Check {
     let key = state_directory.join(KEY_NAME);
     let metadata = key.symlink_metadata();
