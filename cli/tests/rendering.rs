@@ -385,9 +385,10 @@ fn an_error_of_a_tunnel_has_its_age_too() {
 }
 
 #[test]
-fn tables_fit_a_terminal_of_80_columns() {
+fn help_and_tables_fit_a_terminal_of_80_columns() {
     let node = node();
     for (line, kept) in [
+        ("help", "  4 timed out   5 refused now   6 some entries failed   7 not permitted\n"),
         ("transfers", "120 MiB/s"),
         ("peers", "identity differs"),
         ("tunnel list", "another program"),

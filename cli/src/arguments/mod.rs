@@ -97,7 +97,8 @@ pub(crate) struct Global {
     /// Authenticate with this file: an API key, a token, or a certificate and its key [default: $DWCP_CREDENTIALS]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) credentials: Option<PathBuf>,
-    /// How long to wait for the daemon [default: 10s for a response, 30s to reconnect while following]
+    /// How long to wait for the daemon, a login or an unreachable host, or for what the command's help names [default:
+    /// 10s for the daemon's response, 30s to reconnect to it; sync: no limit; vm: 10m]
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
     /// Disable colours, like NO_COLOR=1
@@ -410,9 +411,11 @@ const STATUS_NOTES: &str = "Exit codes: 0 healthy   1 degraded   2 unhealthy   3
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0 done   1 failed   2 wrong arguments   3 cannot reach the daemon   4 timed out   5 refused now
-  6 some entries failed   7 not permitted   78 wrong configuration   130 Ctrl-C   143 SIGTERM
-  sync: 23 some entries failed   24 source files vanished   25 --max-delete   30 timed out
+  0 done   1 failed   2 wrong arguments   3 cannot reach the daemon
+  4 timed out   5 refused now   6 some entries failed   7 not permitted
+  78 wrong configuration   130 Ctrl-C   143 SIGTERM
+  sync: 23 some entries failed   24 source files vanished   25 --max-delete
+        30 timed out
   orders: 6 also if some receivers failed   8 in doubt: it may still run
   --strict-deadline: 9 the deadline was missed
   --max-wait, revert, rollback: 10 stopped waiting, and the order continues

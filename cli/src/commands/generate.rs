@@ -57,14 +57,14 @@ fn with_keys(command: Command) -> Command {
 pub(super) fn man(directory: &Path) -> Result<Code, CliError> {
     let mut root = Cli::command();
     root.build();
-    clap_mangen::generate_to(with_all_examples(root), directory).map_err(|error| {
+    clap_mangen::generate_to(with_all_notes(root), directory).map_err(|error| {
         CliError::general(format!("cannot write manual pages to {}: {error}", directory.display()))
     })?;
     Ok(Code::Ok)
 }
 
-fn with_all_examples(command: Command) -> Command {
-    help::with_examples(command).mut_subcommands(with_all_examples)
+fn with_all_notes(command: Command) -> Command {
+    help::with_manual(help::with_examples(command)).mut_subcommands(with_all_notes)
 }
 
 /// The generated script offers every option for every word. This wrapper offers options only after a `-`, so that Bash

@@ -2,6 +2,7 @@
 //! texts come from [`crate::arguments`], and `examples.txt` has the examples of all commands.
 mod examples;
 mod intent;
+mod manual;
 #[cfg(test)]
 mod tests;
 
@@ -11,6 +12,7 @@ use clap::{Arg, ArgAction, Command};
 use crate::arguments::HELP_WIDTH_MAX;
 pub(crate) use examples::with_examples;
 pub(crate) use intent::{Intent, intent};
+pub(crate) use manual::with_manual;
 
 /// The summary of a built command: its examples, and as many of its arguments and subcommands as fit the screen.
 pub(crate) fn summary(command: &Command) -> StyledStr {
@@ -46,10 +48,11 @@ pub(crate) fn full(command: &Command) -> StyledStr {
         let lists = lists.join("\n\n");
         let options = heading(command, "Global options");
         let template = format!("{ROOT_HEAD}{lists}\n\n{options}\n{{options}}{{after-help}}");
-        let exit_codes = command.get_after_long_help().cloned().unwrap_or_default();
-        return page.after_help(exit_codes).help_template(template).render_help();
+        let page = with_manual(page);
+        let notes = page.get_after_long_help().cloned().unwrap_or_default();
+        return page.after_help(notes).help_template(template).render_help();
     }
-    let page = with_examples(page);
+    let page = with_manual(with_examples(page));
     let about = page.get_long_about().or(page.get_about()).cloned().unwrap_or_default();
     let notes = page.get_after_long_help().cloned().unwrap_or_default();
     // clap's own long format takes three lines for each option, so this page uses the compact one.
@@ -58,6 +61,10 @@ pub(crate) fn full(command: &Command) -> StyledStr {
 
 fn is_root(command: &Command) -> bool {
     command.get_name() == "dwcp"
+}
+
+fn is_sync(command: &Command) -> bool {
+    command.get_bin_name() == Some("dwcp sync")
 }
 
 fn first_screen(root: &Command) -> String {
@@ -83,6 +90,9 @@ fn heading(command: &Command, title: &str) -> String {
 
 /// The names of the entries that a summary should have, most important first, and the names of the other options.
 fn entries(command: &Command) -> (Vec<&str>, Vec<&str>) {
+    if is_sync(command) {
+        return (SYNC_OPTIONS.map(|(name, _)| name).into(), Vec::new());
+    }
     let own = command.get_arguments().filter(|argument| !argument.is_hide_set() && !argument.is_global_set());
     let (operands, options): (Vec<&Arg>, Vec<&Arg>) = own.partition(|argument| argument.is_positional());
     let (mut used, unused): (Vec<&Arg>, Vec<&Arg>) =
@@ -118,6 +128,8 @@ fn render_only(page: &Command, shown: &[&str]) -> StyledStr {
         // The text of several operands has a sentence for each, so only options are cut.
         let first_sentence = text.split_once(". ").filter(|_| !argument.is_positional());
         let text = first_sentence.map_or(text.as_str(), |(first, _)| first).to_owned();
+        let brief = SYNC_OPTIONS.iter().find(|(name, _)| is_sync(page) && *name == id(&argument));
+        let text = brief.map_or(text, |(_, brief)| (*brief).to_owned());
         argument.help(text).help_heading(None::<&str>).hide_short_help(!is_shown)
     };
     let hide = |command: Command| {
@@ -143,6 +155,17 @@ fn with_value_descriptions(argument: Arg) -> Arg {
 
 /// The commands that most people need.
 const COMMON: &str = "sync send fetch transfers peers exports status top doctor config";
+
+/// The options in the summary of `sync`. Their full texts are too long for all of them to fit.
+const SYNC_OPTIONS: [(&str, &str); 7] = [
+    ("archive", "Recurse, and keep links, times, modes, owners"),
+    ("delete", "Delete what the source does not have"),
+    ("exclude", "Skip the names that match a pattern"),
+    ("dry-run", "Change nothing; -v lists what would change"),
+    ("partial-and-progress", "Show the progress; also sets --partial"),
+    ("install-remote", "Copy DWCP to the other host first"),
+    ("bwlimit", "Limit the rate, such as 10MiB/s or 80Mbps"),
+];
 
 /// Every command, except the older spellings of `transfers pause` and the like. The compatibility test finds the
 /// commands under the headings that start with `Commands`.

@@ -56,3 +56,34 @@ fn every_summary_has_examples_and_fits_one_screen() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n----\n"));
 }
+
+#[test]
+fn every_full_page_fits_80_columns_and_ends_with_the_manual() {
+    let mut root = Cli::command().term_width(80);
+    root.build();
+    // The lists of the first page measure the terminal themselves, so a test of the process covers them.
+    let mut commands: Vec<&Command> =
+        root.get_subcommands().filter(|command| !command.is_hide_set()).collect();
+    while let Some(command) = commands.pop() {
+        commands.extend(command.get_subcommands().filter(|command| !command.is_hide_set()));
+        let page = full(command).to_string();
+        assert_eq!(page.lines().find(|line| line.chars().count() > 80), None);
+        assert!(page.lines().last().unwrap().starts_with("Manual: "), "{page}");
+        // An indented line is preformatted, so wrapping would garble it.
+        let notes = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
+        assert_eq!(notes.lines().find(|line| line.starts_with("  ") && !page.contains(line)), None);
+    }
+}
+
+#[test]
+fn the_summary_of_sync_has_the_options_of_a_first_mirror() {
+    let mut root = Cli::command().term_width(80);
+    root.build();
+    let page = summary(root.find_subcommand("sync").unwrap()).to_string();
+    for (name, text) in SYNC_OPTIONS {
+        assert!(
+            page.lines().any(|line| line.contains(&format!("--{name} ")) && line.ends_with(text)),
+            "{page}"
+        );
+    }
+}

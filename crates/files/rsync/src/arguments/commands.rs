@@ -99,9 +99,10 @@ fn parse_rescan_interval(text: &str) -> Result<u32, String> {
 }
 
 const SYNC_AFTER_HELP: &str = "\
---no-OPTION undoes an earlier option, as in `-a --no-o`. --timeout gives up if the peer is unreachable for that many
+--no-OPTION undoes an earlier option, as in `-a --no-o`. --timeout gives up if the peer is unreachable for that many \
 seconds. An option of rsync that DWCP cannot honour is refused by name.
 
 Exit codes, besides those of `dwcp --help`:
-  23 some entries failed   24 source files vanished   25 --max-delete stopped the deletion   30 timed out
+  23 some entries failed   24 source files vanished
+  25 --max-delete stopped the deletion   30 timed out
 In rsync mode, through a link named rsync, all exit codes are rsync's.";
