@@ -63,6 +63,11 @@ const GUESSES: &[Guess] = &[
         words: "nodes members hosts",
         tip: "`dwcp peers` lists the peers, and `dwcp cluster list` the members",
     },
+    Guess {
+        after: "dwcp",
+        words: "invite pair accept connect share",
+        tip: "`dwcp peers invite DIR` prints an invitation, and the other node runs `dwcp peers accept INVITATION`",
+    },
     Guess { after: "dwcp", words: "keys", tip: "`dwcp auth key list` lists the API keys" },
     Guess {
         after: "dwcp",

@@ -322,6 +322,8 @@ mod tests {
             ("-av a host:b", Some("`dwcp sync -a SRC DEST`")),
             ("a/ host:b", Some("`dwcp sync -a SRC DEST`")),
             ("copy a b c", Some("`dwcp sync -a SRC DEST`")),
+            ("pair", Some("`dwcp peers invite DIR`")),
+            ("accept x", Some("`dwcp peers accept INVITATION`")),
             ("stop", Some("`systemctl stop dwcp`")),
             ("list peers", Some("the noun comes first")),
             ("orders 7", Some("`dwcp orders show 7`")),

@@ -47,5 +47,5 @@ fn of(command: &Command) -> impl Iterator<Item = &'static str> {
 }
 
 const COMMENT: &str = "  # ";
-const FIRST_STEPS: usize = 6;
+const FIRST_STEPS: usize = 5;
 const EXAMPLES_MAX: usize = 3;
