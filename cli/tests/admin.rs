@@ -278,7 +278,7 @@ fn a_backup_has_its_name_only_when_it_is_whole() {
     assert_eq!(mode & 0o777, 0o600, "it holds digests of keys");
     let verified = daemon.run(&["backup", "verify", name]);
     assert!(
-        verified.stdout.contains("whole, layout 2, 5 transfers, 1 of them unfinished"),
+        verified.stdout.contains("whole, schema 2, 5 transfers, 1 of them unfinished"),
         "{}",
         verified.stdout
     );
@@ -341,7 +341,7 @@ fn backups_are_verified_and_restored_while_the_node_is_stopped() {
         support::Ran::of(command.env("DWCP_SOCKET", path("control.sock")))
     };
     let verified = ran(&["backup", "verify", "copy"]);
-    assert!(verified.code == 0 && verified.stdout.contains("whole, layout 2, 5 transfers"), "{verified:?}");
+    assert!(verified.code == 0 && verified.stdout.contains("whole, schema 2, 5 transfers"), "{verified:?}");
     let damaged = ran(&["backup", "verify", "half"]);
     assert_eq!((damaged.code, damaged.stderr.as_str()), (1, "dwcp: half: it is damaged\n"));
     let restored = ran(&["restore", "state", "--input", "copy", "--state-dir", "there"]);
@@ -379,7 +379,7 @@ fn an_encrypted_backup_needs_its_passphrase() {
     assert!(!std::fs::read(&copy).unwrap().windows(6).any(|bytes| bytes == b"SQLite"));
     let verify =
         |passphrase: &str| daemon.run(&["backup", "verify", &copy, "--passphrase-file", &file(passphrase)]);
-    assert!(verify("right").stdout.contains("whole, layout 2"));
+    assert!(verify("right").stdout.contains("whole, schema 2"));
     assert!(verify("wrong").stderr.contains("passphrase is wrong"));
     assert!(daemon.run(&["backup", "verify", &copy]).stderr.contains("--passphrase-file"));
     assert_eq!(daemon.run(&["backup", "state", "--output", &plain]).code, 0);

@@ -101,7 +101,7 @@ pub(crate) enum Exports {
     /// List the exports
     List,
     /// Export a directory to peers or cluster members, persistently
-    Add(NewExport),
+    Add(Box<NewExport>),
     /// Remove an export; transfers that use it are stopped
     Remove {
         /// Export name

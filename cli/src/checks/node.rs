@@ -311,7 +311,7 @@ pub(crate) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> 
         None => Vec::new(),
     };
     if config.peers.is_empty() && listed.is_empty() {
-        let next = "add one with `dwcp peers add`; `dwcp identity` on the peer prints its fingerprint";
+        let next = "run `dwcp peers invite DIRECTORY` on the receiver, and `dwcp peers accept` on the sender";
         return vec![Check::warn("peers", "no peers are configured", next)];
     }
     listed.retain(|peer| paths::needs_probe(peer, &config.transport.uplinks));

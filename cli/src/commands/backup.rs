@@ -228,7 +228,7 @@ fn show(context: &Context, file: &Path, check: &BackupCheck) -> Result<Code, Cli
         let BackupCheck { layout, transfers, unfinished, .. } = check;
         let file = file.display();
         output::result(&format!(
-            "{file}: whole, layout {layout}, {transfers} transfers, {unfinished} of them unfinished\n"
+            "{file}: whole, schema {layout}, {transfers} transfers, {unfinished} of them unfinished\n"
         ))?;
     }
     Ok(Code::Ok)

@@ -178,7 +178,10 @@ fn report(context: &Context, change: &ConfigChange) -> Result<Code, CliError> {
         text.push_str(&output::plain(&match (dwcp_config::entry_of(key), from.as_str(), to.as_str()) {
             (Some(_), "absent", "listed") => format!("{key}: added"),
             (Some(_), "listed", "absent") => format!("{key}: removed"),
-            _ => format!("{key}: {from} -> {to}"),
+            (_, from, to) => {
+                let [from, to] = [from, to].map(|value| if value.is_empty() { "(none)" } else { value });
+                format!("{key}: {from} -> {to}")
+            }
         }));
         if !change.applied.contains(key) {
             let (daemon, unit) = daemon_to_restart(key);

@@ -49,7 +49,7 @@ fn summary(report: &TransportReport) -> String {
 }
 
 fn render(entries: &[KernelEntry]) -> String {
-    let mut table = Table::new(&[("WHAT", Align::Left), ("NAME", Align::Left), ("", Align::Left)]);
+    let mut table = Table::new(&[("WHAT", Align::Left), ("NAME", Align::Left), ("DETAIL", Align::Left)]);
     for entry in entries {
         table.row([plain(&entry.kind), plain(&entry.name), plain(&entry.detail)]);
     }

@@ -115,7 +115,7 @@ pub(super) async fn revoke(context: &Context, id_or_peer: &str) -> Result<Code, 
 
 fn render(invitations: &[PeerInvitation], now: Timestamp) -> String {
     let titles = ["ID", "STATE", "EXPORT", "ACCESS", "PEER", "FROM", "WHEN"];
-    let mut table = Table::new(&titles.map(|title| (title, Align::Left)));
+    let mut table = Table::new(&titles.map(|title| (title, Align::Left))).dropping(&["FROM", "WHEN"]);
     let between =
         |from: Timestamp, to: Timestamp| units::seconds(to.unix_ms().saturating_sub(from.unix_ms()) / 1000);
     for invitation in invitations {

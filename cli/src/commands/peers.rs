@@ -130,7 +130,8 @@ fn render(peers: &[PeerStats]) -> String {
         ("ENCRYPTED", Align::Left),
         ("ADDRESS", Align::Left),
         ("LAST ERROR", Align::Left),
-    ]);
+    ])
+    .dropping(&["ENCRYPTED", "LANES", "ADDRESS"]);
     for peer in peers {
         let encrypted = match peer.encrypted {
             Some(true) => "yes",

@@ -7,9 +7,6 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::disk_image;
 
-/// Why a benchmark that needs the data set is skipped.
-pub const MISSING: &str = "set DWCP_BENCH_DATA to a data set; docs/benchmarks/delta.md has its format";
-
 /// A target and the baseline that the other end has.
 #[derive(Debug)]
 pub struct Versions {

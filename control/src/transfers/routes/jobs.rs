@@ -188,7 +188,7 @@ fn resolve_peer(handle: &TransfersHandle, peer: &str) -> Result<String, ApiError
     let name: String = peer.chars().filter(|c| !c.is_control()).take(64).collect();
     let detail = match state.peers.names().next() {
         Some(_) => format!("no peer is called '{name}': `dwcp peers` lists them"),
-        None => "there are no peers yet: `dwcp peers add` adds one".to_owned(),
+        None => "there are no peers yet: run `dwcp peers invite DIRECTORY` on the other node, and `dwcp peers accept` here".to_owned(),
     };
     let failure =
         ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::UNKNOWN_PEER, "Unknown peer", detail);

@@ -233,7 +233,7 @@ transport:
 const PEERS: &str = "
 ## peers
 
-The nodes that this node accepts connections from and connects to, at most 256. `dwcp peers add` adds an entry.
+The nodes that this node accepts connections from and connects to, at most 256. `dwcp peers add` and invitations add entries.
 
 ```yaml
 peers:
