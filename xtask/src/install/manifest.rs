@@ -71,6 +71,8 @@ pub(super) enum Content {
     Link(&'static str),
     /// A file from the workspace. It is not installed if the target already exists.
     Default(&'static str),
+    /// A file from the workspace, which may be an image.
+    Document(&'static str),
     /// A file from the workspace, in which `@libexec@`, `@bin@` and `@share@` are replaced.
     Template(&'static str),
     /// A Grafana dashboard.
@@ -128,7 +130,7 @@ pub(super) fn items(layout: &Layout) -> Vec<Item> {
         items.push(item(Content::Link("dwcp"), layout.prefix.join("bin").join(name), 0o777));
     }
     for &source in DOCUMENTS {
-        items.push(item(Content::Template(source), share.join("doc/dwcp").join(source), 0o644));
+        items.push(item(Content::Document(source), share.join("doc/dwcp").join(source), 0o644));
     }
     for (source, name) in UNITS {
         items.push(item(Content::Template(source), units.join(name), 0o644));

@@ -207,7 +207,9 @@ fn place(item: &Item, built: &Path, generated: &Path, layout: &Layout, target: &
         Content::Generated(name) => copy(&generated.join(name), target, item.mode)?,
         Content::Link(name) => link(Path::new(name), target)?,
         Content::Default(_) if target.exists() => return Ok(Placed::Kept),
-        Content::Default(path) => copy(&shell::root().join(path), target, item.mode)?,
+        Content::Default(path) | Content::Document(path) => {
+            copy(&shell::root().join(path), target, item.mode)?
+        }
         Content::Dashboard(name, form) => {
             write(target, dashboards::render(name, form)?.as_bytes(), item.mode)?;
         }
@@ -410,8 +412,9 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("dwcp-xtask-units-{}", std::process::id()));
         let layout = Layout::new(&directory, "/opt/dwcp");
         let none = Path::new("/nonexistent");
-        for item in
-            manifest::items(&layout).iter().filter(|item| matches!(item.content, Content::Template(_)))
+        for item in manifest::items(&layout)
+            .iter()
+            .filter(|item| matches!(item.content, Content::Template(_) | Content::Document(_)))
         {
             let target = layout.on_disk(&item.target);
             place(item, none, none, &layout, &target).unwrap();
