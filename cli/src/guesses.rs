@@ -13,6 +13,12 @@ pub(crate) fn tip(command: &Command, typed: &str) -> Option<String> {
     let is_id = typed.trim_start_matches("in-").parse::<u64>().is_ok();
     match path {
         "dwcp" if is_place || ["-a", "-r"].contains(&typed) => Some(SYNC.to_owned()),
+        "dwcp rollback" if !typed.starts_with('-') => Some(format!(
+            "`dwcp releases rollback {typed}` rolls a release back; this command downgrades DWCP itself"
+        )),
+        "dwcp cluster join" if typed.starts_with("dwcp") => {
+            Some("write `dwcp cluster join --token INVITATION`".to_owned())
+        }
         "dwcp copy" | "dwcp replicate" if !typed.starts_with('-') => {
             Some(format!("`{path}` takes one source, at a member of a cluster; {SYNC}"))
         }
@@ -32,6 +38,8 @@ struct Guess {
 }
 
 const SYNC: &str = "`dwcp sync -a SRC DEST` copies files, locally or over ssh";
+const PAIR: &str =
+    "`dwcp peers invite DIR` prints an invitation, and the other node runs `dwcp peers accept INVITATION`";
 
 const GUESSES: &[Guess] = &[
     Guess { after: "dwcp", words: "cp scp rsync mirror clone", tip: SYNC },
@@ -63,11 +71,7 @@ const GUESSES: &[Guess] = &[
         words: "nodes members hosts",
         tip: "`dwcp peers` lists the peers, and `dwcp cluster list` the members",
     },
-    Guess {
-        after: "dwcp",
-        words: "invite pair accept connect share",
-        tip: "`dwcp peers invite DIR` prints an invitation, and the other node runs `dwcp peers accept INVITATION`",
-    },
+    Guess { after: "dwcp", words: "invite pair accept connect share", tip: PAIR },
     Guess { after: "dwcp", words: "keys", tip: "`dwcp auth key list` lists the API keys" },
     Guess {
         after: "dwcp",
@@ -86,6 +90,13 @@ const GUESSES: &[Guess] = &[
         words: "add invite",
         tip: "`dwcp cluster token` prints an invitation for a new member",
     },
+    Guess { after: "dwcp cluster", words: "create new", tip: "`dwcp cluster init` creates a cluster" },
+    Guess {
+        after: "dwcp cluster",
+        words: "accept",
+        tip: "`dwcp cluster join --token INVITATION` joins a cluster",
+    },
+    Guess { after: "dwcp peers", words: "join pair connect", tip: PAIR },
     Guess {
         after: "dwcp peers",
         words: "show status info",
