@@ -31,6 +31,11 @@ impl DataplaneView {
         self.identify(path).map(|result| result.map(drop))
     }
 
+    /// The dataplane's process, user and group, in this command's namespaces.
+    pub(crate) fn credentials(&self) -> Option<nix::sys::socket::UnixCredentials> {
+        self.0.as_ref()?.credentials().ok()
+    }
+
     /// Refuses a transfer whose local paths lead to different files for the dataplane than for this command.
     pub(crate) fn check(
         &mut self,

@@ -429,13 +429,15 @@ impl RuntimeConfig {
         let is_confined = self.temporary.as_ref().is_some_and(|temporary| temporary.confinement.is_some());
         let path = &path[path.iter().take_while(|byte| is_confined && **byte == b'/').count()..];
         let covering = self.exports.iter().filter_map(|export| Some((export, export.below(path)?)));
-        // The most specific export decides.
-        let Some((export, below)) = covering.min_by_key(|(_, below)| below.len()) else {
+        let known = self.peer(peer);
+        let admits = |export: &Export| known.is_some_and(|peer| export.admits(peer, access));
+        // The most specific export decides. If several have the same directory, the peer may use any that admits it.
+        let Some((export, below)) = covering.min_by_key(|(export, below)| (below.len(), !admits(export)))
+        else {
             let text = "no export covers it; create one with `dwcp exports add` on the peer, or specify one as NAME/path";
             return Err(Refusal::new(CauseKind::NoExport, text).with_path(requested));
         };
-        let known = self.peer(peer);
-        if !known.is_some_and(|peer| export.admits(peer, access)) {
+        if !admits(export) {
             let is_member = known
                 .is_some_and(|peer| !peer.is_configured && self.routing.roles(&peer.fingerprint).is_some());
             let flag = if is_member { "--members" } else { "--peer" };

@@ -26,7 +26,7 @@ pub(crate) enum Peers {
     Invitations,
     /// Revoke an invitation, and the access of the node that has accepted it
     Revoke {
-        /// ID of an invitation, or name of a peer to revoke all of its invitations
+        /// ID of an invitation, or name of an invited peer, which then loses all exports
         #[arg(value_name = "ID|PEER")]
         invitation: String,
     },
@@ -90,9 +90,9 @@ pub(crate) struct NewPeer {
     /// Keep lanes open to a peer that cannot dial this node, for example because of NAT
     #[arg(long, requires = "address")]
     pub(crate) stay_connected: bool,
-    /// Exclude the peer from exports for all peers, and from tunnel rules for *
-    #[arg(long)]
-    pub(crate) named_only: bool,
+    /// Exclude the peer from exports for all peers, and from tunnel rules for * [default: as before, else false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) named_only: Option<bool>,
 }
 
 /// Subcommands of `exports`.

@@ -30,12 +30,6 @@ pub(crate) fn compared(checks: Vec<Check>, config: &Config, view: &mut Dataplane
     checks.into_iter().zip(&config.exports).map(compare).collect()
 }
 
-/// The user and the group of a process.
-pub(crate) fn user_of(host: &Host, pid: u32) -> Option<(u32, u32)> {
-    let user = User::of(host, pid)?;
-    Some((user.uid, *user.groups.first()?))
-}
-
 /// Directories as the dataplane sees them.
 struct View<'a> {
     host: &'a Host,

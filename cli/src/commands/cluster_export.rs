@@ -41,7 +41,10 @@ impl PendingExport {
         token: &str,
         directory: Option<&str>,
     ) -> Result<Option<Self>, CliError> {
-        let query = ClusterInvitationQuery { token: InvitationText(token.to_owned()) };
+        let directory =
+            directory.map(|path| ExportDirectory::open(context, path, IfMissing::Create)).transpose()?;
+        let path = directory.as_ref().map(|directory| directory.path.clone());
+        let query = ClusterInvitationQuery { token: InvitationText(token.to_owned()), directory: path };
         let terms = client.cluster_invitation_terms(&query).await;
         let Some(directory) = directory else {
             // The join reports a damaged invitation, and an older daemon lacks the route.
@@ -52,8 +55,7 @@ impl PendingExport {
             CliError::usage("--directory needs an invitation that asks for an export, and this one does not")
                 .with_hint("create one with `dwcp cluster token --export NAME`, or join without --directory")
         })?;
-        let directory = ExportDirectory::open(context, directory, IfMissing::Create).await?;
-        if let Some(obstacle) = directory.obstacle(context, "write").await {
+        if let Some(obstacle) = directory.obstacle(context, "write") {
             return Err(obstacle);
         }
         let config = client.config().await?.config;
@@ -73,7 +75,11 @@ impl PendingExport {
     pub(super) async fn add(self, context: &Context, client: &Client) -> Result<(), CliError> {
         let RequestedExport { name, writer } = &self.export;
         let command = |path: &str| {
-            format!("dwcp exports add {} {path} --access write --members {}", quoted(name), quoted(writer))
+            format!(
+                "dwcp exports add {} {path} --create --access write --members {}",
+                quoted(name),
+                quoted(writer)
+            )
         };
         let Some(directory) = self.directory else {
             context

@@ -5,6 +5,7 @@ use std::{fs, io};
 
 use dwcp_config::{Access, Config, Export};
 use nix::errno::Errno;
+use nix::sys::socket::UnixCredentials;
 
 use crate::checks::host::Host;
 use crate::checks::{Verdict, exports, shown};
@@ -31,12 +32,16 @@ pub(super) enum IfMissing {
 
 impl ExportDirectory {
     /// With `--addr`, or through a forwarded socket, the path is on another host and nothing is checked.
-    pub(super) async fn open(context: &Context, path: &str, if_missing: IfMissing) -> Result<Self, CliError> {
+    pub(super) fn open(context: &Context, path: &str, if_missing: IfMissing) -> Result<Self, CliError> {
         let path = if context.has_address() { path.to_owned() } else { absolute(path)? };
         let mut directory = Self { path, is_created: false };
         let path = PathBuf::from(&directory.path);
-        // The daemon explains why it refuses a path that is not absolute.
-        let seen = if path.is_absolute() { DataplaneView::open(context).stat(&path) } else { None };
+        // The daemon explains why it refuses such a path.
+        if !path.is_absolute() {
+            return Ok(directory);
+        }
+        let mut view = DataplaneView::open(context);
+        let seen = view.stat(&path);
         match (seen, path.metadata()) {
             (Some(Ok(())), Ok(found)) if !found.is_dir() => {
                 let failure = CliError::usage(format!("{} is not a directory", shown(&path)));
@@ -44,7 +49,7 @@ impl ExportDirectory {
             }
             (Some(Err(Errno::ENOENT | Errno::ENOTDIR)), Err(_)) => match if_missing {
                 IfMissing::Create => {
-                    create(&path, dataplane_pid(context).await)?;
+                    create(&path, view.credentials())?;
                     directory.is_created = true;
                 }
                 IfMissing::Refuse(hint) => {
@@ -52,6 +57,11 @@ impl ExportDirectory {
                 }
                 IfMissing::Allow => {}
             },
+            // A stopped node is reported by the request that follows.
+            (None, _) if !context.is_stopped() => context.note(&format!(
+                "dwcp: warning: {} is neither checked nor created, because the node is on another host or its dataplane is down",
+                shown(&path)
+            )),
             // `obstacle` reports a directory that the dataplane does not see, or may not use.
             (Some(_) | None, _) => {}
         }
@@ -59,7 +69,7 @@ impl ExportDirectory {
     }
 
     /// Why the dataplane cannot use the directory for `access`, with the fix as a hint.
-    pub(super) async fn obstacle(&self, context: &Context, access: &str) -> Option<CliError> {
+    pub(super) fn obstacle(&self, context: &Context, access: &str) -> Option<CliError> {
         let mut view = DataplaneView::open(context);
         let path = Path::new(&self.path);
         view.stat(Path::new("/"))?.ok()?;
@@ -71,7 +81,9 @@ impl ExportDirectory {
         if !path.exists() && view.stat(path) == Some(Ok(())) {
             return None;
         }
-        let checks = exports::checks(&Host::new("/"), dataplane_pid(context).await, &config);
+        // The process ID is 0 if the dataplane is in a namespace that this command cannot see.
+        let pid = view.credentials().and_then(|it| u32::try_from(it.pid()).ok()).filter(|pid| *pid > 0);
+        let checks = exports::checks(&Host::new("/"), pid, &config);
         let failed =
             exports::compared(checks, &config, &mut view).pop().filter(|it| it.verdict == Verdict::Fail)?;
         Some(CliError::general(failed.evidence).with_hint(failed.next.unwrap_or_default()))
@@ -94,13 +106,9 @@ impl Drop for ExportDirectory {
     }
 }
 
-async fn dataplane_pid(context: &Context) -> Option<u32> {
-    context.client().ok()?.status().await.ok()?.dataplane.pid
-}
-
 /// Creates a directory for the dataplane's user. Its parent must exist, because a missing one suggests a typing error or
 /// an unmounted disk.
-fn create(path: &Path, dataplane_pid: Option<u32>) -> Result<(), CliError> {
+fn create(path: &Path, dataplane: Option<UnixCredentials>) -> Result<(), CliError> {
     let failure = |error: io::Error| {
         let hint = match error.kind() {
             io::ErrorKind::NotFound => "check the path, or create its parent directory",
@@ -109,10 +117,8 @@ fn create(path: &Path, dataplane_pid: Option<u32>) -> Result<(), CliError> {
         CliError::new(Code::General, format!("cannot create {}: {error}", shown(path))).with_hint(hint)
     };
     fs::create_dir(path).map_err(failure)?;
-    let owner = dataplane_pid.filter(|_| nix::unistd::geteuid().is_root());
-    let Some((uid, gid)) = owner.and_then(|pid| exports::user_of(&Host::new("/"), pid)) else {
-        return Ok(());
-    };
+    let Some(owner) = dataplane.filter(|_| nix::unistd::geteuid().is_root()) else { return Ok(()) };
+    let (uid, gid) = (owner.uid(), owner.gid());
     // `lchown` does not follow a link that another user may have put there meanwhile.
     let is_owned = path.symlink_metadata().is_ok_and(|found| found.uid() == uid);
     if is_owned { Ok(()) } else { std::os::unix::fs::lchown(path, Some(uid), Some(gid)).map_err(failure) }

@@ -42,7 +42,7 @@ async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
             IfMissing::Refuse("check the path; --create creates it, and --allow-missing accepts it as it is")
         }
     };
-    let directory = ExportDirectory::open(context, path, if_missing).await?;
+    let directory = ExportDirectory::open(context, path, if_missing)?;
     let path = &directory.path;
     // The node applies its default to an absent list.
     let peers = Some(peers).filter(|peers| !peers.is_empty());
@@ -61,7 +61,7 @@ async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
         // The doctor and the listing then show that the node writes there.
         (entry["pool"], entry["access"]) = (size.0.into(), "read-write".into());
     }
-    let obstacle = directory.obstacle(context, entry["access"].as_str().unwrap_or_default()).await;
+    let obstacle = directory.obstacle(context, entry["access"].as_str().unwrap_or_default());
     let code = config::set_entry(context, paths::EXPORT_PATTERN, name, Some(entry)).await?;
     directory.keep(context);
     // This is no error, because a grant or a change of owner may well follow.

@@ -19,8 +19,8 @@ use crate::units;
 pub(super) async fn invite(context: &Context, arguments: NewInvitation) -> Result<Code, CliError> {
     let NewInvitation { directory, access, name, peer, address, expires } = arguments;
     let if_missing = if access == "read" { IfMissing::Refuse("check the path") } else { IfMissing::Create };
-    let directory = ExportDirectory::open(context, &directory, if_missing).await?;
-    if let Some(obstacle) = directory.obstacle(context, &access).await {
+    let directory = ExportDirectory::open(context, &directory, if_missing)?;
+    if let Some(obstacle) = directory.obstacle(context, &access) {
         return Err(obstacle);
     }
     let is_address_chosen = !address.is_empty();
@@ -77,7 +77,7 @@ pub(super) async fn accept(context: &Context, arguments: AcceptedInvitation) -> 
         "read" => format!("next: dwcp fetch {} DIRECTORY", quoted(&export)),
         _ => format!("next: dwcp send PATH {}", quoted(&export)),
     });
-    context.note(&format!("`dwcp sync` to {peer}: now uses this peer, unless you pass --route=ssh"));
+    context.note(&format!("`dwcp sync` also takes {peer} to mean this peer; --route=ssh overrides that"));
     Ok(Code::Ok)
 }
 
@@ -100,10 +100,13 @@ pub(super) async fn revoke(context: &Context, id_or_peer: &str) -> Result<Code, 
     if context.json {
         return output::json(&list).map(|()| Code::Ok);
     }
+    if list.invitations.is_empty() {
+        output::result(&format!("removed {} from all exports\n", plain(id_or_peer)))?;
+    }
     for PeerInvitation { id, export, peer, .. } in &list.invitations {
         let result = match before.iter().find(|earlier| earlier.id == *id).map(|earlier| earlier.state) {
             Some(PeerInvitationState::Accepted) => {
-                format!("revoked; {} can no longer use {export}", peer.as_deref().unwrap_or_default())
+                format!("revoked; removed {} from the export {export}", peer.as_deref().unwrap_or_default())
             }
             Some(PeerInvitationState::Revoked) => "was already revoked".to_owned(),
             Some(PeerInvitationState::Open | PeerInvitationState::Expired) | None => "revoked".to_owned(),

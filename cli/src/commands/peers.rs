@@ -35,8 +35,8 @@ async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
         entry["addresses"] = json!(address[1..]);
     }
     // The same holds for this key, up to 0.5.0.
-    if *named_only {
-        entry["named_only"] = true.into();
+    if let Some(named_only) = *named_only {
+        entry["named_only"] = named_only.into();
     }
     let code = config::set_entry(context, paths::PEER_PATTERN, name, Some(entry)).await?;
     context.note(&format!(

@@ -18,7 +18,8 @@ use crate::http::{ApiError, AuthMethod, Caller, audit, json, read_json};
 use crate::node::Node;
 use crate::settings::Persist;
 
-/// Adds or replaces a peer. Persistent and idempotent. Local callers only.
+/// Adds or replaces a peer. Persistent and idempotent. A peer that has `named_only` keeps it unless the body sets it to
+/// false. Local callers only.
 #[utoipa::path(put, path = paths::PEER_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Name of the entry")),
     request_body(content = Object, content_type = "application/json", description = "`identity`, and any other key of an entry in `peers:`"),
     responses((status = 200, body = ConfigChange), (status = 400, body = Problem), (status = 403, body = Problem),
@@ -31,7 +32,23 @@ pub(crate) async fn set_peer(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    change(node, &caller, format!("peers.{name}"), Some(read(&headers, body).await?)).await
+    let entry = keep_named_only(&node, read(&headers, body).await?);
+    change(node, &caller, format!("peers.{name}"), Some(entry)).await
+}
+
+/// A peer keeps `named_only` unless the entry states that key. Otherwise a new address would open every export for all
+/// peers to it.
+fn keep_named_only(node: &Node, entry: String) -> String {
+    let mut keys: Map<String, Value> = serde_json::from_str(&entry).unwrap_or_default();
+    let identity = keys.get("identity").and_then(Value::as_str).and_then(|text| text.parse().ok());
+    if !node.settings().config.peers.iter().any(|peer| peer.named_only && Some(peer.identity) == identity) {
+        return entry;
+    }
+    // Releases up to 0.5.0 refuse the key even if it is false.
+    if keys.remove("named_only").is_none_or(|stated| stated != false) {
+        keys.insert("named_only".to_owned(), true.into());
+    }
+    Value::from(keys).to_string()
 }
 
 /// Removes a peer that was added by `PUT`. Succeeds if it does not exist. Local callers only.
@@ -46,8 +63,23 @@ pub(crate) async fn remove_peer(
     // Any other caller is refused below.
     if caller.auth_method == AuthMethod::Local {
         check_unused_by_tunnels(&node, &name)?;
+        check_not_invited(&node, &name)?;
     }
     change(node, &caller, format!("peers.{name}"), None).await
+}
+
+/// The loader refuses to remove any peer that an export names, but its advice does not fit an invited one.
+fn check_not_invited(node: &Node, name: &str) -> Result<(), ApiError> {
+    let mesh = node.mesh();
+    let invited = mesh.configured_peers().iter().find(|peer| peer.name == name && peer.named_only);
+    let used = invited
+        .and_then(|peer| mesh.config.exports.iter().find(|it| mesh.is_listed_peer(it, &peer.identity.0)));
+    used.map_or(Ok(()), |export| {
+        let export = &export.name;
+        Err(ApiError::unprocessable(format!(
+            "the export `{export}` names this peer; run `dwcp peers revoke {name}`"
+        )))
+    })
 }
 
 /// Refuses to remove a peer that the configured tunnels name, because a member with that name would take its place.

@@ -16,6 +16,7 @@ pub(crate) mod condition;
 mod configuration;
 pub(crate) mod draining;
 mod ipc_signals;
+pub(crate) mod own_files;
 mod persist;
 mod pings;
 pub(crate) mod roots;

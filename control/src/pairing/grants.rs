@@ -1,11 +1,14 @@
-//! Decides how pairing changes the peers and exports. It does no I/O.
+//! Decides how pairing changes the peers and exports. It changes nothing itself.
 //!
 //! A peer that pairing adds has `named_only`, so an export for `all` peers and a tunnel rule for `*` do not include it.
+use std::path::Path;
+
 use dwcp_config::{Changes, Config, Export, ExportPeers, Identity, Overrides, Peer};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::mesh::Mesh;
+use crate::node::own_files::overlaps;
 
 /// What an invitation grants.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -15,6 +18,21 @@ pub(super) struct Terms {
     pub(super) access: String,
     /// The name that the operator has chosen for the invited node.
     pub(super) peer: Option<String>,
+}
+
+impl Terms {
+    /// Why these terms and those of an open invitation cannot both be granted.
+    pub(super) fn conflict_with(&self, open: &Self) -> Option<String> {
+        let is_same_directory = Path::new(&self.path) == Path::new(&open.path);
+        if self.export == open.export && !(is_same_directory && self.access == open.access) {
+            let Self { export, access, path, .. } = open;
+            return Some(format!(
+                "uses the name `{export}` for {access} access to {path}, so pass --name NAME"
+            ));
+        }
+        let is_nested = !is_same_directory && overlaps(Path::new(&self.path), Path::new(&open.path));
+        is_nested.then(|| format!("is for {}, which overlaps this directory", open.path))
+    }
 }
 
 /// The active configuration.
@@ -66,6 +84,7 @@ impl Configuration<'_> {
             let entry = json!({"identity": Identity(*fingerprint).to_string(), "named_only": true});
             changes.insert(format!("peers.{name}"), Some(entry.to_string()));
         }
+        self.check_overlaps(terms)?;
         let entry = match self.export(&terms.export) {
             None => json!({"path": terms.path, "access": terms.access, "peers": [name]}),
             Some(export) => {
@@ -152,14 +171,27 @@ impl Configuration<'_> {
         self.config.exports.iter().find(|export| export.name == name)
     }
 
+    /// An invitation for an outer directory would also grant the inner export. One for an inner directory would take it
+    /// from the outer export's peers, and those could redirect it with a symbolic link once the outer export is revoked.
+    fn check_overlaps(&self, terms: &Terms) -> Result<(), String> {
+        let path = Path::new(&terms.path);
+        let is_open_twin = |it: &Export| it.path == path && it.within.is_none() && it.pool.is_none();
+        let mut others = self.config.exports.iter().filter(|export| !is_open_twin(export));
+        others.find(|export| overlaps(path, &export.path)).map_or(Ok(()), |Export { name, path, .. }| {
+            Err(format!(
+                "the directory overlaps the export `{name}` ({}); choose a separate one",
+                path.display()
+            ))
+        })
+    }
+
     /// The peers of an existing export, if adding one grants exactly `terms`.
     fn peers_of_matching<'a>(&self, export: &'a Export, terms: &Terms) -> Result<&'a [String], String> {
         let (name, access) = (&export.name, export.access.as_str());
         let difference = match &export.peers {
-            _ if export.path != std::path::Path::new(&terms.path) => {
+            _ if export.path != Path::new(&terms.path) => {
                 format!("is the directory {}", export.path.display())
             }
-            _ if export.pool.is_some() => "is a pool".to_owned(),
             _ if export.privileged => "is privileged".to_owned(),
             _ if access != terms.access => format!("has --access {access}"),
             ExportPeers::All => "is for all peers, which never includes an invited one".to_owned(),
@@ -259,6 +291,9 @@ mod tests {
             ("path: /srv/in, access: read-write, peers: []", "has --access read-write"),
             ("path: /srv/in, access: write, peers: [], privileged: true", "is privileged"),
             ("path: /srv/in, access: write", "is for all peers"),
+            ("path: /srv, access: write, peers: []", "overlaps"),
+            ("path: /srv/in/private, peers: []", "overlaps"),
+            ("path: /srv/in, access: write, peers: [], within: region=eu", "overlaps"),
         ] {
             let node = Node::new(&[("exports.in", &format!("{{{keys}}}"))]);
             let error = node.with(|it| it.grant(&terms("in"), &PARIS, "paris")).unwrap_err();

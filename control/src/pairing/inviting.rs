@@ -27,6 +27,7 @@ impl PairingHandle {
         let terms = terms(&request).map_err(ApiError::unprocessable)?;
         let config = &self.node.settings().config;
         let addresses = addresses(request.addresses, config.peer_listen).map_err(ApiError::unprocessable)?;
+        self.node.check_apart_from_own_files(Path::new(&terms.path)).map_err(ApiError::unprocessable)?;
         // Terms that cannot be granted must fail here, and not at the invited node.
         self.configure(Persist::No, |configuration| {
             let known = terms.peer.as_ref().and_then(|name| configuration.mesh.resolve_peer(name));
@@ -40,6 +41,16 @@ impl PairingHandle {
         let expires_at = Timestamp::from_unix_ms(self.now().unix_ms() + lifetime_s * 1000);
         let _one_at_a_time = lock(&self.ledger_lock);
         let mut ledger = self.load()?;
+        for open in
+            ledger.invitations.iter().filter(|it| self.state(&ledger, it) == PeerInvitationState::Open)
+        {
+            if let Some(conflict) = terms.conflict_with(&open.terms) {
+                let id = open.id();
+                let detail =
+                    format!("the open invitation {id} {conflict}; `dwcp peers revoke {id}` cancels it");
+                return Err(ApiError::unprocessable(detail));
+            }
+        }
         // The IDs are short, so a new one may be taken. At most one in 64 is.
         let (record, token) = loop {
             let token = pairing::PeerInvitation::new(fingerprint, name.clone(), addresses.clone());
@@ -50,10 +61,12 @@ impl PairingHandle {
                 break (record, token);
             }
         };
-        let invitation =
-            PeerInvitation { token: Some(InvitationText(token.to_string())), ..self.describe(&record) };
-        let has_ended = |it: &Record| {
-            matches!(self.state(it), PeerInvitationState::Expired | PeerInvitationState::Revoked)
+        let invitation = PeerInvitation {
+            token: Some(InvitationText(token.to_string())),
+            ..self.describe(&ledger, &record)
+        };
+        let has_ended = |ledger: &Ledger, it: &Record| {
+            matches!(self.state(ledger, it), PeerInvitationState::Expired | PeerInvitationState::Revoked)
         };
         ledger.add(record, has_ended).map_err(ApiError::refused)?;
         self.store(&ledger)?;
@@ -61,22 +74,19 @@ impl PairingHandle {
     }
 
     pub(super) fn invitations(&self) -> Result<Vec<PeerInvitation>, ApiError> {
-        Ok(self.load()?.invitations.iter().map(|record| self.describe(record)).collect())
+        let ledger = self.load()?;
+        Ok(ledger.invitations.iter().map(|record| self.describe(&ledger, record)).collect())
     }
 
     /// Revokes the invitation with this ID, or else all that the peer with this name has accepted.
     pub(super) fn revoke(&self, id_or_peer: &str) -> Result<Vec<PeerInvitation>, ApiError> {
         let _one_at_a_time = lock(&self.ledger_lock);
         let mut ledger = self.load()?;
-        let indices = self.find(&ledger, id_or_peer)?;
-        // An invitation that was revoked before must not take away what a later one has granted.
-        let live =
-            indices.iter().map(|index| &ledger.invitations[*index]).filter(|record| !record.is_revoked);
-        let holder = live.clone().find_map(|record| record.holder.as_ref());
-        let exports: Vec<&str> = live.map(|record| record.terms.export.as_str()).collect();
+        let Revocation { indices, holder, exports } = self.find(&ledger, id_or_peer)?;
+        let exports: Vec<&str> = exports.iter().map(String::as_str).collect();
         // The access goes first. If the ledger cannot be stored then, a used invitation still grants nothing again.
         self.configure(Persist::Yes, |configuration| {
-            let Some(peer) = holder.and_then(|holder| configuration.peer(&holder.fingerprint)) else {
+            let Some(peer) = holder.and_then(|holder| configuration.peer(&holder)) else {
                 return Ok(Changes::new());
             };
             let mut changes = configuration.revoke(&exports, peer)?;
@@ -87,7 +97,7 @@ impl PairingHandle {
         })?;
         indices.iter().for_each(|index| ledger.invitations[*index].is_revoked = true);
         self.store(&ledger)?;
-        Ok(indices.iter().map(|index| self.describe(&ledger.invitations[*index])).collect())
+        Ok(indices.iter().map(|index| self.describe(&ledger, &ledger.invitations[*index])).collect())
     }
 
     /// Grants the invitation that a node has presented. An error is the reason for that node.
@@ -104,7 +114,10 @@ impl PairingHandle {
             is_repeat,
         };
         if usage == Use::Repeat {
-            let peer = record.holder.as_ref().filter(|_| self.state(record) == PeerInvitationState::Accepted);
+            let peer = record
+                .holder
+                .as_ref()
+                .filter(|_| self.state(&ledger, record) == PeerInvitationState::Accepted);
             let peer = peer.ok_or("the inviter has removed the access that this invitation granted")?;
             return Ok(grant(peer.peer.clone(), true));
         }
@@ -113,65 +126,85 @@ impl PairingHandle {
         let wanted = terms.peer.clone().unwrap_or_else(|| format!("{}-{id}", short_name(&acceptance.name)));
         let fingerprint = acceptance.fingerprint;
         let peer = self.with_configuration(|it| it.name_for(&fingerprint, &wanted));
-        let peer = peer.map_err(|error| withhold(&ApiError::unprocessable(error)))?;
+        let peer = peer.map_err(|error| match &terms.peer {
+            Some(name) => {
+                format!("the invitation is for `{name}`, and the inviter knows another node by that name")
+            }
+            None => withhold(&ApiError::unprocessable(error)),
+        })?;
         let address = acceptance.remote.ip().to_canonical().to_string();
         let detail = format!("{peer} ({}) at {address} accepted {id}", Identity(fingerprint));
-        let holder = Holder { fingerprint, peer, address, accepted_at: self.now(), is_granted: false };
+        let holder = Holder { fingerprint, peer, address, accepted_at: self.now() };
         self.bind_and_grant(&mut ledger, index, holder.clone()).map_err(|error| withhold(&error))?;
         self.audit(&format!("{detail}: {} access to {}", terms.access, terms.export));
         Ok(grant(holder.peer, false))
     }
 
-    /// The ledger binds the invitation to its holder before the configuration changes, so that no crash lets a second
-    /// node use it.
+    /// The ledger uses the invitation up before the configuration changes. A crash in between therefore wastes the
+    /// invitation, but never lets it grant twice.
     fn bind_and_grant(&self, ledger: &mut Ledger, index: usize, holder: Holder) -> Result<(), ApiError> {
-        ledger.invitations[index].holder = Some(holder.clone());
+        let (fingerprint, peer) = (holder.fingerprint, holder.peer.clone());
+        ledger.invitations[index].holder = Some(holder);
         self.store(ledger)?;
         let terms = &ledger.invitations[index].terms;
-        self.configure(Persist::Yes, |it| it.grant(terms, &holder.fingerprint, &holder.peer))?;
-        ledger.invitations[index].holder = Some(Holder { is_granted: true, ..holder });
-        self.store(ledger)
+        let granted = self.configure(Persist::Yes, |it| it.grant(terms, &fingerprint, &peer));
+        if granted.is_err() {
+            // Nothing was granted, so the node can try again once the operator has removed the obstacle.
+            ledger.invitations[index].holder = None;
+            self.store(ledger)?;
+        }
+        granted
     }
 
-    /// The indices of the invitations that the operator means. They have at most one holder.
-    fn find(&self, ledger: &Ledger, id_or_peer: &str) -> Result<Vec<usize>, ApiError> {
+    fn find(&self, ledger: &Ledger, id_or_peer: &str) -> Result<Revocation, ApiError> {
+        let holder_of = |index: usize| Some(ledger.invitations[index].holder.as_ref()?.fingerprint);
+        // An invitation that was revoked before must not take away what a later one has granted.
+        let exports_of = |indices: &[usize]| -> Vec<String> {
+            let records = indices.iter().map(|index| &ledger.invitations[*index]);
+            let live = records.filter(|it| self.state(ledger, it) == PeerInvitationState::Accepted);
+            live.map(|record| record.terms.export.clone()).collect()
+        };
         if let Some(index) = ledger.invitations.iter().position(|it| it.id().eq_ignore_ascii_case(id_or_peer))
         {
-            return Ok(vec![index]);
+            return Ok(Revocation {
+                indices: vec![index],
+                holder: holder_of(index),
+                exports: exports_of(&[index]),
+            });
         }
         let config = &self.node.settings().config;
         let peer = config.peers.iter().find(|peer| peer.name == id_or_peer);
-        let is_held = |index: &usize| {
-            let holder = ledger.invitations[*index].holder.as_ref();
-            holder.zip(peer).is_some_and(|(holder, peer)| holder.fingerprint == peer.identity.0)
+        let holder = peer.map(|peer| peer.identity.0);
+        let indices: Vec<usize> = (0..ledger.invitations.len())
+            .filter(|index| holder.is_some() && holder_of(*index) == holder)
+            .collect();
+        let exports = match peer {
+            // This needs no record, because a node that was rebuilt from a backup has its peers but not its invitations.
+            Some(peer) if peer.named_only => {
+                config.exports.iter().map(|export| export.name.clone()).collect()
+            }
+            Some(_) if !indices.is_empty() => exports_of(&indices),
+            Some(_) | None => {
+                let detail = "no invitation has this ID, and no invited peer has this name; see `dwcp peers invitations`";
+                let status = axum::http::StatusCode::NOT_FOUND;
+                return Err(ApiError::new(status, Problem::UNKNOWN_INVITATION, "Unknown invitation", detail));
+            }
         };
-        let indices: Vec<usize> = (0..ledger.invitations.len()).filter(is_held).collect();
-        if indices.is_empty() {
-            let detail = "no invitation has this ID, and no peer with this name has accepted one; see `dwcp peers invitations`";
-            let status = axum::http::StatusCode::NOT_FOUND;
-            return Err(ApiError::new(status, Problem::UNKNOWN_INVITATION, "Unknown invitation", detail));
-        }
-        Ok(indices)
+        Ok(Revocation { indices, holder, exports })
     }
 
-    fn state(&self, record: &Record) -> PeerInvitationState {
+    fn state(&self, ledger: &Ledger, record: &Record) -> PeerInvitationState {
         let has_grant =
             |holder: &Holder| self.with_configuration(|it| it.has_grant(&record.terms, &holder.fingerprint));
-        match &record.holder {
-            _ if record.is_revoked => PeerInvitationState::Revoked,
-            Some(holder) if has_grant(holder) => PeerInvitationState::Accepted,
-            Some(holder) if holder.is_granted => PeerInvitationState::Revoked,
-            _ if self.now() >= record.expires_at => PeerInvitationState::Expired,
-            Some(_) | None => PeerInvitationState::Open,
-        }
+        ledger.state(record, record.holder.as_ref().is_some_and(has_grant), self.now())
     }
 
-    fn describe(&self, record: &Record) -> PeerInvitation {
+    fn describe(&self, ledger: &Ledger, record: &Record) -> PeerInvitation {
         let (Terms { export, path, access, peer }, holder) = (record.terms.clone(), record.holder.as_ref());
         PeerInvitation {
             schema: PeerInvitation::SCHEMA,
             id: record.id().to_owned(),
-            state: self.state(record),
+            state: self.state(ledger, record),
             export,
             path,
             access,
@@ -220,6 +253,13 @@ impl PairingHandle {
     }
 }
 
+/// The invitations that the operator means, and the exports that their holder loses.
+struct Revocation {
+    indices: Vec<usize>,
+    holder: Option<[u8; 32]>,
+    exports: Vec<String>,
+}
+
 /// Logs an error, and returns a reason that reveals no path or name to the other node.
 fn withhold(error: &ApiError) -> String {
     tracing::warn!(component = "pairing", error = error.detail(), "cannot grant an invitation");
@@ -230,7 +270,10 @@ fn terms(request: &PeerInvitationRequest) -> Result<Terms, String> {
     let directory = Path::new(&request.path).file_name().unwrap_or_default().to_string_lossy();
     let export = request.export.clone().unwrap_or_else(|| as_name(&directory));
     if export.is_empty() {
-        return Err("the export needs a name; pass --name NAME".to_owned());
+        return Err(
+            "the directory's name has no ASCII letter or digit, so pass the export's name with --name NAME"
+                .to_owned(),
+        );
     }
     dwcp_config::check_name(&export)?;
     let access = request.access.clone().unwrap_or_else(|| "read-write".to_owned());

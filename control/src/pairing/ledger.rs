@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use dwcp_api::Timestamp;
+use dwcp_api::{PeerInvitationState, Timestamp};
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 use serde::{Deserialize, Serialize};
 
@@ -35,8 +35,6 @@ pub(super) struct Holder {
     pub(super) peer: String,
     pub(super) address: String,
     pub(super) accepted_at: Timestamp,
-    /// False until the configuration has the grant. After a crash in between, the same node can complete it.
-    pub(super) is_granted: bool,
 }
 
 /// How a request may proceed.
@@ -68,9 +66,13 @@ impl Ledger {
     }
 
     /// Adds an invitation. If the ledger is full, the oldest one for which `has_ended` holds is dropped.
-    pub(super) fn add(&mut self, record: Record, has_ended: impl Fn(&Record) -> bool) -> Result<(), String> {
+    pub(super) fn add(
+        &mut self,
+        record: Record,
+        has_ended: impl Fn(&Self, &Record) -> bool,
+    ) -> Result<(), String> {
         if self.invitations.len() >= INVITATIONS_MAX {
-            let oldest = self.invitations.iter().position(has_ended).ok_or_else(|| {
+            let oldest = self.invitations.iter().position(|it| has_ended(self, it)).ok_or_else(|| {
                 format!("the limit of {INVITATIONS_MAX} open or accepted invitations is reached; revoke some")
             })?;
             self.invitations.remove(oldest);
@@ -98,11 +100,33 @@ impl Ledger {
             Some(holder) if holder.fingerprint != *fingerprint => {
                 refuse("another node has already accepted this invitation")
             }
-            Some(holder) if holder.is_granted => Ok((index, Use::Repeat)),
-            _ if now >= record.expires_at => {
+            Some(_) => Ok((index, Use::Repeat)),
+            None if now >= record.expires_at => {
                 refuse(&format!("the invitation expired at {}", record.expires_at))
             }
-            Some(_) | None => Ok((index, Use::First)),
+            None => Ok((index, Use::First)),
+        }
+    }
+
+    /// The state of an invitation. `has_grant` tells whether its holder can use its export now. That decides, because the
+    /// operator can also remove the access by hand, or bring it back with an old copy of the configuration.
+    pub(super) fn state(&self, record: &Record, has_grant: bool, now: Timestamp) -> PeerInvitationState {
+        let Some(holder) = &record.holder else {
+            return match (record.is_revoked, now >= record.expires_at) {
+                (true, _) => PeerInvitationState::Revoked,
+                (false, true) => PeerInvitationState::Expired,
+                (false, false) => PeerInvitationState::Open,
+            };
+        };
+        let grants_the_same = |other: &Record| {
+            other.terms.export == record.terms.export
+                && other.holder.as_ref().is_some_and(|other| other.fingerprint == holder.fingerprint)
+        };
+        let is_replaced = || self.invitations.iter().any(|other| !other.is_revoked && grants_the_same(other));
+        if has_grant && !(record.is_revoked && is_replaced()) {
+            PeerInvitationState::Accepted
+        } else {
+            PeerInvitationState::Revoked
         }
     }
 }
@@ -129,13 +153,12 @@ mod tests {
         Timestamp::from_unix_ms(unix_ms)
     }
 
-    fn record(is_granted: Option<bool>, is_revoked: bool) -> Record {
-        let holder = is_granted.map(|is_granted| Holder {
+    fn record(is_accepted: bool, is_revoked: bool) -> Record {
+        let holder = is_accepted.then(|| Holder {
             fingerprint: PARIS,
             peer: "paris".into(),
             address: "192.0.2.1".into(),
             accepted_at: at(1),
-            is_granted,
         });
         let (digest, terms, addresses) = (hex::encode(DIGEST), Terms::default(), Vec::new());
         Record { digest, terms, addresses, expires_at: at(1000), holder, is_revoked }
@@ -144,15 +167,12 @@ mod tests {
     #[test]
     fn one_node_may_use_an_invitation_until_it_expires() {
         for (record, node, now, expected) in [
-            (record(None, false), PARIS, 999, Ok(Use::First)),
-            (record(None, false), PARIS, 1000, Err("expired")),
-            (record(None, true), PARIS, 0, Err("revoked")),
-            (record(Some(false), false), PARIS, 999, Ok(Use::First)),
-            (record(Some(false), false), PARIS, 1000, Err("expired")),
-            (record(Some(false), false), [3; 32], 0, Err("another node")),
-            (record(Some(true), false), PARIS, 2000, Ok(Use::Repeat)),
-            (record(Some(true), false), [3; 32], 0, Err("another node")),
-            (record(Some(true), true), PARIS, 0, Err("revoked")),
+            (record(false, false), PARIS, 999, Ok(Use::First)),
+            (record(false, false), PARIS, 1000, Err("expired")),
+            (record(false, true), PARIS, 0, Err("revoked")),
+            (record(true, false), PARIS, 2000, Ok(Use::Repeat)),
+            (record(true, false), [3; 32], 0, Err("another node")),
+            (record(true, true), PARIS, 0, Err("revoked")),
         ] {
             let ledger = Ledger { invitations: vec![record] };
             match (ledger.admit(&DIGEST, &node, at(now)), expected) {
@@ -165,11 +185,21 @@ mod tests {
     }
 
     #[test]
+    fn access_that_has_come_back_is_shown_unless_a_later_invitation_explains_it() {
+        let mut ledger = Ledger { invitations: vec![record(true, true)] };
+        let state =
+            |ledger: &Ledger, has_grant| ledger.state(&ledger.invitations[0], has_grant, at(0)).name();
+        assert_eq!([state(&ledger, false), state(&ledger, true)], ["revoked", "accepted"]);
+        ledger.invitations.push(record(true, false));
+        assert_eq!(state(&ledger, true), "revoked");
+    }
+
+    #[test]
     fn a_full_ledger_drops_only_an_invitation_that_has_ended() {
-        let mut ledger = Ledger { invitations: vec![record(None, false); INVITATIONS_MAX] };
-        assert!(ledger.add(record(None, false), |it| it.is_revoked).unwrap_err().contains("1024"));
+        let mut ledger = Ledger { invitations: vec![record(false, false); INVITATIONS_MAX] };
+        assert!(ledger.add(record(false, false), |_, it| it.is_revoked).unwrap_err().contains("1024"));
         ledger.invitations[5].is_revoked = true;
-        ledger.add(record(None, false), |it| it.is_revoked).unwrap();
+        ledger.add(record(false, false), |_, it| it.is_revoked).unwrap();
         assert_eq!(ledger.invitations.iter().filter(|it| !it.is_revoked).count(), INVITATIONS_MAX);
     }
 }

@@ -51,8 +51,8 @@ pub(super) fn handshake_failed(dialled: Dialled<'_>, error: &HandshakeError) -> 
             peer.fingerprint
         ),
         DialFailure::NotAccepted => format!(
-            "the peer `{name}` at {remote} does not know this node: run `dwcp peers add NAME ADDRESS {own}` \
-             there, with this node's name and address"
+            "the peer `{name}` at {remote} does not know this node, or has revoked its invitation: accept a \
+             new invitation from it, or run `dwcp peers add NAME ADDRESS {own}` there"
         ),
         DialFailure::Version => format!("the peer `{name}` at {remote} speaks another protocol: {error}"),
         DialFailure::Cloned => match error {

@@ -59,6 +59,9 @@ fn an_invitation_grants_its_export_and_nothing_else_until_it_is_revoked() {
     assert_eq!(accepted["identity"].as_str(), paris.fingerprint().as_deref());
     lyon.until("the audit log has it", || lyon.ok("audit").contains(&name).then_some(()));
 
+    // A new address does not widen the access.
+    let identity = lyon.fingerprint().unwrap();
+    paris.ok(&format!("peers add lyon {} {identity} --stay-connected", lyon.listen()));
     // The restart shows that the limits are stored.
     lyon.restart();
     let fetch = format!("fetch lyon:backups/file {}/copy", paris.home.display());
@@ -72,7 +75,7 @@ fn an_invitation_grants_its_export_and_nothing_else_until_it_is_revoked() {
         paris.ok("tunnel list --json").contains("tunnels.allow").then_some(())
     });
 
-    assert!(lyon.ok(&format!("peers revoke {name}")).contains("can no longer use backups"));
+    assert!(lyon.ok(&format!("peers revoke {name}")).contains("from the export backups"));
     assert!(listed(lyon, "peers", "name").is_empty());
     assert_eq!(listed(lyon, "exports", "name"), ["public"]);
     assert!(lyon.home.join("backups/file").exists());
@@ -170,6 +173,60 @@ fn nodes_share_an_export_and_pair_in_both_directions() {
 }
 
 #[test]
+fn an_invitation_opens_neither_the_nodes_own_files_nor_another_export() {
+    let fleet = start(2);
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    let home = lyon.home.display();
+    fs::create_dir_all(lyon.home.join("outer/private")).unwrap();
+    std::os::unix::fs::symlink(lyon.home.join("state"), lyon.home.join("link")).unwrap();
+    lyon.ok(&format!("exports add private {home}/outer/private"));
+    let (_, writing) = invite(lyon, "in", "--access write");
+    for (words, reason) in [
+        ("", "own files"),
+        ("link", "own files"),
+        ("in/../state", "`..`"),
+        ("outer", "overlaps the export `private`"),
+        ("outer/private/below", "overlaps the export `private`"),
+        ("in/below", "overlaps this directory"),
+        ("in --access read", "--name NAME"),
+    ] {
+        assert_fails(lyon, &format!("peers invite {home}/{words}"), 2, reason);
+    }
+
+    // Two exports may have the same directory, and its absolute path leads to the one that admits the peer.
+    let (_, reading) = invite(lyon, "in", "--access read --name again");
+    for invitation in [writing, reading] {
+        paris.ok(&format!("peers accept {invitation}"));
+    }
+    paris.ok(&send(paris, &format!("lyon:{home}/in/")));
+    paris.ok(&format!("fetch lyon:{home}/in/file {}/copy", paris.home.display()));
+}
+
+#[test]
+fn access_that_an_old_configuration_brings_back_can_be_revoked_even_without_its_record() {
+    let fleet = start(2);
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    let (id, invitation) = invite(lyon, "in", "");
+    paris.ok(&format!("peers accept {invitation}"));
+    let overrides = lyon.home.join("state/overrides.yaml");
+    let old = fs::read(&overrides).unwrap();
+    lyon.ok(&format!("peers revoke {id}"));
+    fs::write(&overrides, &old).unwrap();
+    lyon.restart();
+    assert_eq!(states(lyon), ["accepted"]);
+    lyon.ok(&format!("peers revoke {id}"));
+    assert!(listed(lyon, "peers", "name").is_empty());
+
+    fs::write(&overrides, &old).unwrap();
+    fs::remove_file(lyon.home.join("state/invitations.json")).unwrap();
+    lyon.restart();
+    assert_fails(paris, &format!("peers accept {invitation}"), 5, "does not know this invitation");
+    assert_fails(lyon, &format!("peers remove paris-{id}"), 2, "dwcp peers revoke");
+    lyon.ok(&format!("peers revoke paris-{id}"));
+    assert!(listed(lyon, "peers", "name").is_empty() && listed(lyon, "exports", "name").is_empty());
+}
+
+#[test]
 fn an_invitation_to_a_cluster_sets_up_an_export_only_if_the_operator_names_its_directory() {
     let fleet = start(3);
     let [paris, lyon, tokyo] = &fleet[..] else { unreachable!() };
@@ -182,6 +239,7 @@ fn an_invitation_to_a_cluster_sets_up_an_export_only_if_the_operator_names_its_d
     let [first, second] = invitations.lines().collect::<Vec<_>>()[..] else { panic!("{invitations}") };
     assert_fails(lyon, &format!("peers accept {first}"), 2, "dwcp cluster join");
     assert_fails(lyon, &join(first, "unmounted/data"), 1, "create its parent");
+    assert_fails(lyon, &join(first, ""), 2, "own files");
     lyon.ok(&join(first, "data"));
     let joined = tokyo.run(&format!("cluster join --token {second}"));
     assert!(joined.code == 0 && joined.stderr.contains("dwcp exports add data DIRECTORY"), "{joined:?}");

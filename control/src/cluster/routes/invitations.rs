@@ -20,7 +20,7 @@ use super::membership::{members, owner_key};
 use crate::cluster::ClusterHandle;
 use crate::cluster::errors::failure;
 use crate::cluster::operations::{LIFETIME_DEFAULT_S, create, terms};
-use crate::http::{ApiError, changed, json, read_json};
+use crate::http::{ApiError, changed, json, read_json, run_blocking};
 
 /// Creates a cluster, or joins one with its owner key instead of an invitation.
 #[utoipa::path(post, path = paths::CLUSTER_ROSTER, tag = "cluster", request_body = ClusterEntryRequest,
@@ -96,9 +96,17 @@ pub(crate) async fn invite(
 /// Returns what an invitation asks of the node that joins with it. It changes nothing, and contacts no member.
 #[utoipa::path(post, path = paths::CLUSTER_INVITATION_TERMS, tag = "cluster", request_body = ClusterInvitationQuery,
     responses((status = 200, body = ClusterInvitationTerms), (status = 400, body = Problem), (status = 413, body = Problem),
-        (status = 415, body = Problem)))]
-pub(crate) async fn read_terms(headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
+        (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn read_terms(
+    State(handle): State<Arc<ClusterHandle>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
     let query: ClusterInvitationQuery = read_json(&headers, body, "an invitation").await?;
+    if let Some(directory) = query.directory {
+        let check = run_blocking(move || handle.node.check_apart_from_own_files(directory.as_ref()));
+        check.await?.map_err(ApiError::unprocessable)?;
+    }
     let mut export = None;
     // A member's own token has no terms.
     if query.token.0.trim().starts_with(Invitation::PREFIX) {

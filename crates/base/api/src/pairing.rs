@@ -144,6 +144,8 @@ pub struct Pairing {
 pub struct ClusterInvitationQuery {
     /// An invitation to a cluster.
     pub token: InvitationText,
+    /// The directory for its export. The request fails if that would open the node's own files.
+    pub directory: Option<String>,
 }
 
 /// What an invitation to a cluster asks of the joining node. The cluster verifies these terms during the join.

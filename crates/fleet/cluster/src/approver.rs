@@ -88,11 +88,12 @@ impl Approver {
         self.unreachable_since.get(&member).is_some_and(|since| self.now - *since >= duration)
     }
 
-    /// Whether the candidate is a configured peer, or an unreachable member that is rejoining after it lost its
+    /// Whether the candidate is a configured peer without `named_only`, or an unreachable member that is rejoining after it lost its
     /// records. The state machine verified the request's signature before it became a proposal.
     fn may_admit(&self, request: &ReplicatedCandidate<'_>, config: &Config, view: &MemberStatus) -> bool {
         let Ok(about) = MemberInfo::decode(request.node.about) else { return false };
-        let is_peer = config.peers.iter().any(|peer| peer.identity.0 == about.fingerprint);
+        let is_peer =
+            config.peers.iter().any(|peer| peer.identity.0 == about.fingerprint && !peer.named_only);
         let mut members = view.epoch_config.iter().flat_map(|epoch_config| &epoch_config.members);
         let member = members.find(|member| {
             MemberInfo::decode(&member.about).is_ok_and(|known| known.fingerprint == about.fingerprint)
@@ -231,7 +232,9 @@ mod tests {
         let mut approver = Approver::new(now);
         assert!(!approver.approves(&command, &config, &other_members));
         let identity = dwcp_config::Identity(node.fingerprint().0);
-        config.peers.push(dwcp_config::Peer { identity, ..Default::default() });
+        config.peers.push(dwcp_config::Peer { identity, named_only: true, ..Default::default() });
+        assert!(!approver.approves(&command, &config, &other_members));
+        config.peers[0].named_only = false;
         assert!(approver.approves(&command, &config, &other_members));
 
         let members = view(&[Fingerprint([0; 32]), node.fingerprint()]);

@@ -268,7 +268,10 @@ mod tests {
     fn a_wrapped_invitation_is_read_and_any_altered_one_is_refused() {
         let invitation = invitation([7; 32], &["192.0.2.1:9000", "[2001:db8::1]:9000"]);
         let text = invitation.to_string();
-        assert_eq!(format!(" {}\r\n  {}\n", &text[..60], &text[60..]).parse(), Ok(invitation));
+        assert_eq!(format!(" {}\r\n  {}\n", &text[..60], &text[60..]).parse(), Ok(invitation.clone()));
+        for pasted in [format!("“{text}”"), format!("`{text}`"), format!("with this secret:\n{text}.")] {
+            assert_eq!(pasted.parse(), Ok(invitation.clone()));
+        }
         for at in 0..text.len() {
             let other = if &text[at..=at] == "A" { "B" } else { "A" };
             let altered = format!("{}{other}{}", &text[..at], &text[at + 1..]);

@@ -18,10 +18,13 @@ pub(crate) fn encode(prefix: &str, bytes: &[u8]) -> String {
     format!("{prefix}{}", URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// Ignores white space, because mail programs and terminals wrap long lines.
+/// Ignores white space, because mail programs and terminals wrap long lines. Also ignores the quotes or the sentence around
+/// a pasted token; the checksum shows whether the result is whole.
 pub(crate) fn decode(prefix: &str, text: &str) -> Option<Vec<u8>> {
     let text: String = text.split_whitespace().collect();
-    URL_SAFE_NO_PAD.decode(text.strip_prefix(prefix)?).ok()
+    let (_, rest) = text.split_once(prefix)?;
+    let token = rest.split(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c)).next()?;
+    URL_SAFE_NO_PAD.decode(token).ok()
 }
 
 fn checksum(bytes: &[u8]) -> [u8; 4] {

@@ -27,6 +27,14 @@ impl PathClient {
         Ok(Self(socket))
     }
 
+    /// The dataplane's process, user and group, as this process's namespaces number them.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn credentials(&self) -> io::Result<nix::sys::socket::UnixCredentials> {
+        crate::fd_passing::peer_credentials(std::os::fd::AsFd::as_fd(&self.0))
+    }
+
     /// Returns the device and inode number of a path as the dataplane sees it, or the error of the dataplane's stat(2).
     ///
     /// # Errors

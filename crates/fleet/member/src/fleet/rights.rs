@@ -74,7 +74,10 @@ pub(crate) fn resolve(
     let Some((export, relative)) = covering else {
         let first = path.split(|&byte| byte == b'/').next().and_then(|name| std::str::from_utf8(name).ok());
         let name = first.filter(|name| dwcp_config::is_selector_word(name)).unwrap_or("NAME");
-        return refuse(format!("no export covers it; run {} on {node}", command(name, verb)));
+        let command = command(name, verb);
+        return refuse(format!(
+            "no export covers it; run {command} on {node}, with --create for a new directory"
+        ));
     };
     let is_listed = mesh.is_listed_peer(export, &author.fingerprint)
         || export.members.as_ref().is_some_and(|selector| author.matches(selector));
