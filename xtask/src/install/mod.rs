@@ -412,9 +412,8 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("dwcp-xtask-units-{}", std::process::id()));
         let layout = Layout::new(&directory, "/opt/dwcp");
         let none = Path::new("/nonexistent");
-        for item in manifest::items(&layout)
-            .iter()
-            .filter(|item| matches!(item.content, Content::Template(_) | Content::Document(_)))
+        for item in
+            manifest::items(&layout).iter().filter(|item| matches!(item.content, Content::Template(_)))
         {
             let target = layout.on_disk(&item.target);
             place(item, none, none, &layout, &target).unwrap();

@@ -36,7 +36,7 @@ fn a_pool_has_one_owner_and_can_be_handed_over() {
     let fleet = Fleet::form(3);
     let [paris, lyon, tokyo] = &fleet[..] else { unreachable!() };
     let shared = paris.home.join("shared");
-    let add = format!("exports add pool {} {POOL}", shared.display());
+    let add = format!("exports add pool {} {POOL} --allow-missing", shared.display());
     // The directory does not exist yet, so both nodes accept it, and then compete for it.
     lyon.ok(&add);
     tokyo.ok(&add);
