@@ -218,6 +218,13 @@ fn file_line(transfer: &Transfer, columns: usize) -> String {
 /// `transfer 7 running: 44 %, 1.2 GiB of 2.7 GiB, 3 of 10 entries, 120 MiB/s, 56 % saved, 12 s left, 32 lanes`
 fn line(transfer: &Transfer) -> String {
     let counts = &transfer.counts;
+    if has_lost_entries(transfer) {
+        let state = transfer.state.name();
+        return format!(
+            "transfer {} {state}: {} of {} entries",
+            transfer.id, counts.entries_done, counts.entries_total
+        );
+    }
     let share = share(transfer).map_or_else(String::new, |share| format!("{share}, "));
     let mut text = format!(
         "transfer {} {}: {share}{} of {}, {} of {} entries",
@@ -299,10 +306,15 @@ fn is_growing(transfer: &Transfer) -> bool {
     !transfer.scanned && !transfer.state.is_final()
 }
 
-/// Progress in percent, rounded down so that 100 % means complete. `None` while the total is unknown.
+/// Whether a transfer has ended with entries that did not arrive. Their bytes count as done, so the bytes say nothing.
+fn has_lost_entries(transfer: &Transfer) -> bool {
+    matches!(transfer.state, TransferState::Failed | TransferState::Partial) && transfer.counts.failures > 0
+}
+
+/// Progress in percent, rounded down so that 100 % means complete. `None` if it is unknown.
 pub(crate) fn share(transfer: &Transfer) -> Option<String> {
     let counts = &transfer.counts;
-    if is_growing(transfer) {
+    if is_growing(transfer) || has_lost_entries(transfer) {
         return None;
     }
     if counts.bytes_total == 0 {
@@ -358,6 +370,16 @@ mod tests {
         stream.state = TransferState::Done;
         let text = line(&stream);
         assert!(text.starts_with("transfer 7 done: 100 %, 2.7 GiB of 2.7 GiB, "), "{text}");
+    }
+
+    #[test]
+    fn entries_that_were_refused_are_not_shown_as_progress() {
+        let mut refused = transfer();
+        refused.state = TransferState::Failed;
+        refused.counts.bytes_done = refused.counts.bytes_total;
+        refused.counts.failures = 7;
+        assert_eq!(line(&refused), "transfer 7 failed: 3 of 10 entries");
+        assert_eq!(share(&refused), None);
     }
 
     #[test]
