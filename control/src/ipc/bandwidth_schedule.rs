@@ -1,21 +1,9 @@
-//! Computes the current rate limits from the fixed limits and the bandwidth schedules, in local time. They change with
-//! the time of day, so the IPC thread polls once a second.
+//! Notices when the rate limits change with the time of day. The IPC thread polls once a second.
 use std::time::Duration;
 
-use dwcp_config::{Config, Schedule};
+use dwcp_config::Config;
 
-use crate::util::{Now, week_time};
-
-/// Rate limits in bytes per second; 0 means unlimited.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Limits {
-    /// The limit for all lanes together.
-    pub(super) total: u64,
-    /// The limit for each peer, in configuration order.
-    pub(super) peers: Vec<u64>,
-    /// The limit for each uplink, in configuration order.
-    pub(super) uplinks: Vec<u64>,
-}
+use crate::util::{Limits, Now};
 
 /// The limits last sent to the dataplane.
 #[derive(Default)]
@@ -51,34 +39,11 @@ impl LimitWatcher {
     }
 }
 
-impl Limits {
-    /// The limits at the given Unix time.
-    pub(super) fn at(config: &Config, unix_seconds: u64) -> Self {
-        let ceiling = config.resources.bandwidth.bytes_per_s();
-        let now = week_time(unix_seconds);
-        let uplinks =
-            config.transport.uplinks.iter().map(|uplink| config.transport.uplink_limit(uplink, now));
-        let uplinks = uplinks.map(|limit| limit.map_or(0, dwcp_config::Rate::bytes_per_s)).collect();
-        if !config.transport.enable_pacing {
-            return Self { total: ceiling, peers: vec![0; config.peers.len()], uplinks };
-        }
-        let limit = |timetable: &Schedule| timetable.limit_at(now).map_or(0, dwcp_config::Rate::bytes_per_s);
-        let (fixed, timed) =
-            (config.transport.pacing_rate.bytes_per_s(), limit(&config.transport.bandwidth_limit));
-        let total = [fixed, timed, ceiling].into_iter().filter(|&rate| rate > 0).min().unwrap_or(0);
-        Self { total, peers: config.peers.iter().map(|peer| limit(&peer.bandwidth_limit)).collect(), uplinks }
-    }
-}
-
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn limits(text: &str) -> Limits {
-        Limits::at(&dwcp_config::parse(text, "f.yaml").unwrap(), 1_800_000_000)
-    }
 
     /// The limits expire when the clock moves into another schedule entry, in either direction, and not otherwise.
     #[test]
@@ -100,17 +65,5 @@ mod tests {
         let with_peer = Config { peers: vec![dwcp_config::Peer::default()], ..config.clone() };
         assert!(!schedule.has_expired(&with_peer, at(5, begin + 3600)), "only the configuration changed");
         assert!(schedule.has_expired(&config, at(6, begin)), "the clock was put back");
-    }
-
-    #[test]
-    fn lower_limit_applies_and_disabling_pacing_removes_all() {
-        let peer = "peers: [{name: a, identity: 'sha256:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff', bandwidth_limit: 8Mbps}]";
-        let of = |transport: &str| limits(&format!("transport: {{{transport}}}\n{peer}\n"));
-        let expect = |total, peer| Limits { total, peers: vec![peer], uplinks: Vec::new() };
-        assert_eq!(of("pacing_rate: 80Mbps"), expect(10_000_000, 1_000_000));
-        assert_eq!(of("pacing_rate: 80Mbps, bandwidth_limit: 16Mbps"), expect(2_000_000, 1_000_000));
-        assert_eq!(of("pacing_rate: 80Mbps, bandwidth_limit: 160Mbps"), expect(10_000_000, 1_000_000));
-        assert_eq!(of("bandwidth_limit: off"), expect(0, 1_000_000));
-        assert_eq!(of("bandwidth_limit: 16Mbps, enable_pacing: false"), expect(0, 0));
     }
 }

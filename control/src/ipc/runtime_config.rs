@@ -11,8 +11,8 @@ use dwcp_config::ExportPeers;
 use dwcp_job_adapter::transport::transport;
 use dwcp_sys::ipc::{LinkError, send_message};
 
-use super::bandwidth_schedule::Limits;
 use crate::mesh::Mesh;
+use crate::util::Limits;
 
 /// Sends the transport settings, peers, members and their roles, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
 /// `ConfigEnd`. `tunnels` includes both configured and operator-added tunnels.

@@ -38,6 +38,8 @@ pub(super) struct Context<'a> {
     pub(super) confidence: f64,
     /// A link's capacity over a horizon in seconds, if it has been measured.
     pub(super) capacity: &'a dyn Fn(&ForecastLink, f64) -> Option<Forecast>,
+    /// The rate limit that the configuration sets for a link, in bytes per second.
+    pub(super) limit: &'a dyn Fn(&ForecastLink) -> Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -155,7 +157,14 @@ impl Context<'_> {
     }
 
     fn by_forecast(&self, backlog: Backlog, link: &ForecastLink) -> Option<Candidate> {
-        let eta = Eta::new(backlog, |horizon_s| (self.capacity)(link, horizon_s))?;
+        // A forecast describes the link, and ignores that this node may be allowed to use only a part of it.
+        let limit = (self.limit)(link).map_or(f64::INFINITY, |limit| limit as f64);
+        let within_limit = |rate: Forecast| Forecast {
+            low: rate.low.min(LIMIT_SHARE_MIN * limit),
+            median: rate.median.min(limit),
+            high: rate.high.min(limit),
+        };
+        let eta = Eta::new(backlog, |horizon_s| (self.capacity)(link, horizon_s).map(within_limit))?;
         Some(Candidate { eta, basis: EtaBasis::Forecast })
     }
 
@@ -234,5 +243,7 @@ const SHARING_ERROR: f64 = 0.2;
 /// The bytes in incomplete chunks are the difference of two counters that are read at different times.
 const UNCOUNTED_ERROR: f64 = 0.1;
 const UNCOUNTED_SHARE_MAX: f64 = 0.8;
+/// Slow start and pauses keep a job below its limit, by at most this factor.
+const LIMIT_SHARE_MIN: f64 = 0.85;
 /// A job that would take longer has stalled, and gets no ETA.
 const ETA_MAX_S: f64 = 366.0 * 86_400.0;

@@ -18,7 +18,7 @@ use super::progress::{IncomingFlow, Progress};
 use super::sampling::{self, Reading};
 use crate::jobs::{Completion, RunningJob};
 use crate::peers::usage::PathUsage;
-use crate::util::{Clock, Histogram, Now};
+use crate::util::{Clock, Histogram, Limits, Now};
 
 /// The node's traffic at one tick.
 pub(crate) struct Observation<'a> {
@@ -166,6 +166,11 @@ impl Table {
             );
         }
         let capacity = |link: &ForecastLink, horizon_s| self.links.capacity(link, horizon_s, now);
+        let limits = Limits::at(config, now.unix_ms / 1000);
+        let limit = |link: &ForecastLink| {
+            let is_sending = link.site() == ForecastLink::Uplink;
+            limits.sending_to(config, link.peer()).filter(|_| is_sending)
+        };
         result.etas = self.etas.issue(&eta::Context {
             progress: &self.progress,
             incoming: &incoming,
@@ -174,6 +179,7 @@ impl Table {
             uptime: now.uptime,
             confidence: self.config.confidence_level.0,
             capacity: &capacity,
+            limit: &limit,
         });
         result
     }

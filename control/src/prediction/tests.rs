@@ -339,6 +339,32 @@ fn a_new_job_starts_from_the_forecast_and_follows_its_rate_if_the_link_is_not_th
 }
 
 #[test]
+fn a_configured_limit_bounds_the_etas_on_a_path_that_was_fast() {
+    for yaml in [
+        "transport: {bandwidth_limit: 8Mbps}",
+        "transport: {pacing_rate: 8Mbps}",
+        "resources: {network: {bandwidth_limit: 8Mbps}}",
+        "",
+    ] {
+        let limited = dwcp_config::parse(yaml, "f.yaml").unwrap();
+        let mut node = Node::new();
+        node.start(Direction::Send, "paris", 300.0 * MB);
+        node.run(40, 10.0 * MB);
+        node.config.transport = limited.transport;
+        node.config.resources = limited.resources;
+        if yaml.is_empty() {
+            node.config.peers[0].bandwidth_limit = "8Mbps".parse().unwrap();
+        }
+        node.limit = PathLimit::Configured;
+        let id = node.start(Direction::Send, "paris", 1000.0 * MB);
+        for second in 1..20 {
+            let eta = node.run(1, MB)[&id];
+            assert!((eta.seconds / f64::from(1000 - second) - 1.0).abs() < 0.1, "{second} s: {eta:?}");
+        }
+    }
+}
+
+#[test]
 fn etas_on_a_varying_link_contain_the_outcome_and_are_scored() {
     let mut node = Node::new();
     let rate = |second: u64| {

@@ -3,6 +3,7 @@ pub(crate) mod affinity;
 mod histogram;
 pub(crate) mod http_post;
 mod policy_types;
+mod rate_limits;
 mod sync;
 pub(crate) mod ticks;
 mod time;
@@ -11,6 +12,7 @@ pub(crate) use dwcp_job_adapter::share::week_time;
 pub(crate) use dwcp_outcome::text::{clean, printable};
 pub(crate) use histogram::{Histogram, RecentHistogram};
 pub(crate) use policy_types::{FromPolicy, ToPolicy};
+pub(crate) use rate_limits::Limits;
 pub(crate) use sync::lock;
 #[cfg(test)]
 pub(crate) use time::fake_clock;
