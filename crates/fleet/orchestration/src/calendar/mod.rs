@@ -110,6 +110,8 @@ struct Slot {
     end_s: f64,
     /// The rate of each link, for each [`Level`].
     rates: [Vec<f64>; 3],
+    /// The configured limit of each link.
+    limits: Vec<f64>,
 }
 
 /// One of a forecast's three values.
@@ -201,6 +203,11 @@ impl Calendar {
         self.forecasts[link]
     }
 
+    /// The configured limit that applies to a link now.
+    pub(crate) fn limit(&self, link: usize) -> f64 {
+        self.slots[0].limits[link]
+    }
+
     /// The recent utilisation of the job's busiest link.
     pub(crate) fn utilisation(&self, job: &Job) -> f64 {
         job.links().map(|link| self.utilisations[link]).fold(0.0, f64::max)
@@ -275,6 +282,7 @@ fn slots(now_s: f64, links: &[Vec<AccessLink>], forecasts: &[Option<Forecast>]) 
                 rates(|it| it.median),
                 rates(|it| it.high.max(it.median)),
             ],
+            limits,
         }
     };
     bounds.windows(2).map(slot).collect()

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::calendar::{Bottleneck, Calendar, Constraint, Demand, End, Job, Level, Rank};
+use crate::calendar::{Bottleneck, Calendar, Constraint, Demand, End, Forecast, Job, Level, Rank};
 use eta::Alone;
 pub use probe::{Direction, LinkProbe, PROBE_PARTNERS_MAX, probe_rounds};
 pub use watch::{Risk, Watch};
@@ -106,7 +106,8 @@ pub fn quote(calendar: &Calendar, running: &[Demand], candidate: &Demand) -> Quo
         Some(eta) if eta.expected_ms > deadline_ms && !may_be_faster => Verdict::Infeasible,
         Some(_) | None => Verdict::Unknown,
     });
-    let limit = unknown.filter(|_| verdict != Some(Verdict::Infeasible)).unwrap_or(end.constraint);
+    let limit = unknown.filter(|_| verdict != Some(Verdict::Infeasible));
+    let limit = limit.unwrap_or_else(|| entry.cause(calendar, end));
     Quote {
         verdict,
         eta: eta.filter(|_| unknown.is_none()),
@@ -141,7 +142,7 @@ pub fn outlooks(calendar: &Calendar, running: &[Demand]) -> Vec<Outlook> {
             eta: span.map(|span| span.eta(calendar.now_ms())),
             receivers: receivers.collect(),
             bottleneck: (entry.median.total_bytes > 0.0 && !entry.is_paused)
-                .then(|| calendar.bottleneck(unknown.unwrap_or(end.constraint))),
+                .then(|| calendar.bottleneck(unknown.unwrap_or_else(|| entry.cause(calendar, end)))),
             is_delayed: span.is_some() && entry.is_delayed(end),
             is_measured: unknown.is_none(),
             is_contended: entry.median.links().any(|link| match entry.median.rank {
@@ -190,6 +191,22 @@ impl Entry {
             Constraint::Link(link) => is_bound(link),
             Constraint::AllUplinks => self.median.senders().any(is_bound),
         }
+    }
+
+    /// The constraint that is named as the order's limit.
+    ///
+    /// A probe shows only the slowest link that it crosses. A downlink that measures a little less than the source's
+    /// configured limit has probably shown that limit, and a faster downlink would not help.
+    fn cause(&self, calendar: &Calendar, end: End) -> Constraint {
+        let (Constraint::Link(link), Constraint::Link(source)) = (end.constraint, self.median.origin())
+        else {
+            return end.constraint;
+        };
+        let shown = calendar.limit(source) * SHOWN_SHARE_MIN;
+        let is_measured = |it: Forecast| (shown..calendar.limit(link)).contains(&(it.median as f64));
+        // An order that waits for others has another cause, which is their use of the link.
+        let shows_source = calendar.forecast(link).is_some_and(is_measured) && !self.is_delayed(end);
+        if shows_source { Constraint::Link(source) } else { end.constraint }
     }
 
     fn is_delayed(&self, end: End) -> bool {
@@ -330,6 +347,8 @@ const LATER_ORDERS_PROMISED: f64 = 1.5;
 const LATER_ORDERS_SHARED: f64 = 4.0;
 const UTILISATION_MAX: f64 = 0.6;
 const DELAYED_RATIO: f64 = 1.1;
+/// A probe through a rate limit measures at least this share of it.
+const SHOWN_SHARE_MIN: f64 = 0.8;
 const ROUNDING: f64 = 1e-6;
 const EARLIEST_PRECISION: f64 = 0.01;
 /// The earliest deadline leaves this share of its distance, within these bounds, for submitting the order again.

@@ -83,6 +83,27 @@ fn an_unmeasured_link_is_named_unless_a_limit_decides() {
 }
 
 #[test]
+fn a_downlink_that_was_probed_through_the_limit_of_the_source_is_not_named() {
+    let limit = |bytes_per_s| vec![Limit { from_s: 0, bytes_per_s }];
+    let named = |uplink_limit, downlink_limit, measured| {
+        let mut members = members(2);
+        members[0].report.uplink.limits = limit(uplink_limit);
+        members[1].report.downlink.limits = limit(downlink_limit);
+        members[1].report.downlink.forecast =
+            Some(Forecast { low: measured, median: measured, high: measured, is_lower_bound: false });
+        let calendar = Calendar::new(0, &members);
+        let bottleneck = quote(&calendar, &[], &order(0, 1, 9000)).bottleneck;
+        assert_eq!(outlooks(&calendar, &[order(1, 1, 9000)])[0].bottleneck, bottleneck);
+        bottleneck.unwrap()
+    };
+    assert_eq!(named(Some(500), None, 470), Bottleneck::Uplink("n0".into()));
+    for bottleneck in [named(Some(500), None, 300), named(None, None, 950), named(Some(500), Some(450), 470)]
+    {
+        assert_eq!(bottleneck, Bottleneck::Downlink("n1".into()));
+    }
+}
+
+#[test]
 fn the_eta_is_about_the_last_receiver() {
     let eta = |receivers| quote(&Calendar::new(0, &members(41)), &[], &order(0, receivers, 1)).eta.unwrap();
     assert!(eta(40).expected_ms > eta(2).expected_ms && eta(40).high_ms > eta(2).high_ms);
