@@ -49,6 +49,14 @@ fn releases_keep_their_invariants() {
     check_seeds(releases::run, &situations);
 }
 
+/// In this run, a restart interrupts the hook of the first site, and the hooks of two others fail with a message.
+#[test]
+fn an_interrupted_hook_does_not_hide_the_output_of_other_sites() {
+    let report = releases::run(1_397_457_615, false);
+    assert!(report.situations.contains_key("listed failures"), "{report:?}");
+    assert!(report.violations.is_empty(), "{report:?}");
+}
+
 #[test]
 fn a_seed_determines_its_run() {
     for seed in 0..3 {

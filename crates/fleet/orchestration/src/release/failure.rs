@@ -69,11 +69,15 @@ impl Catalog {
         let of_ends =
             ledger.iter().flat_map(|ledger| ledger.ends.values()).flat_map(|end| &end.report.hook_output);
         let of_reports = reports.iter().filter_map(|(_, trees)| trees.hook_outputs.get(&release.id));
-        let mut outputs = failure.hook_output.iter().chain(of_ends).chain(of_reports);
-        let hook_output = outputs.next().map(|output| last_lines(output, OUTPUT_BYTES_MAX));
+        let outputs = failure.hook_output.iter().chain(of_ends).chain(of_reports);
+        // A site whose hook was interrupted must not hide what a hook at another site has said about the release.
+        let output = outputs.min_by_key(|output| output.starts_with(INTERRUPTED_HOOK_PREFIX));
+        let hook_output = output.map(|output| last_lines(output, OUTPUT_BYTES_MAX));
         Some(Failure { hook_output, ..failure })
     }
 }
 
+/// The start of the text that a site reports instead of the output of a hook that could not finish.
+pub const INTERRUPTED_HOOK_PREFIX: &str = "dwcp: the hook ";
 const SITES_MAX: usize = 8;
 pub(super) const OUTPUT_BYTES_MAX: usize = 300;

@@ -26,7 +26,7 @@ pub use assignment::{Assignment, Offer, are_nested};
 pub use candidate::{Candidate, Halt, HaltCause, Pause};
 pub use catalog::{Catalog, Group, Origin, Stored};
 pub use evidence::{Evidence, Presence, Trial};
-pub use failure::Failure;
+pub use failure::{Failure, INTERRUPTED_HOOK_PREFIX};
 pub use machine::{Event, Refusal};
 pub use record::{Fate, RECORD_PREFIX, Record, Release, SITES_MAX, TABLE};
 pub use remedy::{Check, Found, Remedy, Trigger};

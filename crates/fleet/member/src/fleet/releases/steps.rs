@@ -2,7 +2,7 @@
 //! After a restart, the disk tells which exchanges have happened, because a full disk may have left the journal outdated.
 use dwcp_abi::wire::ErrorCode;
 use dwcp_orchestration::order::{End, OrderId, Outcome};
-use dwcp_orchestration::release::{Fallback, Found, Tree, are_nested};
+use dwcp_orchestration::release::{Fallback, Found, INTERRUPTED_HOOK_PREFIX, Tree, are_nested};
 use dwcp_outcome::CauseKind;
 
 use super::site::{access, assigned_here};
@@ -140,7 +140,7 @@ impl<'a> Steps<'a> {
     fn failed_hook(&self, mut arrived: End, reason: &str) -> End {
         arrived.report.has_hook_failed = true;
         // The history keeps only the output, and this hook has left none.
-        arrived.report.hook_output = Some(format!("dwcp: the hook {reason}"));
+        arrived.report.hook_output = Some(format!("{INTERRUPTED_HOOK_PREFIX}{reason}"));
         let error = Some(format!("{}the export's hook {reason}", orders::IN_PLACE));
         End { outcome: Outcome::Failed, at_ms: self.fleet.now().unix_ms, error, ..arrived }
     }
