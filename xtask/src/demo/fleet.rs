@@ -111,18 +111,22 @@ fn replicate(nodes: &[Node], janitor: &mut Janitor) -> Result<()> {
     let [paris, lyon, tokyo, lima] = nodes else { bail!("the demo needs four nodes") };
     let source = paris.incoming().join("v42");
     write_tree(&source, LARGE_FILE_BYTES, SMALL_FILES)?;
-    let order = "replicate paris:data/v42 --to tier=edge --into data/ --detach --by";
+    let order = "replicate paris:data/v42 --to tier=edge --into data/";
 
-    println!("\ndemo: the links cannot carry this tree in three seconds, so the first order must be refused");
-    println!("\n{}$ dwcp {order} 3s", paris.name);
-    let refusal = paris.dwcp().args(order.split(' ')).arg("3s").output().context("start dwcp")?;
-    let message = String::from_utf8_lossy(&refusal.stderr);
-    print!("{message}");
-    let is_refused = refusal.status.code() == Some(DEADLINE_REFUSED) && message.contains("earliest promise");
-    ensure!(is_refused, "the order was not refused because of its deadline: {}", refusal.status);
+    // A real order would run while the links are measured, and could deliver the tree before it is refused.
+    println!(
+        "\ndemo: the links cannot carry this tree in three seconds, so a dry run must refuse that deadline"
+    );
+    let dry_run = format!("{order} --by 3s --dry-run");
+    println!("\n{}$ dwcp {dry_run}", paris.name);
+    let refusal = paris.dwcp().args(dry_run.split(' ')).output().context("start dwcp")?;
+    let quote = String::from_utf8_lossy(&refusal.stdout);
+    print!("{quote}{}", String::from_utf8_lossy(&refusal.stderr));
+    let is_refused = refusal.status.code() == Some(DEADLINE_REFUSED) && quote.contains("can be promised");
+    ensure!(is_refused, "the dry run did not refuse the deadline: {}", refusal.status);
 
     let submitted = Instant::now();
-    run(paris, &format!("{order} {}s", DEADLINE.as_secs()))?;
+    run(paris, &format!("{order} --by {}s --detach", DEADLINE.as_secs()))?;
     let id = paris.try_json(&["orders"])?.list("orders").first().context("no order is listed")?.text("id");
     let route = format!("/api/v1/dwcp/orders/{id}");
     let share = lima.wait_until("to receive a third of the tree", || {
