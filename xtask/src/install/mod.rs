@@ -147,7 +147,7 @@ fn install(layout: &Layout, items: &[Item], built: &Path) -> Result<()> {
         notify_systemd();
         load_bbr();
     }
-    println!("install: next: systemctl enable --now dwcp; dwcp identity; then `dwcp peers add` at both ends");
+    println!("install: next: systemctl enable --now dwcp; then pair two nodes with `dwcp peers invite DIR`");
     Ok(())
 }
 
