@@ -40,11 +40,11 @@ impl Context {
         let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
         let text = |value: OsString| value.to_string_lossy().into_owned();
         let wanted = EndpointOptions {
-            socket: global.socket.or_else(|| variable("DWCP_SOCKET").map(Into::into)),
+            socket: global.socket.or_else(|| endpoint::named_socket(variable)),
             address: global.addr,
             trust: global.trust.or_else(|| variable("DWCP_TRUST").map(text)),
             credentials: global.credentials.or_else(|| variable("DWCP_CREDENTIALS").map(Into::into)),
-            runtime_directory: RUNTIME_VARIABLES.iter().find_map(|name| variable(name)).map(Into::into),
+            runtime_directory: variable("RUNTIME_DIRECTORY").map(Into::into),
         };
         // https://no-color.org: any non-empty value disables colour.
         let refused = global.no_color || std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -172,8 +172,6 @@ impl Context {
     }
 }
 
-/// Variables that name the daemon's socket directory: one for users, and one set by systemd (systemd.exec(5)).
-const RUNTIME_VARIABLES: [&str; 2] = ["DWCP_RUNTIME_DIR", "RUNTIME_DIRECTORY"];
 /// In the same directory as control's socket.
 const DATAPLANE_SOCKET: &str = "dataplane.sock";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

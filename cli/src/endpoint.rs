@@ -1,5 +1,6 @@
 //! Finds the daemon's endpoint: the one in the options, or else the first default socket that answers. Also loads the
 //! trust anchor and credentials for HTTPS.
+use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use crate::exit::CliError;
 /// Endpoint options from the arguments and the environment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct EndpointOptions {
-    /// `--socket` or `$DWCP_SOCKET`.
+    /// `--socket`, or else the result of [`named_socket`].
     pub(crate) socket: Option<PathBuf>,
     /// `--addr`.
     pub(crate) address: Option<String>,
@@ -20,8 +21,17 @@ pub(crate) struct EndpointOptions {
     pub(crate) trust: Option<String>,
     /// `--credentials`.
     pub(crate) credentials: Option<PathBuf>,
-    /// `$DWCP_RUNTIME_DIR`, else `$RUNTIME_DIRECTORY`: one or several separated by colons (systemd.exec(5)).
+    /// `$RUNTIME_DIRECTORY`: one or several separated by colons (systemd.exec(5)). It may belong to another program's
+    /// unit, so the default directories are searched too.
     pub(crate) runtime_directory: Option<PathBuf>,
+}
+
+/// The socket that the user has named with a variable. No other socket is tried, because a command for a stopped node
+/// must not act on the host's default node.
+pub(crate) fn named_socket(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    let in_directory =
+        || variable("DWCP_RUNTIME_DIR").map(|directory| Path::new(&directory).join(SOCKET_NAME));
+    variable("DWCP_SOCKET").map(PathBuf::from).or_else(in_directory)
 }
 
 /// Returns the first socket at which a daemon listens. If there is none, returns the first candidate, so that the
@@ -173,6 +183,15 @@ mod tests {
             "/var/lib/dwcp/run/control.sock",
         ];
         assert_eq!(sockets, expected.map(PathBuf::from));
+    }
+
+    #[test]
+    fn a_node_that_a_variable_names_is_the_only_candidate() {
+        let named =
+            |names: &[&str]| named_socket(|name| names.contains(&name).then(|| format!("/{name}").into()));
+        assert_eq!(named(&["DWCP_RUNTIME_DIR"]), Some("/DWCP_RUNTIME_DIR/control.sock".into()));
+        assert_eq!(named(&["DWCP_RUNTIME_DIR", "DWCP_SOCKET"]), Some("/DWCP_SOCKET".into()));
+        assert_eq!(named(&["RUNTIME_DIRECTORY"]), None);
     }
 
     /// Any process can listen on a port while the node is down.

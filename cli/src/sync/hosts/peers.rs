@@ -25,7 +25,7 @@ pub(super) async fn is_peer(context: &Context, name: &str) -> Result<bool, CliEr
         }
         list => list?,
     };
-    // If the node of `DWCP_RUNTIME_DIR` is stopped, the host's default node has answered in its place.
+    // If the node of `RUNTIME_DIRECTORY` is stopped, the host's default node has answered in its place.
     let is_substitute = !context.has_address()
         && context.sockets().first().is_some_and(|socket| {
             let published = peer_names::read(dwcp_sys::fs::parent(socket)).unwrap_or_default();
