@@ -97,9 +97,9 @@ pub(super) async fn restore(context: &Context, command: Restore) -> Result<Code,
         let when = if is_stopped {
             "the node is not running; the backup takes effect at its next start"
         } else {
-            "the backup takes effect after `systemctl restart dwcp-manager`"
+            "the backup takes effect after `systemctl restart dwcp-manager`, or a restart of `dwcp server`"
         };
-        context.note(&format!("{when}; the previous state is kept as control.db.pre-restore-*"));
+        context.note(&format!("{when}; any previous database is kept as control.db.pre-restore-*"));
     }
     Ok(Code::Ok)
 }

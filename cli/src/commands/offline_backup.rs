@@ -21,12 +21,17 @@ pub(super) fn restore(
     backup: &[u8],
     state_dir: Option<PathBuf>,
 ) -> Result<BackupCheck, CliError> {
-    let usual = || Some(PathBuf::from(STATE_DIRECTORY)).filter(|place| place.join(STORE_NAME).exists());
+    let usual = || Some(PathBuf::from(STATE_DIRECTORY)).filter(|place| holds_node(place));
     let state_dir = state_dir.or_else(usual).ok_or_else(|| {
         let text = format!("no node state found in {STATE_DIRECTORY}");
         CliError::usage(text).with_hint("specify the state directory with --state-dir DIR")
     })?;
     run_control(file, backup, "restore", Some(&state_dir))
+}
+
+/// A node that is being rebuilt has its key, but no database yet.
+fn holds_node(directory: &Path) -> bool {
+    ["control.db", "identity.pem"].iter().any(|name| directory.join(name).exists())
 }
 
 fn run_control(
@@ -58,4 +63,15 @@ fn run_control(
         .map_err(|error| CliError::general(format!("unexpected output from dwcp-control: {error}")))
 }
 
-const STORE_NAME: &str = "control.db";
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_with_only_the_key_can_be_restored() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(!holds_node(directory.path()));
+        std::fs::write(directory.path().join("identity.pem"), "").unwrap();
+        assert!(holds_node(directory.path()));
+    }
+}
