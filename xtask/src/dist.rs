@@ -77,11 +77,13 @@ fn pack(root: &Path, directory: &Path, depends: &str, compression: &str) -> Resu
     let architecture =
         shell::run_quietly(shell::command("dpkg").arg("--print-architecture"))?.trim().to_owned();
     let version = package_version::of(env!("CARGO_PKG_VERSION"), &shell::root())?;
+    let usage = shell::run_quietly(shell::command("du").args(["-sk", "--apparent-size"]).arg(root))?;
+    let installed_kib = usage.split_whitespace().next().context("du has printed nothing")?;
     let control = root.join("DEBIAN");
     fs::create_dir_all(&control).with_context(|| control.display().to_string())?;
     let fields = format!(
         "Package: dwcp\nVersion: {version}\nArchitecture: {architecture}\nMaintainer: The DWCP developers <dwcp@localhost>\n\
-         Section: net\nPriority: optional\nDepends: {depends}\n\
+         Section: net\nPriority: optional\nInstalled-Size: {installed_kib}\nDepends: {depends}\n\
          Description: moves data between sites\n Files, disk images and trees over many lanes at once, verified and durable at the other end.\n"
     );
     write(&control.join("control"), &fields, 0o644)?;
