@@ -15,6 +15,7 @@ use std::{env, io, thread};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
+use nix::sys::statfs;
 use tempfile::NamedTempFile;
 
 /// Whether the machine meets all of these needs. Otherwise this prints the skip line for the first unmet one, and the
@@ -56,6 +57,8 @@ pub enum Need {
     DeviceNodes,
     /// Being denied access by a file's mode, which `CAP_DAC_OVERRIDE` prevents.
     PermissionChecks,
+    /// Telling a temporary directory from its replacement, which overlayfs does not permit.
+    DirectoryIdentity,
     /// Running on at least two cores.
     TwoCores,
     /// A program in `PATH`, or at an absolute path.
@@ -118,6 +121,8 @@ impl Need {
             Self::PermissionChecks => {
                 NamedTempFile::new().is_ok_and(|file| open_with_mode_0(file.path()).is_err())
             }
+            Self::DirectoryIdentity => statfs::statfs(&env::temp_dir())
+                .is_ok_and(|found| found.filesystem_type() != statfs::OVERLAYFS_SUPER_MAGIC),
             Self::TwoCores => thread::available_parallelism().is_ok_and(|cores| cores.get() >= 2),
             Self::Program(name) => find_program(name).is_some(),
         }
@@ -138,6 +143,7 @@ impl Need {
             Self::OtherUsers | Self::RsyncDaemon => "this user cannot become another user",
             Self::DeviceNodes => "this user cannot create device nodes",
             Self::PermissionChecks => "this user may read every file",
+            Self::DirectoryIdentity => "temporary files are on overlayfs",
             Self::TwoCores => "this machine has only one core",
             Self::Program(name) => return format!("{name} is not installed"),
         };

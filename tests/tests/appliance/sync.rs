@@ -220,6 +220,9 @@ fn sources_that_exceed_a_command_are_one_job_within_the_peers_rights() {
 
 #[test]
 fn the_last_of_many_sources_is_pinned_when_the_job_is_accepted() {
+    if !require(&[Need::DirectoryIdentity]) {
+        return;
+    }
     let pair = Pair::start();
     pair.must("mkdir -p $(seq -f src/%060g 300) last; touch last/only b/incoming/only");
     pair.b.stop().unwrap();

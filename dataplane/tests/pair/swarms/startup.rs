@@ -6,6 +6,7 @@ use dwcp_abi::ipc::swarm::{Command, Partners, Scan};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::{Frame, Item, Join, LinkKind};
 use dwcp_dataplane::connector::Purpose;
+use dwcp_testkit::{Need, require};
 
 use super::hostile::{framed, introduce, next_frame};
 use super::member::{Declaration, Member, SOURCE, local_path, members, receiver};
@@ -71,6 +72,9 @@ fn a_source_uses_the_latest_scan_once_and_only_for_the_same_directory_and_option
     fs::write(top.join("after a scan with other options"), b"3").unwrap();
     assert_eq!(listed_files(&mut a, 4), 6);
 
+    if !require(&[Need::DirectoryIdentity]) {
+        return;
+    }
     scan(&mut a, TreeOptions::NONE);
     fs::rename(&top, top.with_file_name("replaced")).unwrap();
     tree(&top, &[7, 8]);

@@ -105,6 +105,9 @@ fn a_watched_source_sends_each_change_once() {
 
 #[test]
 fn a_next_version_waits_if_its_source_is_replaced_after_the_watchers_check() {
+    if !require(&[Need::DirectoryIdentity]) {
+        return;
+    }
     let fleet = Fleet::form(2);
     let [paris, lyon] = [&fleet[0], &fleet[1]];
     let source = paris.export("builds", "--members all").join("site");
