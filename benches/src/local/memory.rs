@@ -1,6 +1,6 @@
 //! `bench memory`: the peak memory and speed of two default dataplanes with a large file, many small files and many
-//! lanes. Target: under 256 MiB each. A new version of the large file is then sent as a delta over 1 Gbit/s. For that
-//! transfer, the target allows another 32 MiB per worker plus a fifth of the file's size.
+//! lanes. Target: under 256 MiB each. A new version of a file of half the size is then sent as a delta over 1 Gbit/s.
+//! For that transfer, the target allows another 32 MiB per worker plus a fifth of the file's size.
 //!
 //! `DWCP_BENCH_FILES` sets the number of small files, which total 133 MB. An argument selects the rows that contain it.
 //! A million files (`DWCP_BENCH_FILES=1000000 cargo xtask bench memory "files, 1 workers"`) need 10 GB of memory.
@@ -49,7 +49,9 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
 /// Each new version inserts 1 MiB after every 100 MiB, which shifts all later data.
 fn next_version(build: &Build, scratch: &Scratch) -> Result<Stats> {
     let wan = link::emulate(link::GIGABIT)?;
-    let source = &scratch.file("large", setting("DWCP_BENCH_MIB", 2048) << 20)?;
+    // The baseline store skips a file of more than 2 GiB, which the large file would be after its first insertions.
+    let bytes = (setting("DWCP_BENCH_MIB", 2048) << 20) / 2;
+    let source = &scratch.file("large", bytes)?;
     let change = || payload::insert(source, (1..).map(|part| part * (100 << 20)), 1 << 20);
     let mut pair = Pair::across(build, scratch, &wan)?;
     // On a path this fast, the sender stores a file only if it has had an earlier version.
