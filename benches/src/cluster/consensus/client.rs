@@ -73,8 +73,13 @@ pub(super) fn drive(
 /// Transactions in flight per replica: enough to fill three quarters of the allowed batches, but no more than can
 /// complete within the window.
 fn in_flight(row: &Row) -> u64 {
-    let batches = row.batch_bytes as u64 * 48 / (PAYLOAD_BYTES as u64 + 20);
-    batches.min(if row.signed == Signed::Each { 1024 } else { 16_384 })
+    const BATCHES: u64 = 48;
+    let per_batch = row.batch_bytes as u64 / (PAYLOAD_BYTES as u64 + 20);
+    // If a frame needs several batches, its last one may close partly filled. Counting that batch as full would exceed
+    // the allowed batches, and the replica would refuse transactions.
+    let transactions =
+        if per_batch < FRAME { BATCHES / FRAME.div_ceil(per_batch) * FRAME } else { BATCHES * per_batch };
+    transactions.min(if row.signed == Signed::Each { 1024 } else { 16_384 })
 }
 
 /// Fills the in-flight window, then waits for the replica's progress report.
