@@ -22,13 +22,14 @@ pub(super) fn stats(link: &Link, counted: &Counted<Vec<Sample>>) -> Stats {
             .and("90 % after s", ramp_up_s(samples).unwrap_or(f64::NAN))
             .target(at_most(10.0 * rtt_s + 2.0));
     }
-    let settled = &counted.settled;
-    let transmitting_ns = settled.bytes as f64 * 1e9 / bytes_per_s;
+    // A run of a fixed size may end just after it has settled, and that remainder would say nothing about its queue.
+    let counters = if samples.len() > 1 { &counted.settled } else { &counted.there };
+    let transmitting_ns = counters.bytes as f64 * 1e9 / bytes_per_s;
     stats
         .and("% resent", counted.resent_percent)
-        .and("queue ms", settled.queue.mean_ns() as f64 / 1e6)
-        .and("p95 ms", settled.queue.quantile_ns(0.95) as f64 / 1e6)
-        .and("idle", settled.idle_ns as f64 / (settled.idle_ns as f64 + transmitting_ns).max(1.0))
+        .and("queue ms", counters.queue.mean_ns() as f64 / 1e6)
+        .and("p95 ms", counters.queue.quantile_ns(0.95) as f64 / 1e6)
+        .and("idle", counters.idle_ns as f64 / (counters.idle_ns as f64 + transmitting_ns).max(1.0))
 }
 
 /// Returns the end of the first half-second interval that reaches 90 % of the final rate. The final rate is measured
