@@ -23,13 +23,16 @@ pub(super) fn stats(link: &Link, counted: &Counted<Vec<Sample>>) -> Stats {
             .target(at_most(10.0 * rtt_s + 2.0));
     }
     // A run of a fixed size may end just after it has settled, and that remainder would say nothing about its queue.
-    let counters = if samples.len() > 1 { &counted.settled } else { &counted.there };
+    let is_stream = samples.len() > 1;
+    let counters = if is_stream { &counted.settled } else { &counted.there };
     let transmitting_ns = counters.bytes as f64 * 1e9 / bytes_per_s;
+    // The link counts a pause when it ends, so the counters of a whole run include the pause before the run.
+    let elapsed_ns = if is_stream { counters.idle_ns as f64 + transmitting_ns } else { seconds * 1e9 };
     stats
         .and("% resent", counted.resent_percent)
         .and("queue ms", counters.queue.mean_ns() as f64 / 1e6)
         .and("p95 ms", counters.queue.quantile_ns(0.95) as f64 / 1e6)
-        .and("idle", counters.idle_ns as f64 / (counters.idle_ns as f64 + transmitting_ns).max(1.0))
+        .and("idle", (elapsed_ns - transmitting_ns).max(0.0) / elapsed_ns.max(1.0))
 }
 
 /// Returns the end of the first half-second interval that reaches 90 % of the final rate. The final rate is measured
