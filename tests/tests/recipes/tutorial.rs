@@ -52,6 +52,12 @@ fn the_tutorial_runs_and_prints_what_it_shows() {
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0, "the tutorial leaves files behind");
 }
 
+#[test]
+fn a_quoted_date_is_no_part_of_the_wording() {
+    let line = "--by '2027-01-04 15:05:33 +00:00' can be promised";
+    assert_eq!(wording(line), ["--by", "can", "be", "promised"]);
+}
+
 /// A block of the language `sh` is one step. In a block of the language `console`, each command is one.
 fn steps(text: &str) -> Vec<Step<'_>> {
     let mut steps = Vec::new();
@@ -74,7 +80,7 @@ fn steps(text: &str) -> Vec<Step<'_>> {
 /// The words of a line without its measurements, which vary: a quantity is a number that has a unit, or that is a date or
 /// a time. Any other number, as in `version 2`, is compared.
 fn wording(line: &str) -> Vec<&str> {
-    let words: Vec<&str> = line.split([' ', ',', '(', ')']).filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> = line.split([' ', ',', '(', ')', '\'']).filter(|word| !word.is_empty()).collect();
     let is_unit = |word: &str| UNITS.contains(&word.trim_end_matches([':', ';', '.']).trim_end_matches("/s"));
     let is_quantity = |at: usize| {
         let is_number = words[at].starts_with(|c: char| c.is_ascii_digit() || c == '+');
