@@ -84,7 +84,7 @@ impl App {
             handle!(health::HealthHandle: node, cluster, gossip, models, http; cache: Default::default());
         let fleet = handle!(fleet::Fleet: node, cluster, gossip, predictions;
             core: Default::default(), swarms: Default::default(),
-            recent_rates: Default::default(),
+            recent_rates: Default::default(), started_watches: Default::default(),
             restoring: Default::default());
         let cluster = handle!(cluster::ClusterHandle: node, cluster, gossip);
         let scheduler = handle!(scheduler::SchedulerHandle: node, fleet, models, predictions;

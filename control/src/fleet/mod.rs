@@ -3,6 +3,7 @@ pub(crate) mod audience;
 mod driver;
 mod handle;
 pub(crate) mod routes;
+mod started_watches;
 mod traffic;
 mod view;
 
@@ -25,6 +26,7 @@ pub(crate) struct Fleet {
     pub(crate) swarms: Swarms,
     pub(crate) core: handle::CoreHandle,
     pub(crate) recent_rates: RecentRates,
+    pub(crate) started_watches: started_watches::StartedWatches,
     /// Locked while the cluster is being restored.
     pub(crate) restoring: tokio::sync::Mutex<()>,
 }

@@ -46,6 +46,10 @@ pub(crate) async fn create(
         .core
         .run(async move |core| commands::create(core, &request, key.as_deref(), &caller.name).await)
         .await?;
+    // Only an order that is watched and in force has a current version.
+    if fleet.core.query(move |core| orders::current_version(core, id).is_some()).await {
+        fleet.started_watches.wait_for(id).await;
+    }
     let mut response = json(StatusCode::CREATED, &find(&fleet, id).await?);
     if let Ok(location) = HeaderValue::from_str(&paths::order(id)) {
         response.headers_mut().insert(header::LOCATION, location);

@@ -89,6 +89,9 @@ impl WatchTask {
             () = self.keep_running() => {}
             () = watch.removed.notified() => {}
         }
+        if let Some(first) = watch.first_order {
+            self.handle.fleet.started_watches.remove(first);
+        }
         let Some(TransferId(job)) = watch.status().transfer else { return };
         // A job cannot be cancelled until its creation is durable, which signals a change.
         let Some(mut changed) = self.handle.node.lock().jobs.watch(job) else { return };
@@ -118,6 +121,7 @@ impl WatchTask {
         }
         // A new watch pins its source first, because a file system may be unmounted during the first delivery.
         if self.has_pins() {
+            self.report_start();
             self.await_delivery().await;
         }
         loop {
@@ -135,6 +139,13 @@ impl WatchTask {
 
     fn has_pins(&self) -> bool {
         !lock(&self.watch.pins).is_empty()
+    }
+
+    /// Lets the submission of this watch's order return.
+    fn report_start(&self) {
+        if let Some(first) = self.watch.first_order {
+            self.handle.fleet.started_watches.insert(first);
+        }
     }
 
     async fn await_delivery(&self) {
@@ -165,6 +176,7 @@ impl WatchTask {
 
     fn suspend(&mut self, cause: &Cause) {
         self.watch.suspend(&cause.to_string());
+        self.report_start();
         self.set_obstacle(Some(cause));
     }
 
@@ -201,6 +213,7 @@ impl WatchTask {
                 Event::Pinned(pins) => {
                     let is_new = !self.has_pins();
                     self.store_pins(pins).await?;
+                    self.report_start();
                     if is_new && watch.first_order.is_some() {
                         return Ok(());
                     }

@@ -104,6 +104,31 @@ fn a_watched_source_sends_each_change_once() {
 }
 
 #[test]
+fn the_watch_of_an_accepted_order_survives_an_immediate_crash() {
+    let fleet = Fleet::form(2);
+    let [paris, lyon] = [&fleet[0], &fleet[1]];
+    let source = paris.export("builds", "--members all").join("site");
+    let copy = lyon.export("data", "--access write --members all").join("site");
+    write_tree(&source, 200_000, 1);
+
+    // A request leaves less time before the crash than the command's exit would.
+    let order = json!({"source": "paris", "path": "builds/site", "to": "all", "into": "data/", "delete": true, "watch": true});
+    let (status, body) = paris.request("POST", "/api/v1/dwcp/orders", Some(&order)).unwrap();
+    paris.kill();
+    assert_eq!(status, 201, "{body}");
+    let store = rusqlite::Connection::open(paris.home.join("state/control.db")).unwrap();
+    let pins: Vec<u8> = store.query_row("SELECT pins FROM watches", [], |row| row.get(0)).unwrap();
+    assert!(!pins.is_empty());
+    drop(store);
+
+    paris.restart();
+    wait_for_version(paris, 1);
+    fs::rename(source.join("small"), source.join("renamed")).unwrap();
+    wait_for_version(paris, 2);
+    assert_same(&source, &copy);
+}
+
+#[test]
 fn a_next_version_waits_if_its_source_is_replaced_after_the_watchers_check() {
     if !require(&[Need::DirectoryIdentity]) {
         return;
