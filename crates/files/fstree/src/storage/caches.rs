@@ -7,6 +7,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FcntlArg, PosixFadviseAdvice, fcntl, posix_fadvise};
 use nix::libc;
 use nix::sys::stat::{FileStat, fstat, fstatat, major, makedev};
+use nix::sys::statfs::FUSE_SUPER_MAGIC;
 use rustix::fs::{AtFlags as StatxAt, Statx, StatxFlags, statx};
 
 use super::file_system::FileSystem;
@@ -90,6 +91,14 @@ pub(crate) const fn may_cache_status(device: u64) -> bool {
 fn drop_stale_pages(file: impl AsFd, fresh: &FileStat, size: u64, ctime: (i64, i64)) {
     let has_changed = fresh.st_size.unsigned_abs() != size || (fresh.st_ctime, fresh.st_ctime_nsec) != ctime;
     if has_changed && has_server(&file) {
+        drop_pages(file);
+    }
+}
+
+/// Call this before comparing a file at the destination. If a FUSE file system ignores case, the kernel caches each
+/// spelling of a name as its own file. After `A` has replaced `a`, it may therefore still serve the old pages of `a`.
+pub(crate) fn drop_aliased_pages(file: impl AsFd) {
+    if FileSystem::of(&file).kind == FUSE_SUPER_MAGIC {
         drop_pages(file);
     }
 }

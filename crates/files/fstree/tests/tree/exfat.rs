@@ -54,6 +54,24 @@ fn a_mirror_keeps_recased_names_and_deletes_removed_ones() {
 }
 
 #[test]
+fn a_comparison_ignores_the_cached_pages_of_another_spelling() {
+    let Some(space) = Space::with_exfat() else { return };
+    for (name, repeats) in [("small", 1), ("large", 300_000)] {
+        let [wanted, other] = ["wanted", "other!"].map(|word| word.repeat(repeats));
+        let mirrored = format!("usb/m/{name}");
+        space.put(&format!("from/{name}"), &wanted);
+        assert_clean(space.sync("from", "usb/m", QUICK_CHECK, &[]));
+        assert!(space.read(&mirrored) == wanted);
+        space.put("usb/next", &other);
+        space.run(&format!("mv usb/next usb/m/{}", name.to_uppercase()));
+
+        assert_clean(space.sync("from", "usb/m", TreeOptions::CHECKSUM, &[]));
+        space.run(&format!("dd if={mirrored} iflag=nocache count=0 status=none"));
+        assert!(space.read(&mirrored) == wanted, "{name} has kept the other content");
+    }
+}
+
+#[test]
 fn files_get_their_times_and_are_not_sent_again() {
     let Some(space) = Space::with_exfat() else { return };
     space.put("from/large", &"large".repeat(300_000));

@@ -8,6 +8,7 @@ use crate::destination::dir_cache::Directory;
 use crate::metadata::Policy;
 use crate::paths::regular::{is_regular, is_same};
 use crate::source::source_file::{self, read_from_start};
+use crate::storage::caches::drop_aliased_pages;
 use crate::storage::extents::Zeros;
 use dwcp_abi::wire::Entry;
 use dwcp_sys::proactor::read_cached;
@@ -57,6 +58,7 @@ impl IdenticalFiles {
             return false;
         }
         let Ok(file) = source_file::open(parent, leaf) else { return false };
+        drop_aliased_pages(&file);
         fstat(&file).is_ok_and(|opened| is_same(&opened, stat))
             && has_no_attributes(&file)
             // After a failed write, the page cache holds data that the disk lacks.

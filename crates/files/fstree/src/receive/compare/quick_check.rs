@@ -23,6 +23,7 @@ use crate::receive::tree::Existing;
 use crate::receive::write::special;
 use crate::source::source_file;
 use crate::source::source_file::read_from_start;
+use crate::storage::caches::drop_aliased_pages;
 use crate::storage::digest::DigestKind;
 use crate::storage::extents::sparse_record;
 
@@ -256,6 +257,7 @@ impl SmallFile {
     /// Opens `leaf` if it is a regular file and small enough.
     pub(crate) fn open(parent: impl AsFd, leaf: &[u8]) -> Option<Self> {
         let (file, stat) = open_regular(parent, leaf)?;
+        drop_aliased_pages(&file);
         Self::of(file, &stat)
     }
 
@@ -286,6 +288,7 @@ impl SmallFile {
 pub(super) fn has_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> bool {
     // A new access time would make a run without changes write to the disk.
     let Ok(file) = source_file::open(parent, leaf) else { return false };
+    drop_aliased_pages(&file);
     fstat(&file).is_ok_and(|stat| is_regular(&stat) && u64::try_from(stat.st_size) == Ok(entry.header.size))
         && starts_with_content(&file, entry)
 }

@@ -35,7 +35,7 @@ use crate::receive::receiver::error;
 use crate::receive::sync::copied_bytes;
 use crate::receive::tree::Existing;
 use crate::storage::appender::Appender;
-use crate::storage::caches::is_on_smb;
+use crate::storage::caches::{drop_aliased_pages, is_on_smb};
 use crate::storage::changed_pages::changed_pages;
 use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
@@ -329,6 +329,7 @@ fn open_file(existing: &Existing) -> Result<(OwnedFd, FileStat), Errno> {
         }
         opened => opened,
     }?;
+    drop_aliased_pages(&file);
     let now = stat_file(&file)?;
     if !is_same(&now, &existing.stat) {
         return Err(Errno::ESTALE);

@@ -1,6 +1,7 @@
 //! Large files at the receiver. They stay open under temporary names until all their data has arrived.
 use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -23,6 +24,7 @@ use crate::paths::temp_name::{NameBuffer, TemporaryNames, object_key};
 use crate::policies::Policies;
 use crate::receive::number_set::NumberSet;
 use crate::receive::resources::ReceiverLimits;
+use crate::storage::caches::drop_aliased_pages;
 use crate::storage::free_space;
 use crate::storage::free_space::FreeSpaceCheck;
 use crate::window::{Operation, Window};
@@ -210,7 +212,7 @@ impl Objects {
                 let mut open_partial =
                     request.open(names, Temporary::Keyed(key), self.caller_verifies, &mut changed).ok()?;
                 if wants_baselines && !request.holder.was_missing(request.leaf) {
-                    open_partial.old_version = regular_file(&*request.holder, request.leaf).map(Arc::new);
+                    open_partial.old_version = open_old_version(&request.holder, request.leaf);
                 }
                 Some((
                     key,
@@ -257,8 +259,8 @@ impl Objects {
                 self.orphans.visit_all([&directory, holder], names);
                 let request = Request { entry, holder: Arc::clone(holder), leaf, mode };
                 let opened = request.open(names, temporary, self.caller_verifies, &mut self.changed)?;
-                let old_version = if wants_baseline { regular_file(&*directory, leaf) } else { None };
-                OpenPartial { old_version: old_version.map(Arc::new), ..opened }
+                let old_version = if wants_baseline { open_old_version(&directory, leaf) } else { None };
+                OpenPartial { old_version, ..opened }
             }
         };
         open_partial.is_persistent = keeps;
@@ -396,6 +398,10 @@ impl Objects {
         self.keys.clear();
         self.open.drain().for_each(|(_, open)| open.leave(names));
     }
+}
+
+fn open_old_version(directory: &Directory, leaf: &[u8]) -> Option<Arc<OwnedFd>> {
+    regular_file(directory, leaf).inspect(|file| drop_aliased_pages(file)).map(Arc::new)
 }
 
 /// Orders items so that their directories take turns, because the kernel locks a directory for each change.
