@@ -282,6 +282,14 @@ impl State<'_> {
         self.uses_vpn() || self.works(FIBRE)
     }
 
+    /// An unnamed fibre gets no new lanes without its default route, but a rule for its address still routes the open ones.
+    fn may_keep_open_lanes(self) -> bool {
+        let fibre = self.topology.links[FIBRE];
+        self.change == Some(Change::FibreLosesDefaultRoutes)
+            && fibre.naming == Naming::Unnamed
+            && fibre.families(|routes| routes.has_default && routes.has_rule).next().is_some()
+    }
+
     /// Whether a link can carry a connection in both directions.
     fn works(self, link: usize) -> bool {
         let families = match &self.topology.target {
@@ -332,7 +340,7 @@ impl State<'_> {
         } else if self.has_main_link() {
             assert!(carried.total[LTE] < IDLE_BYTES_MAX, "the standby link is used {context}");
         }
-        if is_site_dialling && !self.has_main_link() {
+        if is_site_dialling && !self.has_main_link() && !self.may_keep_open_lanes() {
             assert!(carried.total[LTE] > FILE_BYTES, "the data has taken another link {context}");
         }
         if is_site_dialling && !self.uses_vpn() {
