@@ -17,7 +17,8 @@ pub(crate) struct Release {
 }
 
 /// The releases, newest first. Version 0.1.0 is omitted, because it has neither orders nor `dwcp sync`.
-pub(crate) const RELEASES: [Release; 4] = [
+pub(crate) const RELEASES: [Release; 5] = [
+    Release { version: "0.6.0", commit: "21d37929" },
     Release { version: "0.5.0", commit: "a234aaf6" },
     Release { version: "0.4.0", commit: "97491d4d" },
     Release { version: "0.3.0", commit: "79be98b0" },
@@ -108,6 +109,6 @@ mod tests {
     fn a_release_is_found_by_version_or_tag() {
         assert_eq!(find("0.4.0").unwrap().commit, "97491d4d");
         assert_eq!(find("v0.3.0"), find("0.3.0"));
-        assert!(find("0.9.0").unwrap_err().contains("0.5.0, 0.4.0, 0.3.0, 0.2.0"));
+        assert!(find("0.9.0").unwrap_err().contains("0.6.0, 0.5.0, 0.4.0, 0.3.0, 0.2.0"));
     }
 }

@@ -15,7 +15,7 @@ spec:
     matchLabels: {app: dwcp-v3}
   template:
     metadata:
-      labels: {app: dwcp-v3, version: "0.6.0"}
+      labels: {app: dwcp-v3, version: "0.7.0-dev"}
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9090"
@@ -42,7 +42,7 @@ spec:
             matchLabels: {app: dwcp-v3}
       containers:
         - name: dwcp-v3
-          image: dwcp:0.6.0
+          image: dwcp:0.7.0-dev
           # Not a postStart hook: the kubelet publishes the pod's address only after the hook, and joining needs it.
           args:
             - server
