@@ -3,6 +3,7 @@
 //! `DWCP_PROGRAM` names another `dwcp`. The test in [`faults`] crosses the destructive options with routes and faults.
 mod accounts;
 mod case;
+mod crossing;
 mod faults;
 mod host;
 mod operands;
@@ -55,9 +56,10 @@ enum Verdict {
     Skipped,
 }
 
-fn seeds() -> Range<u64> {
+/// `count` applies unless `DWCP_SEEDS` is set.
+fn seeds(count: u64) -> Range<u64> {
     let first: u64 = std::env::var("DWCP_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
-    std::env::var("DWCP_SEEDS").map_or(first..first + SEEDS, |text| {
+    std::env::var("DWCP_SEEDS").map_or(first..first + count, |text| {
         let (first, end) = text.split_once("..").expect("DWCP_SEEDS is FIRST..END");
         first.parse().unwrap()..end.parse().unwrap()
     })
@@ -120,7 +122,7 @@ fn sync_does_what_rsync_does() {
         return;
     }
     let programs = install();
-    let seeds = Mutex::new(seeds());
+    let seeds = Mutex::new(seeds(SEEDS));
     let verdicts = Mutex::new(BTreeMap::<Verdict, BTreeSet<u64>>::new());
     // Each command runs a dataplane at both ends.
     let _permits = Permits::take(2 * THREADS);

@@ -1,20 +1,17 @@
 //! Runs one command, injects each fault at its moment, and repairs the faults once the command has ended or waits.
 use std::fs::{self, File};
 use std::os::unix::fs::fchown;
-use std::os::unix::process::CommandExt as _;
-use std::process::{Output, Stdio};
+use std::process::Output;
 use std::time::{Duration, Instant};
 
-use dwcp_testkit::process::{self, Signal};
-use dwcp_testkit::{OutputInTime as _, until};
-use nix::sys::signal::killpg;
-use nix::unistd::Pid;
+use dwcp_testkit::until;
 
-use super::fault::{Fault, Growth, Outage, Victim};
-use super::moment::{Moment, Operations};
+use super::fault::{Fault, Growth, Outage};
 use super::oracle::Oracle;
-use super::peers::{Peers, restart};
-use super::trial::{Report, Trial};
+use super::trial::Trial;
+use crate::differential::crossing::Report;
+use crate::differential::crossing::moment::{Moment, Operations};
+use crate::differential::crossing::running::Running;
 use crate::differential::host::{leave_free, reattach};
 
 /// A transfer that waits has this much time to do harm before the repair. Any time gives a valid run.
@@ -26,54 +23,32 @@ pub(super) struct Execution<'a> {
     report: &'a mut Report,
     outages: Vec<Outage>,
     growth: Option<Growth>,
-    /// The command and its descendants at the latest fault.
-    family: Vec<u32>,
 }
 
 impl<'a> Execution<'a> {
     pub(super) fn new(trial: &'a Trial<'a>, oracle: &'a Oracle<'a>, report: &'a mut Report) -> Self {
-        Self { trial, oracle, report, outages: Vec::new(), growth: None, family: Vec::new() }
+        Self { trial, oracle, report, outages: Vec::new(), growth: None }
     }
 
     /// When this returns, no program changes the trees any more.
     pub(super) fn run(mut self, faults: &[(Moment, Fault)]) -> Output {
         for (_, fault) in faults.iter().filter(|(moment, _)| *moment == Moment::Start) {
-            self.inject(fault);
+            self.inject(fault, None);
         }
         let mut operations = Operations::watch(&self.trial.directory());
-        let child =
-            self.trial.dwcp().process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let pid = child.id();
-        let command = std::thread::spawn(|| child.output_in_time());
-        let peers = self.trial.peers;
-        let is_idle = || command.is_finished() || peers.is_some_and(Peers::are_waiting);
+        let mut command = Running::start(&mut self.trial.dwcp(), self.trial.peers);
         for (moment, fault) in faults.iter().filter(|(moment, _)| *moment != Moment::Start) {
-            let dataplanes = Vec::from_iter(
-                peers.iter().flat_map(|peers| [peers.near.dataplane(), peers.far.dataplane()]),
-            );
-            let stop_at_moment = || {
-                // Without this priority, the programs only get a few steps further.
-                drop(dwcp_sys::process::run_before_others());
-                let has_come = operations.wait_for(*moment, is_idle);
-                // A transfer that waits gets the fault between two attempts.
-                (has_come || !command.is_finished()) && signal_all(pid, &dataplanes, Signal::SIGSTOP)
-            };
-            if std::thread::scope(|scope| scope.spawn(stop_at_moment).join().unwrap()) {
-                self.family = process::family(pid);
-                self.inject(fault);
-            }
-            signal_all(pid, &dataplanes, Signal::SIGCONT);
+            command.interrupt(&mut operations, *moment, |command| self.inject(fault, Some(command)));
         }
-        if let Some(peers) = peers {
-            until("the command ends or waits", is_idle);
+        if let Some(peers) = self.trial.peers {
+            until("the command ends or waits", || command.is_idle());
             let since = Instant::now();
             peers.resume();
             until("the outage is over", || command.is_finished() || since.elapsed() > OUTAGE);
             self.repair();
             peers.resume();
         }
-        let output = command.join().unwrap();
-        until("the far end has exited", || !self.family.iter().any(|&pid| process::is_running(pid)));
+        let output = command.finish();
         self.repair();
         self.trial.release();
         if let Some(growth) = self.growth.take().filter(Growth::undo) {
@@ -83,7 +58,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Does nothing if the fault's file is gone.
-    fn inject(&mut self, fault: &Fault) {
+    fn inject(&mut self, fault: &Fault, command: Option<&Running<'_>>) {
         let root = self.trial.directory();
         match fault {
             Fault::FullDisk { disk, free_bytes } => {
@@ -108,23 +83,10 @@ impl<'a> Execution<'a> {
                 let Some(growth) = Growth::append(&root.join(source), &root.join(copy)) else { return };
                 self.growth = Some(growth);
             }
-            Fault::Kill(victim) => self.kill(*victim),
+            Fault::Kill(victim) => command.expect("a kill follows the start").kill(*victim),
             Fault::Restore { .. } => self.trial.peers.unwrap().back_up(),
         }
         self.report.events.push(fault.name().to_owned());
-    }
-
-    /// A victim that has just exited is no error.
-    fn kill(&self, victim: Victim) {
-        match (victim, self.trial.peers) {
-            (Victim::Command(signal), _) => {
-                signal_all(self.family[0], &[], signal);
-            }
-            (Victim::NearEnd, Some(peers)) => restart(&peers.near),
-            (Victim::FarEnd, Some(peers)) => peers.far.signal("dwcp-dataplane", Signal::SIGKILL),
-            (Victim::NearEnd, None) => drop(process::send(self.family[0], Signal::SIGKILL)),
-            (Victim::FarEnd, None) => drop(process::send(*self.family.last().unwrap(), Signal::SIGKILL)),
-        }
     }
 
     /// The latest fault ends first, because a disk must be mounted before it can be enlarged.
@@ -137,11 +99,4 @@ impl Drop for Execution<'_> {
     fn drop(&mut self) {
         self.repair();
     }
-}
-
-/// Returns whether the command's process group still exists.
-fn signal_all(command: u32, dataplanes: &[u32], signal: Signal) -> bool {
-    // A fault may have killed a dataplane.
-    dataplanes.iter().for_each(|&pid| drop(process::send(pid, signal)));
-    killpg(Pid::from_raw(command.cast_signed()), signal).is_ok()
 }

@@ -4,9 +4,8 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use nix::sys::signal::Signal;
-
 use crate::differential::NOBODY;
+use crate::differential::crossing::running::Victim;
 use crate::differential::host::{AMPLE_BYTES, leave_free, reattach};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,16 +26,6 @@ pub(super) enum Fault {
     Restore {
         loses_state: bool,
     },
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Victim {
-    /// The command's process group.
-    Command(Signal),
-    /// The node that has accepted the command, or else the command's own process.
-    NearEnd,
-    /// The peer's dataplane, or else the command's last descendant.
-    FarEnd,
 }
 
 impl Fault {

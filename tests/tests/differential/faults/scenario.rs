@@ -3,12 +3,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use dwcp_transfersim::Rng;
-use nix::sys::signal::Signal;
 
-use super::fault::{Fault, Victim};
-use super::moment::Moment;
+use super::fault::Fault;
 use crate::differential::NOBODY;
 use crate::differential::case::Case;
+use crate::differential::crossing::Route;
+use crate::differential::crossing::moment::Moment;
+use crate::differential::crossing::running::Victim;
 use crate::differential::tree::{Features, Kind, Tree};
 
 pub(super) const SOURCES: [&str; 3] = ["src", "src2", "src3"];
@@ -53,32 +54,12 @@ pub(super) struct Scenario {
     pub(super) is_rsync_mode: bool,
     /// Each moment counts from the previous fault.
     pub(super) faults: Vec<(Moment, Fault)>,
-    /// Whether the command runs again if it has failed.
-    pub(super) has_rerun: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
-    Local,
-    ShellPush,
-    ShellPull,
-    PeerPush,
-    PeerPull,
-}
-
-impl Route {
-    pub(super) fn has_peer(self) -> bool {
-        matches!(self, Self::PeerPush | Self::PeerPull)
-    }
 }
 
 impl Scenario {
     pub(super) fn generate(seed: u64) -> Self {
-        use Route::{Local, PeerPull, PeerPush, ShellPull, ShellPush};
         let rng = &mut Rng::new(seed);
-        let route = rng.pick(&[
-            Local, Local, Local, Local, ShellPush, ShellPush, ShellPull, ShellPull, PeerPush, PeerPull,
-        ]);
+        let route = Route::generate(rng);
         let mut case =
             Case { user: (route.has_peer() || rng.chance(700)).then_some(NOBODY), ..Case::default() };
         case.choose_options(rng, OPTIONS);
@@ -96,13 +77,10 @@ impl Scenario {
             route,
             is_rsync_mode: rng.chance(400),
             faults: Vec::new(),
-            has_rerun: false,
         };
         scenario.choose_trees(rng);
         scenario.choose_disks(rng);
         scenario.choose_faults(rng);
-        // A rerun nearly doubles the cost of a seed, and a kill leaves the most unusual states.
-        scenario.has_rerun = matches!(scenario.faults.last(), Some((_, Fault::Kill(_)))) || rng.chance(250);
         scenario
     }
 
@@ -201,12 +179,7 @@ impl Scenario {
         if self.route.has_peer() && rng.chance(200) {
             self.faults.push((Moment::Read(1), Fault::Restore { loses_state: rng.chance(500) }));
         } else if rng.chance(250) {
-            let victim = rng.pick(&[
-                Victim::Command(Signal::SIGKILL),
-                Victim::Command(Signal::SIGINT),
-                Victim::NearEnd,
-                Victim::FarEnd,
-            ]);
+            let victim = Victim::generate(rng);
             self.faults.push((Moment::generate(rng), Fault::Kill(victim)));
         }
     }

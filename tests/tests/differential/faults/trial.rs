@@ -1,18 +1,18 @@
 //! The steps of one seed: rsync's run, the run with faults, a restore, and a rerun after a failure.
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::UNIX_EPOCH;
-use std::{fmt, fs};
 
 use dwcp_testkit::OutputInTime as _;
 
-use super::RSYNC_MODE;
 use super::execution::Execution;
 use super::fault::Fault;
 use super::oracle::{Oracle, Snapshot};
-use super::peers::Peers;
-use super::scenario::{Route, Scenario};
+use super::scenario::Scenario;
 use crate::differential::case::HOST;
+use crate::differential::crossing::peers::Peers;
+use crate::differential::crossing::{RSYNC_MODE, Report, Route};
 use crate::differential::host::Mounts;
 use crate::differential::outcome::{entries, is_partial};
 use crate::differential::run::Run;
@@ -26,14 +26,6 @@ pub(super) struct Trial<'a> {
     /// The thread's directory.
     pub(super) space: &'a Path,
     pub(super) peers: Option<&'a Peers>,
-}
-
-#[derive(Default)]
-pub(super) struct Report {
-    pub(super) violations: Vec<String>,
-    /// The route, the injected faults and the results. Their totals show what the seeds have covered.
-    pub(super) events: Vec<String>,
-    errors: Vec<String>,
 }
 
 impl Trial<'_> {
@@ -52,7 +44,7 @@ impl Trial<'_> {
                 peers.lose_state();
             }
             self.restore(peers, &oracle, report);
-        } else if scenario.has_rerun && !output.status.success() && report.violations.is_empty() {
+        } else if !output.status.success() && report.violations.is_empty() {
             self.rerun(oracle, report);
         }
     }
@@ -96,9 +88,7 @@ impl Trial<'_> {
         }
         report.violations.extend(violations.iter().map(|violation| format!("{step}: {violation}")));
         report.events.push(format!("{step}: {}", output.status));
-        report
-            .errors
-            .extend(String::from_utf8_lossy(&output.stderr).lines().map(|line| format!("{step}: {line}")));
+        report.add_errors(step, output);
     }
 
     /// Runs rsync on a copy of the present trees.
@@ -172,13 +162,5 @@ impl Trial<'_> {
 
     fn snapshot(&self) -> Snapshot {
         Snapshot::take(&self.scenario.case, &self.directory())
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "  events: {}", self.events.join("; "))?;
-        self.violations.iter().try_for_each(|line| writeln!(f, "  {line}"))?;
-        self.errors.iter().try_for_each(|line| writeln!(f, "  stderr of the {line}"))
     }
 }

@@ -14,14 +14,14 @@ use crate::differential::NOBODY;
 
 const TRANSFERS: &str = "/api/v1/dwcp/transfers";
 
-pub(super) struct Peers {
-    pub(super) near: Node,
-    pub(super) far: Node,
+pub(crate) struct Peers {
+    pub(crate) near: Node,
+    pub(crate) far: Node,
     _homes: TempDir,
 }
 
 impl Peers {
-    pub(super) fn start(programs: &Path, space: &Path) -> Self {
+    pub(crate) fn start(programs: &Path, space: &Path) -> Self {
         let homes = TempDir::new_in(space).unwrap();
         // The failures of one seed must not delay the next one.
         let settings = json!({
@@ -44,7 +44,7 @@ impl Peers {
         Self { near, far, _homes: homes }
     }
 
-    pub(super) fn unfinished(&self) -> Vec<Value> {
+    pub(crate) fn unfinished(&self) -> Vec<Value> {
         let list =
             self.near.until("it lists its transfers", || self.near.get(&format!("{TRANSFERS}?limit=2")));
         let transfers = list["transfers"].as_array().unwrap().iter();
@@ -52,13 +52,13 @@ impl Peers {
     }
 
     /// Whether there are transfers, and all of them wait for a retry or for the operator.
-    pub(super) fn are_waiting(&self) -> bool {
+    pub(crate) fn are_waiting(&self) -> bool {
         let unfinished = self.unfinished();
         !unfinished.is_empty() && unfinished.iter().all(is_waiting)
     }
 
     /// Resumes the paused transfers, and ends the backoff of the interrupted ones.
-    pub(super) fn resume(&self) {
+    pub(crate) fn resume(&self) {
         for transfer in self.unfinished().iter().filter(|transfer| is_waiting(transfer)) {
             // Either request fails if the transfer has just ended.
             for action in ["pause", "resume"] {
@@ -68,12 +68,12 @@ impl Peers {
     }
 
     /// Waits until each transfer has ended or waits.
-    pub(super) fn wait_until_idle(&self) {
+    pub(crate) fn wait_until_idle(&self) {
         self.near.until("no transfer runs", || self.unfinished().iter().all(is_waiting));
     }
 
     /// Cancels the transfers that cannot end, and waits until neither node has a file open on these disks.
-    pub(super) fn release(&self, disks: impl Iterator<Item = PathBuf>) {
+    pub(crate) fn release(&self, disks: impl Iterator<Item = PathBuf>) {
         self.wait_until_idle();
         for transfer in self.unfinished() {
             self.near.request("DELETE", &format!("{TRANSFERS}/{}", transfer["id"]), None);
@@ -90,12 +90,12 @@ impl Peers {
         }
     }
 
-    pub(super) fn back_up(&self) {
+    pub(crate) fn back_up(&self) {
         self.operate("backup state --output backup");
     }
 
     /// Kills the near node, and leaves it only its key and its configuration.
-    pub(super) fn lose_state(&self) {
+    pub(crate) fn lose_state(&self) {
         self.near.kill();
         for entry in fs::read_dir(self.near.home.join("state")).unwrap().map(Result::unwrap) {
             if entry.file_name() != "identity.pem" {
@@ -105,7 +105,7 @@ impl Peers {
         prepare_state(&self.near);
     }
 
-    pub(super) fn restore(&self) {
+    pub(crate) fn restore(&self) {
         self.near.stop().unwrap();
         self.operate("restore state --input backup --state-dir state");
         fs::remove_file(self.near.home.join("backup")).unwrap();
@@ -121,7 +121,7 @@ impl Peers {
 }
 
 /// Kills a node if it runs, and starts it.
-pub(super) fn restart(node: &Node) {
+pub(crate) fn restart(node: &Node) {
     node.launch(node.server().current_dir(&node.home).uid(NOBODY.0).gid(NOBODY.1)).unwrap();
     node.wait_until_ready();
 }

@@ -11,7 +11,7 @@ use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use crate::differential::outcome::entries;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Moment {
+pub(crate) enum Moment {
     Start,
     /// After this many reads of the sources' files and directories.
     Read(u64),
@@ -22,7 +22,7 @@ pub(super) enum Moment {
 }
 
 impl Moment {
-    pub(super) fn generate(rng: &mut Rng) -> Self {
+    pub(crate) fn generate(rng: &mut Rng) -> Self {
         let most = rng.pick(&[3, 8, 20]);
         let count = rng.between(1, most);
         rng.pick(&[
@@ -34,14 +34,14 @@ impl Moment {
     }
 }
 
-pub(super) struct Operations {
+pub(crate) struct Operations {
     inotify: OwnedFd,
     /// Counting starts with the first read, because no program can notice a disk that was missing from its start.
     has_read: bool,
 }
 
 impl Operations {
-    pub(super) fn watch(root: &Path) -> Self {
+    pub(crate) fn watch(root: &Path) -> Self {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).unwrap();
         for (path, _) in entries(root, Path::new("")).iter().filter(|(_, status)| status.is_dir()) {
             let own = if path.starts_with("dst") {
@@ -56,7 +56,7 @@ impl Operations {
     }
 
     /// Returns whether the moment has come before `gives_up` held.
-    pub(super) fn wait_for(&mut self, moment: Moment, gives_up: impl Fn() -> bool) -> bool {
+    pub(crate) fn wait_for(&mut self, moment: Moment, gives_up: impl Fn() -> bool) -> bool {
         let (mut remaining, counted) = match moment {
             Moment::Start => return true,
             Moment::Read(count) => (count, ReadFlags::ACCESS),
