@@ -84,9 +84,9 @@ pub(super) async fn run(
             failure = route.lost() => break failure,
             _ = ticks.tick() => {
                 display.tick();
-                // The changes of a short transfer are printed together, and thus in rsync's order.
                 if let Some(printer) = following.printer.filter(|_| started.elapsed() > TICK / 2)
                     && let Some(transfer) = latest.as_deref()
+                    && !live::waits_for_end(printer, transfer, started.elapsed())
                     && let Err(failure) = tail.print(route, transfer, printer, &display).await
                 {
                     break failure;
@@ -104,6 +104,12 @@ pub(super) async fn run(
     };
     display.clear();
     // An error of the output must not hide the one that has ended the transfer.
+    if let Some((printer, transfer)) = following.printer.zip(latest.as_deref())
+        && !tail.has_begun()
+    {
+        // The end for which the changes have waited will not come, and the node may be gone.
+        drop(tokio::time::timeout(TICK, tail.print(route, transfer, printer, &display)).await);
+    }
     drop(following.printer.map(Printer::end_line));
     if let Route::Configured(_) = route {
         let is_cancelled = stop(&context.client_with_timeout(REQUEST_TIMEOUT)?, id, following).await;

@@ -47,6 +47,11 @@ impl Printer {
         self.settings.lists_unchanged || self.settings.lists_skipped
     }
 
+    /// Whether [`Printer::print_items`] also prints the progress, in rsync's form.
+    pub const fn prints_progress(&self) -> bool {
+        self.meter.is_some()
+    }
+
     /// Whether DWCP's own display shows the progress.
     pub fn shows_progress(&self) -> bool {
         self.settings.info.progress > 0 && !mode::is_rsync()
