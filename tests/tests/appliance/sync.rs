@@ -277,3 +277,50 @@ fn a_peer_writes_a_volume_only_inside_a_privileged_export_and_reads_none() {
         dwcp send --write-devices data b:disks/; cmp data backing"#,
     );
 }
+
+/// The transfer takes two seconds, so the command could print its files before their directories are reported.
+#[test]
+fn the_lines_of_a_small_transfer_are_sorted_even_if_it_is_slow() {
+    let pair = Pair::start();
+    pair.must(TREE);
+    pair.must("mkdir copy; touch copy/old");
+    let output = pair.must("dwcp sync -ri --no-links --exclude link --delete --bwlimit=250 src/ copy");
+    assert_eq!(output, "*deleting   old\n>f+++++++++ a\ncd+++++++++ sub/\n>f+++++++++ sub/large\n");
+}
+
+#[test]
+fn a_file_that_is_rewritten_within_a_second_is_copied_again() {
+    let pair = Pair::start();
+    pair.must(
+        r#"mkdir src
+        save() { for size in 9 3000 200000; do yes $1 | head -c $size > src/$size; done; touch -d @1700000000.$2 src/*; }
+        for place in '' b:incoming/; do
+            here=$(echo $place | tr : /)
+            save one 1; dwcp sync -rt src/ ${place}monday
+            save two 9; dwcp sync -rt --link-dest=../monday src/ ${place}tuesday; diff -r src ${here}tuesday
+            test -z "$(dwcp sync -rtiO --modify-window=1 src/ ${place}monday)"
+            dwcp sync -rt src/ ${place}monday; diff -r src ${here}monday
+            # tar truncates the times. Only a tiny file is then compared by its content.
+            touch -d @1700000000 ${here}monday/*; test -z "$(dwcp sync -rtiO src/ ${place}monday)"
+            test $(dwcp sync -rtinO --modify-window=-1 src/ ${place}monday | wc -l) = 3
+            touch -d @1700000000.5 ${here}tuesday/9; dwcp sync -rt --link-dest=../tuesday src/ ${place}friday
+            test ${here}tuesday/9 -ef ${here}friday/9
+            save six 95; dwcp sync -rt src/ ${place}monday; cmp src/9 ${here}monday/9
+        done"#,
+    );
+}
+
+#[test]
+fn a_move_keeps_a_source_whose_basis_has_other_content() {
+    let pair = Pair::start();
+    pair.must(
+        r#"for place in '' b:incoming/; do for option in link copy; do
+            here=$(echo $place | tr : /); rm -rf src ${here}old ${here}new; mkdir src
+            for size in 3000 200000; do for name in equal other; do yes old | head -c $size > src/$name$size; done; done
+            touch -d @1700000000 src/*; dwcp sync -rpt src/ ${place}old
+            sed -i s/old/new/ src/other*; touch -d @1700000000 src/*
+            code=0; dwcp sync -rpt --remove-source-files --$option-dest=../old src/ ${place}new || code=$?
+            test $code = 23; test "$(ls src | xargs)" = 'other200000 other3000'
+        done; done"#,
+    );
+}

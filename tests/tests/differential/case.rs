@@ -178,9 +178,7 @@ impl Case {
         if exists {
             let mut destination = source.changed(rng, features);
             case.has_changed_rules = rng.chance(300) && destination.change_rules(rng);
-            if case.has("-pH") {
-                destination.undo_unseen_changes(&source);
-            }
+            case.avoid_safer_results(&source, &mut destination);
             // This option removes a rule file that the basis has.
             case.has_changed_rules |= case.has("--compare-dest")
                 && source.0.values().any(|entry| matches!(entry.kind, Kind::Text(_)));
@@ -227,6 +225,20 @@ impl Case {
         }
         case.trees.push(("src", source));
         case
+    }
+
+    /// Removes from a destination what makes rsync lose a source's content, or change a name outside the transfer.
+    pub(crate) fn avoid_safer_results(&self, source: &Tree, destination: &mut Tree) {
+        let has_any = |options: &[&str]| options.iter().any(|option| self.has(option));
+        if has_any(&["-pH", "--remove-source-files"]) {
+            destination.undo_unseen_changes(source);
+        }
+        let may_skip = has_any(&["--ex", "--inc", "--f", "-F", "-C", "-R", "-d", "--no-D"]);
+        destination.split_partly_updated_links(
+            source,
+            may_skip,
+            has_any(&["--ch", "--usermap", "--groupmap"]),
+        );
     }
 
     fn choose_source_mounts(&mut self, rng: &mut Rng, source: &Tree) {

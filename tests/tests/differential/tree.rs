@@ -176,6 +176,26 @@ impl Tree {
         }
     }
 
+    /// Turns hard links into copies if the update of their file's metadata would leave out one of its names, because rsync
+    /// then changes that name too. The flags say whether an option may skip names, or may alter all metadata.
+    pub(crate) fn split_partly_updated_links(&mut self, source: &Self, may_skip: bool, may_alter: bool) {
+        for (path, entry) in self.0.clone() {
+            let Kind::HardLink(first) = &entry.kind else { continue };
+            let Some(file) = self.0.get(first).filter(|file| file.kind.can_be_linked()).cloned() else {
+                continue;
+            };
+            let kind_at = |path| source.0.get(path).map(|original| &original.kind);
+            let is_still_linked = kind_at(&path) == Some(&entry.kind) && kind_at(first) == Some(&file.kind);
+            // If the source has separate files, it is unknown which of them keeps the inode.
+            let is_separate = kind_at(&path).is_some() && !is_still_linked;
+            let is_updated =
+                may_alter || is_separate || source.0.get(first).is_some_and(|original| *original != file);
+            if is_updated && (may_skip || !is_still_linked) {
+                self.0.insert(path, file);
+            }
+        }
+    }
+
     /// The path of a random entry that passes the test.
     pub(crate) fn any(&self, rng: &mut Rng, test: impl Fn(&Kind) -> bool) -> Option<PathBuf> {
         let paths: Vec<_> =

@@ -21,8 +21,8 @@ pub struct SyncOptions {
     /// The options without a value.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub flags: BTreeSet<SyncFlag>,
-    /// Modification times match if their whole seconds differ by at most this much. Without it, they must be equal to
-    /// the nanosecond.
+    /// Modification times match if their whole seconds differ by at most this much. With 0, their fractions must match
+    /// too, unless one is a truncation of the other. Without it, they must be equal to the nanosecond.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub modify_window: Option<u32>,
     /// Skip files with fewer bytes.

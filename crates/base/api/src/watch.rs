@@ -146,8 +146,8 @@ impl SafeguardedRequest {
         let has_quick_check = self.options.skip_unchanged && !self.sync.has(SyncFlag::NoTimes);
         let needs_checksum = batch.kind == BatchKind::Paths || !has_quick_check;
         request.options.checksum |= needs_checksum && !self.sync.has(SyncFlag::SizeOnly);
-        // Whole seconds would hide a second change within the same second. A wider window describes the destination's
-        // file system, so a full comparison keeps it.
+        // A window of 0 accepts a truncated time, which could hide a second change. A wider window describes the
+        // destination's file system, so a full comparison keeps it.
         request.sync.modify_window = self.sync.modify_window.filter(|window| *window > 0);
         let selections = self.sources.iter().map(|source| selection(source, &batch.paths));
         let selections =

@@ -114,8 +114,9 @@ impl Scenario {
             self.case.trees.iter().for_each(|(_, earlier)| further.remove_type_conflicts(earlier));
             self.case.trees.push((name, further));
         }
-        if features.hard_links {
-            destination.undo_unseen_changes(&self.case.trees[0].1);
+        // An entry of an earlier source hides those of the later ones.
+        for (_, source) in self.case.trees.iter().rev() {
+            self.case.avoid_safer_results(source, &mut destination);
         }
         self.case.trees.push((self.place, destination));
     }

@@ -4,15 +4,15 @@ use super::probe::Capabilities;
 use super::running;
 use crate::metadata::refused::RefusedMetadata;
 use crate::storage::durable::SYNCFS_TYPES;
-use crate::storage::durable::sync_directory;
-use crate::storage::file_system::FileSystem;
+use crate::storage::durable::{DirectorySync, sync_directory};
+use crate::storage::file_system::{FileSystem, is_smb};
 use crate::volume_index::VolumeIndex;
 use crate::window::{Operation, Window};
 use dwcp_sys::limits::descriptors;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
 use nix::sys::stat::{FileStat, Mode, fstat};
-use nix::sys::statfs::{FsType, TMPFS_MAGIC, fstatfs};
+use nix::sys::statfs::{FsType, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
 use nix::unistd::{sync, syncfs};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -72,6 +72,8 @@ pub(crate) struct Volumes {
     dirty_directories: Vec<DirtyDirectory>,
     /// The first error from syncing directories ahead of [`Volumes::flush`], which returns it.
     failure: Option<Errno>,
+    /// The file systems on which a changed directory has had no `fsync`, because it is unreadable.
+    with_unreadable: Vec<VolumeIndex>,
     serial_last: u64,
     /// The result of [`Volumes::fsyncs_per_syncfs`].
     fsyncs_per_syncfs: OnceLock<u64>,
@@ -245,7 +247,7 @@ impl Volumes {
                 window: directory.window.clone(),
                 descriptor,
             }),
-            Err(_) => self.failure = self.failure.or(sync_directory(&directory.descriptor).err()),
+            Err(_) => self.note_sync(volume, sync_directory(&directory.descriptor)),
         }
     }
 
@@ -256,9 +258,36 @@ impl Volumes {
             Operation::Flush,
             directories,
             |dirty| &dirty.window,
-            |dirty| sync_directory(&dirty.descriptor),
+            |dirty| (dirty.volume, sync_directory(&dirty.descriptor)),
         );
-        self.failure = self.failure.or(results.into_iter().find_map(Result::err));
+        results.into_iter().for_each(|(volume, result)| self.note_sync(volume, result));
+    }
+
+    fn note_sync(&mut self, volume: VolumeIndex, result: Result<DirectorySync, Errno>) {
+        self.failure = self.failure.or(result.err());
+        if result == Ok(DirectorySync::Unreadable) && !self.with_unreadable.contains(&volume) {
+            self.with_unreadable.push(volume);
+        }
+    }
+
+    /// Flushes the file systems on which [`Volumes::flush`] had to skip an unreadable directory. Returns false if one of
+    /// them offers no way to do that.
+    pub(crate) fn flush_unreadable(&mut self) -> Result<bool, Errno> {
+        for index in std::mem::take(&mut self.with_unreadable) {
+            let Some(volume) = self.get(index) else { return Ok(false) };
+            let kind = volume.capabilities.kind;
+            // These change a directory at the server before the call returns, so its `fsync` does nothing
+            // (`nfs_fsync_dir`, `cifs_dir_fsync`).
+            if kind == NFS_SUPER_MAGIC || is_smb(kind) {
+                continue;
+            }
+            // overlayfs passes `syncfs` to its upper layer. Others, such as FUSE, may return success without any effect.
+            if kind != OVERLAYFS_SUPER_MAGIC && !SYNCFS_TYPES.contains(&kind) {
+                return Ok(false);
+            }
+            volume.file_system.sync()?;
+        }
+        Ok(true)
     }
 
     /// Makes all marked directories durable, and with them the files that do not need their own `fsync`.
@@ -336,7 +365,7 @@ const DIRTY_DIRECTORIES_MAX: usize = 64;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC};
+    use nix::sys::statfs::FUSE_SUPER_MAGIC;
 
     #[test]
     fn only_a_few_changed_directories_are_synced_one_by_one() {

@@ -8,7 +8,7 @@ use super::unnamed::LinkMethod;
 use crate::metadata::{is_refusal, mode};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use crate::storage::durable::SYNCFS_TYPES;
-use crate::timestamps::ATIME;
+use crate::timestamps::{ATIME, SECOND_NS};
 use dwcp_abi::wire::EntryHeader;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
@@ -206,7 +206,6 @@ fn modified_ns(stat: &FileStat) -> i128 {
     i128::from(stat.st_mtime) * SECOND_NS + i128::from(stat.st_mtime_nsec)
 }
 
-const SECOND_NS: i128 = 1_000_000_000;
 /// The timestamp granularities of, in order: SMB and NTFS; some NFS servers; object stores; exFAT; SFTP and ext4 with
 /// small inodes; FAT.
 const GRANULARITIES_NS: [i128; 6] = [100, 1_000, 1_000_000, 10_000_000, SECOND_NS, 2 * SECOND_NS];

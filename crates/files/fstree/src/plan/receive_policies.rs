@@ -118,13 +118,7 @@ fn quick_check(request: &Request) -> QuickCheck {
     } else {
         Comparison::SizeAndTime
     };
-    QuickCheck {
-        method,
-        window_s: sync.modify_window_s,
-        placed_since: None,
-        // rsync sets the mtime in place even if the file has other names.
-        spares_shared_times: !sync.has(Flag::Rsync) && !sync.has(Flag::NoTimes),
-    }
+    QuickCheck { method, window_s: sync.modify_window_s, placed_since: None }
 }
 
 fn update(request: &Request) -> UpdatePolicy {

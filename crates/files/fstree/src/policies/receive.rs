@@ -2,6 +2,7 @@
 use std::fmt::Debug;
 
 use crate::storage::digest::DigestKind;
+use crate::timestamps::is_same_write;
 
 /// The policies of one receiver.
 #[derive(Debug, Clone, Copy, Default)]
@@ -38,12 +39,10 @@ pub(crate) enum Run {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct QuickCheck {
     pub(crate) method: Comparison,
-    /// Times are equal if their seconds differ by at most this much. `None` compares nanoseconds.
+    /// The value of `--modify-window`; see [`QuickCheck::is_same_time`].
     pub(crate) window_s: Option<u64>,
     /// The start of the first attempt. A later file with the entry's size and mtime comes from this job.
     pub(crate) placed_since: Option<(i64, i64)>,
-    /// A matching file with other names is replaced if it needs another mtime, because those may be a snapshot.
-    pub(crate) spares_shared_times: bool,
 }
 
 /// What must be equal.
@@ -295,7 +294,12 @@ impl QuickCheck {
 
     /// Whether two times, in seconds and nanoseconds, count as equal.
     pub(crate) fn is_same_time(&self, one: (i64, i64), other: (i64, i64)) -> bool {
-        self.window_s.map_or(one == other, |window| one.0.abs_diff(other.0) <= window)
+        match self.window_s {
+            None => one == other,
+            // This is the default of `dwcp sync`. Whole seconds would hide a second write within the same second.
+            Some(0) => is_same_write(one, other),
+            Some(window_s) => one.0.abs_diff(other.0) <= window_s,
+        }
     }
 }
 

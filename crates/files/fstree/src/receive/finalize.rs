@@ -56,7 +56,7 @@ impl Receiver {
 
     /// Runs the steps that follow the last pack.
     pub(super) fn complete(&mut self) -> Result<Completion, TreeError> {
-        let Self { cx, writer, deletion, .. } = self;
+        let Self { cx, decider, writer, deletion, .. } = self;
         let mut failures = writer.place_remaining(cx, deletion)?;
         cx.ledger.report.release_items(|_| true);
         // Backups, links and delayed files are made only now, and may lack space too.
@@ -75,6 +75,10 @@ impl Receiver {
         writer.placer.rename_deferred(cx, &mut failures);
         writer.objects.remove_orphans();
         writer.placer.count_deferred(cx);
+        // After a failure, a move removes no source.
+        if cx.ledger.errors == 0 {
+            decider.unsent.report(cx);
+        }
         let before_deletion = failures.count;
         deletion.delete_extraneous(cx, &mut writer.placer, &mut failures);
         writer.separate_moves(cx, &mut failures)?;
@@ -86,6 +90,10 @@ impl Receiver {
         cx.ledger.totals.failed += failures.count - counted;
         report_missing_metadata(cx, writer.placer.dir_metadata_list.dropped, &mut failures);
         cx.tree.flush()?;
+        if cx.plan.update.is_only_copy && !cx.tree.flush_unreadable()? {
+            failures.push(EntryError::new(ErrorCode::Io, b"destination", UNFLUSHED).of(b"", None));
+            cx.ledger.totals.failed += 1;
+        }
         Ok(Completion { errors: cx.ledger.errors + failures.count - before_deletion, failures })
     }
 }
@@ -103,3 +111,6 @@ fn report_missing_metadata(cx: &mut Context, dropped: u64, failures: &mut Failur
     }
     cx.note_refused_metadata();
 }
+
+const UNFLUSHED: &str = "the source files stay, because a directory that the receiver may not read cannot be flushed on this \
+    file system; give the receiver read permission for it";

@@ -319,9 +319,15 @@ impl Tree {
 
     /// Makes everything durable that has been written so far.
     pub(crate) fn flush(&mut self) -> Result<(), TreeError> {
-        let flushed = self.directories.volumes.flush();
-        flushed.map_err(|errno| {
-            error(stop(EntryError::system(errno, "flush to disk", b"destination")), b"", None)
-        })
+        self.directories.volumes.flush().map_err(flush_error)
     }
+
+    /// Completes [`Tree::flush`] for the directories that this process may not read. Returns false if that is impossible.
+    pub(crate) fn flush_unreadable(&mut self) -> Result<bool, TreeError> {
+        self.directories.volumes.flush_unreadable().map_err(flush_error)
+    }
+}
+
+fn flush_error(errno: Errno) -> TreeError {
+    error(stop(EntryError::system(errno, "flush to disk", b"destination")), b"", None)
 }

@@ -12,6 +12,7 @@ use super::read_ahead::examine_batch;
 use super::scanner::Scanner;
 use super::scattered_pack::ScatteredPack;
 use super::seen_files::Linked;
+use super::sent_files::SentAs;
 use super::similar::SimilarFiles;
 use super::source_file::FoundObject;
 use crate::error::EntryError;
@@ -138,7 +139,7 @@ impl Scanner {
             item.list.truncate(length);
             return Visited::PackFull;
         }
-        self.note_sent(item);
+        self.note_sent(item, SentAs::Itself);
         if first.is_some() {
             self.seen.pass(item.stat);
         } else if has_names {
@@ -157,11 +158,12 @@ impl Scanner {
         let has_names = self.examiner.is_linked(item.stat) && item.name.offer().is_none();
         let link = if has_names { self.visit_other_name(item, pack) } else { None };
         let is_first_name = has_names && link.is_none();
+        let sent_as = if link.is_some() { SentAs::HardLink } else { SentAs::Itself };
         let visited = link.unwrap_or_else(|| self.visit_payload(item, payload, pack));
         if matches!(visited, Visited::PackFull | Visited::Again(_)) {
             return visited;
         }
-        self.note_sent(item);
+        self.note_sent(item, sent_as);
         if !matches!(payload, Payload::Unopened) {
             self.ctime_sum = self.ctime_sum.wrapping_add(crate::report::identity(item.stat).ctime_ns);
         }
@@ -176,9 +178,9 @@ impl Scanner {
     }
 
     /// Records an entry for `--remove-source-files`. A followed link is removed, and its target stays.
-    fn note_sent(&mut self, item: &Item<'_>) {
+    fn note_sent(&mut self, item: &Item<'_>, sent_as: SentAs) {
         if let Some(sent) = self.sent_files.as_mut().filter(|_| item.name.offer().is_none()) {
-            sent.push(item.name, item.path, item.stat);
+            sent.push(item.name, item.path, item.stat, sent_as);
         }
     }
 

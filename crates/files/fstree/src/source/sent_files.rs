@@ -1,10 +1,12 @@
 //! `--remove-source-files`: remembers the files that a scan has sent, and removes them once the receiver's report shows
-//! that they are durable there, as [other files](crate::same_file).
+//! that they are durable there, as [other files](crate::same_file). A file that the receiver has kept instead of receiving it is
+//! first [compared](content) with its source.
 //!
 //! That happens at the end of the job, or earlier if the receiver's disk is full. The job scans the sources again after an
 //! early removal, and so does a repeated command. An early removal must therefore not change what the rest of the scan
 //! yields. It spares the *deciding* files, which are rule files and those that hide a file of another source. It also
 //! spares a file that is reached under a name that has not arrived, and it restores the times of directories.
+pub(crate) mod content;
 mod receipt;
 mod sent_file;
 
@@ -39,6 +41,15 @@ pub struct SentFiles {
     /// The journal has the named and listed paths that were removed early, and [`CONCLUDED`].
     journal_path: Option<PathBuf>,
     earlier: Option<Journal>,
+}
+
+/// How a name has reached the receiver.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SentAs {
+    /// As a complete entry.
+    Itself,
+    /// As a reference to an earlier name of the same file.
+    HardLink,
 }
 
 /// The groups in which files are removed at the end of a job.
@@ -80,8 +91,8 @@ impl SentFiles {
     }
 
     /// Records an entry with the status that it had before it was read.
-    pub(super) fn push(&mut self, name: &Name, path: &[u8], stat: &FileStat) {
-        self.dropped += u64::from(!SentFile::of(name, path, stat).store(&mut self.records));
+    pub(super) fn push(&mut self, name: &Name, path: &[u8], stat: &FileStat, sent_as: SentAs) {
+        self.dropped += u64::from(!SentFile::of(name, path, stat, sent_as).store(&mut self.records));
     }
 
     /// Removes the files that the receiver has stored and that have not changed since they were read. If one is missing,
@@ -99,12 +110,51 @@ impl SentFiles {
         let verify_sources = &|| (*verified).clone();
         let mut receipt = Receipt::parse(report, self.attempt);
         if receipt.is_complete {
+            self.compare_unsent(&mut receipt, |_, _| true)?;
             self.remove_all(&mut receipt, verify_sources)
         } else if self.policy.freeing == Some(Freeing::RemoveSources) && !receipt.has_summary {
+            self.compare_unsent(&mut receipt, Receipt::has_arrived)?;
             self.remove_arrived(&mut receipt, verify_sources)
         } else {
             Err(NONE_REMOVED.to_owned())
         }
+    }
+
+    /// Finds the files whose content the receiver lacks although it has reported no failure. It reads only those whose path
+    /// `is_due` for removal.
+    fn compare_unsent<'a>(
+        &self,
+        receipt: &mut Receipt<'a>,
+        is_due: impl Fn(&Receipt<'a>, &[u8]) -> bool,
+    ) -> Result<(), String> {
+        let mut next = 0;
+        while next < self.records.length() && !(receipt.copies.is_empty() && receipt.not_stored.is_empty()) {
+            let mut records = Vec::new();
+            while next < self.records.length() && records.len() < COMPARED_TOGETHER_MAX {
+                let mut record = Vec::new();
+                next = self
+                    .records
+                    .read(next, &mut record)
+                    .map_err(|error| format!("source files remain: {error}"))?;
+                records.push(record);
+            }
+            let files: Result<Vec<_>, _> = records.iter().map(|record| SentFile::parse(record)).collect();
+            let (declined, mut unsent): (Vec<_>, Vec<_>) = files
+                .map_err(|_| DAMAGED)?
+                .into_iter()
+                .partition(|file| receipt.not_stored.contains(file.path));
+            unsent.retain(|file| receipt.copies.contains_key(file.path) && is_due(receipt, file.path));
+            let mut unstored = Vec::from_iter(&declined);
+            for (file, why) in unsent.iter().zip(content::compare(&unsent, &self.sources, &receipt.copies)) {
+                if let Some(why) = why {
+                    receipt.unconfirmed.insert(file.path.to_vec(), why);
+                    unstored.push(file);
+                }
+            }
+            let first_names = unstored.into_iter().filter(|file| file.has_other_names() && !file.is_link);
+            receipt.unstored_inodes.extend(first_names.map(SentFile::inode));
+        }
+        Ok(())
     }
 
     fn remove_all(
@@ -198,7 +248,7 @@ impl SentFiles {
             Err(_) => is_damaged = true,
         });
         read.map_err(|error| format!("source files remain: {error}"))?;
-        if is_damaged { Err("the list of sent files is damaged".to_owned()) } else { Ok(()) }
+        if is_damaged { Err(DAMAGED.to_owned()) } else { Ok(()) }
     }
 
     /// Adds paths to the journal durably.
@@ -221,6 +271,8 @@ fn unrecorded(error: &io::Error) -> String {
 const MEMORY_MAX: usize = 16 << 20;
 /// The journal's record of a job that must have no further attempt. No path has a NUL.
 const CONCLUDED: &[u8] = b"\0concluded";
+const COMPARED_TOGETHER_MAX: usize = 1024;
+const DAMAGED: &str = "the list of sent files is damaged";
 const STATE_FULL: &str = "the sender's state directory is full";
 const NONE_FREE: &str = "no further source can be removed before the others have arrived";
 const NONE_REMOVED: &str =

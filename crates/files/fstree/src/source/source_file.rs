@@ -3,6 +3,7 @@
 use super::similar::SimilarFiles;
 use crate::metadata;
 use crate::storage::caches::{drop_pages, may_cache_status, refreshed};
+use crate::storage::clock_tick::await_next_tick;
 use crate::storage::cold_pages::ColdPages;
 use crate::storage::consistency::{Timestamps, needs_second_read, starts_with};
 use crate::storage::content::Content;
@@ -145,8 +146,16 @@ pub(crate) fn read_whole(
         let timestamps = Timestamps::between(&found, &FileStamp::of(&after));
         inconclusive += usize::from(timestamps == Timestamps::Inconclusive);
         let is_confirmed = || starts_with(file, &buffer[..size as usize]);
+        // A later write with a new timestamp does no harm, because the next run sees it.
+        let is_rewritten_unseen = || {
+            await_next_tick(&found)
+                && !is_confirmed()
+                && refreshed(file, before).is_ok_and(|now| FileStamp::of(&now) == found)
+        };
         let is_consistent = match timestamps {
-            Timestamps::Same => length as u64 == size && (!is_doubtful || is_confirmed()),
+            Timestamps::Same => {
+                length as u64 == size && (!is_doubtful || is_confirmed()) && !is_rewritten_unseen()
+            }
             Timestamps::Inconclusive => inconclusive == ATTEMPTS && length as u64 >= size && is_confirmed(),
             Timestamps::Modified => false,
         };

@@ -2,6 +2,7 @@
 //! its failure only from one of these two calls (close(2), "Dealing with error returns from close()").
 use super::caches::{fresh_fstat, prevent_deferred_close};
 use super::file_system::{is_remote, is_smb};
+use crate::paths::beneath::{Links, open_directory};
 use nix::errno::Errno;
 use nix::sys::stat::futimens;
 use nix::sys::statfs::{
@@ -54,13 +55,27 @@ pub(crate) fn sync_shared(file: &OwnedFd, times: Option<Times>) -> Result<(), Er
     sync_and_close(dup(file)?, times, kind)
 }
 
+/// What [`sync_directory`] has achieved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DirectorySync {
+    Done,
+    /// `fsync` needs a descriptor that is open for reading, and the process may not read the directory.
+    Unreadable,
+}
+
 /// Makes the entries of a directory durable, if its file system can do that.
-pub(crate) fn sync_directory(directory: &OwnedFd) -> Result<(), Errno> {
-    match fsync(directory) {
-        Err(errno) if is_unsupported(errno) => Ok(()),
-        // The process may not read the directory, or the directory has been removed.
-        Err(Errno::EBADF | Errno::EACCES | Errno::ENOENT | Errno::ESTALE) => Ok(()),
+pub(crate) fn sync_directory(directory: &OwnedFd) -> Result<DirectorySync, Errno> {
+    let synced = match fsync(directory) {
+        // The descriptor has `O_PATH`.
+        Err(Errno::EBADF) => open_directory(directory, b".", Links::Refuse).and_then(fsync),
         other => other,
+    };
+    match synced {
+        Err(Errno::EACCES) => Ok(DirectorySync::Unreadable),
+        // The directory has been removed.
+        Ok(()) | Err(Errno::ENOENT | Errno::ESTALE) => Ok(DirectorySync::Done),
+        Err(errno) if is_unsupported(errno) => Ok(DirectorySync::Done),
+        Err(errno) => Err(errno),
     }
 }
 

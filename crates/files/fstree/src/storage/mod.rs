@@ -4,6 +4,7 @@ pub(crate) mod appender;
 pub(crate) mod bulk;
 pub(crate) mod caches;
 pub(crate) mod changed_pages;
+pub(crate) mod clock_tick;
 pub(crate) mod cold_pages;
 pub(crate) mod consistency;
 pub(crate) mod content;

@@ -39,6 +39,12 @@ impl FileStamp {
         self.size.unsigned_abs() == header.size && self.mtime == (header.mtime_s, header.mtime_ns.into())
     }
 
+    /// The device, inode, size and mtime as bytes. Adding or removing another name of the file changes none of them.
+    pub(crate) fn without_ctime(&self) -> [u8; 40] {
+        let words = [self.device, self.inode, self.size as u64, self.mtime.0 as u64, self.mtime.1 as u64];
+        std::array::from_fn(|at| words[at / 8].to_le_bytes()[at % 8])
+    }
+
     /// The stamp in a regular file's status.
     #[must_use]
     pub const fn of(stat: &FileStat) -> Self {

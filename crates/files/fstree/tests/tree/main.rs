@@ -28,6 +28,7 @@ mod round_trip;
 mod safeguards;
 mod scanning;
 mod slow_destination;
+mod snapshots;
 mod support;
 mod symlinked_paths;
 mod sync_options;

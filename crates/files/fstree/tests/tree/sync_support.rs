@@ -98,6 +98,7 @@ impl Space {
     /// Runs a job on the contents of `from`, and returns the messages of its failures.
     pub(crate) fn sync(&self, from: &str, to: &str, tree: TreeOptions, flags: &[SyncFlag]) -> Vec<String> {
         let mut scanner = Setup::of(tree).sync(&spec(flags)).scanner(source(self.path(from).join("")));
+        scanner.may_link_nodes(true);
         let report = deliver_sending(&mut scanner, self.receiver(to, tree, flags));
         let failures =
             report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text());

@@ -1,7 +1,8 @@
 //! A receiver that is not root, in shared, drop-box and read-only directories. The tests need root to create files of
 //! other users; the transfer runs on a thread that has given up root's file permissions.
 use crate::support::{Setup, deliver, names, receiver_with, send_with, source, state};
-use dwcp_abi::wire::TreeOptions;
+use crate::sync_support::{QUICK_CHECK, Space, assert_clean, assert_fails};
+use dwcp_abi::wire::{SyncFlag, TreeOptions};
 use dwcp_fstree::Totals;
 use dwcp_testkit::{Need, require};
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
@@ -154,4 +155,27 @@ fn a_read_only_destination_of_the_receiver_keeps_its_mode() {
         assert_eq!(mode(&to), 0o555, "{source}");
     }
     assert_eq!(names(&to), ["large", "new", "new/large", "new/small", "renamed"]);
+}
+
+#[test]
+fn a_move_into_a_drop_box_keeps_its_sources_unless_that_can_be_flushed() {
+    if !require(&[Need::OtherUsers, Need::Fuse, Need::Program("bindfs")]) {
+        return;
+    }
+    let space = Space::new();
+    space.run("chmod 777 .; mkdir -m 777 disk from; mkdir -m 733 disk/box; mkdir -m 777 disk/open");
+    let Some(space) = space.mount("view", "bindfs disk view") else { return };
+    let move_to = |to| {
+        space.put("from/file", to);
+        let failures = as_receiver(|| space.sync("from", to, QUICK_CHECK, &[SyncFlag::RemoveSourceFiles]));
+        assert_eq!(space.read(&format!("{to}/file")), to);
+        failures
+    };
+    assert_fails(move_to("view/box"), "cannot be flushed");
+    assert_eq!(space.list("from"), "file");
+    fs::remove_file(space.path("disk/box/file")).unwrap();
+    for to in ["view/open", "disk/box"] {
+        assert_clean(move_to(to));
+        assert_eq!(space.list("from"), "");
+    }
 }

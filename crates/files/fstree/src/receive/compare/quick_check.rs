@@ -10,7 +10,6 @@ use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FchmodatFlags, FileStat, fchmodat, fstat, fstatat};
 
-use super::shared_inodes::SharedInodes;
 use crate::destination::dir_cache::Directory;
 use crate::metadata;
 use crate::metadata::Policy;
@@ -68,21 +67,19 @@ pub(crate) fn is_recent(stat: &FileStat) -> bool {
 }
 
 /// Finds a regular file that matches the entry by size and mtime or by content, as the options demand. The caller must
-/// claim it with [`SharedInodes::claim`] before it keeps the file.
+/// claim it with [`super::shared_inodes::SharedInodes::claim`] before it keeps the file.
 pub(crate) fn find_unchanged(
     plan: &Policies,
-    inodes: &mut SharedInodes,
     parent: &Directory,
     leaf: &[u8],
     entry: &Entry<'_>,
 ) -> Option<Same> {
-    find_examined(plan, inodes, None, parent, leaf, entry)
+    find_examined(plan, None, parent, leaf, entry)
 }
 
 /// As [`find_unchanged`], but uses what is known about the name.
 pub(crate) fn find_examined(
     plan: &Policies,
-    inodes: &mut SharedInodes,
     examined: Option<&Examined>,
     parent: &Directory,
     leaf: &[u8],
@@ -105,6 +102,7 @@ pub(crate) fn find_examined(
         && plan.quick_check.placed_since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since);
     if (plan.quick_check.uses_status() || plan.quick_check.is_by_caller() || placed)
         && is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
+        && !is_rewritten(plan, parent, leaf, &stat, entry)
     {
         return Some(Same { stat, known, is_by_time: true });
     }
@@ -112,16 +110,46 @@ pub(crate) fn find_examined(
     if !plan.quick_check.reads_content() && !is_size_enough {
         return None;
     }
-    // Setting the mtime in place would also change it for the file's other names, which may belong to a snapshot.
-    let changes_others =
-        inodes.is_shared(&stat) && stat.st_mtime != parent.as_stored(&entry.header, &stat).mtime_s;
-    if changes_others && plan.quick_check.spares_shared_times && !is_size_enough
-        || u64::try_from(stat.st_size) != Ok(entry.header.size)
-    {
+    if u64::try_from(stat.st_size) != Ok(entry.header.size) {
         return None;
     }
     let is_equal = is_size_enough || known.content.unwrap_or_else(|| has_content(parent, leaf, entry));
     is_equal.then_some(Same { stat, known, is_by_time: false })
+}
+
+/// The entry's header, with the mtime of an existing file of its size if the two times count as equal.
+/// [`find_examined`] then accepts that file, and the file keeps its time.
+pub(crate) fn with_equal_time(plan: &Policies, existing: &Existing, entry: &Entry<'_>) -> EntryHeader {
+    let (header, stat) = (entry.header, &existing.stat);
+    let (sent, stored) = ((header.mtime_s, header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
+    // rsync compares only the seconds. That is safe for an entry that has brought its content, which is compared below.
+    let is_same_second =
+        header.kind == EntryKind::InlineFile && plan.quick_check.window_s.is_some() && sent.0 == stored.0;
+    let is_equal = header.kind != EntryKind::Patched
+        && u64::try_from(stat.st_size) == Ok(header.size)
+        && (is_same_second || plan.quick_check.is_same_time(sent, stored));
+    // With a window, the user has declared the two times equal.
+    let has_window = plan.quick_check.window_s > Some(0);
+    if !is_equal || !has_window && is_rewritten(plan, &existing.parent, existing.leaf(), stat, entry) {
+        return header;
+    }
+    EntryHeader { mtime_s: stat.st_mtime, mtime_ns: stat.st_mtime_nsec as u32, ..header }
+}
+
+/// Whether the content refutes two times that match only approximately. A truncated time fits every write within its
+/// unit, so the content is compared if the entry has brought it.
+fn is_rewritten(
+    plan: &Policies,
+    parent: &Directory,
+    leaf: &[u8],
+    stat: &FileStat,
+    entry: &Entry<'_>,
+) -> bool {
+    entry.header.kind == EntryKind::InlineFile
+        && !is_unchanged(stat, &entry.header)
+        && !plan.hides_destination
+        && !plan.quick_check.ignores_times()
+        && !has_content(parent, leaf, entry)
 }
 
 /// An existing file that matches an entry.
@@ -130,10 +158,31 @@ pub(crate) struct Same {
     pub(crate) stat: FileStat,
     pub(crate) known: Known,
     /// Its mtime is the entry's.
-    is_by_time: bool,
+    pub(crate) is_by_time: bool,
 }
 
 impl Same {
+    /// Whether the file has other names, which may be in a snapshot, and [`Same::finish`] would change their metadata
+    /// too. `--inplace` asks for that.
+    pub(crate) fn would_alter_other_names(
+        &self,
+        plan: &Policies,
+        policy: Policy,
+        attributes: &Attributes,
+        parent: &Directory,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> bool {
+        if self.stat.st_nlink <= 1 || plan.update.overwrites() {
+            return false;
+        }
+        let header = parent.as_stored(&entry.header, &self.stat);
+        policy.for_kept(&self.stat).would_change(&header, &self.stat)
+            || attributes.any()
+                && !self.known.attributes
+                && open_leaf(parent, leaf).is_ok_and(|file| attributes.differ(file, entry.extra))
+    }
+
     /// Gives the file the entry's metadata, and returns what the file system refused to set. None if the file must be
     /// written again to get its metadata.
     pub(crate) fn finish(

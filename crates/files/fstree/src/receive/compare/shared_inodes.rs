@@ -3,7 +3,8 @@
 //! Two names of one destination inode can both look unchanged although they are separate files at the source. The first
 //! entry that keeps or overwrites such an inode claims it, and a later entry gets a new file instead. Without
 //! `--hard-links` the receiver does not know the source's links, so it splits only if the two entries differ. Links
-//! from outside the transfer, such as `cp -al` snapshots of the destination, cause no split.
+//! from outside the transfer, such as `cp -al` snapshots of the destination, cause no split here; see
+//! [`crate::receive::write::linked_updates`].
 use crate::metadata::Policy;
 use crate::metadata::xattr::Attributes;
 use crate::spill::{Key, SpillMap};
@@ -58,12 +59,6 @@ impl SharedInodes {
 
     pub(crate) fn spill_to(&mut self, state: &Path) {
         self.inodes.spill_to(state);
-    }
-
-    /// Whether a file has several names, or had them before the job replaced some. Remembering this makes the result
-    /// independent of the order of renames, so that a dry run gets the same one.
-    pub(crate) fn is_shared(&mut self, stat: &FileStat) -> bool {
-        self.slot(stat).is_some() || stat.st_nlink > 1
     }
 
     /// Whether another entry has kept or overwritten this inode.

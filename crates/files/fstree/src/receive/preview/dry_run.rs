@@ -76,6 +76,6 @@ fn dry_run_replacement(cx: &mut Context, placer: &mut Placer, forecast: &Forecas
 
 fn would_keep(cx: &mut Context, existing: &Existing, entry: &Entry<'_>) -> bool {
     let inodes = &mut cx.shared_inodes;
-    find_examined(&cx.plan, inodes, Some(&existing.as_examined()), &existing.parent, existing.leaf(), entry)
+    find_examined(&cx.plan, Some(&existing.as_examined()), &existing.parent, existing.leaf(), entry)
         .is_some_and(|same| inodes.claim(&same.stat, entry, cx.policy, &cx.attributes))
 }

@@ -67,10 +67,6 @@ pub(crate) fn forecast(
 
 fn compare(cx: &mut Context, entry: &Entry<'_>, existing: Existing) -> Forecast {
     let (parent, leaf, stat) = (&*existing.parent, existing.leaf(), &existing.stat);
-    if cx.plan.quick_check.reads_content() && is_regular(stat) {
-        // The link count must be seen before this entry replaces one of the names.
-        cx.shared_inodes.is_shared(stat);
-    }
     let node = |is_same: bool| match is_same {
         true => {
             cx.policy.would_change(&parent.as_stored(&entry.header, stat), stat).then_some(Change::Metadata)

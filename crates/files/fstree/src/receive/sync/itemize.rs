@@ -76,10 +76,17 @@ pub(super) fn differences(cx: &Context, entry: &Entry<'_>, existing: &Existing) 
         }
         _ => false,
     };
-    let is_same_time = cx
-        .plan
-        .quick_check
-        .is_same_time((header.mtime_s, header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
+    let has_other_size = header.kind == EntryKind::Patched
+        && patched_size(entry) != u64::try_from(stat.st_size).ok()
+        || header.kind != EntryKind::Patched
+            && is_file(entry)
+            && u64::try_from(stat.st_size) != Ok(header.size);
+    // As in rsync, the seconds decide, unless the fraction may be the only sign that a file has changed.
+    let ignores_fraction =
+        (kind != ItemKind::File || has_other_size) && cx.plan.quick_check.window_s.is_some();
+    let sent = (header.mtime_s, if ignores_fraction { 0 } else { header.mtime_ns.into() });
+    let stored = (stat.st_mtime, if ignores_fraction { 0 } else { stat.st_mtime_nsec });
+    let is_same_time = cx.plan.quick_check.is_same_time(sent, stored);
     let has_other_mode = if cx.plan.metadata.rules.keeps_modes {
         let differs = (header.mode & 0o111 == 0) != (stat.st_mode & 0o111 == 0);
         differs && kind == ItemKind::File && cx.plan.metadata.executability
@@ -96,11 +103,6 @@ pub(super) fn differences(cx: &Context, entry: &Entry<'_>, existing: &Existing) 
         }
     };
     let (acl, xattr) = file.map_or((false, false), |file| cx.attributes.differences(file, entry.extra));
-    let has_other_size = header.kind == EntryKind::Patched
-        && patched_size(entry) != u64::try_from(stat.st_size).ok()
-        || header.kind != EntryKind::Patched
-            && is_file(entry)
-            && u64::try_from(stat.st_size) != Ok(header.size);
     let differences = [
         (ItemChange::Content, has_other_content),
         (ItemChange::Size, has_other_size),

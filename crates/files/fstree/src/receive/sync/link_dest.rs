@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::sync::{Arc, LazyLock};
 
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemChange, ItemKind};
+use dwcp_abi::wire::{Entry, EntryKind, ItemChange, ItemKind};
 use dwcp_outcome::{CauseKind, Notes};
 use nix::fcntl::AtFlags;
 use nix::unistd::{geteuid, linkat};
@@ -16,8 +16,7 @@ use crate::error::TreeError;
 use crate::metadata::mode;
 use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::{NameBuffer, split};
-use crate::receive::compare::quick_check::{Examined, find_examined};
-use crate::receive::compare::shared_inodes::SharedInodes;
+use crate::receive::compare::quick_check::{Examined, find_examined, with_equal_time};
 use crate::receive::context::Context;
 use crate::receive::tree::Existing;
 use crate::receive::write::staged::{JobSettings, NewEntry};
@@ -99,6 +98,8 @@ pub(super) fn find_basis(cx: &mut Context, entry: &Entry<'_>) -> Option<Basis> {
         let Some(found) = found.filter(|found| kind_of_stat(&found.stat) == item_kind(entry)) else {
             continue;
         };
+        let header = if is_file(entry) { with_equal_time(&cx.plan, &found, entry) } else { entry.header };
+        let entry = &Entry { header, ..*entry };
         let differences = differences(cx, entry, &found);
         let has_content = match is_file(entry) {
             true => has_content(cx, entry, &found),
@@ -120,25 +121,10 @@ pub(super) fn find_basis(cx: &mut Context, entry: &Entry<'_>) -> Option<Basis> {
 }
 
 fn has_content(cx: &Context, entry: &Entry<'_>, found: &Existing) -> bool {
-    let (sent, stored) = (
-        (entry.header.mtime_s, entry.header.mtime_ns.into()),
-        (found.stat.st_mtime, found.stat.st_mtime_nsec),
-    );
-    let (mtime_s, mtime_ns) = if cx.plan.quick_check.is_same_time(sent, stored) { stored } else { sent };
-    let entry =
-        Entry { header: EntryHeader { mtime_s, mtime_ns: mtime_ns as u32, ..entry.header }, ..*entry };
     let mut plan = cx.plan;
     plan.quick_check.placed_since = None;
     entry.header.kind != EntryKind::Patched
-        && find_examined(
-            &plan,
-            &mut SharedInodes::new(false),
-            Some(&found.as_examined()),
-            &found.parent,
-            found.leaf(),
-            &entry,
-        )
-        .is_some()
+        && find_examined(&plan, Some(&found.as_examined()), &found.parent, found.leaf(), entry).is_some()
 }
 
 /// Makes the entry a link to its basis. Returns false if that fails, so that the file is transferred instead.

@@ -12,6 +12,7 @@ pub(super) mod link_dest;
 mod listing;
 mod moving;
 mod requested;
+mod unsent;
 pub(super) mod volumes;
 
 use std::fmt::Debug;
@@ -47,9 +48,10 @@ use arrivals::Arrivals;
 use details::report_declined;
 use fake_super::stored_entry;
 use from_basis::{use_identical_basis, write_from_basis};
-use itemize::{compare_for_report, is_file, item_kind, report_change};
+use itemize::{Comparison, compare_for_report, is_file, item_kind, report_change};
 use link_dest::find_basis;
 use requested::DefaultAclCache;
+use unsent::UnsentFiles;
 
 pub(crate) use details::copied_bytes;
 pub(crate) use fake_super::FakeSuper;
@@ -63,6 +65,7 @@ pub(crate) struct Decider {
     default_acl: DefaultAclCache,
     backings: Backings,
     pub(super) arrivals: Arrivals,
+    pub(super) unsent: UnsentFiles,
     /// With `--write-devices`: the paths of the symbolic links and special files that have arrived.
     received_nodes: SpillMap<0>,
 }
@@ -79,6 +82,7 @@ impl Decider {
         let mut decider =
             Self { owner_ids, chmod, arrivals: Arrivals::open(&cx.plan, resources), ..Self::default() };
         resources.state.iter().for_each(|state| decider.received_nodes.spill_to(state));
+        resources.state.iter().for_each(|state| decider.unsent.spill_to(state));
         Ok(decider)
     }
 
@@ -189,11 +193,18 @@ impl Decider {
         if let Some(basis) = basis.as_ref().filter(|_| !must_replace)
             && let Some(outcome) = use_identical_basis(cx, writer, entry, sole, basis, existing.as_ref())?
         {
+            if cx.plan.update.basis != BasisUse::Omit {
+                outcome.iter().for_each(|outcome| self.unsent.note(cx, entry, sole, outcome));
+            }
             let is_linked = existing.is_none() && cx.plan.update.basis != BasisUse::Omit;
             let action = if is_linked { ItemAction::Linked } else { ItemAction::Updated };
             return Ok(outcome.inspect(|_| cx.ledger.report_unchanged(entry, action)));
         }
         let comparison = compare_for_report(cx, entry, existing.as_ref(), basis.as_ref());
+        let is_later_name = is_file(entry)
+            && !comparison.is_unchanged()
+            && !cx.plan.is_dry_run()
+            && existing.as_ref().is_some_and(|old| cx.shared_inodes.is_claimed_by_other(&old.stat, entry));
         let kept_node = existing.as_ref().filter(|_| comparison.has_node);
         let stored = match stored_entry(cx, entry, existing.as_ref()) {
             Ok(stored) => stored,
@@ -220,6 +231,10 @@ impl Decider {
         } else {
             writer.write_and_count(cx, written, sole)?
         };
+        result.iter().for_each(|outcome| self.unsent.note(cx, entry, sole, outcome));
+        // The update of a file with several names waits for the end of the job. As in rsync, only the first name lists it.
+        let is_listed = is_later_name && result.as_ref().is_ok_and(EntryOutcome::is_kept);
+        let comparison = if is_listed { Comparison::default() } else { comparison };
         cx.ledger.report.holds_items = cx.plan.report.changes && writer.waits_for_moves(cx, entry);
         result.iter().for_each(|outcome| report_change(cx, entry, &comparison, outcome));
         cx.ledger.report.holds_items = false;
@@ -264,7 +279,9 @@ pub(crate) fn skipped_by_sender(
 /// Gives an existing symbolic link or special file the entry's metadata. Returns false if it must be replaced.
 fn update_node(cx: &mut Context, placer: &mut Placer, entry: &Entry<'_>, node: &Existing) -> bool {
     let is_admitted = entry.header.kind == EntryKind::Symlink || special::admit(&cx.plan, entry).is_ok();
-    if cx.plan.is_dry_run() || !is_admitted || cx.fake_super.is_some() {
+    // Another name may be in a snapshot. `--hard-links` joins the job's own names again at its end.
+    let would_alter_other_names = node.stat.st_nlink > 1 && !cx.plan.update.overwrites();
+    if cx.plan.is_dry_run() || !is_admitted || cx.fake_super.is_some() || would_alter_other_names {
         return false;
     }
     let unapplied = cx.policy.finish_named(&*node.parent, node.leaf(), &entry.header);

@@ -40,7 +40,12 @@ impl Decider {
         if self.arrivals.is_concluded() && found.is_some_and(differs) {
             return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, CONCLUDED)));
         }
-        if found.is_some_and(|found| self.arrivals.contains(entry, found) || is_placed(cx, entry, found)) {
+        if plan.hides_destination {
+            // A write-only peer must not get the digest of a file that may be another peer's, so nothing is kept.
+            cx.plan = plan.without_comparison();
+        } else if found
+            .is_some_and(|found| self.arrivals.contains(entry, found) || is_placed(cx, entry, found))
+        {
             cx.plan = plan.for_own_entry();
         } else if plan.space.freeing.is_none() && sole == IsOnlyEntry::No {
             self.arrivals.expect(entry, found);

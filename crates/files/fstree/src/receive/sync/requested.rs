@@ -1,7 +1,7 @@
 //! The metadata that an entry asks for after `--chmod`, `--chown`, `--no-perms` and `--modify-window` are applied.
 use std::fmt::Debug;
 
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemKind};
+use dwcp_abi::wire::{Entry, EntryHeader, ItemKind};
 use nix::sys::stat::FileStat;
 
 use super::Decider;
@@ -12,6 +12,7 @@ use crate::metadata::owners::OwnerIds;
 use crate::paths::temp_name::{Escaped, split};
 use crate::plan::OwnerChoices;
 use crate::policies::MetadataPolicy;
+use crate::receive::compare::quick_check::with_equal_time;
 use crate::receive::context::Context;
 use crate::receive::tree::Existing;
 
@@ -29,27 +30,18 @@ impl Decider {
         let kind = item_kind(entry);
         let mut header = entry.header;
         let existing = existing.filter(|existing| !existing.is_new && kind_of_stat(&existing.stat) == kind);
-        let existing = existing.map(|existing| &existing.stat);
         if kind != ItemKind::Symlink {
-            header.mode = self.requested_mode(cx, header.mode, kind, existing);
+            header.mode = self.requested_mode(cx, header.mode, kind, existing.map(|existing| &existing.stat));
             if existing.is_none() && cx.plan.metadata.rules.keeps_modes {
                 header.mode &= self.permissions_of_new(cx, entry.name);
             }
         }
-        // The ordinary quick check needs equal times.
-        let is_same_size = |stat: &&FileStat| u64::try_from(stat.st_size) == Ok(header.size);
-        if let Some(stat) = existing.filter(is_same_size)
-            && is_file(entry)
-            && header.kind != EntryKind::Patched
-            && cx.plan.quick_check.uses_status()
-            && cx
-                .plan
-                .quick_check
-                .is_same_time((header.mtime_s, header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec))
-        {
-            (header.mtime_s, header.mtime_ns) = (stat.st_mtime, stat.st_mtime_nsec as u32);
+        match existing {
+            Some(existing) if is_file(entry) && cx.plan.quick_check.uses_status() => {
+                with_equal_time(&cx.plan, existing, &Entry { header, ..*entry })
+            }
+            Some(_) | None => header,
         }
-        header
     }
 
     /// The permissions that a new entry may get without `--perms`. A default ACL replaces the umask (acl(5)).

@@ -132,6 +132,7 @@ impl Writer {
         self.publish_into(cx, &mut failures)?;
         self.place_reused(cx, deletion, &mut failures)?;
         self.rename_delayed(cx, &mut failures)?;
+        self.update_linked_files(cx, &mut failures)?;
         self.links.make_links(cx, &mut self.placer, &mut failures);
         Ok(failures)
     }

@@ -134,7 +134,7 @@ impl Links {
     }
 
     /// At most `count_max` of the links to `target` that have arrived.
-    fn names_of(&self, target: &[u8], count_max: usize) -> impl Iterator<Item = Vec<u8>> {
+    pub(super) fn names_of(&self, target: &[u8], count_max: usize) -> impl Iterator<Item = Vec<u8>> {
         let mut starts = Vec::new();
         if !self.by_target.is_empty() {
             // After an error, the content of the file is sent.
@@ -201,7 +201,7 @@ const BATCH_BYTES: u64 = 384 << 10;
 /// The number of a file's other names that are tried before its content is sent.
 const NAMES_MAX: usize = 64;
 /// ext4 and btrfs allow no more links to a file.
-const RELINKED_NAMES_MAX: usize = 1 << 16;
+pub(super) const RELINKED_NAMES_MAX: usize = 1 << 16;
 
 impl Links {
     /// Stores a hard link entry until the job ends.
@@ -312,8 +312,9 @@ impl Links {
         let is_it = |name: &Vec<u8>| {
             let (parent, leaf) = split(name);
             let Ok(parent) = directories.open(to, parent, MkdirPolicy::Refuse) else { return false };
-            find_unchanged(plan, shared_inodes, &parent, leaf, entry).is_some_and(|same| {
-                shared_inodes.claim(&same.stat, entry, policy, attributes)
+            find_unchanged(plan, &parent, leaf, entry).is_some_and(|same| {
+                !same.would_alter_other_names(plan, policy, attributes, &parent, leaf, entry)
+                    && shared_inodes.claim(&same.stat, entry, policy, attributes)
                     && same.finish(policy, attributes, &parent, leaf, entry).is_some()
             })
         };

@@ -144,8 +144,7 @@ impl Writer {
             // If another entry has kept or written this inode, this entry needs a separate file.
             is_regular(&existing.stat)
                 && !cx.shared_inodes.is_claimed_by_other(&existing.stat, entry)
-                && find_unchanged(&cx.plan, &mut cx.shared_inodes, &existing.parent, existing.leaf(), entry)
-                    .is_none()
+                && find_unchanged(&cx.plan, &existing.parent, existing.leaf(), entry).is_none()
         })?;
         cx.shared_inodes.claim_to_overwrite(&existing.stat, entry, cx.policy, &cx.attributes);
         if cx.plan.is_dry_run() {

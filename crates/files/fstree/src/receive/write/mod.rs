@@ -10,6 +10,7 @@ pub(super) mod in_place;
 pub(crate) mod large_files;
 mod link_batch;
 pub(crate) mod linked_nodes;
+pub(crate) mod linked_updates;
 pub(crate) mod name_order;
 mod open_object;
 pub(crate) mod partial_file;

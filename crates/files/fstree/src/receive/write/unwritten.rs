@@ -278,7 +278,7 @@ impl EntryWriter {
         self.attributes.apply_to_node(&*new.directory, temporary, &new.entry());
         // A node cannot be opened for `fsync`. The journal commits it together with its directory.
         let synced = if new.steps.flush == Flush::Immediate {
-            sync_directory(&new.directory.descriptor)
+            sync_directory(&new.directory.descriptor).map(drop)
         } else {
             Ok(())
         };

@@ -8,6 +8,7 @@ use nix::sys::stat::FileStat;
 use super::deferred_rename::DeferredRenames;
 use super::held_writes::HeldWrites;
 use super::large_files::{Announced, Objects, OpenedObject, Opening};
+use super::linked_updates::LinkedUpdates;
 use super::staged::{BLOCK_BYTES, JobSettings, NewEntry, Staged};
 use super::unwritten::NewKind;
 use super::{partial_file, special};
@@ -17,6 +18,7 @@ use crate::destination::filesystems::Volumes;
 use crate::error::{EntryError, Failure};
 use crate::metadata::xattr::Attributes;
 use crate::metadata::{Policy, atime};
+use crate::paths::regular::open_leaf;
 use crate::paths::temp_name::TemporaryNames;
 use crate::policies::Policies;
 use crate::receive::compare::quick_check::{
@@ -48,6 +50,13 @@ pub(crate) enum EntryOutcome {
     SenderFailure(Failure),
 }
 
+impl EntryOutcome {
+    /// Whether the entry has needed no write.
+    pub(crate) fn is_kept(&self) -> bool {
+        matches!(self, Self::Skipped | Self::Opened(OpenedObject { opening: Opening::Unchanged, .. }))
+    }
+}
+
 /// The parts of a receiver that storing one file needs.
 pub(crate) struct Store<'a> {
     /// The directory that entry paths are relative to.
@@ -72,6 +81,7 @@ pub(crate) struct Store<'a> {
     pub(crate) waiting: &'a mut DeferredRenames,
     pub(crate) held_writes: &'a mut HeldWrites,
     pub(crate) shared_inodes: &'a mut SharedInodes,
+    pub(crate) linked_updates: &'a mut LinkedUpdates,
     /// What is already known about the entry's name.
     pub(crate) examined: Option<&'a Examined>,
     /// The sender removes its files when the job has succeeded.
@@ -297,8 +307,7 @@ impl Store<'_> {
 
     /// Keeps the existing file if it matches the entry, and updates its metadata. Returns whether it was kept.
     fn keep_existing(&mut self, parent: &Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> bool {
-        let Some(same) = find_examined(self.plan, self.shared_inodes, self.examined, parent, leaf, entry)
-        else {
+        let Some(same) = find_examined(self.plan, self.examined, parent, leaf, entry) else {
             return false;
         };
         if !self.shared_inodes.claim(&same.stat, entry, self.policy, self.attributes) {
@@ -314,6 +323,13 @@ impl Store<'_> {
         } else if is_recent {
             // The process that renamed the file may have been killed before the rename was durable.
             self.volumes.mark_directory(parent);
+        }
+        if same.would_alter_other_names(self.plan, self.policy, self.attributes, parent, leaf, entry) {
+            // An order does not offer the file again after a restart, so its update cannot wait. A file that cannot be read
+            // cannot be copied. Both are written again.
+            return !self.plan.quick_check.is_by_caller()
+                && open_leaf(&**parent, leaf).is_ok()
+                && self.linked_updates.push(&same, entry);
         }
         // A file that cannot be updated is sent instead, so only updates that are very likely to succeed run in the
         // background. Other names of the file would see them too late.

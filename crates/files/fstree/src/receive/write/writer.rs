@@ -9,6 +9,7 @@ use super::hard_links::Links;
 use super::held_writes::HeldWrites;
 use super::in_place::InPlaceFiles;
 use super::large_files::{Objects, OpenedObject, Opening};
+use super::linked_updates::LinkedUpdates;
 use super::name_order::Progress;
 use super::root_metadata::handle_root_entry;
 use super::staged::Staged;
@@ -44,6 +45,7 @@ pub(crate) struct Writer {
     /// Present until the job has noted that it resends unchanged files.
     pub(in crate::receive) resent: Option<ResentFiles>,
     pub(in crate::receive) links: Links,
+    pub(super) linked_updates: LinkedUpdates,
     pub(in crate::receive) placer: Placer,
 }
 
@@ -63,6 +65,7 @@ impl Writer {
             reuse: Reuse::new(search, &cx.tree.destination),
             resent: cx.plan.report.resent_files.then(ResentFiles::start).flatten(),
             links: Links::new(LINKS_MEMORY_MAX),
+            linked_updates: LinkedUpdates::default(),
             placer,
         };
         if let Some(root) = resources.temp_dir.take() {
@@ -73,6 +76,7 @@ impl Writer {
         }
         if let Some(state) = &resources.state {
             writer.links.spill_to(state);
+            writer.linked_updates.spill_to(state);
             writer.held_writes.spill_to(state);
             writer.reuse.spill_to(state);
             writer.objects.spool.set_state_directory(state);
@@ -191,6 +195,7 @@ impl Writer {
                         waiting: &mut self.placer.waiting,
                         held_writes: &mut self.held_writes,
                         shared_inodes: &mut cx.shared_inodes,
+                        linked_updates: &mut self.linked_updates,
                         examined,
                         removes_sources: cx.plan.update.is_only_copy,
                     };

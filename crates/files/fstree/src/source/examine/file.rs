@@ -17,6 +17,7 @@ use crate::source::directory::CountedDescriptor;
 use crate::source::entry::{Body, Demand, Examined, Object, Payload};
 use crate::source::offers::Offer;
 use crate::source::scanner::SparseDigests;
+use crate::storage::clock_tick::await_next_tick;
 use crate::storage::cold_pages::ColdPages;
 use crate::storage::consistency::{Timestamps, compare_with_status};
 use crate::storage::content::Content;
@@ -126,6 +127,7 @@ impl Examination<'_> {
         let content = Content::with_stamp(Arc::clone(&file), FileStamp::of(stat));
         let is_sent = !examiner.plan.content.only_announces;
         if is_sent {
+            await_next_tick(&FileStamp::of(stat));
             // This precedes the hashing, so that a cold file is read from its storage only once.
             content.keep_pages();
         }

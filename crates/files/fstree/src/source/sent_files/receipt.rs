@@ -1,9 +1,10 @@
 //! Reads what the receiver's report says about the files of a move.
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{RemarkKind, ReportRecord};
 
+use super::content::{Copies, FileContent};
 use crate::same_file::Verdicts;
 
 /// The findings of all attempts so far.
@@ -18,6 +19,12 @@ pub(super) struct Receipt<'a> {
     pub(super) changed: HashSet<&'a [u8]>,
     arrived: HashSet<&'a [u8]>,
     pub(super) verdicts: Verdicts,
+    /// The files that were not sent, and that must be compared.
+    pub(super) copies: Copies<'a>,
+    /// The sources that have failed that comparison, each with the reason.
+    pub(super) unconfirmed: HashMap<Vec<u8>, &'static str>,
+    /// The inodes whose first name has not been stored with the source's content, so that their hard links lack it too.
+    pub(super) unstored_inodes: HashSet<[u8; 16]>,
 }
 
 impl<'a> Receipt<'a> {
@@ -30,6 +37,14 @@ impl<'a> Receipt<'a> {
             match record {
                 ReportRecord::NotStored(path) => _ = receipt.not_stored.insert(path),
                 ReportRecord::Found(found) => receipt.verdicts.insert(found),
+                ReportRecord::Content(copy) => {
+                    let content = copy
+                        .digest
+                        .try_into()
+                        .ok()
+                        .map(|digest| FileContent { size: copy.item.size, digest });
+                    receipt.copies.insert(copy.item.name, content);
+                }
                 ReportRecord::Arrived(file) if file.attempt == attempt => {
                     _ = receipt.arrived.insert(file.name)
                 }
@@ -42,7 +57,6 @@ impl<'a> Receipt<'a> {
                         summary.errors == 0 && !summary.is_truncated && !summary.is_over_max_delete;
                 }
                 ReportRecord::Item(_)
-                | ReportRecord::Content(_)
                 | ReportRecord::Summary(_)
                 | ReportRecord::Failure(_)
                 | ReportRecord::Matched(_)

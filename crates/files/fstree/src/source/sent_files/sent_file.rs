@@ -8,6 +8,7 @@ use nix::sys::stat::{FileStat, UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
+use super::SentAs;
 use super::receipt::Receipt;
 use crate::paths::beneath::Links;
 use crate::paths::temp_name::Escaped;
@@ -17,6 +18,7 @@ use crate::source::entry::{Name, Origin};
 use crate::source::roots::Source;
 use crate::spill::Spill;
 use crate::storage::caches::fresh_stat;
+use crate::storage::stamp::FileStamp;
 
 /// A file, link or special file as it was before it was read.
 pub(super) struct SentFile<'a> {
@@ -26,6 +28,8 @@ pub(super) struct SentFile<'a> {
     pub(super) is_named: bool,
     /// See [`Name::has_rival`].
     pub(super) has_rival: bool,
+    /// It was sent as a hard link to an earlier name.
+    pub(super) is_link: bool,
     source: u32,
     version: Version,
     ctime_ns: i64,
@@ -45,11 +49,12 @@ pub(super) enum DirectoryTime {
 type Version = [u8; 40];
 
 impl<'a> SentFile<'a> {
-    pub(super) fn of(name: &Name, path: &'a [u8], stat: &FileStat) -> Self {
+    pub(super) fn of(name: &Name, path: &'a [u8], stat: &FileStat, sent_as: SentAs) -> Self {
         Self {
             is_followed: name.followed.is_some(),
             is_named: name.is_listed || matches!(name.origin, Origin::Source { .. }),
             has_rival: name.has_rival,
+            is_link: sent_as == SentAs::HardLink,
             source: name.source_index as u32,
             version: version(stat),
             ctime_ns: identity(stat).ctime_ns,
@@ -61,7 +66,7 @@ impl<'a> SentFile<'a> {
     /// Returns false if there is no space for the record.
     pub(super) fn store(&self, records: &mut Spill) -> bool {
         let parts: [&[u8]; _] = [
-            &[self.is_followed, self.is_named, self.has_rival].map(u8::from),
+            &[self.is_followed, self.is_named, self.has_rival, self.is_link].map(u8::from),
             &self.source.to_le_bytes(),
             &self.version,
             &self.ctime_ns.to_le_bytes(),
@@ -77,6 +82,7 @@ impl<'a> SentFile<'a> {
             is_followed: reader.u8()? != 0,
             is_named: reader.u8()? != 0,
             has_rival: reader.u8()? != 0,
+            is_link: reader.u8()? != 0,
             source: reader.u32()?,
             version: reader.array()?,
             ctime_ns: reader.i64()?,
@@ -88,6 +94,20 @@ impl<'a> SentFile<'a> {
     /// The device and the inode number.
     pub(super) fn inode(&self) -> [u8; 16] {
         std::array::from_fn(|at| self.version[at])
+    }
+
+    pub(super) fn device(&self) -> u64 {
+        u64::from_le_bytes(std::array::from_fn(|at| self.version[at]))
+    }
+
+    pub(super) const fn has_other_names(&self) -> bool {
+        self.links > 1
+    }
+
+    /// The directory and the name of the file, or of the target of a followed link.
+    pub(super) fn locate(&self, sources: &[Source]) -> Result<(OwnedFd, Vec<u8>), Errno> {
+        let last = if self.is_followed { Links::Follow } else { Links::Refuse };
+        sources[self.source as usize].locate(self.path, last)
     }
 
     /// Removes the file, unless the receiver has declined it. `verify_sources` decides if it is missing. The error
@@ -104,12 +124,13 @@ impl<'a> SentFile<'a> {
         if receipt.changed.contains(path) {
             return Err(failed("it changed while it was read; send it again"));
         }
-        if receipt.not_stored.contains(path) {
+        // Such a link stays with its first name, which accounts for both.
+        let is_unstored_link = self.is_link && receipt.unstored_inodes.contains(&self.inode());
+        if receipt.not_stored.contains(path) || is_unstored_link {
             return Ok(());
         }
         let source = &sources[self.source as usize];
-        let last = if self.is_followed { Links::Follow } else { Links::Refuse };
-        let found = source.locate(path, last).and_then(|(parent, leaf)| {
+        let found = self.locate(sources).and_then(|(parent, leaf)| {
             let stat = fresh_stat(&parent, &leaf)?;
             Ok((parent, leaf, stat))
         });
@@ -127,12 +148,18 @@ impl<'a> SentFile<'a> {
             Verdict::DifferentIfUntouched if !is_untouched => return Err(failed(TOUCHED)),
             Verdict::DifferentIfUntouched | Verdict::Different => {}
         }
-        if version(&stat) != self.version {
+        // A writer can restore the mtime, but not the ctime. A new or a removed name explains another ctime.
+        let is_written = identity(&stat).ctime_ns != ctime_ns && link_count(&stat) == self.links;
+        if version(&stat) != self.version || is_written {
             return Err(failed("it has changed since it was sent; send it again"));
         }
-        let (parent, leaf) = match last {
-            Links::Follow => source.locate(path, Links::Refuse).map_err(|errno| failed(errno.desc()))?,
-            Links::Refuse => (parent, leaf),
+        if let Some(why) = receipt.unconfirmed.get(path) {
+            return Err(failed(why));
+        }
+        let (parent, leaf) = if self.is_followed {
+            source.locate(path, Links::Refuse).map_err(|errno| failed(errno.desc()))?
+        } else {
+            (parent, leaf)
         };
         let unlink =
             || unlinkat(&parent, &leaf[..], UnlinkatFlags::NoRemoveDir).map_err(|errno| failed(errno.desc()));
@@ -156,9 +183,7 @@ fn set_mtime(directory: &OwnedFd, stat: &FileStat) -> Result<(), Errno> {
 }
 
 fn version(stat: &FileStat) -> Version {
-    let (size, seconds, nanoseconds) = (stat.st_size, stat.st_mtime, stat.st_mtime_nsec);
-    let words = [stat.st_dev, stat.st_ino, size as u64, seconds as u64, nanoseconds as u64];
-    std::array::from_fn(|at| words[at / 8].to_le_bytes()[at % 8])
+    FileStamp::of(stat).without_ctime()
 }
 
 fn link_count(stat: &FileStat) -> u16 {

@@ -95,6 +95,16 @@ fn assert_matches_difference(reported: &BTreeMap<String, Change>, before: &Snaps
             (None, Some(Change::Metadata)) => before
                 .iter()
                 .any(|(other, found)| found.inode == before[name].inode && reported.contains_key(other)),
+            // A file gets its metadata as a copy if one of its names does not take part in the update.
+            (None | Some(Change::Metadata), Some(Change::Replaced)) => {
+                let names = || before.iter().filter(|(_, found)| found.inode == before[name].inode);
+                let is_new_inode =
+                    |other: &String| after.get(other).is_some_and(|now| now.inode == after[name].inode);
+                names().any(|(other, _)| !is_new_inode(other))
+                    && names().any(|(other, _)| {
+                        is_new_inode(other) && reported.get(other) == Some(&Change::Metadata)
+                    })
+            }
             // The receiver made the first name a link to this one instead of the reverse.
             (Some(Change::Replaced), None | Some(Change::Metadata)) => {
                 other_names.any(|(other, found)| before.get(other).is_none_or(|old| old.inode != found.inode))
