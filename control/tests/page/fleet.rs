@@ -112,7 +112,7 @@ fn a_confirmation_names_the_sites_and_the_deletions() {
         ("Abort", "2 sites: lyon, oslo.", "Old releases"),
         ("Roll back to v40", "4 sites: lyon, lima, bern, oslo.", "Old releases"),
         ("Rerun hook", "1 site: lyon.", "Nothing"),
-        ("Repair all", "Up to 4 sites.", "All added files"),
+        ("Repair all", "Up to 4 sites.", "Nothing. Edited files"),
     ] {
         browser.press(".destination button", label);
         let impact = browser.texts("dialog[open] dd");

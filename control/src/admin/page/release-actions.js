@@ -8,7 +8,7 @@ import { siteState, tally, wasStable } from "./states.js";
 const RESULTS_MAX = 10;
 const NO_CHANGE = { sites: "None.", deletes: "Nothing." };
 const SWITCH_DELETES = "Old releases beyond those that a site keeps. Edited and added files are saved beside the release.";
-const REPAIR_DELETES = "All added files that are not excluded, and all local edits. No copy is kept.";
+const REPAIR_DELETES = "Nothing. Edited files, and added ones that are not excluded, are saved beside the release.";
 const REPAIR_EFFECT = "reads all of its files, and gets its release again if anything differs.";
 
 /** @param {Api.ReleaseDestination} destination @param {Api.FleetView} fleet @returns {Action[]} */

@@ -37,7 +37,7 @@ pub enum Remedy {
     Report(Box<End>),
     /// It deletes its end, and so runs its part again. Any local data stays on its disk.
     Reopen,
-    /// The same, but the part overwrites the local edits and deletes added entries.
+    /// The same, but the part restores the current tree, and saves the edited and added entries beside it.
     Repair,
 }
 

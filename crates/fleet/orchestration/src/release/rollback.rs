@@ -134,7 +134,7 @@ impl Catalog {
         let stable = group.record.stable.as_ref().unwrap_or(target);
         let plan = ReleasePlan {
             name: target.plan().name.clone(),
-            // A repair deletes what the filters do not protect, so it is safe only with the filters that came with it.
+            // A repair moves away what the filters do not protect, so it is safe only with the filters that came with it.
             auto_repair: sent.options.release.auto_repair && stable.plan().auto_repair,
             // A site that has rejected the target before must be able to do so again.
             auto_rollback: target.plan().auto_rollback,

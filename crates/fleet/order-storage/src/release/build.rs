@@ -8,14 +8,14 @@ use dwcp_abi::wire::TreeOptions;
 use dwcp_fstree::{Escaped, Root, Side};
 use nix::errno::Errno;
 use nix::sys::stat::SFlag;
-use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use super::Release;
+use super::edits::Added;
 use super::inventory::{self, Inventory};
-use super::layout::{file_type, with_write_permission};
+use super::layout::file_type;
 use super::records::{copy_file, write_paths};
 use super::slots::Slots;
-use super::walk::{Visited, open_file, walk};
+use super::walk::{Visited, open_file};
 use crate::error::Error;
 use crate::holder::ManifestId;
 use crate::manifest::Manifest;
@@ -24,7 +24,7 @@ use crate::pool::remove_entry;
 /// How a receiver starts.
 pub(crate) struct Start {
     pub(crate) root: Root,
-    /// The receiver must delete nothing, because the tree has local data that its rules do not protect.
+    /// The receiver must delete nothing, because applications may have added entries to the tree, or may still do so.
     pub(crate) keeps_added: bool,
     /// This very manifest has delivered the tree, so comparing them reveals no other file.
     pub(crate) is_known: bool,
@@ -80,7 +80,8 @@ impl Release {
         if let Some(stored) = &stored {
             manifest.extend_from(stored)?;
         }
-        if record.is_adopted {
+        let is_existing = is_in_place || record.is_adopted;
+        if is_existing {
             let parent = self.open()?;
             let tree = if is_in_place {
                 self.layout.current(&parent)?
@@ -89,48 +90,15 @@ impl Release {
                     .tree(&parent, self.tag, self.is_named)
                     .map_err(|errno| self.layout.failure(errno))?
             };
-            self.save_edits(&parent, &tree)?;
-        }
-        let has_carried_paths = is_in_place && self.exclusions(self.tag)?.has_carried_paths();
-        if has_carried_paths && !record.is_adopted {
-            self.remove_added()?;
+            // Only a repair works in a tree that it has not adopted.
+            self.save_edits(&parent, &tree, if record.is_adopted { Added::Stay } else { Added::Move })?;
         }
         let in_place: &[u8] = if self.is_named { b"." } else { &self.layout.name };
         Ok(Start {
             root: if is_in_place { self.layout.below(in_place)? } else { self.destination()? },
-            keeps_added: record.is_adopted || has_carried_paths,
+            keeps_added: is_existing,
             is_known: stored.is_some() && record.place == self.place,
         })
-    }
-
-    /// Deletes the added entries for a repair. The receiver knows only the order's rules, and would delete carried paths too.
-    fn remove_added(&self) -> Result<(), Error> {
-        let Some(mut inventory) = self.records.open_inventory(self.tag)? else { return Ok(()) };
-        let exclusions = self.exclusions(self.tag)?;
-        let tree = self.layout.current(&self.open()?)?;
-        let mut added = Vec::new();
-        let failure = |error| Error::system(error, "delete the added entries", &self.layout.name);
-        let walked = walk(&tree, &mut |entry| {
-            let is_excluded = exclusions.covers(entry);
-            if !is_excluded && !inventory.contains(entry.path)? {
-                let flag =
-                    if entry.is_directory() { UnlinkatFlags::RemoveDir } else { UnlinkatFlags::NoRemoveDir };
-                added.push((entry.path.to_vec(), flag));
-            }
-            Ok(!is_excluded)
-        });
-        walked.map_err(failure)?;
-        for (path, flag) in added.into_iter().rev() {
-            let removed = tree.below(&path).and_then(|entry| {
-                with_write_permission(&[&entry], || unlinkat(&entry.parent, &entry.name[..], flag))
-            });
-            match removed {
-                // An added directory stays if it has an excluded entry.
-                Ok(()) | Err(Errno::ENOENT | Errno::ENOTEMPTY) => {}
-                Err(errno) => return Err(failure(errno.into())),
-            }
-        }
-        Ok(())
     }
 
     /// Returns whether the current tree is the order's release, and so is verified in place.
@@ -139,7 +107,7 @@ impl Release {
         self.complete_carry(parent, &slots)?;
         let own = slots.own;
         // Without its inventory, nothing tells the site's entries from the delivered ones, so a new tree replaces this one.
-        if slots.is_own_current() && (self.is_repair || own.digest().is_some()) {
+        if slots.is_own_current() && own.digest().is_some() {
             // A repair changes files, so it is no repeat. A rollback that only resumes may still be one.
             let is_repeat = own.record.is_repeat && own.record.is_adopted;
             // The order also runs again if the site returns to its group. It then keeps local data, as a rollback does.
@@ -245,12 +213,13 @@ impl Release {
             self.rules(self.tag, Side::Receiver)?
         };
         let mut can_share = !slots.is_own_current() && !record.is_adopted;
+        // A repair gets new entries only if this node has lost the manifest, and the source has hashed changed files.
+        let may_have_new = !record.is_adopted && !self.records.manifest(self.tag).exists();
         let written = inventory::write(&tree, &path, |entry| {
             can_share = can_share && self.share_blocks(&parent, entry).is_none_or(|result| result.is_ok());
             let Some(delivered) = &mut delivered else { return Ok(!exclusions.covers(entry)) };
-            // A repair adds entries if the source has hashed changed files, but the site's own entries never count.
-            let may_be_new = !record.is_adopted && !exclusions.covers(entry);
-            Ok(delivered.contains(entry.path)? || may_be_new)
+            // An entry that an application has added meanwhile must not count, or it would be removed with the tree.
+            Ok(delivered.contains(entry.path)? || may_have_new && !exclusions.covers(entry))
         });
         let mut digests =
             written.map_err(|error| Error::system(error, "store its inventory", &self.layout.name))?;

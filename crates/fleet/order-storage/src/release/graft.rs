@@ -109,6 +109,6 @@ pub(super) fn can_move(entry: &Visited<'_>) -> bool {
 fn log_failure(path: &[u8], result: Result<(), impl Into<io::Error>>) {
     // An application may have removed the entry since it was listed.
     if let Some(error) = result.err().map(Into::into).filter(|it| it.kind() != io::ErrorKind::NotFound) {
-        tracing::warn!(path = %Escaped(path), %error, "an excluded entry stays in the previous release");
+        tracing::warn!(path = %Escaped(path), %error, "cannot move a local entry to another tree");
     }
 }

@@ -100,7 +100,7 @@ impl Release {
         })
     }
 
-    /// Sets whether an operator has asked for a repair. Only then does a receiver delete local data in the current tree.
+    /// Sets whether an operator has asked for a repair. Only then does a receiver move added entries out of the current tree.
     #[must_use]
     pub fn repairing(self, is_repair: bool) -> Self {
         Self { is_repair, ..self }

@@ -106,7 +106,7 @@ impl Release {
         if self.layout.has_saved(parent)? {
             let name = Escaped(&self.layout.name);
             notes.push(format!(
-                "local data from old releases is saved in .{name}.dwcp-saved-*; remove it if it is not needed"
+                "local data is saved in .{name}.dwcp-saved-*; remove it if it is not needed"
             ));
         }
         Ok(notes)

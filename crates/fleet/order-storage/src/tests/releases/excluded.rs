@@ -121,11 +121,59 @@ fn a_repair_keeps_entries_whose_rule_or_parent_is_gone() {
         let switched = built.switch();
         world.write("a/live/stray/file", b"");
         assert_eq!(built.edits(), "1 added");
-        assert_eq!(built.repair(), switched);
+        assert_eq!(built.repair().digest, switched.digest);
         assert_eq!(
             world.names("a/live").join(" "),
             "file plugins plugins/old plugins/old/x.db receipts receipts/1"
         );
+    }
+}
+
+#[test]
+fn a_repair_saves_edited_and_added_entries() {
+    for source in [SOURCE, "e/live"] {
+        let world = World::new();
+        for name in ["became-directory", "became-file/code", "missing"] {
+            world.write(&format!("source/e/live/{name}"), b"delivered");
+        }
+        let built = Built::new(&world, source, "*.log");
+        let digest = built.switch().digest;
+        shell(
+            &world,
+            "cd a/live; rm -r became-* missing; mkdir became-directory empty receipts; ln -s nowhere link; \
+             for name in file became-directory/own became-file receipts/1 receipts/x.log; do printf own >$name; done",
+        );
+        built.sink().remove();
+        let sink = built.sink();
+        world.write("a/live/during", b"own");
+        deliver_all(&built.origin, &sink);
+        let repaired = built.switch();
+        assert!(repaired.digest == digest && repaired.warning.unwrap().contains("is saved"));
+        assert_eq!(
+            saved(&world).join(" "),
+            "became-directory became-directory/own became-file empty file link receipts receipts/1"
+        );
+        let directory = hidden(&world).into_iter().find(|name| name.contains("saved")).unwrap();
+        assert_eq!(world.read(&format!("a/{directory}/file")), b"own");
+        assert_eq!(world.read("a/live/file"), world.key());
+        assert_eq!(
+            world.names("a/live").join(" "),
+            "became-directory became-file became-file/code during file missing receipts receipts/x.log"
+        );
+        assert_eq!(built.edits(), "2 added");
+    }
+}
+
+#[test]
+fn a_repair_loses_nothing_without_the_inventory() {
+    for damage in ["rm records/*/inventory", "rm -r records"] {
+        let world = World::new();
+        let built = Built::new(&world, SOURCE, "");
+        built.switch();
+        shell(&world, &format!("{damage}; printf edited >a/live/file; printf added >a/live/added"));
+        built.repair();
+        assert_eq!(world.read("a/live/file"), world.key());
+        shell(&world, "grep -rq edited a && grep -rq added a");
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct Own {
     /// The paths at which an operator holds it. A restart without a quorum must not end a hold.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) held: BTreeSet<String>,
-    /// The releases whose reopened parts may overwrite and delete local data.
+    /// The releases whose reopened parts move all local data out of the current tree.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) repairing: BTreeSet<OrderId>,
     /// The releases whose hooks have failed, and from which it is returning to an earlier tree.
