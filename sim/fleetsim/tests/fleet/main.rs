@@ -1,5 +1,6 @@
 //! Tests of the members' production core in the simulator.
 mod deadlines;
+mod journal;
 mod placement;
 mod records;
 mod releases;

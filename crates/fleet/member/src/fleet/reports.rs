@@ -80,6 +80,7 @@ pub fn metrics(fleet: &Fleet) -> Option<Metrics> {
 /// The work that cannot advance now. Each item raises an alert if it lasts.
 pub fn blocked(fleet: &Fleet) -> Vec<Trouble> {
     let mut blocked = Vec::new();
+    blocked.extend(fleet.orders.book().journal_error.clone());
     blocked.extend(fleet.orders.book().store_error.clone());
     blocked.extend(fleet.pools.state().obstacle.clone());
     orders::add_blocked(fleet, &mut blocked);

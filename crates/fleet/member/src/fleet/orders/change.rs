@@ -77,6 +77,9 @@ fn needs_owner_key(ledger: &Ledger) -> String {
 
 /// Ends this node's part. The end is stored locally first, so this needs no quorum.
 pub async fn withdraw(fleet: &Fleet, id: OrderId) -> Result<(), OrderError> {
+    if let Some(trouble) = &fleet.orders.book().journal_error {
+        return Err(OrderError::Unavailable(trouble.message.clone()));
+    }
     let ledger = unfinished(fleet, id)?;
     let name = fleet.orders.book().name.clone();
     if ledger.role(&name).is_none() {
@@ -98,8 +101,15 @@ pub async fn withdraw(fleet: &Fleet, id: OrderId) -> Result<(), OrderError> {
     audit_end(fleet, &ledger, &end);
     fleet.orders.book_mut().own.ends.insert(id, end);
     fleet.orders.notify();
-    fleet.orders.save().await;
-    Ok(())
+    let Err(error) = fleet.orders.save().await else { return Ok(()) };
+    // The withdrawal stands, because it may be the remedy for a full disk. The cluster's record makes it durable too.
+    let is_recorded = || fleet.orders.ledger(id).is_some_and(|ledger| ledger.ends.contains_key(&name));
+    let recorded = fleet.runtime.timeout(RECORD_DELAY_MAX, fleet.orders.watch().until(is_recorded)).await;
+    recorded.map_err(|_| {
+        OrderError::InDoubt(format!(
+            "this node's part of order {id} has stopped, but a restart would resume it: {error}"
+        ))
+    })
 }
 
 fn unfinished(fleet: &Fleet, id: OrderId) -> Result<Arc<Ledger>, OrderError> {
@@ -111,3 +121,4 @@ fn unfinished(fleet: &Fleet, id: OrderId) -> Result<Arc<Ledger>, OrderError> {
 }
 
 const ATTEMPTS_MAX: usize = 5;
+const RECORD_DELAY_MAX: std::time::Duration = std::time::Duration::from_secs(5);

@@ -171,6 +171,9 @@ pub(super) fn admit(
         // With `NeedsUpgrade`, the author would ask for an upgrade of this node instead of its partner.
         return Err(Answer::Invalid(Cause::new(CauseKind::Unreachable, reason)));
     }
+    if let Some(trouble) = &fleet.orders.book().journal_error {
+        return Err(Answer::Unavailable(Cause::new(trouble.cause, format!("{node}: {}", trouble.message))));
+    }
     if !mesh.config.enabled || fleet.host.is_draining() {
         return Err(Answer::Unavailable(Cause::new(
             CauseKind::Postponed,

@@ -129,6 +129,9 @@ pub(crate) async fn writable_member(fleet: &Fleet) -> Result<Rc<LocalMember>, Or
         fleet.orders.opened(local.roster().cluster).await;
     };
     let is_caught_up = fleet.runtime.timeout(CATCH_UP_TIMEOUT, caught_up).await.is_ok();
+    if let Some(trouble) = &fleet.orders.book().journal_error {
+        return Err(OrderError::Unavailable(trouble.message.clone()));
+    }
     if let Some(finding) = local.replica.outdated() {
         return Err(OrderError::Unavailable(format!("{}; {}", finding.detail, finding.fix)));
     }

@@ -82,7 +82,7 @@ pub(super) async fn record(
         let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.as_recorded() };
         // Other submissions may have taken the last slots during the scan.
         check_limit(fleet)?;
-        let was_in_doubt = mark_in_doubt(fleet, key).await;
+        let was_in_doubt = mark_in_doubt(fleet, key).await?;
         let result = commit(local, key, &quoted, write).await;
         if !was_in_doubt && !matches!(result, Ok(_) | Err(WriteError::InDoubt(_))) {
             fleet.orders.book_mut().own.in_doubt.remove(key);
@@ -113,13 +113,19 @@ pub(super) async fn record(
 
 /// Stores a client's key before its order is written, so that a repeated request is not refused while that write may
 /// still be applied. Returns whether the key was in doubt already.
-async fn mark_in_doubt(fleet: &Fleet, key: &str) -> bool {
+async fn mark_in_doubt(fleet: &Fleet, key: &str) -> Result<bool, OrderError> {
     if key.starts_with(RANDOM_KEY_PREFIX) {
-        return false;
+        return Ok(false);
     }
     let was_in_doubt = fleet.orders.book_mut().own.mark_in_doubt(key, fleet.now().unix_ms);
-    fleet.orders.save().await;
-    was_in_doubt
+    if let Err(error) = fleet.orders.save().await {
+        // This request writes no order, so only an earlier one can leave the key in doubt.
+        if !was_in_doubt {
+            fleet.orders.book_mut().own.in_doubt.remove(key);
+        }
+        return Err(OrderError::Unavailable(format!("the order is refused: {error}")));
+    }
+    Ok(was_in_doubt)
 }
 
 /// Replaces the refusal of a request if an earlier request with the same key may still create the order.

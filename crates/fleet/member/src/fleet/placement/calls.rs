@@ -127,6 +127,10 @@ async fn dispatch(
     };
     let name = &caller.name;
     let node = &node.name;
+    // The tasks that keep a pool do not run without the journal.
+    if let Some(trouble) = &fleet.orders.book().journal_error {
+        return Err(Cause::new(trouble.cause, format!("{node}: {}", trouble.message)));
+    }
     if !local.records().is_caught_up() {
         return Err(Cause::new(
             CauseKind::Interrupted,

@@ -251,6 +251,9 @@ fn admit(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u8]) ->
     };
     orders::access(fleet, caller, Some(ledger.id), &ledger.order, Role::Receiver)
         .map_err(|denial| Cause::new(CauseKind::Forbidden, denial))?;
+    if let Some(trouble) = fleet.orders.book().journal_error.clone() {
+        return Err(Cause::new(trouble.cause, trouble.message));
+    }
     orders::audit(
         fleet,
         Some(ledger.id),

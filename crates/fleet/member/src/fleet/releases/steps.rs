@@ -110,10 +110,11 @@ impl<'a> Steps<'a> {
         }
         fleet.orders.book_mut().trees_mut(path).handle_hook(ledger.id, &end);
         let Some(fallback) = fallback.filter(|_| end.report.has_hook_failed) else { return Ok(end) };
-        // The write keeps the hook's output across a restart. The return does not depend on it.
         let returning = Returning { end, fallback };
         fleet.orders.book_mut().own.returning.insert(ledger.id, returning.clone());
-        fleet.orders.save().await;
+        // The write keeps the hook's output across a restart. The return does not depend on it, and must happen even if
+        // the release has filled the disk.
+        let _saved = fleet.orders.save().await;
         fleet.orders.notify();
         self.go_back(returning).await
     }

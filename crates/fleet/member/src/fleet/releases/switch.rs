@@ -89,7 +89,7 @@ async fn run(fleet: Rc<Fleet>, id: OrderId, is_resumed: bool) {
     // A stop between the exchange and its hook would leave the application with files that it has not loaded.
     let inhibit_stop = || fleet.outbox.inhibit_stop(format!("the switch to release {id}"));
     let first_inhibitor = inhibit_stop();
-    let is_durable = fleet.orders.save().await;
+    let is_durable = fleet.orders.save().await.is_ok();
     let steps = || Steps::new(&fleet, id, is_durable);
     let mut result = match steps() {
         Ok(steps) if is_resumed => steps.resume().await,
@@ -120,7 +120,8 @@ async fn run(fleet: Rc<Fleet>, id: OrderId, is_resumed: bool) {
     fleet.orders.wake.notify();
     // The part usually ends meanwhile, and one write then stores both.
     fleet.runtime.sleep(Duration::ZERO).await;
-    fleet.orders.save().await;
+    // If the write fails, a restart finds the switch unfinished, and the disk tells what has happened.
+    let _saved = fleet.orders.save().await;
 }
 
 fn is_still_due(fleet: &Fleet, id: OrderId) -> bool {

@@ -1,6 +1,7 @@
 //! The work that a member does without an operator. It is divided into several tasks, so that a wait for the quorum or
 //! for a disk never delays a revoked right, the metrics or an answer.
 mod deadlines;
+mod journal;
 mod orders;
 mod placement;
 
@@ -20,6 +21,10 @@ pub(crate) async fn run(fleet: Rc<Fleet>) {
             Ok(local) => {
                 placement::load(&fleet).await;
                 fleet.orders.open(Some(local.roster().cluster), fleet.now().instant).await;
+                if fleet.orders.book().journal_error.is_some() {
+                    journal::await_readable(&fleet, &local, &mut membership).await;
+                    continue;
+                }
                 fleet::releases::resume_switches(&fleet);
                 let mut tasks = Tasks { running: fleet.runtime.task_set(), fleet: Rc::clone(&fleet), local };
                 orders::start(&mut tasks);
@@ -33,6 +38,11 @@ pub(crate) async fn run(fleet: Rc<Fleet>) {
             Err(_) if !fleet.host.has_records() => {
                 fleet.swarms.set_parts(Vec::new());
                 fleet.orders.open(None, fleet.now().instant).await;
+                // The alert must end once an operator has removed the journal.
+                if fleet.orders.book().journal_error.is_some() {
+                    let _has_changed = fleet.runtime.timeout(ABSENCE_TICK, membership.changed()).await;
+                    continue;
+                }
             }
             // The replica cannot start at present, or the node is stopping. The dataplane keeps the parts that it has.
             // If an operator makes the node forget the cluster, no replica changes, so the task looks again.

@@ -1,6 +1,6 @@
 //! The directory `orders` in the state directory. `journal.json` has what this node needs to continue its parts after a
 //! restart without a quorum, and `ID.json` has one ended order. The directory exists only once there has been an order.
-use std::io::{self};
+use std::io;
 use std::sync::Arc;
 
 use dwcp_orchestration::order::{Ledger, Ledgers, OrderId};
@@ -14,7 +14,7 @@ use crate::ports::{FileChange, FileRequest, Outbox, Output};
 /// The directory, and what it is known to contain.
 pub(super) struct Files {
     outbox: Outbox,
-    /// `None` outside a cluster, when nothing is written.
+    /// `None` outside a cluster and while the journal is unreadable, when nothing is written.
     journal: Option<Journal>,
     archive: Ledgers,
 }
@@ -41,14 +41,24 @@ impl Files {
         Self { outbox, journal: None, archive: Ledgers::new() }
     }
 
-    pub(super) async fn open(&mut self, cluster: Option<[u8; 32]>) -> Book {
-        self.read(cluster).await;
-        let Some(Journal { name, ledgers, own, .. }) = self.journal.clone() else { return Book::default() };
+    /// Fails if the journal exists but cannot be read or parsed. No file is then written until a later call succeeds.
+    pub(super) async fn open(&mut self, cluster: Option<[u8; 32]>) -> io::Result<Book> {
+        let was_read = self.journal.as_ref().is_some_and(|journal| Some(journal.cluster) == cluster);
+        match self.read(cluster).await {
+            Ok(()) => {}
+            // Only the replica has restarted, so this process still knows all that the journal had.
+            Err(error) if was_read => warn_unreadable(JOURNAL, &error),
+            Err(error) => {
+                self.journal = None;
+                return Err(error);
+            }
+        }
+        let Some(Journal { name, ledgers, own, .. }) = self.journal.clone() else { return Ok(Book::default()) };
         let ledgers: Arc<Ledgers> =
             Arc::new(ledgers.into_iter().map(|ledger| (ledger.id, Arc::new(ledger))).collect());
         let archive = self.archive.clone();
         let releases = Arc::new(Catalog::from_orders(&ledgers, &archive));
-        Book { name, releases, ledgers, archive, own, ..Book::default() }
+        Ok(Book { name, releases, ledgers, archive, own, ..Book::default() })
     }
 
     pub(super) fn changes(&self, book: &Book) -> Changes {
@@ -96,37 +106,40 @@ impl Files {
         Ok(())
     }
 
-    pub(super) async fn stored_cluster(&self) -> Option<[u8; 32]> {
-        Some(self.read_journal().await?.cluster)
+    pub(super) async fn stored_cluster(&self) -> io::Result<Option<[u8; 32]>> {
+        Ok(self.read_journal().await?.map(|journal| journal.cluster))
     }
 
-    async fn read_journal(&self) -> Option<Journal> {
-        let bytes = self.outbox.read_file(&format!("{DIRECTORY}/{JOURNAL}")).await;
-        let bytes = bytes.inspect_err(|error| warn_unreadable(JOURNAL, error)).unwrap_or_default();
-        parse(JOURNAL, &bytes?)
+    /// `None` if there is no journal.
+    async fn read_journal(&self) -> io::Result<Option<Journal>> {
+        let bytes = self.outbox.read_file(&format!("{DIRECTORY}/{JOURNAL}")).await?;
+        Ok(bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
     }
 
-    async fn read(&mut self, cluster: Option<[u8; 32]>) {
-        let journal = self.read_journal().await;
-        let Some(mut journal) = journal.filter(|journal| Some(journal.cluster) == cluster) else {
-            // IDs are unique only within a cluster.
-            if let Err(error) =
-                self.outbox.change_files(vec![FileChange::RemoveDirectory(DIRECTORY.into())]).await
-            {
-                tracing::warn!(component = "fleet", %error, "cannot remove the orders of a previous cluster");
-            }
-            self.journal = cluster.map(|cluster| Journal { cluster, ..Journal::default() });
-            self.archive.clear();
-            return;
-        };
-        let is_valid = |ledger: &Ledger| ledger.order.check(&ledger.author).is_ok();
-        journal.ledgers.retain(is_valid);
+    async fn read(&mut self, cluster: Option<[u8; 32]>) -> io::Result<()> {
+        let empty = cluster.map(|cluster| Journal { cluster, ..Journal::default() });
+        // An operator may have moved a damaged journal away. The archive then stays.
+        let journal = self.read_journal().await?.or_else(|| empty.clone());
         let read = |reply| Output::File(FileRequest::ReadDirectory(DIRECTORY.into(), 2 * ARCHIVE_MAX, reply));
         let mut files = self.outbox.request(read).await;
         files.remove(JOURNAL);
+        let Some(mut journal) = journal.filter(|journal| Some(journal.cluster) == cluster) else {
+            // IDs are unique only within a cluster. The journal goes last, because only it names the archive's cluster.
+            let archive = files.keys().map(|name| FileChange::Remove(format!("{DIRECTORY}/{name}")));
+            let removals = archive.chain([FileChange::RemoveDirectory(DIRECTORY.into())]).collect();
+            if let Err(error) = self.outbox.change_files(removals).await {
+                tracing::warn!(component = "fleet", %error, "cannot remove the orders of a previous cluster");
+            }
+            self.journal = empty;
+            self.archive.clear();
+            return Ok(());
+        };
+        let is_valid = |ledger: &Ledger| ledger.order.check(&ledger.author).is_ok();
+        journal.ledgers.retain(is_valid);
         let archive = files.iter().filter_map(|(name, bytes)| parse(name, bytes)).filter(is_valid);
         self.archive = archive.map(|ledger| (ledger.id, Arc::new(ledger))).collect();
         self.journal = Some(journal);
+        Ok(())
     }
 }
 
@@ -138,5 +151,5 @@ fn warn_unreadable(file: &str, error: &dyn std::error::Error) {
     tracing::warn!(component = "fleet", file, %error, "ignoring an unreadable file");
 }
 
-const DIRECTORY: &str = "orders";
-const JOURNAL: &str = "journal.json";
+pub(super) const DIRECTORY: &str = "orders";
+pub(super) const JOURNAL: &str = "journal.json";

@@ -17,7 +17,7 @@ use dwcp_outcome::CauseKind;
 use crate::ports::Trouble;
 use crate::ports::{Outbox, Work};
 use crate::runtime::{Changes, Signal};
-use files::Files;
+use files::{DIRECTORY, Files, JOURNAL};
 pub(crate) use own::{Own, Returning, Switch};
 
 /// The orders, and the files that preserve this node's part in them.
@@ -33,11 +33,19 @@ pub(crate) struct Orders {
     pub(crate) running_switches: RefCell<BTreeSet<OrderId>>,
 }
 
+/// Why the state of the orders is not durable. The text names the cause and the fix.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct SaveError(String);
+
 /// What this node knows about the orders.
 #[derive(Debug, Default)]
 pub(crate) struct Book {
     /// The cluster whose stored state was read.
     pub(crate) cluster: Option<[u8; 32]>,
+    /// Why the journal cannot be read. This node then knows neither its holds nor its unfinished switches, so it only
+    /// follows the records, and acts on no order.
+    pub(crate) journal_error: Option<Trouble>,
     /// Why the state cannot be stored.
     pub(crate) store_error: Option<Trouble>,
     /// This node's name in the cluster; empty until it is known.
@@ -128,9 +136,12 @@ impl Orders {
     /// Replaces the state with the one stored for `cluster`. The files of any other cluster are deleted.
     pub(crate) async fn open(&self, cluster: Option<[u8; 32]>, now: Instant) {
         let mut files = self.files.lock().await;
-        let mut book = files.open(cluster).await;
+        let mut book = match files.open(cluster).await {
+            Ok(book) => book,
+            Err(error) => Book { journal_error: Some(self.unreadable(&error)), ..Book::default() },
+        };
         // A switch may have gone on meanwhile, or the journal may be outdated because the disk is full.
-        if cluster.is_some() && self.book().cluster == cluster {
+        if cluster.is_some() && self.book().cluster == cluster && self.book().journal_error.is_none() {
             book.own = std::mem::take(&mut self.book_mut().own);
         }
         self.book.replace(Book { cluster, stale_since: cluster.map(|_| now), ..book });
@@ -139,13 +150,37 @@ impl Orders {
 
     /// Reads the stored state whichever cluster it is from, unless a state is open already.
     pub(crate) async fn open_stored(&self, now: Instant) {
-        if self.book().cluster.is_some() {
+        if self.book().cluster.is_some() && self.book().journal_error.is_none() {
             return;
         }
-        let cluster = self.files.lock().await.stored_cluster().await;
-        if cluster.is_some() {
-            self.open(cluster, now).await;
+        let stored = self.files.lock().await.stored_cluster().await;
+        match stored {
+            Ok(Some(cluster)) => self.open(Some(cluster), now).await,
+            Ok(None) if self.book().journal_error.is_some() => drop(self.book.take()),
+            Ok(None) => {}
+            Err(error) => {
+                let trouble = self.unreadable(&error);
+                self.book_mut().journal_error = Some(trouble);
+            }
         }
+    }
+
+    /// Whether the journal can be read now, or is gone.
+    pub(crate) async fn can_open(&self) -> bool {
+        self.files.lock().await.stored_cluster().await.is_ok()
+    }
+
+    /// Describes an unreadable journal, and logs it unless that is known already.
+    fn unreadable(&self, error: &std::io::Error) -> Trouble {
+        let message = format!(
+            "cannot read {DIRECTORY}/{JOURNAL} in the state directory ({error}), so this node runs no order and switches \
+             no release; make the file readable, or move it away if it is damaged, and the node continues from the \
+             cluster's records"
+        );
+        if self.book().journal_error.is_none() {
+            tracing::error!(component = "fleet", "{message}");
+        }
+        Work::State.trouble(CauseKind::Io, message)
     }
 
     /// Waits until the stored state of `cluster` is read.
@@ -153,21 +188,28 @@ impl Orders {
         self.watch().until(|| self.book().cluster == Some(cluster)).await;
     }
 
-    /// Writes what has changed since the last successful call, and returns whether the state is durable. The state in
-    /// memory stays valid if it is not.
-    pub(crate) async fn save(&self) -> bool {
+    /// Writes what has changed since the last successful call.
+    ///
+    /// # Errors
+    /// The state is not durable. It stays valid in memory, the node raises an alert, and the task that runs the parts
+    /// repeats the write each second.
+    pub(crate) async fn save(&self) -> Result<(), SaveError> {
         let mut files = self.files.lock().await;
+        if let Some(trouble) = &self.book().journal_error {
+            return Err(SaveError(trouble.message.clone()));
+        }
         let changes = files.changes(&self.book());
         let Err(error) = files.write(changes).await else {
             self.book_mut().store_error = None;
-            return true;
+            return Ok(());
         };
-        let trouble =
-            Work::State.trouble(CauseKind::Io, format!("cannot store the state of the orders: {error}"));
-        if self.book_mut().store_error.replace(trouble).is_none() {
+        let message = format!(
+            "cannot store the state of the orders: {error}; check the space and the permissions of the state directory"
+        );
+        if self.book_mut().store_error.replace(Work::State.trouble(CauseKind::Io, message.clone())).is_none() {
             tracing::error!(component = "fleet", %error, "cannot store the state of the orders; retrying");
         }
-        false
+        Err(SaveError(message))
     }
 }
 

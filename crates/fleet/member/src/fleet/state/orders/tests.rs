@@ -92,7 +92,7 @@ fn own_parts_and_the_archive_survive_a_restart_but_not_a_new_cluster() {
         book.replace_ledgers([ledger(2, "lima"), ledger(3, "oslo"), ledger(4, "lima")].into());
         book.own.ends.insert(4, withdrawn.clone());
     }
-    directory.serve(orders.save());
+    directory.serve(async { orders.save().await.unwrap() });
 
     let orders = directory.open(CLUSTER);
     assert_eq!(orders.ledgers().keys().collect::<Vec<_>>(), [&2, &4]);
@@ -131,7 +131,7 @@ fn a_key_stays_in_doubt_across_a_restart_until_its_order_appears() {
     let orders = directory.open(CLUSTER);
     orders.book_mut().name = "paris".into();
     assert!(!orders.book_mut().own.mark_in_doubt("2", 0));
-    directory.serve(orders.save());
+    directory.serve(async { orders.save().await.unwrap() });
 
     let orders = directory.open(CLUSTER);
     let mut book = orders.book_mut();

@@ -43,9 +43,11 @@ async fn drive(fleet: &Rc<Fleet>, local: &Rc<LocalMember>) {
         // Without a journal, the dataplane's parts must continue until the records are known.
         if is_read || !fleet.orders.ledgers().is_empty() {
             parts.update(local);
-            fleet.orders.save().await;
-            for (id, end) in parts.take_new_ends() {
-                orders::send_completion(fleet, local, id, end);
+            let new_ends = parts.take_new_ends();
+            // The parts go on without the journal, because after a restart they only repeat work. An end that a restart
+            // would forget is not sent ahead of its record.
+            if fleet.orders.save().await.is_ok() {
+                new_ends.into_iter().for_each(|(id, end)| orders::send_completion(fleet, local, id, end));
             }
         }
         // Each site of a large fleet writes its own result, and one reading then covers many of those.

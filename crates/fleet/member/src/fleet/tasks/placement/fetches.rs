@@ -53,8 +53,8 @@ async fn fail(fleet: &Fleet, ledger: &Ledger, reason: &str, bytes: u64) {
     };
     orders::audit_end(fleet, ledger, &end);
     fleet.orders.book_mut().own.ends.insert(ledger.id, end);
+    // The task that runs the parts stores the end. If a restart forgets it, the fetch only fails again.
     fleet.orders.notify();
-    fleet.orders.save().await;
 }
 
 const TICK: Duration = Duration::from_secs(1);
