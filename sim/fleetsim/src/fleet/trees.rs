@@ -89,7 +89,10 @@ impl Trees {
         if !self.is_marked(request.key) {
             let tree = match request.reverted {
                 None if is_full => return Err(SwarmError::new(ErrorCode::NoSpace, "the disk is full")),
-                Some(reverted) => self.take_previous(reverted, request.digest.as_ref())?,
+                Some(reverted) => {
+                    let original = request.pinned.iter().find(|digest| *digest == swarm::NO_DIGEST);
+                    self.take_previous(reverted, request.digest.as_ref().or(original))?
+                }
                 None => {
                     let build =
                         self.built.remove(&request.key).ok_or_else(|| refusal("the new release is gone"))?;

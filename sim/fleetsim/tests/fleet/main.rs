@@ -1,4 +1,5 @@
 //! Tests of the members' production core in the simulator.
+mod aborts;
 mod deadlines;
 mod journal;
 mod placement;

@@ -13,9 +13,13 @@ pub struct SwitchRequest {
     pub reverted: Option<OrderKey>,
     /// The digest of the kept tree to which a revert returns, or else the one that the order's tree must have.
     pub digest: Option<String>,
-    /// At most `PINNED_DIGESTS_MAX` releases that stay in addition to `previous_releases`.
+    /// At most `PINNED_DIGESTS_MAX` releases that stay in addition to `previous_releases`. If they include
+    /// [`NO_DIGEST`], a revert without a digest returns to no other tree than that one.
     pub pinned: Vec<String>,
 }
+
+/// Stands for the latest kept tree without a digest, such as the one that the site had before its first release.
+pub const NO_DIGEST: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
 /// The trees that a site has at a release's path. Digests are in hexadecimal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

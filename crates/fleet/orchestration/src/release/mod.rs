@@ -10,6 +10,7 @@ mod candidate;
 mod catalog;
 mod evidence;
 mod failure;
+mod fallback;
 mod machine;
 mod record;
 mod remedy;

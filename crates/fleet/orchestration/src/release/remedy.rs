@@ -1,5 +1,6 @@
 //! What a site does if its disk differs from a release in which its part has ended.
 use super::catalog::Catalog;
+use super::trees::Trees;
 use crate::order::{Difference, End, Ledger, OrderId, Outcome, Report};
 
 /// What a site has found on its disk.
@@ -39,6 +40,8 @@ pub enum Remedy {
     Reopen,
     /// The same, but the part restores the current tree, and saves the edited and added entries beside it.
     Repair,
+    /// It runs the candidate of this order, which was given up. The release has failed here, so it returns to an earlier tree.
+    Return(OrderId),
 }
 
 /// One comparison of a site's disk with a release.
@@ -54,15 +57,25 @@ pub struct Check<'a> {
     pub trigger: Trigger,
     /// Whether an operator holds the site.
     pub is_held: bool,
-    /// The last order to which the site has switched, if its hook has failed.
-    pub last_failed: Option<OrderId>,
+    /// What the site runs, and which trees have worked or failed there.
+    pub trees: &'a Trees,
 }
 
 impl Check<'_> {
     /// Decides what the site does.
     pub fn remedy(&self, catalog: &Catalog) -> Remedy {
         let Self { ledger, end, found, .. } = *self;
-        if ledger.keeps_parts() && self.should_reopen(catalog) {
+        let mut has_returned = end.report.has_returned;
+        if let Found::Other(id) = *found
+            && self.avoids_release()
+        {
+            let is_given_up = catalog.is_given_up(id) && catalog.yields(id, ledger.id);
+            // A site without an earlier tree tries only once.
+            if is_given_up && !self.is_held && self.trees.abandoned != Some(id) {
+                return Remedy::Return(id);
+            }
+            has_returned |= end.report.has_hook_failed && id < ledger.id && !is_given_up;
+        } else if ledger.keeps_parts() && self.should_reopen(catalog) {
             let is_asked = self.trigger == Trigger::Repair || ledger.order.options.release.auto_repair;
             return if is_asked && matches!(found, Found::Edited(_)) {
                 Remedy::Repair
@@ -73,7 +86,7 @@ impl Check<'_> {
         let differs = |text: &str, order| Some(Difference { text: text.to_owned(), order });
         let difference = match found {
             Found::Other(id) if *id > ledger.id => differs("it has the release of a later order", Some(*id)),
-            _ if !end.has_arrived() || end.report.has_returned => None,
+            _ if !end.has_arrived() || has_returned => None,
             Found::Intact | Found::Unlisted => None,
             Found::Edited(edits) => differs(&format!("local edits: {edits}"), Some(ledger.id)),
             Found::Other(id) => {
@@ -83,8 +96,19 @@ impl Check<'_> {
             Found::Unreadable(error) => differs(&format!("the release cannot be checked: {error}"), None),
         };
         Remedy::Report(Box::new(
-            End { report: Report { difference, ..end.report.clone() }, ..end.clone() }.sanitized(),
+            End { report: Report { difference, has_returned, ..end.report.clone() }, ..end.clone() }.sanitized(),
         ))
+    }
+
+    /// Whether the release has failed here and is not known to have worked. Only a repair then switches to it again.
+    fn avoids_release(&self) -> bool {
+        let Self { ledger, end, trees, .. } = *self;
+        let was_skipped = end.report.replaced_by.is_some();
+        let has_failed = end.report.has_hook_failed || (was_skipped && trees.rejected.contains(&ledger.id));
+        has_failed
+            && !trees.has_worked(ledger.id, ledger.digest())
+            && ledger.keeps_parts()
+            && self.trigger != Trigger::Repair
     }
 
     fn should_reopen(&self, catalog: &Catalog) -> bool {
@@ -102,9 +126,9 @@ impl Check<'_> {
         let may_retry = trigger == Trigger::Retry;
         // Version 0.3.0 has left neither an inventory nor the IDs of its orders.
         let has_inventory = end.report.digest.is_some();
-        let has_just_failed = self.last_failed == Some(ledger.id) || !end.has_arrived();
+        let has_just_failed = self.trees.failed == Some(ledger.id) || !end.has_arrived();
         match found {
-            // The site runs a release that was given up, which is worse than any earlier failure of this one.
+            // The site runs a release that was given up, and this one has worked here, or was never tried.
             Found::Other(id)
                 if *id > ledger.id
                     && catalog.is_given_up(*id)

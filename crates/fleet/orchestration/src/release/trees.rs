@@ -24,6 +24,13 @@ pub struct Trees {
     pub is_working: bool,
     /// The last tree with which the hook has succeeded.
     pub worked: Option<Tree>,
+    /// The last tree before the current one that has worked here and was not a candidate. Without a digest, it is the tree
+    /// that the site had before its first release, if it had any. Versions up to 0.6.0 do not record it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proven: Option<Tree>,
+    /// The current tree's order, if that was given up and the site has begun to return from it without an order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub abandoned: Option<OrderId>,
     /// The last order to which the site has switched, if its hook has failed.
     pub failed: Option<OrderId>,
     /// The latest orders whose hooks have failed. They halt a candidate even if its author is down until the site has moved on.
@@ -57,7 +64,7 @@ pub struct Tree {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fallback {
-    /// The last one that has worked.
+    /// One that has worked.
     Worked(Tree),
     /// The one that the site had before its first release, if it had any.
     Original,
@@ -74,7 +81,7 @@ impl Trees {
         let mut trees: Self = serde_json::from_slice(value).ok()?;
         trees.kept.truncate(KEPT_MAX);
         trees.rejected.truncate(REJECTED_MAX);
-        let digests = trees.runs.iter().chain(&trees.worked).flat_map(|tree| &tree.digest);
+        let digests = [&trees.runs, &trees.worked, &trees.proven].into_iter().flatten().flat_map(|tree| &tree.digest);
         let is_valid = digests.chain(&trees.kept).all(|digest| is_digest(digest)) && trees.key() == key;
         is_valid.then_some(trees)
     }
@@ -89,22 +96,41 @@ impl Trees {
         self.failed == Some(id) || self.runs.as_ref().is_some_and(|tree| tree.order == id)
     }
 
-    /// Where the site goes from this state if it switches to `new`, and the hook fails.
-    pub fn fallback(&self, new: &Tree) -> Option<Fallback> {
-        match &self.worked {
-            Some(worked) if worked.is(new.order, new.digest.as_deref()) => None,
-            Some(worked) => Some(Fallback::Worked(worked.clone())),
-            // If a release has run here and none has worked, the previous tree is no better.
-            None => self.runs.as_ref().is_none_or(|tree| tree.order == 0).then_some(Fallback::Original),
-        }
-    }
-
     /// Notes what the disk has, after a switch or a check.
     pub fn handle_disk(&mut self, runs: Option<Tree>, kept: Vec<String>) {
         let is_same = |(old, new): (&Tree, &Tree)| old.is(new.order, new.digest.as_deref());
         self.is_working &= self.runs.as_ref().zip(runs.as_ref()).is_some_and(is_same);
+        self.abandoned.take_if(|id| runs.as_ref().is_none_or(|tree| tree.order != *id));
         self.runs = runs;
         self.kept = kept;
+    }
+
+    /// Notes an order's exchange. `proven` is from [`super::Catalog::proven_tree`], before the new digest was known.
+    pub fn handle_switch(&mut self, new: Tree, kept: Vec<String>, proven: Option<Tree>) {
+        match proven.as_ref().map(|tree| &tree.digest) {
+            // The order has only repeated that tree.
+            Some(digest) if digest.is_some() && *digest == new.digest => {}
+            // The tree was removed, and another may have been installed by hand.
+            Some(Some(digest)) if !kept.contains(digest) => self.proven = Some(Tree::default()),
+            Some(_) => self.proven = proven,
+            None => {}
+        }
+        self.handle_disk(Some(new), kept);
+    }
+
+    /// Notes the result of the hook that has run after the site's own return.
+    pub fn handle_return_hook(&mut self, is_working: bool) {
+        self.is_working = is_working;
+        if is_working {
+            self.worked.clone_from(&self.runs);
+        }
+    }
+
+    /// Notes that the site has not switched to the order `id`, because its tree has failed here before.
+    pub fn handle_refusal(&mut self, id: OrderId) {
+        self.last_order = self.last_order.max(id);
+        self.rejected.insert(0, id);
+        self.rejected.truncate(REJECTED_MAX);
     }
 
     /// Notes the result of the hook that has run for the order `id`.
@@ -139,8 +165,24 @@ impl Trees {
     }
 }
 
+impl From<Tree> for Fallback {
+    fn from(tree: Tree) -> Self {
+        if tree == Tree::default() { Self::Original } else { Self::Worked(tree) }
+    }
+}
+
+impl Fallback {
+    /// The tree. The original one has neither an order nor a digest.
+    pub fn tree(&self) -> Tree {
+        match self {
+            Self::Worked(tree) => tree.clone(),
+            Self::Original => Tree::default(),
+        }
+    }
+}
+
 impl Tree {
-    fn is(&self, order: OrderId, digest: Option<&str>) -> bool {
+    pub(super) fn is(&self, order: OrderId, digest: Option<&str>) -> bool {
         self.digest.as_deref().zip(digest).map_or(self.order == order, |(own, other)| own == other)
     }
 }

@@ -130,7 +130,10 @@ impl Catalog {
         let can_reopen = |end: &End| {
             (end.has_arrived() && trees.failed != Some(offer.release.id)) || end.report.replaced_by.is_some()
         };
+        // The stable release has failed at the site, which has found no earlier tree either.
+        let is_stranded = trees.abandoned == Some(id) && trees.switching.is_none();
         id > offer.release.id
+            && !is_stranded
             && verdict.held_at_ms.is_none()
             && offer.group.origin == Origin::Stored
             && offer.carrier.is_some_and(|ledger| ledger.keeps_parts())

@@ -14,7 +14,7 @@ use super::edits::Added;
 use super::inventory::{self, Inventory};
 use super::layout::file_type;
 use super::records::{copy_file, write_paths};
-use super::slots::Slots;
+use super::slots::{NO_DIGEST, Slots};
 use super::walk::{Visited, open_file};
 use crate::error::Error;
 use crate::holder::ManifestId;
@@ -130,6 +130,8 @@ impl Release {
         }
         self.forget_switch()?;
         let digest = if self.restores.is_some() { self.restores } else { self.delivered_digest(parent, id)? };
+        // A receiver must never take over a tree without an inventory, because that tree is the site's own.
+        let digest = digest.filter(|digest| *digest != NO_DIGEST);
         digest.map_or(Ok(false), |digest| self.find_restored(parent, digest))
     }
 

@@ -10,6 +10,9 @@ use super::Release;
 use super::layout::{HiddenEntry, Tag};
 use crate::error::Error;
 
+/// Stands for the digest of a tree that has no inventory.
+pub(super) const NO_DIGEST: [u8; 32] = [0; 32];
+
 /// The state of all orders at one name.
 pub(super) struct Slots {
     pub(super) own: Slot,
@@ -83,9 +86,9 @@ impl Slots {
         self.all.iter().filter(|slot| slot.is_kept())
     }
 
-    /// The latest kept tree with this digest.
+    /// The latest kept tree with this digest, which may be [`NO_DIGEST`].
     pub(super) fn kept_with(&self, digest: [u8; 32]) -> Option<&Slot> {
-        self.kept().find(|slot| slot.content_digest == Some(digest))
+        self.kept().find(|slot| slot.content_digest.unwrap_or(NO_DIGEST) == digest)
     }
 
     /// The distinct digests of the kept trees, the latest first.
@@ -116,7 +119,7 @@ impl Slot {
 }
 
 fn digest_of(record: &ReleaseRecord) -> Option<[u8; 32]> {
-    (record.digest != [0; 32]).then_some(record.digest)
+    (record.digest != NO_DIGEST).then_some(record.digest)
 }
 
 fn next_sequence(slots: &[Slot]) -> u64 {

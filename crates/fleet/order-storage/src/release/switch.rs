@@ -13,7 +13,7 @@ use nix::unistd::fsync;
 use super::Release;
 use super::graft::Graft;
 use super::layout::{Tag, file_type, tag_of};
-use super::slots::{Slot, Slots};
+use super::slots::{NO_DIGEST, Slot, Slots};
 use crate::error::Error;
 
 /// The parameters of a switch.
@@ -27,7 +27,8 @@ pub struct SwitchSpec<'a> {
     pub reverted: Option<[u8; 16]>,
     /// The digest of the kept tree to which a revert returns, or else the one that the order's tree must have.
     pub digest: Option<[u8; 32]>,
-    /// The digests of the releases that stay in addition to `previous_releases`.
+    /// The digests of the releases that stay in addition to `previous_releases`. Zero stands for the latest tree without a
+    /// digest, such as the one before the first release. If that is pinned, a revert without a digest returns to no other.
     pub pinned: &'a [[u8; 32]],
 }
 
@@ -54,7 +55,8 @@ impl Release {
         let parent = self.open()?;
         self.complete_carry(&parent, &self.slots(&parent)?)?;
         if let Some(reverted) = spec.reverted {
-            self.adopt_previous(&parent, tag_of(reverted), spec.digest)?;
+            let original = spec.pinned.contains(&NO_DIGEST).then_some(NO_DIGEST);
+            self.adopt_previous(&parent, tag_of(reverted), spec.digest.or(original))?;
         }
         let slots = self.slots(&parent)?;
         if !slots.own.has_switched {
@@ -108,9 +110,7 @@ impl Release {
         let previous = slots.kept().find(differs).or_else(|| slots.kept().next());
         let target = match digest {
             Some(digest) => self.find_return(&slots, digest)?,
-            None => {
-                previous.ok_or_else(|| self.layout.refusal("there is no previous release to return to"))?
-            }
+            None => previous.ok_or_else(|| self.layout.refusal(NO_PREVIOUS))?,
         };
         self.records.take_reserve(reverted, self.tag)?;
         self.adopt(parent, target)
@@ -118,6 +118,9 @@ impl Release {
 
     fn find_return<'a>(&self, slots: &'a Slots, digest: [u8; 32]) -> Result<&'a Slot, Error> {
         let Some(kept) = slots.kept_with(digest) else {
+            if digest == NO_DIGEST {
+                return Err(self.layout.refusal(NO_PREVIOUS));
+            }
             let digits = blake3::Hash::from_bytes(digest).to_hex();
             let why = format!(
                 "this site keeps no release with the digest {}; send that release again",
@@ -194,4 +197,5 @@ impl Release {
     }
 }
 
+const NO_PREVIOUS: &str = "there is no previous release to return to";
 const GONE: &str = "the new release was removed or replaced before the switch; place the order again";

@@ -60,7 +60,7 @@ fn knows_aborted_terms(snapshot: &Snapshot, group: &Group) -> bool {
     group.record.desired().is_some_and(|it| it.created_by.is_some()) && !group.sites.iter().any(is_older)
 }
 
-/// Without a stable release that all sites can take, each returns to the tree that it had before.
+/// Without a stable release that all sites can take, each returns to the last tree that has worked there.
 async fn exchange_back(
     fleet: &Rc<Fleet>,
     snapshot: &Snapshot,

@@ -6,7 +6,7 @@ use dwcp_orchestration::order::{Atomic, Ledger, Options, Order, OrderId, Reverte
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 
-/// The order that has each site exchange the release for the tree that it has replaced there. It needs no manifest, so it
+/// The order that has each site exchange the release for the last tree that has worked there. It needs no manifest, so it
 /// also returns to a tree that version 0.3.0 or no release has delivered.
 pub(super) fn exchange_order(fleet: &Fleet, current: &Ledger) -> Result<Order, OrderError> {
     let id = current.id;

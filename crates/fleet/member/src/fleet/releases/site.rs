@@ -1,5 +1,6 @@
 //! This node as a site: which releases it should have, and what it does about one after its part has ended.
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use dwcp_outcome::{Cause, CauseKind};
 use serde::{Deserialize, Serialize};
 
 use super::store::Snapshot;
+use super::switch::begin_return;
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, Access};
 use crate::mesh::covering;
@@ -150,25 +152,34 @@ impl SiteRelease {
     /// Compares the disk with the release, and reports or repairs a difference. With `is_full`, it reads every file.
     pub(crate) async fn check(
         self,
-        fleet: &Fleet,
+        fleet: &Rc<Fleet>,
         trigger: Trigger,
         is_full: bool,
     ) -> Result<Checked, Cause> {
         let found = self.inspect(fleet, is_full).await?;
-        let is_held = assigned_here(fleet).get(&self.path).is_some_and(|assigned| assigned.is_held);
-        let last_failed = fleet.orders.book().trees(&self.path).failed;
-        let check =
-            Check { last_failed, ledger: &self.ledger, end: &self.end, found: &found, trigger, is_held };
-        let end = match check.remedy(&fleet.orders.releases()) {
+        let assigned = assigned_here(fleet).remove(&self.path);
+        let is_held = assigned.as_ref().is_some_and(|assigned| assigned.is_held);
+        let trees = fleet.orders.book().trees(&self.path);
+        let check = Check { trees: &trees, ledger: &self.ledger, end: &self.end, found: &found, trigger, is_held };
+        let mut end = match check.remedy(&fleet.orders.releases()) {
             Remedy::Report(end) => end,
             Remedy::Reopen => return Ok(reopen(fleet, &self.ledger)),
             Remedy::Repair => {
                 fleet.orders.book_mut().own.repairing.insert(self.ledger.id);
                 return Ok(reopen(fleet, &self.ledger));
             }
+            Remedy::Return(id) => {
+                begin_return(fleet, &self.path, id, assigned.map(|it| it.pinned).unwrap_or_default());
+                return Ok(Checked::Unfinished);
+            }
         };
+        if end.report.has_returned && !self.end.report.has_returned {
+            let failure = end.error.take().unwrap_or_default();
+            let failure = failure.strip_prefix(orders::IN_PLACE).unwrap_or(&failure);
+            *end = End { error: Some(format!("{failure}, so the site runs an earlier tree")), ..*end.clone() }.sanitized();
+        }
         // An application that keeps writing to the release must not cause a write to the records at each check.
-        let kind = |end: &End| end.report.difference.as_ref().map(|difference| difference.order);
+        let kind = |end: &End| (end.report.has_returned, end.report.difference.as_ref().map(|it| it.order));
         if !is_full && kind(&end) == kind(&self.end) {
             return Ok(Checked::Ended(Box::new(self.end)));
         }

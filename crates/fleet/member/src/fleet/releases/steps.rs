@@ -10,7 +10,7 @@ use super::words::shell_word;
 use crate::fleet::orders::Access;
 use crate::fleet::state::orders::{Returning, Switch};
 use crate::fleet::{Fleet, orders};
-use crate::swarm::{PartOptions, Release, ReleaseReport, SwarmError, SwitchRequest};
+use crate::swarm::{NO_DIGEST, PartOptions, Release, ReleaseReport, SwarmError, SwitchRequest};
 
 /// One attempt to end a switch.
 pub(super) struct Steps<'a> {
@@ -53,10 +53,28 @@ impl<'a> Steps<'a> {
     }
 
     pub(super) async fn begin(&self) -> Result<End, Stop> {
-        match self.nesting() {
-            Some(refusal) => Ok(End::new(Outcome::Failed, self.fleet.now().unix_ms, refusal)),
+        if let Some(refusal) = self.nesting() {
+            return Ok(End::new(Outcome::Failed, self.fleet.now().unix_ms, refusal));
+        }
+        match self.refuse_failed_tree() {
+            Some(end) => Ok(end),
             None => self.go_forward().await,
         }
+    }
+
+    /// Ends the part of an abort whose tree has failed here as if the hook had failed again and the site had returned. The
+    /// site's next check then takes it from the candidate to an earlier tree.
+    fn refuse_failed_tree(&self) -> Option<End> {
+        let ledger = &self.switch.ledger;
+        let mut book = self.fleet.orders.book_mut();
+        if !book.releases.returns_to_failure(&book.trees(&self.path), ledger) {
+            return None;
+        }
+        let mut end = self.failed_hook(End::done(0), "has failed with this tree before");
+        end.error = Some("not switched, because the export's hook has failed with this tree before".to_owned());
+        end.report.has_returned = true;
+        book.trees_mut(&self.path).handle_refusal(ledger.id);
+        Some(end)
     }
 
     pub(super) async fn resume(&self) -> Result<End, Stop> {
@@ -71,7 +89,7 @@ impl<'a> Steps<'a> {
             (Ok((Found::Missing, _)), _) | (Ok((Found::Other(_), _)), None) => Err(Stop::NotBegun),
             // The site has not switched yet, or has returned already. Only in the second case does this repeat succeed.
             (Ok((Found::Other(_), _)), Some(fallback)) => {
-                self.exchange(&self.return_request(fallback)).await?.map_err(|_| Stop::NotBegun)?;
+                self.exchange(&self.return_request(&fallback.tree())).await?.map_err(|_| Stop::NotBegun)?;
                 let end = self.failed_hook(End::done(0), "has failed before a restart");
                 fleet.orders.book_mut().trees_mut(&self.path).handle_hook(ledger.id, &end);
                 self.go_back(Returning { end, fallback: fallback.clone() }).await
@@ -82,12 +100,7 @@ impl<'a> Steps<'a> {
 
     async fn go_forward(&self) -> Result<End, Stop> {
         let Self { fleet, switch: Switch { ledger, .. }, path, .. } = self;
-        let request = SwitchRequest {
-            reverted: ledger.order.options.reverted().map(|reverted| reverted.key),
-            digest: self.required_digest(),
-            ..self.request()
-        };
-        let ReleaseReport { digest, is_repeat, warning, kept } = match self.exchange(&request).await? {
+        let ReleaseReport { digest, is_repeat, warning, kept } = match self.exchange_forward().await? {
             Ok(report) => report,
             Err(error) => return Ok(error.end(Outcome::Failed, fleet.now().unix_ms)),
         };
@@ -102,7 +115,8 @@ impl<'a> Steps<'a> {
         let is_same_tree =
             |it: &Fallback| matches!(it, Fallback::Worked(tree) if digest.is_some() && tree.digest == digest);
         let fallback = self.switch.fallback.clone().filter(|fallback| !is_same_tree(fallback));
-        fleet.orders.book_mut().trees_mut(path).handle_disk(Some(Tree { order: ledger.id, digest }), kept);
+        let new = Tree { order: ledger.id, digest };
+        fleet.orders.book_mut().trees_mut(path).handle_switch(new, kept, self.switch.proven.clone());
         // A repeat of a release that works must not interrupt the application.
         let is_working = fleet.orders.book().trees(path).is_working;
         if !(is_repeat && is_working) {
@@ -117,6 +131,38 @@ impl<'a> Steps<'a> {
         let _saved = fleet.orders.save().await;
         fleet.orders.notify();
         self.go_back(returning).await
+    }
+
+    async fn exchange_forward(&self) -> Result<Result<ReleaseReport, SwarmError>, Stop> {
+        let Some(reverted) = self.switch.ledger.order.options.reverted() else {
+            return self.exchange(&SwitchRequest { digest: self.required_digest(), ..self.request() }).await;
+        };
+        let mut request = SwitchRequest { reverted: Some(reverted.key), ..self.request() };
+        let trees = self.fleet.orders.book().trees(&self.path);
+        if self.fleet.orders.releases().returns_to_previous(&trees, reverted.id) {
+            request.pinned.retain(|digest| digest != NO_DIGEST);
+            return self.exchange(&request).await;
+        }
+        let result = self.exchange_back(trees.return_targets(), |tree| aimed_at(tree, request.clone())).await?;
+        Ok(result.map(|(_, report)| report))
+    }
+
+    /// Returns to the first of `targets` that the site still has. The error is the refusal of the first one.
+    async fn exchange_back(
+        &self,
+        targets: Vec<Tree>,
+        request: impl Fn(&Tree) -> SwitchRequest,
+    ) -> Result<Result<(Tree, ReleaseReport), SwarmError>, Stop> {
+        let mut refusal = None;
+        for target in targets {
+            match self.exchange(&request(&target)).await? {
+                Ok(report) => return Ok(Ok((target, report))),
+                // A refusal leaves the current tree in place.
+                Err(error) if error.code == ErrorCode::Changed => refusal = refusal.or(Some(error)),
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+        Ok(Err(refusal.expect("the original tree is always a target")))
     }
 
     async fn run_hook(&self, arrived: End) -> End {
@@ -149,21 +195,24 @@ impl<'a> Steps<'a> {
     async fn go_back(&self, returning: Returning) -> Result<End, Stop> {
         let Self { fleet, path, .. } = self;
         let Returning { mut end, fallback } = returning;
-        let request = self.return_request(&fallback);
+        let mut targets = fleet.orders.book().trees(path).return_targets();
+        targets.retain(|target| target.digest != fallback.tree().digest);
+        targets.insert(0, fallback.tree());
+        let request = |tree: &Tree| self.return_request(tree);
         let failure = end.error.take().unwrap_or_default();
-        let report = match self.exchange(&request).await? {
-            Ok(report) => report,
+        let (target, report) = match self.exchange_back(targets, request).await? {
+            Ok(returned) => returned,
             Err(error) => {
                 end.error = Some(format!("{failure}; the site cannot go back: {}", error.text));
                 return Ok(end.sanitized());
             }
         };
-        let earlier = Tree { order: request.order_id, digest: report.digest };
+        let earlier = Tree { order: target.order, digest: report.digest };
         fleet.orders.book_mut().trees_mut(path).handle_disk(Some(earlier), report.kept);
         // The earlier tree gets as many attempts as the new one.
         let may_run = self.switch.interruptions < 2 * INTERRUPTIONS_MAX;
         let is_working = may_run && orders::run_revert_hook(fleet, &self.switch.ledger).await;
-        fleet.orders.book_mut().trees_mut(path).is_working = is_working;
+        fleet.orders.book_mut().trees_mut(path).handle_return_hook(is_working);
         let failure = failure.strip_prefix(orders::IN_PLACE).unwrap_or(&failure);
         let result = if is_working { "" } else { ", with which the hook fails too" };
         end.error = Some(format!("{failure}, so the site has returned to its earlier tree{result}"));
@@ -186,22 +235,12 @@ impl<'a> Steps<'a> {
     }
 
     /// A return has no order. Its key is the same after a restart, and differs for each attempt at the release.
-    fn return_request(&self, fallback: &Fallback) -> SwitchRequest {
-        let earlier = match fallback {
-            Fallback::Worked(tree) => tree.clone(),
-            Fallback::Original => Tree::default(),
-        };
+    fn return_request(&self, earlier: &Tree) -> SwitchRequest {
         let forward = self.request();
         let mut key = [0; 16];
         let mut hasher = blake3::Hasher::new_derive_key("dwcp release return");
         hasher.update(&forward.key).update(&self.switch.began_ms.to_le_bytes()).finalize_xof().fill(&mut key);
-        SwitchRequest {
-            key,
-            order_id: earlier.order,
-            reverted: Some(forward.key),
-            digest: earlier.digest,
-            ..forward
-        }
+        aimed_at(earlier, SwitchRequest { key, order_id: earlier.order, reverted: Some(forward.key), ..forward })
     }
 
     /// A source that has lost its manifest hashes its files again, and they may be another build by then.
@@ -222,6 +261,14 @@ impl<'a> Steps<'a> {
             shell_word(other)
         ))
     }
+}
+
+/// Makes a revert return to one tree, or else fail.
+fn aimed_at(tree: &Tree, mut request: SwitchRequest) -> SwitchRequest {
+    if tree.digest.is_none() {
+        request.pinned.push(NO_DIGEST.to_owned());
+    }
+    SwitchRequest { digest: tree.digest.clone(), ..request }
 }
 
 fn unless_transient<T>(result: Result<T, SwarmError>) -> Result<Result<T, SwarmError>, Stop> {

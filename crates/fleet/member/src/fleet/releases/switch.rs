@@ -3,13 +3,14 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use dwcp_orchestration::order::{Ledger, OrderId, State};
-use dwcp_orchestration::release::{Origin, Tree};
+use dwcp_orchestration::order::{End, Ledger, OrderId, Outcome, State};
+use dwcp_orchestration::release::{Fallback, Origin};
 
 use super::site::{Assigned, assigned_here};
 use super::steps::{Steps, Stop};
-use crate::fleet::state::orders::Switch;
+use crate::fleet::state::orders::{Returning, Switch};
 use crate::fleet::{Fleet, orders};
+use crate::swarm::NO_DIGEST;
 
 /// Whether the release's waves, its window and the holds let this site switch now.
 pub(crate) fn is_due(fleet: &Fleet, ledger: &Ledger, assigned: Option<&Assigned>) -> bool {
@@ -37,15 +38,37 @@ pub(crate) fn begin_switch(fleet: &Rc<Fleet>, ledger: &Ledger, assigned: Option<
     let returns_by_itself = ledger.order.options.release.auto_rollback && is_stored;
     let trees = book.trees(&ledger.release_path().unwrap_or_default());
     let root = fleet.swarms.status(ledger.swarm_key()).and_then(|status| status.root);
+    let proven = book.releases.proven_tree(&trees, ledger);
+    let mut pinned = assigned.map(|it| it.pinned.clone()).unwrap_or_default();
+    pinned.extend(proven.iter().map(|tree| tree.digest.as_deref().unwrap_or(NO_DIGEST).to_owned()));
     let switch = Switch {
         root: root.map(hex::encode),
-        pinned: assigned.map(|it| it.pinned.clone()).unwrap_or_default(),
-        fallback: trees.fallback(&Tree { order: ledger.id, digest: None }).filter(|_| returns_by_itself),
+        pinned,
+        proven,
+        fallback: book.releases.fallback(&trees, ledger).filter(|_| returns_by_itself),
         is_retry: trees.rejected.contains(&ledger.id),
         ..journal_entry(ledger, fleet.now().unix_ms)
     };
     book.own.switches.insert(ledger.id, switch);
     spawn(fleet, ledger.id, false);
+}
+
+/// Starts the return from the given-up candidate of the order `id` to an earlier tree, for a site at which the stable release
+/// has failed. It takes the same steps as the return after a failed hook.
+pub(super) fn begin_return(fleet: &Rc<Fleet>, path: &str, id: OrderId, pinned: Vec<String>) {
+    let now_ms = fleet.now().unix_ms;
+    let ledger = fleet.orders.ledger(id);
+    let mut book = fleet.orders.book_mut();
+    let end = ledger.as_ref().and_then(|ledger| book.own.ends.get(&id).or(ledger.ends.get(&book.name))).cloned();
+    let trees = book.trees_mut(path);
+    trees.abandoned = Some(id);
+    fleet.orders.notify();
+    let Some((ledger, target)) = ledger.zip(trees.return_targets().into_iter().next()) else { return };
+    trees.switching = Some(id);
+    let end = end.unwrap_or_else(|| End::new(Outcome::Failed, now_ms, "the release was given up"));
+    book.own.returning.insert(id, Returning { end, fallback: Fallback::from(target) });
+    book.own.switches.insert(id, Switch { pinned, ..journal_entry(&ledger, now_ms) });
+    spawn(fleet, id, true);
 }
 
 /// Continues the switches that a restart has interrupted.
@@ -70,6 +93,7 @@ fn journal_entry(ledger: &Ledger, began_ms: u64) -> Switch {
         root: None,
         pinned: Vec::new(),
         fallback: None,
+        proven: None,
         interruptions: 0,
         is_retry: false,
         result: None,

@@ -97,6 +97,27 @@ fn a_pinned_release_outlasts_any_number_of_candidates() {
 }
 
 #[test]
+fn a_revert_returns_to_the_pinned_tree_that_precedes_the_first_release() {
+    const ORIGINAL: &[[u8; 32]] = &[[0; 32]];
+    for source in SOURCES {
+        for has_original in [true, false] {
+            let world = World::new();
+            if has_original {
+                world.write("a/live/file", b"original");
+            }
+            let [.., last] = ["bad", "worse", "worst"].map(|content| {
+                let order = Order::deliver(&world, source, content);
+                order.switch(ORIGINAL);
+                order
+            });
+            let result = last.release([9; 16]).switch(SwitchSpec { pinned: ORIGINAL, ..reverting(last.key) });
+            assert_eq!(result.is_ok(), has_original, "{result:?}");
+            assert_live(&world, if has_original { "original" } else { "worst" });
+        }
+    }
+}
+
+#[test]
 fn a_tree_with_another_digest_does_not_become_current() {
     let world = World::new();
     let one = Order::deliver(&world, SOURCES[0], "one").switch(&[]).digest;

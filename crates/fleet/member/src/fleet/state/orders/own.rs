@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_orchestration::order::{End, Ledger, OrderId};
-use dwcp_orchestration::release::{Fallback, Trees};
+use dwcp_orchestration::release::{Fallback, Tree, Trees};
 use serde::{Deserialize, Serialize};
 
 /// The facts about orders that only this node knows.
@@ -27,7 +27,7 @@ pub(crate) struct Own {
     /// The releases whose reopened parts move all local data out of the current tree.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) repairing: BTreeSet<OrderId>,
-    /// The releases whose hooks have failed, and from which it is returning to an earlier tree.
+    /// The failed or aborted releases from which it is returning to an earlier tree.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) returning: BTreeMap<OrderId, Returning>,
     /// The switches that it has begun, until their parts have ended.
@@ -48,6 +48,9 @@ pub(crate) struct Switch {
     pub(crate) pinned: Vec<String>,
     /// The tree to which the site returns if the hook fails.
     pub(crate) fallback: Option<Fallback>,
+    /// The value of [`Trees::proven`] after the exchange.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) proven: Option<Tree>,
     /// How often the node has restarted during the switch.
     pub(crate) interruptions: u32,
     /// Whether the release's hook has failed here before.

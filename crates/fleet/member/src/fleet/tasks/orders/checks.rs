@@ -52,7 +52,12 @@ async fn monitor(fleet: Rc<Fleet>, id: OrderId) {
             }
             // The release has lasted for a whole delay, so the next fault is a new one.
             Ok(Checked::Ended(_)) if trigger == Trigger::Retry => retry_delay = INTERVAL_MIN,
-            Ok(Checked::Ended(_) | Checked::Running(..) | Checked::Unfinished) => {}
+            Ok(Checked::Ended(_) | Checked::Running(..)) => {}
+            // The site is returning to an earlier tree, and the next check reports the result.
+            Ok(Checked::Unfinished) => {
+                fleet.runtime.tick(super::TICK).await;
+                continue;
+            }
             Err(error) => {
                 tracing::debug!(component = "fleet", order = id, %error, "cannot check a release; retrying");
                 fleet.runtime.tick(super::TICK).await;
