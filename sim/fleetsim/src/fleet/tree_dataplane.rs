@@ -3,6 +3,7 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_member::Input;
 use dwcp_member::ports::Query;
 use dwcp_member::swarm::{DeclaredPart, LocalPath, PartState, PartStatus, Role, Scan, Space, SwarmError};
+use dwcp_orchestration::order::normalized;
 
 use super::{Build, Dataplane, Event, Part, World, digest};
 
@@ -154,7 +155,8 @@ fn answer(world: &mut World, index: usize, query: Query) {
 }
 
 fn absolute(path: &LocalPath) -> String {
-    format!("{}/{}", path.export.clone().unwrap_or_default().display(), String::from_utf8_lossy(&path.path))
+    let export = path.export.clone().unwrap_or_default();
+    normalized(&format!("{}/{}", export.display(), String::from_utf8_lossy(&path.path)))
 }
 
 const TREE_BYTES: u64 = 1000;

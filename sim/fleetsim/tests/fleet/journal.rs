@@ -59,15 +59,18 @@ fn an_author_with_an_unreadable_journal_refuses_commands() {
 fn an_order_is_refused_unless_its_key_is_stored() {
     let mut shops = Shops::new(1);
     let submit = |shops: &mut Shops| {
-        let request = json!({"source": "n0", "path": "builds/1/", "to": "all", "into": "till/live", "atomic": true});
+        let request =
+            json!({"source": "n0", "path": "builds/1/", "to": "all", "into": "till/live", "atomic": true});
         let request = serde_json::from_value(request).unwrap();
-        let create = async move |fleet: &_| {
-            commands::create(fleet, &request, Some("key".into()), "operator").await.map(|order| order.id)
+        let create = async move |fleet: &std::rc::Rc<_>| {
+            commands::create(fleet, &request, Some("key"), "operator").await.map(|order| order.id)
         };
         shops.0.command(HUB, create).unwrap()
     };
     shops.0.nodes[HUB].is_full = true;
-    assert!(matches!(submit(&mut shops), Err(OrderError::Unavailable(text)) if text.contains("cannot store")));
+    assert!(
+        matches!(submit(&mut shops), Err(OrderError::Unavailable(text)) if text.contains("cannot store"))
+    );
     shops.0.run(10);
     assert_eq!(shops.builds(), [0]);
     shops.0.nodes[HUB].is_full = false;

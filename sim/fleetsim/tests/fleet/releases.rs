@@ -103,6 +103,30 @@ fn a_hold_of_the_waves_outlasts_a_promotion_an_abort_and_a_new_release() {
 }
 
 #[test]
+fn a_hold_of_a_site_or_of_the_waves_covers_the_absolute_path() {
+    for (hold, held) in [("--sites n2", [3, 1]), ("--to land=fr", [1, 1])] {
+        let mut shops = on_v1(2);
+        shops.release("land=fr", 2, json!({"canaries": "n1", "steps": steps(10, 3600)}));
+        shops.dwcp(&format!("releases hold till/live {hold}")).unwrap();
+        shops.dwcp("releases abort till/live").unwrap();
+        let request = json!({
+            "source": "n0", "path": "builds/3/", "to": "land=fr", "into": "/till//./live/", "atomic": true, "keep": true,
+        });
+        let request = serde_json::from_value(request).unwrap();
+        let create = async move |fleet: &std::rc::Rc<_>| {
+            orders::commands::create(fleet, &request, None, "operator").await.is_ok()
+        };
+        assert!(shops.0.command(HUB, create).unwrap());
+        shops.0.run(10);
+        shops.0.reset(2);
+        shops.0.run(30);
+        assert_eq!(shops.builds(), held);
+        shops.dwcp(&format!("releases unhold till/live {hold}")).unwrap();
+        assert_eq!(shops.builds(), [3, 3]);
+    }
+}
+
+#[test]
 fn a_promotion_must_name_a_failing_release_that_has_replaced_a_healthy_one() {
     let mut shops = on_v1(2);
     for build in [2, BAD] {

@@ -62,6 +62,40 @@ fn a_held_site_keeps_its_tree_until_the_hold_ends() {
 }
 
 #[test]
+fn a_hold_covers_every_spelling_of_its_path() {
+    let fleet = shops::start(1);
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    let data = lyon.home.join("data");
+    std::os::unix::fs::symlink(".", data.join("link")).unwrap();
+    lyon.ok(&format!("exports add alias {} --access write --members paris", data.display()));
+    assert_code(&release(paris, "v1", ""), 0);
+    paris.ok("releases hold data/live --sites lyon");
+    assert_code(&release(paris, "v2", "--detach"), 0);
+    let send = |path: &str| {
+        paris.ok(&format!("releases create paris:builds/v2 --to lyon --into {path} --detach"));
+    };
+    let is_held = |path: &str| {
+        let listed = paris.get("/api/v1/dwcp/releases").unwrap();
+        let destination = listed["destinations"].as_array().unwrap().iter().find(|it| it["path"] == path);
+        destination.is_some_and(|it| it["sites"].to_string().contains("holds it at data/live"))
+    };
+    let absolute = live(lyon).display().to_string();
+    for path in [&absolute, "data/link/live", "alias/live/bin", "alias/live"] {
+        send(path);
+        paris.until(&format!("the hold covers {path}"), || is_held(path));
+        if path != "alias/live" {
+            paris.ok(&format!("releases remove {path}"));
+        }
+    }
+    send("alias/beside");
+    lyon.until("another directory is not held", || data.join("beside/VERSION").exists());
+    assert_eq!((version(lyon).as_str(), calls(lyon).len()), ("v1", 1));
+
+    paris.ok("releases remove data/live");
+    lyon.until("the waiting release follows the end of the hold", || version(lyon) == "v2");
+}
+
+#[test]
 fn a_release_outlasts_its_export_and_refuses_a_nested_one() {
     let fleet = shops::start(1);
     let [paris, lyon] = &fleet[..] else { unreachable!() };

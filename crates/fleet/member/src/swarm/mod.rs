@@ -6,4 +6,4 @@ mod releases;
 
 pub use parts::*;
 pub use pool::{FoundDamage, VerifyResult, VerifyStep};
-pub use releases::{ReleaseReport, SwitchRequest, Trees};
+pub use releases::{NO_DIGEST, ReleaseReport, SwitchRequest, Trees};

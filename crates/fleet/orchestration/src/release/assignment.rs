@@ -1,9 +1,11 @@
 //! Decides which release a site should run at a path, among those of all groups that select it.
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use super::candidate::Candidate;
 use super::catalog::{Catalog, Group, Origin};
 use super::record::{Fate, Release};
+use super::selector::canonical;
 use super::trees::Trees;
 use crate::order::{End, Ledger, Order, OrderId};
 
@@ -85,12 +87,7 @@ impl Catalog {
     ) -> Option<Assignment<'_>> {
         let mut offers = self.offers(&trees.path, site);
         offers.retain(&is_permitted);
-        let may_hold = |group: &&Group| {
-            let offer =
-                |release| Offer { group, release, candidate: None, carrier: self.carrier(group, release) };
-            group.record.releases().any(|release| is_permitted(&offer(release)))
-        };
-        let held_at_ms = self.holders(&trees.path, site).find(may_hold).map(|group| group.record.holds[site]);
+        let held_at_ms = self.held_at_ms(&trees.path, site, &is_permitted);
         // A stable release hides all offers below it.
         let visible =
             offers.iter().position(|offer| offer.candidate.is_none()).map_or(offers.len(), |at| at + 1);
@@ -112,6 +109,34 @@ impl Catalog {
         });
         let stable = offers.last().filter(|offer| offer.candidate.is_none()).copied();
         Some(Assignment { desired: *offers.first()?, target, stable, may_switch, held_at_ms })
+    }
+
+    /// The paths at which an operator holds a site, whether or not a release there selects it.
+    pub fn held_paths(&self, site: &str, is_permitted: impl Fn(&Offer<'_>) -> bool) -> BTreeSet<String> {
+        let holding = self.groups().iter().filter(|group| group.record.holds.contains_key(site));
+        let paths = holding.map(|group| &group.record.path);
+        paths.filter(|path| self.held_at_ms(path, site, &is_permitted).is_some()).cloned().collect()
+    }
+
+    /// The paths at which the author of an order holds the waves of the same selector.
+    pub fn paths_with_held_waves<'a>(&'a self, ledger: &'a Ledger) -> impl Iterator<Item = &'a String> {
+        // A hold of the waves stops no rollback.
+        let selector = ledger.order.selector().filter(|_| ledger.order.options.undone().is_none());
+        let is_held = move |group: &&Group| {
+            group.record.are_waves_held()
+                && group.author == ledger.author
+                && selector.map(canonical).as_ref() == Some(&group.record.selector)
+        };
+        self.groups().iter().filter(is_held).map(|group| &group.record.path)
+    }
+
+    fn held_at_ms(&self, path: &str, site: &str, is_permitted: impl Fn(&Offer<'_>) -> bool) -> Option<u64> {
+        let may_hold = |group: &&Group| {
+            let offer =
+                |release| Offer { group, release, candidate: None, carrier: self.carrier(group, release) };
+            group.record.releases().any(|release| is_permitted(&offer(release)))
+        };
+        self.holders(path, site).find(may_hold).map(|group| group.record.holds[site])
     }
 
     /// The releases that are meant for a site at a path, the one with the highest precedence first.

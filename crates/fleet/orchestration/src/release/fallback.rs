@@ -41,7 +41,11 @@ impl Catalog {
         let Some(restored) = &ledger.order.options.release.restores else { return false };
         let has_ended = |fate| {
             let Some((group, _)) = self.release(ledger.id) else { return false };
-            group.record.history.iter().any(|it| it.rolled_back_by == Some(ledger.id) && it.fate == Some(fate))
+            group
+                .record
+                .history
+                .iter()
+                .any(|it| it.rolled_back_by == Some(ledger.id) && it.fate == Some(fate))
         };
         // A rollback that also undoes the stable release has the target that its operator has chosen.
         let is_abort = has_ended(Fate::Aborted) && !has_ended(Fate::RolledBack);

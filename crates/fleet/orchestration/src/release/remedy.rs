@@ -96,7 +96,8 @@ impl Check<'_> {
             Found::Unreadable(error) => differs(&format!("the release cannot be checked: {error}"), None),
         };
         Remedy::Report(Box::new(
-            End { report: Report { difference, has_returned, ..end.report.clone() }, ..end.clone() }.sanitized(),
+            End { report: Report { difference, has_returned, ..end.report.clone() }, ..end.clone() }
+                .sanitized(),
         ))
     }
 

@@ -81,7 +81,8 @@ impl Trees {
         let mut trees: Self = serde_json::from_slice(value).ok()?;
         trees.kept.truncate(KEPT_MAX);
         trees.rejected.truncate(REJECTED_MAX);
-        let digests = [&trees.runs, &trees.worked, &trees.proven].into_iter().flatten().flat_map(|tree| &tree.digest);
+        let digests =
+            [&trees.runs, &trees.worked, &trees.proven].into_iter().flatten().flat_map(|tree| &tree.digest);
         let is_valid = digests.chain(&trees.kept).all(|digest| is_digest(digest)) && trees.key() == key;
         is_valid.then_some(trees)
     }

@@ -101,11 +101,7 @@ impl Release {
 /// An entry that cannot move stays in the release, where the next check reports it again.
 fn move_added(graft: &Graft<'_>, added: &[LocalEntry]) {
     for LocalEntry { path, is_directory } in added {
-        if *is_directory {
-            graft.link(path)
-        } else {
-            graft.merge(path)
-        }
+        if *is_directory { graft.link(path) } else { graft.merge(path) }
     }
     for directory in added.iter().rev().filter(|entry| entry.is_directory) {
         // This fails unless the directory is empty.

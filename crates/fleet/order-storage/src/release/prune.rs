@@ -105,9 +105,7 @@ impl Release {
         }
         if self.layout.has_saved(parent)? {
             let name = Escaped(&self.layout.name);
-            notes.push(format!(
-                "local data is saved in .{name}.dwcp-saved-*; remove it if it is not needed"
-            ));
+            notes.push(format!("local data is saved in .{name}.dwcp-saved-*; remove it if it is not needed"));
         }
         Ok(notes)
     }

@@ -10,6 +10,7 @@ use dwcp_orchestration::release::{Check, Found, Offer, Origin, Remedy, Tree, Tri
 use dwcp_outcome::{Cause, CauseKind};
 use serde::{Deserialize, Serialize};
 
+use super::holds::{Hold, describe_hold, held_paths, look_up_hold};
 use super::store::Snapshot;
 use super::switch::begin_return;
 use crate::fleet::Fleet;
@@ -43,14 +44,9 @@ pub(crate) fn assigned_here(fleet: &Fleet) -> BTreeMap<String, Assigned> {
         return BTreeMap::new();
     }
     let Snapshot { catalog, name, now_ms, .. } = Snapshot::recorded(fleet);
-    // A member without the right must not displace another's release.
-    let is_permitted = |offer: &Offer<'_>| {
-        offer.end(&name).is_some_and(End::has_arrived)
-            || access(fleet, &offer.group.author, offer.release.id, &offer.release.order).is_ok()
-    };
     let assign = |path: &str| {
         let trees = fleet.orders.book().trees(path);
-        let assignment = catalog.assign(&name, &trees, now_ms, is_permitted)?;
+        let assignment = catalog.assign(&name, &trees, now_ms, |offer| is_permitted(fleet, &name, offer))?;
         let assigned = Assigned {
             target: assignment.target.and_then(|offer| offer.carrier).map(|ledger| ledger.id),
             may_switch: assignment.may_switch,
@@ -69,21 +65,23 @@ pub(crate) fn assigned_here(fleet: &Fleet) -> BTreeMap<String, Assigned> {
     catalog.paths().filter_map(assign).collect()
 }
 
+/// A member without the right must neither displace another's release nor hold this node, whose name is `name`.
+pub(super) fn is_permitted(fleet: &Fleet, name: &str, offer: &Offer<'_>) -> bool {
+    offer.end(name).is_some_and(End::has_arrived)
+        || access(fleet, &offer.group.author, offer.release.id, &offer.release.order).is_ok()
+}
+
 /// Notes the holds, and starts a report at each assigned path. An upgraded node thus reports what its earlier ends tell, and a
 /// new one that it has nothing.
 pub(crate) fn note_assignments(fleet: &Fleet, assigned: &BTreeMap<String, Assigned>) {
+    let held = held_paths(fleet);
     let mut book = fleet.orders.book_mut();
+    book.own.held = held;
     let mesh = fleet.host.mesh();
-    for (path, assigned) in assigned {
+    for path in assigned.keys() {
         let export = covering(&mesh, path.as_bytes());
         book.trees_mut(path).has_hook =
             Some(export.is_some_and(|(export, _)| !export.hook.as_os_str().is_empty()));
-        if assigned.is_held {
-            book.own.held.insert(path.clone());
-        }
-    }
-    if book.is_caught_up {
-        book.own.held.retain(|path| assigned.get(path).is_some_and(|assigned| assigned.is_held));
     }
 }
 
@@ -156,11 +154,17 @@ impl SiteRelease {
         trigger: Trigger,
         is_full: bool,
     ) -> Result<Checked, Cause> {
+        let hold = look_up_hold(fleet, &self.ledger).await;
+        // The author does not know of this hold, so its operator may not have meant the site.
+        if let (Hold::At(path), Trigger::Repair) = (&hold, trigger) {
+            return Err(Cause::new(CauseKind::Paused, describe_hold(path)));
+        }
         let found = self.inspect(fleet, is_full).await?;
         let assigned = assigned_here(fleet).remove(&self.path);
-        let is_held = assigned.as_ref().is_some_and(|assigned| assigned.is_held);
+        let is_held = hold != Hold::None || assigned.as_ref().is_some_and(|assigned| assigned.is_held);
         let trees = fleet.orders.book().trees(&self.path);
-        let check = Check { trees: &trees, ledger: &self.ledger, end: &self.end, found: &found, trigger, is_held };
+        let check =
+            Check { trees: &trees, ledger: &self.ledger, end: &self.end, found: &found, trigger, is_held };
         let mut end = match check.remedy(&fleet.orders.releases()) {
             Remedy::Report(end) => end,
             Remedy::Reopen => return Ok(reopen(fleet, &self.ledger)),
@@ -176,7 +180,9 @@ impl SiteRelease {
         if end.report.has_returned && !self.end.report.has_returned {
             let failure = end.error.take().unwrap_or_default();
             let failure = failure.strip_prefix(orders::IN_PLACE).unwrap_or(&failure);
-            *end = End { error: Some(format!("{failure}, so the site runs an earlier tree")), ..*end.clone() }.sanitized();
+            *end =
+                End { error: Some(format!("{failure}, so the site runs an earlier tree")), ..*end.clone() }
+                    .sanitized();
         }
         // An application that keeps writing to the release must not cause a write to the records at each check.
         let kind = |end: &End| (end.report.has_returned, end.report.difference.as_ref().map(|it| it.order));

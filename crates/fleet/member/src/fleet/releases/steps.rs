@@ -5,6 +5,7 @@ use dwcp_orchestration::order::{End, OrderId, Outcome};
 use dwcp_orchestration::release::{Fallback, Found, INTERRUPTED_HOOK_PREFIX, Tree, are_nested};
 use dwcp_outcome::CauseKind;
 
+use super::holds::{Hold, look_up_hold};
 use super::site::{access, assigned_here};
 use super::words::shell_word;
 use crate::fleet::orders::Access;
@@ -53,6 +54,10 @@ impl<'a> Steps<'a> {
     }
 
     pub(super) async fn begin(&self) -> Result<End, Stop> {
+        // A symbolic link may have changed while the tree was loaded, or has waited for its wave.
+        if look_up_hold(self.fleet, &self.switch.ledger).await != Hold::None {
+            return Err(Stop::NotBegun);
+        }
         if let Some(refusal) = self.nesting() {
             return Ok(End::new(Outcome::Failed, self.fleet.now().unix_ms, refusal));
         }
@@ -71,7 +76,8 @@ impl<'a> Steps<'a> {
             return None;
         }
         let mut end = self.failed_hook(End::done(0), "has failed with this tree before");
-        end.error = Some("not switched, because the export's hook has failed with this tree before".to_owned());
+        end.error =
+            Some("not switched, because the export's hook has failed with this tree before".to_owned());
         end.report.has_returned = true;
         book.trees_mut(&self.path).handle_refusal(ledger.id);
         Some(end)
@@ -143,7 +149,8 @@ impl<'a> Steps<'a> {
             request.pinned.retain(|digest| digest != NO_DIGEST);
             return self.exchange(&request).await;
         }
-        let result = self.exchange_back(trees.return_targets(), |tree| aimed_at(tree, request.clone())).await?;
+        let result =
+            self.exchange_back(trees.return_targets(), |tree| aimed_at(tree, request.clone())).await?;
         Ok(result.map(|(_, report)| report))
     }
 
@@ -240,7 +247,10 @@ impl<'a> Steps<'a> {
         let mut key = [0; 16];
         let mut hasher = blake3::Hasher::new_derive_key("dwcp release return");
         hasher.update(&forward.key).update(&self.switch.began_ms.to_le_bytes()).finalize_xof().fill(&mut key);
-        aimed_at(earlier, SwitchRequest { key, order_id: earlier.order, reverted: Some(forward.key), ..forward })
+        aimed_at(
+            earlier,
+            SwitchRequest { key, order_id: earlier.order, reverted: Some(forward.key), ..forward },
+        )
     }
 
     /// A source that has lost its manifest hashes its files again, and they may be another build by then.

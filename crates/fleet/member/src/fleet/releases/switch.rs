@@ -6,6 +6,7 @@ use std::time::Duration;
 use dwcp_orchestration::order::{End, Ledger, OrderId, Outcome, State};
 use dwcp_orchestration::release::{Fallback, Origin};
 
+use super::holds::{Hold, known_hold};
 use super::site::{Assigned, assigned_here};
 use super::steps::{Steps, Stop};
 use crate::fleet::state::orders::{Returning, Switch};
@@ -19,6 +20,9 @@ pub(crate) fn is_due(fleet: &Fleet, ledger: &Ledger, assigned: Option<&Assigned>
     let path = ledger.release_path().unwrap_or_default();
     // A cancelled or paused order leaves the current release in place.
     if ledger.state() != State::Running || book.is_switching(&path, Some(ledger.id)) {
+        return false;
+    }
+    if known_hold(fleet, ledger) != Hold::None {
         return false;
     }
     // A single order has no waves, and applies even if a later one follows.
@@ -59,7 +63,8 @@ pub(super) fn begin_return(fleet: &Rc<Fleet>, path: &str, id: OrderId, pinned: V
     let now_ms = fleet.now().unix_ms;
     let ledger = fleet.orders.ledger(id);
     let mut book = fleet.orders.book_mut();
-    let end = ledger.as_ref().and_then(|ledger| book.own.ends.get(&id).or(ledger.ends.get(&book.name))).cloned();
+    let end =
+        ledger.as_ref().and_then(|ledger| book.own.ends.get(&id).or(ledger.ends.get(&book.name))).cloned();
     let trees = book.trees_mut(path);
     trees.abandoned = Some(id);
     fleet.orders.notify();

@@ -53,7 +53,9 @@ impl Files {
                 return Err(error);
             }
         }
-        let Some(Journal { name, ledgers, own, .. }) = self.journal.clone() else { return Ok(Book::default()) };
+        let Some(Journal { name, ledgers, own, .. }) = self.journal.clone() else {
+            return Ok(Book::default());
+        };
         let ledgers: Arc<Ledgers> =
             Arc::new(ledgers.into_iter().map(|ledger| (ledger.id, Arc::new(ledger))).collect());
         let archive = self.archive.clone();

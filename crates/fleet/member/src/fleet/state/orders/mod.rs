@@ -73,12 +73,23 @@ pub(crate) struct Book {
     pub(crate) reopened: BTreeMap<OrderId, Instant>,
     /// The releases whose hooks an operator is running again.
     pub(crate) rerun_hooks: BTreeSet<OrderId>,
+    /// For each release, the last comparison of its destination with the other paths at which this node is held.
+    pub(crate) hold_lookups: BTreeMap<OrderId, HoldLookup>,
     /// When a hook last ended at each path.
     pub(crate) loaded_at: BTreeMap<String, Instant>,
     /// Why the automatic rollback of one of this node's releases has failed.
     pub(crate) rollback_errors: BTreeMap<OrderId, String>,
     /// Set while this node has no quorum, or has not caught up with the cluster.
     pub(crate) stale_since: Option<Instant>,
+}
+
+/// One comparison of a destination with held paths.
+#[derive(Debug)]
+pub(crate) struct HoldLookup {
+    pub(crate) paths: BTreeSet<String>,
+    /// The one that is the same directory as the destination, or overlaps it.
+    pub(crate) covering: Option<String>,
+    pub(crate) at: Instant,
 }
 
 impl Orders {
@@ -206,7 +217,8 @@ impl Orders {
         let message = format!(
             "cannot store the state of the orders: {error}; check the space and the permissions of the state directory"
         );
-        if self.book_mut().store_error.replace(Work::State.trouble(CauseKind::Io, message.clone())).is_none() {
+        if self.book_mut().store_error.replace(Work::State.trouble(CauseKind::Io, message.clone())).is_none()
+        {
             tracing::error!(component = "fleet", %error, "cannot store the state of the orders; retrying");
         }
         Err(SaveError(message))

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_orchestration::order::{Claim, Footprint, Ledger, Ledgers, Location, OrderId, Outcome, Role, Stage};
 
+use crate::fleet::releases::{self, Hold};
 use crate::fleet::{Fleet, orders};
 use crate::mesh::Mesh;
 use crate::runtime::Task;
@@ -52,7 +53,11 @@ impl Claims {
             if arriving.contains(&ledger.id) {
                 return Some((ledger, Stage::Started));
             }
-            Some((ledger, stage(&orders::with_unrecorded_ends(fleet, ledger), &name, &started)?))
+            let stage = stage(&orders::with_unrecorded_ends(fleet, ledger), &name, &started)?;
+            // A hold may last indefinitely, and must not hold up the later orders meanwhile.
+            let is_held =
+                stage == Stage::Pending && matches!(releases::known_hold(fleet, ledger), Hold::At(_));
+            (!is_held).then_some((ledger, stage))
         });
         let staged: Vec<_> = staged.skip_while(|entry| entry.1 == Stage::Done).collect();
         let mut previous = std::mem::take(&mut self.lookups);

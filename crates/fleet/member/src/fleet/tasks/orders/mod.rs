@@ -4,6 +4,7 @@ mod author;
 mod checks;
 mod claims;
 mod declaration;
+mod holds;
 mod parts;
 mod recorder;
 mod run;
@@ -22,6 +23,7 @@ pub(super) fn start(tasks: &mut Tasks) {
     tasks.spawn(async |fleet, local| recorder::run(fleet, local).await);
     tasks.spawn(async |fleet, _| checks::run(fleet).await);
     tasks.spawn(author::run);
+    tasks.spawn(async |fleet, _| holds::run(fleet).await);
 }
 
 /// Reads the records when they change, and keeps the dataplane's parts in line with them.

@@ -14,7 +14,7 @@ use super::claims::Claims;
 use super::declaration::Declaration;
 use super::run::Run;
 use super::standby::KEPT_PARTS_MAX;
-use crate::fleet::releases::{self, Assigned};
+use crate::fleet::releases::{self, Assigned, Hold};
 use crate::fleet::{Fleet, orders};
 use crate::mesh::Mesh;
 use crate::ports::LocalMember;
@@ -223,6 +223,13 @@ impl<'a> Parts<'a> {
             .and_then(|it| it.target)
             .filter(|target| *target > id && role == Role::Receiver);
         let is_receiving = role == Role::Receiver && !ledger.ends.contains_key(round.name);
+        let may_wait = is_receiving && !fleet.orders.book().own.switches.contains_key(&id);
+        let hold = if may_wait { releases::known_hold(fleet, &ledger) } else { Hold::None };
+        // A receiver may work in the current tree, so a held part does not even load. A started one keeps its partial
+        // files until the hold is certain.
+        if matches!(hold, Hold::At(_)) || (hold == Hold::Unknown && run.is_none()) {
+            observation.clearance = Clearance::Undecided;
+        }
         if let Some(run) = run.as_mut().filter(|_| is_receiving) {
             observation.result = run.arrival.advance(fleet, &ledger, round.name, assigned, &observation);
             observation.is_ready = run.arrival.is_ready();
@@ -287,6 +294,13 @@ impl<'a> Parts<'a> {
             fleet.orders.book_mut().own.started.remove(&id);
             if observation.denial.is_some() {
                 return Progress { phase: Phase::Queued, refusal: observation.denial, ..Progress::default() };
+            }
+            if let Hold::At(path) = hold {
+                return Progress {
+                    route_error: Some(releases::describe_hold(&path)),
+                    route_error_kind: Some(CauseKind::Paused.name().to_owned()),
+                    ..Progress::default()
+                };
             }
             self.has_waiting_part = true;
             let Clearance::After(earlier) = observation.clearance else { return Progress::default() };
