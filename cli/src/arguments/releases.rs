@@ -61,7 +61,7 @@ pub(crate) enum ReleasesCommand {
     Rollback(RollBack),
     /// Let the sites read all files of their release, and report local edits
     Verify(ReleaseSites),
-    /// Verify, and get the release again at the sites that differ
+    /// Verify, and restore the release at the sites that differ; their edits are saved
     Repair {
         #[command(flatten)]
         sites: ReleaseSites,
@@ -174,7 +174,7 @@ pub(crate) struct NewRelease {
     /// A site whose hook fails returns to what worked there, and a release that such sites halt is aborted
     #[arg(long, help_heading = HEADING)]
     auto_rollback: bool,
-    /// The sites undo local edits by themselves
+    /// The sites undo local edits by themselves, and save them beside the release
     #[arg(long, help_heading = HEADING)]
     auto_repair: bool,
 }
