@@ -22,8 +22,8 @@ pub(crate) struct Send {
     )]
     places: Vec<OsString>,
     /// With - as the source: run this program and send its standard output, as in `-- pg_dump shop`. If the program
-    /// fails, nothing is stored. A shell pipe cannot detect such a failure, so it stores the truncated output as if it
-    /// were complete
+    /// fails, nothing is stored. A shell pipe cannot detect such a failure, so the peer stores its output, and keeps
+    /// the replaced file as .NAME.dwcp-previous
     #[arg(last = true, value_name = "PROGRAM", value_hint = clap::ValueHint::CommandWithArguments)]
     rest: Vec<OsString>,
     #[command(flatten)]

@@ -127,6 +127,9 @@ pub(super) async fn run(
     let mut interrupts = Interrupts::new()?;
     let started = async {
         match input {
+            Some(input) if input.program.is_some() => {
+                client.bring_checked(request, input).await.map_err(CliError::from)
+            }
             Some(input) => client.bring(request, input).await.map_err(CliError::from),
             None => client.take(request, output()?).await.map_err(CliError::from),
         }

@@ -261,6 +261,9 @@ impl StreamReceiver {
             ReceiveCommand::CompareSegments { .. } | ReceiveCommand::OpenOriginal { .. } => {
                 self.give_up(Refusal::new(ErrorCode::Protocol, "a stream cannot be compared by segments"));
             }
+            ReceiveCommand::Supersede { .. } => {
+                self.give_up(Refusal::new(ErrorCode::Protocol, "a part of a stream cannot be read again"));
+            }
             ReceiveCommand::Abandon => {}
         }
     }
@@ -431,7 +434,11 @@ impl StreamReceiver {
                 self.replaced = ReplacedFile::None;
                 self.node.files.close_previous_version(self.id);
                 let result = match sink.take() {
-                    Some(Sink::File(joined, _)) => joined.finish(&end).inspect(|_| self.note(&end)),
+                    Some(Sink::File(joined, _)) => {
+                        let joined =
+                            if self.parts.has_succeeded { joined } else { joined.keeping_replaced() };
+                        joined.finish(&end).inspect(|_| self.note(&end))
+                    }
                     Some(Sink::Program { .. }) | None => Ok(Notes::default()),
                 };
                 self.finished(result.map_err(Refusal::from));

@@ -2,7 +2,9 @@
 //! complete. Used by the receiving thread.
 use std::collections::BTreeMap;
 
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, PART_BYTES, StreamPart};
+use dwcp_abi::wire::{
+    Entry, EntryExtension, EntryHeader, EntryKind, ErrorCode, PART_BYTES, StreamPart, extension_records,
+};
 
 use super::stream_checkpoint::CommittedParts;
 use crate::runtime_config::Refusal;
@@ -19,12 +21,14 @@ pub(super) struct Parts {
     joined: u64,
     /// The header of the whole stream, once all parts are announced.
     pub(super) end: Option<EntryHeader>,
+    /// The end of the stream says that its producer has succeeded.
+    pub(super) has_succeeded: bool,
 }
 
 impl Parts {
     pub(super) fn new(capacity: usize) -> Self {
         let (open, ahead) = (BTreeMap::new(), BTreeMap::new());
-        Self { capacity, open, ahead, joined: 0, end: None }
+        Self { capacity, open, ahead, joined: 0, end: None, has_succeeded: false }
     }
 
     /// Handles an announced entry. For a part, returns whether its data is needed.
@@ -36,6 +40,8 @@ impl Parts {
             EntryKind::Object => {}
             EntryKind::StreamEnd => {
                 self.end = Some(entry.header);
+                self.has_succeeded = extension_records(entry.extra)
+                    .any(|record| matches!(record, Ok(EntryExtension::ExitStatus(0))));
                 return Ok(None);
             }
             _ => return Err(invalid("unexpected entry type")),

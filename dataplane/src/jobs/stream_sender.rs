@@ -10,8 +10,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crossbeam_channel::{Receiver, never, select, unbounded};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{
-    BaselineRef, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, PART_BYTES, STREAM_CHECKPOINT,
-    Signature, StreamPart,
+    BaselineRef, EntryExtension, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, PART_BYTES,
+    STREAM_CHECKPOINT, Signature, StreamPart,
 };
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey};
 
@@ -72,6 +72,7 @@ pub fn start_stream_sender(
             header,
             origin,
             has_ended: false,
+            has_succeeded: false,
             open: BTreeSet::new(),
             checkpoint: StreamCheckpoint::default(),
             is_resuming: false,
@@ -151,6 +152,8 @@ struct StreamSender {
     origin: Origin,
     /// The client has sent its end marker.
     has_ended: bool,
+    /// The client has reported that the data's producer has succeeded.
+    has_succeeded: bool,
     /// Parts that are announced and not yet acknowledged.
     open: BTreeSet<StreamPart>,
     /// The checkpoint of the client's data that is durable at the receiver.
@@ -220,8 +223,8 @@ impl StreamSender {
                 };
                 self.reply(TreeReply::Checked { job, object, check });
             }
-            // Parts are not offered.
-            ScanCommand::OnOfferReply { .. } | ScanCommand::HashSegments(_) => {}
+            // Parts are neither offered nor read again.
+            ScanCommand::OnOfferReply { .. } | ScanCommand::Reread { .. } | ScanCommand::HashSegments(_) => {}
             ScanCommand::OnSignature { part, .. } => self.on_signature(&part),
             ScanCommand::Prepare { object, baseline, .. } => {
                 if let Some(part) = StreamPart::new(object) {
@@ -333,7 +336,9 @@ impl StreamSender {
                     parts.extend(StreamPart::new(self.header.size / PART_BYTES + 1));
                     self.header.size += length;
                 }
-                ReadEvent::End => self.has_ended = true,
+                ReadEvent::End { has_succeeded } => {
+                    (self.has_ended, self.has_succeeded) = (true, has_succeeded)
+                }
                 ReadEvent::Broken(text) => {
                     let text = format!("the stream was aborted: {text}; the peer keeps none of it");
                     return self.reply(TreeReply::ScannerOpened {
@@ -385,6 +390,7 @@ impl StreamSender {
                 expected_baseline: None,
                 whole: true,
                 may_be_copy: false,
+                may_reread: false,
             });
         }
         for &part in parts {
@@ -401,10 +407,14 @@ impl StreamSender {
                 expected_baseline: None,
                 whole: false,
                 may_be_copy: false,
+                may_reread: false,
             });
         }
         if end {
-            let appended = pack.append(whole, NAME, &[]);
+            let mut record = [0; 8];
+            let length =
+                EntryExtension::ExitStatus(0).encode(&mut record).ok().filter(|_| self.has_succeeded);
+            let appended = pack.append_with(whole, NAME, &record[..length.unwrap_or(0)], &[]);
             debug_assert!(appended.is_ok(), "a pack has room for the end");
             if matches!(
                 self.signature,

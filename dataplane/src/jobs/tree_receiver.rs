@@ -176,6 +176,11 @@ impl Store {
                     self.commit_objects();
                     self.discard(object, cause);
                 }
+                ReceiveCommand::Supersede { object } => {
+                    self.count_savings(object);
+                    self.stop_writing(object);
+                    self.receiver.iter_mut().for_each(|receiver| receiver.supersede(object));
+                }
                 ReceiveCommand::Finish => {
                     self.flush_all();
                     self.finish();
@@ -363,6 +368,9 @@ impl Store {
         let result = verified.and_then(|()| receiver.commit(object).map_err(Refusal::from));
         if let Err(cause) = &result {
             receiver.discard(object);
+            if cause.code() == ErrorCode::Changed {
+                receiver.pass_over(&path);
+            }
             self.failures += 1;
             self.name_failure(if cause.path.is_empty() {
                 cause.clone().with_entry(&path)
@@ -391,7 +399,8 @@ impl Store {
         self.reply(self.worker, TreeReply::Committed { job: self.job, object, result });
     }
 
-    fn discard(&mut self, object: u64, cause: Cause) {
+    /// Releases everything that serves the writing of an object which will not be committed.
+    fn stop_writing(&mut self, object: u64) {
         if let Some((file, _, _)) = self.files.remove(&object) {
             self.node.files.remove(file);
         }
@@ -399,8 +408,13 @@ impl Store {
         self.readings.retain(|reading| reading.object() != object);
         self.comparisons.remove(object);
         self.reusing.remove(&object);
+    }
+
+    fn discard(&mut self, object: u64, cause: Cause) {
+        self.stop_writing(object);
         self.failures += 1;
         let Some(receiver) = &mut self.receiver else { return };
+        let cause = receiver.prefix_failure(object).unwrap_or(cause);
         let path =
             if cause.kind.is_omission() { receiver.leave_out(object) } else { receiver.discard(object) };
         if let Some(path) = path {

@@ -244,6 +244,7 @@ impl Scan {
             ScanCommand::HashSegments(range) => self.hash_segments(range),
             ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
             ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
+            ScanCommand::Reread { object } => self.reread(object),
             ScanCommand::Forget { object, keep } => {
                 if let Some(digest) = keep {
                     self.store_baseline(object, &digest);
@@ -332,7 +333,9 @@ impl Scan {
 
     fn found(&mut self, Inspected { found, extents, source }: Inspected) -> FoundObject {
         let file = found.content;
-        self.sources.insert(found.object, SourceFile { content: Arc::clone(&file), baseline: None });
+        let may_reread = found.reread.is_some();
+        let source_file = SourceFile { content: Arc::clone(&file), baseline: None, reread: found.reread };
+        self.sources.insert(found.object, source_file);
         let may_share = self.policies.content.may_share_blocks;
         if let Some(sources) = self.node.config().local_sources().filter(|_| may_share) {
             sources.lend(found.object, &file);
@@ -371,7 +374,18 @@ impl Scan {
             expected_baseline,
             whole,
             may_be_copy: self.copies.is_enabled,
+            may_reread,
         }
+    }
+
+    fn reread(&mut self, object: u64) {
+        let source =
+            self.sources.get_mut(&object).expect("the engine closes an object only after this command");
+        let reread = source.reread.take().expect("the engine supersedes an object once, and only if it may");
+        let (pack, found) = self.scanner.reannounce(reread);
+        let inspected = self.inspect(vec![found]).remove(0);
+        let found = self.found(inspected);
+        self.reply(TreeReply::Reannounced { job: self.job, pack: Arc::new(pack), found });
     }
 
     /// Enables delta encoding for a file if that is worthwhile.

@@ -18,7 +18,10 @@ pub enum ReadEvent {
     /// The next part, with its size. Only the last is shorter than [`PART_BYTES`].
     Part(u64),
     /// The client has sent its end marker.
-    End,
+    End {
+        /// The client knows that the data's producer has succeeded.
+        has_succeeded: bool,
+    },
     /// The stream failed for this reason.
     Broken(String),
 }
@@ -79,18 +82,21 @@ struct ReaderThread {
 impl ReaderThread {
     fn run(&self, streams: &Streams, job: u64) {
         let taken = match streams.wait_for_client(job, StreamDirection::In, &self.is_over) {
-            Some(connection) => self.take(Frames { connection, left: 0, is_over: &self.is_over }),
+            Some(connection) => {
+                let mut frames = Frames { connection, left: 0, is_over: &self.is_over };
+                self.take(&mut frames).map(|()| frames.has_success_trailer())
+            }
             None => Err(io::Error::other(NO_CLIENT)),
         };
         let last = match taken {
-            Ok(()) => ReadEvent::End,
+            Ok(has_succeeded) => ReadEvent::End { has_succeeded },
             Err(error) => ReadEvent::Broken(error.to_string()),
         };
         // If the job has ended, the channel is closed.
         drop(self.events.send(last));
     }
 
-    fn take(&self, mut frames: Frames<'_>) -> io::Result<()> {
+    fn take(&self, frames: &mut Frames<'_>) -> io::Result<()> {
         let mut buffer = vec![0; BUFFER_BYTES];
         for number in 1..=PARTS_MAX {
             let Some(part) = StreamPart::new(number) else { break };
@@ -134,6 +140,14 @@ impl Frames<'_> {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, ENDED_EARLY));
         }
         Ok(count)
+    }
+
+    /// Reads what follows the end marker. Both come from one write, so this need not wait for a client that sends none.
+    fn has_success_trailer(&mut self) -> bool {
+        let mut trailer = [0];
+        self.connection.set_nonblocking(true).is_ok()
+            && self.connection.read(&mut trailer).is_ok()
+            && trailer == [dwcp_abi::ipc::STREAM_PRODUCER_SUCCEEDED]
     }
 
     fn next_length(&mut self) -> io::Result<usize> {

@@ -31,6 +31,8 @@ pub enum ScanCommand {
     OnSignature { object: u64, part: Vec<u8> },
     /// The receiver has replied to an offer with the files that it wants.
     OnOfferReply { offer_id: u64, missing: Vec<u8> },
+    /// Announce the current version of an object whose source has changed.
+    Reread { object: u64 },
     /// The object has ended. `keep` is the digest of the delivered content, which is stored as a baseline unless it
     /// belongs to a stream, or is a file's first version on a fast path.
     Forget { object: u64, keep: Option<Hash> },
@@ -50,6 +52,8 @@ pub enum ReceiveCommand {
     OpenOriginal { object: u64, original: BaselineRef },
     /// Copy the segments that have these tags from an object's baseline.
     CompareSegments { range: SegmentRange, tags: Vec<Option<SegmentTag>> },
+    /// Keep the object's data for its successor.
+    Supersede { object: u64 },
     /// Discard the object, which has failed or has vanished.
     Discard { object: u64, cause: Cause },
     /// Finalise the tree.
@@ -116,6 +120,8 @@ pub enum TreeReply {
     Offers { job: JobKey, offers: Offers },
     /// A pack of final directory metadata is filled.
     DirMetadataFilled { job: JobKey, pack: Arc<ScatteredPack>, entries: u64, end: bool },
+    /// A pack announces the successor of a superseded object.
+    Reannounced { job: JobKey, pack: Arc<ScatteredPack>, found: FoundObject },
     /// The baseline lookup has finished; see [`dwcp_engine::Input::Prepared`].
     Prepared { job: JobKey, object: u64, whole: bool },
     /// The baseline is not stored here, so the receiver must send its signature.

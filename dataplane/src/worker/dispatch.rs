@@ -89,6 +89,7 @@ impl Parts {
             Output::CheckSource { job, object, digest, is_sparse, .. } => {
                 jobs.command_scanner(job, ScanCommand::Check { object, digest, is_sparse });
             }
+            Output::Reread { job, object } => jobs.command_scanner(job, ScanCommand::Reread { object }),
             Output::CloseFile { job, object, file, keep } => {
                 files.close(cx, file);
                 cx.stats.add(Counter::ObjectsSent, 1);
@@ -117,6 +118,9 @@ impl Parts {
             }
             Output::Discard { job, object, cause } => {
                 command_receiver(cx, job, ReceiveCommand::Discard { object, cause });
+            }
+            Output::Supersede { job, object } => {
+                command_receiver(cx, job, ReceiveCommand::Supersede { object })
             }
             Output::Finish { job } => command_receiver(cx, job, ReceiveCommand::Finish),
             Output::CloseReceiver { job, partial_files } => jobs.close_receiver(cx, job, partial_files),

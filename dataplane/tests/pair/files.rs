@@ -59,6 +59,18 @@ impl Moving {
         );
     }
 
+    #[track_caller]
+    fn assert_current_version(mut self) {
+        self.proxy.open();
+        let end = self.sender.end_of(1);
+        end.assert_done();
+        let source = fs::read(self.moving()).unwrap();
+        assert!(fs::read(self.receiver.export().join("source/moving")).unwrap() == source);
+        assert_eq!(files(&self.receiver.export().join("source")).len(), REST.len() + 1);
+        let bytes = REST.iter().sum::<usize>() + source.len();
+        assert_eq!(end.counts.bytes_total, bytes as u64, "the file counts once");
+    }
+
     /// Asserts that everything except `moving` has arrived.
     #[track_caller]
     fn assert_rest(mut self, words: &[&str]) {
@@ -91,18 +103,18 @@ fn a_file_that_grows_while_it_is_sent_arrives_as_it_was_and_is_sent_again() {
 
 /// The file is overwritten as well as extended.
 #[test]
-fn a_file_that_grows_and_changes_while_it_is_sent_is_named_and_left_out() {
+fn a_file_that_grows_and_changes_while_it_is_sent_is_read_again() {
     let moving = Moving::new();
     let file = File::options().write(true).open(moving.moving()).unwrap();
     file.write_all_at(&vec![0; 24_000_001], 0).unwrap();
-    moving.assert_rest(&["moving", "changed"]);
+    moving.assert_current_version();
 }
 
 #[test]
-fn a_file_that_shrinks_while_it_is_sent_is_named_and_left_out() {
+fn a_file_that_shrinks_while_it_is_sent_is_read_again() {
     let moving = Moving::new();
     File::options().write(true).open(moving.moving()).unwrap().set_len(1000).unwrap();
-    moving.assert_rest(&["moving", "changed"]);
+    moving.assert_current_version();
 }
 
 #[test]

@@ -77,6 +77,14 @@ fn streams_are_sent_and_fetched() {
     assert_eq!(code, 1, "{errors}");
     assert!(errors.contains("bash: it exited with code 3"), "{errors}");
     assert_eq!(fs::read(fixture.east.incoming().join("dump")).unwrap(), b"small\n");
+    // A pipe hides the failure of its writer, so only a pipe keeps the version that it replaces.
+    let kept = fixture.east.incoming().join(".dump.dwcp-previous");
+    let (code, _, errors) = fixture.run("$DWCP send - east:incoming/dump -- echo good");
+    assert_eq!((code, kept.exists()), (0, false), "{errors}");
+    let (code, _, errors) = fixture.run("echo cut | $DWCP send - east:incoming/dump");
+    assert_eq!(code, 0, "{errors}");
+    assert_eq!(fs::read(kept).unwrap(), b"good\n");
+    assert_eq!(fs::read(fixture.east.incoming().join("dump")).unwrap(), b"cut\n");
 }
 
 #[test]

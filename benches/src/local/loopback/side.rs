@@ -234,6 +234,7 @@ impl<'a> Side<'a> {
             expected_baseline: None,
             whole: false,
             may_be_copy: false,
+            may_reread: false,
         };
         let (pack, objects) = (PackId(1), vec![object]);
         self.input(Input::Filled { job, pack, entries: 1, bytes: 0, objects, failures: 0, end: true });

@@ -30,6 +30,9 @@ pub(super) async fn open(
     if pair.has_feature(dwcp_abi::wire::hello::FEATURE_SYNC_3) {
         job.resolved.add_newer_defaults(direction);
     }
+    if pair.has_feature(dwcp_abi::wire::hello::FEATURE_SYNC_5) {
+        job.resolved.allow_changing_new_files();
+    }
     let request = job.resolved.request(direction, pair.peer().to_owned(), sources, destination)?;
     Ok((Route::Temporary(pair), request))
 }

@@ -130,7 +130,8 @@ impl SafeguardedRequest {
                 "--backup needs a --suffix or a --backup-dir",
             ),
             (
-                sync.has(Inplace) && sync.has_extra(SyncExtraFlag::DelayUpdates),
+                (sync.has(Inplace) || sync.has_extra(SyncExtraFlag::Append))
+                    && sync.has_extra(SyncExtraFlag::DelayUpdates),
                 "--inplace and --append change files immediately, so they cannot be combined with --delay-updates",
             ),
             (is_compared && is_copied, "--compare-dest cannot be combined with --copy-dest"),

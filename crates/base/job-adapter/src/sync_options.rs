@@ -65,16 +65,17 @@ impl SyncRecord {
     /// Removes the flags that travel as [`TreeOptions`], and returns them as such. It also removes those in `dropped`.
     /// Returns `None` without a record.
     pub(crate) fn take_tree_options(&mut self, dropped: &[wire::SyncFlag]) -> Option<TreeOptions> {
-        use wire::SyncFlag::{InOrder, Inplace, Intermediate, MakeRoom, WriteDevices};
+        use wire::SyncFlag::{Append, InOrder, Inplace, Intermediate, MakeRoom, WriteDevices};
         let (_, encoded) = WatchJob::split(TreeOptions::SYNC, &self.0).ok()?;
         let mut options = wire::SyncOptions::decode(encoded).ok()?;
         let tree = TreeOptions::NONE
             .with(TreeOptions::INTERMEDIATE, options.flags.has(Intermediate))
             .with(TreeOptions::WRITE_DEVICES, options.flags.has(WriteDevices))
             .with(TreeOptions::IN_ORDER, options.flags.has(InOrder))
-            .with(TreeOptions::MAKE_ROOM, options.flags.has(MakeRoom));
-        if options.flags.has(WriteDevices) {
-            // A client of the API may have set only the one flag.
+            .with(TreeOptions::MAKE_ROOM, options.flags.has(MakeRoom))
+            .with(TreeOptions::KEEPS_PREFIX, options.flags.has(Append) && !options.flags.has(Inplace));
+        if options.flags.has_any(&[WriteDevices, Append]) {
+            // Both write into the existing file, even if the request has only the one flag.
             options.flags = options.flags.with(Inplace);
         }
         options.flags =

@@ -91,6 +91,7 @@ impl World {
             expected_baseline: None,
             whole: false,
             may_be_copy: false,
+            may_reread: false,
         };
         self.fill(job, 0, vec![found]);
         let opened = ObjectOpened {

@@ -107,7 +107,7 @@ impl Store {
     fn conclude_writes(&mut self, object: u64, digest: Hash, verify: bool) -> Result<(), Refusal> {
         if let Some(receiver) = &mut self.receiver {
             receiver.complete_append(object).map_err(Refusal::from)?;
-            if digest == ObjectEnd::CHANGED && receiver.accept_changed(object) {
+            if digest == ObjectEnd::CHANGED && receiver.accept_changed(object).map_err(Refusal::from)? {
                 return Ok(());
             }
         }

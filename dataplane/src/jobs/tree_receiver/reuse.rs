@@ -77,12 +77,14 @@ impl Store {
         self.reusing.insert(object);
     }
 
-    /// Counts what a complete object has taken from its baseline, while that is still open.
+    /// Counts what a complete or superseded object has taken from its baseline, while that is still open.
     pub(super) fn count_savings(&mut self, object: u64) {
         let is_reused = self.reusing.remove(&object);
         if let Some((file, _, size)) = self.files.get(&object)
             && let Some(baseline) = self.node.files.previous_version(*file)
             && let Some(receiver) = &mut self.receiver
+            // The baseline of a later read is the data that this job has sent.
+            && !receiver.is_reread(object)
         {
             // A chunk that arrives twice is counted twice.
             let bytes = baseline.matched_bytes().min(*size);

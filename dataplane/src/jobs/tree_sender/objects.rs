@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::{CHUNK_BYTES, ContentId};
 use dwcp_engine::{FinalCheck, Hash};
-use dwcp_fstree::{Content, DigestKind, FoundObject, Operation, Window};
+use dwcp_fstree::{Content, DigestKind, FoundObject, OnChange, Operation, Reread, Window};
 
 use super::Scan;
 use crate::files::open_file::OpenFile;
@@ -15,6 +15,8 @@ pub(super) struct SourceFile {
     pub(super) content: Arc<Content>,
     /// The version that the receiver has reported, unless it is the expected one or has proved unrelated.
     pub(super) baseline: Option<ContentId>,
+    /// Present if the file may be read again.
+    pub(super) reread: Option<Box<Reread>>,
 }
 
 /// An object that is ready for the workers.
@@ -78,12 +80,14 @@ impl Scan {
                 }
             }
         }
-        let allows_change = self.policies.content.allows_change;
+        let on_change = self.policies.content.on_change;
         let run = |(source, Check { object, kind, digest }): (&SourceFile, Check)| {
-            let check = if allows_change {
-                source.content.check_allowing_change(kind, digest)
-            } else {
-                source.content.check(kind, digest)
+            let check = match on_change {
+                OnChange::Deliver => source.content.check_allowing_change(kind, digest),
+                OnChange::DeliverIfNew if source.reread.is_none() => {
+                    source.content.check_last_read(kind, digest)
+                }
+                OnChange::DeliverIfNew | OnChange::Fail => source.content.check(kind, digest),
             };
             // A temporary node may exit before its workers have released the file.
             if self.node.config().temporary.is_some() {

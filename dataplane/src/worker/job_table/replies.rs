@@ -31,6 +31,7 @@ impl JobTable {
             | TreeReply::Filled { job, .. }
             | TreeReply::Offers { job, .. }
             | TreeReply::DirMetadataFilled { job, .. }
+            | TreeReply::Reannounced { job, .. }
             | TreeReply::Prepared { job, .. }
             | TreeReply::Unknown { job, .. }
             | TreeReply::ProposeOriginal { job, .. }
@@ -55,6 +56,8 @@ impl JobTable {
             for object in objects {
                 files.close(cx, object.file);
             }
+        } else if let TreeReply::Reannounced { found, .. } = reply {
+            files.close(cx, found.file);
         }
     }
 
@@ -77,6 +80,10 @@ impl JobTable {
             TreeReply::DirMetadataFilled { job, pack, entries, end } => {
                 let pack = cx.node.packs.insert(pack, 0);
                 cx.input(Input::DirMetadataFilled { job, pack, entries, end });
+            }
+            TreeReply::Reannounced { job, pack, found } => {
+                let pack = cx.node.packs.insert(pack, 0);
+                cx.input(Input::Reannounced { job, pack, found });
             }
             TreeReply::Prepared { job, object, whole } => {
                 cx.input(Input::Prepared { job, object, whole });

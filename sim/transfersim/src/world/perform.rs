@@ -124,6 +124,7 @@ impl World {
                 self.start_commit(node, worker, job, object, verify.then_some(digest));
             }
             Output::Discard { job, object, cause } => self.discard(node, job, object, &cause),
+            Output::Reread { .. } | Output::Supersede { .. } => panic!("no source may be read again"),
             Output::Finish { job } => {
                 let serial = self.nodes[node].trees.get(&job).map(|tree| tree.serial);
                 let serial = serial.expect("a tree is finished that is open");

@@ -139,6 +139,7 @@ impl World {
                 expected_baseline,
                 whole: object.is_multiple_of(3),
                 may_be_copy: false,
+                may_reread: false,
             });
         }
         let failures = if first { self.jobs[job].scan_failures } else { 0 };

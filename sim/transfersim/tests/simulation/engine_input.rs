@@ -192,6 +192,7 @@ impl Node {
                 expected_baseline,
                 whole: false,
                 may_be_copy: false,
+                may_reread: false,
             });
         }
         let (pack, end) = (PackId(self.number()), self.rng.chance(200));

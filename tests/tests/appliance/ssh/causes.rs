@@ -16,7 +16,7 @@ fn changing_files_do_not_hide_refused_owners() {
            timeout 60 sh -c 'while sleep 0.01; do for f in busy/*; do echo x 1<> $f; done; done' > /dev/null 2>&1 &
            trap "kill $!" EXIT
            for operands in 'busy/ far:pushed' 'far:busy/ pulled'; do
-               exits 23 setpriv --bounding-set -chown rsync -a --super --bwlimit=5m $operands 2> err
+               exits 23 setpriv --bounding-set -chown rsync -a --super --allow-changing-files --bwlimit=5m $operands 2> err
                grep '^rsync: --super: could not set the owner or group of 14 entries' err
                test $(grep -c 'may mix versions' err) -gt 6
            done"#,

@@ -1,6 +1,7 @@
 //! Sources that change while they are read, interrupted appends, and partial files on a full disk.
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dwcp_testkit::{Need, OutputInTime as _, Process, process, require, until};
@@ -25,11 +26,12 @@ fn while_changing(host: &Host, script: &str, change: impl Fn(u64) + Sync) -> Str
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-fn has_partial_data(host: &Host) -> bool {
+/// Whether a partial file has some data, or a file that is written in place has more than any old copy.
+fn has_new_data(host: &Host) -> bool {
     let mut entries = fs::read_dir(host.path().join("copy")).into_iter().flatten().flatten();
     entries.any(|entry| {
-        entry.path().extension().is_some_and(|end| end == "part")
-            && entry.metadata().is_ok_and(|found| found.blocks() > 100)
+        let is_partial = entry.path().extension().is_some_and(|end| end == "part");
+        entry.metadata().is_ok_and(|found| found.blocks() > if is_partial { 100 } else { 2200 })
     })
 }
 
@@ -74,7 +76,7 @@ fn a_file_that_grows_arrives_and_is_not_moved() {
 }
 
 #[test]
-fn a_file_that_shrinks_fails_and_keeps_its_old_copy() {
+fn a_file_that_shrinks_is_read_again() {
     // The missing end is data, part of a delta, or a hole.
     for (tail, ends) in [("0", "source/ copy/"), ("0", "source/ host:copy/"), ("9M", "host:source/ copy/")] {
         let host = Host::new();
@@ -83,20 +85,125 @@ fn a_file_that_shrinks_fails_and_keeps_its_old_copy() {
              head -c 12M /dev/urandom | cat - old > source/table; truncate -s +{tail} source/table"
         ));
         let size = if tail == "0" { 100_000 } else { 14 << 20 };
-        let errors = while_resizing(&host, &format!("{CHANGING} {ends} || code=$?; test $code = 23"), size);
-        assert!(errors.contains("table") && errors.contains("changed while"), "{errors}");
-        host.must("cmp old copy/table");
+        while_resizing(&host, &format!("{CHANGING} {ends}"), size);
+        host.must("cmp source/table copy/table");
     }
 }
 
 /// As [`while_changing`]. `source/table` gets this size once some of it has arrived.
 fn while_resizing(host: &Host, script: &str, size: u64) -> String {
     let file = File::options().write(true).open(host.path().join("source/table")).unwrap();
-    while_changing(host, script, |_| {
-        if has_partial_data(host) {
-            file.set_len(size).unwrap();
+    change_once(host, script, || file.set_len(size).unwrap())
+}
+
+/// As [`while_changing`]. `change` is called once, when some data has arrived.
+fn change_once(host: &Host, script: &str, change: impl Fn() + Sync) -> String {
+    let once = Once::new();
+    let errors = while_changing(host, script, |_| {
+        if has_new_data(host) {
+            once.call_once(&change);
         }
-    })
+    });
+    assert!(once.is_completed(), "{script}");
+    errors
+}
+
+#[test]
+fn a_file_that_changes_once_arrives_whole_for_the_cost_of_the_change() {
+    for (options, ends, size) in [
+        ("-H --delete", "source/ host:copy/", 6 << 20),
+        ("-c", "host:source/ copy/", 7 << 20),
+        ("--in-order", "source/ copy/", 6 << 20),
+        ("--inplace", "source/ host:copy/", (6 << 20) + 5),
+        ("--append", "source/ host:copy/", 7 << 20),
+    ] {
+        let host = Host::new();
+        host.must(
+            "mkdir source copy; head -c 6M /dev/urandom > source/table; head -c 1000 source/table > copy/table
+             touch -d yesterday source/table",
+        );
+        if options.starts_with("-H") {
+            host.must("ln source/table source/table2");
+        }
+        let file = File::options().write(true).open(host.path().join("source/table")).unwrap();
+        let script = format!("dwcp sync -ai --stats --bwlimit=6000 {options} {ends} > out");
+        change_once(&host, &script, || {
+            for offset in [2000, size - 7] {
+                file.write_all_at(b"changed", offset).unwrap();
+            }
+        });
+        host.must(
+            "diff -r source copy; test $(stat -c %y source/table | cksum | tr -d ' ') = $(stat -c %y copy/table | cksum | tr -d ' ')
+             test $(grep -c '^[<>]f.* table$' out) = 1",
+        );
+        // `--append` removes the bytes that it has appended from the first read, and a local copy compares nothing.
+        if options != "--append" && ends.contains("host:") {
+            let stats = fs::read_to_string(host.path().join("out")).unwrap();
+            let sent = stats.lines().find(|line| line.starts_with("Total bytes sent")).unwrap();
+            let sent_bytes: u64 = sent.replace(|c: char| !c.is_ascii_digit(), "").parse().unwrap();
+            assert!(sent_bytes < 9 << 20, "{options}: {stats}");
+        }
+    }
+}
+
+#[test]
+fn a_file_that_keeps_changing_never_replaces_its_copy_by_default() {
+    let host = super::callers::host();
+    host.must("mkdir source; head -c 1M /dev/urandom > source/table; echo quiet > source/quiet");
+    let file = File::options().write(true).open(host.path().join("source/table")).unwrap();
+    // Each read has to send a quarter of the file, which takes much longer than the writer's pauses.
+    let change = |round: u64| {
+        let mut noise = vec![0; 256 << 10];
+        blake3::Hasher::new().update(&round.to_le_bytes()).finalize_xof().fill(&mut noise);
+        file.write_all_at(&noise, round % 4 * noise.len() as u64).unwrap();
+    };
+    let script = r#"exits() { wanted=$1; shift; code=0; "$@" -a --bwlimit=5000 || code=$?; test $code = $wanted; }
+        mkdir old; echo whole > old/table
+        exits 23 dwcp sync source/ new/; test ! -e new/table; test -e new/quiet
+        exits 23 link/rsync source/ host:old/; test "$(cat old/table)" = whole; test -e old/quiet
+        exits 23 link/rsync host:source/ new/; test -s new/table
+        exits 0 link/rsync --inplace source/ host:old/; test $(wc -c < old/table) = 1048576
+        test -z "$(find old new -name '.dwcp*')""#;
+    let errors = while_changing(&host, script, change);
+    assert!(errors.contains("changed while it was read"), "{errors}");
+}
+
+#[test]
+fn append_keeps_a_copy_that_is_no_prefix() {
+    // The file is sent whole, as a delta, or as an object whose last page differs.
+    for (size, ends) in
+        [(100, "source/ copy/"), (50_000, "host:source/ copy/"), (3_000_000, "source/ host:copy/")]
+    {
+        Host::new().must(&format!(
+            "mkdir source copy; head -c {size} /dev/urandom > start; (cat start; echo monday) | tee old > copy/log
+             (cat start; echo tuesday; head -c {size} /dev/urandom) > source/log
+             for options in '' --inplace -W; do
+                 code=0; dwcp sync -a --append $options {ends} 2> err || code=$?
+                 test $code = 23; grep 'does not start with' err; cmp old copy/log
+             done
+             dwcp sync -a --append-verify {ends}; cmp source/log copy/log
+             echo more >> source/log; dwcp sync -a --append {ends}; cmp source/log copy/log
+             echo other | dd of=source/log conv=notrunc; touch -r copy/log source/log; cp copy/log old
+             dwcp sync -ac --append {ends}; cmp old copy/log"
+        ));
+    }
+}
+
+#[test]
+fn a_full_disk_is_cleared_only_if_the_rest_then_fits() {
+    if !require(&[Need::Mounts]) {
+        return;
+    }
+    Host::new().must_with_mounts(
+        r#"mkdir source disk; mount -t tmpfs -o size=10M disk disk
+        night() { rm -f source/*; for size; do head -c $size /dev/urandom > source/dump-$size; done; dwcp sync -a --delete source/ host:disk/copy/; }
+        refused() { code=0; night "$@" 2> err || code=$?; test $code != 0; grep 'deleting would not be enough' err; cmp good disk/copy/dump-6M; }
+        night 6M; cp source/dump-6M good
+        refused 12M
+        refused 5M 7M
+        ln disk/copy/dump-6M disk/snapshot; refused 7M; rm disk/snapshot
+        night 9M; diff -r source disk/copy"#,
+    );
 }
 
 #[test]

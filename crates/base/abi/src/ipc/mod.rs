@@ -45,7 +45,10 @@ pub use setup::{
     PathClassification, Peer, Rdma, RelayRate, Selector, SelectorKind, Setup, Transport, Tunnel, TunnelAllow,
     envelope, strings,
 };
-pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
+pub use stream::{
+    STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_PRODUCER_SUCCEEDED, STREAM_SOCKET, StreamDirection,
+    StreamHello,
+};
 pub use watch::{
     BatchKind, BatchOutcome, LongBytes, WATCH_MESSAGE_BYTES_MAX, WatchBatch, WatchEvent, WatchProgress,
     WatchStart, split_source,

@@ -7,6 +7,9 @@
 //! ```
 //! A length is at most [`STREAM_FRAME_BYTES_MAX`]. Only the zero length marks a complete stream. If the connection
 //! closes before it, the client was killed or the transfer failed, and the data must be treated as incomplete.
+//!
+//! A client that knows that the data's producer has succeeded adds [`STREAM_PRODUCER_SUCCEEDED`] to the zero length, in
+//! the same write.
 use crate::codec::{codes, records};
 
 codes! {
@@ -38,6 +41,9 @@ impl StreamHello {
 
 /// Bytes of a [`StreamHello`].
 pub const STREAM_HELLO_BYTES: usize = 13;
+
+/// The byte after the end of a stream that no failed program can have truncated.
+pub const STREAM_PRODUCER_SUCCEEDED: u8 = 1;
 
 /// Maximum size of one frame.
 pub const STREAM_FRAME_BYTES_MAX: usize = 1 << 20;

@@ -145,7 +145,7 @@ pub const FLAG_EXTENSIONS: u8 = 4;
 pub const FLAG_MOUNTED: u8 = 8;
 
 /// For [`EntryKind::InlineFile`] and [`EntryKind::Patched`]: the source changed while it was read. Only with
-/// [`super::SyncFlag::AllowChangingFiles`].
+/// [`super::SyncFlag::AllowChangingFiles`] or [`super::SyncFlag::AllowChangingNewFiles`].
 pub const FLAG_CHANGED: u8 = 32;
 
 /// Bytes of an [`EntryHeader`].

@@ -39,6 +39,9 @@ messages! {
         /// The offered file has the content of the entry with this path, which the job has sent. It comes with `Digest`,
         /// and only with [`super::hello::FEATURE_REUSE`].
         CopyOf(&'a [u8]) = 19,
+        /// Only for [`super::EntryKind::StreamEnd`]: the exit status of the program that has written the stream. Unless it is
+        /// present and 0, the data may be truncated, so the receiver keeps the file that the stream replaces.
+        ExitStatus(u8) = 20,
     }
 }
 

@@ -208,6 +208,11 @@ pub const FEATURE_LISTED_SOURCES: u64 = 1 << 60;
 /// Feature bit: this end honours [`super::SyncFlag::ListDigests`].
 pub const FEATURE_LIST_DIGESTS: u64 = 1 << 61;
 
+/// Feature bit: this end accepts a further announcement of an object whose source has changed; see
+/// [`super::ObjectDone::REREAD`]. It also honours [`super::SyncFlag::AllowChangingNewFiles`] and
+/// [`super::TreeOptions::KEEPS_PREFIX`].
+pub const FEATURE_SYNC_5: u64 = 1 << 62;
+
 /// [`Refuse`] code: there is no common version.
 pub const REFUSE_VERSION: u16 = 1;
 

@@ -203,9 +203,18 @@ pub const JOB_PATHS_BYTES_MAX: usize = 15 * 1024;
 /// Bytes of a signature in one frame.
 pub const SIGNATURE_PART_BYTES: usize = 15 * 1024;
 
+impl ObjectDone<'_> {
+    /// The code with which the sender supersedes an object whose source has changed while it was read. If the receiver
+    /// replies with [`ErrorCode::Ok`], it keeps the data, and the sender announces the same path under a new number. That
+    /// entry has no records, and only its size and mtime apply. [`JobEnd::objects`] does not count it. Only with
+    /// [`super::hello::FEATURE_SYNC_5`].
+    pub const REREAD: ErrorCode = ErrorCode::Again;
+}
+
 impl ObjectEnd {
     /// Stands for the digest of a source that changed while it was read. Such a source has no digest, because a chunk
-    /// that is read again may differ. Only with [`super::SyncFlag::AllowChangingFiles`].
+    /// that is read again may differ. Only with [`super::SyncFlag::AllowChangingFiles`] or
+    /// [`super::SyncFlag::AllowChangingNewFiles`].
     pub const CHANGED: [u8; 32] = *b"the source changed while read...";
 }
 

@@ -7,7 +7,8 @@ use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{
-    STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello,
+    STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_PRODUCER_SUCCEEDED, STREAM_SOCKET, StreamDirection,
+    StreamHello,
 };
 use tokio::sync::oneshot;
 
@@ -122,7 +123,21 @@ impl Client {
         request: &TransferRequest,
         reader: impl Read + Send + 'static,
     ) -> Result<(Transfer, Streaming), ClientError> {
-        self.stream(request, StreamDirection::In, move |connection| feed(reader, connection)).await
+        self.stream(request, StreamDirection::In, move |connection| feed(reader, connection, &[])).await
+    }
+
+    /// As [`Client::bring`], for a reader that fails unless the producer of its data has succeeded. The peer then does
+    /// not keep the file that the stream replaces.
+    ///
+    /// # Errors
+    /// As for [`Client::bring`].
+    pub async fn bring_checked(
+        &self,
+        request: &TransferRequest,
+        reader: impl Read + Send + 'static,
+    ) -> Result<(Transfer, Streaming), ClientError> {
+        let trailer = &[STREAM_PRODUCER_SUCCEEDED];
+        self.stream(request, StreamDirection::In, move |connection| feed(reader, connection, trailer)).await
     }
 
     /// Creates a transfer whose destination is [`STREAM_PATH`], and consumes its data on a separate thread.
@@ -191,19 +206,20 @@ fn stream_request(
     TransferRequest { direction, peer, sources, destination, options }
 }
 
-fn feed(mut reader: impl Read, mut connection: &UnixStream) -> Result<u64, Broken> {
+fn feed(mut reader: impl Read, mut connection: &UnixStream, trailer: &[u8]) -> Result<u64, Broken> {
     let (mut buffer, mut all) = (vec![0; 4 + BUFFER_BYTES], 0);
     loop {
         let count = match reader.read(&mut buffer[4..]) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             other => other.map_err(Broken::Program)?,
         };
-        // A length of 0 marks the end of the data.
-        buffer[..4].copy_from_slice(&(count as u32).to_le_bytes());
-        connection.write_all(&buffer[..4 + count]).map_err(Broken::Dataplane)?;
         if count == 0 {
+            // A length of 0 marks the end of the data.
+            connection.write_all(&[&[0; 4], trailer].concat()).map_err(Broken::Dataplane)?;
             return Ok(all);
         }
+        buffer[..4].copy_from_slice(&(count as u32).to_le_bytes());
+        connection.write_all(&buffer[..4 + count]).map_err(Broken::Dataplane)?;
         all += count as u64;
     }
 }

@@ -368,6 +368,7 @@ pub(crate) fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>>
         | EntryExtension::Sparse(_)
         | EntryExtension::FirstName(_)
         | EntryExtension::CopyOf(_)
+        | EntryExtension::ExitStatus(_)
         | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,
     })

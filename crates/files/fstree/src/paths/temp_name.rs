@@ -132,6 +132,12 @@ pub fn is_temporary(component: &[u8]) -> bool {
     })
 }
 
+/// The key in the name of a partial file that can be resumed, whichever job it belongs to.
+pub(crate) fn key_of(temporary: &[u8]) -> Option<u128> {
+    let rest = temporary.get(PREFIX.len() + TAG_DIGITS..)?.strip_prefix(b".k")?;
+    u128::from_str_radix(str::from_utf8(rest.strip_suffix(SUFFIX.as_bytes())?).ok()?, 16).ok()
+}
+
 /// The tag of the job to which a temporary name belongs.
 pub(crate) fn tag_of(temporary: &[u8]) -> Option<u64> {
     let digits = temporary.get(PREFIX.len()..PREFIX.len() + TAG_DIGITS)?;

@@ -3,7 +3,7 @@ use dwcp_abi::wire::{SyncFlag as Flag, TreeOptions};
 
 use super::request::Request;
 use crate::policies::{
-    Comparison, Freeing, MetadataPolicy, MetadataRules, OnExisting, Policies, ReusePolicy,
+    Comparison, CopyingPass, Freeing, MetadataPolicy, MetadataRules, OnExisting, Policies, ReusePolicy,
 };
 
 /// How the attempt frees space, if it does nothing else.
@@ -38,6 +38,11 @@ pub(super) fn restrict(request: &Request, policies: &mut Policies) {
         deletion.ignores_errors = false;
     }
     let Some(freeing) = freeing else { return };
+    // With backups, an early deletion loses nothing.
+    if freeing == Freeing::DeleteWhenFull && !policies.naming.backs_up {
+        policies.space.next_pass =
+            Some(CopyingPass { update: policies.update, quick_check: policies.quick_check });
+    }
     policies.update.creates = false;
     policies.naming.in_order = false;
     policies.reuse = ReusePolicy::default();

@@ -3,7 +3,7 @@ use dwcp_abi::wire::{SyncFlag as Flag, TreeOptions, granted_set_id_bits};
 
 use super::receive::Job;
 use super::request::Request;
-use super::scan::{allows_changing_files, needs_every_file};
+use super::scan::{needs_every_file, on_change};
 use crate::policies::{
     BasisUse, Comparison, DeletionPolicy, MetadataPolicy, MetadataRules, NamingPolicy, OnExisting, Policies,
     QuickCheck, ReportPolicy, ReusePolicy, Run, SpacePolicy, UpdatePolicy, Writing,
@@ -132,9 +132,10 @@ fn update(request: &Request) -> UpdatePolicy {
         },
         writing: if sync.has(Flag::Inplace) { Writing::InPlace } else { Writing::NewFile },
         appends: sync.has(Flag::Append),
+        keeps_prefix: sync.has(Flag::Append) && tree.has(TreeOptions::KEEPS_PREFIX),
         rewrites_equal_pages: sync.has(Flag::WholeFile),
         punches_holes: sync.has(Flag::Sparse),
-        accepts_changed: allows_changing_files(sync),
+        on_change: on_change(sync),
         skips_unsafe_links: sync.has(Flag::SafeLinks),
         // `Capabilities::restrict` clears this if devices can be created.
         skips_devices: sync.has(Flag::Rsync),

@@ -10,7 +10,7 @@ use super::request::{Request, invalid};
 use crate::filters::{Filters, Side};
 use crate::paths::selection::Selection;
 use crate::policies::{
-    ContentPolicy, Depth, ListedPaths, OnMissing, RecordPolicy, ScanPolicies, Sorting, WalkPolicy,
+    ContentPolicy, Depth, ListedPaths, OnChange, OnMissing, RecordPolicy, ScanPolicies, Sorting, WalkPolicy,
 };
 use crate::storage::digest::DigestKind;
 use crate::sync_spec::SyncSpec;
@@ -144,7 +144,7 @@ fn content(request: &Request, attempt: u32) -> ContentPolicy {
         // Shared blocks would neither become holes, nor be written in place.
         may_share_blocks: !sync.has(Flag::Sparse) && !sync.has(Flag::Inplace),
         makes_holes: sync.has(Flag::Sparse),
-        allows_change: allows_changing_files(sync),
+        on_change: on_change(sync),
         removes_sources: sync.has(Flag::RemoveSourceFiles) && !is_dry_run,
         freeing: passes::freeing(request),
         is_mirrored: tree.has(TreeOptions::DELETE),
@@ -174,6 +174,14 @@ pub(super) fn needs_every_file(request: &Request, attempt: u32) -> bool {
 
 /// `--append` never delivers a changing file, because a source that is rewritten meanwhile would overwrite the collected
 /// data. It accepts growth, as every job does.
-pub(super) fn allows_changing_files(sync: &SyncSpec) -> bool {
-    sync.has(Flag::AllowChangingFiles) && !sync.has(Flag::Append)
+pub(super) fn on_change(sync: &SyncSpec) -> OnChange {
+    if sync.has(Flag::Append) {
+        OnChange::Fail
+    } else if sync.has(Flag::AllowChangingFiles) {
+        OnChange::Deliver
+    } else if sync.has(Flag::AllowChangingNewFiles) {
+        OnChange::DeliverIfNew
+    } else {
+        OnChange::Fail
+    }
 }

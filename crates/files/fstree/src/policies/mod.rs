@@ -5,8 +5,8 @@ mod scan;
 
 pub use receive::Freeing;
 pub(crate) use receive::{
-    BasisUse, Comparison, DeletionPolicy, MetadataPolicy, MetadataRules, NamingPolicy, OnExisting, Policies,
-    QuickCheck, ReportPolicy, ReusePolicy, Run, SpacePolicy, UpdatePolicy, Writing,
+    BasisUse, Comparison, CopyingPass, DeletionPolicy, MetadataPolicy, MetadataRules, NamingPolicy,
+    OnExisting, Policies, QuickCheck, ReportPolicy, ReusePolicy, Run, SpacePolicy, UpdatePolicy, Writing,
 };
-pub use scan::ScanPolicies;
 pub(crate) use scan::{ContentPolicy, Depth, ListedPaths, OnMissing, RecordPolicy, Sorting, WalkPolicy};
+pub use scan::{OnChange, ScanPolicies};

@@ -68,12 +68,13 @@ pub(crate) struct UpdatePolicy {
     pub(crate) writing: Writing,
     /// An existing file is written only if it is shorter, and then in order.
     pub(crate) appends: bool,
+    /// An append fails if the existing content is no prefix of the source.
+    pub(crate) keeps_prefix: bool,
     /// A write in place does not compare the old content first.
     pub(crate) rewrites_equal_pages: bool,
     /// A write in place turns pages of zeros into holes.
     pub(crate) punches_holes: bool,
-    /// A file whose source has changed while it was read is committed.
-    pub(crate) accepts_changed: bool,
+    pub(crate) on_change: super::OnChange,
     pub(crate) skips_unsafe_links: bool,
     /// A device is skipped with a notice, because it cannot be created.
     pub(crate) skips_devices: bool,
@@ -192,6 +193,15 @@ pub(crate) struct SpacePolicy {
     pub(crate) frees_when_full: bool,
     /// Set if this attempt writes no file.
     pub(crate) freeing: Option<Freeing>,
+    /// Set if this attempt may delete only if the pass after it will then have enough space.
+    pub(crate) next_pass: Option<CopyingPass>,
+}
+
+/// The policies that decide which files a copying pass writes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CopyingPass {
+    pub(crate) update: UpdatePolicy,
+    pub(crate) quick_check: QuickCheck,
 }
 
 /// How an attempt that writes no file frees space.

@@ -126,8 +126,8 @@ pub struct ContentPolicy {
     pub may_share_blocks: bool,
     /// Pages of zeros become holes.
     pub(crate) makes_holes: bool,
-    /// A file that changes while it is read is delivered.
-    pub allows_change: bool,
+    /// What happens to a file that changes while it is read.
+    pub on_change: OnChange,
     pub(crate) removes_sources: bool,
     /// Set if the receiver is asked to write no file in this attempt.
     pub(crate) freeing: Option<super::Freeing>,
@@ -140,6 +140,18 @@ pub struct ContentPolicy {
     pub(crate) reads_all_volumes: bool,
     /// The receiver writes into the block devices that it has.
     pub(crate) writes_volumes: bool,
+}
+
+/// What happens to a file that changes while it is read, so that its copy may mix versions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum OnChange {
+    /// It is read again, and fails if it changes during every read.
+    #[default]
+    Fail,
+    /// As `Fail`, but the last read is still delivered if it replaces nothing.
+    DeliverIfNew,
+    /// It is delivered with a warning.
+    Deliver,
 }
 
 impl WalkPolicy {

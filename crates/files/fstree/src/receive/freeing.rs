@@ -50,6 +50,9 @@ impl Receiver {
         }
         record.has_deleted_all = errors == 0;
         record.is_over_max_delete = summary.is_over_max_delete;
+        if let Some(shortfall) = &ledger.shortfall {
+            return nothing(&format!("deleting would not be enough: {shortfall}"));
+        }
         match ledger.totals.changes.deleted - deleted_before {
             0 if summary.is_over_max_delete => nothing("the deletions would exceed --max-delete"),
             0 if errors > 0 => nothing(FAILED),

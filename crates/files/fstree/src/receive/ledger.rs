@@ -30,6 +30,8 @@ pub(crate) struct Ledger {
     pub(super) is_deletion_barred: bool,
     /// The first entry that failed for lack of space.
     no_space: Option<Failure>,
+    /// What the disk would still lack after an early deletion, which therefore does not happen.
+    pub(super) shortfall: Option<String>,
     /// Failures that the end of the job reports.
     pub(super) late_failures: Failures,
     pub(super) report: Report,

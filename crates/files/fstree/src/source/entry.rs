@@ -1,5 +1,6 @@
 //! An entry on its way through the scanner. The walk creates it, any thread examines it, and the scanner's thread packs
 //! it. It owns everything that these steps need, because the walk has moved on by then.
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -170,6 +171,7 @@ impl Inline {
 /// An open file whose content is sent separately.
 #[derive(Debug)]
 pub(super) struct Object {
+    pub(super) file: Arc<OwnedFd>,
     pub(super) content: Arc<Content>,
     pub(super) is_sparse: bool,
     /// `None` if no catalog has been searched.
@@ -255,7 +257,7 @@ pub(super) fn read_error(errno: Errno, path: &[u8], source: Option<&Source>) -> 
     }
 }
 
-pub(super) fn changed_error(path: &[u8]) -> EntryError {
+pub(crate) fn changed_error(path: &[u8]) -> EntryError {
     let text = "changed while it was read; send it again when nothing writes to it";
     EntryError::new(ErrorCode::Changed, path, text)
 }

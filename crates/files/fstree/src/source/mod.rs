@@ -9,6 +9,7 @@ pub(crate) mod old_version;
 mod pack_entry;
 mod provided;
 mod read_ahead;
+pub(crate) mod reread;
 pub(crate) mod roots;
 pub(crate) mod scanner;
 pub(crate) mod scattered_pack;
@@ -21,3 +22,4 @@ mod top_names;
 mod walk;
 
 pub(crate) use duplicates::COPIED_BYTES_MIN;
+pub(crate) use entry::changed_error;

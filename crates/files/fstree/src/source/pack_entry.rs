@@ -1,6 +1,7 @@
 //! Adds an examined entry to a pack. The decisions that depend on earlier entries are made here: object numbers, offers
 //! and hard links.
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use dwcp_abi::wire::{ContentDigest, EntryExtension, EntryHeader, EntryKind, SkipReason, check_name};
@@ -9,6 +10,7 @@ use nix::sys::stat::FileStat;
 
 use super::entry::{Body, Demand, Entered, Entry, Examined, Inline, Name, Object, Payload, Subject};
 use super::read_ahead::examine_batch;
+use super::reread::Reread;
 use super::scanner::Scanner;
 use super::scattered_pack::ScatteredPack;
 use super::seen_files::Linked;
@@ -312,7 +314,21 @@ impl Scanner {
             item.list.truncate(length);
             return Visited::PackFull;
         }
-        Visited::Object(FoundObject::new(self.objects, &object.content, similar, object.is_sparse))
+        // A device that changes is mounted or in use, and seldom stays unchanged for a whole read.
+        let reread = (kind_of(item.stat) == Some(Type::File)).then(|| {
+            Box::new(Reread {
+                file: Arc::clone(&object.file),
+                stamp: object.content.stamp(),
+                header: item.header(EntryKind::Object),
+                path: item.path.to_vec(),
+                is_sparse: object.is_sparse,
+                reads: 1,
+            })
+        });
+        Visited::Object(FoundObject {
+            reread,
+            ..FoundObject::new(self.objects, &object.content, similar, object.is_sparse)
+        })
     }
 
     /// Checks the objects that follow a stale one concurrently, because they are as old.

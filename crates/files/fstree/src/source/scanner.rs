@@ -574,8 +574,19 @@ mod tests {
     }
 
     #[test]
+    fn a_file_arrives_if_its_last_read_is_undisturbed() {
+        let disturbed = crate::READS_MAX as u32 - 1;
+        let (filled, _) = scan_while(move |call, file| {
+            if call < disturbed {
+                file.set_len(u64::from(999 - call)).unwrap();
+            }
+        });
+        assert_eq!((filled.failures.len(), filled.bytes), (0, u64::from(1000 - disturbed)));
+    }
+
+    #[test]
     fn a_file_that_keeps_changing_is_reported() {
-        let (filled, bytes) = scan_while(|call, file| file.set_len(u64::from(call)).unwrap());
+        let (filled, bytes) = scan_while(|call, file| file.set_len(u64::from(999 - call)).unwrap());
         assert_eq!((filled.failures.len(), filled.failures[0].code), (1, ErrorCode::Changed));
         assert_eq!(
             Pack::new(open_pack(&bytes).unwrap().1).next().unwrap().unwrap().header.kind,

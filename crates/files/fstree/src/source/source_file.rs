@@ -1,7 +1,9 @@
 //! Regular source files. They are opened without blocking or following symlinks, and then either read whole or
 //! handed out as objects.
+use super::reread::{READS_MAX, Reread};
 use super::similar::SimilarFiles;
 use crate::metadata;
+use crate::policies::OnChange;
 use crate::storage::caches::{drop_pages, may_cache_status, refreshed};
 use crate::storage::clock_tick::await_next_tick;
 use crate::storage::cold_pages::ColdPages;
@@ -18,6 +20,7 @@ use nix::sys::stat::{FileStat, Mode};
 use nix::sys::uio::pread;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A file that is too large for a pack, open for reading.
 #[derive(Debug)]
@@ -34,6 +37,8 @@ pub struct FoundObject {
     pub is_sparse: bool,
     /// Files that contain parts of this one. The receiver may have combined those that it has into one baseline.
     pub parts: Vec<BaselineRef>,
+    /// Present if the file may be [announced again](crate::Scanner::reannounce).
+    pub reread: Option<Box<Reread>>,
 }
 
 impl FoundObject {
@@ -46,6 +51,7 @@ impl FoundObject {
             old_version: similar.previous_version.filter(|_| !is_sparse),
             is_sparse,
             parts: similar.parts,
+            reread: None,
         }
     }
 }
@@ -83,7 +89,7 @@ pub(crate) enum Read {
     Whole { length: usize, flags: u8 },
     /// It is too large for any pack.
     Large,
-    /// It was modified during both reads, and not only appended to.
+    /// It was modified during every read, and not only appended to.
     Changed,
     /// It is unchanged, but its content does not have the reported size, because the kernel generates it on read.
     Unsized,
@@ -109,12 +115,12 @@ pub(crate) struct ReadOptions<'a> {
     pub(crate) bytes_max: u64,
     /// The file has its status in the attribute of `--fake-super`.
     pub(crate) has_fake_status: bool,
-    /// If the file changes during every read, the last read is packed and marked.
-    pub(crate) allows_change: bool,
+    /// Unless it is [`OnChange::Fail`], the last read of a file that keeps changing is packed and marked.
+    pub(crate) on_change: OnChange,
 }
 
 /// Reads a small file. A file that changes during the read is read again, and `before` is updated. If it grows or gets
-/// a new ctime every time, the last read is accepted once a second read confirms it. `settle` is called before each
+/// a new ctime repeatedly, a read is accepted once a second read confirms it. `settle` is called before each
 /// attempt's read.
 pub(crate) fn read_whole(
     file: &OwnedFd,
@@ -123,11 +129,21 @@ pub(crate) fn read_whole(
     target: &mut impl ReadTarget,
     settle: &dyn Fn(),
 ) -> Result<Read, Errno> {
-    let ReadOptions { system, bytes_max, has_fake_status, allows_change } = options;
+    let ReadOptions { system, bytes_max, has_fake_status, on_change } = options;
+    let attempts = if on_change == OnChange::Deliver { QUICK_ATTEMPTS } else { READS_MAX };
     let original =
         |real| if has_fake_status { metadata::fake_super::status_of(file, real) } else { Ok(real) };
     let (mut is_unsized, mut inconclusive) = (true, 0);
-    for attempt in 1..=ATTEMPTS {
+    for attempt in 1..=attempts {
+        if attempt > QUICK_ATTEMPTS {
+            // The file is stable and merely has the wrong size, so further reads would not help.
+            if is_unsized {
+                break;
+            }
+            // A writer is at work. The pause lets it finish, and the status is then out of date.
+            std::thread::sleep(PAUSE * 4u32.pow((attempt - QUICK_ATTEMPTS - 1) as u32));
+            *before = original(refreshed(file, before)?)?;
+        }
         let size = u64::try_from(before.st_size).unwrap_or(u64::MAX);
         if size > bytes_max {
             // A cached status would announce an old size, and make the final check see a change.
@@ -156,12 +172,18 @@ pub(crate) fn read_whole(
             Timestamps::Same => {
                 length as u64 == size && (!is_doubtful || is_confirmed()) && !is_rewritten_unseen()
             }
-            Timestamps::Inconclusive => inconclusive == ATTEMPTS && length as u64 >= size && is_confirmed(),
+            Timestamps::Inconclusive => {
+                inconclusive >= QUICK_ATTEMPTS && length as u64 >= size && is_confirmed()
+            }
             Timestamps::Modified => false,
         };
         is_unsized &= timestamps == Timestamps::Same && length as u64 != size;
-        let has_changed = !is_consistent || after.st_size != before.st_size;
-        let is_marked = allows_change && attempt == ATTEMPTS && has_changed && !is_unsized;
+        let is_delivered_as_changed = match on_change {
+            OnChange::Fail => false,
+            OnChange::DeliverIfNew => !is_consistent,
+            OnChange::Deliver => !is_consistent || after.st_size != before.st_size,
+        };
+        let is_marked = is_delivered_as_changed && attempt == attempts && !is_unsized;
         if is_consistent || is_marked {
             let length = length.min(size as usize);
             return Ok(Read::Whole { length, flags: if is_marked { FLAG_CHANGED } else { 0 } });
@@ -226,7 +248,8 @@ pub(crate) fn read_small_file(
     bytes_max: u64,
 ) -> Result<SmallRead, Errno> {
     let system = FileSystem::with_device(file, status.st_dev);
-    let options = ReadOptions { system: &system, bytes_max, has_fake_status: false, allows_change: false };
+    let options =
+        ReadOptions { system: &system, bytes_max, has_fake_status: false, on_change: OnChange::Fail };
     let mut bytes = Vec::new();
     let cold = ColdPages::find(file, &system, 0..status.st_size.unsigned_abs());
     let read = read_whole(file, &mut status, options, &mut bytes, &|| ());
@@ -261,7 +284,10 @@ pub(crate) fn read_from_start(file: &OwnedFd, buffer: &mut [u8], wanted: usize) 
 /// The message for [`Read::Unsized`].
 pub(crate) const SIZELESS: &str = "its reported size does not match its content, as with files in /proc; send it as \
     a stream: `dwcp send - PEER:PATH < FILE`";
-const ATTEMPTS: usize = 2;
+/// This many reads follow each other without a pause.
+const QUICK_ATTEMPTS: usize = 2;
+/// The first pause. Each further one is four times as long.
+const PAUSE: Duration = Duration::from_millis(5);
 const FLAGS: OFlag =
     OFlag::O_RDONLY.union(OFlag::O_NOFOLLOW).union(OFlag::O_NONBLOCK).union(OFlag::O_CLOEXEC);
 
@@ -277,7 +303,8 @@ mod tests {
         let file = OwnedFd::from(writer.try_clone().unwrap());
         let shrink = || writer.set_len(writer.metadata().unwrap().len() - 100).unwrap();
         let system = &FileSystem::of(&file);
-        let options = ReadOptions { system, bytes_max: 2000, has_fake_status: false, allows_change: true };
+        let options =
+            ReadOptions { system, bytes_max: 2000, has_fake_status: false, on_change: OnChange::Deliver };
         let read = read_whole(&file, &mut stat_file(&file).unwrap(), options, &mut Vec::new(), &shrink);
         assert!(matches!(read, Ok(Read::Whole { length: 800, flags: FLAG_CHANGED })));
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dwcp_abi::wire::SLICE_BYTES;
@@ -15,6 +16,7 @@ use nix::sys::stat::{FileStat, futimens};
 use nix::sys::time::TimeSpec;
 use nix::unistd::ftruncate;
 
+use super::changed_pages::changed_pages;
 use super::copy::errno_of;
 use super::durable::sync_shared;
 
@@ -24,13 +26,17 @@ pub struct Appender {
     file: Arc<OwnedFd>,
     /// The file's status before the first write.
     old: FileStat,
-    size: u64,
+    /// A write that would change the old content fails.
+    keeps_prefix: bool,
+    has_other_prefix: AtomicBool,
     /// `None` once no more writes are accepted.
     state: Mutex<Option<State>>,
 }
 
 #[derive(Debug)]
 struct State {
+    /// The size of the complete file.
+    size: u64,
     /// The file's current size.
     end: u64,
     last_byte: Option<u8>,
@@ -52,23 +58,44 @@ impl Appender {
     /// Prepares to extend `file`, which has the status `old`, to `size` bytes.
     pub(crate) fn new(file: Arc<OwnedFd>, old: FileStat, size: u64, scratch: OwnedFd) -> Self {
         let state = State {
+            size,
             end: old.st_size.unsigned_abs(),
             last_byte: None,
             scratch: scratch.into(),
             waiting: BTreeMap::new(),
             free: Vec::new(),
         };
-        Self { file, old, size, state: Mutex::new(Some(state)) }
+        let state = Mutex::new(Some(state));
+        Self { file, old, keeps_prefix: false, has_other_prefix: AtomicBool::new(false), state }
+    }
+
+    /// Compares the old content with the source's, instead of overwriting it.
+    pub(crate) fn keeping_prefix(self) -> Self {
+        Self { keeps_prefix: true, ..self }
+    }
+
+    /// Whether a write has failed because it differed from the old content.
+    pub(crate) fn has_other_prefix(&self) -> bool {
+        self.has_other_prefix.load(Ordering::Relaxed)
     }
 
     /// Writes `bytes` at `offset`, now or when all earlier bytes have arrived.
     ///
     /// # Errors
-    /// A write fails, or the attempt has ended.
-    pub fn write(&self, mut bytes: &[u8], offset: u64) -> Result<(), Errno> {
+    /// A write fails or would change a prefix that is kept, or the attempt has ended.
+    pub fn write(&self, mut bytes: &[u8], mut offset: u64) -> Result<(), Errno> {
+        let old_size = self.old.st_size.unsigned_abs();
+        if self.keeps_prefix && offset < old_size {
+            let (prefix, rest) = bytes.split_at((old_size - offset).min(bytes.len() as u64) as usize);
+            if changed_pages(&self.file, old_size, prefix, offset).next().is_some() {
+                self.has_other_prefix.store(true, Ordering::Relaxed);
+                return Err(Errno::EILSEQ);
+            }
+            (bytes, offset) = (rest, offset + prefix.len() as u64);
+        }
         let mut state = self.lock();
         let state = state.as_mut().ok_or(Errno::EBADF)?;
-        if offset + bytes.len() as u64 == self.size {
+        if offset + bytes.len() as u64 == state.size {
             state.last_byte = bytes.split_off_last().copied().or(state.last_byte);
         }
         if offset > state.end {
@@ -93,11 +120,11 @@ impl Appender {
     /// Writes the last byte, after all chunks have arrived.
     pub(crate) fn complete(&self) -> Result<(), Errno> {
         let Some(mut state) = self.lock().take() else { return Ok(()) };
-        if let Some(byte) = state.last_byte.filter(|_| state.end + 1 >= self.size) {
+        if let Some(byte) = state.last_byte.filter(|_| state.end + 1 >= state.size) {
             sync_shared(&self.file, None)?;
-            state.write(&self.file, &[byte], self.size - 1)?;
+            state.write(&self.file, &[byte], state.size - 1)?;
         }
-        if state.end == self.size { Ok(()) } else { Err(Errno::EIO) }
+        if state.end == state.size { Ok(()) } else { Err(Errno::EIO) }
     }
 
     /// Ends the writes of an incomplete file. It gets its old mtime back, so that `--update` does not skip it.
@@ -110,6 +137,27 @@ impl Appender {
     /// Removes the appended bytes of a file that has failed, because they may come from another version of its source.
     pub(crate) fn roll_back(&self) {
         self.lock().take();
+        self.remove_appended();
+    }
+
+    /// As [`Appender::roll_back`], but accepts the writes of another version of the source.
+    pub(crate) fn rewind(&self) {
+        if let Some(state) = self.lock().as_mut() {
+            state.end = self.old.st_size.unsigned_abs();
+            state.last_byte = None;
+            state.waiting.clear();
+            state.free.clear();
+        }
+        self.remove_appended();
+    }
+
+    /// Sets the size of that version. Returns false unless it is longer than the old content.
+    pub(crate) fn resize(&self, size: u64) -> bool {
+        self.lock().iter_mut().for_each(|state| state.size = size);
+        size > self.old.st_size.unsigned_abs()
+    }
+
+    fn remove_appended(&self) {
         if let Err(errno) = ftruncate(&self.file, self.old.st_size) {
             tracing::warn!(%errno, "cannot remove the appended bytes of a file that has failed");
         }

@@ -334,6 +334,17 @@ impl Content {
         }
     }
 
+    /// As [`Content::check`], for the last read of a file that is delivered even if it has changed again.
+    #[must_use]
+    pub fn check_last_read(&self, kind: DigestKind, digest: Hash) -> FinalCheck {
+        // A read that races with a truncation can return zeros that the file never had.
+        let has_its_size = || self.current_stamp().is_ok_and(|now| now.size >= self.stamp.size);
+        match self.check(kind, digest) {
+            FinalCheck::Changed if has_its_size() => FinalCheck::ChangeAllowed,
+            check => check,
+        }
+    }
+
     /// Checks the source's status, and calls `is_unchanged` if the status cannot decide.
     pub(super) fn check_with(&self, is_unchanged: impl FnOnce() -> bool) -> FinalCheck {
         match &self.backend {

@@ -94,7 +94,7 @@ fn free(file: &OwnedFd) -> Option<(u64, u64)> {
     is_reliable.then(|| (bytes(disk.blocks_free()), bytes(disk.blocks())))
 }
 
-fn shown(bytes: u64) -> String {
+pub(crate) fn shown(bytes: u64) -> String {
     let units = [(1_000_000_000_000, "TB"), (1_000_000_000, "GB")];
     let (unit, name) = units.into_iter().find(|(unit, _)| bytes >= *unit).unwrap_or((1_000_000, "MB"));
     format!("{}.{} {name}", bytes / unit, bytes % unit / (unit / 10))

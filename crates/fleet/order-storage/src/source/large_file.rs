@@ -18,6 +18,8 @@ pub(super) struct LargeFile {
     pub(super) listed: Listed,
     /// The value for [`LargeFile::resume`]. It is 0 once the file has changed.
     pub(super) changed_ns: i64,
+    /// Its pieces are withdrawn, because it has changed or cannot be read.
+    pub(super) has_failed: bool,
     /// The file's record for the history, after its last span.
     pub(super) record: Option<Record>,
     /// The previous version of the order has a file that this one probably resembles.
@@ -92,6 +94,7 @@ impl LargeFile {
         Self {
             listed,
             changed_ns,
+            has_failed: false,
             record: None,
             has_previous: false,
             is_update: false,
@@ -131,6 +134,7 @@ impl LargeFile {
         self.offset = self.listed.header.size.min(start + SPAN_BYTES);
         if self.try_add_span(start, reader).is_none() {
             self.changed_ns = 0;
+            self.has_failed = true;
             // The pieces that were read ahead are of no use either.
             let added = (self.offset - start).div_ceil(reader.head.piece_bytes.into()) as usize;
             self.pieces = (0..count + added).map(|_| NewPiece { files: 1, ..NewPiece::default() }).collect();

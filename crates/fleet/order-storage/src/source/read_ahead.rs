@@ -91,7 +91,19 @@ impl ReadAhead {
     }
 }
 
-fn fetch(reader: &FileReader, tree: &mut TreeReader, listed: Listed) -> Fetched {
+/// Reads a file, and reads it again if it changes meanwhile. Nothing of it has been published at this point.
+fn fetch(reader: &FileReader, tree: &mut TreeReader, mut listed: Listed) -> Fetched {
+    for _ in 1..dwcp_fstree::READS_MAX {
+        match fetch_once(reader, tree, listed) {
+            Fetched::Read(Opened::Large(file)) if file.has_failed => listed = file.listed,
+            fetched => return fetched,
+        }
+        std::thread::sleep(REREAD_PAUSE);
+    }
+    fetch_once(reader, tree, listed)
+}
+
+fn fetch_once(reader: &FileReader, tree: &mut TreeReader, listed: Listed) -> Fetched {
     let reserved = listed.header.size;
     if reserved > BATCH_BYTES as u64 {
         return Fetched::Postponed(listed);
@@ -108,6 +120,8 @@ fn fetch(reader: &FileReader, tree: &mut TreeReader, listed: Listed) -> Fetched 
     }
 }
 
+/// The time that a writer gets to finish.
+const REREAD_PAUSE: std::time::Duration = std::time::Duration::from_millis(25);
 const BYTES_MAX: u64 = 16 << 20;
 /// A run ends after this size, so that larger files are spread over the threads.
 const RUN_BYTES: u64 = 256 << 10;

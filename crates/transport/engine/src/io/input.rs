@@ -131,6 +131,8 @@ pub enum Input<'a> {
     },
     /// The next pack of final directory metadata is filled.
     DirMetadataFilled { job: JobKey, pack: PackId, entries: u64, end: bool },
+    /// A pack announces the successor of a superseded object, and nothing else.
+    Reannounced { job: JobKey, pack: PackId, found: FoundObject },
     /// The local lookup of the receiver's baseline for an object has finished; the driver holds the result. `whole` is
     /// set if so little remains to be sent that splitting chunks across lanes is not worthwhile.
     Prepared { job: JobKey, object: u64, whole: bool },

@@ -165,6 +165,8 @@ pub struct FoundObject {
     pub whole: bool,
     /// The object gets a `Prepare` even if the receiver has no baseline, because another object may have its content.
     pub may_be_copy: bool,
+    /// If the source changes, the driver can read it again as a new object; see [`Output::Reread`].
+    pub may_reread: bool,
 }
 
 /// The target that the receiver prepared for a large file.

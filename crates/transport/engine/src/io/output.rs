@@ -79,6 +79,9 @@ pub enum Output {
     /// Check an object's source file again. `digest` is that of the content that was read. Completes with
     /// `SourceChecked`.
     CheckSource { job: JobKey, object: u64, file: FileId, digest: Hash, is_sparse: bool },
+    /// Announce the current version of an object whose source has changed. The receiver has kept the object's data, and
+    /// its `CloseFile` follows. Completes with `Reannounced`.
+    Reread { job: JobKey, object: u64 },
     /// Close an object's file. `keep` is the digest of the content that the receiver now has. It is always set for a
     /// stream. For a file, it is set if future deltas against that content will be worthwhile.
     CloseFile { job: JobKey, object: u64, file: FileId, keep: Option<Hash> },
@@ -112,6 +115,8 @@ pub enum Output {
     Commit { job: JobKey, object: u64, digest: Hash, verify: bool },
     /// Abandon an object and remove its data. The cause has no path, because the engine knows none.
     Discard { job: JobKey, object: u64, cause: Cause },
+    /// Keep an object's data for its successor, which the sender will announce. No write to it is in progress.
+    Supersede { job: JobKey, object: u64 },
     /// Finalize and close the tree. Completes with `Finished`.
     Finish { job: JobKey },
     /// Abandon a job at the receiver. After this, the driver feeds only task completions for it. A refused job has no
@@ -174,12 +179,14 @@ impl Output {
             | Self::Sign { .. }
             | Self::SendPlain { .. }
             | Self::CheckSource { .. }
+            | Self::Reread { .. }
             | Self::CloseFile { .. }
             | Self::CloseScanner { .. }
             | Self::OpenReceiver { .. }
             | Self::Unpack { .. }
             | Self::Commit { .. }
             | Self::Discard { .. }
+            | Self::Supersede { .. }
             | Self::Finish { .. }
             | Self::CloseReceiver { .. }
             | Self::OnAttachment { .. }

@@ -136,6 +136,7 @@ impl Engine {
             Input::DirMetadataFilled { job, pack, entries, end } => {
                 send.dir_metadata_filled(cx, job, pack, entries, end)
             }
+            Input::Reannounced { job, pack, found } => send.reannounced(cx, job, pack, found),
             Input::Prepared { job, object, whole } => send.object_prepared(cx, job, object, whole),
             Input::RequestSignature { job, object, seed } => send.request_signature(cx, job, object, seed),
             Input::ProposeOriginal { job, object, original } => {

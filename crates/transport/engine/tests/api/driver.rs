@@ -162,6 +162,7 @@ pub(crate) fn fill_pack(
         expected_baseline,
         whole,
         may_be_copy: false,
+        may_reread: false,
     }];
     let (pack, entries, bytes, failures, end) = (PackId(1), 1, 0, 0, true);
     engine.handle(1, Input::Filled { job: JOB, pack, entries, bytes, objects, failures, end });

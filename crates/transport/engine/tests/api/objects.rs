@@ -2,7 +2,7 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     BaselineRef, CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, ChunkRanges, Codec, ContentId, ErrorCode,
-    FrameKind, JobDone, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, SLICE_BYTES,
+    FrameKind, JobDone, JobEnd, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, SLICE_BYTES,
 };
 use dwcp_engine::{FileId, FinalCheck, Input, LaneId, MissingInput, OpenedObject, Output, TargetState};
 use dwcp_outcome::{Cause, CauseKind, Side};
@@ -170,6 +170,26 @@ fn vanished_source_file_is_not_a_failure() {
         let discarded = Output::Discard { job: REMOTE_JOB, object: 1, cause };
         assert!(actions.contains(&discarded), "{actions:?}");
     }
+}
+
+/// The successor overwrites the same file, so a late write would corrupt it.
+#[test]
+fn superseded_object_is_drained_and_its_job_waits_for_the_successor() {
+    let mut engine = engine_of(0, 1);
+    let write = receiving(&mut engine);
+    inject(&mut engine, 0, FrameKind::JobEnd, REMOTE_JOB, 1, &JobEnd { packs: 1, entries: 1, objects: 1 });
+    let superseded = Output::Supersede { job: REMOTE_JOB, object: 1 };
+    let done = ObjectDone { object: 1, code: ObjectDone::REREAD, text: b"" };
+    assert!(!inject(&mut engine, 0, FrameKind::ObjectDone, REMOTE_JOB, 1, &done).contains(&superseded));
+    engine.handle(1, Input::Written { task: write, result: Ok([1; 32]) });
+    let drained = outputs(&mut engine);
+    let finish = Output::Finish { job: REMOTE_JOB };
+    assert!(drained.contains(&superseded) && !drained.contains(&finish), "{drained:?}");
+    let (target, baseline) = (TargetState::Held, BaselineRef::NOTHING);
+    let opened = OpenedObject { object: 2, target, size: 1, held: Vec::new(), baseline };
+    engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened });
+    let end = JobEnd { packs: 1, entries: 1, objects: 1 };
+    assert!(inject(&mut engine, 0, FrameKind::JobEnd, REMOTE_JOB, 1, &end).contains(&finish));
 }
 
 /// Parts that the receiver already has are read only for the digest, and may amount to gigabytes.

@@ -3,7 +3,7 @@ use self::Opt::*;
 use super::{CHECK, COPY, FETCH_DATASET, Orders, Row, SEND, STORE, SYNC, derived, marker, switch, value};
 use crate::wire::TreeOptions as Tree;
 use crate::wire::hello::{
-    FEATURE_LIST_DIGESTS, FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3,
+    FEATURE_LIST_DIGESTS, FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_5,
 };
 
 super::options! {
@@ -147,7 +147,9 @@ super::options! {
         "Give files their names in rsync's order, so that a marker follows its data. Peers up to 0.4.0 ignore it";
     Append = switch("append-verify").means(&[Append, Inplace]).orders(OVERWRITING), extra(38, FEATURE_SYNC_2),
         "Like --inplace, but skip files that are not shorter at the receiver";
-    AppendAlias = switch("append").means(&[Append, Inplace]), "Same as --append-verify";
+    // A request expresses this as `Append` without `Inplace`. The dataplane gets both, and `TreeOptions::KEEPS_PREFIX`.
+    AppendOnly = switch("append").means(&[AppendOnly, Append, Inplace]),
+        "Like --append-verify, but a file fails unless it starts with the content of its copy";
     RemoveSourceFiles = switch("remove-source-files")
         .no_orders("the source must keep its files until the last receiver has them")
         .no_watch("cannot be combined with --remove-source-files, which would remove files that are still being written"),
@@ -249,6 +251,8 @@ super::options! {
     AllXattrs = derived(), extra(53, FEATURE_SYNC_3),
         "Extended attributes include all of `security.*`, and those of symbolic links and special files";
     OmitMountPoints = derived(), extra(60, FEATURE_SYNC_3), "With -x: do not send the mount points themselves";
+    AllowChangingNewFiles = derived(), extra(46, FEATURE_SYNC_5),
+        "A file that changes during every read fails, but is still delivered if the destination has no copy of it";
     MakeRoom = derived(), extra(62, FEATURE_SYNC),
         "With `delete` and `ignore_existing`: also empty the directories whose names belong to other types at the \
          source. Peers up to 0.4.0 ignore it";

@@ -1,7 +1,7 @@
 //! A job's tree options, one bit each. The same word is used in commands to the dataplane, in [`crate::wire::JobOpen`] and
 //! [`crate::wire::FetchRequest`], and in control's store. New options are appended.
 use crate::codec::{CodecError, Encoded, Reader, Writer};
-use crate::wire::hello::{FEATURE_PASSES, FEATURE_PINS, FEATURE_SYNC_3, FEATURE_SYNC_4};
+use crate::wire::hello::{FEATURE_PASSES, FEATURE_PINS, FEATURE_SYNC_3, FEATURE_SYNC_4, FEATURE_SYNC_5};
 
 /// A set of options.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -72,10 +72,18 @@ impl TreeOptions {
     /// As [`Self::OWNER_PINNED`], for the owner's peer.
     pub const PEER_PINNED: Self = Self(1 << 28);
     const PINNED: Self = Self(Self::OWNER_PINNED.0 | Self::PEER_PINNED.0);
+    /// With [`crate::wire::SyncFlag::Append`]: a file fails unless its existing copy is a prefix of it. A peer without
+    /// [`FEATURE_SYNC_5`] does not get this bit.
+    pub const KEEPS_PREFIX: Self = Self(1 << 30);
 
     /// Every bit that has a meaning.
-    const KNOWN: u32 =
-        65535 | Self::SYNC.0 | Self::INTERMEDIATE.0 | Self::SYNC_4.0 | Self::PINNED.0 | Self::PASSES.0;
+    const KNOWN: u32 = 65535
+        | Self::SYNC.0
+        | Self::INTERMEDIATE.0
+        | Self::SYNC_4.0
+        | Self::PINNED.0
+        | Self::PASSES.0
+        | Self::KEEPS_PREFIX.0;
 
     /// Whether all of `options` are set.
     #[must_use]
@@ -102,7 +110,8 @@ impl TreeOptions {
             .with(Self::PINNED, features & FEATURE_PINS == 0)
             .with(Self::INTERMEDIATE, features & FEATURE_SYNC_3 == 0)
             .with(Self::PASSES, features & FEATURE_PASSES == 0)
-            .with(Self::SYNC_4, features & FEATURE_SYNC_4 == 0);
+            .with(Self::SYNC_4, features & FEATURE_SYNC_4 == 0)
+            .with(Self::KEEPS_PREFIX, features & FEATURE_SYNC_5 == 0);
         self.without(unknown)
     }
 

@@ -369,6 +369,7 @@ pub(crate) fn digest(entry: &Entry<'_>) -> Option<[u8; 32]> {
         | EntryExtension::Sparse(_)
         | EntryExtension::FirstName(_)
         | EntryExtension::CopyOf(_)
+        | EntryExtension::ExitStatus(_)
         | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,
     })

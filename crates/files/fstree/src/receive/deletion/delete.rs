@@ -4,6 +4,7 @@
 //! outside it can be deleted. Unexpired temporary files of other jobs, excluded names and other file systems are kept,
 //! along with the directories that contain them.
 use super::backups::{Backups, Existing};
+use super::fit::FreedSpace;
 use super::limit::PlannedDeletions;
 use super::seen_names::SeenNames;
 use super::spellings::Usage;
@@ -58,6 +59,8 @@ pub(crate) struct Deleter<'a> {
     pub(crate) planned: &'a mut PlannedDeletions,
     pub(crate) changes: &'a mut Changes,
     pub(crate) failures: &'a mut Failures,
+    /// Sums up the space of the entries, if the caller needs that.
+    pub(crate) freed: Option<&'a mut FreedSpace>,
 }
 
 impl Deleter<'_> {
@@ -124,6 +127,11 @@ impl Deleter<'_> {
             candidate.is_counted = false;
             let is_orphan = self.names.is_own(&candidate.leaf) && !self.orphans.spares_own
                 || self.orphans.is_abandoned(&parent.descriptor, &candidate.leaf);
+            if let (Some(freed), Ok(stat)) = (&mut self.freed, &candidate.stat)
+                && (is_orphan || freed.is_resumed(&candidate.leaf))
+            {
+                freed.add(parent.device, stat);
+            }
             return Ok(if is_orphan { Step::Unlink } else { Step::Kept });
         }
         let path = &candidate.path[..];
@@ -148,6 +156,9 @@ impl Deleter<'_> {
             || self.is_sent_in_other_spelling(parent.descriptor.as_fd(), path)?
         {
             return Ok(Step::Kept);
+        }
+        if let Some(freed) = &mut self.freed {
+            freed.add(parent.device, &stat);
         }
         if candidate.is_directory() {
             return self.decide_directory(parent, candidate, &stat, depth);

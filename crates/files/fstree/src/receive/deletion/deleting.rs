@@ -13,6 +13,7 @@ use nix::dir::Type;
 
 use super::delete::{DeleteMode, Deleter};
 use super::extraneous::Search;
+use super::fit::{FreedSpace, NeededSpace};
 use super::protection::RuleCache;
 use super::seen_names::SeenAs;
 use crate::changes::Changes;
@@ -40,6 +41,8 @@ pub(crate) struct Deletion {
     replaced: BTreeSet<Vec<u8>>,
     /// The memory of these two lists.
     missing_bytes: usize,
+    /// Filled by a pass that deletes because the disk is full.
+    pub(crate) needed: NeededSpace,
 }
 
 impl Deletion {
@@ -82,6 +85,10 @@ impl Deletion {
             replaced = placer.replacing(cx).check_deferred(failures);
             cx.ledger.errors += failures.count - before;
         }
+        if !has_failed(cx, placer) && cx.plan.space.next_pass.is_some() {
+            cx.ledger.shortfall = self.shortfall(cx, placer);
+            cx.ledger.bar_deletion(cx.ledger.shortfall.is_some().into());
+        }
         if !has_failed(cx, placer) {
             let before = failures.count;
             self.check_limit(cx, placer, replaced, failures);
@@ -89,6 +96,22 @@ impl Deletion {
         }
         placer.planned.end();
         Ok(is_tried)
+    }
+
+    /// Describes what the disk would still lack if the extraneous entries were deleted. Returns `None` if the rest of
+    /// the job would fit, or if no entry would be deleted.
+    fn shortfall(&self, cx: &mut Context, placer: &mut Placer) -> Option<String> {
+        let (mut freed, mut changes) = (FreedSpace::new(&self.needed), Changes::default());
+        let purpose = Purpose::Measure(&mut freed);
+        self.delete_all(
+            cx,
+            placer,
+            Some(DeleteMode::DryRun),
+            purpose,
+            &mut changes,
+            &mut Failures::default(),
+        );
+        self.needed.shortfall(&freed).filter(|_| changes.deleted > 0)
     }
 
     /// Fails if the number of deletions exceeds `--max-delete`. This includes `replaced`, the number of entries in
@@ -164,7 +187,7 @@ impl Deletion {
         cx: &mut Context,
         placer: &mut Placer,
         delete_mode: Option<DeleteMode>,
-        purpose: Purpose,
+        purpose: Purpose<'_>,
         changes: &mut Changes,
         failures: &mut Failures,
     ) {
@@ -175,6 +198,11 @@ impl Deletion {
         let plan = cx.plan;
         let dir_metadata_list = &mut placer.dir_metadata_list;
         let Some(root) = cx.tree.destination.opened() else { return };
+        let (report, freed) = match purpose {
+            Purpose::Count => (None, None),
+            Purpose::Measure(freed) => (None, Some(freed)),
+            Purpose::Report => (Some(&mut cx.ledger.report), None),
+        };
         let deleter = Deleter {
             sent,
             filters: &protection.filters,
@@ -189,8 +217,8 @@ impl Deletion {
             planned: &mut placer.planned,
             changes,
             failures,
+            freed,
         };
-        let report = (purpose == Purpose::Report).then_some(&mut cx.ledger.report);
         let mut search = Search {
             deleter,
             root,
@@ -296,10 +324,12 @@ pub(crate) fn uncleaned_directories(placer: &mut Placer) -> HashSet<Vec<u8>> {
 }
 
 /// What the entries that a search finds are used for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+#[derive(Debug)]
+enum Purpose<'a> {
     /// They are counted for `--max-delete`.
     Count,
+    /// Their space is summed up.
+    Measure(&'a mut FreedSpace),
     /// They go into the job's report.
     Report,
 }

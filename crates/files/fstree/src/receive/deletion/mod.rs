@@ -4,6 +4,7 @@ mod boundary;
 pub(crate) mod delete;
 pub(crate) mod deleting;
 mod extraneous;
+mod fit;
 pub(crate) mod limit;
 mod log;
 pub(crate) mod protection;

@@ -66,6 +66,13 @@ impl Tally {
         self.publishing = 0;
     }
 
+    /// Passes the change of a large file on to the successor of its object, which has this size.
+    pub(crate) fn renumber_object(&mut self, previous: u64, object: u64, size: u64) {
+        if let Some(pending) = self.objects.remove(&previous) {
+            self.objects.insert(object, Pending { file_bytes: Some(size), ..pending });
+        }
+    }
+
     /// Removes the change of a large file that is committed or discarded.
     pub(crate) fn take_object(&mut self, object: u64) -> Option<Pending> {
         self.objects.remove(&object)

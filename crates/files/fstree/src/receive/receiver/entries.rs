@@ -1,5 +1,5 @@
 //! Passes one entry through the stages, and adds its result to that of its pack.
-use dwcp_abi::wire::{Attribute, Entry, EntryKind};
+use dwcp_abi::wire::{Attribute, Entry, EntryKind, ErrorCode};
 
 use super::{Receiver, Unpacked, error};
 use crate::error::{Failure, TreeError};
@@ -26,6 +26,20 @@ impl Receiver {
         }
         let is_repeated_file =
             unpacked.is_duplicate && matches!(entry.header.kind, EntryKind::InlineFile | EntryKind::Patched);
+        let is_admitted = matches!(admission, Admission::Admitted(_));
+        if is_admitted && let Some(opened) = self.writer.open_successor(&mut self.cx, entry) {
+            // The entry was counted with its first announcement, and keeps its turn.
+            match opened {
+                Ok(opened) => unpacked.opened.push(opened),
+                Err(entry_error) => {
+                    if entry_error.cause.code() == ErrorCode::Changed {
+                        self.pass_over(entry.name);
+                    }
+                    unpacked.failures.push(entry_error.of(entry.name, Some(entry.header.object)));
+                }
+            }
+            return Ok(());
+        }
         let result = match admission {
             // The file may have had its turn. A second copy would replace it, and separate it from its hard links.
             Admission::Admitted(_) if is_repeated_file && self.cx.plan.naming.in_order => {

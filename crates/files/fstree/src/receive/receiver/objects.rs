@@ -128,8 +128,28 @@ impl Receiver {
     }
 
     /// Prepares the commit of an open object whose source has changed. Returns false if the job does not allow that.
-    pub fn accept_changed(&mut self, object: u64) -> bool {
+    ///
+    /// # Errors
+    /// [`TreeError::Entry`] if the job allows it only for new files, and the object would replace one.
+    pub fn accept_changed(&mut self, object: u64) -> Result<bool, TreeError> {
         self.writer.accept_changed(&mut self.cx, object)
+    }
+
+    /// Keeps an open object whose source is read again. The next object with its path continues in its file.
+    pub fn supersede(&mut self, object: u64) {
+        self.writer.supersede(object)
+    }
+
+    /// Whether an open object is the successor of a superseded one.
+    #[must_use]
+    pub fn is_reread(&self, object: u64) -> bool {
+        self.writer.is_reread(object)
+    }
+
+    /// The reason why a write to an object has failed, if it would have changed the content that `--append` keeps.
+    #[must_use]
+    pub fn prefix_failure(&self, object: u64) -> Option<Cause> {
+        self.writer.prefix_failure(object)
     }
 
     /// Reports a failure. [`Receiver::finish`] reports its own failures.
@@ -153,8 +173,8 @@ impl Receiver {
         self.writer.overwritten_bytes(object)
     }
 
-    /// Whether an object is compared with its old content only at equal offsets. Data does not move in a volume, and
-    /// a search for it does not pay on a fast path.
+    /// Whether an object is compared with its old content only at equal offsets. Data does not move in a volume or
+    /// between two reads of a file, and a search for it is not worthwhile on a fast path.
     #[must_use]
     pub fn compares_only_in_place(&self, object: u64) -> bool {
         self.writer.compares_only_in_place(&self.cx, object)

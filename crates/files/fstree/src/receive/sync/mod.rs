@@ -175,6 +175,9 @@ impl Decider {
     ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
         if is_declined(cx, writer, entry, existing.as_ref()) {
             report_declined(cx, entry, existing.as_ref());
+            if let Some(pass) = cx.plan.space.next_pass {
+                deletion.needed.add(cx, pass, entry, existing.as_ref());
+            }
             deletion.note_replaced(cx, entry, sole, existing.as_ref());
             if cx.plan.update.is_only_copy {
                 cx.ledger.report.push(&ReportRecord::NotStored(entry.name));
@@ -188,9 +191,14 @@ impl Decider {
             && existing.as_ref().is_some_and(|existing| self.report_existing(cx, entry, existing));
         let overwritable = existing.as_ref().filter(|existing| may_overwrite(cx, existing, &entry.header));
         let entry = &Entry { header: self.requested_header(cx, entry, existing.as_ref()), ..*entry };
-        let entry = &Entry { header: cx.ledger.backdate_if_changed(entry), ..*entry };
+        let entry = &match cx.ledger.backdate_if_changed(entry, existing.is_some()) {
+            Ok(header) => Entry { header, ..*entry },
+            Err(entry_error) => return Ok(Err(entry_error)),
+        };
         let basis = find_basis(cx, entry);
-        if let Some(basis) = basis.as_ref().filter(|_| !must_replace)
+        // A link to the basis would replace the content that `--append` keeps.
+        let may_use_basis = !(must_replace || cx.plan.update.keeps_prefix && existing.is_some());
+        if let Some(basis) = basis.as_ref().filter(|_| may_use_basis)
             && let Some(outcome) = use_identical_basis(cx, writer, entry, sole, basis, existing.as_ref())?
         {
             if cx.plan.update.basis != BasisUse::Omit {
@@ -336,10 +344,11 @@ fn is_declined(cx: &mut Context, writer: &Writer, entry: &Entry<'_>, existing: O
                 && ours > theirs
                 && !cx.plan.quick_check.is_same_time(ours, theirs)
                 && !is_own_time;
-            // An unchanged file still gets its metadata.
+            // An unchanged file still gets its metadata. With `--checksum` or `--ignore-times`, it could be replaced too.
+            let may_be_replaced = cx.plan.update.keeps_prefix && !cx.plan.quick_check.uses_status();
             let is_complete = appends
                 && stat.st_size.unsigned_abs() == entry.header.size
-                && !cx.plan.quick_check.is_same_time(ours, theirs);
+                && (may_be_replaced || !cx.plan.quick_check.is_same_time(ours, theirs));
             let is_longer = appends && would_shorten(cx, existing, &entry.header);
             // The time and an equal size prove nothing after an interrupted write, and nothing does after a write to
             // another name.

@@ -113,7 +113,7 @@ impl Decider {
         // A pack can arrive twice.
         if header.kind == EntryKind::Object && !cx.plan.is_dry_run() {
             if let Some(open) = writer.in_place.0.get(&header.object) {
-                return Ok(open.opened());
+                return Ok(EntryOutcome::Opened(open.opened()));
             }
             if writer.objects.is_settled(header.object) {
                 let opening = Opening::Committed;
@@ -150,7 +150,7 @@ impl Decider {
         } else if header.kind == EntryKind::Offered {
             EntryOutcome::Wanted(None)
         } else {
-            let entry = &Entry { header: cx.ledger.backdate_if_changed(entry), ..*entry };
+            let entry = &Entry { header: cx.ledger.backdate_if_changed(entry, true)?, ..*entry };
             writer.check_open_files(entry)?;
             let open = open_to_write(cx, entry, path)?;
             writer.overwrite(cx, entry, open)?

@@ -133,6 +133,11 @@ impl Links {
         name != target || self.renewed.insert(version_key(target, mtime_s), [])
     }
 
+    /// Records that a target arrives with another mtime than its links carry. Without space for that, they fail.
+    pub(super) fn renew(&mut self, target: &[u8], mtime_s: i64) {
+        self.renewed.insert(version_key(target, mtime_s), []);
+    }
+
     /// At most `count_max` of the links to `target` that have arrived.
     pub(super) fn names_of(&self, target: &[u8], count_max: usize) -> impl Iterator<Item = Vec<u8>> {
         let mut starts = Vec::new();

@@ -13,6 +13,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode};
+use dwcp_outcome::{Cause, CauseKind};
 use dwcp_sys::fs::write_full;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
@@ -22,6 +23,7 @@ use nix::sys::uio::{pread, pwrite};
 use nix::unistd::{fdatasync, ftruncate};
 
 use super::large_files::{OpenPartial, OpenedObject, Opening};
+use super::superseded::succeeding;
 use super::write_entry::{EntryOutcome, patched_content};
 use super::writer::Writer;
 use crate::destination::unnamed::scratch_file;
@@ -34,9 +36,11 @@ use crate::receive::deletion::backups;
 use crate::receive::receiver::error;
 use crate::receive::sync::copied_bytes;
 use crate::receive::tree::Existing;
+use crate::source::changed_error;
 use crate::storage::appender::Appender;
 use crate::storage::caches::{drop_aliased_pages, is_on_smb};
 use crate::storage::changed_pages::changed_pages;
+use crate::storage::consistency::starts_with;
 use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
 use crate::storage::extents::Zeros;
@@ -53,6 +57,8 @@ pub(crate) struct InPlaceFile {
     is_device: bool,
     /// The length of the old content that is compared with the new one.
     compared_bytes: u64,
+    /// The file has the data of an earlier read of its source.
+    is_reread: bool,
     pub(crate) header: EntryHeader,
     pub(crate) path: Vec<u8>,
     extra: Vec<u8>,
@@ -75,6 +81,7 @@ impl InPlaceFile {
             file: Arc::new(file),
             is_device: stat.is_none(),
             compared_bytes: stat.map_or(entry.header.size, |stat| stat.st_size.unsigned_abs()),
+            is_reread: false,
             header: entry.header,
             path: entry.name.to_vec(),
             extra: entry.extra.to_vec(),
@@ -82,7 +89,32 @@ impl InPlaceFile {
         }
     }
 
-    pub(crate) fn opened(&self) -> EntryOutcome {
+    /// Prepares the file to be overwritten with another version of its source.
+    pub(super) fn restart(&mut self, header: &EntryHeader) -> Result<(), EntryError> {
+        if let Some(appender) = &self.appender {
+            // A source that is no longer ahead of its copy has been rotated or truncated.
+            if !appender.resize(header.size) {
+                return Err(changed_error(&self.path));
+            }
+        } else if self.is_device {
+            // Only the first size has been checked against that of the device.
+            if header.size != self.header.size {
+                return Err(changed_error(&self.path));
+            }
+        } else {
+            stat_file(&self.file)
+                .and_then(|now| mark_incomplete(&self.file, &now, || true, header))
+                .map_err(|errno| EntryError::system(errno, WRITE, &self.path))?;
+        }
+        if self.appender.is_none() {
+            self.compared_bytes = header.size;
+        }
+        self.is_reread = true;
+        self.header = succeeding(&self.header, header);
+        Ok(())
+    }
+
+    pub(crate) fn opened(&self) -> OpenedObject {
         let partial = OpenPartial {
             file: Arc::clone(&self.file),
             held: Vec::new(),
@@ -93,7 +125,7 @@ impl InPlaceFile {
             is_on_smb: is_on_smb(&self.file),
         };
         let EntryHeader { object, size, .. } = self.header;
-        EntryOutcome::Opened(OpenedObject { object, size, opening: Opening::Write(partial) })
+        OpenedObject { object, size, opening: Opening::Write(partial) }
     }
 }
 
@@ -127,10 +159,13 @@ impl Writer {
         if !cx.plan.update.overwrites() || !is_object && header.kind != EntryKind::InlineFile {
             return None;
         }
-        if let Some(open) = self.in_place.0.get(&header.object).filter(|_| is_object) {
-            return Some(Ok(open.opened()));
+        if is_object && self.objects.is_settled(header.object) {
+            return None;
         }
-        if is_object && (self.objects.is_settled(header.object) || self.is_open(entry)) {
+        if let Some(open) = self.in_place.0.get(&header.object).filter(|_| is_object) {
+            return Some(Ok(EntryOutcome::Opened(open.opened())));
+        }
+        if self.is_open(entry) {
             return None;
         }
         // The source may have shrunk between its offer and its patch.
@@ -166,6 +201,10 @@ impl Writer {
         existing: &Existing,
     ) -> Result<EntryOutcome, EntryError> {
         self.check_open_files(entry)?;
+        // The appender of a large file makes this check as the chunks arrive.
+        if cx.plan.update.keeps_prefix && entry.header.kind == EntryKind::InlineFile {
+            check_prefix(existing, entry)?;
+        }
         let old =
             backups::Existing { directory: existing.parent.as_fd(), leaf: existing.leaf(), path: entry.name };
         self.placer.backups.before_overwrite(old, &existing.stat)?;
@@ -192,7 +231,9 @@ impl Writer {
             open.compared_bytes = 0;
         }
         if entry.header.kind == EntryKind::Object {
-            return Ok(self.in_place.0.entry(entry.header.object).or_insert(open).opened());
+            return Ok(EntryOutcome::Opened(
+                self.in_place.0.entry(entry.header.object).or_insert(open).opened(),
+            ));
         }
         changed_pages(&open.file, open.compared_bytes, entry.content, 0)
             .try_for_each(|range| write_full(&*open.file, &entry.content[range.clone()], range.start as u64))
@@ -202,11 +243,23 @@ impl Writer {
     }
 
     pub(crate) fn overwritten_bytes(&self, object: u64) -> u64 {
-        self.in_place.0.get(&object).map_or(0, |open| open.compared_bytes)
+        let in_place = self.in_place.0.get(&object).map(|open| open.compared_bytes);
+        in_place.or_else(|| self.objects.reread_bytes(object)).unwrap_or(0)
     }
 
     pub(crate) fn compares_only_in_place(&self, cx: &Context, object: u64) -> bool {
-        self.in_place.0.get(&object).is_some_and(|open| open.is_device || !cx.plan.reuse.baselines)
+        self.is_reread(object)
+            || self.in_place.0.get(&object).is_some_and(|open| open.is_device || !cx.plan.reuse.baselines)
+    }
+
+    pub(crate) fn is_reread(&self, object: u64) -> bool {
+        self.in_place.0.get(&object).is_some_and(|open| open.is_reread)
+            || self.objects.reread_bytes(object).is_some()
+    }
+
+    pub(crate) fn prefix_failure(&self, object: u64) -> Option<Cause> {
+        let open = self.in_place.0.get(&object)?;
+        open.appender.as_ref()?.has_other_prefix().then(|| Cause::new(CauseKind::Changed, OTHER_PREFIX))
     }
 
     pub(crate) fn appender(&self, object: u64) -> Option<Arc<Appender>> {
@@ -252,6 +305,22 @@ pub(crate) fn would_shorten(cx: &Context, existing: &Existing, header: &EntryHea
         && (excess > INCOMPLETE.len() as u64 || !is_incomplete(existing))
 }
 
+/// Fails unless a small entry starts with the content of the existing file.
+fn check_prefix(existing: &Existing, entry: &Entry<'_>) -> Result<(), EntryError> {
+    // An interrupted `--inplace` has left a mixture, which is not worth keeping.
+    if is_incomplete(existing) {
+        return Ok(());
+    }
+    let failed = |errno| EntryError::system(errno, "compare it with its source", entry.name);
+    let file = open_leaf(&*existing.parent, existing.leaf()).map_err(failed)?;
+    let size = stat_file(&file).map_err(failed)?.st_size.unsigned_abs();
+    if entry.content.get(..size as usize).is_some_and(|prefix| starts_with(&file, prefix)) {
+        Ok(())
+    } else {
+        Err(EntryError::new(ErrorCode::Changed, entry.name, OTHER_PREFIX))
+    }
+}
+
 fn open_existing_file(
     cx: &mut Context,
     existing: &Existing,
@@ -261,14 +330,15 @@ fn open_existing_file(
     let mut open = InPlaceFile::new(file, entry, Some(&stat));
     // A file that an interrupted `--inplace` has marked is no prefix, so it stays marked until it is complete.
     if !cx.plan.update.appends || is_incomplete(existing) {
-        mark_incomplete(&open.file, &stat, existing, &entry.header)?;
+        mark_incomplete(&open.file, &stat, || is_incomplete(existing), &entry.header)?;
     } else if stat.st_size.unsigned_abs() > entry.header.size {
         // The file has grown since it was compared, or that comparison used a cached size.
         return Err(Errno::ESTALE);
     } else if entry.header.kind == EntryKind::Object {
         let scratch = scratch_file(&existing.parent, &mut cx.names)?;
+        let appender = Appender::new(Arc::clone(&open.file), stat, entry.header.size, scratch);
         open.appender =
-            Some(Arc::new(Appender::new(Arc::clone(&open.file), stat, entry.header.size, scratch)));
+            Some(Arc::new(if cx.plan.update.keeps_prefix { appender.keeping_prefix() } else { appender }));
     }
     if stat.st_mode & 0o6000 != 0 {
         // A privileged process would keep the set-ID bits while it writes a peer's content.
@@ -340,13 +410,13 @@ fn open_file(existing: &Existing) -> Result<(OwnedFd, FileStat), Errno> {
 fn mark_incomplete(
     file: &OwnedFd,
     now: &FileStat,
-    existing: &Existing,
+    has_marker: impl FnOnce() -> bool,
     header: &EntryHeader,
 ) -> Result<(), Errno> {
     let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG)?;
     let marked_size = size.checked_add(INCOMPLETE.len() as i64).ok_or(Errno::EFBIG)?;
     // A retry reuses the marker of the interrupted attempt, so that it needs no further space.
-    if now.st_size != marked_size || !is_incomplete(existing) {
+    if now.st_size != marked_size || !has_marker() {
         append_marker(file, now, size.max(now.st_size))?;
     }
     if now.st_size > size {
@@ -381,4 +451,6 @@ fn write_marker(file: &OwnedFd, offset: i64) -> Result<(), Errno> {
 
 const INCOMPLETE: &[u8; 32] = b"\nDWCP: this file is incomplete.\n";
 const FLAGS: OFlag = OFlag::O_RDWR.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
+const OTHER_PREFIX: &str = "not appended, because the source does not start with the content of its copy; rename the \
+    copy, or overwrite it with --append-verify";
 const WRITE: &str = "write it in place";

@@ -7,7 +7,8 @@ use std::time::SystemTime;
 
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
 use nix::errno::Errno;
-use nix::sys::stat::{Mode, fstat};
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{Mode, fstat, fstatat};
 
 use super::open_object::OpenObject;
 use super::partial_file::{Request, Temporary};
@@ -285,11 +286,42 @@ impl Objects {
             path,
             leaf,
             extra,
+            is_reread: false,
             flushed: None,
             placed: None,
         };
         self.open.insert(open.header.object, open);
         Ok(opening)
+    }
+
+    /// Gives the file of a superseded object to its successor. Returns `None` if the object is not open.
+    pub(super) fn restart(
+        &mut self,
+        previous: u64,
+        header: &EntryHeader,
+        names: &TemporaryNames,
+    ) -> Option<Result<Opening, EntryError>> {
+        if let Err(entry_error) = self.open.get_mut(&previous)?.restart(header, names) {
+            return Some(Err(entry_error));
+        }
+        let open = self.open.remove(&previous)?;
+        let old_version = Some(Arc::clone(&open.open_partial.file)).filter(|_| header.size > 0);
+        let opening = Opening::Write(OpenPartial { old_version, ..open.open_partial.clone() });
+        self.open.insert(header.object, open);
+        Some(Ok(opening))
+    }
+
+    /// For the successor of a superseded object: its size, up to which it is compared with the file's data.
+    pub(super) fn reread_bytes(&self, object: u64) -> Option<u64> {
+        self.open.get(&object).filter(|open| open.is_reread).map(|open| open.header.size)
+    }
+
+    /// Whether the final name of an open object is known to be free.
+    pub(crate) fn replaces_nothing(&self, object: u64) -> bool {
+        self.open.get(&object).is_some_and(|open| {
+            fstatat(&*open.directory, &open.leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW).err()
+                == Some(Errno::ENOENT)
+        })
     }
 
     /// The path of an open object.

@@ -7,11 +7,12 @@ use dwcp_abi::wire::EntryHeader;
 use nix::errno::Errno;
 use nix::fcntl::renameat;
 use nix::sys::stat::{Mode, fstat};
-use nix::unistd::dup;
+use nix::unistd::{dup, ftruncate};
 
 use super::partial_file::{OpenPartial, Temporary};
 use super::rename_into_place::RenameContext;
 use super::replace::{ReplaceError, replace};
+use super::superseded::succeeding;
 use crate::destination::assembly::Upload;
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::{remove, times_of};
@@ -22,6 +23,7 @@ use crate::metadata::xattr::Attributes;
 use crate::metadata::{Policy, atime};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use crate::storage::durable::sync_and_close;
+use crate::storage::extents::Zeros;
 use crate::storage::resume_map;
 
 /// An object that is being written.
@@ -39,6 +41,8 @@ pub(crate) struct OpenObject {
     pub(super) leaf: Vec<u8>,
     /// The optional records of its entry.
     pub(super) extra: Vec<u8>,
+    /// The file has the data of an earlier read of its source; see [`OpenObject::restart`].
+    pub(super) is_reread: bool,
     /// The result of [`OpenObject::flush`].
     pub(super) flushed: Option<Result<UnappliedMetadata, EntryError>>,
     /// The result of [`OpenObject::place`], if the rename must not be repeated.
@@ -46,6 +50,20 @@ pub(crate) struct OpenObject {
 }
 
 impl OpenObject {
+    /// Prepares the file to be overwritten with another version. It loses its resume map, which describes the old one.
+    pub(super) fn restart(&mut self, header: &EntryHeader, names: &TemporaryNames) -> Result<(), EntryError> {
+        self.cut()?;
+        self.remove_separate_map(names);
+        self.open_partial.partial = None;
+        self.open_partial.held.clear();
+        self.open_partial.zeros = Zeros::Overwritten;
+        let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG);
+        size.and_then(|size| ftruncate(&self.open_partial.file, size)).map_err(self.failed("resize it"))?;
+        self.is_reread = true;
+        self.header = succeeding(&self.header, header);
+        Ok(())
+    }
+
     /// Sets the metadata and makes the file durable, ahead of [`OpenObject::commit`].
     pub(super) fn flush(
         &mut self,

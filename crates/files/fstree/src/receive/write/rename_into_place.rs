@@ -254,6 +254,7 @@ impl RenameContext<'_> {
             planned: self.planned,
             changes: self.changes,
             failures: &mut failures,
+            freed: None,
         };
         let is_gone = deleter.remove_directory(parent, leaf, &existing, path)?;
         if is_gone && delete_mode == DeleteMode::Delete {

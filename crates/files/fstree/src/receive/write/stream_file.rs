@@ -13,6 +13,7 @@ use nix::fcntl::{AtFlags, OFlag, PosixFadviseAdvice, openat, posix_fadvise};
 use nix::sys::stat::{Mode, fstat};
 use nix::unistd::{AccessFlags, Gid, Uid, faccessat, fchown, ftruncate, geteuid};
 
+use super::kept_version::replace_keeping;
 use super::replace::{ReplaceError, replace};
 use crate::destination::assembly::{SpoolDirectory, Upload};
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
@@ -61,6 +62,7 @@ pub struct StreamFile {
     is_resumed: bool,
     /// The file must not be removed on drop: it has its final name, or the next attempt will resume it.
     stays: bool,
+    keeps_replaced: bool,
 }
 
 impl StreamFile {
@@ -116,7 +118,15 @@ impl StreamFile {
             is_privileged,
             is_resumed,
             stays: false,
+            keeps_replaced: false,
         })
+    }
+
+    /// Keeps the file that the stream replaces under a hidden name, because the stream may be truncated.
+    #[must_use]
+    pub const fn keeping_replaced(mut self) -> Self {
+        self.keeps_replaced = true;
+        self
     }
 
     /// The file to write to.
@@ -206,7 +216,13 @@ impl StreamFile {
             let header = EntryHeader { mode: self.inherit_ownership(file).unwrap_or(end.mode), ..*end };
             policy.finish_private(file, &header)
         };
-        let rename = || replace(directory, temporary, &self.leaf);
+        let rename = || {
+            if self.keeps_replaced {
+                replace_keeping(directory, temporary, &self.leaf, end)
+            } else {
+                replace(directory, temporary, &self.leaf)
+            }
+        };
         let unset = if let Some(spool) = &self.spool {
             let upload = Upload { directory, name: temporary, mode: mode(0o600), size: end.size, times };
             let unset = upload.run(&self.file, set_metadata)?;
@@ -345,6 +361,35 @@ mod tests {
         // Only root can change the owner, and preserve it afterwards.
         let owner = if chown(&path, Some(12_345), None).is_ok() { 12_345 } else { ours };
         assert_eq!(send(), (0o600, owner));
+    }
+
+    #[test]
+    fn one_replaced_version_is_kept_unless_it_is_empty_or_the_same_stream() {
+        for leaf in ["dump".to_owned(), "é".repeat(127)] {
+            let space = tempfile::tempdir().unwrap();
+            let path = space.path().join(&leaf);
+            let destination = path.clone().into_os_string().into_encoded_bytes();
+            let send = |content: &str, mtime_s| {
+                let root = Root::Local { destination: destination.clone() };
+                let joined = StreamFile::open(root, &destination, options(1)).unwrap();
+                File::from(joined.file().try_clone().unwrap()).write_all_at(content.as_bytes(), 0).unwrap();
+                let (size, bare) = (content.len() as u64, EntryHeader::bare(EntryKind::StreamEnd));
+                joined
+                    .keeping_replaced()
+                    .finish(&EntryHeader { mode: 0o644, size, mtime_s, ..bare })
+                    .unwrap();
+                assert_eq!(fs::read_to_string(&path).unwrap(), content);
+                let others = fs::read_dir(space.path()).unwrap().map(|entry| entry.unwrap().path());
+                Vec::from_iter(
+                    others.filter(|other| *other != path).map(|kept| fs::read_to_string(kept).unwrap()),
+                )
+            };
+            assert!(send("first", 10).is_empty());
+            assert_eq!(send("second", 20), ["first"]);
+            assert_eq!(send("second", 20), ["first"], "another attempt of the same stream");
+            assert_eq!(send("", 30), ["second"]);
+            assert_eq!(send("", 40), ["second"]);
+        }
     }
 
     #[test]

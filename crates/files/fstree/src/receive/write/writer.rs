@@ -1,4 +1,5 @@
 //! The stage that stores entries under temporary names, and hands them to the [`Placer`] once they are durable.
+use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -38,6 +39,8 @@ pub(crate) struct Writer {
     pub(in crate::receive) staged: Staged,
     pub(in crate::receive) objects: Objects,
     pub(in crate::receive) in_place: InPlaceFiles,
+    /// The open objects that wait for their successors, by path.
+    pub(super) superseded: HashMap<Vec<u8>, u64>,
     pub(super) held_writes: HeldWrites,
     pub(in crate::receive) postponed: Postponed,
     /// Finds missing files under other names.
@@ -60,6 +63,7 @@ impl Writer {
             staged: Staged::default(),
             objects: Objects::new(&cx.plan, resources.limits, resources.abandoned_before),
             in_place: InPlaceFiles::default(),
+            superseded: HashMap::new(),
             held_writes: HeldWrites::default(),
             postponed: Postponed::default(),
             reuse: Reuse::new(search, &cx.tree.destination),

@@ -13,6 +13,7 @@ use super::{Examination, without_records};
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::{atime, kind_of};
+use crate::policies::OnChange;
 use crate::source::directory::CountedDescriptor;
 use crate::source::entry::{Body, Demand, Examined, Object, Payload};
 use crate::source::offers::Offer;
@@ -151,25 +152,25 @@ impl Examination<'_> {
         Ok(Payload::Object(Box::new(Object {
             similar: examiner.sent.as_ref().map(|sent| sent.similar_files(&content)),
             content: Arc::new(content),
+            file,
             is_sparse,
             examined_at: Instant::now(),
             _counted: CountedDescriptor::new(),
         })))
     }
 
-    /// As [`Examination::digest`]. If the job allows it, a changing file has no digest, so the receiver requests it.
+    /// As [`Examination::digest`]. A changing file has no digest, so the receiver requests it, and the final check
+    /// decides about it. Only a strict dry run fails here, because it reads nothing later.
     fn announced_digest(
         &self,
         file: &OwnedFd,
         stat: &FileStat,
         kind: DigestKind,
     ) -> Result<Option<[u8; 32]>, EntryError> {
+        let policy = self.examiner.plan.content;
+        let may_change = !policy.only_announces || policy.on_change != OnChange::Fail;
         match self.digest(file, stat, kind) {
-            Err(error)
-                if error.cause.code() == ErrorCode::Changed && self.examiner.plan.content.allows_change =>
-            {
-                Ok(None)
-            }
+            Err(error) if error.cause.code() == ErrorCode::Changed && may_change => Ok(None),
             result => result.map(Some),
         }
     }

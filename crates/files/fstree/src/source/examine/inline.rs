@@ -27,7 +27,7 @@ impl Examination<'_> {
             system: &self.file_system(file, stat),
             bytes_max: examiner.inline_bytes_max,
             has_fake_status: examiner.plan.records.reads_fake_status,
-            allows_change: examiner.plan.content.allows_change,
+            on_change: examiner.plan.content.on_change,
         };
         let records_bytes = list.len();
         let mut draft = Draft { examination: self, file, list, records_bytes, arena };

@@ -73,11 +73,17 @@ impl ParsedOptions {
             (Backup, sync.suffix.is_some()),
             (TrustSender, trusts_sender && !sync.rule_texts.is_empty()),
             (ChmodSetId, !options.owner && chmod_grants_set_id(&sync.chmod)),
+            // This flag would let the receiver overwrite a copy that is no prefix of its source.
+            (Inplace, has(Inplace) && !has(AppendOnly)),
             (Report, self.is_sync || itemizes),
             (Itemize, itemizes),
         ];
         flags.into_iter().for_each(|(flag, is_set)| resolved.set(flag, is_set));
-        resolved.allows_changing_files = self.has_with_rsync_default(AllowChangingFiles);
+        // rsync delivers every changing file. A write in place has given up the old version before the change is
+        // noticed, so only that case follows rsync entirely. Barman relies on it.
+        let follows_rsync = self.has_with_rsync_default(AllowChangingFiles);
+        resolved.allows_changing_files = has(AllowChangingFiles) || follows_rsync && has(Inplace);
+        resolved.allows_changing_new_files = follows_rsync && !resolved.allows_changing_files;
         resolved.omits_mount_points = self.count(OneFileSystem) > 1;
     }
 

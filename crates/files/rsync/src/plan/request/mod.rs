@@ -38,6 +38,8 @@ pub struct ResolvedOptions {
     /// This field and the next one take effect only through [`Self::add_newer_defaults`].
     allows_changing_files: bool,
     omits_mount_points: bool,
+    /// This takes effect only through [`Self::allow_changing_new_files`].
+    allows_changing_new_files: bool,
 }
 
 impl ResolvedOptions {
@@ -93,6 +95,11 @@ impl ResolvedOptions {
         self.set(Opt::Super, self.super_user.is_required(direction));
         self.set(Opt::AllXattrs, self.options.xattrs);
         self.set(Opt::OmitMountPoints, self.omits_mount_points);
+    }
+
+    /// Adds rsync mode's rule for files that keep changing. The caller knows that the far end supports it.
+    pub fn allow_changing_new_files(&mut self) {
+        self.set(Opt::AllowChangingNewFiles, self.allows_changing_new_files);
     }
 
     /// The request that transfers these paths with the options.

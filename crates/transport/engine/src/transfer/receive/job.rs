@@ -45,6 +45,8 @@ pub(super) struct ReceiveJob {
     pub(super) finished_objects: RangeSet,
     /// The finished objects that failed.
     pub(super) failed: RangeSet,
+    /// The number of finished objects that were superseded. Each has a successor that `JobEnd` does not count.
+    pub(super) superseded: u64,
     /// The message of the first failure.
     pub(super) first_error: Option<Cause>,
     pub(super) end: Option<JobEnd>,
@@ -237,8 +239,9 @@ impl ReceiveSide {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         let Some(end) = receive.end else { return };
         if receive.stage != Stage::Running
-            || receive.packs.covered() < end.packs
-            || receive.finished_objects.covered() < end.objects
+            // The pack of a successor may follow `JobEnd`, and must not stand in for an earlier one.
+            || end.packs > 0 && !receive.packs.covers(0, end.packs)
+            || receive.finished_objects.covered() < end.objects.saturating_add(receive.superseded)
             || !receive.objects.is_empty()
         {
             return;

@@ -40,7 +40,9 @@ pub(super) struct ReceiveObject {
     undecoded: RangeSet,
     digests: SubtreeDigests,
     end: Option<Hash>,
+    /// No more chunks are accepted. The object is committed, or kept for its successor if it `is_superseded`.
     pub(super) committing: bool,
+    is_superseded: bool,
     /// During the commit: the number of workers that have no more writes in flight.
     drained_workers: u16,
     /// A part was written twice or comes from a previous attempt, so the file may differ from what was hashed.
@@ -68,6 +70,7 @@ impl ReceiveObject {
             digests: SubtreeDigests::new(size),
             end: None,
             committing: false,
+            is_superseded: false,
             drained_workers: 0,
             needs_verification: resumed,
             resumed,
@@ -137,10 +140,29 @@ impl ReceiveSide {
         let state = self.receive_of(job, attempt).and_then(|receive| receive.objects.get_mut(&object));
         let Some(state) = state else { return };
         state.drained_workers += 1;
-        if let Some(digest) = state.end.filter(|_| state.drained_workers == workers && state.committing) {
+        if state.drained_workers != workers || !state.committing {
+            return;
+        }
+        if state.is_superseded {
+            self.supersede(cx, job, object);
+        } else if let Some(digest) = state.end {
             let verify = state.needs_verification;
             cx.outputs.push(Output::Commit { job, object, digest, verify });
         }
+    }
+
+    /// Finishes a drained object whose successor will continue in the same file.
+    fn supersede(&mut self, cx: &mut Context, job: JobKey, object: u64) {
+        let Some(receive) = self.jobs.get_mut(&job).asserted() else { return };
+        let Some(state) = receive.objects.get(&object).asserted() else { return };
+        receive.superseded += 1;
+        // The successor counts the file's bytes again.
+        let counts = &mut receive.counts;
+        counts.bytes_total = counts.bytes_total.saturating_sub(state.size);
+        counts.bytes_done = counts.bytes_done.saturating_sub(state.written.covered());
+        counts.bytes_resumed = counts.bytes_resumed.min(counts.bytes_done);
+        cx.outputs.push(Output::Supersede { job, object });
+        self.finish_object(cx, job, object, None);
     }
 
     pub(crate) fn chunk_written(&mut self, cx: &mut Context, part: ObjectRange, wire: u64, hash: Hash) {
@@ -213,9 +235,16 @@ impl ReceiveSide {
     pub(crate) fn object_abandoned(&mut self, cx: &mut Context, job: JobKey, done: ObjectDone<'_>) {
         let Some(receive) = self.jobs.get_mut(&job).asserted() else { return };
         receive.last_seen = cx.now;
-        match receive.objects.get(&done.object) {
-            // The object is complete and about to be committed.
+        let attempt = receive.attempt;
+        match receive.objects.get_mut(&done.object) {
+            // The object is about to be committed or superseded.
             Some(state) if state.committing => {}
+            // The successor writes into the same file, so all writes of this object must finish first.
+            Some(state) if done.code == ObjectDone::REREAD => {
+                (state.committing, state.is_superseded) = (true, true);
+                cx.outputs.broadcast(&WorkerMessage::ObjectClosed { job, attempt, object: done.object });
+                self.close_target(cx, job, attempt, done.object);
+            }
             Some(_) => {
                 let kind = match done.code {
                     ErrorCode::NotFound => CauseKind::Vanished,

@@ -3,6 +3,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use dwcp_abi::wire::hello::FEATURE_SYNC_5;
 use dwcp_abi::wire::{
     BaselineRef, ErrorCode, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, TreeOptions,
 };
@@ -41,6 +42,8 @@ pub(super) struct SendObject {
     pub(super) preparing: bool,
     /// See [`FoundObject::may_be_copy`].
     may_be_copy: bool,
+    /// See [`FoundObject::may_reread`].
+    may_reread: bool,
     /// The original that the receiver has not confirmed yet.
     pub(super) proposed: Option<BaselineRef>,
     /// The pending signature request, if any.
@@ -58,7 +61,8 @@ pub(super) struct SendObject {
 impl SendObject {
     /// Creates the state of an object that the scanner found.
     pub(super) fn new(found: FoundObject, options: TreeOptions) -> Self {
-        let FoundObject { file, size, extents, expected_baseline, whole, may_be_copy, .. } = found;
+        let FoundObject { file, size, extents, expected_baseline, whole, may_be_copy, may_reread, .. } =
+            found;
         Self {
             file,
             size,
@@ -73,6 +77,7 @@ impl SendObject {
             waiting: Vec::new(),
             preparing: false,
             may_be_copy,
+            may_reread,
             proposed: None,
             pending_signature: None,
             digests: SubtreeDigests::new(size),
@@ -81,6 +86,11 @@ impl SendObject {
             done: 0,
             end: None,
         }
+    }
+
+    /// Whether the receiver is asked to keep the object's data for another read of its source.
+    fn is_superseded(&self) -> bool {
+        matches!(self.end, Some(End::Abandoned(ReadError { code: ObjectDone::REREAD, .. })))
     }
 
     /// A range of this object, which has the number `object`.
@@ -265,6 +275,10 @@ impl SendSide {
         let Some(state) = self.jobs.get_mut(&job).and_then(|send| send.objects.get_mut(&object)) else {
             return;
         };
+        if state.is_superseded() {
+            // A repeated read has failed during the check, and the receiver is already waiting for a successor.
+            return;
+        }
         match (check, state.digests.root()) {
             (FinalCheck::Unchanged, Some(digest)) => {
                 state.end = Some(End::Sent(digest));
@@ -281,14 +295,19 @@ impl SendSide {
         }
     }
 
-    /// Abandons an object that cannot be sent, and asks the receiver to discard it and confirm.
+    /// Abandons an object that cannot be sent, and asks the receiver to confirm that. The receiver discards the data,
+    /// unless the source has changed and is read again.
     pub(super) fn abandon_object(&mut self, cx: &mut Context, job: JobKey, object: u64, error: ReadError) {
         let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         let Some(state) = send.objects.get_mut(&object).asserted() else { return };
         if matches!(state.end, Some(End::Abandoned(_))) {
             return;
         }
-        state.end = Some(End::Abandoned(error));
+        let is_supported = cx.peers.get(job.peer).is_some_and(|peer| peer.features & FEATURE_SYNC_5 != 0);
+        // After `ObjectEnd`, the receiver's confirmation could also mean that it has committed the object.
+        let may_reread = state.may_reread && is_supported && !matches!(state.end, Some(End::Sent(_)));
+        let is_reread = error.code == ErrorCode::Changed && may_reread;
+        state.end = Some(End::Abandoned(if is_reread { ObjectDone::REREAD.into() } else { error }));
         state.waiting.clear();
         send.comparisons.remove(&object);
         send.resumed_extents.retain(|extent| extent.object != object);
@@ -312,6 +331,7 @@ impl SendSide {
                     ErrorCode::Changed => {
                         "it changed while it was read; send it again when nothing writes to it"
                     }
+                    ObjectDone::REREAD => "it changed while it was read, and is read again",
                     ErrorCode::NotFound => "it was removed while it was read",
                     _ => &alloc::format!("cannot read it: {description}{hint} (at the sender)"),
                 };
@@ -351,6 +371,14 @@ impl SendSide {
         let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         send.last_seen = cx.now;
         let Some(object) = send.objects.get(&done.object) else { return };
+        if done.code == ErrorCode::Ok && object.is_superseded() {
+            // The successor counts the file's bytes again.
+            send.counts.bytes_total = send.counts.bytes_total.saturating_sub(object.size);
+            send.counts.bytes_done = send.counts.bytes_done.saturating_sub(object.done);
+            send.counts.bytes_resumed = send.counts.bytes_resumed.min(send.counts.bytes_done);
+            cx.outputs.push(Output::Reread { job, object: done.object });
+            return self.finish_object(cx, job, done.object, None);
+        }
         let end = object.end.filter(|_| !object.sparse);
         if done.code != ErrorCode::Ok && send.options.has(TreeOptions::STREAM) {
             // A stream is useless without one of its parts.

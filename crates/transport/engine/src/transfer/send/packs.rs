@@ -105,6 +105,18 @@ impl SendSide {
         self.fill(cx, job);
     }
 
+    /// Queues the announcement of a superseded object's successor. It is independent of the scan, and may follow
+    /// `JobEnd`, because the receiver waits for one successor per superseded object.
+    pub(crate) fn reannounced(&mut self, cx: &mut Context, job: JobKey, pack: PackId, found: FoundObject) {
+        let Some(send) = self.jobs.get_mut(&job) else {
+            cx.outputs.push(Output::CloseFile { job, object: found.object, file: found.file, keep: None });
+            return cx.outputs.push(Output::DropPack { pack });
+        };
+        send.counts.bytes_total += found.size;
+        send.objects.insert(found.object, SendObject::new(found, send.options));
+        self.queue_pack(cx, job, pack, PackContent { entries: 1, announced: 1, bytes: 0, weight: 0 });
+    }
+
     /// Numbers a pack and queues it for the lanes.
     fn queue_pack(&mut self, cx: &mut Context, job: JobKey, pack: PackId, content: PackContent) {
         let PackContent { entries, announced, bytes, weight } = content;
