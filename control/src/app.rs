@@ -70,7 +70,7 @@ impl App {
         let http = Arc::default();
         let listeners = Arc::default();
         let work = crate::work::WorkLog::default();
-        let arrivals = Arc::new(hooks::Arrivals::new(work.clone()));
+        let arrivals = Arc::new(hooks::Arrivals::default());
         let traces: Arc<traces::Traces> = Arc::default();
         let subscribers =
             subscribe(node_id(config), traces.clone(), rollouts.clone(), arrivals.clone(), models.clone());

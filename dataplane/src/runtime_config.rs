@@ -121,6 +121,8 @@ pub struct Export {
     pub peers: Vec<Vec<u8>>,
     /// Whether peers may also set owners and set-user-ID bits, and create devices.
     pub privileged: bool,
+    /// Whether control runs a hook after each complete upload.
+    pub has_hook: bool,
 }
 
 impl Default for RuntimeConfig {
@@ -187,7 +189,7 @@ impl Export {
     pub fn from_message(message: &dwcp_abi::ipc::Export<'_>) -> Result<Self, dwcp_abi::codec::CodecError> {
         let peers = strings(message.peers).map(|peer| peer.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?;
         let (name, path) = (message.name.to_vec(), message.path.to_vec());
-        Ok(Self { name, path, access: message.access, peers, privileged: message.privileged })
+        Ok(Self { name, path, access: message.access, peers, privileged: message.privileged, has_hook: message.has_hook })
     }
 
     fn admits(&self, peer: &Peer, wanted: Access) -> bool {
@@ -218,7 +220,7 @@ impl RuntimeConfig {
         let named = written.chain(temporary.read.iter().map(|path| (path, Access::Read)));
         let export = |(path, access): (&Vec<u8>, Access)| {
             let path = path.strip_suffix(b"/.").filter(|rest| !rest.is_empty()).unwrap_or(path);
-            Export { name: path.to_vec(), path: path.to_vec(), access, peers: Vec::new(), privileged: true }
+            Export { name: path.to_vec(), path: path.to_vec(), access, peers: Vec::new(), privileged: true, has_hook: false }
         };
         self.exports = match &temporary.confinement {
             // The empty name covers every relative path; see `covering`.
@@ -228,6 +230,7 @@ impl RuntimeConfig {
                 access: if confinement.is_writable { Access::ReadWrite } else { Access::Read },
                 peers: Vec::new(),
                 privileged: confinement.is_privileged,
+ has_hook: false,
             }],
             None => named.map(export).collect(),
         };
@@ -369,6 +372,12 @@ impl RuntimeConfig {
         covering.min_by_key(|(_, below)| below.len()).map(|(export, _)| &export.name[..])
     }
 
+    /// Whether the export with this name has a hook.
+    #[must_use]
+    pub fn has_hook(&self, name: &[u8]) -> bool {
+        self.exports.iter().any(|export| export.has_hook && export.name == name)
+    }
+
     /// Whether a peer's tunnels may connect to `host` (without brackets) and `port`.
     #[must_use]
     pub fn allows_tunnel(&self, peer: &PeerName, host: &str, port: u16) -> bool {
@@ -469,6 +478,7 @@ mod tests {
             access: *access,
             peers: peers.iter().map(|peer| peer.as_bytes().to_vec()).collect(),
             privileged: false,
+ has_hook: false,
         });
         let peers = ["a", "b", "c", "root", "member"].map(|name| Peer {
             name: peer(name),

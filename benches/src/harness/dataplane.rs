@@ -200,6 +200,7 @@ impl Dataplane {
                 access: Access::ReadWrite,
                 peers: b"",
                 privileged: false,
+                has_hook: false,
             }),
         ];
         for message in messages.iter().chain(more) {

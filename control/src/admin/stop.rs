@@ -79,8 +79,8 @@ async fn await_reports(node: &Node) {
     }
 }
 
-/// Names the work that a stop would lose. An arrival moves from the incoming transfers to the queue of hooks on another
-/// thread, so they are read in that order.
+/// Names the work that a stop would lose, repeat or delay until the next start. An arrival moves from the incoming
+/// transfers to the hooks on another thread, so they are read in that order.
 fn unresumable_work(node: &Node, arrivals: &Arrivals) -> Vec<String> {
     let mut work = Vec::new();
     let state = node.lock();
@@ -93,7 +93,9 @@ fn unresumable_work(node: &Node, arrivals: &Arrivals) -> Vec<String> {
     work.extend(state.incoming.storing().map(|id| format!("the result of transfer {id}")));
     drop(state);
     work.extend(node.stop_inhibitors.names());
-    work.extend(arrivals.queued().iter().map(|id| format!("the hook of transfer {id}")));
+    if arrivals.has_pending() {
+        work.push("the hooks that are due".to_owned());
+    }
     work
 }
 

@@ -1,19 +1,19 @@
 //! Runs the program that an export names after an arrival. No shell is involved, and the details of the arrival reach
 //! the program only as environment variables, so a peer cannot influence what runs.
+mod due;
 mod location;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dwcp_api::{IncomingDirection, IncomingId, IncomingTransfer, TransferState};
+use dwcp_api::{IncomingDirection, IncomingTransfer};
 use dwcp_config::Export;
 use dwcp_orchestration::order::last_lines;
 use dwcp_outcome::CauseKind;
@@ -23,7 +23,6 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::sync::Notify;
 
-use crate::util::lock;
 use crate::work::{Work, WorkLog};
 pub(crate) use location::{WritableExport, export_on_path, writable_exports};
 
@@ -178,55 +177,31 @@ async fn read_end(pipe: Option<ChildStderr>, output: &mut Vec<u8>) {
     }
 }
 
-/// The transfers of peers whose hooks have not run yet.
+/// Wakes the task that runs the hooks of transfers, and tells a stop whether that task has work.
 #[derive(Default)]
 pub(crate) struct Arrivals {
-    queue: Mutex<VecDeque<IncomingTransfer>>,
     added: Notify,
-    work: WorkLog,
+    /// The number of arrivals that were announced.
+    announced: AtomicU64,
+    /// How many of those were announced before the task last found nothing to run.
+    handled: AtomicU64,
 }
 
 impl Arrivals {
-    pub(crate) fn new(work: WorkLog) -> Self {
-        Self { work, ..Self::default() }
-    }
-
-    /// Queues an ended transfer if it has delivered everything to an export with a hook.
+    /// Announces a transfer whose end is stored, if its export has a hook.
     pub(crate) fn handle_end(&self, transfer: &IncomingTransfer, exports: &[Export]) {
-        let has_arrived = transfer.direction == IncomingDirection::Receive
-            && transfer.state == TransferState::Done
-            && !transfer.dry_run;
         let has_hook = |export: &Export| {
             transfer.export.as_ref() == Some(&export.name) && !export.hook.as_os_str().is_empty()
         };
-        if !has_arrived || !exports.iter().any(has_hook) {
-            return;
+        if transfer.direction == IncomingDirection::Receive && exports.iter().any(has_hook) {
+            self.announced.fetch_add(1, Ordering::SeqCst);
+            self.added.notify_one();
         }
-        let mut queue = lock(&self.queue);
-        if queue.len() == QUEUED_MAX {
-            tracing::error!(component = "hooks", transfer = %transfer.id, "the hook is skipped: {QUEUED_MAX} others wait");
-            let message =
-                format!("the hook of transfer {} was skipped, because {QUEUED_MAX} others wait", transfer.id);
-            self.work.fail(Work::Hook.trouble(CauseKind::Busy, message));
-            return;
-        }
-        queue.push_back(transfer.clone());
-        self.added.notify_one();
     }
 
-    /// The queued transfers, oldest first.
-    pub(crate) fn queued(&self) -> Vec<IncomingId> {
-        lock(&self.queue).iter().map(|transfer| transfer.id).collect()
-    }
-
-    /// Waits for the oldest queued transfer.
-    pub(crate) async fn next(&self) -> IncomingTransfer {
-        loop {
-            if let Some(transfer) = lock(&self.queue).pop_front() {
-                return transfer;
-            }
-            self.added.notified().await;
-        }
+    /// Whether the hook of an announced transfer may still have to run.
+    pub(crate) fn has_pending(&self) -> bool {
+        self.handled.load(Ordering::SeqCst) < self.announced.load(Ordering::SeqCst)
     }
 }
 
@@ -235,4 +210,3 @@ const OUTPUT_BYTES_MAX: usize = 1024;
 /// This exceeds the reported output, so that the start of its first line can be found.
 const READ_BYTES: usize = 2 * OUTPUT_BYTES_MAX;
 const OUTPUT_LINGER: Duration = Duration::from_millis(100);
-const QUEUED_MAX: usize = 1024;

@@ -10,7 +10,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dwcp_abi::ipc::{IncomingEnded, IncomingJob};
+use dwcp_abi::disk::DueHook;
+use dwcp_abi::ipc::{Counts, IncomingEnded, IncomingJob, JobState};
+use dwcp_abi::wire::TreeOptions;
 use dwcp_api::{IncomingDirection, IncomingId, IncomingTransfer, TransferState};
 use dwcp_outcome::{Cause, CauseKind};
 
@@ -122,7 +124,7 @@ impl Incoming {
     }
 
     pub(crate) fn handle_progress(&mut self, job: &IncomingJob<'_>, now: Now) {
-        let Some(key) = self.register(job) else { return };
+        let Some(key) = self.register(self.instance, job) else { return };
         let Some(active) = self.active.get_mut(&key) else { return };
         active.record.apply_progress(job);
         let moved = active.record.transfer.counts.bytes_moved;
@@ -141,19 +143,48 @@ impl Incoming {
     }
 
     pub(crate) fn handle_end(&mut self, worker: usize, end: &IncomingEnded<'_>) {
-        let Some(key) = self.register(&end.job) else { return };
+        let Some(key) = self.register(self.instance, &end.job) else { return };
         let Some(active) = self.active.get_mut(&key) else { return };
         active.record.apply_end(end);
         active.worker = Some(worker);
         self.dirty.insert(key);
     }
 
+    /// Whether the dataplane of an attempt has been replaced, and so cannot report it any more.
+    pub(crate) fn has_lost_dataplane_of(&self, key: AttemptKey) -> bool {
+        self.instance != 0 && self.instance != key.instance
+    }
+
+    /// Ends an attempt of which control has found only the record of a due hook.
+    pub(crate) fn handle_unreported_arrival(&mut self, hook: &DueHook<'_>) {
+        let DueHook { instance, serial, peer, job, attempt, is_stream, export, paths, at_ms, elapsed_ms } = *hook;
+        let job = IncomingJob {
+            serial,
+            peer,
+            job,
+            attempt,
+            is_fetch: false,
+            options: TreeOptions::NONE.with(TreeOptions::STREAM, is_stream),
+            export,
+            paths,
+            path_count: 1,
+            state: JobState::Finishing,
+            counts: Counts::NOTHING,
+            at_ms,
+            elapsed_ms,
+        };
+        let Some(key) = self.register(instance, &job) else { return };
+        let Some(active) = self.active.get_mut(&key) else { return };
+        active.record.finish(TransferState::Done, None);
+        self.dirty.insert(key);
+    }
+
     /// Adds the attempt if it is new. Returns none if the report has to be ignored.
-    fn register(&mut self, job: &IncomingJob<'_>) -> Option<AttemptKey> {
+    fn register(&mut self, instance: u64, job: &IncomingJob<'_>) -> Option<AttemptKey> {
         if self.next_id == 0 {
             return None;
         }
-        let key = AttemptKey { instance: self.instance, serial: job.serial };
+        let key = AttemptKey { instance, serial: job.serial };
         let active = self.active.entry(key).or_insert_with(|| {
             let id = IncomingId(self.next_id);
             self.next_id += 1;

@@ -25,8 +25,6 @@ pub(crate) struct IncomingRecord {
     pub(crate) transfer: IncomingTransfer,
     /// The attempt has ended, and the job can free space itself if the disk was full. The store does not keep this.
     pub(crate) may_free_space: bool,
-    /// The attempt has ended, and has [`TreeOptions::INTERMEDIATE`]. The store does not keep this.
-    pub(crate) is_intermediate: bool,
 }
 
 /// The `role` of audit entries about incoming transfers.
@@ -40,9 +38,10 @@ impl IncomingRecord {
         (transfer.peer_transfer, transfer.attempt) = (job.job, job.attempt);
         transfer.export = Some(clean(job.export)).filter(|name| !name.is_empty());
         (transfer.paths, transfer.path_count) = (path_list(job.paths), job.path_count);
+        transfer.elapsed_seconds = job.elapsed_ms as f64 / 1000.0;
         transfer.stream = job.options.has(TreeOptions::STREAM);
         transfer.dry_run = job.options.has(TreeOptions::DRY_RUN);
-        Self { key, transfer, is_intermediate: false, may_free_space: false }
+        Self { key, transfer, may_free_space: false }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -67,7 +66,6 @@ impl IncomingRecord {
 
     pub(super) fn apply_end(&mut self, end: &IncomingEnded<'_>) {
         self.apply_progress(&end.job);
-        self.is_intermediate = end.job.options.has(TreeOptions::INTERMEDIATE);
         let transfer = &mut self.transfer;
         (transfer.deleted, transfer.deleted_paths) = (end.deleted, path_list(end.deleted_names));
         if transfer.stream && end.outcome == Outcome::Done {

@@ -44,6 +44,7 @@ pub(super) fn send(
                 access: access(export.access),
                 peers: &peers,
                 privileged: export.privileged,
+                has_hook: !export.hook.as_os_str().is_empty(),
             }),
         )?;
     }
@@ -211,7 +212,7 @@ mod tests {
         assert_eq!((mesh.config.peers.len(), names(&mesh).unwrap().len()), (256 + 127, 106 + 127));
         let peers = allowed(&mesh, &mesh.config.exports[0]).unwrap();
         let export =
-            Export { name: b"e", path: b"/e", access: Access::Read, peers: &peers, privileged: false };
+            Export { name: b"e", path: b"/e", access: Access::Read, peers: &peers, privileged: false, has_hook: false };
         Setup::Export(export).encode(&mut vec![0; ipc::ENVELOPE_MAX]).unwrap();
     }
 }

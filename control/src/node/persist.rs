@@ -46,9 +46,8 @@ impl Node {
         result: Result<Vec<Written>, StoreError>,
     ) {
         let mesh = self.mesh();
-        // The store recognises a repeated final report, so a hook runs at most once for each transfer.
         let ended = result.iter().flatten().filter(|written| written.is_new && written.record.has_ended());
-        for written in ended.filter(|written| !written.record.is_intermediate) {
+        for written in ended {
             (self.subscribers.incoming_ended)(&written.record.transfer, &mesh.config);
         }
         let is_changed = self.change(|state, _| {

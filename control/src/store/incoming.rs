@@ -44,6 +44,13 @@ impl Store {
         self.run(move |database| page(database, query)).await
     }
 
+    /// An attempt, if its end is stored.
+    pub(crate) async fn ended_incoming(&self, key: AttemptKey) -> Result<Option<IncomingTransfer>, StoreError> {
+        let sql = "SELECT document FROM incoming WHERE instance = $1 AND serial = $2 AND finished_ms IS NOT NULL";
+        let values = [key.instance.into(), key.serial.into()];
+        self.run(move |database| database.query(sql, &values)?.first().map(document).transpose()).await
+    }
+
     /// One attempt.
     pub(crate) async fn incoming(&self, id: IncomingId) -> Result<Option<IncomingTransfer>, StoreError> {
         let sql = "SELECT document FROM incoming WHERE id = $1";
@@ -54,7 +61,7 @@ impl Store {
 pub(super) fn recover(database: &mut dyn Database) -> Result<RecoveredIncoming, Fault> {
     let record = |row: &Row| {
         let key = AttemptKey { instance: row.number("instance")?, serial: row.number("serial")? };
-        Ok(IncomingRecord { key, transfer: document(row)?, is_intermediate: false, may_free_space: false })
+        Ok(IncomingRecord { key, transfer: document(row)?, may_free_space: false })
     };
     let rows = database.query("SELECT * FROM incoming WHERE finished_ms IS NULL", &[])?;
     let running = rows.iter().map(record).collect::<Result<_, Fault>>()?;
@@ -151,7 +158,6 @@ mod tests {
         IncomingRecord {
             key: AttemptKey { instance: u64::MAX, serial: id },
             transfer,
-            is_intermediate: false,
             may_free_space: false,
         }
     }

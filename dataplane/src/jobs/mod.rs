@@ -5,6 +5,7 @@
 mod backup_dir;
 pub(crate) mod backup_rules;
 mod baseline_access;
+pub(crate) mod due_hook;
 mod early_report;
 mod failure_log;
 mod job_files;

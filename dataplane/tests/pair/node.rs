@@ -267,6 +267,7 @@ impl Node {
                 access: self.access,
                 peers: b"",
                 privileged: self.privileged,
+                has_hook: false,
             }),
         ];
         messages.extend(peers.iter().map(|peer| {

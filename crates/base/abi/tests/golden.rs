@@ -356,6 +356,7 @@ fn setup() {
         access: Access::ReadWrite,
         peers: b"\x01\0p",
         privileged: true,
+        has_hook: true,
     };
     let all = [
         Setup::Attach(attach),

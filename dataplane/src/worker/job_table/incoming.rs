@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Instant, SystemTime};
 
 use dwcp_abi::codec::Encoded;
+use dwcp_abi::disk::DueHook;
 use dwcp_abi::ipc::{Counts, Event, IncomingEnded, IncomingJob, JobState, Outcome, strings};
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
 use dwcp_engine::{JobKey, Output, Owner};
@@ -15,6 +16,7 @@ use dwcp_outcome::{Cause, list};
 use super::AttemptId;
 use super::shares::IncomingShare;
 use crate::connector::PeerName;
+use crate::jobs::due_hook::HookFile;
 use crate::worker::context::Context;
 
 /// The incoming jobs of one worker.
@@ -41,6 +43,8 @@ struct Attempt {
     is_announced: bool,
     /// Its thread is finishing the tree, which is when entries are deleted.
     is_deleting: bool,
+    /// The record of its hook is being stored, or is stored.
+    has_due_hook: bool,
     deleted: u64,
     deleted_names: Vec<u8>,
     outcome: Outcome,
@@ -141,6 +145,7 @@ impl IncomingJobs {
             elapsed_ms: 0,
             is_announced: false,
             is_deleting: false,
+            has_due_hook: false,
             deleted: 0,
             deleted_names: Vec::new(),
             outcome: Outcome::Interrupted,
@@ -186,6 +191,31 @@ impl IncomingJobs {
         } else if let Some(attempt) = self.running.get_mut(&job).filter(|attempt| attempt.is_deleting) {
             attempt.note_deletions(changes);
         }
+    }
+
+    /// The record that must be stored before the sender of a complete upload gets its result. It is returned only once.
+    pub(super) fn take_due_hook(&mut self, cx: &Context, job: JobKey) -> Option<HookFile> {
+        let attempt = self.running.get_mut(&job).filter(|attempt| !attempt.has_due_hook)?;
+        let options = attempt.request.options;
+        let is_final = !options.has(TreeOptions::DRY_RUN) && !options.has(TreeOptions::INTERMEDIATE);
+        if !is_final || !cx.node.config().has_hook(&attempt.request.export) {
+            return None;
+        }
+        attempt.has_due_hook = true;
+        attempt.stamp(cx.now);
+        let IncomingJob { serial, peer, job, attempt, export, paths, at_ms, elapsed_ms, .. } = attempt.report();
+        Some(HookFile::new(&DueHook {
+            instance: cx.node.instance,
+            serial,
+            peer,
+            job,
+            attempt,
+            is_stream: options.has(TreeOptions::STREAM),
+            export,
+            paths,
+            at_ms,
+            elapsed_ms,
+        }))
     }
 
     fn end(&mut self, job: JobKey, outcome: Outcome, counts: Counts, causes: &[Cause], now: Instant) {

@@ -1,13 +1,18 @@
 //! Passes the replies of job threads to the engine.
+use std::sync::Arc;
+use std::thread;
+
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{JobChanges, JobSavings};
-use dwcp_engine::{Input, JobKey, PartialFilePolicy};
+use dwcp_engine::{Input, JobKey, JobSummary, PartialFilePolicy};
 use dwcp_outcome::list;
 
 use super::JobTable;
 use super::closing::JobResult;
 use crate::jobs::TreeReply;
+use crate::jobs::due_hook::unstored_hook;
+use crate::shared::Inbox;
 use crate::worker::context::Context;
 use crate::worker::file_io::FileIo;
 
@@ -50,7 +55,12 @@ impl JobTable {
             TreeReply::Unpacked { .. } | TreeReply::Unclaimed { .. } => Some(serial),
         };
         if current == Some(serial) {
-            return self.apply_reply(cx, reply);
+            return match reply {
+                TreeReply::Finished { job, result: Ok(summary) } if summary.failures == 0 => {
+                    self.finish_after_due_hook(cx, job, serial, summary)
+                }
+                reply => self.apply_reply(cx, reply),
+            };
         }
         if let TreeReply::Filled { objects, .. } = reply {
             for object in objects {
@@ -58,6 +68,24 @@ impl JobTable {
             }
         } else if let TreeReply::Reannounced { found, .. } = reply {
             files.close(cx, found.file);
+        }
+    }
+
+    /// Passes on the result of a complete tree. If a hook is due, a thread first stores its record and then repeats the
+    /// reply, which is dropped like any other if the attempt has ended meanwhile.
+    fn finish_after_due_hook(&mut self, cx: &mut Context, job: JobKey, serial: u64, summary: JobSummary) {
+        let Some(file) = self.incoming.take_due_hook(cx, job) else {
+            return self.apply_reply(cx, TreeReply::Finished { job, result: Ok(summary) });
+        };
+        let node = Arc::clone(&cx.node);
+        let worker = cx.worker;
+        let spawned = thread::Builder::new().name(format!("hook-{}", job.id)).spawn(move || {
+            dwcp_sys::topology::unpin_current_thread();
+            let result = file.store(node.streams.state()).map(|()| summary);
+            node.post(worker, Inbox::Tree { serial, reply: TreeReply::Finished { job, result } });
+        });
+        if let Err(error) = spawned {
+            self.apply_reply(cx, TreeReply::Finished { job, result: Err(unstored_hook(&error)) });
         }
     }
 

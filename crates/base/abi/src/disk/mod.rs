@@ -1,7 +1,8 @@
 //! On-disk formats: the resume map of a [`partial`] file, the metadata of a stored [`version`], a job's pinned roots,
-//! the files of [`orders`], and the header of an [`encrypted`] file. Data on disk may be torn, foreign or forged, and
-//! is validated like a peer's input.
+//! the files of [`orders`], due [`hooks`], and the header of an [`encrypted`] file. Data on disk may be torn, foreign or
+//! forged, and is validated like a peer's input.
 mod encrypted;
+mod hooks;
 mod orders;
 mod partial;
 mod passes;
@@ -11,6 +12,7 @@ mod version;
 pub use encrypted::{
     SEALED_HEADER_BYTES, SEALED_ITERATIONS, SEALED_SEGMENT_BYTES, SEALED_TAG_BYTES, SealedHeader,
 };
+pub use hooks::{DUE_HOOKS_DIRECTORY, DueHook};
 pub use orders::{
     HISTORY_MAGIC, HISTORY_SLOT_BYTES, HISTORY_TABLE_AT, HistoryHeader, HistorySlot, INVENTORY_ENTRY_BYTES,
     InventoryEntry, MANIFEST_MAGIC, POOL_OWNER_FILE, PieceMark, RELEASE_RULES_BYTES, RULE_MAGIC,

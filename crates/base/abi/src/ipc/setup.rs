@@ -288,6 +288,8 @@ records! {
         pub peers: &'a [u8],
         /// 1 = peers may also set owners and set-user-ID bits, and create devices.
         pub privileged: bool,
+        /// 1 = each complete upload needs a [`DueHook`](crate::disk::DueHook) before its sender gets the result.
+        pub has_hook: bool,
     }
 
     /// A listener whose connections are forwarded through the peer to a target.

@@ -85,6 +85,23 @@ fn report_details() {
 }
 
 #[test]
+fn due_hook() {
+    let hook = dwcp_abi::disk::DueHook {
+        instance: 1,
+        serial: 2,
+        peer: b"paris",
+        job: 3,
+        attempt: 4,
+        is_stream: true,
+        export: b"in",
+        paths: b"\x04\0in/a",
+        at_ms: 5,
+        elapsed_ms: 6,
+    };
+    assert_golden("due_hook.txt", &format!("{}\n", hex(&hook)));
+}
+
+#[test]
 fn pass_files() {
     use dwcp_abi::disk::{PassRecord, RuleFileRecord};
     let pass = PassRecord {
