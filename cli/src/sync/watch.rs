@@ -86,6 +86,7 @@ pub(super) async fn run(
     let (context, mut interrupts) = (route.context(), Interrupts::new()?);
     let mut watcher = start(&request).await.map_err(stopped)?;
     let mut marks = Marks { key: new_key(), pins: Vec::new(), support: Support::KeyAndPins };
+    let mut peer_identity = None;
     let mut has_started = false;
     let mut is_announced = false;
     let mut suspension = Suspension(None);
@@ -104,7 +105,13 @@ pub(super) async fn run(
                 let mut unmarked = if has_started { request.for_batch(&batch) } else { request.clone() };
                 unmarked.rescan_interval_seconds = None;
                 let result = loop {
-                    let result = run_once(marks.apply(unmarked.clone())).await;
+                    let result = match find_identity(route, &request.peer).await {
+                        Ok(found) => {
+                            check_identity(&request.peer, &mut peer_identity, found)?;
+                            run_once(marks.apply(unmarked.clone())).await
+                        }
+                        Err(failure) => Err(failure),
+                    };
                     if !result.as_ref().is_err_and(|failure| marks.reduce(failure)) {
                         break result;
                     }
@@ -145,6 +152,26 @@ pub(super) async fn run(
             Event::Warning(warning) => output::error(&format!("dwcp: {}", plain(&warning))),
         }
     }
+}
+
+/// The present identity of a configured node's peer. The peer of a temporary node cannot change.
+async fn find_identity(route: &Route, peer: &str) -> Result<Option<String>, CliError> {
+    let Route::Configured(context) = route else { return Ok(None) };
+    let peers = context.client()?.peers().await?.peers;
+    Ok(peers.into_iter().find(|known| known.name == peer).map(|known| known.fingerprint))
+}
+
+/// Fails if the peer's name now belongs to another machine than at the `first` batch. The node cannot notice that,
+/// because each batch is a new transfer.
+fn check_identity(peer: &str, first: &mut Option<String>, found: Option<String>) -> Result<(), CliError> {
+    let Some(found) = found else { return Ok(()) };
+    let first = first.get_or_insert_with(|| found.clone());
+    if *first == found {
+        return Ok(());
+    }
+    let text = format!("the peer {peer} is now another machine: its identity was {first}, and is {found}");
+    Err(CliError::general(plain(&text))
+        .with_hint("nothing was changed there; start the watch again if the new machine is meant"))
 }
 
 /// The identity that all transfers of the watch share.

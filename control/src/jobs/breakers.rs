@@ -152,8 +152,10 @@ pub(super) enum PeerSignal {
 }
 
 impl Jobs {
-    /// Applies a new configuration. Jobs whose peer was removed stop and wait for it.
+    /// Applies a new configuration. Jobs whose peer was removed stop and wait for it, and fail if it was replaced.
     pub(crate) fn handle_config(&mut self, config: &dwcp_config::Config, now: Now) {
+        self.peers = super::PeerIdentities::of(config);
+        self.bind_to_peers();
         self.breakers.handle_config(config);
         let ids: Vec<u64> = self.active.keys().copied().collect();
         ids.into_iter().for_each(|id| self.halt(id));

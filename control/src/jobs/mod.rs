@@ -18,6 +18,7 @@ mod eta;
 mod lease;
 mod no_space;
 mod operations;
+mod peer_identity;
 mod persist;
 mod pinning;
 mod priority;
@@ -49,6 +50,7 @@ pub(crate) use dwcp_job_adapter::{Deadline, JobOptions, JobRequest, RateMeter, S
 pub(crate) use eta::{Completion, RunningJob};
 pub(crate) use lease::{Fetching, LEASE, RENEWAL, leased_rate, wire_bytes};
 pub(crate) use operations::CommandResult;
+use peer_identity::PeerIdentities;
 pub(crate) use persist::{AfterCommit, Effect};
 pub(crate) use pinning::PinnedAt;
 pub(crate) use priority::priority_class;
@@ -81,6 +83,7 @@ pub(crate) struct Jobs {
     unix_seconds: u64,
     /// The circuit breakers.
     pub(crate) breakers: CircuitBreakers,
+    pub(crate) peers: PeerIdentities,
     is_drain_requested: bool,
     /// Why no dataplane is attached.
     unavailable_reason: Option<String>,
@@ -107,6 +110,7 @@ impl Jobs {
             tokens: 0,
             unix_seconds: 0,
             breakers,
+            peers: PeerIdentities::of(config),
             is_drain_requested: false,
             unavailable_reason: None,
             finished: FinishedCounts::default(),
@@ -135,6 +139,7 @@ impl Jobs {
             self.active.insert(job.record.id, job);
         }
         self.next_id = recovered.next_id;
+        self.bind_to_peers();
     }
 
     /// Whether the stored jobs have been loaded. No job ID may be assigned before that.
@@ -270,6 +275,7 @@ impl Jobs {
         self.next_id += 1;
         let mut record = JobRecord::new(id, request, now.unix_ms);
         record.key = key;
+        record.peer_identity = self.peers.get(&record.request.peer);
         record.pinned_at = pinned_at;
         let starts = self.would_start(&record.request.peer, now) && !self.queue(now).outranks(&record);
         if let Some(dataplane) = self.dataplane.as_ref().filter(|_| starts) {

@@ -66,7 +66,7 @@ impl Jobs {
             // The partial files are local, and a stream has none.
             Direction::Fetch => !request.is_stream(),
         };
-        if !needs_cleanup {
+        if !needs_cleanup || self.peer_change(id).is_some() {
             return false;
         }
         if let Some(job) = self.active.get_mut(&id) {
@@ -119,12 +119,13 @@ impl Jobs {
         CommandResult::Accepted(stored)
     }
 
-    /// Tells the dataplane to stop the attempt if the job is paused or its peer is no longer configured. A stream may
-    /// not be resumable, so it continues for as long as its dataplane waits for lanes.
+    /// Tells the dataplane to stop the attempt if the job is paused, or its peer was removed or replaced. A stream may
+    /// not be resumable, so after a removal it continues for as long as its dataplane waits for lanes.
     pub(super) fn halt(&mut self, id: u64) {
+        let is_replaced = self.peer_change(id).is_some();
         let Some(job) = self.active.get_mut(&id) else { return };
         let JobRecord { request, is_paused, is_cancelled, .. } = &job.record;
-        let may_continue = *is_cancelled || request.is_stream() || self.breakers.has_peer(&request.peer);
+        let may_continue = *is_cancelled || !is_replaced && (request.is_stream() || self.breakers.has_peer(&request.peer));
         if job.phase == Phase::Submitted && (*is_paused || !may_continue) {
             job.is_halted = true;
             self.command_pause(id);

@@ -334,6 +334,8 @@ impl Jobs {
                 self.end(id, TransferState::Cancelled, Vec::new(), now);
             } else if job.record.is_paused {
                 self.handle_halted(id);
+            } else if let Some(change) = self.peer_change(id) {
+                self.end_for_replaced_peer(id, change, now);
             } else {
                 tracing::info!(
                     component = "jobs",

@@ -17,6 +17,8 @@ pub(crate) struct JobRecord {
     /// The idempotency key.
     pub(crate) key: Option<String>,
     pub(crate) request: Arc<JobRequest>,
+    /// The identity that the peer had when the job was accepted. The store has it only for unfinished jobs.
+    pub(crate) peer_identity: Option<dwcp_config::Identity>,
     pub(crate) state: TransferState,
     /// Zero if the job was never submitted to a dataplane.
     pub(crate) attempt: u32,
@@ -66,6 +68,7 @@ impl JobRecord {
             id,
             key: None,
             request,
+            peer_identity: None,
             state: TransferState::Queued,
             attempt: 0,
             instance: 0,

@@ -40,6 +40,7 @@ impl Backoff {
 impl Jobs {
     /// Starts the next attempt of every waiting job that may run, if a dataplane is attached.
     pub(super) fn submit_waiting(&mut self, now: Now) {
+        self.end_for_replaced_peers(now);
         let Some(home) = &self.dataplane else { return };
         let instance = home.instance;
         for id in self.take_permitted(now) {
@@ -57,6 +58,10 @@ impl Jobs {
     /// Submits a durable attempt to the dataplane. If the dataplane instance for which it was stored is gone, the job
     /// is retried on the next instance, as soon as one is attached.
     pub(super) fn submit_attempt(&mut self, id: u64, now: Now) {
+        // The configuration may have changed during the write.
+        if let Some(change) = self.peer_change(id) {
+            return self.end_for_replaced_peer(id, change, now);
+        }
         let Some(job) = self.active.get_mut(&id) else { return };
         job.started_at = now.uptime;
         let instance = job.record.instance;

@@ -34,6 +34,8 @@ fn revert(database: &mut dyn Database, target: usize) -> Result<u64, Fault> {
     for (index, step) in REVERSALS.iter().enumerate().skip(kept).rev() {
         database.migrate(step, RELEASED + index)?;
     }
+    // An earlier version would not keep the rows up to date.
+    database.execute(super::peer_identities::DROP, &[])?;
     Ok(before - unfinished(database)?)
 }
 

@@ -8,6 +8,7 @@ use dwcp_api::{Counts, Direction, Filter, PathText, Priority, Safeguards, Transf
 use dwcp_outcome::{Cause, Notes, list, released};
 
 use super::database::{Database, Fault, Row, Value};
+use super::peer_identities::{self, Work};
 use super::{PageQuery, Recovered};
 use crate::jobs::{
     Deadline, JobOptions, JobRecord, JobRequest, PinnedAt, SyncRecord, join_filters, join_paths,
@@ -16,7 +17,11 @@ use crate::jobs::{
 
 /// Loads the unfinished jobs and the other state that control keeps in memory.
 pub(super) fn recover(database: &mut dyn Database) -> Result<Recovered, Fault> {
-    let unfinished = unfinished(database)?;
+    let mut unfinished = unfinished(database)?;
+    let identities = peer_identities::Rows::load(database)?;
+    for job in &mut unfinished {
+        job.peer_identity = identities.get(Work::Job(job.id), &job.request.peer);
+    }
     // The newest job is never pruned, so no ID is reused.
     let rows = database.query("SELECT max(id) AS last FROM jobs", &[])?;
     let last = rows.first().map(|row| row.optional_integer("last")).transpose()?.flatten();
@@ -103,6 +108,9 @@ pub(super) fn update(database: &mut dyn Database, record: &JobRecord) -> Result<
         record.id.into(),
     ];
     database.execute(UPDATE, &values)?;
+    if let Some(identity) = record.peer_identity.filter(|_| record.finished_ms.is_none()) {
+        peer_identities::write(database, Work::Job(record.id), &record.request.peer, identity)?;
+    }
     Ok(())
 }
 
@@ -171,6 +179,7 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
         id: row.number("id")?,
         key: row.optional_text("key")?,
         request: Arc::new(request),
+        peer_identity: None,
         state: known.ok_or_else(|| Fault::Damaged(format!("state {state:?}")))?,
         attempt: row.small("attempt")?,
         instance: row.number("instance")?,

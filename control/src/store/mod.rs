@@ -12,6 +12,7 @@ mod incoming;
 mod jobs;
 pub(crate) mod offline_backup;
 mod open;
+mod peer_identities;
 mod performance;
 #[cfg_attr(not(feature = "postgres"), path = "postgres/absent.rs")]
 mod postgres;
@@ -231,6 +232,7 @@ impl Store {
                 if removed > 0 {
                     tracing::info!(component = "store", removed, "old transfers removed");
                 }
+                peer_identities::prune(database)?;
                 incoming::prune(database, horizon.transfers_ms)?;
                 if let Some(before_ms) = horizon.audit_ms {
                     access::prune(database, before_ms)?;

@@ -16,7 +16,7 @@ pub(super) fn migrate(database: &mut dyn Database, name: &str) -> Result<(), Sto
     for (number, step) in MIGRATIONS.iter().enumerate().skip(from) {
         database.migrate(step, number + 1).map_err(unusable)?;
     }
-    Ok(())
+    database.execute(super::peer_identities::CREATE, &[]).map(drop).map_err(unusable)
 }
 
 /// The newest schema version.
@@ -38,8 +38,8 @@ pub(super) fn for_postgres(sql: &str) -> String {
 }
 
 /// The tables that a backup copies.
-pub(super) const TABLES: [&str; 8] =
-    ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming", "watches"];
+pub(super) const TABLES: [&str; 9] =
+    ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming", "watches", "peer_identities"];
 
 /// The number of migrations. Each new one needs its inverse in `downgrade`.
 pub(super) const NEWEST: usize = 22;

@@ -2,7 +2,8 @@
 use dwcp_api::SafeguardedRequest;
 use serde::{Deserialize, Serialize};
 
-use super::database::{Database, Fault, Value};
+use super::database::{Database, Fault, Value, atomically};
+use super::peer_identities::{self, Work};
 use super::{Store, StoreError};
 
 /// `request` is the JSON of the request, and `pins` the identity of its sources as the dataplane reported it.
@@ -20,6 +21,8 @@ pub(crate) struct StoredWatch {
     /// For the watch of a standing order, the order of its first version.
     pub(crate) first_order: Option<u64>,
     pub(crate) pins: Vec<u8>,
+    /// The identity that the peer had when the watch was stored. The watch of an order has none.
+    pub(crate) peer_identity: Option<dwcp_config::Identity>,
     /// The watch sends nothing until an operator resumes it.
     pub(crate) is_paused: bool,
 }
@@ -34,12 +37,20 @@ struct OrderWatch {
 impl Store {
     /// All watches.
     pub(crate) async fn watches(&self) -> Result<Vec<StoredWatch>, StoreError> {
-        self.run(all).await
+        self.run(|database| {
+            let mut watches = all(database)?;
+            let identities = peer_identities::Rows::load(database)?;
+            for watch in &mut watches {
+                watch.peer_identity = identities.get(Work::Watch(watch.id), &watch.request.peer);
+            }
+            Ok(watches)
+        })
+        .await
     }
 
     /// Stores a new watch, or the changes of an existing one.
     pub(crate) async fn write_watch(&self, watch: StoredWatch) -> Result<(), StoreError> {
-        self.run(move |database| write(database, watch)).await
+        self.run(move |database| atomically(database, |database| write(database, watch))).await
     }
 
     /// Deletes a watch.
@@ -59,7 +70,10 @@ impl Store {
 }
 
 pub(super) fn write(database: &mut dyn Database, watch: StoredWatch) -> Result<(), Fault> {
-    let StoredWatch { id, request, first_order, pins, is_paused } = watch;
+    let StoredWatch { id, request, first_order, pins, peer_identity, is_paused } = watch;
+    if let Some(identity) = peer_identity {
+        peer_identities::write(database, Work::Watch(id), &request.peer, identity)?;
+    }
     let request = match first_order {
         Some(first_order) => serde_json::to_string(&OrderWatch { first_order, request }),
         None => serde_json::to_string(&request),
@@ -83,7 +97,7 @@ pub(super) fn all(database: &mut dyn Database) -> Result<Vec<StoredWatch>, Fault
         };
         match parsed {
             Ok((request, first_order)) => {
-                watches.push(StoredWatch { id, request, first_order, pins, is_paused })
+                watches.push(StoredWatch { id, request, first_order, pins, peer_identity: None, is_paused })
             }
             Err(error) => {
                 tracing::error!(component = "store", id, %error, "a watch cannot be read: create it again")

@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use dwcp_api::{SafeguardedRequest, Timestamp, Watch, WatchState};
+use dwcp_outcome::Cause;
 use tokio::sync::{MappedMutexGuard, MutexGuard, Notify};
 
 use crate::fleet::Fleet;
+use crate::jobs::Jobs;
 use crate::node::Node;
 use crate::store::{Store, StoreError, StoredWatch};
 use crate::transfers::TransfersHandle;
@@ -42,6 +44,8 @@ pub(crate) struct ActiveWatch {
     /// Set if the watch's batches become next versions of this standing order, and not transfers.
     pub(crate) first_order: Option<u64>,
     pub(crate) pins: Mutex<Vec<u8>>,
+    /// See [`StoredWatch::peer_identity`].
+    pub(crate) peer_identity: Mutex<Option<dwcp_config::Identity>>,
     /// Set from a restore until an operator resumes the watch.
     pub(crate) is_paused: tokio::sync::watch::Sender<bool>,
     /// Tells the watch's task to stop.
@@ -81,7 +85,8 @@ impl Watches {
 }
 
 impl ActiveWatch {
-    pub(crate) fn new(StoredWatch { id, request, first_order, pins, is_paused }: StoredWatch) -> Arc<Self> {
+    pub(crate) fn new(stored: StoredWatch) -> Arc<Self> {
+        let StoredWatch { id, request, first_order, pins, peer_identity, is_paused } = stored;
         let status = Watch {
             schema: Watch::SCHEMA,
             id,
@@ -103,6 +108,7 @@ impl ActiveWatch {
             request,
             first_order,
             pins: Mutex::new(pins),
+            peer_identity: Mutex::new(peer_identity),
             is_paused: tokio::sync::watch::Sender::new(is_paused),
             removed: Notify::new(),
             status: Mutex::new(status),
@@ -116,8 +122,21 @@ impl ActiveWatch {
             request: self.request.clone(),
             first_order: self.first_order,
             pins: lock(&self.pins).clone(),
+            peer_identity: *lock(&self.peer_identity),
             is_paused: *self.is_paused.borrow(),
         }
+    }
+
+    /// Fails if the name of the watch's peer now belongs to another machine.
+    pub(crate) fn check_peer(&self, jobs: &Jobs) -> Result<(), Cause> {
+        let Some(change) = jobs.peers.change(&self.request.peer, *lock(&self.peer_identity)) else {
+            return Ok(());
+        };
+        Err(change.suffixed(&format!(
+            ". Nothing was changed there; if the new machine is meant, run `dwcp watches remove {}` and start the watch \
+             again",
+            self.id
+        )))
     }
 
     pub(crate) fn status(&self) -> Watch {

@@ -53,6 +53,8 @@ pub(crate) async fn create(
     if let Some(existing) =
         table.values().find(|watch| watch.request == request && watch.first_order.is_none())
     {
+        let checked = existing.check_peer(&handle.node.lock().jobs);
+        checked.map_err(|change| ApiError::unprocessable(format!("this watch exists, but {change}")))?;
         return Ok(json(StatusCode::OK, &describe(&handle, existing)));
     }
     if table.len() >= WATCHES_MAX {
@@ -62,7 +64,8 @@ pub(crate) async fn create(
     // IDs are reused, and a crash or a restored backup may have left the file of another watch.
     remove_key(&handle, id)
         .map_err(|error| ApiError::refused(format!("cannot remove an old watch's key: {error}")))?;
-    let stored = StoredWatch { id, request, first_order: None, pins, is_paused: false };
+    let peer_identity = handle.node.lock().jobs.peers.get(&request.peer);
+    let stored = StoredWatch { id, request, first_order: None, pins, peer_identity, is_paused: false };
     handle.node.store.write_watch(stored.clone()).await.map_err(not_stored)?;
     let watch = ActiveWatch::new(stored);
     table.insert(id, Arc::clone(&watch));

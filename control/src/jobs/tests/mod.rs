@@ -3,6 +3,7 @@ mod breakers;
 mod deadlines;
 mod no_space;
 mod operations;
+mod peer_identity;
 mod persist;
 mod priorities;
 mod progress;

@@ -189,6 +189,7 @@ impl WatchTask {
     /// Runs a watcher until it fails. The first watcher of an order only pins the source, and then this returns `Ok`,
     /// because no batch may replace the first version while that is being delivered.
     async fn follow_watcher(&mut self, roots: &Roots) -> anyhow::Result<()> {
+        self.check_peer().await?;
         let watch = Arc::clone(&self.watch);
         let pins = lock(&watch.pins).clone();
         let mut key_file = self.open_key_file(roots).await.context("cannot store the key of the watch")?;
@@ -220,6 +221,7 @@ impl WatchTask {
                     watcher.answer(BatchOutcome::Done).await.context(NO_WATCHER)?;
                 }
                 Event::Batch(batch) => {
+                    self.check_peer().await?;
                     // A batch may take hours, and its transfer or order reports its own waits.
                     self.obstacle = None;
                     let ended = self.run_batch(&batch, &mut key_file).await.unwrap_or_else(|error| {
@@ -269,14 +271,33 @@ impl WatchTask {
         Ok(tokio::task::spawn_blocking(move || KeyFile::open(&state, id)).await??)
     }
 
+    /// Fails if the peer was replaced. A watch that was stored without an identity, as by release 0.6.0, gets the
+    /// present one.
+    async fn check_peer(&self) -> anyhow::Result<()> {
+        let Self { handle, watch, .. } = self;
+        if watch.first_order.is_none() && lock(&watch.peer_identity).is_none() {
+            let peer_identity = handle.node.lock().jobs.peers.get(&watch.request.peer);
+            if peer_identity.is_some() {
+                self.store(|stored| StoredWatch { peer_identity, ..stored }).await?;
+                *lock(&watch.peer_identity) = peer_identity;
+            }
+        }
+        Ok(watch.check_peer(&handle.node.lock().jobs)?)
+    }
+
     async fn store_pins(&self, pins: Vec<u8>) -> anyhow::Result<()> {
+        self.store(|stored| StoredWatch { pins: pins.clone(), ..stored }).await?;
+        *lock(&self.watch.pins) = pins;
+        Ok(())
+    }
+
+    /// Changes the watch's row.
+    async fn store(&self, change: impl FnOnce(StoredWatch) -> StoredWatch) -> anyhow::Result<()> {
         let Self { handle, watch, .. } = self;
         // The lock keeps this write from restoring a watch that is being removed.
         let table = handle.watches.table(&handle.node.store).await?;
         ensure!(table.get(&watch.id).is_some_and(|known| Arc::ptr_eq(known, watch)), "the watch was removed");
-        handle.node.store.write_watch(StoredWatch { pins: pins.clone(), ..watch.stored() }).await?;
-        *lock(&watch.pins) = pins;
-        Ok(())
+        Ok(handle.node.store.write_watch(change(watch.stored())).await?)
     }
 
     async fn run_batch(&mut self, batch: &ChangeBatch, key_file: &mut KeyFile) -> anyhow::Result<Ended> {
@@ -347,10 +368,12 @@ impl WatchTask {
         let (request, is_enabled) = (Arc::new(request), handle.node.settings().config.enabled);
         let key = format!("{}{}:{}", self.key_prefix(), unix_ms(), watch.status().transfers);
         let admitted = handle.node.change(|state, now| {
+            // The job gets the peer's present identity, so that is checked under the same lock.
+            watch.check_peer(&state.jobs)?;
             let admission = Admission { active_max: JOBS_ACTIVE_MAX };
             let admitted = admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active());
-            admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), pinned_at, now))
-        });
+            Ok::<_, Cause>(admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), pinned_at, now)))
+        })?;
         let (job, durable) = admitted.map_err(|refusal| match refusal {
             Refusal::Disabled => Cause::new(CauseKind::Postponed, "the node is disabled"),
             Refusal::Draining => Cause::new(CauseKind::Postponed, "the node is draining"),

@@ -5,10 +5,12 @@ use dwcp_abi::wire::hello::{FEATURE_PASSES, FEATURE_SAFEGUARDS, FEATURE_SYNC, FE
 use dwcp_abi::wire::{Safeguards, SyncFlag, SyncOptions, TreeOptions, WatchJob};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 use dwcp_outcome::{Cause, CauseKind, list};
+use dwcp_sys::identity::Fingerprint;
 
 use super::JobTable;
 use super::shares::LocalShare;
 use crate::connector::PeerName;
+use crate::runtime_config::RuntimeConfig;
 use crate::worker::codec::CodecPolicy;
 use crate::worker::context::Context;
 use crate::worker::ipc::TEXT_MAX;
@@ -30,6 +32,8 @@ pub(super) struct LocalJob {
     /// Its files are compared with the content that they overwrite, however fast the path is.
     compares_in_place: bool,
     pub(super) share: LocalShare,
+    /// The identity that the peer had when the attempt started.
+    peer_identity: Option<Fingerprint>,
 }
 
 /// The fields that send and fetch commands share.
@@ -63,6 +67,7 @@ impl LocalJob {
             is_stopped: false,
             compares_in_place: sync.flags.has(SyncFlag::Inplace) && !sync.flags.has(SyncFlag::WholeFile),
             share: LocalShare::default(),
+            peer_identity: None,
         })
     }
 }
@@ -123,6 +128,18 @@ impl JobTable {
         }
     }
 
+    /// Stops the attempts whose peer's name now has another identity. Control does so too, but its command may arrive
+    /// after the first lane to the new machine.
+    pub(super) fn stop_for_replaced_peers(&mut self, cx: &mut Context, config: &RuntimeConfig) {
+        for (&job, local) in &mut self.local {
+            let peer = config.peer(&cx.node.peer_name(job.peer));
+            if !local.is_stopped && peer.is_some_and(|peer| Some(peer.fingerprint) != local.peer_identity) {
+                local.is_stopped = true;
+                cx.input(Input::Pause { job });
+            }
+        }
+    }
+
     /// Registers a job. Returns `None` if it is already running, or if it cannot run, which is reported to control.
     fn accept(&mut self, cx: &mut Context, spec: &JobSpec<'_>) -> Option<JobKey> {
         if self.local_key(spec.id).is_some() {
@@ -153,7 +170,7 @@ impl JobTable {
             return None;
         }
         let job = JobKey { peer: cx.node.peer_id(&name), owner: Owner::Local, id: spec.id };
-        self.local.insert(job, local);
+        self.local.insert(job, LocalJob { peer_identity: cx.node.identity(job.peer), ..local });
         Some(job)
     }
 

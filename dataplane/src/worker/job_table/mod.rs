@@ -127,9 +127,10 @@ impl JobTable {
         self.attachments.deliver(cx, job, payload);
     }
 
-    /// Stops the peers' jobs that a new configuration no longer allows.
+    /// Stops the jobs that a new configuration no longer allows.
     pub(super) fn apply_config(&mut self, cx: &mut Context, config: &RuntimeConfig) {
         self.grants.review(cx, config);
+        self.stop_for_replaced_peers(cx, config);
     }
 
     pub(super) fn housekeeping(&mut self, cx: &mut Context) {
