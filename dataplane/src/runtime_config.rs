@@ -189,7 +189,14 @@ impl Export {
     pub fn from_message(message: &dwcp_abi::ipc::Export<'_>) -> Result<Self, dwcp_abi::codec::CodecError> {
         let peers = strings(message.peers).map(|peer| peer.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?;
         let (name, path) = (message.name.to_vec(), message.path.to_vec());
-        Ok(Self { name, path, access: message.access, peers, privileged: message.privileged, has_hook: message.has_hook })
+        Ok(Self {
+            name,
+            path,
+            access: message.access,
+            peers,
+            privileged: message.privileged,
+            has_hook: message.has_hook,
+        })
     }
 
     fn admits(&self, peer: &Peer, wanted: Access) -> bool {
@@ -220,7 +227,14 @@ impl RuntimeConfig {
         let named = written.chain(temporary.read.iter().map(|path| (path, Access::Read)));
         let export = |(path, access): (&Vec<u8>, Access)| {
             let path = path.strip_suffix(b"/.").filter(|rest| !rest.is_empty()).unwrap_or(path);
-            Export { name: path.to_vec(), path: path.to_vec(), access, peers: Vec::new(), privileged: true, has_hook: false }
+            Export {
+                name: path.to_vec(),
+                path: path.to_vec(),
+                access,
+                peers: Vec::new(),
+                privileged: true,
+                has_hook: false,
+            }
         };
         self.exports = match &temporary.confinement {
             // The empty name covers every relative path; see `covering`.
@@ -230,7 +244,7 @@ impl RuntimeConfig {
                 access: if confinement.is_writable { Access::ReadWrite } else { Access::Read },
                 peers: Vec::new(),
                 privileged: confinement.is_privileged,
- has_hook: false,
+                has_hook: false,
             }],
             None => named.map(export).collect(),
         };
@@ -478,7 +492,7 @@ mod tests {
             access: *access,
             peers: peers.iter().map(|peer| peer.as_bytes().to_vec()).collect(),
             privileged: false,
- has_hook: false,
+            has_hook: false,
         });
         let peers = ["a", "b", "c", "root", "member"].map(|name| Peer {
             name: peer(name),

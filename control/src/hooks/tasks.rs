@@ -33,7 +33,8 @@ pub(crate) async fn run(node: Arc<Node>, arrivals: Arc<Arrivals>) {
         // A stop does not wait for hooks that cannot run. They stay due.
         arrivals.handled.store(announced, Ordering::SeqCst);
         // A dataplane that dies after it has stored a file announces nothing, so the directory is also polled.
-        let has_hooks = runner.node.settings().config.exports.iter().any(|it| !it.hook.as_os_str().is_empty());
+        let has_hooks =
+            runner.node.settings().config.exports.iter().any(|it| !it.hook.as_os_str().is_empty());
         let interval = if has_hooks || result.is_err() { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
         drop(tokio::time::timeout(interval, arrivals.added.notified()).await);
     }
@@ -74,7 +75,8 @@ impl Runner {
     async fn handle_file(&mut self, file: DueFile) -> anyhow::Result<()> {
         let DueFile { mut path, starts } = file;
         let read_path = path.clone();
-        let content = blocking(move || std::fs::read(read_path)).await.context("cannot read the record of one")?;
+        let content =
+            blocking(move || std::fs::read(read_path)).await.context("cannot read the record of one")?;
         let Ok(record) = DueHook::decode(&content) else {
             self.fail(format!("a hook is skipped, because its record {} is damaged", path.display()));
             self.finished = Some(path);
@@ -88,11 +90,15 @@ impl Runner {
             None => {}
             // Otherwise a hook that resets the machine would do so after every start.
             Some(_) if starts >= STARTS_MAX => {
-                self.fail(format!("the hook of transfer {id} is given up, because {starts} restarts have interrupted it"));
+                self.fail(format!(
+                    "the hook of transfer {id} is given up, because {starts} restarts have interrupted it"
+                ));
             }
             Some(hook) => {
                 let _inhibitor = self.node.stop_inhibitors.take(format!("the hook of transfer {id}"));
-                path = blocking(move || due::count_start(&path, starts)).await.context("cannot count a start")?;
+                path = blocking(move || due::count_start(&path, starts))
+                    .await
+                    .context("cannot count a start")?;
                 // The sender has its result already.
                 hook.run_counted(&self.node.work).await;
             }

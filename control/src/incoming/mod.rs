@@ -157,7 +157,8 @@ impl Incoming {
 
     /// Ends an attempt of which control has found only the record of a due hook.
     pub(crate) fn handle_unreported_arrival(&mut self, hook: &DueHook<'_>) {
-        let DueHook { instance, serial, peer, job, attempt, is_stream, export, paths, at_ms, elapsed_ms } = *hook;
+        let DueHook { instance, serial, peer, job, attempt, is_stream, export, paths, at_ms, elapsed_ms } =
+            *hook;
         let job = IncomingJob {
             serial,
             peer,

@@ -211,8 +211,14 @@ mod tests {
         let mesh = Mesh::new(&dwcp_config::parse(&yaml, "f.yaml").unwrap(), membership);
         assert_eq!((mesh.config.peers.len(), names(&mesh).unwrap().len()), (256 + 127, 106 + 127));
         let peers = allowed(&mesh, &mesh.config.exports[0]).unwrap();
-        let export =
-            Export { name: b"e", path: b"/e", access: Access::Read, peers: &peers, privileged: false, has_hook: false };
+        let export = Export {
+            name: b"e",
+            path: b"/e",
+            access: Access::Read,
+            peers: &peers,
+            privileged: false,
+            has_hook: false,
+        };
         Setup::Export(export).encode(&mut vec![0; ipc::ENVELOPE_MAX]).unwrap();
     }
 }

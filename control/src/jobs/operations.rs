@@ -125,7 +125,8 @@ impl Jobs {
         let is_replaced = self.peer_change(id).is_some();
         let Some(job) = self.active.get_mut(&id) else { return };
         let JobRecord { request, is_paused, is_cancelled, .. } = &job.record;
-        let may_continue = *is_cancelled || !is_replaced && (request.is_stream() || self.breakers.has_peer(&request.peer));
+        let may_continue =
+            *is_cancelled || !is_replaced && (request.is_stream() || self.breakers.has_peer(&request.peer));
         if job.phase == Phase::Submitted && (*is_paused || !may_continue) {
             job.is_halted = true;
             self.command_pause(id);

@@ -26,7 +26,8 @@ impl PeerIdentities {
     /// because the same machine may get it back.
     pub(crate) fn change(&self, peer: &str, expected: Option<Identity>) -> Option<Cause> {
         let (expected, found) = expected.zip(self.get(peer)).filter(|(expected, found)| expected != found)?;
-        let text = format!("the peer {peer} is now another machine: its identity was {expected}, and is {found}");
+        let text =
+            format!("the peer {peer} is now another machine: its identity was {expected}, and is {found}");
         Some(Cause::new(CauseKind::Forbidden, text))
     }
 }
@@ -49,8 +50,12 @@ impl Jobs {
     /// Ends the jobs of replaced peers that no dataplane has. The others are halted first, because they may have
     /// finished with the original peer.
     pub(super) fn end_for_replaced_peers(&mut self, now: Now) {
-        let idle = self.active.values().filter(|job| matches!(job.phase, Phase::Waiting | Phase::Backoff(_) | Phase::Paused));
-        let changes = Vec::from_iter(idle.filter_map(|job| Some((job.record.id, self.peer_change(job.record.id)?))));
+        let idle = self
+            .active
+            .values()
+            .filter(|job| matches!(job.phase, Phase::Waiting | Phase::Backoff(_) | Phase::Paused));
+        let changes =
+            Vec::from_iter(idle.filter_map(|job| Some((job.record.id, self.peer_change(job.record.id)?))));
         for (id, change) in changes {
             self.end_for_replaced_peer(id, change, now);
         }

@@ -45,8 +45,12 @@ impl Store {
     }
 
     /// An attempt, if its end is stored.
-    pub(crate) async fn ended_incoming(&self, key: AttemptKey) -> Result<Option<IncomingTransfer>, StoreError> {
-        let sql = "SELECT document FROM incoming WHERE instance = $1 AND serial = $2 AND finished_ms IS NOT NULL";
+    pub(crate) async fn ended_incoming(
+        &self,
+        key: AttemptKey,
+    ) -> Result<Option<IncomingTransfer>, StoreError> {
+        let sql =
+            "SELECT document FROM incoming WHERE instance = $1 AND serial = $2 AND finished_ms IS NOT NULL";
         let values = [key.instance.into(), key.serial.into()];
         self.run(move |database| database.query(sql, &values)?.first().map(document).transpose()).await
     }
@@ -155,11 +159,7 @@ mod tests {
         let started_at = Timestamp::from_unix_ms(id);
         let transfer =
             IncomingTransfer::new(IncomingId(id), peer.into(), IncomingDirection::Receive, started_at);
-        IncomingRecord {
-            key: AttemptKey { instance: u64::MAX, serial: id },
-            transfer,
-            may_free_space: false,
-        }
+        IncomingRecord { key: AttemptKey { instance: u64::MAX, serial: id }, transfer, may_free_space: false }
     }
 
     fn ended(id: u64, peer: &str) -> IncomingRecord {

@@ -50,10 +50,17 @@ impl Rows {
     }
 }
 
-pub(super) fn write(database: &mut dyn Database, work: Work, peer: &str, identity: Identity) -> Result<(), Fault> {
+pub(super) fn write(
+    database: &mut dyn Database,
+    work: Work,
+    peer: &str,
+    identity: Identity,
+) -> Result<(), Fault> {
     let sql = "INSERT INTO peer_identities (work, peer, identity) VALUES ($1, $2, $3)
         ON CONFLICT (work) DO UPDATE SET peer = excluded.peer, identity = excluded.identity";
-    database.execute(sql, &[work.key().as_str().into(), peer.into(), identity.to_string().as_str().into()]).map(drop)
+    database
+        .execute(sql, &[work.key().as_str().into(), peer.into(), identity.to_string().as_str().into()])
+        .map(drop)
 }
 
 /// Removes the rows of finished jobs and of removed watches.

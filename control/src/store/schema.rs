@@ -38,8 +38,17 @@ pub(super) fn for_postgres(sql: &str) -> String {
 }
 
 /// The tables that a backup copies.
-pub(super) const TABLES: [&str; 9] =
-    ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming", "watches", "peer_identities"];
+pub(super) const TABLES: [&str; 9] = [
+    "jobs",
+    "api_keys",
+    "audit",
+    "tunnels",
+    "performance",
+    "allocations",
+    "incoming",
+    "watches",
+    "peer_identities",
+];
 
 /// The number of migrations. Each new one needs its inverse in `downgrade`.
 pub(super) const NEWEST: usize = 22;

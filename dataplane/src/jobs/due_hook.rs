@@ -6,7 +6,8 @@ use std::path::Path;
 
 use dwcp_abi::codec::{Encoded as _, SHORT_BYTES_MAX};
 use dwcp_abi::disk::{DUE_HOOKS_DIRECTORY, DueHook};
-use dwcp_abi::wire::ErrorCode;
+
+use dwcp_outcome::CauseKind;
 use dwcp_sys::fs::{Durability, replace};
 
 use crate::runtime_config::Refusal;
@@ -51,7 +52,7 @@ impl HookFile {
 
 pub(crate) fn unstored_hook(error: &io::Error) -> Refusal {
     let text = format!("the data has arrived, but the receiver cannot record that its hook is due: {error}");
-    Refusal::new(ErrorCode::Postponed, text)
+    Refusal::new(CauseKind::Postponed, text)
 }
 
 const DUE_MAX: usize = 10_000;

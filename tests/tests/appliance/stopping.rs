@@ -1,7 +1,6 @@
 //! A stopping node waits for the work that cannot resume, and for no other work.
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
 use dwcp_testkit::data::random_bytes;
@@ -9,6 +8,7 @@ use dwcp_testkit::process::{self, Process, Signal};
 use dwcp_testkit::{Need, Node, require};
 use tempfile::TempDir;
 
+use crate::appliance::hooks::export_with_hook;
 use crate::appliance::pair::Pair;
 
 /// More than the pipe and the socket of a stream can buffer.
@@ -173,14 +173,6 @@ fn finish_stream(pair: &Pair, mut send: Process) {
     let file = pair.b.incoming().join("stream");
     assert!(fs::read(&file).unwrap() == [random_bytes(STREAM_BYTES, 1), b"end".to_vec()].concat());
     fs::remove_file(file).unwrap();
-}
-
-/// Adds the export `hooked`, whose hook runs `script` in the node's home.
-fn export_with_hook(node: &Node, script: &str) {
-    let hook = node.home.join("hook");
-    fs::write(&hook, format!("#!/bin/sh\ncd {}\n{script}\n", node.home.display())).unwrap();
-    fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)).unwrap();
-    node.export("hooked", &format!("--access write --peer a --hook {}", hook.display()));
 }
 
 const WAITS: &str = "the stop waits for";

@@ -372,7 +372,9 @@ impl WatchTask {
             watch.check_peer(&state.jobs)?;
             let admission = Admission { active_max: JOBS_ACTIVE_MAX };
             let admitted = admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active());
-            Ok::<_, Cause>(admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), pinned_at, now)))
+            Ok::<_, Cause>(
+                admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), pinned_at, now)),
+            )
         })?;
         let (job, durable) = admitted.map_err(|refusal| match refusal {
             Refusal::Disabled => Cause::new(CauseKind::Postponed, "the node is disabled"),

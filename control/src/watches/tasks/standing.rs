@@ -52,7 +52,14 @@ async fn try_reconcile(handle: &WatchesHandle) -> anyhow::Result<()> {
         let now = handle.node.now();
         let is_paused =
             Duration::from_millis(now.unix_ms.saturating_sub(ledger.order.created_ms)) > now.uptime;
-        let stored = StoredWatch { id, request, first_order: Some(first), pins: Vec::new(), peer_identity: None, is_paused };
+        let stored = StoredWatch {
+            id,
+            request,
+            first_order: Some(first),
+            pins: Vec::new(),
+            peer_identity: None,
+            is_paused,
+        };
         handle.node.store.write_watch(stored.clone()).await?;
         table.insert(id, ActiveWatch::new(stored));
     }

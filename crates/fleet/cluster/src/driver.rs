@@ -20,6 +20,7 @@ use tokio::sync::{oneshot, watch};
 use crate::connections::ConnectionPool;
 use crate::encoding::to_vec;
 use crate::error::SubmitError;
+use crate::escrow::ReplicaKeys;
 use crate::excerpt::audience::Audience;
 use crate::excerpt::publication::{Publication, Publications};
 use crate::excerpt::{Scope, Signers};
@@ -30,7 +31,9 @@ use crate::pending::{CommandResponse, PendingCommands, Submission};
 use crate::probe_schedule::ProbeSchedule;
 use crate::proposals::{Proposal, Voters};
 use crate::signature::SecretKey;
-use crate::state_machine::{OrderedCommand, SNAPSHOT_BYTES_MAX, State, affects_views, is_common_value};
+use crate::state_machine::{
+    OrderedCommand, SNAPSHOT_BYTES_MAX, State, affects_views, is_common_value, is_noop,
+};
 use crate::status::MemberStatus;
 use crate::store::{Change, Identity, Store, StoreError};
 use crate::timeouts::Timeouts;
@@ -123,6 +126,9 @@ struct Incarnation {
     view_changes: u64,
     /// No excerpts are built before this time.
     next_publication_at: Instant,
+    /// Whether the state may have changed since the supplement was built.
+    supplement_changed: bool,
+    next_supplement_at: Instant,
 }
 
 /// A pending no-op command.
@@ -211,6 +217,8 @@ impl Driver {
             fault: None,
             view_changes: 0,
             next_publication_at: Instant::now(),
+            supplement_changed: true,
+            next_supplement_at: Instant::now(),
         };
         let ended = self.work(&mut incarnation, start);
         *sessions = incarnation.sessions;
@@ -248,6 +256,7 @@ impl Driver {
             self.dispatch_outputs(incarnation, start)?;
             self.publish(incarnation);
             self.publish_excerpts(incarnation)?;
+            self.publish_supplement(incarnation)?;
         }
     }
 
@@ -311,6 +320,7 @@ impl Driver {
                         .map_err(|_| incarnation.store.damaged("invalid checkpoint"))?,
                 };
                 (incarnation.settings_changed, incarnation.views_changed) = (true, true);
+                incarnation.supplement_changed = true;
                 tracing::info!(component = "acp", position, "state restored from a checkpoint");
             }
             Output::Refused { transaction, refusal } => {
@@ -436,6 +446,39 @@ impl Driver {
         Ok(())
     }
 
+    /// Publishes the supplement of a new state, if this is the only voter.
+    fn publish_supplement(&self, incarnation: &mut Incarnation) -> Result<(), StoreError> {
+        let started = Instant::now();
+        if !incarnation.supplement_changed || started < incarnation.next_supplement_at {
+            return Ok(());
+        }
+        let publications = self.publications.borrow();
+        // The records come from the publication, so that must be of the present state. Only the sole voter has a
+        // current version.
+        let is_current = |it: &&Arc<Publication>| {
+            publications.history.current == Some(it.version)
+                && it.version.revision == incarnation.state.revision()
+        };
+        let Some(publication) = publications.latest().filter(is_current).cloned() else { return Ok(()) };
+        let previous = publications.supplement.clone();
+        drop(publications);
+        incarnation.supplement_changed = false;
+        let position = incarnation.epochs.stats().position;
+        let keys = ReplicaKeys::of(&self.identity);
+        if let Some(next) = previous.next(&publication, &incarnation.state.values, position, &keys) {
+            // The history must include a supplement before any custodian can hold it.
+            next.stamp
+                .iter()
+                .try_for_each(|it| self.record_root(&incarnation.store, it.version, it.root()))?;
+            self.publications.send_modify(|publications| publications.supplement = next);
+        }
+        // Each supplement costs this voter and every custodian a flush, so a burst of writes shares one.
+        incarnation.next_supplement_at = Instant::now()
+            + (PUBLICATION_PAUSE_FACTOR * started.elapsed())
+                .clamp(SUPPLEMENT_PAUSE_MIN, PUBLICATION_PAUSE_MAX);
+        Ok(())
+    }
+
     fn record_root(&self, store: &Store, version: ExcerptVersion, root: [u8; 32]) -> Result<(), StoreError> {
         let entry = self.publications.borrow().history.entry_for(version, root);
         if let Some(entry) = entry {
@@ -513,6 +556,7 @@ impl Incarnation {
             let outcome = self.state.apply(&ordered);
             self.settings_changed |= matches!(outcome, Outcome::Done(_)) && is_common_value(command);
             self.views_changed |= affects_views(command);
+            self.supplement_changed |= !is_noop(command);
             applied.push((name, command, outcome));
         }
         let count = applied.len() as u64;
@@ -568,4 +612,5 @@ fn time(start: Instant) -> Time {
 const REQUESTS_MAX: usize = 512;
 const PUBLICATION_PAUSE_FACTOR: u32 = 9;
 const PUBLICATION_PAUSE_MAX: Duration = Duration::from_millis(500);
+const SUPPLEMENT_PAUSE_MIN: Duration = Duration::from_millis(200);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -23,6 +23,8 @@ pub(crate) enum Purpose {
     Routed = 9,
     /// The root of the partial excerpts. Releases up to 0.5.0 must not take one for a full excerpt.
     PartialExcerpt = 10,
+    /// The root of the supplement that custodians hold.
+    Supplement = 11,
 }
 
 /// An unambiguous encoding of a purpose and a list of fields.

@@ -110,6 +110,10 @@ pub(crate) fn affects_views(command: &[u8]) -> bool {
     }
 }
 
+pub(crate) fn is_noop(command: &[u8]) -> bool {
+    matches!(read(command), Some(ReplicatedCommand::Noop(_)))
+}
+
 pub(crate) fn is_common(key: &[u8]) -> bool {
     key.starts_with(SETTINGS.as_bytes()) || key == ROLLOUT_PERCENT.as_bytes()
 }

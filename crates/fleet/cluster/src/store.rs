@@ -71,6 +71,23 @@ pub(crate) enum Note {
     RestorePoint = 2,
 }
 
+/// A non-voter's tables of entries. Both have the same columns.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum EntryTable {
+    Excerpt,
+    /// Its proof is its stamp.
+    Supplement,
+}
+
+impl EntryTable {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Excerpt => "excerpt",
+            Self::Supplement => "supplement",
+        }
+    }
+}
+
 impl Store {
     /// Opens a member's records. Returns `None` if this node is not a member.
     pub(crate) fn open(file: &Path) -> Result<Option<(Self, Identity)>, StoreError> {
@@ -176,13 +193,15 @@ impl Store {
         })
     }
 
-    /// Passes each entry of a non-voter's excerpt to `apply`. Returns the proof, which the caller must verify.
-    pub(crate) fn read_excerpt(
+    /// Passes each entry of a non-voter's table to `apply`. Returns the proof, which the caller must verify.
+    pub(crate) fn read_entries(
         &self,
+        table: EntryTable,
         mut apply: impl FnMut(&ExcerptChange<'_>),
     ) -> Result<Vec<u8>, StoreError> {
         let rows: Vec<(u8, Vec<u8>, Vec<u8>)> = self.unusable(|connection| {
-            let mut statement = connection.prepare("SELECT section, key, value FROM excerpt")?;
+            let mut statement =
+                connection.prepare(&format!("SELECT section, key, value FROM {}", table.name()))?;
             let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
             rows.collect()
         })?;
@@ -198,21 +217,23 @@ impl Store {
         Ok(proof)
     }
 
-    /// Changes the excerpt and replaces its proof, atomically.
-    pub(crate) fn commit_excerpt<'a>(
+    /// Changes the entries of a table and replaces their proof, atomically.
+    pub(crate) fn commit_entries<'a>(
         &self,
+        table: EntryTable,
         changes: impl Iterator<Item = ExcerptChange<'a>>,
         proof: &[u8],
     ) -> Result<(), StoreError> {
         self.unusable(|connection| {
             let transaction = connection.unchecked_transaction()?;
-            let put = "INSERT OR REPLACE INTO excerpt (section, key, value) VALUES (?1, ?2, ?3)";
-            let mut put = connection.prepare_cached(put)?;
+            let table = table.name();
+            let put = format!("INSERT OR REPLACE INTO {table} (section, key, value) VALUES (?1, ?2, ?3)");
+            let mut put = connection.prepare_cached(&put)?;
             let mut delete =
-                connection.prepare_cached("DELETE FROM excerpt WHERE section = ?1 AND key = ?2")?;
+                connection.prepare_cached(&format!("DELETE FROM {table} WHERE section = ?1 AND key = ?2"))?;
             for change in changes {
                 match change {
-                    ExcerptChange::Clear(_) => connection.execute("DELETE FROM excerpt", [])?,
+                    ExcerptChange::Clear(_) => connection.execute(&format!("DELETE FROM {table}"), [])?,
                     ExcerptChange::Put(ExcerptEntry { name, value }) => {
                         put.execute((name.section, name.key, value.0))?
                     }
@@ -337,6 +358,12 @@ CREATE TABLE IF NOT EXISTS excerpt (
     value BLOB NOT NULL,
     PRIMARY KEY (section, key)
 ) STRICT, WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS supplement (
+    section INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    value BLOB NOT NULL,
+    PRIMARY KEY (section, key)
+) STRICT, WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS notes (
     kind INTEGER PRIMARY KEY,
     value BLOB NOT NULL
@@ -349,11 +376,10 @@ CREATE TABLE IF NOT EXISTS signed_roots (
     revision INTEGER NOT NULL,
     root BLOB NOT NULL
 ) STRICT";
-const DELETE_STATE: &str =
-    "DELETE FROM records; DELETE FROM excerpt; DELETE FROM notes; DELETE FROM signed_roots";
+const DELETE_STATE: &str = "DELETE FROM records; DELETE FROM excerpt; DELETE FROM supplement; DELETE FROM notes; DELETE FROM signed_roots";
 const PUT_RECORD: &str = "INSERT OR REPLACE INTO records (key, sum, value) VALUES (?1, ?2, ?3)";
 const PUT_NOTE: &str = "INSERT OR REPLACE INTO notes (kind, value) VALUES (?1, ?2)";
-/// The row of the table `excerpt` that holds the proof has this section.
+/// The row of an [`EntryTable`] that holds the proof has this section.
 const PROOF_SECTION: u8 = u8::MAX;
 
 /// Decodes and validates an anchor from another member.

@@ -203,7 +203,8 @@ impl IncomingJobs {
         }
         attempt.has_due_hook = true;
         attempt.stamp(cx.now);
-        let IncomingJob { serial, peer, job, attempt, export, paths, at_ms, elapsed_ms, .. } = attempt.report();
+        let IncomingJob { serial, peer, job, attempt, export, paths, at_ms, elapsed_ms, .. } =
+            attempt.report();
         Some(HookFile::new(&DueHook {
             instance: cx.node.instance,
             serial,

@@ -275,8 +275,14 @@ fn setup_messages() {
         fairness: dwcp_abi::ipc::Fairness::Fair,
         log_level: dwcp_abi::ipc::LogLevel::Trace,
     };
-    let export =
-        Export { name: b"e", path: b"/e", access: Access::ReadWrite, peers: b"\x01\0b", privileged: true, has_hook: true };
+    let export = Export {
+        name: b"e",
+        path: b"/e",
+        access: Access::ReadWrite,
+        peers: b"\x01\0b",
+        privileged: true,
+        has_hook: true,
+    };
     let (fingerprint, pacing_bytes_per_s) = ([1; 32], 7);
     let peer = Peer { name: b"b", fingerprint, address: b"b:1", pacing_bytes_per_s, stay_connected: true };
     let attached = Attached { version: 1, workers: 2, instance: 3, pid: 4, fingerprint: [5; 32] };

@@ -47,6 +47,29 @@ fn a_new_hub_restores_the_cluster_from_its_sites() {
 }
 
 #[test]
+fn a_restored_hub_has_its_values_and_the_orders_of_absent_sites() {
+    let fleet = shops::start(2);
+    let [paris, lyon, tokyo] = &fleet[..] else { unreachable!() };
+    shops::assert_code(&shops::release(paris, "v1", ""), 0);
+    tokyo.kill();
+    let order = paris.json("replicate paris:builds/v1/VERSION --to tokyo --into data/ --detach")["id"].take();
+    // No other entry is as large, and the supplement that has it also has the earlier order.
+    let value = "x".repeat(8000);
+    paris.ok(&format!("cluster set prices {value}"));
+    lyon.until("it stores the value", || {
+        has_row(lyon, "SELECT 1 FROM supplement WHERE length(value) > 8000", [])
+    });
+    lyon.kill();
+    keep_only_the_backup(paris);
+    lyon.restart();
+    paris.ok("cluster restore --wait 4s");
+    assert_eq!(paris.ok("cluster get prices").trim(), value);
+    tokyo.restart();
+    paris.until("the order is done", || paris.json(&format!("orders show {order}"))["state"] == "done");
+    assert!(tokyo.home.join("data/VERSION").exists());
+}
+
+#[test]
 fn a_hub_that_returns_to_a_snapshot_refuses_changes_until_it_is_restored() {
     let fleet = start(2);
     let [paris, lyon] = &fleet[..] else { unreachable!() };
@@ -185,10 +208,14 @@ fn a_restored_hub_rolls_back_to_a_release_whose_order_was_archived() {
 
 /// Whether a site could give this record to a restore. No command shows that, because commands also read the archive.
 fn stores_record(site: &Node, key: &str) -> bool {
+    has_row(site, "SELECT 1 FROM excerpt WHERE instr(value, ?1)", [key.as_bytes()])
+}
+
+fn has_row(site: &Node, sql: &str, values: impl rusqlite::Params) -> bool {
     let file = site.home.join("state/cluster.db");
     let database = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY).unwrap();
-    let mut query = database.prepare("SELECT 1 FROM excerpt WHERE instr(value, ?1)").unwrap();
-    query.exists([key.as_bytes()]).unwrap()
+    let mut query = database.prepare(sql).unwrap();
+    query.exists(values).unwrap()
 }
 
 /// Submits a standing order, and returns its ID.

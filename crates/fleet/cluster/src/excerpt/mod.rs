@@ -7,6 +7,7 @@
 //! In a large cluster, most non-voters hold a [`partial`] excerpt, whose section of members is also part of their leaf.
 //!
 //! A voter builds excerpts with [`publication`] and serves them with [`subscriber`]. A non-voter checks them with [`receiver`].
+//! The [`supplement`] has what a restore needs in addition to a full excerpt.
 pub(crate) mod audience;
 pub(crate) mod partial;
 pub(crate) mod publication;
@@ -14,6 +15,7 @@ pub(crate) mod receipt;
 pub(crate) mod receiver;
 pub(crate) mod request;
 pub(crate) mod subscriber;
+pub(crate) mod supplement;
 mod tree;
 mod visibility;
 

@@ -8,6 +8,7 @@ use dwcp_consensus::{Anchor, Wire};
 
 use super::audience::{Audience, PrivateRecords, Readers};
 use super::partial::PartialExcerpts;
+use super::supplement::Supplement;
 use super::tree::Tree;
 use super::{
     ANCHOR_KEY, COUNTERS_KEY, Digest, Entry, Excerpt, FRAME_BYTES, INVITATIONS_PREFIX, Scope, Section,
@@ -45,6 +46,8 @@ pub(crate) struct Publications {
     /// By public key and scope, newest first. A signature may arrive before this voter has reached its version.
     attestations: BTreeMap<([u8; 32], Scope), VecDeque<ClusterAttestation>>,
     pub(crate) history: History,
+    /// It has a stamp once the only voter has caught up.
+    pub(crate) supplement: Supplement,
 }
 
 impl Publication {
@@ -89,6 +92,16 @@ impl Publication {
     /// enough signatures.
     pub(crate) fn roots(&self) -> impl Iterator<Item = (Scope, Digest)> {
         self.partial.iter().map(|partial| (Scope::Partial, partial.root)).chain([(Scope::Full, self.root)])
+    }
+
+    /// The entries of the records that concern only some members.
+    pub(super) fn private_records(&self) -> impl Iterator<Item = &Entry> {
+        let common = &self.common.sections[super::RECORDS].entries;
+        let private = self
+            .records
+            .iter()
+            .filter(|((table, serial, _), _)| !common.contains_key(&record_key(table, *serial)));
+        private.map(|(_, entry)| entry)
     }
 
     /// A member's full excerpt and the audit path of its own section.

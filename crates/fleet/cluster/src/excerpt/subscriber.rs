@@ -145,14 +145,14 @@ impl Subscriber {
         self.version = publication.version;
         self.signers.clone_from(&publication.signers);
         let base = self.excerpt.replace(excerpt.clone()).filter(|base| base.scope() == excerpt.scope());
-        Update { is_complete: base.is_none(), base: base.unwrap_or_default(), excerpt, proof }
+        Update::new(base, excerpt, proof)
     }
 }
 
 impl Update {
-    /// The update that sends a whole excerpt.
-    pub(crate) fn complete(excerpt: Excerpt, proof: Vec<u8>) -> Self {
-        Self { base: Excerpt::default(), excerpt, is_complete: true, proof }
+    /// Without a `base`, the update sends the whole excerpt.
+    pub(crate) fn new(base: Option<Excerpt>, excerpt: Excerpt, proof: Vec<u8>) -> Self {
+        Self { is_complete: base.is_none(), base: base.unwrap_or_default(), excerpt, proof }
     }
 
     /// Whether the update changes the members or any records that the non-voter has.

@@ -8,7 +8,7 @@ use dwcp_abi::wire::{RecordName, RecordOperation};
 use super::Signer;
 use crate::outcome::Outcome;
 use crate::record_write::{RecordId, WRITE_BYTES_MAX, WRITE_OPERATIONS_MAX, WRITE_TOO_LARGE, record_key};
-use crate::records::{PROTECTED_TABLES, RECORD_VALUE_BYTES_MAX, Record, Records, Table, table_named};
+use crate::records::{PROTECTED_TABLES, RECORD_VALUE_BYTES_MAX, Record, Records, TABLES, Table, table_named};
 
 /// The records and the space that each owner uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -153,6 +153,24 @@ impl RecordStore {
     /// Copies the table if a reader still holds its previous state.
     pub(crate) fn table_mut(&mut self, table: &'static str) -> &mut Table {
         Arc::make_mut(self.records.tables.entry(table).or_default())
+    }
+
+    /// Adds the records of another copy of the state, unless this one has them in the same or a later version.
+    pub(crate) fn merge(&mut self, other: &Records) {
+        for name in TABLES {
+            let serials = BTreeSet::from_iter(self.records.table(name).map(|record| record.serial));
+            for record in other.table(name) {
+                let id = RecordId::new(name, record.owner, record.key.as_str());
+                let known = self.get(&id);
+                // A voter that has returned to a snapshot may have used the serial number for another record.
+                let is_taken =
+                    serials.contains(&record.serial) && known.is_none_or(|it| it.serial != record.serial);
+                if !is_taken && known.is_none_or(|known| known.version < record.version) {
+                    self.remove(&id);
+                    self.insert(name, record.clone());
+                }
+            }
+        }
     }
 
     /// Adds a record that does not exist yet.

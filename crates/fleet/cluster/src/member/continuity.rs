@@ -16,6 +16,7 @@ use super::LocalMember;
 use crate::driver::Request;
 use crate::encoding::to_vec;
 use crate::excerpt::receipt::Receipt;
+use crate::excerpt::supplement::Stamp;
 use crate::follow::{REFUSED_OUTDATED, read_receipt};
 use crate::frame::write_last_frame;
 use crate::history::{History, is_older};
@@ -127,8 +128,15 @@ impl LocalMember {
         self.continuity.custodians.send_replace(self.custodians());
     }
 
-    /// The non-voters that get full excerpts, so that this voter can be restored if it is the only one. They are the
-    /// connected ones with the lowest fingerprints, because that choice survives a restart and seldom changes with a join.
+    /// Whether a non-voter gets the supplement. In a small cluster, a restore may use the excerpt of any member.
+    pub(super) fn is_custodian(&self, member: ReplicaId) -> bool {
+        self.is_only_voter()
+            && (!self.roster().is_large() || self.continuity.custodians.borrow().contains(&member))
+    }
+
+    /// The non-voters of a large cluster that get full excerpts, so that this voter can be restored if it is the only one.
+    /// They are the connected ones with the lowest fingerprints, because that choice survives a restart and seldom
+    /// changes with a join.
     fn custodians(&self) -> Vec<ReplicaId> {
         if !self.is_only_voter() {
             return Vec::new();
@@ -203,6 +211,20 @@ impl LocalMember {
             self.continuity.add_name(|evidence| &mut evidence.latecomers, &name);
         }
         Ok(())
+    }
+
+    /// Marks this voter as outdated if it has lost the supplement with this stamp. A receipt does not show the loss of a
+    /// value, because values are in no excerpt.
+    pub(super) async fn check_supplement(&self, fingerprint: &[u8; 32], stamp: &Stamp) {
+        let is_lost = self.is_only_voter()
+            && stamp.is_signed_by(&self.cluster, &self.key.public())
+            && self.publications.borrow().history.has_lost(stamp.version, &stamp.root());
+        if is_lost {
+            let listed = self.roster().by_fingerprint(fingerprint).map(|member| member.name.clone());
+            self.continuity
+                .mark_outdated(listed.unwrap_or_else(|| Fingerprint(*fingerprint).to_string()))
+                .await;
+        }
     }
 
     async fn until_replayed(&self) -> std::io::Result<()> {

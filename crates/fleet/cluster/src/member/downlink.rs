@@ -15,6 +15,7 @@ use crate::compression::Window;
 use crate::excerpt::Scope;
 use crate::excerpt::request::{Extension, Request};
 use crate::excerpt::subscriber::{Changes, Subscriber};
+use crate::excerpt::supplement::{SUPPLEMENT_STAMP, Stamp, Supplement};
 use crate::follow::{REQUEST, SEALED_KEYS};
 use crate::frame::read_frame_unless_silent;
 use crate::role::is_voter;
@@ -48,11 +49,12 @@ pub(super) async fn serve(
         request,
         members: watch::Sender::default(),
         has_called: Notify::new(),
+        stamp: watch::Sender::default(),
     };
     tokio::select! {
         error = writer.run(output) => Err(error),
         result = session.read(input) => result,
-        _ = async { tokio::join!(session.send_sealed_keys(), session.send_excerpts(subscriber)) } => Ok(()),
+        _ = async { tokio::join!(session.send_sealed_keys(), session.send_excerpts(subscriber), session.send_supplements()) } => Ok(()),
         () = local.continuity.until_outdated() => Ok(()),
         () = session.send_presence(presence) => Ok(()),
         () = session.stay_attached() => Ok(()),
@@ -75,6 +77,8 @@ struct Session<'a> {
     members: watch::Sender<Option<Vec<ReplicaId>>>,
     /// Signals that the non-voter may be waiting for an excerpt.
     has_called: Notify,
+    /// The encoded stamp of the supplement that the non-voter had at the start. Release 0.6.0 sends none.
+    stamp: watch::Sender<Option<Vec<u8>>>,
 }
 
 impl Session<'_> {
@@ -96,6 +100,7 @@ impl Session<'_> {
                     self.request.send_replace(Request::decode(&body).ok_or(std::io::ErrorKind::InvalidData)?);
                     self.has_called.notify_one();
                 }
+                SUPPLEMENT_STAMP => drop(self.stamp.send_replace(Some(body))),
                 _ => {}
             }
         }
@@ -177,6 +182,49 @@ impl Session<'_> {
             let pause = if is_large { LARGE_UPDATE_INTERVAL } else { UPDATE_INTERVAL };
             if tokio::time::timeout(pause, self.has_called.notified()).await.is_ok() {
                 urgent_only_until = started;
+            }
+        }
+    }
+
+    /// Keeps a custodian's supplement up to date, and takes it from a member that is none. A restore could otherwise
+    /// take a stale supplement for a current one.
+    async fn send_supplements(&self) {
+        let started = Instant::now();
+        let Ok(mut held) = self
+            .stamp
+            .subscribe()
+            .wait_for(Option::is_some)
+            .await
+            .map(|it| it.as_deref().and_then(Stamp::decode))
+        else {
+            return;
+        };
+        let mut publications = self.local.publications.subscribe();
+        // Until the only voter has caught up, it cannot tell whether the member's supplement is newer than its state.
+        while self.local.is_only_voter() && publications.borrow_and_update().supplement.stamp.is_none() {
+            drop(tokio::time::timeout(POLL_INTERVAL, publications.changed()).await);
+        }
+        if let Some(stamp) = &held {
+            self.local.check_supplement(&self.fingerprint, stamp).await;
+        }
+        let mut sent: Option<Supplement> = None;
+        while !self.local.continuity.is_outdated() {
+            // A custodian that has reconnected must not lose its supplement before it is chosen again.
+            let is_undecided = held.is_some() && started.elapsed() < CUSTODY_DELAY;
+            let is_custodian = is_undecided || self.local.is_custodian(self.replica);
+            let current = publications.borrow_and_update().supplement.clone();
+            let wanted = if is_custodian { current } else { Supplement::default() };
+            if wanted.stamp != held {
+                let same_content = held.filter(|held| wanted.has_content_of(held)).map(|_| &wanted);
+                for (kind, body) in wanted.frames(same_content.or(sent.as_ref())) {
+                    self.link.send_in_turn(kind, body.into()).await;
+                }
+                held = wanted.stamp;
+            }
+            sent = Some(wanted);
+            tokio::select! {
+                Ok(()) = publications.changed(), if is_custodian => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }

@@ -14,6 +14,7 @@ use super::uplink::{self, UplinkError, Voter};
 use crate::encoding::to_vec;
 use crate::error::WriteError;
 use crate::excerpt::receiver::Receiver;
+use crate::excerpt::supplement::Supplement;
 use crate::follow::opening;
 use crate::frame::read_frame_unless_silent;
 use crate::owner_key::OwnerKey;
@@ -167,7 +168,9 @@ impl LocalMember {
     /// Reads a voter's excerpts until one changes this member's role.
     async fn ask_for_role(&self, voter: &Voter, anchor: &Anchor) -> Result<(), UplinkError> {
         let mut receiver = Receiver::new(self.cluster, self.fingerprint, anchor.clone());
-        let (stream, _) = uplink::connect(self, voter, &opening(&receiver.begin(None), None)).await?;
+        let (stream, _) =
+            uplink::connect(self, voter, &opening(&receiver.begin(None), None, &Supplement::default()))
+                .await?;
         let (mut input, output) = tokio::io::split(stream);
         let reading = async {
             loop {

@@ -18,13 +18,14 @@ use crate::compression::Window;
 use crate::escrow::SEALED_BYTES;
 use crate::excerpt::receiver::{ExcerptError, Receiver};
 use crate::excerpt::subscriber::Update;
+use crate::excerpt::supplement::{SUPPLEMENT, SUPPLEMENT_STAMP, Supplement, SupplementReceiver};
 use crate::excerpt::{Excerpt, Scope, Signers};
 use crate::follow::{COMPRESSED, EXCERPT_REQUEST, REFUSED_OUTDATED, REFUSED_RESTORING, SEALED_KEYS, opening};
 use crate::frame::{read_frame_unless_silent, write_frame};
 use crate::paths::{PathSelector, Stream};
 use crate::routes::{LinkSender, MemberSet, SILENCE_MAX};
 use crate::state_machine::State;
-use crate::store::{Note, Store, StoreError};
+use crate::store::{EntryTable, Note, Store, StoreError};
 use crate::text::clean;
 use crate::timeouts::Timeouts;
 use crate::views::Publisher;
@@ -76,6 +77,7 @@ pub(super) enum UplinkError {
 pub(super) struct Uplink {
     local: Arc<LocalMember>,
     receiver: Receiver,
+    supplement: SupplementReceiver,
     /// The keys that the only voter has put in escrow, or zeros.
     sealed_keys: [u8; SEALED_BYTES],
     disk: Arc<Mutex<StoredExcerpt>>,
@@ -89,10 +91,11 @@ pub(super) struct Uplink {
     failed_checks: u32,
 }
 
-/// The store, and the excerpt that it holds.
+/// The store, and the entries that it holds.
 struct StoredExcerpt {
     store: Store,
     excerpt: Excerpt,
+    supplement: Excerpt,
 }
 
 impl Uplink {
@@ -106,22 +109,34 @@ impl Uplink {
         let store = Store::open_existing(file)?;
         let mut receiver = Receiver::new(local.cluster, local.fingerprint, outputs.anchor.borrow().clone());
         let mut excerpt = Excerpt::default();
-        let proof = store.read_excerpt(|change| _ = excerpt.apply(change))?;
+        let proof = store.read_entries(EntryTable::Excerpt, |change| _ = excerpt.apply(change))?;
         match receiver.restore(excerpt, &proof) {
             Ok(state) => outputs.publish_excerpt(&local, state, &receiver),
             // A voter sends the whole excerpt again.
-            Err(_) => store.commit_excerpt([ExcerptChange::Clear(0)].into_iter(), &[])?,
+            Err(_) => {
+                store.commit_entries(EntryTable::Excerpt, [ExcerptChange::Clear(0)].into_iter(), &[])?
+            }
         }
         // Control needs a moment to tell whether it still depends on the stored excerpt being full.
         if receiver.receipt.as_ref().is_some_and(|receipt| receipt.scope() == Scope::Full) {
             drop(local.request_full_excerpt());
         }
         let sealed_keys = store.note(Note::SealedKeys)?.and_then(|bytes| bytes.try_into().ok());
-        let disk = Arc::new(Mutex::new(StoredExcerpt { store, excerpt: receiver.excerpt.clone() }));
+        let mut entries = Excerpt::default();
+        let stamp = store.read_entries(EntryTable::Supplement, |change| _ = entries.apply(change))?;
+        // A damaged supplement counts as none, so the voter sends it again.
+        let supplement =
+            SupplementReceiver::new(Supplement::new(entries.clone(), &stamp).unwrap_or_default());
+        let disk = Arc::new(Mutex::new(StoredExcerpt {
+            store,
+            excerpt: receiver.excerpt.clone(),
+            supplement: entries,
+        }));
         let outputs = Arc::new(Mutex::new(outputs));
         Ok(Self {
             local,
             receiver,
+            supplement,
             disk,
             outputs,
             sealed_keys: sealed_keys.unwrap_or([0; SEALED_BYTES]),
@@ -192,7 +207,7 @@ impl Uplink {
     }
 
     /// Sends an [`opening`], and returns the body of the voter's first `Presence` frame. A voter that is being restored
-    /// gets the excerpt instead.
+    /// gets the excerpt and the supplement instead.
     async fn greet(
         &self,
         voter: &Voter,
@@ -204,7 +219,8 @@ impl Uplink {
             return expect_presence(kind, body);
         };
         tracing::info!(component = "acp", voter = voter.name, "sending the cluster's records for a restore");
-        for (kind, body) in Update::complete(self.receiver.excerpt.clone(), receipt.proof.clone()).frames() {
+        let excerpt = Update::new(None, self.receiver.excerpt.clone(), receipt.proof.clone());
+        for (kind, body) in excerpt.frames().chain(self.supplement.accepted.frames(None)) {
             write_frame(stream, kind, &body).await?;
         }
         stream.shutdown().await?;
@@ -251,7 +267,8 @@ impl Uplink {
             receipt.sealed_keys = self.sealed_keys;
         }
         let scope = local.demand.borrow().request().scope;
-        let request = opening(&self.receiver.begin(Some(scope)), receipt.as_ref());
+        self.supplement.begin();
+        let request = opening(&self.receiver.begin(Some(scope)), receipt.as_ref(), &self.supplement.accepted);
         let presence = self.greet(voter, &mut stream, &request).await?;
         tracing::info!(component = "acp", voter = voter.name, "following a voter");
         self.connected_at = Some(Instant::now());
@@ -298,6 +315,8 @@ impl Uplink {
                     self.receiver.handle_changes(&body)?;
                 }
                 ClusterFrameKind::Proof => self.handle_proof(body).await?,
+                SUPPLEMENT => self.supplement.handle_changes(&body).ok_or(ExcerptError::Malformed)?,
+                SUPPLEMENT_STAMP => self.handle_stamp(body).await?,
                 SEALED_KEYS => self.handle_sealed_keys(body).await,
                 ClusterFrameKind::Presence => self.handle_presence(voter, &body, has_quorum),
                 ClusterFrameKind::State => self.local.handle_gossip(voter.replica, body),
@@ -338,17 +357,36 @@ impl Uplink {
         let disk = Arc::clone(&self.disk);
         let excerpt = self.receiver.excerpt.clone();
         // The task fails only by a panic, which is logged.
-        drop(tokio::task::spawn_blocking(move || lock(&disk).replace(excerpt, &proof)).await);
+        drop(
+            tokio::task::spawn_blocking(move || lock(&disk).replace(EntryTable::Excerpt, excerpt, &proof))
+                .await,
+        );
+        Ok(())
+    }
+
+    async fn handle_stamp(&mut self, stamp: Vec<u8>) -> Result<(), UplinkError> {
+        self.supplement.handle_stamp(&stamp).ok_or(ExcerptError::Malformed)?;
+        let disk = Arc::clone(&self.disk);
+        let entries = self.supplement.accepted.entries.clone();
+        // The task fails only by a panic, which is logged.
+        drop(
+            tokio::task::spawn_blocking(move || lock(&disk).replace(EntryTable::Supplement, entries, &stamp))
+                .await,
+        );
         Ok(())
     }
 }
 
 impl StoredExcerpt {
-    /// If the disk is full, the member continues, and the stored excerpt is only older.
-    fn replace(&mut self, excerpt: Excerpt, proof: &[u8]) {
-        let result = self.store.commit_excerpt(excerpt.changes_since(&self.excerpt), proof);
+    /// If the disk is full, the member continues, and the stored entries are only older.
+    fn replace(&mut self, table: EntryTable, entries: Excerpt, proof: &[u8]) {
+        let stored = match table {
+            EntryTable::Excerpt => &mut self.excerpt,
+            EntryTable::Supplement => &mut self.supplement,
+        };
+        let result = self.store.commit_entries(table, entries.changes_since(stored), proof);
         match result {
-            Ok(()) => self.excerpt = excerpt,
+            Ok(()) => *stored = entries,
             Err(error) => tracing::warn!(component = "acp", %error, "cannot store the cluster's records"),
         }
     }

@@ -19,7 +19,10 @@ use crate::error::ClusterError;
 use crate::escrow::ReplicaKeys;
 use crate::excerpt::Excerpt;
 use crate::excerpt::receiver::Receiver;
-use crate::follow::{EXCERPT_REQUEST, OPENING_FRAME_BYTES_MAX, REFUSED_RESTORING, read_receipt};
+use crate::excerpt::supplement::{SUPPLEMENT, SUPPLEMENT_STAMP, Supplement};
+use crate::follow::{
+    EXCERPT_REQUEST, OPENING_FRAME_BYTES_MAX, REFUSED_RESTORING, read_opening_frame, read_receipt,
+};
 use crate::frame::{read_frame, read_frame_unless_silent, write_frame, write_last_frame};
 use crate::member::listener;
 use crate::routes::SILENCE_MAX;
@@ -81,16 +84,28 @@ impl Collector {
         // Release 0.3.0 cannot send its excerpt, and would take a refusal for its removal.
         let Some(receipt) = read_receipt(&mut stream).await else { return Ok(()) };
         let unsealed = ReplicaKeys::unseal(&receipt.sealed_keys, &self.node);
+        let stamp = read_opening_frame(&mut stream, SUPPLEMENT_STAMP).await;
         let keys = self.survey().add_receipt(holder, &receipt, unsealed);
+        let offer = stamp.and_then(|stamp| self.survey().add_stamp(holder, &stamp, unsealed));
         // A member that finds no free slot calls again within seconds.
-        let Some((keys, _slot)) = keys.zip(self.downloads.try_acquire().ok()) else {
+        let Some(_slot) = self.downloads.try_acquire().ok().filter(|_| keys.is_some() || offer.is_some())
+        else {
             return write_last_frame(&mut stream, ClusterFrameKind::Refused, REFUSED_RESTORING).await;
         };
-        let excerpt = download(&mut stream).await?;
-        let (state, anchor) =
-            Receiver::verify(&keys.cluster, &holder, keys.public(), &excerpt, &receipt.proof)
-                .map_err(io::Error::other)?;
-        self.survey().add_copy(StateCopy::new(keys, holder, state, anchor), &receipt);
+        write_frame(&mut stream, EXCERPT_REQUEST, &[]).await?;
+        let (excerpt, _) = download(&mut stream, ClusterFrameKind::Excerpt).await?;
+        if let Some(keys) = keys {
+            let (state, anchor) =
+                Receiver::verify(&keys.cluster, &holder, keys.public(), &excerpt, &receipt.proof)
+                    .map_err(io::Error::other)?;
+            self.survey().add_copy(StateCopy::new(keys, holder, state, anchor), &receipt);
+        }
+        if let Some(offer) = offer {
+            let (entries, stamp) = download(&mut stream, SUPPLEMENT).await?;
+            let supplement = Supplement::new(entries, &stamp).filter(|it| it.stamp == Some(offer.stamp));
+            let state = supplement.and_then(|it| it.open(&offer.keys)).ok_or(ErrorKind::InvalidData)?;
+            self.survey().supplements.add(offer, state);
+        }
         Ok(())
     }
 
@@ -99,14 +114,17 @@ impl Collector {
     }
 }
 
-async fn download(stream: &mut TlsStream<TcpStream>) -> io::Result<Excerpt> {
-    write_frame(stream, EXCERPT_REQUEST, &[]).await?;
+/// Reads the frames of the kind `changes`. Returns their entries, and the body of the frame that ends them.
+async fn download(
+    stream: &mut TlsStream<TcpStream>,
+    changes: ClusterFrameKind,
+) -> io::Result<(Excerpt, Vec<u8>)> {
     let mut excerpt = Excerpt::default();
     let mut bytes_left = SNAPSHOT_BYTES_MAX;
     loop {
         let (kind, body) = read_frame_unless_silent(stream, bytes_left, SILENCE_MAX).await?;
-        if kind != ClusterFrameKind::Excerpt {
-            return Ok(excerpt);
+        if kind != changes {
+            return Ok((excerpt, body));
         }
         bytes_left -= body.len();
         excerpt.apply_frame(&body).ok_or(ErrorKind::InvalidData)?;

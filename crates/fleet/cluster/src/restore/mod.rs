@@ -1,8 +1,9 @@
 //! Restores a cluster whose only voter has lost its state or has returned to an older one. The [`collector`] takes the
-//! voter's port and reads the excerpts of the non-voters, the [`survey`] selects one, and [`rebuild`] starts a new epoch
-//! from it. A restore that is refused changes nothing.
+//! voter's port and reads the excerpts and [`supplements`] of the non-voters, the [`survey`] selects one of each, and
+//! [`rebuild`] starts a new epoch from them. A restore that is refused changes nothing.
 mod collector;
 mod rebuild;
+mod supplements;
 mod survey;
 
 use std::net::SocketAddr;

@@ -11,6 +11,7 @@ use super::survey::{StateCopy, Survey};
 use crate::error::ClusterError;
 use crate::escrow::ReplicaKeys;
 use crate::fleet_state::FleetState;
+use crate::kv::Values;
 use crate::member::continuity::RestorePoint;
 use crate::records::TABLES;
 use crate::role;
@@ -23,7 +24,11 @@ pub(super) fn store(file: &Path, chosen: &StateCopy, survey: &Survey) -> Result<
     let epoch = newest.version.epoch + SERIAL_GAP;
     let position = newest.anchor.position + VERSION_GAP;
     let mut state = chosen.state.clone();
+    let supplement = survey.supplement(chosen);
     if let Some(fleet) = &mut state.fleet {
+        if let Some(private) = supplement.and_then(|supplement| supplement.fleet.as_ref()) {
+            fleet.store.merge(private.store.records());
+        }
         for other in survey.copies_of(&chosen.keys).filter_map(|copy| copy.state.fleet.as_ref()) {
             skip_used_numbers(fleet, other);
         }
@@ -31,10 +36,12 @@ pub(super) fn store(file: &Path, chosen: &StateCopy, survey: &Survey) -> Result<
         // prevents the replay of their earlier actions.
         fleet.profiles.values_mut().for_each(|profile| profile.admitted_at = position);
     }
-    // An excerpt has the settings, but not the other values.
-    let own_values = survey.own().into_iter().flat_map(|own| own.state.values.iter());
-    for (key, value) in own_values.filter(|(key, _)| !is_common(key.as_bytes())) {
-        state.values.put(key.clone(), value.clone());
+    // An excerpt has the settings, but not the other values. Without a supplement, only this node's own state has them.
+    if let Some(source) = supplement.or(survey.own().map(|own| &own.state)) {
+        let settings = chosen.state.values.iter().filter(|(key, _)| is_common(key.as_bytes()));
+        let others = source.values.iter().filter(|(key, _)| !is_common(key.as_bytes()));
+        state.values = Values::default();
+        settings.chain(others).for_each(|(key, value)| state.values.put(key.clone(), value.clone()));
     }
     let voters = role::voters(&state.members).cloned().collect();
     let epoch_config = EpochConfig::new(epoch, state.protocol, voters, state.rotation)

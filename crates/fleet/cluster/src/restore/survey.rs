@@ -6,9 +6,11 @@ use dwcp_consensus::Anchor;
 use dwcp_sys::identity::Fingerprint;
 
 use super::Restored;
+use super::supplements::{Choice, Offer, Supplements};
 use crate::escrow::ReplicaKeys;
 use crate::excerpt::Scope;
 use crate::excerpt::receipt::Receipt;
+use crate::excerpt::supplement::Stamp;
 use crate::history::{History, is_older};
 use crate::records::Record;
 use crate::roster::{Roster, RosterMember};
@@ -27,6 +29,9 @@ pub(super) struct Survey {
     /// The signed versions whose excerpts have not arrived yet, and their holders.
     awaited: BTreeMap<[u8; 32], ExcerptVersion>,
     copies: Vec<StateCopy>,
+    pub(super) supplements: Supplements,
+    /// Whether a member has answered whose version can hold a supplement.
+    expects_supplement: bool,
     /// Whether a member has only a partial excerpt that this node has signed.
     has_partial: bool,
     /// Whether such an excerpt shows that this node's own state is outdated.
@@ -93,10 +98,7 @@ impl Survey {
         receipt: &Receipt,
         unsealed: Option<ReplicaKeys>,
     ) -> Option<ReplicaKeys> {
-        // A node that has a state must not be moved to a cluster of which it was a member earlier.
-        let unsealed = unsealed.filter(|_| self.own().is_none());
-        let mut known = unsealed.into_iter().chain(self.copies.iter().map(|copy| copy.keys));
-        let keys = known.find(|keys| receipt.is_signed_by(&keys.cluster, &keys.public()))?;
+        let keys = self.keys(unsealed).find(|keys| receipt.is_signed_by(&keys.cluster, &keys.public()))?;
         if receipt.scope() == Scope::Partial {
             self.has_partial = true;
             self.has_lost_partial |= self.history.has_lost(receipt.version, &receipt.root());
@@ -110,6 +112,50 @@ impl Survey {
             self.awaited.insert(holder, receipt.version);
         }
         Some(keys)
+    }
+
+    /// Takes a member's encoded stamp, and returns its supplement if that is needed.
+    pub(super) fn add_stamp(
+        &mut self,
+        holder: [u8; 32],
+        stamp: &[u8],
+        unsealed: Option<ReplicaKeys>,
+    ) -> Option<Offer> {
+        self.expects_supplement = true;
+        let stamp = Stamp::decode(stamp).filter(|_| self.claims.contains_key(&holder))?;
+        let keys = self.keys(unsealed).find(|keys| stamp.is_signed_by(&keys.cluster, &keys.public()))?;
+        let offer = Offer { keys, stamp, is_lost: self.history.has_lost(stamp.version, &stamp.root()) };
+        self.supplements.offers.insert(holder, offer);
+        self.supplements.needs(&offer).then_some(offer)
+    }
+
+    /// The keys with which this node may have signed what a member holds.
+    fn keys(&self, unsealed: Option<ReplicaKeys>) -> impl Iterator<Item = ReplicaKeys> {
+        // A node that has a state must not be moved to a cluster of which it was a member earlier.
+        let unsealed = unsealed.filter(|_| self.own().is_none());
+        unsealed.into_iter().chain(self.copies.iter().map(|copy| copy.keys))
+    }
+
+    /// The values and the private records that complete the chosen copy.
+    pub(super) fn supplement(&self, chosen: &StateCopy) -> Option<&State> {
+        let (offer, state) = self.supplements.best(self.choice(chosen))?;
+        // This node's own state is complete, so it needs only the changes that it has lost, and only if the operator has
+        // not chosen it.
+        (chosen.holder != self.me || offer.is_lost && self.from.is_none()).then_some(state)
+    }
+
+    fn choice(&self, chosen: &StateCopy) -> Choice {
+        Choice { keys: chosen.keys, prefers_lost: chosen.is_lost || self.from.is_none() }
+    }
+
+    /// Whether the chosen copy is from a large cluster, in which no member has answered that was a custodian at the time.
+    fn lacks_custodian(&self, chosen: &StateCopy) -> bool {
+        let is_current =
+            |holder| self.claims.get(holder).is_some_and(|claim| !is_older(*claim, chosen.version));
+        self.expects_supplement
+            && chosen.holder != self.me
+            && chosen.roster.is_large()
+            && !self.supplements.offers.keys().any(is_current)
     }
 
     /// Most members hold the same state, so only an excerpt that adds something is read.
@@ -142,7 +188,8 @@ impl Survey {
     pub(super) fn is_complete(&self) -> bool {
         let has_all =
             |copy: &StateCopy| self.others(copy).all(|it| self.claims.contains_key(&it.fingerprint));
-        self.awaited.is_empty() && self.candidate().is_some_and(has_all)
+        let has_supplement = |copy: &StateCopy| self.supplements.awaited(self.choice(copy)).is_none();
+        self.awaited.is_empty() && self.candidate().is_some_and(|copy| has_all(copy) && has_supplement(copy))
     }
 
     /// Returns the copy to restore, or the reason why the operator must decide.
@@ -210,13 +257,20 @@ impl Survey {
             ));
         }
         let claims = self.others(chosen).filter_map(|member| self.claims.get_key_value(&member.fingerprint));
-        if let Some((node, _)) =
-            claims.chain(&self.awaited).find(|(_, version)| is_older(chosen.version, **version))
+        let ahead = claims.chain(&self.awaited).find(|(_, version)| is_older(chosen.version, **version));
+        if let Some(node) =
+            ahead.map(|(node, _)| node).or_else(|| self.supplements.awaited(self.choice(chosen)))
         {
             return Err(format!(
                 "{} reports newer records than {source} has, but has not sent them. Upgrade it if it runs release \
                  0.3.0, start the absent members, allow more time with --wait, or accept the loss with --from {source}",
                 chosen.name_of(node)
+            ));
+        }
+        if self.lacks_custodian(chosen) {
+            return Err(format!(
+                "the records of {source} lack the values and the orders of other members, and {NO_CUSTODIAN}, or \
+                 accept the loss with --from {source}"
             ));
         }
         // A removed member still has a signed excerpt that lists it. Only the other members can contradict that.
