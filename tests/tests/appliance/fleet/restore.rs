@@ -70,6 +70,34 @@ fn a_restored_hub_has_its_values_and_the_orders_of_absent_sites() {
 }
 
 #[test]
+fn a_site_that_returns_with_a_lost_release_keeps_it() {
+    let fleet = shops::start(2);
+    let [paris, lyon, tokyo] = &fleet[..] else { unreachable!() };
+    // In the records of lyon, tokyo has yet to get the first release.
+    tokyo.kill();
+    shops::assert_code(&shops::release(paris, "v1", "--detach"), 0);
+    wait_for_release(lyon, "v1");
+    lyon.until("it stores the release", || stores_record(lyon, r#""last_order":1"#));
+    lyon.kill();
+    tokyo.restart();
+    wait_for_release(tokyo, "v1");
+    shops::assert_code(&shops::release(paris, "v2", "--detach"), 0);
+    wait_for_release(tokyo, "v2");
+    tokyo.until("it has reported that", || stores_record(tokyo, r#""runs":{"order":2"#));
+    tokyo.kill();
+    keep_only_the_backup(paris);
+    lyon.restart();
+    paris.ok("cluster restore --wait 4s");
+    tokyo.restart();
+
+    let runs = || fs::read_to_string(tokyo.home.join("data/live/VERSION")).unwrap();
+    paris.until("tokyo has decided", || runs() != "v2" || paris.ok("orders show 1").contains("skipped to"));
+    assert_eq!(runs(), "v2");
+    shops::assert_code(&shops::release(paris, "v3", "--detach"), 0);
+    wait_for_release(tokyo, "v3");
+}
+
+#[test]
 fn a_hub_that_returns_to_a_snapshot_refuses_changes_until_it_is_restored() {
     let fleet = start(2);
     let [paris, lyon] = &fleet[..] else { unreachable!() };

@@ -215,6 +215,9 @@ impl Catalog {
 
     /// Whether a site that runs the release of the order `later` takes that of the order `id` without a command.
     pub(super) fn yields(&self, later: OrderId, id: OrderId) -> bool {
+        if self.is_lost(later) {
+            return false;
+        }
         let Some((group, own)) = self.release(id).filter(|(group, _)| group.origin == Origin::Stored) else {
             return false;
         };

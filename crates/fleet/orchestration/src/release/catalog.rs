@@ -20,6 +20,8 @@ pub struct Catalog {
     known: Ledgers,
     /// For each candidate, the members that its order has selected at any time since this member started.
     receivers: BTreeMap<OrderId, BTreeSet<String>>,
+    /// The archived releases that a restore of the cluster has removed from the records.
+    lost: BTreeSet<OrderId>,
 }
 
 /// What belongs to one path.
@@ -83,6 +85,17 @@ impl Stored {
         }
         stored
     }
+
+    /// Whether the record of a release's group is older than that release. An author deletes an order long after it has
+    /// added the release to the record, so only a restore leaves such a record without the order.
+    fn predates(&self, ledger: &Ledger) -> bool {
+        let mut older =
+            self.records.iter().filter(|(author, it)| *author == ledger.author && it.last_order < ledger.id);
+        older.any(|(_, record)| {
+            ledger.release_path().as_ref() == Some(&record.path)
+                && ledger.order.selector().map(super::selector::canonical).as_ref() == Some(&record.selector)
+        })
+    }
 }
 
 impl Group {
@@ -124,7 +137,11 @@ impl Catalog {
         membership: &impl Membership,
         now_ms: u64,
     ) -> Self {
-        let known = archive.iter().chain(&recorded).filter(|(_, it)| it.order.options.atomic.is_some());
+        let unrecorded = archive.values().filter(|ledger| !recorded.contains_key(&ledger.id));
+        let lost = BTreeSet::from_iter(unrecorded.filter(|it| stored.predates(it)).map(|it| it.id));
+        // The author knows nothing of a lost release, so a replay of it would give this member another state.
+        let known = archive.iter().filter(|(id, _)| !lost.contains(id)).chain(&recorded);
+        let known = known.filter(|(_, it)| it.order.options.atomic.is_some());
         let known: Ledgers = known.map(|(id, ledger)| (*id, Arc::clone(ledger))).collect();
         let mut groups: Vec<Group> = stored
             .records
@@ -154,7 +171,7 @@ impl Catalog {
         for (site, trees) in stored.reports {
             paths.entry(trees.path.clone()).or_default().reports.insert(site, trees);
         }
-        let mut catalog = Self { groups, paths, recorded, known, receivers };
+        let mut catalog = Self { groups, paths, recorded, known, receivers, lost };
         catalog.add_results(now_ms);
         for ledger in catalog.confined_orders() {
             catalog.replace_order(ledger);
@@ -264,6 +281,11 @@ impl Catalog {
         let author = self.order(id).map(|ledger| &ledger.author);
         let mut groups = self.groups.iter().filter(|group| author.is_none_or(|name| *name == group.author));
         groups.find_map(|group| Some((group, group.record.releases().find(|release| release.id == id)?)))
+    }
+
+    /// Whether a restore of the cluster has lost the release of this order. A site that runs it takes no earlier one.
+    pub fn is_lost(&self, id: OrderId) -> bool {
+        self.lost.contains(&id)
     }
 
     /// The paths that have a stable release or a candidate.

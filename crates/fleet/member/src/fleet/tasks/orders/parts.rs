@@ -221,6 +221,7 @@ impl<'a> Parts<'a> {
         observation.replaced_by = assigned
             .filter(|it| it.spared != Some(id))
             .and_then(|it| it.target)
+            .max(lost_release(fleet, &ledger))
             .filter(|target| *target > id && role == Role::Receiver);
         let is_receiving = role == Role::Receiver && !ledger.ends.contains_key(round.name);
         let may_wait = is_receiving && !fleet.orders.book().own.switches.contains_key(&id);
@@ -362,6 +363,13 @@ impl Round<'_> {
             self.claims.iter().filter(|claim| claim.stage != Stage::Done).cloned().collect();
         clearance(&unfinished, ledger.id)
     }
+}
+
+/// The release that this node runs at an order's destination, if a restore of the cluster has lost it.
+fn lost_release(fleet: &Fleet, ledger: &Ledger) -> Option<OrderId> {
+    let path = ledger.release_path()?;
+    let id = fleet.orders.book().own.trees.get(&path)?.runs.as_ref()?.order;
+    fleet.orders.releases().is_lost(id).then_some(id)
 }
 
 /// The reopened orders whose parts cannot start yet. The end must be gone from the records, and the dataplane must have
