@@ -1,5 +1,6 @@
 //! `dwcp send --by`: transfers share an uplink or a downlink, and the one with a deadline gets the rate that it needs.
 use std::path::Path;
+use std::time::Instant;
 
 use dwcp_testkit::data::{seed_of, write_file};
 use dwcp_testkit::{Host, Node, Setup, process};
@@ -123,11 +124,20 @@ fn a_deadline_is_judged_at_once_and_survives_a_restart() {
     };
     let (code, output) = send("whenever");
     assert!(code == 2 && output.contains("expected a time such as 06:00"), "{output}");
+    let started = Instant::now();
     let (code, output) = send("in 2 minutes");
-    let verdict = "infeasible: it needs 1.3 Mbit/s, but the bandwidth limits allow 1.0 Mbit/s";
-    // The command waits only two seconds for the sample of the source.
-    let is_pending = output.contains("unknown: it is not known yet how well its data compresses");
-    assert!(code == 0 && (output.contains(verdict) || is_pending), "{output}");
+    let elapsed_s = started.elapsed().as_secs_f64();
+    assert_eq!(code, 0, "{output}");
+    if let Some((_, verdict)) = output.split_once("infeasible: it needs ") {
+        let (needed, limit) = verdict.split_once(' ').unwrap();
+        // The 160 Mbit must be sent in the time that remains at the verdict, and the figure is rounded to a tenth.
+        let possible = 1.3..=160.0 / (120.0 - elapsed_s).max(1.0) + 0.06;
+        assert!(possible.contains(&needed.parse().unwrap()), "after {elapsed_s} s: {output}");
+        assert!(limit.starts_with("Mbit/s, but the bandwidth limits allow 1.0 Mbit/s"), "{output}");
+    } else {
+        // The command waits only two seconds for the sample of the source and for the scheduler.
+        assert!(elapsed_s >= 2.0 && output.contains("unknown: "), "after {elapsed_s} s: {output}");
+    }
     let before = west.until("the deadline is judged", || {
         west.transfer().filter(|transfer| transfer["deadline"]["state"] == "infeasible")
     });
