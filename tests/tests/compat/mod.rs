@@ -10,6 +10,10 @@ mod builds;
 mod client;
 mod disk;
 mod fleet_state;
+mod grants;
+mod guest_records;
+mod interrupted_switch;
+mod invitations;
 mod mixed;
 mod node;
 mod peer_addresses;
@@ -26,6 +30,7 @@ mod surface;
 mod swarm;
 mod tls_peer;
 mod transfer;
+mod unfinished_jobs;
 
 use std::path::PathBuf;
 

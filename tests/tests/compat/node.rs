@@ -1,5 +1,6 @@
 //! Nodes of any version at fixed paths and addresses, which stored state refers to, inside private namespaces.
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
@@ -44,6 +45,10 @@ pub(crate) fn read(relative: &str) -> Vec<u8> {
     fs::read(path(relative)).unwrap_or_else(|error| panic!("{relative}: {error}"))
 }
 
+pub(crate) fn exists(relative: &str) -> bool {
+    Path::new(&path(relative)).exists()
+}
+
 /// Incompressible bytes that depend only on `seed`. The recordings of releases contain them, so they must never change.
 pub(crate) fn random_bytes(seed: &str, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
@@ -56,6 +61,21 @@ pub(crate) fn dwcp(binaries: &Path) -> Command {
     let mut command = Command::new(binaries.join("dwcp"));
     command.env_clear().env("PATH", "/usr/bin:/bin").stdin(Stdio::null());
     command
+}
+
+/// Stores a script that [`json_with_mocks`] finds instead of the host's program.
+pub(crate) fn write_mock(program: &str, script: &str) {
+    write(&format!("mocks/{program}"), script);
+    fs::set_permissions(path(&format!("mocks/{program}")), Permissions::from_mode(0o755)).unwrap();
+}
+
+/// The document of a command that needs no node. The command must succeed.
+#[track_caller]
+pub(crate) fn json_with_mocks(binaries: &Path, arguments: &str) -> Value {
+    let mut command = dwcp(binaries);
+    let output = command.env("PATH", path("mocks")).arg("--json").args(arguments.split(' ')).output_in_time();
+    assert!(output.status.success(), "dwcp {arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    last_document(&output.stdout).expect(arguments)
 }
 
 /// A node whose commands run in [`ROOT`]. Dropping it shuts it down cleanly, as before an upgrade.
@@ -126,6 +146,11 @@ impl Node {
             let pools = self.json("datasets pools")["pools"].take();
             pools.as_array().unwrap().iter().filter(|pool| pool["state"] == "accepting").count() == count
         });
+    }
+
+    /// Ends the node and its hooks with SIGKILL.
+    pub(crate) fn kill(self) {
+        self.node.kill();
     }
 
     pub(crate) fn socket(&self) -> String {

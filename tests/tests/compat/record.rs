@@ -4,15 +4,17 @@
 //! ```sh
 //! DWCP_RECORD_WITH=DIR DWCP_RECORD_SOURCE=CHECKOUT DWCP_RECORD_AS=VERSION cargo test -p dwcp-tests compat::record::
 //! ```
-//! `DIR` holds the release's binaries, and `CHECKOUT` its source. A fixture that exists is never replaced.
+//! `DIR` holds the release's binaries, and `CHECKOUT` its source. A fixture that exists is never replaced. The
+//! records of guests need the packages of `cargo xtask setup --for guests`.
 use std::fs;
 use std::path::Path;
 
 use crate::compat::node::sandboxed;
 use crate::compat::releases::Release;
 use crate::compat::{
-    api_listing, binaries_in, fleet_state, peer_addresses, relay_state, release_records, release_state,
-    repository, signalling, ssh_startup, state, surface, swarm, transfer,
+    api_listing, binaries_in, fleet_state, grants, guest_records, interrupted_switch, invitations,
+    peer_addresses, relay_state, release_records, release_state, repository, signalling, ssh_startup, state,
+    surface, swarm, transfer, unfinished_jobs,
 };
 
 #[test]
@@ -39,6 +41,11 @@ fn a_release_is_recorded_on_request() {
     record_once(peer_addresses::FIXTURE, peer_addresses::record);
     record_once(release_state::FIXTURE, release_state::record);
     record_once(release_records::FIXTURE, release_records::record);
+    record_once(interrupted_switch::FIXTURE, interrupted_switch::record);
+    record_once(unfinished_jobs::FIXTURE, unfinished_jobs::record);
+    record_once(invitations::FIXTURE, invitations::record);
+    record_once(grants::FIXTURE, grants::record);
+    record_once(guest_records::PRIMARY_FIXTURE, guest_records::record);
     record_once(fleet_state::FIXTURE, fleet_state::record);
     record_once(relay_state::FIXTURE, relay_state::record);
     // These recordings start from the previous two.

@@ -307,11 +307,12 @@ fn history(hub: &Node) -> Value {
     json!(pick(&hub.json("releases")["destinations"], "path history"))
 }
 
-/// Logs each call, and fails for the destination that the file `rejected` names.
+/// Logs each call, waits while the file `blocked` exists, and fails for the destination that the file `rejected` names.
 const HOOK: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit
 destination=${DWCP_HOOK_DESTINATION%/}
 echo "$destination $DWCP_HOOK_EVENT $(cat "$destination/version")" >>calls
+while [ -e blocked ]; do sleep 0.1; done
 if grep -qsxF "$destination" rejected; then
     echo rejected >&2
     exit 1

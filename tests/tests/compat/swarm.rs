@@ -2,7 +2,7 @@
 //!
 //! The fixture is the swarm lane of the running order in [`fleet_state`], recorded by a relay. Each test starts one of
 //! the two members with this build, and plays the other one with its identity and its recorded frames.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::TcpListener;
 use std::path::Path;
@@ -78,17 +78,21 @@ fn a_released_receiver_can_take_an_order_from_this_build() {
         });
 
         let mut link = Link::new(lane);
-        let mut items_awaited = 0;
+        let mut awaited = BTreeSet::new();
         // The handshake and the `Join` are done.
         for message in &recording.messages[3..] {
             match (message.from, &message.bytes[TAG..]) {
                 (Side::Dialler, _) => link.lane.send(&message.bytes),
                 // A request for a segment is valid only after the source has announced that segment.
                 (Side::Acceptor, notice @ [NOTICE, NOTICE_SEGMENTS, ..]) => link.wait_for(notice, 1),
-                // The next request may state that this item has arrived.
+                // The next request may state that this item has arrived. Each item counts once, because the recording of
+                // 0.6.0 has each segment twice for one request.
                 (Side::Acceptor, [BEGIN, ..]) => {
-                    items_awaited += 1;
-                    link.wait_for(&[BEGIN], items_awaited);
+                    awaited.insert(&message.bytes);
+                    link.wait_until(&format!("{} items have begun", awaited.len()), |received| {
+                        let begun = BTreeSet::from_iter(received.iter().filter(|frame| frame[TAG] == BEGIN));
+                        begun.len() >= awaited.len()
+                    });
                 }
                 (Side::Acceptor, _) => {}
             }

@@ -16,7 +16,8 @@ const GOLDEN: &str = concat!(
     include_str!("../golden/0.2.0.txt"),
     include_str!("../golden/0.3.0.txt"),
     include_str!("../golden/0.4.0.txt"),
-    include_str!("../golden/0.5.0.txt")
+    include_str!("../golden/0.5.0.txt"),
+    include_str!("../golden/0.6.0.txt")
 );
 const SIGNATURE: [u8; 64] = [7; 64];
 const ID: u64 = 9;
@@ -156,6 +157,8 @@ fn signatures_cover_the_same_bytes() {
     assert_eq!(Change::new(change.revision, change.terms).signed(ID, sign("signed.change")), change);
     let wave: Change = serde_json::from_str(golden("change.wave")).unwrap();
     assert_eq!(wave.signed(ID, sign("signed.wave")).signature, change.signature);
+    let aborted: Change = serde_json::from_str(golden("change.aborted")).unwrap();
+    assert_eq!(aborted.signed(ID, sign("signed.aborted")).signature, change.signature);
     let progress: Progress = serde_json::from_str(golden("progress.ended")).unwrap();
     let unsigned = Progress { signature: Vec::new(), ..progress.clone() };
     assert_eq!(unsigned.signed(ID, sign("signed.end")), progress);
