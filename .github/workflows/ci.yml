@@ -27,7 +27,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # `test --all` builds the last release from the history.
+          # The tests build earlier releases from the history.
           fetch-depth: 0
       # This is the oldest supported Rust. Without the pin, a new lint could fail an unrelated change.
       - name: Select the toolchain
@@ -35,13 +35,14 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup override set 1.95.0
           rustup component add clippy rustfmt
-      # xtask keeps the builds of third-party crates in `dwcp-builds`; see docs/testing.md.
+      # xtask keeps the builds of third-party crates in `dwcp-builds`, and those of releases in `dwcp-releases`; see docs/testing.md.
       - uses: actions/cache@v4
         with:
           path: |
             ~/.cache/dwcp-builds
+            ~/.cache/dwcp-releases
             /usr/local/cargo/registry/cache
-          key: test-1.95.0-${{ hashFiles('Cargo.*', '*/Cargo.lock') }}
+          key: test-1.95.0-${{ hashFiles('Cargo.*', '*/Cargo.lock', 'xtask/src/released.rs') }}
       - name: Test a change
         if: github.event_name == 'push' || github.event_name == 'pull_request'
         # This is twice the time with an empty cache in docs/benchmarks/build.md.

@@ -19,7 +19,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # `test --all` builds the last release from the history.
+          # The tests build earlier releases from the history.
           fetch-depth: 0
       - name: Select the toolchain
         run: |
@@ -31,8 +31,9 @@ jobs:
         with:
           path: |
             ~/.cache/dwcp-builds
+            ~/.cache/dwcp-releases
             /usr/local/cargo/registry/cache
-          key: test-1.95.0-${{ hashFiles('Cargo.*', '*/Cargo.lock') }}
+          key: test-1.95.0-${{ hashFiles('Cargo.*', '*/Cargo.lock', 'xtask/src/released.rs') }}
       - name: Run every check
         run: cargo xtask test --all
 

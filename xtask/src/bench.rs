@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 
 use crate::{
     Outcome, build,
-    released::RELEASES,
+    released::LAST,
     setup::{self, Group},
     shell, suggest,
 };
@@ -65,12 +65,11 @@ pub(crate) fn build(programs: &[&str]) -> Result<()> {
 /// The directory with the programs to compare with; empty if there is none. A missing release is not built here, because
 /// that takes longer than most benchmarks.
 fn reference() -> OsString {
-    let last = RELEASES[0];
-    let directory = std::env::var_os(REFERENCE).or_else(|| last.cached("release").map(OsString::from));
+    let directory = std::env::var_os(REFERENCE).or_else(|| LAST.cached("release").map(OsString::from));
     if directory.is_none() {
         println!(
             "bench: to compare with the last release, run `cargo xtask build --released {}`",
-            last.version
+            LAST.version
         );
     }
     directory.unwrap_or_default()

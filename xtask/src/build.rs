@@ -117,11 +117,17 @@ impl Variant {
     /// # Errors
     /// The build fails.
     pub(crate) fn build(self, programs: &[&str]) -> Result<()> {
+        shell::run(&mut self.build_command(programs))
+    }
+
+    /// The command of [`Self::build`].
+    pub(crate) fn build_command(self, programs: &[&str]) -> Command {
         let mut cargo = self.cargo("build");
         cargo.args(NODE_PROGRAMS.iter().chain(programs).flat_map(|program| ["--bin", program]));
         // An example makes cargo select the features of dev-dependencies, as it does for the tests. This one is the
         // demo's Byzantine member.
-        shell::run(cargo.args(["--example", "liar"]))
+        cargo.args(["--example", "liar"]);
+        cargo
     }
 }
 

@@ -24,9 +24,16 @@ pub(crate) fn run_if_wrapper() -> Option<ExitCode> {
         // The last of two such options applies.
         compiler.arg("-Copt-level=0");
     }
+    if env::var_os(NO_OPTIMISATION).is_some() {
+        compiler.args(["-Copt-level=0", "-Cdebug-assertions=off", "--cap-lints=allow"]);
+    }
     eprintln!("xtask: cannot start {}: {}", program.display(), compiler.exec());
     Some(ExitCode::FAILURE)
 }
+
+/// If this variable is set, every crate of the workspace is compiled as quickly as possible. Another profile would also
+/// compile the third-party crates again.
+pub(crate) const NO_OPTIMISATION: &str = "DWCP_NO_OPTIMISATION";
 
 /// The test binaries that compute little themselves. A library's unit tests have the library's name.
 const UNOPTIMISED: [&str; 17] = [

@@ -1,4 +1,4 @@
-//! Builds the programs of earlier releases from the git history, for `test --mixed` and as a reference for benchmarks.
+//! Builds the programs of earlier releases from the git history, for the tests of mixed versions and for benchmarks.
 //! The programs stay in the user's cache directory, because a release never changes and takes a long time to build.
 use std::{
     env, fs,
@@ -25,6 +25,9 @@ pub(crate) const RELEASES: [Release; 5] = [
     Release { version: "0.2.0", commit: "49ec2882" },
 ];
 
+/// The release that CI runs beside this build, and the reference of the benchmarks.
+pub(crate) const LAST: Release = RELEASES[0];
+
 /// Finds a release by its version or its tag.
 ///
 /// # Errors
@@ -50,18 +53,33 @@ impl Release {
     /// # Errors
     /// The commit is not in this clone, or the build fails.
     pub(crate) fn programs(self, profile: &str) -> Result<PathBuf> {
-        if let Some(cached) = self.cached(profile) {
+        self.cached_or_built(profile, |source| {
+            let mut cargo = shell::cargo(["build", "--locked", "--profile", profile]);
+            cargo.args(["--package", "dwcp-cli", "--package", "dwcp-control", "--package", "dwcp-dataplane"]);
+            // The releases have most dependencies in common, so they share a target directory.
+            let target = shell::target().join("released");
+            cargo.env("CARGO_TARGET_DIR", &target).env("CARGO_INCREMENTAL", "0");
+            shell::run(cargo.current_dir(source))?;
+            Ok(target.join(profile))
+        })
+    }
+
+    /// Returns the cached programs with this name. If they are missing, `build` gets the release's source, and returns
+    /// the directory in which it has built them.
+    ///
+    /// # Errors
+    /// The commit is not in this clone, or the build fails.
+    pub(crate) fn cached_or_built(
+        self,
+        name: &str,
+        build: impl FnOnce(&Path) -> Result<PathBuf>,
+    ) -> Result<PathBuf> {
+        if let Some(cached) = self.cached(name) {
             return Ok(cached);
         }
-        let cached = cache_directory().join(self.version).join(profile);
+        let cached = cache_directory().join(self.version).join(name);
         let source = self.unpack()?;
-        let mut cargo = shell::cargo(["build", "--locked", "--profile", profile]);
-        cargo.args(["--package", "dwcp-cli", "--package", "dwcp-control", "--package", "dwcp-dataplane"]);
-        // The releases have most dependencies in common, so they share a target directory.
-        let target = shell::target().join("released");
-        cargo.env("CARGO_TARGET_DIR", &target).env("CARGO_INCREMENTAL", "0");
-        shell::run(cargo.current_dir(&source))?;
-        store(&target.join(profile), &cached).with_context(|| cached.display().to_string())?;
+        store(&build(&source)?, &cached).with_context(|| cached.display().to_string())?;
         fs::remove_dir_all(&source).with_context(|| source.display().to_string())?;
         Ok(cached)
     }
@@ -104,6 +122,16 @@ const PROGRAMS: [&str; 3] = ["dwcp", "dwcp-control", "dwcp-dataplane"];
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The benchmarks and CI would otherwise go on comparing with an earlier release.
+    #[test]
+    fn the_last_release_is_the_newest_recorded_one() {
+        let numbers =
+            |version: &str| version.split('.').map(str::parse).collect::<Result<Vec<u32>, _>>().ok();
+        let recorded = fs::read_dir(shell::root().join("tests/tests/compat/release")).unwrap();
+        let newest = recorded.filter_map(|entry| numbers(entry.unwrap().file_name().to_str()?)).max();
+        assert_eq!(numbers(LAST.version), newest);
+    }
 
     #[test]
     fn a_release_is_found_by_version_or_tag() {

@@ -1,15 +1,18 @@
 //! Runs the binaries of a release (0.2.0 or later) together with this build. A recording cannot show that members of two
-//! versions agree, or that the release accepts what this build sends. The tests run only on request:
+//! versions agree, or that the release accepts what this build sends. `cargo xtask test --mixed` runs the tests with
+//! the last release, and CI runs those that `xtask/src/test/last_release.rs` selects. For other programs, run:
 //!
 //! ```sh
 //! DWCP_MIXED_WITH=DIR cargo test -p dwcp-tests compat::mixed::
 //! ```
 mod jobs;
+mod shops;
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
-use dwcp_testkit::until;
+use dwcp_testkit::{OutputInTime as _, until};
 
 use crate::compat::builds::Build;
 use crate::compat::node::{Node, dwcp, path, random_bytes, read, sandboxed, write};
@@ -253,6 +256,11 @@ fn is_0_3(binaries: &Path) -> bool {
     version(binaries).starts_with(b"dwcp 0.3.0")
 }
 
+fn is_before_0_6(binaries: &Path) -> bool {
+    let version = version(binaries);
+    (1..6).any(|minor| version.starts_with(format!("dwcp 0.{minor}.").as_bytes()))
+}
+
 fn version(binaries: &Path) -> Vec<u8> {
     dwcp(binaries).arg("--version").output().unwrap().stdout
 }
@@ -262,6 +270,25 @@ fn upgrade_alone(node: Node) -> Node {
     let name = node.name;
     drop(node);
     Node::start(name, &current_binaries())
+}
+
+/// Stops a node, converts its database as `dwcp upgrade --rollback` does, and starts the release.
+fn roll_back(node: Node, released: &Path) -> Node {
+    let name = node.name;
+    drop(node);
+    let schema = if !is_before_0_6(released) {
+        "22"
+    } else if version(released).starts_with(b"dwcp 0.5.0") {
+        "21"
+    } else {
+        "20"
+    };
+    write("empty.yaml", "");
+    let mut control = Command::new(current_binaries().join("dwcp-control"));
+    control.args(["--downgrade", schema, "--config", &path("empty.yaml")]);
+    let output = control.args(["--state-dir", &path(&format!("{name}/state"))]).output_in_time();
+    assert!(output.status.success(), "{output:?}");
+    Node::start(name, released)
 }
 
 fn upgrade(node: Node) -> Node {

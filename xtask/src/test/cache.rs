@@ -114,16 +114,21 @@ fn key() -> u64 {
 fn third_party_paths(target: &Path) -> BTreeSet<PathBuf> {
     let downloads = DOWNLOADS.into_iter().filter(|path| target.join(path).exists());
     let mut paths: BTreeSet<PathBuf> = downloads.map(PathBuf::from).collect();
-    for profile in PROFILES.map(Path::new) {
-        // Cargo names a fingerprint `PACKAGE-HASH`, and the build's other files `TARGET-HASH`.
-        let hashes: BTreeSet<String> = names(&target.join(profile).join(".fingerprint"))
-            .filter(|name| !name.starts_with("dwcp-") && !name.starts_with("xtask-"))
-            .map(|name| hash_of(&name).to_owned())
-            .collect();
-        for directory in [".fingerprint", "build", "deps"].map(|name| profile.join(name)) {
-            let kept = names(&target.join(&directory)).filter(|name| hashes.contains(hash_of(name)));
-            paths.extend(kept.map(|name| directory.join(name)));
-        }
+    paths.extend(PROFILES.into_iter().flat_map(|profile| third_party_builds(target, profile)));
+    paths
+}
+
+/// The builds of third-party crates in one of cargo's output directories, relative to the target directory.
+pub(super) fn third_party_builds(target: &Path, profile: &str) -> BTreeSet<PathBuf> {
+    // Cargo names a fingerprint `PACKAGE-HASH`, and the build's other files `TARGET-HASH`.
+    let hashes: BTreeSet<String> = names(&target.join(profile).join(".fingerprint"))
+        .filter(|name| !name.starts_with("dwcp-") && !name.starts_with("xtask-"))
+        .map(|name| hash_of(&name).to_owned())
+        .collect();
+    let mut paths = BTreeSet::new();
+    for directory in [".fingerprint", "build", "deps"].map(|name| Path::new(profile).join(name)) {
+        let kept = names(&target.join(&directory)).filter(|name| hashes.contains(hash_of(name)));
+        paths.extend(kept.map(|name| directory.join(name)));
     }
     paths
 }

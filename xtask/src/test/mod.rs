@@ -193,14 +193,21 @@ fn build_tests(session: &mut Session, scope: Scope) -> Vec<Suite> {
 
 /// Runs the tests, which often wait for timers and disks. Work without timeouts uses the CPU time that they leave.
 fn tests_and_checks(session: &mut Session, scope: Scope, suites: &[Suite]) {
-    // The checks hold cargo's lock on the target directory, so nothing else may call cargo until they have ended.
+    // `--all` runs all tests with the last release later.
+    let released = (scope == Scope::Full).then(last_release::Programs::prepare);
+    // The checks hold cargo's lock on the target directory, so nothing else may build there until they have ended.
     let checks = parallel::Run::begin_in_background(&["test", "--checks"], "checks.log");
     let file_systems = (scope == Scope::Full).then(|| storage::begin_short(suites));
     thread::scope(|threads| {
         // This test mostly waits for systemd's timers.
         let package = threads.spawn(|| package::test(suites, System::fastest()));
+        let mixed =
+            released.map(|programs| threads.spawn(move || last_release::essential(suites, &programs)));
         workspace_tests(session, scope, suites);
         session.step(PACKAGE_STEP, || joined(package));
+        if let Some(mixed) = mixed {
+            session.step(MIXED_STEP, || joined(mixed));
+        }
     });
     if let Some(machine) = file_systems {
         session.step("file systems in the virtual machine", || vm::end(machine?));
@@ -242,6 +249,7 @@ fn all(session: &mut Session) {
     campaigns(session, &seeds::exploring());
     alerts(session);
     session.step(MIXED_STEP, last_release::mixed);
+    session.step("older releases beside this build", last_release::older);
     confined(session);
     callers(session);
     machine(session);
@@ -446,7 +454,7 @@ fn filtered_tests(filter: &str) -> Result<Tally> {
 const PACKAGE_STEP: &str = "the package under systemd";
 const MACHINE_STEP: &str = "eBPF programs and RDMA in the virtual machine";
 const POWER_STEP: &str = "power failures";
-const MIXED_STEP: &str = "released nodes beside this build";
+const MIXED_STEP: &str = "the last release beside this build";
 const DOC_STEP: &str = "documentation tests";
 const LOOM_STEP: &str = "memory-order models";
 const IMAGE_STEP: &str = "container image";

@@ -27,6 +27,14 @@ impl Priority {
     }
 }
 
+/// The same command with the lowest priority of the normal policy. It yields to tests, but precedes idle work.
+pub(super) fn with_lowest_nice(inner: &Command) -> Command {
+    let mut command = shell::command("nice");
+    command.args(["-n", "19"]).arg(inner.get_program()).args(inner.get_args());
+    command.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command
+}
+
 /// Returns a process and its descendants to the normal scheduling policy.
 pub(super) fn restore(root: u32) {
     for pid in family(root) {

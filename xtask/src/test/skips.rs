@@ -12,10 +12,12 @@ const EXPECTED: &[&str] = &[
     "this kernel has no fq",
     "this machine has no RDMA ports",
     "it wants a system of its own",
-    // `test --all` builds the last release and runs these tests.
+    // A step of its own runs these tests with those programs, and the recorder runs only on request.
     "it needs the programs of a release",
     // Waves came with 0.4.0, and the same tests also run with older releases.
     "this release has no waves",
+    // The tests of shops also run with older releases.
+    "this release is older than 0.6.0",
     // `test --all` installs these programs and runs their tests.
     "it needs root and the backup programs",
     // The CPU of a CI machine cannot be changed.

@@ -8,6 +8,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
+use super::priority;
 use crate::{
     build::{self, Variant},
     shell,
@@ -110,10 +111,7 @@ pub(super) fn command(name: &str, filter: &str) -> Result<Command> {
 }
 
 fn compile(variant: Variant, subcommand: &str, options: &[&str]) -> Result<Vec<Suite>> {
-    let mut cargo = shell::command("nice");
-    let inner = variant.cargo(subcommand);
-    cargo.args(["-n", "19", "cargo"]).args(inner.get_args()).args(options);
-    cargo.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let mut cargo = priority::with_lowest_nice(variant.cargo(subcommand).args(options));
     cargo.arg("--message-format=json-render-diagnostics");
     // A newcomer waits for this build and should see its progress. In other runs, it would interrupt the output of steps.
     if variant == Variant::Complete {

@@ -1,17 +1,65 @@
-//! Jobs of this build that meet a release: as their receiver, and as their own node after a rollback.
+//! Jobs that meet another version: as their peer, and as their own node after an upgrade or a rollback.
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 
 use dwcp_testkit::mount::Mount;
-use dwcp_testkit::{OutputInTime as _, until};
+use dwcp_testkit::until;
+use serde_json::Value;
 
-use super::{VARIABLE, assert_same_tree, is_0_2, is_0_3, upgrade_alone, version, write_tree};
-use crate::compat::node::{Node, path, random_bytes, read, sandboxed, write};
+use super::{
+    VARIABLE, assert_same_tree, is_0_2, is_0_3, is_before_0_6, roll_back, upgrade_alone, write_tree,
+};
+use crate::compat::node::{Node, exists, path, random_bytes, read, sandboxed, write};
 use crate::compat::{binaries_in, current_binaries};
 
+/// Each node accepts a send and a fetch while its peer is down. The jobs of `a` are older than its upgrade.
 #[test]
-fn a_released_peer_with_a_full_disk_deletes_nothing_early() {
+fn queued_jobs_run_in_each_direction_after_one_node_is_upgraded() {
+    let Some(released) = binaries_in(VARIABLE) else { return };
+    sandboxed(|| {
+        let [a, b] = Node::pair(&released);
+        drop(b);
+        let mut jobs = queue_jobs(&a, 'b', "before");
+        let a = upgrade_alone(a);
+        jobs.extend(queue_jobs(&a, 'b', "after"));
+        drop(a);
+        let b = Node::start('b', &released);
+        jobs.extend(queue_jobs(&b, 'a', "released"));
+        let a = Node::start('a', &current_binaries());
+        for Job { owner, id, source, destination } in jobs {
+            let owner = if owner == 'a' { &a } else { &b };
+            owner.run(&format!("transfers follow {id}"));
+            assert_same_tree(&source, &destination);
+            assert!(!exists(&format!("{destination}/extraneous")), "{destination}");
+        }
+    });
+}
+
+struct Job {
+    owner: char,
+    id: Value,
+    source: String,
+    destination: String,
+}
+
+/// Queues a mirror to the peer, and a mirror from it.
+fn queue_jobs(owner: &Node, peer: char, name: &str) -> Vec<Job> {
+    let argument = |node: char, directory: &str| {
+        if node == peer { format!("{peer}:data/{directory}/") } else { format!("{node}/data/{directory}/") }
+    };
+    let queue = |from: char, to: char| {
+        let directory = format!("{name}-from-{from}");
+        let [source, destination] = [from, to].map(|node| format!("{node}/data/{directory}"));
+        write_tree(&source);
+        write(&format!("{destination}/extraneous"), "");
+        let paths = format!("{} {}", argument(from, &directory), argument(to, &directory));
+        let id = owner.json(&format!("sync -a --delete --detach {paths}"))["id"].take();
+        Job { owner: owner.name, id, source, destination }
+    };
+    vec![queue(owner.name, peer), queue(peer, owner.name)]
+}
+
+#[test]
+fn a_released_peer_with_a_full_disk_deletes_early_only_since_0_6() {
     let Some(released) = binaries_in(VARIABLE) else { return };
     sandboxed(|| {
         let [a, _b] = Node::pair(&released);
@@ -22,6 +70,10 @@ fn a_released_peer_with_a_full_disk_deletes_nothing_early() {
         let old = random_bytes("old", 2 << 20);
         write("b/data/disk/old", &old);
         write_tree("tree");
+        if !is_before_0_6(&released) {
+            a.run("sync -a --delete-before tree/ b:data/disk");
+            return assert_same_tree("tree", "b/data/disk");
+        }
         for option in ["--delete", "--delete-before"] {
             let output = a.output(&format!("sync -a {option} tree/ b:data/disk"));
             let errors = String::from_utf8_lossy(&output.stderr);
@@ -53,9 +105,7 @@ fn the_release_finishes_the_accepted_jobs_after_a_rollback() {
             until("the transfer runs", || a.json(&format!("transfers show {id}"))["state"] == "running");
             id
         });
-        drop(a);
-        downgrade("a/state", &released);
-        let a = Node::start('a', &released);
+        let a = roll_back(a, &released);
         for (option, id) in options.into_iter().zip(ids) {
             a.run(&format!("limit {id} off"));
             let followed = a.output(&format!("transfers follow {id}"));
@@ -67,25 +117,19 @@ fn the_release_finishes_the_accepted_jobs_after_a_rollback() {
                 assert_same_tree(&format!("from{option}"), &format!("b/data/to{option}"));
                 a.run(&format!("sync -a {option} from{option}/ b:data/to{option}"));
             }
-            let exists = |name: String| Path::new(&path(&name)).exists();
             assert_eq!(
-                exists(format!("b/data/to{option}/extraneous")),
+                exists(&format!("b/data/to{option}/extraneous")),
                 !option.starts_with("--delete"),
                 "{option}"
             );
-            assert_eq!(exists(format!("from{option}/random")), option != "--remove-source-files", "{option}");
+            assert_eq!(
+                exists(&format!("from{option}/random")),
+                option != "--remove-source-files",
+                "{option}"
+            );
             // A move has left no source to compare with.
             write_tree(&format!("from{option}"));
             assert_same_tree(&format!("from{option}"), &format!("b/data/to{option}"));
         }
     });
-}
-
-fn downgrade(state: &str, released: &Path) {
-    let schema = if version(released).starts_with(b"dwcp 0.5.0") { "21" } else { "20" };
-    write("empty.yaml", "");
-    let mut control = Command::new(current_binaries().join("dwcp-control"));
-    control.args(["--downgrade", schema, "--config", &path("empty.yaml"), "--state-dir", &path(state)]);
-    let output = control.output_in_time();
-    assert!(output.status.success(), "{output:?}");
 }
