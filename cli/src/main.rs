@@ -51,7 +51,7 @@ fn main() -> ExitCode {
     dwcp_sys::process::survive_file_size_limit();
     dwcp_sync_node::grow_descriptor_table();
     let arguments = multicall::rewrite(std::env::args_os().collect());
-    let sync = dwcp_rsync::Call::of::<arguments::Global>(&arguments);
+    let sync = dwcp_rsync::Call::of::<arguments::Global>(&arguments, sync::check_before_rsync);
     let arguments = listing::without_list(dwcp_rsync::words::prepare(arguments));
     // Detected before parsing, so that usage errors are printed as JSON too.
     let mut options = arguments.iter().take_while(|argument| *argument != "--");

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use dwcp_api::PathText;
 use dwcp_dataplane::sync_node::Confinement;
+use dwcp_sys::roots::memory::Memory;
 use dwcp_sys::socket::listen;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use tokio::net::unix::pipe;
@@ -134,6 +135,11 @@ async fn prepare(
     let storage_concurrency =
         request.storage_concurrency.map(|limit| storage_concurrency::granted(limit, confinement.as_ref()));
     let guests = confinement.is_none().then(GuestThread::default);
+    // A confirmation also affects the account's other jobs, so a confined client cannot give one.
+    for token in request.confirmed.iter().filter(|_| confinement.is_none()) {
+        let failed = |error| Failure::general(format!("cannot store the confirmation {token}: {error}"));
+        Memory::of_user().confirm(token).map_err(failed)?;
+    }
     let paths = NamedPaths::resolve(request, confinement, home)?;
     let offer = request.attached.filter(|offer| Node::accepts(*offer));
     // Attached lanes do not pass through loopback.
@@ -153,6 +159,7 @@ async fn prepare(
         always_compresses: request.always_compresses,
         forwarded_sockets: Vec::new(),
         served_sockets: request.sockets.clone(),
+        counterpart: request.counterpart.clone(),
     };
     let (node, mut rings) = Node::start(setup)?;
     if request.prints_notes {

@@ -75,6 +75,12 @@ pub struct Prepare {
     /// The Unix sockets that the near node's tunnels may reach.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sockets: Vec<String>,
+    /// Identifies the destination of a pull, so that the node can tell the jobs that read one source apart.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub counterpart: String,
+    /// Tokens of refusals that the user has accepted with `dwcp confirm`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub confirmed: Vec<String>,
 }
 
 /// A node's parameters for attached lanes, which replace the handshake of each lane.

@@ -57,6 +57,8 @@ pub struct Setup {
     pub forwarded_sockets: Vec<String>,
     /// The Unix sockets that its peer's tunnels may reach.
     pub served_sockets: Vec<String>,
+    /// As [`crate::message::Prepare::counterpart`].
+    pub counterpart: String,
 }
 
 impl Node {
@@ -75,6 +77,7 @@ impl Node {
             always_compresses,
             forwarded_sockets,
             served_sockets,
+            counterpart,
         } = setup;
         prepare_process();
         let is_limited =
@@ -91,7 +94,13 @@ impl Node {
         let state =
             directory.as_ref().map_or_else(|| format!("/dev/null/{fingerprint}").into(), Directory::state);
         let state_files = InMemory::new(&state);
-        let temporary = Temporary { local_sources, forwarded_sockets, served_sockets, ..access(&paths) };
+        let temporary = Temporary {
+            local_sources,
+            forwarded_sockets,
+            served_sockets,
+            counterpart: counterpart.into_bytes(),
+            ..access(&paths)
+        };
         let settings = EmbeddedSettings { temporary, listener, answers_pings, scale };
         let dataplane = Embedded::start(settings, &identity, &state).map_err(cannot_start_dataplane)?;
         let node = Self {

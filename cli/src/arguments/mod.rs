@@ -112,6 +112,11 @@ pub(crate) struct Global {
     pub(crate) verbose: u8,
 }
 
+fn parse_token(text: &str) -> Result<String, &'static str> {
+    let is_token = dwcp_sys::roots::memory::is_token(text);
+    is_token.then(|| text.to_ascii_lowercase()).ok_or("copy the 16 hexadecimal digits from the job's refusal")
+}
+
 /// Top-level subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -132,6 +137,15 @@ pub(crate) enum Command {
     Check(CheckArguments),
     /// List, resume and remove the watches that `dwcp sync --watch --detach` has stored
     Watches(Watches),
+    /// Accept a changed disk, mount or route, which a job has refused
+    #[command(
+        after_help = "Run it as the user who runs the job, on the host that the refusal names. Then run the job again."
+    )]
+    Confirm {
+        /// The token in the refusal
+        #[arg(value_parser = parse_token)]
+        token: String,
+    },
     /// List, follow, pause, limit and cancel transfers
     Transfers(Transfers),
     // The older spellings of `transfers pause` and the like.

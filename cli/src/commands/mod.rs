@@ -15,6 +15,7 @@ mod cluster_roster;
 mod cluster_state;
 mod compress;
 mod config;
+mod confirm;
 mod debug;
 mod drain;
 mod events;
@@ -127,6 +128,7 @@ async fn dispatch(context: Context, command: Command) -> Result<Code, CliError> 
         Command::Tunnel { command } => tunnel::run(&context, command.unwrap_or(Tunnel::List)).await,
         Command::Vm { command } => crate::vm::run(&context, command).await,
         Command::Watches(arguments) => watches::run(&context, arguments).await,
+        Command::Confirm { token } => confirm::run(&context, &token).await,
         Command::Ping(arguments) => ping::run(&context, &arguments).await,
         Command::Peers { command } => peers::run(&context, command).await,
         Command::Exports { command } => exports::run(&context, command).await,

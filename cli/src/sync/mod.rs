@@ -3,6 +3,7 @@
 //! `transfer`, `list` and `diff` each run one kind of plan. They open a `route`, which is the configured node or a pair
 //! of temporary nodes, and `follow` ordinary transfers there. `hosts` supplies the facts that a plan depends on.
 mod diff;
+mod earlier_runs;
 mod file_selection;
 mod follow;
 mod hosts;
@@ -17,6 +18,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
 pub(crate) use diff::check;
+pub(crate) use earlier_runs::check_before_rsync;
 pub(crate) use follow::report::with_report;
 pub(crate) use list::ls;
 pub(crate) use route::far_program;

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::follow::{Following, many_sources};
 use super::route::{self, Route};
-use super::{file_selection, watch};
+use super::{earlier_runs, file_selection, watch};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::{older_node, output};
@@ -18,6 +18,7 @@ pub(super) async fn run(context: &Context, plan: TransferPlan) -> Result<Code, C
     if !dwcp_rsync::is_rsync() {
         context.explain_limit(&job.resolved.options.bandwidth_limit);
     }
+    let route_use = earlier_runs::check_route(&job)?;
     let (route, mut request) = Route::open(context, job).await?;
     if reads_device(&request) {
         // The time of a device does not show whether its content has changed.
@@ -26,7 +27,16 @@ pub(super) async fn run(context: &Context, plan: TransferPlan) -> Result<Code, C
     if matches!(run, Run::Once | Run::Watch(_)) {
         supervision.printer.print_heading(&destination)?;
     }
+    let record_route = || earlier_runs::record_route(route_use.as_ref());
+    // A route counts once it has worked, but a watch does not end by itself.
+    if matches!(run, Run::Watch(_)) {
+        record_route();
+    }
+    let is_dry_run = request.options.dry_run;
     let result = run_on(&route, request, &run, &supervision).await;
+    if !is_dry_run && matches!(result, Ok(Code::Ok | Code::SyncPartial | Code::Vanished | Code::MaxDelete)) {
+        record_route();
+    }
     route.close().await;
     result
 }
@@ -65,6 +75,10 @@ async fn run_once(
         stop_at: supervision.stop_at.map(Instant::from_std),
     };
     let mut ended = many_sources::run(route, &request, following).await?;
+    if earlier_runs::accepts_unknown_disk(route, &request, &ended).await? {
+        ended = many_sources::run(route, &request, following).await?;
+    }
+    earlier_runs::relay_refusals(route, &request, &ended);
     watch::check_destination(&ended.transfer)?;
     printer.print_report(&mut ended)?;
     let code = match ended.exit_code(supervision.owners) {

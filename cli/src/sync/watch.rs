@@ -9,6 +9,7 @@ use dwcp_api::watcher::{BatchOutcome, Event, Watcher, destination_change, new_ke
 use dwcp_api::{Cause, CauseKind, ChangeBatch, SafeguardedRequest, Transfer, TransferState, WatchState};
 use dwcp_outcome::released;
 use dwcp_rsync::WatchPlan;
+use dwcp_sys::roots::memory::Memory;
 use dwcp_sys::roots::{JobRoot, Role};
 
 use super::route::Route;
@@ -233,7 +234,7 @@ impl Suspension {
 async fn start(request: &SafeguardedRequest) -> io::Result<Watcher> {
     let (ours, theirs) = UnixStream::pair()?;
     std::thread::Builder::new().name("watch".to_owned()).spawn(move || {
-        if let Err(error) = dwcp_watch::serve(theirs) {
+        if let Err(error) = dwcp_watch::serve(theirs, Memory::of_user()) {
             output::error(&format!("dwcp: {error}"));
         }
     })?;

@@ -63,6 +63,8 @@ pub(crate) struct Access {
     pub(crate) read: Vec<OsString>,
     /// The destination, and any other directories that the transfer uses there.
     pub(crate) write: Vec<OsString>,
+    /// Identifies this host and the local destination of a pull.
+    pub(crate) counterpart: String,
     /// The sources are writable too, for `--remove-source-files`.
     pub(crate) removes_sources: bool,
     /// The user has chosen the number of lanes.

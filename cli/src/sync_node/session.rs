@@ -11,6 +11,7 @@ use dwcp_api::PathText;
 use dwcp_sync_node::link::MessageSender;
 use dwcp_sync_node::message::{Listen, Message, Peer, Prepare, Route};
 use dwcp_sync_node::{NamedPaths, Node, Setup, storage_concurrency};
+use dwcp_sys::roots::memory::Memory;
 use dwcp_vm::libvirt::Response;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -83,6 +84,9 @@ impl SessionSetup {
             storage_concurrency: storage_concurrency::from_environment().map_err(node_error)?,
             always_compresses: access.always_compresses,
             prints_notes: context.prints_notes(),
+            counterpart: access.counterpart.clone(),
+            // If the tokens cannot be read, the far end repeats its refusal.
+            confirmed: login.and_then(|_| Memory::of_user().relayed_tokens().ok()).unwrap_or_default(),
         };
         let mut shell = login.map(RemoteShell::new).transpose()?;
         if let Some(shell) = &mut shell {

@@ -87,6 +87,7 @@ pub(crate) fn required(method: &axum::http::Method, path: &str) -> Role {
         || path.starts_with(paths::ORDERS)
         || path.starts_with(paths::RELEASES)
         || path.starts_with(paths::WATCHES)
+        || path.starts_with(paths::CONFIRMATIONS)
         || path
             .strip_prefix(paths::DATASETS)
             .is_some_and(|rest| rest.is_empty() || rest.ends_with("/fetch") || rest.ends_with("/verify"))

@@ -175,6 +175,7 @@ pub(super) fn documented() -> OpenApiRouter<App> {
         .routes(routes!(transfers::routes::breakers::state))
         .routes(routes!(transfers::routes::breakers::reset))
         .routes(routes!(admin::tunnels::list, admin::tunnels::add, admin::tunnels::remove))
+        .routes(routes!(transfers::routes::confirmations::confirm))
         .routes(routes!(watches::routes::list, watches::routes::create))
         .routes(routes!(watches::routes::resume_watch))
         .routes(routes!(watches::routes::remove))

@@ -6,6 +6,7 @@ mod backup_dir;
 pub(crate) mod backup_rules;
 mod baseline_access;
 pub(crate) mod due_hook;
+pub(crate) mod earlier_runs;
 mod early_report;
 mod failure_log;
 mod job_files;

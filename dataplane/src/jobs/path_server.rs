@@ -17,6 +17,7 @@ use dwcp_abi::ipc::{
     PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, strings,
 };
 use dwcp_abi::wire::LISTS_BYTES_MAX;
+use dwcp_sys::roots::memory::Memory;
 use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, Role};
 use nix::errno::Errno;
 
@@ -79,7 +80,7 @@ fn serve(mut connection: UnixStream, state: &Path) -> io::Result<()> {
                 PathRequest::PinMany(many) => {
                     pin(&PinPaths { paths: many.paths.0, ..many.request }, state).map(|()| SUCCESS)
                 }
-                PathRequest::Watch(id) => return watch(connection, id),
+                PathRequest::Watch(id) => return watch(connection, id, state),
                 PathRequest::Sample(paths) => super::source_sample::sample(&paths).map(|sampled| {
                     body = Some(sampled);
                     SUCCESS
@@ -99,10 +100,10 @@ fn serve(mut connection: UnixStream, state: &Path) -> io::Result<()> {
     }
 }
 
-fn watch(connection: UnixStream, id: u64) -> io::Result<()> {
+fn watch(connection: UnixStream, id: u64, state: &Path) -> io::Result<()> {
     // Control reads nothing while it stores a watch's pins.
     connection.set_write_timeout(None)?;
-    if let Err(error) = dwcp_watch::serve(connection) {
+    if let Err(error) = dwcp_watch::serve(connection, Memory::of_node(state)) {
         tracing::warn!(watch = id, %error, "a watcher has failed");
     }
     Ok(())

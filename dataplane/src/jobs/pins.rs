@@ -16,6 +16,7 @@ use std::sync::Arc;
 use dwcp_abi::wire::{ErrorCode, ROOT_CHANGED, TreeOptions, WatchJob};
 use dwcp_engine::{JobKey, Owner};
 use dwcp_outcome::CauseKind;
+use dwcp_sys::roots::memory::Memory;
 use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, Role, Storing};
 
 use super::job_files;
@@ -176,7 +177,7 @@ impl SourcePins {
             let missing =
                 pin.verify(root, &table).map_err(|mismatch| changed(root, &mismatch.to_string()))?;
             for mount in missing {
-                let path = sent_path(root, &mount);
+                let path = root.sent_path(&mount.point);
                 // A listed path is a source in its own right, which --one-file-system reads too.
                 let is_source = scanner.lists(*index, &path);
                 // Below a listed mount, a nested one is the first that --one-file-system skips. Protecting a copy does no harm.
@@ -199,6 +200,11 @@ impl SourcePins {
         }
         scanner.protect_unmounted(unmounted);
         Ok(())
+    }
+
+    /// Whether an operator has just accepted the sources of the job's watch.
+    pub(super) fn is_confirmed(&self, memory: &Memory) -> bool {
+        self.watched.as_ref().is_some_and(|watched| watched.is_confirmed(memory))
     }
 
     /// Checks a pack before it is sent. If a source was unmounted, the pack may have files that this source would have
@@ -228,15 +234,6 @@ impl SourcePins {
         // With --one-file-system a mount is not read, but it protects its counterpart at the receiver from --delete.
         let protects = self.tree.has(TreeOptions::DELETE) && !mount.is_nested && !mount.is_removed;
         protects || !self.tree.has(TreeOptions::ONE_FILE_SYSTEM)
-    }
-}
-
-/// The name under which a mount point is sent.
-fn sent_path(root: &JobRoot, mount: &MissingMount) -> Vec<u8> {
-    let point = mount.point.as_os_str().as_bytes();
-    match root.path.rsplit(|byte| *byte == b'/').next() {
-        None | Some(b"" | b"." | b"..") => point.to_vec(),
-        Some(name) => [name, b"/", point].concat(),
     }
 }
 

@@ -7,6 +7,7 @@ use dwcp_engine::JobKey;
 
 use super::Destination;
 use super::baseline_access::BaselineAccess;
+use super::earlier_runs::End;
 use super::pins::{Attempt, destination_root};
 use super::stream_fsync::FsyncThread;
 use super::stream_reorder::{PARTS_IN_FILE_MAX, PARTS_OPEN_MAX};
@@ -35,7 +36,10 @@ impl Sink {
                 let (config, peer) = (node.config(), node.peer_name(job.peer));
                 let (root, is_privileged) = config.destination(&peer, &path)?;
                 let pinning = Attempt { job, number: attempt, tree: dwcp_abi::wire::TreeOptions::STREAM };
-                pinning.verify_destination(node, &destination_root(&path, &root)?)?;
+                let destination = destination_root(&path, &root)?;
+                pinning.verify_destination(node, &destination)?;
+                let end = End { node, job, tree: pinning.tree, sync: &Default::default(), is_watch: false };
+                end.check_destination(&destination, false)?;
                 let may_read = config.source(&peer, &path).is_ok();
                 let options = StreamOptions {
                     tag: node.job_tag(job),

@@ -88,12 +88,13 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
         let watch = shared.stalls.watch_thread(job);
         let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
         let log = FailureLog::new(&shared, job, path);
-        let (receiver, may_read, report, watch_pin, partial_tag, result) = match open(&shared, tree, &watch) {
-            Ok(Opened { receiver, may_read, report, watch_pin, partial_tag }) => {
-                (Some(receiver), may_read, report, watch_pin, partial_tag, Ok(()))
-            }
-            Err(refusal) => (None, false, None, None, None, Err(refusal)),
-        };
+        let (receiver, may_read, report, watch_pin, acceptance, partial_tag, result) =
+            match open(&shared, tree, &watch) {
+                Ok(Opened { receiver, may_read, report, watch_pin, acceptance, partial_tag }) => {
+                    (Some(receiver), may_read, report, watch_pin, acceptance, partial_tag, Ok(()))
+                }
+                Err(refusal) => (None, false, None, None, None, None, Err(refusal)),
+            };
         let comparisons = Comparisons::new(&shared, job.peer);
         let mut thread = Store {
             current_file: shared.current_files.track(job, attempt),
@@ -105,6 +106,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             receiver,
             partial_tag,
             watch_pin,
+            acceptance,
             baseline_access: BaselineAccess::new(job, may_read),
             reports_changes,
             report,
@@ -141,6 +143,8 @@ struct Store {
     /// It follows `receiver`, so that it is released only after the receiver's cleanup.
     partial_tag: Option<PartialTag>,
     watch_pin: Option<WatchPin>,
+    /// Set for a dry run on an unknown disk.
+    acceptance: Option<dwcp_sys::roots::memory::Acceptance>,
     baseline_access: BaselineAccess,
     /// The final reply includes the changes.
     reports_changes: bool,
@@ -444,6 +448,15 @@ impl Store {
         };
         // The next job may start as soon as the reply is sent, and needs the same tag to resume an earlier run.
         self.partial_tag = None;
+        // A failure would have kept the dry run from counting the deletions.
+        if let Some(acceptance) = self.acceptance.take()
+            && self.failures == 0
+            && finished
+                .as_ref()
+                .is_ok_and(|totals| totals.failed + totals.failed_at_end + totals.changes.deleted == 0)
+        {
+            acceptance.apply();
+        }
         let result = finished.map(|totals| self.summarise(totals));
         self.reply(self.worker, TreeReply::Finished { job: self.job, result });
     }

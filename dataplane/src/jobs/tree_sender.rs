@@ -18,7 +18,8 @@ use dwcp_engine::{FileId, FoundObject, Hash, JobKey, Offers, Owner};
 use dwcp_outcome::list;
 use dwcp_sys::limits::descriptors_within;
 
-use super::pins::{Attempt, SourcePins};
+use super::earlier_runs::{End, memory};
+use super::pins::{Attempt, SourcePins, source_root};
 use super::sync_job::{SyncJob, await_report};
 use super::{FAILURES_LISTED, Mailbox, Refusal, SourcePaths};
 use crate::files::current_file::FileTracker;
@@ -58,6 +59,8 @@ pub struct ScanTree {
     pub attempt: u32,
     /// What is sent.
     pub sources: SourcePaths,
+    /// The path at the peer; empty if the peer fetches.
+    pub destination: Vec<u8>,
     /// The filter rules, as in [`dwcp_abi::wire::filter_rules`].
     pub rules: Vec<u8>,
     /// The job's options.
@@ -93,10 +96,19 @@ fn open(
     let policies = plan.policies;
     let pinning = Attempt { job, number: scan.attempt, tree };
     let pins = SourcePins::take(node, pinning, &sources, scan.sync.watch)?;
+    let roots = Vec::from_iter(sources.iter().enumerate().map(|(index, source)| source_root(index, source)));
     let mut limits = Limits::default();
     limits.objects_per_pack_max = descriptors_within(limits.objects_per_pack_max, open_files(node));
     let mut scanner = Scanner::new(sources, plan, limits).inventing(exports).spilling_to(state);
     pins.verify(&mut scanner)?;
+    let is_watch = scan.sync.watch.is_some();
+    let is_confirmed = is_watch && pins.is_confirmed(&memory(node));
+    End { node, job, tree, sync: spec, is_watch }.check_sources(
+        &roots,
+        &scan.destination,
+        is_confirmed,
+        &mut scanner,
+    )?;
     scanner.resume_move(pinning.files(node).moves(), scan.attempt)?;
     Ok((scanner, pins, policies))
 }

@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind};
 use dwcp_abi::wire::{DESTINATION_CHANGED, WatchJob};
 use dwcp_engine::PeerId;
 use dwcp_outcome::CauseKind;
+use dwcp_sys::roots::memory::{Checked, Memory};
 use dwcp_sys::roots::{JobFiles, JobRoot, Mismatch, MountTable, Pin};
 
 use super::job_files;
@@ -19,6 +20,7 @@ use crate::shared::SharedState;
 #[derive(Debug)]
 pub(super) struct WatchPin {
     files: JobFiles,
+    memory: Memory,
     root: JobRoot,
     job: WatchJob,
     /// The peer may read the destination, so a refusal may reveal whether it exists or is empty.
@@ -41,12 +43,19 @@ impl WatchPin {
         hasher.update(blake3::hash(&node.peer_name(peer).0).as_bytes());
         hasher.update(&root.name);
         let files = job_files::of_watch(node.streams.state(), &hasher.finalize().to_hex()[..32]);
-        Self { files, root, job, may_read, found: None }
+        Self { files, memory: super::earlier_runs::memory(node), root, job, may_read, found: None }
     }
 
     /// Verifies the destination, and pins it if the job may adopt it. Returns the mount points below it that are
     /// missing: they matter only if an entry arrives for one of them.
-    pub(super) fn verify(&mut self, attempt: Attempt) -> Result<Vec<Vec<u8>>, Refusal> {
+    ///
+    /// `compare` checks the earlier runs before anything is pinned. Its argument says whether an operator has just accepted
+    /// this destination.
+    pub(super) fn verify(
+        &mut self,
+        attempt: Attempt,
+        compare: impl FnOnce(bool) -> Result<Checked, Refusal>,
+    ) -> Result<(Vec<Vec<u8>>, Checked), Refusal> {
         let table = MountTable::read().map_err(unverifiable)?;
         // Only a full comparison takes a pin, so that is the job that the operator must confirm.
         if self.job.is_full && attempt.has_pinned_before() {
@@ -55,22 +64,28 @@ impl WatchPin {
         let pinned = self.load()?;
         // The new pin is taken first, so that the checks below also cover it.
         self.found = Pin::take(&self.root, &table);
+        let mut is_confirmed = false;
+        let compare =
+            |is_confirmed| compare(is_confirmed).map_err(|refusal| refusal.prefixed(DESTINATION_CHANGED));
         match pinned.as_ref().map(|pinned| pinned.verify(&self.root, &table)) {
             Some(Err(Mismatch::Location)) => {
-                return Err(self.changed(&format!("its file system was unmounted or replaced; {RESTORE}")));
+                self.require_confirmation("its file system was unmounted or replaced")?;
+                is_confirmed = true;
             }
             Some(Err(Mismatch::Unreadable(error))) => return Err(self.changed(&error.to_string())),
             Some(Err(Mismatch::Directory)) if !self.may_read || !self.is_empty() => {
-                return Err(self.changed(&format!("it was replaced by another directory; {RESTORE}")));
+                self.require_confirmation("it was replaced by another directory")?;
+                is_confirmed = true;
             }
             // The pin stays as it is, so that the next job also knows of these mounts.
             Some(Ok(missing)) if !missing.is_empty() && self.exists() => {
                 let points =
                     missing.into_iter().map(|mount| mount.point.into_os_string().into_encoded_bytes());
-                return Ok(points.collect());
+                return Ok((points.collect(), compare(false)?));
             }
             Some(Err(Mismatch::Directory) | Ok(_)) | None => {}
         }
+        let checked = compare(is_confirmed)?;
         match &self.found {
             // Storing an unchanged pin renews the file's time, which protects it from pruning.
             Some(found) if self.job.is_full => self.store(found),
@@ -80,7 +95,12 @@ impl WatchPin {
             // The receiver reports a destination that cannot be examined.
             Some(_) | None => {}
         }
-        Ok(Vec::new())
+        Ok((Vec::new(), checked))
+    }
+
+    fn require_confirmation(&self, change: &str) -> Result<(), Refusal> {
+        let Some(found) = &self.found else { return Err(self.changed(&format!("{change}; restore it"))) };
+        self.memory.require_confirmed_pin(found, change).map_err(|message| self.changed(&message))
     }
 
     /// Verifies that the destination has not changed while the receiver opened it.
@@ -141,5 +161,4 @@ impl WatchPin {
     }
 }
 
-const RESTORE: &str = "restore it, or create the watch again";
 const NEEDS_COMPARISON: &str = "it was removed or replaced, or has a new mount; a full comparison follows";

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use dwcp_fstree::Escaped;
 use dwcp_outcome::CauseKind;
+use dwcp_sys::roots::memory::Memory;
 use dwcp_sys::roots::{JobFiles, JobRoot, Mismatch, MountTable, Pin, Role};
 
 use super::pins::unverifiable;
@@ -27,8 +28,13 @@ impl WatchedSources {
     /// Fails the job without a retry, because the watch decides what to send when the source is back.
     pub(super) fn verify(&self, table: &MountTable) -> Result<(), Refusal> {
         let Some((pin, change)) = self.first_change(table) else { return Ok(()) };
-        let reason = format!("{change}; restore it, or create the watch again");
+        let reason = format!("{change}; the watch is suspended");
         Err(Refusal::new(CauseKind::SourceChanged, reason).with_path(pin.name()))
+    }
+
+    /// Whether an operator has just accepted one of the sources, which the watch has then pinned again.
+    pub(crate) fn is_confirmed(&self, memory: &Memory) -> bool {
+        self.pins.iter().any(|pin| memory.is_pin_confirmed(pin))
     }
 
     /// The first source that does not match its pin, and how it differs.

@@ -14,13 +14,17 @@ use dwcp_order_storage::{
     OriginSpec, Sink, SinkSpec, Status, StoredCopy, Summary, Tree,
 };
 use dwcp_swarm::Member;
+use dwcp_sys::roots::JobRoot;
+use dwcp_sys::roots::memory::{Memory, Reach, Run};
 
 use super::arrivals::{Arrival, Arrivals};
 use super::context::Context;
 use super::destination::backup_dir;
 use super::inbox::{Message, Swarms};
 use super::locations::Location;
-use super::pins::{PinnedRoot, PinnedSource};
+use super::pins::{PinnedRoot, PinnedSource, reach_of};
+use crate::jobs::earlier_runs;
+
 use super::pool::Pool;
 use super::recent_scan::RecentScan;
 use super::releases::ReleaseLocation;
@@ -170,8 +174,8 @@ impl Spec {
             options: self.options,
             filters: self.filters.clone(),
         };
-        let deletes = self.options.has(TreeOptions::DELETE);
-        let pinned = PinnedSource::open(&directory, &tree.source, deletes, &self.versions).map_err(failed)?;
+        let pinned =
+            PinnedSource::open(&directory, &tree, &self.remote_path, &self.versions).map_err(failed)?;
         // The scan before a release keeps no listing, so a recent one could be older than the release.
         let pin = pinned.pin().filter(|_| !self.versions.is_archived);
         let listing = pin.and_then(|pin| self.recent_scan.take(&self.location, &tree, pin));
@@ -194,7 +198,9 @@ impl Spec {
         let root =
             if self.rule.is_some() { location.whole().root() } else { location.root() }.map_err(failed)?;
         let pinned = destination_root(b"the destination", &root).map_err(failed)?;
-        PinnedRoot::open(&directory, pinned, self.options.has(TreeOptions::DELETE)).map_err(failed)?;
+        let compare = || self.compare_destination(pinned.clone());
+        PinnedRoot::open_compared(&directory, pinned.clone(), self.options.has(TreeOptions::DELETE), compare)
+            .map_err(failed)?;
         let backup_dir =
             backup_dir(location, self.options, &self.filters, directory.join("backups")).map_err(failed)?;
         let destination = match self.rule {
@@ -233,6 +239,27 @@ impl Spec {
             bytes_max: self.bytes_max,
         })?;
         Ok(Opened::Sink(Box::new(sink.forwarding(self.forwards && self.partners > 1))))
+    }
+
+    /// Compares the destination with that of the earlier orders.
+    fn compare_destination(&self, mut root: JobRoot) -> Result<(), Refusal> {
+        let is_copy = self.rule.is_none() && self.versions.release.is_none();
+        // The tree arrives under the source's last component, and the rest of the destination is not this order's.
+        let name = match self.remote_path.rsplit(|byte| *byte == b'/').next() {
+            Some(name) if is_copy && !matches!(name, b"" | b"." | b"..") => name,
+            Some(_) | None => &[],
+        };
+        if !name.is_empty() {
+            root.path = [&root.path[..], name].join(&b'/');
+        }
+        let sent = JobRoot::local(name, root.role);
+        let reach = reach_of(self.options, &self.filters, |point| sent.sent_path(point))?;
+        // A pool and a release build new directories, so they neither enter other mounts nor delete what they find.
+        let reach = |index, point: &Path| if is_copy { reach(index, point) } else { Reach::Outside };
+        let deletes = is_copy && self.options.has(TreeOptions::DELETE);
+        let run = Run { roots: &[root], owner: Some(b"orders"), deletes, ..Run::default() };
+        let memory = Memory::of_node(&self.versions.state_directory);
+        memory.check(&run, reach).map(drop).map_err(earlier_runs::refusal)
     }
 
     /// Opens a receiver that has finished, so that it serves its files and changes none.

@@ -32,6 +32,8 @@ pub struct Temporary {
     pub removes_sources: bool,
     /// If it is set, it replaces all paths above.
     pub confinement: Option<Confinement>,
+    /// Identifies the destination of a command that pulls from this node.
+    pub counterpart: Vec<u8>,
     /// The absolute paths at which this node listens. Each leads through a tunnel to the same path at the peer.
     pub forwarded_sockets: Vec<String>,
     /// The absolute paths of the Unix sockets that the peer's tunnels may reach.

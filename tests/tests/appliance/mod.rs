@@ -7,6 +7,7 @@ mod closing;
 mod deadlines;
 mod deletion_limit;
 mod dual_stack;
+mod earlier_runs;
 mod everyday;
 mod fleet;
 mod hooks;

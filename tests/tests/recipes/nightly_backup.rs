@@ -53,7 +53,7 @@ fn the_timer_backs_up_and_failures_raise_the_alert() {
     berlin.ok("systemctl stop ssh");
     assert_alert("cannot log in");
     paris.ok("umount /srv/data");
-    assert_alert("is not a mountpoint");
+    assert_alert("/srv/data is not mounted");
 }
 
 fn take_alert(host: &Container) -> String {

@@ -11,6 +11,7 @@ const MAP: &[(&str, &[&str])] = &[
             "api",
             "config",
             "evaluate",
+            "fstree",
             "compression",
             "job-adapter",
             "inference",

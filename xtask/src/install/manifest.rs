@@ -258,6 +258,7 @@ pub(crate) const DOCUMENTS: &[&str] = &[
     "docs/guide/bandwidth.md",
     "docs/guide/cluster.md",
     "docs/guide/compression.md",
+    "docs/guide/confirm.md",
     "docs/guide/containers.md",
     "docs/guide/deadlines.md",
     "docs/guide/filters.md",

@@ -61,7 +61,9 @@ async fn start_pull(
             .with_hint("name each directory as a separate source"));
     }
     let read = sources.iter().chain(&directories).cloned().map(OsString::from_vec).collect();
-    let pair = start_pair(context, job, Access { read, ..Access::default() }).await?;
+    let destination = absolute(destination)?;
+    let counterpart = crate::sync::earlier_runs::counterpart(&destination);
+    let pair = start_pair(context, job, Access { read, counterpart, ..Access::default() }).await?;
     let answered = pair.read_paths();
     let mut expanded = answered[..answered.len().saturating_sub(directories.len())].to_vec();
     let arrival = if expands_first { Arrival::KeptPath } else { Arrival::LastComponent };
@@ -70,7 +72,7 @@ async fn start_pull(
         let paths = expanded.iter().map(|source| source.as_bytes().to_vec()).collect();
         expanded = absolute_all(&job.resolved.select(paths, Origin::FileSystem)?)?;
     }
-    Ok(Endpoints { pair, sources: expanded, destination: absolute(destination)? })
+    Ok(Endpoints { pair, sources: expanded, destination })
 }
 
 /// Starts the nodes for a remote destination, or for two local paths.

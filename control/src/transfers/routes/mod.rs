@@ -2,6 +2,7 @@
 pub(crate) mod attachments;
 pub(crate) mod baselines;
 pub(crate) mod breakers;
+pub(crate) mod confirmations;
 pub(crate) mod deadlines;
 pub(crate) mod events;
 pub(crate) mod incoming;

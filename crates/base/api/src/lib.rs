@@ -52,6 +52,7 @@ mod certificate;
 pub mod client;
 mod cluster;
 mod config;
+mod confirmation;
 mod deadline;
 mod fleet;
 mod health;
@@ -111,6 +112,7 @@ pub use config::{
     ConfigChange, ConfigChangeQuery, ConfigCheck, ConfigDocument, ConfigQuery, ConfigSection, ConfigText,
     KeyChange,
 };
+pub use confirmation::Confirmation;
 pub use deadline::{DeadlineState, TransferDeadline, TransferQuote};
 pub use dwcp_abi::wire::{FILTER_LIST_BYTES_MAX, FILTERS_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX};
 pub use fleet::candidates::{

@@ -151,6 +151,10 @@ pub const INVITATION_PATTERN: &str = "/api/v1/dwcp/invitations/{id}";
 pub const PAIRINGS: &str = "/api/v1/dwcp/pairings";
 /// Reads the terms of an invitation to a cluster (POST).
 pub const CLUSTER_INVITATION_TERMS: &str = "/api/v1/dwcp/cluster/invitation-terms";
+/// The changes for which jobs were refused.
+pub const CONFIRMATIONS: &str = "/api/v1/dwcp/confirmations";
+/// Route pattern that accepts one such change (POST).
+pub const CONFIRMATION_PATTERN: &str = "/api/v1/dwcp/confirmations/{token}";
 /// The stored watches.
 pub const WATCHES: &str = "/api/v1/dwcp/watches";
 /// Route pattern of one stored watch.

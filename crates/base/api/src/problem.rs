@@ -45,6 +45,8 @@ impl Problem {
     pub const UNKNOWN_DATASET: &str = "urn:dwcp:problem:unknown-dataset";
     /// `type`: no tunnel listens at this address.
     pub const UNKNOWN_TUNNEL: &str = "urn:dwcp:problem:unknown-tunnel";
+    /// No refusal has that token.
+    pub const UNKNOWN_CONFIRMATION: &str = "urn:dwcp:problem:unknown-confirmation";
     /// No stored watch has that ID.
     pub const UNKNOWN_WATCH: &str = "urn:dwcp:problem:unknown-watch";
     /// No invitation has this ID.

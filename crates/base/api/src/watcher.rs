@@ -104,7 +104,7 @@ impl Watcher {
         for source in &request.sources {
             sources.extend(encoded(&source.as_bytes(), source.as_bytes().len())?);
         }
-        let rules = rules(request)?;
+        let rules = rules(&request.sync, &request.options)?;
         let start = WatchStart {
             deletes: request.options.delete,
             one_file_system: request.options.one_file_system,
@@ -184,13 +184,16 @@ pub fn destination_change(error: &str) -> Option<&str> {
 }
 
 /// All filter rules of a request, in the order in which a job applies them.
-fn rules(request: &SafeguardedRequest) -> io::Result<Vec<u8>> {
-    let rules = request.sync.rules.iter().map(|rule| {
+///
+/// # Errors
+/// A pattern is too long.
+pub fn rules(sync: &crate::SyncOptions, options: &crate::TransferOptions) -> io::Result<Vec<u8>> {
+    let rules = sync.rules.iter().map(|rule| {
         let pattern = rule.pattern.as_bytes();
         ListRecord::Rule(SyncRule { action: rule.action.into(), is_negated: rule.negated, pattern })
     });
-    let texts = request.sync.rule_texts.iter().map(|text| ListRecord::RuleText(text.as_bytes()));
-    let filters = request.options.filters.iter().map(|filter| {
+    let texts = sync.rule_texts.iter().map(|text| ListRecord::RuleText(text.as_bytes()));
+    let filters = options.filters.iter().map(|filter| {
         let (action, pattern) = match filter {
             Filter::Include(pattern) => (RuleAction::Include, pattern),
             Filter::Exclude(pattern) => (RuleAction::Exclude, pattern),

@@ -33,6 +33,7 @@ pub use output::{
     Ended, Failure, Flow, ListPrinter, LsPrinter, Owners, Printer, Verbosity, arrange, escaped,
 };
 pub use plan::{
-    CheckOperand, CheckPlan, Host, Hosts, JobPlan, ListPlan, LsPlan, Operands, Origin, Plan, ResolvedOptions,
-    RoutePlan, Run, SshPlan, Supervision, TransferPlan, WatchPlan, bandwidth_limit, split_at_marker,
+    CheckOperand, CheckPlan, HandedOver, HandedPaths, Host, Hosts, JobPlan, ListPlan, LsPlan, Operands,
+    Origin, Plan, RemoteDirectory, ResolvedOptions, RoutePlan, Run, SshPlan, Supervision, TransferPlan,
+    WatchPlan, bandwidth_limit, split_at_marker,
 };

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::{WatchStart, split_source, strings};
 use dwcp_fstree::{Escaped, Filters, Side, SyncSpec};
+use dwcp_sys::roots::memory::Memory;
 use dwcp_sys::roots::{JobRoot, Mismatch, MountTable, Pin, Role, decode_pins, encode_pins};
 
 /// The directories that a watch mirrors.
@@ -16,6 +17,7 @@ pub(crate) struct Sources {
     pub(crate) filters: Filters,
     pub(crate) one_file_system: bool,
     deletes: bool,
+    memory: Memory,
     /// One for each source; empty before the first check of a new watch.
     pins: Vec<Pin>,
 }
@@ -33,7 +35,7 @@ pub(crate) struct Source {
 impl Sources {
     /// # Errors
     /// A message for the user.
-    pub(crate) fn new(start: &WatchStart<'_>) -> Result<Self, String> {
+    pub(crate) fn new(start: &WatchStart<'_>, memory: Memory) -> Result<Self, String> {
         let source = |path: &[u8]| {
             let (base, name) = split_source(path);
             let root = JobRoot::local(path, Role::Source);
@@ -52,12 +54,13 @@ impl Sources {
             filters: Filters::for_side(Side::Sender, &spec, &[])?,
             one_file_system: start.one_file_system,
             deletes: start.deletes,
+            memory,
             pins: pins.ok_or("the stored identity of the sources is damaged; create the watch again")?,
         })
     }
 
-    /// Verifies that each source is the directory that was pinned. Returns the new pins if there were none yet, or if the
-    /// mounts inside a source have changed harmlessly.
+    /// Verifies that each source is the directory that was pinned. Returns the new pins if there were none yet, if the
+    /// mounts inside a source have changed harmlessly, or if an operator has confirmed another change.
     ///
     /// # Errors
     /// The reason why nothing may be sent.
@@ -75,23 +78,26 @@ impl Sources {
 
     fn check_one(&self, source: &Source, pin: Option<&Pin>, table: &MountTable) -> Result<Pin, String> {
         let name = Escaped(&source.root.name);
-        let lost = |what: &str| format!("{name}: {what}; restore it, or create the watch again");
         // The new pin is taken first, so that the checks below also cover it.
         let current = Pin::take(&source.root, table);
-        match pin.map(|pin| pin.verify(&source.root, table)) {
-            Some(Err(Mismatch::Location)) => return Err(lost("its file system was unmounted or replaced")),
-            Some(Err(Mismatch::Directory)) => return Err(lost("it was replaced by another directory")),
+        let change = match pin.map(|pin| pin.verify(&source.root, table)) {
+            Some(Err(Mismatch::Location)) => Some("its file system was unmounted or replaced".to_owned()),
+            Some(Err(Mismatch::Directory)) => Some("it was replaced by another directory".to_owned()),
             Some(Err(Mismatch::Unreadable(error))) => return Err(format!("{name}: {error}")),
             Some(Ok(missing)) if self.deletes && !missing.is_empty() => {
                 let point = Escaped(missing[0].point.as_os_str().as_bytes());
-                return Err(lost(&format!("the file system that was mounted at {point} inside it is gone")));
+                Some(format!("the file system that was mounted at {point} inside it is gone"))
             }
-            Some(Ok(_)) | None => {}
-        }
+            Some(Ok(_)) | None => None,
+        };
         match source.path().symlink_metadata() {
             Ok(found) if found.is_dir() => {}
             Ok(_) => return Err(format!("{name} is not a directory; watch its directory, with --include")),
-            Err(error) if pin.is_some() => return Err(lost(&error.to_string())),
+            // There is nothing that an operator could confirm.
+            Err(error) if pin.is_some() => {
+                let change = change.unwrap_or_else(|| error.to_string());
+                return Err(format!("{name}: {change}; restore it, or remove the watch"));
+            }
             Err(error) => return Err(format!("{name}: {error}")),
         }
         let mut current = current.ok_or_else(|| format!("{name}: its file system cannot be identified"))?;
@@ -99,6 +105,11 @@ impl Sources {
             !self.one_file_system
                 && !self.filters.exclude_directory(&join(&source.name, point.as_os_str().as_bytes()))
         });
+        if let Some(change) = change {
+            self.memory
+                .require_confirmed_pin(&current, &change)
+                .map_err(|message| format!("{name}: {message}"))?;
+        }
         Ok(current)
     }
 

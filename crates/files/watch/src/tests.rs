@@ -32,15 +32,18 @@ fn sources(space: &TempDir, source: &str, pins: &[u8]) -> Sources {
     let rule = SyncRule { action: RuleAction::Exclude, is_negated: false, pattern: b"cache/" };
     let length = ListRecord::Rule(rule).encode(&mut rules).unwrap();
     let (sources, rules, pins) = (LongBytes(&list), LongBytes(&rules[..length]), LongBytes(pins));
-    Sources::new(&WatchStart {
-        deletes: true,
-        one_file_system: false,
-        sources,
-        rules,
-        pins,
-        rescan_interval_s: 0,
-        checkpoint_s: 0,
-    })
+    Sources::new(
+        &WatchStart {
+            deletes: true,
+            one_file_system: false,
+            sources,
+            rules,
+            pins,
+            rescan_interval_s: 0,
+            checkpoint_s: 0,
+        },
+        dwcp_sys::roots::memory::Memory::of_node(&space.path().join("state")),
+    )
     .unwrap()
 }
 

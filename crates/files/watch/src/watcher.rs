@@ -11,6 +11,7 @@ use dwcp_abi::ipc::{
     BatchKind, BatchOutcome, LongBytes, WATCH_MESSAGE_BYTES_MAX, WatchBatch, WatchEvent, WatchProgress,
     WatchStart,
 };
+use dwcp_sys::roots::memory::Memory;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -20,18 +21,18 @@ use crate::schedule::{Batch, Cause, Schedule};
 use crate::sources::Sources;
 use crate::tree::{Stale, Tree};
 
-/// Runs one watch until its client closes the connection.
+/// Runs one watch until its client closes the connection. `memory` holds the confirmations of changed sources.
 ///
 /// # Errors
 /// The system's error, or `InvalidData` if the client violates the protocol.
-pub fn serve(mut client: UnixStream) -> io::Result<()> {
+pub fn serve(mut client: UnixStream, memory: Memory) -> io::Result<()> {
     let mut length = [0; 4];
     client.read_exact(&mut length)?;
     let mut message = Vec::new();
     let length = u64::from(u32::from_le_bytes(length)).min(WATCH_MESSAGE_BYTES_MAX as u64);
     (&client).take(length).read_to_end(&mut message)?;
     let start = WatchStart::decode(&message).map_err(invalid)?;
-    let sources = match Sources::new(&start) {
+    let sources = match Sources::new(&start, memory) {
         Ok(sources) => sources,
         Err(reason) => return send(&mut client, &WatchEvent::Suspended(shortened(&reason))),
     };

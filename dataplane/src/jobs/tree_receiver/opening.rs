@@ -11,11 +11,13 @@ use dwcp_fstree::{
     Capabilities, Freeing, Job, Plan, Receiver, ReportFormat, Resources, Rights, Root, Transfer,
 };
 use dwcp_sys::roots::JobRoot;
+use dwcp_sys::roots::memory::{Acceptance, Checked};
 
 use super::{Destination, ReceiveTree};
 use crate::files::clock_guard::abandoned_before_by_wall_clock;
 use crate::files::stalls::ThreadWatch;
 use crate::jobs::backup_dir::BackupRequest;
+use crate::jobs::earlier_runs::End;
 use crate::jobs::pins::{Attempt, destination_root};
 use crate::jobs::sync_job::ReportFile;
 use crate::jobs::watch_pin::WatchPin;
@@ -30,6 +32,8 @@ pub(super) struct Opened {
     pub(super) report: Option<ReportFile>,
     /// Set if the job is a batch of a watch.
     pub(super) watch_pin: Option<WatchPin>,
+    /// Set for a dry run on an unknown disk.
+    pub(super) acceptance: Option<Acceptance>,
     /// Set on a temporary node. It must outlive the receiver.
     pub(super) partial_tag: Option<PartialTag>,
 }
@@ -56,10 +60,16 @@ pub(super) fn open(
     let destination = destination_root(name, &root)?;
     let mut watch_pin =
         tree.sync.watch.map(|batch| WatchPin::new(node, job.peer, batch, destination.clone(), may_read));
-    let missing_mounts = match &mut watch_pin {
-        Some(pin) => pin.verify(attempt)?,
-        None => attempt.verify_destination(node, &destination)?,
+    let end = End { node, job, tree: attempt.tree, sync: &tree.request.sync, is_watch: watch_pin.is_some() };
+    let (missing_mounts, Checked { absent, acceptance }) = match &mut watch_pin {
+        Some(pin) => pin.verify(attempt, |is_confirmed| end.check_destination(&destination, is_confirmed))?,
+        None => {
+            (attempt.verify_destination(node, &destination)?, end.check_destination(&destination, false)?)
+        }
     };
+    let bare = absent
+        .into_iter()
+        .filter_map(|mount| Some((mount.point.into_os_string().into_encoded_bytes(), mount.refusal?)));
 
     let files = attempt.files(node);
     let tag = node.job_tag(job);
@@ -68,6 +78,8 @@ pub(super) fn open(
         state: Some(node.streams.state().to_owned()),
         abandoned_before: node.clock.abandoned_before(),
         missing_mounts,
+        bare_mount_points: bare.collect(),
+        link_check: Some(end.link_check()),
         backup_journal: files.journal(),
         rules_journal: Some(files.rules()),
         moves_journal: Some(files.moves()),
@@ -90,6 +102,9 @@ pub(super) fn open(
     resources.is_destination_link =
         tree.fetched.is_some() && resources.placed_since.is_some_and(|since| is_link_since(name, since));
     find_directories(node, &tree, &plan, &destination, &mut resources)?;
+    if let Some(backups) = &resources.backup_dir {
+        end.check_backup_dir(&tree.request.backup_dir, backups.canonical.clone(), &destination)?;
+    }
     let report = tree
         .request
         .sync
@@ -106,7 +121,7 @@ pub(super) fn open(
     let (report, report_file) = report.unzip();
     let receiver = Receiver::open(root, plan, Resources { report: report_file, ..resources })?;
     watch_pin.iter().try_for_each(WatchPin::confirm)?;
-    Ok(Opened { receiver, may_read, report, watch_pin, partial_tag })
+    Ok(Opened { receiver, may_read, report, watch_pin, acceptance, partial_tag })
 }
 
 fn root_and_rights(node: &SharedState, tree: &ReceiveTree) -> Result<(Root, Rights), Refusal> {

@@ -39,16 +39,26 @@ impl JobTable {
         fetch: Option<FetchSpec>,
         tree: TreeOptions,
     ) -> Result<SendTree, Refusal> {
-        let (sources, filters) = match (fetch, self.local.get(&id.job)) {
-            (Some(fetch), _) => (SourcePaths::Exported(fetch.sources), fetch.filters),
-            (None, Some(local)) => (SourcePaths::Local(local.sources.clone()), local.filters.clone()),
+        let (sources, destination, filters) = match (fetch, self.local.get(&id.job)) {
+            (Some(fetch), _) => (SourcePaths::Exported(fetch.sources), Vec::new(), fetch.filters),
+            (None, Some(local)) => {
+                (SourcePaths::Local(local.sources.clone()), local.destination.clone(), local.filters.clone())
+            }
             (None, None) => return Err(Refusal::new(ErrorCode::NotFound, "the job's sources are gone")),
         };
         let (sync, rules) = self.attachments.prepare(cx, id.job, Side::Sender, tree, &filters)?;
         if tree.has(TreeOptions::STREAM) {
             return start_stream_sender(&cx.node, cx.worker, id.job, sources).map_err(no_thread);
         }
-        let scan = ScanTree { job: id.job, attempt: id.attempt, sources, rules: rules.to_vec(), tree, sync };
+        let scan = ScanTree {
+            job: id.job,
+            attempt: id.attempt,
+            sources,
+            destination,
+            rules: rules.to_vec(),
+            tree,
+            sync,
+        };
         start_scanner(&cx.node, cx.worker, scan).map_err(no_thread)
     }
 

@@ -96,6 +96,10 @@ kinds! {
     PinsLost = 48, "pins_lost", Postponed;
     /// A source of a watch was unmounted, removed or replaced.
     SourceChanged = 49, "source_changed", Forbidden;
+    /// A mount, a disk, the peer or the route differs from the earlier runs. `dwcp confirm` accepts that.
+    Unconfirmed = 56, "unconfirmed", Forbidden;
+    /// The destination of a job that deletes is on a disk that it has not used, and is not empty.
+    UnknownDisk = 57, "unknown_disk", Forbidden;
 
     /// The other node does not answer.
     Unreachable = 64, "unreachable", Timeout;

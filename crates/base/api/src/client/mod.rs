@@ -1,6 +1,7 @@
 //! Typed client for control's HTTP API, over a Unix socket, plain TCP or TLS. It opens one connection per request,
 //! because commands are short-lived and following a transfer must not block other requests.
 mod cluster;
+mod confirmations;
 mod connection;
 mod datasets;
 mod error;

@@ -1,4 +1,5 @@
 //! The mount table of this process (proc_pid_mountinfo(5)), and the stable location of a path according to it.
+use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -8,21 +9,27 @@ use nix::sys::statvfs::statvfs;
 
 /// All mounts at one moment.
 #[derive(Debug, Default)]
-pub struct MountTable(Vec<Mount>);
+pub struct MountTable {
+    mounts: Vec<Mount>,
+    /// The index of each mount, by its ID.
+    indices: HashMap<u64, usize>,
+}
 
 #[derive(Debug, PartialEq, Eq)]
-struct Mount {
-    id: u64,
+pub(super) struct Mount {
+    pub(super) id: u64,
     parent: u64,
+    /// The device number, as `MAJOR:MINOR`.
+    pub(super) device: String,
     /// The directory, within the mounted file system, that appears at the mount point.
     root: PathBuf,
-    point: PathBuf,
-    fs_type: Vec<u8>,
-    source: Vec<u8>,
+    pub(super) point: PathBuf,
+    pub(super) fs_type: Vec<u8>,
+    pub(super) source: Vec<u8>,
 }
 
 /// A position in a file system, as [`dwcp_abi::disk::PinnedLocation`] describes it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Location {
     pub(super) fs_type: Vec<u8>,
     pub(super) fs_id: u64,
@@ -43,13 +50,66 @@ impl MountTable {
     }
 
     fn parse(text: &[u8]) -> Self {
-        Self(text.split(|byte| *byte == b'\n').filter_map(Mount::parse).collect())
+        let mounts = Vec::from_iter(text.split(|byte| *byte == b'\n').filter_map(Mount::parse));
+        let indices = mounts.iter().enumerate().map(|(index, mount)| (mount.id, index)).collect();
+        Self { mounts, indices }
+    }
+
+    fn mount(&self, id: u64) -> Option<&Mount> {
+        self.indices.get(&id).map(|index| &self.mounts[*index])
+    }
+
+    /// The root of a mount namespace is its own parent, or has one that the table does not list.
+    pub(super) fn parent(&self, mount: &Mount) -> Option<&Mount> {
+        self.mount(mount.parent).filter(|parent| parent.id != mount.id)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.mounts.is_empty()
+    }
+
+    /// The topmost mount at a point, unless it only binds the directory onto itself.
+    pub(super) fn real_mount_at(&self, point: &Path) -> Option<&Mount> {
+        self.mounts.iter().rfind(|mount| mount.point == point && !self.is_self_bind(mount))
+    }
+
+    /// The mount with this ID, or the one below it if it only binds a directory onto itself.
+    pub(super) fn real_mount(&self, id: u64) -> Option<&Mount> {
+        self.ancestors(self.mount(id)?).find(|mount| !self.is_self_bind(mount))
+    }
+
+    /// The mount itself, or the one that makes it on access.
+    pub(super) fn lasting_mount<'a>(&'a self, mount: &'a Mount) -> &'a Mount {
+        self.ancestors(mount).find(|mount| !self.is_automatic(mount)).unwrap_or(mount)
+    }
+
+    /// The topmost mount at each point below a canonical directory, without directories that are bound onto themselves.
+    pub(super) fn real_mounts_below(&self, directory: &Path) -> BTreeMap<&Path, &Mount> {
+        let below = self.mounts.iter().filter(|mount| mount.point.starts_with(directory));
+        let real = below.filter(|mount| mount.point != directory && !self.is_self_bind(mount));
+        // A later mount at the same point hides the earlier one, and replaces it in the map.
+        let mut topmost = BTreeMap::new();
+        topmost.extend(real.map(|mount| (mount.point.as_path(), mount)));
+        topmost
+    }
+
+    fn ancestors<'a>(&'a self, mount: &'a Mount) -> impl Iterator<Item = &'a Mount> {
+        // The table is not read atomically, so it could contain a cycle.
+        std::iter::successors(Some(mount), |mount| self.parent(mount)).take(self.mounts.len())
+    }
+
+    /// systemd binds each of a service's `ReadWritePaths` onto itself, whether or not a disk is mounted there.
+    fn is_self_bind(&self, mount: &Mount) -> bool {
+        self.parent(mount).is_some_and(|parent| {
+            let below = mount.point.strip_prefix(&parent.point);
+            parent.device == mount.device && below.is_ok_and(|below| parent.root.join(below) == mount.root)
+        })
     }
 
     /// The location of a canonical path on the mount with this ID. In a chroot the table may not list the mount; the
     /// path is then used unchanged.
     pub(super) fn locate(&self, mount_id: u64, path: &Path, fs_id: impl FnOnce() -> u64) -> Location {
-        let mount = self.0.iter().find(|mount| mount.id == mount_id);
+        let mount = self.mount(mount_id);
         match mount.and_then(|mount| Some((mount, path.strip_prefix(&mount.point).ok()?))) {
             Some((mount, below)) => Location { path: mount.root.join(below), ..mount.location(fs_id) },
             None => Location { path: path.to_owned(), ..Location::default() },
@@ -59,7 +119,7 @@ impl MountTable {
     /// The mounts below a canonical directory, by their relative mount points. Automatic mounts are omitted: they
     /// expire when idle and return on access.
     pub(super) fn below(&self, directory: &Path) -> impl Iterator<Item = (&Path, Location)> {
-        self.0.iter().filter_map(move |mount| {
+        self.mounts.iter().filter_map(move |mount| {
             let point = mount.point.strip_prefix(directory).ok()?;
             let fs_id = || statvfs(&mount.point).map_or(0, |system| system.filesystem_id());
             (!point.as_os_str().is_empty() && !self.is_automatic(mount))
@@ -67,8 +127,8 @@ impl MountTable {
         })
     }
 
-    fn is_automatic(&self, mount: &Mount) -> bool {
-        let parent = self.0.iter().find(|parent| parent.id == mount.parent);
+    pub(super) fn is_automatic(&self, mount: &Mount) -> bool {
+        let parent = self.parent(mount);
         let is_submount = |parent: &Mount| parent.fs_type == mount.fs_type && mount.is_one_of(SUBMOUNTING);
         parent.is_some_and(|parent| parent.is_one_of(&["autofs", "debugfs"]) || is_submount(parent))
             || mount.point.iter().any(|component| component == ".zfs")
@@ -81,11 +141,13 @@ impl Mount {
         let path = |field: &[u8]| PathBuf::from(OsStr::from_bytes(&unescape(field)));
         let mut fields = line.split(|byte| *byte == b' ');
         let (id, parent) = (number(fields.next()?)?, number(fields.next()?)?);
-        let (root, point) = (path(fields.nth(1)?), path(fields.next()?));
+        let device = String::from_utf8_lossy(fields.next()?).into_owned();
+        let (root, point) = (path(fields.next()?), path(fields.next()?));
         let mut fields = fields.skip_while(|field| *field != b"-").skip(1);
         Some(Self {
             id,
             parent,
+            device,
             root,
             point,
             fs_type: unescape(fields.next()?),
@@ -102,7 +164,7 @@ impl Mount {
         }
     }
 
-    fn is_one_of(&self, types: &[&str]) -> bool {
+    pub(super) fn is_one_of(&self, types: &[&str]) -> bool {
         types.iter().any(|name| name.as_bytes() == self.fs_type)
     }
 }
@@ -116,7 +178,7 @@ impl Location {
 }
 
 /// Undoes the kernel's octal escapes, such as `\040` for a space.
-fn unescape(mut field: &[u8]) -> Vec<u8> {
+pub(super) fn unescape(mut field: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(field.len());
     loop {
         field = match field {
@@ -165,6 +227,15 @@ mod tests {
     }
 
     #[test]
+    fn a_directory_that_is_bound_onto_itself_is_no_mount_point() {
+        let table = MountTable::parse(TABLE);
+        let point = |id| table.real_mount(id).unwrap().point.to_str().unwrap();
+        assert_eq!([point(21), point(22), point(25)], ["/", "/srv/our disk", "/tmp"]);
+        let below = table.real_mounts_below(Path::new("/"));
+        assert_eq!(Vec::from_iter(below.values().map(|mount| mount.id)), [24, 22, 25]);
+    }
+
+    #[test]
     fn automatic_mounts_are_not_listed() {
         let table = MountTable::parse(TABLE);
         let below: Vec<_> = table.below(Path::new("/srv")).map(|(point, at)| (point, at.fs_type)).collect();
@@ -174,11 +245,11 @@ mod tests {
     #[test]
     fn damaged_tables_never_panic_and_every_escape_is_undone() {
         for at in 0..TABLE.len() {
-            assert!(MountTable::parse(&TABLE[..at]).0.len() <= 6);
+            assert!(MountTable::parse(&TABLE[..at]).mounts.len() <= 6);
             for byte in [b' ', b'\\', b'\n', b'-', 0xff] {
                 let mut damaged = TABLE.to_vec();
                 damaged[at] = byte;
-                assert!(MountTable::parse(&damaged).0.len() >= 4);
+                assert!(MountTable::parse(&damaged).mounts.len() >= 4);
             }
         }
         for byte in 0..=u8::MAX {

@@ -1,5 +1,6 @@
 //! The pin of one root. This module records the root's identity, and lets a later attempt compare it with the root's
 //! current state.
+use std::collections::HashSet;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -66,7 +67,7 @@ impl Pin {
         let directory = DirectoryId::of(&anchor.directory, &location).ok()?;
         let mut mounts = Vec::new();
         if anchor.is_root {
-            let below = table.below(&anchor.canonical).take(MOUNTS_MAX);
+            let below = table.below(&anchor.canonical);
             mounts.extend(below.map(|(point, location)| (point.to_owned(), location)));
         }
         Some(Self { name: root.name.clone(), location, depth: anchor.depth, directory, mounts })
@@ -107,10 +108,11 @@ impl Pin {
         if self.mounts.is_empty() {
             return Ok(Vec::new());
         }
-        let present: Vec<_> = table.below(&anchor.canonical).collect();
-        let missing = self.mounts.iter().filter(|(point, location)| {
-            !present.iter().any(|(found_at, found)| found_at == point && found == location)
-        });
+        let present: HashSet<_> = table.below(&anchor.canonical).collect();
+        let missing = self
+            .mounts
+            .iter()
+            .filter(|(point, location)| !present.contains(&(point.as_path(), location.clone())));
         let describe = |(point, _): &(PathBuf, Location)| {
             let path: Vec<_> = components.iter().copied().chain(point).collect();
             MissingMount {
@@ -165,9 +167,6 @@ fn locate(anchor: &Anchor, table: &MountTable) -> io::Result<Location> {
         mount_id => Ok(table.locate(mount_id?, &anchor.canonical, fs_id)),
     }
 }
-
-/// Maximum number of mounts that are pinned below one root.
-const MOUNTS_MAX: usize = 1024;
 
 #[cfg(test)]
 mod tests {

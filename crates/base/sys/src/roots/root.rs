@@ -75,6 +75,16 @@ impl JobRoot {
         Ok(self.anchor(self.follows_last())?.canonical)
     }
 
+    /// The name under which a path below this source is sent.
+    #[must_use]
+    pub fn sent_path(&self, below: &Path) -> Vec<u8> {
+        let below = below.as_os_str().as_bytes();
+        match self.path.rsplit(|byte| *byte == b'/').next() {
+            None | Some(b"" | b"." | b"..") => below.to_vec(),
+            Some(name) => [name, b"/", below].concat(),
+        }
+    }
+
     /// Whether the job follows a symbolic link in the last component.
     pub(super) fn follows_last(&self) -> bool {
         self.role == Role::Destination || self.path.ends_with(b"/") || self.path.ends_with(b"/.")

@@ -43,7 +43,7 @@ impl KeptLinks {
     }
 
     /// The directory that the link at `path` below the destination refers to.
-    pub(super) fn open(&self, path: &[u8]) -> Option<OwnedFd> {
+    pub(crate) fn open(&self, path: &[u8]) -> Option<OwnedFd> {
         if self.is_incomplete || !matches!(self.received.get(path_key(path)), Ok(None)) {
             return None;
         }

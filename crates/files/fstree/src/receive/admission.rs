@@ -3,9 +3,14 @@
 //! destination treats as equal, as a case-insensitive file system does.
 use std::fmt::Debug;
 use std::os::fd::AsFd;
+use std::sync::Arc;
 
 use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, ROOT_CHANGED, SkipReason, WARNING_NAME};
 use dwcp_outcome::{Cause, CauseKind};
+use dwcp_sys::roots::memory::LinkCheck;
+use nix::dir::Dir;
+use nix::fcntl::OFlag;
+use nix::sys::stat::Mode;
 
 use super::context::Context;
 use super::deletion::seen_names::SeenAs;
@@ -14,6 +19,7 @@ use super::placer::Placer;
 use super::receiver::stop;
 use super::resources::Resources;
 use super::sync::volumes::is_destination_volume;
+use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failure, TreeError};
 use crate::filters::MergeFiles;
@@ -28,6 +34,9 @@ pub(crate) struct Gate {
     scope: FetchScope,
     /// Mount points below the destination that were mounted in an earlier attempt and are not mounted now.
     missing_mounts: Vec<Vec<u8>>,
+    /// As [`Resources::bare_mount_points`].
+    bare_mount_points: Vec<(Vec<u8>, String)>,
+    link_check: Option<LinkCheck>,
     claimed_directory: ClaimedDirectory,
 }
 
@@ -36,6 +45,8 @@ pub(crate) enum Admission {
     Admitted(IsOnlyEntry),
     /// The entry is a warning from the sender.
     Warning,
+    /// The sender reports a bare mount point, of which there is no copy.
+    IdleMountPoint,
     SkippedBySender(SkipReason),
     FailedAtSender,
     Refused(Box<EntryError>),
@@ -57,6 +68,8 @@ impl Gate {
         Self {
             scope,
             missing_mounts: std::mem::take(&mut resources.missing_mounts),
+            bare_mount_points: std::mem::take(&mut resources.bare_mount_points),
+            link_check: resources.link_check.take(),
             claimed_directory: ClaimedDirectory::default(),
         }
     }
@@ -78,6 +91,16 @@ impl Gate {
             return refuse(entry_error);
         }
         self.refuse_missing_mount(entry.name)?;
+        self.refuse_bare_mount_point(entry.name)?;
+        if entry.header.kind == EntryKind::Directory {
+            self.refuse_bare_link_target(cx, entry.name)?;
+        }
+        if entry.header.kind == EntryKind::Failed
+            && dwcp_outcome::entry::read(entry).kind == CauseKind::Unconfirmed
+            && !has_copy(cx, entry.name)
+        {
+            return Ok(Admission::IdleMountPoint);
+        }
         let is_skipped = cx.plan.inspects_entries && entry.header.kind == EntryKind::Failed;
         let skipped =
             SkipReason::ALL.iter().find(|reason| is_skipped && **reason as u32 == entry.header.mode);
@@ -130,6 +153,31 @@ impl Gate {
         );
         let cause = Cause::new(CauseKind::FileSystemChanged, text).prefixed(ROOT_CHANGED);
         Err(TreeError::Destination(Failure::new(cause, b"", None)))
+    }
+
+    /// The directory of the mount point itself may arrive, because a copy of a whole system has those of its idle mounts.
+    fn refuse_bare_mount_point(&self, path: &[u8]) -> Result<(), TreeError> {
+        let is_above = |point: &[u8]| matches!(path.strip_prefix(point), Some([b'/', ..]));
+        let Some((_, message)) = self.bare_mount_points.iter().find(|(point, _)| is_above(point)) else {
+            return Ok(());
+        };
+        Err(TreeError::Destination(Failure::new(Cause::new(CauseKind::Unconfirmed, message), b"", None)))
+    }
+
+    fn refuse_bare_link_target(&mut self, cx: &Context, path: &[u8]) -> Result<(), TreeError> {
+        let (Some(check), Some(kept)) = (&mut self.link_check, &cx.tree.directories.kept_links) else {
+            return Ok(());
+        };
+        // A mount point inside the destination has its own rule.
+        let is_inner_point = self.bare_mount_points.iter().any(|(point, _)| point == path);
+        let Some(directory) = kept.open(path).filter(|_| !is_inner_point) else { return Ok(()) };
+        check.check(directory.as_fd()).map_err(|message| {
+            TreeError::Destination(Failure::new(
+                Cause::new(CauseKind::Unconfirmed, message).with_path(path),
+                b"",
+                None,
+            ))
+        })
     }
 
     /// Rejects an entry that a fetch has not requested. The failure also prevents all deletions.
@@ -245,3 +293,21 @@ const UNKNOWN: &str = "cannot find out whether the file system tells its name fr
 const NOT_REQUESTED: &str = "the peer sent an entry that was not requested, or that is excluded";
 const EXPORT_CONTENTS: &str = "the peer sent a directory's contents instead of the requested name; if the source is \
     the path of an export, end it with a slash";
+
+/// Whether the destination, or an earlier snapshot that it links to, has entries in this directory.
+fn has_copy(cx: &mut Context, path: &[u8]) -> bool {
+    let has_entries = |(root, directories): (&Arc<Directory>, &mut Directories)| {
+        let Ok(directory) = directories.open(root, path, MkdirPolicy::Refuse) else { return false };
+        // A directory that cannot be listed may hold a copy.
+        let Ok(mut listing) = Dir::openat(&*directory, ".", OFlag::O_CLOEXEC, Mode::empty()) else {
+            return true;
+        };
+        listing
+            .iter()
+            .any(|entry| !entry.is_ok_and(|entry| matches!(entry.file_name().to_bytes(), b"." | b"..")))
+    };
+    let destination = cx.tree.destination.opened().map(|root| (root, &mut cx.tree.directories));
+    let bases = cx.bases.trees.iter_mut().map(|basis| (&basis.root, &mut basis.directories));
+    // A write-only peer must not learn that, and it cannot delete.
+    !cx.plan.hides_destination && destination.into_iter().chain(bases).any(has_entries)
+}

@@ -25,6 +25,10 @@ pub struct Resources {
     pub superseded_before: Option<SystemTime>,
     /// An entry for one of these mount points, which are relative to the destination, stops the job.
     pub missing_mounts: Vec<Vec<u8>>,
+    /// Bare mount points that earlier jobs or fstab know, each with the message with which an entry below it stops the job.
+    pub bare_mount_points: Vec<(Vec<u8>, String)>,
+    /// Stops the job if `--keep-dirlinks` follows a link to a bare mount point.
+    pub link_check: Option<dwcp_sys::roots::memory::LinkCheck>,
     /// An earlier attempt of a fetch has put a symbolic link in the destination's place.
     pub is_destination_link: bool,
     /// The directory of `--backup-dir`.

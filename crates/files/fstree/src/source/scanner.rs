@@ -123,6 +123,8 @@ pub struct Scanner {
     unmounted: Vec<Vec<u8>>,
     /// Those that must still be reported as failures.
     unreported_mounts: Vec<Vec<u8>>,
+    /// The argument of [`Scanner::protect_bare`]. A message is removed once it is in a pack.
+    bare: Vec<(Vec<u8>, Option<String>)>,
     pub(super) dir_metadata_list: DirMetadata,
 }
 
@@ -186,6 +188,7 @@ impl Scanner {
 
             unmounted: Vec::new(),
             unreported_mounts: Vec::new(),
+            bare: Vec::new(),
             dir_metadata_list: DirMetadata::new(limits.dir_metadata_memory_max),
         }
     }
@@ -241,6 +244,23 @@ impl Scanner {
             self.unreported_mounts.clone_from(&points);
         }
         self.unmounted = points;
+    }
+
+    /// Keeps the receiver from deleting anything below these mount points, which were bare before the job. If a point has a
+    /// message, the job fails with it, but only if the receiver has a copy of that directory.
+    pub fn protect_bare(&mut self, points: Vec<(Vec<u8>, Option<String>)>) {
+        self.bare = points;
+    }
+
+    /// Lets a followed symlink fail if it leads to a bare mount point.
+    pub fn check_links(&mut self, check: dwcp_sys::roots::memory::LinkCheck) {
+        self.walk.link_check = Some(check);
+    }
+
+    /// Whether the scan reads the directories that it finds, beside those that a list names.
+    #[must_use]
+    pub fn recurses(&self) -> bool {
+        self.examiner.plan.walk.depth == crate::policies::Depth::Recursive
     }
 
     /// Lets records that exceed their memory limit spill to a file in the state directory.
@@ -381,11 +401,12 @@ impl Scanner {
         filled.end = loop {
             let Some((mut header, path, extra)) = self.dir_metadata_list.last() else {
                 break self.report_unmounted(&mut pack, &mut filled)
+                    && self.report_bare(&mut pack)
                     && self.report_dropped(&mut pack, &mut filled)
                     && self.append_notes(&mut pack);
             };
             let is_below = |point: &Vec<u8>| matches!(path.strip_prefix(&point[..]), Some([] | [b'/', ..]));
-            if self.unmounted.iter().any(is_below) {
+            if self.unmounted.iter().chain(self.bare.iter().map(|(point, _)| point)).any(is_below) {
                 header.flags |= FLAG_MOUNTED;
             }
             if pack.append_with(header, path, extra, &[]).is_err() {
@@ -407,6 +428,21 @@ impl Scanner {
                 return false;
             }
             self.unreported_mounts.pop();
+        }
+        true
+    }
+
+    /// The receiver decides whether these entries are failures, so the sender does not count them. Returns false if the pack
+    /// is full.
+    fn report_bare(&mut self, pack: &mut ScatteredPack) -> bool {
+        for (point, message) in self.bare.iter_mut().filter(|(point, _)| check_name(point).is_ok()) {
+            let Some(text) = message else { continue };
+            let cause = dwcp_outcome::Cause::new(dwcp_outcome::CauseKind::Unconfirmed, text.as_str());
+            let (header, text) = dwcp_outcome::entry::write(&cause);
+            if pack.append(header, point, text.as_bytes()).is_err() {
+                return false;
+            }
+            *message = None;
         }
         true
     }

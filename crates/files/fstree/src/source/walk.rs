@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::{ErrorCode, SkipReason};
 use dwcp_outcome::CauseKind;
+use dwcp_sys::roots::memory::LinkCheck;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -75,6 +76,8 @@ pub(crate) struct Walk {
     followed: Option<(Arc<Directory>, Vec<u8>)>,
     /// The walk has followed a symlink.
     has_followed: bool,
+    /// Refuses a followed symlink that leads to a bare mount point.
+    pub(crate) link_check: Option<LinkCheck>,
     /// Names and modes that are sent as empty directories before the sources.
     pub(crate) invented: std::vec::IntoIter<(Vec<u8>, u32)>,
 }
@@ -128,6 +131,7 @@ impl Walk {
             place: Place::default(),
             followed: None,
             has_followed: false,
+            link_check: None,
             invented: Vec::new().into_iter(),
         }
     }

@@ -2,7 +2,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
-use clap::{Arg, Args as _, Command};
+use clap::{Arg, Args as _, Command, FromArgMatches as _};
 
 use crate::arguments::SyncArguments;
 
@@ -72,6 +72,22 @@ impl Line {
     pub(super) fn allows_fallback(&self) -> bool {
         let choice = self.0.iter().rfind(|part| part.is("rsync-fallback") || part.is("no-rsync-fallback"));
         choice.is_some_and(|part| part.is("rsync-fallback")) && !NEED_DWCP.iter().any(|name| self.has(name))
+    }
+
+    /// Parses the operands and the options that DWCP accepts. It refuses others, such as those for rsync daemons.
+    pub(super) fn understood(&self, add_global_options: fn(Command) -> Command) -> Option<SyncArguments> {
+        let mut command = SyncArguments::augment_args(add_global_options(Command::new("sync")));
+        let mut parse = |parts: &[&Argument]| {
+            let words = parts.iter().flat_map(|part| part.words.clone());
+            let words =
+                crate::words::prepare(["dwcp".into(), "sync".into()].into_iter().chain(words).collect());
+            SyncArguments::from_arg_matches(&command.try_get_matches_from_mut(&words[1..]).ok()?).ok()
+        };
+        let mut parts = Vec::from_iter(&self.0);
+        parse(&parts).or_else(|| {
+            parts.retain(|part| part.kind == Kind::Operand || parse(&[part]).is_some());
+            parse(&parts)
+        })
     }
 
     /// The arguments without the options that have no meaning for rsync.

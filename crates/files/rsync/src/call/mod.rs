@@ -12,7 +12,7 @@ use dwcp_terminal::exit::{CliError, Code};
 use dwcp_terminal::output::{self, plain};
 
 use crate::output::{LogFile, last_line, marked, rsync_status};
-use crate::plan::Place;
+use crate::plan::{HandedOver, Place};
 use crate::{mode, words};
 use line::Line;
 
@@ -22,16 +22,21 @@ pub struct Call {
     words: Vec<OsString>,
     /// Defines the options that `dwcp` accepts with any subcommand.
     add_global_options: fn(Command) -> Command,
+    check: Check,
 }
+
+/// Decides whether the installed rsync may run a transfer.
+type Check = fn(HandedOver) -> Result<(), CliError>;
 
 impl Call {
     /// Returns `None` if the arguments, which start with the program's name, are for another subcommand.
     /// `Global` defines the options of all subcommands, whose values must not be taken for operands.
-    pub fn of<Global: Args>(arguments: &[OsString]) -> Option<Self> {
+    pub fn of<Global: Args>(arguments: &[OsString], check: Check) -> Option<Self> {
         let position = words::subcommand(arguments).filter(|position| arguments[*position] == "sync")?;
         Some(Self {
             words: [&arguments[1..position], &arguments[position + 1..]].concat(),
             add_global_options: Global::augment_args,
+            check,
         })
     }
 
@@ -51,11 +56,16 @@ impl Call {
         match line.operands().find(|operand| Place::is_daemon(operand)) {
             Some(operand) if line.allows_fallback() => {
                 let reason = format!("'{}' names an rsync daemon", plain(&operand.to_string_lossy()));
+                self.check_local_end(&line)?;
                 Err(installed::run(&line, Some(&reason)))
             }
             // The parser refuses the line.
             Some(_) | None => Ok(()),
         }
+    }
+
+    fn check_local_end(&self, line: &Line) -> Result<(), CliError> {
+        line.understood(self.add_global_options).as_ref().and_then(HandedOver::of).map_or(Ok(()), self.check)
     }
 
     /// Reports how the command has ended, and returns its exit code. If the far end has no DWCP, the installed rsync may
@@ -68,8 +78,13 @@ impl Call {
         let line = Line::of(&self.words, self.add_global_options);
         // These codes arise only before the far end has answered, so nothing has been changed yet.
         if matches!(failure.code, Code::NoFarProgram | Code::NoFarNode) && line.allows_fallback() {
-            let obstacle = installed::run(&line, Some("the far end has no DWCP"));
-            failure.message = format!("{}, and {}", failure.message, obstacle.message);
+            match self.check_local_end(&line) {
+                Ok(()) => {
+                    let obstacle = installed::run(&line, Some("the far end has no DWCP"));
+                    failure.message = format!("{}, and {}", failure.message, obstacle.message);
+                }
+                Err(refusal) => failure = refusal,
+            }
         }
         // clap ends its errors with a usage line, which is that of `dwcp` if the table of options has refused one.
         if let Some((tips, _)) = failure.hint.as_deref().and_then(|hint| hint.split_once("Usage: ")) {

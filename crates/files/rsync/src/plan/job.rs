@@ -4,7 +4,7 @@ use dwcp_terminal::output::plain;
 
 use super::places::Operands;
 use super::request::ResolvedOptions;
-use super::route::RoutePlan;
+use super::route::{RemoteDirectory, RoutePlan};
 use crate::arguments::ParsedOptions;
 use crate::output::Verbosity;
 
@@ -14,6 +14,8 @@ pub struct JobPlan {
     pub operands: Operands,
     /// The nodes that carry the job.
     pub route: RoutePlan,
+    /// Set if the route was chosen automatically.
+    pub routed_directory: Option<RemoteDirectory>,
     /// A note to print before the route is opened.
     pub route_note: Option<String>,
     /// The options of the request.
@@ -39,6 +41,7 @@ impl JobPlan {
         }
         let is_verbose = verbosity.level > 0 && !parsed.has(Opt::NotVerbose);
         Self {
+            routed_directory: RemoteDirectory::of(parsed, &operands),
             operands,
             route_note: if is_verbose { route.note() } else { None },
             route,

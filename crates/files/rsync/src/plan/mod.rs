@@ -4,6 +4,7 @@
 //! stops at its first error, so the order of their steps decides which message and exit code a user gets.
 mod about;
 mod check;
+mod handed_over;
 mod job;
 mod list;
 mod output_settings;
@@ -14,11 +15,12 @@ mod stop_time;
 mod sync;
 
 pub use check::{CheckOperand, CheckPlan};
+pub use handed_over::{HandedOver, HandedPaths};
 pub use job::JobPlan;
 pub use list::{ListPlan, LsPlan};
 pub(crate) use places::Place;
 pub use places::{Host, Operands, Origin, split_at_marker};
 pub(crate) use request::read_once;
 pub use request::{ResolvedOptions, bandwidth_limit};
-pub use route::{Hosts, RoutePlan, SshPlan};
+pub use route::{Hosts, RemoteDirectory, RoutePlan, SshPlan};
 pub use sync::{Plan, Run, Supervision, TransferPlan, WatchPlan};

@@ -57,6 +57,7 @@ impl Receiver {
                 }
                 Ok(EntryOutcome::Duplicate)
             }
+            Admission::IdleMountPoint => Ok(EntryOutcome::Duplicate),
             Admission::SkippedBySender(reason) => {
                 skipped_by_sender(&mut self.cx, &mut self.deletion, entry, reason)
             }

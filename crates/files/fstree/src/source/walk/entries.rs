@@ -1,5 +1,5 @@
 //! Turns the walk's current item into an [`Entry`], and descends into it if it is a directory.
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{ErrorCode, FLAG_MOUNTED, SkipReason};
@@ -105,6 +105,12 @@ impl Walk {
             return Err(EntryError::new(ErrorCode::Io, &self.path, &text));
         }
         let stat = fstat(&descriptor).map_err(|errno| self.entry_error(errno))?;
+        if let Some(check) = self.link_check.as_mut().filter(|_| self.followed.is_some()) {
+            // The receiver must not take this for an idle mount point, so the kind is a general one.
+            check
+                .check(descriptor.as_fd())
+                .map_err(|text| EntryError::new(ErrorCode::Forbidden, &self.path, &text))?;
+        }
         let files = self.merge_files(self.sources.index(), &self.path);
         let rules = self.filters.enter(self.rules(), &descriptor, &self.path, files)?;
         self.stop_at_mount_point(stat.st_dev);

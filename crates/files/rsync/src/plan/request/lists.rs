@@ -37,6 +37,7 @@ impl ListReader<'_> {
         let remote_list = self.remote_list.filter(|_| self.parsed.value(Opt::FilesFrom) == Some(path));
         let read = match path.as_bytes() {
             _ if let Some(mut list) = remote_list => list.read_to_end(&mut text),
+            _ if let Some(list) = read_once::find(path) => list.as_slice().read_to_end(&mut text),
             b"-" => io::stdin().lock().take(FILE_BYTES_MAX + 1).read_to_end(&mut text),
             _ => File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text)),
         };

@@ -18,10 +18,16 @@ impl Consumed {
 
 /// Records the content of a list, unless it is a regular file.
 pub(crate) fn remember(path: &OsStr, content: &[u8]) {
-    if path == "-" || !std::fs::metadata(path).is_ok_and(|found| found.is_file()) {
+    if find(path).is_none() && (path == "-" || !std::fs::metadata(path).is_ok_and(|found| found.is_file())) {
         let consumed = Consumed { path: path.to_owned(), content: content.to_vec() };
         CONSUMED.lock().unwrap_or_else(PoisonError::into_inner).push(consumed);
     }
+}
+
+/// The content of a list that has been read before.
+pub(crate) fn find(path: &OsStr) -> Option<Vec<u8>> {
+    let consumed = CONSUMED.lock().unwrap_or_else(PoisonError::into_inner);
+    consumed.iter().find(|list| list.path == path).map(|list| list.content.clone())
 }
 
 /// Returns all recorded lists.

@@ -6,7 +6,7 @@ use dwcp_abi::options::Opt;
 use dwcp_terminal::exit::CliError;
 use dwcp_terminal::output::{self, plain};
 
-use super::places::Host;
+use super::places::{Host, Operands};
 use crate::arguments::ParsedOptions;
 use crate::mode;
 pub use ssh::SshPlan;
@@ -78,6 +78,26 @@ impl RoutePlan {
             Self::Local => "local".to_owned(),
         };
         Some(format!("dwcp: route: {}", plain(&route)))
+    }
+}
+
+/// The beginning of a remote operand whose route depends on the configured peers.
+#[derive(Debug, Clone)]
+pub struct RemoteDirectory {
+    /// The host's name.
+    pub host: String,
+    /// The first component of the path, which a peer takes for the name of an export.
+    pub directory: Vec<u8>,
+}
+
+impl RemoteDirectory {
+    /// Returns `None` if the command itself determines its route.
+    pub(crate) fn of(parsed: &ParsedOptions, operands: &Operands) -> Option<Self> {
+        let host = operands.host.as_ref().filter(|host| host.user.is_none())?;
+        let path = if operands.is_pull { operands.sources.first()? } else { &operands.destination };
+        let end = path.iter().skip(1).position(|byte| *byte == b'/').map_or(path.len(), |slash| slash + 1);
+        let remote = Self { host: host.name.to_str()?.to_owned(), directory: path[..end].to_vec() };
+        matches!(Choice::of(parsed), Ok(Choice::Auto)).then_some(remote)
     }
 }
 

@@ -1,0 +1,380 @@
+//! Compares one end of a run with the earlier runs, and records what is new.
+use std::collections::HashMap;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use super::confirmation::Change;
+use super::job::{JobRecord, disk_fact, peer_fact};
+use super::mount_points::{self, Expectation, MountPoints, is_volatile, ordinary_directory};
+use super::records::{Fact, Memory, as_field, as_path, digest};
+use super::{AbsentMount, Checked, Reach, Refused, Run};
+use crate::roots::disk::Disk;
+use crate::roots::mounts::{Mount, MountTable};
+use crate::roots::{JobRoot, Role};
+
+/// The facts that accept a destination's disks.
+#[derive(Debug)]
+pub struct Acceptance {
+    memory: Memory,
+    facts: Vec<(String, Fact)>,
+}
+
+impl Acceptance {
+    /// Stores the facts. A run works without them, so a failure is only logged.
+    pub fn apply(self) {
+        let mut files: HashMap<String, Vec<Fact>> = HashMap::new();
+        self.facts.into_iter().for_each(|(file, fact)| files.entry(file).or_default().push(fact));
+        for (file, facts) in files {
+            // A new mount point is rare, and a power failure is a common reason why its disk is missing next time. Jobs are
+            // new all the time, so their records do not wait for the disk.
+            let stored = if file == mount_points::FILE {
+                self.memory.append_durably(&file, &facts)
+            } else {
+                self.memory.append(&file, &facts).map(drop)
+            };
+            stored.unwrap_or_else(|error| tracing::warn!(%error, "this run cannot be remembered"));
+        }
+    }
+}
+
+impl Memory {
+    /// Compares a run with the earlier ones, and records it if it may start. `reach` gets the index of a root and a path
+    /// below that root.
+    ///
+    /// # Errors
+    /// [`Refused`]. No record has changed then.
+    pub fn check(&self, run: &Run<'_>, reach: impl Fn(usize, &Path) -> Reach) -> Result<Checked, Refused> {
+        // Opening a root starts its automounter, so the table is read afterwards.
+        let found = find_roots(run.roots);
+        let table = MountTable::read()?;
+        let mut comparison = Comparison {
+            memory: self,
+            run,
+            table: &table,
+            points: MountPoints::read(self, &table)?,
+            jobs: HashMap::new(),
+            disks: HashMap::new(),
+            changes: Vec::new(),
+            unknown_disks: Vec::new(),
+            learned: Vec::new(),
+            absent: Vec::new(),
+        };
+        for root in &found {
+            comparison.compare_holder(root)?;
+            if root.is_directory {
+                comparison.compare_inner_mounts(root, |point| reach(root.index, point))?;
+            }
+        }
+        if let Some(root) = found.first() {
+            comparison.compare_peer(root)?;
+        }
+        comparison.conclude(&found)
+    }
+}
+
+/// A root that could be examined. The job itself reports the others.
+struct Found<'a> {
+    index: usize,
+    root: &'a JobRoot,
+    canonical: PathBuf,
+    is_directory: bool,
+    /// The path by which the job remembers the root's disk.
+    place: PathBuf,
+    mount_id: u64,
+}
+
+fn find_roots(roots: &[JobRoot]) -> Vec<Found<'_>> {
+    let mut found: Vec<Found<'_>> = Vec::new();
+    for (index, root) in roots.iter().enumerate() {
+        let Ok(anchor) = root.anchor(root.follows_last()) else { continue };
+        // A symbolic link in the typed path may lead to another disk tonight. An export has no such path.
+        let mut place = match root.export {
+            None => as_path(&root.path).components().collect(),
+            Some(_) => anchor.canonical.clone(),
+        };
+        // The files of a source such as `card/*` have new names every night.
+        if root.role == Role::Source && !anchor.is_root {
+            place.pop();
+            if found.last().is_some_and(|last| !last.is_directory && last.place == place) {
+                continue;
+            }
+        }
+        // Without `/proc`, every mount point would look bare.
+        let Ok(mount_id) = anchor.mount_id() else { continue };
+        let (canonical, is_directory) = (anchor.canonical, anchor.is_root);
+        found.push(Found { index, root, canonical, is_directory, place, mount_id });
+    }
+    found
+}
+
+impl Found<'_> {
+    /// The name of the root or of a path below it, as the job's owner knows it.
+    fn name(&self, below: &Path) -> String {
+        shown(&as_path(&self.root.name).join(below))
+    }
+}
+
+struct Comparison<'a> {
+    memory: &'a Memory,
+    run: &'a Run<'a>,
+    table: &'a MountTable,
+    points: MountPoints,
+    /// By file name.
+    jobs: HashMap<String, JobRecord>,
+    /// By mount ID.
+    disks: HashMap<u64, Disk>,
+    changes: Vec<Change>,
+    /// Destination disks that are accepted if nothing on them would be deleted.
+    unknown_disks: Vec<Change>,
+    learned: Vec<(String, Fact)>,
+    absent: Vec<AbsentMount>,
+}
+
+impl<'a> Comparison<'a> {
+    /// Checks the file system that holds a root.
+    fn compare_holder(&mut self, found: &Found<'_>) -> io::Result<()> {
+        let holder = self.table.real_mount(found.mount_id);
+        // The table of a chroot omits the mount that holds its root directory.
+        let holder_point = holder.map_or(Path::new("/"), |holder| &holder.point);
+        // A point above the holder does not matter, and a sandbox may hide its mount.
+        let between = found.canonical.ancestors().take_while(|path| !holder_point.starts_with(path));
+        for point in between {
+            let Some(expectation) = self.points.at(point) else { continue };
+            let mut change = not_mounted(shown(point), point, expectation);
+            if found.root.export.is_some() {
+                change.summary = format!("the file system of {} is not mounted", found.name(Path::new("")));
+            }
+            self.changes.push(change);
+        }
+        let Some(holder) = holder else { return Ok(()) };
+        self.learn(self.table.lasting_mount(holder), None);
+        self.compare_disk(found, holder, &found.place, Path::new(""))?;
+        // A move into a dated directory has a new place every night, but its mount point stays.
+        if self.run.moves && found.root.role == Role::Destination && holder.point != found.place {
+            self.compare_disk(found, holder, &holder.point, Path::new(""))?;
+        }
+        Ok(())
+    }
+
+    fn compare_inner_mounts(&mut self, found: &Found<'_>, reach: impl Fn(&Path) -> Reach) -> io::Result<()> {
+        let mounted = self.table.real_mounts_below(&found.canonical);
+        let below = |point: &Path| point.strip_prefix(&found.canonical).unwrap_or(point).to_owned();
+        let expected = self.points.below(&found.canonical).filter(|(point, _)| !mounted.contains_key(point));
+        let bare = Vec::from_iter(expected.map(|(point, why)| (point.to_owned(), why)));
+        for (point, expectation) in bare {
+            let relative = below(&point);
+            match reach(&relative) {
+                Reach::Outside => {}
+                Reach::Boundary if self.run.handles_absent_mounts => {
+                    self.absent.push(AbsentMount { root: found.index, point: relative, refusal: None });
+                }
+                // Nothing else would protect the copy of that file system.
+                Reach::Boundary
+                    if self.run.deletes && expectation != Expectation::OnDemand && point.is_dir() =>
+                {
+                    self.changes.push(not_mounted(found.name(&relative), &point, expectation));
+                }
+                Reach::Boundary => {}
+                // The path is a source in its own right. A list of a whole system may name an idle drive, however.
+                Reach::Named if expectation != Expectation::OnDemand => {
+                    self.changes.push(not_mounted(found.name(&relative), &point, expectation));
+                }
+                Reach::Inside | Reach::Named => self.judge_bare_point(found, &point, relative, expectation),
+            }
+        }
+        for (point, mount) in mounted {
+            let relative = below(point);
+            let is_lasting = !self.table.is_automatic(mount) && !is_volatile(point, &mount.fs_type);
+            if is_lasting && matches!(reach(&relative), Reach::Inside | Reach::Named) {
+                self.learn(mount, Some(&found.canonical));
+                // Opening the point of an idle automount would mount it.
+                if !mount.is_one_of(&["autofs"]) {
+                    self.compare_disk(found, mount, &found.place.join(&relative), &relative)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Decides about a bare mount point that the job would enter.
+    fn judge_bare_point(&mut self, found: &Found<'_>, point: &Path, relative: PathBuf, why: Expectation) {
+        let change = not_mounted(found.name(&relative), point, why);
+        let was_entered = self.points.was_entered(point, &found.canonical);
+        let is_source = found.root.role == Role::Source;
+        let content = fs::read_dir(point).map(|mut entries| entries.next().is_some());
+        let is_refused = match content {
+            // The mount of a container has ended together with its directory.
+            Err(_) if why != Expectation::Disk || !was_entered => return,
+            // A receiver stops only if it gets a file for this point. The rest of its destination may be another job's.
+            _ if !is_source && self.run.handles_absent_mounts => false,
+            // This root has had files there, so a copy without them would be incomplete.
+            _ if was_entered => true,
+            // The files below a bare mount point would replace those of the disk in its copy.
+            Ok(true) if is_source => true,
+            // Only the receiver knows whether there is a copy. An idle /media/cdrom has none.
+            _ if self.run.handles_absent_mounts => false,
+            _ if is_source && self.run.deletes && why != Expectation::OnDemand => true,
+            _ => return,
+        };
+        if is_refused || self.run.is_confirmed {
+            self.changes.push(change);
+        } else {
+            let refusal = Some(self.memory.refusal(&[change]));
+            self.absent.push(AbsentMount { root: found.index, point: relative, refusal });
+        }
+    }
+
+    fn learn(&mut self, mount: &Mount, root: Option<&Path>) {
+        let facts = self.points.learn(mount, root, self.table);
+        self.learned.extend(facts.into_iter().map(|fact| (mount_points::FILE.to_owned(), fact)));
+    }
+
+    fn compare_disk(
+        &mut self,
+        found: &Found<'_>,
+        mount: &Mount,
+        place: &Path,
+        below: &Path,
+    ) -> io::Result<()> {
+        let Run { deletes, moves, .. } = *self.run;
+        if !deletes && !moves {
+            return Ok(());
+        }
+        let is_source = found.root.role == Role::Source;
+        let disk = self.disks.entry(mount.id).or_insert_with(|| Disk::of(mount)).clone();
+        // A disk that appears inside a known destination is as unknown as another disk in its place.
+        let is_inner = !is_source && !below.as_os_str().is_empty();
+        let (file, record) = self.job(found, if is_inner { &found.place } else { place })?;
+        let known = record.disks_at(place);
+        // A mirror follows one source disk. Backup disks and cards take turns.
+        let accepted = if is_source && deletes { &known[known.len().saturating_sub(1)..] } else { known };
+        if accepted.iter().any(|accepted| accepted.is_same(&disk)) {
+            return Ok(());
+        }
+        let before = known.last().cloned();
+        let acceptance = (file.clone(), disk_fact(place, &disk));
+        record.apply(&acceptance.1);
+        let is_new_job = self.learned.iter().any(|(learned, _)| *learned == file);
+        let before = match before {
+            Some(before) => before.to_string(),
+            None if is_inner && !is_new_job => "no disk of its own".to_owned(),
+            None => {
+                self.learned.push(acceptance);
+                return Ok(());
+            }
+        };
+        let role = if is_source { "source" } else { "destination" };
+        let difference = format!("is on another disk than in the earlier runs: {disk} instead of {before}");
+        let detail = format!("the {role} {} {difference}", shown(place));
+        let summary = match found.root.export {
+            Some(_) => {
+                format!("the {role} {} is on another disk than in the earlier runs", found.name(below))
+            }
+            None => detail.clone(),
+        };
+        let change = Change { summary, detail, acceptance };
+        // A move would leave the only copies on the unknown disk.
+        if is_source || moves {
+            self.changes.push(change);
+        } else if is_unused(&found.canonical.join(below)) {
+            self.learned.push(change.acceptance);
+        } else {
+            self.unknown_disks.push(change);
+        }
+        Ok(())
+    }
+
+    fn compare_peer(&mut self, found: &Found<'_>) -> io::Result<()> {
+        let Some((name, fingerprint)) = self.run.peer.filter(|_| self.run.deletes || self.run.moves) else {
+            return Ok(());
+        };
+        let (file, record) = self.job(found, &found.place)?;
+        let before = record.fingerprint_of(name).map(|before| String::from_utf8_lossy(before).into_owned());
+        let acceptance = (file, peer_fact(name, fingerprint));
+        match before {
+            None => self.learned.push(acceptance),
+            Some(before) if before == fingerprint => {}
+            Some(before) => {
+                let summary = format!("the peer {name} has another identity than in the earlier runs");
+                let detail = format!("{summary}: {fingerprint} instead of {before}");
+                self.changes.push(Change { summary, detail, acceptance });
+            }
+        }
+        Ok(())
+    }
+
+    /// The name and the content of a job's file. All jobs that write to one place share its accepted disks.
+    fn job(&mut self, found: &Found<'_>, place: &Path) -> io::Result<(String, &mut JobRecord)> {
+        let key = match found.root.role {
+            Role::Source if self.run.deletes => digest(&[b"source", self.run.counterpart]),
+            // A move empties its source wherever the files go, and its destination often has a date.
+            Role::Source => digest(&[b"moved", as_field(&found.place)]),
+            Role::Destination => digest(&[b"destination", as_field(place)]),
+        };
+        let file = match self.run.owner {
+            None => format!("jobs/{key}"),
+            Some(peer) => format!("jobs-{}/{key}", &digest(&[peer])[..8]),
+        };
+        if !self.jobs.contains_key(&file) {
+            self.jobs.insert(file.clone(), JobRecord::new(&self.memory.read(&file)?));
+        }
+        Ok((file.clone(), self.jobs.entry(file).or_default()))
+    }
+
+    fn conclude(mut self, found: &[Found<'_>]) -> Result<Checked, Refused> {
+        let Self { memory, run, .. } = self;
+        let has_only_unknown_disks = self.changes.is_empty();
+        self.changes.append(&mut self.unknown_disks);
+        let accepted = self.changes.iter().map(|change| change.acceptance.clone());
+        let acceptance = Acceptance { memory: memory.clone(), facts: accepted.chain(self.learned).collect() };
+        if !self.changes.is_empty() && !run.is_confirmed {
+            if !has_only_unknown_disks {
+                return Err(Refused::Changed(memory.refusal(&self.changes)));
+            }
+            if !run.is_dry_run {
+                return Err(Refused::UnknownDisk(memory.refusal(&self.changes)));
+            }
+            return Ok(Checked { absent: self.absent, acceptance: Some(acceptance) });
+        }
+        // The destination must equal the source, so it does not get the records.
+        let holds_memory = |found: &Found<'_>| {
+            found.root.role == Role::Destination && found.is_directory && memory.is_inside(&found.canonical)
+        };
+        if !run.is_dry_run {
+            if !acceptance.facts.is_empty() && !found.iter().any(holds_memory) {
+                acceptance.apply();
+            }
+            for file in self.jobs.keys() {
+                memory.renew(file).unwrap_or_else(|error| tracing::debug!(%error, "a record is not renewed"));
+            }
+        }
+        Ok(Checked { absent: self.absent, acceptance: None })
+    }
+}
+
+pub(super) fn not_mounted(name: String, point: &Path, expectation: Expectation) -> Change {
+    let evidence = match expectation {
+        Expectation::Disk | Expectation::Transient => "an earlier run found a file system there",
+        Expectation::Boot | Expectation::OnDemand => "/etc/fstab lists it",
+    };
+    Change {
+        summary: format!("{name} is not mounted, although {evidence}"),
+        detail: format!("{} is not mounted; it counts as an ordinary directory until it is", shown(point)),
+        acceptance: (mount_points::FILE.to_owned(), ordinary_directory(point)),
+    }
+}
+
+/// Whether a directory is missing, or is as mkfs has left it.
+fn is_unused(directory: &Path) -> bool {
+    match fs::read_dir(directory) {
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")),
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    }
+}
+
+fn shown(path: &Path) -> String {
+    let text = path.components().as_path().to_string_lossy();
+    let escaped = |char: char| if char.is_control() { char.escape_debug().to_string() } else { char.into() };
+    text.chars().map(escaped).collect()
+}
