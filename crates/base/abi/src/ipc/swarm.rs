@@ -190,6 +190,7 @@ records! {
         /// The digest that the current release must have afterwards; zero = any.
         pub digest: [u8; 32],
         /// At most [`PINNED_DIGESTS_MAX`] 32-byte digests of releases that stay in addition to `previous_releases`.
+        /// Zeros stand for a kept tree that has no digest.
         pub pinned: &'a [u8],
     }
 

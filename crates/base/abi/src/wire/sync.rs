@@ -94,7 +94,7 @@ records! {
         /// The options without a value.
         pub flags: SyncFlags,
         /// Modification times match if their whole seconds differ by at most this much. If it is negative, they must
-        /// be equal to the nanosecond.
+        /// be equal to the nanosecond. With 0, their fractions must match too, unless one is a truncation of the other.
         pub modify_window_s: i64,
         /// Smaller files are skipped.
         pub size_min: u64,
