@@ -126,11 +126,12 @@ fn backup_disks_take_turns_unless_one_would_lose_files() {
 }
 
 #[test]
-fn a_move_asks_once_for_each_disk() {
+fn a_move_asks_once_for_each_disk_that_is_in_use() {
     without_node(
         "move() { echo a > card/$1; dwcp sync -a --remove-source-files card/* archive/$1/; }
         disk first card; disk one archive; move monday; unplug archive
-        disk two archive; refused 'destination .* another disk' move tuesday; test -f card/tuesday; $confirm; move tuesday
+        disk empty archive; move monday; unplug archive
+        disk two archive; touch archive/foreign; refused 'destination .* another disk' move tuesday; test -f card/tuesday; $confirm; move tuesday
         unplug card; disk second card; refused 'source .* another disk' move friday; $confirm; move friday
         unplug card; plug first card; move sunday",
     );

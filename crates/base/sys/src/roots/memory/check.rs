@@ -274,11 +274,12 @@ impl<'a> Comparison<'a> {
             None => detail.clone(),
         };
         let change = Change { summary, detail, acceptance };
-        // A move would leave the only copies on the unknown disk.
-        if is_source || moves {
-            self.changes.push(change);
-        } else if is_unused(&found.canonical.join(below)) {
+        // A move leaves the only copies on the disk, so the whole disk must be new, and not someone else's.
+        let used = if moves { mount.point.clone() } else { found.canonical.join(below) };
+        if !is_source && is_unused(&used) {
             self.learned.push(change.acceptance);
+        } else if is_source || moves {
+            self.changes.push(change);
         } else {
             self.unknown_disks.push(change);
         }
