@@ -197,6 +197,7 @@ mod tests {
             receiver: None,
             partial_tag: None,
             watch_pin: None,
+            acceptance: None,
             baseline_access: BaselineAccess::new(job, true),
             report: None,
             reports_changes: false,
