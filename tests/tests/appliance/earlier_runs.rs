@@ -113,6 +113,37 @@ fn a_followed_link_does_not_lead_to_a_bare_mount_point() {
 }
 
 #[test]
+fn a_new_empty_disk_does_not_empty_the_copy_of_the_directory_that_it_covers() {
+    without_node(
+        "nightly() { dwcp sync -a --delete srv/ mirror/; }; mkdir -p srv/photos; echo a > srv/photos/a; nightly
+        disk one srv/spare; nightly
+        disk two srv/photos; refused 'new, empty disk' nightly; test -f mirror/photos/a
+        $confirm; nightly; test ! -e mirror/photos/a",
+    );
+}
+
+#[test]
+fn a_bound_bare_mount_point_is_not_a_new_disk() {
+    without_node(
+        "move() { echo a > out/a; dwcp sync -a --remove-source-files out/ volume/; }; mkdir out volume
+        disk one usb; mount --bind usb volume; move; unplug volume; unplug usb
+        mount --bind usb volume; refused 'another disk' move; test -f out/a",
+    );
+}
+
+#[test]
+fn excluded_mounts_mounted_files_and_sandboxes_need_no_confirmation() {
+    without_node(
+        "disk one root/mnt; echo a | tee root/a root/b > root/mnt/a; mount --bind root/a root/b
+        dwcp sync -a --delete root/ mirror/; unplug root/mnt
+        dwcp sync -a --exclude=/mnt root/* copy/; dwcp sync -a --delete --exclude='/mnt/*' root/ mirror/; dwcp sync root/b c
+        disk two users; mkdir users/ada spare; mount --bind users/ada spare
+        unshare -m sh -ec 'mount -t tmpfs none users; mkdir users/ada; mount --bind spare users/ada; dwcp sync c users/ada/'
+        dwcp sync users/ada/c d",
+    );
+}
+
+#[test]
 fn backup_disks_take_turns_unless_one_would_lose_files() {
     without_node(
         "nightly() { dwcp sync -a --delete src/ usb/; }; mkdir src; echo a > src/a; echo b > src/b

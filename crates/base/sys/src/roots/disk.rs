@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _, OpenOptionsExt as _};
+use std::path::PathBuf;
 
 use nix::sys::statvfs::statvfs;
 
@@ -19,6 +20,8 @@ pub(super) struct Disk {
     pub(super) key: Option<u32>,
     /// The identifier for messages.
     pub(super) shown: String,
+    /// The directory of the disk that is mounted. It is not part of the identity, because it names a btrfs snapshot.
+    pub(super) root: PathBuf,
 }
 
 impl Disk {
@@ -33,7 +36,7 @@ impl Disk {
             Some(of_share(&mount.source))
         };
         let (key, shown) = found.map_or((None, String::new()), |(key, shown)| (Some(key), shown));
-        Self { fs_type, key, shown }
+        Self { fs_type, key, shown, root: mount.root.clone() }
     }
 
     /// Another driver may mount the same disk, so the types decide only if an identifier is missing.

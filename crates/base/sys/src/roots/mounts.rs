@@ -22,7 +22,7 @@ pub(super) struct Mount {
     /// The device number, as `MAJOR:MINOR`.
     pub(super) device: String,
     /// The directory, within the mounted file system, that appears at the mount point.
-    root: PathBuf,
+    pub(super) root: PathBuf,
     pub(super) point: PathBuf,
     pub(super) fs_type: Vec<u8>,
     pub(super) source: Vec<u8>,

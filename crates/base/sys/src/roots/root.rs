@@ -81,6 +81,7 @@ impl JobRoot {
         let below = below.as_os_str().as_bytes();
         match self.path.rsplit(|byte| *byte == b'/').next() {
             None | Some(b"" | b"." | b"..") => below.to_vec(),
+            Some(name) if below.is_empty() => name.to_vec(),
             Some(name) => [name, b"/", below].concat(),
         }
     }

@@ -97,9 +97,12 @@ impl Gate {
         }
         if entry.header.kind == EntryKind::Failed
             && dwcp_outcome::entry::read(entry).kind == CauseKind::Unconfirmed
-            && !has_copy(cx, entry.name)
         {
-            return Ok(Admission::IdleMountPoint);
+            return Ok(if has_copy(cx, entry.name) {
+                Admission::FailedAtSender
+            } else {
+                Admission::IdleMountPoint
+            });
         }
         let is_skipped = cx.plan.inspects_entries && entry.header.kind == EntryKind::Failed;
         let skipped =
@@ -302,9 +305,9 @@ fn has_copy(cx: &mut Context, path: &[u8]) -> bool {
         let Ok(mut listing) = Dir::openat(&*directory, ".", OFlag::O_CLOEXEC, Mode::empty()) else {
             return true;
         };
-        listing
-            .iter()
-            .any(|entry| !entry.is_ok_and(|entry| matches!(entry.file_name().to_bytes(), b"." | b"..")))
+        listing.iter().any(|entry| {
+            !entry.is_ok_and(|entry| matches!(entry.file_name().to_bytes(), b"." | b".." | b"lost+found"))
+        })
     };
     let destination = cx.tree.destination.opened().map(|root| (root, &mut cx.tree.directories));
     let bases = cx.bases.trees.iter_mut().map(|basis| (&basis.root, &mut basis.directories));

@@ -438,7 +438,9 @@ impl Scanner {
         for (point, message) in self.bare.iter_mut().filter(|(point, _)| check_name(point).is_ok()) {
             let Some(text) = message else { continue };
             let cause = dwcp_outcome::Cause::new(dwcp_outcome::CauseKind::Unconfirmed, text.as_str());
-            let (header, text) = dwcp_outcome::entry::write(&cause);
+            let (mut header, text) = dwcp_outcome::entry::write(&cause);
+            // Unless the receiver finds a copy, this is only a name that the job leaves alone.
+            header.mode = dwcp_abi::wire::SkipReason::Unselected as u32;
             if pack.append(header, point, text.as_bytes()).is_err() {
                 return false;
             }

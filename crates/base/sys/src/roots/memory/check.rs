@@ -46,8 +46,24 @@ impl Memory {
     /// [`Refused`]. No record has changed then.
     pub fn check(&self, run: &Run<'_>, reach: impl Fn(usize, &Path) -> Reach) -> Result<Checked, Refused> {
         // Opening a root starts its automounter, so the table is read afterwards.
-        let found = find_roots(run.roots);
-        let table = MountTable::read()?;
+        let mut found = find_roots(run.roots);
+        // A wildcard also matches the directories that a rule excludes.
+        found.retain(|root| {
+            root.root.role == Role::Destination
+                || !root.is_directory
+                || reach(root.index, Path::new("")) != Reach::Outside
+        });
+        let reach = |index: usize, point: &Path| match reach(index, point) {
+            // A rule such as `/mnt/*` excludes the content of a mount, but not its directory.
+            Reach::Inside if reach(index, &point.join(ANY_NAME)) == Reach::Outside => {
+                if run.handles_absent_mounts { Reach::Boundary } else { Reach::Outside }
+            }
+            reach => reach,
+        };
+        let mut table = MountTable::read()?;
+        if (run.deletes || run.moves) && start_automounts(&found, &table, reach) {
+            table = MountTable::read()?;
+        }
         let mut comparison = Comparison {
             memory: self,
             run,
@@ -108,6 +124,24 @@ fn find_roots(roots: &[JobRoot]) -> Vec<Found<'_>> {
     found
 }
 
+/// Mounts the idle automounts that a source is about to read, so that their disks can be compared. Returns whether there
+/// were any.
+fn start_automounts(found: &[Found<'_>], table: &MountTable, reach: impl Fn(usize, &Path) -> Reach) -> bool {
+    let mut has_started = false;
+    for source in found.iter().filter(|found| found.is_directory && found.root.role == Role::Source) {
+        for (point, mount) in table.real_mounts_below(&source.canonical) {
+            let relative = point.strip_prefix(&source.canonical).unwrap_or(point);
+            if mount.is_one_of(&["autofs"])
+                && matches!(reach(source.index, relative), Reach::Inside | Reach::Named)
+            {
+                // The scan reports a mount that fails.
+                has_started |= fs::read_dir(point).is_ok();
+            }
+        }
+    }
+    has_started
+}
+
 impl Found<'_> {
     /// The name of the root or of a path below it, as the job's owner knows it.
     fn name(&self, below: &Path) -> String {
@@ -139,7 +173,10 @@ impl<'a> Comparison<'a> {
         let holder_point = holder.map_or(Path::new("/"), |holder| &holder.point);
         // A point above the holder does not matter, and a sandbox may hide its mount.
         let between = found.canonical.ancestors().take_while(|path| !holder_point.starts_with(path));
-        for point in between {
+        // A mounted file is found through its directory, which is on another mount.
+        let is_mounted_file =
+            |point: &Path| point == found.canonical && self.table.real_mount_at(point).is_some();
+        for point in between.filter(|point| !is_mounted_file(point)) {
             let Some(expectation) = self.points.at(point) else { continue };
             let mut change = not_mounted(shown(point), point, expectation);
             if found.root.export.is_some() {
@@ -185,9 +222,11 @@ impl<'a> Comparison<'a> {
         }
         for (point, mount) in mounted {
             let relative = below(point);
-            let is_lasting = !self.table.is_automatic(mount) && !is_volatile(point, &mount.fs_type);
+            // An automount lasts if its autofs has the same point, as with `x-systemd.automount`.
+            let lasting = self.table.lasting_mount(mount);
+            let is_lasting = lasting.point == point && !is_volatile(point, &mount.fs_type);
             if is_lasting && matches!(reach(&relative), Reach::Inside | Reach::Named) {
-                self.learn(mount, Some(&found.canonical));
+                self.learn(lasting, Some(&found.canonical));
                 // Opening the point of an idle automount would mount it.
                 if !mount.is_one_of(&["autofs"]) {
                     self.compare_disk(found, mount, &found.place.join(&relative), &relative)?;
@@ -252,6 +291,8 @@ impl<'a> Comparison<'a> {
         if accepted.iter().any(|accepted| accepted.is_same(&disk)) {
             return Ok(());
         }
+        // If a disk is missing on the host, a container gets the bare mount point, which is a directory of another disk.
+        let may_be_bare = disk.root != Path::new("/") && !known.iter().any(|known| known.root == disk.root);
         let before = known.last().cloned();
         let acceptance = (file.clone(), disk_fact(place, &disk));
         record.apply(&acceptance.1);
@@ -259,6 +300,17 @@ impl<'a> Comparison<'a> {
         let before = match before {
             Some(before) => before.to_string(),
             None if is_inner && !is_new_job => "no disk of its own".to_owned(),
+            // A new, empty disk may cover a directory of which the mirror has a copy. Only the receiver knows that.
+            None if is_source && deletes && self.may_cover_files(mount, below) => {
+                let summary = format!("{} is a new, empty disk, but its copy has files", found.name(below));
+                let refusal = self.memory.refusal(&[Change { detail: summary.clone(), summary, acceptance }]);
+                self.absent.push(AbsentMount {
+                    root: found.index,
+                    point: below.to_owned(),
+                    refusal: Some(refusal),
+                });
+                return Ok(());
+            }
             None => {
                 self.learned.push(acceptance);
                 return Ok(());
@@ -276,14 +328,19 @@ impl<'a> Comparison<'a> {
         let change = Change { summary, detail, acceptance };
         // A move leaves the only copies on the disk, so the whole disk must be new, and not someone else's.
         let used = if moves { mount.point.clone() } else { found.canonical.join(below) };
-        if !is_source && is_unused(&used) {
+        if !is_source && !may_be_bare && is_unused(&used) {
             self.learned.push(change.acceptance);
-        } else if is_source || moves {
+        } else if is_source || moves || may_be_bare {
             self.changes.push(change);
         } else {
             self.unknown_disks.push(change);
         }
         Ok(())
+    }
+
+    fn may_cover_files(&self, mount: &Mount, below: &Path) -> bool {
+        let is_inner_disk = !below.as_os_str().is_empty() && mount.source.starts_with(b"/dev/");
+        is_inner_disk && self.run.handles_absent_mounts && !self.run.is_confirmed && is_unused(&mount.point)
     }
 
     fn compare_peer(&mut self, found: &Found<'_>) -> io::Result<()> {
@@ -379,3 +436,6 @@ fn shown(path: &Path) -> String {
     let escaped = |char: char| if char.is_control() { char.escape_debug().to_string() } else { char.into() };
     text.chars().map(escaped).collect()
 }
+
+/// Only a wildcard matches this name.
+const ANY_NAME: &str = "\u{1}";

@@ -108,7 +108,9 @@ impl Memory {
         let token = match self.store_request(changes) {
             Ok(token) => token,
             Err(error) => {
-                return format!("{text}; restore it, because no confirmation can be stored: {error}");
+                return format!(
+                    "{text}; restore it, or correct /etc/fstab; a confirmation needs a writable home or XDG_STATE_HOME ({error})"
+                );
             }
         };
         text.push_str(&format!("; restore it, or accept the change with {COMMAND}{token}`"));

@@ -23,8 +23,9 @@ impl JobRecord {
     pub(super) fn apply(&mut self, fact: &Fact) {
         let text = |field| String::from_utf8_lossy(field).into_owned();
         match fields(fact)[..] {
-            [b"disk", place, fs_type, key, shown] => {
-                let disk = Disk { fs_type: text(fs_type), key: text(key).parse().ok(), shown: text(shown) };
+            [b"disk", place, fs_type, key, shown, root] => {
+                let (key, root) = (text(key).parse().ok(), as_path(root).to_owned());
+                let disk = Disk { fs_type: text(fs_type), key, shown: text(shown), root };
                 self.disks.entry(as_path(place).to_owned()).or_default().push(disk);
             }
             [b"peer", name, fingerprint] => drop(self.peers.insert(name.to_vec(), fingerprint.to_vec())),
@@ -44,7 +45,8 @@ impl JobRecord {
 
 pub(super) fn disk_fact(place: &Path, disk: &Disk) -> Fact {
     let key = disk.key.map(|key| key.to_string()).unwrap_or_default();
-    fact([b"disk", as_field(place), disk.fs_type.as_bytes(), key.as_bytes(), disk.shown.as_bytes()])
+    let Disk { fs_type, shown, root, .. } = disk;
+    fact([b"disk", as_field(place), fs_type.as_bytes(), key.as_bytes(), shown.as_bytes(), as_field(root)])
 }
 
 pub(super) fn peer_fact(name: &str, fingerprint: &str) -> Fact {

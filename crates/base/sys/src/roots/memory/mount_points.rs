@@ -91,11 +91,14 @@ impl MountPoints {
 
     /// Remembers a mount that a run uses. `root` is set if the mount lies inside that root. Returns the new facts.
     pub(super) fn learn(&mut self, mount: &Mount, root: Option<&Path>, table: &MountTable) -> Vec<Fact> {
-        if is_volatile(&mount.point, &mount.fs_type) {
+        if is_volatile(&mount.point, &mount.fs_type) || is_passed_into_sandbox(mount, table) {
             return Vec::new();
         }
         let is_bound = table.parent(mount).is_some_and(|parent| parent.device == mount.device);
-        let (expectation, word): (_, &[u8]) = if is_bound || mount.is_one_of(&["tmpfs"]) {
+        // Container engines and AppImages mount at a new path each time, and remove the directory afterwards.
+        let name = mount.point.file_name().unwrap_or_default().as_encoded_bytes();
+        let is_managed = mount.point.starts_with("/var/lib") || name.starts_with(b".mount_");
+        let (expectation, word): (_, &[u8]) = if is_bound || is_managed || mount.is_one_of(&["tmpfs"]) {
             (Expectation::Transient, b"transient")
         } else {
             (Expectation::Disk, b"disk")
@@ -111,6 +114,14 @@ impl MountPoints {
         facts.iter().for_each(|fact| self.apply(fact));
         facts
     }
+}
+
+/// Whether a sandbox has bound a directory of the host to the same path. It is no mount point outside the sandbox, where the
+/// same account may run other jobs.
+fn is_passed_into_sandbox(mount: &Mount, table: &MountTable) -> bool {
+    let directory = mount.root.strip_prefix("/").ok().filter(|directory| !directory.as_os_str().is_empty());
+    directory.is_some_and(|directory| mount.point.ends_with(directory))
+        && table.parent(mount).is_some_and(|parent| parent.is_one_of(&["tmpfs", "overlay"]))
 }
 
 /// The fact that a path is an ordinary directory, until a run finds a mount there again.
