@@ -15,7 +15,7 @@ pub(super) async fn run(context: &Context, token: &str) -> Result<Code, CliError
         None if context.has_socket() || context.names_daemon() => context.client()?.confirm(token).await?,
         None => {
             return Err(CliError::general(format!("no refusal of this user has the token {token}, and no node is running"))
-                .with_hint("each token works once, for the user and on the host of the refused job; run the job again to see its refusal"));
+                .with_hint("a token works once, while its change lasts, for the user and on the host of the refused job; run the job again to see its refusal"));
         }
     };
     if context.json {

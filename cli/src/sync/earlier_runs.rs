@@ -40,7 +40,7 @@ pub(super) fn counterpart(destination: &PathText) -> String {
 }
 
 /// Lets backup disks take turns. If the receiver has refused an unknown disk, this makes a dry run, after which the
-/// receiver accepts the disk if nothing on it would be deleted. Returns whether the request is worth another run.
+/// receiver accepts the disk if nothing on it would be lost. Returns whether the request is worth another run.
 pub(super) async fn accepts_unknown_disk(
     route: &Route,
     request: &SafeguardedRequest,

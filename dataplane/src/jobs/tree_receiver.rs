@@ -451,9 +451,9 @@ impl Store {
         // A failure would have kept the dry run from counting the deletions.
         if let Some(acceptance) = self.acceptance.take()
             && self.failures == 0
-            && finished
-                .as_ref()
-                .is_ok_and(|totals| totals.failed + totals.failed_at_end + totals.changes.deleted == 0)
+            && finished.as_ref().is_ok_and(|totals| {
+                totals.failed + totals.failed_at_end + totals.changes.deleted + totals.changes.replaced == 0
+            })
         {
             acceptance.apply();
         }

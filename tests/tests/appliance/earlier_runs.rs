@@ -58,7 +58,8 @@ fn a_bare_source_is_refused_on_every_route_until_it_is_confirmed() {
             disk one src; echo a > src/a; nightly; unplug src
             refused 'src is not mounted' nightly; first=$confirm
             refused 'src is not mounted' nightly; test \"$first\" = \"$confirm\"; test -f mirror/a
-            plug one src; nightly; unplug src
+            plug one src; nightly; if $confirm; then false; fi; unplug src
+            refused 'src is not mounted' nightly; test \"$first\" != \"$confirm\"; first=$confirm
             $confirm | grep 'src is not mounted'; nightly; test ! -e mirror/a
             plug one src; refused 'another disk' nightly; $confirm; nightly; unplug src
             refused 'src is not mounted' nightly; test \"$first\" != \"$confirm\"; test -f mirror/a
@@ -144,6 +145,20 @@ fn excluded_mounts_mounted_files_and_sandboxes_need_no_confirmation() {
 }
 
 #[test]
+fn append_fails_for_a_rotated_log_that_is_no_longer_than_its_copy() {
+    without_node(
+        "mkdir logs; collect() { dwcp sync -a --append logs/ archive/; }
+        for lines in 10 1000000; do
+            seq $lines > logs/app; touch -d yesterday logs/app; rm -rf archive; collect; cp logs/app collected
+            touch -d '1 hour ago' logs/app; collect
+            for rotated in 'tr 1 2' 'head -n 5'; do
+                $rotated < collected > logs/app; if collect; then false; fi; cmp collected archive/app
+            done
+        done",
+    );
+}
+
+#[test]
 fn backup_disks_take_turns_unless_one_would_lose_files() {
     without_node(
         "nightly() { dwcp sync -a --delete src/ usb/; }; mkdir src; echo a > src/a; echo b > src/b
@@ -151,6 +166,8 @@ fn backup_disks_take_turns_unless_one_would_lose_files() {
         disk empty usb; nightly; unplug usb
         disk seeded usb; cp src/a usb; nightly; test -f usb/b; unplug usb
         rm src/a; plug one usb; nightly; test ! -e usb/a; unplug usb
+        disk namesake usb; echo other > usb/b; refused 'another disk' nightly; grep other usb/b; unplug usb
+        plug one usb; nightly; unplug usb; if $confirm; then false; fi
         disk foreign usb; echo c > usb/c; refused 'another disk' nightly; test \"$(ls usb)\" = c
         $confirm; nightly; test \"$(ls usb)\" = b",
     );

@@ -24,8 +24,8 @@ pub(crate) async fn confirm(
     let Some(changes) =
         confirmed.map_err(|error| ApiError::refused(format!("cannot store the confirmation: {error}")))?
     else {
-        let detail = "no refusal has this token: each works once, on the host and for the user of the refused job; run the \
-                      job again to see its refusal";
+        let detail = "no refusal has this token: it works once, while its change lasts, for the user and on the node of \
+                      the refused job; run the job again to see its refusal";
         return Err(ApiError::new(
             StatusCode::NOT_FOUND,
             Problem::UNKNOWN_CONFIRMATION,

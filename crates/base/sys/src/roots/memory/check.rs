@@ -1,5 +1,5 @@
 //! Compares one end of a run with the earlier runs, and records what is new.
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -71,6 +71,7 @@ impl Memory {
             points: MountPoints::read(self, &table)?,
             jobs: HashMap::new(),
             disks: HashMap::new(),
+            unchanged: HashSet::new(),
             changes: Vec::new(),
             unknown_disks: Vec::new(),
             learned: Vec::new(),
@@ -158,8 +159,10 @@ struct Comparison<'a> {
     jobs: HashMap<String, JobRecord>,
     /// By mount ID.
     disks: HashMap<u64, Disk>,
+    /// The files, with the places and peers in them, that are as in the earlier runs.
+    unchanged: HashSet<(Vec<u8>, Vec<u8>)>,
     changes: Vec<Change>,
-    /// Destination disks that are accepted if nothing on them would be deleted.
+    /// Destination disks that are accepted if nothing on them would be deleted or replaced.
     unknown_disks: Vec<Change>,
     learned: Vec<(String, Fact)>,
     absent: Vec<AbsentMount>,
@@ -176,6 +179,7 @@ impl<'a> Comparison<'a> {
         // A mounted file is found through its directory, which is on another mount.
         let is_mounted_file =
             |point: &Path| point == found.canonical && self.table.real_mount_at(point).is_some();
+        let earlier_changes = self.changes.len();
         for point in between.filter(|point| !is_mounted_file(point)) {
             let Some(expectation) = self.points.at(point) else { continue };
             let mut change = not_mounted(shown(point), point, expectation);
@@ -184,12 +188,19 @@ impl<'a> Comparison<'a> {
             }
             self.changes.push(change);
         }
+        let bare = self.changes[earlier_changes..].last().map(|change| change.summary.clone());
+        let first_disk = self.changes.len();
         let Some(holder) = holder else { return Ok(()) };
         self.learn(self.table.lasting_mount(holder), None);
         self.compare_disk(found, holder, &found.place, Path::new(""))?;
         // A move into a dated directory has a new place every night, but its mount point stays.
         if self.run.moves && found.root.role == Role::Destination && holder.point != found.place {
             self.compare_disk(found, holder, &holder.point, Path::new(""))?;
+        }
+        // A bare mount point is always on another disk, which is not worth a second message.
+        if let Some(summary) = bare {
+            self.changes.append(&mut self.unknown_disks);
+            self.changes[first_disk..].iter_mut().for_each(|change| change.summary.clone_from(&summary));
         }
         Ok(())
     }
@@ -289,6 +300,7 @@ impl<'a> Comparison<'a> {
         // A mirror follows one source disk. Backup disks and cards take turns.
         let accepted = if is_source && deletes { &known[known.len().saturating_sub(1)..] } else { known };
         if accepted.iter().any(|accepted| accepted.is_same(&disk)) {
+            self.unchanged.insert((file.into_bytes(), as_field(place).to_vec()));
             return Ok(());
         }
         // If a disk is missing on the host, a container gets the bare mount point, which is a directory of another disk.
@@ -352,7 +364,9 @@ impl<'a> Comparison<'a> {
         let acceptance = (file, peer_fact(name, fingerprint));
         match before {
             None => self.learned.push(acceptance),
-            Some(before) if before == fingerprint => {}
+            Some(before) if before == fingerprint => {
+                self.unchanged.insert((acceptance.0.into_bytes(), name.into()));
+            }
             Some(before) => {
                 let summary = format!("the peer {name} has another identity than in the earlier runs");
                 let detail = format!("{summary}: {fingerprint} instead of {before}");
@@ -403,6 +417,11 @@ impl<'a> Comparison<'a> {
             if !acceptance.facts.is_empty() && !found.iter().any(holds_memory) {
                 acceptance.apply();
             }
+            memory.withdraw_refusals(self.table, |file, accepted| {
+                accepted
+                    .get(1)
+                    .is_some_and(|subject| self.unchanged.contains(&(file.to_vec(), subject.to_vec())))
+            });
             for file in self.jobs.keys() {
                 memory.renew(file).unwrap_or_else(|error| tracing::debug!(%error, "a record is not renewed"));
             }

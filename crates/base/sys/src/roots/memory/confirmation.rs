@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use ring::rand::{SystemRandom, generate};
 
-use super::records::{Fact, Memory, digest, fact, fields};
-use crate::roots::{Pin, encode_pins};
+use super::records::{Fact, Memory, as_path, digest, fact, fields};
+use crate::roots::{MountTable, Pin, encode_pins};
 
 /// What differs from the earlier runs.
 #[derive(Debug, Clone)]
@@ -25,7 +25,7 @@ pub(super) struct Change {
 
 impl Memory {
     /// Accepts the changes that a refusal has stored under this token, and returns their descriptions. Returns `None` if
-    /// this memory has no such refusal.
+    /// this memory has no such refusal, or if its disk is back.
     ///
     /// # Errors
     /// The system's error.
@@ -33,8 +33,11 @@ impl Memory {
         let Some(name) = pending_file(token) else { return Ok(None) };
         let facts = self.read(&name)?;
         let own = Vec::from_iter(facts.iter().filter(|fact| fact[0] == token.as_bytes()));
+        // An old message must not switch the protection off for a disk that is back.
+        let table = MountTable::read()?;
+        let is_outdated = own.iter().any(|fact| is_mounted_again(fact, &table));
         let mut details = Vec::new();
-        for fact in own {
+        for fact in own.into_iter().filter(|_| !is_outdated) {
             let [_, detail, file, accepted @ ..] = &fields(fact)[..] else { continue };
             let file = String::from_utf8_lossy(file);
             self.append_durably(&file, &[accepted.iter().map(|field| field.to_vec()).collect()])?;
@@ -46,6 +49,23 @@ impl Memory {
         fs::remove_file(directory.join(name))?;
         details.dedup();
         Ok(Some(details))
+    }
+
+    /// Withdraws the refusals whose change a run has found undone. `is_settled` gets the file and the fields of a fact that
+    /// a refusal would add.
+    pub(super) fn withdraw_refusals(&self, table: &MountTable, is_settled: impl Fn(&[u8], &[&[u8]]) -> bool) {
+        let is_undone = |fact: &Fact| {
+            matches!(&fields(fact)[..], [_token, _detail, file, accepted @ ..] if is_settled(file, accepted))
+                || is_mounted_again(fact, table)
+        };
+        let entries = self.directory.iter().flat_map(|directory| fs::read_dir(directory.join(PENDING)));
+        for entry in entries.flatten().flatten() {
+            let facts = self.read(&format!("{PENDING}/{}", entry.file_name().display())).unwrap_or_default();
+            if facts.iter().any(is_undone) {
+                // The next run tries again.
+                drop(fs::remove_file(entry.path()));
+            }
+        }
     }
 
     /// Lets `dwcp confirm` at this end accept a refusal of the far end of an ssh login, which may have no `dwcp` command.
@@ -99,11 +119,11 @@ impl Memory {
 
     /// Stores a request to confirm these changes, and returns the message that names them and the command.
     pub(super) fn refusal(&self, changes: &[Change]) -> String {
-        let Some(first) = changes.first() else { return String::new() };
-        let mut text = first.summary.clone();
-        let others = changes.iter().filter(|change| change.summary != first.summary).count();
-        if others > 0 {
-            text.push_str(&format!(" (and {others} more)"));
+        let mut summaries = Vec::from_iter(changes.iter().map(|change| change.summary.as_str()));
+        summaries.dedup();
+        let mut text = summaries[..summaries.len().min(SUMMARIES_MAX)].join("; ");
+        if summaries.len() > SUMMARIES_MAX {
+            text.push_str(&format!(" (and {} more changes)", summaries.len() - SUMMARIES_MAX));
         }
         let token = match self.store_request(changes) {
             Ok(token) => token,
@@ -145,6 +165,11 @@ impl Memory {
     }
 }
 
+/// Whether a stored request would turn a mounted point into an ordinary directory.
+fn is_mounted_again(request: &Fact, table: &MountTable) -> bool {
+    matches!(fields(request)[..], [_token, _detail, _file, b"directory", point] if table.real_mount_at(as_path(point)).is_some())
+}
+
 /// Whether a text has the form of a token.
 #[must_use]
 pub fn is_token(text: &str) -> bool {
@@ -164,6 +189,8 @@ const COMMAND: &str = "`dwcp confirm ";
 const PENDING: &str = "pending";
 const RELAYED: &str = "relayed";
 const RELAYED_TOKENS_MAX: usize = 64;
+/// A message has a limited length, and must end with its command.
+const SUMMARIES_MAX: usize = 4;
 const DIGEST_DIGITS: usize = 8;
 const TOKEN_DIGITS: usize = DIGEST_DIGITS + 8;
 /// A suspended watch tries again well within this time. A longer one would accept the same change again unnoticed.

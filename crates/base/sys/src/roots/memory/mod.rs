@@ -67,7 +67,7 @@ pub enum Reach {
 pub struct Checked {
     /// The bare mount points inside the roots that matter only if the job meets files for them.
     pub absent: Vec<AbsentMount>,
-    /// Set for a dry run on an unknown destination disk. Apply it if the run finds nothing to delete.
+    /// Set for a dry run on an unknown destination disk. Apply it if the run finds nothing to delete or replace.
     pub acceptance: Option<Acceptance>,
 }
 
@@ -88,7 +88,7 @@ pub enum Refused {
     /// The message names the change, and the command that accepts it.
     #[error("{0}")]
     Changed(String),
-    /// As `Changed`, but the destination's disk is the only change. A dry run that deletes nothing accepts that too.
+    /// As `Changed`, but the destination's disk is the only change. A dry run that only adds files accepts that too.
     #[error("{0}")]
     UnknownDisk(String),
     /// The records or the mount table cannot be read.

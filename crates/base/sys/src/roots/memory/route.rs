@@ -3,6 +3,7 @@
 use super::Refused;
 use super::confirmation::Change;
 use super::records::{Memory, digest, fact};
+use crate::roots::MountTable;
 
 /// A remote directory as a command names it, and the route that the command is about to take.
 #[derive(Debug, Clone)]
@@ -41,7 +42,10 @@ impl Memory {
     /// The system's error.
     pub fn record_route(&self, used: &RouteUse) -> std::io::Result<()> {
         match self.route_before(used)? {
-            Some(_) => self.renew(&used.file()),
+            Some(_) => {
+                self.withdraw_refusals(&MountTable::default(), |file, _| file == used.file().as_bytes());
+                self.renew(&used.file())
+            }
             None => self.append(&used.file(), &[fact([used.route.as_bytes()])]).map(drop),
         }
     }

@@ -29,7 +29,7 @@ use super::placer::Placer;
 use super::preview::forecast::Forecast;
 use super::resources::Resources;
 use super::tree::Existing;
-use super::write::in_place::{is_incomplete, may_overwrite, would_shorten};
+use super::write::in_place::{OTHER_PREFIX, is_incomplete, may_overwrite, would_shorten};
 use super::write::special;
 use super::write::write_entry::EntryOutcome;
 use super::write::writer::Writer;
@@ -173,6 +173,10 @@ impl Decider {
         sole: IsOnlyEntry,
         existing: Option<Existing>,
     ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
+        if !writer.is_open(entry) && existing.as_ref().is_some_and(|existing| is_rotated(cx, existing, entry))
+        {
+            return Ok(Err(EntryError::new(ErrorCode::Changed, entry.name, OTHER_PREFIX)));
+        }
         if is_declined(cx, writer, entry, existing.as_ref()) {
             report_declined(cx, entry, existing.as_ref());
             if let Some(pass) = cx.plan.space.next_pass {
@@ -304,6 +308,20 @@ fn update_node(cx: &mut Context, placer: &mut Placer, entry: &Entry<'_>, node: &
     true
 }
 
+/// Whether `--append` meets a source that is shorter than its copy although it is newer, as after a log rotation. An older
+/// one is skipped, as by rsync, because the copy may have been extended.
+fn is_rotated(cx: &Context, existing: &Existing, entry: &Entry<'_>) -> bool {
+    let theirs = (entry.header.mtime_s, entry.header.mtime_ns.into());
+    let ours = (existing.stat.st_mtime, existing.stat.st_mtime_nsec);
+    cx.plan.update.keeps_prefix
+        && !cx.plan.update.keeps_existing()
+        && is_file(entry)
+        && entry.header.kind != EntryKind::Patched
+        && theirs > ours
+        && !cx.plan.quick_check.is_same_time(ours, theirs)
+        && would_shorten(cx, existing, &entry.header)
+}
+
 /// Whether `--existing`, `--ignore-existing`, `--update`, `--append` or `--safe-links` skips an entry, or the
 /// receiver cannot create its kind.
 fn is_declined(cx: &mut Context, writer: &Writer, entry: &Entry<'_>, existing: Option<&Existing>) -> bool {
@@ -346,7 +364,10 @@ fn is_declined(cx: &mut Context, writer: &Writer, entry: &Entry<'_>, existing: O
                 && !is_own_time;
             // An unchanged file still gets its metadata. With `--checksum` or `--ignore-times`, it could be replaced too.
             let may_be_replaced = cx.plan.update.keeps_prefix && !cx.plan.quick_check.uses_status();
+            // A newer source of the same size may be a rotated log, so its content is compared.
+            let may_be_rotated = cx.plan.update.keeps_prefix && !may_be_replaced && theirs > ours;
             let is_complete = appends
+                && !may_be_rotated
                 && stat.st_size.unsigned_abs() == entry.header.size
                 && (may_be_replaced || !cx.plan.quick_check.is_same_time(ours, theirs));
             let is_longer = appends && would_shorten(cx, existing, &entry.header);

@@ -451,6 +451,6 @@ fn write_marker(file: &OwnedFd, offset: i64) -> Result<(), Errno> {
 
 const INCOMPLETE: &[u8; 32] = b"\nDWCP: this file is incomplete.\n";
 const FLAGS: OFlag = OFlag::O_RDWR.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
-const OTHER_PREFIX: &str = "not appended, because the source does not start with the content of its copy; rename the \
+pub(crate) const OTHER_PREFIX: &str = "not appended, because the source does not start with the content of its copy; rename the \
     copy, or overwrite it with --append-verify";
 const WRITE: &str = "write it in place";
