@@ -8,7 +8,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
-use dwcp_fstree::{Escaped, Filters};
+use dwcp_fstree::{Escaped, Request, Side};
 use dwcp_order_storage::Tree;
 use dwcp_sys::roots::memory::{Memory, Reach, Run};
 use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, Pin, Pinned};
@@ -132,7 +132,7 @@ pub(super) fn reach_of(
     filters: &[u8],
     name_of: impl Fn(&Path) -> Vec<u8>,
 ) -> Result<impl Fn(usize, &Path) -> Reach, Refusal> {
-    let filters = Filters::parse(filters).map_err(|text| Refusal::new(ErrorCode::Protocol, text))?;
+    let filters = Request::of_order(options, filters)?.filters(Side::Sender)?;
     Ok(move |_, point: &Path| {
         if filters.exclude_directory(&name_of(point)) {
             Reach::Outside

@@ -80,7 +80,7 @@ fn client_data_becomes_a_file() {
         assert_eq!(end.counts.bytes_done, size as u64);
         assert!(fs::read(receiver.export().join("deep/stream")).unwrap() == data, "{size}");
     }
-    assert_eq!(files(&receiver.export()).len(), 1);
+    assert_eq!(files(&receiver.export()).len(), 2, "the stream and its previous version");
 }
 
 /// The sender stores no baseline of a stream, so the receiver sends a signature of the file being replaced.
