@@ -423,8 +423,15 @@ impl RuntimeConfig {
             <std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(outer),
         ));
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        let directory = open(directory, flags, Mode::empty())
-            .map_err(|errno| refusal(errno, "open the export's directory at the peer", path))?;
+        let directory = open(directory, flags, Mode::empty()).map_err(|errno| {
+            let refused = refusal(errno, "open the export's directory at the peer", path);
+            // The directory of an export on a disk is missing while that disk is.
+            if errno == nix::errno::Errno::ENOENT {
+                refused.suffixed("; its disk may not be mounted")
+            } else {
+                refused
+            }
+        })?;
         let directory = open_inside(directory, inside).map_err(|errno| {
             let action = "open the nested export's directory at the peer without following symlinks";
             refusal(errno, action, path)
