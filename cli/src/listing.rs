@@ -40,7 +40,7 @@ mod tests {
     use crate::arguments::Cli;
 
     /// The top-level commands and the groups that name an action or a single thing. Every other one is a noun.
-    const WITHOUT_LIST: &str = "bench check compress completion copy debug doctor drain fetch grant help identity \
+    const WITHOUT_LIST: &str = "bench check compress completion confirm copy debug doctor drain fetch grant help identity \
         limit ls man path pause ping priority rebalance reload-service replicate report restore resume rollback send \
         server shutdown status store sync top tune undrain upgrade validate version wait";
 

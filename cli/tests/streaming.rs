@@ -79,12 +79,13 @@ fn the_command_reads_its_own_descriptors() {
     assert_eq!(body["destination"], "in/dump");
 }
 
-/// Without the final empty frame, the file does not get its name at the peer.
+/// Without the final empty frame, the file does not get its name at the peer. The byte after it says that the program has
+/// succeeded.
 #[test]
 fn program_output_is_complete_only_if_it_succeeds() {
     let part = b"\x03\0\0\0all";
     for (script, state, all, error) in [
-        ("printf all", "done", &b"\x03\0\0\0all\0\0\0\0"[..], None),
+        ("printf all", "done", &b"\x03\0\0\0all\0\0\0\0\x01"[..], None),
         ("printf all; exit 3", "failed", part, Some("dwcp: /bin/sh: it exited with code 3")),
         ("printf all; kill -KILL $$", "failed", part, Some("dwcp: /bin/sh: it was killed by SIGKILL")),
     ] {

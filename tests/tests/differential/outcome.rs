@@ -152,8 +152,10 @@ fn is_compared(case: &Case, line: &str) -> bool {
 
 /// The entries below `path`, in order.
 pub(crate) fn entries(root: &Path, path: &Path) -> Vec<(PathBuf, Metadata)> {
-    let names: BTreeSet<_> =
+    let mut names: BTreeSet<_> =
         fs::read_dir(root.join(path)).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    // The root is also the home directory, in which `dwcp sync` remembers its runs.
+    names.retain(|name| path.join(name) != Path::new(".local"));
     let with_contents = |path: PathBuf| {
         let status = fs::symlink_metadata(root.join(&path)).unwrap();
         let below = if status.is_dir() { entries(root, &path) } else { Vec::new() };

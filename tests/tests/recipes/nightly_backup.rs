@@ -52,6 +52,7 @@ fn the_timer_backs_up_and_failures_raise_the_alert() {
     assert_alert("--max-delete");
     berlin.ok("systemctl stop ssh");
     assert_alert("cannot log in");
+    berlin.ok("systemctl start ssh");
     paris.ok("umount /srv/data");
     assert_alert("/srv/data is not mounted");
 }

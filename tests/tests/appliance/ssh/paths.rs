@@ -43,7 +43,7 @@ fn a_tilde_is_the_home_of_the_login_even_if_the_far_end_becomes_another_user() {
     let errors = host
         .fail("dwcp sync -a --delete --rsync-path='HOME=$PWD/other sh strict rsync' source/ 'far:~/site/'");
     assert!(errors.contains("another account's home"), "{errors}");
-    host.must("test $(find other -type f) = other/site/only");
+    host.must("test $(find other -name .local -prune -o -type f -print) = other/site/only");
 }
 
 #[test]

@@ -119,14 +119,14 @@ impl Oracle<'_> {
     }
 }
 
-/// The copies that `--append` cannot continue, because their sources start with other content.
+/// The copies that a job must neither replace nor accept. `--append` cannot continue one whose source starts with other
+/// content, and a move keeps both files if only their content differs.
 pub(super) fn conflicts(job: &Job, state: &State) -> Vec<PathBuf> {
-    if job.kind != Kind::Collection {
-        return Vec::new();
-    }
     let has_diverged = |name: &&PathBuf| {
-        let copy = state.destination.get(*name);
-        copy.is_some_and(|copy| !state.source[*name].content.starts_with(&copy.content))
+        let (source, Some(copy)) = (&state.source[*name], state.destination.get(*name)) else { return false };
+        let is_namesake = source.modified == copy.modified && source.content.len() == copy.content.len();
+        let is_protected = job.kind == Kind::Collection || job.kind == Kind::Move && is_namesake;
+        is_protected && !source.content.starts_with(&copy.content)
     };
     state.source.keys().filter(has_diverged).cloned().collect()
 }

@@ -145,7 +145,7 @@ impl<'a> Schedule<'a> {
         let mut faults = self.machine.faults();
         faults.extend(self.launcher.has_other_route().then(|| "other route".to_owned()));
         if !conflicts(&self.history.job, &self.machine.state()).is_empty() {
-            faults.push("rotated log".to_owned());
+            faults.push("conflicting copy".to_owned());
         }
         faults
     }

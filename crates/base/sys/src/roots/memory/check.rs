@@ -352,7 +352,7 @@ impl<'a> Comparison<'a> {
 
     fn may_cover_files(&self, mount: &Mount, below: &Path) -> bool {
         let is_inner_disk = !below.as_os_str().is_empty() && mount.source.starts_with(b"/dev/");
-        is_inner_disk && self.run.handles_absent_mounts && !self.run.is_confirmed && is_unused(&mount.point)
+        is_inner_disk && self.run.handles_absent_mounts && !self.run.is_confirmed && is_blank(&mount.point)
     }
 
     fn compare_peer(&mut self, found: &Found<'_>) -> io::Result<()> {
@@ -442,12 +442,36 @@ pub(super) fn not_mounted(name: String, point: &Path, expectation: Expectation) 
     }
 }
 
-/// Whether a directory is missing, or is as mkfs has left it.
+/// Whether a file system is as mkfs has left it.
+fn is_blank(point: &Path) -> bool {
+    let is_of_mkfs =
+        |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name() == "lost+found");
+    fs::read_dir(point).is_ok_and(|mut entries| entries.all(is_of_mkfs))
+}
+
+/// Whether a directory is missing, or holds only a few directories without files, as on a disk that has been prepared.
 fn is_unused(directory: &Path) -> bool {
-    match fs::read_dir(directory) {
-        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")),
-        Err(error) => error.kind() == ErrorKind::NotFound,
+    let mut unread = vec![directory.to_owned()];
+    let mut found = 0;
+    while let Some(directory) = unread.pop() {
+        let entries = match fs::read_dir(directory) {
+            Ok(entries) => entries,
+            Err(error) => return error.kind() == ErrorKind::NotFound && found == 0,
+        };
+        for entry in entries {
+            let Some(entry) = entry.ok().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+            else {
+                return false;
+            };
+            found += 1;
+            if found > PREPARED_DIRECTORIES_MAX {
+                return false;
+            }
+            // Only root may read this one.
+            unread.extend((entry.file_name() != "lost+found").then(|| entry.path()));
+        }
     }
+    true
 }
 
 fn shown(path: &Path) -> String {
@@ -458,3 +482,4 @@ fn shown(path: &Path) -> String {
 
 /// Only a wildcard matches this name.
 const ANY_NAME: &str = "\u{1}";
+const PREPARED_DIRECTORIES_MAX: usize = 32;
