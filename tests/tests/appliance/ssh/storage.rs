@@ -13,6 +13,11 @@ fn while_changing(host: &Host, script: &str, change: impl Fn(u64) + Sync) -> Str
     let is_done = AtomicBool::new(false);
     let output = std::thread::scope(|scope| {
         scope.spawn(|| {
+            // On a busy machine, the writer could otherwise pause for a whole read, which then rightly succeeds. Only root
+            // may raise its priority.
+            let thread = fs::read_link("/proc/thread-self").unwrap();
+            let mut renice = std::process::Command::new("renice");
+            renice.args(["--priority", "-20", "--pid"]).arg(thread.file_name().unwrap()).output_in_time();
             for round in (0..60_000).take_while(|_| !is_done.load(Ordering::Relaxed)) {
                 change(round);
                 std::thread::sleep(std::time::Duration::from_millis(2));
@@ -157,7 +162,7 @@ fn a_file_that_keeps_changing_never_replaces_its_copy_by_default() {
         blake3::Hasher::new().update(&round.to_le_bytes()).finalize_xof().fill(&mut noise);
         file.write_all_at(&noise, round % 4 * noise.len() as u64).unwrap();
     };
-    let script = r#"exits() { wanted=$1; shift; code=0; "$@" -a --bwlimit=5000 || code=$?; test $code = $wanted; }
+    let script = r#"exits() { wanted=$1; shift; code=0; "$@" -a --bwlimit=2000 || code=$?; test $code = $wanted; }
         mkdir old; echo whole > old/table
         exits 23 dwcp sync source/ new/; test ! -e new/table; test -e new/quiet
         exits 23 link/rsync source/ host:old/; test "$(cat old/table)" = whole; test -e old/quiet
