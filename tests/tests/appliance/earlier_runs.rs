@@ -58,7 +58,8 @@ fn a_bare_source_is_refused_on_every_route_until_it_is_confirmed() {
             disk one src; echo a > src/a; nightly; unplug src
             refused 'src is not mounted' nightly; first=$confirm
             refused 'src is not mounted' nightly; test \"$first\" = \"$confirm\"; test -f mirror/a
-            plug one src; nightly; if $confirm; then false; fi; unplug src
+            # The token is now outdated. The near end still relays one of the far end, which ignores it.
+            plug one src; nightly; if $confirm > said; then grep 'at h' said; fi; unplug src
             refused 'src is not mounted' nightly; test \"$first\" != \"$confirm\"; first=$confirm
             $confirm | grep 'src is not mounted'; nightly; test ! -e mirror/a
             plug one src; refused 'another disk' nightly; $confirm; nightly; unplug src
@@ -164,7 +165,7 @@ fn backup_disks_take_turns_unless_one_would_lose_files() {
         "nightly() { dwcp sync -a --delete src/ usb/; }; mkdir src; echo a > src/a; echo b > src/b
         disk one usb; nightly; unplug usb
         disk empty usb; nightly; unplug usb
-        disk seeded usb; cp src/a usb; nightly; test -f usb/b; unplug usb
+        disk seeded usb; cp -a src/a usb; nightly; test -f usb/b; unplug usb
         rm src/a; plug one usb; nightly; test ! -e usb/a; unplug usb
         disk namesake usb; echo other > usb/b; refused 'another disk' nightly; grep other usb/b; unplug usb
         plug one usb; nightly; unplug usb; if $confirm; then false; fi

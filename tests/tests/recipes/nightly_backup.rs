@@ -50,11 +50,10 @@ fn the_timer_backs_up_and_failures_raise_the_alert() {
     };
     paris.ok("rm -r /srv/data/mail");
     assert_alert("--max-delete");
-    berlin.ok("systemctl stop ssh");
-    assert_alert("cannot log in");
-    berlin.ok("systemctl start ssh");
     paris.ok("umount /srv/data");
     assert_alert("/srv/data is not mounted");
+    berlin.ok("systemctl stop ssh");
+    assert_alert("cannot log in");
 }
 
 fn take_alert(host: &Container) -> String {
