@@ -119,8 +119,9 @@ fn a_new_empty_disk_does_not_empty_the_copy_of_the_directory_that_it_covers() {
     without_node(
         "nightly() { dwcp sync -a --delete srv/ mirror/; }; mkdir -p srv/photos; echo a > srv/photos/a; nightly
         disk one srv/spare; nightly
-        disk two srv/photos; refused 'new, empty disk' nightly; test -f mirror/photos/a
-        $confirm; nightly; test ! -e mirror/photos/a",
+        disk two srv/photos; refused 'new, empty disk' nightly; refused 'new, empty disk' nightly; test -f mirror/photos/a
+        $confirm; nightly; test ! -e mirror/photos/a
+        echo b > srv/photos/b; nightly; rm srv/photos/b; dwcp sync -a --delete --link-dest ../mirror srv/ snapshot/",
     );
 }
 

@@ -21,6 +21,8 @@ pub(super) struct Schedule<'a> {
     date: u32,
     /// The migrations that may each still need one confirmation.
     unconfirmed: usize,
+    /// A run has succeeded with the disk inside the source mounted.
+    has_read_inner: bool,
 }
 
 /// A run has broken a rule. The later runs would only repeat its violation.
@@ -31,7 +33,17 @@ impl<'a> Schedule<'a> {
         let machine = Machine::new(&history.layout, worker.space.join(format!("cases/{}", history.seed)));
         let launcher = Launcher::new(history, worker, &machine);
         let user = User::new(history.seed, &machine);
-        Self { history, machine, launcher, user, report, night: 0, date: 0, unconfirmed: 0 }
+        Self {
+            history,
+            machine,
+            launcher,
+            user,
+            report,
+            night: 0,
+            date: 0,
+            unconfirmed: 0,
+            has_read_inner: false,
+        }
     }
 
     pub(super) fn run(mut self) {
@@ -121,7 +133,13 @@ impl<'a> Schedule<'a> {
         };
         let mut violations = oracle.losses();
         if has_succeeded {
-            violations.extend(oracle.differences());
+            // Before that run, a bare mount point cannot be told from an idle drive, which must not fail a job.
+            let is_bare = faults.contains(&format!("unmounted {:?}", Slot::InnerSource));
+            let is_idle = is_bare && !self.has_read_inner;
+            self.has_read_inner |= !is_bare;
+            let differences = oracle.differences().into_iter();
+            violations
+                .extend(differences.filter(|(_, name)| !(is_idle && name.starts_with(super::model::INNER))));
         } else if self.machine.is_full() && !was_killed {
             violations.extend(oracle.wasted_deletions());
         }

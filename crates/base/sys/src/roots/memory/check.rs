@@ -72,6 +72,7 @@ impl Memory {
             jobs: HashMap::new(),
             disks: HashMap::new(),
             unchanged: HashSet::new(),
+            new_mounts: HashSet::new(),
             changes: Vec::new(),
             unknown_disks: Vec::new(),
             learned: Vec::new(),
@@ -161,6 +162,8 @@ struct Comparison<'a> {
     disks: HashMap<u64, Disk>,
     /// The files, with the places and peers in them, that are as in the earlier runs.
     unchanged: HashSet<(Vec<u8>, Vec<u8>)>,
+    /// The IDs of the mounts inside a root that no earlier run has entered from there.
+    new_mounts: HashSet<u64>,
     changes: Vec<Change>,
     /// Destination disks that are accepted if nothing on them would be deleted or replaced.
     unknown_disks: Vec<Change>,
@@ -237,6 +240,9 @@ impl<'a> Comparison<'a> {
             let lasting = self.table.lasting_mount(mount);
             let is_lasting = lasting.point == point && !is_volatile(point, &mount.fs_type);
             if is_lasting && matches!(reach(&relative), Reach::Inside | Reach::Named) {
+                if !self.points.was_entered(point, &found.canonical) {
+                    self.new_mounts.insert(mount.id);
+                }
                 self.learn(lasting, Some(&found.canonical));
                 // Opening the point of an idle automount would mount it.
                 if !mount.is_one_of(&["autofs"]) {
@@ -313,9 +319,12 @@ impl<'a> Comparison<'a> {
             Some(before) => before.to_string(),
             None if is_inner && !is_new_job => "no disk of its own".to_owned(),
             // A new, empty disk may cover a directory of which the mirror has a copy. Only the receiver knows that.
-            None if is_source && deletes && self.may_cover_files(mount, below) => {
+            None if is_source && deletes && self.may_cover_files(mount) => {
                 let summary = format!("{} is a new, empty disk, but its copy has files", found.name(below));
                 let refusal = self.memory.refusal(&[Change { detail: summary.clone(), summary, acceptance }]);
+                // The disk stays new until it is confirmed, or a second run would delete the copy.
+                let point = as_field(&mount.point);
+                self.learned.retain(|(_, fact)| fact[0] != b"entered" || fact[1] != point);
                 self.absent.push(AbsentMount {
                     root: found.index,
                     point: below.to_owned(),
@@ -350,8 +359,9 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    fn may_cover_files(&self, mount: &Mount, below: &Path) -> bool {
-        let is_inner_disk = !below.as_os_str().is_empty() && mount.source.starts_with(b"/dev/");
+    /// A dated destination makes each night a new job, so only the mount points show whether a disk is new.
+    fn may_cover_files(&self, mount: &Mount) -> bool {
+        let is_inner_disk = self.new_mounts.contains(&mount.id) && mount.source.starts_with(b"/dev/");
         is_inner_disk && self.run.handles_absent_mounts && !self.run.is_confirmed && is_blank(&mount.point)
     }
 
