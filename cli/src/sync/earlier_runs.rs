@@ -16,8 +16,10 @@ use crate::exit::CliError;
 /// Fails if a job that deletes or moves would take another route than before. Returns the route to record.
 pub(super) fn check_route(job: &JobPlan) -> Result<Option<RouteUse>, CliError> {
     let route = if matches!(job.route, RoutePlan::Peer(_)) { "peer" } else { "ssh" };
-    let is_destructive = job.removes_sources || job.resolved.options.delete;
-    let used = job.routed_directory.clone().filter(|_| is_destructive).map(|remote| route_use(remote, route));
+    if !job.removes_sources && !job.resolved.options.delete {
+        return Ok(None);
+    }
+    let used = job.routed_directory.clone().map(|remote| route_use(remote, route));
     used.iter().try_for_each(|used| Memory::of_user().check_route(used)).map_err(refused)?;
     Ok(used)
 }
@@ -77,7 +79,7 @@ pub(crate) fn check_before_rsync(command: HandedOver) -> Result<(), CliError> {
     let (deletes, moves) = (resolved.options.delete, resolved.sync.has(SyncFlag::RemoveSourceFiles));
     let is_dry_run = resolved.options.dry_run;
     let memory = Memory::of_user();
-    let used = routed_directory.filter(|_| deletes || moves).map(|remote| route_use(remote, "ssh"));
+    let used = if deletes || moves { routed_directory.map(|remote| route_use(remote, "ssh")) } else { None };
     used.iter().try_for_each(|used| memory.check_route(used)).map_err(refused)?;
 
     let role = if direction == Direction::Send { Role::Source } else { Role::Destination };
@@ -110,7 +112,9 @@ pub(crate) fn check_before_rsync(command: HandedOver) -> Result<(), CliError> {
     };
     let run = Run { roots: &roots, counterpart: &paths.remote, deletes, moves, is_dry_run, ..Run::default() };
     memory.check(&run, reach).map_err(refused)?;
-    record_route(used.as_ref().filter(|_| !is_dry_run));
+    if !is_dry_run {
+        record_route(used.as_ref());
+    }
     Ok(())
 }
 

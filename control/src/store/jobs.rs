@@ -108,7 +108,9 @@ pub(super) fn update(database: &mut dyn Database, record: &JobRecord) -> Result<
         record.id.into(),
     ];
     database.execute(UPDATE, &values)?;
-    if let Some(identity) = record.peer_identity.filter(|_| record.finished_ms.is_none()) {
+    if record.finished_ms.is_none()
+        && let Some(identity) = record.peer_identity
+    {
         peer_identities::write(database, Work::Job(record.id), &record.request.peer, identity)?;
     }
     Ok(())
