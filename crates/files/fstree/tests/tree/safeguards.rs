@@ -209,6 +209,25 @@ fn a_later_attempt_keeps_the_first_backup_and_a_later_job_replaces_it() {
 }
 
 #[test]
+fn a_version_that_another_program_writes_between_attempts_gets_a_further_backup() {
+    for space in [tempfile::tempdir(), tempfile::tempdir_in("/dev/shm")] {
+        let mirror = Mirror::within(space.unwrap(), &["changed", "added"], &["changed", "removed"]);
+        mirror.back_up("job");
+        for edit in ["first edit", "the second edit"] {
+            for name in ["added", "changed", "removed"] {
+                put(&mirror.to.join(name), edit);
+            }
+            mirror.back_up("job");
+        }
+        let changed = ["changed", "changed~", "changed~~"].map(|name| mirror.backup(name));
+        assert_eq!(changed, ["changed", "first edit", "the second edit"]);
+        let removed = ["removed", "removed~", "removed~~"].map(|name| mirror.backup(name));
+        assert_eq!(removed, ["removed", "first edit", "the second edit"]);
+        assert_eq!(["added~", "added~~"].map(|name| mirror.backup(name)), ["first edit", "the second edit"]);
+    }
+}
+
+#[test]
 fn a_backup_directory_inside_the_destination_is_not_deleted() {
     let mut mirror = Mirror::new(&["file", ".old/today/sent"], &["file", "stale", ".old/today/earlier"]);
     mirror.old = mirror.to.join(".old/today");

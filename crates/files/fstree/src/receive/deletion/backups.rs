@@ -2,8 +2,9 @@
 //! (`--backup-dir`) or beside their originals. A suffix may be appended to their names.
 //!
 //! An entry that is about to be replaced gets a hard link in that tree, or a copy if a link is impossible, so its final
-//! name never goes missing. The order on disk is: backup, [`Journal`] record, replacement. A job backs up each path at
-//! most once, so a repeated pack or a later attempt cannot overwrite the backup with the job's own version.
+//! name never goes missing. The order on disk is: backup, [`Journal`] record, replacement. A job never overwrites its
+//! own backups, and makes none of its own versions. The journal lists the versions that the job has written or backed up,
+//! so a later attempt recognises one that another program has written meanwhile, and gives it a further backup.
 //!
 //! A backup never takes the name of an entry that the job has received, or of another backup of the job. It gets the
 //! suffix once more instead. If the entry arrives later, it replaces the backup, which is then backed up itself.
@@ -85,8 +86,10 @@ struct BackupTree {
     /// The path that `place` must have. `None` once that has been checked.
     expected_path: Option<PathBuf>,
     directories: Directories,
-    /// The paths that were backed up or had nothing to back up, and the [`Taken`] names.
+    /// The paths that were backed up or had nothing to back up, their known versions, and the [`Taken`] names.
     journal: Journal,
+    /// An earlier attempt has written to the journal.
+    is_retry: bool,
     temporary: Vec<u8>,
     /// Whether to skip the backup of an entry whose replacement is identical. False for a write-only peer, which must
     /// not learn that they are identical.
@@ -206,15 +209,18 @@ impl Backups {
         old: Existing<'_>,
         replacement: Option<&[u8]>,
     ) -> Result<(), EntryError> {
-        let Some(tree) = self.tree.as_mut().filter(|tree| !tree.journal.contains(old.path)) else {
+        let Some(tree) = &mut self.tree else { return Ok(()) };
+        let is_repeated = tree.journal.contains(old.path);
+        if is_repeated && !tree.is_retry {
             return Ok(());
-        };
+        }
         match fstatat(old.directory, old.leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
             Err(Errno::ENOENT) => {}
             Err(errno) => return Err(old.not_backed_up(errno)),
             // The contents of a directory are backed up when they are deleted.
             Ok(stat) if kind_of(&stat) == Some(Type::Directory) => {}
             Ok(_) if self.drops_unsafe_links && is_unsafe_at(old.directory, old.leaf, old.path) => {}
+            Ok(stat) if is_repeated && tree.knows_version(old.path, &stat) => {}
             Ok(stat)
                 if tree.compares && replacement.is_some_and(|new| copy::is_identical(old, &stat, new)) =>
             {
@@ -222,11 +228,19 @@ impl Backups {
             }
             Ok(stat) => tree.duplicate(old, &stat, Duplicate::Link)?,
         }
-        tree.journal.insert(old.path);
+        if let Some(new) = replacement
+            && let Ok(stat) = fstatat(old.directory, new, AtFlags::AT_SYMLINK_NOFOLLOW)
+        {
+            tree.note_version(old.path, &stat);
+        }
+        if !is_repeated {
+            tree.journal.insert(old.path);
+        }
         Ok(())
     }
 
-    /// Makes a durable copy of a regular file that is about to be overwritten in place.
+    /// Makes a durable copy of a regular file that is about to be overwritten in place. A later attempt makes none,
+    /// because it cannot tell the writes of the earlier one from those of another program.
     pub(crate) fn before_overwrite(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
         let Some(tree) = &mut self.tree else { return Ok(()) };
         if !tree.journal.contains(old.path) {
@@ -272,19 +286,18 @@ impl Backups {
             }
             return tree.directory(old, &[old.leaf, b"/"].concat(), old.path).map(drop);
         }
-        if tree.journal.contains(old.path) {
+        if tree.journal.contains(old.path) && (!tree.is_retry || tree.knows_version(old.path, stat)) {
             return Ok(());
         }
         let to = tree.directory(old, b"", split(old.path).0)?;
-        if self.beside.is_some() {
-            tree.journal.insert(old.path);
-        }
         let suffix = tree.free_suffix(&to, old.path)?;
         if renameat(old.directory, old.leaf, &*to, &[old.leaf, &suffix].concat()[..]).is_ok() {
             tree.note_backup(&to, old.path, &suffix);
+            tree.journal.insert(old.path);
             return Ok(());
         }
         tree.duplicate(old, stat, Duplicate::Link)?;
+        tree.journal.insert(old.path);
         tree.commit(old.path)
     }
 }
@@ -307,12 +320,24 @@ impl BackupTree {
             suffix,
             expected_path,
             directories,
+            is_retry: journal.count() > 0,
             journal,
             temporary: temporary_name(&cx.names),
             compares: !cx.plan.hides_destination,
             is_dirty: false,
             broken: None,
         })
+    }
+
+    /// Whether the job has written this version of `path`, or has backed it up.
+    fn knows_version(&self, path: &[u8], stat: &FileStat) -> bool {
+        self.journal.contains(&version_record(path, stat))
+    }
+
+    fn note_version(&mut self, path: &[u8], stat: &FileStat) {
+        if !self.knows_version(path, stat) {
+            self.journal.insert(&version_record(path, stat));
+        }
     }
 
     /// The suffix that gives the backup of `path` a name that is not [`Taken`].
@@ -325,6 +350,10 @@ impl BackupTree {
                 || is(Taken::SimilarBackup) && ignores_case(to.as_fd()) != Ok(false)
         };
         let mut suffix = self.suffix.clone();
+        // An earlier attempt may have given the ordinary name to the first backup of this path.
+        if self.journal.contains(path) {
+            suffix.extend_from_slice(self.further_suffix());
+        }
         while is_taken(&suffix) {
             suffix.extend_from_slice(self.further_suffix());
         }
@@ -373,6 +402,7 @@ impl BackupTree {
         remove(&to, temporary);
         named.map_err(|errno| old.not_backed_up(errno))?;
         self.note_backup(&to, old.path, &suffix);
+        self.note_version(old.path, stat);
         Ok(())
     }
 
@@ -488,6 +518,13 @@ impl Existing<'_> {
         }
         entry_error
     }
+}
+
+/// The journal record of one version of a path. It omits the inode number, which FAT and FUSE do not keep, and the ctime,
+/// which a rename changes.
+fn version_record(path: &[u8], stat: &FileStat) -> Vec<u8> {
+    let words = [stat.st_size, stat.st_mtime, stat.st_mtime_nsec].map(i64::to_le_bytes);
+    [b"\0v", words.as_flattened(), path].concat()
 }
 
 /// The temporary name of a backup. It uses an object number that no job assigns.
