@@ -27,10 +27,18 @@ pub(crate) struct Capabilities {
     pub(crate) kind: FsType,
     /// A dry run must leave no trace, so it can probe only with unnamed files.
     is_dry_run: bool,
-    granularity_ns: OnceLock<i128>,
+    times: OnceLock<StoredTimes>,
     writes: OnceLock<Writes>,
     backend: OnceLock<Option<Backend>>,
     link_method: OnceLock<Option<LinkMethod>>,
+}
+
+/// How a file system stores the times of a file.
+#[derive(Debug, Clone, Copy)]
+struct StoredTimes {
+    granularity_ns: i128,
+    /// It has an atime of its own. Mounts of object stores report the mtime in its place.
+    has_atime: bool,
 }
 
 /// What a file system allows on a new file.
@@ -61,14 +69,7 @@ impl Capabilities {
         let is_posix = kind == TMPFS_MAGIC || SYNCFS_TYPES.contains(&kind);
         let writes = if is_posix { OnceLock::from(Writes::POSIX) } else { OnceLock::new() };
         let backend = if is_posix { OnceLock::from(None) } else { OnceLock::new() };
-        Self {
-            kind,
-            is_dry_run,
-            backend,
-            granularity_ns: OnceLock::new(),
-            writes,
-            link_method: OnceLock::new(),
-        }
+        Self { kind, is_dry_run, backend, times: OnceLock::new(), writes, link_method: OnceLock::new() }
     }
 }
 
@@ -80,8 +81,8 @@ impl Directory {
         let wanted = i128::from(header.mtime_s) * SECOND_NS + i128::from(header.mtime_ns);
         let is_rounded = stored != wanted
             && GRANULARITIES_NS.iter().any(|granularity| is_rounding(stored, wanted, *granularity))
-            && match self.granularity_ns() {
-                Some(granularity) => is_rounding(stored, wanted, granularity),
+            && match self.stored_times() {
+                Some(times) => is_rounding(stored, wanted, times.granularity_ns),
                 // A dry run cannot probe here, so it assumes that a time that looks truncated was truncated.
                 None => self.capabilities.is_dry_run && stored < wanted,
             };
@@ -121,7 +122,12 @@ impl Directory {
         cached(&self.capabilities.link_method, probe).flatten()
     }
 
-    fn granularity_ns(&self) -> Option<i128> {
+    /// Whether this file system is known to store an atime that is independent of the mtime.
+    pub(crate) fn has_atime(&self) -> bool {
+        self.stored_times().is_some_and(|times| times.has_atime)
+    }
+
+    fn stored_times(&self) -> Option<StoredTimes> {
         let time = TimeSpec::new(PROBE_S, PROBE_NS);
         let unnamed = || {
             let flags = OFlag::O_TMPFILE | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
@@ -138,7 +144,11 @@ impl Directory {
             }
         };
         let probe = || unnamed().or_else(|_| self.with_file(named));
-        cached(&self.capabilities.granularity_ns, || probe().map(|stat| granularity_of(modified_ns(&stat))))
+        let interpret = |stat: FileStat| StoredTimes {
+            granularity_ns: granularity_of(modified_ns(&stat)),
+            has_atime: stat.st_atime != stat.st_mtime,
+        };
+        cached(&self.capabilities.times, || probe().map(interpret))
     }
 
     /// Creates a temporary file, passes it and its name to `probe`, and removes it.

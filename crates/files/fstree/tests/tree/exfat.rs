@@ -6,6 +6,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, SyncFlag, TreeOptions};
 use dwcp_fstree::{OpenPartial, Opening, Receiver, Zeros};
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 #[test]
 fn the_second_of_two_equal_names_fails_and_no_source_is_removed() {
@@ -85,6 +86,27 @@ fn files_get_their_times_and_are_not_sent_again() {
     let entries = pack(&[inline(b"fraction", b"content")]);
     let skipped = || space.receiver("usb/m/", QUICK_CHECK, &[]).unpack(&entries).unwrap().skipped;
     assert_eq!([skipped(), skipped()], [0, 1]);
+}
+
+#[test]
+fn a_file_that_is_rewritten_within_the_tick_of_its_copy_is_sent_again() {
+    let Some(space) = Space::with_exfat() else { return };
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    let sync = |word: &str, mtime: &str| {
+        space.put("from/large", &word.repeat(400_000));
+        space.run(&format!("touch -d @{mtime} from/large"));
+        assert_clean(space.sync("from", "usb/m", QUICK_CHECK, &[]));
+    };
+    sync("one", &format!("{now_s}.123456"));
+    // The first copy may have been slow, so this sets the time that shows its age.
+    space.run(&format!("touch -d @{now_s} usb/m/large"));
+    sync("two", &format!("{now_s}.124567"));
+    assert!(space.read("usb/m/large").starts_with("two"));
+
+    // A copy that was made long after its tick is trusted.
+    sync("old", &format!("{MTIME_S}.123456"));
+    sync("new", &format!("{MTIME_S}.124567"));
+    assert!(space.read("usb/m/large").starts_with("old"));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FchmodatFlags, FileStat, fchmodat, fstat, fstatat};
 
+use super::racy_copy::is_racy;
 use crate::destination::dir_cache::Directory;
 use crate::metadata;
 use crate::metadata::Policy;
@@ -136,8 +137,8 @@ pub(crate) fn with_equal_time(plan: &Policies, existing: &Existing, entry: &Entr
     EntryHeader { mtime_s: stat.st_mtime, mtime_ns: stat.st_mtime_nsec as u32, ..header }
 }
 
-/// Whether the content refutes two times that match only approximately. A truncated time fits every write within its
-/// unit, so the content is compared if the entry has brought it.
+/// Whether a file may be outdated although its time matches approximately. A truncated time fits every write within its
+/// unit, so the content is compared if the entry has brought it. Otherwise the age of the copy decides.
 fn is_rewritten(
     plan: &Policies,
     parent: &Directory,
@@ -145,11 +146,18 @@ fn is_rewritten(
     stat: &FileStat,
     entry: &Entry<'_>,
 ) -> bool {
-    entry.header.kind == EntryKind::InlineFile
-        && !is_unchanged(stat, &entry.header)
-        && !plan.hides_destination
-        && !plan.quick_check.ignores_times()
-        && !has_content(parent, leaf, entry)
+    if is_unchanged(stat, &entry.header) || plan.hides_destination || plan.quick_check.ignores_times() {
+        return false;
+    }
+    if entry.header.kind == EntryKind::InlineFile {
+        return !has_content(parent, leaf, entry);
+    }
+    // A move compares the content anyway. A file that is written in place keeps its birth time, so it would be sent in
+    // every run.
+    if !plan.quick_check.uses_status() || plan.update.is_only_copy || plan.update.overwrites() {
+        return false;
+    }
+    is_racy(parent, leaf, stat, entry)
 }
 
 /// An existing file that matches an entry.
