@@ -108,6 +108,7 @@ impl Group {
                 "xz-utils",
                 "exfat-fuse",
                 "exfatprogs",
+                "ntfs-3g",
                 "mergerfs",
                 // The recipes use them.
                 "btrfs-progs",

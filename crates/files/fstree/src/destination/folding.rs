@@ -119,7 +119,7 @@ pub(crate) fn are_listed_as_one(
     Ok(Some(true))
 }
 
-fn exists(directory: BorrowedFd<'_>, name: &[u8]) -> Result<bool, Errno> {
+pub(super) fn exists(directory: BorrowedFd<'_>, name: &[u8]) -> Result<bool, Errno> {
     match fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
         Ok(_) => Ok(true),
         Err(Errno::ENOENT) => Ok(false),

@@ -12,6 +12,7 @@ pub(crate) mod listing;
 pub(crate) mod orphans;
 pub(crate) mod probe;
 pub(crate) mod running;
+pub(crate) mod short_names;
 pub(crate) mod stale_cleanup;
 pub(crate) mod target;
 pub(crate) mod unnamed;

@@ -20,6 +20,7 @@ use super::receiver::stop;
 use super::resources::Resources;
 use super::sync::volumes::is_destination_volume;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
+use crate::destination::short_names::SHORT_NAME_TAKEN;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failure, TreeError};
 use crate::filters::MergeFiles;
@@ -270,6 +271,11 @@ fn claim_leaf(cx: &mut Context, path: &[u8]) -> Result<bool, String> {
         match spellings.find_alias(directory.as_fd(), path, Usage::Stored) {
             Ok(None) => {}
             Ok(Some(first)) => return Err(collision(path, &first)),
+            Err(errno) => return Err(format!("{UNKNOWN}: {}", errno.desc())),
+        }
+        match directory.is_short_name(split(path).1) {
+            Ok(false) => {}
+            Ok(true) => return Err(SHORT_NAME_TAKEN.to_owned()),
             Err(errno) => return Err(format!("{UNKNOWN}: {}", errno.desc())),
         }
         // An undetected collision must not cost the only other copy, so the sender then removes no source.

@@ -27,6 +27,7 @@ mod resuming;
 mod round_trip;
 mod safeguards;
 mod scanning;
+mod short_names;
 mod slow_destination;
 mod snapshots;
 mod support;

@@ -15,6 +15,7 @@ use dwcp_sys::limits;
 use super::{Receiver, Unpacked};
 use crate::destination::descriptors::Permit;
 use crate::destination::dir_cache::{Ahead, Directories, Purpose, WantedDirectories};
+use crate::destination::short_names::short_prefix;
 use crate::error::TreeError;
 use crate::paths::regular::is_regular;
 use crate::paths::temp_name::split;
@@ -74,15 +75,20 @@ impl Receiver {
     ) -> Result<(), TreeError> {
         let mapped = self.decider.map_acls(&mut self.cx, entries.clone().map_while(Result::ok));
         let mut group = Group::default();
+        let mut previous_short = None;
         for (index, entry) in entries.enumerate() {
             let mut entry = entry?;
             if let Some(Some(records)) = mapped.get(index) {
                 entry.extra = records.as_bytes();
             }
             // These entries decide what the destination is, and the checks of later entries depend on that.
-            let is_alone = self.cx.tree.destination.opened().is_none()
+            let decides_destination = self.cx.tree.destination.opened().is_none()
                 || entry.name.is_empty()
                 || entry.header.flags & FLAG_ONLY_ENTRY != 0;
+            // Another entry of the same group could take a short name between its check and its creation.
+            let short = short_prefix(entry.name);
+            let is_alone = decides_destination || short.is_some() && short != previous_short;
+            previous_short = short;
             if is_alone || !group.make_room(self.trees()) {
                 self.stage_group(&std::mem::take(&mut group), unpacked)?;
             }

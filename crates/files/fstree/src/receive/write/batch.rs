@@ -317,7 +317,7 @@ impl StagedFile {
         self.state = match replace(directory, temporary, leaf) {
             Ok(()) => State::Placed,
             Err(ReplaceError::Failed(errno)) => return Err(errno),
-            Err(error @ ReplaceError::Rescued(..)) => State::Unplaced(error),
+            Err(error @ (ReplaceError::Rescued(..) | ReplaceError::ShortName)) => State::Unplaced(error),
         };
         Ok(())
     }

@@ -11,6 +11,7 @@ use nix::sys::stat::{FileStat, fstatat};
 use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 
 use super::hard_links::{Link, LinkKind, Links, target_times};
+use crate::destination::short_names::short_prefix;
 use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::{NameBuffer, split};
 use crate::policies::BasisUse;
@@ -111,6 +112,8 @@ impl Linker<'_> {
             Ok(existing) if is_same(&existing, &file) => return Some(Placed { file, change: None }),
             // The target is complete and durable, so a new link needs no temporary name.
             Err(Errno::ENOENT) if self.may_write => link_as(leaf).map(|()| Change::Created)?,
+            // Only the ordinary rename checks whether this is the short name of another file.
+            Ok(_) if short_prefix(leaf).is_some() => return None,
             Ok(existing) if self.may_write && is_regular(&existing) => {
                 link_as(self.temporary)?;
                 let renamed = renameat(&self.at, self.temporary, &self.at, leaf);

@@ -11,8 +11,10 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, renameat};
 use nix::sys::stat::fstatat;
 use nix::unistd::linkat;
+use rustix::fs::{RenameFlags, renameat_with};
 
 use crate::destination::dir_cache::Directory;
+use crate::destination::short_names::SHORT_NAME_TAKEN;
 use crate::error::EntryError;
 use crate::metadata::open_up;
 use crate::paths::temp_name::Escaped;
@@ -21,13 +23,15 @@ use crate::storage::caches::fresh_stat;
 use crate::storage::durable::sync_directory;
 use crate::storage::file_system::is_smb;
 
-/// Why an entry did not get its final name. In either case the caller may remove the temporary name.
+/// Why an entry did not get its final name. In each case the caller may remove the temporary name.
 #[derive(Debug, Clone)]
 pub(crate) enum ReplaceError {
     /// The rename has failed.
     Failed(Errno),
     /// The rename has failed after it removed the old version. The new version has this name in the same directory.
     Rescued(Errno, Vec<u8>),
+    /// The final name is the short name of another entry.
+    ShortName,
 }
 
 impl From<Errno> for ReplaceError {
@@ -41,6 +45,7 @@ impl ReplaceError {
     pub(crate) fn of(self, directory: &Directory, path: &[u8]) -> EntryError {
         match self {
             Self::Failed(errno) => EntryError::storage(errno, "put it in place", path, directory.volume),
+            Self::ShortName => EntryError::new(ErrorCode::Io, path, SHORT_NAME_TAKEN),
             Self::Rescued(errno, name) => {
                 let text = format!(
                     "cannot put it in place: {}; the file system has removed the old version, and the new one is kept \
@@ -56,6 +61,16 @@ impl ReplaceError {
 
 /// Renames `temporary` to `leaf`.
 pub(crate) fn replace(directory: &Directory, temporary: &[u8], leaf: &[u8]) -> Result<(), ReplaceError> {
+    if directory.may_be_short_name(leaf) {
+        // Another entry may get this short name at any moment, so a free name is taken atomically. If the name exists,
+        // or the file system lacks the flag, the listing decides.
+        if renameat_with(directory, temporary, directory, leaf, RenameFlags::NOREPLACE).is_ok() {
+            return Ok(());
+        }
+        if directory.is_short_name(leaf)? {
+            return Err(ReplaceError::ShortName);
+        }
+    }
     // SMB is known to remove the old version, so there the answer must be current.
     let is_new = directory.was_missing(leaf) && !is_smb(directory.capabilities.kind);
     let had_old_version = !is_new && fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok();
