@@ -35,7 +35,15 @@ pub struct DryRun<'a> {
 /// The listing is malformed, or the destination cannot be used.
 pub fn dry_run(spec: DryRun<'_>, mut listing: &[u8]) -> Result<Changes, Error> {
     let DryRun { root, options, filters, may_read, privileged, backup_dir, spill } = spec;
-    let rules = Rules { options, filters, source_path: None, may_read, privileged, backup_dir };
+    let rules = Rules {
+        options,
+        filters,
+        source_path: None,
+        may_read,
+        privileged,
+        backup_dir,
+        default_backup_dir: None,
+    };
     let mut receiver = open_receiver(root, rules, Mode::DryRun, spill)?;
     let mut notes = Notes::default();
     while !listing.is_empty() {

@@ -133,12 +133,20 @@ impl Sink {
         let state = State::open(&directory)?;
         let summary = state.result().filter(|_| manifest.tail().is_complete);
         let mut release = None;
+        let mut default_backup_dir = None;
         let mut may_compare = may_read;
         let (root, copy) = match spec.destination {
             Destination::Path(root) => (root, None),
             Destination::Release(new) if summary.is_none() => {
-                let start = release.insert(new).begin(&manifest, spec.manifest, options, &spec.filters)?;
+                let start = release.insert(new).begin(
+                    &manifest,
+                    spec.manifest,
+                    options,
+                    &spec.filters,
+                    &directory,
+                )?;
                 may_compare |= start.is_known;
+                default_backup_dir = start.backup_dir;
                 if start.keeps_added {
                     options = options.without(TreeOptions::DELETE);
                 }
@@ -163,6 +171,7 @@ impl Sink {
             may_read,
             privileged,
             backup_dir: spec.backup_dir,
+            default_backup_dir,
         };
         let receiver = summary.is_none().then(|| open_receiver(root, rules, Mode::Write(&state), &directory));
         let tree = receiver.transpose()?.map(TreeWriter::new);

@@ -1,8 +1,9 @@
 //! Opens the `dwcp_fstree` receiver with an order's options, within the author's rights. A dry run opens it here too, so
 //! it refuses the same options as the order does.
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use dwcp_abi::wire::{ErrorCode, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, SyncFlag, TreeOptions};
 use dwcp_fstree::{
     BackupDir, Capabilities, DigestKind, Job, Plan, Receiver, Request, Resources, Rights, Root,
 };
@@ -19,6 +20,8 @@ pub(super) struct Rules<'a> {
     pub(super) may_read: bool,
     pub(super) privileged: bool,
     pub(super) backup_dir: Option<BackupDir>,
+    /// Takes the replaced entries if the order itself asks for no backups.
+    pub(super) default_backup_dir: Option<BackupDir>,
 }
 
 /// Whether the receiver changes the destination.
@@ -35,9 +38,15 @@ pub(super) fn open_receiver(
     mode: Mode<'_>,
     directory: &Path,
 ) -> Result<Receiver, Error> {
-    let request = Request::of_order(rules.options, rules.filters)?;
+    let mut request = Request::of_order(rules.options, rules.filters)?;
     if !request.backup_dir.is_empty() && rules.backup_dir.is_none() {
         return Err(Error::new(ErrorCode::Forbidden, "--backup-dir cannot be used at this destination"));
+    }
+    let mut backup_dir = rules.backup_dir;
+    let has_backups = !request.backup_dir.is_empty() || request.sync.has(SyncFlag::Backup);
+    if !has_backups && let Some(default) = rules.default_backup_dir {
+        request.backup_dir = default.canonical.as_os_str().as_bytes().to_vec();
+        backup_dir = Some(default);
     }
     let rights = match root {
         Root::Local { .. } if rules.may_read && rules.privileged => Rights::Operator,
@@ -52,7 +61,7 @@ pub(super) fn open_receiver(
     let plan = Plan::resolve(&request, &job, rights, Capabilities::of_process())?;
     let mut resources = Resources {
         state: Some(directory.to_owned()),
-        backup_dir: rules.backup_dir,
+        backup_dir,
         backup_journal: directory.join("backups"),
         ..Resources::default()
     };

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use dwcp_abi::disk::ReleaseRecord;
 use dwcp_abi::wire::TreeOptions;
-use dwcp_fstree::{Escaped, Root, Side};
+use dwcp_fstree::{BackupDir, Escaped, Root, Side};
 use nix::errno::Errno;
 use nix::sys::stat::SFlag;
 
@@ -28,6 +28,8 @@ pub(crate) struct Start {
     pub(crate) keeps_added: bool,
     /// This very manifest has delivered the tree, so comparing them reveals no other file.
     pub(crate) is_known: bool,
+    /// Takes the entries that the receiver replaces, if applications can write to the tree meanwhile.
+    pub(crate) backup_dir: Option<BackupDir>,
 }
 
 impl Release {
@@ -58,12 +60,14 @@ impl Release {
     }
 
     /// Prepares a receiver that has not finished. If this node has the manifest from earlier, `manifest` gets its segments.
+    /// `state` is the part's directory.
     pub(crate) fn begin(
         &self,
         manifest: &Manifest,
         id: ManifestId,
         options: TreeOptions,
         filters: &[u8],
+        state: &Path,
     ) -> Result<Start, Error> {
         // A receiver that was down at the submission has not been asked.
         Self::probe(&self.layout.directory)?;
@@ -81,6 +85,7 @@ impl Release {
             manifest.extend_from(stored)?;
         }
         let is_existing = is_in_place || record.is_adopted;
+        let mut backup_dir = None;
         if is_existing {
             let parent = self.open()?;
             let tree = if is_in_place {
@@ -91,13 +96,18 @@ impl Release {
                     .map_err(|errno| self.layout.failure(errno))?
             };
             // Only a repair works in a tree that it has not adopted.
-            self.save_edits(&parent, &tree, if record.is_adopted { Added::Stay } else { Added::Move })?;
+            let added = if record.is_adopted { Added::Stay } else { Added::Move };
+            let edits = self.save_edits(&parent, &tree, added)?;
+            if is_in_place {
+                backup_dir = Some(self.backup_dir(&parent, edits, state)?);
+            }
         }
         let in_place: &[u8] = if self.is_named { b"." } else { &self.layout.name };
         Ok(Start {
             root: if is_in_place { self.layout.below(in_place)? } else { self.destination()? },
             keeps_added: is_existing,
             is_known: stored.is_some() && record.place == self.place,
+            backup_dir,
         })
     }
 
@@ -204,6 +214,10 @@ impl Release {
         } else {
             self.layout.tree(&parent, self.tag, self.is_named).map_err(|errno| self.layout.failure(errno))?
         };
+        // This needs the old inventory. If it fails, the site merely keeps more than it needs.
+        if let Err(error) = self.remove_needless_backups(&parent) {
+            tracing::warn!(name = %Escaped(&self.layout.name), %error, "cannot remove the backups of a repair");
+        }
         self.records.create(self.tag)?;
         let path = self.records.inventory(self.tag);
         let mut delivered =

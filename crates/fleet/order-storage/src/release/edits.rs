@@ -37,10 +37,16 @@ struct LocalEntry {
 
 impl Release {
     /// Saves the local data of `tree` in a directory beside the release. An edited file only gets a second name there. A
-    /// receiver replaces files by renaming, so that name keeps the edit, and the file is never absent.
-    pub(super) fn save_edits(&self, parent: &OwnedFd, tree: &Position, added: Added) -> Result<(), Error> {
+    /// receiver replaces files by renaming, so that name keeps the edit, and the file is never absent. Returns the name
+    /// of that directory, if there was anything to save.
+    pub(super) fn save_edits(
+        &self,
+        parent: &OwnedFd,
+        tree: &Position,
+        added: Added,
+    ) -> Result<Option<Vec<u8>>, Error> {
         let local = self.find_local_data(tree, added)?;
-        let Some(first) = local.edited.first().or(local.added.first()) else { return Ok(()) };
+        let Some(first) = local.edited.first().or(local.added.first()) else { return Ok(None) };
         let failure = |errno: Errno| Error::system(errno, "save its local edits", &self.layout.name);
         // A restarted receiver finds the same entries and the same name, but later edits have other inodes.
         let name = self.layout.saved(self.tag, local.inodes);
@@ -65,7 +71,8 @@ impl Release {
         }
         move_added(&graft, &local.added);
         // A power failure must not keep the receiver's renames and lose the new names.
-        syncfs(parent).map_err(failure)
+        syncfs(parent).map_err(failure)?;
+        Ok(Some(saved.name))
     }
 
     fn find_local_data(&self, tree: &Position, added: Added) -> Result<LocalData, Error> {

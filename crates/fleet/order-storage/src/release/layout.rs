@@ -6,7 +6,7 @@
 //! .NAME.dwcp-TAG.INODE    an empty file, the marker: the order has begun to switch to the tree with this inode number
 //! .NAME.dwcp-TAG.unused-INODE       a tree that was never current, and is being removed
 //! .NAME.dwcp-TAG.discarded-INODE    an earlier release that is being removed
-//! .NAME.dwcp-saved-TAG-INODE        the added and edited entries of that release, or those that a repair has found
+//! .NAME.dwcp-saved-TAG-INODE        the added and edited entries of that release, or those that a repair has saved
 //! ```
 use std::fs::File;
 use std::os::fd::OwnedFd;

@@ -12,14 +12,17 @@ mod layout;
 mod locate;
 mod prune;
 mod records;
+mod replaced;
 mod slots;
 mod spares;
 mod switch;
 mod walk;
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
@@ -36,6 +39,7 @@ pub use switch::{SwitchSpec, Switched};
 use self::layout::{Layout, Tag, tag_of};
 use self::locate::Located;
 use self::records::Records;
+use self::replaced::SavedNames;
 use self::slots::Slots;
 use crate::error::Error;
 use crate::lock;
@@ -64,6 +68,8 @@ pub struct ReleaseSpec<'a> {
 #[derive(Debug)]
 pub struct Release {
     layout: Layout,
+    /// The absolute path of the directory that holds the release.
+    path: PathBuf,
     records: Records,
     tag: Tag,
     /// The source arrives under its name, so the tree is an entry in the hidden directory.
@@ -76,6 +82,8 @@ pub struct Release {
     located: Mutex<Option<Located>>,
     /// Set while a receiver is open; see [`Records::lock_receiving`].
     receiving: OnceLock<File>,
+    /// Set if a receiver works in the current tree.
+    saved: OnceLock<SavedNames>,
 }
 
 impl Release {
@@ -89,6 +97,7 @@ impl Release {
         }
         Ok(Self {
             layout: Layout { directory: spec.directory, name: spec.name.to_vec() },
+            path: OsStr::from_bytes(spec.path).into(),
             records: Records(spec.records),
             tag: tag_of(spec.order),
             is_named: has_name(spec.source_path),
@@ -97,6 +106,7 @@ impl Release {
             is_repair: false,
             located: Mutex::default(),
             receiving: OnceLock::new(),
+            saved: OnceLock::new(),
         })
     }
 

@@ -125,7 +125,7 @@ impl Release {
     }
 }
 
-fn strip(tree: &Position, mut inventory: Inventory) -> io::Result<()> {
+pub(super) fn strip(tree: &Position, mut inventory: Inventory) -> io::Result<()> {
     walk_removing_empty(tree, &mut |entry| {
         // Both calls may fail, because whatever remains is saved and reported.
         if entry.is_directory() {

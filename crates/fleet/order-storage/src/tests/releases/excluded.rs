@@ -165,6 +165,37 @@ fn a_repair_saves_edited_and_added_entries() {
 }
 
 #[test]
+fn a_repair_saves_the_files_that_are_written_while_it_runs() {
+    for (source, top) in [(SOURCE, ""), ("e/live", "live/")] {
+        let world = World::new();
+        for name in ["missing", "touched"] {
+            world.write(&format!("source/e/live/{name}"), b"delivered");
+        }
+        let built = Built::new(&world, source, "");
+        built.switch();
+        shell(&world, "cd a/live; rm missing; touch -d 2001-01-01 touched; printf early >file");
+        built.sink().remove();
+        let sink = built.sink();
+        shell(&world, "cd a/live; printf late >new; mv new file; printf again >missing");
+        deliver_all(&built.origin, &sink);
+        built.switch();
+        assert_eq!(built.edits(), "");
+        let names = world.names("a").into_iter().filter(|name| name.starts_with(".live.dwcp-saved-"));
+        let mut files: Vec<String> = names
+            .filter_map(|name| {
+                let content = fs::read_to_string(world.path(&format!("a/{name}"))).ok()?;
+                Some(format!("{content} {}", name.split_once('/')?.1))
+            })
+            .collect();
+        files.sort();
+        assert_eq!(
+            files,
+            [format!("again {top}missing"), "early file".to_owned(), format!("late {top}file")]
+        );
+    }
+}
+
+#[test]
 fn a_repair_loses_nothing_without_the_inventory() {
     for damage in ["rm records/*/inventory", "rm -r records"] {
         let world = World::new();
