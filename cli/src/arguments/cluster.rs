@@ -75,12 +75,7 @@ pub(crate) enum Cluster {
     /// Remove another member; needs the owner key, or approvals if the cluster has no owner key
     ///
     /// This also ends the standing orders of which that member is the author or the source.
-    Remove {
-        /// Member name
-        node: String,
-        #[command(flatten)]
-        key: OwnerKeyOption,
-    },
+    Remove(ClusterRemove),
     /// List the members with their cluster addresses and votes
     List,
     /// Show the state of each member as learned by gossip; needs no quorum
@@ -197,6 +192,17 @@ pub(crate) struct ClusterRoleOptions {
     /// Make the new member a non-voter, which may be offline at any time
     #[arg(long, conflicts_with = "voter")]
     pub(crate) non_voter: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ClusterRemove {
+    /// Member name
+    pub(crate) node: String,
+    /// Remove the member even if it holds the last copy of a data set; the copy stays on its disk
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) key: OwnerKeyOption,
 }
 
 /// Arguments of `cluster label`.

@@ -34,7 +34,7 @@ pub(crate) use access::{Auth, AuthKey, Cert, Renew, RoleName, TokenArguments};
 pub(crate) use backup::{Backup, Restore};
 pub(crate) use baseline::{Baseline, Prune};
 pub(crate) use cluster::{
-    Cluster, ClusterAttributeOptions, ClusterInit, ClusterJoin, ClusterLabel, ClusterRole,
+    Cluster, ClusterAttributeOptions, ClusterInit, ClusterJoin, ClusterLabel, ClusterRemove, ClusterRole,
     ClusterRoleOptions, ClusterTokens, OwnerKeyCommand, OwnerKeyOption,
 };
 pub(crate) use config::Config;

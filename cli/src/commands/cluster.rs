@@ -51,16 +51,16 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Cli
         Cluster::Evacuate(arguments) => return super::fleet::placement::evacuate(context, &arguments).await,
         Cluster::Leave { force } => {
             let before = if force {
-                client.forget_cluster().await?
+                super::fleet::placement::leave_by_force(context, &client).await?
             } else {
                 super::fleet::placement::leave(context, &client).await?
             };
             left(context, &before)?;
         }
-        Cluster::Remove { node, key } => {
-            let members = cluster_roster::remove(context, &client, &node, &key).await?;
+        Cluster::Remove(arguments) => {
+            let members = cluster_roster::remove(context, &client, &arguments).await?;
             let own = members.members.iter().find(|member| member.replica == members.replica);
-            if own.is_some_and(|own| own.name == node) {
+            if own.is_some_and(|own| own.name == arguments.node) {
                 left(context, &members)?;
             } else {
                 show(context, &members)?;

@@ -9,7 +9,7 @@ use dwcp_api::{
 };
 
 use super::cluster_members::describe_voters;
-use crate::arguments::{ClusterLabel, OwnerKeyCommand, OwnerKeyOption};
+use crate::arguments::{ClusterLabel, ClusterRemove, OwnerKeyCommand, OwnerKeyOption};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
@@ -94,17 +94,24 @@ pub(super) async fn label(
 pub(super) async fn remove(
     context: &Context,
     client: &Client,
-    node: &str,
-    key: &OwnerKeyOption,
+    arguments: &ClusterRemove,
 ) -> Result<ClusterMembers, CliError> {
-    let owner_key = read_owner_key(key)?;
+    let node = arguments.node.as_str();
+    let owner_key = read_owner_key(&arguments.key)?;
     let roster = client.cluster_roster().await.ok();
     let member = roster.iter().flat_map(|roster| &roster.members).find(|member| member.name == node);
     let can_sign = |roster: &ClusterRoster| {
         roster.owner_key_file.is_some() && member.is_none_or(|it| it.replica != roster.replica)
     };
     let members = if owner_key.is_some() || roster.as_ref().is_some_and(can_sign) {
-        client.remove_with_owner_key(&ClusterRemovalRequest { node: node.to_owned(), owner_key }).await?
+        let request = ClusterRemovalRequest { node: node.to_owned(), owner_key };
+        if arguments.force {
+            client.force_removal_with_owner_key(&request).await?
+        } else {
+            client.remove_with_owner_key(&request).await?
+        }
+    } else if arguments.force {
+        client.force_removal_from_cluster(node).await?
     } else {
         client.remove_from_cluster(node).await?
     };

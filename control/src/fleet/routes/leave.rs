@@ -28,8 +28,8 @@ pub(crate) async fn leave(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
-    if query.force {
-        return forget(&fleet, query.node.as_deref()).await;
+    if query.force && query.node.is_none() {
+        return forget(&fleet).await;
     }
     let local = fleet.cluster.member().map_err(failure)?;
     let before = members(&local);
@@ -44,6 +44,9 @@ pub(crate) async fn leave(
     let Some(member) = before.members.iter().find(|member| member.name == name) else {
         return Err(unknown_member(&name, before.members.iter().map(|member| member.name.as_str())));
     };
+    if !query.force {
+        crate::fleet::routes::placement::check_removal(&fleet, &name).await?;
+    }
     let replica = ReplicaId(member.replica);
     if let Some((key, listed)) =
         stored_owner_key(&fleet.cluster, &local)?.zip(local.roster().by_replica(replica).cloned())
@@ -57,10 +60,7 @@ pub(crate) async fn leave(
 }
 
 /// Discards this node's membership without consensus, even if the member is not running.
-async fn forget(fleet: &Arc<Fleet>, other: Option<&str>) -> Result<Response, ApiError> {
-    if other.is_some() {
-        return Err(ApiError::invalid("force applies only to this node; remove other members without it"));
-    }
+async fn forget(fleet: &Arc<Fleet>) -> Result<Response, ApiError> {
     let before = fleet.cluster.member().ok().map(|local| members(&local));
     fleet.cluster.forget().await.map_err(failure)?;
     fleet.node.apply_cluster_settings(Default::default());

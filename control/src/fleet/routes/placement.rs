@@ -234,6 +234,12 @@ pub(crate) async fn prepare_leave(fleet: &Fleet) -> Result<(), ApiError> {
     Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Problem::VERIFYING, "Verifying", detail))
 }
 
+/// Refuses to remove another member that holds the last copy of a data set.
+pub(crate) async fn check_removal(fleet: &Fleet, member: &str) -> Result<(), ApiError> {
+    let member = member.to_owned();
+    Ok(fleet.core.run(async move |core| placement::check_removal(core, &member)).await?)
+}
+
 /// Refuses an entry of `exports`, given in JSON, whose pool belongs to another node.
 pub(crate) async fn check_export(fleet: &Fleet, entry: &str) -> Result<(), ApiError> {
     crate::http::mark_waiting();

@@ -3,13 +3,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
     ClusterFinding, ClusterMemberChange, ClusterMembers, ClusterOwnerKey, ClusterOwnerKeyRequest,
-    ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoleChange, ClusterRoster,
-    ClusterRosterMember, Problem, paths,
+    ClusterPurge, ClusterPurgeRequest, ClusterRemovalQuery, ClusterRemovalRequest, ClusterRoleChange,
+    ClusterRoster, ClusterRosterMember, Problem, paths,
 };
 use dwcp_cluster::{
     CreatedOwnerKey, Finding, LocalMember, PROTECTED_TABLES, RecordId, RecordWrite, Role, RosterMember,
@@ -67,19 +68,25 @@ pub(crate) async fn change_member(
 
 /// Removes another member with the owner key, which needs no approvals.
 #[utoipa::path(post, path = paths::CLUSTER_REMOVALS, tag = "cluster", request_body = ClusterRemovalRequest,
+    params(ClusterRemovalQuery),
     responses((status = 200, body = ClusterMembers), (status = 400, body = Problem), (status = 404, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn remove_member(
     State(fleet): State<Arc<Fleet>>,
+    query: Result<Query<ClusterRemovalQuery>, QueryRejection>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let request: ClusterRemovalRequest = read_json(&headers, body, "a removal").await?;
     let local = fleet.cluster.member().map_err(failure)?;
     let key = owner_key(&fleet.cluster, request.owner_key.as_ref())?;
     let member = find(&local, &request.node)?;
     if member.replica == local.me {
         return Err(ApiError::unprocessable("this is the local node; use `dwcp cluster leave`"));
+    }
+    if !query.force {
+        super::placement::check_removal(&fleet, &member.name).await?;
     }
     local.remove_as_owner(&key, &member).await.map_err(|error| failure(error.into()))?;
     Ok(changed(json(StatusCode::OK, &members(&local)), format!("node={}", member.name)))

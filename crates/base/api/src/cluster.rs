@@ -106,7 +106,7 @@ pub struct ClusterLeaveQuery {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// Leave without consensus, for when the cluster has no quorum. The others count this node as a member until they
-    /// remove it.
+    /// remove it. With `node`, remove that member even if it holds the last copy of a data set.
     #[serde(default)]
     pub force: bool,
 }

@@ -177,9 +177,9 @@ pub use rollout::{
 pub use roster::{
     ClusterAdmission, ClusterAdmissionRequest, ClusterAttributes, ClusterBootstrapRequest, ClusterContact,
     ClusterEntryRequest, ClusterFinding, ClusterInvitationRequest, ClusterInvitations, ClusterMemberChange,
-    ClusterOwnerKey, ClusterOwnerKeyRequest, ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest,
-    ClusterRestore, ClusterRestoreRequest, ClusterRoleChange, ClusterRoster, ClusterRosterMember,
-    OwnerKeySecret,
+    ClusterOwnerKey, ClusterOwnerKeyRequest, ClusterPurge, ClusterPurgeRequest, ClusterRemovalQuery,
+    ClusterRemovalRequest, ClusterRestore, ClusterRestoreRequest, ClusterRoleChange, ClusterRoster,
+    ClusterRosterMember, OwnerKeySecret,
 };
 pub use safeguards::{SafeguardedRequest, Safeguards};
 pub use schema::{Document, SchemaName};

@@ -183,6 +183,17 @@ pub struct ClusterRemovalRequest {
     pub owner_key: Option<OwnerKeySecret>,
 }
 
+/// Query of `POST /api/v1/dwcp/cluster/removals`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
+pub struct ClusterRemovalQuery {
+    /// Remove the member even if it holds the last copy of a data set.
+    #[serde(default)]
+    pub force: bool,
+}
+
 /// Body of `POST /api/v1/dwcp/cluster/roles`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -82,8 +82,13 @@ fn fill_unevenly(simulation: &mut Simulation, count: usize) {
 /// Creates a data set whose copies exist already. A store would choose the least loaded pools instead.
 fn preload(simulation: &mut Simulation, rule: &Rule, holders: &[usize]) {
     let manifest = hex(&root(&rule.name));
-    let entry =
-        Entry { rule: rule.clone(), manifest: Some(manifest.clone()), removed_ms: None, amendment: None };
+    let entry = Entry {
+        rule: rule.clone(),
+        manifest: Some(manifest.clone()),
+        removed_ms: None,
+        amendment: None,
+        is_from_rescan: false,
+    };
     simulation.put(0, DATASETS, &rule.id(), &entry);
     let record = CopyRecord { manifest, ..CopyRecord::default() };
     for &holder in holders {

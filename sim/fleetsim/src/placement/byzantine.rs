@@ -30,7 +30,13 @@ impl Simulation {
     /// Makes a member list another member's data set as removed.
     pub fn forge_removal(&mut self, member: usize, rule: &Rule) {
         self.world.trace(format_args!("n{member} forges the removal of {}", rule.name));
-        let entry = Entry { rule: rule.clone(), manifest: None, removed_ms: Some(0), amendment: None };
+        let entry = Entry {
+            rule: rule.clone(),
+            manifest: None,
+            removed_ms: Some(0),
+            amendment: None,
+            is_from_rescan: false,
+        };
         self.put(member, DATASETS, &rule.id(), &entry);
     }
 

@@ -1,4 +1,4 @@
-//! Changes of a data set's rule on real nodes.
+//! Changes of a data set's rule, and the removal of its last holder, on real nodes.
 use dwcp_testkit::Fleet;
 
 use super::data::{assert_same, write_random};
@@ -43,4 +43,32 @@ fn a_changed_rule_moves_copies_to_a_later_pool_and_admits_a_reader() {
     tokyo.ok("datasets rescan");
     let listed = tokyo.json("datasets show scan");
     assert!(listed["where"] == "tokyo" && listed["expires_at"].is_null(), "{listed}");
+}
+
+#[test]
+fn the_last_holder_is_removed_only_by_force_and_a_rescan_does_not_trust_the_first_lifetime() {
+    let fleet = Fleet::form(3);
+    let [paris, lyon, tokyo] = [&fleet[0], &fleet[1], &fleet[2]];
+    tokyo.export("pool", "--pool 4MB --members all");
+    wait_for_pools(paris, 1);
+    write_random(&paris.home.join("file"), 1000, 1);
+    paris.ok("store file --name scan --copies 1 --lifetime 1d");
+    for member in fleet.iter() {
+        member.until("the copy is verified", || holders(member, "scan"));
+    }
+    // Only paris has the owner key, so the two requests take different routes.
+    for member in [paris, lyon] {
+        assert_fails(member, "cluster remove tokyo", 5, "tokyo holds the last usable copy of scan");
+    }
+    let left = tokyo.run("cluster leave --force");
+    assert!(left.code == 0 && left.stderr.contains("no other usable copy of scan"), "{}", left.stderr);
+    assert_fails(paris, "cluster remove tokyo", 5, "--force");
+    paris.ok("cluster remove tokyo --force");
+
+    // tokyo cannot know whether the lifetime has been extended in the meantime.
+    tokyo.ok("cluster init");
+    wait_for_pools(tokyo, 1);
+    tokyo.ok("datasets rescan");
+    assert!(tokyo.json("datasets show scan")["expires_at"].is_null());
+    assert!(tokyo.json("datasets change scan --lifetime 2d")["expires_at"].is_string());
 }

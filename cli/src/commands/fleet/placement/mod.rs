@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::units;
-pub(crate) use moves::{evacuate, leave, rebalance};
+pub(crate) use moves::{evacuate, leave, leave_by_force, rebalance};
 pub(crate) use store::{fetch, is_dataset, store};
 
 pub(crate) async fn run(context: &Context, command: Option<Datasets>) -> Result<Code, CliError> {
@@ -113,6 +113,12 @@ async fn rescan(context: &Context) -> Result<Code, CliError> {
         let added = units::count(result.datasets_added, "data set", "data sets");
         format!("read {}, and listed {added} again\n", units::count(result.pools, "pool", "pools"))
     })?;
+    if result.datasets_added > 0 {
+        context.note(
+            "the original lifetimes of these data sets no longer apply, because they may have been extended; set them \
+             again with `dwcp datasets change NAME --lifetime`",
+        );
+    }
     Ok(report_errors(&result.errors))
 }
 

@@ -1,9 +1,9 @@
-//! `dwcp rebalance`, `dwcp cluster evacuate` and the wait in `dwcp cluster leave`. The holders move their copies
+//! `dwcp rebalance`, `dwcp cluster evacuate` and `dwcp cluster leave`. The holders move their copies
 //! themselves, so the commands only watch, and the moves continue if they are interrupted.
 use std::time::{Duration, Instant};
 
 use dwcp_api::client::{Client, ClientError};
-use dwcp_api::{ClusterMembers, CopyMove, PoolState, Problem, RebalanceRequest};
+use dwcp_api::{ClusterMembers, CopyMove, CopyState, PoolState, Problem, RebalanceRequest};
 
 use super::{CHANGE_TIMEOUT, POLL_INTERVAL, print, report_errors, text};
 use crate::arguments::{Evacuate, Rebalance};
@@ -118,6 +118,27 @@ pub(crate) async fn leave(context: &Context, client: &Client) -> Result<ClusterM
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Removes this node without consensus, and names the data sets that have no other copy.
+pub(crate) async fn leave_by_force(context: &Context, client: &Client) -> Result<ClusterMembers, CliError> {
+    // The node must be able to leave even if its records are unreadable.
+    let datasets = client.datasets().await.map(|list| list.datasets).unwrap_or_default();
+    let before = client.forget_cluster().await?;
+    let Some(own) = before.members.iter().find(|member| member.replica == before.replica) else {
+        return Ok(before);
+    };
+    for dataset in &datasets {
+        let is_held = dataset.copies.iter().any(|copy| copy.member == own.name);
+        let mut others = dataset.copies.iter().filter(|copy| copy.member != own.name);
+        if is_held && others.all(|copy| matches!(copy.state, CopyState::Incoming | CopyState::Suspect)) {
+            context.note(&format!(
+                "warning: the cluster has no other usable copy of {}; this node's copy stays in its pool",
+                plain(&dataset.name)
+            ));
+        }
+    }
+    Ok(before)
 }
 
 /// Limits the progress notes to one every few seconds.

@@ -52,6 +52,15 @@ impl Client {
         self.change(Method::DELETE, &path, None, StatusCode::OK).await
     }
 
+    /// `DELETE /api/v1/dwcp/cluster/members?force=true`: removes another member, even the last holder of a data set.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn force_removal_from_cluster(&self, node: &str) -> Result<ClusterMembers, ClientError> {
+        let path = format!("{}?node={}&force=true", paths::CLUSTER_MEMBERS, percent_encode(node));
+        self.change(Method::DELETE, &path, None, StatusCode::OK).await
+    }
+
     /// `DELETE /api/v1/dwcp/cluster/members`: removes this node, and returns the previous membership.
     ///
     /// # Errors

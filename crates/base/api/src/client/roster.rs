@@ -79,6 +79,18 @@ impl Client {
         self.change(Method::POST, paths::CLUSTER_REMOVALS, Some(to_json(request)?), StatusCode::OK).await
     }
 
+    /// `POST /api/v1/dwcp/cluster/removals?force=true`: also removes the last holder of a data set.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn force_removal_with_owner_key(
+        &self,
+        request: &ClusterRemovalRequest,
+    ) -> Result<ClusterMembers, ClientError> {
+        let path = format!("{}?force=true", paths::CLUSTER_REMOVALS);
+        self.change(Method::POST, &path, Some(to_json(request)?), StatusCode::OK).await
+    }
+
     /// `POST /api/v1/dwcp/cluster/roles`.
     ///
     /// # Errors

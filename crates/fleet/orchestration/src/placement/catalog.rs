@@ -31,7 +31,7 @@ pub struct DataSet {
     pub id: String,
     /// Its rule as it was stored. Decisions use `policy` instead of the fields that can change.
     pub rule: Rule,
-    /// Its current policy.
+    /// Its current policy. After a rescan, it has no lifetime until an amendment sets one.
     pub policy: Policy,
     /// Whether its entry has the policy as an amendment. Otherwise the policy is a remembered one, or the rule's own.
     pub is_amended: bool,
@@ -155,7 +155,8 @@ impl Catalog {
         remembered: Option<&Policy>,
         select: &mut impl FnMut(&str) -> Option<Arc<Names>>,
     ) -> Option<()> {
-        let Entry { rule, manifest, removed_ms, amendment } = serde_json::from_slice(record.value).ok()?;
+        let Entry { rule, manifest, removed_ms, amendment, is_from_rescan } =
+            serde_json::from_slice(record.value).ok()?;
         if !rule.is_valid() || rule.id() != record.key {
             return None;
         }
@@ -166,8 +167,13 @@ impl Catalog {
         let amendment = amendment.filter(|policy| is_authorized && is_valid(policy));
         let is_amended = amendment.is_some();
         // A rescan lists the original rule, whose lifetime or number of copies could make the holders delete data.
-        let policy =
+        let mut policy =
             amendment.or_else(|| remembered.cloned().filter(is_valid)).unwrap_or_else(|| rule.policy());
+        // The lifetime may have been extended without this member's knowledge, for example before it was re-installed.
+        // Only an amendment in this cluster confirms a lifetime.
+        if !is_amended && (is_from_rescan || !is_authorized) {
+            policy.expires_ms = None;
+        }
         let set = DataSet {
             id: record.key.to_owned(),
             serial: record.serial,

@@ -85,6 +85,9 @@ pub struct Entry {
     /// The policy that replaces the rule's own. Release 0.2.0 ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub amendment: Option<Policy>,
+    /// A rescan has written the entry, so the rule's lifetime may be outdated. Releases up to 0.6.0 ignore this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_from_rescan: bool,
 }
 
 /// A holder's statement that it has a complete copy.

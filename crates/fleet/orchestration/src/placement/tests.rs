@@ -41,7 +41,13 @@ fn intact() -> OnDisk {
 
 impl Cluster {
     fn entry(&mut self, owner: usize, rule: &Rule, removed_ms: Option<u64>) {
-        let entry = Entry { rule: rule.clone(), manifest: Some(manifest()), removed_ms, amendment: None };
+        let entry = Entry {
+            rule: rule.clone(),
+            manifest: Some(manifest()),
+            removed_ms,
+            amendment: None,
+            is_from_rescan: false,
+        };
         self.records.push((DATASETS, owner, rule.id(), serde_json::to_vec(&entry).unwrap()));
     }
 

@@ -1,7 +1,8 @@
 //! Keeps the changes of data sets' rules across a loss of the cluster's state.
 //!
 //! A pool stores only the original rule, and a holder that lists a data set again must not choose its policy. Each
-//! member therefore remembers the amendments that it has seen, and follows one as long as the entry has none.
+//! member therefore remembers the amendments that it has seen, and follows one as long as the entry has none. A
+//! lifetime is the exception: a member may have missed its extension, so it applies only once the entry has it again.
 use std::collections::BTreeMap;
 use std::io::{self};
 
@@ -50,12 +51,17 @@ pub(super) async fn record_amendments(fleet: &Fleet, local: &LocalMember) -> Vec
     let view = view(fleet, local);
     let mut errors = Vec::new();
     for set in view.catalog.sets.values() {
-        if set.is_amended || set.is_removed || set.policy == set.rule.policy() {
+        let amendment = fleet.pools.state().amendments.get(&set.id).cloned();
+        if set.is_amended || set.is_removed || amendment.is_none() {
             continue;
         }
-        let amendment = Some(set.policy.clone());
-        let entry =
-            Entry { rule: set.rule.clone(), manifest: set.manifest.clone(), removed_ms: None, amendment };
+        let entry = Entry {
+            rule: set.rule.clone(),
+            manifest: set.manifest.clone(),
+            removed_ms: None,
+            amendment,
+            is_from_rescan: false,
+        };
         if let Err(error) = replace_entry(fleet, local, set, &entry, None).await {
             tracing::debug!(component = "itp", dataset = set.rule.name, %error, "cannot record an amendment");
             errors.push(format!(

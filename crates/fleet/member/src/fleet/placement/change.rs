@@ -29,7 +29,13 @@ pub async fn change(fleet: &Fleet, set: &DataSet, change: &DatasetChange) -> Res
         check_pools(&view, &policy, &selected)?;
     }
     let amendment = Some(policy);
-    let entry = Entry { rule: set.rule.clone(), manifest: set.manifest.clone(), removed_ms: None, amendment };
+    let entry = Entry {
+        rule: set.rule.clone(),
+        manifest: set.manifest.clone(),
+        removed_ms: None,
+        amendment,
+        is_from_rescan: false,
+    };
     replace_entry(fleet, &local, set, &entry, change.owner_key.as_deref()).await
 }
 

@@ -76,7 +76,13 @@ pub(crate) fn fetch_obstacle(fleet: &Fleet, ledger: &Ledger) -> Option<Obstacle>
 pub async fn remove(fleet: &Fleet, set: &DataSet, owner_key: Option<&str>) -> Result<(), OrderError> {
     let local = orders::writable_member(fleet).await?;
     let removed_ms = Some(fleet.now().unix_ms);
-    let entry = Entry { rule: set.rule.clone(), manifest: set.manifest.clone(), removed_ms, amendment: None };
+    let entry = Entry {
+        rule: set.rule.clone(),
+        manifest: set.manifest.clone(),
+        removed_ms,
+        amendment: None,
+        is_from_rescan: false,
+    };
     replace_entry(fleet, &local, set, &entry, owner_key).await
 }
 

@@ -1,4 +1,5 @@
-//! The check before this node leaves the cluster: it must not take the last intact copy of a data set with it.
+//! The checks before a member leaves the cluster or is removed. A member must not take the last intact copy of a data
+//! set with it.
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use dwcp_outcome::text::clean;
 use super::datasets::put;
 use super::pool::own_pool;
 use super::read_back::read_back;
-use super::view::view;
+use super::view::{current_view, view};
 use super::witnesses::{Testimony, ask_witnesses, end_inquiry};
 use crate::fleet::Fleet;
 use crate::fleet::orders::OrderError;
@@ -38,6 +39,26 @@ pub async fn prepare_leave(fleet: &Fleet) -> Result<Readiness, OrderError> {
         end_inquiry(fleet, &Subject::Leave);
     }
     result
+}
+
+/// Refuses the removal of another member if that would leave a data set without a usable copy. It asks no holder,
+/// because the member may be dead or faulty.
+pub fn check_removal(fleet: &Fleet, member: &str) -> Result<(), OrderError> {
+    let view = current_view(fleet);
+    let mut names: Vec<&str> = view.last_copies(member).map(|set| set.rule.name.as_str()).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    names.sort_unstable();
+    let omitted = names.len().saturating_sub(NAMES_MAX);
+    names.truncate(NAMES_MAX);
+    let more = if omitted > 0 { format!(" and {omitted} other data sets") } else { String::new() };
+    let member = clean(member.as_bytes());
+    Err(OrderError::Conflict(format!(
+        "{member} holds the last usable copy of {}{more}; run `dwcp cluster evacuate {member}` first, or pass \
+         --force to remove it anyway",
+        names.join(", ")
+    )))
 }
 
 async fn verify_and_mark(fleet: &Fleet, local: &Rc<LocalMember>) -> Result<Readiness, OrderError> {
@@ -139,5 +160,7 @@ fn choose_witnesses(
 /// The time after which a request is answered, although the witnesses have not finished.
 const WAIT: Duration = Duration::from_secs(20);
 const CONFLICTS_MAX: usize = 10;
+/// The data sets that an error names.
+const NAMES_MAX: usize = 20;
 /// The pieces of a read-back. As in a routine one, they only have to show that the witness has the data at all.
 const PIECES: u32 = 2;

@@ -25,7 +25,7 @@ pub(crate) use clocks::read_clocks;
 pub(crate) use damage::{note_damage, note_damage_of_parts};
 pub(crate) use datasets::{entry_condition, fetch_obstacle, own_entry, put};
 pub use datasets::{fetch, remove};
-pub use leave::{Readiness, prepare_leave};
+pub use leave::{Readiness, check_removal, prepare_leave};
 pub use moves::{Evacuation, evacuate, rebalance, rescan};
 pub use pool::check_new_pool;
 pub(crate) use pool::{copy_path, list_pool, own_pool};

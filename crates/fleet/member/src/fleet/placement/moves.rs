@@ -208,6 +208,7 @@ pub(super) async fn list_again(fleet: &Fleet, local: &LocalMember) -> Result<u64
             manifest: copy.manifest.clone(),
             removed_ms: None,
             amendment: None,
+            is_from_rescan: true,
         };
         let puts = vec![put(DATASETS, local.fingerprint(), id, &entry)];
         local.write_records(RecordWrite { puts, ..RecordWrite::default() }).await.map_err(write_failure)?;

@@ -150,7 +150,13 @@ fn check_name_is_free(view: &View, name: &str) -> Result<(), OrderError> {
 
 /// Writes the data set's record, which reserves its name.
 async fn list(fleet: &Fleet, local: &LocalMember, rule: &Rule) -> Result<String, OrderError> {
-    let entry = Entry { rule: rule.clone(), manifest: None, removed_ms: None, amendment: None };
+    let entry = Entry {
+        rule: rule.clone(),
+        manifest: None,
+        removed_ms: None,
+        amendment: None,
+        is_from_rescan: false,
+    };
     for _ in 0..ATTEMPTS_MAX {
         let version = local.records().table_version(DATASETS);
         check_name_is_free(&view(fleet, local), &rule.name)?;
