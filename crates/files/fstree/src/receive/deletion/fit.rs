@@ -3,7 +3,7 @@
 //!
 //! The estimate assumes that no file is compressed, shares blocks or is linked to a basis, so it may refuse a deletion that
 //! would have been enough.
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use dwcp_abi::wire::{Entry, EntryKind};
 use nix::sys::stat::FileStat;
@@ -17,6 +17,7 @@ use crate::policies::{Comparison, CopyingPass, OnExisting};
 use crate::receive::context::Context;
 use crate::receive::sync::itemize::is_file;
 use crate::receive::tree::Existing;
+use crate::receive::write::staged::BYTES_PER_FLUSH_MAX;
 use crate::storage::free_space::{needed, shown};
 
 /// The space that the next copying pass needs.
@@ -49,7 +50,11 @@ struct Disk {
     block_bytes: u64,
     /// The growth after the entries so far. It is negative if files have shrunk.
     growth_bytes: i128,
-    /// The greatest growth. A new version coexists with the old one until it is renamed.
+    /// The sizes of the old versions that `growth_bytes` still includes, and their sum. Many files are written together,
+    /// and each coexists with its old version until it is renamed.
+    coexisting: VecDeque<u64>,
+    coexisting_bytes: u64,
+    /// The greatest growth.
     needed: Space,
 }
 
@@ -87,13 +92,15 @@ impl NeededSpace {
         let old = old.filter(|old| is_regular(old));
         let is_overwritten = pass.update.overwrites() && old.is_some();
         // The other names of a replaced file keep its blocks.
-        let released =
-            i128::from(old.filter(|old| is_overwritten || old.st_nlink == 1).map_or(0, allocated_bytes));
-        let peak =
-            disk.growth_bytes + i128::from(bytes.div_ceil(disk.block_bytes)) * i128::from(disk.block_bytes);
-        disk.growth_bytes = peak - released;
-        let peak = if is_overwritten { disk.growth_bytes } else { peak };
-        disk.needed.bytes = disk.needed.bytes.max(u64::try_from(peak.max(0)).unwrap_or(u64::MAX));
+        let released = old.filter(|old| is_overwritten || old.st_nlink == 1).map_or(0, allocated_bytes);
+        disk.growth_bytes += i128::from(bytes.div_ceil(disk.block_bytes)) * i128::from(disk.block_bytes);
+        if is_overwritten {
+            disk.growth_bytes -= i128::from(released);
+        } else if released > 0 {
+            disk.release_later(released);
+        }
+        disk.needed.bytes =
+            disk.needed.bytes.max(u64::try_from(disk.growth_bytes.max(0)).unwrap_or(u64::MAX));
         disk.needed.inodes += u64::from(existing.is_none());
     }
 
@@ -163,15 +170,33 @@ impl Disk {
     fn of(directory: &Directory) -> Self {
         let status = fstatvfs(directory).ok();
         let block_bytes = status.map_or(1, |status| status.fragment_size().max(1));
-        // Root may also use the reserved blocks.
         let blocks = status.map_or(0, |status| {
-            if geteuid().is_root() { status.blocks_free() } else { status.blocks_available() }
+            if !geteuid().is_root() {
+                return status.blocks_available();
+            }
+            // Root may also use the reserved blocks, except those that ext4 keeps for its own extent trees.
+            let kept = status.blocks().div_ceil(EXT4_KEPT_SHARE).min(EXT4_KEPT_BLOCKS_MAX);
+            status.blocks_free().saturating_sub(kept).max(status.blocks_available())
         });
         // A file system without a limit on inodes reports none.
         let inodes =
             status.filter(|status| status.files() > 0).map_or(u64::MAX, |status| status.files_available());
         let free = Space { bytes: blocks.saturating_mul(block_bytes), inodes };
-        Self { free, block_bytes, growth_bytes: 0, needed: Space::default() }
+        let (coexisting, needed) = (VecDeque::new(), Space::default());
+        Self { free, block_bytes, growth_bytes: 0, coexisting, coexisting_bytes: 0, needed }
+    }
+
+    /// Notes an old version, and releases those whose replacements must have got their names by now.
+    fn release_later(&mut self, bytes: u64) {
+        self.coexisting.push_back(bytes);
+        self.coexisting_bytes += bytes;
+        while self.coexisting.len() > COEXISTING_FILES
+            && self.coexisting_bytes > COEXISTING_BYTES
+            && let Some(oldest) = self.coexisting.pop_front()
+        {
+            self.coexisting_bytes -= oldest;
+            self.growth_bytes -= i128::from(oldest);
+        }
     }
 }
 
@@ -209,6 +234,13 @@ const fn allocated_bytes(stat: &FileStat) -> u64 {
     stat.st_blocks.unsigned_abs().saturating_mul(512)
 }
 
+/// ext4 reports a fiftieth of its blocks as free, up to this maximum, although nobody may use them. See
+/// `reserved_clusters` in the kernel's guide to ext4. statvfs(3) omits the journal from the total, so the share is larger.
+const EXT4_KEPT_BLOCKS_MAX: u64 = 4096;
+const EXT4_KEPT_SHARE: u64 = 32;
+/// The large files that a job has open, and the small ones that it flushes together.
+const COEXISTING_FILES: usize = 128;
+const COEXISTING_BYTES: u64 = 2 * BYTES_PER_FLUSH_MAX;
 /// An allowance for the blocks that a file system needs in addition to the data.
 const METADATA_BYTES: u64 = 4 << 20;
 /// The capacity of a hash table with 2²⁰ buckets, which takes up to 26 MB.
