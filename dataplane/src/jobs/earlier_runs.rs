@@ -62,7 +62,7 @@ impl End<'_> {
             .into_iter()
             .map(|mount| (roots[mount.root].sent_path(&mount.point), mount.refusal));
         scanner.protect_bare(bare.collect());
-        scanner.check_links(self.link_check());
+        scanner.check_links(self.link_check().for_mirror(checked.mirror));
         Ok(())
     }
 

@@ -110,7 +110,9 @@ fn a_followed_link_does_not_lead_to_a_bare_mount_point() {
         "disk one usb; echo a > usb/a; mkdir -p links out/photos; ln -s ../usb links/photos; echo b > out/photos/b
         dwcp sync -aL --delete links/ mirror/; unplug usb
         refused 'not mounted' dwcp sync -aL --delete links/ mirror/; test -f mirror/photos/a
-        refused 'not mounted' dwcp sync -aK --remove-source-files out/ links/; test -f out/photos/b -a -L links/photos",
+        refused 'not mounted' dwcp sync -aK --remove-source-files out/ links/; test -f out/photos/b -a -L links/photos
+        disk two usb; refused 'another disk' dwcp sync -aL --delete links/ mirror/; test -f mirror/photos/a
+        $confirm; dwcp sync -aL --delete links/ mirror/; test ! -e mirror/photos/a",
     );
 }
 
@@ -122,6 +124,25 @@ fn a_new_empty_disk_does_not_empty_the_copy_of_the_directory_that_it_covers() {
         disk two srv/photos; refused 'new, empty disk' nightly; refused 'new, empty disk' nightly; test -f mirror/photos/a
         $confirm; nightly; test ! -e mirror/photos/a
         echo b > srv/photos/b; nightly; rm srv/photos/b; dwcp sync -a --delete --link-dest ../mirror srv/ snapshot/",
+    );
+}
+
+#[test]
+fn a_foreign_disk_does_not_replace_the_copy_of_the_directory_that_it_covers() {
+    without_node(
+        "nightly() { dwcp sync -a --delete srv/ mirror/; }; mkdir -p srv/photos; echo a > srv/photos/a; nightly
+        disk one srv/photos; echo b > srv/photos/b
+        refused 'another disk' nightly; refused 'another disk' nightly; test \"$(ls mirror/photos)\" = a
+        $confirm; nightly; test \"$(ls mirror/photos)\" = b",
+    );
+}
+
+#[test]
+fn root_makes_no_room_with_the_blocks_that_ext4_keeps_for_itself() {
+    without_node(
+        "disk one usb; mkdir src; echo a > src/a; dwcp sync -a src/ usb/mirror/; rm src/a; head -c 40000 /dev/urandom > src/b
+        if cat /dev/zero > usb/filler; then false; fi; sync -f usb
+        if dwcp sync -a --delete src/ usb/mirror/; then false; fi; test -f usb/mirror/a",
     );
 }
 

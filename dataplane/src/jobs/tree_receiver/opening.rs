@@ -61,7 +61,7 @@ pub(super) fn open(
     let mut watch_pin =
         tree.sync.watch.map(|batch| WatchPin::new(node, job.peer, batch, destination.clone(), may_read));
     let end = End { node, job, tree: attempt.tree, sync: &tree.request.sync, is_watch: watch_pin.is_some() };
-    let (missing_mounts, Checked { absent, acceptance }) = match &mut watch_pin {
+    let (missing_mounts, Checked { absent, acceptance, .. }) = match &mut watch_pin {
         Some(pin) => pin.verify(attempt, |is_confirmed| end.check_destination(&destination, is_confirmed))?,
         None => {
             (attempt.verify_destination(node, &destination)?, end.check_destination(&destination, false)?)

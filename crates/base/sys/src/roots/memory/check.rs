@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::confirmation::Change;
-use super::job::{JobRecord, disk_fact, peer_fact};
+use super::job::{JobRecord, disk_fact, job_file, peer_fact};
 use super::mount_points::{self, Expectation, MountPoints, is_volatile, ordinary_directory};
-use super::records::{Fact, Memory, as_field, as_path, digest};
+use super::records::{Fact, Memory, as_field, as_path};
 use super::{AbsentMount, Checked, Reach, Refused, Run};
 use crate::roots::disk::Disk;
 use crate::roots::mounts::{Mount, MountTable};
@@ -73,6 +73,7 @@ impl Memory {
             disks: HashMap::new(),
             unchanged: HashSet::new(),
             new_mounts: HashSet::new(),
+            unexpected_mounts: HashSet::new(),
             changes: Vec::new(),
             unknown_disks: Vec::new(),
             learned: Vec::new(),
@@ -164,6 +165,8 @@ struct Comparison<'a> {
     unchanged: HashSet<(Vec<u8>, Vec<u8>)>,
     /// The IDs of the mounts inside a root that no earlier run has entered from there.
     new_mounts: HashSet<u64>,
+    /// The IDs of the new mounts at points that neither fstab nor an earlier run knows.
+    unexpected_mounts: HashSet<u64>,
     changes: Vec<Change>,
     /// Destination disks that are accepted if nothing on them would be deleted or replaced.
     unknown_disks: Vec<Change>,
@@ -242,6 +245,11 @@ impl<'a> Comparison<'a> {
             if is_lasting && matches!(reach(&relative), Reach::Inside | Reach::Named) {
                 if !self.points.was_entered(point, &found.canonical) {
                     self.new_mounts.insert(mount.id);
+                    // udisks makes a new directory for each medium, so that its mount covers nothing.
+                    let is_medium = point.starts_with("/media") || point.starts_with("/run/media");
+                    if self.points.at(point).is_none() && !is_medium {
+                        self.unexpected_mounts.insert(mount.id);
+                    }
                 }
                 self.learn(lasting, Some(&found.canonical));
                 // Opening the point of an idle automount would mount it.
@@ -332,6 +340,10 @@ impl<'a> Comparison<'a> {
                 });
                 return Ok(());
             }
+            // A disk with files may cover one too, but its own files would hide that from the receiver.
+            None if is_source && deletes && !is_new_job && self.is_unexpected_disk(mount) => {
+                "no disk of its own".to_owned()
+            }
             None => {
                 self.learned.push(acceptance);
                 return Ok(());
@@ -365,6 +377,12 @@ impl<'a> Comparison<'a> {
         is_inner_disk && self.run.handles_absent_mounts && !self.run.is_confirmed && is_blank(&mount.point)
     }
 
+    fn is_unexpected_disk(&self, mount: &Mount) -> bool {
+        self.unexpected_mounts.contains(&mount.id)
+            && mount.source.starts_with(b"/dev/")
+            && !is_blank(&mount.point)
+    }
+
     fn compare_peer(&mut self, found: &Found<'_>) -> io::Result<()> {
         let Some((name, fingerprint)) = self.run.peer.filter(|_| self.run.deletes || self.run.moves) else {
             return Ok(());
@@ -388,16 +406,8 @@ impl<'a> Comparison<'a> {
 
     /// The name and the content of a job's file. All jobs that write to one place share its accepted disks.
     fn job(&mut self, found: &Found<'_>, place: &Path) -> io::Result<(String, &mut JobRecord)> {
-        let key = match found.root.role {
-            Role::Source if self.run.deletes => digest(&[b"source", self.run.counterpart]),
-            // A move empties its source wherever the files go, and its destination often has a date.
-            Role::Source => digest(&[b"moved", as_field(&found.place)]),
-            Role::Destination => digest(&[b"destination", as_field(place)]),
-        };
-        let file = match self.run.owner {
-            None => format!("jobs/{key}"),
-            Some(peer) => format!("jobs-{}/{key}", &digest(&[peer])[..8]),
-        };
+        let role = found.root.role;
+        let file = job_file(self.run, role, if role == Role::Source { &found.place } else { place });
         if !self.jobs.contains_key(&file) {
             self.jobs.insert(file.clone(), JobRecord::new(&self.memory.read(&file)?));
         }
@@ -417,7 +427,7 @@ impl<'a> Comparison<'a> {
             if !run.is_dry_run {
                 return Err(Refused::UnknownDisk(memory.refusal(&self.changes)));
             }
-            return Ok(Checked { absent: self.absent, acceptance: Some(acceptance) });
+            return Ok(Checked { absent: self.absent, acceptance: Some(acceptance), mirror: None });
         }
         // The destination must equal the source, so it does not get the records.
         let holds_memory = |found: &Found<'_>| {
@@ -436,7 +446,9 @@ impl<'a> Comparison<'a> {
                 memory.renew(file).unwrap_or_else(|error| tracing::debug!(%error, "a record is not renewed"));
             }
         }
-        Ok(Checked { absent: self.absent, acceptance: None })
+        let source = found.iter().find(|found| found.root.role == Role::Source && run.deletes);
+        let mirror = source.map(|source| job_file(run, Role::Source, &source.place));
+        Ok(Checked { absent: self.absent, acceptance: None, mirror })
     }
 }
 
@@ -484,7 +496,7 @@ fn is_unused(directory: &Path) -> bool {
     true
 }
 
-fn shown(path: &Path) -> String {
+pub(super) fn shown(path: &Path) -> String {
     let text = path.components().as_path().to_string_lossy();
     let escaped = |char: char| if char.is_control() { char.escape_debug().to_string() } else { char.into() };
     text.chars().map(escaped).collect()

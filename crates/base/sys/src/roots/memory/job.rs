@@ -2,7 +2,9 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use super::records::{Fact, as_field, as_path, fact, fields};
+use super::Run;
+use super::records::{Fact, as_field, as_path, digest, fact, fields};
+use crate::roots::Role;
 use crate::roots::disk::Disk;
 
 #[derive(Debug, Default)]
@@ -38,8 +40,27 @@ impl JobRecord {
         self.disks.get(place).map_or(&[], Vec::as_slice)
     }
 
+    /// Whether a disk is the latest one at any place.
+    pub(super) fn follows(&self, disk: &Disk) -> bool {
+        self.disks.values().filter_map(|disks| disks.last()).any(|latest| latest.is_same(disk))
+    }
+
     pub(super) fn fingerprint_of(&self, peer: &str) -> Option<&[u8]> {
         self.peers.get(peer.as_bytes()).map(Vec::as_slice)
+    }
+}
+
+/// The name of the file in which one end of a job remembers the disk at a place.
+pub(super) fn job_file(run: &Run<'_>, role: Role, place: &Path) -> String {
+    let key = match role {
+        Role::Source if run.deletes => digest(&[b"source", run.counterpart]),
+        // A move empties its source wherever the files go, and its destination often has a date.
+        Role::Source => digest(&[b"moved", as_field(place)]),
+        Role::Destination => digest(&[b"destination", as_field(place)]),
+    };
+    match run.owner {
+        None => format!("jobs/{key}"),
+        Some(peer) => format!("jobs-{}/{key}", &digest(&[peer])[..8]),
     }
 }
 

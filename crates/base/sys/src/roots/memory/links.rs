@@ -1,13 +1,18 @@
 //! Checks the directories to which a job follows symbolic links, as with `--copy-links` and `--keep-dirlinks`. They may lie
 //! outside its roots, and are known only once the job reaches the link.
+use std::collections::HashMap;
 use std::io;
 use std::os::fd::BorrowedFd;
 
 use super::check::not_mounted;
+use super::confirmation::Change;
+use super::job::{JobRecord, disk_fact};
 use super::mount_points::{self, MountPoints};
 use super::records::Memory;
 use crate::directory_path::directory_path;
 use crate::roots::MountTable;
+use crate::roots::disk::Disk;
+use crate::roots::mounts::Mount;
 
 /// The check for one end of a job.
 #[derive(Debug)]
@@ -16,19 +21,62 @@ pub struct LinkCheck {
     is_dry_run: bool,
     /// Most jobs follow no link, so these are read for the first one.
     known: Option<(MountTable, MountPoints)>,
+    mirror: Option<Mirror>,
+}
+
+/// The sources of a job that deletes, which must stay on their disks.
+#[derive(Debug)]
+struct Mirror {
+    file: String,
+    /// The refusal, if any, for each mount ID that a link has led to.
+    verdicts: HashMap<u64, Option<String>>,
+}
+
+impl Mirror {
+    fn refusal(&mut self, memory: &Memory, mount: &Mount, is_dry_run: bool) -> io::Result<Option<String>> {
+        if let Some(verdict) = self.verdicts.get(&mount.id) {
+            return Ok(verdict.clone());
+        }
+        let (record, disk) = (JobRecord::new(&memory.read(&self.file)?), Disk::of(mount));
+        let fact = disk_fact(&mount.point, &disk);
+        let verdict = match record.disks_at(&mount.point).last() {
+            // A link within a source needs no second confirmation after that of the source's new disk.
+            _ if record.follows(&disk) => None,
+            Some(before) => {
+                let summary = "it leads to another disk than in the earlier runs".to_owned();
+                let detail =
+                    format!("{} holds {disk} instead of {before}", super::check::shown(&mount.point));
+                Some(memory.refusal(&[Change { summary, detail, acceptance: (self.file.clone(), fact) }]))
+            }
+            None => {
+                if !is_dry_run && let Err(error) = memory.append(&self.file, &[fact]) {
+                    tracing::warn!(%error, "a disk cannot be remembered");
+                }
+                None
+            }
+        };
+        self.verdicts.insert(mount.id, verdict.clone());
+        Ok(verdict)
+    }
 }
 
 impl LinkCheck {
     /// A dry run records nothing.
     #[must_use]
     pub fn new(memory: Memory, is_dry_run: bool) -> Self {
-        Self { memory, is_dry_run, known: None }
+        Self { memory, is_dry_run, known: None, mirror: None }
+    }
+
+    /// Also compares the disks behind the links, if [`Checked::mirror`](super::Checked::mirror) names a record.
+    #[must_use]
+    pub fn for_mirror(self, file: Option<String>) -> Self {
+        Self { mirror: file.map(|file| Mirror { file, verdicts: HashMap::new() }), ..self }
     }
 
     /// Remembers the mount that holds the target of a link.
     ///
     /// # Errors
-    /// The message of the refusal, if the directory is at or below a bare mount point.
+    /// The message of the refusal, if the directory is at or below a bare mount point, or on a mirror's swapped disk.
     pub fn check(&mut self, directory: BorrowedFd<'_>) -> Result<(), String> {
         self.refusal(directory)
             .unwrap_or_else(|error| Some(super::Refused::from(error).to_string()))
@@ -60,7 +108,10 @@ impl LinkCheck {
                     stored
                         .unwrap_or_else(|error| tracing::warn!(%error, "a mount point cannot be remembered"));
                 }
-                break;
+                return match &mut self.mirror {
+                    Some(mirror) => mirror.refusal(&self.memory, mount, self.is_dry_run),
+                    None => Ok(None),
+                };
             }
             if let Some(expectation) = points.at(point) {
                 let change = not_mounted("the file system to which it leads".to_owned(), point, expectation);

@@ -69,6 +69,8 @@ pub struct Checked {
     pub absent: Vec<AbsentMount>,
     /// Set for a dry run on an unknown destination disk. Apply it if the run finds nothing to delete or replace.
     pub acceptance: Option<Acceptance>,
+    /// Names the record of the sources of a job that deletes.
+    pub mirror: Option<String>,
 }
 
 /// A bare mount point inside a root.
