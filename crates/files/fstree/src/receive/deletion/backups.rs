@@ -345,7 +345,13 @@ impl BackupTree {
         let is_taken = |suffix: &[u8]| {
             let name = [path, suffix].concat();
             let is = |taken: Taken| self.journal.contains(&taken.record(&name));
+            // A directory is never backed up beside itself, so one with that name is the user's.
+            let is_directory = || {
+                let found = fstatat(to, split(&name).1, AtFlags::AT_SYMLINK_NOFOLLOW);
+                found.is_ok_and(|stat| kind_of(&stat) == Some(Type::Directory))
+            };
             is(Taken::Entry)
+                || self.place.is_none() && is_directory()
                 || is(Taken::Backup)
                 || is(Taken::SimilarBackup) && ignores_case(to.as_fd()) != Ok(false)
         };
@@ -395,7 +401,7 @@ impl BackupTree {
         let leaf = &[old.leaf, &suffix].concat()[..];
         let rename = || renameat(&*to, temporary, &*to, leaf);
         let named = made.and_then(|()| match rename() {
-            Err(Errno::EISDIR) => unlinkat(&*to, leaf, UnlinkatFlags::RemoveDir).and_then(|()| rename()),
+            Err(Errno::EISDIR) => give_way(&to, leaf).and_then(|()| rename()),
             renamed => renamed,
         });
         // rename(2) leaves both names if they are links to one file.
@@ -527,9 +533,30 @@ fn version_record(path: &[u8], stat: &FileStat) -> Vec<u8> {
     [b"\0v", words.as_flattened(), path].concat()
 }
 
+/// Frees the name of a directory with older backups, whose original has since become a file. They may be last copies, so a
+/// directory that is not empty gets a numbered name, as with `cp --backup=numbered`.
+fn give_way(parent: &Directory, leaf: &[u8]) -> Result<(), Errno> {
+    match unlinkat(parent, leaf, UnlinkatFlags::RemoveDir) {
+        Err(Errno::ENOTEMPTY | Errno::EEXIST) => {}
+        removed => return removed,
+    }
+    let stem = if leaf.len() <= STEM_BYTES_MAX { leaf } else { b"long name" };
+    let mut number = 1_u32;
+    loop {
+        let aside = [stem, format!(".~{number}~").as_bytes()].concat();
+        match fstatat(parent, &aside[..], AtFlags::AT_SYMLINK_NOFOLLOW) {
+            Ok(_) => number += 1,
+            Err(Errno::ENOENT) => return renameat(parent, leaf, parent, &aside[..]),
+            Err(errno) => return Err(errno),
+        }
+    }
+}
+
 /// The temporary name of a backup. It uses an object number that no job assigns.
 fn temporary_name(names: &TemporaryNames) -> Vec<u8> {
     names.object(u64::MAX, &mut NameBuffer::new()).to_vec()
 }
 
+/// A longer name leaves no room for a number.
+const STEM_BYTES_MAX: usize = 240;
 const BACK_UP: &str = "keep its old version in --backup-dir";
