@@ -76,6 +76,7 @@ pub use storage::flusher::Flusher;
 pub use storage::free_space::lacks_space;
 pub use storage::medium::Medium;
 pub use storage::memory::MemoryProvider;
+pub use storage::mount_point::status as status_beside_mounts;
 pub use storage::provider::Provider;
 pub use storage::read_at::ReadAt;
 pub use storage::resume_map::Partial;

@@ -64,6 +64,12 @@ impl MountTable {
         self.mount(mount.parent).filter(|parent| parent.id != mount.id)
     }
 
+    /// Whether the mount with this ID answers without a server or a daemon. `None` if the table lacks it.
+    #[must_use]
+    pub fn is_local(&self, id: u64) -> Option<bool> {
+        self.mount(id).map(|mount| !mount.device.starts_with("0:") || mount.is_one_of(LOCAL_WITHOUT_DEVICE))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.mounts.is_empty()
     }
@@ -199,6 +205,8 @@ pub(super) fn unescape(mut field: &[u8]) -> Vec<u8> {
 const STABLE_FS_ID: &[&str] = &["ext2", "ext3", "ext4", "tmpfs"];
 const STABLE_INODES: &[&str] =
     &["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "tmpfs", "nfs", "nfs4", "ceph"];
+const LOCAL_WITHOUT_DEVICE: &[&str] =
+    &["btrfs", "zfs", "bcachefs", "overlay", "tmpfs", "ramfs", "devtmpfs", "proc", "sysfs"];
 /// File systems whose client mounts the server's nested volumes on access.
 const SUBMOUNTING: &[&str] = &["nfs", "nfs4", "cifs", "smb3", "virtiofs"];
 

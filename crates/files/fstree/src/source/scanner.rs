@@ -476,9 +476,6 @@ impl Scanner {
         let incomplete = format!("incomplete files of transfers (.dwcp.*.part) were left out: {count}");
         let overruled = self.walk.first_overruled.as_deref().map(|path| format!("names that the sender's rule files include were left out, because a later rule excludes them \
                  (first: {}); add --trust-sender to transfer them", shortened(path)));
-        let blank = self.walk.first_blank_rule.as_deref().map(shortened).map(|path| {
-            format!("a per-directory rule for ./{path} ends in a blank, and matches only names that do")
-        });
         let mut append = |kind: CauseKind, note: Option<&str>, mode| {
             note.is_none_or(|note| {
                 let (header, text) = dwcp_outcome::entry::write(&Cause::new(kind, note));
@@ -486,7 +483,6 @@ impl Scanner {
             })
         };
         append(CauseKind::PartialFiles, (count > 0).then_some(&incomplete), 0)
-            && append(CauseKind::FilterRule, blank.as_deref(), 0)
             && append(CauseKind::FilterRule, overruled.as_deref(), 0)
             && append(CauseKind::XattrsOmitted, self.examiner.attributes.note(), 0)
             && append(

@@ -19,6 +19,7 @@ use crate::paths::beneath::Links;
 use crate::paths::regular::is_same;
 use crate::paths::selection::Selection;
 use crate::paths::temp_name::split;
+use crate::storage::mount_point;
 
 /// The sources of a job.
 #[derive(Debug, Default)]
@@ -150,7 +151,8 @@ impl Sources {
         let ((parent, leaf), indices) = (split(path), 0..self.rivals.len());
         let lookup = |index: usize| {
             let source = Some(self.rivals[index]).filter(|source| self.selects(*source, path))?;
-            let stat = fstatat(self.directory(source, parent)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
+            let spares_mounts = self.stays_on_file_systems;
+            let stat = mount_point::status(self.directory(source, parent)?, leaf, spares_mounts).ok()?;
             Some(Duplicate { source, is_earlier: self.is_begun[source], stat })
         };
         indices.filter_map(lookup).collect()

@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::{ErrorCode, SkipReason};
 use dwcp_outcome::CauseKind;
+use dwcp_sys::roots::MountTable;
 use dwcp_sys::roots::memory::LinkCheck;
 use nix::dir::Type;
 use nix::errno::Errno;
-use nix::fcntl::AtFlags;
-use nix::sys::stat::{FileStat, fstatat};
+use nix::sys::stat::FileStat;
 
 use super::directory::Directory;
 use super::entry::read_error;
@@ -33,6 +33,7 @@ use crate::paths::temp_name::{is_temporary, split};
 use crate::plan::ScanPlan;
 use crate::policies::{RecordPolicy, Sorting, WalkPolicy};
 use crate::storage::content::Content;
+use crate::storage::mount_point;
 use names::{Frame, Settings};
 
 /// The current position in the sources.
@@ -64,8 +65,8 @@ pub(crate) struct Walk {
     pub(crate) incomplete: u64,
     /// The first name that a merge file includes, but that a fetch leaves out.
     pub(crate) first_overruled: Option<Vec<u8>>,
-    /// The first directory with a per-directory rule that ends in a blank.
-    pub(crate) first_blank_rule: Option<Vec<u8>>,
+    /// It is read when `--one-file-system` first meets a mount point.
+    mounts: MountTable,
     /// The listed paths below the previous item, if that is not a directory.
     unreachable: Range<usize>,
     /// The status of the current name, if it was read with its directory.
@@ -123,7 +124,7 @@ impl Walk {
             has_rival: false,
             incomplete: 0,
             first_overruled: None,
-            first_blank_rule: None,
+            mounts: MountTable::default(),
             unreachable: 0..0,
             known_stat: None,
             plan: policies.walk,
@@ -339,7 +340,7 @@ impl Walk {
     fn stat(&self) -> Result<FileStat, Errno> {
         match self.known_stat.as_ref().filter(|_| self.followed.is_none()) {
             Some(known) => known.as_deref().copied().map_err(|errno| *errno),
-            None => fstatat(self.parent(), self.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW),
+            None => mount_point::status(self.parent(), self.leaf(), self.sources.stays_on_file_systems),
         }
     }
 

@@ -19,6 +19,7 @@ pub(crate) mod flusher;
 pub(crate) mod free_space;
 pub(crate) mod medium;
 pub(crate) mod memory;
+pub(crate) mod mount_point;
 pub(crate) mod provider;
 pub(crate) mod read_at;
 pub(crate) mod resume_map;

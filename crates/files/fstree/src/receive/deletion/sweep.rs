@@ -1,8 +1,6 @@
 //! Deletes in a group of directories at once. Each round lists and examines concurrently, lets the [`Deleter`] decide on one
 //! thread, and then removes concurrently. The subdirectories that a round finds form further groups.
 use nix::errno::Errno;
-use nix::fcntl::AtFlags;
-use nix::sys::stat::fstatat;
 
 use super::delete::{DeleteMode, Deleter};
 use super::log::{Log, LogStore};
@@ -11,6 +9,7 @@ use crate::filters::MergeFiles;
 use crate::paths::beneath::{Links, open_directory};
 use crate::paths::temp_name::is_temporary;
 use crate::report::Report;
+use crate::storage::mount_point;
 use crate::window::{Operation, Window};
 
 /// One deletion in directories of one file system.
@@ -73,7 +72,7 @@ impl<'a, 'b> Sweep<'a, 'b> {
 
     /// Lists and examines the next entries of each directory. Returns `None` if there are no more.
     fn next_round(&self, group: &mut [Swept]) -> Option<Vec<Candidate>> {
-        let Deleter { sent, only_empty, .. } = *self.deleter;
+        let Deleter { sent, only_empty, one_file_system, .. } = *self.deleter;
         let unlisted = group.iter_mut().filter(|swept| swept.listed.is_none() && swept.pending.is_empty());
         self.window.map(Operation::List, unlisted.collect(), |swept| {
             swept.list(|leaf, path| !is_temporary(leaf) && (only_empty || sent.contains(path)));
@@ -86,7 +85,7 @@ impl<'a, 'b> Sweep<'a, 'b> {
             names.extend(swept.pending.drain(..count).map(|leaf| (parent, leaf)));
         }
         Some(self.window.map(Operation::Examine, names, |(parent, leaf)| {
-            let stat = fstatat(&group[parent].descriptor, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW);
+            let stat = mount_point::status(&group[parent].descriptor, &leaf, one_file_system);
             let path = group[parent].path_of(&leaf);
             Candidate::new(parent, leaf, path, stat)
         }))

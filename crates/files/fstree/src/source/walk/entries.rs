@@ -3,9 +3,10 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{ErrorCode, FLAG_MOUNTED, SkipReason};
+use dwcp_sys::roots::MountTable;
 use nix::dir::Type;
 use nix::errno::Errno;
-use nix::sys::stat::fstat;
+use nix::sys::stat::{FileStat, fstat};
 
 use super::names::{Frame, Scope};
 use super::{Item, Walk, list_ahead};
@@ -13,10 +14,11 @@ use crate::error::EntryError;
 use crate::paths::beneath::Links;
 use crate::paths::selection::Naming;
 use crate::source::directory::{Directory, Holder};
-use crate::source::entry::{Entered, Entry, Name, Origin, Subject, check_path};
+use crate::source::entry::{Entered, Entry, Name, Origin, Records, Subject, check_path};
 use crate::source::examine::original_status;
 use crate::source::roots::Source;
 use crate::source::source_file;
+use crate::storage::mount_point;
 
 impl Walk {
     /// The next entry that is not excluded.
@@ -72,6 +74,9 @@ impl Walk {
         if let Some(frame) = ahead {
             return self.enter(frame);
         }
+        if let Some(stat) = self.served_mount_point() {
+            return Ok(self.unopened(stat));
+        }
         match source_file::open_directory(self.parent(), self.leaf()) {
             Ok(directory) => self.read(directory).and_then(|frame| self.enter(frame)),
             // Another type has taken the name since it was listed.
@@ -81,6 +86,36 @@ impl Walk {
             }
             Err(errno) => Err(self.entry_error(errno)),
         }
+    }
+
+    /// The status of the current directory if `--one-file-system` stops there, and its server could be dead or hung.
+    fn served_mount_point(&mut self) -> Option<FileStat> {
+        if !self.sources.stays_on_file_systems || !self.place.below.is_empty() {
+            return None;
+        }
+        let (mount_id, stat) = mount_point::find(self.parent(), self.leaf())?;
+        if !self.is_unnamed_mount_point(stat.st_dev) {
+            return None;
+        }
+        // The mount may be newer than the table.
+        if self.mounts.is_local(mount_id).is_none() {
+            self.mounts = MountTable::read().unwrap_or_default();
+        }
+        (self.mounts.is_local(mount_id) != Some(true)).then_some(stat)
+    }
+
+    /// An empty directory that stands for a mount point. It has no extended attributes, because only the server has them.
+    fn unopened(&self, stat: FileStat) -> Subject {
+        Subject::Directory(Box::new(Entered {
+            // An entry that has its records reads nothing from this descriptor.
+            directory: Arc::clone(self.parent()),
+            stat,
+            is_top: false,
+            closing_flags: (!self.is_merged).then_some(FLAG_MOUNTED),
+            is_implied: true,
+            is_named_by_dot: false,
+            records: Some(Records::default()),
+        }))
     }
 
     fn name(&mut self, kind: Option<Type>) -> Subject {
@@ -129,9 +164,6 @@ impl Walk {
     fn enter(&mut self, frame: Frame) -> Result<Subject, EntryError> {
         let scope = &frame.scope;
         let stat = original_status(self.records, &scope.directory, scope.stat, &self.path)?;
-        if scope.rules.has_trailing_blank {
-            self.first_blank_rule.get_or_insert_with(|| self.path.clone());
-        }
         // If several sources contain the same directory, it gets its metadata from the first source.
         let is_closed = !self.path.is_empty() && !self.is_merged;
         let entered = Entered {

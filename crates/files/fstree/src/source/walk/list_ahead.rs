@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dwcp_abi::wire::check_name;
-use nix::fcntl::AtFlags;
-use nix::sys::stat::{fstat, fstatat};
+use nix::sys::stat::fstat;
 
 use super::names::{Frame, Scope, Subdirectory};
 use super::selecting::sends_all_entries_of;
@@ -14,6 +13,7 @@ use crate::paths::selection::Naming;
 use crate::paths::temp_name::split;
 use crate::source::directory::{Directory, spare_descriptors};
 use crate::source::source_file;
+use crate::storage::mount_point;
 use crate::window::{Operation, Window};
 
 /// The directory at the walk's current name, or `None` if the walk must open it itself and report any error.
@@ -101,9 +101,9 @@ fn open(parent: &Scope, path: Vec<u8>) -> Option<Scope> {
     }
     let leaf = split(&path).1;
     let is_beyond = |device| settings.stays_on_file_systems && device != parent.stat.st_dev;
-    // `-xx` does not even open a mount point.
-    if settings.plan.omits_mount_points
-        && is_beyond(fstatat(&parent.directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?.st_dev)
+    // Opening a mount point could wait for its server.
+    if settings.stays_on_file_systems
+        && is_beyond(mount_point::status(&parent.directory, leaf, true).ok()?.st_dev)
     {
         return None;
     }

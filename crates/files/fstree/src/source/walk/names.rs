@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use nix::dir::Type;
 use nix::errno::Errno;
-use nix::fcntl::AtFlags;
-use nix::sys::stat::{FileStat, fstatat};
+use nix::sys::stat::FileStat;
 use rustix::fs::{FileType, RawDir};
 
 use crate::filters::{DirectoryRules, Filters, Parent};
@@ -17,6 +16,7 @@ use crate::paths::selection::{Naming, Place, Selection};
 use crate::paths::temp_name::{is_temporary, split};
 use crate::policies::{Sorting, WalkPolicy};
 use crate::source::directory::Directory;
+use crate::storage::mount_point;
 use crate::window::{Operation, Task};
 
 /// The settings for all directories of one source.
@@ -266,7 +266,9 @@ impl Batch {
             return;
         }
         scope.directory.window.map(Operation::Examine, names, |name| {
-            let stat = fstatat(&scope.directory, name.bytes(text), AtFlags::AT_SYMLINK_NOFOLLOW);
+            let spares_mounts =
+                scope.settings.stays_on_file_systems && matches!(name.kind, None | Some(Type::Directory));
+            let stat = mount_point::status(&scope.directory, name.bytes(text), spares_mounts);
             name.kind = stat.as_ref().map_or(name.kind, kind_of);
             name.stat = Some(stat.map(Box::new));
         });

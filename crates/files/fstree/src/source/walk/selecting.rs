@@ -7,7 +7,7 @@ use dwcp_abi::wire::{COMPONENTS_MAX, ErrorCode, SkipReason};
 use nix::dir::{Dir, Entry, Type};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
-use nix::sys::stat::{fstat, fstatat};
+use nix::sys::stat::fstatat;
 
 use super::{Item, Walk, list_ahead};
 use crate::error::EntryError;
@@ -19,6 +19,7 @@ use crate::paths::selection::Naming;
 use crate::paths::unsafe_link::is_unsafe_at;
 use crate::policies::{Depth, OnMissing, WalkPolicy};
 use crate::source::directory::Directory;
+use crate::storage::mount_point;
 
 /// The targets for which a symlink is followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +86,7 @@ impl Walk {
     fn follow(&mut self, followed: Followed) -> Item {
         let found = self.sources.current().ok_or(Errno::ENOENT).and_then(|source| {
             let (parent, leaf) = source.locate(&self.path, Links::Follow)?;
-            let stat = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW)?;
+            let stat = mount_point::status(&parent, &leaf, self.sources.stays_on_file_systems)?;
             Ok((parent, leaf, stat))
         });
         let is_named = self.plan.checks_named_paths
@@ -216,12 +217,14 @@ fn has_files(
     parent_rules: &DirectoryRules,
     depth: usize,
 ) -> bool {
-    let opened = open_directory(parent, leaf, Links::Refuse).and_then(Dir::from_fd);
-    let Some(mut directory) = opened.ok().filter(|_| depth < COMPONENTS_MAX) else { return true };
     let Search { filters, unpruned, device } = search;
-    if device.is_some_and(|device| fstat(&directory).is_ok_and(|stat| stat.st_dev != device)) {
+    if device.is_some_and(|device| {
+        mount_point::status(&parent, leaf, true).is_ok_and(|stat| stat.st_dev != device)
+    }) {
         return false;
     }
+    let opened = open_directory(parent, leaf, Links::Refuse).and_then(Dir::from_fd);
+    let Some(mut directory) = opened.ok().filter(|_| depth < COMPONENTS_MAX) else { return true };
     let Ok(rules) = filters.enter(parent_rules, &directory, path, MergeFiles::All) else { return true };
     let length = path.len();
     while let Some(entry) = next_name(&mut directory) {
@@ -230,7 +233,7 @@ fn has_files(
         if matches!(name, b"." | b"..") {
             continue;
         }
-        let stat = || fstatat(&directory, name, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
+        let stat = || mount_point::status(&directory, name, device.is_some()).ok();
         let is_directory = entry.file_type().or_else(|| kind_of(&stat()?)) == Some(Type::Directory);
         path.truncate(length);
         path.push(b'/');
