@@ -237,8 +237,11 @@ fn chmod(bytes: &[u8]) {
     }
 }
 
-/// A line of a per-directory merge file. The first two bytes select the modifiers of its merge rule.
+/// A file of rules, and a line of a per-directory merge file. The first two bytes select the modifiers of its merge rule.
 fn rules(bytes: &[u8]) {
+    for (_, line) in dwcp_rule_file::lines(bytes).unwrap_or_default() {
+        assert!(!line.is_empty() && !line.contains(&0), "a file yields a line that cannot be a rule");
+    }
     let Some((bits, line)) = bytes.split_first_chunk() else { return };
     let selected =
         b"!srp-+enwCx".iter().enumerate().filter(|(bit, _)| u16::from_le_bytes(*bits) >> bit & 1 == 1);

@@ -125,11 +125,6 @@ fn messages_can_go_to_standard_error() {
 }
 
 #[test]
-fn a_rule_that_ends_in_a_blank_gets_a_warning() {
-    run(
-        &host(),
-        r"printf 'x\r\na \r\ny[ ]\n' > rules; echo '- b ' > s/sub/.rsync-filter
-          rsync -aF --exclude-from=rules s/ d 2> err; diff -r s d; test $(wc -l < err) = 2
-          grep -q 'rules:2: .*ends in a blank' err; grep -q '/sub ends in a blank' err",
-    );
+fn an_argument_that_ends_in_a_blank_gets_a_warning() {
+    run(&host(), "rsync -a --exclude='a ' s/ d 2> err; diff -r s d; grep -q 'ends in a blank' err");
 }

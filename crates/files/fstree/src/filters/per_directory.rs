@@ -31,8 +31,6 @@ pub(crate) struct DirectoryRules {
     merges: Vec<Merge>,
     /// The size of the files that were read for this directory and its ancestors.
     bytes: usize,
-    /// A pattern in one of those files ends in a blank, which is probably a typing error.
-    pub(crate) has_trailing_blank: bool,
     /// At a receiver: the rules as they were before the job. Either version protects a name.
     before_job: Option<Arc<Self>>,
     /// Set in the rules of `before_job`.
@@ -278,19 +276,21 @@ impl FileParser<'_> {
     }
 
     fn add_lines(&mut self, text: &[u8], modifiers: Modifiers, depth: usize) -> Result<(), String> {
-        for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
-            let parts = line.split(|byte| matches!(byte, b'\r' | 0));
-            for rule in parts.flat_map(|part| modifiers.rules_in(part)) {
-                let added = rule.map_err(|error| error.to_string()).and_then(|rule| self.add(rule, depth));
-                // The line of the outermost file is enough to find the others.
-                added.map_err(|why| if depth == 0 { format!("line {}: {why}", index + 1) } else { why })?;
+        // The line of the outermost file is enough to find the others.
+        let located = |number, why: String| if depth == 0 { format!("line {number}: {why}") } else { why };
+        let lines = dwcp_rule_file::lines(text).map_err(|bad| located(bad.number, bad.fault.to_string()))?;
+        for (number, line) in lines {
+            for rule in modifiers.rules_in(&line) {
+                let rule = rule.map_err(|error| located(number, error.to_string()))?;
+                for reading in dwcp_rule_file::readings(rule) {
+                    self.add(reading, depth).map_err(|why| located(number, why))?;
+                }
             }
         }
         Ok(())
     }
 
     fn add(&mut self, rule: RuleText<'_>, depth: usize) -> Result<(), String> {
-        self.rules.has_trailing_blank |= rule.pattern.last().is_some_and(u8::is_ascii_whitespace);
         match rule.kind {
             RuleKind::Include | RuleKind::Exclude if rule.has(Modifier::Xattr) => {
                 return Err("a rule for extended attributes must be on the command line".to_owned());
@@ -300,9 +300,9 @@ impl FileParser<'_> {
             }
             RuleKind::Include | RuleKind::Exclude => match PatternText::parse(rule.pattern) {
                 Ok(_) => self.audience.add_pattern(&mut self.builder, rule),
-                Err(error @ PatternError::TooLong) => return Err(error.to_string()),
-                // In rsync such a pattern matches nothing. The file may have been written for another program.
-                Err(PatternError::Empty | PatternError::OpenClass | PatternError::UnknownClass) => {}
+                // rsync accepts a lone slash, which matches nothing.
+                Err(PatternError::Empty) => {}
+                Err(error) => return Err(error.to_string()),
             },
             RuleKind::Clear => {
                 self.builder = ListBuilder::default();

@@ -5,11 +5,15 @@ use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 
 use dwcp_abi::options::Opt;
+use dwcp_rule_file::{BadLine, Fault};
 use dwcp_terminal::output::plain;
 
 use super::read_once;
 use crate::arguments::ParsedOptions;
 use crate::mode;
+
+/// Lines that are not empty, each with its number.
+type Lines = Vec<(usize, Vec<u8>)>;
 
 /// Reads the lists of one command line.
 #[derive(Clone, Copy)]
@@ -20,18 +24,43 @@ pub(super) struct ListReader<'a> {
 }
 
 impl ListReader<'_> {
-    /// The lines of a file that are neither empty nor comments, each with its number. `-` is the standard input.
-    pub(super) fn lines(self, path: &OsStr) -> Result<Vec<(usize, Vec<u8>)>, String> {
-        let mut lines = self.lines_with_comments(path)?;
-        // A list with NUL separators usually comes from a program, and may have any name. rsync skips comments even there.
-        if !self.parsed.has(Opt::From0) || mode::is_rsync() {
-            lines.retain(|(_, line)| !b"#;".contains(&line[0]));
-        }
-        Ok(lines)
+    /// The paths in a list, each with the number of its line. They keep their bytes, because a name may have any encoding.
+    pub(super) fn paths(self, path: &OsStr) -> Result<Lines, String> {
+        Ok(self.without_comments(self.raw_lines(path)?))
     }
 
-    /// The lines of a file that are not empty.
-    pub(super) fn lines_with_comments(self, path: &OsStr) -> Result<Vec<(usize, Vec<u8>)>, String> {
+    /// The lines of a file of patterns, without its comments.
+    pub(super) fn patterns(self, path: &OsStr) -> Result<Lines, String> {
+        Ok(self.without_comments(self.rule_lines(path)?))
+    }
+
+    /// The lines of a file of rules that are not blank.
+    pub(super) fn rule_lines(self, path: &OsStr) -> Result<Lines, String> {
+        if self.is_from_program() {
+            return self.raw_lines(path);
+        }
+        dwcp_rule_file::lines(&self.read(path)?).map_err(|BadLine { number, fault }| {
+            let other_fix =
+                if fault == Fault::Nul { ", or add --from0 if they separate its lines" } else { "" };
+            format!("{}:{number}: {fault}{other_fix}", plain(&path.to_string_lossy()))
+        })
+    }
+
+    /// Whether the files have NUL separators. Their bytes are then meant exactly.
+    pub(super) fn is_from_program(self) -> bool {
+        self.parsed.has(Opt::From0)
+    }
+
+    fn without_comments(self, mut lines: Lines) -> Lines {
+        // A list with NUL separators usually comes from a program, and may have any name. rsync skips comments even there.
+        if !self.is_from_program() || mode::is_rsync() {
+            lines.retain(|(_, line)| !b"#;".contains(&line[0]));
+        }
+        lines
+    }
+
+    /// `-` is the standard input.
+    fn read(self, path: &OsStr) -> Result<Vec<u8>, String> {
         let mut text = Vec::new();
         let shown = plain(&path.to_string_lossy());
         let remote_list = self.remote_list.filter(|_| self.parsed.value(Opt::FilesFrom) == Some(path));
@@ -50,11 +79,16 @@ impl ListReader<'_> {
         if remote_list.is_none() {
             read_once::remember(path, &text);
         }
+        Ok(text)
+    }
+
+    fn raw_lines(self, path: &OsStr) -> Result<Lines, String> {
+        let (text, shown) = (self.read(path)?, plain(&path.to_string_lossy()));
         if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
             return Err(format!("{shown} is in UTF-16; save it as UTF-8"));
         }
         let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text);
-        let is_nul_separated = self.parsed.has(Opt::From0);
+        let is_nul_separated = self.is_from_program();
         if !is_nul_separated && text.contains(&0) {
             return Err(format!("{shown} contains NUL bytes; add --from0 if they separate its lines"));
         }

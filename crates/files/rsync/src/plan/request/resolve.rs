@@ -69,7 +69,7 @@ impl ParsedOptions {
             sync.rules.clear();
         }
         if let Some(file) = self.value(Opt::FilesFrom) {
-            let lines = reader.lines(file).map_err(|why| CliError::usage(format!("--files-from: {why}")))?;
+            let lines = reader.paths(file).map_err(|why| CliError::usage(format!("--files-from: {why}")))?;
             resolved.listed = Some(lines.into_iter().map(|(_, line)| self.listed_path(line)).collect());
         }
         self.add_basis_directories(&mut resolved)?;

@@ -24,14 +24,7 @@ pub(super) struct Rules {
 
 /// The rules of all filter options.
 pub(super) fn rules(parsed: &ParsedOptions, reader: ListReader<'_>) -> Result<Rules, CliError> {
-    let mut list = RuleList {
-        parsed,
-        reader,
-        rules: Rules::default(),
-        files_left: FILES_MAX,
-        depth: 0,
-        origin: String::new(),
-    };
+    let mut list = RuleList { parsed, reader, rules: Rules::default(), files_left: FILES_MAX, depth: 0 };
     list.add_options().and_then(|()| list.add_implied()).map_err(CliError::usage)?;
     Ok(list.rules)
 }
@@ -43,8 +36,6 @@ struct RuleList<'a> {
     /// Together with `depth`, this ends files that merge each other.
     files_left: usize,
     depth: usize,
-    /// `FILE:LINE: ` of the current rule; empty on the command line.
-    origin: String,
 }
 
 impl RuleList<'_> {
@@ -83,7 +74,7 @@ impl RuleList<'_> {
     }
 
     fn add_patterns(&mut self, kind: RuleKind, path: &OsStr) -> Result<(), String> {
-        self.add_lines(path, self.reader.lines(path)?, |list, line| list.add_pattern(kind, line))
+        self.add_lines(path, self.reader.patterns(path)?, |list, line| list.add_pattern(kind, line))
     }
 
     /// Adds the pattern of `--include` or `--exclude`, which a prefix may turn into the other one.
@@ -105,6 +96,14 @@ impl RuleList<'_> {
     }
 
     fn add(&mut self, rule: RuleText<'_>) -> Result<(), String> {
+        if self.depth > 0 && !self.reader.is_from_program() {
+            dwcp_rule_file::readings(rule).try_for_each(|reading| self.add_exactly(reading))
+        } else {
+            self.add_exactly(rule)
+        }
+    }
+
+    fn add_exactly(&mut self, rule: RuleText<'_>) -> Result<(), String> {
         match rule.kind {
             RuleKind::Clear => self.rules = Rules::default(),
             RuleKind::Merge => {
@@ -123,9 +122,7 @@ impl RuleList<'_> {
     }
 
     fn merge(&mut self, path: &OsStr, modifiers: Modifiers) -> Result<(), String> {
-        self.add_lines(path, self.reader.lines_with_comments(path)?, |list, line| {
-            list.add_line(line, modifiers)
-        })
+        self.add_lines(path, self.reader.rule_lines(path)?, |list, line| list.add_line(line, modifiers))
     }
 
     /// Adds the rules in a line of a merge file.
@@ -140,7 +137,7 @@ impl RuleList<'_> {
     fn add_cvs_defaults(&mut self, modifiers: Modifiers) -> Result<(), String> {
         let home_file = env::var_os("HOME").map(|home| Path::new(&home).join(".cvsignore"));
         let mut user_lines = match home_file.filter(|path| path.is_file()) {
-            Some(path) => self.reader.lines_with_comments(path.as_os_str())?,
+            Some(path) => self.reader.rule_lines(path.as_os_str())?,
             None => Vec::new(),
         };
         user_lines.push((0, env::var_os("CVSIGNORE").unwrap_or_default().into_encoded_bytes()));
@@ -167,11 +164,8 @@ impl RuleList<'_> {
         self.files_left -= 1;
         self.depth += 1;
         for (number, line) in lines {
-            let origin = format!("{}:{number}: ", shown(path.as_bytes()));
-            self.origin.clone_from(&origin);
-            add(self, &line).map_err(|why| origin + &why)?;
+            add(self, &line).map_err(|why| format!("{}:{number}: {why}", shown(path.as_bytes())))?;
         }
-        self.origin.clear();
         self.depth -= 1;
         Ok(())
     }
@@ -182,13 +176,9 @@ impl RuleList<'_> {
         if rule.kind != RuleKind::DirMerge {
             Filter::Exclude(pattern.clone()).check().map_err(|refused| refused.to_string())?;
         }
-        // The blank is part of the pattern, so the rule neither excludes nor protects the name that was meant.
-        if String::from_utf8_lossy(rule.pattern).ends_with(char::is_whitespace) {
-            output::error(&format!(
-                "dwcp: warning: {}the rule for '{}' {TRAILING_BLANK}",
-                self.origin,
-                shown(rule.pattern)
-            ));
+        // On the command line, the user has quoted the blank, so it is part of the pattern.
+        if self.depth == 0 && String::from_utf8_lossy(rule.pattern).ends_with(char::is_whitespace) {
+            output::error(&format!("dwcp: warning: the rule for '{}' {TRAILING_BLANK}", shown(rule.pattern)));
         }
         let Rules { plain, texts } = &mut self.rules;
         match plain_action(rule).filter(|_| texts.is_empty()) {
