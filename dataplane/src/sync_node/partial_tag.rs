@@ -1,5 +1,6 @@
 //! The tag in the names of a temporary node's partial files. It depends only on the host, the user and the
-//! destination, so the next run of `dwcp sync` finds the files although it has a new identity and no state.
+//! destination, so the next run of `dwcp sync` finds the files by their names although it has a new identity and no
+//! state. A run with another tag must list the directory to take them over.
 //!
 //! Concurrent jobs must never share a tag. A job therefore locks one byte, at an offset derived from its tag, of every
 //! existing directory on the destination's path, and takes the next tag if another job holds that byte. A directory

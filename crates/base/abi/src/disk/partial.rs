@@ -39,7 +39,8 @@ const PAGE_BYTES: u64 = 4096;
 pub struct PartialHeader {
     /// The boot ID for which the `written` bytes are valid.
     pub boot: [u8; 16],
-    /// BLAKE3 of the object's path in its job.
+    /// Half a BLAKE3 hash of the object's path in its job, and half a hash of its name in the directory. Either half
+    /// identifies the object. Up to release 0.6.0, both halves are of the path.
     pub path: [u8; 32],
     /// The source's size in bytes.
     pub size: u64,

@@ -1,13 +1,14 @@
 //! Orphaned temporary files of earlier attempts and jobs in the directories that receive objects. Each directory is
 //! scanned once per attempt. Files of this job that were not resumed are removed when the job ends, and files of other
 //! jobs are removed by age, unless their attempt is [running](super::running). Files that cannot be resumed expire
-//! sooner, unless a writer in any process has [locked](lock) them.
-use std::collections::HashSet;
+//! sooner, unless a writer in any process has [locked](lock) them. The others are offered to this job for a takeover.
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{File, TryLockError};
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
+use dwcp_abi::wire::EntryHeader;
 use nix::dir::Dir;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, SFlag};
@@ -16,12 +17,17 @@ use nix::unistd::geteuid;
 use super::dir_cache::Directory;
 use super::files::remove;
 use super::running::is_running;
-use crate::paths::temp_name::{TemporaryNames, is_numbered, is_temporary, tag_of};
+use crate::paths::temp_name::{TemporaryNames, is_numbered, is_temporary, key_of, map_name_of, tag_of};
 use crate::storage::caches::{fresh_stat, has_server};
+use crate::storage::stamp::FileStamp;
 use crate::window::{Operation, Window};
 
-/// The number of names that are checked per directory.
-const NAMES_MAX: usize = 4096;
+/// A directory with more names than this is large. If it has no temporary files, this process reads only that many of its
+/// names for [`CLEAN_FOR`], so that the batches of a watch do not each pay for all of them.
+const LARGE_NAMES: usize = 4096;
+const CLEAN_FOR: Duration = Duration::from_secs(600);
+/// A running job has stalled if it has not written for this long to a file that it had begun.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// Limits on the scanned directories and the job's own orphans that are remembered. Beyond them, directories are
 /// scanned again and orphans stay until they expire.
 const SEEN_MAX: usize = 4096;
@@ -33,8 +39,9 @@ const UNRESUMABLE_AGE_MAX: Duration = Duration::from_secs(12 * 3600);
 /// The orphaned files that one receiver has found.
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
-    seen: HashSet<(u64, u64)>,
-
+    /// The directories that have been scanned, with the partial files that they had.
+    seen: HashMap<(u64, u64), Vec<Leftover>>,
+    outdated: Vec<Outdated>,
     own: Vec<(Arc<Directory>, Vec<u8>)>,
     abandoned_before: Option<SystemTime>,
     /// The expiry time for files that no other attempt can find.
@@ -42,6 +49,47 @@ pub(crate) struct Orphans {
     superseded_before: Option<SystemTime>,
     /// A later pass of the job resumes its temporary files.
     pub(crate) spares_own: bool,
+}
+
+/// A partial file that this attempt has not created.
+#[derive(Debug)]
+pub(crate) struct Leftover {
+    pub(crate) name: Vec<u8>,
+    pub(crate) length: u64,
+}
+
+/// The partial file of a job that may be running, for a name that this job writes too.
+#[derive(Debug)]
+pub(crate) struct Outdated {
+    directory: Arc<Directory>,
+    name: Vec<u8>,
+    has_data: bool,
+    stamp: FileStamp,
+    /// The final name, and the size that this job gives it.
+    leaf: Vec<u8>,
+    size: u64,
+}
+
+impl Outdated {
+    pub(crate) fn new(
+        directory: &Arc<Directory>,
+        name: &[u8],
+        has_data: bool,
+        leaf: &[u8],
+        header: &EntryHeader,
+    ) -> Option<Self> {
+        let stamp = FileStamp::of(&fresh_stat(&**directory, name).ok()?);
+        let directory = Arc::clone(directory);
+        Some(Self { directory, name: name.to_vec(), has_data, stamp, leaf: leaf.to_vec(), size: header.size })
+    }
+
+    fn is_untouched(&self) -> bool {
+        fresh_stat(&*self.directory, &self.name).is_ok_and(|stat| FileStamp::of(&stat) == self.stamp)
+    }
+
+    fn is_delivered(&self) -> bool {
+        fresh_stat(&*self.directory, &self.leaf).is_ok_and(|stat| stat.st_size.unsigned_abs() == self.size)
+    }
 }
 
 impl Orphans {
@@ -71,7 +119,11 @@ impl Orphans {
         if self.seen.len() >= SEEN_MAX {
             self.seen.clear();
         }
-        let unseen = directories.into_iter().filter(|directory| self.seen.insert(directory.inode)).collect();
+        let is_new = |directory: &&Arc<Directory>| {
+            !self.seen.contains_key(&directory.inode)
+                && self.seen.insert(directory.inode, Vec::new()).is_none()
+        };
+        let unseen = directories.into_iter().filter(is_new).collect();
         let listings = Window::map_each(
             Operation::List,
             unseen,
@@ -85,14 +137,52 @@ impl Orphans {
 
     fn clean(&mut self, directory: &Arc<Directory>, found: Vec<Vec<u8>>, names: &TemporaryNames) {
         for name in found {
+            if !names.is_own(&name) && self.is_abandoned(directory, &name) {
+                tracing::info!(name = %String::from_utf8_lossy(&name), "removing an abandoned temporary file");
+                remove(directory, &name);
+                continue;
+            }
+            let leftovers = self.seen.entry(directory.inode).or_default();
+            if key_of(&name).is_some()
+                && leftovers.len() < OWN_MAX
+                && let Ok(stat) = fresh_stat(&**directory, &name)
+            {
+                leftovers.push(Leftover { name: name.clone(), length: stat.st_size.unsigned_abs() });
+            }
             // Small files of this attempt may be staged in the same directory, and must stay.
             let is_own = names.is_object(&name) || names.is_waiting(&name);
             if is_own && self.own.len() < OWN_MAX {
                 self.own.push((Arc::clone(directory), name));
-            } else if !names.is_own(&name) && self.is_abandoned(directory, &name) {
-                tracing::info!(name = %String::from_utf8_lossy(&name), "removing an abandoned temporary file");
-                remove(directory, &name);
             }
+        }
+    }
+
+    /// The partial files that a directory had when it was [visited](Orphans::visit).
+    pub(crate) fn leftovers(&self, directory: &Directory) -> &[Leftover] {
+        self.seen.get(&directory.inode).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn add_outdated(&mut self, files: Vec<Outdated>) {
+        let room = OWN_MAX.saturating_sub(self.outdated.len());
+        self.outdated.extend(files.into_iter().take(room));
+    }
+
+    /// Removes the outdated files of stalled jobs whose names this job has delivered. A job that makes progress keeps its
+    /// files, because it would fail without them.
+    pub(crate) fn remove_stalled(&mut self) {
+        let files = std::mem::take(&mut self.outdated);
+        let (untouched, written): (Vec<_>, Vec<_>) = files.iter().partition(|file| file.is_untouched());
+        let long_ago = SystemTime::now() - STALLED_AFTER;
+        let has_stalled =
+            |file: &&&Outdated| file.has_data && is_older(&*file.directory, &file.name, long_ago);
+        let mut stalled: HashSet<_> =
+            untouched.iter().filter(has_stalled).map(|file| tag_of(&file.name)).collect();
+        written.iter().for_each(|file| _ = stalled.remove(&tag_of(&file.name)));
+        for file in
+            untouched.iter().filter(|file| stalled.contains(&tag_of(&file.name)) && file.is_delivered())
+        {
+            map_name_of(&file.name).into_iter().for_each(|map| remove(&file.directory, &map));
+            remove(&file.directory, &file.name);
         }
     }
 
@@ -125,10 +215,23 @@ fn temporary_names(directory: &Directory) -> Vec<Vec<u8>> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     // A directory that is writable but not readable cannot be cleaned.
     let Ok(mut listing) = Dir::openat(directory, c".", flags, Mode::empty()) else { return Vec::new() };
-    let names =
-        listing.iter().take(NAMES_MAX).filter_map(|entry| Some(entry.ok()?.file_name().to_bytes().to_vec()));
-    names.filter(|name| is_temporary(name)).collect()
+    let clean = || CLEAN_DIRECTORIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_known = clean().get(&directory.inode).is_some_and(|read_at| read_at.elapsed() < CLEAN_FOR);
+    let mut count = 0;
+    let entries = listing.iter().take(if is_known { LARGE_NAMES } else { usize::MAX }).map_while(Result::ok);
+    let temporary =
+        entries.inspect(|_| count += 1).filter(|entry| is_temporary(entry.file_name().to_bytes()));
+    let names: Vec<_> = temporary.map(|entry| entry.file_name().to_bytes().to_vec()).collect();
+    if count > LARGE_NAMES && names.is_empty() {
+        let mut clean = clean();
+        clean.retain(|_, read_at| read_at.elapsed() < CLEAN_FOR);
+        clean.insert(directory.inode, Instant::now());
+    }
+    names
 }
+
+/// The large directories that had no temporary files, and when they were read.
+static CLEAN_DIRECTORIES: Mutex<BTreeMap<(u64, u64), Instant>> = Mutex::new(BTreeMap::new());
 
 /// Locks a file that no other attempt can find, to show that a running job writes to it. The lock lasts until the last
 /// descriptor is closed or [`unlock`] is called.

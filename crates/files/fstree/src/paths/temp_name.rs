@@ -116,10 +116,11 @@ impl NameBuffer {
     }
 }
 
-/// Returns the key of an object's temporary name, and the hash that it is taken from. `path` is the entry's name, and
-/// `leaf` is the file's final name.
+/// Returns the key of an object's temporary name, and its [identity](dwcp_abi::disk::PartialHeader::path) in the resume map.
+/// `path` is the entry's name, and `leaf` is the file's final name.
 pub(crate) fn object_key(path: &[u8], leaf: &[u8]) -> (u128, [u8; 32]) {
-    let hash = *blake3::Hasher::new().update(path).update(b"\0").update(leaf).finalize().as_bytes();
+    let mut hash = *blake3::Hasher::new().update(path).update(b"\0").update(leaf).finalize().as_bytes();
+    hash[16..].copy_from_slice(&blake3::hash(leaf).as_bytes()[..16]);
     (hash.first_chunk().map_or(0, |key| u128::from_be_bytes(*key)), hash)
 }
 
@@ -136,6 +137,12 @@ pub fn is_temporary(component: &[u8]) -> bool {
 pub(crate) fn key_of(temporary: &[u8]) -> Option<u128> {
     let rest = temporary.get(PREFIX.len() + TAG_DIGITS..)?.strip_prefix(b".k")?;
     u128::from_str_radix(str::from_utf8(rest.strip_suffix(SUFFIX.as_bytes())?).ok()?, 16).ok()
+}
+
+/// The name of the separate resume map of such a file.
+pub(crate) fn map_name_of(temporary: &[u8]) -> Option<Vec<u8>> {
+    let names = TemporaryNames::new(tag_of(temporary)?.to_be_bytes());
+    Some(names.keyed(!key_of(temporary)?, &mut NameBuffer::new()).to_vec())
 }
 
 /// The tag of the job to which a temporary name belongs.

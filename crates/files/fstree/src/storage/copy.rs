@@ -15,15 +15,27 @@ use super::zero_pages::next_data;
 /// Copies the first `size` bytes of `from` to a file that reads as zeros. Holes stay holes, and the files share their
 /// blocks if the file system can do that.
 pub(crate) fn copy_data(from: &OwnedFd, to: &OwnedFd, size: u64) -> Result<(), Errno> {
+    copy_range(from, to, 0..size)?;
     let to = File::from(to.try_clone().map_err(errno_of)?);
-    let aligned = size - size % SHARED_ALIGNMENT;
-    let shared = clone_range(from, &to, 0, aligned).map_or(0, |()| aligned);
-    for_each_block(from, shared..size, |offset, block| to.write_all_at(block, offset).map_err(errno_of))?;
     // A longer file has its resume map after the content.
     if to.metadata().map_err(errno_of)?.len() < size {
         to.set_len(size).map_err(errno_of)?;
     }
     Ok(())
+}
+
+/// Copies one range in the same way. It must start at a chunk's offset.
+pub(crate) fn copy_range(
+    from: &OwnedFd,
+    to: &OwnedFd,
+    Range { start, end }: Range<u64>,
+) -> Result<(), Errno> {
+    let to = File::from(to.try_clone().map_err(errno_of)?);
+    let aligned = end - end % SHARED_ALIGNMENT;
+    // A length of 0 would stand for the rest of the file.
+    let is_shared = aligned > start && clone_range(from, &to, start, aligned - start).is_ok();
+    let rest = if is_shared { aligned } else { start }..end;
+    for_each_block(from, rest, |offset, block| to.write_all_at(block, offset).map_err(errno_of))
 }
 
 /// Turns the pages of zeros in the first `size` bytes of a file into holes.

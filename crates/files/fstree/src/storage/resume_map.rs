@@ -196,11 +196,24 @@ impl Partial {
                 _ => ResumeRejected::Unreadable,
             },
         )?;
-        let held =
-            written_runs(&map).map(|(first, end)| (first * CHUNK, (end * CHUNK).min(header.size))).collect();
+        let held = ranges(&map, header.size);
         let partial =
             Self { used: AtomicBool::new(true), ..Self::new(Arc::new(file), map_file, layout, header.size) };
         Ok(Resumed { partial, held })
+    }
+
+    /// The ranges that a file's map records, if it is one of this version. It changes nothing, so another process may be
+    /// writing the file.
+    pub(crate) fn peek(
+        file: &OwnedFd,
+        map_file: &MapFile,
+        header: &EntryHeader,
+        path: [u8; 32],
+    ) -> Option<Vec<(u64, u64)>> {
+        let layout = map_file.layout(header.size)?;
+        let known =
+            map_file.with(file, |map| Ok(known_chunks(map, &layout, &expected(header, path, boot()))));
+        Some(ranges(&known.ok()?.ok()?, header.size))
     }
 
     fn new(file: Arc<OwnedFd>, map_file: MapFile, layout: PartialLayout, size: u64) -> Self {
@@ -443,6 +456,10 @@ const MARK_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of marks per system call.
 const MARKS_MAX: u32 = 4096;
 
+fn ranges(map: &[u8], size: u64) -> Vec<(u64, u64)> {
+    written_runs(map).map(|(first, end)| (first * CHUNK, (end * CHUNK).min(size))).collect()
+}
+
 fn expected(header: &EntryHeader, path: [u8; 32], boot: [u8; 16]) -> PartialHeader {
     let EntryHeader { size, mtime_s, mtime_ns, .. } = *header;
     PartialHeader { boot, path, size, mtime_s, mtime_ns }
@@ -460,10 +477,11 @@ fn known_chunks(
     let mut bytes = [0; PARTIAL_HEADER_BYTES];
     read_all(file, &mut bytes, layout.header_at).map_err(|_| ResumeRejected::Unreadable)?;
     let found = PartialHeader::from_bytes(&bytes).map_err(|_| ResumeRejected::Unreadable)?;
-    if found.path != expected.path {
+    // The second half still matches after a directory above the file has been renamed.
+    if found.path[..16] != expected.path[..16] && found.path[16..] != expected.path[16..] {
         return Err(ResumeRejected::Unreadable);
     }
-    if (PartialHeader { boot: expected.boot, ..found }) != *expected {
+    if (PartialHeader { boot: expected.boot, path: expected.path, ..found }) != *expected {
         return Err(ResumeRejected::Changed);
     }
     let same_boot = found.boot == expected.boot && found.boot != [0; 16];

@@ -11,12 +11,12 @@ use nix::fcntl::AtFlags;
 use nix::sys::stat::{Mode, fstat, fstatat};
 
 use super::open_object::OpenObject;
-use super::partial_file::{Request, Temporary};
+use super::partial_file::{Findings, Request, Temporary};
 use crate::destination::assembly::SpoolDirectory;
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::remove;
 use crate::destination::filesystems::Volumes;
-use crate::destination::orphans::{Orphans, lock};
+use crate::destination::orphans::{Leftover, Orphans, lock};
 use crate::error::EntryError;
 use crate::metadata::Policy;
 use crate::metadata::xattr::Attributes;
@@ -97,6 +97,8 @@ pub(crate) struct Objects {
     pub(crate) changed: u64,
     /// See [`crate::policies::Comparison::ByCaller`].
     caller_verifies: bool,
+    /// A write-only peer must not learn of another peer's files, or use them up.
+    hides_leftovers: bool,
 }
 
 #[derive(Debug)]
@@ -144,6 +146,7 @@ impl Objects {
             },
             headroom: plan.space.gives_up_partial_files.then_some(0),
             caller_verifies: plan.quick_check.is_by_caller(),
+            hides_leftovers: plan.hides_destination,
             ..Self::default()
         }
     }
@@ -209,23 +212,33 @@ impl Objects {
             in_turns(unused, |(_, request)| &request.holder),
             |(_, request)| &request.holder.window,
             |(key, request)| {
-                let mut changed = 0;
+                let (leftovers, mut findings) = (self.leftovers(&request.holder), Findings::default());
+                let temporary = Temporary::Keyed(key);
                 let mut open_partial =
-                    request.open(names, Temporary::Keyed(key), self.caller_verifies, &mut changed).ok()?;
+                    request.open(names, temporary, self.caller_verifies, leftovers, &mut findings).ok()?;
                 if wants_baselines && !request.holder.was_missing(request.leaf) {
                     open_partial.old_version = open_old_version(&request.holder, request.leaf);
                 }
                 Some((
                     key,
-                    changed,
+                    findings,
                     OpenedAhead { directory: request.holder, header: request.entry.header, open_partial },
                 ))
             },
         );
-        for (key, changed, opened) in results.into_iter().flatten() {
-            self.changed += changed;
+        for (key, findings, opened) in results.into_iter().flatten() {
+            self.note(findings);
             self.ahead.insert(key, opened);
         }
+    }
+
+    fn leftovers(&self, holder: &Directory) -> &[Leftover] {
+        if self.hides_leftovers { &[] } else { self.orphans.leftovers(holder) }
+    }
+
+    fn note(&mut self, findings: Findings) {
+        self.changed += findings.changed;
+        self.orphans.add_outdated(findings.outdated);
     }
 
     /// Closes the partial files that were opened ahead and not taken, and removes those without data.
@@ -259,7 +272,15 @@ impl Objects {
             None => {
                 self.orphans.visit_all([&directory, holder], names);
                 let request = Request { entry, holder: Arc::clone(holder), leaf, mode };
-                let opened = request.open(names, temporary, self.caller_verifies, &mut self.changed)?;
+                let mut findings = Findings::default();
+                let opened = request.open(
+                    names,
+                    temporary,
+                    self.caller_verifies,
+                    self.leftovers(holder),
+                    &mut findings,
+                )?;
+                self.note(findings);
                 let old_version = if wants_baseline { open_old_version(&directory, leaf) } else { None };
                 OpenPartial { old_version, ..opened }
             }
@@ -423,6 +444,7 @@ impl Objects {
     /// renamed by now.
     pub(crate) fn remove_orphans(&mut self) {
         self.orphans.remove_own();
+        self.orphans.remove_stalled();
     }
 
     /// Closes all open objects, and keeps the files that the next attempt can resume.

@@ -26,6 +26,7 @@ pub(crate) mod special;
 pub(crate) mod staged;
 pub(crate) mod stream_file;
 mod superseded;
+mod takeover;
 pub(crate) mod unwritten;
 pub(crate) mod write_entry;
 mod write_queue;

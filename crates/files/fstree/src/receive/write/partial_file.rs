@@ -11,8 +11,10 @@ use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, fstat};
 use nix::unistd::ftruncate;
 
+use super::takeover::take_over;
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::{Access, create_exclusive, remove};
+use crate::destination::orphans::{Leftover, Outdated};
 use crate::metadata::Policy;
 use crate::paths::regular::is_regular;
 use crate::paths::temp_name::{Escaped, NameBuffer, TemporaryNames, object_key};
@@ -105,14 +107,23 @@ pub(crate) fn creation_mode(directory: &Directory, policy: Policy, header: &Entr
     final_mode | Mode::S_IRUSR | Mode::S_IWUSR
 }
 
+/// What the opening of partial files has found.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// The number of earlier files that cannot be resumed because their sources have changed.
+    pub(super) changed: u64,
+    pub(super) outdated: Vec<Outdated>,
+}
+
 impl Request<'_> {
-    /// Opens the file. Increments `changed` if an earlier file cannot be resumed because its source has changed.
+    /// Opens the file. `leftovers` are the files of other runs in its directory that it may continue.
     pub(super) fn open(
         &self,
         names: &TemporaryNames,
         temporary: Temporary,
         caller_verifies: bool,
-        changed: &mut u64,
+        leftovers: &[Leftover],
+        findings: &mut Findings,
     ) -> Result<OpenPartial, Errno> {
         let Self { entry, ref holder, leaf, mode } = *self;
         let Entry { header, name: path, extra, .. } = *entry;
@@ -125,8 +136,11 @@ impl Request<'_> {
             is_mapped && PartialLayout::of(header.size).is_some() && holder.writes().fills_holes;
         let map_name = temporary.map_name(names, &mut map_space).filter(|_| has_separate_map);
         let file_names = FileNames { data: name, map: map_name };
-        let resumed = if is_mapped && !holder.was_missing(name) {
-            find(holder, file_names, &header, path, hash, changed)?
+        if is_mapped {
+            findings.outdated.extend(take_over(self, file_names, leftovers));
+        }
+        let resumed = if is_mapped && !(holder.was_missing(name) && leftovers.is_empty()) {
+            find(holder, file_names, &header, path, hash, &mut findings.changed)?
         } else {
             None
         };
@@ -156,10 +170,10 @@ impl Request<'_> {
 
 /// The temporary names of one object.
 #[derive(Debug, Clone, Copy)]
-struct FileNames<'a> {
-    data: &'a [u8],
+pub(super) struct FileNames<'a> {
+    pub(super) data: &'a [u8],
     /// Present if the resume map needs a file of its own.
-    map: Option<&'a [u8]>,
+    pub(super) map: Option<&'a [u8]>,
 }
 
 /// Opens the partial file of an earlier attempt if its source is unchanged.
@@ -209,7 +223,7 @@ fn find(
 }
 
 /// Creates a partial file, with a resume map if possible.
-fn make(
+pub(super) fn make(
     directory: &Directory,
     names: FileNames<'_>,
     mode: Mode,
