@@ -106,6 +106,8 @@ pub(crate) struct BackupPlan {
     pub(crate) is_beside_originals: bool,
     /// The backups of earlier jobs beside their originals are not deleted.
     pub(crate) keeps_old: bool,
+    /// The job is a batch of a watch, which also delivers files that are still being written.
+    pub(crate) meets_bursts: bool,
 }
 
 /// The values of `--chown`, `--usermap` and `--groupmap`. The receiver looks up their names.
@@ -151,6 +153,7 @@ impl Plan {
                 suffix: if sync.has(Flag::Backup) { sync.suffix.clone() } else { Vec::new() },
                 is_beside_originals: sync.has(Flag::Backup) && request.backup_dir.is_empty(),
                 keeps_old: !sync.has(Flag::DeleteExcluded),
+                meets_bursts: matches!(job, Job::Transfer(Transfer { is_watch: true, .. })),
             },
             owners: owners(request),
             chmod: sync.chmod.clone(),

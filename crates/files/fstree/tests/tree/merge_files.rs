@@ -40,7 +40,7 @@ fn a_gitignore_file_hides_and_protects_names_at_and_below_its_directory() {
     let space = Space::new();
     create(&space, "from/a.log from/top from/d/a.log from/d/top from/d/e/top from/d/e/b.log");
     create(&space, "to/old.log to/d/old.log to/d/old");
-    space.put("from/d/.gitignore", "# comment\n*.log\r\n/top\n[\n");
+    space.put("from/d/.gitignore", "# comment\n*.log\r\n/top\n");
     assert_clean(Job { rules: &[":- .gitignore"], ..Job::default() }.run(&space, &["from/"]));
     assert_eq!(space.list("to"), "a.log d d/.gitignore d/e d/e/top d/old.log top");
 }

@@ -241,11 +241,13 @@ fn a_backup_directory_inside_the_destination_is_not_deleted() {
 fn a_failed_backup_keeps_the_old_file_and_fails_its_entry() {
     for (source, destination) in [(&["file"][..], "file"), (&["file/inside"], "file"), (&[], "file")] {
         let mirror = Mirror::new(source, &[destination]);
-        put(&mirror.old.join("file/older"), "in the way");
-        let report = mirror.send(DELETE, mirror.receiver(DELETE, "job"));
+        let receiver = mirror.receiver(DELETE, "job");
+        fs::remove_dir_all(&mirror.old).unwrap_or_default();
+        put(&mirror.old, "in the way");
+        let report = mirror.send(DELETE, receiver);
         let failure = report.failures.first().or(report.totals.failures.first()).unwrap();
         assert!(failure.text().contains("--backup-dir"), "{}", failure.text());
         assert_eq!(fs::read_to_string(mirror.to.join("file")).unwrap(), "file");
-        assert_eq!((names(&mirror.to).len(), names(&mirror.old).len()), (1, 2));
+        assert_eq!(names(&mirror.to), ["file"]);
     }
 }

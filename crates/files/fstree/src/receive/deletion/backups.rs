@@ -8,6 +8,7 @@
 //!
 //! A backup never takes the name of an entry that the job has received, or of another backup of the job. It gets the
 //! suffix once more instead. If the entry arrives later, it replaces the backup, which is then backed up itself.
+mod bursts;
 pub(crate) mod copy;
 
 use std::fmt::Debug;
@@ -94,6 +95,8 @@ struct BackupTree {
     /// Whether to skip the backup of an entry whose replacement is identical. False for a write-only peer, which must
     /// not learn that they are identical.
     compares: bool,
+    /// See [`bursts`].
+    meets_bursts: bool,
     /// Backups were made since the last commit.
     is_dirty: bool,
     /// A commit has failed. The kernel reports a writeback error only once, so no later commit can be trusted.
@@ -148,12 +151,7 @@ impl Backups {
             beside: plan.is_beside_originals.then(|| plan.suffix.clone()),
             keeps_old: plan.keeps_old,
             drops_unsafe_links: cx.plan.update.skips_unsafe_links,
-            tree: cx
-                .plan
-                .naming
-                .backs_up
-                .then(|| BackupTree::open(cx, plan.suffix, resources))
-                .transpose()?,
+            tree: cx.plan.naming.backs_up.then(|| BackupTree::open(cx, plan, resources)).transpose()?,
             failed: None,
         })
     }
@@ -226,6 +224,10 @@ impl Backups {
             {
                 return Ok(());
             }
+            Ok(stat)
+                if tree.meets_bursts
+                    && tree.compares
+                    && replacement.is_some_and(|new| bursts::is_continued(old, &stat, new)) => {}
             Ok(stat) => tree.duplicate(old, &stat, Duplicate::Link)?,
         }
         if let Some(new) = replacement
@@ -291,6 +293,7 @@ impl Backups {
         }
         let to = tree.directory(old, b"", split(old.path).0)?;
         let suffix = tree.free_suffix(&to, old.path)?;
+        tree.protect_earlier(&to, old, &suffix, stat)?;
         if renameat(old.directory, old.leaf, &*to, &[old.leaf, &suffix].concat()[..]).is_ok() {
             tree.note_backup(&to, old.path, &suffix);
             tree.journal.insert(old.path);
@@ -303,7 +306,7 @@ impl Backups {
 }
 
 impl BackupTree {
-    fn open(cx: &Context, suffix: Vec<u8>, resources: &mut Resources) -> Result<Self, TreeError> {
+    fn open(cx: &Context, plan: BackupPlan, resources: &mut Resources) -> Result<Self, TreeError> {
         let directory = resources.backup_dir.take();
         let journal =
             directory.as_ref().map_or(&resources.backup_journal, |directory| &directory.journal).clone();
@@ -317,7 +320,8 @@ impl BackupTree {
         })?;
         Ok(Self {
             place,
-            suffix,
+            suffix: plan.suffix,
+            meets_bursts: plan.meets_bursts,
             expected_path,
             directories,
             is_retry: journal.count() > 0,
@@ -388,10 +392,25 @@ impl BackupTree {
         }
     }
 
+    /// Call this before the backup of `old`, whose status is `stat`, replaces an earlier one.
+    fn protect_earlier(
+        &self,
+        to: &Directory,
+        old: Existing<'_>,
+        suffix: &[u8],
+        stat: &FileStat,
+    ) -> Result<(), EntryError> {
+        if !self.meets_bursts {
+            return Ok(());
+        }
+        bursts::set_aside(to, old.leaf, suffix, stat).map_err(|errno| old.not_backed_up(errno))
+    }
+
     /// Gives an entry a second name, or a copy, in the backup tree. That atomically replaces an older backup.
     fn duplicate(&mut self, old: Existing<'_>, stat: &FileStat, how: Duplicate) -> Result<(), EntryError> {
         let to = self.directory(old, b"", split(old.path).0)?;
         let suffix = self.free_suffix(&to, old.path)?;
+        self.protect_earlier(&to, old, &suffix, stat)?;
         let temporary = &self.temporary[..];
         remove(&to, temporary);
         // A link fails across mounts, on FAT and SMB, and for another user's file (fs.protected_hardlinks).

@@ -121,7 +121,7 @@ pub(super) fn is_identical(old: Existing<'_>, stat: &FileStat, new: &[u8]) -> bo
     }
 }
 
-fn has_equal_bytes(old: Existing<'_>, new: &[u8], size: u64) -> io::Result<bool> {
+pub(super) fn has_equal_bytes(old: Existing<'_>, new: &[u8], size: u64) -> io::Result<bool> {
     let files = [File::from(open(old, old.leaf)?), File::from(open(old, new)?)];
     let mut blocks = [Vec::new(), Vec::new()];
     for offset in (0..size).step_by(BLOCK_BYTES) {

@@ -1,0 +1,50 @@
+//! Keeps a burst of writes from pushing the last complete version out of the backups. A watch delivers a file several times
+//! while it is written, and each of those fragments would replace the backup.
+//!
+//! Nothing shows whether a version is complete, so these rules look only at the files. They therefore also hold across a
+//! restart and in a full comparison.
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use nix::dir::Type;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, renameat};
+use nix::sys::stat::{FileStat, fstatat};
+
+use super::{Existing, STEM_BYTES_MAX, copy};
+use crate::destination::dir_cache::Directory;
+use crate::metadata::kind_of;
+
+/// Whether the file `new` only appends to an existing one, which then needs no backup.
+pub(super) fn is_continued(old: Existing<'_>, stat: &FileStat, new: &[u8]) -> bool {
+    let is_longer = |new: FileStat| is_file(&new) && new.st_size > stat.st_size;
+    is_file(stat)
+        && fstatat(old.directory, new, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok_and(is_longer)
+        && copy::has_equal_bytes(old, new, stat.st_size.unsigned_abs()).unwrap_or(false)
+}
+
+/// Moves the backup of `leaf` to a name of its own if its successor, whose status is `next`, may be a fragment.
+pub(super) fn set_aside(to: &Directory, leaf: &[u8], suffix: &[u8], next: &FileStat) -> Result<(), Errno> {
+    let status = |name: &[u8]| fstatat(to, name, AtFlags::AT_SYMLINK_NOFOLLOW).ok().filter(is_file);
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs().cast_signed());
+    let name = [leaf, suffix].concat();
+    // The ctime is the time of the arrival. A version that has lasted is as good as that of a nightly run.
+    let Some(backup) = status(&name).filter(|_| is_file(next) && now_s - next.st_ctime < LASTING_S) else {
+        return Ok(());
+    };
+    let shortened =
+        [&leaf[..leaf.len().min(64)], b".", &blake3::hash(leaf).to_hex().as_bytes()[..16]].concat();
+    let stem = if name.len() <= STEM_BYTES_MAX { leaf } else { &shortened };
+    let aside = [stem, b".before-burst", suffix].concat();
+    // A backup that has not lasted is a fragment of this burst, unless it is the first one.
+    if next.st_mtime.saturating_sub(backup.st_mtime) < LASTING_S && status(&aside).is_some() {
+        return Ok(());
+    }
+    renameat(to, &name[..], to, &aside[..])
+}
+
+fn is_file(stat: &FileStat) -> bool {
+    kind_of(stat) == Some(Type::File)
+}
+
+/// This exceeds the longest pause that a watch makes for the size of a file.
+const LASTING_S: i64 = 20 * 60;
