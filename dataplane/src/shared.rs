@@ -62,6 +62,7 @@ pub struct SharedState {
     pub files: FileTable,
     /// Which jobs still have files open.
     pub(crate) holds: Holds,
+    pub(crate) removers: crate::jobs::Removers,
     /// Filled packs by number.
     pub packs: PackTable,
     /// When each job was first seen.
@@ -193,6 +194,7 @@ impl SharedState {
             resumable_streams: ResumableStreams::default(),
             flusher: Flusher::default(),
             holds: Holds::default(),
+            removers: crate::jobs::Removers::default(),
             stalls: Stalls::default(),
             current_files: CurrentFiles::default(),
             receive_trees: ReceiveTrees::default(),

@@ -14,6 +14,7 @@ mod mailbox;
 mod mount_changes;
 mod path_server;
 pub(crate) mod pins;
+mod receipts;
 mod source_sample;
 mod sources;
 mod stream_checkpoint;
@@ -33,6 +34,7 @@ pub use crate::shared::{ArrivedPack, PackAdmission, PackBytes, ReceiveCommand, S
 pub use early_report::{receive_early_report, send_early_report};
 pub use mailbox::Mailbox;
 pub use path_server::serve_paths;
+pub(crate) use receipts::Removers;
 pub use sources::SourcePaths;
 pub use stream_receiver::start_stream_receiver;
 pub use stream_sender::start_stream_sender;

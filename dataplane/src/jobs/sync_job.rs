@@ -32,6 +32,8 @@ pub struct SyncJob {
     pub lists: Option<Mailbox>,
     /// Set if the report travels to the sender.
     pub report: Option<Mailbox>,
+    /// Set for a move.
+    pub receipts: Option<Mailbox>,
 }
 
 impl SyncJob {
@@ -43,7 +45,7 @@ impl SyncJob {
         let spec = SyncSpec::parse(options).map_err(|text| Refusal::new(ErrorCode::Protocol, text))?;
         let attached =
             (options.attached_bytes > 0).then_some((options.attached_bytes, options.attached_digest));
-        Ok(Self { spec, watch: None, attached, lists: None, report: None })
+        Ok(Self { spec, watch: None, attached, lists: None, report: None, receipts: None })
     }
 
     /// Whether the sender needs the report: to remove its files, or because it owns the job.
@@ -126,6 +128,11 @@ impl ReportFile {
         Ok((Self { path, is_kept, mailbox, may_join_result: false }, file))
     }
 
+    /// Opens the report for reading.
+    pub(super) fn reader(&self) -> io::Result<File> {
+        state_files::open(&self.path, Access::Read)
+    }
+
     /// Lets a short report travel with the job's result. The sender must be a temporary node that supports this, and
     /// must have nothing to answer, as it has after removing its sources.
     pub(super) const fn allow_joining_result(&mut self) {
@@ -150,8 +157,7 @@ impl ReportFile {
     pub(super) fn deliver(self, changes: &[u8]) -> Result<Vec<u8>, String> {
         let delivered = self.mailbox.as_ref().map_or(Ok(Vec::new()), |mailbox| {
             let unreadable = |error| format!("cannot read the report: {error}");
-            let opened = state_files::open(&self.path, Access::Read)
-                .and_then(|file| Ok((file.metadata()?.len(), file)));
+            let opened = self.reader().and_then(|file| Ok((file.metadata()?.len(), file)));
             let (total, file) = opened.map_err(unreadable)?;
             if self.may_join_result && total > 0 && JobDone::has_room(changes, total) {
                 return state_files::read_from(&file, 0, total).map_err(unreadable);

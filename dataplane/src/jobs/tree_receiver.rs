@@ -256,6 +256,12 @@ impl Store {
             if self.stage_postponed() || !self.readings.is_empty() || !self.comparisons.is_empty() {
                 continue;
             }
+            if let Some(delay) = self.next_checkpoint() {
+                match self.watch.idle(|| commands.recv_timeout(delay)) {
+                    Ok(command) => return Some(command),
+                    Err(_) => continue,
+                }
+            }
             if !self.unflushed.is_publishing {
                 return self.watch.idle(|| commands.recv().ok());
             }

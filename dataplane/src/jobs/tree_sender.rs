@@ -21,7 +21,7 @@ use dwcp_sys::limits::descriptors_within;
 use super::earlier_runs::{End, memory};
 use super::pins::{Attempt, SourcePins, source_root};
 use super::sync_job::{SyncJob, await_report};
-use super::{FAILURES_LISTED, Mailbox, Refusal, SourcePaths};
+use super::{FAILURES_LISTED, Mailbox, Refusal, SourcePaths, receipts};
 use crate::files::current_file::FileTracker;
 use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
@@ -77,6 +77,7 @@ fn open(
     reply: impl Fn(TreeReply),
 ) -> Result<(Scanner, SourcePins, ScanPolicies), Refusal> {
     let (job, tree, state) = (scan.job, scan.tree, node.streams.state());
+    node.removers.await_previous(job);
     watch.idle(|| scan.sync.exchange_lists(state, job))?;
     let request =
         Request { tree, sync: take(&mut scan.sync.spec), rules: take(&mut scan.rules), ..Request::default() };
@@ -110,6 +111,9 @@ fn open(
         &mut scanner,
     )?;
     scanner.resume_move(pinning.files(node).moves(), scan.attempt)?;
+    if let Some((sent, mailbox)) = scanner.sent_files().zip(scan.sync.receipts.take()) {
+        receipts::receive(node, job, sent, mailbox);
+    }
     Ok((scanner, pins, policies))
 }
 
@@ -336,7 +340,7 @@ impl Scan {
     fn end_scan(&mut self) -> Result<(), Refusal> {
         self.pins.verify(&mut self.scanner)?;
         let Some(mailbox) = self.report.take() else { return Ok(()) };
-        let sent = self.scanner.take_sent_files().map(|sent| (sent, Arc::clone(&self.pins)));
+        let sent = self.scanner.sent_files().map(|sent| (sent, Arc::clone(&self.pins)));
         await_report(self.node.streams.state(), self.job, mailbox, sent).map_err(|error| {
             Refusal::new(ErrorCode::Busy, format!("cannot start a thread for the job: {error}"))
                 .with_errno(error.raw_os_error())

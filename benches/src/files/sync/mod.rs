@@ -1,6 +1,6 @@
 //! `bench sync`: `dwcp sync -a` with temporary nodes against rsync and syq, from disk to disk. Remote rows use a real
 //! sshd on an emulated link, and include the login. Arguments select the rows whose label contains all of them.
-//! Each label starts with the name of its table: `copies`, `peers`, `reuse`, `rivals` or `memory`.
+//! Each label starts with the name of its table: `copies`, `moves`, `peers`, `reuse`, `rivals` or `memory`.
 //!
 //! DWCP flushes what it writes and its rivals do not, so each tool is also timed with a following `sync -f`.
 //! `DWCP_BENCH_FILES` and `DWCP_BENCH_MIB` set the size of the tree and of the large file.
@@ -14,9 +14,9 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use dwcp_testkit::Process;
-use dwcp_testkit::bench::{Scratch, SshServer};
+use dwcp_testkit::bench::{Scratch, SshServer, payload};
 use dwcp_testkit::process::family;
 use dwcp_wan::Emulator;
 
@@ -31,6 +31,12 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
         let label = format!("{}, {}", row.route.name, row.work.name());
         if runner.selects(&format!("copies {label}")) {
             runner.attempt(&label, || compare(runner, &label, row, &scratch));
+        }
+    }
+    for route in [&LOCAL, &LAN] {
+        let label = format!("{}, a move of {} files", route.name, file_count());
+        if runner.selects(&format!("moves {label}")) {
+            runner.attempt(&label, || compare_moves(runner, &label, route, &scratch));
         }
     }
     if runner.selects("peers") {
@@ -68,6 +74,22 @@ fn compare(runner: &Runner, label: &str, row: &Row, scratch: &Scratch) -> Result
         .target(is_bulk_on_lan.then_some(at_least(0.95).goal(1.05)))
         .speed("against the best, with sync -f", FLUSHED, Scenario::RIVALS);
     runner.run(scenario);
+    Ok(())
+}
+
+fn compare_moves(runner: &Runner, label: &str, route: &Route, scratch: &Scratch) -> Result<()> {
+    let bench = Bench::new(scratch, route)?;
+    let original = Work::NewFiles.create(scratch)?;
+    let run = |build: Option<&Build>| {
+        let (source, destination) = (scratch.fresh("outbox")?, scratch.fresh("to")?);
+        run_command(&mut cp(&original, &source))?;
+        let mut command = bench.command(build, &source, &destination)?;
+        let stats = bench.time_with_flush(command.arg("--remove-source-files"), &destination)?;
+        ensure!(payload::files(&source)?.is_empty(), "the move has left sources behind");
+        same_trees(&original, &destination).map(|()| stats)
+    };
+    let scenario = against_rsync(label, &run).rounds(5).speed("speed against rsync", "s", "rsync");
+    runner.run(scenario.target(at_least(1.0).goal(2.0)));
     Ok(())
 }
 

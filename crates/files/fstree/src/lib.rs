@@ -67,6 +67,7 @@ pub use storage::bulk::reader::ReadMethod;
 pub use storage::bulk::writer::Filling;
 pub use storage::caches::{drop_cached_range, is_on_smb};
 pub use storage::cold_pages::without_caching;
+pub use storage::consistency::has_writer;
 pub use storage::content::Content;
 pub use storage::digest::DigestKind;
 pub use storage::drop_behind::DropBehind;

@@ -86,6 +86,10 @@ impl Report {
         self.summary.is_truncated |= released.is_err();
     }
 
+    pub(crate) fn length(&self) -> u64 {
+        self.length + self.buffer.len() as u64
+    }
+
     pub(crate) fn is_detailed(&self) -> bool {
         self.detailed_attempt.is_some()
     }

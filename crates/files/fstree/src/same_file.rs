@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::{Mutex, PoisonError};
 
 use dwcp_abi::wire::FileIdentity;
 use nix::errno::Errno;
@@ -119,7 +120,7 @@ pub(crate) enum Verdict {
 #[derive(Debug, Default)]
 pub(crate) struct Verdicts {
     found: BTreeSet<(u64, i64)>,
-    backings: Backings,
+    backings: Mutex<Backings>,
 }
 
 impl Verdicts {
@@ -128,7 +129,7 @@ impl Verdicts {
     }
 
     /// Judges the source in `directory` that was sent as `path`. `source` is its identity from before it was read.
-    pub(crate) fn judge(&mut self, directory: impl AsFd, path: &[u8], source: FileIdentity) -> Verdict {
+    pub(crate) fn judge(&self, directory: impl AsFd, path: &[u8], source: FileIdentity) -> Verdict {
         if self.found.contains(&(source.inode, source.ctime_ns)) {
             return Verdict::Same;
         }
@@ -142,7 +143,7 @@ impl Verdicts {
         if !involves_view && !has(Evidence::Stored) {
             return Verdict::Different;
         }
-        match self.backings.of(directory) {
+        match self.backings.lock().unwrap_or_else(PoisonError::into_inner).of(directory) {
             _ if has_source_ctime(Evidence::Viewed) => Verdict::Same,
             // Two spellings of a directory's name can lead to one file there.
             Backing::FuseDevice(device) if values(Evidence::OnDevice).any(|other| other == device as i64) => {

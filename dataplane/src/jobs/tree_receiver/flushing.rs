@@ -120,6 +120,11 @@ impl Store {
 
     /// Starts publishing the staged packs unless a publication is running, and commits the complete objects.
     pub(super) fn start_flushes(&mut self) {
+        if self.next_checkpoint() == Some(Duration::ZERO)
+            && let Some(Err(error)) = self.receiver.as_mut().map(Receiver::confirm_arrivals)
+        {
+            self.unflushed.failure = Some(Refusal::from(error));
+        }
         if !self.unflushed.is_publishing && take(&mut self.unflushed.packs) > 0 {
             let notifier = self.unflushed.notifier.clone();
             // The channel is empty, because `end_publish` has taken the previous message.
@@ -128,6 +133,12 @@ impl Store {
                 self.receiver.as_mut().is_some_and(|receiver| receiver.begin_publish(notify));
         }
         self.commit_objects();
+    }
+
+    /// The time until a move should confirm the files that have arrived. It never does so during a publication.
+    pub(super) fn next_checkpoint(&self) -> Option<Duration> {
+        let is_possible = !self.unflushed.is_publishing && self.unflushed.failure.is_none();
+        self.receiver.as_ref().filter(|_| is_possible)?.next_checkpoint()
     }
 
     /// Waits for the running publication, if any.

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::SystemTime;
 
+use dwcp_abi::wire::hello::FEATURE_SYNC_5;
 use dwcp_abi::wire::{SyncFlag, TreeOptions};
 use dwcp_fstree::{
     Capabilities, Freeing, Job, Plan, Receiver, ReportFormat, Resources, Rights, Root, Transfer,
@@ -19,6 +20,7 @@ use crate::files::stalls::ThreadWatch;
 use crate::jobs::backup_dir::BackupRequest;
 use crate::jobs::earlier_runs::End;
 use crate::jobs::pins::{Attempt, destination_root};
+use crate::jobs::receipts;
 use crate::jobs::sync_job::ReportFile;
 use crate::jobs::watch_pin::WatchPin;
 use crate::runtime_config::Refusal;
@@ -119,6 +121,11 @@ pub(super) fn open(
         report.allow_joining_result();
     }
     let (report, report_file) = report.unzip();
+    if let Some((report, mailbox)) = report.as_ref().zip(tree.sync.receipts)
+        && !node.lacks(job.peer, FEATURE_SYNC_5)
+    {
+        receipts::send(job, report.reader(), mailbox);
+    }
     let receiver = Receiver::open(root, plan, Resources { report: report_file, ..resources })?;
     watch_pin.iter().try_for_each(WatchPin::confirm)?;
     Ok(Opened { receiver, may_read, report, watch_pin, acceptance, partial_tag })
@@ -154,6 +161,7 @@ fn report_format(node: &SharedState, tree: &ReceiveTree) -> ReportFormat {
     let is_sent = tree.sync.report.is_some();
     ReportFormat {
         detailed_attempt: (!is_sent || node.reads_detailed_reports(tree.job.peer)).then_some(tree.attempt),
+        receipts_attempt: node.has_passes(tree.job.peer).then_some(tree.attempt),
         has_text_failures: is_sent && !node.reads_causes(tree.job.peer),
     }
 }

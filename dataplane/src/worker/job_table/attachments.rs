@@ -47,6 +47,9 @@ impl AttachmentRoutes {
         if sync.sender_needs_report(sender_owns_job) {
             sync.report = Some(self.open(cx, job, AttachmentKind::Report));
         }
+        if sync.spec.has(SyncFlag::RemoveSourceFiles) && !tree.has(TreeOptions::DRY_RUN) {
+            sync.receipts = Some(self.open(cx, job, AttachmentKind::Receipts));
+        }
         // The owner of a fetch has the report already, and a dry run is printed at its end.
         if sender_owns_job
             && sync.spec.has(SyncFlag::Itemize)

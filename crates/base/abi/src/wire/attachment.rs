@@ -25,6 +25,9 @@ codes! {
         /// The beginning of the report, from the receiver while the job runs. Only for peers with
         /// [`super::hello::FEATURE_EARLY_REPORT`]. A part may have any length, and `total` is its end.
         EarlyReport = 3,
+        /// The records that the current attempt of a move adds to the report, in parts like those of `EarlyReport`. Only
+        /// for peers with [`super::hello::FEATURE_SYNC_5`].
+        Receipts = 4,
     }
 }
 

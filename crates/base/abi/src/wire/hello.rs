@@ -210,7 +210,7 @@ pub const FEATURE_LIST_DIGESTS: u64 = 1 << 61;
 
 /// Feature bit: this end accepts a further announcement of an object whose source has changed; see
 /// [`super::ObjectDone::REREAD`]. It also honours [`super::SyncFlag::AllowChangingNewFiles`] and
-/// [`super::TreeOptions::KEEPS_PREFIX`].
+/// [`super::TreeOptions::KEEPS_PREFIX`], and reads [`super::AttachmentKind::Receipts`].
 pub const FEATURE_SYNC_5: u64 = 1 << 62;
 
 /// [`Refuse`] code: there is no common version.

@@ -21,8 +21,8 @@ messages! {
         Matched(u64) = 6,
         /// A fact about an entry that its item cannot express.
         Remark(ReportRemark<'a>) = 7,
-        /// The receiver has the file durably, so a move may remove its source before the job ends. Only for a sender with
-        /// [`super::hello::FEATURE_PASSES`].
+        /// The receiver has the entry durably, so a move may remove its source even if the job does not succeed. All other
+        /// records about the entry precede this one. Only for a sender with [`super::hello::FEATURE_PASSES`].
         Arrived(ReportArrival<'a>) = 8,
         /// An entry of a job with [`super::SyncFlag::ListDigests`].
         Content(ReportContent<'a>) = 12,
@@ -160,7 +160,8 @@ records! {
     pub struct ReportArrival<'a> {
         /// The attempt that has checked the file. The record says nothing about any other attempt.
         pub attempt: u32,
-        /// The file's path below the destination.
+        /// The file's path below the destination. An empty path starts an attempt that confirms each file, and voids all
+        /// earlier arrivals, because a restored sender may repeat the number of an attempt.
         pub name: &'a [u8],
     }
 

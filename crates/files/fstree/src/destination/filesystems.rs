@@ -270,10 +270,16 @@ impl Volumes {
         }
     }
 
+    /// The files of a move that lack requested metadata, since the previous call.
+    pub(crate) fn take_incomplete(&mut self) -> Vec<Vec<u8>> {
+        let has_modes = self.known.iter().all(|volume| has_modes(volume.capabilities.kind, volume.device));
+        self.refused.take_incomplete(has_modes)
+    }
+
     /// Flushes the file systems on which [`Volumes::flush`] had to skip an unreadable directory. Returns false if one of
     /// them offers no way to do that.
     pub(crate) fn flush_unreadable(&mut self) -> Result<bool, Errno> {
-        for index in std::mem::take(&mut self.with_unreadable) {
+        for &index in &self.with_unreadable {
             let Some(volume) = self.get(index) else { return Ok(false) };
             let kind = volume.capabilities.kind;
             // These change a directory at the server before the call returns, so its `fsync` does nothing
@@ -287,6 +293,7 @@ impl Volumes {
             }
             volume.file_system.sync()?;
         }
+        self.with_unreadable.clear();
         Ok(true)
     }
 
@@ -325,6 +332,12 @@ impl SyncHandle {
     }
 }
 
+/// FAT and exFAT have no permissions. Their FUSE drivers, like that of NTFS, are the ones that have a block device.
+fn has_modes(kind: FsType, device: u64) -> bool {
+    let is_fuse_disk = kind == nix::sys::statfs::FUSE_SUPER_MAGIC && nix::sys::stat::major(device) != 0;
+    !is_fuse_disk && !FAT_TYPES.contains(&(kind.0 as u32))
+}
+
 fn is_readable(directory: &OwnedFd) -> Result<bool, Errno> {
     Ok(fcntl(directory, FcntlArg::F_GETFL)? & OFlag::O_PATH.bits() == 0)
 }
@@ -351,6 +364,8 @@ fn is_at_least_5_8(release: &str) -> bool {
 static SYNCFS_REPORTS_ERRORS: LazyLock<bool> = LazyLock::new(|| {
     nix::sys::utsname::uname().is_ok_and(|system| is_at_least_5_8(&system.release().to_string_lossy()))
 });
+/// FAT and exFAT (include/uapi/linux/magic.h).
+const FAT_TYPES: [u32; 2] = [0x4d44, 0x2011_bab0];
 const VOLUMES_MAX: usize = 16;
 /// A disk writes about this much in the time of one of many concurrent `fsync` calls.
 const KIB_PER_FSYNC: u64 = 256;

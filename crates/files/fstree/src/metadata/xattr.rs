@@ -246,6 +246,17 @@ impl Attributes {
         }
     }
 
+    /// Whether any file lacks attributes.
+    pub(crate) fn are_incomplete(&self) -> bool {
+        self.omissions().lacking > 0
+    }
+
+    /// Whether this file may be one of them. Only the first ones are known by name.
+    pub(crate) fn may_lack_some(&self, path: &[u8]) -> bool {
+        let Omissions { lacking, errors, .. } = &*self.omissions();
+        *lacking > errors.len() as u64 || errors.iter().any(|(failed, _)| failed == path)
+    }
+
     /// Reports the files that lack attributes. A job without rsync's choice of attributes gets one failure for all of them.
     pub(crate) fn report_failures(&self, failures: &mut Failures) {
         let Omissions { lacking, errors, .. } = &mut *self.omissions();

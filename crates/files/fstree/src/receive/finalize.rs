@@ -4,6 +4,7 @@ pub(super) mod directories;
 use dwcp_abi::wire::ErrorCode;
 
 use super::context::Context;
+use super::receipts;
 use super::receiver::{Receiver, Totals};
 use super::sync::itemize::report_root;
 use super::write::root_metadata::queue_root_metadata;
@@ -75,10 +76,10 @@ impl Receiver {
         writer.placer.rename_deferred(cx, &mut failures);
         writer.objects.remove_orphans();
         writer.placer.count_deferred(cx);
-        // After a failure, a move removes no source.
-        if cx.ledger.errors == 0 {
-            decider.unsent.report(cx);
-        }
+        receipts::fail_incomplete(cx, &mut failures)?;
+        // The files must be read before their directories get their final modes.
+        let may_fail = cx.ledger.errors > 0 || cx.attributes.are_incomplete();
+        decider.unsent.report_all(cx, may_fail || cx.plan.space.freeing.is_some());
         let before_deletion = failures.count;
         deletion.delete_extraneous(cx, &mut writer.placer, &mut failures);
         writer.separate_moves(cx, &mut failures)?;
@@ -93,8 +94,13 @@ impl Receiver {
         if cx.plan.update.is_only_copy && !cx.tree.flush_unreadable()? {
             failures.push(EntryError::new(ErrorCode::Io, b"destination", UNFLUSHED).of(b"", None));
             cx.ledger.totals.failed += 1;
+            cx.ledger.receipts.stop();
         }
-        Ok(Completion { errors: cx.ledger.errors + failures.count - before_deletion, failures })
+        let errors = cx.ledger.errors + failures.count - before_deletion;
+        if errors > 0 || cx.plan.space.freeing.is_some() {
+            receipts::report_arrivals(cx);
+        }
+        Ok(Completion { errors, failures })
     }
 }
 

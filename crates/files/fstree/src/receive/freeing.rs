@@ -26,8 +26,10 @@ impl Receiver {
         if plan.hides_destination {
             return nothing("the export is write-only");
         }
+        // A move decides for each file, unless it also deletes.
+        let ignores_errors = plan.space.freeing == Some(Freeing::RemoveSources) && !plan.deletion.only_before;
         // This pass opens few files, so it may not meet the failures of the copying pass again.
-        if self.cx.ledger.history.record.has_failed && !plan.deletion.ignores_errors {
+        if self.cx.ledger.history.record.has_failed && !plan.deletion.ignores_errors && !ignores_errors {
             return nothing(FAILED);
         }
         self.cx.ledger.check_early_deletion();
@@ -40,12 +42,12 @@ impl Receiver {
         if plan.space.freeing == Some(Freeing::RemoveSources) {
             record.files = record.files.max(summary.files);
             record.total_bytes = record.total_bytes.max(summary.total_bytes);
-            return match (errors, summary.is_truncated) {
-                (0, false) => {
-                    Ok(Cause::new(CauseKind::SpaceFreed, "the moved sources are removed; the job continues"))
-                }
-                (0, true) => nothing("the transfer's report is incomplete"),
-                _ => nothing(FAILED),
+            return if errors > 0 && !ignores_errors {
+                nothing(FAILED)
+            } else if summary.is_truncated {
+                nothing("the transfer's report is incomplete")
+            } else {
+                Ok(Cause::new(CauseKind::SpaceFreed, "the moved sources are removed; the job continues"))
             };
         }
         record.has_deleted_all = errors == 0;

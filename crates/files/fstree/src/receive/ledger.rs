@@ -8,6 +8,7 @@ use dwcp_outcome::{Cause, CauseKind, Notes};
 use nix::errno::Errno;
 
 use super::history::History;
+use super::receipts::Receipts;
 use super::receiver::{Totals, error};
 use super::resources::Resources;
 use super::sync::details::copied_bytes;
@@ -35,6 +36,7 @@ pub(crate) struct Ledger {
     /// Failures that the end of the job reports.
     pub(super) late_failures: Failures,
     pub(super) report: Report,
+    pub(super) receipts: Receipts,
     pub(super) history: History,
     pub(super) link_changes: LinkChanges,
     /// The number of files whose source changed while it was read.
@@ -58,6 +60,13 @@ impl Ledger {
         resources.report.take().into_iter().for_each(|file| ledger.report.write_to(file));
         resources.state.iter().for_each(|state| ledger.link_changes.spill_to(state));
         resources.state.iter().for_each(|state| ledger.report.held_items.spill_to(state));
+        // A move that deletes would delete its own copies if it were repeated, so it removes sources only at its end, or
+        // when the disk is full.
+        let removes_early = plan.space.freeing.is_some() || !plan.deletion.only_before;
+        let is_move = plan.update.is_only_copy && !plan.is_dry_run();
+        if let Some(attempt) = resources.report_format.receipts_attempt.filter(|_| is_move && removes_early) {
+            ledger.receipts = Receipts::start(attempt, &mut ledger.report, resources.state.as_deref());
+        }
         ledger.history = resources.counts.as_deref().map(History::load).unwrap_or_default();
         if plan.space.freeing.is_none() {
             // This attempt tries every entry again.

@@ -13,6 +13,7 @@ mod number_set;
 mod placer;
 mod postponed;
 pub(crate) mod preview;
+mod receipts;
 pub(crate) mod receiver;
 pub(crate) mod resources;
 pub(crate) mod reuse;

@@ -77,6 +77,7 @@ impl Placer {
             attributes: &cx.attributes,
             policy: cx.policy,
             changes: &mut cx.ledger.totals.changes,
+            receipts: &mut cx.ledger.receipts,
             waiting: &mut self.waiting,
             backups: &mut self.backups,
             planned: &mut self.planned,

@@ -199,6 +199,7 @@ impl Receiver {
         let totals = &self.cx.ledger.totals;
         if is_gone && totals.entries + totals.objects + totals.skipped > 0 {
             unpacked.failures.push(EntryError::new(ErrorCode::Changed, b"destination", GONE).of(b"", None));
+            self.cx.ledger.receipts.stop();
         }
         unpacked.is_duplicate = self.cx.packs.contains(number);
         self.cx.is_early = number > self.cx.packs.first_missing();

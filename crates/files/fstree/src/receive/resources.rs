@@ -59,6 +59,8 @@ pub struct Resources {
 pub struct ReportFormat {
     /// The number of this attempt, if the reader understands failures, matched bytes and remarks.
     pub detailed_attempt: Option<u32>,
+    /// The number of this attempt, if the reader understands arrivals.
+    pub receipts_attempt: Option<u32>,
     /// The reader needs failures as text.
     pub has_text_failures: bool,
 }

@@ -92,6 +92,9 @@ impl Tree {
     ) -> Result<Self, TreeError> {
         let mut directories = Directories::new(resources.limits.directories_max);
         directories.volumes.is_dry_run = plan.is_dry_run();
+        if plan.update.is_only_copy {
+            directories.volumes.refused.begin_move();
+        }
         directories.volumes.unannounced_tag = Some(u64::from_be_bytes(resources.tag));
         let mut destination =
             Destination::find(if plan.is_blind() { root.whole() } else { root }, &mut directories)?;

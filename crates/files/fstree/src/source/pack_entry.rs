@@ -180,8 +180,8 @@ impl Scanner {
     }
 
     /// Records an entry for `--remove-source-files`. A followed link is removed, and its target stays.
-    fn note_sent(&mut self, item: &Item<'_>, sent_as: SentAs) {
-        if let Some(sent) = self.sent_files.as_mut().filter(|_| item.name.offer().is_none()) {
+    fn note_sent(&self, item: &Item<'_>, sent_as: SentAs) {
+        if let Some(sent) = self.sent_files.as_ref().filter(|_| item.name.offer().is_none()) {
             sent.push(item.name, item.path, item.stat, sent_as);
         }
     }

@@ -112,7 +112,7 @@ pub struct Scanner {
     pub(super) duplicates: Duplicates,
     /// The header of the source directory whose contents are sent, once it has been packed.
     pub(crate) root_header: Option<EntryHeader>,
-    /// Set if the sent files are removed at the end.
+    /// Set if the sent files are removed.
     pub(crate) sent_files: Option<SentFiles>,
     /// The wrapping sum of the regular files' ctimes, in nanoseconds.
     pub(crate) ctime_sum: i64,
@@ -160,10 +160,7 @@ impl Scanner {
         let mut attributes =
             AttributeReader::new(sources.iter().all(Source::is_privileged), plan.filters.attributes());
         attributes.select(policies.records);
-        let sent_files = policies
-            .content
-            .removes_sources
-            .then(|| SentFiles::new(sources.clone(), policies.content, plan.filters.collect_file_names()));
+        let sent_files = policies.content.removes_sources.then(|| SentFiles::new(&sources, &mut plan));
         let mut examiner = Examiner::new(&plan, attributes, limits.inline_bytes_max);
         examiner.may_read_volumes =
             sources.iter().all(|source| matches!(source.base, Base::Local | Base::Provided(_)));
@@ -220,9 +217,10 @@ impl Scanner {
         content.attaches_digests &= matches!(content.freeing, None | Some(Freeing::RemoveSources));
     }
 
-    /// The files to remove once the receiver has them. Call this after the last pack.
-    pub fn take_sent_files(&mut self) -> Option<SentFiles> {
-        self.sent_files.take()
+    /// The files to remove once the receiver has them. The scan continues to add to them.
+    #[must_use]
+    pub fn sent_files(&self) -> Option<SentFiles> {
+        self.sent_files.clone()
     }
 
     /// Whether the scan enters the directory that arrives under `path`, if the source with this index has it.
@@ -268,7 +266,7 @@ impl Scanner {
     pub fn spilling_to(mut self, state: &Path) -> Self {
         self.dir_metadata_list.records.spill_to(state);
         self.seen.spill_to(state);
-        self.sent_files.iter_mut().for_each(|sent| sent.records.spill_to(state));
+        self.sent_files.iter().for_each(|sent| sent.spill_to(state));
         self
     }
 

@@ -116,6 +116,16 @@ pub(crate) fn starts_with(file: &OwnedFd, content: &[u8]) -> bool {
     true
 }
 
+/// Whether a process has the file open for writing, if a lease can show that. The clients of NFS and SMB also refuse a lease
+/// for other reasons, and only the file's owner and root may ask.
+#[must_use]
+pub fn has_writer(file: &OwnedFd) -> Option<bool> {
+    lease::has_writer(file).ok().filter(|is_refused| {
+        let is_remote = |system: &FileSystem| system.is_smb() || system.kind.0 as u32 == NFS;
+        !is_refused || !is_remote(&FileSystem::of(file))
+    })
+}
+
 /// Whether a process may be able to change the file without updating its timestamps.
 pub(super) fn may_have_writer(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
     may_have_writer_on(&FileSystem::with_device(file, fingerprint.device), file, fingerprint)

@@ -9,19 +9,26 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 #[test]
-fn the_second_of_two_equal_names_fails_and_no_source_is_removed() {
+fn the_second_of_two_equal_names_fails_and_its_source_stays() {
     let Some(space) = Space::with_exfat() else { return };
     let twins = [("IMG.JPG", "img.jpg"), ("\u{c4}", "\u{e4}"), ("Dir/a", "dir/a"), ("NAME", "name/a")];
     for (number, (one, other)) in twins.into_iter().enumerate() {
         let (from, to) = (format!("from{number}"), format!("usb/{number}"));
         space.put(&format!("{from}/{one}"), "one");
         space.put(&format!("{from}/{other}"), "two");
-        let before = names(&space.path(&from));
         assert_fails(
             space.sync(&from, &to, QUICK_CHECK, &[SyncFlag::RemoveSourceFiles]),
             "is the same name as",
         );
-        assert_eq!(names(&space.path(&from)), before);
+        let holds = |directory: &str, content| {
+            let files = names(&space.path(directory)).into_iter();
+            files
+                .filter_map(|name| std::fs::read_to_string(space.path(directory).join(name)).ok())
+                .any(|found| found == content)
+        };
+        for content in ["one", "two"] {
+            assert!(holds(&from, content) != holds(&to, content), "{one} and {other}: {content}");
+        }
     }
 }
 

@@ -102,7 +102,7 @@ fn deliver_move(space: &Space, receiver: Setup, tree: TreeOptions) -> SentFiles 
         deliver_sending(&mut scanner, receiver_with(space.path("to"), receiver).unwrap()).failures,
         []
     );
-    scanner.take_sent_files().unwrap()
+    scanner.sent_files().unwrap()
 }
 
 fn remove(space: &Space, sent: SentFiles) -> Result<(), String> {

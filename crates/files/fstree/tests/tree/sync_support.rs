@@ -91,6 +91,7 @@ impl Space {
                 resources.backup_journal = self.path("journal");
                 File::create(&resources.backup_journal).unwrap();
             }
+            resources.report_format.receipts_attempt = Some(1);
             resources.report = Some(File::create(self.path("report")).unwrap());
         })
     }
@@ -102,7 +103,7 @@ impl Space {
         let report = deliver_sending(&mut scanner, self.receiver(to, tree, flags));
         let failures =
             report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text());
-        let sent = scanner.take_sent_files();
+        let sent = scanner.sent_files();
         let removal =
             sent.and_then(|sent| sent.remove(&fs::read(self.path("report")).unwrap(), || Ok(())).err());
         failures.chain(removal).collect()

@@ -153,7 +153,7 @@ super::options! {
     RemoveSourceFiles = switch("remove-source-files")
         .no_orders("the source must keep its files until the last receiver has them")
         .no_watch("cannot be combined with --remove-source-files, which would remove files that are still being written"),
-        flag(23), "Remove the source's files, but not its directories, once everything has arrived";
+        flag(23), "Remove the source's files, but not its directories, once each has arrived";
     Inplace = switch("inplace").orders(OVERWRITING), flag(24),
         "Write into existing files or a block device. An interruption leaves them partly written";
     // This flag occurs only in requests and stored jobs. The dataplane gets `TreeOptions::WRITE_DEVICES` instead.

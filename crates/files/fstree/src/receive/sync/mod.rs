@@ -51,7 +51,7 @@ use from_basis::{use_identical_basis, write_from_basis};
 use itemize::{Comparison, compare_for_report, is_file, item_kind, report_change};
 use link_dest::find_basis;
 use requested::DefaultAclCache;
-use unsent::UnsentFiles;
+use unsent::{NameState, UnsentFiles};
 
 pub(crate) use details::copied_bytes;
 pub(crate) use fake_super::FakeSuper;
@@ -206,7 +206,9 @@ impl Decider {
             && let Some(outcome) = use_identical_basis(cx, writer, entry, sole, basis, existing.as_ref())?
         {
             if cx.plan.update.basis != BasisUse::Omit {
-                outcome.iter().for_each(|outcome| self.unsent.note(cx, entry, sole, outcome));
+                outcome
+                    .iter()
+                    .for_each(|outcome| self.unsent.note(cx, entry, sole, outcome, NameState::Unsettled));
             }
             let is_linked = existing.is_none() && cx.plan.update.basis != BasisUse::Omit;
             let action = if is_linked { ItemAction::Linked } else { ItemAction::Updated };
@@ -243,8 +245,11 @@ impl Decider {
         } else {
             writer.write_and_count(cx, written, sole)?
         };
-        result.iter().for_each(|outcome| self.unsent.note(cx, entry, sole, outcome));
-        // The update of a file with several names waits for the end of the job. As in rsync, only the first name lists it.
+        // The update of a file with several names waits for the end of the job.
+        let is_settled = existing.as_ref().is_some_and(|old| old.stat.st_nlink == 1 || !is_file(entry));
+        let state = if is_settled { NameState::Settled } else { NameState::Unsettled };
+        result.iter().for_each(|outcome| self.unsent.note(cx, entry, sole, outcome, state));
+        // As in rsync, only the first name lists such an update.
         let is_listed = is_later_name && result.as_ref().is_ok_and(EntryOutcome::is_kept);
         let comparison = if is_listed { Comparison::default() } else { comparison };
         cx.ledger.report.holds_items = cx.plan.report.changes && writer.waits_for_moves(cx, entry);

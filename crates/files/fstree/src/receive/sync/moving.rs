@@ -1,6 +1,6 @@
 //! The receiver's part of `--remove-source-files`: it reports what the sender needs to [prove](crate::same_file) that
 //! removing a source leaves the destination's file in place.
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, ItemKind, ReportArrival, ReportRecord};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, ItemKind, ReportRecord};
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
@@ -85,11 +85,9 @@ impl Decider {
         };
         let parent = std::sync::Arc::clone(&existing.parent);
         let outcome = self.update_entry(cx, writer, deletion, &offer, sole, Some(existing))?;
-        // A declined file is skipped too, but its record `NotStored` takes precedence at the sender.
-        if let (Ok(EntryOutcome::Skipped), Some(attempt)) = (&outcome, cx.ledger.report.detailed_attempt) {
+        if let Ok(EntryOutcome::Skipped) = outcome {
             // The attempt that renamed the file has ended without a flush.
             cx.tree.directories.volumes.mark(&parent);
-            cx.ledger.report.push(&ReportRecord::Arrived(ReportArrival { attempt, name: entry.name }));
         }
         Ok(outcome.map(|_| writer.keep(cx, entry)))
     }

@@ -211,7 +211,10 @@ impl Batch {
                 (&self.names[file.path.0..file.path.1], &self.names[file.path.1..file.leaf_end]);
             let (directory, volume) = (&file.directory, file.directory.volume);
             let placed = match std::mem::replace(&mut file.state, State::Placed) {
-                State::Placed => Ok(()),
+                State::Placed => {
+                    replacing.receipts.note_placed(path);
+                    Ok(())
+                }
                 State::Pending | State::Open(..) => unreachable!("`run` has written and closed every file"),
                 State::NotWritten(entry_error) => {
                     file.bytes.into_iter().for_each(|bytes| losses.files.add(bytes));

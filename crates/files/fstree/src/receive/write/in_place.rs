@@ -371,7 +371,12 @@ fn complete(cx: &mut Context, open: &InPlaceFile) -> Result<(), Errno> {
         cx.attributes.restore_capability(&*open.file, &open.extra);
         atime::set(&*open.file, &open.extra);
         cx.tree.directories.volumes.refused.add(unset, &open.path);
+        if cx.plan.update.is_only_copy {
+            // The metadata is about to be the only copy too.
+            sync_shared(&open.file, None)?;
+        }
     }
+    cx.ledger.receipts.note_placed(&open.path);
     Ok(())
 }
 

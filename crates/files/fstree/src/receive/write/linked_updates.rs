@@ -158,6 +158,8 @@ impl Writer {
             );
             for (file, result) in files.iter().zip(results) {
                 if let Err(entry_error) = file.conclude(cx, result) {
+                    // The digest of such a file would confirm it, although it lacks its metadata.
+                    cx.ledger.receipts.stop();
                     cx.ledger.fail_late(entry_error, file.update.entry.name, failures)?;
                 }
             }

@@ -112,7 +112,11 @@ impl OpenObject {
             unset
         };
         let renamed = match self.placed.clone() {
-            Some(placed) => placed.map_err(|error| replacing.failure(error, &self.directory, &self.path)),
+            Some(Ok(())) => {
+                replacing.receipts.note_placed(&self.path);
+                Ok(())
+            }
+            Some(Err(error)) => Err(replacing.failure(error, &self.directory, &self.path)),
             None => replacing.rename(&self.directory, temporary, &self.leaf, &self.path),
         };
         match (&self.spool, &renamed) {

@@ -31,6 +31,7 @@ use crate::receive::deletion::delete::{DeleteMode, Deleter};
 use crate::receive::deletion::limit::PlannedDeletions;
 use crate::receive::deletion::protection::{Protection, RuleCache};
 use crate::receive::deletion::seen_names::{SeenAs, SeenNames};
+use crate::receive::receipts::Receipts;
 
 /// The parts of a receiver that a rename needs.
 pub(crate) struct RenameContext<'a> {
@@ -47,6 +48,7 @@ pub(crate) struct RenameContext<'a> {
     /// The number of failures so far. After any failure, nothing is deleted.
     pub(crate) errors: u64,
     pub(crate) changes: &'a mut Changes,
+    pub(crate) receipts: &'a mut Receipts,
     /// Entries whose rename is deferred to the end of the job.
     pub(crate) waiting: &'a mut DeferredRenames,
     pub(crate) backups: &'a mut Backups,
@@ -97,7 +99,9 @@ impl RenameContext<'_> {
             }
             other => other,
         };
-        renamed.map_err(|error| self.failure(error, directory, path))
+        renamed.map_err(|error| self.failure(error, directory, path))?;
+        self.receipts.note_placed(path);
+        Ok(())
     }
 
     /// The error of an entry whose rename has failed. A rescued file is protected from `--delete --ignore-errors`.
@@ -174,8 +178,9 @@ impl RenameContext<'_> {
         let (parent, leaf) = split(path);
         let directory = self.directories.open(root, parent, MkdirPolicy::Refuse)?;
         let placed = self.replace(&directory, temporary, leaf, path);
-        if placed.is_err() {
-            remove(&directory, temporary);
+        match placed {
+            Ok(()) => self.receipts.note_placed(path),
+            Err(_) => remove(&directory, temporary),
         }
         self.directories.volumes.mark(&directory);
         placed

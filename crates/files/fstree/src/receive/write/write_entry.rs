@@ -84,7 +84,7 @@ pub(crate) struct Store<'a> {
     pub(crate) linked_updates: &'a mut LinkedUpdates,
     /// What is already known about the entry's name.
     pub(crate) examined: Option<&'a Examined>,
-    /// The sender removes its files when the job has succeeded.
+    /// The sender removes its files once they have arrived.
     pub(crate) removes_sources: bool,
 }
 

@@ -33,16 +33,16 @@ impl FileContent {
 }
 
 /// The receiver's content under each path, or `None` if it cannot read its file.
-pub(super) type Copies<'a> = HashMap<&'a [u8], Option<FileContent>>;
+pub(super) type Copies = HashMap<Vec<u8>, Option<FileContent>>;
 
 /// Reads these sources concurrently. For each one, returns the reason why it must stay, if there is one.
 pub(super) fn compare(
-    files: &[SentFile<'_>],
+    files: &[&SentFile<'_>],
     sources: &[Source],
-    copies: &Copies<'_>,
+    copies: &Copies,
 ) -> Vec<Option<&'static str>> {
     let Some(first) = files.first() else { return Vec::new() };
-    Window::of(first.device()).map(Operation::Read, files.iter().collect(), |file| {
+    Window::of(first.device()).map(Operation::Read, files.to_vec(), |file| {
         let Some(copy) = copies.get(file.path).copied().flatten() else { return Some(UNREADABLE_COPY) };
         match file.locate(sources).and_then(|(parent, leaf)| FileContent::read(parent, &leaf)) {
             Ok(content) if content == copy => None,

@@ -7,53 +7,54 @@ use dwcp_abi::wire::{RemarkKind, ReportRecord};
 use super::content::{Copies, FileContent};
 use crate::same_file::Verdicts;
 
-/// The findings of all attempts so far.
-#[derive(Default)]
-pub(super) struct Receipt<'a> {
+/// The findings in the records that have been read so far.
+#[derive(Debug, Default)]
+pub(super) struct Receipt {
     /// The receiver has ended the job.
     pub(super) has_summary: bool,
     /// It has done so without a failure, so it has every file that is not in `not_stored`.
     pub(super) is_complete: bool,
-    pub(super) not_stored: HashSet<&'a [u8]>,
+    /// It confirms each file in this attempt.
+    pub(super) lists_arrivals: bool,
+    pub(super) not_stored: HashSet<Vec<u8>>,
     /// These files changed while they were read.
-    pub(super) changed: HashSet<&'a [u8]>,
-    arrived: HashSet<&'a [u8]>,
+    pub(super) changed: HashSet<Vec<u8>>,
     pub(super) verdicts: Verdicts,
     /// The files that were not sent, and that must be compared.
-    pub(super) copies: Copies<'a>,
+    pub(super) copies: Copies,
     /// The sources that have failed that comparison, each with the reason.
     pub(super) unconfirmed: HashMap<Vec<u8>, &'static str>,
     /// The inodes whose first name has not been stored with the source's content, so that their hard links lack it too.
     pub(super) unstored_inodes: HashSet<[u8; 16]>,
 }
 
-impl<'a> Receipt<'a> {
-    /// A damaged report confirms nothing.
-    pub(super) fn parse(report: &'a [u8], attempt: u32) -> Self {
-        let mut receipt = Self::default();
+impl Receipt {
+    /// Adds the whole records at the start of `report`. Returns their length, and the paths that this attempt has confirmed.
+    pub(super) fn read<'a>(&mut self, report: &'a [u8], attempt: u32) -> (usize, Vec<&'a [u8]>) {
+        let mut arrived = Vec::new();
         let mut reader = Reader::new(report);
-        while reader.remaining() > 0 {
-            let Ok(record) = ReportRecord::read(&mut reader) else { return Self::default() };
+        let mut length = 0;
+        while let Ok(record) = ReportRecord::read(&mut reader) {
+            length = report.len() - reader.remaining();
             match record {
-                ReportRecord::NotStored(path) => _ = receipt.not_stored.insert(path),
-                ReportRecord::Found(found) => receipt.verdicts.insert(found),
+                ReportRecord::NotStored(path) => _ = self.not_stored.insert(path.to_vec()),
+                ReportRecord::Found(found) => self.verdicts.insert(found),
                 ReportRecord::Content(copy) => {
-                    let content = copy
-                        .digest
-                        .try_into()
-                        .ok()
-                        .map(|digest| FileContent { size: copy.item.size, digest });
-                    receipt.copies.insert(copy.item.name, content);
+                    let size = copy.item.size;
+                    let content = copy.digest.try_into().ok().map(|digest| FileContent { size, digest });
+                    self.copies.insert(copy.item.name.to_vec(), content);
                 }
-                ReportRecord::Arrived(file) if file.attempt == attempt => {
-                    _ = receipt.arrived.insert(file.name)
+                ReportRecord::Arrived(start) if start.name.is_empty() => {
+                    self.lists_arrivals = start.attempt == attempt;
+                    arrived.clear();
                 }
+                ReportRecord::Arrived(file) if file.attempt == attempt => arrived.push(file.name),
                 ReportRecord::Remark(remark) if remark.kind == RemarkKind::Changed => {
-                    receipt.changed.insert(remark.name);
+                    self.changed.insert(remark.name.to_vec());
                 }
                 ReportRecord::Summary(summary) if reader.remaining() == 0 => {
-                    receipt.has_summary = true;
-                    receipt.is_complete =
+                    self.has_summary = true;
+                    self.is_complete =
                         summary.errors == 0 && !summary.is_truncated && !summary.is_over_max_delete;
                 }
                 ReportRecord::Item(_)
@@ -64,11 +65,6 @@ impl<'a> Receipt<'a> {
                 | ReportRecord::Arrived(_) => {}
             }
         }
-        receipt
-    }
-
-    /// Whether this attempt has confirmed a file before the end of the job.
-    pub(super) fn has_arrived(&self, path: &[u8]) -> bool {
-        self.arrived.contains(path) && !self.not_stored.contains(path)
+        (length, arrived)
     }
 }

@@ -4,20 +4,22 @@ use std::os::fd::OwnedFd;
 use dwcp_abi::codec::{CodecError, Reader};
 use dwcp_abi::wire::FileIdentity;
 use nix::errno::Errno;
-use nix::sys::stat::{FileStat, UtimensatFlags, utimensat};
-use nix::sys::time::TimeSpec;
+use nix::sys::stat::FileStat;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use super::SentAs;
 use super::receipt::Receipt;
 use crate::paths::beneath::Links;
-use crate::paths::temp_name::Escaped;
+use crate::paths::regular::is_regular;
+use crate::paths::temp_name::split;
 use crate::report::identity;
 use crate::same_file::Verdict;
 use crate::source::entry::{Name, Origin};
 use crate::source::roots::Source;
+use crate::source::source_file;
 use crate::spill::Spill;
 use crate::storage::caches::fresh_stat;
+use crate::storage::consistency::has_writer;
 use crate::storage::stamp::FileStamp;
 
 /// A file, link or special file as it was before it was read.
@@ -30,19 +32,32 @@ pub(super) struct SentFile<'a> {
     pub(super) has_rival: bool,
     /// It was sent as a hard link to an earlier name.
     pub(super) is_link: bool,
-    source: u32,
+    /// It follows a file of another directory, so it may be the only reason why a scan sends its own directory.
+    pub(super) is_first_in_directory: bool,
+    is_regular: bool,
+    pub(super) source: u32,
     version: Version,
     ctime_ns: i64,
     links: u16,
     pub(super) path: &'a [u8],
 }
 
-/// What a removal does to the mtime of the file's directory.
+/// What has become of a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DirectoryTime {
-    Updated,
-    /// A later scan sends the time, so it must stay.
-    Kept,
+pub(super) enum Fate {
+    Removed,
+    /// The receiver has not stored it, and has reported that if it is a failure.
+    Declined,
+    /// Either another program has removed it, or its file system was unmounted.
+    Missing,
+    /// It stays for this reason.
+    Kept(&'static str),
+}
+
+impl From<Errno> for Fate {
+    fn from(errno: Errno) -> Self {
+        if errno == Errno::ENOENT { Self::Missing } else { Self::Kept(errno.desc()) }
+    }
 }
 
 /// The device, inode, size and mtime. The ctime is left out, because removing another name of the file changes it.
@@ -55,6 +70,8 @@ impl<'a> SentFile<'a> {
             is_named: name.is_listed || matches!(name.origin, Origin::Source { .. }),
             has_rival: name.has_rival,
             is_link: sent_as == SentAs::HardLink,
+            is_first_in_directory: false,
+            is_regular: is_regular(stat),
             source: name.source_index as u32,
             version: version(stat),
             ctime_ns: identity(stat).ctime_ns,
@@ -63,17 +80,18 @@ impl<'a> SentFile<'a> {
         }
     }
 
-    /// Returns false if there is no space for the record.
-    pub(super) fn store(&self, records: &mut Spill) -> bool {
+    /// Returns the offset of the record, or `None` if there is no space.
+    pub(super) fn store(&self, records: &mut Spill) -> Option<u64> {
         let parts: [&[u8]; _] = [
             &[self.is_followed, self.is_named, self.has_rival, self.is_link].map(u8::from),
+            &[self.is_first_in_directory, self.is_regular].map(u8::from),
             &self.source.to_le_bytes(),
             &self.version,
             &self.ctime_ns.to_le_bytes(),
             &self.links.to_le_bytes(),
             self.path,
         ];
-        records.push(&parts).is_some()
+        records.push(&parts)
     }
 
     pub(super) fn parse(record: &'a [u8]) -> Result<Self, CodecError> {
@@ -83,6 +101,8 @@ impl<'a> SentFile<'a> {
             is_named: reader.u8()? != 0,
             has_rival: reader.u8()? != 0,
             is_link: reader.u8()? != 0,
+            is_first_in_directory: reader.u8()? != 0,
+            is_regular: reader.u8()? != 0,
             source: reader.u32()?,
             version: reader.array()?,
             ctime_ns: reader.i64()?,
@@ -110,76 +130,59 @@ impl<'a> SentFile<'a> {
         sources[self.source as usize].locate(self.path, last)
     }
 
-    /// Removes the file, unless the receiver has declined it. `verify_sources` decides if it is missing. The error
-    /// names the file, and says why it stays.
-    pub(super) fn remove(
-        &self,
-        sources: &[Source],
-        receipt: &mut Receipt<'_>,
-        time: DirectoryTime,
-        verify_sources: &dyn Fn() -> Result<(), String>,
-    ) -> Result<(), String> {
-        let Self { path, ctime_ns, .. } = *self;
-        let failed = |why: &str| format!("{}: {why}", Escaped(path));
-        if receipt.changed.contains(path) {
-            return Err(failed("it changed while it was read; send it again"));
+    /// Removes the name from its `directory`, if the receiver has this very version as another file.
+    pub(super) fn remove(&self, directory: &OwnedFd, sources: &[Source], receipt: &Receipt) -> Fate {
+        let leaf = split(self.path).1;
+        let checked = if self.is_followed {
+            self.locate(sources)
+                .map_err(Fate::from)
+                .and_then(|(parent, leaf)| self.check(&parent, &leaf, receipt))
+        } else {
+            self.check(directory, leaf, receipt)
+        };
+        match checked {
+            Ok(()) => unlinkat(directory, leaf, UnlinkatFlags::NoRemoveDir)
+                .map_or_else(Fate::from, |()| Fate::Removed),
+            Err(fate) => fate,
         }
+    }
+
+    /// The fate of the file if the report alone decides it.
+    pub(super) fn reported_fate(&self, receipt: &Receipt) -> Option<Fate> {
         // Such a link stays with its first name, which accounts for both.
         let is_unstored_link = self.is_link && receipt.unstored_inodes.contains(&self.inode());
-        if receipt.not_stored.contains(path) || is_unstored_link {
-            return Ok(());
+        if receipt.changed.contains(self.path) {
+            Some(Fate::Kept("it changed while it was read; send it again"))
+        } else {
+            (receipt.not_stored.contains(self.path) || is_unstored_link).then_some(Fate::Declined)
         }
-        let source = &sources[self.source as usize];
-        let found = self.locate(sources).and_then(|(parent, leaf)| {
-            let stat = fresh_stat(&parent, &leaf)?;
-            Ok((parent, leaf, stat))
-        });
-        let (parent, leaf, stat) = match found {
-            // Either another program has removed the file, or its file system was unmounted.
-            Err(Errno::ENOENT) => return verify_sources().map_err(|why| failed(&why)),
-            found => found.map_err(|errno| failed(errno.desc()))?,
-        };
-        let verdict = receipt.verdicts.judge(&parent, path, FileIdentity { inode: stat.st_ino, ctime_ns });
+    }
+
+    fn check(&self, parent: &OwnedFd, leaf: &[u8], receipt: &Receipt) -> Result<(), Fate> {
+        let Self { path, ctime_ns, .. } = *self;
+        // This precedes the status, which then shows the last write of a program that has just closed the file.
+        if self.is_regular
+            && source_file::open(parent, leaf).is_ok_and(|file| has_writer(&file) == Some(true))
+        {
+            return Err(Fate::Kept(OPEN));
+        }
+        let stat = fresh_stat(parent, leaf)?;
+        let verdict = receipt.verdicts.judge(parent, path, FileIdentity { inode: stat.st_ino, ctime_ns });
         // Removing one name of a file changes the ctime of its other names.
         let is_untouched = identity(&stat).ctime_ns == ctime_ns || link_count(&stat) < self.links;
         match verdict {
-            Verdict::Same => return Err(failed(SAME)),
-            Verdict::Unknown => return Err(failed(UNPROVEN)),
-            Verdict::DifferentIfUntouched if !is_untouched => return Err(failed(TOUCHED)),
+            Verdict::Same => return Err(Fate::Kept(SAME)),
+            Verdict::Unknown => return Err(Fate::Kept(UNPROVEN)),
+            Verdict::DifferentIfUntouched if !is_untouched => return Err(Fate::Kept(TOUCHED)),
             Verdict::DifferentIfUntouched | Verdict::Different => {}
         }
         // A writer can restore the mtime, but not the ctime. A new or a removed name explains another ctime.
         let is_written = identity(&stat).ctime_ns != ctime_ns && link_count(&stat) == self.links;
         if version(&stat) != self.version || is_written {
-            return Err(failed("it has changed since it was sent; send it again"));
+            return Err(Fate::Kept("it has changed since it was sent; send it again"));
         }
-        if let Some(why) = receipt.unconfirmed.get(path) {
-            return Err(failed(why));
-        }
-        let (parent, leaf) = if self.is_followed {
-            source.locate(path, Links::Refuse).map_err(|errno| failed(errno.desc()))?
-        } else {
-            (parent, leaf)
-        };
-        let unlink =
-            || unlinkat(&parent, &leaf[..], UnlinkatFlags::NoRemoveDir).map_err(|errno| failed(errno.desc()));
-        // The directory of a file that is itself a source is not sent.
-        if time == DirectoryTime::Updated || path == source.arrives_as() {
-            return unlink();
-        }
-        let timeless =
-            |errno: Errno| failed(&format!("cannot keep the time of its directory: {}", errno.desc()));
-        let before = fresh_stat(&parent, b".").map_err(timeless)?;
-        // Only the directory's owner can restore its time, so this is tried before anything changes.
-        set_mtime(&parent, &before).map_err(timeless)?;
-        unlink()?;
-        set_mtime(&parent, &before).map_err(timeless)
+        receipt.unconfirmed.get(path).map_or(Ok(()), |why| Err(Fate::Kept(why)))
     }
-}
-
-fn set_mtime(directory: &OwnedFd, stat: &FileStat) -> Result<(), Errno> {
-    let mtime = TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec);
-    utimensat(directory, c".", &TimeSpec::UTIME_OMIT, &mtime, UtimensatFlags::NoFollowSymlink)
 }
 
 fn version(stat: &FileStat) -> Version {
@@ -190,6 +193,7 @@ fn link_count(stat: &FileStat) -> u16 {
     u16::try_from(stat.st_nlink).unwrap_or(u16::MAX)
 }
 
+const OPEN: &str = "a program has it open for writing; run the command again when that has finished";
 const SAME: &str = "the source and the destination are the same file; choose a destination that does not show the \
     source, such as another branch of the pool";
 const UNPROVEN: &str = "the destination already had such a file, and the source's file system cannot show that it is \

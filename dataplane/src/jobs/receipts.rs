@@ -1,0 +1,64 @@
+//! Carries the records of a move's current attempt to its sender while they are written, so that each source is removed
+//! soon after its copy is durable. If they get lost, the complete report at the end of the attempt has the same effect.
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::sync::{Mutex, PoisonError};
+use std::thread::JoinHandle;
+
+use dwcp_abi::wire::REPORT_BYTES_MAX;
+use dwcp_engine::JobKey;
+use dwcp_fstree::SentFiles;
+
+use super::mailbox::Mailbox;
+use crate::shared::SharedState;
+
+/// The threads that remove sources.
+#[derive(Debug, Default)]
+pub(crate) struct Removers(Mutex<HashMap<JobKey, JoinHandle<()>>>);
+
+impl Removers {
+    /// Waits for the thread of a job's previous attempt, so that no source vanishes from under the next scan.
+    pub(super) fn await_previous(&self, job: JobKey) {
+        let previous = self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&job);
+        // A panic is already logged.
+        previous.map(JoinHandle::join);
+    }
+}
+
+/// Starts the receiver's thread, which sends what is added to `report` from now on.
+pub(super) fn send(job: JobKey, report: io::Result<File>, mailbox: Mailbox) {
+    let started = report.and_then(|report| {
+        let start = report.metadata()?.len();
+        let read = move |buffer: &mut [u8], offset: u64| report.read_at(buffer, start + offset).unwrap_or(0);
+        spawn(job, move || mailbox.send_growing(read))
+    });
+    if let Err(error) = started {
+        tracing::debug!(%error, "{UNAVAILABLE}");
+    }
+}
+
+/// Starts the sender's thread.
+pub(super) fn receive(node: &SharedState, job: JobKey, sent: SentFiles, mailbox: Mailbox) {
+    let hold = node.holds.take(job);
+    let remove = move |bytes: &[u8], _| sent.remove_confirmed(bytes).map_err(io::Error::other);
+    let run = move || {
+        mailbox.receive_growing(remove, REPORT_BYTES_MAX);
+        drop(hold);
+    };
+    match spawn(job, run) {
+        Ok(thread) => {
+            let mut threads = node.removers.0.lock().unwrap_or_else(PoisonError::into_inner);
+            threads.retain(|_, other| !other.is_finished());
+            threads.insert(job, thread);
+        }
+        Err(error) => tracing::debug!(%error, "{UNAVAILABLE}"),
+    }
+}
+
+fn spawn(job: JobKey, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    dwcp_sys::threads::optional(&format!("receipts-{}", job.id), |builder| builder.spawn(run))
+}
+
+const UNAVAILABLE: &str = "the sources of a move are removed only at its end";
