@@ -36,6 +36,16 @@ pub(crate) fn include_hangup() {
     INCLUDES_HANGUP.set(ignored.is_some_and(|mask| mask & 1 << (nix::libc::SIGHUP - 1) == 0));
 }
 
+/// Makes SIGHUP harmless, because logrotate sends it to a program whose log it has rotated.
+pub(crate) fn ignore_hangup() -> Result<(), CliError> {
+    INCLUDES_HANGUP.set(false);
+    IDLE.set(IDLE.take().map(|listeners| Listeners { hangup: None, ..listeners }));
+    // Unlike `SIG_IGN`, a handler is not inherited.
+    signal(SignalKind::hangup())
+        .map(drop)
+        .map_err(|error| CliError::general(format!("cannot wait for signals: {error}")))
+}
+
 /// The exit code of a signal that has arrived, but that no phase of the command has reported.
 pub(crate) async fn pending() -> Option<Code> {
     /// The handler may run on another thread.

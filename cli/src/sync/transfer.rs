@@ -2,7 +2,7 @@
 use std::os::unix::fs::FileTypeExt as _;
 
 use dwcp_api::{Direction, SafeguardedRequest, SyncFlag};
-use dwcp_rsync::{Run, Supervision, TransferPlan};
+use dwcp_rsync::{Ended, Run, Supervision, TransferPlan};
 use tokio::time::Instant;
 
 use super::follow::{Following, many_sources};
@@ -19,6 +19,8 @@ pub(super) async fn run(context: &Context, plan: TransferPlan) -> Result<Code, C
         context.explain_limit(&job.resolved.options.bandwidth_limit);
     }
     let route_use = earlier_runs::check_route(&job)?;
+    let record_route = || earlier_runs::record_route(route_use.as_ref());
+    let again = matches!(run, Run::Watch(_)).then(|| job.clone());
     let (route, mut request) = Route::open(context, job).await?;
     if reads_device(&request) {
         // The time of a device does not show whether its content has changed.
@@ -27,37 +29,22 @@ pub(super) async fn run(context: &Context, plan: TransferPlan) -> Result<Code, C
     if matches!(run, Run::Once | Run::Watch(_)) {
         supervision.printer.print_heading(&destination)?;
     }
-    let record_route = || earlier_runs::record_route(route_use.as_ref());
-    // A route counts once it has worked, but a watch does not end by itself.
-    if matches!(run, Run::Watch(_)) {
-        record_route();
-    }
     let is_dry_run = request.options.dry_run;
-    let result = run_on(&route, request, &run, &supervision).await;
+    let result = match (&run, &again) {
+        (Run::Watch(plan), Some(job)) => {
+            // A route counts once it has worked, but a watch does not end by itself.
+            record_route();
+            return watch::run(context, (route, request), job, plan, &supervision).await;
+        }
+        (Run::Once | Run::Watch(_), _) => run_once(&route, request, &supervision).await,
+        (Run::Detached, _) => detach(route.context(), request).await,
+        (Run::StoredWatch(plan), _) => watch::store(route.context(), request, plan).await,
+    };
     if !is_dry_run && matches!(result, Ok(Code::Ok | Code::SyncPartial | Code::Vanished | Code::MaxDelete)) {
         record_route();
     }
     route.close().await;
     result
-}
-
-async fn run_on(
-    route: &Route,
-    request: SafeguardedRequest,
-    run: &Run,
-    supervision: &Supervision,
-) -> Result<Code, CliError> {
-    match run {
-        Run::Once => run_once(route, request, supervision).await,
-        Run::Detached => detach(route.context(), request).await,
-        Run::Watch(plan) => {
-            let request = watch::checked_request(request, plan)?;
-            watch::run(route, request, async |request| run_once(route, request, supervision).await).await
-        }
-        Run::StoredWatch(plan) => {
-            watch::store(route.context(), &watch::checked_request(request, plan)?).await
-        }
-    }
 }
 
 /// Runs a request to its end and prints the outcome.
@@ -66,28 +53,52 @@ async fn run_once(
     request: SafeguardedRequest,
     supervision: &Supervision,
 ) -> Result<Code, CliError> {
+    let mut ended = follow(route, &request, following(&request, supervision)).await?;
+    print_end(route, &request, &mut ended, supervision).await
+}
+
+/// How the options ask for a transfer to be followed.
+pub(super) fn following<'a>(request: &SafeguardedRequest, supervision: &'a Supervision) -> Following<'a> {
     let printer = &supervision.printer;
-    let following = Following {
+    Following {
         // A dry run is printed at its end, in order, because it is often compared with another one.
         printer: Some(printer).filter(|_| printer.needs_items() && !request.options.dry_run),
         shows_progress: printer.shows_progress(),
         keeps_partial: supervision.keeps_partial,
         stop_at: supervision.stop_at.map(Instant::from_std),
-    };
-    let mut ended = many_sources::run(route, &request, following).await?;
-    if earlier_runs::accepts_unknown_disk(route, &request, &ended).await? {
-        ended = many_sources::run(route, &request, following).await?;
     }
-    earlier_runs::relay_refusals(route, &request, &ended);
-    watch::check_destination(&ended.transfer)?;
-    printer.print_report(&mut ended)?;
+}
+
+/// Runs a request to its end.
+pub(super) async fn follow(
+    route: &Route,
+    request: &SafeguardedRequest,
+    following: Following<'_>,
+) -> Result<Ended, CliError> {
+    let mut ended = many_sources::run(route, request, following).await?;
+    if earlier_runs::accepts_unknown_disk(route, request, &ended).await? {
+        ended = many_sources::run(route, request, following).await?;
+    }
+    earlier_runs::relay_refusals(route, request, &ended);
+    Ok(ended)
+}
+
+/// Prints the outcome of a transfer, and returns its exit code.
+pub(super) async fn print_end(
+    route: &Route,
+    request: &SafeguardedRequest,
+    ended: &mut Ended,
+    supervision: &Supervision,
+) -> Result<Code, CliError> {
+    let printer = &supervision.printer;
+    printer.print_report(ended)?;
     let code = match ended.exit_code(supervision.owners) {
-        Code::FileIo if file_selection::has_failed(route, &request, &ended.transfer).await? => {
+        Code::FileIo if file_selection::has_failed(route, request, &ended.transfer).await? => {
             Code::FileSelection
         }
         code => code,
     };
-    printer.print_outcome(&ended, supervision.owners, code)?;
+    printer.print_outcome(ended, supervision.owners, code)?;
     Ok(code)
 }
 

@@ -9,7 +9,7 @@ use dwcp_job_adapter::check::{Invalid, check_request, check_size};
 use dwcp_job_adapter::document::Status;
 use dwcp_job_adapter::outcome::{causes, final_state, running_state};
 use dwcp_job_adapter::progress::{accumulate, after_freeing};
-use dwcp_job_adapter::share::share_at;
+use dwcp_job_adapter::share::{divided, share_at};
 use dwcp_job_adapter::{JobRequest, PassEnd, Passes, RateMeter, encode};
 use dwcp_outcome::{Cause, CauseKind};
 
@@ -107,8 +107,8 @@ impl Job {
         }
     }
 
-    /// The encoded commands that are due for the job's home worker.
-    pub(super) fn poll_commands(&mut self, now: Now) -> Vec<Vec<u8>> {
+    /// The encoded commands that are due for the job's home worker. The `running` jobs divide the command's limit.
+    pub(super) fn poll_commands(&mut self, now: Now, running: usize) -> Vec<Vec<u8>> {
         let mut commands = Vec::new();
         if std::mem::take(&mut self.has_result) {
             commands.push(encode::encode(&Command::Forget(ForgetJob { job: self.id })));
@@ -118,7 +118,7 @@ impl Job {
             commands.push(encode::start(&self.request, self.id, self.attempt, &self.passes));
         }
         // The limit may depend on the time of day.
-        let share = share_at(&self.request.options, now.unix_ms / 1000);
+        let share = divided(share_at(&self.request.options, now.unix_ms / 1000), running);
         if self.is_in_attempt() && std::mem::replace(&mut self.share, share) != share {
             commands.push(encode::encode(&Command::Share(ShareJob { job: self.id, share })));
         }
@@ -260,13 +260,13 @@ mod tests {
             Command::Forget(_) => "forget".to_owned(),
             other => panic!("{other:?}"),
         };
-        job.poll_commands(now).iter().map(describe).collect()
+        job.poll_commands(now, 1).iter().map(describe).collect()
     }
 
     /// Starts the next attempt, and ends it in this way.
     fn attempt(job: &mut Job, outcome: Outcome, kind: CauseKind, bytes_done: u64) -> Transfer {
         let now = at(u64::from(job.attempt) * 10);
-        job.poll_commands(now);
+        job.poll_commands(now, 1);
         let counts = ipc::Counts { bytes_done, bytes_wire: 10, ..ipc::Counts::NOTHING };
         let text = &dwcp_outcome::list::encode(&[Cause::new(kind, "lost")], 100);
         let finished = JobFinished {

@@ -1,4 +1,4 @@
-//! Runs the command's transfers on the near node, one at a time. It connects each [`Job`] to the node's rings and to
+//! Runs the command's transfers on the near node. It connects each [`Job`] to the node's rings and to
 //! the command, and publishes the [`Activity`] by which lanes are chosen.
 use std::convert::Infallible;
 use std::time::{Duration, Instant, SystemTime};
@@ -77,38 +77,44 @@ pub(super) async fn serve(
     let now = || Now { uptime: epoch.elapsed(), unix_ms: Timestamp::from(SystemTime::now()).unix_ms() };
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut running: Option<(Job, mpsc::Sender<Report>)> = None;
+    let mut running: Vec<(Job, mpsc::Sender<Report>)> = Vec::new();
     loop {
-        let is_running = running.is_some();
-        let handle = |event: Event<'_>| match (event, &mut running) {
-            (Event::Lane(change), _) => activity.send_modify(|activity| activity.handle_lane(&change)),
-            (event, Some((job, _))) => job.handle_event(&event, now()),
-            (_, None) => {}
+        let is_running = !running.is_empty();
+        let handle = |event: Event<'_>| match event {
+            Event::Lane(change) => activity.send_modify(|activity| activity.handle_lane(&change)),
+            event => running.iter_mut().for_each(|(job, _)| job.handle_event(&event, now())),
         };
         tokio::select! {
             received = rings.receive(handle) => received.map_err(node_error)?,
-            Some(Submission { id, request, reports }) = submissions.recv(), if !is_running => {
-                running = Some((Job::new(id, request, now()), reports));
+            Some(Submission { id, request, reports }) = submissions.recv() => {
+                running.push((Job::new(id, request, now()), reports));
             }
             _ = ticks.tick(), if is_running => {}
         }
-        let Some((job, reports)) = &mut running else { continue };
-        let commands = job.poll_commands(now());
-        if !commands.is_empty() {
-            rings.send(job.id(), &commands).map_err(node_error)?;
+        let count = running.len();
+        let mut ended = Vec::new();
+        for (index, (job, reports)) in running.iter_mut().enumerate() {
+            let commands = job.poll_commands(now(), count);
+            if !commands.is_empty() {
+                rings.send(job.id(), &commands).map_err(node_error)?;
+            }
+            let Some(transfer) = job.poll_transfer(now()).map(Box::new) else { continue };
+            // Of the two transfers of a watch, the older one usually has the large files.
+            if index == 0 {
+                activity.send_modify(|activity| activity.handle_transfer(&transfer));
+            }
+            // A send fails only if the command has stopped following the transfer.
+            if transfer.state.is_final() {
+                // These files go with the node's directory in any case, but a watch may run for months.
+                drop(JobFiles::local(&node.state(), job.id()).remove());
+                drop(reports.try_send(Ok(Some(TransferEvent::Finished(transfer)))));
+                ended.push(job.id());
+            } else if reports.capacity() > 1 {
+                // The last place is reserved for the result. A command that blocks on its output only misses progress.
+                drop(reports.try_send(Ok(Some(TransferEvent::Progress(transfer)))));
+            }
         }
-        let Some(transfer) = job.poll_transfer(now()).map(Box::new) else { continue };
-        activity.send_modify(|activity| activity.handle_transfer(&transfer));
-        // A send fails only if the command has stopped following the transfer.
-        if transfer.state.is_final() {
-            // These files go with the node's directory in any case, but a watch may run for months.
-            drop(JobFiles::local(&node.state(), job.id()).remove());
-            drop(reports.try_send(Ok(Some(TransferEvent::Finished(transfer)))));
-            running = None;
-        } else if reports.capacity() > 1 {
-            // The last place is reserved for the result. A command that blocks on its output only misses progress.
-            drop(reports.try_send(Ok(Some(TransferEvent::Progress(transfer)))));
-        }
+        running.retain(|(job, _)| !ended.contains(&job.id()));
     }
 }
 

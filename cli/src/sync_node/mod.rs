@@ -20,7 +20,7 @@ mod session;
 mod silence;
 mod ssh;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ffi::OsString;
 use std::io;
 use std::sync::Arc;
@@ -84,6 +84,8 @@ pub(crate) struct Pair {
     submissions: mpsc::Sender<Submission>,
     /// The ID of the latest transfer.
     last_id: Cell<u64>,
+    /// The channels of the batches of a watch that the command may still follow. Other transfers never overlap.
+    followed: RefCell<Vec<mpsc::Sender<Report>>>,
     session: SessionThread,
 }
 
@@ -114,7 +116,14 @@ impl Pair {
             code = interrupts.next() => return Err(CliError::new(code, "")),
         };
         let Ok(started) = started else { return Err(session.failure().await) };
-        Ok(Self { context: context.clone(), started, submissions, last_id: Cell::new(0), session })
+        Ok(Self {
+            context: context.clone(),
+            started,
+            submissions,
+            last_id: Cell::new(0),
+            followed: RefCell::default(),
+            session,
+        })
     }
 
     /// The command's context.
@@ -122,8 +131,8 @@ impl Pair {
         &self.context
     }
 
-    /// Starts a transfer, and returns its ID and its reports. The previous transfer must have ended. This removes its
-    /// lists and its report.
+    /// Starts a transfer, and returns its ID and its reports. This removes the files of the earlier transfers, unless the
+    /// command still follows one.
     pub(crate) async fn start_transfer(
         &self,
         request: &SafeguardedRequest,
@@ -135,9 +144,13 @@ impl Pair {
                 },
             )?;
         }
+        let is_batch = request.sync.watch.is_some();
         let (request, lists) = job::checked(request)?;
         let attachments = Attachments::of(&self.started.state);
-        attachments.release();
+        self.followed.borrow_mut().retain(|reports| !reports.is_closed());
+        if self.followed.borrow().is_empty() {
+            attachments.release();
+        }
         if let Some((digest, lists)) = request.options.sync.attached_digest().zip(lists) {
             attachments.store_lists(&digest, &lists).map_err(|error| {
                 CliError::general(format!("cannot store the lists of patterns and paths: {error}"))
@@ -146,6 +159,7 @@ impl Pair {
         let id = self.last_id.get() + 1;
         self.last_id.set(id);
         let (reports, receiver) = mpsc::channel(REPORTS_MAX);
+        self.followed.borrow_mut().extend(is_batch.then(|| reports.clone()));
         match self.submissions.send(Submission { id, request, reports }).await {
             Ok(()) => Ok((TransferId(id), receiver)),
             Err(_) => Err(self.lost().await),
@@ -158,7 +172,7 @@ impl Pair {
         dwcp_job_adapter::report::page(state_files::open(&path, state_files::Access::Read)?, start)
     }
 
-    /// Reads the whole report of the latest transfer.
+    /// Reads the whole report of a transfer that the command still follows.
     pub(crate) fn report(&self, id: TransferId) -> io::Result<DetailedReport> {
         let page = |start| self.report_page(id, start);
         let mut report = page(0)?;

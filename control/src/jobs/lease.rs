@@ -9,7 +9,6 @@ use dwcp_api::{Direction, TransferState, Yield};
 use dwcp_scheduler::steering::{CAP_MIN_BYTES_PER_S, Share};
 
 use super::active_job::{ActiveJob, Phase};
-use super::priority::share_at;
 use super::{JobRequest, Jobs};
 use crate::util::Now;
 
@@ -57,11 +56,11 @@ impl Jobs {
 
     /// Leases `share` to a running job, renews its lease, or returns the job to its own share.
     pub(crate) fn lease(&mut self, id: u64, share: Share, now: Now) {
+        let own = self.own_share(id, now.unix_ms / 1000);
         let Some(job) = self.active.get_mut(&id).filter(|job| job.phase == Phase::Submitted) else { return };
         if share == Share::default() && job.lease.is_none() {
             return;
         }
-        let own = share_at(&job.record.request.options, now.unix_ms / 1000);
         if share == Share::default() {
             job.lease = None;
             return self.command_share(id, own);

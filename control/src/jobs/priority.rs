@@ -2,9 +2,9 @@
 //! Each change is sent to the dataplane.
 use std::sync::Arc;
 
-use dwcp_abi::wire::JobShare;
+use dwcp_abi::wire::{JobShare, TreeOptions, WatchJob};
 use dwcp_api::{Priority, TransferChange};
-pub(super) use dwcp_job_adapter::share::share_at;
+use dwcp_job_adapter::share::{divided, share_at};
 use tokio::sync::oneshot;
 
 use super::active_job::{ActiveJob, Phase};
@@ -39,6 +39,26 @@ impl Jobs {
             (job.sent_share, job.lease) = (JobShare::default(), None);
         }
         self.send_share(id);
+        self.siblings(id).into_iter().for_each(|sibling| self.send_share(sibling));
+    }
+
+    /// The share that a job's own options give it. The running batches of a watch divide its limit.
+    pub(super) fn own_share(&self, id: u64, unix_seconds: u64) -> JobShare {
+        let Some(job) = self.active.get(&id) else { return JobShare::default() };
+        divided(share_at(&job.record.request.options, unix_seconds), 1 + self.siblings(id).len())
+    }
+
+    /// The other running batches of a job's watch, if that has a limit.
+    fn siblings(&self, id: u64) -> Vec<u64> {
+        let watch_of = |job: &ActiveJob| {
+            let options =
+                Some(&job.record.request.options).filter(|options| !options.bandwidth_limit.is_empty())?;
+            Some(WatchJob::split(TreeOptions::SYNC, &options.sync.0).ok()?.0?.key)
+        };
+        let Some(watch) = self.active.get(&id).and_then(watch_of) else { return Vec::new() };
+        let running =
+            self.active.iter().filter(|(other, job)| **other != id && job.phase == Phase::Submitted);
+        running.filter(|(_, job)| watch_of(job) == Some(watch)).map(|(other, _)| *other).collect()
     }
 
     /// Sends the job's current share to the dataplane if it has changed.
@@ -46,9 +66,8 @@ impl Jobs {
         if self.dataplane.is_none() {
             return;
         }
-        let unix_seconds = self.unix_seconds;
+        let share = self.own_share(id, self.unix_seconds);
         let Some(job) = self.active.get_mut(&id).filter(|job| job.phase == Phase::Submitted) else { return };
-        let share = share_at(&job.record.request.options, unix_seconds);
         if std::mem::replace(&mut job.sent_share, share) != share {
             job.lease = None;
             self.command_share(id, share);

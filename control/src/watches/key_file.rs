@@ -2,13 +2,15 @@
 //!
 //! Its content is the key under which the receiver has pinned the destination, in decimal. Its mtime is the watcher's
 //! checkpoint, so that the frequent updates of the checkpoint need no flush and cannot damage the key. The empty file
-//! `watches/ID.pinned` exists once the receiver has pinned the destination.
+//! `watches/ID.pinned` exists once the receiver has pinned the destination. `watches/ID.rules` lists the watch's rule
+//! files in JSON. They are not in the database, so that release 0.6.0 can still read the watch after a rollback.
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use dwcp_api::RuleFile;
 use dwcp_api::watcher::new_key;
 
 /// The open file of one watch.
@@ -53,6 +55,7 @@ impl KeyFile {
     pub(crate) fn remove(state: &Path, id: u64) -> io::Result<()> {
         let path = path(state, id);
         remove_if_present(&path)?;
+        remove_if_present(&path.with_extension(RULES))?;
         remove_if_present(&path.with_extension(MARKER))
     }
 
@@ -70,6 +73,25 @@ impl KeyFile {
     }
 }
 
+/// The rule files of a watch.
+pub(crate) fn read_rule_files(state: &Path, id: u64) -> io::Result<Vec<RuleFile>> {
+    match fs::read(path(state, id).with_extension(RULES)) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Replaces them durably.
+pub(crate) fn write_rule_files(state: &Path, id: u64, files: &[RuleFile]) -> io::Result<()> {
+    let path = path(state, id).with_extension(RULES);
+    if files.is_empty() {
+        return remove_if_present(&path);
+    }
+    fs::create_dir_all(state.join(DIRECTORY))?;
+    dwcp_sys::fs::replace(&path, &serde_json::to_vec(files)?, 0o600, dwcp_sys::fs::Durability::Synced)
+}
+
 fn path(state: &Path, id: u64) -> PathBuf {
     state.join(DIRECTORY).join(id.to_string())
 }
@@ -81,5 +103,6 @@ fn remove_if_present(path: &Path) -> io::Result<()> {
     }
 }
 
+const RULES: &str = "rules";
 const MARKER: &str = "pinned";
 const DIRECTORY: &str = "watches";

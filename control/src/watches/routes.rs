@@ -7,13 +7,14 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::watcher::{Event, Watcher};
-use dwcp_api::{Problem, SafeguardedRequest, SyncFlag, Watch, WatchList, WatchState, paths};
+use dwcp_api::{Problem, RuleFile, SafeguardedRequest, SyncFlag, Watch, WatchList, WatchState, paths};
 use dwcp_outcome::CauseKind;
 use tokio::sync::MappedMutexGuard;
 
 use crate::http::{ApiError, changed, json, not_stored, read_json_up_to};
 use crate::store::StoredWatch;
 use crate::transfers::routes::jobs::{REQUEST_BYTES_MAX, check_send};
+use crate::watches::key_file::{read_rule_files, write_rule_files};
 use crate::watches::{ActiveWatch, WATCHES_MAX, WatchTable, WatchesHandle, remove_key};
 
 /// Lists the stored watches.
@@ -25,7 +26,7 @@ pub(crate) async fn list(State(handle): State<Arc<WatchesHandle>>) -> Result<Res
 }
 
 /// Stores a watch, which runs this send and then sends each change of its sources. Returns 200 if a watch with the same
-/// request exists.
+/// sources and destination exists. That watch then gets the options of this request.
 #[utoipa::path(post, path = paths::WATCHES, tag = "transfers", request_body = SafeguardedRequest,
     responses((status = 200, body = Watch), (status = 201, body = Watch), (status = 400, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
@@ -48,45 +49,146 @@ pub(crate) async fn create(
         )));
     }
     request.peer = job.peer;
+    let mut rule_files = std::mem::take(&mut request.rule_files);
     let pins = pin(&handle, &request).await?;
+    let warning = drop_unreadable(&handle, &request, &mut rule_files).await;
     let mut table = table(&handle).await?;
-    if let Some(existing) =
-        table.values().find(|watch| watch.request == request && watch.first_order.is_none())
-    {
-        let checked = existing.check_peer(&handle.node.lock().jobs);
-        checked.map_err(|change| ApiError::unprocessable(format!("this watch exists, but {change}")))?;
-        return Ok(json(StatusCode::OK, &describe(&handle, existing)));
+    let earlier = earlier_watch(&handle, &mut table, &request).await?;
+    // The receiver has pinned the destination under its first spelling.
+    earlier.iter().for_each(|earlier| request.destination.clone_from(&earlier.request.destination));
+    let state = handle.node.files.roots.as_ref().map(|roots| roots.state.clone()).unwrap_or_default();
+    let stored = match &earlier {
+        Some(earlier)
+            if earlier.request == request
+                && read_rule_files(&state, earlier.id).is_ok_and(|known| known == rule_files) =>
+        {
+            warning.iter().for_each(|warning| earlier.note_error(warning));
+            return Ok(json(StatusCode::OK, &describe(&handle, earlier)));
+        }
+        // The pins stay, so that other options cannot make the watch adopt a bare mount point.
+        Some(earlier) => StoredWatch { request, ..earlier.stored() },
+        None => {
+            let peer_identity = handle.node.lock().jobs.peers.get(&request.peer);
+            StoredWatch {
+                id: free_id(&handle, &table)?,
+                request,
+                first_order: None,
+                pins,
+                peer_identity,
+                is_paused: false,
+            }
+        }
+    };
+    // After a crash between the two writes, the watch has its new rules, and is at worst suspended.
+    handle.node.store.write_watch(stored.clone()).await.map_err(not_stored)?;
+    let recorded = write_rule_files(&state, stored.id, &rule_files);
+    let watch = ActiveWatch::new(stored);
+    warning.iter().for_each(|warning| watch.note_error(warning));
+    table.insert(watch.id, Arc::clone(&watch));
+    drop(table);
+    earlier.iter().for_each(|earlier| earlier.removed.notify_one());
+    handle.watches.added.notify_one();
+    recorded.map_err(|error| {
+        ApiError::refused(format!(
+            "watch {} is stored, but the list of its rule files is not: {error}; run the command again",
+            watch.id
+        ))
+    })?;
+    // The response should show it if the sources have too many directories to watch.
+    await_state(&watch, |state| state != WatchState::Starting).await;
+    let detail = summary(&watch);
+    let (status, event) = if earlier.is_some() {
+        (StatusCode::OK, "watch changed")
+    } else {
+        (StatusCode::CREATED, "watch added")
+    };
+    tracing::info!(component = "watches", detail, "{event}");
+    Ok(changed(json(status, &describe(&handle, &watch)), detail))
+}
+
+/// The watch that a request repeats, perhaps with other options. A watch with the old rules must not keep running beside the
+/// new one, so any further ones are removed.
+async fn earlier_watch(
+    handle: &WatchesHandle,
+    table: &mut WatchTable,
+    request: &SafeguardedRequest,
+) -> Result<Option<Arc<ActiveWatch>>, ApiError> {
+    let is_rival = |watch: &&Arc<ActiveWatch>| {
+        let other = &watch.request;
+        // Paths are equal whatever their trailing slashes.
+        let shares_source = other
+            .sources
+            .iter()
+            .any(|theirs| request.sources.iter().any(|ours| ours.as_path() == theirs.as_path()));
+        watch.first_order.is_none()
+            && other.peer == request.peer
+            && other.destination.as_path() == request.destination.as_path()
+            && shares_source
+    };
+    let rivals = Vec::from_iter(table.values().filter(is_rival).cloned());
+    if let Some(other) = rivals.iter().find(|watch| watch.request.sources != request.sources) {
+        return Err(ApiError::unprocessable(format!(
+            "{} has one of these sources, and would keep its old rules; run `dwcp watches remove {}` first",
+            summary(other),
+            other.id
+        )));
     }
+    let Some((first, others)) = rivals.split_first() else { return Ok(None) };
+    let checked = first.check_peer(&handle.node.lock().jobs);
+    checked.map_err(|change| ApiError::unprocessable(format!("this watch exists, but {change}")))?;
+    for other in others {
+        discard(handle, table, other).await?;
+    }
+    Ok(Some(Arc::clone(first)))
+}
+
+fn free_id(handle: &WatchesHandle, table: &WatchTable) -> Result<u64, ApiError> {
     if table.len() >= WATCHES_MAX {
         return Err(ApiError::refused(format!("the limit of {WATCHES_MAX} watches is reached; remove some")));
     }
     let id = table.keys().next_back().map_or(1, |last| last + 1);
     // IDs are reused, and a crash or a restored backup may have left the file of another watch.
-    remove_key(&handle, id)
+    remove_key(handle, id)
         .map_err(|error| ApiError::refused(format!("cannot remove an old watch's key: {error}")))?;
-    let peer_identity = handle.node.lock().jobs.peers.get(&request.peer);
-    let stored = StoredWatch { id, request, first_order: None, pins, peer_identity, is_paused: false };
-    handle.node.store.write_watch(stored.clone()).await.map_err(not_stored)?;
-    let watch = ActiveWatch::new(stored);
-    table.insert(id, Arc::clone(&watch));
-    drop(table);
-    handle.watches.added.notify_one();
-    // The response should show it if the sources have too many directories to watch.
+    Ok(id)
+}
+
+/// Drops the rule files that the dataplane does not see as the client did, and returns a message about the last one.
+async fn drop_unreadable(
+    handle: &WatchesHandle,
+    request: &SafeguardedRequest,
+    files: &mut Vec<RuleFile>,
+) -> Option<String> {
+    let mut warning = None;
+    for file in std::mem::take(files) {
+        let mut probe = request.clone();
+        probe.rule_files = vec![file.clone()];
+        if pin(handle, &probe).await.is_ok() {
+            files.push(file);
+        } else {
+            warning = Some(format!(
+                "the service cannot read the rule file {}, so it will not notice an edit; run the command again after each one",
+                file.path
+            ));
+        }
+    }
+    warning
+}
+
+async fn await_state(watch: &ActiveWatch, is_awaited: impl Fn(WatchState) -> bool) {
     for _ in 0..START_POLLS {
-        if watch.status().state != WatchState::Starting {
-            break;
+        if is_awaited(watch.status().state) {
+            return;
         }
         tokio::time::sleep(START_POLL_INTERVAL).await;
     }
-    let detail = summary(&watch);
-    tracing::info!(component = "watches", detail, "watch added");
-    Ok(changed(json(StatusCode::CREATED, &describe(&handle, &watch)), detail))
 }
 
-/// Starts a watch that a restore has paused. It keeps the identity of its sources, if the backup had that.
+/// Starts a watch that a restore has paused. It keeps the identity of its sources, if the backup had that. Returns 422 if the
+/// watch stays suspended for another reason.
 #[utoipa::path(post, path = paths::WATCH_RESUME_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Watch ID")),
-    responses((status = 200, body = WatchList), (status = 404, body = Problem), (status = 503, body = Problem),
-        (status = 507, body = Problem)))]
+    responses((status = 200, body = WatchList), (status = 404, body = Problem), (status = 422, body = Problem),
+        (status = 503, body = Problem), (status = 507, body = Problem)))]
 pub(crate) async fn resume_watch(
     State(handle): State<Arc<WatchesHandle>>,
     Path(id): Path<String>,
@@ -101,6 +203,14 @@ pub(crate) async fn resume_watch(
         handle.node.change(|state, _| drop(state.jobs.resume(transfer.0)));
     }
     drop(table);
+    crate::http::mark_waiting();
+    // A watch without its destination also starts transfers, so only one that has ended proves anything.
+    await_state(&watch, |state| matches!(state, WatchState::Watching | WatchState::Retrying)).await;
+    let status = describe(&handle, &watch);
+    if status.state == WatchState::Suspended {
+        let reason = status.last_error.unwrap_or_default();
+        return Err(ApiError::unprocessable(format!("watch {} stays suspended: {reason}", watch.id)));
+    }
     Ok(changed(list(State(handle)).await?, summary(&watch)))
 }
 
@@ -119,16 +229,24 @@ pub(crate) async fn remove(
             format!("this watch belongs to a standing order; end both with `dwcp orders cancel {order}`");
         return Err(ApiError::unprocessable(text));
     }
+    discard(&handle, &mut table, &watch).await?;
+    drop(table);
+    Ok(changed(list(State(handle)).await?, summary(&watch)))
+}
+
+async fn discard(
+    handle: &WatchesHandle,
+    table: &mut WatchTable,
+    watch: &ActiveWatch,
+) -> Result<(), ApiError> {
     handle.node.store.delete_watch(watch.id).await.map_err(not_stored)?;
     table.remove(&watch.id);
-    if let Err(error) = remove_key(&handle, watch.id) {
+    if let Err(error) = remove_key(handle, watch.id) {
         tracing::warn!(component = "watches", watch = watch.id, %error, "the key of a removed watch remains");
     }
-    drop(table);
     watch.removed.notify_one();
-    let detail = summary(&watch);
-    tracing::info!(component = "watches", detail, "watch removed");
-    Ok(changed(list(State(handle)).await?, detail))
+    tracing::info!(component = "watches", detail = summary(watch), "watch removed");
+    Ok(())
 }
 
 fn find(table: &WatchTable, id: &str) -> Result<Arc<ActiveWatch>, ApiError> {

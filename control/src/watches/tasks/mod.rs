@@ -1,6 +1,7 @@
 //! Runs the stored watches. Each has a watcher in the dataplane, which alone can see the sources, and a task here that
 //! turns the watcher's batches into jobs. A new watcher begins with a full comparison, so no change is lost in a
 //! restart of either daemon.
+mod batches;
 mod standing;
 
 use std::collections::BTreeMap;
@@ -8,17 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use dwcp_api::watcher::{BatchOutcome, Event, Watcher};
-use dwcp_api::{ChangeBatch, Timestamp, TransferId, TransferState, WatchState};
+use dwcp_api::watcher::{BatchEnd, BatchOutcome, Event, Start, Watcher};
+use dwcp_api::{ChangeBatch, Timestamp, WatchState};
 use dwcp_outcome::{Cause, CauseKind};
-use dwcp_resilience::{Admission, Refusal};
+use tokio::task::JoinSet;
 
-use crate::jobs::{JOBS_ACTIVE_MAX, JobOptions, JobRequest, LiveStats, PinnedAt, WATCH_KEY_PREFIX};
 use crate::node::roots::Roots;
 use crate::store::StoredWatch;
 use crate::util::{lock, unix_ms};
+use crate::watches::key_file::read_rule_files;
 use crate::watches::{ActiveWatch, KeyFile, WatchesHandle};
 use crate::work::{Obstacle, Work};
+use batches::{Batches, Ended};
 
 /// Starts a task for each watch.
 pub(crate) async fn run(handle: Arc<WatchesHandle>) {
@@ -40,6 +42,7 @@ pub(crate) async fn run(handle: Arc<WatchesHandle>) {
                 let (handle, watch) = (Arc::clone(&handle), Arc::clone(watch));
                 tokio::spawn(
                     WatchTask {
+                        batches: Batches::new(&handle, &watch),
                         handle,
                         watch,
                         last_full: None,
@@ -64,6 +67,7 @@ pub(crate) async fn run(handle: Arc<WatchesHandle>) {
 struct WatchTask {
     handle: Arc<WatchesHandle>,
     watch: Arc<ActiveWatch>,
+    batches: Batches,
     /// The history keeps only the last successful full comparison, successful batch of changes and failed transfer.
     last_full: Option<u64>,
     last_done: Option<u64>,
@@ -72,14 +76,6 @@ struct WatchTask {
     failure: Option<Cause>,
     /// Set while the watch is suspended, or waits to retry changes.
     obstacle: Option<Obstacle>,
-}
-
-/// How the transfer of a batch ended.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Ended {
-    With(BatchOutcome),
-    /// The receiver does not have the watch's destination.
-    DestinationChanged,
 }
 
 impl WatchTask {
@@ -92,33 +88,14 @@ impl WatchTask {
         if let Some(first) = watch.first_order {
             self.handle.fleet.started_watches.remove(first);
         }
-        let Some(TransferId(job)) = watch.status().transfer else { return };
-        // A job cannot be cancelled until its creation is durable, which signals a change.
-        let Some(mut changed) = self.handle.node.lock().jobs.watch(job) else { return };
-        loop {
-            self.handle.node.change(|state, now| drop(state.jobs.cancel(job, now)));
-            if tokio::time::timeout(RECONNECT_PAUSE, changed.changed()).await.is_ok_and(|open| open.is_err())
-            {
-                return;
-            }
-        }
+        self.batches.cancel().await;
     }
 
     async fn keep_running(&mut self) {
         let Some(roots) = self.handle.node.files.roots.clone() else { return };
         self.await_resume().await;
         // Cancelling the job of the previous control process would discard its partial files.
-        let prefix = self.key_prefix();
-        let jobs: Vec<_> =
-            self.handle.node.lock().jobs.list().map(|(record, _)| (record.id, record.key)).collect();
-        for (job, _) in
-            jobs.iter().filter(|(_, key)| key.as_ref().is_some_and(|key| key.starts_with(&prefix)))
-        {
-            self.watch.update(|status| {
-                (status.state, status.transfer) = (WatchState::Sending, Some(TransferId(*job)))
-            });
-            self.await_end(*job).await;
-        }
+        self.batches.await_unfinished().await;
         // A new watch pins its source first, because a file system may be unmounted during the first delivery.
         if self.has_pins() {
             self.report_start();
@@ -134,6 +111,8 @@ impl WatchTask {
             let kind = if has_dataplane { kind_of(&error) } else { CauseKind::NoDataplane };
             self.suspend(&Cause::new(kind, format!("{error:#}")));
             tokio::time::sleep(RECONNECT_PAUSE).await;
+            // The next watcher knows nothing of these transfers.
+            self.batches.await_unfinished().await;
         }
     }
 
@@ -193,19 +172,34 @@ impl WatchTask {
         let watch = Arc::clone(&self.watch);
         let pins = lock(&watch.pins).clone();
         let mut key_file = self.open_key_file(roots).await.context("cannot store the key of the watch")?;
-        let resumed = Watcher::resume_in_dataplane(
-            &roots.runtime,
-            watch.id,
-            &watch.request,
-            &pins,
-            key_file.checkpoint_s,
-        );
-        let mut watcher = resumed.await.context(NO_WATCHER)?;
+        let mut request = watch.request.clone();
+        request.rule_files =
+            read_rule_files(&roots.state, watch.id).context("cannot read the list of rule files")?;
+        let start = Start {
+            pins: &pins,
+            checkpoint_s: key_file.checkpoint_s,
+            runs_aside: watch.first_order.is_none(),
+            awaits_writers: standing::is_release(&self.handle, &watch).await,
+        };
+        let mut watcher =
+            Watcher::connect(&roots.runtime, watch.id, &request, start).await.context(NO_WATCHER)?;
         watch.update(|status| status.state = WatchState::Starting);
+        let mut running = JoinSet::new();
         let mut suspension = None;
         let mut lacks_destination = false;
         loop {
-            let event = match (watcher.next().await, suspension.take()) {
+            let event = tokio::select! {
+                event = watcher.next() => event,
+                Some(ended) = running.join_next() => {
+                    let (batch, ended): (ChangeBatch, _) = ended?;
+                    let end = self.conclude(&batch, ended, &mut key_file).await;
+                    // After a refused batch of paths, a full comparison may still rebuild the destination.
+                    lacks_destination = end.is_destination_changed() && batch.is_everything();
+                    watcher.report(&batch, end).await.context(NO_WATCHER)?;
+                    continue;
+                }
+            };
+            let event = match (event, suspension.take()) {
                 // A watcher that cannot start reports the reason and ends.
                 (Err(_), Some(cause)) => return Err(anyhow::Error::new(cause)),
                 (event, _) => event.context(NO_WATCHER)?,
@@ -224,20 +218,12 @@ impl WatchTask {
                     self.check_peer().await?;
                     // A batch may take hours, and its transfer or order reports its own waits.
                     self.obstacle = None;
-                    let ended = self.run_batch(&batch, &mut key_file).await.unwrap_or_else(|error| {
-                        watch.note_error(&format!("{error:#}"));
-                        self.failure = Some(Cause::new(kind_of(&error), format!("{error:#}")));
-                        Ended::With(BatchOutcome::Failed)
+                    let batches = self.batches.clone();
+                    let (key, is_pinned) = (key_file.key, key_file.is_destination_pinned);
+                    running.spawn(async move {
+                        let ended = batches.run(&batch, key, is_pinned).await;
+                        (batch, ended)
                     });
-                    watch.update(|status| status.transfer = None);
-                    // After a refused batch of paths, a full comparison may still rebuild the destination.
-                    lacks_destination =
-                        ended == Ended::DestinationChanged && batch == ChangeBatch::EVERYTHING;
-                    let answered = match ended {
-                        Ended::With(outcome) => watcher.answer(outcome).await,
-                        Ended::DestinationChanged => watcher.answer_destination_changed().await,
-                    };
-                    answered.context(NO_WATCHER)?;
                 }
                 Event::Waiting { has_retries } => {
                     // An older checkpoint only makes the next watcher compare more files.
@@ -249,6 +235,7 @@ impl WatchTask {
                     let state = match (lacks_destination, has_retries) {
                         (true, _) => WatchState::Suspended,
                         (false, true) => WatchState::Retrying,
+                        (false, false) if !running.is_empty() => WatchState::Sending,
                         (false, false) => WatchState::Watching,
                     };
                     watch.update(|status| status.state = state);
@@ -300,40 +287,35 @@ impl WatchTask {
         Ok(handle.node.store.write_watch(change(watch.stored())).await?)
     }
 
-    async fn run_batch(&mut self, batch: &ChangeBatch, key_file: &mut KeyFile) -> anyhow::Result<Ended> {
-        // The versions of an order identify their watch by the ID of the first one.
-        let pins_key = self.watch.first_order.unwrap_or(key_file.key);
-        let pins = lock(&self.watch.pins).clone();
-        let stored = self.handle.node.store_watch_pins(pins_key, pins).await;
-        stored.context("cannot store the identity of the sources")?;
-        if let Some(first) = self.watch.first_order {
-            return standing::send_version(&self.handle, &self.watch, first)
-                .await
-                .map(|()| Ended::With(BatchOutcome::Done));
-        }
-        let job = self.submit(batch, key_file).await?;
-        self.await_end(job).await;
-        let record =
-            self.handle.node.store.one(job).await?.context("the transfer is missing from the history")?;
-        let transfer = record.document(LiveStats::default(), unix_ms());
-        let outcome = match transfer.state {
-            TransferState::Done => BatchOutcome::Done,
-            TransferState::Partial => BatchOutcome::Partial,
-            _ => BatchOutcome::Failed,
+    /// Records the end of a batch in the watch's status and in the history.
+    async fn conclude(
+        &mut self,
+        batch: &ChangeBatch,
+        ended: anyhow::Result<Ended>,
+        key_file: &mut KeyFile,
+    ) -> BatchEnd {
+        let (job, transfer, failure) = match ended {
+            Ok(Ended::Transfer { job, transfer, failure }) => (job, transfer, failure),
+            Ok(Ended::Version) => return BatchOutcome::Done.into(),
+            Err(error) => {
+                self.watch.note_error(&format!("{error:#}"));
+                self.failure = Some(Cause::new(kind_of(&error), format!("{error:#}")));
+                return BatchOutcome::Failed.into();
+            }
         };
-        if outcome != BatchOutcome::Failed {
+        let end = BatchEnd::of(&transfer);
+        if end.outcome() != BatchOutcome::Failed {
             self.watch.update(|status| status.last_change_at = Some(Timestamp::from_unix_ms(unix_ms())));
             if let Err(error) = key_file.mark_destination_pinned() {
                 tracing::warn!(component = "watches", watch = self.watch.id, %error, "the receiver's pin is not recorded");
             }
         }
-        if outcome != BatchOutcome::Done {
-            let error = transfer.error.as_deref().unwrap_or(transfer.state.name());
-            self.watch.note_error(error);
-            self.failure = record.failure();
+        if end.outcome() != BatchOutcome::Done {
+            self.watch.note_error(transfer.error.as_deref().unwrap_or(transfer.state.name()));
+            self.failure = failure;
         }
-        let previous = match outcome {
-            BatchOutcome::Done if *batch == ChangeBatch::EVERYTHING => self.last_full.replace(job),
+        let previous = match end.outcome() {
+            BatchOutcome::Done if batch.is_everything() => self.last_full.replace(job),
             BatchOutcome::Done => self.last_done.replace(job),
             BatchOutcome::Partial | BatchOutcome::Failed => self.last_failed.replace(job),
         };
@@ -342,68 +324,7 @@ impl WatchTask {
         {
             tracing::debug!(component = "watches", job = previous, %error, "a batch stays in the history");
         }
-        let is_refused = outcome == BatchOutcome::Failed
-            && transfer.cause.is_some_and(|cause| cause.kind == CauseKind::DestinationChanged);
-        Ok(if is_refused { Ended::DestinationChanged } else { Ended::With(outcome) })
-    }
-
-    /// Creates the job of a batch.
-    async fn submit(&self, batch: &ChangeBatch, key_file: &KeyFile) -> anyhow::Result<u64> {
-        let Self { handle, watch, .. } = self;
-        let encode = |batch: &ChangeBatch| {
-            let request = watch.request.for_batch(batch).in_watch(key_file.key);
-            let (options, lists) = JobOptions::new(&request).ok()?;
-            let job = JobRequest::new(&request, options);
-            dwcp_job_adapter::encode::fits_the_ring(&job).then_some((job, lists))
-        };
-        // The paths may not fit next to very long filters.
-        let encoded = encode(batch).or_else(|| encode(&ChangeBatch::EVERYTHING));
-        let (request, lists) = encoded.context("the sources and filters are too long for one transfer")?;
-        handle
-            .node
-            .store_lists(&request.options.sync, lists)
-            .await
-            .context("cannot store the lists of a transfer")?;
-        let pinned_at = if key_file.is_destination_pinned { PinnedAt::Both } else { PinnedAt::Owner };
-        let (request, is_enabled) = (Arc::new(request), handle.node.settings().config.enabled);
-        let key = format!("{}{}:{}", self.key_prefix(), unix_ms(), watch.status().transfers);
-        let admitted = handle.node.change(|state, now| {
-            // The job gets the peer's present identity, so that is checked under the same lock.
-            watch.check_peer(&state.jobs)?;
-            let admission = Admission { active_max: JOBS_ACTIVE_MAX };
-            let admitted = admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active());
-            Ok::<_, Cause>(
-                admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), pinned_at, now)),
-            )
-        })?;
-        let (job, durable) = admitted.map_err(|refusal| match refusal {
-            Refusal::Disabled => Cause::new(CauseKind::Postponed, "the node is disabled"),
-            Refusal::Draining => Cause::new(CauseKind::Postponed, "the node is draining"),
-            Refusal::Full { active_max } => Cause::new(
-                CauseKind::Busy,
-                format!("{active_max} transfers are unfinished, which is the limit"),
-            ),
-        })?;
-        watch.update(|status| {
-            (status.state, status.transfer) = (WatchState::Sending, Some(TransferId(job)));
-            status.transfers += 1;
-            status.full_comparisons += u64::from(*batch == ChangeBatch::EVERYTHING);
-        });
-        ensure!(durable.await == Ok(true), "the job store rejected a transfer; see `dwcp status`");
-        Ok(job)
-    }
-
-    async fn await_end(&self, job: u64) {
-        let changed = self.handle.node.lock().jobs.watch(job);
-        if let Some(mut changed) = changed {
-            while changed.changed().await.is_ok() {}
-        }
-        self.watch.update(|status| status.transfer = None);
-    }
-
-    /// The start of the idempotency keys of this watch's jobs.
-    fn key_prefix(&self) -> String {
-        format!("{WATCH_KEY_PREFIX}{}:", self.watch.id)
+        end
     }
 }
 

@@ -66,13 +66,33 @@ async fn try_reconcile(handle: &WatchesHandle) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether a watch belongs to a release, whose sites switch to each version as a whole.
+pub(super) async fn is_release(handle: &WatchesHandle, watch: &ActiveWatch) -> bool {
+    let Some(first) = watch.first_order else { return false };
+    let is_atomic = move |fleet: &_| {
+        orders::current_version(fleet, first).is_some_and(|current| current.order.options.atomic.is_some())
+    };
+    handle.fleet.core.query(is_atomic).await
+}
+
 /// Sends the source if it has changed. An error makes the watcher repeat its batch.
 pub(super) async fn send_version(
     handle: &Arc<WatchesHandle>,
     watch: &ActiveWatch,
     first: OrderId,
 ) -> anyhow::Result<()> {
-    let Some(id) = handle.fleet.core.run(async move |fleet| orders::next_version(fleet, first).await).await?
+    let mut settled = None;
+    if is_release(handle, watch).await {
+        settled = handle.fleet.core.run(async move |fleet| orders::changed_stamp(fleet, first).await).await?;
+        if settled.is_none() {
+            return Ok(());
+        }
+        // A change during this time gives the next scan another stamp, and causes another batch.
+        watch.update(|status| status.state = WatchState::Sending);
+        tokio::time::sleep(RELEASE_QUIET).await;
+    }
+    let Some(id) =
+        handle.fleet.core.run(async move |fleet| orders::next_version(fleet, first, settled).await).await?
     else {
         return Ok(());
     };
@@ -127,3 +147,5 @@ pub(super) async fn publish_suspensions(handle: Arc<WatchesHandle>) {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A build that changes nothing for this long, with all its files closed, counts as complete.
+const RELEASE_QUIET: Duration = Duration::from_secs(10);

@@ -213,7 +213,7 @@ pub use validation::{
     DeploymentEnvironment, ExpectedSettings, Installation, NodeValidation, StoreIntegrity, ValidationCheck,
     ValidationRequest, ValidationStatus,
 };
-pub use watch::{ChangeBatch, Watch, WatchList, WatchState};
+pub use watch::{ChangeBatch, RuleFile, Watch, WatchList, WatchState};
 pub use work::WorkReport;
 pub use yielding::{Yield, YieldingWork};
 

@@ -68,6 +68,9 @@ pub struct SafeguardedRequest {
     /// transfer fails if it finds other directories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch_pins: Option<String>,
+    /// For a watch: the files from which its rules were read. The watch is suspended while one has other content.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rule_files: Vec<crate::RuleFile>,
 }
 
 impl TransferRequest {
@@ -88,6 +91,7 @@ impl TransferRequest {
             expected_bytes,
             rescan_interval_seconds: None,
             watch_pins: None,
+            rule_files: Vec::new(),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Watches, which keep a mirror current by sending each change of their sources, and the transfers that they create.
-use dwcp_abi::ipc::{BatchKind, split_source};
+use dwcp_abi::ipc::{BatchKind, NO_DELETE_LIMIT, split_source};
 use dwcp_abi::options::Opt;
 use serde::{Deserialize, Serialize};
 
@@ -87,17 +87,75 @@ impl WatchState {
     }
 }
 
+/// A local file from which the rules of a watch were read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RuleFile {
+    /// Its absolute path.
+    pub path: PathText,
+    /// The CRC-32C of its content at that time.
+    pub checksum: u32,
+}
+
 /// The changes that a watcher wants to have sent in one transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeBatch {
     pub(crate) kind: BatchKind,
     /// Relative to the destination.
     pub(crate) paths: Vec<Vec<u8>>,
+    /// The transfer may delete, if the watch does.
+    pub(crate) deletes: bool,
+    /// Replaces the watch's own `--max-delete`. [`NO_DELETE_LIMIT`] lifts it.
+    pub(crate) max_delete: Option<u64>,
+    pub(crate) is_aside: bool,
 }
 
 impl ChangeBatch {
     /// A full comparison.
-    pub const EVERYTHING: Self = Self { kind: BatchKind::Everything, paths: Vec::new() };
+    pub const EVERYTHING: Self = Self {
+        kind: BatchKind::Everything,
+        paths: Vec::new(),
+        deletes: true,
+        max_delete: None,
+        is_aside: false,
+    };
+
+    /// Whether it is a full comparison.
+    #[must_use]
+    pub fn is_everything(&self) -> bool {
+        self.kind == BatchKind::Everything
+    }
+
+    /// Whether the watcher sends further messages before it has the answer to this batch.
+    #[must_use]
+    pub const fn is_aside(&self) -> bool {
+        self.is_aside
+    }
+
+    /// The full comparison that can take the place of this batch.
+    #[must_use]
+    pub fn widened(&self) -> Self {
+        Self { kind: BatchKind::Everything, paths: Vec::new(), ..*self }
+    }
+
+    /// Restricts the deletions of a request to those that this batch may make.
+    #[must_use]
+    pub fn restrict(&self, mut request: SafeguardedRequest) -> SafeguardedRequest {
+        request.rescan_interval_seconds = None;
+        request.rule_files.clear();
+        if !self.deletes && (request.options.delete || self.kind == BatchKind::Attributes) {
+            request
+                .sync
+                .flags
+                .retain(|flag| !matches!(flag, SyncFlag::DeleteExcluded | SyncFlag::DeleteMissing));
+            request.options.delete = false;
+            request.safeguards.max_delete = None;
+        } else if let Some(limit) = self.max_delete.filter(|_| request.options.delete) {
+            request.safeguards.max_delete = Some(limit).filter(|limit| *limit != NO_DELETE_LIMIT);
+        }
+        request
+    }
 }
 
 impl SafeguardedRequest {
@@ -129,6 +187,11 @@ impl SafeguardedRequest {
             ),
             (refusal.is_some(), refusal.unwrap_or_default()),
             (sync.watch.is_some(), "chooses its own key; omit sync.watch"),
+            (self.rule_files.len() > RULE_FILES_MAX, "takes at most 64 files of rules; join some of them"),
+            (
+                self.rule_files.iter().any(|file| !file.path.as_path().is_absolute()),
+                "needs absolute paths in rule_files",
+            ),
             (self.deadline.is_some(), "has no end, so it cannot have a deadline"),
         ];
         conflicts
@@ -140,7 +203,7 @@ impl SafeguardedRequest {
     /// The transfer that sends a batch of this watch.
     #[must_use]
     pub fn for_batch(&self, batch: &ChangeBatch) -> Self {
-        let mut request = self.clone();
+        let mut request = batch.restrict(self.clone());
         // A write need not change a file's size or mtime, so a reported write is compared by content. Without a quick
         // check, each periodic comparison would otherwise send every file again.
         let has_quick_check = self.options.skip_unchanged && !self.sync.has(SyncFlag::NoTimes);
@@ -162,8 +225,6 @@ impl SafeguardedRequest {
         let flags = &mut request.sync.flags;
         if batch.kind == BatchKind::Attributes {
             flags.extend([SyncFlag::NoRecursive, SyncFlag::Dirs]);
-            flags.retain(|flag| !matches!(flag, SyncFlag::DeleteExcluded | SyncFlag::DeleteMissing));
-            (request.options.delete, request.safeguards.max_delete) = (false, None);
         }
         let missing = if request.options.delete { SyncFlag::DeleteMissing } else { SyncFlag::IgnoreMissing };
         flags.extend([missing, SyncFlag::NoImpliedLinks]);
@@ -202,6 +263,8 @@ fn selection(source: &PathText, paths: &[Vec<u8>]) -> Option<(PathText, Vec<Path
     Some((PathText::new(base).ok()?, paths.iter().filter(is_inside).map(listed).collect::<Option<_>>()?))
 }
 
+const RULE_FILES_MAX: usize = 64;
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -213,7 +276,12 @@ mod tests {
             "options": {"delete": true, "skip_unchanged": true}, "safeguards": {"max_delete": 3}, "sync": {"modify_window": 0}});
         let request: SafeguardedRequest = serde_json::from_value(request).unwrap();
         let paths = paths.iter().map(|path| path.as_bytes().to_vec()).collect();
-        let request = request.for_batch(&ChangeBatch { kind, paths });
+        let request = request.for_batch(&ChangeBatch {
+            kind,
+            paths,
+            deletes: kind != BatchKind::Attributes,
+            ..ChangeBatch::EVERYTHING
+        });
         request.check_sync().unwrap();
         serde_json::to_value(request).unwrap()
     }

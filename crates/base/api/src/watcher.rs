@@ -6,19 +6,86 @@ use std::path::Path;
 
 use dwcp_abi::codec::{CodecError, Encoded};
 use dwcp_abi::ipc::{
-    self, LongBytes, PATHS_SOCKET, PathRequest, WATCH_MESSAGE_BYTES_MAX, WatchEvent, WatchStart, strings,
+    self, LongBytes, NO_DELETE_LIMIT, PATHS_SOCKET, PathRequest, WATCH_MESSAGE_BYTES_MAX, WatchAnswer,
+    WatchEvent, WatchStart, WatchedRuleFile, strings,
 };
 use dwcp_abi::wire::{DESTINATION_CHANGED, ListRecord, RuleAction, SyncRule};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use crate::{ChangeBatch, Filter, SafeguardedRequest};
+use crate::{CauseKind, ChangeBatch, Filter, SafeguardedRequest, Transfer, TransferState};
 
 /// A running watcher, which ends when this is dropped.
 #[derive(Debug)]
 pub struct Watcher {
     socket: UnixStream,
     checkpoint_s: Option<i64>,
+    /// The start of the next message.
+    unread: Vec<u8>,
+    has_limit: bool,
+}
+
+/// How a watcher starts.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Start<'a> {
+    /// The last [`Event::Pinned`]; empty for a new watch.
+    pub pins: &'a [u8],
+    /// The last [checkpoint](Watcher::checkpoint_s) of an earlier watcher.
+    pub checkpoint_s: Option<i64>,
+    /// The client can run batches [aside](ChangeBatch::is_aside), and answers with [`Watcher::report`].
+    pub runs_aside: bool,
+    /// No batch starts while a changed file is open for writing.
+    pub awaits_writers: bool,
+}
+
+/// What a watcher needs to know about the end of a batch's transfer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BatchEnd {
+    outcome: ipc::BatchOutcome,
+    deleted: u64,
+}
+
+impl BatchEnd {
+    /// The end of this transfer.
+    #[must_use]
+    pub fn of(transfer: &Transfer) -> Self {
+        let is = |kind| transfer.cause.iter().chain(&transfer.failure_causes).any(|cause| cause.kind == kind);
+        let outcome = match transfer.state {
+            TransferState::Done => ipc::BatchOutcome::Done,
+            TransferState::Partial if is(CauseKind::MaxDelete) => ipc::BatchOutcome::OverMaxDelete,
+            TransferState::Partial => ipc::BatchOutcome::Partial,
+            _ if is(CauseKind::DestinationChanged) => ipc::BatchOutcome::DestinationChanged,
+            _ => ipc::BatchOutcome::Failed,
+        };
+        Self { outcome, deleted: transfer.changes.as_ref().map_or(0, |changes| changes.deleted) }
+    }
+
+    /// Whether everything, something or nothing has arrived.
+    #[must_use]
+    pub const fn outcome(self) -> BatchOutcome {
+        match self.outcome {
+            ipc::BatchOutcome::Done => BatchOutcome::Done,
+            ipc::BatchOutcome::Partial | ipc::BatchOutcome::OverMaxDelete => BatchOutcome::Partial,
+            ipc::BatchOutcome::Failed | ipc::BatchOutcome::DestinationChanged => BatchOutcome::Failed,
+        }
+    }
+
+    /// Whether the receiver does not have the watch's destination.
+    #[must_use]
+    pub fn is_destination_changed(self) -> bool {
+        self.outcome == ipc::BatchOutcome::DestinationChanged
+    }
+}
+
+impl From<BatchOutcome> for BatchEnd {
+    fn from(outcome: BatchOutcome) -> Self {
+        let outcome = match outcome {
+            BatchOutcome::Done => ipc::BatchOutcome::Done,
+            BatchOutcome::Partial => ipc::BatchOutcome::Partial,
+            BatchOutcome::Failed => ipc::BatchOutcome::Failed,
+        };
+        Self { outcome, deleted: 0 }
+    }
 }
 
 /// How a batch's transfer ended.
@@ -52,7 +119,7 @@ pub enum Event {
     },
     /// The watcher sends nothing until this cause is gone.
     Suspended(String),
-    /// Some changes will be missed for this reason.
+    /// Some changes wait, or will be missed, for this reason.
     Warning(String),
 }
 
@@ -81,9 +148,22 @@ impl Watcher {
         pins: &[u8],
         checkpoint_s: Option<i64>,
     ) -> io::Result<Self> {
+        Self::connect(runtime, id, request, Start { pins, checkpoint_s, ..Start::default() }).await
+    }
+
+    /// Like [`Self::in_dataplane`], with all settings.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub async fn connect(
+        runtime: &Path,
+        id: u64,
+        request: &SafeguardedRequest,
+        start: Start<'_>,
+    ) -> io::Result<Self> {
         let mut socket = UnixStream::connect(runtime.join(PATHS_SOCKET)).await?;
         socket.write_all(&framed(&PathRequest::Watch(id), 0)?).await?;
-        Self::open(socket, request, pins, checkpoint_s).await
+        Self::open(socket, request, start).await
     }
 
     /// Starts the watcher at the other end of a socket. `pins` is empty for a new watch.
@@ -91,15 +171,25 @@ impl Watcher {
     /// # Errors
     /// The system's error.
     pub async fn start(socket: UnixStream, request: &SafeguardedRequest, pins: &[u8]) -> io::Result<Self> {
-        Self::open(socket, request, pins, None).await
+        Self::open(socket, request, Start { pins, ..Start::default() }).await
     }
 
-    async fn open(
+    /// Like [`Self::start`], with all settings.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub async fn open(
         mut socket: UnixStream,
         request: &SafeguardedRequest,
-        pins: &[u8],
-        checkpoint_s: Option<i64>,
+        start: Start<'_>,
     ) -> io::Result<Self> {
+        let Start { pins, checkpoint_s, runs_aside, awaits_writers } = start;
+        let mut rule_files = Vec::new();
+        for file in &request.rule_files {
+            let path = file.path.as_bytes();
+            rule_files.extend(encoded(&WatchedRuleFile { path, checksum: file.checksum }, path.len())?);
+        }
+        let counterpart = [request.peer.as_bytes(), b":", request.destination.as_bytes()].concat();
         let mut sources = Vec::new();
         for source in &request.sources {
             sources.extend(encoded(&source.as_bytes(), source.as_bytes().len())?);
@@ -113,9 +203,20 @@ impl Watcher {
             pins: LongBytes(pins),
             rescan_interval_s: request.rescan_interval_seconds.unwrap_or(RESCAN_INTERVAL_S),
             checkpoint_s: checkpoint_s.unwrap_or(0),
+            rule_files: LongBytes(&rule_files),
+            counterpart: &counterpart,
+            max_delete: request.safeguards.max_delete.unwrap_or(NO_DELETE_LIMIT),
+            runs_aside,
+            awaits_writers,
         };
-        socket.write_all(&framed(&start, sources.len() + rules.len() + pins.len())?).await?;
-        Ok(Self { socket, checkpoint_s })
+        let payload_bytes = sources.len() + rules.len() + pins.len() + rule_files.len() + counterpart.len();
+        socket.write_all(&framed(&start, payload_bytes)?).await?;
+        Ok(Self {
+            socket,
+            checkpoint_s,
+            unread: Vec::new(),
+            has_limit: request.safeguards.max_delete.is_some(),
+        })
     }
 
     /// The time, in seconds since 1970, before which every change has arrived or was reported as failed. Each
@@ -125,24 +226,27 @@ impl Watcher {
         self.checkpoint_s
     }
 
-    /// Waits for the next message. The connection is unusable if this future is dropped.
+    /// Waits for the next message. No message is lost if this future is dropped.
     ///
     /// # Errors
     /// The system's error, or `InvalidData` for a malformed message.
     pub async fn next(&mut self) -> io::Result<Event> {
-        let length = self.socket.read_u32_le().await? as usize;
-        if length > WATCH_MESSAGE_BYTES_MAX {
-            return Err(io::Error::new(ErrorKind::InvalidData, "the watcher's message is too long"));
-        }
-        let mut message = vec![0; length];
-        self.socket.read_exact(&mut message).await?;
+        let message = self.read_message().await?;
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        Ok(match WatchEvent::decode(&message).map_err(invalid)? {
+        Ok(match WatchEvent::decode(&message[4..]).map_err(invalid)? {
             WatchEvent::Pinned(pins) => Event::Pinned(pins.0.to_vec()),
             WatchEvent::Batch(batch) => {
                 let paths: Result<_, _> =
                     strings(batch.paths.0).map(|path| path.map(<[u8]>::to_vec)).collect();
-                Event::Batch(ChangeBatch { kind: batch.kind, paths: paths.map_err(invalid)? })
+                let ipc::WatchBatch { kind, deletes, max_delete, is_aside, .. } = batch;
+                let max_delete = self.has_limit.then_some(max_delete);
+                Event::Batch(ChangeBatch {
+                    kind,
+                    paths: paths.map_err(invalid)?,
+                    deletes,
+                    max_delete,
+                    is_aside,
+                })
             }
             WatchEvent::Waiting(progress) => {
                 self.checkpoint_s = Some(progress.checkpoint_s);
@@ -153,12 +257,40 @@ impl Watcher {
         })
     }
 
+    /// The next message with its length.
+    async fn read_message(&mut self) -> io::Result<Vec<u8>> {
+        loop {
+            if let Some(length) = self.unread.first_chunk().map(|length| u32::from_le_bytes(*length) as usize)
+            {
+                if length > WATCH_MESSAGE_BYTES_MAX {
+                    return Err(io::Error::new(ErrorKind::InvalidData, "the watcher's message is too long"));
+                }
+                if self.unread.len() >= 4 + length {
+                    let rest = self.unread.split_off(4 + length);
+                    return Ok(std::mem::replace(&mut self.unread, rest));
+                }
+            }
+            if self.socket.read_buf(&mut self.unread).await? == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+
+    /// Answers a batch with the end of its transfer.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub async fn report(&mut self, batch: &ChangeBatch, end: BatchEnd) -> io::Result<()> {
+        let answer = WatchAnswer { outcome: end.outcome, is_aside: batch.is_aside, deleted: end.deleted };
+        self.socket.write_all(&encoded(&answer, 0)?).await
+    }
+
     /// Answers a batch, or confirms that the pins are stored.
     ///
     /// # Errors
     /// The system's error.
     pub async fn answer(&mut self, outcome: BatchOutcome) -> io::Result<()> {
-        self.socket.write_u8(outcome as u8).await
+        self.report(&ChangeBatch::EVERYTHING, outcome.into()).await
     }
 
     /// Answers a batch whose transfer failed because of [`crate::CauseKind::DestinationChanged`].
@@ -166,7 +298,8 @@ impl Watcher {
     /// # Errors
     /// The system's error.
     pub async fn answer_destination_changed(&mut self) -> io::Result<()> {
-        self.socket.write_u8(ipc::BatchOutcome::DestinationChanged as u8).await
+        let end = BatchEnd { outcome: ipc::BatchOutcome::DestinationChanged, deleted: 0 };
+        self.report(&ChangeBatch::EVERYTHING, end).await
     }
 }
 
@@ -209,7 +342,7 @@ pub fn rules(sync: &crate::SyncOptions, options: &crate::TransferOptions) -> io:
 
 /// Encodes a message whose strings have `payload_bytes` together.
 fn encoded<'a>(message: &impl Encoded<'a>, payload_bytes: usize) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; payload_bytes + 32];
+    let mut bytes = vec![0; payload_bytes + 64];
     let length = message.encode(&mut bytes).map_err(invalid)?;
     bytes.truncate(length);
     Ok(bytes)

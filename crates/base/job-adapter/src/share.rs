@@ -20,6 +20,12 @@ pub fn share_at(options: &JobOptions, unix_seconds: u64) -> JobShare {
     JobShare { weight, bytes_per_s: limit.map_or(0, dwcp_config::Rate::bytes_per_s) }
 }
 
+/// The share of each of several jobs that have one limit together.
+#[must_use]
+pub fn divided(share: JobShare, jobs: usize) -> JobShare {
+    JobShare { bytes_per_s: share.bytes_per_s.div_ceil(jobs.max(1) as u64), ..share }
+}
+
 /// Converts a Unix time to the local weekday and time.
 pub fn week_time(unix_seconds: u64) -> WeekTime {
     local_minute(unix_seconds)

@@ -13,7 +13,7 @@ use dwcp_fstree::fold;
 
 use crate::recheck::CLOCK_ERROR_S;
 use crate::schedule::Batch;
-use crate::sources::{Source, Sources, join};
+use crate::sources::{Source, Sources, is_on_other_device, join};
 
 /// Searches for variants. It remembers large directories, so that a write to a file below one does not cost a listing.
 #[derive(Debug, Default)]
@@ -59,7 +59,11 @@ impl CaseVariantFinder {
                     if listed.contains(&path[..]) {
                         continue;
                     }
-                    let Ok(status) = source.locate(&path).symlink_metadata() else { continue };
+                    let local = source.locate(&path);
+                    if is_on_other_device(&local, only_device) {
+                        continue;
+                    }
+                    let Ok(status) = local.symlink_metadata() else { continue };
                     if sources.filters.exclude(&path, || status.is_dir()) {
                         continue;
                     }
@@ -68,7 +72,7 @@ impl CaseVariantFinder {
                     let is_last = components.last.contains(&fold(&name));
                     if !status.is_dir() || is_last && may_list_directory {
                         variants.push(path);
-                    } else if only_device.is_none_or(|device| device == status.dev()) {
+                    } else {
                         // Listing the variant of an ancestor would compare all its files, so the search enters it.
                         pending.push(path);
                     }

@@ -7,7 +7,9 @@ use std::ops::Range;
 pub(crate) enum Change {
     /// Only the entry's attributes have changed.
     Attributes,
-    /// The entry is new, or may have been written.
+    /// The file may have been written, but it has kept its name.
+    Written,
+    /// The entry is new, or has taken the place of another.
     Contents,
     /// The entry was deleted or moved away.
     Removed,
@@ -53,10 +55,13 @@ impl ChangeSet {
 
     pub(crate) fn insert(&mut self, path: &[u8], change: Change) -> Result<(), Overflow> {
         let covers = |path: &[u8]| matches!(self.change_of(path), Some(Change::Contents | Change::Removed));
-        if ancestors(path).any(covers) || change == Change::Attributes && covers(path) {
-            return Ok(());
-        }
-        if change != Change::Attributes {
+        let change = match (self.change_of(path), change) {
+            _ if ancestors(path).any(covers) => return Ok(()),
+            (Some(_), Change::Attributes) => return Ok(()),
+            (Some(Change::Contents | Change::Removed), Change::Written) => Change::Contents,
+            _ => change,
+        };
+        if matches!(change, Change::Contents | Change::Removed) {
             for (descendant, _) in self.paths.extract_if(below(path), |_, _| true) {
                 self.bytes -= cost(&descendant);
             }
@@ -71,9 +76,13 @@ impl ChangeSet {
         Ok(())
     }
 
-    /// Removes and returns the paths with these changes.
-    pub(crate) fn take(&mut self, changes: &[Change]) -> Vec<(Vec<u8>, Change)> {
-        let taken: Vec<_> = self.paths.extract_if(.., |_, change| changes.contains(change)).collect();
+    pub(crate) fn has(&self, is_wanted: impl Fn(Change) -> bool) -> bool {
+        self.paths.values().copied().any(is_wanted)
+    }
+
+    /// Removes and returns the wanted paths.
+    pub(crate) fn take(&mut self, is_wanted: impl Fn(&[u8], Change) -> bool) -> Vec<(Vec<u8>, Change)> {
+        let taken: Vec<_> = self.paths.extract_if(.., |path, change| is_wanted(path, *change)).collect();
         self.bytes -= taken.iter().map(|(path, _)| cost(path)).sum::<usize>();
         taken
     }
@@ -84,7 +93,7 @@ pub(crate) fn below(directory: &[u8]) -> Range<Vec<u8>> {
     [directory, b"/"].concat()..[directory, b"0"].concat()
 }
 
-fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..path.len()).filter(|end| path[*end] == b'/').map(|end| &path[..end])
 }
 

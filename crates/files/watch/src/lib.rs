@@ -5,12 +5,16 @@
 //! may be unable to see the sources.
 mod case_variants;
 mod change_set;
+mod deletion_limit;
+mod large_files;
 mod recheck;
+mod rule_files;
 mod schedule;
 mod sources;
 #[cfg(test)]
 mod tests;
 mod tree;
 mod watcher;
+mod writers;
 
 pub use watcher::serve;

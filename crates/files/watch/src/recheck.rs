@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use dwcp_fstree::is_temporary;
 
-use crate::sources::{Sources, join};
+use crate::sources::{Sources, is_on_other_device, join};
 
 /// Which files to find. The times are wall-clock seconds.
 #[derive(Debug, Clone, Copy)]
@@ -68,6 +68,11 @@ impl Recheck {
         let Some(own_status) = local.symlink_metadata().ok().filter(Metadata::is_dir) else { return };
         let only_device = sources.only_device(source);
         for entry in fs::read_dir(&local).into_iter().flatten().flatten() {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir())
+                && is_on_other_device(&entry.path(), only_device)
+            {
+                continue;
+            }
             let Ok(status) = entry.metadata() else { continue };
             let name = entry.file_name();
             let path = join(&directory.path, name.as_bytes());

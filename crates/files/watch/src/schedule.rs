@@ -1,6 +1,9 @@
 //! The sans-io core: debounces changes, groups them into batches, retries the batches that fail, and decides when to
-//! compare everything. One batch is in flight at a time. Failed changes wait apart from new ones, so that one unreadable
-//! file delays no other.
+//! compare everything. One batch is in flight at a time, beside one of [large files](crate::large_files). Failed changes wait
+//! apart from new ones, so that one unreadable file delays no other.
+//!
+//! A failed entry may be the new name of a removed one. A batch therefore deletes only if it has everything that has not
+//! arrived, so that any failure prevents its deletions, as in a single run. Until then, they wait among the failed changes.
 //!
 //! A full comparison trusts sizes and times, so it never replaces a listed change.
 use std::collections::VecDeque;
@@ -8,7 +11,8 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::{BatchKind, BatchOutcome};
 
-use crate::change_set::{Change, ChangeSet};
+use crate::change_set::{Change, ChangeSet, ancestors};
+use crate::large_files::{LargeChange, LargeFiles};
 
 /// The changes that have not arrived yet. All times are measured from one arbitrary start.
 #[derive(Debug)]
@@ -22,12 +26,19 @@ pub(crate) struct Schedule {
     next_fresh_at: Duration,
     /// When the fresh changes were last moved into batches; `None` if `fresh` has older changes.
     fresh_taken_at: Option<Duration>,
+    /// The failed changes. [`Change::Removed`] also marks a directory in which entries may have to be deleted.
     failed: ChangeSet,
+    /// `None` if the client runs only one batch at a time.
+    large: Option<LargeFiles>,
+    /// The last deletions have exceeded `--max-delete`.
+    is_over_limit: bool,
     /// Some paths of `failed` are from a transfer that failed as a whole.
     has_unsent_paths: bool,
     /// Some entries of a full comparison have failed, so the next retry compares everything.
     retries_comparison: bool,
     retry_at: Duration,
+    /// The earliest time to which waiting deletions may bring the retry forward.
+    soonest_retry_at: Duration,
     /// The retries that have failed since nothing waited for a retry.
     failed_retries: u32,
     /// The last transfers that all failed as a whole.
@@ -54,8 +65,21 @@ pub(crate) struct Batch {
     pub(crate) paths: Vec<(Vec<u8>, Change)>,
     /// Unchanged paths that must be in the same transfer; see [`crate::case_variants`].
     pub(crate) case_variants: Vec<Vec<u8>>,
+    pub(crate) deletes: bool,
+    /// It has large files, and runs beside the other batches.
+    pub(crate) is_aside: bool,
     created_at: Duration,
 }
+
+/// What a source has under a changed path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Entry {
+    File { size: u64 },
+    Other,
+}
+
+/// Looks a path up in the sources.
+pub(crate) type Examine<'a> = &'a dyn Fn(&[u8]) -> Entry;
 
 /// Why a batch is sent. If a full comparison has several causes, the greatest applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,9 +104,12 @@ impl Schedule {
             next_fresh_at: Duration::ZERO,
             fresh_taken_at: None,
             failed: ChangeSet::new(bytes_max),
+            large: None,
+            is_over_limit: false,
             has_unsent_paths: false,
             retries_comparison: false,
             retry_at: Duration::ZERO,
+            soonest_retry_at: Duration::ZERO,
             failed_retries: 0,
             consecutive_failures: 0,
             paused_until: Duration::ZERO,
@@ -96,15 +123,29 @@ impl Schedule {
         }
     }
 
+    /// Gives large files batches of their own.
+    pub(crate) fn run_large_files_aside(&mut self) {
+        self.large = Some(LargeFiles::default());
+    }
+
     pub(crate) fn handle_change(&mut self, now: Duration, path: &[u8], change: Change) {
         // A temporary file that comes and goes between two batches is no sign that the source is being removed.
         if self.deletes && change == Change::Removed && self.fresh.change_of(path) != Some(Change::Contents) {
             self.count_removal(now);
         }
         // A change near a failed path, such as chmod(2), may have removed the cause of the failure.
-        if change != Change::Contents && self.failed.overlaps(path) {
-            self.retry_at = self.retry_at.min(now + INTERVAL_MIN);
+        if matches!(change, Change::Attributes | Change::Removed) {
+            if self.failed.overlaps(path) && !self.is_over_limit {
+                self.retry_at = self.retry_at.min(now + INTERVAL_MIN);
+            } else if self.retries_comparison && self.deletes {
+                // The comparison has not told which entries have failed.
+                self.hasten_retry(now);
+            }
         }
+        self.add_fresh(now, path, change);
+    }
+
+    fn add_fresh(&mut self, now: Duration, path: &[u8], change: Change) {
         if self.fresh.is_empty() {
             self.first_change_at = now;
         }
@@ -117,7 +158,7 @@ impl Schedule {
     /// Adds a file that may have been written at some earlier time.
     pub(crate) fn handle_possible_change(&mut self, now: Duration, path: &[u8]) {
         self.fresh_taken_at = None;
-        self.handle_change(now, path, Change::Contents);
+        self.handle_change(now, path, Change::Written);
     }
 
     /// Whether the files that a recheck finds can be added without the risk of an overflow.
@@ -135,49 +176,61 @@ impl Schedule {
 
     /// Returns true once when the periodic comparison is due. The caller then requires it.
     pub(crate) fn poll_rescan(&mut self, now: Duration) -> bool {
-        self.rescan_at.take_if(|rescan_at| *rescan_at <= now).is_some()
+        // All other batches would wait with it for the large files.
+        let is_free = self.in_flight().is_empty();
+        self.rescan_at.take_if(|rescan_at| is_free && *rescan_at <= now).is_some()
+    }
+
+    /// Repeats the waiting deletions at once, because an operator has accepted them.
+    pub(crate) fn handle_confirmation(&mut self, now: Duration) {
+        self.retry_at = now;
     }
 
     /// When to call [`Self::poll_batch`] next; `None` if there is nothing to send.
     pub(crate) fn poll_timeout(&self) -> Option<Duration> {
         if self.required.is_some() {
-            return Some(self.required_due_at());
+            return self.required_due_at();
         }
         let ready_at = self.ready.front().map(|_| Duration::ZERO);
-        let due = [ready_at, self.retry_due_at(), self.fresh_due_at()].into_iter().flatten().min()?;
-        Some(due.max(self.paused_until))
+        let due = [ready_at, self.retry_due_at(), self.fresh_due_at(), self.large_due_at()];
+        Some(due.into_iter().flatten().min()?.max(self.paused_until))
     }
 
     /// The batch that [`Self::poll_batch`] returns at this time, unless a comparison is required.
-    pub(crate) fn peek_batch(&mut self, now: Duration) -> Option<&mut Batch> {
+    pub(crate) fn peek_batch(&mut self, now: Duration, examine: Examine<'_>) -> Option<&mut Batch> {
         if self.required.is_some() || now < self.paused_until {
             return None;
         }
         let is_due = |at: Option<Duration>| at.is_some_and(|at| at <= now);
         if self.ready.is_empty() && is_due(self.retry_due_at()) {
-            self.prepare_retry(now);
+            self.prepare_retry(now, examine);
         } else if self.ready.is_empty() && is_due(self.fresh_due_at()) {
-            self.next_fresh_at = now + INTERVAL_MIN;
-            self.fresh_taken_at = Some(now);
-            self.prepare(now, Cause::Fresh);
+            self.prepare(now, Cause::Fresh, examine);
         }
         self.ready.front_mut()
     }
 
-    /// The next batch. The caller passes it to [`Self::handle_outcome`] before it polls again.
-    pub(crate) fn poll_batch(&mut self, now: Duration) -> Option<Batch> {
-        let is_required_due = self.required_due_at() <= now;
+    /// The next batch. Unless it runs aside, the caller passes it to [`Self::handle_outcome`] before it polls again.
+    pub(crate) fn poll_batch(&mut self, now: Duration, examine: Examine<'_>) -> Option<Batch> {
+        let is_required_due = self.required_due_at().is_some_and(|due_at| due_at <= now);
         if let Some(cause) = self.required.take_if(|_| is_required_due) {
             self.next_fresh_at = now + INTERVAL_MIN;
             self.retries_comparison = false;
             return Some(Batch::new(BatchKind::Everything, cause, Vec::new(), now));
         }
-        self.peek_batch(now)?;
+        let may_start = self.required.is_none() && now >= self.paused_until && self.ready.is_empty();
+        if may_start && self.large_due_at().is_some_and(|due_at| due_at <= now) {
+            let paths =
+                self.large.as_mut()?.start(now).into_iter().map(|path| (path, Change::Written)).collect();
+            return Some(Batch { is_aside: true, ..Batch::new(BatchKind::Paths, Cause::Fresh, paths, now) });
+        }
+        self.peek_batch(now, examine)?;
         self.ready.pop_front()
     }
 
     pub(crate) fn handle_outcome(&mut self, now: Duration, batch: Batch, outcome: BatchOutcome) {
-        let has_run = matches!(outcome, BatchOutcome::Done | BatchOutcome::Partial);
+        let has_run =
+            matches!(outcome, BatchOutcome::Done | BatchOutcome::Partial | BatchOutcome::OverMaxDelete);
         if !has_run {
             self.consecutive_failures = self.consecutive_failures.saturating_add(1);
             if let Some(excess) = self.consecutive_failures.checked_sub(FAILURES_BEFORE_PAUSE) {
@@ -190,6 +243,9 @@ impl Schedule {
         if outcome == BatchOutcome::DestinationChanged {
             self.require_comparison(now, Cause::UnknownDestination);
         }
+        if batch.is_aside {
+            return self.end_aside(now, &batch, outcome);
+        }
         if batch.kind == BatchKind::Everything && batch.cause != Cause::Retry {
             if !has_run {
                 // A batch of paths must not come first, because it would create a destination with only those paths.
@@ -199,16 +255,40 @@ impl Schedule {
             }
             self.schedule_rescan(now, &batch);
         }
+        if batch.deletes && has_run {
+            self.is_over_limit = outcome == BatchOutcome::OverMaxDelete;
+        }
         if outcome != BatchOutcome::Done {
             self.schedule_retry(now, batch, outcome);
         } else if !self.has_retries() {
             self.failed_retries = 0;
+        } else if batch.kind == BatchKind::Everything && self.deletes {
+            self.retry_at = now;
+        } else if self.has_waiting_deletions() || self.retries_comparison && self.deletes {
+            // This batch may have delivered the entry for which they wait.
+            self.hasten_retry(now);
+        }
+    }
+
+    fn end_aside(&mut self, now: Duration, batch: &Batch, outcome: BatchOutcome) {
+        self.large.iter_mut().for_each(|large| large.handle_outcome(now, batch.created_at, outcome));
+        // The transfer has given the directories above its files the attributes that they had when it began.
+        if self.last_change_at > batch.created_at {
+            for directory in batch.paths.iter().flat_map(|(path, _)| ancestors(path)) {
+                self.add_fresh(now, directory, Change::Attributes);
+            }
+        }
+        if outcome == BatchOutcome::Done && self.has_waiting_deletions() {
+            self.hasten_retry(now);
         }
     }
 
     /// Whether failed changes wait for a retry.
     pub(crate) fn has_retries(&self) -> bool {
-        self.retries_comparison || !self.failed.is_empty() || self.consecutive_failures > 0
+        self.retries_comparison
+            || !self.failed.is_empty()
+            || self.consecutive_failures > 0
+            || self.large.as_ref().is_some_and(LargeFiles::has_failures)
     }
 
     /// A time before which every change has reached the receiver or was reported as a failed entry. It is valid only
@@ -217,7 +297,8 @@ impl Schedule {
         if self.required.is_some() || self.has_unsent_paths || !self.ready.is_empty() {
             return None;
         }
-        if self.fresh.is_empty() { Some(now) } else { self.fresh_taken_at }
+        let until = if self.fresh.is_empty() { now } else { self.fresh_taken_at? };
+        self.large.as_ref().map_or(Some(until), |large| large.delivered_until(until))
     }
 
     fn schedule_rescan(&mut self, now: Duration, batch: &Batch) {
@@ -228,22 +309,35 @@ impl Schedule {
     }
 
     fn schedule_retry(&mut self, now: Duration, mut batch: Batch, outcome: BatchOutcome) {
-        // A transfer with a failure deletes nothing, so the removals get a transfer of their own.
-        if self.deletes && batch.paths.iter().any(|(_, change)| *change == Change::Contents) {
-            let removed = batch.paths.extract_if(.., |(_, change)| *change == Change::Removed).collect();
-            self.push(Batch::new(BatchKind::Paths, Cause::Fresh, removed, now));
+        if outcome == BatchOutcome::OverMaxDelete {
+            // Everything has arrived, so only the deletions remain.
+            batch.paths.retain(|(_, change)| *change != Change::Written);
+            batch.paths.iter_mut().for_each(|(_, change)| *change = Change::Removed);
         }
         self.failed_retries = self.failed_retries.saturating_add((batch.cause == Cause::Retry).into());
-        let pause = if outcome == BatchOutcome::Partial {
-            backoff(PARTIAL_RETRY_MIN, 4, self.failed_retries).min(PARTIAL_RETRY_MAX)
+        let pause = retry_pause(outcome, self.failed_retries);
+        let is_waiting = self.retries_comparison || self.has_failed_entries();
+        self.retry_at = if is_waiting && batch.cause != Cause::Retry {
+            self.retry_at.min(now + pause)
         } else {
-            backoff(INTERVAL_MIN, 2, self.failed_retries).min(PAUSE_MAX)
+            now + pause
         };
-        let is_waiting = self.retry_due_at().is_some();
-        self.retry_at = if is_waiting { self.retry_at.min(now + pause) } else { now + pause };
+        let cost = (now - batch.created_at) * RESCAN_PAUSE_FACTOR;
+        self.soonest_retry_at = now + cost.max(pause / HASTE_FACTOR).max(INTERVAL_MIN);
         self.retries_comparison |= batch.kind == BatchKind::Everything;
-        self.has_unsent_paths |= outcome != BatchOutcome::Partial && !batch.paths.is_empty();
-        if batch.paths.iter().try_for_each(|(path, change)| self.failed.insert(path, *change)).is_ok() {
+        let has_run = matches!(outcome, BatchOutcome::Partial | BatchOutcome::OverMaxDelete);
+        self.has_unsent_paths |= !has_run && !batch.paths.is_empty();
+        // A batch that was prepared earlier would delete in spite of this failure.
+        let (later, harmless) = std::mem::take(&mut self.ready).into_iter().partition(|ready| ready.deletes);
+        self.ready = harmless;
+        self.has_unsent_paths |= !VecDeque::is_empty(&later);
+        for (path, change) in batch.paths.into_iter().chain(later.into_iter().flat_map(|later| later.paths)) {
+            self.add_failed(now, &path, change);
+        }
+    }
+
+    fn add_failed(&mut self, now: Duration, path: &[u8], change: Change) {
+        if self.failed.insert(path, change).is_ok() {
             return;
         }
         if std::mem::take(&mut self.has_unsent_paths) {
@@ -254,13 +348,52 @@ impl Schedule {
         }
     }
 
-    fn required_due_at(&self) -> Duration {
-        self.required_at.max(self.paused_until).max(self.deletions_held_until())
+    /// Shortens the backoff, because deletions wait for the retry.
+    fn hasten_retry(&mut self, now: Duration) {
+        if !self.is_over_limit {
+            self.retry_at = self.retry_at.min(self.soonest_retry_at.max(now));
+        }
+    }
+
+    fn has_failed_entries(&self) -> bool {
+        self.failed.has(|change| change != Change::Removed || !self.deletes)
+    }
+
+    fn has_waiting_deletions(&self) -> bool {
+        self.deletes && self.failed.has(|change| change == Change::Removed)
+    }
+
+    fn in_flight(&self) -> &[Vec<u8>] {
+        self.large.as_ref().map_or(&[], LargeFiles::in_flight)
+    }
+
+    /// Whether a large file has not arrived, or a name that waits for one may hold a removed entry's content.
+    fn awaits_large_files(&self) -> bool {
+        let is_renamed = |path: &Vec<u8>| {
+            let mut names = ancestors(path).chain([&path[..]]);
+            names.any(|name| matches!(self.fresh.change_of(name), Some(Change::Contents | Change::Removed)))
+        };
+        self.large.as_ref().is_some_and(LargeFiles::holds_deletions)
+            || self.in_flight().iter().any(is_renamed)
+    }
+
+    /// Two transfers must not write the same file, so a comparison waits for the large files.
+    fn required_due_at(&self) -> Option<Duration> {
+        let due_at = self.required_at.max(self.paused_until).max(self.deletions_held_until());
+        self.in_flight().is_empty().then_some(due_at)
     }
 
     fn retry_due_at(&self) -> Option<Duration> {
-        let is_waiting = self.retries_comparison || !self.failed.is_empty();
-        is_waiting.then(|| self.retry_at.max(self.deletions_held_until()))
+        let is_waiting = self.retries_comparison
+            || self.has_failed_entries()
+            || !self.failed.is_empty() && !self.awaits_large_files();
+        let overlaps =
+            self.in_flight().iter().any(|path| self.retries_comparison || self.failed.overlaps(path));
+        (is_waiting && !overlaps).then(|| self.retry_at.max(self.deletions_held_until()))
+    }
+
+    fn large_due_at(&self) -> Option<Duration> {
+        self.large.as_ref()?.due_at()
     }
 
     fn fresh_due_at(&self) -> Option<Duration> {
@@ -268,27 +401,112 @@ impl Schedule {
         (!self.fresh.is_empty()).then(|| settled_at.max(self.next_fresh_at))
     }
 
-    fn prepare_retry(&mut self, now: Duration) {
-        if std::mem::take(&mut self.retries_comparison) {
+    fn prepare_retry(&mut self, now: Duration, examine: Examine<'_>) {
+        if self.retries_comparison {
             self.ready.push_back(Batch::new(BatchKind::Everything, Cause::Retry, Vec::new(), now));
         }
         self.has_unsent_paths = false;
-        self.prepare(now, Cause::Retry);
+        self.prepare(now, Cause::Retry, examine);
+        self.retries_comparison = false;
     }
 
     /// Moves the failed or the fresh changes into batches.
-    fn prepare(&mut self, now: Duration, cause: Cause) {
-        let holds_deletions = now < self.deletions_held_until();
-        if !holds_deletions {
+    fn prepare(&mut self, now: Duration, cause: Cause, examine: Examine<'_>) {
+        let is_retry = cause == Cause::Retry;
+        let mut changes = if is_retry { self.failed.take(|_, _| true) } else { Vec::new() };
+        self.set_large_files_aside(now, &mut changes, examine, |size, _| {
+            Some(LargeChange { size, is_missing: true, after: None })
+        });
+        // A failed entry may have been renamed since, so a retry that deletes needs the fresh changes too.
+        if !is_retry || self.deletes {
+            changes.extend(self.take_fresh(now, examine));
+        }
+        let needs_deletion =
+            |change: Change| self.deletes && matches!(change, Change::Contents | Change::Removed);
+        let is_held = self.retries_comparison
+            || self.awaits_large_files()
+            || !is_retry && (self.is_over_limit || self.has_failed_entries())
+            || self.in_flight().iter().any(|path| self.failed.overlaps(path));
+        let deletes = !is_held && changes.iter().any(|(_, change)| needs_deletion(*change));
+        if deletes {
+            changes.extend(self.failed.take(|_, _| true));
+        } else if self.deletes {
+            self.defer_deletions(now, &mut changes, examine);
+        }
+        let mut merged = ChangeSet::new(usize::MAX);
+        changes.iter().for_each(|(path, change)| drop(merged.insert(path, *change)));
+        let paths = merged.take(|_, change| change != Change::Attributes);
+        self.push(Batch { deletes, ..Batch::new(BatchKind::Paths, cause, paths, now) });
+        self.push(Batch::new(BatchKind::Attributes, cause, merged.take(|_, _| true), now));
+    }
+
+    /// Takes the fresh changes that need not wait, except for those of large files.
+    fn take_fresh(&mut self, now: Duration, examine: Examine<'_>) -> Vec<(Vec<u8>, Change)> {
+        let holds_removals = now < self.deletions_held_until();
+        if !holds_removals {
             self.burst_began_at = now;
         }
-        let set = if cause == Cause::Retry { &mut self.failed } else { &mut self.fresh };
-        let sent: &[Change] =
-            if holds_deletions { &[Change::Contents] } else { &[Change::Contents, Change::Removed] };
-        let paths = set.take(sent);
-        let attributes = set.take(&[Change::Attributes]);
-        self.push(Batch::new(BatchKind::Paths, cause, paths, now));
-        self.push(Batch::new(BatchKind::Attributes, cause, attributes, now));
+        self.next_fresh_at = now + INTERVAL_MIN;
+        let after = self.fresh_taken_at.replace(now);
+        let large = self.large.as_ref();
+        let mut changes = self.fresh.take(|path, change| match change {
+            Change::Removed if holds_removals => false,
+            // The running transfer could restore the old entry under this name.
+            Change::Contents | Change::Removed => !large.is_some_and(|large| large.is_in_flight(path)),
+            Change::Attributes | Change::Written => true,
+        });
+        if self.fresh.has(|change| change == Change::Contents) {
+            self.fresh_taken_at = after;
+        }
+        // The receiver recognises a renamed file only if one transfer has both names.
+        let may_be_renamed = self.deletes && changes.iter().any(|(_, change)| *change == Change::Removed);
+        self.set_large_files_aside(now, &mut changes, examine, |size, change| {
+            let is_missing = change == Change::Contents;
+            (!is_missing || !may_be_renamed).then_some(LargeChange { size, is_missing, after })
+        });
+        changes
+    }
+
+    /// `describe` gets the size and the change of a file, and returns `None` if the file must stay among the others.
+    fn set_large_files_aside(
+        &mut self,
+        now: Duration,
+        changes: &mut Vec<(Vec<u8>, Change)>,
+        examine: Examine<'_>,
+        describe: impl Fn(u64, Change) -> Option<LargeChange>,
+    ) {
+        let Some(large) = &mut self.large else { return };
+        changes.retain(|(path, change)| {
+            // A batch of attributes would also send a file that has another size.
+            let is_candidate =
+                *change != Change::Removed && (*change != Change::Attributes || large.has(path));
+            let is_aside = match is_candidate.then(|| examine(path)) {
+                Some(Entry::File { size }) => {
+                    describe(size, *change).is_some_and(|it| large.add(now, path, it))
+                }
+                // The event that has replaced the file is still to come.
+                Some(Entry::Other) => *change == Change::Written && large.is_in_flight(path),
+                None => false,
+            };
+            if !is_aside && matches!(change, Change::Contents | Change::Removed) {
+                large.forget(path);
+            }
+            !is_aside
+        });
+    }
+
+    /// Prepares changes for a batch that must not delete. Each path that may need a deletion waits for a retry.
+    fn defer_deletions(&mut self, now: Duration, changes: &mut Vec<(Vec<u8>, Change)>, examine: Examine<'_>) {
+        for (path, change) in changes.iter() {
+            if *change == Change::Removed || *change == Change::Contents && examine(path) == Entry::Other {
+                self.add_failed(now, path, Change::Removed);
+            }
+        }
+        let count = changes.len();
+        changes.retain(|(_, change)| *change != Change::Removed);
+        if changes.len() < count {
+            self.hasten_retry(now);
+        }
     }
 
     fn push(&mut self, batch: Batch) {
@@ -321,7 +539,17 @@ impl Schedule {
 
 impl Batch {
     fn new(kind: BatchKind, cause: Cause, paths: Vec<(Vec<u8>, Change)>, now: Duration) -> Self {
-        Self { kind, cause, paths, case_variants: Vec::new(), created_at: now }
+        let deletes = kind == BatchKind::Everything;
+        Self { kind, cause, paths, case_variants: Vec::new(), deletes, is_aside: false, created_at: now }
+    }
+}
+
+/// The pause after a transfer that has not succeeded, and after this many retries that have not either.
+pub(crate) fn retry_pause(outcome: BatchOutcome, failed_retries: u32) -> Duration {
+    if matches!(outcome, BatchOutcome::Partial | BatchOutcome::OverMaxDelete) {
+        backoff(PARTIAL_RETRY_MIN, 4, failed_retries).min(PARTIAL_RETRY_MAX)
+    } else {
+        backoff(INTERVAL_MIN, 2, failed_retries).min(PAUSE_MAX)
     }
 }
 
@@ -339,6 +567,8 @@ const FAILURES_BEFORE_PAUSE: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PARTIAL_RETRY_MIN: Duration = Duration::from_secs(5);
 const PARTIAL_RETRY_MAX: Duration = Duration::from_secs(15 * 60);
+/// Waiting deletions shorten the pause before a retry by at most this factor.
+const HASTE_FACTOR: u32 = 32;
 /// The pause after a periodic comparison is at least this multiple of its duration, up to [`RESCAN_PAUSE_MAX`].
 const RESCAN_PAUSE_FACTOR: u32 = 10;
 const RESCAN_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);

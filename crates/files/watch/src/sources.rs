@@ -2,13 +2,16 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::{WatchStart, split_source, strings};
-use dwcp_fstree::{Escaped, Filters, Side, SyncSpec};
+use dwcp_fstree::{Escaped, Filters, Side, SyncSpec, status_beside_mounts};
 use dwcp_sys::roots::memory::Memory;
 use dwcp_sys::roots::{JobRoot, Mismatch, MountTable, Pin, Role, decode_pins, encode_pins};
+
+use crate::rule_files::RuleFiles;
+use crate::schedule::Entry;
 
 /// The directories that a watch mirrors.
 #[derive(Debug)]
@@ -16,7 +19,9 @@ pub(crate) struct Sources {
     pub(crate) roots: Vec<Source>,
     pub(crate) filters: Filters,
     pub(crate) one_file_system: bool,
+    pub(crate) awaits_writers: bool,
     deletes: bool,
+    rule_files: RuleFiles,
     memory: Memory,
     /// One for each source; empty before the first check of a new watch.
     pins: Vec<Pin>,
@@ -53,18 +58,22 @@ impl Sources {
             roots,
             filters: Filters::for_side(Side::Sender, &spec, &[])?,
             one_file_system: start.one_file_system,
+            awaits_writers: start.awaits_writers,
             deletes: start.deletes,
+            rule_files: RuleFiles::parse(start.rule_files.0)
+                .map_err(|error| format!("the list of rule files is damaged: {error}"))?,
             memory,
             pins: pins.ok_or("the stored identity of the sources is damaged; create the watch again")?,
         })
     }
 
-    /// Verifies that each source is the directory that was pinned. Returns the new pins if there were none yet, if the
+    /// Verifies the rule files, and that each source is the directory that was pinned. Returns the new pins if there were none yet, if the
     /// mounts inside a source have changed harmlessly, or if an operator has confirmed another change.
     ///
     /// # Errors
     /// The reason why nothing may be sent.
     pub(crate) fn check(&mut self) -> Result<Option<Vec<u8>>, String> {
+        self.rule_files.check(self.pins.is_empty())?;
         let table = MountTable::read().map_err(|error| format!("cannot read the mount table: {error}"))?;
         let check = |(index, source)| self.check_one(source, self.pins.get(index), &table);
         let pins = self.roots.iter().enumerate().map(check).collect::<Result<Vec<_>, _>>()?;
@@ -81,7 +90,10 @@ impl Sources {
         // The new pin is taken first, so that the checks below also cover it.
         let current = Pin::take(&source.root, table);
         let change = match pin.map(|pin| pin.verify(&source.root, table)) {
-            Some(Err(Mismatch::Location)) => Some("its file system was unmounted or replaced".to_owned()),
+            Some(Err(Mismatch::Location)) => Some(
+                "its file system was unmounted or replaced, or a symbolic link in its path has changed"
+                    .to_owned(),
+            ),
             Some(Err(Mismatch::Directory)) => Some("it was replaced by another directory".to_owned()),
             Some(Err(Mismatch::Unreadable(error))) => return Err(format!("{name}: {error}")),
             Some(Ok(missing)) if self.deletes && !missing.is_empty() => {
@@ -119,6 +131,22 @@ impl Sources {
         status.flatten().map(|status| status.dev())
     }
 
+    /// What the first source that has a path has there.
+    pub(crate) fn examine(&self, path: &[u8]) -> Entry {
+        let has_path = |source: &&Source| {
+            source.name.is_empty() || matches!(path.strip_prefix(&source.name[..]), Some([] | [b'/', ..]))
+        };
+        match self
+            .roots
+            .iter()
+            .filter(has_path)
+            .find_map(|source| source.locate(path).symlink_metadata().ok())
+        {
+            Some(status) if status.is_file() => Entry::File { size: status.len() },
+            Some(_) | None => Entry::Other,
+        }
+    }
+
     /// Opens the sources of a watch that deletes. umount(2) fails while they are open, so it cannot succeed between the
     /// last check and the moment at which an order, or a transfer at a node up to 0.5.0, takes its own pins.
     pub(crate) fn hold(&self) -> Vec<File> {
@@ -141,6 +169,18 @@ impl Source {
     pub(crate) fn locate(&self, path: &[u8]) -> PathBuf {
         self.base.join(OsStr::from_bytes(path))
     }
+}
+
+/// Whether an entry is outside the only device that the transfers read. The server of a mount is not asked, because it may
+/// be dead.
+pub(crate) fn is_on_other_device(local: &Path, only_device: Option<u64>) -> bool {
+    let (Some(device), Some(parent), Some(leaf)) = (only_device, local.parent(), local.file_name()) else {
+        return false;
+    };
+    let parent = File::options().read(true).custom_flags(nix::libc::O_PATH).open(parent);
+    let status = parent.ok().and_then(|parent| status_beside_mounts(parent, leaf.as_bytes(), true).ok());
+    // A trailing slash shows that the path is a source, whose last name may be a symbolic link.
+    !local.as_os_str().as_bytes().ends_with(b"/") && status.is_some_and(|status| status.st_dev != device)
 }
 
 /// Appends a name to a relative path, which may be empty.

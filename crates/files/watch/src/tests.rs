@@ -41,6 +41,11 @@ fn sources(space: &TempDir, source: &str, pins: &[u8]) -> Sources {
             pins,
             rescan_interval_s: 0,
             checkpoint_s: 0,
+            rule_files: LongBytes(b""),
+            counterpart: b"",
+            max_delete: dwcp_abi::ipc::NO_DELETE_LIMIT,
+            runs_aside: false,
+            awaits_writers: true,
         },
         dwcp_sys::roots::memory::Memory::of_node(&space.path().join("state")),
     )
@@ -83,7 +88,11 @@ impl Fixture {
         while !self.tree.read(&self.sources, |path, change| set.insert(path, change).unwrap())? {}
         let marked = [('+', Change::Contents), ('-', Change::Removed), ('~', Change::Attributes)].map(
             |(mark, change)| {
-                let paths = set.take(&[change]).into_iter();
+                let paths = set
+                    .take(|_, other| {
+                        other == change || (other, change) == (Change::Written, Change::Contents)
+                    })
+                    .into_iter();
                 paths.map(|(path, _)| format!("{mark}{}", String::from_utf8_lossy(&path))).collect::<Vec<_>>()
             },
         );
@@ -244,7 +253,7 @@ fn variants(finder: &mut CaseVariantFinder, fixture: &Fixture, paths: &[&str]) -
     for path in paths {
         schedule.handle_change(Duration::ZERO, path.as_bytes(), Change::Contents);
     }
-    let batch = schedule.poll_batch(Duration::from_secs(1)).unwrap();
+    let batch = schedule.poll_batch(Duration::from_secs(1), &|_| crate::schedule::Entry::Other).unwrap();
     let found = finder.find(&fixture.sources, &batch, i64::MAX);
     found.into_iter().map(|path| String::from_utf8(path).unwrap()).collect()
 }
@@ -299,4 +308,18 @@ fn a_removed_or_replaced_source_is_refused_until_the_original_is_back() {
     assert_eq!(restarted.check(), Ok(None));
     fixture.write("file");
     assert!(sources(&fixture.space, "file", &[]).check().unwrap_err().contains("is not a directory"));
+}
+
+#[test]
+fn a_written_file_counts_as_open_until_it_is_closed() {
+    let mut fixture = Fixture::new("src/");
+    let mut file = fs::File::create(fixture.at("src/a/part")).unwrap();
+    std::io::Write::write_all(&mut file, b"half").unwrap();
+    let mut open_file = || {
+        fixture.changes().unwrap();
+        fixture.tree.writers.as_mut().unwrap().find(&fixture.sources, 0).map(<[u8]>::to_vec)
+    };
+    assert_eq!(open_file().unwrap(), b"a/part");
+    drop(file);
+    assert_eq!(open_file(), None);
 }

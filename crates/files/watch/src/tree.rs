@@ -10,7 +10,6 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use dwcp_fstree::{Escaped, is_temporary};
@@ -18,7 +17,8 @@ use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 
 use crate::change_set::{Change, below};
-use crate::sources::{Source, Sources, join};
+use crate::sources::{Source, Sources, is_on_other_device, join};
+use crate::writers::Writers;
 
 /// The watched directories. Their paths are relative to the destination.
 #[derive(Debug)]
@@ -36,6 +36,8 @@ pub(crate) struct Tree {
     identities: Vec<Option<(u64, u64)>>,
     /// Describes a directory that cannot be watched.
     warning: Option<String>,
+    /// Present if the batches wait for writers.
+    pub(crate) writers: Option<Writers>,
 }
 
 /// The watches no longer cover the sources, so the tree must be built again and everything must be compared.
@@ -71,8 +73,15 @@ impl Tree {
         let descriptors = vec![BTreeMap::new(); sources.roots.len()];
         let unreadable = vec![BTreeSet::new(); sources.roots.len()];
         let identities = sources.roots.iter().map(Source::identity).collect();
-        let mut tree =
-            Self { inotify, descriptors, places: HashMap::new(), unreadable, identities, warning: None };
+        let mut tree = Self {
+            inotify,
+            descriptors,
+            places: HashMap::new(),
+            unreadable,
+            identities,
+            warning: None,
+            writers: sources.awaits_writers.then(Writers::default),
+        };
         tree.add_sources(sources)?;
         Ok(tree)
     }
@@ -172,9 +181,18 @@ impl Tree {
             return Ok(None);
         }
         let is_renamed = flags.intersects(NAME_EVENTS);
+        match &mut self.writers {
+            Some(writers) if flags.contains(ReadFlags::MODIFY) && !was_directory => {
+                writers.handle_write(path)
+            }
+            Some(writers) if is_renamed || flags.contains(ReadFlags::CLOSE_WRITE) => {
+                writers.handle_close(path)
+            }
+            Some(_) | None => {}
+        }
         if !is_renamed && !was_directory {
             let is_written = flags.intersects(ReadFlags::MODIFY | ReadFlags::CLOSE_WRITE);
-            return Ok(Some(if is_written { Change::Contents } else { Change::Attributes }));
+            return Ok(Some(if is_written { Change::Written } else { Change::Attributes }));
         }
         if !is_renamed && self.handle_permissions(sources, source, path) == Access::NotRegained {
             return Ok(Some(Change::Attributes));
@@ -214,13 +232,12 @@ impl Tree {
     /// Watches a directory and those below it. Each is watched before it is listed, so no subdirectory is missed.
     fn add(&mut self, sources: &Sources, index: usize, top: &[u8]) -> Result<Mounts, String> {
         let source = &sources.roots[index];
-        let device = |path: &Path| path.symlink_metadata().ok().map(|found| found.dev());
         let own_device = sources.only_device(source);
         let mut pending = vec![top.to_vec()];
         let mut mounts = Mounts::None;
         while let Some(path) = pending.pop() {
             let local = source.locate(&path);
-            if own_device.is_some_and(|own| device(&local).is_some_and(|found| found != own)) {
+            if is_on_other_device(&local, own_device) {
                 mounts = Mounts::Skipped;
                 continue;
             }

@@ -8,14 +8,17 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dwcp_abi::codec::{Encoded as _, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{
-    BatchKind, BatchOutcome, LongBytes, WATCH_MESSAGE_BYTES_MAX, WatchBatch, WatchEvent, WatchProgress,
-    WatchStart,
+    BatchKind, BatchOutcome, LongBytes, NO_DELETE_LIMIT, WATCH_ANSWER_BYTES, WATCH_MESSAGE_BYTES_MAX,
+    WatchAnswer, WatchBatch, WatchEvent, WatchProgress, WatchStart,
 };
+use dwcp_fstree::Escaped;
 use dwcp_sys::roots::memory::Memory;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::case_variants::CaseVariantFinder;
+use crate::change_set::Change;
+use crate::deletion_limit::DeletionLimit;
 use crate::recheck::{Recheck, RecheckScope};
 use crate::schedule::{Batch, Cause, Schedule};
 use crate::sources::Sources;
@@ -32,19 +35,26 @@ pub fn serve(mut client: UnixStream, memory: Memory) -> io::Result<()> {
     let length = u64::from(u32::from_le_bytes(length)).min(WATCH_MESSAGE_BYTES_MAX as u64);
     (&client).take(length).read_to_end(&mut message)?;
     let start = WatchStart::decode(&message).map_err(invalid)?;
-    let sources = match Sources::new(&start, memory) {
-        Ok(sources) => sources,
+    let limit = DeletionLimit::new(&start, memory.clone(), unix_s());
+    let (sources, limit) = match Sources::new(&start, memory).and_then(|sources| Ok((sources, limit?))) {
+        Ok(both) => both,
         Err(reason) => return send(&mut client, &WatchEvent::Suspended(shortened(&reason))),
     };
     // A transfer lists a path once for each source.
     let bytes_max = CHANGES_BYTES_MAX / sources.roots.len().max(1);
-    let schedule =
+    let mut schedule =
         Schedule::new(start.deletes, bytes_max, Duration::from_secs(start.rescan_interval_s.into()));
+    if start.runs_aside {
+        schedule.run_large_files_aside();
+    }
     let is_new = start.checkpoint_s == 0;
     let watcher = Watcher {
         client,
         sources,
         schedule,
+        limit,
+        aside: None,
+        awaited_file: None,
         tree: None,
         rebuild_cause: if is_new { Cause::UnknownDestination } else { Cause::MissedEvents },
         is_drained: false,
@@ -66,6 +76,11 @@ struct Watcher {
     client: UnixStream,
     sources: Sources,
     schedule: Schedule,
+    limit: Option<DeletionLimit>,
+    /// The running batch of large files.
+    aside: Option<Batch>,
+    /// The open file for which the batches wait.
+    awaited_file: Option<Vec<u8>>,
     /// The inotify watches of all directories; `None` if changes may have been missed.
     tree: Option<Tree>,
     /// The cause of the comparison that follows the next build of the tree.
@@ -105,7 +120,14 @@ impl Watcher {
             }
             // Slow work precedes the check of the sources, so that the batch follows the check immediately.
             self.start_rescan_if_due();
+            if self.limit.as_mut().is_some_and(DeletionLimit::poll_confirmation) {
+                self.schedule.handle_confirmation(self.now());
+            }
             let now = self.now();
+            if self.awaits_writer(now)? {
+                self.idle(CHECK_INTERVAL)?;
+                continue;
+            }
             self.add_case_variants(now);
             let open_sources = self.sources.hold();
             if let Some(Suspension { reason, pause }) = self.prepare()? {
@@ -121,7 +143,12 @@ impl Watcher {
             }
             reported_suspension = None;
             check_at = self.now() + CHECK_INTERVAL;
-            match self.schedule.poll_batch(now) {
+            match self.schedule.poll_batch(now, &|path| self.sources.examine(path)) {
+                Some(batch) if batch.is_aside => {
+                    drop(open_sources);
+                    self.announce(&batch, NO_DELETE_LIMIT)?;
+                    self.aside = Some(batch);
+                }
                 Some(batch) => self.run_batch(batch, open_sources)?,
                 None => drop(open_sources),
             }
@@ -131,6 +158,22 @@ impl Watcher {
             self.idle(Duration::ZERO)?;
             self.advance_checkpoint(drained_at);
         }
+    }
+
+    /// Whether a batch is due, but must wait for a program that has a file open.
+    fn awaits_writer(&mut self, now: Duration) -> io::Result<bool> {
+        let is_due = self.schedule.poll_timeout().is_some_and(|due_at| due_at <= now);
+        let writers = self.tree.as_mut().and_then(|tree| tree.writers.as_mut()).filter(|_| is_due);
+        let found =
+            writers.and_then(|writers| writers.find(&self.sources, self.checkpoint_s)).map(<[u8]>::to_vec);
+        // A file that is found only once belongs to a build that makes progress.
+        if let Some(path) = found.as_ref().filter(|_| found == self.awaited_file) {
+            let text =
+                format!("the next release waits, because a program has {} open for writing", Escaped(path));
+            send(&mut self.client, &WatchEvent::Warning(shortened(&text)))?;
+        }
+        self.awaited_file = found;
+        Ok(self.awaited_file.is_some())
     }
 
     /// Drops the watches if a source's path no longer leads to the watched directory, which forces a full comparison.
@@ -151,7 +194,7 @@ impl Watcher {
 
     /// Adds the paths to the next batch that a case-insensitive destination cannot distinguish from the batch's own.
     fn add_case_variants(&mut self, now: Duration) {
-        let Some(batch) = self.schedule.peek_batch(now) else { return };
+        let Some(batch) = self.schedule.peek_batch(now, &|path| self.sources.examine(path)) else { return };
         batch.case_variants = self.variant_finder.find(&self.sources, batch, unix_s());
     }
 
@@ -207,8 +250,7 @@ impl Watcher {
             Ok(Some(pins)) => {
                 self.tree = None;
                 send(&mut self.client, &WatchEvent::Pinned(LongBytes(&pins)))?;
-                while !self.wait(CHECK_INTERVAL)? {}
-                self.receive()?;
+                while self.wait(CHECK_INTERVAL)?.is_none() {}
             }
             Ok(None) => {}
         }
@@ -233,44 +275,69 @@ impl Watcher {
 
     fn run_batch(&mut self, batch: Batch, mut open_sources: Vec<std::fs::File>) -> io::Result<()> {
         let began_s = unix_s();
+        let removals = batch.paths.iter().filter(|(_, change)| *change == Change::Removed).count();
+        let limit = self.limit.as_mut().filter(|_| batch.deletes);
+        let max_delete = limit.map_or(NO_DELETE_LIMIT, |limit| limit.begin(began_s, removals));
+        self.announce(&batch, max_delete)?;
+        let release_at = self.now() + HOLD_MAX;
+        let answer = loop {
+            if let Some(answer) = self.wait(CHECK_INTERVAL)? {
+                break answer;
+            }
+            if self.now() >= release_at {
+                open_sources.clear();
+            }
+        };
+        drop(open_sources);
+        if let Some(limit) = self.limit.as_mut().filter(|_| batch.deletes) {
+            limit.end(unix_s(), answer);
+            if let Some(warning) = limit.take_warning() {
+                send(&mut self.client, &WatchEvent::Warning(shortened(&warning)))?;
+            }
+        }
+        let has_completed =
+            !matches!(answer.outcome, BatchOutcome::Failed | BatchOutcome::DestinationChanged);
+        if batch.kind == BatchKind::Everything && has_completed {
+            self.start_recheck(batch.cause, began_s);
+        }
+        self.schedule.handle_outcome(self.now(), batch, answer.outcome);
+        self.report_progress()
+    }
+
+    fn announce(&mut self, batch: &Batch, max_delete: u64) -> io::Result<()> {
         let mut paths = Vec::new();
         for path in batch.paths.iter().map(|(path, _)| path).chain(&batch.case_variants) {
             // A watched directory's path is shorter than `PATH_MAX`.
             paths.extend_from_slice(&(path.len() as u16).to_le_bytes());
             paths.extend_from_slice(path);
         }
-        send(
-            &mut self.client,
-            &WatchEvent::Batch(WatchBatch { kind: batch.kind, paths: LongBytes(&paths) }),
-        )?;
-        let release_at = self.now() + HOLD_MAX;
-        while !self.wait(CHECK_INTERVAL)? {
-            if self.now() >= release_at {
-                open_sources.clear();
-            }
-        }
-        drop(open_sources);
-        let outcome = self.receive()?;
-        let has_completed = matches!(outcome, BatchOutcome::Done | BatchOutcome::Partial);
-        if batch.kind == BatchKind::Everything && has_completed {
-            self.start_recheck(batch.cause, began_s);
-        }
-        self.schedule.handle_outcome(self.now(), batch, outcome);
+        let Batch { kind, deletes, is_aside, .. } = *batch;
+        let batch = WatchBatch { kind, paths: LongBytes(&paths), deletes, max_delete, is_aside };
+        send(&mut self.client, &WatchEvent::Batch(batch))
+    }
+
+    fn report_progress(&mut self) -> io::Result<()> {
         let progress =
             WatchProgress { has_retries: self.schedule.has_retries(), checkpoint_s: self.checkpoint_s };
         send(&mut self.client, &WatchEvent::Waiting(progress))
     }
 
-    /// Like [`Self::wait`], at a time when the client has nothing to answer.
+    /// Like [`Self::wait`], at a time when the client has at most a batch of large files to answer.
     fn idle(&mut self, timeout: Duration) -> io::Result<()> {
-        if self.wait(timeout)? {
-            return Err(invalid(format!("unexpected answer {:?}", self.receive()?)));
+        let had_aside = self.aside.is_some();
+        if let Some(answer) = self.wait(timeout)? {
+            return Err(invalid(format!("unexpected answer {answer:?}")));
+        }
+        // A suspended watch must not be shown as waiting.
+        if had_aside && self.aside.is_none() && self.tree.is_some() {
+            self.report_progress()?;
         }
         Ok(())
     }
 
-    /// Waits for events or for the client, and handles the events. Returns whether the client's socket is readable.
-    fn wait(&mut self, timeout: Duration) -> io::Result<bool> {
+    /// Waits for events or for the client, and handles the events and the end of a batch of large files. Returns any other
+    /// answer.
+    fn wait(&mut self, timeout: Duration) -> io::Result<Option<WatchAnswer>> {
         let descriptors = std::iter::once(self.client.as_fd()).chain(self.tree.as_ref().map(Tree::as_fd));
         let mut polled: Vec<_> =
             descriptors.map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN)).collect();
@@ -297,13 +364,15 @@ impl Watcher {
                 Err(Stale) => self.tree = None,
             }
         }
-        Ok(has_answer)
-    }
-
-    fn receive(&mut self) -> io::Result<BatchOutcome> {
-        let mut answer = [0];
-        self.client.read_exact(&mut answer)?;
-        BatchOutcome::decode(&answer).map_err(invalid)
+        if !has_answer {
+            return Ok(None);
+        }
+        let mut bytes = [0; WATCH_ANSWER_BYTES];
+        self.client.read_exact(&mut bytes)?;
+        let answer = WatchAnswer::decode(&bytes).map_err(invalid)?;
+        let Some(batch) = self.aside.take_if(|_| answer.is_aside) else { return Ok(Some(answer)) };
+        self.schedule.handle_outcome(self.now(), batch, answer.outcome);
+        Ok(None)
     }
 
     fn now(&self) -> Duration {
@@ -319,7 +388,7 @@ fn send(client: &mut UnixStream, event: &WatchEvent<'_>) -> io::Result<()> {
         | WatchEvent::Warning(bytes) => bytes.len(),
         WatchEvent::Waiting(_) => 0,
     };
-    let mut bytes = vec![0; payload + 16];
+    let mut bytes = vec![0; payload + 32];
     let length = event.encode(&mut bytes[4..]).map_err(invalid)?;
     bytes[..4].copy_from_slice(&(length as u32).to_le_bytes());
     client.write_all(&bytes[..4 + length])

@@ -50,8 +50,8 @@ pub use stream::{
     StreamHello,
 };
 pub use watch::{
-    BatchKind, BatchOutcome, LongBytes, WATCH_MESSAGE_BYTES_MAX, WatchBatch, WatchEvent, WatchProgress,
-    WatchStart, split_source,
+    BatchKind, BatchOutcome, LongBytes, NO_DELETE_LIMIT, WATCH_ANSWER_BYTES, WATCH_MESSAGE_BYTES_MAX,
+    WatchAnswer, WatchBatch, WatchEvent, WatchProgress, WatchStart, WatchedRuleFile, split_source,
 };
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.

@@ -2,8 +2,8 @@
 //! transfers. Control reaches the dataplane's watcher with [`super::PathRequest::Watch`].
 //!
 //! The client sends a [`WatchStart`], and the watcher then sends [`WatchEvent`]s. Each of these is preceded by its
-//! `u32` length. The client answers `Pinned` and `Batch` with one [`BatchOutcome`] byte, and the watcher sends nothing
-//! until it has that answer. Closing the connection ends the watcher.
+//! `u32` length. The client answers `Pinned` and `Batch` with a [`WatchAnswer`]. The watcher sends nothing until it has
+//! that answer, except after a batch that runs [aside](WatchBatch::is_aside). Closing the connection ends the watcher.
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, records};
 
 records! {
@@ -23,6 +23,34 @@ records! {
         pub rescan_interval_s: u32,
         /// The last [`WatchProgress::checkpoint_s`]; 0 for a new watch.
         pub checkpoint_s: i64,
+        /// The [`WatchedRuleFile`]s.
+        pub rule_files: LongBytes<'a>,
+        /// Identifies the destination in the record of deletions.
+        pub counterpart: &'a [u8],
+        /// The number of entries that may be deleted in 24 hours, or [`NO_DELETE_LIMIT`].
+        pub max_delete: u64,
+        /// The client can run a batch beside another one.
+        pub runs_aside: bool,
+        /// No batch may start while a changed file is open for writing.
+        pub awaits_writers: bool,
+    }
+
+    /// A file from which the rules were read.
+    pub struct WatchedRuleFile<'a> {
+        /// Its absolute path.
+        pub path: &'a [u8],
+        /// The [checksum](crate::wire::checksum) of its content at that time.
+        pub checksum: u32,
+    }
+
+    /// The client's answer. It has [`WATCH_ANSWER_BYTES`].
+    pub struct WatchAnswer {
+        /// How the transfer ended.
+        pub outcome: BatchOutcome,
+        /// As in the batch.
+        pub is_aside: bool,
+        /// The number of entries that the transfer has deleted.
+        pub deleted: u64,
     }
 
     /// The state of a watcher after a batch.
@@ -39,6 +67,12 @@ records! {
         pub kind: BatchKind,
         /// Paths relative to the destination, as in [`super::strings`]. The empty path is the destination itself.
         pub paths: LongBytes<'a>,
+        /// The transfer may delete, if the watch does.
+        pub deletes: bool,
+        /// Its limit on deletions, or [`NO_DELETE_LIMIT`].
+        pub max_delete: u64,
+        /// It has only large files, and other batches start while it runs.
+        pub is_aside: bool,
     }
 }
 
@@ -53,7 +87,7 @@ messages! {
         Waiting(WatchProgress) = 3,
         /// The watcher sends nothing for this reason. It resumes by itself with a full comparison.
         Suspended(&'a [u8]) = 4,
-        /// Some changes will be missed for this reason.
+        /// Some changes wait, or will be missed, for this reason.
         Warning(&'a [u8]) = 5,
     }
 }
@@ -79,6 +113,8 @@ codes! {
         Failed = 3,
         /// The receiver refused it with [`crate::wire::DESTINATION_CHANGED`].
         DestinationChanged = 4,
+        /// Everything arrived, but nothing was deleted, because of the limit.
+        OverMaxDelete = 5,
     }
 }
 
@@ -110,3 +146,9 @@ pub fn split_source(source: &[u8]) -> (&[u8], &[u8]) {
 
 /// Maximum size of a [`WatchStart`] or a [`WatchEvent`].
 pub const WATCH_MESSAGE_BYTES_MAX: usize = 2 * crate::wire::LISTS_BYTES_MAX;
+
+/// The size of a [`WatchAnswer`].
+pub const WATCH_ANSWER_BYTES: usize = 10;
+
+/// Stands for a watch or a batch without `--max-delete`.
+pub const NO_DELETE_LIMIT: u64 = u64::MAX;

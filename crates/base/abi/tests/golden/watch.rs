@@ -15,16 +15,31 @@ fn watch_messages() {
         pins,
         rescan_interval_s: 2,
         checkpoint_s: 3,
+        rule_files: LongBytes(b"f"),
+        counterpart: b"c",
+        max_delete: 5,
+        runs_aside: true,
+        awaits_writers: false,
     };
     let events = [
         WatchEvent::Pinned(pins),
-        WatchEvent::Batch(WatchBatch { kind: BatchKind::Paths, paths: LongBytes(b"\x01\0a") }),
+        WatchEvent::Batch(WatchBatch {
+            kind: BatchKind::Paths,
+            paths: LongBytes(b"\x01\0a"),
+            deletes: true,
+            max_delete: 6,
+            is_aside: false,
+        }),
         WatchEvent::Waiting(WatchProgress { has_retries: true, checkpoint_s: 4 }),
         WatchEvent::Suspended(b"s"),
         WatchEvent::Warning(b"w"),
     ];
     let mut lines = vec![hex(&PathRequest::Watch(7)), hex(&start)];
     lines.extend(events.iter().map(hex));
+    lines.push(hex(&WatchedRuleFile { path: b"/r", checksum: 7 }));
+    let answer = WatchAnswer { outcome: BatchOutcome::Partial, is_aside: true, deleted: 8 };
+    assert_eq!(dwcp_abi::codec::Encoded::encode(&answer, &mut [0; 16]), Ok(WATCH_ANSWER_BYTES));
+    lines.push(hex(&answer));
     lines.push(hex(&WatchJob { key: 5, is_full: true }));
     // The lists are in numeric order.
     lines.push(format!("{:?}\n{:?}\n", BatchKind::ALL, BatchOutcome::ALL));

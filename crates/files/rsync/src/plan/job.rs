@@ -9,6 +9,7 @@ use crate::arguments::ParsedOptions;
 use crate::output::Verbosity;
 
 /// Everything that the caller needs to open the nodes of a job and to build its request.
+#[derive(Clone)]
 pub struct JobPlan {
     /// The sources and the destination.
     pub operands: Operands,

@@ -54,6 +54,10 @@ pub struct WatchPlan {
     pub rescan_interval_seconds: Option<u32>,
     /// The local paths that the command writes, each with its name in messages. They must be outside the sources.
     pub written: Vec<(&'static str, OsString)>,
+    /// The files from which the rules were read.
+    pub rule_files: Vec<dwcp_api::RuleFile>,
+    /// The command has `--log-file`.
+    pub has_log: bool,
 }
 
 /// How the command follows a transfer and reports its outcome.
@@ -153,7 +157,12 @@ impl SyncArguments {
             written.push(("the destination", OsString::from_vec(operands.destination.clone())));
         }
         written.extend(self.rsync.0.value(Opt::LogFile).map(|path| ("--log-file", path.to_owned())));
-        let watch = WatchPlan { rescan_interval_seconds: self.rescan_interval, written };
+        let watch = WatchPlan {
+            rescan_interval_seconds: self.rescan_interval,
+            written,
+            rule_files: super::request::rule_files::take(),
+            has_log: self.rsync.has(Opt::LogFile),
+        };
         Ok(if self.detach { Run::StoredWatch(watch) } else { Run::Watch(watch) })
     }
 }

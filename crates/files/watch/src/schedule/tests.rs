@@ -2,13 +2,21 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use BatchOutcome::{DestinationChanged, Done, Failed, Partial};
-use Change::{Attributes, Contents, Removed};
+use BatchOutcome::{DestinationChanged, Done, Failed, OverMaxDelete, Partial};
+use Change::{Attributes, Contents, Removed, Written};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
+}
+
+/// Names that start with `dir` are directories, and those that start with `big` have 100 MiB.
+fn examine(path: &[u8]) -> Entry {
+    match path {
+        [b'd', b'i', b'r', ..] => Entry::Other,
+        _ => Entry::File { size: if path.starts_with(b"big") { 100 << 20 } else { 1 } },
+    }
 }
 
 fn names(batch: &Batch) -> String {
@@ -18,12 +26,17 @@ fn names(batch: &Batch) -> String {
 
 /// Runs the next batch as soon as it is due. Returns its time in milliseconds and its paths.
 fn run(schedule: &mut Schedule, now: &mut Duration, outcome: BatchOutcome) -> (u128, String) {
+    let batch = next(schedule, now);
+    let names = names(&batch);
+    schedule.handle_outcome(*now, batch, outcome);
+    (now.as_millis(), names)
+}
+
+fn next(schedule: &mut Schedule, now: &mut Duration) -> Batch {
     loop {
         *now = schedule.poll_timeout().unwrap().max(*now);
-        if let Some(batch) = schedule.poll_batch(*now) {
-            let names = names(&batch);
-            schedule.handle_outcome(*now, batch, outcome);
-            return (now.as_millis(), names);
+        if let Some(batch) = schedule.poll_batch(*now, &examine) {
+            return batch;
         }
     }
 }
@@ -43,7 +56,7 @@ fn a_directory_replaces_its_descendants_but_not_its_siblings() {
         ("e/f", Contents),
     ];
     changes.iter().for_each(|(path, change)| schedule.handle_change(now, path.as_bytes(), *change));
-    assert_eq!(schedule.poll_batch(ms(199)), None);
+    assert_eq!(schedule.poll_batch(ms(199), &examine), None);
     assert_eq!(run(&mut schedule, &mut now, Done), (200, "Paths d d.x d0 e/f".into()));
     assert_eq!(run(&mut schedule, &mut now, Done), (200, "Attributes e".into()));
     assert_eq!(schedule.poll_timeout(), None);
@@ -54,7 +67,7 @@ fn a_file_that_is_written_continuously_is_sent_once_a_second() {
     let (mut schedule, mut starts) = (Schedule::new(false, 1 << 20, Duration::ZERO), Vec::new());
     for now in (0..3500).step_by(50) {
         schedule.handle_change(ms(now), b"log", Contents);
-        if let Some(batch) = schedule.poll_batch(ms(now)) {
+        if let Some(batch) = schedule.poll_batch(ms(now), &examine) {
             starts.push(now);
             schedule.handle_outcome(ms(now), batch, Done);
         }
@@ -119,7 +132,7 @@ fn a_slow_periodic_comparison_lengthens_the_next_pause() {
     {
         schedule.require_comparison(now, cause);
         now = schedule.poll_timeout().unwrap();
-        let batch = schedule.poll_batch(now).unwrap();
+        let batch = schedule.poll_batch(now, &examine).unwrap();
         now += ms(duration_ms);
         schedule.handle_outcome(now, batch, Done);
         now += ms(pause_ms);
@@ -127,19 +140,92 @@ fn a_slow_periodic_comparison_lengthens_the_next_pause() {
     }
 }
 
+/// Runs the next batch. Returns its paths, after `-` if it may delete, and after `&` if it runs aside.
+fn marked(schedule: &mut Schedule, now: &mut Duration, outcome: BatchOutcome) -> String {
+    let batch = next(schedule, now);
+    let marked = format!(
+        "{}{}{}",
+        if batch.deletes { "-" } else { "" },
+        if batch.is_aside { "&" } else { "" },
+        names(&batch)
+    );
+    schedule.handle_outcome(*now, batch, outcome);
+    marked
+}
+
 #[test]
-fn a_failing_file_delays_neither_deletions_nor_later_changes() {
-    let (mut schedule, mut now) = (Schedule::new(true, 1 << 20, Duration::ZERO), ms(0));
-    schedule.handle_change(now, b"bad", Contents);
-    schedule.handle_change(now, b"old", Removed);
-    assert_eq!(run(&mut schedule, &mut now, Partial), (200, "Paths bad old".into()));
-    assert_eq!(run(&mut schedule, &mut now, Done), (200, "Paths old".into()));
-    schedule.handle_change(ms(2000), b"new", Contents);
-    assert_eq!(run(&mut schedule, &mut now, Done), (2200, "Paths new".into()));
-    let retries: Vec<_> = (0..6).map(|_| run(&mut schedule, &mut now, Partial).0 / 1000).collect();
+fn a_failing_file_holds_deletions_back_but_delays_no_later_change() {
+    let mut schedule = Schedule::new(true, 1 << 20, Duration::ZERO);
+    let now = &mut ms(0);
+    schedule.handle_change(*now, b"bad", Contents);
+    assert_eq!(marked(&mut schedule, now, Partial), "-Paths bad");
+    schedule.handle_change(*now, b"new", Contents);
+    assert_eq!(marked(&mut schedule, now, Done), "Paths new");
+    let retries: Vec<_> = (0..6).map(|_| run(&mut schedule, now, Partial).0 / 1000).collect();
     assert_eq!(retries, [5, 25, 105, 425, 1325, 2225]);
-    assert_eq!(run(&mut schedule, &mut now, Done).1, "Paths bad");
-    assert!(!schedule.has_retries());
+    schedule.handle_change(*now, b"old", Removed);
+    schedule.handle_change(*now, b"dir", Contents);
+    assert_eq!(marked(&mut schedule, now, Done), "Paths dir");
+    assert_eq!(marked(&mut schedule, now, Done), "-Paths bad dir old");
+    assert!(*now < ms(2_260_000) && !schedule.has_retries(), "{now:?}");
+}
+
+#[test]
+fn nothing_is_deleted_until_a_failed_comparison_has_succeeded() {
+    let mut schedule = Schedule::new(true, 1 << 20, Duration::ZERO);
+    let now = &mut ms(0);
+    schedule.require_comparison(*now, Cause::UnknownDestination);
+    assert_eq!(marked(&mut schedule, now, Partial), "-Everything");
+    schedule.handle_change(*now, b"old", Removed);
+    let sent = [Partial, Done, Done].map(|outcome| marked(&mut schedule, now, outcome));
+    assert_eq!(
+        (sent, schedule.poll_timeout()),
+        (["-Everything", "-Everything", "-Paths old"].map(String::from), None)
+    );
+}
+
+#[test]
+fn deletions_over_the_limit_wait_for_a_confirmation() {
+    let mut schedule = Schedule::new(true, 1 << 20, Duration::ZERO);
+    let now = &mut ms(0);
+    schedule.handle_change(*now, b"one", Removed);
+    assert_eq!(marked(&mut schedule, now, OverMaxDelete), "-Paths one");
+    schedule.handle_change(*now, b"two", Removed);
+    schedule.handle_change(*now, b"new", Contents);
+    assert_eq!(marked(&mut schedule, now, Done), "Paths new");
+    schedule.handle_confirmation(*now);
+    assert_eq!((marked(&mut schedule, now, Done), *now), ("-Paths one two".to_owned(), ms(1200)));
+}
+
+#[test]
+fn a_growing_large_file_rests_between_its_transfers() {
+    let (mut schedule, mut starts) = (Schedule::new(false, 1 << 20, Duration::ZERO), Vec::new());
+    schedule.run_large_files_aside();
+    for now in (0..40_000).step_by(100) {
+        if now < 25_000 {
+            schedule.handle_change(ms(now), b"big", Written);
+        }
+        if let Some(batch) = schedule.poll_batch(ms(now), &examine) {
+            starts.push(now / 1000);
+            schedule.handle_outcome(ms(now), batch, Done);
+        }
+    }
+    assert_eq!((starts, schedule.poll_timeout()), (vec![1, 11, 21, 31], None));
+}
+
+#[test]
+fn other_files_pass_a_large_one_but_deletions_and_its_own_rename_do_not() {
+    let mut schedule = Schedule::new(true, 1 << 20, Duration::ZERO);
+    schedule.run_large_files_aside();
+    let now = &mut ms(0);
+    schedule.handle_change(*now, b"big", Contents);
+    let large = next(&mut schedule, now);
+    for (path, change) in [("small", Contents), ("old", Removed), ("big", Removed)] {
+        schedule.handle_change(*now, path.as_bytes(), change);
+    }
+    assert_eq!(marked(&mut schedule, now, Done), "Paths small");
+    schedule.handle_outcome(*now, large, Done);
+    assert_eq!(marked(&mut schedule, now, Done), "-Paths big old");
 }
 
 #[test]
@@ -147,7 +233,7 @@ fn a_failing_peer_gets_few_transfers_and_then_every_change() {
     let (mut schedule, mut attempts) = (Schedule::new(false, 1 << 20, Duration::ZERO), 0);
     for second in 0..600 {
         schedule.handle_change(ms(second * 1000), second.to_string().as_bytes(), Contents);
-        while let Some(batch) = schedule.poll_batch(ms(second * 1000)) {
+        while let Some(batch) = schedule.poll_batch(ms(second * 1000), &examine) {
             attempts += 1;
             schedule.handle_outcome(ms(second * 1000), batch, Failed);
         }
@@ -173,7 +259,7 @@ fn deletions_wait_for_the_end_of_a_burst_up_to_a_limit() {
             if now == 5000 {
                 schedule.handle_change(ms(now), b"new", Contents);
             }
-            let Some(batch) = schedule.poll_batch(ms(now)) else { continue };
+            let Some(batch) = schedule.poll_batch(ms(now), &examine) else { continue };
             let first = if names(&batch).contains("gone") { &mut deleted_at } else { &mut sent_at };
             first.get_or_insert(now);
             schedule.handle_outcome(ms(now), batch, Done);
@@ -208,7 +294,7 @@ fn every_change_is_covered_by_a_later_successful_batch() {
                 };
                 stale.extend(covered.into_iter().filter(|_| outcome != Done));
                 schedule.handle_outcome(now, batch, outcome);
-            } else if let Some(batch) = schedule.poll_batch(now) {
+            } else if let Some(batch) = schedule.poll_batch(now, &examine) {
                 let covers = |(path, is_attributes): &(Vec<u8>, bool)| match batch.kind {
                     BatchKind::Everything => true,
                     BatchKind::Paths => batch.paths.iter().any(|(listed, _)| path.starts_with(listed)),

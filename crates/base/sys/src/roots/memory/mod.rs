@@ -9,6 +9,7 @@
 //! is never a reason to refuse, because `--delete empty/ dir/` is the usual way to empty a directory.
 mod check;
 mod confirmation;
+mod deletions;
 mod job;
 mod links;
 mod mount_points;
@@ -20,6 +21,7 @@ use std::path::PathBuf;
 
 pub use check::Acceptance;
 pub use confirmation::is_token;
+pub use deletions::RecentDeletions;
 pub use links::LinkCheck;
 pub use records::Memory;
 pub use route::RouteUse;

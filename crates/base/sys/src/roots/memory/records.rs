@@ -80,6 +80,14 @@ impl Memory {
         path.into_iter().try_for_each(|parent| parent?.sync_all())
     }
 
+    /// Removes a file if it exists.
+    pub(super) fn remove(&self, name: &str) -> io::Result<()> {
+        match self.directory.as_ref().map(|directory| fs::remove_file(directory.join(name))) {
+            Some(Err(error)) if !is_absent(&error) => Err(error),
+            Some(Ok(()) | Err(_)) | None => Ok(()),
+        }
+    }
+
     /// The time since a file was last written or [renewed](Self::renew).
     pub(super) fn age(&self, name: &str) -> Option<Duration> {
         let modified = fs::metadata(self.directory.as_ref()?.join(name)).ok()?.modified().ok()?;

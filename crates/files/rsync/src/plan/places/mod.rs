@@ -75,7 +75,7 @@ fn colon_after_host(operand: &[u8]) -> Option<usize> {
 }
 
 /// The sources and the destination of a command line.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Operands {
     /// The host of all sources, or else of the destination.
     pub(super) host: Option<Host>,

@@ -8,7 +8,7 @@ use dwcp_abi::options::Opt;
 use dwcp_rule_file::{BadLine, Fault};
 use dwcp_terminal::output::plain;
 
-use super::read_once;
+use super::{read_once, rule_files};
 use crate::arguments::ParsedOptions;
 use crate::mode;
 
@@ -26,7 +26,7 @@ pub(super) struct ListReader<'a> {
 impl ListReader<'_> {
     /// The paths in a list, each with the number of its line. They keep their bytes, because a name may have any encoding.
     pub(super) fn paths(self, path: &OsStr) -> Result<Lines, String> {
-        Ok(self.without_comments(self.raw_lines(path)?))
+        Ok(self.without_comments(self.raw_lines(path, &self.read(path)?)?))
     }
 
     /// The lines of a file of patterns, without its comments.
@@ -36,10 +36,12 @@ impl ListReader<'_> {
 
     /// The lines of a file of rules that are not blank.
     pub(super) fn rule_lines(self, path: &OsStr) -> Result<Lines, String> {
+        let text = self.read(path)?;
+        rule_files::remember(path, &text);
         if self.is_from_program() {
-            return self.raw_lines(path);
+            return self.raw_lines(path, &text);
         }
-        dwcp_rule_file::lines(&self.read(path)?).map_err(|BadLine { number, fault }| {
+        dwcp_rule_file::lines(&text).map_err(|BadLine { number, fault }| {
             let other_fix =
                 if fault == Fault::Nul { ", or add --from0 if they separate its lines" } else { "" };
             format!("{}:{number}: {fault}{other_fix}", plain(&path.to_string_lossy()))
@@ -82,12 +84,12 @@ impl ListReader<'_> {
         Ok(text)
     }
 
-    fn raw_lines(self, path: &OsStr) -> Result<Lines, String> {
-        let (text, shown) = (self.read(path)?, plain(&path.to_string_lossy()));
+    fn raw_lines(self, path: &OsStr, text: &[u8]) -> Result<Lines, String> {
+        let shown = plain(&path.to_string_lossy());
         if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
             return Err(format!("{shown} is in UTF-16; save it as UTF-8"));
         }
-        let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text);
+        let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         let is_nul_separated = self.is_from_program();
         if !is_nul_separated && text.contains(&0) {
             return Err(format!("{shown} contains NUL bytes; add --from0 if they separate its lines"));

@@ -4,6 +4,7 @@ mod lists;
 mod orders;
 pub(crate) mod read_once;
 mod resolve;
+pub(crate) mod rule_files;
 mod rules;
 mod super_user;
 mod values;

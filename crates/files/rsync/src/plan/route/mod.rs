@@ -21,6 +21,7 @@ pub trait Hosts {
 }
 
 /// The nodes that carry a job.
+#[derive(Clone)]
 pub enum RoutePlan {
     /// This host's node, and its configured peer of this name.
     Peer(String),

@@ -9,6 +9,7 @@ use crate::plan::places::Host;
 use crate::plan::request::without_fake_super;
 
 /// How the far end is reached and started.
+#[derive(Clone)]
 pub struct SshPlan {
     /// The host of the remote operands.
     pub host: Host,

@@ -41,7 +41,9 @@ pub(crate) use restored::withholds_source;
 pub use restored::{await_members, pause_mirrors};
 pub(crate) use retry::retry;
 pub(crate) use routes::route_error;
-pub use standing::{current_version, is_being_delivered, next_version, publish_suspension, watch_request};
+pub use standing::{
+    changed_stamp, current_version, is_being_delivered, next_version, publish_suspension, watch_request,
+};
 pub(crate) use standing::{is_in_force, standing_notice, version_in_force};
 pub(crate) use status::listing;
 pub use status::{list, status};

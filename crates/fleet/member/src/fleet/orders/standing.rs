@@ -145,10 +145,26 @@ pub(super) async fn with_stamp(fleet: &Fleet, mut order: Order) -> Result<Order,
     Ok(order)
 }
 
-/// Submits the next version of a watched source, unless the version in force is current. Returns the new order's ID.
+/// The stamp of a watched source, unless the version in force is current.
+pub async fn changed_stamp(fleet: &Rc<Fleet>, first: OrderId) -> Result<Option<u64>, OrderError> {
+    let current = current_version(fleet, first).ok_or_else(|| cancelled(first))?;
+    let stamp = scan(fleet, &current.order).await?.stamp;
+    Ok(Some(stamp).filter(|stamp| !is_current(&current, *stamp)))
+}
+
+fn is_current(version: &Ledger, stamp: u64) -> bool {
+    version.order.watched().is_some_and(|watched| watched.stamp == stamp) && version.keeps_parts()
+}
+
+/// Submits the next version of a watched source, unless the version in force is current, or the source has changed since it
+/// had the stamp `settled`. Returns the new order's ID.
 ///
 /// The receivers are not asked, because one that refuses or cannot take part must not hold up the others.
-pub async fn next_version(fleet: &Rc<Fleet>, first: OrderId) -> Result<Option<OrderId>, OrderError> {
+pub async fn next_version(
+    fleet: &Rc<Fleet>,
+    first: OrderId,
+    settled: Option<u64>,
+) -> Result<Option<OrderId>, OrderError> {
     let local = writable_member(fleet).await?;
     let current = current_version(fleet, first).ok_or_else(|| cancelled(first))?;
     // A stable release stays in force beside a candidate from another source, but must not replace it.
@@ -161,8 +177,7 @@ pub async fn next_version(fleet: &Rc<Fleet>, first: OrderId) -> Result<Option<Or
         return Ok(None);
     }
     let scan = scan(fleet, &current.order).await?;
-    let is_unchanged = current.order.watched().is_some_and(|watched| watched.stamp == scan.stamp);
-    if is_unchanged && current.keeps_parts() {
+    if is_current(&current, scan.stamp) || settled.is_some_and(|stamp| stamp != scan.stamp) {
         return Ok(None);
     }
     let mut order = Order {
