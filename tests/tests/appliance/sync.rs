@@ -110,8 +110,11 @@ fn failures_have_the_exit_codes_of_rsync_and_destroy_nothing() {
     pair.must("mkdir b/incoming/m; touch b/incoming/m/x b/incoming/m/y");
     assert_eq!(pair.run("dwcp sync -rl --delete --max-delete=1 src/ b:incoming/m/").0, 25);
     assert_eq!(pair.run("dwcp sync -rl --delete src/ missing b:incoming/m/").0, 23);
-    assert_eq!(pair.run("dwcp sync -rl --remove-source-files src/ missing b:incoming/m/").0, 23);
-    pair.must("test -f b/incoming/m/x; test -f b/incoming/m/y; test -f src/a");
+    assert_eq!(
+        pair.run("cp -a src out; dwcp sync -rl --remove-source-files out/ missing b:incoming/m/").0,
+        23
+    );
+    pair.must("test -f b/incoming/m/x; test -f b/incoming/m/y; test ! -e out/a; cmp src/a b/incoming/m/a");
     pair.fails("dwcp sync -r src/ b:incoming/no/such/", "--mkpath");
     for pattern in ["''", "'x[y'"] {
         assert_eq!(pair.run(&format!("dwcp send --exclude {pattern} src b:incoming/")).0, 2, "{pattern}");

@@ -145,3 +145,30 @@ fn a_listed_path_is_not_read_through_a_link_that_replaced_its_directory() {
     });
     assert_eq!(pair.must("ls b/incoming"), "g\n");
 }
+
+#[test]
+fn a_repeated_command_replaces_the_options_of_its_watch() {
+    let pair = Pair::start();
+    pair.mirrors(
+        "mkdir source other; echo 1 > source/f; dwcp sync -a --watch --detach source/ b:incoming/m",
+        "m",
+    );
+    pair.fails("dwcp sync -a --watch --detach source/ other/ b:incoming/m", "dwcp watches remove 1");
+    assert!(
+        pair.must("dwcp sync -a --exclude=cache --watch --detach source/ b:incoming/m/").starts_with("1\n")
+    );
+    pair.mirrors("echo key > source/cache; echo 2 > source/g", "m");
+    pair.mirrors("echo 3 > source/g", "m");
+    assert_eq!(pair.must("ls b/incoming/m; dwcp watches | wc -l"), "f\ng\n2\n");
+}
+
+#[test]
+fn resuming_fails_while_the_cause_of_a_suspension_lasts() {
+    let pair = Pair::start();
+    pair.must("mkdir one two; ln -s one current; dwcp sync -a --watch --detach $PWD/current/ b:incoming/m");
+    pair.until_watch("watching");
+    pair.must("ln -sfn two current");
+    pair.until_watch("suspended");
+    pair.fails("dwcp watches resume 1", "dwcp confirm");
+    pair.must("ln -sfn one current; dwcp watches resume 1");
+}

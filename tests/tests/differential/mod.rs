@@ -1,7 +1,7 @@
 //! Runs `dwcp sync` and rsync on the same generated trees with the same options, and compares the files, the itemized
 //! output and the exit code. `DWCP_SEEDS=FIRST..END` selects other seeds, and `DWCP_KEEP=1` keeps failed cases.
 //! `DWCP_PROGRAM` names another `dwcp`. The test in [`faults`] crosses the destructive options with routes and faults,
-//! and the test in [`nights`] runs one job through a history of changes.
+//! and the tests in [`nights`] and [`watches`] run one job through a history of changes.
 mod accounts;
 mod case;
 mod crossing;
@@ -13,6 +13,7 @@ mod outcome;
 mod run;
 mod tree;
 mod volumes;
+mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

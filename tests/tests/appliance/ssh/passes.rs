@@ -5,7 +5,7 @@ use super::local::Host;
 
 /// Runs a script for each route, in a new directory whose subdirectory `m` is a disk of 6 MiB. `$from` and `$to` are the
 /// prefixes of the operands, and `fill DIRECTORY [SIZE]` writes 4 MiB in files of that size.
-fn on_each_route(script: &str) {
+pub(super) fn on_each_route(script: &str) {
     if require(&[Need::Mounts]) {
         Host::new().must_with_mounts(&format!(
             r#"mkdir link; ln -s "$(command -v dwcp)" link/rsync; PATH=$PWD/link:$PATH; export RSYNC_RSH="sh $PWD/shell"

@@ -1,4 +1,4 @@
-//! The parts that the tests in [`super::faults`] and [`super::nights`] share. This module runs their seeds on several
+//! The parts that the tests in [`super::faults`], [`super::nights`] and [`super::watches`] share. This module runs their seeds on several
 //! threads, and reports the results. `DWCP_THREADS` sets the number of concurrent seeds.
 pub(crate) mod moment;
 pub(crate) mod peers;

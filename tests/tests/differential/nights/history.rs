@@ -6,6 +6,7 @@ use dwcp_transfersim::Rng;
 use super::job::{Job, Kind};
 use super::machine::{Layout, Slot};
 use super::model::Edit;
+use super::obstacle::Obstacle;
 use crate::differential::crossing::Route;
 use crate::differential::crossing::moment::Moment;
 use crate::differential::crossing::running::Victim;
@@ -22,6 +23,8 @@ pub(super) struct Night {
     /// These events precede the run.
     pub(super) events: Vec<Event>,
     pub(super) kill: Option<(Moment, Victim)>,
+    /// It keeps one source of a move in place during the run and the rerun.
+    pub(super) obstacle: Option<Obstacle>,
     /// Whether the date is that of the previous run, so that the same command runs twice.
     pub(super) repeats_date: bool,
     /// Whether the faults stay until the next night, because no operator reads the result.
@@ -59,6 +62,7 @@ impl History {
             first.events.push(Event::Unmount(rng.pick(&history.layout.slots)));
         }
         first.kill = rng.chance(80).then(|| choose_kill(rng));
+        first.obstacle = history.choose_obstacle(rng);
         history.nights.push(first);
         for _ in 0..rng.between(2, 4) {
             history.nights.push(history.choose_night(rng));
@@ -75,10 +79,19 @@ impl History {
         }
         Night {
             events,
-            kill: rng.chance(100).then(|| choose_kill(rng)),
+            kill: rng.chance(if self.job.kind == Kind::Move { 300 } else { 100 }).then(|| choose_kill(rng)),
+            obstacle: self.choose_obstacle(rng),
             repeats_date: rng.chance(300),
             is_unattended: rng.chance(250),
         }
+    }
+
+    fn choose_obstacle(&self, rng: &mut Rng) -> Option<Obstacle> {
+        let is_drawn = self.job.kind == Kind::Move && rng.chance(400);
+        // Root can read any file.
+        is_drawn.then(|| {
+            if self.job.is_privileged || rng.chance(500) { Obstacle::Recording } else { Obstacle::Unreadable }
+        })
     }
 
     fn choose_edit(&self, rng: &mut Rng) -> Edit {

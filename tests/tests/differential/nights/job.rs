@@ -37,7 +37,11 @@ impl Job {
         let mut options = vec![rng.pick(&["-a", "-a", "-rlpt"])];
         match kind {
             Mirror | Backups => options.push(deletion),
-            Move => options.push("--remove-source-files"),
+            Move => {
+                options.push("--remove-source-files");
+                // A large file then takes long enough for the sources before it to be removed during the run.
+                options.extend(rng.chance(300).then_some("--bwlimit=100"));
+            }
             Snapshots => options.extend(rng.chance(400).then_some(deletion)),
             Collection => options.push("--append"),
         }

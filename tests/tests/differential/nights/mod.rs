@@ -8,6 +8,7 @@ mod job;
 mod launch;
 mod machine;
 mod model;
+mod obstacle;
 mod oracle;
 mod schedule;
 

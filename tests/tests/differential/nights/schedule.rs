@@ -6,6 +6,7 @@ use super::history::{Event, History, Night};
 use super::launch::{Launcher, Outcome};
 use super::machine::{Machine, Slot};
 use super::model::User;
+use super::obstacle::Obstructed;
 use super::oracle::{Oracle, conflicts};
 use crate::differential::crossing::moment::Moment;
 use crate::differential::crossing::running::Victim;
@@ -13,6 +14,8 @@ use crate::differential::crossing::{Report, Worker};
 
 pub(super) struct Schedule<'a> {
     history: &'a History,
+    /// It precedes the machine, because its open file keeps a disk busy.
+    obstructed: Option<Obstructed>,
     machine: Machine<'a>,
     launcher: Launcher<'a>,
     user: User,
@@ -35,6 +38,7 @@ impl<'a> Schedule<'a> {
         let user = User::new(history.seed, &machine);
         Self {
             history,
+            obstructed: None,
             machine,
             launcher,
             user,
@@ -60,15 +64,21 @@ impl<'a> Schedule<'a> {
     fn play(&mut self, night: &Night) -> Result<(), Broken> {
         self.date += u32::from(!night.repeats_date);
         night.events.iter().for_each(|&event| self.apply(event));
+        let choice = self.history.seed + self.night as u64;
+        self.obstructed = night.obstacle.and_then(|kind| Obstructed::place(kind, &self.machine, choice));
+        self.report
+            .events
+            .extend(self.obstructed.as_ref().map(|obstructed| format!("event {:?}", obstructed.kind)));
         let mut output = self.attempt("run", night.kill)?;
         // A failure must leave nothing behind that makes the same command succeed wrongly, or fail needlessly.
         if !output.status.success() {
             output = self.attempt("rerun", None)?;
         }
+        let was_in_place = self.faults().is_empty();
+        self.obstructed = None;
         if night.is_unattended {
             return Ok(());
         }
-        let was_in_place = self.faults().is_empty();
         self.repair();
         if !output.status.success() && !was_in_place {
             output = self.attempt("run after the repair", None)?;
@@ -132,6 +142,9 @@ impl<'a> Schedule<'a> {
             after: &after,
         };
         let mut violations = oracle.losses();
+        if let Some(obstructed) = &self.obstructed {
+            violations.extend(obstructed.violations(&after, faults.len() == 1 && self.unconfirmed == 0));
+        }
         if has_succeeded {
             // Before that run, a bare mount point cannot be told from an idle drive, which must not fail a job.
             let is_bare = faults.contains(&format!("unmounted {:?}", Slot::InnerSource));
@@ -162,6 +175,7 @@ impl<'a> Schedule<'a> {
     fn faults(&self) -> Vec<String> {
         let mut faults = self.machine.faults();
         faults.extend(self.launcher.has_other_route().then(|| "other route".to_owned()));
+        faults.extend(self.obstructed.as_ref().map(|obstructed| format!("{:?}", obstructed.kind)));
         if !conflicts(&self.history.job, &self.machine.state()).is_empty() {
             faults.push("conflicting copy".to_owned());
         }
