@@ -70,6 +70,16 @@ fn a_bare_source_is_refused_on_every_route_until_it_is_confirmed() {
 }
 
 #[test]
+fn a_confirmation_of_a_bare_point_ends_when_its_disk_is_back() {
+    without_node(
+        "disk one src; echo a > src/a; mirror() { dwcp sync -a --delete src/ mirror/; }; mirror
+        unplug src; refused 'not mounted' mirror; $confirm
+        plug one src; refused 'another disk' mirror
+        unplug src; refused 'not mounted' mirror; test -f mirror/a",
+    );
+}
+
+#[test]
 fn a_new_job_knows_the_mount_points_of_the_earlier_ones() {
     without_node(
         "disk one 'our disk'; mkdir out; echo a > out/a; dwcp sync -a out/ 'our disk/monday/'; unplug \"'our disk'\"

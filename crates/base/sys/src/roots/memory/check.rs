@@ -43,7 +43,7 @@ impl Memory {
     /// below that root.
     ///
     /// # Errors
-    /// [`Refused`]. No record has changed then.
+    /// [`Refused`]. The run is not recorded then.
     pub fn check(&self, run: &Run<'_>, reach: impl Fn(usize, &Path) -> Reach) -> Result<Checked, Refused> {
         // Opening a root starts its automounter, so the table is read afterwards.
         let mut found = find_roots(run.roots);
@@ -197,7 +197,13 @@ impl<'a> Comparison<'a> {
         let bare = self.changes[earlier_changes..].last().map(|change| change.summary.clone());
         let first_disk = self.changes.len();
         let Some(holder) = holder else { return Ok(()) };
-        self.learn(self.table.lasting_mount(holder), None);
+        let lasting = self.table.lasting_mount(holder);
+        let known = self.learned.len();
+        self.learn(lasting, None);
+        if self.points.was_confirmed(&lasting.point) && !self.run.is_dry_run {
+            // The confirmation of the bare point ends now, even if this run is refused because of the disk that is back.
+            Acceptance { memory: self.memory.clone(), facts: self.learned.split_off(known) }.apply();
+        }
         self.compare_disk(found, holder, &found.place, Path::new(""))?;
         // A move into a dated directory has a new place every night, but its mount point stays.
         if self.run.moves && found.root.role == Role::Destination && holder.point != found.place {

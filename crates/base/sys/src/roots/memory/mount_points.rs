@@ -14,6 +14,8 @@ pub(super) struct MountPoints {
     expected: BTreeMap<PathBuf, Expectation>,
     /// A mount point, and a root whose runs have entered its file system.
     entered: BTreeSet<(PathBuf, PathBuf)>,
+    /// The points that an operator has ever confirmed as ordinary directories.
+    confirmed: BTreeSet<PathBuf>,
 }
 
 /// Why a path is a mount point.
@@ -67,6 +69,7 @@ impl MountPoints {
             }
             [b"directory", point] => {
                 self.expected.remove(as_path(point));
+                self.confirmed.insert(as_path(point).into());
                 self.entered.retain(|(entered, _)| entered != as_path(point));
             }
             // A later release may add other facts.
@@ -83,6 +86,10 @@ impl MountPoints {
         let later = self.expected.range(directory.to_owned()..);
         let inside = later.take_while(move |(point, _)| point.starts_with(directory));
         inside.filter(move |(point, _)| *point != directory).map(|(point, why)| (point.as_path(), *why))
+    }
+
+    pub(super) fn was_confirmed(&self, point: &Path) -> bool {
+        self.confirmed.contains(point)
     }
 
     pub(super) fn was_entered(&self, point: &Path, root: &Path) -> bool {
