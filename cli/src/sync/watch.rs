@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dwcp_api::{SafeguardedRequest, WatchState};
-use dwcp_rsync::{JobPlan, RoutePlan, Supervision, WatchPlan};
+use dwcp_rsync::{JobPlan, Printer, RoutePlan, Supervision, WatchPlan};
 use dwcp_sys::roots::{JobRoot, Role};
 
 use super::earlier_runs;
@@ -89,6 +89,7 @@ pub(super) async fn run(
     }
     // After `--copy-as`, ssh would log in with another user's keys.
     let may_reconnect = matches!(job.route, RoutePlan::Ssh(_)) && job.copy_as.is_none();
+    let printer = &supervision.printer;
     let mut progress = Progress::default();
     let mut interrupts = Interrupts::new()?;
     loop {
@@ -99,28 +100,34 @@ pub(super) async fn run(
         };
         route.close().await;
         match stop {
-            Stop::Lost(failure) if may_reconnect && progress.has_started => failure.print(context.json),
+            Stop::Lost(failure) if may_reconnect && progress.has_started => {
+                session::print_failure(context, printer, failure)
+            }
             Stop::Lost(failure) => return Err(failure),
             Stop::Exit(result) => return result,
         }
         opened = tokio::select! {
-            opened = reconnect(context, job) => opened?,
+            opened = reconnect(context, job, printer) => opened?,
             code = interrupts.next() => return Ok(code),
         };
         context.note("dwcp: the watch is connected again, and compares everything");
     }
 }
 
-async fn reconnect(context: &Context, job: &JobPlan) -> Result<(Route, SafeguardedRequest), CliError> {
+async fn reconnect(
+    context: &Context,
+    job: &JobPlan,
+    printer: &Printer,
+) -> Result<(Route, SafeguardedRequest), CliError> {
     let mut pause = RECONNECT_PAUSE_MIN;
     loop {
-        output::error(&format!("dwcp: the watch connects again in {} s", pause.as_secs()));
+        printer.print_notice(&format!("the watch connects again in {} s", pause.as_secs()));
         tokio::time::sleep(pause).await;
         earlier_runs::check_route(job)?;
         match Route::open(context, job.clone()).await {
             Ok(opened) => return Ok(opened),
             Err(failure) if session::is_signal(failure.code) => return Err(failure),
-            Err(failure) => failure.print(context.json),
+            Err(failure) => session::print_failure(context, printer, failure),
         }
         pause = RECONNECT_PAUSE_MAX.min(pause * 2);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dwcp_api::watcher::{BatchEnd, BatchOutcome, Event, Start, Watcher, destination_change, new_key};
 use dwcp_api::{ChangeBatch, SafeguardedRequest};
-use dwcp_rsync::{Ended, Supervision};
+use dwcp_rsync::{Ended, Printer, Supervision};
 use dwcp_sys::roots::memory::Memory;
 
 use crate::context::Context;
@@ -120,8 +120,8 @@ impl Session<'_> {
             Event::Suspended(reason) if !self.progress.has_started => {
                 return Err(CliError::general(plain(&reason)).into());
             }
-            Event::Suspended(reason) => self.progress.suspend(&reason),
-            Event::Warning(warning) => output::error(&format!("dwcp: {}", plain(&warning))),
+            Event::Suspended(reason) => self.suspend(&reason),
+            Event::Warning(warning) => self.supervision.printer.print_notice(&plain(&warning)),
         }
         Ok(())
     }
@@ -163,7 +163,7 @@ impl Session<'_> {
                 // After a refused batch of paths, a full comparison may still rebuild the destination.
                 if batch.is_everything() {
                     let error = ended.transfer.error.unwrap_or_default();
-                    self.progress.suspend(&format!(
+                    self.suspend(&format!(
                         "the destination {}",
                         destination_change(&error).unwrap_or(&error)
                     ));
@@ -184,11 +184,19 @@ impl Session<'_> {
             Ok(_) => {}
             Err(failure) if is_signal(failure.code) => return Err(failure.into()),
             Err(failure) if self.is_lost().await => return Err(Stop::Lost(failure)),
-            Err(failure) if self.is_retried(failure.code) => failure.print(context.json),
+            Err(failure) if self.is_retried(failure.code) => {
+                print_failure(context, &self.supervision.printer, failure)
+            }
             Err(failure) => return Err(failure.into()),
         }
         self.progress.has_started = true;
         self.watcher.report(&batch, end).await.map_err(stopped)
+    }
+
+    fn suspend(&mut self, reason: &str) {
+        if self.progress.suspension.replace(reason.to_owned()).as_deref() != Some(reason) {
+            self.supervision.printer.print_notice(&format!("the watch is suspended: {}", plain(reason)));
+        }
     }
 
     /// Whether the route has ended. A transfer may notice that first.
@@ -217,12 +225,6 @@ impl Session<'_> {
 }
 
 impl Progress {
-    fn suspend(&mut self, reason: &str) {
-        if self.suspension.replace(reason.to_owned()).as_deref() != Some(reason) {
-            output::error(&format!("dwcp: the watch is suspended: {}", plain(reason)));
-        }
-    }
-
     fn resume(&mut self, context: &Context) {
         if self.suspension.take().is_some() {
             context.note("dwcp: the watch has resumed with a full comparison");
@@ -241,6 +243,15 @@ impl Progress {
             format!("the peer {peer} is now another machine: its identity was {first}, and is {found}");
         Err(CliError::general(plain(&text))
             .with_hint("nothing was changed there; start the watch again if the new machine is meant"))
+    }
+}
+
+/// Reports an error after which the watch continues. Its hint would tell the user to run the command again.
+pub(super) fn print_failure(context: &Context, printer: &Printer, failure: CliError) {
+    if context.json {
+        failure.print(true);
+    } else {
+        printer.print_notice(&failure.message);
     }
 }
 

@@ -50,12 +50,21 @@ impl BatchEnd {
     #[must_use]
     pub fn of(transfer: &Transfer) -> Self {
         let is = |kind| transfer.cause.iter().chain(&transfer.failure_causes).any(|cause| cause.kind == kind);
-        let outcome = match transfer.state {
-            TransferState::Done => ipc::BatchOutcome::Done,
-            TransferState::Partial if is(CauseKind::MaxDelete) => ipc::BatchOutcome::OverMaxDelete,
-            TransferState::Partial => ipc::BatchOutcome::Partial,
-            _ if is(CauseKind::DestinationChanged) => ipc::BatchOutcome::DestinationChanged,
-            _ => ipc::BatchOutcome::Failed,
+        // A transfer that has run also counts as failed if none of its entries has arrived. Its error is then that of an entry.
+        let has_run = transfer.state == TransferState::Partial
+            || transfer.state == TransferState::Failed
+                && transfer.cause.is_some()
+                && transfer.cause.as_ref() == transfer.failure_causes.first();
+        let outcome = if transfer.state == TransferState::Done {
+            ipc::BatchOutcome::Done
+        } else if is(CauseKind::DestinationChanged) {
+            ipc::BatchOutcome::DestinationChanged
+        } else if is(CauseKind::MaxDelete) {
+            ipc::BatchOutcome::OverMaxDelete
+        } else if has_run {
+            ipc::BatchOutcome::Partial
+        } else {
+            ipc::BatchOutcome::Failed
         };
         Self { outcome, deleted: transfer.changes.as_ref().map_or(0, |changes| changes.deleted) }
     }

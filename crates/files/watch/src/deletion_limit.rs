@@ -44,6 +44,8 @@ impl DeletionLimit {
     /// Returns the limit for a batch that may delete. Its `removals` are recorded first, because the watch may be killed
     /// before it learns the real number.
     pub(crate) fn begin(&mut self, now_s: i64, removals: usize) -> u64 {
+        // The operator may have confirmed while the watch was stopped.
+        self.is_lifted |= self.recent.is_confirmed();
         if self.is_lifted {
             return NO_DELETE_LIMIT;
         }

@@ -310,8 +310,7 @@ impl Schedule {
 
     fn schedule_retry(&mut self, now: Duration, mut batch: Batch, outcome: BatchOutcome) {
         if outcome == BatchOutcome::OverMaxDelete {
-            // Everything has arrived, so only the deletions remain.
-            batch.paths.retain(|(_, change)| *change != Change::Written);
+            // The paths have arrived, so they wait only for their deletions.
             batch.paths.iter_mut().for_each(|(_, change)| *change = Change::Removed);
         }
         self.failed_retries = self.failed_retries.saturating_add((batch.cause == Cause::Retry).into());

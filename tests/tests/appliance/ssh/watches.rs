@@ -38,3 +38,12 @@ fn a_watch_connects_again_and_sends_what_has_changed_meanwhile() {
         rm outage; await 'diff -rq s d'; rm s/second; await 'diff -rq s d'"#,
     );
 }
+
+#[test]
+fn a_watch_that_starts_on_an_emptied_source_logs_how_to_confirm_that() {
+    with_watch(
+        r#"touch s/second; dwcp sync -a s/ d/; rm s/*
+        start --delete --max-delete=1 --log-file=log s/ d/; await 'grep -q "dwcp confirm" log'; test -e d/first
+        $(grep -o 'dwcp confirm [0-9a-f]*' log | tail -n 1); await 'diff -rq s d'"#,
+    );
+}

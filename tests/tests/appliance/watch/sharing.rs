@@ -45,7 +45,7 @@ fn a_batch_refuses_a_source_that_has_changed_since_the_watchers_check() {
 }
 
 #[test]
-fn a_watch_passes_its_pins_and_its_first_rules_to_later_transfers() {
+fn a_watch_passes_its_pins_and_its_rules_to_later_transfers() {
     for mode in ["--detach", "--verbose"] {
         let pair = Pair::start();
         pair.must("mkdir source; echo cache > rules");
@@ -54,7 +54,7 @@ fn a_watch_passes_its_pins_and_its_first_rules_to_later_transfers() {
             "sync -a --watch {mode} --exclude-from={home}/rules {home}/source/ b:incoming/m"
         ));
         pair.mirrors("echo 1 > source/f", "m");
-        pair.mirrors("echo g > rules; echo 2 > source/cache; echo 2 > source/g", "m");
+        pair.mirrors("rm rules; echo 2 > source/cache; echo 2 > source/g", "m");
         pair.must("test ! -e b/incoming/m/cache; test -s a/state/jobs/sources-*.pins");
     }
 }

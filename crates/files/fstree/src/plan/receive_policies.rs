@@ -15,6 +15,7 @@ pub(super) fn requested(request: &Request, job: &Job) -> Policies {
     match job {
         Job::Transfer(transfer) => {
             let sync = &request.sync;
+            policies.deletion.is_limit_shared = transfer.is_watch;
             let baselines = transfer.uses_deltas && !sync.has(Flag::WholeFile);
             let compares = policies.quick_check.may_keep_files();
             // These need each file at once, or put the file that it would come from under another path.
@@ -93,6 +94,7 @@ fn of_options(request: &Request, is_simulated: bool) -> Policies {
             stays_on_file_systems: tree.has(TreeOptions::ONE_FILE_SYSTEM),
             ignores_errors: sync.has(Flag::IgnoreErrors),
             limit: request.max_delete,
+            is_limit_shared: false,
         },
         report: ReportPolicy {
             summary: sync.has(Flag::Report),

@@ -233,6 +233,8 @@ pub(crate) struct DeletionPolicy {
     pub(crate) ignores_errors: bool,
     /// If more entries than this would be deleted, none is.
     pub(crate) limit: Option<u64>,
+    /// The limit is what a watch has left of its `--max-delete`.
+    pub(crate) is_limit_shared: bool,
 }
 
 /// What the job's owner learns.

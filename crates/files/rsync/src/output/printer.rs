@@ -187,6 +187,13 @@ impl Printer {
         Ok(())
     }
 
+    /// Prints a message of a watch on the standard error, and adds it to the log.
+    pub fn print_notice(&self, text: &str) {
+        let line = format!("dwcp: {text}");
+        output::error(&line);
+        self.log(std::iter::once(line));
+    }
+
     pub(super) fn log(&self, lines: impl Iterator<Item = String>) {
         if let Some((log, _)) = &self.settings.log {
             log.write(lines);

@@ -144,7 +144,12 @@ impl Deletion {
             1 => "1 entry would be deleted, which exceeds".to_owned(),
             _ => format!("{count} entries would be deleted, which exceeds"),
         };
-        let text = format!("{what} --max-delete={limit}, so none is; check the source, or raise the limit");
+        let limit = if cx.plan.deletion.is_limit_shared {
+            format!("the {limit} that --max-delete still allows within 24 hours")
+        } else {
+            format!("--max-delete={limit}")
+        };
+        let text = format!("{what} {limit}, so none is; check the source, or raise the limit");
         failures.push(EntryError::new(CauseKind::MaxDelete, b"destination", &text).of(b"", None));
         if cx.plan.is_dry_run() {
             // The user needs the names to decide.
