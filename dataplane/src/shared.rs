@@ -4,6 +4,7 @@ mod first_seen;
 mod job_messages;
 mod piece_lane;
 mod receive_trees;
+mod removers;
 mod stream_resume;
 mod tunnel_channel;
 mod tunnel_report;
@@ -48,6 +49,7 @@ pub use first_seen::FirstSeen;
 pub use job_messages::{ArrivedPack, PackBytes, ReceiveCommand, ScanCommand, TreeReply};
 pub use piece_lane::{PartShare, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp};
 pub use receive_trees::{PackAdmission, ReceiveTrees};
+use removers::Removers;
 pub(crate) use stream_resume::Attempt;
 pub use stream_resume::ResumableStreams;
 pub use tunnel_channel::{TunnelInbox, TunnelMessage, Tunnels};
@@ -62,7 +64,8 @@ pub struct SharedState {
     pub files: FileTable,
     /// Which jobs still have files open.
     pub(crate) holds: Holds,
-    pub(crate) removers: crate::jobs::Removers,
+    /// The threads that remove the sources of moves.
+    pub(crate) removers: Removers,
     /// Filled packs by number.
     pub packs: PackTable,
     /// When each job was first seen.
@@ -194,7 +197,7 @@ impl SharedState {
             resumable_streams: ResumableStreams::default(),
             flusher: Flusher::default(),
             holds: Holds::default(),
-            removers: crate::jobs::Removers::default(),
+            removers: Removers::default(),
             stalls: Stalls::default(),
             current_files: CurrentFiles::default(),
             receive_trees: ReceiveTrees::default(),

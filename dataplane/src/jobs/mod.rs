@@ -34,7 +34,6 @@ pub use crate::shared::{ArrivedPack, PackAdmission, PackBytes, ReceiveCommand, S
 pub use early_report::{receive_early_report, send_early_report};
 pub use mailbox::Mailbox;
 pub use path_server::serve_paths;
-pub(crate) use receipts::Removers;
 pub use sources::SourcePaths;
 pub use stream_receiver::start_stream_receiver;
 pub use stream_sender::start_stream_sender;

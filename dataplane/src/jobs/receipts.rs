@@ -1,10 +1,8 @@
 //! Carries the records of a move's current attempt to its sender while they are written, so that each source is removed
 //! soon after its copy is durable. If they get lost, the complete report at the end of the attempt has the same effect.
-use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use dwcp_abi::wire::REPORT_BYTES_MAX;
@@ -13,19 +11,6 @@ use dwcp_fstree::SentFiles;
 
 use super::mailbox::Mailbox;
 use crate::shared::SharedState;
-
-/// The threads that remove sources.
-#[derive(Debug, Default)]
-pub(crate) struct Removers(Mutex<HashMap<JobKey, JoinHandle<()>>>);
-
-impl Removers {
-    /// Waits for the thread of a job's previous attempt, so that no source vanishes from under the next scan.
-    pub(super) fn await_previous(&self, job: JobKey) {
-        let previous = self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&job);
-        // A panic is already logged.
-        previous.map(JoinHandle::join);
-    }
-}
 
 /// Starts the receiver's thread, which sends what is added to `report` from now on.
 pub(super) fn send(job: JobKey, report: io::Result<File>, mailbox: Mailbox) {
@@ -48,11 +33,7 @@ pub(super) fn receive(node: &SharedState, job: JobKey, sent: SentFiles, mailbox:
         drop(hold);
     };
     match spawn(job, run) {
-        Ok(thread) => {
-            let mut threads = node.removers.0.lock().unwrap_or_else(PoisonError::into_inner);
-            threads.retain(|_, other| !other.is_finished());
-            threads.insert(job, thread);
-        }
+        Ok(thread) => node.removers.add(job, thread),
         Err(error) => tracing::debug!(%error, "{UNAVAILABLE}"),
     }
 }

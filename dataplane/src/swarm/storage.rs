@@ -219,7 +219,7 @@ impl Spec {
                         state_directory: self.versions.state_directory.clone(),
                     };
                     let release = release.open(self.versions.restores).map_err(failed)?;
-                    Destination::Release(release.repairing(self.versions.is_repair))
+                    Destination::Release(Box::new(release.repairing(self.versions.is_repair)))
                 }
                 None => Destination::Path(root),
             },

@@ -76,7 +76,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("testkit", &[]),
     ("tests", ALL),
     ("benches", ALL),
-    ("fuzz", &["abi", "consensus", "crdt", "evaluate", "compression", "inference"]),
+    ("fuzz", &["abi", "consensus", "crdt", "evaluate", "compression", "inference", "rule-file"]),
     ("crates/base/abi", &[]),
     // Clients validate filter patterns with the parser that the dataplane uses.
     ("crates/base/api", &["abi", "outcome"]),

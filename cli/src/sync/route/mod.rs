@@ -25,7 +25,7 @@ use crate::sync_node::Pair;
 /// The node at which transfers are created.
 pub(super) enum Route {
     Configured(Context),
-    Temporary(Pair),
+    Temporary(Box<Pair>),
 }
 
 impl Route {

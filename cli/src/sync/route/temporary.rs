@@ -34,7 +34,7 @@ pub(super) async fn open(
         job.resolved.allow_changing_new_files();
     }
     let request = job.resolved.request(direction, pair.peer().to_owned(), sources, destination)?;
-    Ok((Route::Temporary(pair), request))
+    Ok((Route::Temporary(Box::new(pair)), request))
 }
 
 /// Running temporary nodes, and the paths as the near node needs them.

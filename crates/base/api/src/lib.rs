@@ -181,7 +181,7 @@ pub use roster::{
     ClusterRemovalRequest, ClusterRestore, ClusterRestoreRequest, ClusterRoleChange, ClusterRoster,
     ClusterRosterMember, OwnerKeySecret,
 };
-pub use safeguards::{SafeguardedRequest, Safeguards};
+pub use safeguards::{RuleFile, SafeguardedRequest, Safeguards};
 pub use schema::{Document, SchemaName};
 pub use selector::{CodecRequest, CodecSelection, SelectorHealth};
 pub use stats::{
@@ -213,7 +213,7 @@ pub use validation::{
     DeploymentEnvironment, ExpectedSettings, Installation, NodeValidation, StoreIntegrity, ValidationCheck,
     ValidationRequest, ValidationStatus,
 };
-pub use watch::{ChangeBatch, RuleFile, Watch, WatchList, WatchState};
+pub use watch::{ChangeBatch, Watch, WatchList, WatchState};
 pub use work::WorkReport;
 pub use yielding::{Yield, YieldingWork};
 

@@ -70,7 +70,18 @@ pub struct SafeguardedRequest {
     pub watch_pins: Option<String>,
     /// For a watch: the files from which its rules were read. The watch is suspended while one has other content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rule_files: Vec<crate::RuleFile>,
+    pub rule_files: Vec<RuleFile>,
+}
+
+/// A local file from which the rules of a watch were read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RuleFile {
+    /// Its absolute path.
+    pub path: PathText,
+    /// The CRC-32C of its content at that time.
+    pub checksum: u32,
 }
 
 impl TransferRequest {

@@ -87,17 +87,6 @@ impl WatchState {
     }
 }
 
-/// A local file from which the rules of a watch were read.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct RuleFile {
-    /// Its absolute path.
-    pub path: PathText,
-    /// The CRC-32C of its content at that time.
-    pub checksum: u32,
-}
-
 /// The changes that a watcher wants to have sent in one transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeBatch {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::BatchOutcome;
 
+use crate::backoff::retry_pause;
 use crate::change_set::below;
-use crate::schedule::retry_pause;
 
 /// The files that wait, travel or rest.
 #[derive(Debug, Default)]

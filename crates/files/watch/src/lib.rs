@@ -3,6 +3,7 @@
 //!
 //! The command runs [`serve`] for a watch in the foreground. The dataplane runs it for a stored watch, because control
 //! may be unable to see the sources.
+mod backoff;
 mod case_variants;
 mod change_set;
 mod deletion_limit;

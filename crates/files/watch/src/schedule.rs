@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::{BatchKind, BatchOutcome};
 
+use crate::backoff::{INTERVAL_MIN, failure_pause, retry_pause};
 use crate::change_set::{Change, ChangeSet, ancestors};
 use crate::large_files::{LargeChange, LargeFiles};
 
@@ -234,7 +235,7 @@ impl Schedule {
         if !has_run {
             self.consecutive_failures = self.consecutive_failures.saturating_add(1);
             if let Some(excess) = self.consecutive_failures.checked_sub(FAILURES_BEFORE_PAUSE) {
-                self.paused_until = now + backoff(INTERVAL_MIN, 2, excess).min(PAUSE_MAX);
+                self.paused_until = now + failure_pause(excess);
             }
         } else if std::mem::take(&mut self.consecutive_failures) > 0 {
             // The peer works again.
@@ -543,29 +544,11 @@ impl Batch {
     }
 }
 
-/// The pause after a transfer that has not succeeded, and after this many retries that have not either.
-pub(crate) fn retry_pause(outcome: BatchOutcome, failed_retries: u32) -> Duration {
-    if matches!(outcome, BatchOutcome::Partial | BatchOutcome::OverMaxDelete) {
-        backoff(PARTIAL_RETRY_MIN, 4, failed_retries).min(PARTIAL_RETRY_MAX)
-    } else {
-        backoff(INTERVAL_MIN, 2, failed_retries).min(PAUSE_MAX)
-    }
-}
-
-fn backoff(first: Duration, factor: u32, count: u32) -> Duration {
-    first.saturating_mul(factor.saturating_pow(count))
-}
-
 /// A batch starts after this long without a change.
 const QUIET: Duration = Duration::from_millis(200);
 /// A batch starts this long after its first change at the latest, even if a file is written continuously.
 const DELAY_MAX: Duration = Duration::from_secs(1);
-/// Each batch is a record in both nodes' history, so their rate is limited.
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const FAILURES_BEFORE_PAUSE: u32 = 3;
-const PAUSE_MAX: Duration = Duration::from_secs(30);
-const PARTIAL_RETRY_MIN: Duration = Duration::from_secs(5);
-const PARTIAL_RETRY_MAX: Duration = Duration::from_secs(15 * 60);
 /// Waiting deletions shorten the pause before a retry by at most this factor.
 const HASTE_FACTOR: u32 = 32;
 /// The pause after a periodic comparison is at least this multiple of its duration, up to [`RESCAN_PAUSE_MAX`].

@@ -54,7 +54,7 @@ pub enum Destination {
     /// A path, with the same rules as the destination of `dwcp send`.
     Path(Root),
     /// The hidden directory of a release, which [`Release::switch`] later puts in place.
-    Release(Release),
+    Release(Box<Release>),
     /// A stored copy.
     Pool {
         /// The pool that holds it.
@@ -138,7 +138,7 @@ impl Sink {
         let (root, copy) = match spec.destination {
             Destination::Path(root) => (root, None),
             Destination::Release(new) if summary.is_none() => {
-                let start = release.insert(new).begin(
+                let start = release.insert(*new).begin(
                     &manifest,
                     spec.manifest,
                     options,
@@ -152,7 +152,7 @@ impl Sink {
                 }
                 (start.root, None)
             }
-            Destination::Release(new) => (release.insert(new).resume(options, &spec.filters)?, None),
+            Destination::Release(new) => (release.insert(*new).resume(options, &spec.filters)?, None),
             Destination::Pool { pool, name, rule } => {
                 let copy = pool.begin(&name, &rule)?;
                 (copy.destination()?, Some(copy))

@@ -106,7 +106,7 @@ fn build(world: &World, source: &str, content: &[u8]) -> Sink {
 
 fn receive(world: &World, source: &str, origin: &Origin) -> Sink {
     let sink = Sink::open(SinkSpec {
-        destination: Destination::Release(release(world, source)),
+        destination: Destination::Release(Box::new(release(world, source))),
         base: Some(Base { root: root(world, "a", "live"), may_read: true }),
         source_path: Some(source.into()),
         ..world.sink_spec("a", "")

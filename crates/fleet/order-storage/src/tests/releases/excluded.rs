@@ -30,7 +30,7 @@ impl<'a> Built<'a> {
 
     fn sink(&self) -> Sink {
         let spec = SinkSpec {
-            destination: Destination::Release(release(self.world, self.source).repairing(true)),
+            destination: Destination::Release(Box::new(release(self.world, self.source).repairing(true))),
             source_path: Some(self.source.into()),
             options: TreeOptions::DELETE,
             filters: self.filters.clone(),

@@ -24,7 +24,7 @@ pub(super) fn begin_rollback(world: &World, source: &str, target: Identity) -> S
         Release::new(ReleaseSpec { restores: Some(target[1]), ..release_spec(world, source) }).unwrap();
     let spec = SinkSpec {
         manifest: ManifestId::Root(target[0]),
-        destination: Destination::Release(release),
+        destination: Destination::Release(Box::new(release)),
         source_path: Some(source.into()),
         options: TreeOptions::NONE.with(TreeOptions::DELETE, true),
         may_read: false,

@@ -41,7 +41,7 @@ impl<'a> Order<'a> {
     /// Opens the part, which examines the segments that it has.
     fn sink(&self) -> Sink {
         let spec = SinkSpec {
-            destination: Destination::Release(self.release(self.key)),
+            destination: Destination::Release(Box::new(self.release(self.key))),
             source_path: Some(self.source.into()),
             options: TreeOptions::DELETE,
             filters: FILTERS.into(),
