@@ -15,6 +15,7 @@ use nix::sys::stat::Mode;
 use super::context::Context;
 use super::deletion::seen_names::SeenAs;
 use super::deletion::spellings::Usage;
+use super::earlier_names::EarlierNames;
 use super::placer::Placer;
 use super::receiver::stop;
 use super::resources::Resources;
@@ -39,6 +40,7 @@ pub(crate) struct Gate {
     bare_mount_points: Vec<(Vec<u8>, String)>,
     link_check: Option<LinkCheck>,
     claimed_directory: ClaimedDirectory,
+    earlier_names: Option<EarlierNames>,
 }
 
 /// The result of the checks that precede any work on an entry.
@@ -62,7 +64,7 @@ struct ClaimedDirectory {
 }
 
 impl Gate {
-    pub(super) fn new(mut scope: FetchScope, resources: &mut Resources) -> Self {
+    pub(super) fn new(cx: &Context, mut scope: FetchScope, resources: &mut Resources) -> Self {
         if resources.is_destination_link {
             scope.note_destination_link();
         }
@@ -72,6 +74,7 @@ impl Gate {
             bare_mount_points: std::mem::take(&mut resources.bare_mount_points),
             link_check: resources.link_check.take(),
             claimed_directory: ClaimedDirectory::default(),
+            earlier_names: EarlierNames::of_job(cx, resources.state.as_deref()),
         }
     }
 
@@ -208,16 +211,27 @@ impl Gate {
         sole: IsOnlyEntry,
     ) -> Result<(), EntryError> {
         // A directory is claimed by its opening entry. A write-only peer's dry run must not inspect the destination.
-        let is_exempt = sole == IsOnlyEntry::Yes
-            || entry.name.is_empty()
+        let is_exempt = entry.name.is_empty()
             || entry.header.kind == EntryKind::DirectoryFinal
             || cx.plan.is_blind()
             || cx.plan.run == Run::List;
         if is_exempt {
             return Ok(());
         }
-        placer.backups.note_received(entry.name);
-        self.claim_path(cx, entry.name).map_err(|text| EntryError::new(ErrorCode::Io, entry.name, &text))
+        let failed = |text: &str| EntryError::new(ErrorCode::Io, entry.name, text);
+        if sole == IsOnlyEntry::No {
+            placer.backups.note_received(entry.name);
+            self.claim_path(cx, entry.name).map_err(|text| failed(&text))?;
+        } else if cx.tree.destination.is_name_of(sole) {
+            // The user has chosen this name.
+            return Ok(());
+        }
+        let names = self.earlier_names.as_mut().filter(|_| entry.header.kind != EntryKind::Directory);
+        match names.map_or(Ok(false), |names| names.is_taken(cx, entry.name)) {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(failed(OTHER_SPELLING)),
+            Err(errno) => Err(failed(&format!("{UNKNOWN}: {}", errno.desc()))),
+        }
     }
 
     fn claim_path(&mut self, cx: &mut Context, path: &[u8]) -> Result<(), String> {
@@ -297,6 +311,8 @@ fn collision(path: &[u8], first_leaf: &[u8]) -> String {
     )
 }
 
+const OTHER_SPELLING: &str = "on this file system it is the same name as that of a file with another spelling, which \
+    a move does not replace: rename one of them";
 const UNKNOWN: &str = "cannot find out whether the file system tells its name from a similar one";
 
 const NOT_REQUESTED: &str = "the peer sent an entry that was not requested, or that is excluded";

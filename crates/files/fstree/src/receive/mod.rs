@@ -5,6 +5,7 @@ mod by_path;
 pub(crate) mod compare;
 mod context;
 pub(crate) mod deletion;
+mod earlier_names;
 pub(crate) mod finalize;
 mod freeing;
 pub(crate) mod history;

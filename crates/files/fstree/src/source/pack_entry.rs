@@ -102,6 +102,9 @@ impl Scanner {
         if matches!(visited, Visited::PackFull | Visited::Again(_)) {
             name.examined = Some(Ok(examined));
         } else if let Some(error) = examined.records.error {
+            if let Some(sent) = &self.sent_files {
+                sent.withhold(path);
+            }
             self.follow_with(path, Subject::Broken(*error));
         }
         Ok(visited)

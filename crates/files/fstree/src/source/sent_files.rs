@@ -136,6 +136,11 @@ impl SentFiles {
         lock(&self.records).push(SentFile::of(name, path, stat, sent_as));
     }
 
+    /// Keeps a file that was sent without some of its attributes. The receiver may confirm it before it learns of that.
+    pub(super) fn withhold(&self, path: &[u8]) {
+        lock(&self.records).withhold(path);
+    }
+
     /// Removes the files that the next bytes of this attempt's receipts confirm. The end of the attempt tries again if one
     /// stays, and reports it.
     ///

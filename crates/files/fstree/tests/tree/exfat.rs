@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 #[test]
-fn the_second_of_two_equal_names_fails_and_its_source_stays() {
+fn the_second_of_two_equal_names_fails_and_its_source_stays_in_every_run() {
     let Some(space) = Space::with_exfat() else { return };
     let twins = [("IMG.JPG", "img.jpg"), ("\u{c4}", "\u{e4}"), ("Dir/a", "dir/a"), ("NAME", "name/a")];
     for (number, (one, other)) in twins.into_iter().enumerate() {
@@ -20,6 +20,8 @@ fn the_second_of_two_equal_names_fails_and_its_source_stays() {
             space.sync(&from, &to, QUICK_CHECK, &[SyncFlag::RemoveSourceFiles]),
             "is the same name as",
         );
+        // The first name may have left the source by now.
+        assert!(!space.sync(&from, &to, QUICK_CHECK, &[SyncFlag::RemoveSourceFiles]).is_empty());
         let holds = |directory: &str, content| {
             let files = names(&space.path(directory)).into_iter();
             files

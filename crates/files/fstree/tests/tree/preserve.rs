@@ -3,10 +3,11 @@ mod privileged;
 mod relinking;
 
 use crate::support::{Setup, access_list, handle, header, names, pack, receiver_with, send_with, source};
+use crate::sync_support::{Space, assert_fails};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     Attribute, EntryExtension, EntryHeader, EntryKind, FLAG_ONLY_ENTRY, Node, NodeKind, OwnerName,
-    PackWriter, TreeOptions,
+    PackWriter, SyncFlag, TreeOptions,
 };
 use dwcp_fstree::{Limits, Opening, Root};
 use dwcp_sys::xattr;
@@ -233,6 +234,21 @@ fn existing_destination_gets_attributes_before_its_mode() {
     assert_eq!(totals.failed, 0, "{:?}", totals.failures);
     assert_eq!(value(&to, c"user.comment").as_deref(), Some(&b"kept"[..]));
     assert_eq!(fs::metadata(&to).unwrap().mode() & 0o7777, 0o555);
+}
+
+#[test]
+fn a_move_keeps_a_source_whose_attributes_were_not_sent() {
+    if !require(&[Need::Program("setfacl")]) {
+        return;
+    }
+    let Some(space) = Space::new().mount("memory", "mount -t tmpfs tmpfs memory") else { return };
+    space.put("memory/from/plain", "x");
+    space.put("memory/from/tagged", "x");
+    // Before Linux 6.6, tmpfs has no user attributes, so this is an ACL of more than 16 KiB.
+    space.run("seq -f 'u:%g:r' 2000 5000 | setfacl -M - memory/from/tagged");
+    let flags = [SyncFlag::RemoveSourceFiles];
+    assert_fails(space.sync("memory/from", "to", TreeOptions::ACLS, &flags), "16 KiB");
+    assert_eq!(names(&space.path("memory/from")), ["tagged"]);
 }
 
 /// A file arrives without attributes that are too large, and that is reported. A peer cannot set privileged attributes.

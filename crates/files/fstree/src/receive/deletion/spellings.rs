@@ -48,7 +48,7 @@ impl Spellings {
         Self { is_dry_run: true, ..Self::default() }
     }
 
-    pub(super) fn spill_to(&mut self, state: &Path) {
+    pub(crate) fn spill_to(&mut self, state: &Path) {
         self.index.spill_to(state);
         self.records.spill_to(state);
     }

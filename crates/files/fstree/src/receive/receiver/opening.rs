@@ -29,7 +29,7 @@ impl Receiver {
         let ledger = Ledger::new(policies, notes, &mut resources);
         let mut cx = Context::open(policies, tree, ledger, &mut resources)?;
         cx.attributes.filter = filters.attributes();
-        let gate = Gate::new(scope, &mut resources);
+        let gate = Gate::new(&cx, scope, &mut resources);
         let decider = Decider::open(&cx, &owners, chmod, &resources)?;
         let rules_journal = resources.rules_journal.take().filter(|_| !policies.is_dry_run());
         let protection = Protection::new(filters, root_files, &cx.tree.destination, rules_journal);

@@ -320,7 +320,10 @@ impl Links {
             find_unchanged(plan, &parent, leaf, entry).is_some_and(|same| {
                 !same.would_alter_other_names(plan, policy, attributes, &parent, leaf, entry)
                     && shared_inodes.claim(&same.stat, entry, policy, attributes)
-                    && same.finish(policy, attributes, &parent, leaf, entry).is_some()
+                    && same
+                        .finish(policy, attributes, &parent, leaf, entry)
+                        .inspect(|unset| directories.volumes.refused.add(*unset, entry.name))
+                        .is_some()
             })
         };
         let Some(found) = self.names_of(entry.name, NAMES_MAX).find(is_it) else { return false };

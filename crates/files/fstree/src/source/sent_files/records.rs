@@ -10,7 +10,10 @@ use crate::spill::{Key, Spill, SpillMap, path_key};
 pub(super) struct Records {
     files: Spill,
     offsets: SpillMap<1>,
-    removed: SpillMap<0>,
+    /// The files that have been removed, or that must stay.
+    settled: SpillMap<0>,
+    /// Some files are missing from `offsets`.
+    lacks_keys: bool,
     /// The source and the directory of the latest file.
     latest: Option<(u32, Vec<u8>)>,
     /// The number of files that could not be recorded.
@@ -22,8 +25,8 @@ pub(super) type Record = (u64, Vec<u8>);
 
 impl Default for Records {
     fn default() -> Self {
-        let (offsets, removed) = Default::default();
-        Self { files: Spill::new(MEMORY_MAX), offsets, removed, latest: None, dropped: 0 }
+        let (offsets, settled) = Default::default();
+        Self { files: Spill::new(MEMORY_MAX), offsets, settled, lacks_keys: false, latest: None, dropped: 0 }
     }
 }
 
@@ -31,7 +34,7 @@ impl Records {
     pub(super) fn spill_to(&mut self, state: &Path) {
         self.files.spill_to(state);
         self.offsets.spill_to(state);
-        self.removed.spill_to(state);
+        self.settled.spill_to(state);
     }
 
     pub(super) fn push(&mut self, mut file: SentFile<'_>) {
@@ -43,14 +46,27 @@ impl Records {
         }
         match file.store(&mut self.files) {
             // Without space for the key, the file waits for the end of the job.
-            Some(offset) => _ = self.offsets.insert(path_key(file.path), [offset]),
+            Some(offset) => self.lacks_keys |= !self.offsets.insert(path_key(file.path), [offset]),
             None => self.dropped += 1,
         }
     }
 
-    /// The record of a file that is still there.
+    /// Keeps a file from being removed. If that cannot be recorded, all files stay.
+    pub(super) fn withhold(&mut self, path: &[u8]) {
+        let is_recorded = match self.offsets.get(path_key(path)) {
+            Ok(Some([offset])) => self.settled.insert(Key { group: 0, member: offset }, []),
+            Ok(None) => true,
+            Err(_) => false,
+        };
+        self.dropped += u64::from(!is_recorded || self.lacks_keys);
+    }
+
+    /// The record of a file that is still there, and that may be removed before the end of the attempt.
     pub(super) fn find(&self, path: &[u8]) -> Option<Record> {
-        let [offset] = self.offsets.get(path_key(path)).ok()?.filter(|[offset]| !self.is_removed(*offset))?;
+        if self.dropped > 0 {
+            return None;
+        }
+        let [offset] = self.offsets.get(path_key(path)).ok()?.filter(|[offset]| !self.is_settled(*offset))?;
         let mut record = Vec::new();
         self.files.read(offset, &mut record).ok()?;
         SentFile::parse(&record).is_ok_and(|file| file.path == path).then_some((offset, record))
@@ -65,7 +81,7 @@ impl Records {
                 .files
                 .read(offset, &mut record)
                 .map_err(|error| format!("source files remain: {error}"))?;
-            if !self.is_removed(offset) {
+            if !self.is_settled(offset) {
                 batch.push((offset, record));
             }
         }
@@ -75,11 +91,12 @@ impl Records {
     /// Keeps the end of the job from taking a new file of the same name for a changed source.
     pub(super) fn note_removed(&mut self, offset: u64) {
         // Without space for the mark, the end of the job finds the file missing.
-        self.removed.insert(Key { group: 0, member: offset }, []);
+        self.settled.insert(Key { group: 0, member: offset }, []);
     }
 
-    fn is_removed(&self, offset: u64) -> bool {
-        matches!(self.removed.get(Key { group: 0, member: offset }), Ok(Some([])))
+    fn is_settled(&self, offset: u64) -> bool {
+        // A file whose mark cannot be read stays.
+        !matches!(self.settled.get(Key { group: 0, member: offset }), Ok(None))
     }
 }
 

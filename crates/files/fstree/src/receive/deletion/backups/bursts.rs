@@ -14,10 +14,12 @@ use super::{Existing, STEM_BYTES_MAX, copy};
 use crate::destination::dir_cache::Directory;
 use crate::metadata::kind_of;
 
-/// Whether the file `new` only appends to an existing one, which then needs no backup.
+/// Whether the file `new` only appends to an existing one, which then needs no backup. A version that has lasted gets
+/// one all the same, because the append may start a burst.
 pub(super) fn is_continued(old: Existing<'_>, stat: &FileStat, new: &[u8]) -> bool {
     let is_longer = |new: FileStat| is_file(&new) && new.st_size > stat.st_size;
     is_file(stat)
+        && !has_lasted(stat)
         && fstatat(old.directory, new, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok_and(is_longer)
         && copy::has_equal_bytes(old, new, stat.st_size.unsigned_abs()).unwrap_or(false)
 }
@@ -25,10 +27,8 @@ pub(super) fn is_continued(old: Existing<'_>, stat: &FileStat, new: &[u8]) -> bo
 /// Moves the backup of `leaf` to a name of its own if its successor, whose status is `next`, may be a fragment.
 pub(super) fn set_aside(to: &Directory, leaf: &[u8], suffix: &[u8], next: &FileStat) -> Result<(), Errno> {
     let status = |name: &[u8]| fstatat(to, name, AtFlags::AT_SYMLINK_NOFOLLOW).ok().filter(is_file);
-    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs().cast_signed());
     let name = [leaf, suffix].concat();
-    // The ctime is the time of the arrival. A version that has lasted is as good as that of a nightly run.
-    let Some(backup) = status(&name).filter(|_| is_file(next) && now_s - next.st_ctime < LASTING_S) else {
+    let Some(backup) = status(&name).filter(|_| is_file(next) && !has_lasted(next)) else {
         return Ok(());
     };
     let shortened =
@@ -36,10 +36,16 @@ pub(super) fn set_aside(to: &Directory, leaf: &[u8], suffix: &[u8], next: &FileS
     let stem = if name.len() <= STEM_BYTES_MAX { leaf } else { &shortened };
     let aside = [stem, b".before-burst", suffix].concat();
     // A backup that has not lasted is a fragment of this burst, unless it is the first one.
-    if next.st_mtime.saturating_sub(backup.st_mtime) < LASTING_S && status(&aside).is_some() {
+    if next.st_mtime.abs_diff(backup.st_mtime) < LASTING_S.unsigned_abs() && status(&aside).is_some() {
         return Ok(());
     }
     renameat(to, &name[..], to, &aside[..])
+}
+
+/// Whether a version is as good as that of a nightly run. Its ctime is the time of its arrival.
+fn has_lasted(stat: &FileStat) -> bool {
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs().cast_signed());
+    now_s - stat.st_ctime >= LASTING_S
 }
 
 fn is_file(stat: &FileStat) -> bool {
