@@ -66,6 +66,7 @@ pub(super) fn following<'a>(request: &SafeguardedRequest, supervision: &'a Super
         shows_progress: printer.shows_progress(),
         keeps_partial: supervision.keeps_partial,
         stop_at: supervision.stop_at.map(Instant::from_std),
+        withdrawal: None,
     }
 }
 

@@ -103,7 +103,10 @@ pub(super) async fn run(
             Stop::Lost(failure) if may_reconnect && progress.has_started => {
                 session::print_failure(context, printer, failure)
             }
-            Stop::Lost(failure) => return Err(failure),
+            Stop::Withdrawn(failure) if job.copy_as.is_none() && progress.has_started => {
+                session::print_failure(context, printer, failure)
+            }
+            Stop::Lost(failure) | Stop::Withdrawn(failure) => return Err(failure),
             Stop::Exit(result) => return result,
         }
         opened = tokio::select! {

@@ -18,6 +18,9 @@ use crate::progress::{AWAY, Display, LossCheck};
 use crate::signals::Interrupts;
 use live::Tail;
 
+/// The reason why a watch's transfers must not continue, if there is one.
+pub(super) type Withdrawal = tokio::sync::watch::Sender<Option<String>>;
+
 /// How a transfer is followed.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Following<'a> {
@@ -28,12 +31,14 @@ pub(super) struct Following<'a> {
     pub(super) keeps_partial: bool,
     /// The transfer is stopped at this time, as by an interrupt.
     pub(super) stop_at: Option<Instant>,
+    /// Once this has a reason, the transfer is cancelled.
+    pub(super) withdrawal: Option<&'a Withdrawal>,
 }
 
 pub(super) async fn run(
     route: &Route,
     request: &SafeguardedRequest,
-    following: Following<'_>,
+    mut following: Following<'_>,
 ) -> Result<Ended, CliError> {
     let context = route.context();
     let mut interrupts = Interrupts::new()?;
@@ -82,6 +87,10 @@ pub(super) async fn run(
             },
             code = interrupts.next() => break CliError::new(code, ""),
             failure = route.lost() => break failure,
+            reason = withdrawn(following.withdrawal) => {
+                following.keeps_partial = false;
+                break CliError::general(reason);
+            }
             _ = ticks.tick() => {
                 display.tick();
                 if let Some(printer) = following.printer.filter(|_| started.elapsed() > TICK / 2)
@@ -123,6 +132,16 @@ pub(super) async fn run(
         }
     }
     Err(failure)
+}
+
+/// Completes with the reason of a withdrawal, and never if there is none.
+async fn withdrawn(withdrawal: Option<&Withdrawal>) -> String {
+    if let Some(withdrawal) = withdrawal
+        && let Ok(reason) = withdrawal.subscribe().wait_for(Option::is_some).await
+    {
+        return reason.clone().unwrap_or_default();
+    }
+    std::future::pending().await
 }
 
 /// Pauses or cancels a transfer. Returns whether it was cancelled.

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::signals::Interrupts;
-use crate::sync::follow::Following;
+use crate::sync::follow::{Following, Withdrawal};
 use crate::sync::route::Route;
 use crate::sync::transfer;
 
@@ -36,6 +36,8 @@ pub(super) enum Stop {
     Exit(Result<Code, CliError>),
     /// A temporary node or its remote shell has ended.
     Lost(CliError),
+    /// The temporary nodes must end, because their transfers have outdated rules.
+    Withdrawn(CliError),
 }
 
 impl From<CliError> for Stop {
@@ -57,6 +59,7 @@ struct Session<'a> {
     route: &'a Route,
     request: &'a SafeguardedRequest,
     supervision: &'a Supervision,
+    withdrawal: &'a Withdrawal,
     progress: &'a mut Progress,
     watcher: Watcher,
     key: u64,
@@ -76,10 +79,12 @@ pub(super) async fn run(
         Ok(watcher) => watcher,
         Err(error) => return stopped(error),
     };
+    let withdrawal = &Withdrawal::default();
     let mut session = Session {
         route,
         request,
         supervision,
+        withdrawal,
         progress,
         watcher,
         key: new_key(),
@@ -117,6 +122,15 @@ impl Session<'_> {
                     self.route.context().note("dwcp: watching for changes; Ctrl-C stops");
                 }
             }
+            Event::Suspended(reason)
+                if self.watcher.has_new_rules() && (self.ordinary.is_some() || self.aside.is_some()) =>
+            {
+                if matches!(self.route, Route::Temporary(_)) {
+                    return Err(Stop::Withdrawn(CliError::general(plain(&reason))));
+                }
+                self.withdrawal.send_replace(Some(plain(&reason)));
+                self.suspend(&reason);
+            }
             Event::Suspended(reason) if !self.progress.has_started => {
                 return Err(CliError::general(plain(&reason)).into());
             }
@@ -127,7 +141,7 @@ impl Session<'_> {
     }
 
     async fn begin(&mut self, batch: ChangeBatch) -> Result<(), Stop> {
-        let Self { route, supervision, .. } = *self;
+        let Self { route, supervision, withdrawal, .. } = *self;
         // The first transfer is exactly the one that the command would run without --watch.
         let request = if self.progress.has_started {
             self.request.for_batch(&batch)
@@ -139,7 +153,9 @@ impl Session<'_> {
             Ok(found) => self.progress.check_identity(&request.peer, found)?,
             Err(failure) => return self.handle_end(Finished { batch, request, result: Err(failure) }).await,
         }
-        let mut following = transfer::following(&request, supervision);
+        withdrawal.send_replace(None);
+        let mut following =
+            Following { withdrawal: Some(withdrawal), ..transfer::following(&request, supervision) };
         let running = if batch.is_aside() {
             // The terminal has room for the progress of only one transfer.
             following = Following { printer: None, shows_progress: false, ..following };

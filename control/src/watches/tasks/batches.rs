@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, ensure};
+use dwcp_api::watcher::BatchEnd;
 use dwcp_api::{ChangeBatch, Transfer, TransferId, WatchState};
 use dwcp_outcome::{Cause, CauseKind};
 use dwcp_resilience::{Admission, Refusal};
@@ -53,8 +54,8 @@ impl Batches {
         Ok(Ended::Transfer { job, transfer, failure: record.failure() })
     }
 
-    /// Waits for the jobs that an earlier watcher or process has left under this watch's ID.
-    pub(super) async fn await_unfinished(&self) {
+    /// Finds the jobs that an earlier watcher or process has left under this watch's ID.
+    pub(super) fn adopt_unfinished(&self) {
         let prefix = self.key_prefix();
         let is_own = |key: Option<&String>| key.is_some_and(|key| key.starts_with(&prefix));
         let jobs = self
@@ -65,15 +66,24 @@ impl Batches {
             .list()
             .map(|(record, _)| (record.id, record.key))
             .collect::<Vec<_>>();
-        let jobs =
-            BTreeSet::from_iter(jobs.iter().filter(|(_, key)| is_own(key.as_ref())).map(|(job, _)| *job));
-        lock(&self.unfinished).clone_from(&jobs);
+        let own = jobs.iter().filter(|(_, key)| is_own(key.as_ref()));
+        lock(&self.unfinished).extend(own.map(|(job, _)| *job));
+    }
+
+    /// Waits for those jobs, and returns the number of entries that they have deleted.
+    pub(super) async fn await_unfinished(&self) -> u64 {
+        let jobs = lock(&self.unfinished).clone();
+        let mut deleted = 0;
         for job in jobs {
             self.watch.update(|status| {
                 (status.state, status.transfer) = (WatchState::Sending, Some(TransferId(job)))
             });
             self.await_end(job).await;
+            if let Ok(Some(record)) = self.handle.node.store.one(job).await {
+                deleted += BatchEnd::of(&record.document(LiveStats::default(), unix_ms())).deleted();
+            }
         }
+        deleted
     }
 
     /// Cancels the unfinished jobs.

@@ -95,7 +95,7 @@ impl WatchTask {
         let Some(roots) = self.handle.node.files.roots.clone() else { return };
         self.await_resume().await;
         // Cancelling the job of the previous control process would discard its partial files.
-        self.batches.await_unfinished().await;
+        self.batches.adopt_unfinished();
         // A new watch pins its source first, because a file system may be unmounted during the first delivery.
         if self.has_pins() {
             self.report_start();
@@ -112,7 +112,7 @@ impl WatchTask {
             self.suspend(&Cause::new(kind, format!("{error:#}")));
             tokio::time::sleep(RECONNECT_PAUSE).await;
             // The next watcher knows nothing of these transfers.
-            self.batches.await_unfinished().await;
+            self.batches.adopt_unfinished();
         }
     }
 
@@ -186,13 +186,14 @@ impl WatchTask {
         watch.update(|status| status.state = WatchState::Starting);
         let mut running = JoinSet::new();
         let mut suspension = None;
+        let mut is_first_batch = true;
         let mut lacks_destination = false;
         loop {
             let event = tokio::select! {
                 event = watcher.next() => event,
                 Some(ended) = running.join_next() => {
-                    let (batch, ended): (ChangeBatch, _) = ended?;
-                    let end = self.conclude(&batch, ended, &mut key_file).await;
+                    let (batch, deleted, ended): (ChangeBatch, _, _) = ended?;
+                    let end = self.conclude(&batch, ended, &mut key_file).await.after_deleting(deleted);
                     // After a refused batch of paths, a full comparison may still rebuild the destination.
                     lacks_destination = end.is_destination_changed() && batch.is_everything();
                     watcher.report(&batch, end).await.context(NO_WATCHER)?;
@@ -220,9 +221,13 @@ impl WatchTask {
                     self.obstacle = None;
                     let batches = self.batches.clone();
                     let (key, is_pinned) = (key_file.key, key_file.is_destination_pinned);
+                    let is_first = std::mem::take(&mut is_first_batch);
                     running.spawn(async move {
+                        // Earlier jobs are awaited here, because the watcher checks the rule files meanwhile.
+                        let deleted = if is_first { batches.await_unfinished().await } else { 0 };
+                        let batch = batch.after_deleting(deleted);
                         let ended = batches.run(&batch, key, is_pinned).await;
-                        (batch, ended)
+                        (batch, deleted, ended)
                     });
                 }
                 Event::Waiting { has_retries } => {
@@ -243,6 +248,17 @@ impl WatchTask {
                         self.failure = None;
                     }
                     self.set_obstacle(self.failure.clone().as_ref());
+                }
+                Event::Suspended(reason) if watcher.has_new_rules() => {
+                    let cause = Cause::new(CauseKind::FileSystemChanged, reason);
+                    let was_running = !running.is_empty();
+                    running.shutdown().await;
+                    self.suspend(&cause);
+                    self.batches.cancel().await;
+                    // This watcher would wait for the answers to its batches.
+                    if was_running {
+                        return Err(anyhow::Error::new(cause));
+                    }
                 }
                 Event::Suspended(reason) => {
                     self.suspend(suspension.insert(Cause::new(CauseKind::FileSystemChanged, reason)))

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::schema::documents;
 use crate::{
-    Direction, PathText, SafeguardedRequest, SchemaName, SyncFlag, Timestamp, TransferId, TransferOptions,
-    WatchMark,
+    Direction, PathText, SafeguardedRequest, SchemaName, SyncExtraFlag, SyncFlag, Timestamp, TransferId,
+    TransferOptions, WatchMark,
 };
 
 documents!(Watch = "dwcp.watch/1", WatchList = "dwcp.watches/1");
@@ -128,6 +128,13 @@ impl ChangeBatch {
         Self { kind: BatchKind::Everything, paths: Vec::new(), ..*self }
     }
 
+    /// Lowers the limit by the deletions of earlier transfers, which the watcher has not counted.
+    #[must_use]
+    pub fn after_deleting(self, count: u64) -> Self {
+        let lowered = |limit: u64| if limit == NO_DELETE_LIMIT { limit } else { limit.saturating_sub(count) };
+        Self { max_delete: self.max_delete.map(lowered), ..self }
+    }
+
     /// Restricts the deletions of a request to those that this batch may make.
     #[must_use]
     pub fn restrict(&self, mut request: SafeguardedRequest) -> SafeguardedRequest {
@@ -138,6 +145,10 @@ impl ChangeBatch {
                 .sync
                 .flags
                 .retain(|flag| !matches!(flag, SyncFlag::DeleteExcluded | SyncFlag::DeleteMissing));
+            request
+                .sync
+                .extra_flags
+                .retain(|flag| !matches!(flag, SyncExtraFlag::IgnoreErrors | SyncExtraFlag::Force));
             request.options.delete = false;
             request.safeguards.max_delete = None;
         } else if let Some(limit) = self.max_delete.filter(|_| request.options.delete) {

@@ -23,6 +23,7 @@ pub struct Watcher {
     /// The start of the next message.
     unread: Vec<u8>,
     has_limit: bool,
+    has_new_rules: bool,
 }
 
 /// How a watcher starts.
@@ -67,6 +68,18 @@ impl BatchEnd {
             ipc::BatchOutcome::Failed
         };
         Self { outcome, deleted: transfer.changes.as_ref().map_or(0, |changes| changes.deleted) }
+    }
+
+    /// The number of entries that the transfer has deleted.
+    #[must_use]
+    pub const fn deleted(self) -> u64 {
+        self.deleted
+    }
+
+    /// Adds the deletions of earlier transfers, which the watcher has not counted.
+    #[must_use]
+    pub const fn after_deleting(self, count: u64) -> Self {
+        Self { deleted: self.deleted.saturating_add(count), ..self }
     }
 
     /// Whether everything, something or nothing has arrived.
@@ -225,6 +238,7 @@ impl Watcher {
             checkpoint_s,
             unread: Vec::new(),
             has_limit: request.safeguards.max_delete.is_some(),
+            has_new_rules: false,
         })
     }
 
@@ -235,6 +249,13 @@ impl Watcher {
         self.checkpoint_s
     }
 
+    /// Whether the last message was an [`Event::Suspended`] because of a changed rule file. The unfinished transfers must
+    /// then be cancelled, because they have the old rules.
+    #[must_use]
+    pub fn has_new_rules(&self) -> bool {
+        self.has_new_rules
+    }
+
     /// Waits for the next message. No message is lost if this future is dropped.
     ///
     /// # Errors
@@ -242,7 +263,9 @@ impl Watcher {
     pub async fn next(&mut self) -> io::Result<Event> {
         let message = self.read_message().await?;
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        Ok(match WatchEvent::decode(&message[4..]).map_err(invalid)? {
+        let event = WatchEvent::decode(&message[4..]).map_err(invalid)?;
+        self.has_new_rules = matches!(event, WatchEvent::RulesChanged(_));
+        Ok(match event {
             WatchEvent::Pinned(pins) => Event::Pinned(pins.0.to_vec()),
             WatchEvent::Batch(batch) => {
                 let paths: Result<_, _> =
@@ -261,7 +284,9 @@ impl Watcher {
                 self.checkpoint_s = Some(progress.checkpoint_s);
                 Event::Waiting { has_retries: progress.has_retries }
             }
-            WatchEvent::Suspended(reason) => Event::Suspended(text(reason)),
+            WatchEvent::Suspended(reason) | WatchEvent::RulesChanged(reason) => {
+                Event::Suspended(text(reason))
+            }
             WatchEvent::Warning(warning) => Event::Warning(text(warning)),
         })
     }

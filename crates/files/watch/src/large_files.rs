@@ -26,6 +26,10 @@ struct LargeFile {
     delivered_until: Option<Duration>,
     /// It is new or has failed, so the only copy of its content may have a name that waits for its deletion.
     is_missing: bool,
+    /// Entries were removed after its last change, so it may have their content, as an archive does.
+    precedes_removal: bool,
+    /// When a further change has last cleared `precedes_removal`.
+    continued_at: Option<Duration>,
     failures: u32,
 }
 
@@ -50,6 +54,10 @@ impl LargeFiles {
         file.size = change.size;
         file.delivered_until = if is_busy { file.delivered_until.min(change.after) } else { change.after };
         file.is_missing |= change.is_missing;
+        // A file that keeps growing must not hold the deletions back.
+        if std::mem::take(&mut file.precedes_removal) {
+            file.continued_at = Some(now);
+        }
         file.due_at =
             Some(if change.is_missing || change.size < LARGE_BYTES { now } else { file.rests_until });
         true
@@ -75,8 +83,21 @@ impl LargeFiles {
         self.in_flight.iter().any(|file| matches!(file.strip_prefix(path), Some([] | [b'/', ..])))
     }
 
+    /// Makes deletions wait for the files that wait or travel. Returns whether one of them did not hold them back yet.
+    pub(crate) fn note_removals(&mut self, now: Duration) -> bool {
+        let mut is_new = false;
+        for (path, file) in &mut self.files {
+            let is_busy = file.due_at.is_some() || self.in_flight.contains(path);
+            if is_busy && file.continued_at != Some(now) {
+                is_new |= !file.precedes_removal && !file.is_missing;
+                file.precedes_removal = true;
+            }
+        }
+        is_new
+    }
+
     pub(crate) fn holds_deletions(&self) -> bool {
-        self.files.values().any(|file| file.is_missing)
+        self.files.values().any(|file| file.is_missing || file.precedes_removal)
     }
 
     pub(crate) fn has_failures(&self) -> bool {
@@ -106,6 +127,15 @@ impl LargeFiles {
         self.in_flight.clone()
     }
 
+    /// Drops the files of the running batch that have not changed since it began, and returns their paths.
+    pub(crate) fn take_unchanged(&mut self) -> Vec<Vec<u8>> {
+        let is_unchanged =
+            |path: &mut Vec<u8>| self.files.get(path).is_some_and(|file| file.due_at.is_none());
+        let paths: Vec<_> = self.in_flight.extract_if(.., is_unchanged).collect();
+        paths.iter().for_each(|path| _ = self.files.remove(path));
+        paths
+    }
+
     /// Ends the batch that began at `began_at`.
     pub(crate) fn handle_outcome(&mut self, now: Duration, began_at: Duration, outcome: BatchOutcome) {
         for path in std::mem::take(&mut self.in_flight) {
@@ -117,6 +147,7 @@ impl LargeFiles {
             file.rests_until = if has_run { now + for_size.max(for_time) } else { now };
             let has_changed = file.due_at.is_some();
             file.is_missing = outcome != BatchOutcome::Done;
+            file.precedes_removal &= has_changed;
             if file.is_missing {
                 let retry_at = now + retry_pause(outcome, file.failures);
                 file.due_at = Some(if has_changed && has_run {

@@ -272,6 +272,15 @@ impl Schedule {
     }
 
     fn end_aside(&mut self, now: Duration, batch: &Batch, outcome: BatchOutcome) {
+        // A directory may be in the way, which only an ordinary batch can delete.
+        if let Some(large) = self.large.as_mut().filter(|_| self.deletes && outcome == BatchOutcome::Partial)
+        {
+            let paths =
+                Vec::from_iter(large.take_unchanged().into_iter().map(|path| (path, Change::Contents)));
+            if !paths.is_empty() {
+                self.schedule_retry(now, Batch::new(BatchKind::Paths, Cause::Fresh, paths, now), outcome);
+            }
+        }
         self.large.iter_mut().for_each(|large| large.handle_outcome(now, batch.created_at, outcome));
         // The transfer has given the directories above its files the attributes that they had when it began.
         if self.last_change_at > batch.created_at {
@@ -337,6 +346,10 @@ impl Schedule {
     }
 
     fn add_failed(&mut self, now: Duration, path: &[u8], change: Change) {
+        // The mark of a directory's deletions covers this path, but does not count as a failure.
+        let is_marked = |name: &&[u8]| self.failed.change_of(name) == Some(Change::Removed);
+        let marked = ancestors(path).find(is_marked).filter(|_| change != Change::Removed);
+        let (path, change) = marked.map_or((path, change), |directory| (directory, Change::Contents));
         if self.failed.insert(path, change).is_ok() {
             return;
         }
@@ -414,8 +427,10 @@ impl Schedule {
     fn prepare(&mut self, now: Duration, cause: Cause, examine: Examine<'_>) {
         let is_retry = cause == Cause::Retry;
         let mut changes = if is_retry { self.failed.take(|_, _| true) } else { Vec::new() };
-        self.set_large_files_aside(now, &mut changes, examine, |size, _| {
-            Some(LargeChange { size, is_missing: true, after: None })
+        let deletes = self.deletes;
+        self.set_large_files_aside(now, &mut changes, examine, |size, change| {
+            let may_need_deletion = deletes && change == Change::Contents;
+            (!may_need_deletion).then_some(LargeChange { size, is_missing: true, after: None })
         });
         // A failed entry may have been renamed since, so a retry that deletes needs the fresh changes too.
         if !is_retry || self.deletes {
@@ -448,22 +463,28 @@ impl Schedule {
         }
         self.next_fresh_at = now + INTERVAL_MIN;
         let after = self.fresh_taken_at.replace(now);
+        let mut changes = self.fresh.take(|_, change| matches!(change, Change::Attributes | Change::Written));
+        self.set_large_files_aside(now, &mut changes, examine, |size, _| {
+            Some(LargeChange { size, is_missing: false, after })
+        });
+        // The next batch shows whether such a file still grows. The new names wait for it too, because the receiver
+        // recognises a renamed file only if one transfer has both names.
+        let has_removals = self.deletes && self.fresh.has(|change| change == Change::Removed);
+        let waits = has_removals && self.large.as_mut().is_some_and(|large| large.note_removals(now));
         let large = self.large.as_ref();
-        let mut changes = self.fresh.take(|path, change| match change {
-            Change::Removed if holds_removals => false,
+        let mut named = self.fresh.take(|path, change| {
             // The running transfer could restore the old entry under this name.
-            Change::Contents | Change::Removed => !large.is_some_and(|large| large.is_in_flight(path)),
-            Change::Attributes | Change::Written => true,
+            let is_in_flight = large.is_some_and(|large| large.is_in_flight(path));
+            !(waits || is_in_flight || holds_removals && change == Change::Removed)
         });
         if self.fresh.has(|change| change == Change::Contents) {
             self.fresh_taken_at = after;
         }
-        // The receiver recognises a renamed file only if one transfer has both names.
-        let may_be_renamed = self.deletes && changes.iter().any(|(_, change)| *change == Change::Removed);
-        self.set_large_files_aside(now, &mut changes, examine, |size, change| {
-            let is_missing = change == Change::Contents;
-            (!is_missing || !may_be_renamed).then_some(LargeChange { size, is_missing, after })
+        let may_be_renamed = self.deletes && named.iter().any(|(_, change)| *change == Change::Removed);
+        self.set_large_files_aside(now, &mut named, examine, |size, _| {
+            (!may_be_renamed).then_some(LargeChange { size, is_missing: true, after })
         });
+        changes.extend(named);
         changes
     }
 

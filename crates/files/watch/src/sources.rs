@@ -67,13 +67,20 @@ impl Sources {
         })
     }
 
-    /// Verifies the rule files, and that each source is the directory that was pinned. Returns the new pins if there were none yet, if the
+    /// Verifies the content of the rule files.
+    ///
+    /// # Errors
+    /// The reason why nothing may be sent.
+    pub(crate) fn check_rules(&self) -> Result<(), String> {
+        self.rule_files.check(self.pins.is_empty())
+    }
+
+    /// Verifies that each source is the directory that was pinned. Returns the new pins if there were none yet, if the
     /// mounts inside a source have changed harmlessly, or if an operator has confirmed another change.
     ///
     /// # Errors
     /// The reason why nothing may be sent.
     pub(crate) fn check(&mut self) -> Result<Option<Vec<u8>>, String> {
-        self.rule_files.check(self.pins.is_empty())?;
         let table = MountTable::read().map_err(|error| format!("cannot read the mount table: {error}"))?;
         let check = |(index, source)| self.check_one(source, self.pins.get(index), &table);
         let pins = self.roots.iter().enumerate().map(check).collect::<Result<Vec<_>, _>>()?;

@@ -100,6 +100,7 @@ struct Watcher {
 struct Suspension {
     reason: String,
     pause: Duration,
+    has_new_rules: bool,
 }
 
 impl Watcher {
@@ -130,12 +131,13 @@ impl Watcher {
             }
             self.add_case_variants(now);
             let open_sources = self.sources.hold();
-            if let Some(Suspension { reason, pause }) = self.prepare()? {
+            if let Some(Suspension { reason, pause, has_new_rules }) = self.prepare()? {
                 drop(open_sources);
                 self.tree = None;
                 // The client shows the reason, so it needs each new one, but no repetition.
                 if reported_suspension.as_ref() != Some(&reason) {
-                    send(&mut self.client, &WatchEvent::Suspended(shortened(&reason)))?;
+                    let event = if has_new_rules { WatchEvent::RulesChanged } else { WatchEvent::Suspended };
+                    send(&mut self.client, &event(shortened(&reason)))?;
                 }
                 reported_suspension = Some(reason);
                 self.idle(pause)?;
@@ -245,8 +247,13 @@ impl Watcher {
 
     /// Checks the sources, and watches them again if necessary.
     fn prepare(&mut self) -> io::Result<Option<Suspension>> {
+        if let Err(reason) = self.sources.check_rules() {
+            return Ok(Some(Suspension { reason, pause: CHECK_INTERVAL, has_new_rules: true }));
+        }
         match self.sources.check() {
-            Err(reason) => return Ok(Some(Suspension { reason, pause: CHECK_INTERVAL })),
+            Err(reason) => {
+                return Ok(Some(Suspension { reason, pause: CHECK_INTERVAL, has_new_rules: false }));
+            }
             Ok(Some(pins)) => {
                 self.tree = None;
                 send(&mut self.client, &WatchEvent::Pinned(LongBytes(&pins)))?;
@@ -261,7 +268,7 @@ impl Watcher {
                 Err(reason) => {
                     let pause =
                         (began.elapsed() * REBUILD_PAUSE_FACTOR).clamp(CHECK_INTERVAL, REBUILD_PAUSE_MAX);
-                    return Ok(Some(Suspension { reason, pause }));
+                    return Ok(Some(Suspension { reason, pause, has_new_rules: false }));
                 }
             }
             let cause = std::mem::replace(&mut self.rebuild_cause, Cause::MissedEvents);
@@ -280,12 +287,22 @@ impl Watcher {
         let max_delete = limit.map_or(NO_DELETE_LIMIT, |limit| limit.begin(began_s, removals));
         self.announce(&batch, max_delete)?;
         let release_at = self.now() + HOLD_MAX;
+        let mut check_at = self.now() + CHECK_INTERVAL;
         let answer = loop {
             if let Some(answer) = self.wait(CHECK_INTERVAL)? {
                 break answer;
             }
             if self.now() >= release_at {
                 open_sources.clear();
+            }
+            // The transfer may wait for its peer for days, and then reads the sources with the old rules.
+            if self.now() >= check_at {
+                check_at = self.now() + CHECK_INTERVAL;
+                if let Err(reason) = self.sources.check_rules() {
+                    send(&mut self.client, &WatchEvent::RulesChanged(shortened(&reason)))?;
+                    self.tree = None;
+                    check_at = Duration::MAX;
+                }
             }
         };
         drop(open_sources);
@@ -385,6 +402,7 @@ fn send(client: &mut UnixStream, event: &WatchEvent<'_>) -> io::Result<()> {
         WatchEvent::Pinned(LongBytes(bytes))
         | WatchEvent::Batch(WatchBatch { paths: LongBytes(bytes), .. })
         | WatchEvent::Suspended(bytes)
+        | WatchEvent::RulesChanged(bytes)
         | WatchEvent::Warning(bytes) => bytes.len(),
         WatchEvent::Waiting(_) => 0,
     };

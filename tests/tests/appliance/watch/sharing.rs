@@ -3,7 +3,9 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use dwcp_api::SafeguardedRequest;
 use dwcp_sys::roots::{JobRoot, MountTable, Pin, Role, encode_pins};
-use serde_json::json;
+use dwcp_testkit::process;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
 
 use crate::appliance::pair::Pair;
 
@@ -57,4 +59,43 @@ fn a_watch_passes_its_pins_and_its_rules_to_later_transfers() {
         pair.mirrors("rm rules; echo 2 > source/cache; echo 2 > source/g", "m");
         pair.must("test ! -e b/incoming/m/cache; test -s a/state/jobs/sources-*.pins");
     }
+}
+
+#[test]
+fn an_edited_rule_file_cancels_the_transfer_that_waits_for_its_peer() {
+    for (mode, restarts) in [("--detach", false), ("--detach", true), ("--verbose", false)] {
+        let pair = Pair::start();
+        pair.must("mkdir source; echo cache > rules");
+        let home = pair.space.path().display();
+        let _command = pair.a.spawn(&format!(
+            "sync -a --watch {mode} --exclude-from={home}/rules {home}/source/ b:incoming/m"
+        ));
+        pair.mirrors("echo 1 > source/f", "m");
+        let receiver = pair.b.dataplane();
+        process::signal(receiver, Signal::SIGSTOP);
+        pair.must("mkdir source/d");
+        let is_unfinished = |it: &Value| it["finished_at"].is_null();
+        let waiting = pair.a.until("a batch waits", || pair.a.transfer().filter(is_unfinished));
+        if restarts {
+            process::kill(pair.a.control());
+        }
+        pair.must("echo secret >> rules; echo key > source/d/secret");
+        pair.a.until("the batch is cancelled", || {
+            pair.a.transfer().filter(|it| it["id"] == waiting["id"] && it["state"] == "cancelled")
+        });
+        process::signal(receiver, Signal::SIGCONT);
+        pair.mirrors("rm source/d/secret; echo cache > rules", "m");
+    }
+}
+
+#[test]
+fn a_batch_that_must_not_delete_drops_the_options_of_deletions() {
+    let pair = Pair::start();
+    pair.must("mkdir -p source/big; echo 1 > source/big/f");
+    let home = pair.space.path().display();
+    let _command =
+        pair.a.spawn(&format!("sync -a --watch --delete --ignore-errors {home}/source/ b:incoming/m"));
+    pair.mirrors("true", "m");
+    pair.mirrors("chmod 600 source/big/f", "m");
+    pair.mirrors("truncate -s 11M new; rm -r source/big; mv new source/big", "m");
 }

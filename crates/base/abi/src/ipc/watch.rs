@@ -3,7 +3,8 @@
 //!
 //! The client sends a [`WatchStart`], and the watcher then sends [`WatchEvent`]s. Each of these is preceded by its
 //! `u32` length. The client answers `Pinned` and `Batch` with a [`WatchAnswer`]. The watcher sends nothing until it has
-//! that answer, except after a batch that runs [aside](WatchBatch::is_aside). Closing the connection ends the watcher.
+//! that answer, except for `RulesChanged` and after a batch that runs [aside](WatchBatch::is_aside). Closing the connection
+//! ends the watcher.
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, records};
 
 records! {
@@ -89,6 +90,8 @@ messages! {
         Suspended(&'a [u8]) = 4,
         /// Some changes wait, or will be missed, for this reason.
         Warning(&'a [u8]) = 5,
+        /// Like `Suspended`, and the client must cancel its transfers, because they have the old rules.
+        RulesChanged(&'a [u8]) = 6,
     }
 }
 

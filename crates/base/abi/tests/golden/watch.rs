@@ -33,6 +33,7 @@ fn watch_messages() {
         WatchEvent::Waiting(WatchProgress { has_retries: true, checkpoint_s: 4 }),
         WatchEvent::Suspended(b"s"),
         WatchEvent::Warning(b"w"),
+        WatchEvent::RulesChanged(b"r"),
     ];
     let mut lines = vec![hex(&PathRequest::Watch(7)), hex(&start)];
     lines.extend(events.iter().map(hex));

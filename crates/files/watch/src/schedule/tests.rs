@@ -229,6 +229,51 @@ fn other_files_pass_a_large_one_but_deletions_and_its_own_rename_do_not() {
 }
 
 #[test]
+fn deletions_wait_for_a_finished_archive_but_not_for_a_growing_log() {
+    for (last_write_ms, expected_s) in [(3000, 11..14), (30_000, 3..6)] {
+        let (mut schedule, mut deleted_at) = (Schedule::new(true, 1 << 20, Duration::ZERO), None);
+        schedule.run_large_files_aside();
+        for now in (0..30_000).step_by(100) {
+            if now <= last_write_ms {
+                schedule.handle_change(ms(now), b"big", Written);
+            }
+            if now == 3000 {
+                schedule.handle_change(ms(now), b"dir", Removed);
+            }
+            if let Some(batch) = schedule.poll_batch(ms(now), &examine) {
+                deleted_at = deleted_at.or(batch.deletes.then_some(now / 1000));
+                schedule.handle_outcome(ms(now), batch, Done);
+            }
+        }
+        assert!(deleted_at.is_some_and(|at| expected_s.contains(&at)), "{last_write_ms}: {deleted_at:?}");
+    }
+}
+
+#[test]
+fn a_large_file_that_replaces_a_directory_gets_a_batch_that_deletes() {
+    let (mut schedule, now) = (Schedule::new(true, 1 << 20, Duration::ZERO), &mut ms(0));
+    schedule.run_large_files_aside();
+    schedule.handle_change(*now, b"big", Removed);
+    schedule.handle_change(*now, b"big", Contents);
+    assert_eq!(marked(&mut schedule, now, Partial), "&Paths big");
+    assert_eq!(marked(&mut schedule, now, Done), "-Paths big");
+    assert_eq!(schedule.poll_timeout(), None);
+}
+
+#[test]
+fn a_failure_below_waiting_deletions_is_retried_while_a_large_file_travels() {
+    let (mut schedule, now) = (Schedule::new(true, 1 << 20, Duration::ZERO), &mut ms(0));
+    schedule.run_large_files_aside();
+    schedule.handle_change(*now, b"big", Contents);
+    assert!(next(&mut schedule, now).is_aside);
+    schedule.handle_change(*now, b"dir", Contents);
+    assert_eq!(marked(&mut schedule, now, Done), "Paths dir");
+    schedule.handle_change(*now, b"dir/x", Contents);
+    assert_eq!(marked(&mut schedule, now, Failed), "Paths dir/x");
+    assert_eq!(marked(&mut schedule, now, Done), "Paths dir");
+}
+
+#[test]
 fn a_failing_peer_gets_few_transfers_and_then_every_change() {
     let (mut schedule, mut attempts) = (Schedule::new(false, 1 << 20, Duration::ZERO), 0);
     for second in 0..600 {
