@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use dwcp_api::{SafeguardedRequest, WatchState};
+use dwcp_api::{SafeguardedRequest, Watch, WatchState};
 use dwcp_rsync::{JobPlan, Printer, RoutePlan, Supervision, WatchPlan};
 use dwcp_sys::roots::{JobRoot, Role};
 
@@ -83,6 +83,9 @@ pub(super) async fn run(
     plan: &WatchPlan,
     supervision: &Supervision,
 ) -> Result<Code, CliError> {
+    if let (Route::Configured(context), request) = &opened {
+        refuse_stored_rival(context, request).await?;
+    }
     // On a terminal, the signal means that the user has left.
     if plan.has_log && !io::stdin().is_terminal() && !io::stderr().is_terminal() {
         signals::ignore_hangup()?;
@@ -115,6 +118,17 @@ pub(super) async fn run(
         };
         context.note("dwcp: the watch is connected again, and compares everything");
     }
+}
+
+/// Fails if a stored watch has the destination and one of the sources, because it would go on with its own rules.
+async fn refuse_stored_rival(context: &Context, request: &SafeguardedRequest) -> Result<(), CliError> {
+    let watches = context.client()?.watches().await?.watches;
+    let is_rival = |watch: &&Watch| {
+        watch.order.is_none() && request.overlaps(&watch.peer, &watch.sources, &watch.destination)
+    };
+    let Some(Watch { id, .. }) = watches.iter().find(is_rival) else { return Ok(()) };
+    Err(CliError::general(format!("the stored watch {id} already sends this source to this destination"))
+        .with_hint(format!("add --detach to change its options, or run `dwcp watches remove {id}` first")))
 }
 
 async fn reconnect(

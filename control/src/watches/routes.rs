@@ -115,15 +115,7 @@ async fn earlier_watch(
 ) -> Result<Option<Arc<ActiveWatch>>, ApiError> {
     let is_rival = |watch: &&Arc<ActiveWatch>| {
         let other = &watch.request;
-        // Paths are equal whatever their trailing slashes.
-        let shares_source = other
-            .sources
-            .iter()
-            .any(|theirs| request.sources.iter().any(|ours| ours.as_path() == theirs.as_path()));
-        watch.first_order.is_none()
-            && other.peer == request.peer
-            && other.destination.as_path() == request.destination.as_path()
-            && shares_source
+        watch.first_order.is_none() && request.overlaps(&other.peer, &other.sources, &other.destination)
     };
     let rivals = Vec::from_iter(table.values().filter(is_rival).cloned());
     if let Some(other) = rivals.iter().find(|watch| watch.request.sources != request.sources) {

@@ -154,6 +154,7 @@ fn a_repeated_command_replaces_the_options_of_its_watch() {
         "m",
     );
     pair.fails("dwcp sync -a --watch --detach source/ other/ b:incoming/m", "dwcp watches remove 1");
+    pair.fails("dwcp sync -a --exclude=cache --watch source/ b:incoming/m", "add --detach");
     assert!(
         pair.must("dwcp sync -a --exclude=cache --watch --detach source/ b:incoming/m/").starts_with("1\n")
     );

@@ -159,6 +159,13 @@ impl ChangeBatch {
 }
 
 impl SafeguardedRequest {
+    /// Whether this request has this peer and destination, and one of these sources. Trailing slashes do not matter.
+    #[must_use]
+    pub fn overlaps(&self, peer: &str, sources: &[PathText], destination: &PathText) -> bool {
+        let is_own = |theirs: &PathText| self.sources.iter().any(|ours| ours.as_path() == theirs.as_path());
+        self.peer == peer && self.destination.as_path() == destination.as_path() && sources.iter().any(is_own)
+    }
+
     /// Checks that a watch can keep this request's destination current.
     ///
     /// # Errors
