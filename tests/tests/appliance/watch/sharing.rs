@@ -71,6 +71,8 @@ fn an_edited_rule_file_cancels_the_transfer_that_waits_for_its_peer() {
             "sync -a --watch {mode} --exclude-from={home}/rules {home}/source/ b:incoming/m"
         ));
         pair.mirrors("echo 1 > source/f", "m");
+        // A foreground watch would end if its first transfer were cancelled.
+        pair.a.until("the transfer is done", || pair.a.transfer().filter(|it| it["state"] == "done"));
         let receiver = pair.b.dataplane();
         process::signal(receiver, Signal::SIGSTOP);
         pair.must("mkdir source/d");
