@@ -62,3 +62,18 @@ fn a_source_stays_if_its_copy_lacks_requested_metadata() {
         );
     }
 }
+
+#[test]
+fn a_source_stays_if_its_other_name_at_the_destination_lacks_requested_metadata() {
+    if require(&[Need::Mounts, Need::OtherUsers, Need::Fuse, Need::Program("bindfs")]) {
+        Host::new().must_with_mounts(
+            r#"mkdir s disk share; bindfs --chown-deny --chgrp-deny disk share; trap 'umount -l share' EXIT
+            head -c 3000 /dev/urandom > s/a; ln s/a s/b; touch -d 2001-01-01 s/a; cp -p s/a kept; chown 1201:1201 s/a
+            for name in a b; do
+                mkdir share/$name; cp -p kept share/$name/$name
+                code=0; dwcp sync -aH --remove-source-files s/ share/$name || code=$?
+                test $code = 23; test "$(ls s | xargs)" = 'a b'
+            done"#,
+        );
+    }
+}

@@ -54,3 +54,47 @@ fn is_file(stat: &FileStat) -> bool {
 
 /// This exceeds the longest pause that a watch makes for the size of a file.
 const LASTING_S: i64 = 20 * 60;
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+    use std::os::fd::AsFd as _;
+
+    use nix::sys::stat::stat;
+
+    use super::*;
+    use crate::destination::dir_cache::Directories;
+
+    #[test]
+    fn an_append_needs_a_backup_only_if_the_old_version_has_lasted() {
+        let space = tempfile::tempdir().unwrap();
+        for (name, content) in [("log", "one"), ("longer", "one two"), ("other", "two one")] {
+            fs::write(space.path().join(name), content).unwrap();
+        }
+        let directory = File::open(space.path()).unwrap();
+        let old = Existing { directory: directory.as_fd(), leaf: b"log", path: b"log" };
+        let mut status = stat(&space.path().join("log")).unwrap();
+        assert!(is_continued(old, &status, b"longer"));
+        assert!(!is_continued(old, &status, b"other"));
+        status.st_ctime -= LASTING_S;
+        assert!(!is_continued(old, &status, b"longer"));
+    }
+
+    #[test]
+    fn the_backup_from_before_a_burst_is_set_aside_and_no_fragment_replaces_it() {
+        // A restored version may be older than its predecessor.
+        for distance_s in [LASTING_S, -LASTING_S] {
+            let space = tempfile::tempdir().unwrap();
+            let to = Directories::new(1).adopt(File::open(space.path()).unwrap().into()).unwrap();
+            let (backup, aside) = (space.path().join("dump~"), space.path().join("dump.before-burst~"));
+            fs::write(&aside, "from an earlier burst").unwrap();
+            for (content, distance_s) in [("complete", distance_s), ("fragment", 1)] {
+                fs::write(&backup, content).unwrap();
+                let mut next = stat(&backup).unwrap();
+                next.st_mtime += distance_s;
+                set_aside(&to, b"dump", b"~", &next).unwrap();
+                assert_eq!(fs::read_to_string(&aside).unwrap(), "complete");
+            }
+        }
+    }
+}
