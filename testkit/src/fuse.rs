@@ -28,6 +28,8 @@ pub struct Quirks {
     pub subtype: Option<&'static str>,
     /// Files can only be appended to, until their first `fsync`, and cannot be resized.
     pub sequential: bool,
+    /// An empty file reappears after its removal, as it can with `rclone mount`.
+    pub keeps_empty_files: bool,
     /// `chmod`, `chown` and `utimensat` return this error.
     pub metadata_error: Option<Errno>,
     /// `rename` returns this error.
@@ -252,7 +254,12 @@ impl State {
                 ));
             }
             STATFS => return Ok(vec![0; 80]),
-            UNLINK => drop(self.nodes[node].children.remove(name(body)).ok_or(Errno::ENOENT)?),
+            UNLINK => {
+                let file = *self.nodes[node].children.get(name(body)).ok_or(Errno::ENOENT)?;
+                if !self.quirks.keeps_empty_files || !self.nodes[file].content.is_empty() {
+                    self.nodes[node].children.remove(name(body));
+                }
+            }
             RMDIR => self.remove_directory(node, name(body))?,
             RENAME => self.rename(node, body)?,
             FLUSH => self.report(self.quirks.close_error, node)?,

@@ -95,7 +95,12 @@ impl Directory {
     /// Whether a file has the owner that this process's new files get in this directory. That is not the effective
     /// user on NFS with `root_squash` or `all_squash`, or on SMB, FAT and FUSE mounts with `uid=`.
     pub(crate) fn is_own(&self, stat: &FileStat) -> bool {
-        let probe = || self.with_file(|file, _| fstat(file).map(|new| new.st_uid));
+        let owner = |file, _: &[u8]| {
+            let new = fstat(&file);
+            _ = close_probe(file);
+            new.map(|new| new.st_uid)
+        };
+        let probe = || self.with_file(owner);
         stat.st_uid == geteuid().as_raw() || cached(&self.new_owner, probe) == Some(stat.st_uid)
     }
 
@@ -137,7 +142,8 @@ impl Directory {
         };
         // Closing the file first makes a network file system return the server's time instead of a cached one.
         let named = |file, name: &[u8]| {
-            close(file)?;
+            // A full disk refuses the content, but still stores times.
+            _ = close_probe(file);
             match utimensat(self, name, &ATIME, &time, UtimensatFlags::NoFollowSymlink) {
                 Err(errno) if !is_refusal(errno) => Err(errno),
                 Ok(()) | Err(_) => fstatat(self, name, AtFlags::AT_SYMLINK_NOFOLLOW),
@@ -189,7 +195,7 @@ fn probe_writes(file: OwnedFd) -> Result<Writes, Errno> {
         fdatasync(&file).map(|()| fills_holes)
     };
     let probed = random();
-    let closed = close(file);
+    let closed = close_probe(file);
     match probed.and_then(|fills_holes| closed.map(|()| fills_holes)) {
         Ok(fills_holes) => Ok(Writes { random: true, chmod, fills_holes }),
         Err(errno @ (Errno::ENOSPC | Errno::EDQUOT)) => Err(errno),
@@ -198,6 +204,13 @@ fn probe_writes(file: OwnedFd) -> Result<Writes, Errno> {
             Ok(Writes { random: false, chmod, fills_holes: false })
         }
     }
+}
+
+/// Closes a probe's file after giving it content. `rclone mount` stores an empty file only after `close` has returned, so
+/// such a file could reappear after its removal.
+fn close_probe(file: OwnedFd) -> Result<(), Errno> {
+    let written = pwrite(&file, b"a", 0);
+    close(file).and(written.map(drop))
 }
 
 /// The finest granularity that explains how the probe's time was stored; 1 if none does.

@@ -224,6 +224,20 @@ fn a_mount_that_accepts_only_sequential_writes_gets_every_file() {
 }
 
 #[test]
+fn no_probe_stays_on_a_mount_that_stores_empty_files_late() {
+    let site = Site::new();
+    let quirks = Quirks { sequential: true, granularity_ns: 1_000_000, ..Quirks::default() };
+    let Some(_mock) = Mock::mount(&site.to, Quirks { keeps_empty_files: true, ..quirks }) else { return };
+    site.fill();
+    // The first run probes the writes, and the second one the times.
+    assert_eq!(transfer(source(site.from.join("")), Limits::default(), site.receiver()).totals.failed, 0);
+    assert_eq!(send_with(TreeOptions::SKIP_UNCHANGED, b"", site.from.join(""), &site.to).totals.failed, 0);
+    for directory in ["", "sub"] {
+        assert_eq!(names(&site.to.join(directory)), names(&site.from.join(directory)));
+    }
+}
+
+#[test]
 fn a_known_object_store_is_spooled_for_although_it_accepts_random_writes() {
     for (subtype, spooled) in [("gcsfuse", 1), ("sshfs", 0)] {
         let site = Site::new();
