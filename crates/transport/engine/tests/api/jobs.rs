@@ -2,8 +2,8 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::{
-    BaselineRef, ChunkRanges, ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobOpen, ObjectOpened,
-    TreeOptions,
+    AttachmentKind, AttachmentMessage, AttachmentPart, BaselineRef, ChunkRanges, ErrorCode, FetchRequest,
+    FrameKind, JobAbort, JobAccept, JobEnd, JobOpen, ObjectOpened, TreeOptions,
 };
 use dwcp_engine::{
     Config, Engine, Files, Input, JobKey, LaneEnd, LaneId, Offers, Output, PackId, PartialFilePolicy, PathId,
@@ -422,6 +422,34 @@ fn cancelled_fetch_removes_partial_files_without_its_peer() {
     let closed = Output::CloseReceiver { job: JOB, partial_files: PartialFilePolicy::Remove };
     let closed = actions.iter().position(|output| *output == closed);
     assert!(opened.is_some() && opened < closed && is_cancelled(&actions), "{actions:?}");
+}
+
+/// A move needs its sender until that has answered the report.
+#[test]
+fn finishing_fetch_ends_with_its_sender_only_if_it_has_sent_a_report() {
+    for sends_report in [false, true] {
+        let mut engine = engine_of(0, 1);
+        up(&mut engine, 0, 7);
+        let (options, sources, filters) = (TreeOptions::NONE, &b"there"[..], &b""[..]);
+        engine.handle(1, Input::Fetch { job: JOB, attempt: 1, sources, filters, streams: 1, options });
+        let open = JobOpen { attempt: 1, options, baselines: false, packs: 0, destination: b"", filters };
+        inject(&mut engine, 0, FrameKind::JobOpen, JOB, 1, &open);
+        engine.handle(1, Input::ReceiverOpened { job: JOB, result: Ok(()) });
+        let end = JobEnd { packs: 0, entries: 0, objects: 0 };
+        assert!(
+            inject(&mut engine, 0, FrameKind::JobEnd, JOB, 1, &end).contains(&Output::Finish { job: JOB })
+        );
+        if sends_report {
+            let part = AttachmentPart { kind: AttachmentKind::Report, total: 0, offset: 0, bytes: b"" };
+            let mut payload = [0; 64];
+            let length = AttachmentMessage::Part(part).encode(&mut payload).unwrap();
+            engine.handle(1, Input::SendAttachment { job: JOB, payload: &payload[..length] });
+        }
+        let unknown = JobAbort { code: ErrorCode::Timeout, text: b"" };
+        let actions = inject(&mut engine, 0, FrameKind::JobAbort, JOB, 1, &unknown);
+        let is_ended = actions.iter().any(|output| matches!(output, Output::Ended { .. }));
+        assert_eq!(is_ended, sends_report, "{actions:?}");
+    }
 }
 
 /// A single tree gets enough packs for a long path, but many trees do not each use that much memory.

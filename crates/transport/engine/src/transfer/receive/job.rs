@@ -52,12 +52,14 @@ pub(super) struct ReceiveJob {
     pub(super) end: Option<JobEnd>,
     pub(super) counts: Counts,
     pub(super) lanes_peak: u16,
+    /// The job has begun to send its report, which the sender must answer.
+    awaits_sender: bool,
 }
 
 impl ReceiveJob {
-    /// Whether this is a fetch that has received everything, and so can succeed without its peer.
+    /// Whether this is a fetch that has received everything and awaits no answer, and so can succeed without its peer.
     pub(super) fn can_finish_alone(&self, job: JobKey) -> bool {
-        job.owner == Owner::Local && self.stage == Stage::Finishing
+        job.owner == Owner::Local && self.stage == Stage::Finishing && !self.awaits_sender
     }
 
     /// The counts to report. For a peer's job, they include the entries stored so far: those have changed the export
@@ -330,6 +332,13 @@ impl ReceiveSide {
             (receive.attempt, receive.reported(job), cx.now - receive.started);
         cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, causes, changes });
         cx.release_lanes(job.peer);
+    }
+
+    /// Records that a job sends its report. A fetch that moves then depends on its sender, which removes the sources.
+    pub(crate) fn note_report(&mut self, job: JobKey) {
+        if let Some(receive) = self.jobs.get_mut(&job) {
+            receive.awaits_sender = true;
+        }
     }
 
     /// Ends a job that the sender has aborted, unless it no longer needs the sender.
