@@ -2,7 +2,8 @@
 //! same files in both places, and only if that file has the source's content.
 use crate::support::{Setup, deliver_sending, names, receiver_with, source};
 use crate::sync_support::{QUICK_CHECK, Space, assert_clean, assert_fails, spec};
-use dwcp_abi::wire::{SyncFlag, TreeOptions};
+use dwcp_abi::codec::{Encoded as _, Reader};
+use dwcp_abi::wire::{ReportRecord, SyncFlag, TreeOptions};
 use dwcp_fstree::SentFiles;
 use dwcp_testkit::{Need, require};
 
@@ -103,6 +104,21 @@ fn deliver_move(space: &Space, receiver: Setup, tree: TreeOptions) -> SentFiles 
         []
     );
     scanner.sent_files().unwrap()
+}
+
+/// On another disk, a directory can have the inode number and the ctime of a source, which would then stay.
+#[test]
+fn a_directory_is_no_evidence_against_a_source() {
+    let space = Space::new();
+    space.put("from/sub/new", "new");
+    space.put("to/sub/old", "old");
+    let sent = deliver_move(&space, space.setup(QUICK_CHECK, MOVE), QUICK_CHECK);
+    let report = std::fs::read(space.path("report")).unwrap();
+    let mut reader = Reader::new(&report);
+    while let Ok(record) = ReportRecord::read(&mut reader) {
+        assert!(!matches!(record, ReportRecord::Found(_)), "{record:?}");
+    }
+    assert_eq!(remove(&space, sent), Ok(()));
 }
 
 fn remove(space: &Space, sent: SentFiles) -> Result<(), String> {

@@ -99,9 +99,13 @@ impl Decider {
         entry: &Entry<'_>,
         existing: &Existing,
     ) -> bool {
+        // A directory is never a source's file, but on another disk it can have the inode number and the ctime of one.
+        if kind_of(&existing.stat) == Some(Type::Directory) {
+            return false;
+        }
         let report = &mut cx.ledger.report;
         report.push(&ReportRecord::Found(identity(&existing.stat)));
-        if cx.plan.is_dry_run() || kind_of(&existing.stat) == Some(Type::Directory) {
+        if cx.plan.is_dry_run() {
             return false;
         }
         let stat = fresh_stat(&*existing.parent, existing.leaf()).unwrap_or(existing.stat);
