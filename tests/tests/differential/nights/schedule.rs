@@ -101,6 +101,8 @@ impl<'a> Schedule<'a> {
             Event::Edit(edit) => self.user.edit(&self.machine, edit),
             Event::Unmount(slot) => self.machine.unmount(slot),
             Event::Swap(Slot::Destination) => self.machine.swap(Slot::Destination, &job.target(0)),
+            // No program can tell that the first disk that it finds at a mount point is the wrong one.
+            Event::Swap(Slot::InnerSource) if !self.has_read_inner => return,
             Event::Swap(slot) => self.machine.swap(slot, "".as_ref()),
             Event::Rotation => self.machine.rotate(),
             Event::Migration(slot) => {
