@@ -278,6 +278,7 @@ mod tests {
             elapsed_ns: 1,
             text,
             changes: &[],
+            is_accepted: true,
         };
         job.handle_event(&Event::Finished(finished), now);
         job.poll_transfer(now).unwrap()

@@ -301,7 +301,7 @@ impl Jobs {
             self.note_completion(id, now);
         }
         // An attempt can be interrupted before its first report of progress.
-        if final_state(finished).is_none() && (finished.counts.bytes_done > 0 || pass_end.is_some()) {
+        if final_state(finished).is_none() && finished.is_accepted {
             self.handle_pinned(id, PinnedAt::Both);
         }
         match (final_state(finished), finished.outcome) {

@@ -304,7 +304,17 @@ impl FakeDataplane {
         let text: &[u8] = if outcome == Outcome::Done { b"" } else { b"simulated failure" };
         let counts = counts(100);
         let changes = &self.changes.clone()[..];
-        let finished = JobFinished { job, attempt, outcome, lanes: 4, counts, elapsed_ns: 5, text, changes };
+        let finished = JobFinished {
+            job,
+            attempt,
+            outcome,
+            lanes: 4,
+            counts,
+            elapsed_ns: 5,
+            text,
+            changes,
+            is_accepted: true,
+        };
         self.emit(self.home(job), &Event::Finished(finished));
     }
 

@@ -138,8 +138,18 @@ impl Parts {
                     .read(job.id, attempt, |name| cx.control.current_file(job.id, attempt, name));
                 cx.control.progress(JobProgress { job: job.id, attempt, state, scanned, lanes, counts });
             }
-            Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, causes, changes } => {
-                let end = AttemptEnd { outcome, lanes, counts, elapsed_ns, causes, changes };
+            Output::Ended {
+                job,
+                attempt,
+                outcome,
+                lanes,
+                counts,
+                elapsed_ns,
+                causes,
+                changes,
+                is_accepted,
+            } => {
+                let end = AttemptEnd { outcome, lanes, counts, elapsed_ns, causes, changes, is_accepted };
                 jobs.finish(cx, AttemptId { job, attempt }, end);
             }
             Output::ToWorker { worker, message } => {

@@ -32,6 +32,8 @@ struct Fixture {
     elapsed_ns: u64,
     /// The progress that attempts report.
     bytes_done: u64,
+    /// Whether the attempts that end were accepted.
+    is_accepted: bool,
 }
 
 /// A configuration with one peer, paris.
@@ -46,7 +48,15 @@ impl Fixture {
         let mut jobs = Jobs::new(&config());
         jobs.handle_recovered(crate::jobs::RecoveredJobs { next_id: 1, ..Default::default() });
         let now = Now { uptime: Duration::ZERO, unix_ms: 1_000_000 };
-        Self { jobs, now, stored: BTreeMap::new(), store_works: true, elapsed_ns: 5, bytes_done: 0 }
+        Self {
+            jobs,
+            now,
+            stored: BTreeMap::new(),
+            store_works: true,
+            elapsed_ns: 5,
+            bytes_done: 0,
+            is_accepted: false,
+        }
     }
 
     /// A harness with an attached dataplane.
@@ -151,6 +161,7 @@ impl Fixture {
             elapsed_ns: self.elapsed_ns,
             text,
             changes: b"",
+            is_accepted: self.is_accepted,
         };
         self.jobs.handle_event(0, &Event::Finished(finished), self.now).unwrap();
         self.settle();

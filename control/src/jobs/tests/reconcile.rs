@@ -1,6 +1,7 @@
 //! Tests of reconciling with the dataplane after a restart of control.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::ipc::{Command, Event, SnapshotEnd};
+use dwcp_abi::ipc::{Command, Event, Outcome, SnapshotEnd};
+use dwcp_abi::wire::TreeOptions;
 
 use super::{Fixture, config};
 use crate::jobs::reconcile::InvalidEvent;
@@ -49,4 +50,22 @@ fn waiting_job_shows_why_there_is_no_dataplane() {
     assert_eq!(error(&bench).unwrap(), "waiting for the dataplane: nobody listens there");
     bench.attach(1);
     assert_eq!(error(&bench), None);
+}
+
+/// A peer that has refused a job has no pin for it, and would refuse an attempt that requires one.
+#[test]
+fn the_next_attempt_requires_the_peers_pin_only_after_an_acceptance() {
+    for (is_accepted, bytes_done) in [(false, 100), (true, 0)] {
+        let mut bench = Fixture::attached();
+        let id = bench.create_job();
+        (bench.is_accepted, bench.bytes_done) = (is_accepted, bytes_done);
+        bench.finish(id, 1, Outcome::Postponed);
+        bench.commands();
+        bench.jobs.resume(id);
+        bench.advance(1);
+        let Ok(Command::Send(send)) = Command::decode(bench.jobs.next_command(0).unwrap()) else {
+            panic!("no second attempt")
+        };
+        assert_eq!((send.attempt, send.options.has(TreeOptions::PEER_PINNED)), (2, is_accepted));
+    }
 }

@@ -123,6 +123,7 @@ fn events() {
             elapsed_ns: 0x4142_4344_4546_4748,
             text,
             changes: b"c",
+            is_accepted: true,
         }),
         Event::Lane(LaneChange {
             peer: b"peer",

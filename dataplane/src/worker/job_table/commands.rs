@@ -202,6 +202,7 @@ fn refuse(cx: &mut Context, spec: &JobSpec<'_>, outcome: Outcome, cause: Cause) 
         elapsed_ns: 0,
         text: &list::encode(&[cause], TEXT_MAX),
         changes: &[],
+        is_accepted: false,
     });
 }
 

@@ -67,6 +67,7 @@ pub(super) struct AttemptEnd {
     pub(super) elapsed_ns: u64,
     pub(super) causes: Vec<Cause>,
     pub(super) changes: Vec<u8>,
+    pub(super) is_accepted: bool,
 }
 
 impl JobTable {
@@ -83,7 +84,7 @@ impl JobTable {
     /// Removes a local job and reports its result to control.
     fn report_end(&mut self, cx: &mut Context, id: AttemptId, end: AttemptEnd) {
         let AttemptId { job, attempt } = id;
-        let AttemptEnd { outcome, lanes, counts, elapsed_ns, causes, changes } = end;
+        let AttemptEnd { outcome, lanes, counts, elapsed_ns, causes, changes, is_accepted } = end;
         // If all lanes belong to other workers, the peer's own refusal arrives first. It is less specific, so replace
         // its message.
         let unsupported = self.unsupported(cx, job).filter(|_| outcome == Outcome::Failed);
@@ -107,6 +108,7 @@ impl JobTable {
             elapsed_ns,
             text: &list::encode(&causes, TEXT_MAX),
             changes: &changes,
+            is_accepted,
         });
     }
 

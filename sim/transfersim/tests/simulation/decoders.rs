@@ -157,6 +157,7 @@ fn ipc_messages() {
         elapsed_ns: 9,
         text,
         changes: b"c",
+        is_accepted: true,
     };
     check_mutations!(&mut rng,
         Command<'_>: Command::Send(send),

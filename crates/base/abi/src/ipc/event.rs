@@ -334,6 +334,8 @@ records! {
         pub text: &'a [u8],
         /// An encoded [`crate::wire::JobChanges`] if the job reports them; otherwise empty.
         pub changes: &'a [u8],
+        /// Both nodes have accepted the attempt, and so have pinned their directories.
+        pub is_accepted: bool,
     }
 
     /// A lane came up or went down.

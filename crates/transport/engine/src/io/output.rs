@@ -148,6 +148,8 @@ pub enum Output {
         causes: Vec<Cause>,
         /// The change counts that the receiver reported, or empty.
         changes: Vec<u8>,
+        /// The sender has opened its source, and the receiver its destination.
+        is_accepted: bool,
     },
     /// Send a message to another worker of this node.
     ToWorker { worker: u16, message: WorkerMessage },

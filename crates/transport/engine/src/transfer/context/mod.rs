@@ -71,6 +71,7 @@ impl Context {
         self.outputs.push(Output::Ended {
             job,
             attempt,
+            is_accepted: false,
             outcome,
             lanes: 0,
             counts: Counts::NOTHING,

@@ -330,7 +330,18 @@ impl ReceiveSide {
         let lanes = receive.lanes_peak.max(cx.peers.lanes_of(job.peer));
         let (attempt, counts, elapsed_ns) =
             (receive.attempt, receive.reported(job), cx.now - receive.started);
-        cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, causes, changes });
+        let is_accepted = matches!(receive.stage, Stage::Running | Stage::Finishing);
+        cx.outputs.push(Output::Ended {
+            job,
+            attempt,
+            outcome,
+            lanes,
+            counts,
+            elapsed_ns,
+            causes,
+            changes,
+            is_accepted,
+        });
         cx.release_lanes(job.peer);
     }
 

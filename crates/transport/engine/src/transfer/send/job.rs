@@ -73,6 +73,17 @@ pub(super) struct SendJob {
     pub(super) lanes_peak: u16,
 }
 
+impl SendJob {
+    /// The counts to report. A receiver also acknowledges the early packs of a job that it refuses, and drops them.
+    /// Nothing therefore counts as done before the job is accepted.
+    pub(super) fn reported(&self) -> Counts {
+        if self.accepted {
+            return self.counts;
+        }
+        Counts { bytes_done: 0, bytes_resumed: 0, entries_done: 0, ..self.counts }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Stage {
     #[default]
@@ -221,6 +232,8 @@ impl SendSide {
     pub(crate) fn job_done(&mut self, cx: &mut Context, job: JobKey, done: JobDone<'_>) {
         let (wire, resent) = self.unacknowledged_of(cx, job);
         let Some(send) = self.jobs.get_mut(&job) else { return };
+        // `JobAccept` may still be in flight on a slower lane.
+        send.accepted = true;
         send.counts.bytes_wire += wire;
         send.counts.bytes_resent += resent;
         send.counts.failures = send.counts.failures.max(done.failures);
@@ -307,8 +320,19 @@ impl SendSide {
         self.fair_queue.remove(job);
         let elapsed_ns = cx.now - send.started;
         let lanes = send.lanes_peak.max(cx.lanes_for(job.peer, send.streams));
-        let (attempt, counts) = (send.attempt, send.counts);
-        cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, causes, changes });
+        let (attempt, counts) = (send.attempt, send.reported());
+        let is_accepted = send.accepted && send.stage != Stage::Opening;
+        cx.outputs.push(Output::Ended {
+            job,
+            attempt,
+            outcome,
+            lanes,
+            counts,
+            elapsed_ns,
+            causes,
+            changes,
+            is_accepted,
+        });
         self.update_standby_lanes(cx, job.peer);
         cx.release_lanes(job.peer);
     }
@@ -320,10 +344,39 @@ const INITIAL_LANES: u16 = 4;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::{FullPack, Input, PackId, PeerId};
+    use crate::io::{FullPack, Input, PackId, PackTotals, PeerId};
     use crate::transfer::Engine;
     use crate::transfer::config::Config;
     use crate::transfer::lanes::LaneRef;
+
+    /// The acknowledgement of an early pack can overtake the refusal of its job on another lane.
+    #[test]
+    fn acknowledged_packs_count_only_once_the_job_is_accepted() {
+        let (job, attempt) = (JobKey { peer: PeerId(1), owner: Owner::Local, id: 5 }, 1);
+        let (destination, filters, options) = (&b"there"[..], &b""[..], TreeOptions::NONE);
+        for (accepts, done) in [(false, (0, 0)), (true, (9, 1))] {
+            let mut engine = Engine::new(Config::for_lanes(2));
+            engine.handle(1, Input::Send { job, attempt, destination, filters, streams: 2, options });
+            let Engine { cx, send, .. } = &mut engine;
+            send.scanner_opened(cx, job, Ok(()));
+            let totals = PackTotals { entries: 1, bytes: 9, failures: 0 };
+            send.filled(cx, job, PackId(3), totals, Vec::new(), true);
+            let pack = FullPack { pack: PackId(3), number: 0, entries: 1, bytes: 9, weight: 9 };
+            send.pack_counted(cx, AttemptId { job, attempt }, pack, 9);
+            if accepts {
+                send.mark_accepted(cx, job);
+            }
+            send.watch_jobs(cx);
+            send.end(cx, job, Outcome::Postponed, Vec::new());
+            let reports = core::iter::from_fn(|| engine.poll_output()).filter_map(|output| match output {
+                Output::Progress { counts, .. } => Some((counts, None)),
+                Output::Ended { counts, is_accepted, .. } => Some((counts, Some(is_accepted))),
+                _ => None,
+            });
+            let reports = reports.map(|(counts, end)| ((counts.bytes_done, counts.entries_done), end));
+            assert_eq!(Vec::from_iter(reports), [(done, None), (done, Some(accepts))]);
+        }
+    }
 
     /// The job's counts must match those that the node records when the acknowledgements arrive.
     #[test]

@@ -131,7 +131,7 @@ impl SendSide {
                 Stage::DirMetadata | Stage::Ending if is_sent => JobState::Finishing,
                 _ => JobState::Running,
             };
-            let (attempt, scanned, counts) = (send.attempt, send.scanned, send.counts);
+            let (attempt, scanned, counts) = (send.attempt, send.scanned, send.reported());
             cx.outputs.push(Output::Progress { job, attempt, state, scanned, lanes: carrying, counts });
             if is_query_due {
                 self.resync(cx, job);
