@@ -195,3 +195,23 @@ fn invalid_tunnel_is_rejected_with_a_hint() {
     assert_eq!(control.request("DELETE", &format!("{TUNNELS}?listen=x"), "").status, 400);
     assert_eq!(control.request("DELETE", TUNNELS, "").status, 400);
 }
+
+#[test]
+fn added_tunnel_does_not_lead_to_another_machine_with_its_peers_name() {
+    let site = Site::new();
+    let mut control = site.start();
+    assert_eq!(control.request("POST", TUNNELS, DATABASE).status, 201);
+    let other = format!(r#"{{"identity": "sha256:{}"}}"#, "ab".repeat(32));
+    assert_eq!(control.request("PUT", "/api/v1/dwcp/peers/paris", &other).status, 200);
+    control.kill();
+    drop(control);
+
+    let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
+    let control = site.start();
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
+    let listed = control.get(TUNNELS).text();
+    assert!(listed.contains("the peer paris is now another machine"), "{listed}");
+    drop(dataplane);
+    let again = control.request("POST", TUNNELS, DATABASE);
+    assert_eq!((again.status, again.json()["last_error"].as_str()), (200, None), "{}", again.text());
+}

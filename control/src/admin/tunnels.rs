@@ -17,7 +17,7 @@ use dwcp_config::{Config, Tunnel};
 
 use crate::http::{ApiError, changed, json, not_stored, read_json};
 use crate::node::Node;
-use crate::tunnels::ADDED_MAX;
+use crate::tunnels::{ADDED_MAX, AddedTunnel};
 
 /// Lists this node's tunnels and the tunnel statistics of each peer.
 #[utoipa::path(get, path = paths::TUNNELS, tag = "tunnels", responses((status = 200, body = TunnelList)))]
@@ -30,7 +30,8 @@ pub(crate) async fn list(State(node): State<Arc<Node>>) -> Response {
     json(StatusCode::OK, &TunnelList { schema: TunnelList::SCHEMA, tunnels, peers })
 }
 
-/// Adds a tunnel that persists across restarts. Returns 200 if the same tunnel already exists.
+/// Adds a tunnel that persists across restarts. Returns 200 if the same tunnel already exists. That tunnel then leads
+/// to the machine that has the peer's name now.
 #[utoipa::path(post, path = paths::TUNNELS, tag = "tunnels", request_body = TunnelRequest,
     responses((status = 200, body = TunnelResponse), (status = 201, body = TunnelResponse), (status = 400, body = Problem),
         (status = 403, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
@@ -49,9 +50,16 @@ pub(crate) async fn add(
         tunnel.peer = name.to_owned();
     }
     let is_new = validate(&node, &tunnel)?;
-    if is_new {
-        node.store.insert_tunnel(tunnel.clone()).await.map_err(not_stored)?;
-        node.change_tunnels(|tunnels| tunnels.add(tunnel.clone()));
+    let added =
+        AddedTunnel { tunnel: tunnel.clone(), peer_identity: node.lock().jobs.peers.get(&tunnel.peer) };
+    let has_new_identity = node
+        .lock()
+        .tunnels
+        .added(tunnel.listen)
+        .is_some_and(|known| known.tunnel == tunnel && *known != added);
+    if is_new || has_new_identity {
+        node.store.insert_tunnel(added.clone()).await.map_err(not_stored)?;
+        node.change_tunnels(|tunnels| tunnels.add(added));
     }
     let stats = await_status(&node, &tunnel).await;
     if stats.state == TunnelState::Failed {

@@ -51,6 +51,7 @@ pub(crate) use eta::{Completion, RunningJob};
 pub(crate) use lease::{Fetching, LEASE, RENEWAL, leased_rate, wire_bytes};
 pub(crate) use operations::CommandResult;
 use peer_identity::PeerIdentities;
+pub(crate) use peer_identity::peer_change;
 pub(crate) use persist::{AfterCommit, Effect};
 pub(crate) use pinning::PinnedAt;
 pub(crate) use priority::priority_class;

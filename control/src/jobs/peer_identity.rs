@@ -22,14 +22,18 @@ impl PeerIdentities {
         self.0.get(peer).copied()
     }
 
-    /// Describes the change if the name now has another identity than `expected`. A name without a peer has not changed,
-    /// because the same machine may get it back.
+    /// The [`peer_change`] of a name.
     pub(crate) fn change(&self, peer: &str, expected: Option<Identity>) -> Option<Cause> {
-        let (expected, found) = expected.zip(self.get(peer)).filter(|(expected, found)| expected != found)?;
-        let text =
-            format!("the peer {peer} is now another machine: its identity was {expected}, and is {found}");
-        Some(Cause::new(CauseKind::Forbidden, text))
+        peer_change(peer, expected, self.get(peer))
     }
+}
+
+/// Describes the change if a name now has another identity than `expected`. A name without a peer has not changed,
+/// because the same machine may get it back.
+pub(crate) fn peer_change(peer: &str, expected: Option<Identity>, found: Option<Identity>) -> Option<Cause> {
+    let (expected, found) = expected.zip(found).filter(|(expected, found)| expected != found)?;
+    let text = format!("the peer {peer} is now another machine: its identity was {expected}, and is {found}");
+    Some(Cause::new(CauseKind::Forbidden, text))
 }
 
 impl Jobs {

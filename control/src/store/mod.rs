@@ -174,7 +174,7 @@ pub(crate) struct Recovered {
     pub(crate) incoming: crate::incoming::RecoveredIncoming,
     pub(crate) keys: Vec<ApiKey>,
     /// Tunnels that operators added.
-    pub(crate) tunnels: Vec<dwcp_config::Tunnel>,
+    pub(crate) tunnels: Vec<crate::tunnels::AddedTunnel>,
     pub(crate) backup: Option<LastBackup>,
 }
 
@@ -310,7 +310,7 @@ impl Store {
     }
 
     /// Stores a tunnel.
-    pub(crate) async fn insert_tunnel(&self, tunnel: dwcp_config::Tunnel) -> Result<(), StoreError> {
+    pub(crate) async fn insert_tunnel(&self, tunnel: crate::tunnels::AddedTunnel) -> Result<(), StoreError> {
         self.run(move |database| tunnels::insert(database, &tunnel)).await
     }
 

@@ -1,8 +1,9 @@
-//! Rows that bind unfinished jobs and stored watches to the identities of their peers.
+//! Rows that bind unfinished jobs, stored watches and added tunnels to the identities of their peers.
 //!
 //! The table is not part of the numbered schema, so that release 0.6.0 can still open the database. That release ignores
 //! the rows, and may reuse an ID. A row therefore applies only if it has the right name of the peer.
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use dwcp_config::Identity;
 
@@ -21,6 +22,7 @@ pub(super) const DROP: &str = "DROP TABLE IF EXISTS peer_identities";
 pub(super) enum Work {
     Job(u64),
     Watch(u64),
+    Tunnel(SocketAddr),
 }
 
 /// All rows, by work and name of the peer.
@@ -31,6 +33,7 @@ impl Work {
         match self {
             Self::Job(id) => format!("job {id}"),
             Self::Watch(id) => format!("watch {id}"),
+            Self::Tunnel(listen) => format!("tunnel {listen}"),
         }
     }
 }
@@ -63,9 +66,10 @@ pub(super) fn write(
         .map(drop)
 }
 
-/// Removes the rows of finished jobs and of removed watches.
+/// Removes the rows of finished jobs and of removed watches and tunnels.
 pub(super) fn prune(database: &mut dyn Database) -> Result<(), Fault> {
     let sql = "DELETE FROM peer_identities WHERE work NOT IN
-        (SELECT 'job ' || id FROM jobs WHERE finished_ms IS NULL UNION SELECT 'watch ' || id FROM watches)";
+        (SELECT 'job ' || id FROM jobs WHERE finished_ms IS NULL UNION SELECT 'watch ' || id FROM watches
+        UNION SELECT 'tunnel ' || listen FROM tunnels)";
     database.execute(sql, &[]).map(drop)
 }

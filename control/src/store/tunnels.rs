@@ -2,6 +2,8 @@
 use dwcp_config::Tunnel;
 
 use super::database::{Database, Fault};
+use super::peer_identities::{self, Work};
+use crate::tunnels::AddedTunnel;
 
 pub(super) const TABLE: &str = "CREATE TABLE tunnels (
     listen TEXT PRIMARY KEY,
@@ -10,12 +12,16 @@ pub(super) const TABLE: &str = "CREATE TABLE tunnels (
 ) STRICT";
 
 /// Loads all tunnels. A row that this version cannot parse is logged and skipped.
-pub(super) fn all(database: &mut dyn Database) -> Result<Vec<Tunnel>, Fault> {
+pub(super) fn all(database: &mut dyn Database) -> Result<Vec<AddedTunnel>, Fault> {
+    let identities = peer_identities::Rows::load(database)?;
     let mut tunnels = Vec::new();
     for row in database.query("SELECT * FROM tunnels ORDER BY listen", &[])? {
         let (listen, peer, target) = (row.text("listen")?, row.text("peer")?, row.text("target")?);
         match Tunnel::new(&listen, &format!("{peer}:{target}")) {
-            Ok(tunnel) => tunnels.push(tunnel),
+            Ok(tunnel) => {
+                let peer_identity = identities.get(Work::Tunnel(tunnel.listen), &peer);
+                tunnels.push(AddedTunnel { tunnel, peer_identity });
+            }
             Err(error) => {
                 tracing::error!(component = "store", error, "a tunnel cannot be read: add it again")
             }
@@ -25,7 +31,11 @@ pub(super) fn all(database: &mut dyn Database) -> Result<Vec<Tunnel>, Fault> {
 }
 
 /// Stores a tunnel.
-pub(super) fn insert(database: &mut dyn Database, tunnel: &Tunnel) -> Result<(), Fault> {
+pub(super) fn insert(database: &mut dyn Database, added: &AddedTunnel) -> Result<(), Fault> {
+    let AddedTunnel { tunnel, peer_identity } = added;
+    if let Some(identity) = peer_identity {
+        peer_identities::write(database, Work::Tunnel(tunnel.listen), &tunnel.peer, *identity)?;
+    }
     let sql = "INSERT INTO tunnels (listen, peer, target) VALUES ($1, $2, $3)
         ON CONFLICT (listen) DO UPDATE SET peer = excluded.peer, target = excluded.target";
     let listen = tunnel.listen.to_string();

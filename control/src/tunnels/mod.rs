@@ -6,20 +6,29 @@ use std::net::SocketAddr;
 
 use dwcp_abi::ipc::{TunnelPeerStats, TunnelState as State, TunnelStats as TunnelReport};
 use dwcp_api::{Timestamp, TunnelOrigin, TunnelPeer, TunnelState, TunnelStats};
-use dwcp_config::{Config, Tunnel};
+use dwcp_config::{Config, Identity, Tunnel};
 use dwcp_outcome::CauseKind;
 
+use crate::jobs::peer_change;
 use crate::util::Now;
 use crate::work::{Tally, Work};
 
 /// All tunnels.
 #[derive(Default)]
 pub(crate) struct Tunnels {
-    added: BTreeMap<SocketAddr, Tunnel>,
+    added: BTreeMap<SocketAddr, AddedTunnel>,
     /// The status reported by the dataplane, by listen address.
     statuses: BTreeMap<String, TunnelStatus>,
     peers: BTreeMap<String, TunnelPeer>,
     failed: Tally,
+}
+
+/// A tunnel that an operator has added.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct AddedTunnel {
+    pub(crate) tunnel: Tunnel,
+    /// The identity that the peer had then. Release 0.6.0 stored none, and its tunnels follow the name.
+    pub(crate) peer_identity: Option<Identity>,
 }
 
 struct TunnelStatus {
@@ -37,26 +46,26 @@ struct TunnelStatus {
 
 impl Tunnels {
     /// Starts with the added tunnels recovered from the store.
-    pub(crate) fn new(added: Vec<Tunnel>) -> Self {
-        let added = added.into_iter().map(|tunnel| (tunnel.listen, tunnel)).collect();
+    pub(crate) fn new(added: Vec<AddedTunnel>) -> Self {
+        let added = added.into_iter().map(|added| (added.tunnel.listen, added)).collect();
         Self { added, ..Self::default() }
     }
 
     /// Adds an operator's tunnel that has been stored.
-    pub(crate) fn add(&mut self, tunnel: Tunnel) {
+    pub(crate) fn add(&mut self, added: AddedTunnel) {
         // Discard the status of a previous tunnel at this address.
-        self.statuses.remove(&tunnel.listen.to_string());
-        self.added.insert(tunnel.listen, tunnel);
+        self.statuses.remove(&added.tunnel.listen.to_string());
+        self.added.insert(added.tunnel.listen, added);
     }
 
     /// Removes an operator-added tunnel.
-    pub(crate) fn remove(&mut self, listen: SocketAddr) -> Option<Tunnel> {
+    pub(crate) fn remove(&mut self, listen: SocketAddr) -> Option<AddedTunnel> {
         self.statuses.remove(&listen.to_string());
         self.added.remove(&listen)
     }
 
     /// Looks up an operator-added tunnel.
-    pub(crate) fn added(&self, listen: SocketAddr) -> Option<&Tunnel> {
+    pub(crate) fn added(&self, listen: SocketAddr) -> Option<&AddedTunnel> {
         self.added.get(&listen)
     }
 
@@ -68,13 +77,14 @@ impl Tunnels {
     /// Every tunnel with its origin, configured ones first.
     pub(crate) fn all<'a>(&'a self, config: &'a Config) -> impl Iterator<Item = (&'a Tunnel, TunnelOrigin)> {
         let configured = config.tunnels.listen.iter().map(|tunnel| (tunnel, TunnelOrigin::Configuration));
-        configured.chain(self.added.values().map(|tunnel| (tunnel, TunnelOrigin::Operator)))
+        configured.chain(self.added.values().map(|added| (&added.tunnel, TunnelOrigin::Operator)))
     }
 
     /// The tunnels that should be listening.
     pub(crate) fn effective_tunnels(&self, config: &Config) -> Vec<Tunnel> {
-        let allowed =
-            self.all(config).filter(|(tunnel, origin)| blocked_reason(tunnel, *origin, config).is_none());
+        let allowed = self
+            .all(config)
+            .filter(|(tunnel, origin)| self.blocked_reason(tunnel, *origin, config).is_none());
         allowed.map(|(tunnel, _)| tunnel.clone()).collect()
     }
 
@@ -85,7 +95,7 @@ impl Tunnels {
         let is_requested = self.all(config).any(|(tunnel, origin)| {
             (&tunnel.peer, &tunnel.target) == (&peer, &target)
                 && tunnel.listen.to_string() == listen
-                && blocked_reason(tunnel, origin, config).is_none()
+                && self.blocked_reason(tunnel, origin, config).is_none()
         });
         if !is_requested {
             return;
@@ -204,7 +214,7 @@ impl Tunnels {
     /// The status of one tunnel, which may already have been removed.
     pub(crate) fn one(&self, tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> TunnelStats {
         let listen = tunnel.listen.to_string();
-        let blocked_reason = blocked_reason(tunnel, origin, config);
+        let blocked_reason = self.blocked_reason(tunnel, origin, config);
         let status = self.statuses.get(&listen).filter(|_| blocked_reason.is_none());
         let status = status.filter(|status| status.peer == tunnel.peer && status.target == tunnel.target);
         TunnelStats {
@@ -222,28 +232,30 @@ impl Tunnels {
             bytes_received: status.map_or(0, |status| status.bytes_received),
         }
     }
-}
 
-/// Why a tunnel must not listen yet, if there is a reason. A configured tunnel takes precedence over an added tunnel
-/// at the same address.
-fn blocked_reason(tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<String> {
-    let Tunnel { listen, peer, .. } = tunnel;
-    if !config.enabled {
-        Some("the node is disabled (enabled: false in the configuration)".to_owned())
-    } else if !config.peers.iter().any(|status| status.name == *peer) {
-        Some(format!("`{peer}` is not in `peers:`, and is not a member of this node's cluster"))
-    } else if origin == TunnelOrigin::Configuration {
-        // The rest was validated when the configuration was loaded.
-        None
-    } else if config.tunnels.listen.iter().any(|other| other.listen == *listen) {
-        Some("tunnels.listen of the configuration has another tunnel at this address".to_owned())
-    } else if !listen.ip().is_loopback() && !config.tunnels.listen_beyond_loopback {
-        Some(
-            "it would be reachable from other hosts, which requires tunnels.listen_beyond_loopback: true"
-                .to_owned(),
-        )
-    } else {
-        None
+    /// Why a tunnel must not listen yet, if there is a reason. A configured tunnel takes precedence over an added tunnel
+    /// at the same address.
+    fn blocked_reason(&self, tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<String> {
+        let Tunnel { listen, peer, .. } = tunnel;
+        let found = config.peers.iter().find(|known| known.name == *peer).map(|known| known.identity);
+        if !config.enabled {
+            Some("the node is disabled (enabled: false in the configuration)".to_owned())
+        } else if found.is_none() {
+            Some(format!("`{peer}` is not in `peers:`, and is not a member of this node's cluster"))
+        } else if origin == TunnelOrigin::Configuration {
+            // The rest was validated when the configuration was loaded.
+            None
+        } else if config.tunnels.listen.iter().any(|other| other.listen == *listen) {
+            Some("tunnels.listen of the configuration has another tunnel at this address".to_owned())
+        } else if !listen.ip().is_loopback() && !config.tunnels.listen_beyond_loopback {
+            Some(
+                "it would be reachable from other hosts, which requires tunnels.listen_beyond_loopback: true"
+                    .to_owned(),
+            )
+        } else {
+            let change = peer_change(peer, self.added(*listen)?.peer_identity, found)?;
+            Some(format!("{change}; add the tunnel again if the new machine is meant"))
+        }
     }
 }
 
@@ -259,7 +271,7 @@ mod tests {
     #[test]
     fn a_tunnel_that_waits_for_another_configuration_is_listed_with_the_reason() {
         let tunnel = Tunnel::new("0.0.0.0:80", "paris:web:80").unwrap();
-        let tunnels = Tunnels::new(vec![tunnel.clone()]);
+        let tunnels = Tunnels::new(vec![AddedTunnel { tunnel: tunnel.clone(), peer_identity: None }]);
         let peer = dwcp_config::Peer { name: "paris".into(), ..dwcp_config::Peer::default() };
         let usual = Config { peers: vec![peer], ..Config::default() };
         let listen = |listen, listen_beyond_loopback| dwcp_config::Tunnels {
@@ -287,7 +299,8 @@ mod tests {
     fn the_last_error_is_as_old_as_the_last_refusal() {
         let peer = dwcp_config::Peer { name: "paris".into(), ..dwcp_config::Peer::default() };
         let config = Config { peers: vec![peer], ..Config::default() };
-        let mut tunnels = Tunnels::new(vec![Tunnel::new("15432", "paris:db:5432").unwrap()]);
+        let tunnel = Tunnel::new("15432", "paris:db:5432").unwrap();
+        let mut tunnels = Tunnels::new(vec![AddedTunnel { tunnel, peer_identity: None }]);
         let mut report = |refused, text: &[u8], unix_ms| {
             let stats = TunnelReport {
                 listen: b"127.0.0.1:15432",
