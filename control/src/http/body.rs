@@ -1,12 +1,14 @@
 //! Reads requests, checking their content type and length, and writes JSON responses.
-use axum::body::{Body, Bytes, to_bytes};
+use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use dwcp_api::Problem;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio_stream::StreamExt as _;
 
 use crate::http::ApiError;
+use crate::http::json_limits::{self, ListLimit, Refusal};
 
 /// Parses the body as JSON. `what` names the expected content in error messages.
 pub(crate) async fn read_json<T: DeserializeOwned>(
@@ -14,12 +16,13 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     body: Body,
     what: &str,
 ) -> Result<T, ApiError> {
-    read_json_up_to(BODY_BYTES_MAX, headers, body, what).await
+    read_json_up_to(BODY_BYTES_MAX, &[], headers, body, what).await
 }
 
-/// Like [`read_json`], for a route with its own limit.
+/// Like [`read_json`], for a route with its own limits.
 pub(crate) async fn read_json_up_to<T: DeserializeOwned>(
     bytes_max: usize,
+    lists: &'static [ListLimit],
     headers: &HeaderMap,
     body: Body,
     what: &str,
@@ -37,14 +40,34 @@ pub(crate) async fn read_json_up_to<T: DeserializeOwned>(
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(ApiError::invalid(format!("not {what}: it must be a JSON object")));
     }
-    serde_json::from_slice(&body).map_err(|error| ApiError::invalid(format!("not {what}: {error}")))
+    // The message may quote a long string of the request.
+    let malformed = |error: serde_json::Error| {
+        ApiError::invalid(format!("not {what}: {:.MESSAGE_CHARACTERS_MAX$}", error.to_string()))
+    };
+    match json_limits::check(&body, lists) {
+        Ok(()) => serde_json::from_slice(&body).map_err(malformed),
+        Err(Refusal::Syntax(error)) => Err(malformed(error)),
+        Err(Refusal::Limit(detail)) => Err(ApiError::unprocessable(detail)),
+    }
 }
 
+/// Reads the body into one buffer. Collecting its parts first would take twice the memory.
 pub(crate) async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
-    to_bytes(body, bytes_max).await.map_err(|_| {
-        let detail = format!("the request body exceeds the limit of {bytes_max} bytes, or was cut off");
-        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
-    })
+    let mut bytes = Vec::with_capacity(body.size_hint().lower().min(bytes_max as u64) as usize);
+    let mut parts = body.into_data_stream();
+    while let Some(part) = parts.next().await {
+        let Some(part) = part.ok().filter(|part| bytes.len() + part.len() <= bytes_max) else {
+            let detail = format!("the request body exceeds the limit of {bytes_max} bytes, or was cut off");
+            return Err(ApiError::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                Problem::INVALID_REQUEST,
+                "Too large",
+                detail,
+            ));
+        };
+        bytes.extend_from_slice(&part);
+    }
+    Ok(bytes.into())
 }
 
 /// Builds a JSON response with a trailing newline.
@@ -71,3 +94,4 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Api
 }
 
 const BODY_BYTES_MAX: usize = 1 << 20;
+const MESSAGE_CHARACTERS_MAX: usize = 2000;

@@ -50,7 +50,8 @@ pub(crate) async fn import(
     body: Body,
 ) -> Result<Response, ApiError> {
     // Base64 encoding makes the file a third larger.
-    let import: ModelImport = read_json_up_to(2 * MODEL_BYTES_MAX, &headers, body, "a model import").await?;
+    let import: ModelImport =
+        read_json_up_to(2 * MODEL_BYTES_MAX, &[], &headers, body, "a model import").await?;
     let model = run_blocking(move || AnyModel::load(&import.file.0)).await?;
     let model = model.map_err(|error| ApiError::unprocessable(error.to_string()))?;
     change(handle, model.component(), move |directory| {

@@ -11,9 +11,9 @@ use dwcp_api::{Problem, RuleFile, SafeguardedRequest, SyncFlag, Watch, WatchList
 use dwcp_outcome::CauseKind;
 use tokio::sync::MappedMutexGuard;
 
-use crate::http::{ApiError, changed, json, not_stored, read_json_up_to};
+use crate::http::{ApiError, changed, json, not_stored};
 use crate::store::StoredWatch;
-use crate::transfers::routes::jobs::{REQUEST_BYTES_MAX, check_send};
+use crate::transfers::routes::jobs::{check_send, read_request};
 use crate::watches::key_file::{read_rule_files, write_rule_files};
 use crate::watches::{ActiveWatch, WATCHES_MAX, WatchTable, WatchesHandle, remove_key};
 
@@ -36,8 +36,7 @@ pub(crate) async fn create(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let mut request: SafeguardedRequest =
-        read_json_up_to(REQUEST_BYTES_MAX, &headers, body, "a transfer request").await?;
+    let mut request = read_request(&headers, body).await?;
     request.check_watch().map_err(ApiError::unprocessable)?;
     // No client reads the reports.
     request.sync.flags.retain(|flag| !matches!(flag, SyncFlag::Report | SyncFlag::Itemize));

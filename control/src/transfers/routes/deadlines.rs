@@ -12,8 +12,8 @@ use dwcp_api::{
 };
 use dwcp_config::LocalClock;
 
-use super::jobs::{REQUEST_BYTES_MAX, check_send};
-use crate::http::{ApiError, changed, json, read_json_up_to};
+use super::jobs::{check_send, read_request};
+use crate::http::{ApiError, changed, json};
 use crate::jobs::{Deadline, JobRequest, Outgoing, WireBytes};
 use crate::transfers::TransfersHandle;
 use crate::transfers::source_sample::sample;
@@ -35,8 +35,7 @@ pub(crate) async fn quote(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let mut request: SafeguardedRequest =
-        read_json_up_to(REQUEST_BYTES_MAX, &headers, body, "a transfer request").await?;
+    let mut request = read_request(&headers, body).await?;
     request.options.dry_run = false;
     let deadline = parse(&request, handle.node.now().unix_ms)?
         .ok_or_else(|| ApiError::unprocessable("a quote needs a deadline"))?;

@@ -7,14 +7,14 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
-use dwcp_abi::wire::LISTS_BYTES_MAX;
+use dwcp_abi::wire::{JOB_SOURCES_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX};
 use dwcp_api::{
     Problem, SafeguardedRequest, Transfer, TransferChange, TransferId, TransferList, TransferQuery, paths,
 };
 use dwcp_job_adapter::check::{Invalid, check_limit, check_paths, check_request, check_size};
 use dwcp_resilience::{Admission, Refusal};
 
-use crate::http::{ApiError, changed, idempotency_key, json, read_json, read_json_up_to};
+use crate::http::{ApiError, ListLimit, changed, idempotency_key, json, read_json, read_json_up_to};
 use crate::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, PinnedAt};
 use crate::node::Node;
 use crate::node::state::NodeState;
@@ -34,8 +34,7 @@ pub(crate) async fn create(
     body: Body,
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
-    let request: SafeguardedRequest =
-        read_json_up_to(REQUEST_BYTES_MAX, &headers, body, "a transfer request").await?;
+    let request = read_request(&headers, body).await?;
     let (job, lists) = check_request(&request)?;
     let watch_pins = request.watch_key_and_pins();
     let has_watch_pins = watch_pins.is_some();
@@ -83,6 +82,11 @@ pub(crate) async fn create(
         super::deadlines::await_outlook(&handle, id, deadline).await;
     }
     created(&handle, id).await
+}
+
+/// Parses the request for a transfer, a quote or a watch.
+pub(crate) async fn read_request(headers: &HeaderMap, body: Body) -> Result<SafeguardedRequest, ApiError> {
+    read_json_up_to(REQUEST_BYTES_MAX, REQUEST_LISTS, headers, body, "a transfer request").await
 }
 
 /// Validates a transfer of files without creating it. The result has the peer's name in the dataplane.
@@ -391,3 +395,20 @@ fn unreadable(error: crate::store::StoreError) -> ApiError {
 
 /// The longest lists of patterns and paths take about this much as JSON.
 pub(crate) const REQUEST_BYTES_MAX: usize = 2 * LISTS_BYTES_MAX;
+/// The lists that may be long. These limits only bound the parser's memory; [`check_request`] applies the exact ones.
+const REQUEST_LISTS: &[ListLimit] = &[
+    ListLimit {
+        keys: &["sources"],
+        name: "the sources",
+        entries_max: JOB_SOURCES_MAX,
+        bytes_max: LISTS_BYTES_MAX,
+        advice: "name their directory, or split them over several transfers",
+    },
+    ListLimit {
+        keys: &["rules", "rule_texts", "paths"],
+        name: "the patterns and listed paths",
+        entries_max: LIST_RECORDS_MAX,
+        bytes_max: LISTS_BYTES_MAX,
+        advice: "split them over several transfers",
+    },
+];

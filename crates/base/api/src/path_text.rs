@@ -5,7 +5,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use serde::{Deserialize, Serialize};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 #[cfg(feature = "openapi")]
 use utoipa::openapi::{RefOr, Schema};
 #[cfg(feature = "openapi")]
@@ -18,8 +20,8 @@ pub const PATH_BYTES_MAX: usize = 4095;
 pub const STREAM_PATH: &str = "-";
 
 /// A path: 1 to [`PATH_BYTES_MAX`] bytes without NUL.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "Form", into = "Form")]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(into = "Form")]
 pub struct PathText(Vec<u8>);
 
 /// Why bytes are not a path.
@@ -124,7 +126,7 @@ impl ToSchema for PathText {
 }
 
 /// A path: a string if it is UTF-8, otherwise its bytes.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum Form {
@@ -141,16 +143,30 @@ struct FormBytes {
     base64: String,
 }
 
-impl TryFrom<Form> for PathText {
-    type Error = PathTextError;
+/// The derived code for an untagged enum would first copy any value, however large, into a tree.
+impl<'de> Deserialize<'de> for PathText {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(FormVisitor)
+    }
+}
 
-    fn try_from(form: Form) -> Result<Self, PathTextError> {
-        match form {
-            Form::Text(text) => Self::new(text),
-            Form::Bytes(bytes) => {
-                Self::new(BASE64_STANDARD.decode(&bytes.base64).map_err(|_| PathTextError::Base64)?)
-            }
-        }
+struct FormVisitor;
+
+impl<'de> Visitor<'de> for FormVisitor {
+    type Value = PathText;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a path as a string, or as an object with the member base64")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<PathText, E> {
+        PathText::new(text).map_err(E::custom)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<PathText, A::Error> {
+        let FormBytes { base64 } = FormBytes::deserialize(MapAccessDeserializer::new(map))?;
+        let bytes = BASE64_STANDARD.decode(base64).map_err(|_| PathTextError::Base64);
+        bytes.and_then(PathText::new).map_err(A::Error::custom)
     }
 }
 
