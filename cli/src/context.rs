@@ -77,6 +77,11 @@ impl Context {
             .reporting_partial_roster(Arc::clone(&self.has_partial_roster)))
     }
 
+    /// A client for polling a job that has started. It repeats a read that fails because the daemon is busy or restarts.
+    pub(crate) fn polling(&self, client: &Client) -> Client {
+        client.clone().retrying_reads(self.return_timeout())
+    }
+
     /// Also warns with `--json`, because the document does not show that it is incomplete.
     pub(crate) fn warn_of_partial_roster(&self) {
         if self.has_partial_roster.load(Ordering::Relaxed) && !self.quiet {

@@ -26,6 +26,7 @@ mod remote_path;
 mod server;
 mod service;
 mod signals;
+mod submission;
 mod sync;
 mod sync_node;
 mod table;

@@ -84,7 +84,12 @@ fn refusals_have_the_code_of_their_reason() {
         ),
         ("422 Unprocessable Content", r#"{"status":422,"detail":"too many sources"}"#, 2, "too many sources"),
         ("409 Conflict", r#"{"status":409,"detail":"it has ended"}"#, 5, "it has ended"),
-        ("503 Service Unavailable", r#"{"status":503,"title":"draining"}"#, 5, "draining"),
+        (
+            "503 Service Unavailable",
+            r#"{"type":"urn:dwcp:problem:refused","status":503,"title":"draining"}"#,
+            5,
+            "draining",
+        ),
         (
             "507 Insufficient Storage",
             r#"{"type":"urn:dwcp:problem:refused","status":507,"detail":"the job store did not take it"}"#,

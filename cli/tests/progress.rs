@@ -208,6 +208,44 @@ fn a_daemon_that_stays_away_is_3_and_the_transfer_goes_on() {
 }
 
 #[test]
+fn a_transfer_is_created_once_and_polled_to_its_end_at_a_busy_daemon() {
+    let asked = AtomicUsize::new(0);
+    let daemon = Daemon::start(move |_: &Request, stream| {
+        let mut refuse = |status: u16, kind: &str| {
+            let problem = format!(r#"{{"type":"urn:dwcp:problem:{kind}","status":{status}}}"#);
+            answer(stream, &format!("{status} No"), &problem);
+        };
+        match asked.fetch_add(1, Ordering::SeqCst) {
+            // The daemon closes the connection, as it does at its limit.
+            0 | 4 => {}
+            1 | 7 => refuse(429, "rate-limited"),
+            2 => refuse(409, "conflict"),
+            3 => answer(stream, "201 Created", &running()),
+            5 => refuse(503, "refused"),
+            6 => answer(stream, "200 OK", &running()),
+            _ => answer(stream, "200 OK", &ended("done")),
+        }
+    });
+    let ran = daemon.run(&["send", "/srv/a", "berlin:data/in"]);
+    assert_eq!(ran.code, 0, "{}", ran.stderr);
+    let requests = Vec::from_iter(daemon.requests.try_iter());
+    let lines = Vec::from_iter(requests.iter().map(|request| request.line.as_str()));
+    assert_eq!(lines, [&[CREATE; 4][..], &[EVENTS; 2], &["GET /api/v1/dwcp/transfers/7"; 3]].concat());
+    let key = requests[0].head.lines().find(|line| line.starts_with("idempotency-key: ")).unwrap();
+    assert!(requests[..4].iter().all(|request| request.head.contains(key)));
+}
+
+#[test]
+fn a_command_that_cannot_follow_says_that_the_transfer_continues() {
+    let daemon = Daemon::start(move |request: &Request, stream| match request.line.as_str() {
+        CREATE => answer(stream, "201 Created", &running()),
+        _ => answer(stream, "401 Unauthorized", r#"{"status":401,"detail":"the token has expired"}"#),
+    });
+    let ran = daemon.run(&["send", "/srv/a", "berlin:data/in"]);
+    assert!(ran.code == 7 && ran.stderr.contains("transfer 7 continues"), "{ran:?}");
+}
+
+#[test]
 fn events_are_followed_through_a_daemon_that_comes_back() {
     let asked = AtomicUsize::new(0);
     let daemon = Daemon::start(move |_: &Request, stream| {

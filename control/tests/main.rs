@@ -15,6 +15,7 @@ mod hostile;
 mod http;
 mod incoming;
 mod jobs;
+mod load;
 mod metrics;
 mod models;
 mod mutual_tls;

@@ -3,7 +3,6 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 use dwcp_abi::wire::JOB_SOURCES_MAX;
-use dwcp_api::client::ClientError;
 use dwcp_api::{Direction, PathText, Problem, STREAM_PATH, SafeguardedRequest, SyncFlag, TransferId};
 use dwcp_rsync::{Flow, Origin, Printer, ResolvedOptions};
 
@@ -14,7 +13,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::remote_path::{Remote, local};
 use crate::view::DataplaneView;
-use crate::{bwlimit, deadline, older_node, output, progress, sync};
+use crate::{bwlimit, deadline, output, progress, submission, sync};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
     let request = send_request(arguments)?;
@@ -176,11 +175,10 @@ async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) ->
     let flow = if request.direction == Direction::Send { Flow::Push } else { Flow::Pull };
     let printer = job.rsync.printer(context.rsync_verbosity(), flow)?;
     let key = job.idempotency_key.as_deref();
-    let create = async |request: &_| client.create_safeguarded_transfer(request, key).await;
-    let created = older_node::submit(&request, create).await;
+    let created = submission::create_transfer(&client, &request, key, context.return_timeout()).await;
     let mut transfer = created.map_err(creation_error)?;
     if job.following.strict_deadline {
-        transfer = strict_deadline::cancel_if_infeasible(&client, transfer).await?;
+        transfer = strict_deadline::cancel_if_infeasible(&context.polling(&client), transfer).await?;
     }
     if let Some(deadline) = &transfer.deadline {
         context.note(&format!("deadline {}", deadline::describe(deadline)));
@@ -207,27 +205,21 @@ async fn follow(
     job: &Job,
     printer: &Printer,
 ) -> Result<Code, CliError> {
-    let client = context.client()?;
+    let client = context.polling(&context.client()?);
     let code = progress::run_with_quote(context, id, job.following, strict_deadline::quoted(request)).await?;
     if request.sync.has(SyncFlag::Report) && matches!(code, Code::Ok | Code::Partial | Code::General) {
-        let transfer = client.transfer(id).await?;
-        let report = async { Ok(client.detailed_report(id).await?) };
+        let transfer = client.transfer(id).await.map_err(|error| progress::unreported(id, error))?;
+        let report =
+            async { client.detailed_report(id).await.map_err(|error| progress::unreported(id, error)) };
         printer.print_report(&mut sync::with_report(transfer, request, report).await?)?;
     }
     Ok(code)
 }
 
-/// Adds a hint if the peer is unknown, or if there was no response and the daemon may still have created the transfer.
-fn creation_error(error: ClientError) -> CliError {
-    let is_uncertain = matches!(error, ClientError::Timeout { .. } | ClientError::Lost(_));
-    let is_unknown_peer =
-        matches!(&error, ClientError::Refused(problem) if problem.kind == Problem::UNKNOWN_PEER);
-    let failure = CliError::from(error);
-    if is_unknown_peer {
+/// Adds a hint if the peer is unknown.
+fn creation_error(failure: CliError) -> CliError {
+    if failure.kind.as_deref() == Some(Problem::UNKNOWN_PEER) {
         return failure.with_hint("`dwcp sync` reaches a host that is not a peer over ssh");
-    }
-    if is_uncertain {
-        return failure.with_hint("the transfer may have been created anyway: check with `dwcp transfers`");
     }
     failure
 }

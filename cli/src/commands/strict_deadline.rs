@@ -25,6 +25,7 @@ pub(super) async fn cancel_if_infeasible(
     mut transfer: Transfer,
 ) -> Result<Transfer, CliError> {
     let start = Instant::now();
+    let hint = format!("transfer {0} continues; follow it with `dwcp transfers follow {0}`", transfer.id);
     // A verdict in the response rests on earlier measurements. A later one rests on the first seconds of this transfer,
     // and must last.
     let mut refuse_at = Some(start);
@@ -37,14 +38,14 @@ pub(super) async fn cancel_if_infeasible(
                 break;
             }
         } else if *refuse_at.get_or_insert_with(|| Instant::now() + CONFIRMATION) <= Instant::now() {
-            client.cancel_transfer(transfer.id).await?;
+            client.cancel_transfer(transfer.id).await.map_err(CliError::unobserved(&hint))?;
             let message =
                 format!("transfer {} is cancelled: deadline {}", transfer.id, deadline::describe(verdict));
             return Err(CliError::new(Code::Refused, message)
                 .with_hint("choose a later --by, or leave out --strict-deadline"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        transfer = client.transfer(transfer.id).await?;
+        transfer = client.transfer(transfer.id).await.map_err(CliError::unobserved(&hint))?;
     }
     Ok(transfer)
 }

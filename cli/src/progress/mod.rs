@@ -7,7 +7,7 @@ mod summary;
 
 use std::time::Duration;
 
-use dwcp_api::client::{Client, ClientError, TransferEvent};
+use dwcp_api::client::{Client, ClientError, Reports, TransferEvent};
 use dwcp_api::{
     DeadlineState, Problem, SafeguardedRequest, Transfer, TransferFailure, TransferId, TransferState,
 };
@@ -46,12 +46,17 @@ pub(crate) async fn run(
     following: Following,
     owner: Owner,
 ) -> Result<Code, CliError> {
-    let reports = reports(&client, id, context.return_timeout());
+    let source = client.reports(id, context.return_timeout());
+    let reports = reports(match owner {
+        Owner::Command => source.tolerating_initial_outage(),
+        // The user has named the transfer, which may not exist.
+        Owner::Daemon => source,
+    });
     Follower::new(context, client, id, following, owner)?.run(reports).await
 }
 
-/// Like [`run`] for a transfer of the daemon. If it is a dry run with a deadline, `quoted` is its request, and the outcome
-/// includes the verdict.
+/// Like [`run`] for a new transfer of the daemon. If it is a dry run with a deadline, `quoted` is its request, and the
+/// outcome includes the verdict.
 pub(crate) async fn run_with_quote(
     context: &Context,
     id: TransferId,
@@ -59,15 +64,16 @@ pub(crate) async fn run_with_quote(
     quoted: Option<SafeguardedRequest>,
 ) -> Result<Code, CliError> {
     let client = context.client()?;
-    let reports = reports(&client, id, context.return_timeout());
-    Follower { quoted, ..Follower::new(context, client, id, following, Owner::Daemon)? }.run(reports).await
+    let reports = reports(client.reports(id, context.return_timeout()).tolerating_initial_outage());
+    Follower { quoted, is_known: true, ..Follower::new(context, client, id, following, Owner::Daemon)? }
+        .run(reports)
+        .await
 }
 
 /// Delivers reports until the transfer finishes or an error occurs. A separate task reads them, so that the consumer's
 /// `select!` does not restart their timeouts.
-pub(crate) fn reports(client: &Client, id: TransferId, return_timeout: Duration) -> mpsc::Receiver<Report> {
+pub(crate) fn reports(mut reports: Reports) -> mpsc::Receiver<Report> {
     let (sender, receiver) = mpsc::channel(REPORTS_MAX);
-    let mut reports = client.reports(id, return_timeout);
     tokio::spawn(async move {
         loop {
             let report = reports.next().await;
@@ -91,6 +97,8 @@ struct Follower<'a> {
     /// The exit code to use if an interrupt cancelled the transfer.
     cancelled: Option<Code>,
     quoted: Option<SafeguardedRequest>,
+    /// This command has created the transfer, or has had a report on it.
+    is_known: bool,
 }
 
 impl<'a> Follower<'a> {
@@ -103,7 +111,18 @@ impl<'a> Follower<'a> {
     ) -> Result<Self, CliError> {
         let interrupts = Interrupts::new()?;
         let display = Display::new(context, following.progress);
-        Ok(Self { context, client, id, following, owner, interrupts, display, cancelled: None, quoted: None })
+        Ok(Self {
+            context,
+            client,
+            id,
+            following,
+            owner,
+            interrupts,
+            display,
+            cancelled: None,
+            quoted: None,
+            is_known: owner == Owner::Command,
+        })
     }
 
     /// Gives a dry run the verdict on the bytes that it would send.
@@ -125,7 +144,8 @@ impl<'a> Follower<'a> {
             tokio::select! {
                 report = reports.recv() => match report {
                     Some(Ok(Some(TransferEvent::Progress(transfer)))) => {
-                        self.display.progress(&transfer).map_err(unread)?;
+                        self.is_known = true;
+                        self.display.progress(&transfer).map_err(|failure| self.unread(failure))?;
                         loss_check.handle_progress(self.context, &self.display, &transfer).await;
                     }
                     Some(Ok(Some(TransferEvent::Finished(mut transfer)))) => {
@@ -256,23 +276,42 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Converts a lost connection or failed request to an error, with a hint on how to follow the transfer again.
+    /// Converts a lost connection or failed request to an error that says what becomes of the transfer.
     fn give_up(&mut self, error: ClientError) -> CliError {
         self.display.clear();
-        let failure = CliError::from(error);
-        if failure.code != Code::Unreachable || self.owner == Owner::Command {
+        let (id, failure) = (self.id, CliError::from(error));
+        if !self.is_known && failure.code != Code::Unreachable {
             return failure;
         }
-        let id = self.id;
-        failure.with_hint(format!(
-            "transfer {id} is stored and resumes when the daemon is back; then run `dwcp transfers follow {id}`"
-        ))
+        let fate = match (self.owner, failure.code) {
+            (Owner::Command, _) => {
+                format!(
+                    "transfer {id} completes only if it already has all data; see `dwcp transfers show {id}`"
+                )
+            }
+            (Owner::Daemon, Code::Unreachable) => format!(
+                "transfer {id} is stored and resumes when the daemon is back; then run `dwcp transfers follow {id}`"
+            ),
+            (Owner::Daemon, _) => {
+                format!("transfer {id} continues; follow it with `dwcp transfers follow {id}`")
+            }
+        };
+        failure.with_fate(&fate)
+    }
+
+    /// If stdout is closed before the outcome is known, the command must not report success.
+    fn unread(&self, failure: CliError) -> CliError {
+        if self.owner == Owner::Daemon {
+            self.context.note(&format!("transfer {} continues in the daemon", self.id));
+        }
+        if failure.code == Code::Ok { CliError::new(Code::General, "") } else { failure }
     }
 }
 
-/// If stdout is closed before the outcome is known, the command must not report success.
-fn unread(failure: CliError) -> CliError {
-    if failure.code == Code::Ok { CliError::new(Code::General, "") } else { failure }
+/// The error for a transfer that has ended, but whose report cannot be read.
+pub(crate) fn unreported(id: TransferId, error: ClientError) -> CliError {
+    CliError::from(error)
+        .with_hint(format!("transfer {id} has run; `dwcp transfers show {id}` shows its result"))
 }
 
 /// A one-line description of an unsuccessful outcome.

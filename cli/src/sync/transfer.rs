@@ -10,7 +10,7 @@ use super::route::{self, Route};
 use super::{earlier_runs, file_selection, watch};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::{older_node, output};
+use crate::{output, submission};
 
 pub(super) async fn run(context: &Context, plan: TransferPlan) -> Result<Code, CliError> {
     let TransferPlan { job, run, mut supervision } = plan;
@@ -106,8 +106,7 @@ pub(super) async fn print_end(
 async fn detach(context: &Context, request: SafeguardedRequest) -> Result<Code, CliError> {
     let request = &many_sources::shortened(request)?;
     let client = context.client_with_timeout(route::REQUEST_TIMEOUT)?;
-    let create = async |request: &_| client.create_safeguarded_transfer(request, None).await;
-    let transfer = older_node::submit(request, create).await?;
+    let transfer = submission::create_transfer(&client, request, None, context.return_timeout()).await?;
     if context.json { output::json(&transfer) } else { output::result(&format!("{}\n", transfer.id)) }?;
     Ok(Code::Ok)
 }

@@ -10,13 +10,23 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::http::ApiError;
 
+/// Whether a request's connection may be held open. A host must keep some connections for clients that poll instead.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MayStream(pub(crate) bool);
+
 /// Responds with the events that `produce` sends from its own task.
 pub(crate) fn stream<F: Future<Output = ()> + Send + 'static>(
+    MayStream(may_stream): MayStream,
     produce: impl FnOnce(mpsc::Sender<Result<Event, Infallible>>) -> F,
 ) -> Result<Response, ApiError> {
+    if !may_stream {
+        return Err(ApiError::refused(
+            "too many connections are open for another stream of events; poll instead",
+        ));
+    }
     let Some(permit) = Permit::take() else {
         return Err(ApiError::refused(format!(
-            "{FOLLOWERS_MAX} transfers and orders are being followed, which is the limit"
+            "{FOLLOWERS_MAX} transfers and orders are being followed, which is the limit; poll instead"
         )));
     };
     let (events, receiver) = mpsc::channel(EVENTS_WAITING_MAX);

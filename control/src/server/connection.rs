@@ -69,7 +69,7 @@ pub(super) async fn serve_tls(listener: TcpListener, tls: Arc<Tls>, router: Rout
                             let certificates = stream.get_ref().1.peer_certificates();
                             let client_certificate =
                                 certificates.and_then(|chain| CertificateNames::of(chain.first()?));
-                            serve(stream, router, kind, client_certificate).await;
+                            serve(stream, router, kind, client_certificate, &slot).await;
                         }
                         Ok(Err(error)) => tracing::debug!(component = "http", %error, "TLS handshake failed"),
                         Err(_) => tracing::debug!(component = "http", "TLS handshake timed out"),
@@ -89,7 +89,7 @@ fn start(
     slot: Slot,
 ) {
     tokio::spawn(async move {
-        serve(stream, router, kind, None).await;
+        serve(stream, router, kind, None, &slot).await;
         drop(slot);
     });
 }
@@ -99,12 +99,14 @@ async fn serve(
     router: Router,
     kind: PeerKind,
     client_certificate: Option<Arc<CertificateNames>>,
+    slot: &Slot,
 ) {
     let router = TowerToHyperService::new(router);
     // `Router::layer` could add these values too, but it would rebuild every route for each connection.
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(kind);
         request.extensions_mut().insert(client_certificate.clone());
+        request.extensions_mut().insert(slot.may_stream);
         router.call(request)
     });
     let connection = http1::Builder::new()

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::middleware::network;
+use crate::http::events::MayStream;
 
 /// The connection slots of a listener.
 pub(super) struct ConnectionLimits {
@@ -24,6 +25,7 @@ type SlotCounts = Arc<Mutex<BTreeMap<String, usize>>>;
 /// A connection slot, released on drop.
 pub(super) struct Slot {
     _permit: OwnedSemaphorePermit,
+    pub(super) may_stream: MayStream,
     /// The client's network; `None` on the Unix socket.
     network: Option<String>,
     taken: SlotCounts,
@@ -45,6 +47,7 @@ impl ConnectionLimits {
             return None;
         };
         let network = from.map(|ip| if ip.is_loopback() { THIS_HOST.to_owned() } else { network(ip) });
+        let mut may_stream = MayStream(true);
         if let Some(network) = &network {
             let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
             let count = taken.entry(network.clone()).or_default();
@@ -62,8 +65,10 @@ impl ConnectionLimits {
                 return None;
             }
             *count += 1;
+            // The limit of followers leaves room on the other ports, but exceeds the share of a remote host.
+            may_stream = MayStream(is_local || *count <= STREAMS_OF_ONE_HOST_MAX);
         }
-        Some(Slot { _permit: permit, network, taken: Arc::clone(&self.taken) })
+        Some(Slot { _permit: permit, may_stream, network, taken: Arc::clone(&self.taken) })
     }
 
     /// Logs only once, because a client that takes all slots could otherwise flood the log.
@@ -94,6 +99,7 @@ impl Drop for Slot {
 
 const CONNECTIONS_MAX: usize = 512;
 const OF_ONE_HOST_MAX: usize = CONNECTIONS_MAX / 4;
+const STREAMS_OF_ONE_HOST_MAX: usize = OF_ONE_HOST_MAX / 4 * 3;
 /// Leaves slots for remote monitoring.
 const OF_THIS_HOST_MAX: usize = CONNECTIONS_MAX / 4 * 3;
 const THIS_HOST: &str = "this host";
@@ -113,6 +119,7 @@ mod tests {
         let limits = ConnectionLimits::default();
         let mut greedy = fill(&limits, Some("192.0.2.1"));
         assert_eq!(greedy.len(), OF_ONE_HOST_MAX);
+        assert_eq!(greedy.iter().filter(|slot| slot.may_stream.0).count(), STREAMS_OF_ONE_HOST_MAX);
         // A whole IPv6 /64 may belong to one host.
         let site = fill(&limits, Some("2001:db8::1"));
         assert_eq!((site.len(), fill(&limits, Some("2001:db8::2:3")).len()), (OF_ONE_HOST_MAX, 0));

@@ -2,7 +2,7 @@
 //! trainer, so the data is read with the caller's permissions and not with the node's.
 use std::time::Duration;
 
-use dwcp_api::client::{Client, ClientError};
+use dwcp_api::client::Client;
 use dwcp_api::{RetrainRequest, TrainingJob, TrainingResult, TrainingState, ValidationLosses};
 use dwcp_inference::catalog::AnyModel;
 use dwcp_models::{BUDGET_DEFAULT, Progress, TRAINER_ADVICE, TRAINER_NAME, Trained, Training};
@@ -37,7 +37,7 @@ async fn on_the_node(context: &Context, arguments: &Retrain) -> Result<Code, Cli
     if arguments.wait {
         context
             .note(&format!("training job {} started; it continues if this command is interrupted", job.id));
-        job = wait(context, &client, job.id).await?;
+        job = wait(&context.polling(&client), job.id).await?;
     }
     if context.json { output::json(&job) } else { output::result(&render_job(&job)) }?;
     if job.state == TrainingState::Running {
@@ -47,16 +47,13 @@ async fn on_the_node(context: &Context, arguments: &Retrain) -> Result<Code, Cli
 }
 
 /// Polls until the job has ended. If control restarts, it reports the job as failed.
-async fn wait(context: &Context, client: &Client, id: u64) -> Result<TrainingJob, CliError> {
-    let mut answered_at = tokio::time::Instant::now();
+async fn wait(client: &Client, id: u64) -> Result<TrainingJob, CliError> {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        match client.training_job(id).await {
-            Ok(job) if job.state != TrainingState::Running => return Ok(job),
-            Ok(_) => answered_at = tokio::time::Instant::now(),
-            Err(ClientError::Unreachable { .. } | ClientError::Lost(_))
-                if answered_at.elapsed() < context.return_timeout() => {}
-            Err(error) => return Err(error.into()),
+        let job = client.training_job(id).await;
+        let job = job.map_err(CliError::unobserved("the training may continue; see `dwcp ml status`"))?;
+        if job.state != TrainingState::Running {
+            return Ok(job);
         }
     }
 }

@@ -72,7 +72,9 @@ pub(super) async fn run(
                         let reason = plain(reason.as_deref().unwrap_or("interrupted"));
                         context.note(&format!("dwcp: {reason}; transfer {id} will be retried"));
                     }
-                    display.progress(&transfer)?;
+                    if let Err(failure) = display.progress(&transfer) {
+                        break failure;
+                    }
                     // A temporary node prints this note itself.
                     if !matches!(route, Route::Temporary(_)) {
                         loss_check.handle_progress(context, &display, &transfer).await;

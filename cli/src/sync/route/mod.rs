@@ -20,6 +20,7 @@ use crate::context::Context;
 use crate::exit::CliError;
 use crate::progress::{self, Report};
 use crate::remote_path::local;
+use crate::submission;
 use crate::sync_node::Pair;
 
 /// The node at which transfers are created.
@@ -61,9 +62,12 @@ impl Route {
         match self {
             Self::Configured(context) => {
                 let client = context.client_with_timeout(REQUEST_TIMEOUT)?;
-                let create = async |request: &_| client.create_safeguarded_transfer(request, None).await;
-                let id = crate::older_node::submit(request, create).await?.id;
-                Ok((id, progress::reports(&client, id, Client::RETURN_TIMEOUT)))
+                let id =
+                    submission::create_transfer(&client, request, None, Client::RETURN_TIMEOUT).await?.id;
+                Ok((
+                    id,
+                    progress::reports(client.reports(id, Client::RETURN_TIMEOUT).tolerating_initial_outage()),
+                ))
             }
             Self::Temporary(pair) => pair.start_transfer(request).await,
         }
@@ -73,7 +77,8 @@ impl Route {
     pub(super) async fn report(&self, id: TransferId) -> Result<DetailedReport, CliError> {
         match self {
             Self::Configured(context) => {
-                Ok(context.client_with_timeout(REQUEST_TIMEOUT)?.detailed_report(id).await?)
+                let client = context.polling(&context.client_with_timeout(REQUEST_TIMEOUT)?);
+                client.detailed_report(id).await.map_err(|error| progress::unreported(id, error))
             }
             Self::Temporary(pair) => pair.report(id).map_err(|error| {
                 CliError::general(format!("cannot read the report of the transfer: {error}"))

@@ -21,6 +21,7 @@ use dwcp_orchestration::order::OrderId;
 use tokio::sync::mpsc;
 
 use crate::fleet::Fleet;
+use crate::http::events::{MayStream, stream};
 use crate::http::{ApiError, Caller, changed, idempotency_key, json, read_json};
 use crate::util::clean;
 
@@ -213,11 +214,12 @@ pub(super) async fn created(fleet: &Fleet, id: OrderId, what: &str) -> Result<Re
         (status = 503, body = Problem)))]
 pub(crate) async fn follow(
     State(fleet): State<Arc<Fleet>>,
+    Extension(may_stream): Extension<MayStream>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
     find(&fleet, id).await?;
-    crate::http::events::stream(move |events| async move { send_all(&fleet, id, &events).await })
+    stream(may_stream, move |events| async move { send_all(&fleet, id, &events).await })
 }
 
 async fn send_all(fleet: &Fleet, id: OrderId, events: &mpsc::Sender<Result<Event, Infallible>>) {

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::response::sse::Event;
@@ -12,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::jobs::{find, parse_id};
 use crate::http::ApiError;
-use crate::http::events::stream;
+use crate::http::events::{MayStream, stream};
 use crate::node::Node;
 
 /// Streams server-sent events for a transfer: `progress` whenever it changes and `finished` when it ends.
@@ -20,11 +21,12 @@ use crate::node::Node;
     responses((status = 200, content_type = "text/event-stream", body = String), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn follow(
     State(node): State<Arc<Node>>,
+    Extension(may_stream): Extension<MayStream>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
     find(&node, id).await?;
-    stream(move |events| async move { send_all(&node, id, &events).await })
+    stream(may_stream, move |events| async move { send_all(&node, id, &events).await })
 }
 
 async fn send_all(node: &Node, id: u64, events: &mpsc::Sender<Result<Event, Infallible>>) {

@@ -130,6 +130,18 @@ impl CliError {
         self
     }
 
+    /// Converts a failure to observe a job. The `hint` must say what becomes of the job.
+    pub fn unobserved(hint: &str) -> impl Fn(ClientError) -> Self {
+        move |error| Self::from(error).with_fate(hint)
+    }
+
+    /// Replaces the hint with one that says what becomes of a job. The advice for a missing right still applies.
+    pub fn with_fate(self, fate: &str) -> Self {
+        let advice = self.hint.as_deref().filter(|_| self.code == Code::Permission);
+        let hint = advice.map_or_else(|| fate.to_owned(), |advice| format!("{advice}; {fate}"));
+        self.with_hint(hint)
+    }
+
     /// The failure of a system call that tried to `action`.
     pub fn system(code: Code, action: &str, error: &std::io::Error) -> Self {
         let cause = dwcp_outcome::Cause::new(CauseKind::Io, "").with_errno(error.raw_os_error());

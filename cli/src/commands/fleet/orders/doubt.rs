@@ -1,7 +1,4 @@
 //! Tells a refused submission from one that is in doubt, and may still take effect.
-use std::hash::{BuildHasher as _, RandomState};
-
-use dwcp_api::Problem;
 use dwcp_api::client::ClientError;
 
 use crate::exit::{CliError, Code};
@@ -9,7 +6,7 @@ use crate::output::plain;
 
 /// The error for a submission that has not succeeded. `recovery` says how to resolve a doubt.
 pub(crate) fn submission_error(error: ClientError, recovery: &str) -> CliError {
-    if !is_in_doubt(&error) {
+    if !error.is_in_doubt() {
         return refusal(error);
     }
     let error = CliError::from(error).with_hint(recovery);
@@ -27,26 +24,10 @@ pub(super) fn refusal(error: ClientError) -> CliError {
     if others.is_empty() { error } else { error.with_hint(others.join("\n      ")) }
 }
 
-/// An idempotency key for a submission without one. The standard library seeds each hasher randomly.
-pub(super) fn random_key() -> String {
-    format!("{:016x}", RandomState::new().hash_one(std::process::id()))
-}
-
-fn is_in_doubt(error: &ClientError) -> bool {
-    match error {
-        // The request may have reached the daemon.
-        ClientError::Timeout { .. } | ClientError::Lost(_) | ClientError::Status { status: 502..=504 } => {
-            true
-        }
-        ClientError::Refused(problem) if problem.kind == Problem::IN_DOUBT => true,
-        // The daemon reports a refusal with that type, and its own timeout without a type.
-        ClientError::Refused(problem) => problem.status == 503 && problem.kind != Problem::REFUSED,
-        _ => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use dwcp_api::Problem;
+
     use super::*;
 
     #[test]

@@ -64,14 +64,15 @@ pub(super) fn deletions(order: &Order) -> Option<String> {
 /// Fails with exit code 6, and names the entries, if the order that stored a data set has left any out.
 pub(crate) async fn check_omissions(client: &Client, id: u64) -> Result<(), CliError> {
     let started = Instant::now();
-    let mut order = client.order(id).await?;
+    let hint = format!("the data set is stored; `dwcp orders show {id}` shows whether entries were left out");
+    let mut order = client.order(id).await.map_err(CliError::unobserved(&hint))?;
     // A holder may list its copy a moment before its result reaches this node.
     while !order.receivers.iter().any(|part| part.state == OrderPartState::Done) {
         if order.state.is_final() || started.elapsed() >= RESULT_TIMEOUT {
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        order = client.order(id).await?;
+        order = client.order(id).await.map_err(CliError::unobserved(&hint))?;
     }
     lines(&order).iter().for_each(|line| output::error(&format!("dwcp: {line}")));
     match omissions(&order) {

@@ -1,8 +1,8 @@
 //! Follows an order until it ends or [`waiting`] has a verdict, across restarts of the daemon.
 //! The order survives this command.
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
-use dwcp_api::client::{Client, ClientError};
+use dwcp_api::client::{ClientError, OrderReports};
 use dwcp_api::{Order, OrderPartState, OrderState, Problem, Timestamp};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -19,17 +19,45 @@ use crate::signals::Interrupts;
 /// One item of the report stream. `Ok(None)` means that the connection was lost and is being retried.
 type Report = Result<Option<Order>, ClientError>;
 
-/// Shows the progress of an order, prints its outcome and returns its exit code.
+/// Shows the progress of an order that this command has submitted, prints its outcome and returns its exit code.
 pub(crate) async fn follow(
     context: &Context,
     id: u64,
     options: OrderFollowing,
     on_absence: OnAbsence,
 ) -> Result<Code, CliError> {
+    show(context, id, Origin::Submitted, options, on_absence).await
+}
+
+/// Like [`follow`], for an order that the user has named.
+pub(super) async fn follow_named(
+    context: &Context,
+    id: u64,
+    options: OrderFollowing,
+) -> Result<Code, CliError> {
+    show(context, id, Origin::Named, options, OnAbsence::Wait).await
+}
+
+/// Where the ID of an order comes from. An order that the user has named may not exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Submitted,
+    Named,
+}
+
+async fn show(
+    context: &Context,
+    id: u64,
+    origin: Origin,
+    options: OrderFollowing,
+    on_absence: OnAbsence,
+) -> Result<Code, CliError> {
     let OrderFollowing { succeed_at, max_wait, common: following } = options;
     let (client, mut interrupts) = (context.client()?, Interrupts::new()?);
+    let source = client.order_reports(id, context.return_timeout());
+    let source = if origin == Origin::Submitted { source.tolerating_initial_outage() } else { source };
     let (sender, mut reports) = mpsc::channel(1);
-    tokio::spawn(read_reports(client.clone(), id, context.return_timeout(), sender));
+    tokio::spawn(read_reports(source, sender));
     let (mut display, mut cancelled) = (Display::new(context, following.progress), None);
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -47,10 +75,16 @@ pub(crate) async fn follow(
                     display.compare_by(text::progress_key(&order));
                     let shown = display.show(&order, order.bytes_done, order.bytes_total, text::progress(&order));
                     // If stdout is closed before the outcome is known, the command must not report success.
-                    shown.map_err(|error| CliError { code: Code::General, ..error })?;
+                    if let Err(error) = shown {
+                        context.note(&format!("order {id} continues"));
+                        break Err(CliError { code: Code::General, ..error });
+                    }
                     latest = Some(order);
                 }
                 Some(Ok(None)) => display.away(context, "lost the connection to the daemon; the order continues"),
+                Some(Err(error)) if origin == Origin::Named && latest.is_none() => {
+                    break Err(error.into());
+                }
                 Some(Err(error)) => break Err(lost(id, error)),
                 None => break Err(CliError::general("following ended without a report")),
             },
@@ -64,7 +98,7 @@ pub(crate) async fn follow(
                 }
                 match client.cancel_order(id).await {
                     Err(ClientError::Refused(problem)) if problem.kind == Problem::FINISHED => {}
-                    Err(error) => break Err(error.into()),
+                    Err(error) => break Err(lost(id, error)),
                     Ok(_) => {}
                 }
             }
@@ -147,53 +181,24 @@ fn exit_code(order: &Order) -> Code {
 }
 
 fn lost(id: u64, error: ClientError) -> CliError {
-    let error = CliError::from(error);
-    if error.code != Code::Unreachable {
-        return error;
-    }
-    error.with_hint(format!(
-        "the order continues without this node; run `dwcp orders follow {id}` at any member"
-    ))
+    let fate = format!("the order continues without this node; run `dwcp orders follow {id}` at any member");
+    CliError::from(error).with_fate(&fate)
 }
 
-/// Delivers reports until the order ends, or the daemon has been unreachable for `return_timeout`.
-async fn read_reports(client: Client, id: u64, return_timeout: Duration, reports: mpsc::Sender<Report>) {
-    let (mut has_report, mut lost_at) = (false, None::<Instant>);
-    let error = loop {
-        let stream = async {
-            let mut events = client.follow_order(id).await?;
-            while let Some(order) = events.next().await? {
-                (has_report, lost_at) = (true, None);
-                let is_last = order.state.is_final();
-                if reports.send(Ok(Some(order))).await.is_err() || is_last {
-                    return Ok(true);
-                }
-            }
-            Ok::<_, ClientError>(false)
+/// Delivers reports until the order ends or an error occurs.
+async fn read_reports(mut source: OrderReports, reports: mpsc::Sender<Report>) {
+    loop {
+        let report = source.next().await;
+        let is_last = match &report {
+            Ok(order) => order.as_ref().is_some_and(|order| order.state.is_final()),
+            Err(_) => true,
         };
-        match stream.await {
-            Ok(true) => return,
-            Ok(false) => {}
-            Err(error) if has_report && error.is_passing() => {}
-            // A hub is busiest just after it has accepted an order for many sites.
-            Err(ClientError::Timeout { .. }) => {}
-            // A restarted daemon knows the order only once it has caught up with the cluster.
-            Err(ClientError::Refused(problem)) if has_report && problem.kind == Problem::UNKNOWN_ORDER => {}
-            Err(error) => break error,
-        }
-        if lost_at.is_none() && reports.send(Ok(None)).await.is_err() {
+        if reports.send(report).await.is_err() || is_last {
             return;
         }
-        if lost_at.get_or_insert_with(Instant::now).elapsed() >= return_timeout {
-            break ClientError::Gone { seconds: return_timeout.as_secs_f64() };
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
-    };
-    // The command may have been interrupted.
-    drop(reports.send(Err(error)).await);
+    }
 }
 
 /// Receivers often wait for a moment, so the hint appears only after this many seconds.
 const HINT_TICKS: u64 = 3;
 const STALLED_HINT: &str = "  the remaining receivers are unreachable or must wait; --succeed-at 90% or --max-wait 10m would end this command earlier";
-const RETRY_DELAY: Duration = Duration::from_millis(500);

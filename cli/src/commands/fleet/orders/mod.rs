@@ -34,7 +34,7 @@ pub(crate) async fn run(context: &Context, arguments: Orders) -> Result<Code, Cl
         OrdersCommand::List(wanted) => list(context, wanted).await,
         OrdersCommand::Show { id } => show(context, id).await,
         OrdersCommand::Explain { id } => deadlines::explain(context, id).await,
-        OrdersCommand::Follow { id, following } => follow(context, id, following, OnAbsence::Wait).await,
+        OrdersCommand::Follow { id, following } => following::follow_named(context, id, following).await,
         OrdersCommand::Change(ChangeOrder { order, priority, by, no_deadline, best_effort, on_miss }) => {
             let best_effort = by.map(|_| best_effort);
             let by = by.map(|by| by.to_string()).or_else(|| no_deadline.then(|| "none".to_owned()));

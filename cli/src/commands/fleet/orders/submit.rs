@@ -7,7 +7,7 @@ use dwcp_abi::options::{COPY, Opt};
 use dwcp_api::{OnMiss, Order, OrderRequest, SafeguardedOrderRequest, TransferOptions};
 use dwcp_rsync::{Origin, ResolvedOptions};
 
-use super::doubt::{random_key, refusal, submission_error};
+use super::doubt::{refusal, submission_error};
 use super::following::follow;
 use super::waiting::OnAbsence;
 use super::{deadlines, entries, text};
@@ -16,6 +16,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
 use crate::remote_path::Remote;
+use crate::submission::random_key;
 
 pub(crate) async fn copy(context: &Context, arguments: &CopyOrder) -> Result<Code, CliError> {
     let Place { member, path } = Place::parse(&arguments.destination)?;

@@ -21,9 +21,9 @@ pub(crate) async fn rebalance(context: &Context, arguments: &Rebalance) -> Resul
     if dry_run || detach || plan.moves.is_empty() {
         return Ok(code);
     }
-    let mut notes = Notes::default();
+    let (client, mut notes) = (context.polling(&client), Notes::default());
     loop {
-        let pools = client.pools().await?.pools;
+        let pools = client.pools().await.map_err(CliError::unobserved(MOVES_CONTINUE))?.pools;
         let moving: u64 = pools
             .iter()
             .filter(|pool| pool.state == PoolState::Accepting)
@@ -37,7 +37,7 @@ pub(crate) async fn rebalance(context: &Context, arguments: &Rebalance) -> Resul
     }
     let mut failed = 0;
     for step in &plan.moves {
-        if !has_moved(&client, step).await? {
+        if !has_moved(&client, step).await.map_err(CliError::unobserved(MOVES_CONTINUE))? {
             output::error(&plain(&format!("{} is still on {}", step.dataset, step.from)));
             failed += 1;
         }
@@ -53,7 +53,7 @@ pub(crate) async fn rebalance(context: &Context, arguments: &Rebalance) -> Resul
     Ok(code)
 }
 
-async fn has_moved(client: &Client, step: &CopyMove) -> Result<bool, CliError> {
+async fn has_moved(client: &Client, step: &CopyMove) -> Result<bool, ClientError> {
     match client.dataset(&step.id).await {
         Err(ClientError::Refused(problem)) if problem.kind == Problem::UNKNOWN_DATASET => Ok(true),
         result => Ok(result?.copies.iter().all(|copy| copy.member != step.from)),
@@ -100,7 +100,7 @@ pub(crate) async fn evacuate(context: &Context, arguments: &Evacuate) -> Result<
         }
         notes.remaining(context, pool.copies);
         tokio::time::sleep(POLL_INTERVAL).await;
-        list = client.pools().await?;
+        list = context.polling(&client).pools().await.map_err(CliError::unobserved(MOVES_CONTINUE))?;
     }
     print(context, &list, || format!("{node} holds no copies and can leave the cluster\n"))
 }
@@ -156,6 +156,7 @@ impl Notes {
     }
 }
 
+const MOVES_CONTINUE: &str = "the moves continue; `dwcp datasets pools` shows the remaining copies";
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 /// Longer than the delay of gossip and of a pool's listing.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(10);

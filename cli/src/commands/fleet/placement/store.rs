@@ -60,7 +60,7 @@ pub(crate) async fn store(context: &Context, arguments: &Store) -> Result<Code, 
         context.note(&format!("  keep the source until `dwcp datasets show {name}` reports it as healthy"));
         return print(context, &dataset, String::new);
     }
-    let (client, mut interrupts) = (context.client()?, Interrupts::new()?);
+    let (client, mut interrupts) = (context.polling(&context.client()?), Interrupts::new()?);
     let mut display = Display::new(context, arguments.progress);
     let first_order = dataset.order;
     let ended = tokio::select! {
@@ -102,7 +102,11 @@ async fn wait(client: &Client, mut dataset: Dataset, display: &mut Display) -> R
         let done =
             dataset.copies.iter().fold(0_u64, |sum, copy| sum.saturating_add(copy.bytes_done)).min(total);
         let line = format!("{} of {}, {}", units::bytes(done), units::bytes(total), text::copies(&dataset));
-        display.show(&dataset, done, total, line)?;
+        // If stdout is closed before the outcome is known, the command must not report success.
+        let shown = display.show(&dataset, done, total, line);
+        shown.map_err(|_| {
+            CliError::general("cannot print the progress; the data set is still being stored")
+        })?;
         if ticked_at.elapsed() >= Duration::from_secs(1) {
             ticked_at = Instant::now();
             display.tick();
@@ -117,7 +121,9 @@ async fn wait(client: &Client, mut dataset: Dataset, display: &mut Display) -> R
             Err(ClientError::Refused(problem)) if problem.kind == Problem::UNKNOWN_DATASET => {
                 return Err(failure(client, &dataset.name, order).await);
             }
-            result => result?,
+            result => result.map_err(CliError::unobserved(
+                "the data set is still being stored; keep the source until `dwcp datasets` reports it as healthy",
+            ))?,
         };
     }
     if dataset.state == DatasetState::Unavailable {

@@ -24,7 +24,7 @@ pub(super) async fn verify(context: &Context, names: &[String]) -> Result<Code, 
     }
     let mut failed = 0;
     for name in &names {
-        let verification = follow(context, &client, name).await?;
+        let verification = follow(context, &context.polling(&client), name).await?;
         if context.json {
             output::json_line(&verification)?;
         } else {
@@ -52,8 +52,8 @@ pub(super) async fn verify(context: &Context, names: &[String]) -> Result<Code, 
 async fn follow(context: &Context, client: &Client, name: &str) -> Result<DatasetVerification, CliError> {
     let mut request = DatasetVerifyRequest::default();
     let mut noted_at = Instant::now();
+    let mut verification = client.verify_dataset(name, &request).await?;
     loop {
-        let verification = client.verify_dataset(name, &request).await?;
         let running = verification.copies.iter().filter(|copy| copy.state == CopyVerificationState::Running);
         let Some(slowest) = running.min_by_key(|copy| copy.bytes_done) else { return Ok(verification) };
         if noted_at.elapsed() >= NOTE_INTERVAL {
@@ -66,6 +66,8 @@ async fn follow(context: &Context, client: &Client, name: &str) -> Result<Datase
         }
         request.id = Some(verification.id);
         tokio::time::sleep(POLL_INTERVAL).await;
+        let polled = client.verify_dataset(name, &request).await;
+        verification = polled.map_err(CliError::unobserved("the holders continue to verify their copies"))?;
     }
 }
 

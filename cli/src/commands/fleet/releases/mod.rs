@@ -135,7 +135,7 @@ async fn repair(
     if loading > 0 {
         context.note(&format!("{} the release again", units::count(loading, "site gets", "sites get")));
     }
-    let client = context.client()?;
+    let client = context.polling(&context.client()?);
     tokio::select! {
         loaded = wait_until_loaded(&client, &sites.path, &mut result.sites) => loaded?,
         () = orders::wait_limit(max_wait) => {}
@@ -153,7 +153,10 @@ async fn repair(
 async fn wait_until_loaded(client: &Client, path: &str, sites: &mut [ReleaseSite]) -> Result<(), CliError> {
     while sites.iter().any(is_loading) {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let list = client.releases().await?;
+        let list = client
+            .releases()
+            .await
+            .map_err(CliError::unobserved("the repair continues; see `dwcp releases`"))?;
         let destinations = list.destinations.into_iter().filter(|destination| is_at(destination, path));
         let listed = destinations.flat_map(|destination| destination.sites);
         let mut listed: BTreeMap<_, _> = listed.map(|site| (site.name.clone(), site)).collect();

@@ -89,7 +89,11 @@ impl Client {
         name: &str,
         request: &DatasetVerifyRequest,
     ) -> Result<DatasetVerification, ClientError> {
-        self.post_json(&named(paths::DATASET_VERIFY_PATTERN, name), request, StatusCode::OK).await
+        let path = named(paths::DATASET_VERIFY_PATTERN, name);
+        if request.id.is_some() {
+            return self.read(Method::POST, &path, Some(to_json(request)?)).await;
+        }
+        self.post_json(&path, request, StatusCode::OK).await
     }
 
     /// `GET /api/v1/dwcp/pools`.

@@ -102,6 +102,35 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Whether the request may have taken effect despite the error.
+    #[must_use]
+    pub fn is_in_doubt(&self) -> bool {
+        match self {
+            // The request may have reached the daemon.
+            Self::Timeout { .. } | Self::Lost(_) | Self::Status { status: 502..=504 } => true,
+            Self::Refused(problem) if problem.kind == Problem::IN_DOUBT => true,
+            // The daemon reports a refusal with that type, and its own timeout without a type.
+            Self::Refused(problem) => problem.status == 503 && problem.kind != Problem::REFUSED,
+            _ => false,
+        }
+    }
+
+    /// Whether the daemon may only have been too busy for the request. At its limit of connections, it closes new ones.
+    #[must_use]
+    pub fn is_overload(&self) -> bool {
+        // A Unix socket reports a full backlog as `EAGAIN`.
+        let is_backlog_full =
+            matches!(self, Self::Unreachable { source, .. } if source.kind() == io::ErrorKind::WouldBlock);
+        is_backlog_full || self.is_rate_limited() || self.is_in_doubt()
+    }
+
+    pub(super) fn is_rate_limited(&self) -> bool {
+        match self {
+            Self::Refused(problem) => problem.status == 429,
+            _ => matches!(self, Self::Status { status: 429 }),
+        }
+    }
+
     /// Whether the error is transient, as during a restart of the daemon.
     #[must_use]
     pub fn is_passing(&self) -> bool {

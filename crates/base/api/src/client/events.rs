@@ -6,7 +6,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 
 use super::{ClientError, check, from_json};
-use crate::{EVENT_FINISHED, EVENT_PROGRESS, Transfer};
+use crate::{Document, EVENT_FINISHED, EVENT_PROGRESS, Transfer};
 
 /// One report of a transfer.
 #[derive(Debug, Clone, PartialEq)]
@@ -15,6 +15,16 @@ pub enum TransferEvent {
     Progress(Box<Transfer>),
     /// The transfer has finished; no event follows.
     Finished(Box<Transfer>),
+}
+
+impl TransferEvent {
+    pub(super) fn new(transfer: Transfer) -> Self {
+        if transfer.state.is_final() {
+            Self::Finished(Box::new(transfer))
+        } else {
+            Self::Progress(Box::new(transfer))
+        }
+    }
 }
 
 /// The stream of reports of one transfer.
@@ -36,12 +46,7 @@ impl TransferEvents {
     /// # Errors
     /// Any [`ClientError`]; the stream is then of no further use.
     pub async fn next(&mut self) -> Result<Option<TransferEvent>, ClientError> {
-        while let Some(message) = self.messages.next().await? {
-            if let Some(event) = message.parse()? {
-                return Ok(Some(event));
-            }
-        }
-        Ok(None)
+        Ok(self.messages.next_report().await?.map(TransferEvent::new))
     }
 }
 
@@ -57,8 +62,18 @@ impl Messages {
         Self { body, lines: Lines::default() }
     }
 
+    /// The next report on a job; `None` when the daemon closed the stream. Events of later versions are skipped.
+    pub(super) async fn next_report<T: Document>(&mut self) -> Result<Option<T>, ClientError> {
+        while let Some(message) = self.next().await? {
+            if [EVENT_PROGRESS, EVENT_FINISHED].iter().any(|name| message.event == name.as_bytes()) {
+                return check(from_json(&message.data)?).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
     /// The next message; `None` when the daemon closed the stream.
-    pub(super) async fn next(&mut self) -> Result<Option<Message>, ClientError> {
+    async fn next(&mut self) -> Result<Option<Message>, ClientError> {
         loop {
             if let Some(message) = self.lines.messages.pop_front() {
                 return Ok(Some(message));
@@ -78,22 +93,9 @@ impl Messages {
 
 /// One message: its event name and its data.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Message {
-    pub(super) event: Vec<u8>,
-    pub(super) data: Vec<u8>,
-}
-
-impl Message {
-    /// Parses the report; `None` for an event type of a later version.
-    fn parse(self) -> Result<Option<TransferEvent>, ClientError> {
-        if self.event == EVENT_PROGRESS.as_bytes() {
-            return Ok(Some(TransferEvent::Progress(Box::new(check(from_json(&self.data)?)?))));
-        }
-        if self.event == EVENT_FINISHED.as_bytes() {
-            return Ok(Some(TransferEvent::Finished(Box::new(check(from_json(&self.data)?)?))));
-        }
-        Ok(None)
-    }
+struct Message {
+    event: Vec<u8>,
+    data: Vec<u8>,
 }
 
 /// Splits a byte stream into messages.

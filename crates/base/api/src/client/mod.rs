@@ -15,6 +15,7 @@ mod pairing;
 mod prediction;
 mod releases;
 mod reports;
+mod retries;
 mod rollout;
 mod roster;
 mod streams;
@@ -39,7 +40,7 @@ pub use error::ClientError;
 pub use events::{TransferEvent, TransferEvents};
 pub use https::{Https, Login, Trust};
 pub use orders::OrderEvents;
-pub use reports::Reports;
+pub use reports::{OrderReports, Reports};
 pub use streams::Streaming;
 
 use crate::paths::percent_encode;
@@ -48,6 +49,7 @@ use crate::{
     TransferChange, TransferId, TransferList, TransferQuery, TransferRequest, TransferState, paths,
 };
 use connection::Reply;
+use retries::Retries;
 
 /// Where control listens.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -77,6 +79,8 @@ pub struct Client {
     timeout: Duration,
     accepts_partial_roster: bool,
     has_partial_roster: Arc<AtomicBool>,
+    /// Set if reads are repeated.
+    return_timeout: Option<Duration>,
 }
 
 impl Client {
@@ -87,7 +91,20 @@ impl Client {
     /// A client of the control at `endpoint`; `timeout` bounds each whole request.
     #[must_use]
     pub fn new(endpoint: Endpoint, timeout: Duration) -> Self {
-        Self { endpoint, timeout, accepts_partial_roster: false, has_partial_roster: Arc::default() }
+        Self {
+            endpoint,
+            timeout,
+            accepts_partial_roster: false,
+            has_partial_roster: Arc::default(),
+            return_timeout: None,
+        }
+    }
+
+    /// Makes the client repeat a read that the rate limit has refused, and for up to `return_timeout` one that has
+    /// failed because the daemon is overloaded or restarts. It suits a program that polls a running job.
+    #[must_use]
+    pub fn retrying_reads(self, return_timeout: Duration) -> Self {
+        Self { return_timeout: Some(return_timeout), ..self }
     }
 
     /// A new client for which a non-voter lists only the members that it knows, instead of asking a voter for all.
@@ -317,10 +334,11 @@ impl Client {
         Ok(response.into_body())
     }
 
-    /// Like [`Self::follow_transfer`], but reconnects for up to `return_timeout` if the daemon restarts.
+    /// Like [`Self::follow_transfer`], but polls if the daemon has no room for a stream, and reconnects for up to
+    /// `return_timeout` if it restarts.
     #[must_use]
     pub fn reports(&self, id: TransferId, return_timeout: Duration) -> Reports {
-        Reports::new(self.clone(), id, return_timeout)
+        Reports::new(self, id, return_timeout)
     }
 
     /// Waits without a time limit for a transfer to finish. Control may be unreachable for up to
@@ -342,8 +360,27 @@ impl Client {
     }
 
     async fn document<T: Document>(&self, path: &str) -> Result<T, ClientError> {
-        let reply = self.exchange(Method::GET, path, None).await?;
-        check(reply.parse_with(&[StatusCode::OK])?)
+        self.read(Method::GET, path, None).await
+    }
+
+    /// Makes a request that changes nothing, and so may be repeated.
+    async fn read<T: Document>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Vec<u8>>,
+    ) -> Result<T, ClientError> {
+        let mut retries = self.return_timeout.map(Retries::new);
+        loop {
+            let reply = self.exchange(method.clone(), path, body.clone()).await;
+            let error = match reply.and_then(|reply| reply.parse_with(&[StatusCode::OK])) {
+                Ok(document) => return check(document),
+                Err(error) => error,
+            };
+            let Some(retries) = &mut retries else { return Err(error) };
+            retries.handle_error(error)?;
+            retries.wait().await;
+        }
     }
 
     async fn exchange(

@@ -1,12 +1,14 @@
 //! Requests for orders.
+use std::time::Duration;
+
 use hyper::{Method, StatusCode};
 
 use super::events::Messages;
-use super::{Client, ClientError, check, from_json, to_json};
+use super::{Client, ClientError, OrderReports, check, to_json};
 use crate::paths::{self, percent_encode};
 use crate::{
-    EVENT_FINISHED, EVENT_PROGRESS, Order, OrderChange, OrderExplanation, OrderList, OrderQuery, OrderQuote,
-    OrderRequest, SafeguardedOrderRequest, Safeguards,
+    Order, OrderChange, OrderExplanation, OrderList, OrderQuery, OrderQuote, OrderRequest,
+    SafeguardedOrderRequest, Safeguards,
 };
 
 impl Client {
@@ -143,6 +145,13 @@ impl Client {
     pub async fn follow_order(&self, id: u64) -> Result<OrderEvents, ClientError> {
         Ok(OrderEvents(Messages::new(self.open_events(&format!("{}/events", paths::order(id))).await?)))
     }
+
+    /// Like [`Self::follow_order`], but polls if the daemon has no room for a stream, and reconnects for up to
+    /// `return_timeout` if it restarts.
+    #[must_use]
+    pub fn order_reports(&self, id: u64, return_timeout: Duration) -> OrderReports {
+        OrderReports::new(self, id, return_timeout)
+    }
 }
 
 /// The stream of reports of one order. The last report has a final state.
@@ -155,11 +164,6 @@ impl OrderEvents {
     /// # Errors
     /// Any [`ClientError`]; the stream is then of no further use.
     pub async fn next(&mut self) -> Result<Option<Order>, ClientError> {
-        while let Some(message) = self.0.next().await? {
-            if [EVENT_PROGRESS, EVENT_FINISHED].iter().any(|name| message.event == name.as_bytes()) {
-                return check(from_json(&message.data)?).map(Some);
-            }
-        }
-        Ok(None)
+        self.0.next_report().await
     }
 }
