@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use serde::Serialize;
+
 /// A database error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Fault {
@@ -15,6 +17,9 @@ pub(crate) enum Fault {
     /// Another process has locked the database.
     #[error("another dwcp-control has it open")]
     Owned,
+    /// The database does not accept a value, so the same write would fail again.
+    #[error("{0}")]
+    Rejected(String),
     /// Any other error from the database.
     #[error("{0}")]
     Refused(String),
@@ -27,6 +32,22 @@ pub(super) enum Value {
     Integer(i64),
     Text(String),
     Bytes(Vec<u8>),
+}
+
+impl Value {
+    /// A JSON document in ASCII, which a database of any encoding stores as it is.
+    pub(super) fn json(document: &impl Serialize) -> Result<Self, Fault> {
+        let text = serde_json::to_string(document).map_err(|error| Fault::Refused(error.to_string()))?;
+        let mut ascii = String::with_capacity(text.len());
+        // Other characters occur only inside strings, where JSON allows an escape for each UTF-16 code unit.
+        for unit in text.encode_utf16() {
+            match u8::try_from(unit) {
+                Ok(byte) if byte.is_ascii() => ascii.push(byte.into()),
+                _ => ascii.push_str(&format!("\\u{unit:04x}")),
+            }
+        }
+        Ok(Self::Text(ascii))
+    }
 }
 
 /// One row of a query result.

@@ -107,7 +107,6 @@ fn replace(database: &mut dyn Database, record: &IncomingRecord) -> Result<bool,
     let IncomingRecord { key, transfer, .. } = record;
     let running = "DELETE FROM incoming WHERE instance = $1 AND serial = $2 AND finished_ms IS NULL";
     database.execute(running, &[key.instance.into(), key.serial.into()])?;
-    let document = serde_json::to_string(transfer).map_err(|error| Fault::Refused(error.to_string()))?;
     let values = [
         transfer.id.0.into(),
         key.instance.into(),
@@ -115,7 +114,7 @@ fn replace(database: &mut dyn Database, record: &IncomingRecord) -> Result<bool,
         (&transfer.peer).into(),
         transfer.state.name().into(),
         transfer.finished_at.map(dwcp_api::Timestamp::unix_ms).into(),
-        Value::Text(document),
+        Value::json(transfer)?,
     ];
     Ok(database.execute(INSERT, &values)? > 0)
 }

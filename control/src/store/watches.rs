@@ -75,13 +75,12 @@ pub(super) fn write(database: &mut dyn Database, watch: StoredWatch) -> Result<(
         peer_identities::write(database, Work::Watch(id), &request.peer, identity)?;
     }
     let request = match first_order {
-        Some(first_order) => serde_json::to_string(&OrderWatch { first_order, request }),
-        None => serde_json::to_string(&request),
+        Some(first_order) => Value::json(&OrderWatch { first_order, request })?,
+        None => Value::json(&request)?,
     };
-    let request = request.map_err(|error| Fault::Refused(error.to_string()))?;
     let sql = "INSERT INTO watches (id, request, pins, is_paused) VALUES ($1, $2, $3, $4) ON CONFLICT (id)
         DO UPDATE SET request = excluded.request, pins = excluded.pins, is_paused = excluded.is_paused";
-    database.execute(sql, &[id.into(), Value::Text(request), pins.into(), is_paused.into()]).map(drop)
+    database.execute(sql, &[id.into(), request, pins.into(), is_paused.into()]).map(drop)
 }
 
 /// A row that this version cannot parse is logged and skipped.

@@ -2,6 +2,8 @@
 //! and then serves the reads.
 use std::sync::mpsc::Receiver;
 
+use dwcp_outcome::{Cause, released};
+
 use super::database::{Database, Fault, atomically};
 use super::in_doubt::InDoubt;
 use super::open::DatabaseHandle;
@@ -34,13 +36,18 @@ fn serve(store: &mut DatabaseHandle, in_doubt: &mut InDoubt, batch: Vec<Request>
             read => reads.push(read),
         }
     }
-    let result = if writes.is_empty() { Ok(()) } else { write_all(&mut *store.database, &writes) };
-    match &result {
-        Ok(()) => writes.iter().for_each(|(record, _)| store.last_id.note(record.id)),
-        Err(fault) => in_doubt.handle_refused(&writes, fault),
+    let results = write_batch(&mut *store.database, &writes);
+    // All writes that follow a failure of the connection have failed too.
+    if let Some(first) = results.iter().position(|result| matches!(result, Err(Fault::Unreachable(_))))
+        && let Err(fault) = &results[first]
+    {
+        in_doubt.handle_refused(&writes[first..], fault);
     }
-    for done in waiting {
-        done(result.clone().map_err(operation));
+    for (((record, _), result), done) in writes.iter().zip(results).zip(waiting) {
+        if result.is_ok() {
+            store.last_id.note(record.id);
+        }
+        done(result.map_err(operation));
     }
     // The requester may have gone away.
     for read in reads {
@@ -59,6 +66,46 @@ fn serve(store: &mut DatabaseHandle, in_doubt: &mut InDoubt, batch: Vec<Request>
             Request::Write { .. } => {}
         }
     }
+}
+
+/// Returns the result of each write.
+fn write_batch(database: &mut dyn Database, writes: &[(JobRecord, Change)]) -> Vec<Result<(), Fault>> {
+    if writes.is_empty() {
+        return Vec::new();
+    }
+    let result = write_all(database, writes);
+    if !matches!(result, Err(Fault::Rejected(_))) {
+        return vec![result; writes.len()];
+    }
+    // A record that the database never accepts must not hold up the others.
+    let mut results = Vec::new();
+    for write in writes {
+        let result = match results.last() {
+            Some(lost @ Err(Fault::Unreachable(_))) => Result::clone(lost),
+            _ => write_alone(database, write),
+        };
+        results.push(result);
+    }
+    results
+}
+
+/// A job cannot continue or end before its update is stored, so a rejected update is stored without its messages and
+/// lists. A rejected insert only fails its request.
+fn write_alone(database: &mut dyn Database, write: &(JobRecord, Change)) -> Result<(), Fault> {
+    let result = write_all(database, std::slice::from_ref(write));
+    let (Err(Fault::Rejected(error)), (record, Change::Update)) = (&result, write) else { return result };
+    let causes = record.causes.first().map(|cause| Cause::new(cause.kind, DETAILS_REJECTED));
+    let bare = JobRecord { causes: Vec::from_iter(causes), changes: Box::default(), ..record.clone() };
+    write_all(database, &[(bare, Change::Update)])?;
+    let details = released::write(&record.causes);
+    tracing::error!(
+        component = "store",
+        job = record.id,
+        error,
+        details,
+        "the database rejects a transfer's details"
+    );
+    Ok(())
 }
 
 fn write_all(database: &mut dyn Database, writes: &[(JobRecord, Change)]) -> Result<(), Fault> {
@@ -81,4 +128,5 @@ pub(super) fn operation(fault: Fault) -> StoreError {
     StoreError::Operation(format!("{fault}{hint}"))
 }
 
+const DETAILS_REJECTED: &str = "the database has rejected the details; the node's log has them";
 const BATCH_MAX: usize = 256;

@@ -1,5 +1,6 @@
 //! The PostgreSQL backend, including server outages. The tests start Debian's server, and are skipped with a message if
 //! it is not installed.
+mod encodings;
 mod pooler;
 mod tls;
 

@@ -2,10 +2,12 @@
 //! fail while the server is unreachable, and a write counts as stored only once the server has confirmed it.
 mod pooler;
 mod server;
+mod text;
 mod tls;
 mod values;
 mod verifier;
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use super::database::{Database, Fault, Row, Value};
 use super::sqlite::Sqlite;
 use super::{StoreError, backup, schema};
 pub(crate) use server::Server;
+use text::Repertoire;
 use values::Parameter;
 
 /// Connects, locks the database and migrates it to the newest schema.
@@ -42,6 +45,7 @@ struct Postgres {
 
 struct Session {
     client: Client,
+    repertoire: Repertoire,
     /// The prepared statements of this connection.
     statements: HashMap<String, Statement>,
 }
@@ -63,13 +67,39 @@ impl Postgres {
     fn run(&mut self, sql: &str) -> Result<(), Fault> {
         Ok(self.session()?.client.batch_execute(sql)?)
     }
+
+    /// Converts the values of a statement to the form in which they are stored.
+    fn parameters<'a>(&mut self, values: &'a [Value]) -> Result<Vec<Parameter<'a>>, Fault> {
+        let repertoire = self.session()?.repertoire;
+        let mut parameters = Vec::new();
+        for value in values {
+            parameters.push(Parameter(match value {
+                Value::Text(plain) => {
+                    Cow::Owned(Value::Text(text::encode(plain, repertoire, || self.is_convertible(plain))?))
+                }
+                Value::Null | Value::Integer(_) | Value::Bytes(_) => Cow::Borrowed(value),
+            }));
+        }
+        Ok(parameters)
+    }
+
+    fn is_convertible(&mut self, plain: &str) -> Result<bool, Fault> {
+        if !self.in_transaction {
+            return text::survives_conversion(&mut self.session()?.client, plain);
+        }
+        self.run("SAVEPOINT conversion")?;
+        let survives = text::survives_conversion(&mut self.session()?.client, plain)?;
+        self.run("ROLLBACK TO conversion; RELEASE conversion")?;
+        Ok(survives)
+    }
 }
 
 impl Session {
     fn open(server: &Server) -> Result<Self, Fault> {
         let mut client = server.connect()?;
         client.batch_execute(SETTINGS)?;
-        let mut session = Self { client, statements: HashMap::new() };
+        let repertoire = Repertoire::of(&mut client)?;
+        let mut session = Self { client, repertoire, statements: HashMap::new() };
         session.lock()?;
         Ok(session)
     }
@@ -101,18 +131,18 @@ impl Session {
 
 impl Database for Postgres {
     fn execute(&mut self, sql: &str, values: &[Value]) -> Result<u64, Fault> {
+        let parameters = self.parameters(values)?;
         let session = self.session()?;
         let statement = session.prepared(sql)?;
-        let parameters: Vec<Parameter<'_>> = values.iter().map(Parameter).collect();
         Ok(session.client.execute(&statement, &values::references(&parameters))?)
     }
 
     fn query(&mut self, sql: &str, values: &[Value]) -> Result<Vec<Row>, Fault> {
+        let parameters = self.parameters(values)?;
         let session = self.session()?;
         let statement = session.prepared(sql)?;
         let columns: Arc<[String]> =
             statement.columns().iter().map(|column| column.name().to_owned()).collect();
-        let parameters: Vec<Parameter<'_>> = values.iter().map(Parameter).collect();
         let rows = session.client.query(&statement, &values::references(&parameters))?;
         rows.iter().map(|row| values::row(row, &columns)).collect()
     }
@@ -169,7 +199,8 @@ impl Database for Postgres {
 }
 
 /// All connection failures map to `Unreachable`. Server errors are classified by SQLSTATE (PostgreSQL documentation,
-/// appendix A: class 57 is "operator intervention", 08 "connection exception", 53 "insufficient resources").
+/// appendix A: class 57 is "operator intervention", 08 "connection exception", 53 "insufficient resources", 22 "data
+/// exception", 23 "integrity constraint violation", 54 "program limit exceeded", and P0 an error that a trigger raises).
 impl From<postgres::Error> for Fault {
     fn from(error: postgres::Error) -> Self {
         let Some(db_error) = error.as_db_error() else { return Self::Unreachable(explain(&error)) };
@@ -178,7 +209,12 @@ impl From<postgres::Error> for Fault {
         if [SqlState::DUPLICATE_PSTATEMENT, SqlState::INVALID_SQL_STATEMENT_NAME].contains(db_error.code()) {
             return Self::Refused(format!("{}: {text}", pooler::SHARED_SESSION));
         }
+        // This is the only encoding that the server cannot convert to Unicode, so it refuses the login.
+        if text.contains("MULE_INTERNAL") {
+            return Self::Refused(format!("{text}; create the database with ENCODING 'UTF8'"));
+        }
         match &db_error.code().code()[..2] {
+            "22" | "23" | "54" | "P0" => Self::Rejected(text),
             "57" | "08" | "53" => Self::Unreachable(text),
             _ => Self::Refused(text),
         }

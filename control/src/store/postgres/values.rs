@@ -1,4 +1,5 @@
 //! Converts values to and from PostgreSQL. The migrations create only BIGINT, TEXT and BYTEA columns.
+use std::borrow::Cow;
 use std::error::Error;
 use std::sync::Arc;
 
@@ -9,11 +10,11 @@ use crate::store::database::{Fault, Row, Value};
 
 /// A value as a parameter of a statement.
 #[derive(Debug)]
-pub(super) struct Parameter<'a>(pub(super) &'a Value);
+pub(super) struct Parameter<'a>(pub(super) Cow<'a, Value>);
 
 impl ToSql for Parameter<'_> {
     fn to_sql(&self, kind: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
-        match self.0 {
+        match &*self.0 {
             Value::Null => Ok(IsNull::Yes),
             Value::Integer(value) => value.to_sql(kind, out),
             Value::Text(text) => text.to_sql(kind, out),
@@ -37,7 +38,7 @@ impl<'a> FromSql<'a> for Value {
     fn from_sql(kind: &Type, raw: &'a [u8]) -> Result<Self, Box<dyn Error + Sync + Send>> {
         Ok(match *kind {
             Type::INT8 => Self::Integer(FromSql::from_sql(kind, raw)?),
-            Type::TEXT => Self::Text(FromSql::from_sql(kind, raw)?),
+            Type::TEXT => Self::Text(super::text::decode(FromSql::from_sql(kind, raw)?)),
             _ => Self::Bytes(FromSql::from_sql(kind, raw)?),
         })
     }
