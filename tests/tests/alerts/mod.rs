@@ -1,5 +1,7 @@
 //! Checks the shipped alert rules with promtool: their syntax, and their unit tests, which include idle and disabled
 //! nodes. Skipped if promtool is missing; `cargo xtask setup --for test` installs it.
+mod missed_scrapes;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
