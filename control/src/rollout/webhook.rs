@@ -8,11 +8,9 @@ use crate::util::http_post::{UnexpectedStatus, post_json};
 
 /// Posts `message`, and repeats it while the server asks for that. `webhook` is a URL, or the path of a file with one.
 pub(crate) async fn notify(webhook: &str, message: &Value) -> anyhow::Result<()> {
-    let url =
-        if webhook.starts_with('/') { tokio::fs::read_to_string(webhook).await? } else { webhook.to_owned() };
     let mut retries = 0;
     loop {
-        let Err(error) = post_json(url.trim(), message, TIMEOUT).await else { return Ok(()) };
+        let Err(error) = post_json(webhook, message, TIMEOUT).await else { return Ok(()) };
         // After any other failure, a repetition would fail again, or deliver the message twice.
         let busy =
             error.downcast_ref::<UnexpectedStatus>().filter(|answer| RETRYABLE.contains(&answer.status));

@@ -13,7 +13,14 @@ use crate::util::lock;
 
 /// The spans that await export.
 #[derive(Debug, Default)]
-pub(crate) struct Traces(Mutex<Vec<Value>>);
+pub(crate) struct Traces(Mutex<Queue>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    spans: Vec<Value>,
+    /// The number of sampled transfers for which it had no room.
+    overflow: u64,
+}
 
 impl Traces {
     /// Records a finished transfer if it is sampled, and if the queue has room.
@@ -23,15 +30,25 @@ impl Traces {
         }
         // The IDs are derived from the job, so a collector can recognise a trace that is exported twice.
         let hash = blake3::hash(format!("{node}/{}/{}", job.id, job.created_ms).as_bytes());
-        let mut queue = lock(&self.0);
-        if is_sampled(&hash, settings.sample_rate.0) && queue.len() < SPANS_MAX {
-            queue.extend(spans(&hash.to_hex(), job));
+        if !is_sampled(&hash, settings.sample_rate.0) {
+            return;
         }
+        let mut queue = lock(&self.0);
+        if queue.spans.len() < SPANS_MAX {
+            queue.spans.extend(spans(&hash.to_hex(), job));
+        } else {
+            queue.overflow += 1;
+        }
+    }
+
+    /// The number of sampled transfers that were not traced since the last call.
+    fn take_overflow(&self) -> u64 {
+        std::mem::take(&mut lock(&self.0).overflow)
     }
 
     /// Takes the queued spans as one export request.
     pub(crate) fn take_request(&self, node: &str) -> Option<Value> {
-        let spans = std::mem::take(&mut *lock(&self.0));
+        let spans = std::mem::take(&mut lock(&self.0).spans);
         let attributes = [
             text("service.name", "dwcp"),
             text("service.version", env!("CARGO_PKG_VERSION")),

@@ -1,13 +1,14 @@
 //! Posts a JSON document to a URL from the configuration, such as a trace collector's or a webhook's. Redirects are not
-//! followed, and the body of the response is not read. No error contains a password, a header or the URL's path, which
-//! may all be secrets.
+//! followed. An error names at most the URL's host and port, because the rest of the setting may be secret.
 mod proxy;
 mod target;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, anyhow};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -15,6 +16,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
 use proxy::Proxy;
@@ -25,7 +27,11 @@ use target::Target;
 ///
 /// # Errors
 /// The server is unreachable or untrusted, or does not answer with a status of 2xx within `timeout`.
-pub(crate) async fn post_json(target: &str, document: &serde_json::Value, timeout: Duration) -> Result<()> {
+pub(crate) async fn post_json(
+    target: &str,
+    document: &serde_json::Value,
+    timeout: Duration,
+) -> Result<Accepted> {
     let posted = tokio::time::timeout(timeout, async {
         let target = Target::load(target).await?;
         let proxy = Proxy::select(&target.url, |name| std::env::var(name).ok())?;
@@ -34,26 +40,25 @@ pub(crate) async fn post_json(target: &str, document: &serde_json::Value, timeou
     posted.await.map_err(|_| anyhow!("no response within {timeout:?}"))?
 }
 
-/// Like [`post_json`], but repeats the request while the server reports that it is temporarily unable to accept it.
-///
-/// # Errors
-/// The error of the last attempt.
-pub(crate) async fn post_json_with_retries(
-    target: &str,
-    document: &serde_json::Value,
-    timeout: Duration,
-) -> Result<()> {
-    for backoff in BACKOFF {
-        let Err(error) = post_json(target, document, timeout).await else { return Ok(()) };
-        // After any other failure the server may have processed the document, or would refuse it again.
-        let Some(refusal) =
-            error.downcast_ref::<UnexpectedStatus>().filter(|refusal| RETRYABLE.contains(&refusal.status))
-        else {
-            return Err(error);
-        };
-        tokio::time::sleep(refusal.retry_after.unwrap_or(backoff).min(PAUSE_MAX)).await;
+/// A response with a status of 2xx. Dropping it closes the connection.
+pub(crate) struct Accepted {
+    body: Incoming,
+    target: Target,
+    _connection: JoinSet<hyper::Result<()>>,
+}
+
+impl Accepted {
+    /// Reads the body. Returns `None` if it is late, too long or not JSON.
+    pub(crate) async fn json(&mut self, timeout: Duration) -> Option<serde_json::Value> {
+        let body =
+            tokio::time::timeout(timeout, Limited::new(&mut self.body, BODY_BYTES_MAX).collect()).await;
+        serde_json::from_slice(&body.ok()?.ok()?.to_bytes()).ok()
     }
-    post_json(target, document, timeout).await
+
+    /// Hides the secrets of the request in a text from the server, which may quote them.
+    pub(crate) fn redact(&self, text: &str) -> String {
+        self.target.redact(text)
+    }
 }
 
 /// The error for a response whose status is not 2xx.
@@ -61,18 +66,18 @@ pub(crate) async fn post_json_with_retries(
 #[error("the server answered {status}")]
 pub(crate) struct UnexpectedStatus {
     pub(crate) status: StatusCode,
-    /// The `Retry-After` header, if it is a number of seconds (RFC 9110 section 10.2.3).
+    /// The `Retry-After` header, as a delay from now (RFC 9110 section 10.2.3).
     pub(crate) retry_after: Option<Duration>,
 }
 
-async fn post(target: Target, proxy: Option<Proxy>, body: String) -> Result<()> {
-    let Target { url, headers } = target;
+async fn post(target: Target, proxy: Option<Proxy>, body: String) -> Result<Accepted> {
+    let Target { url, headers } = &target;
     let mut request = Request::post(&url.path_and_query)
         .header(HOST, &url.authority)
         .header(CONTENT_TYPE, "application/json")
         .header(USER_AGENT, concat!("dwcp/", env!("CARGO_PKG_VERSION")))
         .body(body)?;
-    request.headers_mut().extend(headers);
+    request.headers_mut().extend(headers.clone());
     let host = &url.host;
     let stream = match proxy {
         None => {
@@ -80,7 +85,7 @@ async fn post(target: Target, proxy: Option<Proxy>, body: String) -> Result<()> 
             connected.with_context(|| format!("cannot connect to {}", url.host_and_port()))?
         }
         // TLS runs from end to end, so the proxy only relays bytes.
-        Some(proxy) if url.is_tls => proxy.tunnel_to(&url).await?,
+        Some(proxy) if url.is_tls => proxy.tunnel_to(url).await?,
         // The proxy forwards a plaintext request itself, and needs the whole URL for that (RFC 9112 section 3.2.2).
         Some(proxy) => {
             *request.uri_mut() = format!("http://{}{}", url.authority, url.path_and_query).parse()?;
@@ -91,11 +96,11 @@ async fn post(target: Target, proxy: Option<Proxy>, body: String) -> Result<()> 
         }
     };
     if !url.is_tls {
-        return exchange(stream, request).await;
+        return exchange(stream, request, target).await;
     }
     let connector = tokio::task::spawn_blocking(connector).await??;
     let stream = connector.connect(ServerName::try_from(host.clone())?, stream).await;
-    exchange(stream.with_context(|| format!("TLS with {host} failed"))?, request).await
+    exchange(stream.with_context(|| format!("TLS with {host} failed"))?, request, target).await
 }
 
 /// A client that trusts the system's certificate authorities.
@@ -107,37 +112,33 @@ fn connector() -> Result<TlsConnector> {
     Ok(Arc::new(config.with_no_client_auth()).into())
 }
 
-async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, request: Request<String>) -> Result<()> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let mut response = std::pin::pin!(sender.send_request(request));
-    // If the connection ends first, the response or its error is already waiting.
-    let early = tokio::select! {
-        response = &mut response => Some(response),
-        _ = connection => None,
-    };
-    let response = match early {
-        Some(response) => response,
-        None => response.await,
-    };
-    let response = response.context("invalid HTTP response")?;
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    request: Request<String>,
+    target: Target,
+) -> Result<Accepted> {
+    let (mut sender, driver) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let response = sender.send_request(request);
+    let mut connection = JoinSet::new();
+    connection.spawn(driver);
+    let response = response.await.context("invalid HTTP response")?;
     if response.status().is_success() {
-        return Ok(());
+        return Ok(Accepted { body: response.into_body(), target, _connection: connection });
     }
-    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-    Err(UnexpectedStatus { status: response.status(), retry_after: seconds.map(Duration::from_secs) }.into())
+    let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| delay(value.to_str().ok()?));
+    Err(UnexpectedStatus { status: response.status(), retry_after }.into())
 }
 
-/// The statuses that OTLP/HTTP calls retryable (<https://opentelemetry.io/docs/specs/otlp/>).
-const RETRYABLE: [StatusCode; 4] = [
-    StatusCode::TOO_MANY_REQUESTS,
-    StatusCode::BAD_GATEWAY,
-    StatusCode::SERVICE_UNAVAILABLE,
-    StatusCode::GATEWAY_TIMEOUT,
-];
-/// The pause before each repetition, unless the server names one.
-const BACKOFF: [Duration; 4] =
-    [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(9), Duration::from_secs(27)];
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Parses a number of seconds or a date.
+fn delay(retry_after: &str) -> Option<Duration> {
+    if let Ok(seconds) = retry_after.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    // A date in the past gives no delay, so the caller's own backoff applies.
+    httpdate::parse_http_date(retry_after).ok()?.duration_since(SystemTime::now()).ok()
+}
+
+const BODY_BYTES_MAX: usize = 1 << 20;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

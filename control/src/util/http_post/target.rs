@@ -25,7 +25,8 @@ impl Target {
             ensure!(text.len() as u64 <= FILE_BYTES_MAX, "the file has more than {FILE_BYTES_MAX} bytes");
             Self::parse(&text)
         };
-        read.await.with_context(|| format!("cannot use {setting}"))
+        // The setting may be a URL that lacks its beginning.
+        read.await.context("cannot use the file that the setting names")
     }
 
     /// The first line is the URL, and each further line is a header.
@@ -48,6 +49,23 @@ impl Target {
             headers.insert(AUTHORIZATION, credentials.clone());
         }
         Ok(Self { url, headers })
+    }
+
+    /// Replaces each word of `text` that also occurs in the URL's path or query, or in the value of a header.
+    pub(super) fn redact(&self, text: &str) -> String {
+        let is_separator = |character: char| !character.is_ascii_alphanumeric();
+        let values = self.headers.values().filter_map(|value| value.to_str().ok());
+        let secrets: Vec<&str> = values
+            .chain([self.url.path_and_query.as_str()])
+            .flat_map(|value| value.split(is_separator))
+            .collect();
+        let mut redacted = String::new();
+        for piece in text.split_inclusive(is_separator) {
+            let word = piece.trim_end_matches(is_separator);
+            redacted += if !word.is_empty() && secrets.contains(&word) { "***" } else { word };
+            redacted += &piece[word.len()..];
+        }
+        redacted
     }
 }
 

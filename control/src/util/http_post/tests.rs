@@ -10,14 +10,16 @@ use super::target::Url;
 use super::*;
 
 const OK: &str = "HTTP/1.1 200 OK\r\n\r\n";
+/// The server closes the connection without a response.
+pub(crate) const HANG_UP: &str = "";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Answers each connection with the next reply, and reports the first bytes that it has received.
-async fn server(replies: &[&'static str]) -> (SocketAddr, mpsc::Receiver<String>) {
+pub(crate) async fn server(replies: &[&str]) -> (SocketAddr, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (sender, requests) = mpsc::channel();
-    let replies = replies.to_vec();
+    let replies: Vec<String> = replies.iter().map(|reply| (*reply).to_owned()).collect();
     tokio::spawn(async move {
         for reply in replies {
             let mut stream = listener.accept().await.unwrap().0;
@@ -25,6 +27,9 @@ async fn server(replies: &[&'static str]) -> (SocketAddr, mpsc::Receiver<String>
             let length = stream.read(&mut request).await.unwrap();
             // Some tests do not look at the requests.
             drop(sender.send(String::from_utf8_lossy(&request[..length]).into_owned()));
+            if reply == HANG_UP {
+                continue;
+            }
             stream.write_all(reply.as_bytes()).await.unwrap();
             // The client either closes the connection or starts TLS, which this server does not speak.
             drop(stream.read(&mut request).await);
@@ -56,7 +61,7 @@ async fn only_a_successful_status_is_success() {
     }
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", silent.local_addr().unwrap());
-    let error = post_json(&url, &json!({}), Duration::from_millis(50)).await.unwrap_err();
+    let error = post_json(&url, &json!({}), Duration::from_millis(50)).await.err().unwrap();
     assert!(error.to_string().contains("no response within"));
 }
 
@@ -88,17 +93,9 @@ fn an_invalid_target_is_refused_without_repeating_it() {
 }
 
 #[tokio::test]
-async fn only_a_temporary_refusal_is_repeated() {
-    let busy = "HTTP/1.1 429 Busy\r\nretry-after: 0\r\n\r\n";
-    let down = "HTTP/1.1 503 Down\r\nretry-after: 0\r\n\r\n";
-    let invalid = "HTTP/1.1 400 Invalid\r\nretry-after: 0\r\n\r\n";
-    for (replies, attempts, is_accepted) in
-        [(&[busy, down, OK][..], 3, true), (&[invalid, OK], 1, false), (&[busy; 6], 5, false)]
-    {
-        let (address, requests) = server(replies).await;
-        let result = post_json_with_retries(&format!("http://{address}/"), &json!({}), TIMEOUT).await;
-        assert_eq!((requests.try_iter().count(), result.is_ok()), (attempts, is_accepted), "{replies:?}");
-    }
+async fn a_missing_file_is_not_named() {
+    let error = post_json("/services/secret", &json!({}), TIMEOUT).await.err().unwrap();
+    assert!(!format!("{error:#}").contains("secret"), "{error:#}");
 }
 
 #[tokio::test]
@@ -119,7 +116,7 @@ async fn a_proxy_forwards_http_and_tunnels_https() {
         let variable = format!("{scheme}_proxy");
         let proxy = Proxy::select(&target.url, environment(&[(&variable, &format!("ann:a%2Fb@{address}"))]));
         let proxy = proxy.unwrap().unwrap();
-        let result = format!("{:?}", post(target, Some(proxy), String::new()).await);
+        let result = format!("{:?}", post(target, Some(proxy), String::new()).await.map(drop));
         assert!(result.contains(expected), "{result}");
         let request = requests.try_recv().unwrap();
         assert!(request.starts_with(request_line), "{request}");

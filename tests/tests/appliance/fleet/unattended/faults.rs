@@ -197,7 +197,7 @@ fn tunnels_report_a_taken_port_and_a_dead_target() {
 }
 
 #[test]
-fn a_refused_transfer_and_its_lost_trace_are_counted() {
+fn a_refused_transfer_and_its_waiting_trace_are_counted() {
     let monitored = Monitored::start(1);
     let paris = &monitored.fleet[0];
     let collector = format!("http://{}/v1/traces", address());
@@ -205,7 +205,8 @@ fn a_refused_transfer_and_its_lost_trace_are_counted() {
     assert_ne!(paris.run(&format!("send {} lyon:absent/", source(paris, 1000))).code, 0);
 
     Report { node: paris, kind: "transfer", cause: "no_export" }.wait_until_failed(1, "transfer 1 to lyon");
-    Report { node: paris, kind: "traces", cause: "unreachable" }.wait_until_failed(1, "cannot export");
+    Report { node: paris, kind: "traces", cause: "unreachable" }.wait_until_blocked("cannot export");
+    paris.configure(&json!({"monitoring": {"enable_tracing": false}}));
     monitored.wait_for_alerts(&["DWCPErrorRatioWarning paris"]);
     monitored.wait_until_clear();
 }
