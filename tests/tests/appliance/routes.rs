@@ -1,5 +1,5 @@
 //! A host in an operand of `dwcp sync` means the same whether or not the local node is available.
-use dwcp_testkit::{Need, require};
+use dwcp_testkit::{Need, OutputInTime as _, require};
 
 use crate::appliance::pair::Pair;
 
@@ -60,4 +60,23 @@ fn each_route_can_be_chosen_and_is_named() {
     assert_eq!(pair.must("ls logins"), "");
     pair.fails(&format!("dwcp sync -rv {SHELL} --route=ssh src b:incoming"), "route: ssh to b");
     pair.fails(&format!("DWCP_SYNC_ROUTE=ssh dwcp sync -r {SHELL} src b:incoming"), "cannot log in");
+}
+
+#[test]
+fn a_package_that_has_never_run_has_no_peers() {
+    if !require(&[Need::Mounts, Need::OtherUsers, Need::Program("setpriv")]) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    // The other user may be unable to reach the build directory.
+    let script = r#"cp "$1" program; chmod 755 .; echo 'exit 255' > shell
+        mount -t tmpfs none /run; mount -t tmpfs none /var/lib; mount -t tmpfs none /var/cache
+        mkdir -m 750 /var/lib/dwcp
+        says() { setpriv --reuid 65534 --regid 65534 --clear-groups env -i PATH="$PATH" ./program ls -e 'sh shell' b: 2>&1 | grep "$1"; }
+        says 'cannot log in'
+        for trace in /var/lib/dwcp/state /var/cache/dwcp /run/dwcp; do mkdir $trace; says 'b may be a peer'; rmdir $trace; done"#;
+    let mut command = std::process::Command::new("unshare");
+    command.args(["--mount", "sh", "-exc", script, "sh"]).arg(dwcp_testkit::dwcp().get_program());
+    let output = command.current_dir(&directory).output_in_time();
+    assert!(output.status.success(), "{output:?}");
 }

@@ -1,6 +1,7 @@
 //! Decides whether a host in an operand is a configured peer or an ssh host. `NAME:backups` is an export in the first
 //! case and lies in a home directory in the second, so the answer must not depend on whether the node is available.
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use dwcp_config::{Layer, OVERRIDES_NAME, Overrides};
@@ -84,10 +85,25 @@ fn rule_out_peer(context: &Context, name: &str, obstacle: Obstacle) -> Result<()
     let is_closed = lists
         .iter()
         .any(|list| list.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied));
+    // The package closes its directories to ordinary users, but a node that has never run has never had a peer.
+    if is_closed && files.are_default && matches!(obstacle, Obstacle::Stopped) && !has_default_node_run() {
+        return Ok(());
+    }
     if is_closed || configured.is_none() || matches!(obstacle, Obstacle::Forbidden) {
         return Err(obstacle.refuse(name, "may be"));
     }
     Ok(())
+}
+
+/// Whether the node with the default paths has left a trace that every user can see.
+fn has_default_node_run() -> bool {
+    // systemd creates these for the service. The first one survives a reboot.
+    let mut created = [peer_names::PUBLIC_DIRECTORY].into_iter().chain(RUNTIME_DIRECTORIES);
+    // A node that was started by hand has only its state directory. The parent of that is closed, but most file systems
+    // count a subdirectory in the parent's links.
+    let parent = dwcp_sys::fs::parent(Path::new(STATE_DIRECTORY));
+    created.any(|directory| Path::new(directory).exists())
+        || parent.metadata().is_ok_and(|parent| parent.nlink() > 2)
 }
 
 /// The files of the node that the command would use.
@@ -96,6 +112,8 @@ struct NodeFiles {
     directories: Vec<PathBuf>,
     state: Option<PathBuf>,
     configuration: Option<PathBuf>,
+    /// No option or variable names other files than those of the package.
+    are_default: bool,
 }
 
 impl NodeFiles {
@@ -107,14 +125,17 @@ impl NodeFiles {
         directories.dedup();
         let mut state = variable("DWCP_STATE_DIR");
         let mut configuration = variable("DWCP_CONFIG");
+        let is_default =
+            |directory: &PathBuf| RUNTIME_DIRECTORIES.iter().any(|default| directory == Path::new(default));
+        let are_default = state.is_none() && configuration.is_none() && directories.iter().all(is_default);
         // The default paths do not belong to a node that `--socket` names elsewhere.
-        if RUNTIME_DIRECTORIES.iter().any(|default| directories.contains(&PathBuf::from(default))) {
+        if directories.iter().any(is_default) {
             state.get_or_insert_with(|| STATE_DIRECTORY.into());
             configuration = configuration::locate(None);
             directories.push(peer_names::PUBLIC_DIRECTORY.into());
         }
         directories.extend(state.clone());
-        Self { directories, state, configuration }
+        Self { directories, state, configuration, are_default }
     }
 
     /// The peers that the node will have at its next start. Returns `None` if its configuration cannot be loaded.
