@@ -9,6 +9,7 @@ use dwcp_dataplane::sync_node::Confinement;
 use nix::unistd::User;
 
 use super::message::Prepare;
+use crate::pattern::{self, has_wildcard, unescape};
 use crate::{Failure, confinement};
 
 /// The paths that a node serves.
@@ -54,10 +55,11 @@ impl NamedPaths {
             ..Self::default()
         };
         let destination = request.write.first().map_or(&[][..], PathText::as_bytes);
-        let matched = if request.is_remote { only_match(view, home, destination)? } else { None };
+        let is_remote_push = request.is_remote && !request.write.is_empty();
+        let matched = is_remote_push.then(|| remote_destination(view, home, destination)).transpose()?;
         for path in &request.write {
             let resolved = match matched.as_ref().zip(part_below(path.as_bytes(), destination)) {
-                // A relative `--backup-dir` or `--link-dest` starts at the directory that the wildcard has matched.
+                // A relative `--backup-dir` or `--link-dest` starts at the resolved destination, and is taken literally.
                 Some((matched, below)) => [matched, below].concat(),
                 None => {
                     let (base, rest) = split(path.as_bytes())?;
@@ -68,11 +70,11 @@ impl NamedPaths {
         }
         for path in &request.read {
             let (base, rest) = split(path.as_bytes())?;
-            let mut found = if request.is_remote { expand(view, &base, rest) } else { Vec::new() };
-            // As in a shell, a pattern without matches stands for itself.
-            if found.is_empty() {
-                found.push([&base, rest].concat());
-            }
+            let found = if request.is_remote {
+                remote_sources(view, &base, rest)
+            } else {
+                vec![[&base, rest].concat()]
+            };
             if named.read.len() + found.len() > MATCHES_MAX {
                 return Err(Failure::usage(format!(
                     "{path}: the sources can match at most {MATCHES_MAX} paths"
@@ -107,24 +109,25 @@ impl NamedPaths {
     }
 }
 
-/// Whether a path has a character that makes it a pattern.
-pub fn has_wildcard(path: &[u8]) -> bool {
-    path.iter().any(|byte| b"*?[".contains(byte))
+/// The paths that a remote source matches. As in a shell, a pattern without matches stands for itself.
+fn remote_sources(view: Option<&Confinement>, base: &[u8], typed: &[u8]) -> Vec<Vec<u8>> {
+    let matches = expand(view, base, typed);
+    if matches.is_empty() { vec![[base, &unescape(typed)].concat()] } else { matches }
 }
 
 /// The path that a remote destination's wildcards match, if there is exactly one and no entry has the literal name.
-fn only_match(
+/// Otherwise it is that name.
+fn remote_destination(
     view: Option<&Confinement>,
     home: Option<&Path>,
-    destination: &[u8],
-) -> Result<Option<Vec<u8>>, Failure> {
-    if !has_wildcard(destination) {
-        return Ok(None);
-    }
-    let (base, rest) = split_home(view, home, destination)?;
-    let exists_literally = exists(view, &[&base, rest].concat());
-    let mut matches = expand(view, &base, rest);
-    Ok(matches.pop().filter(|_| matches.is_empty() && !exists_literally))
+    typed: &[u8],
+) -> Result<Vec<u8>, Failure> {
+    let (base, rest) = split_home(view, home, typed)?;
+    let literal = [&base[..], &unescape(rest)].concat();
+    Ok(match &expand(view, &base, rest)[..] {
+        [only] if !exists(view, &literal) => only.clone(),
+        _ => literal,
+    })
 }
 
 /// The text that follows `directory` in `path`, if `path` is that directory or lies below it.
@@ -168,21 +171,21 @@ fn split_home<'a>(
     }
 }
 
-/// The existing paths that match `pattern` below `base`, in order. Empty if the pattern has no wildcard.
-fn expand(view: Option<&Confinement>, base: &[u8], pattern: &[u8]) -> Vec<Vec<u8>> {
-    if !has_wildcard(pattern) {
+/// The existing paths that match `typed` below `base`, in order. Empty if it has no wildcard.
+fn expand(view: Option<&Confinement>, base: &[u8], typed: &[u8]) -> Vec<Vec<u8>> {
+    if !has_wildcard(typed) {
         return Vec::new();
     }
     let mut paths = vec![base.to_vec()];
-    for part in pattern.split_inclusive(|&byte| byte == b'/') {
+    for part in typed.split_inclusive(|&byte| byte == b'/') {
         let (component, slash) = part.split_at(part.len() - usize::from(part.ends_with(b"/")));
         if !has_wildcard(component) {
-            paths.iter_mut().for_each(|path| path.extend_from_slice(part));
+            paths.iter_mut().for_each(|path| path.extend(unescape(part)));
             continue;
         }
         let matches = |directory: &Vec<u8>| {
             let mut names = list(view, directory);
-            names.retain(|name| dwcp_sys::wildcard::matches(component, name));
+            names.retain(|name| pattern::matches(component, name));
             names.iter().map(|name| [directory, name, slash].concat()).collect::<Vec<_>>()
         };
         paths = paths.iter().flat_map(matches).collect();

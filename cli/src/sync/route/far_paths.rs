@@ -5,7 +5,7 @@ use dwcp_rsync::split_at_marker;
 
 use crate::exit::CliError;
 use crate::output::plain;
-use crate::sync_node::has_wildcard;
+use crate::sync_node::pattern::{self, unescape};
 
 /// The part of a source's path that appears in the destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +68,16 @@ pub(super) fn check_destination(
         .with_hint("write the full name; a backslash makes the next *, ? or [ an ordinary character"))
 }
 
+/// Requires that the far end has removed the escapes of a destination, so that no name gets their backslashes.
+pub(super) fn check_escapes(typed: &[u8], chosen: &PathText) -> Result<(), CliError> {
+    let mut pairs = components(typed).into_iter().rev().zip(components(chosen.as_bytes()).into_iter().rev());
+    if !pairs.any(|(typed, chosen)| typed == chosen && unescape(typed) != typed) {
+        return Ok(());
+    }
+    Err(CliError::usage(format!("the far end would keep the backslashes in '{}'", shown(typed)))
+        .with_hint("upgrade dwcp there, or create the destination first"))
+}
+
 /// Requires that the far end has replaced the `~` or `~USER` at the start of an option's value.
 pub(super) fn check_home(typed: &PathText, answered: &PathText) -> Result<(), CliError> {
     let literal = [b"/", typed.as_bytes()].concat();
@@ -109,10 +119,10 @@ fn is_expansion(source: &[u8], answer: &[u8], arrival: Arrival) -> bool {
 }
 
 /// Whether a typed component can stand for a name.
-fn is_match(pattern: &[u8], name: &[u8]) -> bool {
+fn is_match(typed: &[u8], name: &[u8]) -> bool {
     // A wildcard expands only to the entries of a directory, but fnmatch(3) would also accept these names.
     let is_entry = !matches!(name, b"" | b"." | b"..");
-    pattern == name || is_entry && has_wildcard(pattern) && dwcp_sys::wildcard::matches(pattern, name)
+    typed == name || unescape(typed) == name || is_entry && pattern::matches(typed, name)
 }
 
 /// Empty components and `.` are kept, because a trailing slash and `/./` have a meaning.
@@ -150,6 +160,15 @@ mod tests {
                 assert!(!is_expansion(source.as_bytes(), answer.as_bytes(), arrival), "{source} {answer}");
             }
         }
+    }
+
+    #[test]
+    fn a_destination_must_lose_its_escapes() {
+        let is_accepted = |chosen: &str| {
+            check_escapes(br"~/a\[1\]/b\c/", &PathText::new(chosen.as_bytes()).unwrap()).is_ok()
+        };
+        assert!(is_accepted(r"/home/ann/a[1]/b\c/"));
+        assert!(!is_accepted(r"/home/ann/a\[1\]/b\c/"));
     }
 
     #[test]

@@ -11,7 +11,8 @@ use super::far_paths::{self, Arrival};
 use super::{Route, absolute, absolute_all, far_program};
 use crate::context::Context;
 use crate::exit::CliError;
-use crate::sync_node::{Access, Pair, has_wildcard, protecting_rules};
+use crate::sync_node::pattern::has_wildcard;
+use crate::sync_node::{Access, Pair, protecting_rules};
 
 pub(super) async fn open(
     context: &Context,
@@ -101,6 +102,9 @@ async fn start_push(
     let Some([far_destination, far_directories @ ..]) = answered else {
         return Err(CliError::general("the far end did not resolve the paths of the destination"));
     };
+    if is_remote {
+        far_paths::check_escapes(destination, far_destination)?;
+    }
     if is_pattern {
         far_paths::check_destination(destination, far_destination, pair.read_paths())?;
     }

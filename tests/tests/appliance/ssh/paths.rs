@@ -66,6 +66,29 @@ fn a_wildcard_in_the_destination_must_have_one_match() {
 }
 
 #[test]
+fn a_backslash_escapes_only_a_wildcard() {
+    let host = Host::new();
+    host.must("mkdir source p1; echo new > source/a");
+    for (typed, name) in [
+        (r"p\[1\]", "p[1]"),
+        (r"why\?\*", "why?*"),
+        (r"a\]", "a]"),
+        (r"b\c", r"b\c"),
+        (r"d\\[1]", r"d\[1]"),
+        (r"none*\[", "none*["),
+    ] {
+        host.must(&format!(
+            "dwcp sync -a source/ 'far:{typed}/'; diff -r source '{name}'
+             dwcp sync -aI --backup-dir=attic source/ 'far:{typed}/'; test -f '{name}/attic/a'
+             for last in a '?'; do dwcp sync 'far:{typed}/'\"$last\" pulled; rm pulled; done"
+        ));
+    }
+    host.must(
+        r"test ! -e p1/a; dwcp sync -R 'far:p\[1\]/./a' kept/; test -f kept/a; dwcp sync 'far:b\c*/a' pulled",
+    );
+}
+
+#[test]
 fn a_relative_partial_dir_is_neither_copied_nor_deleted() {
     Host::new().must(
         "mkdir -p source/.partial copy/.partial; touch source/.partial/a copy/.partial/b copy/extra
