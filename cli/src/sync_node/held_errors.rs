@@ -17,13 +17,36 @@ pub(super) enum Hold {
     Briefly,
 }
 
+/// What remains of the error output of a remote shell that has ended.
+#[derive(Debug, Default)]
+pub(crate) struct ErrorOutput {
+    /// The part that has not been printed.
+    pub(super) held: Vec<u8>,
+    /// Its end, whether that has been printed or not.
+    pub(crate) tail: Vec<u8>,
+}
+
+impl ErrorOutput {
+    /// Prints the part that has not been printed.
+    pub(crate) fn flush(&mut self) {
+        // There is no other place to report a failure.
+        drop(std::io::stderr().write_all(&std::mem::take(&mut self.held)));
+    }
+
+    fn push(&mut self, bytes: &[u8]) {
+        self.held.extend(bytes);
+        self.tail.extend(bytes);
+        self.tail.drain(..self.tail.len().saturating_sub(TAIL_BYTES_MAX));
+    }
+}
+
 /// The error output of one remote shell.
-pub(super) struct HeldErrors {
+pub(crate) struct HeldErrors {
     /// Dropping it releases the output.
     hold: Option<oneshot::Sender<()>>,
     /// Dropping it makes the task return the output that it still holds.
     finish: oneshot::Sender<()>,
-    task: JoinHandle<Vec<u8>>,
+    task: JoinHandle<ErrorOutput>,
 }
 
 impl HeldErrors {
@@ -38,15 +61,10 @@ impl HeldErrors {
         self.hold = None;
     }
 
-    /// Returns the output that has not been printed.
-    pub(super) async fn take(self) -> Vec<u8> {
+    /// Stops reading the output.
+    pub(crate) async fn finish(self) -> ErrorOutput {
         drop(self.finish);
         self.task.await.unwrap_or_default()
-    }
-
-    /// Prints the output that has not been printed.
-    pub(super) async fn flush(self) {
-        print(&self.take().await);
     }
 }
 
@@ -55,38 +73,37 @@ async fn forward(
     duration: Hold,
     mut released: oneshot::Receiver<()>,
     finished: oneshot::Receiver<()>,
-) -> Vec<u8> {
+) -> ErrorOutput {
     // A child of the remote shell may keep the pipe open.
     let mut deadline = std::pin::pin!(async {
         drop(finished.await);
         tokio::time::sleep(LINGER).await;
     });
-    let mut text = Vec::new();
+    let mut output = ErrorOutput::default();
+    let mut buffer = [0; 4096];
     let mut is_held = true;
     let mut due = None;
     loop {
         tokio::select! {
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
-            read = pipe.read_buf(&mut text) => if !matches!(read, Ok(1..)) { return text },
+            read = pipe.read(&mut buffer) => match read {
+                Ok(length @ 1..) => output.push(&buffer[..length]),
+                Ok(0) | Err(_) => return output,
+            },
             _ = &mut released, if is_held => is_held = false,
-            () = &mut deadline => return text,
+            () = &mut deadline => return output,
         }
         let is_due = due.is_some_and(|due| Instant::now() >= due);
-        if !is_held || is_due || text.len() > HELD_BYTES_MAX {
-            print(&text);
-            text.clear();
+        if !is_held || is_due || output.held.len() > HELD_BYTES_MAX {
+            output.flush();
             due = None;
-        } else if duration == Hold::Briefly && !text.is_empty() {
+        } else if duration == Hold::Briefly && !output.held.is_empty() {
             due.get_or_insert(Instant::now() + BRIEF_HOLD);
         }
     }
 }
 
-fn print(text: &[u8]) {
-    // There is no other place to report a failure.
-    drop(std::io::stderr().write_all(text));
-}
-
+const TAIL_BYTES_MAX: usize = 8 << 10;
 const HELD_BYTES_MAX: usize = 64 << 10;
 const BRIEF_HOLD: Duration = Duration::from_secs(2);
 const LINGER: Duration = Duration::from_millis(100);

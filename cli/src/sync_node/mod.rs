@@ -13,6 +13,7 @@ mod held_errors;
 mod job;
 mod jobs;
 mod lanes;
+mod login_failure;
 mod more_connections;
 mod process;
 mod route;
@@ -30,7 +31,7 @@ use std::time::Duration;
 use dwcp_api::{DetailedReport, PathText, SafeguardedRequest, TransferId};
 use dwcp_sync_node::Failure;
 use dwcp_sync_node::message::Message;
-pub(crate) use dwcp_sync_node::{SUBCOMMAND, has_wildcard, protecting_rules};
+pub(crate) use dwcp_sync_node::{SUBCOMMAND, pattern, protecting_rules};
 use dwcp_sys::roots::{Attachments, JobFiles};
 use dwcp_sys::state_files;
 use dwcp_vm::libvirt::{Request, Response};
@@ -41,8 +42,9 @@ use crate::exit::{CliError, Code};
 use crate::progress::Report;
 use crate::signals::Interrupts;
 use jobs::Submission;
+pub(crate) use login_failure::Exit;
 use session::{Channels, SessionSetup, Started};
-pub(crate) use ssh::{Login, RemoteShell};
+pub(crate) use ssh::{Login, RemoteShell, shell_word};
 
 /// The hidden subcommand `dwcp temporary-node`.
 pub(crate) async fn run_node(options: &[OsString]) -> Result<Code, CliError> {

@@ -1,5 +1,5 @@
 //! The remote shell that runs a far end, its link, and the explanation of its failures.
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use dwcp_sync_node::NO_TERMINAL;
@@ -8,7 +8,8 @@ use dwcp_sync_node::message::{Message, Prepared};
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use super::held_errors::{HeldErrors, Hold};
+use super::held_errors::{ErrorOutput, HeldErrors};
+use super::login_failure::Exit;
 use super::ssh::RemoteShell;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -45,7 +46,7 @@ impl Process {
         link.start_heartbeats(link::HEARTBEAT_INTERVAL);
         Ok(Self {
             context: context.clone(),
-            errors: child.stderr.take().zip(shell.hold()).map(|(pipe, hold)| HeldErrors::new(pipe, hold)),
+            errors: shell.hold_errors(&mut child),
             shell,
             child,
             link,
@@ -74,10 +75,7 @@ impl Process {
                         .any(|sign| String::from_utf8_lossy(&text).contains(sign));
                     self.noise = Some(excerpt(&text));
                 }
-                Event::Ended(end) => {
-                    let error = self.explain(end).await;
-                    return Err(self.add_held_errors(error).await);
-                }
+                Event::Ended(end) => return Err(self.handle_end(end).await),
                 Event::Message(Message::Failed { message, hint }) => {
                     let error = CliError::general(format!("{}: {}", self.subject(), plain(&message)));
                     return Err(CliError { hint: hint.as_deref().map(plain), ..error });
@@ -94,24 +92,28 @@ impl Process {
         }
     }
 
-    /// If another program may take over after this error, the remote shell's output becomes part of the message, so it
-    /// appears only if none does.
-    async fn add_held_errors(&mut self, mut error: CliError) -> CliError {
-        let Some(errors) = self.errors.take() else { return error };
-        let may_fall_back = error.code == Code::NoFarProgram
-            || error.code == Code::NoFarNode && self.shell.hold() == Some(Hold::UntilAnswer);
-        if !may_fall_back {
-            errors.flush().await;
-            return error;
-        }
-        let text = errors.take().await;
-        if !text.is_empty() {
-            error.message = format!("{}; it reported: {}", error.message, excerpt(&text));
+    async fn handle_end(&mut self, end: End) -> CliError {
+        let status = match end {
+            End::Closed if !self.has_terminal => {
+                timeout(EXIT_TIMEOUT, self.child.wait()).await.ok().and_then(Result::ok)
+            }
+            End::Closed | End::Silent | End::Version(_) | End::Malformed => None,
+        };
+        let Some(errors) = self.errors.take() else { return self.explain(end, status, None) };
+        let mut output = errors.finish().await;
+        let mut error = self.explain(end, status, Some(&output));
+        if !matches!(error.code, Code::NoFarProgram | Code::NoFarNode) {
+            output.flush();
+        } else if !output.held.is_empty() {
+            // Another program may take over. As a part of the message, the output appears only if none does. Its end has
+            // the cause, and a banner may precede that.
+            let text = &output.held[output.held.len().saturating_sub(EXCERPT_BYTES_MAX)..];
+            error.message = format!("{}; it reported: {}", error.message, excerpt(text));
         }
         error
     }
 
-    async fn explain(&mut self, end: End) -> CliError {
+    fn explain(&self, end: End, status: Option<ExitStatus>, errors: Option<&ErrorOutput>) -> CliError {
         let lost = |why: String| CliError::new(Code::Unreachable, why);
         let subject = self.subject();
         // The rest of the output is then the terminal's echo of the link, which would only confuse.
@@ -121,8 +123,8 @@ impl Process {
             ))
             .with_hint("turn that off in the remote shell, as in -e 'ssh -T'");
         }
-        let status = match end {
-            End::Closed => timeout(EXIT_TIMEOUT, self.child.wait()).await.ok().and_then(Result::ok),
+        match end {
+            End::Closed => {}
             End::Silent => {
                 let seconds = link::SILENCE_MAX.as_secs();
                 return lost(format!("{subject} has not answered for {seconds} s")).with_hint(RESUME);
@@ -132,7 +134,7 @@ impl Process {
                     .with_hint("install the same version of dwcp at both ends");
             }
             End::Malformed => return self.unexpected(),
-        };
+        }
         let ended = status.map_or_else(|| "it closed its output".to_owned(), |status| status.to_string());
         let shell = &self.shell;
         let (name, host, program) = (shell.name(), shell.host(), shell.program());
@@ -140,24 +142,24 @@ impl Process {
             return lost(format!("lost the connection to {host}: {name} ended ({ended})")).with_hint(RESUME);
         }
         let printed = self.noise.as_ref().map(|noise| format!("; it printed: {noise}")).unwrap_or_default();
-        match status.and_then(|status| status.code()) {
-            // These are the codes of ssh(1) itself, of a POSIX shell, and of our own usage errors.
-            Some(255) | None => CliError::new(
-                Code::LoginFailed,
-                format!("cannot log in to {host}: {name} failed ({ended}){printed}"),
-            )
-            .with_hint(format!("check that `{name} {} true` works", shell.account())),
-            Some(126 | 127) => CliError::new(
-                Code::NoFarProgram,
-                format!("cannot run {program} on {host} ({ended}){printed}"),
-            )
-            .with_hint("add --install-remote or --rsync-fallback, or give its location with --dwcp-path"),
-            Some(_) => CliError::new(
-                Code::NoFarNode,
-                format!("{program} on {host} did not start a temporary node ({ended}){printed}"),
-            )
-            .with_hint("the account must be allowed to run commands, and its dwcp must have `dwcp sync`"),
+        let exit = Exit {
+            status: status.and_then(|status| status.code()),
+            errors: errors.map(|errors| &errors.tail[..]),
+            has_output: self.noise.is_some(),
+        };
+        if shell.has_failed_to_log_in(exit) {
+            let message = format!("cannot log in to {host}: {name} failed ({ended}){printed}");
+            return CliError::new(Code::LoginFailed, message)
+                .with_hint(format!("check that `{name} {} true` works", shell.account()));
         }
+        if exit.is_missing_program() {
+            let message = format!("cannot run {program} on {host} ({ended}){printed}");
+            return CliError::new(Code::NoFarProgram, message).with_hint(INSTALL);
+        }
+        let message = format!("{program} on {host} did not start a temporary node ({ended}){printed}");
+        CliError::new(Code::NoFarNode, message).with_hint(format!(
+            "the account must be allowed to run commands, and its dwcp must have `dwcp sync`; if it has no dwcp, {INSTALL}"
+        ))
     }
 
     fn unexpected(&self) -> CliError {
@@ -180,7 +182,7 @@ impl Process {
             drop(timeout(EXIT_TIMEOUT, self.child.wait()).await);
         }
         if let Some(errors) = self.errors.take() {
-            errors.flush().await;
+            errors.finish().await.flush();
         }
     }
 
@@ -192,9 +194,11 @@ impl Process {
 
 /// The beginning of foreign text, quoted for a message.
 fn excerpt(text: &[u8]) -> String {
-    format!("{:?}", String::from_utf8_lossy(&text[..text.len().min(200)]).trim())
+    format!("{:?}", String::from_utf8_lossy(&text[..text.len().min(EXCERPT_BYTES_MAX)]).trim())
 }
 
+const EXCERPT_BYTES_MAX: usize = 400;
+const INSTALL: &str = "add --install-remote or --rsync-fallback, or give its location with --dwcp-path";
 const RESUME: &str = "run the command again to resume";
 /// Longer than a node takes to stop.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);

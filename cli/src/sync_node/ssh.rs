@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use dwcp_sync_node::{HOME_OPTION, SUBCOMMAND};
 use nix::sys::signal::Signal;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use super::held_errors::Hold;
+use super::held_errors::{HeldErrors, Hold};
+use super::login_failure::{ErrorLog, Exit};
 use crate::exit::CliError;
 use crate::output::plain;
 
@@ -52,6 +53,7 @@ pub(crate) struct RemoteShell {
     pub(super) has_proxy: bool,
     /// The options for a further connection, if the program is OpenSSH.
     unattended_options: Option<Vec<OsString>>,
+    error_log: ErrorLog,
     /// The program must not reach the user's terminal or display.
     is_unattended: bool,
     /// The command decides when the connection ends after Ctrl-C.
@@ -83,6 +85,7 @@ impl RemoteShell {
             host_name: None,
             has_proxy: false,
             unattended_options: None,
+            error_log: ErrorLog::Unknown,
             is_unattended: false,
             outlives_interrupt: false,
         })
@@ -104,7 +107,7 @@ impl RemoteShell {
     }
 
     /// How the error output is held back until the far end has answered, if it is.
-    pub(super) fn hold(&self) -> Option<Hold> {
+    fn hold(&self) -> Option<Hold> {
         if self.is_unattended {
             return None;
         }
@@ -112,7 +115,26 @@ impl RemoteShell {
         if self.login.has_fallback && !std::io::stderr().is_terminal() {
             return Some(Hold::UntilAnswer);
         }
-        self.login.has_other_programs.then_some(Hold::Briefly)
+        (self.login.has_fallback || self.login.has_other_programs).then_some(Hold::Briefly)
+    }
+
+    /// The setting for a command's standard error that [`Self::hold_errors`] needs.
+    pub(crate) fn error_stream(&self) -> Stdio {
+        match self.hold() {
+            Some(_) => Stdio::piped(),
+            None if self.is_unattended => Stdio::null(),
+            None => Stdio::inherit(),
+        }
+    }
+
+    /// Starts to read a command's error output, if another program may take over after its failure.
+    pub(crate) fn hold_errors(&self, child: &mut Child) -> Option<HeldErrors> {
+        Some(HeldErrors::new(child.stderr.take()?, self.hold()?))
+    }
+
+    /// Whether the remote shell itself has failed, and not the command that it has run.
+    pub(crate) fn has_failed_to_log_in(&self, exit: Exit<'_>) -> bool {
+        exit.is_failed_login(self.error_log)
     }
 
     /// The remote program's name, for messages.
@@ -123,9 +145,7 @@ impl RemoteShell {
     /// The command that starts the far node. It stays in this process group, so that it can ask for a password.
     pub(super) fn command(&self) -> Command {
         let mut command = self.command_for(&[&self.program, SUBCOMMAND.as_ref()]);
-        if self.hold().is_some() {
-            command.stderr(Stdio::piped());
-        }
+        command.stderr(self.error_stream());
         if self.login.passes_home {
             command.args([HOME_OPTION, "~"]);
         }
@@ -173,6 +193,13 @@ impl RemoteShell {
         let is_on = |key: &str| value(key).is_some_and(|value| !["no", "false", "none"].contains(&value));
         self.host_name = value("hostname").map(str::to_owned);
         self.has_proxy = is_on("proxyjump") || is_on("proxycommand");
+        self.error_log = if self.words.iter().any(|word| word == "-y" || word.as_bytes().starts_with(b"-E")) {
+            ErrorLog::Elsewhere
+        } else if value("loglevel").is_some_and(|level| !["QUIET", "SILENT", "FATAL"].contains(&level)) {
+            ErrorLog::StandardError
+        } else {
+            ErrorLog::Unknown
+        };
         // The option got its present name in OpenSSH 8.5.
         self.unattended_options = ["pubkeyacceptedalgorithms", "pubkeyacceptedkeytypes"]
             .into_iter()
@@ -213,6 +240,23 @@ fn unattended_options(key: &str, algorithms: &str) -> Vec<OsString> {
     let fixed = ["BatchMode=yes", "ControlPath=none", "ClearAllForwardings=yes", "PermitLocalCommand=no"];
     let options = fixed.map(str::to_owned).into_iter().chain([format!("{key}={}", algorithms.join(","))]);
     options.map(|option| format!("-o{option}").into()).collect()
+}
+
+/// Quotes a word for the login shell, which may also be csh or fish. Inside single quotes, csh still expands `!` and fish
+/// still interprets a backslash, but a backslash before punctuation means the same in all shells.
+pub(crate) fn shell_word(word: &[u8]) -> Vec<u8> {
+    let mut quoted = Vec::new();
+    for &byte in word {
+        if byte.is_ascii_control() {
+            // A backslash before a newline would only continue the line.
+            quoted.extend([b'\'', byte, b'\'']);
+        } else if byte.is_ascii() && !byte.is_ascii_alphanumeric() && !b"._-/".contains(&byte) {
+            quoted.extend([b'\\', byte]);
+        } else {
+            quoted.push(byte);
+        }
+    }
+    if quoted.is_empty() { b"''".to_vec() } else { quoted }
 }
 
 fn is_openssh(program: &OsStr) -> bool {

@@ -95,6 +95,7 @@ impl Group {
                 // The far end of `dwcp sync`.
                 "openssh-client",
                 SSH_SERVER,
+                "tcsh",
                 // The differential test runs the far end under it.
                 "sudo",
                 // Mounts and attributes for the storage tests.

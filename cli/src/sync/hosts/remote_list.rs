@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::plain;
 use crate::sync::route::far_program;
-use crate::sync_node::RemoteShell;
+use crate::sync_node::{Exit, RemoteShell, shell_word};
 
 pub(super) async fn read(context: &Context, ssh: &SshPlan, path: &[u8]) -> Result<Vec<u8>, CliError> {
     let login = far_program::login(ssh);
@@ -25,14 +25,23 @@ async fn cat(shell: &RemoteShell, path: &[u8]) -> Result<Vec<u8>, CliError> {
     // The marks exclude what the login prints, and show that no forced command has run instead.
     let script = [b"printf ", MARK, b" && cat < ", &quoted(path)[..], b" && printf ", MARK].concat();
     let mut command = shell.command_for(&[OsStr::from_bytes(&script)]);
+    command.stderr(shell.error_stream());
     let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn().map_err(failed)?;
+    let held_errors = shell.hold_errors(&mut child);
     let mut output = Vec::new();
     if let Some(stdout) = child.stdout.take() {
         stdout.take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await.map_err(failed)?;
     }
     let status = child.wait().await.map_err(failed)?;
-    if status.code() == Some(255) {
+    let mut errors = None;
+    if let Some(held_errors) = held_errors {
+        errors.insert(held_errors.finish().await).flush();
+    }
+    let errors = errors.as_ref().map(|errors| &errors.tail[..]);
+    let exit = Exit { status: status.code(), errors, has_output: !output.is_empty() };
+    // A list that is too long makes the remote shell die of SIGPIPE.
+    if exit.status.is_some_and(|status| status != 0) && shell.has_failed_to_log_in(exit) {
         return Err(CliError::new(Code::LoginFailed, format!("cannot log in to {}", shell.host())));
     }
     // A forced command such as rrsync has refused the script. The installed rsync may still be allowed.
@@ -50,11 +59,10 @@ async fn cat(shell: &RemoteShell, path: &[u8]) -> Result<Vec<u8>, CliError> {
     })
 }
 
-/// Quotes a path for a POSIX shell. As in an operand, a leading `~/` means the home directory.
+/// Quotes a path for the login shell. As in an operand, a leading `~/` means the home directory.
 fn quoted(path: &[u8]) -> Vec<u8> {
     let (home, rest) = path.split_at(if path.starts_with(b"~/") { 2 } else { 0 });
-    let parts: Vec<&[u8]> = rest.split(|byte| *byte == b'\'').collect();
-    [home, b"'", &parts.join(&br"'\''"[..]), b"'"].concat()
+    [home, &shell_word(rest)].concat()
 }
 
 fn between_marks(output: &[u8]) -> Option<&[u8]> {

@@ -43,20 +43,26 @@ async fn try_programs(context: &Context, ssh: &SshPlan, access: &Access) -> Resu
         record.write(context, &path);
         installed = Some(path);
     }
-    let mut failure = None;
+    let mut failure: Option<CliError> = None;
     let programs = ssh.commands(installed.as_deref(), install::CACHED.as_ref());
     login.has_other_programs = programs.len() > 1;
     for program in programs {
         login.program = Some(program);
-        match within_timeout(context, &login, far_home::start(context, &login, access)).await {
-            Err(error) if error.code == Code::NoFarProgram => {
-                // The cache has been cleaned, or the name stands for another host now.
-                if installed.take().is_some() {
-                    record.remove();
-                }
-                failure.get_or_insert(error);
-            }
+        let error = match within_timeout(context, &login, far_home::start(context, &login, access)).await {
+            // The login has worked, and no node has answered. Shells and forced commands differ in how they report that.
+            Err(error) if matches!(error.code, Code::NoFarProgram | Code::NoFarNode) => error,
             started => return started,
+        };
+        // The cache has been cleaned, or the name stands for another host now.
+        if installed.take().is_some() && error.code == Code::NoFarProgram {
+            record.remove();
+        }
+        // The failure of a program that exists explains more than the absence of another.
+        if failure
+            .as_ref()
+            .is_none_or(|first| first.code == Code::NoFarProgram && error.code == Code::NoFarNode)
+        {
+            failure = Some(error);
         }
     }
     Err(failure.unwrap_or_else(|| CliError::general("there is no program to run at the far end")))

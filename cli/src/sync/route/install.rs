@@ -11,7 +11,7 @@
 //! ```
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use tokio::process::{Child, ChildStdout};
 
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::output::{plain, quoted};
-use crate::sync_node::{Login, RemoteShell, SUBCOMMAND};
+use crate::output::plain;
+use crate::sync_node::{Login, RemoteShell, SUBCOMMAND, shell_word};
 
 /// Installs the program unless the far end has it already. Returns its path there, quoted for the remote shell.
 pub(super) async fn run(context: &Context, login: &Login) -> Result<OsString, CliError> {
@@ -48,7 +48,7 @@ pub(super) async fn run(context: &Context, login: &Login) -> Result<OsString, Cl
     if is_sent {
         context.note(&format!("dwcp: installed {} on {}", plain(installed), dialogue.host));
     }
-    Ok(quoted(installed).into())
+    Ok(OsString::from_vec(shell_word(installed.as_bytes())))
 }
 
 /// A running remote `sh`.

@@ -8,6 +8,7 @@ mod environment;
 mod file_errors;
 mod lanes;
 mod local;
+mod logins;
 mod moves;
 mod named_paths;
 mod obstacles;

@@ -115,6 +115,6 @@ fn the_errors_of_a_login_are_dropped_only_if_rsync_takes_over() {
          run() { dwcp sync -aq --rsync-fallback --dwcp-path \"echo banner >&2; $1\" s/ far:d 2> errors; }
          run false; test ! -s errors
          run dwcp; grep -qx banner errors
-         run 'exit 255;' && exit 1; grep -qx banner errors",
+         run 'echo ssh: no route to host >&2; exit 255;' && exit 1; grep -qx banner errors",
     );
 }
