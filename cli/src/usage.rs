@@ -264,7 +264,7 @@ mod tests {
         else {
             panic!("not exports add")
         };
-        assert_eq!((export.name.as_str(), export.access.as_str()), ("rw", "read-write"));
+        assert_eq!((export.name.as_str(), export.access.as_deref()), ("rw", Some("read-write")));
         for line in ["events --level WARNING", "tune --only=SYSCTL,Fq", "cluster algorithm T-PBFT"] {
             assert!(parsed(line).is_ok(), "{line}");
         }

@@ -93,7 +93,7 @@ impl App {
             handle!(transfers::TransfersHandle: node, cluster, scheduler; sampler_wake: Default::default());
         Self {
             models: handle!(models::ModelsHandle: node, predictions, models),
-            pairing: handle!(pairing::PairingHandle: node; ledger_lock: Default::default()),
+            pairing: handle!(pairing::PairingHandle: node),
             watches: handle!(watches::WatchesHandle: node, fleet, transfers; watches: Default::default()),
             metrics: handle!(metrics::MetricsHandle: node, fleet, scheduler, rollout, selector, health, http, listeners;
                 nic_speeds: Default::default(), host_limits: monitoring::stats::HostLimits::read()),

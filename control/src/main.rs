@@ -6,6 +6,7 @@ mod arguments;
 mod auth;
 mod cluster;
 mod fleet;
+mod grants;
 mod health;
 mod hooks;
 mod http;

@@ -19,7 +19,7 @@ const ROLES: [(&str, &str); 3] = [
             incoming/7 jobs/7 kernel logs ml/models ml/models/transport mode orders orders/7 orders/7/events
             orders/7/explanation peers pools prediction/traces releases rollout rollout/reports/7 stats
             stats/placement stats/transport status transfers transfers/7 transfers/7/events tunnels
-            validation/installation watches invitations;
+            validation/installation watches invitations access;
         POST /api/v1/auth/token /api/v1/compression/select config/validate",
     ),
     (

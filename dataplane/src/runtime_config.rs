@@ -386,6 +386,16 @@ impl RuntimeConfig {
         covering.min_by_key(|(_, below)| below.len()).map(|(export, _)| &export.name[..])
     }
 
+    /// The name of the export that admits a peer to a path, or else [`Self::export_name`]. The two can differ if several
+    /// exports have one directory, and only the hook of the first is due.
+    #[must_use]
+    pub fn admitting_export_name(&self, peer: &PeerName, path: &[u8], access: Access) -> Option<&[u8]> {
+        match self.covering(peer, path, access) {
+            Ok((export, _)) => Some(&export.name),
+            Err(_) => self.export_name(path),
+        }
+    }
+
     /// Whether the export with this name has a hook.
     #[must_use]
     pub fn has_hook(&self, name: &[u8]) -> bool {

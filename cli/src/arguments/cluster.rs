@@ -74,7 +74,8 @@ pub(crate) enum Cluster {
     },
     /// Remove another member; needs the owner key, or approvals if the cluster has no owner key
     ///
-    /// This also ends the standing orders of which that member is the author or the source.
+    /// This also ends the standing orders of which that member is the author or the source. The command fails
+    /// after the removal if the member keeps a right as a peer of this node, or could return with an unused invitation.
     Remove(ClusterRemove),
     /// List the members with their cluster addresses and votes
     List,

@@ -309,6 +309,12 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: Option<Exports>,
     },
+    /// Show what each peer and member may reach on this node
+    ///
+    /// The list has every export, pool and tunnel rule that a node may use, and the open invitations. THROUGH shows whether
+    /// the node has the right by its name, as one of all peers, or as one of the selected members. With --json, each right
+    /// also states how to end it.
+    Access,
     /// Print the versions of the command and the daemon
     Version,
     /// Print the full help of a command, or list all commands

@@ -25,14 +25,20 @@ pub(crate) enum Peers {
     /// List this node's invitations, and who has accepted them
     Invitations,
     /// Revoke an invitation, and the access of the node that has accepted it
+    ///
+    /// That node cannot return with an invitation that is open now. If it keeps the access in another way, for example as a
+    /// member, the command fails and prints how to end that.
     Revoke {
-        /// ID of an invitation, or name of an invited peer, which then loses all exports
+        /// ID of an invitation, or name of a peer, which then loses all exports
         #[arg(value_name = "ID|PEER")]
         invitation: String,
     },
     /// Add a peer by its fingerprint, and print the command to run on it
     Add(NewPeer),
     /// Remove a peer; its transfers wait for up to a day
+    ///
+    /// The peer also leaves its exports, and its open invitations are cancelled. If it keeps a right as a member, the command
+    /// fails and prints how to end that.
     Remove {
         /// Peer name
         name: String,
@@ -93,6 +99,9 @@ pub(crate) struct NewPeer {
     /// Exclude the peer from exports for all peers, and from tunnel rules for * [default: as before, else false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) named_only: Option<bool>,
+    /// Let a new fingerprint take over the exports and tunnel rules of this name
+    #[arg(long)]
+    pub(crate) replace_identity: bool,
 }
 
 /// Subcommands of `exports`.
@@ -101,6 +110,9 @@ pub(crate) enum Exports {
     /// List the exports
     List,
     /// Export a directory to peers or cluster members, persistently
+    ///
+    /// An existing export keeps each option that you omit. An empty value, as in --hook=, clears --peer, --members, --within
+    /// or --hook.
     Add(Box<NewExport>),
     /// Remove an export; transfers that use it are stopped
     Remove {
@@ -117,18 +129,18 @@ pub(crate) struct NewExport {
     /// The directory; with --addr, its absolute path on that node
     #[arg(value_hint = ValueHint::DirPath)]
     pub(crate) path: String,
-    /// Whether peers may fetch (read), send (write), or both
-    #[arg(long, default_value = "read", value_parser = PossibleValuesParser::new(["read", "write", "read-write"]))]
-    pub(crate) access: String,
-    /// Allow this configured peer, or `all`; repeatable [default: all, but none with --members or --pool]
+    /// Whether peers may fetch (read), send (write), or both [default: read]
+    #[arg(long, value_parser = PossibleValuesParser::new(["read", "write", "read-write"]))]
+    pub(crate) access: Option<String>,
+    /// Allow this configured peer, or `all` present and future ones; repeatable [default: the present peers, but none with --members or --pool]
     #[arg(long = "peer", value_name = "NAME")]
     pub(crate) peers: Vec<String>,
     /// Allow these cluster members: all, names, or terms such as tier=core,region=eu [default: none]
-    #[arg(long, value_name = "SELECTOR")]
-    pub(crate) members: Option<MemberSelector>,
+    #[arg(long, value_name = "SELECTOR", value_parser = parse_selector)]
+    pub(crate) members: Option<String>,
     /// Let orders deliver this data only to these members
-    #[arg(long, value_name = "SELECTOR")]
-    pub(crate) within: Option<MemberSelector>,
+    #[arg(long, value_name = "SELECTOR", value_parser = parse_selector)]
+    pub(crate) within: Option<String>,
     /// Use the directory as a pool of this size, such as 2TB, in which --members may store data sets
     #[arg(long, value_name = "SIZE", value_parser = parse_pool, conflicts_with_all = ["access", "peers", "within"])]
     pub(crate) pool: Option<ByteSize>,
@@ -136,7 +148,7 @@ pub(crate) struct NewExport {
     #[arg(long, value_name = "PROGRAM", conflicts_with = "pool")]
     pub(crate) hook: Option<String>,
     /// Kill the hook after this time [default: 1m]
-    #[arg(long, value_name = "DURATION", requires = "hook")]
+    #[arg(long, value_name = "DURATION")]
     pub(crate) hook_timeout: Option<String>,
     /// Create the directory for the node's user if it is missing
     #[arg(long)]
@@ -144,6 +156,11 @@ pub(crate) struct NewExport {
     /// Accept a directory that does not exist yet, for example on a disk that is mounted later
     #[arg(long, conflicts_with = "create")]
     pub(crate) allow_missing: bool,
+}
+
+/// An empty text clears the option.
+fn parse_selector(text: &str) -> Result<String, String> {
+    if text.is_empty() { Ok(String::new()) } else { Ok(text.parse::<MemberSelector>()?.to_string()) }
 }
 
 fn parse_pool(text: &str) -> Result<ByteSize, String> {

@@ -89,7 +89,7 @@ impl PendingExport {
         };
         let path = directory.path.clone();
         directory.keep(context);
-        let entry = json!({"path": path, "access": "write", "members": writer});
+        let entry = json!({"path": path, "access": "write", "peers": [], "members": writer});
         if !self.exists {
             client.set_entry(paths::EXPORT_PATTERN, name, Some(&entry)).await.map_err(|error| {
                 let hint = format!(

@@ -2,10 +2,10 @@
 use std::io::Read;
 use std::time::Duration;
 
-use dwcp_api::client::Client;
+use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{
     ClusterMemberChange, ClusterMembers, ClusterOwnerKeyRequest, ClusterPurgeRequest, ClusterRemovalRequest,
-    ClusterRestoreRequest, ClusterRoster, OwnerKeySecret,
+    ClusterRestoreRequest, ClusterRoster, OwnerKeySecret, Problem,
 };
 
 use super::cluster_members::describe_voters;
@@ -103,25 +103,27 @@ pub(super) async fn remove(
     let can_sign = |roster: &ClusterRoster| {
         roster.owner_key_file.is_some() && member.is_none_or(|it| it.replica != roster.replica)
     };
-    let members = if owner_key.is_some() || roster.as_ref().is_some_and(can_sign) {
+    let result = if owner_key.is_some() || roster.as_ref().is_some_and(can_sign) {
         let request = ClusterRemovalRequest { node: node.to_owned(), owner_key };
         if arguments.force {
-            client.force_removal_with_owner_key(&request).await?
+            client.force_removal_with_owner_key(&request).await
         } else {
-            client.remove_with_owner_key(&request).await?
+            client.remove_with_owner_key(&request).await
         }
     } else if arguments.force {
-        client.force_removal_from_cluster(node).await?
+        client.force_removal_from_cluster(node).await
     } else {
-        client.remove_from_cluster(node).await?
+        client.remove_from_cluster(node).await
     };
-    if let Some(member) = member.filter(|member| !member.standing_orders.is_empty()) {
+    let is_removed = result.is_ok()
+        || matches!(&result, Err(ClientError::Refused(problem)) if problem.kind == Problem::ACCESS_REMAINS);
+    if let Some(member) = member.filter(|member| is_removed && !member.standing_orders.is_empty()) {
         context.note(&format!(
             "{} was the author or the source of these standing orders, which have ended: {}. Delivered files stay; \
              submit the orders again for members that join or return later",
 plain(node), listed(&member.standing_orders)));
     }
-    Ok(members)
+    Ok(result?)
 }
 
 pub(super) async fn restore(context: &Context, request: &ClusterRestoreRequest) -> Result<(), CliError> {

@@ -44,31 +44,28 @@ async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
     };
     let directory = ExportDirectory::open(context, path, if_missing)?;
     let path = &directory.path;
-    // The node applies its default to an absent list.
+    // For an absent key, the node keeps the export's value or applies its default.
     let peers = Some(peers).filter(|peers| !peers.is_empty());
-    let mut entry = json!({"path": path, "access": access, "peers": peers});
-    for (key, selector) in [("members", members), ("within", within)] {
-        if let Some(selector) = selector {
-            entry[key] = selector.to_string().into();
-        }
-    }
-    for (key, value) in [("hook", hook), ("hook_timeout", hook_timeout)] {
-        if let Some(value) = value {
-            entry[key] = value.as_str().into();
-        }
-    }
+    let mut entry = json!({
+        "path": path, "access": access, "peers": peers, "members": members, "within": within, "hook": hook,
+        "hook_timeout": hook_timeout,
+    });
     if let Some(size) = pool {
         // The doctor and the listing then show that the node writes there.
         (entry["pool"], entry["access"]) = (size.0.into(), "read-write".into());
     }
-    let obstacle = directory.obstacle(context, entry["access"].as_str().unwrap_or_default());
     let code = config::set_entry(context, paths::EXPORT_PATTERN, name, Some(entry)).await?;
+    // The export may have kept options that this command has not stated.
+    let stored = context.client()?.config().await.map(|document| document.config).unwrap_or_default();
+    let mut exports = stored["exports"].as_array().into_iter().flatten();
+    let stored = exports.find(|export| export["name"] == **name).unwrap_or(&Value::Null);
+    let obstacle = directory.obstacle(context, stored["access"].as_str().unwrap_or_default());
     directory.keep(context);
     // This is no error, because a grant or a change of owner may well follow.
     if let Some(CliError { message, hint, .. }) = obstacle {
         context.note(&format!("dwcp: warning: {message}\n      {}", hint.unwrap_or_default()));
     }
-    if pool.is_some() && members.is_none() {
+    if pool.is_some() && stored["members"] == "" {
         context
             .note("only this node may store data sets in the pool; add `--members SELECTOR` to allow others");
     }

@@ -1,4 +1,5 @@
 //! One file per subcommand. `main` calls [`run`], and each subcommand returns its exit code.
+mod access;
 mod auth;
 mod backup;
 mod baseline;
@@ -132,6 +133,7 @@ async fn dispatch(context: Context, command: Command) -> Result<Code, CliError> 
         Command::Ping(arguments) => ping::run(&context, &arguments).await,
         Command::Peers { command } => peers::run(&context, command).await,
         Command::Exports { command } => exports::run(&context, command).await,
+        Command::Access => access::run(&context).await,
         Command::Version => version::run(&context).await,
         Command::Help { command } => generate::help(&command),
         Command::Completion { shell } => generate::completion(shell),

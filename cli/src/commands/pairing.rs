@@ -100,7 +100,8 @@ pub(super) async fn revoke(context: &Context, id_or_peer: &str) -> Result<Code, 
     if context.json {
         return output::json(&list).map(|()| Code::Ok);
     }
-    if list.invitations.is_empty() {
+    let is_by_id = list.invitations.iter().any(|invitation| invitation.id.eq_ignore_ascii_case(id_or_peer));
+    if !is_by_id {
         output::result(&format!("removed {} from all exports\n", plain(id_or_peer)))?;
     }
     for PeerInvitation { id, export, peer, .. } in &list.invitations {
@@ -112,6 +113,18 @@ pub(super) async fn revoke(context: &Context, id_or_peer: &str) -> Result<Code, 
             Some(PeerInvitationState::Open | PeerInvitationState::Expired) | None => "revoked".to_owned(),
         };
         output::result(&format!("{}\n", plain(&format!("invitation {id} {result}"))))?;
+    }
+    // The node cannot tell who holds an invitation without a name.
+    for open in before.iter().filter(|it| it.state == PeerInvitationState::Open && it.peer.is_none()) {
+        let is_revoked = list.invitations.iter().any(|revoked| revoked.id == open.id);
+        let is_spare = list
+            .invitations
+            .iter()
+            .any(|revoked| revoked.identity.is_some() && revoked.export == open.export);
+        if is_spare && !is_revoked {
+            let (id, export) = (plain(&open.id), plain(&open.export));
+            context.note(&format!("other nodes can still accept the invitation {id} to {export}; `dwcp peers revoke {id}` cancels it"));
+        }
     }
     Ok(Code::Ok)
 }

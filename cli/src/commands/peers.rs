@@ -26,7 +26,7 @@ pub(super) async fn run(context: &Context, command: Option<Peers>) -> Result<Cod
 }
 
 async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
-    let NewPeer { name, address, identity, stay_connected, named_only } = peer;
+    let NewPeer { name, address, identity, stay_connected, named_only, replace_identity } = peer;
     let identity = identity.to_string();
     let mut entry =
         json!({"address": address.first(), "identity": identity, "stay_connected": stay_connected});
@@ -37,6 +37,9 @@ async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
     // The same holds for this key, up to 0.5.0.
     if let Some(named_only) = *named_only {
         entry["named_only"] = named_only.into();
+    }
+    if *replace_identity {
+        entry["replace_identity"] = true.into();
     }
     let code = config::set_entry(context, paths::PEER_PATTERN, name, Some(entry)).await?;
     context.note(&format!(

@@ -173,7 +173,7 @@ const GROUPS: [(&str, &str); 5] = [
     ("Commands to move data", "sync send fetch ls check transfers watches confirm tunnel vm"),
     (
         "Commands to set up a node",
-        "server identity peers exports grant reload-service config tune auth cert completion man",
+        "server identity peers exports access grant reload-service config tune auth cert completion man",
     ),
     (
         "Commands to observe",

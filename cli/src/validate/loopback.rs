@@ -168,8 +168,8 @@ impl<'a> Session<'a> {
         let seed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
         let data = sample(seed, bytes);
         self.write(SOURCE, &data).map_err(|error| unusable(&self.path, &error))?;
-        let export =
-            json!({"path": self.path.to_string_lossy(), "access": "write", "peers": [self.peer_name]});
+        // The empty hook states that the test must not run the hook of an enclosing export.
+        let export = json!({"path": self.path.to_string_lossy(), "access": "write", "peers": [self.peer_name], "hook": ""});
         self.add(paths::EXPORT_PATTERN, &export).await?;
         let transfer = self.send().await?;
         let fix = format!("dwcp transfers show {}", transfer.id);

@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::status::mode_in_use;
 use crate::http::{ApiError, AuthMethod, Caller, audit, invalid_config, json, read_json};
 use crate::node::Node;
-use crate::settings::{Persist, SetError};
+use crate::settings::Persist;
 
 type QueryResult<T> = Result<Query<T>, QueryRejection>;
 
@@ -125,12 +125,28 @@ pub(crate) async fn set(
     expected_hash: Option<String>,
     persist: Persist,
 ) -> Result<ConfigChange, ApiError> {
-    if changes.keys().any(|key| dwcp_config::entry_of(key).is_some()) {
+    let has_entries = changes.keys().any(|key| dwcp_config::entry_of(key).is_some());
+    if has_entries {
         require_local(caller)?;
     }
-    crate::http::run_blocking(move || node.set(&changes, expected_hash.as_deref(), persist))
-        .await?
-        .map_err(not_set)
+    crate::http::run_blocking(move || {
+        let edit = node.edit_config();
+        if expected_hash.is_some_and(|hash| hash != node.settings().hash) {
+            let detail = "the configuration has changed in the meantime; review it and retry";
+            return Err(ApiError::new(
+                StatusCode::PRECONDITION_FAILED,
+                Problem::CONFLICT,
+                "Concurrent change",
+                detail,
+            ));
+        }
+        if has_entries {
+            crate::grants::change(edit, &changes, persist)
+        } else {
+            Ok(edit.set(&changes, persist)?)
+        }
+    })
+    .await?
 }
 
 /// Refuses a change of peers or exports by a remote caller.
@@ -187,17 +203,6 @@ fn text(value: Value) -> Result<Option<String>, ApiError> {
         return Err(ApiError::invalid(format!("a value is longer than {VALUE_BYTES_MAX} bytes")));
     }
     Ok(Some(text))
-}
-
-fn not_set(error: SetError) -> ApiError {
-    match error {
-        SetError::Invalid(diagnostics) => invalid_config(&diagnostics),
-        SetError::Stale => {
-            let status = StatusCode::PRECONDITION_FAILED;
-            ApiError::new(status, Problem::CONFLICT, "Concurrent change", error.to_string())
-        }
-        SetError::Unwritable { .. } | SetError::NoStateDirectory => ApiError::refused(error.to_string()),
-    }
 }
 
 /// Validates a complete configuration file without applying it.

@@ -49,6 +49,7 @@ pub(crate) async fn add(
     if let Some(name) = node.mesh().resolve_peer(&tunnel.peer) {
         tunnel.peer = name.to_owned();
     }
+    let one_at_a_time = node.changing_tunnels.lock().await;
     let is_new = validate(&node, &tunnel)?;
     let added =
         AddedTunnel { tunnel: tunnel.clone(), peer_identity: node.lock().jobs.peers.get(&tunnel.peer) };
@@ -61,6 +62,7 @@ pub(crate) async fn add(
         node.store.insert_tunnel(added.clone()).await.map_err(not_stored)?;
         node.change_tunnels(|tunnels| tunnels.add(added));
     }
+    drop(one_at_a_time);
     let stats = await_status(&node, &tunnel).await;
     if stats.state == TunnelState::Failed {
         if is_new {
@@ -183,6 +185,7 @@ fn poll_status(node: &Node, listen: &str) -> (bool, Option<TunnelStats>) {
 }
 
 async fn delete(node: &Arc<Node>, listen: SocketAddr) -> Result<(), ApiError> {
+    let _one_at_a_time = node.changing_tunnels.lock().await;
     node.store.delete_tunnel(listen.to_string()).await.map_err(not_stored)?;
     node.change_tunnels(|tunnels| drop(tunnels.remove(listen)));
     Ok(())

@@ -2,6 +2,7 @@
 mod bootstrap;
 pub(crate) mod errors;
 pub(crate) mod gossip;
+pub(crate) mod issued;
 pub(crate) mod operations;
 pub(crate) mod routes;
 pub(crate) mod tasks;

@@ -169,6 +169,23 @@ pub(super) fn terms(handle: &ClusterHandle, attributes: Attributes, lifetime_s: 
     Terms { attributes, expires_at: handle.node.now().unix_ms / 1000 + lifetime_s, node: None }
 }
 
+/// Signs invitations for any node, and remembers them.
+pub(super) async fn issue(
+    handle: &ClusterHandle,
+    local: &Arc<LocalMember>,
+    key: &OwnerKey,
+    terms: &Terms,
+    count: u16,
+) -> Result<Vec<String>, ApiError> {
+    let invitations: Vec<_> =
+        (0..count).map(|_| local.invite(key, terms)).collect::<Result<_, _>>().map_err(failure)?;
+    let tokens = invitations.iter().map(ToString::to_string).collect();
+    let (node, local) = (Arc::clone(&handle.node), Arc::clone(local));
+    crate::http::run_blocking(move || super::issued::record(&node.edit_config(), &local, &invitations))
+        .await??;
+    Ok(tokens)
+}
+
 /// How long an invitation is valid by default.
 pub(super) const LIFETIME_DEFAULT_S: u64 = 3600;
 

@@ -4,6 +4,8 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dwcp_api::Problem;
 
+use crate::settings::SetError;
+
 /// An error response.
 #[derive(Debug)]
 pub(crate) struct ApiError(Box<Problem>, Option<RateLimited>);
@@ -64,6 +66,15 @@ impl ApiError {
     /// The explanation for the operator.
     pub(crate) fn detail(&self) -> &str {
         self.0.detail.as_deref().unwrap_or(&self.0.title)
+    }
+}
+
+impl From<SetError> for ApiError {
+    fn from(error: SetError) -> Self {
+        match error {
+            SetError::Invalid(diagnostics) => invalid_config(&diagnostics),
+            SetError::Unwritable { .. } | SetError::NoStateDirectory => Self::refused(error.to_string()),
+        }
     }
 }
 

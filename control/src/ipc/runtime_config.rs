@@ -1,5 +1,6 @@
 //! Converts the configuration into the dataplane's runtime configuration, which is sent in full on every attach and
 //! reload.
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 
@@ -7,11 +8,10 @@ use dwcp_abi::ipc::{
     ALL_PEERS, Access, Admission, ConfigEnd, Export, Peer, PeerAddress, Rdma, RelayRate, Setup, Tunnel,
     TunnelAllow, Uplink,
 };
-use dwcp_config::ExportPeers;
 use dwcp_job_adapter::transport::transport;
 use dwcp_sys::ipc::{LinkError, send_message};
 
-use crate::mesh::Mesh;
+use crate::mesh::{Basis, Mesh, Right, Target};
 use crate::util::Limits;
 
 /// Sends the transport settings, peers, members and their roles, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
@@ -34,8 +34,9 @@ pub(super) fn send(
     // A disabled node relays nothing.
     let bytes_per_s = if config.enabled { config.fleet.relay.bytes_per_s() } else { 0 };
     send_message(socket, &Setup::Relay(RelayRate { bytes_per_s }))?;
+    let rights = Rights::of(mesh);
     for export in &config.exports {
-        let Some(peers) = allowed(mesh, export) else { continue };
+        let Some(peers) = rights.allowed(export) else { continue };
         send_message(
             socket,
             &Setup::Export(Export {
@@ -56,11 +57,11 @@ pub(super) fn send(
     // A disabled node allows no tunnel targets.
     for allow in config.tunnels.allow.iter().filter(|_| config.enabled) {
         // In the IPC message, an empty value matches everything.
-        let peers = if allow.peer.is_none() { vec![""] } else { mesh.tunnel_peers(allow) };
+        let peers = rights.holders(Target::Tunnel(allow), b"");
         let host = allow.host.as_deref().unwrap_or("").as_bytes();
         let (port_first, port_last) = (*allow.ports.start(), *allow.ports.end());
         for peer in peers {
-            let rule = TunnelAllow { peer: peer.as_bytes(), host, port_first, port_last };
+            let rule = TunnelAllow { peer, host, port_first, port_last };
             send_message(socket, &Setup::TunnelAllow(rule))?;
         }
     }
@@ -104,7 +105,7 @@ fn send_uplinks(
 
 fn send_peers(socket: &UnixStream, mesh: &Mesh, limits: &[u64]) -> Result<(), LinkError> {
     const { assert!(dwcp_config::ADDRESSES_MAX == dwcp_abi::ipc::PEER_ADDRESSES_MAX) };
-    for (number, (peer, &pacing_bytes_per_s)) in mesh.config.peers.iter().zip(limits).enumerate() {
+    for (peer, &pacing_bytes_per_s) in mesh.config.peers.iter().zip(limits) {
         let message = Peer {
             name: peer.name.as_bytes(),
             fingerprint: peer.identity.0,
@@ -113,7 +114,7 @@ fn send_peers(socket: &UnixStream, mesh: &Mesh, limits: &[u64]) -> Result<(), Li
             stay_connected: peer.stay_connected,
         };
         // The dataplane excludes a `Member` from the rules for all peers, and treats it like a `Peer` otherwise.
-        let is_among_all = number < mesh.configured_peers().len() && !peer.named_only;
+        let is_among_all = mesh.is_among_all_peers(&peer.identity.0);
         send_message(socket, &if is_among_all { Setup::Peer(message) } else { Setup::Member(message) })?;
         for address in &peer.addresses.0 {
             send_message(socket, &Setup::Address(PeerAddress { address: address.as_bytes() }))?;
@@ -122,28 +123,56 @@ fn send_peers(socket: &UnixStream, mesh: &Mesh, limits: &[u64]) -> Result<(), Li
     Ok(())
 }
 
-/// Encodes the names of the peers and members that may use the export. Returns `None` for an export that is simply
-/// closed, because an empty list means all peers in the IPC message.
-fn allowed(mesh: &Mesh, export: &dwcp_config::Export) -> Option<Vec<u8>> {
-    let mut names: Vec<&[u8]> = match &export.peers {
-        ExportPeers::All => vec![ALL_PEERS],
-        ExportPeers::Only(names) => names.iter().map(String::as_bytes).collect(),
-    };
-    names.extend(mesh.direct_members(export).map(str::as_bytes));
-    if names.is_empty() {
-        if export.members.is_none() && export.pool.is_none() {
-            return None;
+/// The rights of every peer and member, by its name in the dataplane.
+struct Rights<'a> {
+    exports: &'a [dwcp_config::Export],
+    rights: Vec<(&'a str, Right<'a>)>,
+}
+
+impl<'a> Rights<'a> {
+    fn of(mesh: &'a Mesh) -> Self {
+        let rights = mesh.config.peers.iter().flat_map(|peer| {
+            mesh.rights(&peer.identity.0).into_iter().map(|right| (peer.name.as_str(), right))
+        });
+        Self { exports: &mesh.config.exports, rights: rights.collect() }
+    }
+
+    /// The names of the nodes that may use `target`. The word `all` stands for those that may as one of all peers,
+    /// because their names need not fit into one message.
+    fn holders(&self, target: Target<'_>, all: &'a [u8]) -> BTreeSet<&'a [u8]> {
+        let rights = self.rights.iter().filter(|(_, right)| right.target == target);
+        rights
+            .map(|(name, right)| if right.basis == Basis::AllPeers { all } else { name.as_bytes() })
+            .collect()
+    }
+
+    /// Encodes the names of the peers and members that may use the export. The list is never empty, because that means
+    /// all peers in the IPC message.
+    fn allowed(&self, export: &dwcp_config::Export) -> Option<Vec<u8>> {
+        let mut names = self.holders(Target::Export(export), ALL_PEERS);
+        if names.is_empty() {
+            let is_closed = export.peers == dwcp_config::ExportPeers::Only(Vec::new())
+                && export.members.is_none()
+                && export.pool.is_none();
+            let is_nested = |other: &dwcp_config::Export| {
+                other.name != export.name
+                    && (other.path.starts_with(&export.path) || export.path.starts_with(&other.path))
+            };
+            // The dataplane would let a closed export decide on paths that another export opens.
+            if is_closed && self.exports.iter().any(is_nested) {
+                return None;
+            }
+            // A peer should learn that it lacks the right, not that the export is missing.
+            names.insert(NO_PEER);
         }
-        // Orders use this export, and a peer should learn that it lacks the right, not that the export is missing.
-        names.push(NO_PEER);
+        let mut list = Vec::new();
+        for name in names {
+            // Names are at most 71 bytes long.
+            list.extend_from_slice(&(name.len() as u16).to_le_bytes());
+            list.extend_from_slice(name);
+        }
+        Some(list)
     }
-    let mut list = Vec::new();
-    for name in names {
-        // Names are at most 71 bytes long.
-        list.extend_from_slice(&(name.len() as u16).to_le_bytes());
-        list.extend_from_slice(name);
-    }
-    Some(list)
 }
 
 /// A name that no peer can have.
@@ -166,7 +195,7 @@ mod tests {
     use crate::mesh::{Member, Membership};
 
     fn names(mesh: &Mesh) -> Option<Vec<String>> {
-        let list = allowed(mesh, &mesh.config.exports[0])?;
+        let list = Rights::of(mesh).allowed(&mesh.config.exports[0])?;
         Some(ipc::strings(&list).map(|name| String::from_utf8_lossy(name.unwrap()).into_owned()).collect())
     }
 
@@ -174,13 +203,17 @@ mod tests {
     fn no_export_is_sent_with_an_empty_list() {
         for (keys, expected) in [
             ("access: read", Some("*")),
-            ("peers: []", None),
+            ("peers: []", Some("/")),
+            ("peers: []}, {name: outer, path: /", None),
+            ("peers: [rome]", Some("rome")),
             ("members: all", Some("paris")),
             ("members: all, peers: all", Some("* paris")),
             ("members: region=us", Some("/")),
             ("members: all, pool: 1GB", Some("/")),
         ] {
-            let yaml = format!("exports: [{{name: e, path: /e, {keys}}}]");
+            let yaml = format!(
+                "peers: [{{name: rome, identity: FINGERPRINT_9}}]\nexports: [{{name: e, path: /e, {keys}}}]"
+            );
             let mesh = Mesh::for_test(&yaml, &[("here", "eu"), ("paris", "eu")]);
             assert_eq!(names(&mesh).map(|names| names.join(" ")).as_deref(), expected, "{keys}");
         }
@@ -210,7 +243,7 @@ mod tests {
         let membership = Membership { local: [0; 32], members: members.collect() };
         let mesh = Mesh::new(&dwcp_config::parse(&yaml, "f.yaml").unwrap(), membership);
         assert_eq!((mesh.config.peers.len(), names(&mesh).unwrap().len()), (256 + 127, 106 + 127));
-        let peers = allowed(&mesh, &mesh.config.exports[0]).unwrap();
+        let peers = Rights::of(&mesh).allowed(&mesh.config.exports[0]).unwrap();
         let export = Export {
             name: b"e",
             path: b"/e",

@@ -1,5 +1,5 @@
 //! Reloads and changes the active configuration, and passes it to the components that use it.
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 
 use dwcp_config::{Changes, Diagnostics, Overrides};
 
@@ -72,30 +72,9 @@ impl Node {
         }
     }
 
-    /// Sets and unsets keys permanently.
-    ///
-    /// # Errors
-    /// The changes are invalid, conflict with a concurrent change, or cannot be stored. Nothing has changed then.
-    pub(crate) fn set(
-        self: &Arc<Self>,
-        changes: &Changes,
-        expected_hash: Option<&str>,
-        persist: Persist,
-    ) -> Result<dwcp_api::ConfigChange, SetError> {
-        let _one_at_a_time = self.config.begin_change();
-        let current = self.settings();
-        if expected_hash.is_some_and(|hash| hash != current.hash) {
-            return Err(SetError::Stale);
-        }
-        let settings = settings::set(self.config.sources(), changes, persist)?;
-        let warnings = settings.warnings_about(changes, &current);
-        let change = match persist {
-            Persist::Yes => self.apply_settings(settings),
-            Persist::No => {
-                settings.change_from(&current, persist, self.config.restart_required(&settings.config))
-            }
-        };
-        Ok(dwcp_api::ConfigChange { warnings, ..change })
+    /// Waits for other changes of the configuration, and excludes them until the result is dropped.
+    pub(crate) fn edit_config(self: &Arc<Self>) -> ConfigEdit<'_> {
+        ConfigEdit { node: self, _one_at_a_time: self.config.begin_change() }
     }
 
     /// Stores and applies new cluster-wide settings.
@@ -133,5 +112,52 @@ impl Node {
         self.ipc.resend_config();
         self.condition.note_change();
         change
+    }
+}
+
+/// The exclusive right to change the configuration and the invitations. A change that is derived from either is derived
+/// and applied under one of these, so that concurrent changes all succeed. Its methods block on disk.
+pub(crate) struct ConfigEdit<'a> {
+    node: &'a Arc<Node>,
+    _one_at_a_time: MutexGuard<'a, ()>,
+}
+
+impl ConfigEdit<'_> {
+    pub(crate) fn node(&self) -> &Node {
+        self.node
+    }
+
+    /// The settings to which [`Self::set`] applies its changes.
+    pub(crate) fn stored(&self) -> Settings {
+        settings::stored(self.node.config.sources(), &self.node.settings())
+    }
+
+    /// The settings that these changes would lead to.
+    ///
+    /// # Errors
+    /// The changes are invalid.
+    pub(crate) fn preview(&self, changes: &Changes) -> Result<Settings, SetError> {
+        settings::set(self.node.config.sources(), changes, Persist::No)
+    }
+
+    /// Sets and unsets keys permanently.
+    ///
+    /// # Errors
+    /// The changes are invalid or cannot be stored. Nothing has changed then.
+    pub(crate) fn set(
+        &self,
+        changes: &Changes,
+        persist: Persist,
+    ) -> Result<dwcp_api::ConfigChange, SetError> {
+        let (node, current) = (self.node, self.node.settings());
+        let settings = settings::set(node.config.sources(), changes, persist)?;
+        let warnings = settings.warnings_about(changes, &current);
+        let change = match persist {
+            Persist::Yes => node.apply_settings(settings),
+            Persist::No => {
+                settings.change_from(&current, persist, node.config.restart_required(&settings.config))
+            }
+        };
+        Ok(dwcp_api::ConfigChange { warnings, ..change })
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! # Lock order
 //!
-//! 1. `ActiveConfig::begin_change`, which is held while configuration files are read and written, or
-//!    `Watches::table`, which is held while a watch is stored.
+//! 1. `ActiveConfig::begin_change`, which is held while configuration files and invitations are read and
+//!    written, or `Watches::table` or `Node::changing_tunnels`, which are held while a watch or a tunnel is stored.
 //! 2. [`Node::lock`] and [`Node::change`], which guard [`NodeState`]. They are held briefly, and never across an
 //!    `await` or disk I/O.
 //! 3. The lock of any other part. Code that holds one takes no other lock. The exception is gossip, which
@@ -43,6 +43,7 @@ use crate::util::{Now, lock, unix_ms};
 use crate::work::WorkLog;
 use baselines::PendingBaselineLists;
 use condition::Condition;
+pub(crate) use configuration::ConfigEdit;
 use ipc_signals::IpcSignals;
 use pings::PendingPings;
 use stop_inhibitors::StopInhibitors;
@@ -62,6 +63,8 @@ pub(crate) struct Node {
     pub(crate) condition: Condition,
     pub(crate) work: WorkLog,
     pub(crate) stop_inhibitors: StopInhibitors,
+    /// Held from the check of a tunnel until the store and the table agree on it.
+    pub(crate) changing_tunnels: tokio::sync::Mutex<()>,
     subscribers: Subscribers,
     state: Mutex<NodeState>,
     start: Instant,
@@ -122,6 +125,7 @@ impl Node {
             condition: Condition::default(),
             work,
             stop_inhibitors: StopInhibitors::default(),
+            changing_tunnels: tokio::sync::Mutex::default(),
             subscribers,
             state: Mutex::new(state),
             start: Instant::now(),

@@ -25,8 +25,12 @@ impl Node {
 
 /// Whether one path is the other or lies below it, as they are written or as they resolve.
 pub(crate) fn overlaps(one: &Path, other: &Path) -> bool {
-    let is_nested = |one: &Path, other: &Path| one.starts_with(other) || other.starts_with(one);
-    is_nested(one, other) || is_nested(&resolved(one), &resolved(other))
+    contains(one, other) || contains(other, one)
+}
+
+/// Whether `inner` is `outer` or lies below it, as they are written or as they resolve.
+pub(crate) fn contains(outer: &Path, inner: &Path) -> bool {
+    inner.starts_with(outer) || resolved(inner).starts_with(resolved(outer))
 }
 
 /// Control's sandbox may hide a path that the dataplane sees.

@@ -3,11 +3,12 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use dwcp_api::{Pairing, PairingRequest, Problem};
-use dwcp_cluster::pairing::{PairingError, PeerInvitation};
+use dwcp_cluster::pairing::{Grant, PairingError, PeerInvitation};
 use dwcp_config::Identity;
 
-use super::PairingHandle;
 use super::inviting::{is_address, short_name};
+use super::{PairingHandle, configure};
+use crate::grants::Configuration;
 use crate::http::{ApiError, run_blocking};
 use crate::node::node_id;
 use crate::settings::Persist;
@@ -28,25 +29,28 @@ pub(super) async fn accept(handle: Arc<PairingHandle>, request: PairingRequest) 
     let checking = Arc::clone(&handle);
     let first_address = invitation.addresses.first().cloned().unwrap_or_default();
     // Everything that can fail on this node is checked first, so that the invitation is not used up in vain.
-    let (own, peer) = run_blocking(move || {
+    let (own, peer, known) = run_blocking(move || {
         let own = checking.identity()?;
         if own.fingerprint().0 == inviter {
             return Err(ApiError::unprocessable(
                 "this node has created the invitation; accept it on the other node",
             ));
         }
-        let peer = checking
-            .with_configuration(|it| it.name_for(&inviter, &wanted))
-            .map_err(ApiError::unprocessable)?;
-        checking.configure(Persist::No, |it| it.add_inviter(&inviter, &peer, &first_address))?;
-        Ok((own, peer))
+        let edit = checking.node.edit_config();
+        let configuration = Configuration::read(&edit);
+        let peer = configuration.name_for(&inviter, &wanted).map_err(ApiError::unprocessable)?;
+        let addresses = configuration.addresses_of(&inviter);
+        let is_fixed = !addresses.is_empty() && !configuration.is_changeable("peers", &peer);
+        if !is_fixed {
+            configure(&edit, Persist::No, |it| it.add_inviter(&inviter, &peer, &first_address))?;
+        }
+        Ok((own, peer, KnownAddresses { addresses, is_fixed }))
     })
     .await??;
     let own_name = short_name(&node_id(&handle.node.settings().config));
-    let (address, grant) = invitation.accept(&own, &own_name).await.map_err(failure)?;
-    let is_listed =
-        handle.with_configuration(|it| it.peer(&inviter).is_some_and(|peer| !peer.address.is_empty()));
-    // If the inviter is not listed yet, an earlier attempt has missed the response, and this one completes it.
+    let (address, grant) = present(invitation, &known, &own, &own_name).await?;
+    let is_listed = known.addresses.contains(&address);
+    // If the inviter is not listed at this address, it has moved or an earlier attempt has missed the response.
     if grant.is_repeat && is_listed {
         let detail =
             format!("this node has already accepted the invitation, and can use {peer}:{}/", grant.export);
@@ -62,12 +66,47 @@ pub(super) async fn accept(handle: Arc<PairingHandle>, request: PairingRequest) 
         known_as: grant.peer,
     };
     run_blocking(move || {
-        handle.configure(Persist::Yes, |it| {
+        configure(&handle.node.edit_config(), Persist::Yes, |it| {
             it.add_inviter(&inviter, &it.name_for(&inviter, &pairing.peer)?, &pairing.address)
         })?;
         Ok(pairing)
     })
     .await?
+}
+
+/// The addresses that this node has for the inviter from an earlier pairing.
+struct KnownAddresses {
+    addresses: Vec<String>,
+    /// Whether a configuration file has them, so that they cannot be replaced.
+    is_fixed: bool,
+}
+
+/// Presents the invitation, and returns the address that has answered. Transfers will use that address.
+async fn present(
+    mut invitation: PeerInvitation,
+    known: &KnownAddresses,
+    own: &dwcp_sys::identity::Identity,
+    own_name: &str,
+) -> Result<(String, Grant), ApiError> {
+    let offered = std::mem::take(&mut invitation.addresses);
+    // A known address that the inviter still offers stays if it works, even if another one would answer sooner.
+    let preferred = known.addresses.iter().filter(|address| known.is_fixed || offered.contains(address));
+    invitation.addresses = preferred.cloned().collect();
+    if !invitation.addresses.is_empty() {
+        match invitation.accept(own, own_name).await {
+            Err(error @ PairingError::Unreachable(_)) if known.is_fixed => {
+                return Err(ApiError::refused(format!(
+                    "{error}. A configuration file lists the inviter with that address. If it has moved to {}, change \
+                     the file, and run `dwcp config reload`",
+                    offered.join(" or ")
+                )));
+            }
+            Err(PairingError::Unreachable(_)) if offered.len() > invitation.addresses.len() => {}
+            result => return result.map_err(failure),
+        }
+    }
+    invitation.addresses = offered;
+    invitation.accept(own, own_name).await.map_err(failure)
 }
 
 fn failure(error: PairingError) -> ApiError {

@@ -3,22 +3,12 @@
 //! A peer that pairing adds has `named_only`, so an export for `all` peers and a tunnel rule for `*` do not include it.
 use std::path::Path;
 
-use dwcp_config::{Changes, Config, Export, ExportPeers, Identity, Overrides, Peer};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use dwcp_config::{Changes, Export, ExportPeers, Identity, Peer};
+use serde_json::json;
 
-use crate::mesh::Mesh;
+use crate::grants::ledger::Terms;
+use crate::grants::{Configuration, peer_list, runs_hook};
 use crate::node::own_files::overlaps;
-
-/// What an invitation grants.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Terms {
-    pub(super) export: String,
-    pub(super) path: String,
-    pub(super) access: String,
-    /// The name that the operator has chosen for the invited node.
-    pub(super) peer: Option<String>,
-}
 
 impl Terms {
     /// Why these terms and those of an open invitation cannot both be granted.
@@ -35,20 +25,7 @@ impl Terms {
     }
 }
 
-/// The active configuration.
-pub(super) struct Configuration<'a> {
-    pub(super) config: &'a Config,
-    /// Only the entries in here can be changed. The others are in files.
-    pub(super) overrides: &'a Overrides,
-    pub(super) mesh: &'a Mesh,
-}
-
-impl Configuration<'_> {
-    /// The configured peer with this fingerprint.
-    pub(super) fn peer(&self, fingerprint: &[u8; 32]) -> Option<&Peer> {
-        self.config.peers.iter().find(|peer| peer.identity.0 == *fingerprint)
-    }
-
+impl Configuration {
     /// The name for a node: the one that it has here already, else `wanted` if no other node has or is promised it.
     pub(super) fn name_for(&self, fingerprint: &[u8; 32], wanted: &str) -> Result<String, String> {
         if let Some(peer) = self.peer(fingerprint) {
@@ -61,14 +38,10 @@ impl Configuration<'_> {
         }
         dwcp_config::check_name(wanted)?;
         // A rule may name a member that has not joined yet, and a peer with that name would get its rights.
-        let tunnels = &self.config.tunnels;
-        let mut allowed =
-            tunnels.allow.iter().filter_map(|allow| allow.peer.as_deref()).flat_map(|it| it.split(','));
         let is_taken = ["", "all"].contains(&wanted)
             || self.mesh.resolve_peer(wanted).is_some()
             || self.mesh.member_named(wanted).is_some()
-            || allowed.any(|name| name == wanted)
-            || tunnels.listen.iter().any(|tunnel| tunnel.peer == wanted);
+            || self.tunnel_use(wanted).is_some();
         if is_taken {
             return Err(format!(
                 "the name `{wanted}` is in use for another node; choose one with --peer NAME"
@@ -86,89 +59,95 @@ impl Configuration<'_> {
         }
         self.check_overlaps(terms)?;
         let entry = match self.export(&terms.export) {
-            None => json!({"path": terms.path, "access": terms.access, "peers": [name]}),
+            None => {
+                self.check_hook_kept(terms)?;
+                json!({"path": terms.path, "access": terms.access, "peers": peer_list(&[name])}).to_string()
+            }
             Some(export) => {
-                let mut names = self.peers_of_matching(export, terms)?.to_vec();
-                if names.iter().any(|listed| listed == name) {
+                let mut names: Vec<&str> =
+                    self.peers_of_matching(export, terms)?.iter().map(String::as_str).collect();
+                if names.contains(&name) {
                     return Ok(changes);
                 }
-                names.push(name.to_owned());
-                self.entry_with("exports", &export.name, "peers", json!(names))?
+                names.push(name);
+                self.entry_with("exports", &export.name, "peers", peer_list(&names))?
             }
         };
-        changes.insert(format!("exports.{}", terms.export), Some(entry.to_string()));
+        changes.insert(format!("exports.{}", terms.export), Some(entry));
         Ok(changes)
     }
 
-    /// Whether the node still has the export of `terms`.
-    pub(super) fn has_grant(&self, terms: &Terms, fingerprint: &[u8; 32]) -> bool {
-        self.export(&terms.export).is_some_and(|export| self.mesh.is_listed_peer(export, fingerprint))
-    }
-
-    /// Takes these exports from a peer. An export that no node may use any more is removed, unless it has settings that
-    /// the operator has added.
-    pub(super) fn revoke(&self, exports: &[&str], peer: &Peer) -> Result<Changes, String> {
+    /// Takes from a peer each of these exports that names it, unless a file defines that export. One of `invited` is removed
+    /// if no node may use it any more, unless it has settings that the operator has added.
+    pub(super) fn revoke(&self, exports: &[&str], invited: &[&str], peer: &Peer) -> Result<Changes, String> {
         let mut changes = Changes::new();
-        for export in exports.iter().filter_map(|name| self.export(name)) {
-            let ExportPeers::Only(names) = &export.peers else {
-                if peer.named_only {
-                    continue;
-                }
-                return Err(format!(
-                    "the export `{}` is open to all peers; name its peers first",
-                    export.name
-                ));
-            };
-            let others: Vec<&String> = names.iter().filter(|name| **name != peer.name).collect();
-            if others.len() == names.len() {
-                continue;
-            }
-            let entry = self.entry_with("exports", &export.name, "peers", json!(others))?;
+        let changeable = exports.iter().filter(|name| self.is_changeable("exports", name));
+        for export in changeable.filter_map(|name| self.export(name)) {
+            let Some(others) = Self::peers_without(export, &[&peer.name]) else { continue };
+            let entry = self.entry_with("exports", &export.name, "peers", peer_list(&others))?;
             let (name, path, peers) = (export.name.clone(), export.path.clone(), export.peers.clone());
             let is_plain =
                 *export == Export { name, path, access: export.access, peers, ..Export::default() };
-            let is_kept = !others.is_empty() || !is_plain;
-            changes.insert(format!("exports.{}", export.name), is_kept.then(|| entry.to_string()));
+            let is_kept = !others.is_empty() || !is_plain || !invited.contains(&export.name.as_str());
+            changes.insert(format!("exports.{}", export.name), is_kept.then_some(entry));
         }
         Ok(changes)
     }
 
-    /// Whether a peer that pairing has added is needed for nothing once it has lost these exports.
-    pub(super) fn is_unused_without(&self, exports: &[&str], peer: &Peer) -> bool {
-        let mut remaining =
-            self.config.exports.iter().filter(|export| !exports.contains(&export.name.as_str()));
-        let tunnels = &self.config.tunnels;
+    /// Whether a peer that pairing has added is needed for nothing after the `changes` of [`Self::revoke`].
+    pub(super) fn is_unused_after(&self, changes: &Changes, peer: &Peer) -> bool {
+        let mut remaining = self
+            .config
+            .exports
+            .iter()
+            .filter(|export| !changes.contains_key(&format!("exports.{}", export.name)));
         // A peer with an address is one that this node dials, for example because it has accepted that peer's invitation.
         peer.named_only
             && peer.address.is_empty()
             && self.is_changeable("peers", &peer.name)
             && !remaining.any(|export| self.mesh.is_listed_peer(export, &peer.identity.0))
-            && !tunnels.allow.iter().any(|allow| self.mesh.tunnel_peers(allow).contains(&peer.name.as_str()))
-            && !tunnels.listen.iter().any(|tunnel| tunnel.peer == peer.name)
+            && self.tunnel_use(&peer.name).is_none()
     }
 
-    /// Lists an inviter, which gets no access to this node. A known peer keeps its entry, but gets an address if it has
-    /// none.
+    /// The addresses at which this node dials a configured peer.
+    pub(super) fn addresses_of(&self, fingerprint: &[u8; 32]) -> Vec<String> {
+        let peer = self.peer(fingerprint).into_iter();
+        let addresses = peer.flat_map(|peer| [&peer.address].into_iter().chain(&peer.addresses.0));
+        addresses.filter(|address| !address.is_empty()).cloned().collect()
+    }
+
+    /// Lists an inviter that has answered at `address`, and gives it no access to this node. A known peer keeps its entry,
+    /// but a new address replaces its first one.
     pub(super) fn add_inviter(
         &self,
         fingerprint: &[u8; 32],
         name: &str,
         address: &str,
     ) -> Result<Changes, String> {
-        let entry = match self.peer(fingerprint) {
-            None => {
-                json!({"identity": Identity(*fingerprint).to_string(), "address": address, "named_only": true})
-            }
-            Some(peer) if peer.address.is_empty() => {
-                self.entry_with("peers", name, "address", json!(address))?
-            }
-            Some(_) => return Ok(Changes::new()),
+        let entry = if self.peer(fingerprint).is_none() {
+            json!({"identity": Identity(*fingerprint).to_string(), "address": address, "named_only": true})
+                .to_string()
+        } else if self.addresses_of(fingerprint).iter().any(|known| known == address) {
+            return Ok(Changes::new());
+        } else {
+            self.entry_with("peers", name, "address", json!(address))?
         };
-        Ok(Changes::from([(format!("peers.{name}"), Some(entry.to_string()))]))
+        Ok(Changes::from([(format!("peers.{name}"), Some(entry))]))
     }
 
-    fn export(&self, name: &str) -> Option<&Export> {
-        self.config.exports.iter().find(|export| export.name == name)
+    /// Uploads to a second export of a directory would not run the hook of the first.
+    fn check_hook_kept(&self, terms: &Terms) -> Result<(), String> {
+        let Terms { export, path, access, .. } = terms;
+        let has_hook = |other: &&Export| other.path == Path::new(path) && runs_hook(other);
+        let Some(other) = self.config.exports.iter().find(has_hook).filter(|_| access != "read") else {
+            return Ok(());
+        };
+        Err(format!(
+            "the export `{}` has a hook for this directory, which uploads to `{export}` would not run; first run `dwcp \
+             exports add {export} {path} --access {access} --peer= --hook {}`",
+            other.name,
+            other.hook.display()
+        ))
     }
 
     /// An invitation for an outer directory would also grant the inner export. One for an inner directory would take it
@@ -201,31 +180,11 @@ impl Configuration<'_> {
             "the export `{name}` {difference}; give the invitation's export another name with --name NAME"
         ))
     }
-
-    fn is_changeable(&self, list: &str, name: &str) -> bool {
-        let key = format!("{list}.{name}");
-        self.overrides.iter().any(|(changeable, _)| changeable == key)
-    }
-
-    /// An existing entry of `peers` or `exports`, with one key replaced.
-    fn entry_with(&self, list: &str, name: &str, key: &str, value: Value) -> Result<Value, String> {
-        let effective = dwcp_config::effective(self.config);
-        let entry = effective[list].as_array().into_iter().flatten().find(|entry| entry["name"] == name);
-        let Some(Value::Object(entry)) = entry.filter(|_| self.is_changeable(list, name)) else {
-            return Err(format!(
-                "{list}.{name} is defined in a configuration file, so its `{key}` must be changed there"
-            ));
-        };
-        let mut entry = entry.clone();
-        entry.retain(|key, value| key != "name" && *value != "" && *value != json!([]));
-        entry.insert(key.to_owned(), value);
-        Ok(entry.into())
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use dwcp_config::Layer;
+    use dwcp_config::Overrides;
 
     use super::*;
 
@@ -240,14 +199,11 @@ mod tests {
             Self(Overrides::default().with(&changes.collect()))
         }
 
-        fn with<T>(&self, work: impl FnOnce(&Configuration<'_>) -> T) -> T {
-            let layer = Layer { values: &self.0, name: "overrides" };
-            let config = dwcp_config::load_with(None, &[layer], std::iter::empty()).unwrap().config;
-            let members = Mesh::for_test("", &[("here", ""), ("lima", "")]).membership().clone();
-            work(&Configuration { config: &config, overrides: &self.0, mesh: &Mesh::new(&config, members) })
+        fn with<T>(&self, work: impl FnOnce(&Configuration) -> T) -> T {
+            work(&Configuration::for_test(&self.0))
         }
 
-        fn change(&mut self, decide: impl FnOnce(&Configuration<'_>) -> Result<Changes, String>) {
+        fn change(&mut self, decide: impl FnOnce(&Configuration) -> Result<Changes, String>) {
             self.0 = self.0.with(&self.with(decide).unwrap());
         }
 
@@ -280,7 +236,7 @@ mod tests {
         let before = node.with(|it| it.config.exports.clone());
         node.change(|it| it.grant(&terms("in"), &PARIS, "paris"));
         assert_eq!(node.exports_of(&PARIS), ["in"]);
-        node.change(|it| it.revoke(&["in"], it.peer(&PARIS).unwrap()));
+        node.change(|it| it.revoke(&["in"], &["in"], it.peer(&PARIS).unwrap()));
         assert_eq!(node.with(|it| it.config.exports.clone()), before);
     }
 
@@ -318,8 +274,12 @@ mod tests {
         let mut node = Node::new(&[]);
         node.change(|it| it.grant(&terms("a"), &PARIS, "paris"));
         node.change(|it| it.grant(&terms("b"), &PARIS, "paris"));
-        let is_unused =
-            |node: &Node, lost: &[&str]| node.with(|it| it.is_unused_without(lost, it.peer(&PARIS).unwrap()));
+        let is_unused = |node: &Node, lost: &[&str]| {
+            node.with(|it| {
+                let peer = it.peer(&PARIS).unwrap();
+                it.is_unused_after(&it.revoke(lost, lost, peer).unwrap(), peer)
+            })
+        };
         assert!(!is_unused(&node, &["a"]) && is_unused(&node, &["a", "b"]));
         // This node has accepted an invitation from paris too, and still needs it for that.
         node.change(|it| it.add_inviter(&PARIS, "paris", "paris:9000"));

@@ -1,22 +1,21 @@
-//! The inviter's side: it creates, lists and revokes invitations, and grants what one promises. Every function blocks on
+//! The inviter's side: it creates and lists invitations, and grants what one promises. Every function blocks on
 //! disk.
 use std::net::SocketAddr;
 use std::path::Path;
 
 use dwcp_api::{
-    InvitationText, PeerInvitation, PeerInvitationRequest, PeerInvitationState, Problem, Timestamp, paths,
+    InvitationText, PeerInvitation, PeerInvitationRequest, PeerInvitationState, Timestamp, paths,
 };
 use dwcp_cluster::pairing::{self, Acceptance, Grant};
-use dwcp_config::{Changes, Identity};
+use dwcp_config::{Access, Export, Identity};
 
-use super::PairingHandle;
-use super::grants::{Configuration, Terms};
-use super::ledger::{Holder, Ledger, Record, Use};
+use super::{PairingHandle, configure};
 use crate::auth::api_keys::AuditRecord;
+use crate::grants::ledger::{Holder, Ledger, Record, Terms, Use};
+use crate::grants::{Configuration, check_hook_locations};
 use crate::http::ApiError;
-use crate::node::node_id;
+use crate::node::{ConfigEdit, node_id};
 use crate::settings::Persist;
-use crate::util::lock;
 
 impl PairingHandle {
     pub(super) fn invite(&self, request: PeerInvitationRequest) -> Result<PeerInvitation, ApiError> {
@@ -28,8 +27,17 @@ impl PairingHandle {
         let config = &self.node.settings().config;
         let addresses = addresses(request.addresses, config.peer_listen).map_err(ApiError::unprocessable)?;
         self.node.check_apart_from_own_files(Path::new(&terms.path)).map_err(ApiError::unprocessable)?;
+        let access = if terms.access == "read" { Access::Read } else { Access::Write };
+        let export = Export {
+            name: terms.export.clone(),
+            path: terms.path.clone().into(),
+            access,
+            ..Export::default()
+        };
+        check_hook_locations(&export, &config.exports).map_err(ApiError::unprocessable)?;
+        let edit = self.node.edit_config();
         // Terms that cannot be granted must fail here, and not at the invited node.
-        self.configure(Persist::No, |configuration| {
+        configure(&edit, Persist::No, |configuration| {
             let known = terms.peer.as_ref().and_then(|name| configuration.mesh.resolve_peer(name));
             let known = configuration.mesh.config.peers.iter().find(|peer| Some(peer.name.as_str()) == known);
             let fingerprint = known.map_or(PLACEHOLDER, |peer| peer.identity.0);
@@ -39,7 +47,6 @@ impl PairingHandle {
         })?;
         let (fingerprint, name) = (self.identity()?.fingerprint().0, short_name(&node_id(config)));
         let expires_at = Timestamp::from_unix_ms(self.now().unix_ms() + lifetime_s * 1000);
-        let _one_at_a_time = lock(&self.ledger_lock);
         let mut ledger = self.load()?;
         for open in
             ledger.invitations.iter().filter(|it| self.state(&ledger, it) == PeerInvitationState::Open)
@@ -56,7 +63,15 @@ impl PairingHandle {
             let token = pairing::PeerInvitation::new(fingerprint, name.clone(), addresses.clone());
             let token = token.map_err(|error| ApiError::refused(error.to_string()))?;
             let (digest, terms, addresses) = (hex::encode(token.digest()), terms.clone(), addresses.clone());
-            let record = Record { digest, terms, addresses, expires_at, holder: None, is_revoked: false };
+            let record = Record {
+                digest,
+                terms,
+                addresses,
+                expires_at,
+                holder: None,
+                is_revoked: false,
+                barred: Vec::new(),
+            };
             if ledger.invitations.iter().all(|other| other.id() != record.id()) {
                 break (record, token);
             }
@@ -78,31 +93,10 @@ impl PairingHandle {
         Ok(ledger.invitations.iter().map(|record| self.describe(&ledger, record)).collect())
     }
 
-    /// Revokes the invitation with this ID, or else all that the peer with this name has accepted.
-    pub(super) fn revoke(&self, id_or_peer: &str) -> Result<Vec<PeerInvitation>, ApiError> {
-        let _one_at_a_time = lock(&self.ledger_lock);
-        let mut ledger = self.load()?;
-        let Revocation { indices, holder, exports } = self.find(&ledger, id_or_peer)?;
-        let exports: Vec<&str> = exports.iter().map(String::as_str).collect();
-        // The access goes first. If the ledger cannot be stored then, a used invitation still grants nothing again.
-        self.configure(Persist::Yes, |configuration| {
-            let Some(peer) = holder.and_then(|holder| configuration.peer(&holder)) else {
-                return Ok(Changes::new());
-            };
-            let mut changes = configuration.revoke(&exports, peer)?;
-            if configuration.is_unused_without(&exports, peer) {
-                changes.insert(format!("peers.{}", peer.name), None);
-            }
-            Ok(changes)
-        })?;
-        indices.iter().for_each(|index| ledger.invitations[*index].is_revoked = true);
-        self.store(&ledger)?;
-        Ok(indices.iter().map(|index| self.describe(&ledger, &ledger.invitations[*index])).collect())
-    }
-
     /// Grants the invitation that a node has presented. An error is the reason for that node.
     pub(super) fn admit(&self, acceptance: &Acceptance) -> Result<Grant, String> {
-        let _one_at_a_time = lock(&self.ledger_lock);
+        // Only one node can accept an invitation, because this also locks the ledger.
+        let edit = self.node.edit_config();
         let mut ledger = self.load().map_err(|error| withhold(&error))?;
         let (index, usage) = ledger.admit(&acceptance.digest, &acceptance.fingerprint, self.now())?;
         let record = &ledger.invitations[index];
@@ -125,7 +119,7 @@ impl PairingHandle {
         // ssh host with that name.
         let wanted = terms.peer.clone().unwrap_or_else(|| format!("{}-{id}", short_name(&acceptance.name)));
         let fingerprint = acceptance.fingerprint;
-        let peer = self.with_configuration(|it| it.name_for(&fingerprint, &wanted));
+        let peer = Configuration::read(&edit).name_for(&fingerprint, &wanted);
         let peer = peer.map_err(|error| match &terms.peer {
             Some(name) => {
                 format!("the invitation is for `{name}`, and the inviter knows another node by that name")
@@ -135,19 +129,25 @@ impl PairingHandle {
         let address = acceptance.remote.ip().to_canonical().to_string();
         let detail = format!("{peer} ({}) at {address} accepted {id}", Identity(fingerprint));
         let holder = Holder { fingerprint, peer, address, accepted_at: self.now() };
-        self.bind_and_grant(&mut ledger, index, holder.clone()).map_err(|error| withhold(&error))?;
+        self.bind_and_grant(&edit, &mut ledger, index, holder.clone()).map_err(|error| withhold(&error))?;
         self.audit(&format!("{detail}: {} access to {}", terms.access, terms.export));
         Ok(grant(holder.peer, false))
     }
 
     /// The ledger uses the invitation up before the configuration changes. A crash in between therefore wastes the
     /// invitation, but never lets it grant twice.
-    fn bind_and_grant(&self, ledger: &mut Ledger, index: usize, holder: Holder) -> Result<(), ApiError> {
+    fn bind_and_grant(
+        &self,
+        edit: &ConfigEdit<'_>,
+        ledger: &mut Ledger,
+        index: usize,
+        holder: Holder,
+    ) -> Result<(), ApiError> {
         let (fingerprint, peer) = (holder.fingerprint, holder.peer.clone());
         ledger.invitations[index].holder = Some(holder);
         self.store(ledger)?;
         let terms = &ledger.invitations[index].terms;
-        let granted = self.configure(Persist::Yes, |it| it.grant(terms, &fingerprint, &peer));
+        let granted = configure(edit, Persist::Yes, |it| it.grant(terms, &fingerprint, &peer));
         if granted.is_err() {
             // Nothing was granted, so the node can try again once the operator has removed the obstacle.
             ledger.invitations[index].holder = None;
@@ -156,50 +156,15 @@ impl PairingHandle {
         granted
     }
 
-    fn find(&self, ledger: &Ledger, id_or_peer: &str) -> Result<Revocation, ApiError> {
-        let holder_of = |index: usize| Some(ledger.invitations[index].holder.as_ref()?.fingerprint);
-        // An invitation that was revoked before must not take away what a later one has granted.
-        let exports_of = |indices: &[usize]| -> Vec<String> {
-            let records = indices.iter().map(|index| &ledger.invitations[*index]);
-            let live = records.filter(|it| self.state(ledger, it) == PeerInvitationState::Accepted);
-            live.map(|record| record.terms.export.clone()).collect()
-        };
-        if let Some(index) = ledger.invitations.iter().position(|it| it.id().eq_ignore_ascii_case(id_or_peer))
-        {
-            return Ok(Revocation {
-                indices: vec![index],
-                holder: holder_of(index),
-                exports: exports_of(&[index]),
-            });
-        }
-        let config = &self.node.settings().config;
-        let peer = config.peers.iter().find(|peer| peer.name == id_or_peer);
-        let holder = peer.map(|peer| peer.identity.0);
-        let indices: Vec<usize> = (0..ledger.invitations.len())
-            .filter(|index| holder.is_some() && holder_of(*index) == holder)
-            .collect();
-        let exports = match peer {
-            // This needs no record, because a node that was rebuilt from a backup has its peers but not its invitations.
-            Some(peer) if peer.named_only => {
-                config.exports.iter().map(|export| export.name.clone()).collect()
-            }
-            Some(_) if !indices.is_empty() => exports_of(&indices),
-            Some(_) | None => {
-                let detail = "no invitation has this ID, and no invited peer has this name; see `dwcp peers invitations`";
-                let status = axum::http::StatusCode::NOT_FOUND;
-                return Err(ApiError::new(status, Problem::UNKNOWN_INVITATION, "Unknown invitation", detail));
-            }
-        };
-        Ok(Revocation { indices, holder, exports })
-    }
-
-    fn state(&self, ledger: &Ledger, record: &Record) -> PeerInvitationState {
+    pub(super) fn state(&self, ledger: &Ledger, record: &Record) -> PeerInvitationState {
+        let mesh = self.node.mesh();
+        let export = mesh.config.exports.iter().find(|export| export.name == record.terms.export);
         let has_grant =
-            |holder: &Holder| self.with_configuration(|it| it.has_grant(&record.terms, &holder.fingerprint));
+            |holder: &Holder| export.is_some_and(|it| mesh.is_listed_peer(it, &holder.fingerprint));
         ledger.state(record, record.holder.as_ref().is_some_and(has_grant), self.now())
     }
 
-    fn describe(&self, ledger: &Ledger, record: &Record) -> PeerInvitation {
+    pub(super) fn describe(&self, ledger: &Ledger, record: &Record) -> PeerInvitation {
         let (Terms { export, path, access, peer }, holder) = (record.terms.clone(), record.holder.as_ref());
         PeerInvitation {
             schema: PeerInvitation::SCHEMA,
@@ -218,11 +183,6 @@ impl PairingHandle {
         }
     }
 
-    pub(super) fn with_configuration<T>(&self, work: impl FnOnce(&Configuration<'_>) -> T) -> T {
-        let (settings, mesh) = (self.node.settings(), self.node.mesh());
-        work(&Configuration { config: &settings.config, overrides: &settings.overrides, mesh: &mesh })
-    }
-
     /// No request to this node's API has caused the change, so the middleware does not record it.
     fn audit(&self, detail: &str) {
         tracing::info!(component = "audit", who = "invitation", detail, "peer added");
@@ -239,25 +199,18 @@ impl PairingHandle {
         });
     }
 
-    fn now(&self) -> Timestamp {
+    pub(super) fn now(&self) -> Timestamp {
         Timestamp::from_unix_ms(self.node.now().unix_ms)
     }
 
-    fn load(&self) -> Result<Ledger, ApiError> {
+    pub(super) fn load(&self) -> Result<Ledger, ApiError> {
         Ledger::load(&self.node.files.state_dir).map_err(|error| ApiError::refused(error.to_string()))
     }
 
-    fn store(&self, ledger: &Ledger) -> Result<(), ApiError> {
+    pub(super) fn store(&self, ledger: &Ledger) -> Result<(), ApiError> {
         let stored = ledger.store(&self.node.files.state_dir);
         stored.map_err(|error| ApiError::refused(format!("cannot store the invitations: {error}")))
     }
-}
-
-/// The invitations that the operator means, and the exports that their holder loses.
-struct Revocation {
-    indices: Vec<usize>,
-    holder: Option<[u8; 32]>,
-    exports: Vec<String>,
 }
 
 /// Logs an error, and returns a reason that reveals no path or name to the other node.

@@ -1,4 +1,4 @@
-//! Routes to create, list, revoke and accept the invitations that pair two nodes.
+//! Routes to create, list, revoke and accept the invitations that pair two nodes, and to list the resulting access.
 use std::sync::Arc;
 
 use axum::Extension;
@@ -7,13 +7,25 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
-    Pairing, PairingRequest, PeerInvitation, PeerInvitationList, PeerInvitationRequest, Problem, paths,
+    AccessList, Pairing, PairingRequest, PeerInvitation, PeerInvitationList, PeerInvitationRequest,
+    PeerInvitationState, Problem, paths,
 };
 
 use super::PairingHandle;
 use crate::admin::config::require_local;
-use crate::admin::peers_exports::check_hooks;
+use crate::grants::Configuration;
 use crate::http::{ApiError, Caller, changed, json, mark_waiting, read_json, run_blocking};
+
+/// Lists what each peer and member may reach on this node, and the open invitations.
+#[utoipa::path(get, path = paths::ACCESS, tag = "configuration", operation_id = "list_access",
+    responses((status = 200, body = AccessList), (status = 503, body = Problem)))]
+pub(crate) async fn access(State(handle): State<Arc<PairingHandle>>) -> Result<Response, ApiError> {
+    let listing = run_blocking(move || (Configuration::active(&handle.node).access(), handle.invitations()));
+    let (nodes, invitations) = listing.await?;
+    let mut invitations = invitations?;
+    invitations.retain(|invitation| invitation.state == PeerInvitationState::Open);
+    Ok(json(StatusCode::OK, &AccessList { schema: AccessList::SCHEMA, nodes, invitations }))
+}
 
 /// Lists the invitations that this node has issued, and who has accepted them.
 #[utoipa::path(get, path = paths::INVITATIONS, tag = "configuration",
@@ -35,9 +47,6 @@ pub(crate) async fn invite(
 ) -> Result<Response, ApiError> {
     require_local(&caller)?;
     let request: PeerInvitationRequest = read_json(&headers, body, "a request for an invitation").await?;
-    let access = request.access.as_deref().unwrap_or("read-write");
-    let entry = serde_json::json!({"path": request.path, "access": access});
-    check_hooks(&handle.node, "of the invitation", &entry.to_string()).await?;
     let invitation = run_blocking(move || handle.invite(request)).await??;
     let PeerInvitation { id, access, export, path, expires_at, .. } = &invitation;
     let detail = format!("{id}: {access} access to {export} ({path}), until {expires_at}");
@@ -45,11 +54,12 @@ pub(crate) async fn invite(
 }
 
 /// Revokes an invitation. If a node has accepted it, that node loses the export, and is removed from the peers if it has no
-/// other use. Returns the revoked invitations. Local callers only.
+/// other use. It can accept no invitation that is open now. Returns the revoked invitations. If the node keeps some of the
+/// access in another way, the revocation is stored and the status is 409. Local callers only.
 #[utoipa::path(delete, path = paths::INVITATION_PATTERN, tag = "configuration",
-    params(("id" = String, Path, description = "ID of an invitation, or name of a peer for all that it has accepted")),
+    params(("id" = String, Path, description = "ID of an invitation, or name of a peer for all its access")),
     responses((status = 200, body = PeerInvitationList), (status = 403, body = Problem), (status = 404, body = Problem),
-        (status = 422, body = Problem), (status = 503, body = Problem)))]
+        (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn revoke(
     State(handle): State<Arc<PairingHandle>>,
     Extension(caller): Extension<Caller>,

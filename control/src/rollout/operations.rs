@@ -211,7 +211,7 @@ impl RolloutHandle {
         let result = stored.result();
         if !stored.is_settled
             && !result.is_empty()
-            && let Err(error) = self.node.set(&result, None, settings::Persist::Yes)
+            && let Err(error) = self.node.edit_config().set(&result, settings::Persist::Yes)
         {
             tracing::error!(component = "rollout", %error, "cannot keep the rollout's settings on this node");
         }

@@ -41,7 +41,7 @@ pub(crate) async fn set_percentage(
     }
     let (changes, owner) =
         (Changes::from([(KEY.to_owned(), Some(percentage.to_string()))]), Arc::clone(&handle));
-    match tokio::task::spawn_blocking(move || owner.node.set(&changes, None, Persist::Yes)).await {
+    match tokio::task::spawn_blocking(move || owner.node.edit_config().set(&changes, Persist::Yes)).await {
         Ok(Ok(_)) => Ok(json(StatusCode::OK, &describe(&handle))),
         Ok(Err(error)) => Err(ApiError::unprocessable(error.to_string())),
         Err(error) => Err(ApiError::refused(error.to_string())),

@@ -153,6 +153,7 @@ pub(super) fn documented() -> OpenApiRouter<App> {
         .routes(routes!(admin::peers_exports::set_export, admin::peers_exports::remove_export))
         .routes(routes!(pairing::routes::list, pairing::routes::invite))
         .routes(routes!(pairing::routes::revoke))
+        .routes(routes!(pairing::routes::access))
         .routes(routes!(pairing::routes::accept))
         .routes(routes!(admin::backup::backup))
         .routes(routes!(admin::backup::restore))

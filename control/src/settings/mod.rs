@@ -86,9 +86,6 @@ pub(crate) enum SetError {
         /// The I/O error.
         error: std::io::Error,
     },
-    /// The configuration was changed concurrently.
-    #[error("the configuration has changed in the meantime; review it and retry")]
-    Stale,
     /// Control has no state directory for overrides.
     #[error("cannot store the change: dwcp-control was started without a state directory")]
     NoStateDirectory,
@@ -104,6 +101,16 @@ pub(crate) fn load(sources: &Sources) -> Result<Settings, Diagnostics> {
     let overrides = read_overrides(sources.overrides.as_deref())?;
     let loaded = candidate(sources, overrides.clone(), common);
     loaded.map_err(|diagnostics| with_hint(diagnostics, sources.overrides.as_deref(), &overrides))
+}
+
+/// The settings as they are stored now. If those are invalid, a change may be about to repair them, and it is derived from
+/// the `active` configuration with the stored overrides.
+pub(crate) fn stored(sources: &Sources, active: &Settings) -> Settings {
+    load(sources).unwrap_or_else(|diagnostics| Settings {
+        overrides: read_overrides(sources.overrides.as_deref()).unwrap_or_default(),
+        load_error: Some(diagnostics),
+        ..active.clone()
+    })
 }
 
 /// Adds a hint to errors in the overrides file, which operators do not normally edit and a newer version may have

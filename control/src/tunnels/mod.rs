@@ -69,6 +69,11 @@ impl Tunnels {
         self.added.get(&listen)
     }
 
+    /// Every operator-added tunnel.
+    pub(crate) fn all_added(&self) -> impl Iterator<Item = &Tunnel> {
+        self.added.values()
+    }
+
     /// Whether the limit of added tunnels is reached.
     pub(crate) fn is_full(&self) -> bool {
         self.added.len() >= ADDED_MAX

@@ -2,6 +2,7 @@
 //! during a transfer, and applications that use tunnels.
 //!
 //! The binaries come from the target directory, so run `cargo build` first.
+mod access;
 mod classes;
 mod closing;
 mod deadlines;

@@ -7,35 +7,35 @@ use dwcp_abi::wire::PAIRING_PREFACE;
 use dwcp_testkit::{Fleet, Node, address};
 use serde_json::{Value, json};
 
-fn start(count: usize) -> Fleet {
+pub(super) fn start(count: usize) -> Fleet {
     let fleet = Fleet::start(count, |_| json!({}));
     fleet.iter().for_each(|node| fs::write(node.home.join("file"), node.name).unwrap());
     fleet
 }
 
 /// Returns the ID and the text of an invitation for the directory `home/name`.
-fn invite(node: &Node, name: &str, flags: &str) -> (String, String) {
+pub(super) fn invite(node: &Node, name: &str, flags: &str) -> (String, String) {
     let created = node.json(&format!("peers invite {}/{name} {flags}", node.home.display()));
     ["id", "token"].map(|field| created[field].as_str().unwrap().to_owned()).into()
 }
 
-fn send(node: &Node, destination: &str) -> String {
+pub(super) fn send(node: &Node, destination: &str) -> String {
     format!("send {}/file {destination}", node.home.display())
 }
 
 #[track_caller]
-fn assert_fails(node: &Node, words: &str, code: i32, reason: &str) {
+pub(super) fn assert_fails(node: &Node, words: &str, code: i32, reason: &str) {
     let finished = node.run(words);
     assert!(finished.code == code && finished.stderr.contains(reason), "{words}: {finished:?}");
 }
 
 /// The values of one field in a list of the node's configuration.
-fn listed(node: &Node, list: &str, field: &str) -> Vec<Value> {
+pub(super) fn listed(node: &Node, list: &str, field: &str) -> Vec<Value> {
     let config = node.get("/api/v1/dwcp/config").unwrap();
     config["config"][list].as_array().unwrap().iter().map(|entry| entry[field].clone()).collect()
 }
 
-fn states(node: &Node) -> Vec<Value> {
+pub(super) fn states(node: &Node) -> Vec<Value> {
     let list = node.json("peers invitations");
     list["invitations"].as_array().unwrap().iter().map(|invitation| invitation["state"].clone()).collect()
 }
@@ -45,7 +45,7 @@ fn an_invitation_grants_its_export_and_nothing_else_until_it_is_revoked() {
     let fleet = start(2);
     let [paris, lyon] = &fleet[..] else { unreachable!() };
     for node in [paris, lyon] {
-        node.export("public", "--access read-write");
+        node.export("public", "--access read-write --peer all");
     }
     lyon.ok(&format!("config set tunnels.allow=*:{}", paris.listen()));
     let (id, invitation) = invite(lyon, "backups", "--access write");
@@ -221,7 +221,6 @@ fn access_that_an_old_configuration_brings_back_can_be_revoked_even_without_its_
     fs::remove_file(lyon.home.join("state/invitations.json")).unwrap();
     lyon.restart();
     assert_fails(paris, &format!("peers accept {invitation}"), 5, "does not know this invitation");
-    assert_fails(lyon, &format!("peers remove paris-{id}"), 2, "dwcp peers revoke");
     lyon.ok(&format!("peers revoke paris-{id}"));
     assert!(listed(lyon, "peers", "name").is_empty() && listed(lyon, "exports", "name").is_empty());
 }
@@ -263,7 +262,7 @@ fn exports_add_checks_its_directory() {
     assert_fails(node, &add("new", "--create --peer unknown"), 78, "unknown");
     assert!(listed(node, "exports", "name").is_empty() && !node.home.join("new").exists());
 
-    assert_eq!(node.run(&add("new", "--create")).stderr.lines().count(), 1);
+    assert_eq!(node.run(&add("new", "--create --peer all")).stderr.lines().count(), 1);
     assert!(node.home.join("new").is_dir());
     let later = node.run(&add("later", "--allow-missing"));
     assert!(later.code == 0 && later.stderr.contains("warning"), "{later:?}");

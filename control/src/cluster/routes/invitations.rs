@@ -19,7 +19,7 @@ use dwcp_config::Identity;
 use super::membership::{members, owner_key};
 use crate::cluster::ClusterHandle;
 use crate::cluster::errors::failure;
-use crate::cluster::operations::{LIFETIME_DEFAULT_S, create, terms};
+use crate::cluster::operations::{LIFETIME_DEFAULT_S, create, issue, terms};
 use crate::http::{ApiError, changed, json, read_json, run_blocking};
 
 /// Creates a cluster, or joins one with its owner key instead of an invitation.
@@ -78,16 +78,14 @@ pub(crate) async fn invite(
     let local = handle.cluster.member().map_err(failure)?;
     let (key, peer) =
         (owner_key(&handle.cluster, request.owner_key.as_ref())?, local.address().unwrap_or_default());
-    let invitation = |_| {
-        let token = local.invite(&key, &terms).map_err(failure)?.to_string();
-        Ok(ClusterToken {
-            schema: ClusterToken::SCHEMA,
-            token,
-            peer: peer.clone(),
-            expires_in_seconds: lifetime_s,
-        })
+    let tokens = issue(&handle, &local, &key, &terms, count).await?;
+    let invitation = |token| ClusterToken {
+        schema: ClusterToken::SCHEMA,
+        token,
+        peer: peer.clone(),
+        expires_in_seconds: lifetime_s,
     };
-    let invitations = (0..count).map(invitation).collect::<Result<_, ApiError>>()?;
+    let invitations = tokens.into_iter().map(invitation).collect();
     let document = ClusterInvitations { schema: ClusterInvitations::SCHEMA, invitations };
     let detail = format!("{count} invitations for {lifetime_s} s: {}", terms.attributes);
     Ok(changed(json(StatusCode::CREATED, &document), detail))

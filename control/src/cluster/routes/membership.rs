@@ -20,7 +20,7 @@ use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 
 use crate::cluster::ClusterHandle;
 use crate::cluster::errors::failure;
-use crate::cluster::operations::{LIFETIME_DEFAULT_S, algorithm, create, terms};
+use crate::cluster::operations::{LIFETIME_DEFAULT_S, algorithm, create, issue, terms};
 use crate::http::{ApiError, changed, json, read_json};
 
 /// Creates a cluster with this node as its only member, and stores a new owner key on this node.
@@ -109,7 +109,7 @@ pub(crate) async fn token(State(handle): State<Arc<ClusterHandle>>) -> Result<Re
     let token = match stored_owner_key(&handle.cluster, &local)? {
         Some(key) => {
             let terms = terms(&handle, Attributes::default(), LIFETIME_DEFAULT_S);
-            local.invite(&key, &terms).map_err(failure)?.to_string()
+            issue(&handle, &local, &key, &terms, 1).await?.concat()
         }
         None => handle.cluster.issue_token(&local).map_err(failure)?.to_string(),
     };

@@ -48,13 +48,16 @@ pub(crate) async fn leave(
         crate::fleet::routes::placement::check_removal(&fleet, &name).await?;
     }
     let replica = ReplicaId(member.replica);
-    if let Some((key, listed)) =
-        stored_owner_key(&fleet.cluster, &local)?.zip(local.roster().by_replica(replica).cloned())
-    {
+    let listed = local.roster().by_replica(replica).cloned();
+    let fingerprint = listed.as_ref().map(|listed| listed.fingerprint);
+    if let Some((key, listed)) = stored_owner_key(&fleet.cluster, &local)?.zip(listed) {
         let removal = async { Ok(local.remove_as_owner(&key, &listed).await) };
         await_decision(&local, &headers, removal).await?.map_err(|error| failure(error.into()))?;
     } else {
         applied_position(await_decision(&local, &headers, local.remove(replica)).await?)?;
+    }
+    if let Some(fingerprint) = fingerprint {
+        crate::grants::finish_member_removal(&fleet.node, &local, &name, fingerprint).await?;
     }
     Ok(json(StatusCode::OK, &members(&local)))
 }

@@ -66,7 +66,8 @@ pub(crate) async fn change_member(
     Ok(changed(json(StatusCode::OK, &document(&fleet, &local)), attributes.to_string()))
 }
 
-/// Removes another member with the owner key, which needs no approvals.
+/// Removes another member with the owner key, which needs no approvals. If it keeps a right as a configured peer of this
+/// node, or this node has unused invitations to the cluster, it is removed and the status is 409.
 #[utoipa::path(post, path = paths::CLUSTER_REMOVALS, tag = "cluster", request_body = ClusterRemovalRequest,
     params(ClusterRemovalQuery),
     responses((status = 200, body = ClusterMembers), (status = 400, body = Problem), (status = 404, body = Problem), (status = 409, body = Problem),
@@ -89,6 +90,7 @@ pub(crate) async fn remove_member(
         super::placement::check_removal(&fleet, &member.name).await?;
     }
     local.remove_as_owner(&key, &member).await.map_err(|error| failure(error.into()))?;
+    crate::grants::finish_member_removal(&fleet.node, &local, &member.name, member.fingerprint).await?;
     Ok(changed(json(StatusCode::OK, &members(&local)), format!("node={}", member.name)))
 }
 

@@ -70,6 +70,7 @@ mod ping;
 mod placement;
 mod prediction;
 mod problem;
+mod rights;
 mod rollout;
 mod roster;
 mod safeguards;
@@ -171,6 +172,7 @@ pub use prediction::{
     TransferEta,
 };
 pub use problem::Problem;
+pub use rights::{AccessList, AccessRight, NodeAccess};
 pub use rollout::{
     Rollout, RolloutEvent, RolloutGroup, RolloutPercentage, RolloutReport, RolloutRequest, RolloutStatus,
 };

@@ -143,6 +143,8 @@ pub const TRANSFER_PATTERN: &str = "/api/v1/dwcp/transfers/{id}";
 pub const TRANSFER_PAUSE_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/pause";
 /// Route pattern that resumes a transfer (POST).
 pub const TRANSFER_RESUME_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/resume";
+/// The [`crate::AccessList`] document.
+pub const ACCESS: &str = "/api/v1/dwcp/access";
 /// The invitations with which other nodes become peers.
 pub const INVITATIONS: &str = "/api/v1/dwcp/invitations";
 /// Route pattern of one such invitation.
@@ -310,6 +312,7 @@ pub const ALL: [&str; 42] = [
 ];
 
 const NEWER: &[&str] = &[
+    ACCESS,
     TRANSFER_QUOTE,
     CLUSTER_ROSTER,
     CLUSTER_INVITATIONS,

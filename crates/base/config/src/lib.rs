@@ -70,7 +70,7 @@ pub use model::{
     ExportPeers, Fairness, Guard, GuardMode, Hugepages, Identity, LaneCongestion, Level, LogLevel, Mode,
     Monitoring, Peer, Recovery, Security, State, StateBackend, Sync, Transport, Uplink, Workers,
 };
-pub use overrides::{Changes, OVERRIDES_NAME, Overrides, portable};
+pub use overrides::{Changes, OVERRIDES_NAME, Overrides, entry_keys, portable};
 pub use postgres::{ClientCertificate, PostgresTls, PostgresUrl, RootCertificates, SslMode};
 pub use presets::{PRESETS, Preset};
 pub use reference::{Explained, changed, effective, explain, reference, text_of};

@@ -125,6 +125,25 @@ pub fn portable(name: &str, text: &str) -> String {
     }
 }
 
+/// The keys of an entry of `peers` or `exports`, with each scalar as a string. `None` if the text is no YAML mapping.
+#[must_use]
+pub fn entry_keys(text: &str) -> Option<serde_json::Map<String, serde_json::Value>> {
+    match to_json(crate::yaml::parse(text).ok()?) {
+        serde_json::Value::Object(keys) => Some(keys),
+        _ => None,
+    }
+}
+
+fn to_json(node: crate::yaml::Node) -> serde_json::Value {
+    use crate::yaml::Content;
+    match node.value {
+        Content::Nothing => serde_json::Value::Null,
+        Content::Scalar(text) => text.into(),
+        Content::List(items) => items.into_iter().map(to_json).collect(),
+        Content::Map(entries) => entries.into_iter().map(|entry| (entry.key, to_json(entry.value))).collect(),
+    }
+}
+
 fn quoted(text: &str) -> String {
     if KEYS.iter().any(|key| key.name == text) { text.to_owned() } else { crate::yaml::quoted(text) }
 }

@@ -71,6 +71,12 @@ impl Invitation {
         Self { cluster, secret, signed, contacts }
     }
 
+    /// Its expiry time and public key, by which the cluster remembers that it is used.
+    pub fn id(&self) -> Option<(u64, [u8; 32])> {
+        let terms = SignedInvitation::decode(&self.signed).ok()?.terms;
+        Some((terms.expires_at, terms.key))
+    }
+
     /// Whether the invitation gives the node this region.
     pub(crate) fn has_region(&self, region: &str) -> bool {
         let signed = SignedInvitation::decode(&self.signed);

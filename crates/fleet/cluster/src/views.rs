@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
 use crate::excerpt::Scope;
-use crate::fleet_state::Sequences;
+use crate::fleet_state::{Sequences, UsedInvitations};
 use crate::records::Records;
 use crate::roster::Roster;
 use crate::state_machine::State;
@@ -17,6 +17,7 @@ pub(crate) struct Publisher {
     roster: watch::Sender<Arc<Roster>>,
     records: watch::Sender<Arc<Records>>,
     counters: watch::Sender<SigningCounters>,
+    used_invitations: watch::Sender<UsedInvitations>,
     revision: watch::Sender<u64>,
     publishing: Arc<Mutex<()>>,
 }
@@ -27,6 +28,8 @@ pub(crate) struct Views {
     pub(crate) roster: watch::Receiver<Arc<Roster>>,
     pub(crate) records: watch::Receiver<Arc<Records>>,
     pub(crate) counters: watch::Receiver<SigningCounters>,
+    /// As of the latest roster.
+    pub(crate) used_invitations: watch::Receiver<UsedInvitations>,
     /// The other views are at least as new as this revision.
     pub(crate) revision: watch::Receiver<u64>,
     /// Locked between the publication of the records and that of their roster.
@@ -49,6 +52,7 @@ pub(crate) fn channels(state: &State, cluster: [u8; 32], fingerprint: [u8; 32]) 
         roster: watch::Sender::new(Arc::new(Roster::of(state, cluster, false))),
         records: watch::Sender::default(),
         counters: watch::Sender::default(),
+        used_invitations: watch::Sender::new(used_invitations(state)),
         revision: watch::Sender::default(),
         publishing: Arc::default(),
     };
@@ -56,6 +60,7 @@ pub(crate) fn channels(state: &State, cluster: [u8; 32], fingerprint: [u8; 32]) 
         roster: publisher.roster.subscribe(),
         records: publisher.records.subscribe(),
         counters: publisher.counters.subscribe(),
+        used_invitations: publisher.used_invitations.subscribe(),
         revision: publisher.revision.subscribe(),
         publishing: Arc::clone(&publisher.publishing),
     };
@@ -88,10 +93,15 @@ impl Publisher {
             self.records.send_replace(Arc::new(Records { is_caught_up, ..records }));
         }
         if is_new_roster {
+            self.used_invitations.send_replace(used_invitations(state));
             self.roster.send_replace(Arc::new(roster));
         }
         self.revision.send_replace(state.revision());
     }
+}
+
+fn used_invitations(state: &State) -> UsedInvitations {
+    state.fleet.as_ref().map(|fleet| fleet.invitations.clone()).unwrap_or_default()
 }
 
 impl Views {

@@ -8,7 +8,7 @@ use std::time::{Instant, SystemTime};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::disk::DueHook;
-use dwcp_abi::ipc::{Counts, Event, IncomingEnded, IncomingJob, JobState, Outcome, strings};
+use dwcp_abi::ipc::{Access, Counts, Event, IncomingEnded, IncomingJob, JobState, Outcome, strings};
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
 use dwcp_engine::{JobKey, Output, Owner};
 use dwcp_outcome::{Cause, list};
@@ -76,15 +76,18 @@ struct Request {
 }
 
 impl Request {
-    fn new(cx: &Context, id: AttemptId, options: TreeOptions, paths: &[&[u8]]) -> Self {
-        let config = cx.node.config();
-        let export = paths.first().and_then(|path| config.export_name(path)).unwrap_or_default();
+    fn new(cx: &Context, id: AttemptId, options: TreeOptions, access: Access, paths: &[&[u8]]) -> Self {
+        let (config, peer) = (cx.node.config(), cx.node.peer_name(id.job.peer));
+        let export = paths
+            .first()
+            .and_then(|path| config.admitting_export_name(&peer, path, access))
+            .unwrap_or_default();
         Self {
             serial: cx.node.next_serial(),
-            peer: cx.node.peer_name(id.job.peer),
+            peer,
             job: id.job.id,
             attempt: id.attempt,
-            is_fetch: false,
+            is_fetch: access == Access::Read,
             options,
             export: export.to_vec(),
             paths: bounded_list(paths.iter().copied()),
@@ -99,11 +102,17 @@ impl IncomingJobs {
         match *output {
             Output::OpenScanner { job, attempt, spec: Some(ref fetch), options } => {
                 let paths: Vec<&[u8]> = strings(&fetch.sources).map_while(Result::ok).collect();
-                let request = Request::new(cx, AttemptId { job, attempt }, options, &paths);
-                self.start_unless_draining(cx, job, Request { is_fetch: true, ..request });
+                let request = Request::new(cx, AttemptId { job, attempt }, options, Access::Read, &paths);
+                self.start_unless_draining(cx, job, request);
             }
             Output::OpenReceiver { job, attempt, spec: Some(ref send), options, .. } => {
-                let request = Request::new(cx, AttemptId { job, attempt }, options, &[&send.destination]);
+                let request = Request::new(
+                    cx,
+                    AttemptId { job, attempt },
+                    options,
+                    Access::Write,
+                    &[&send.destination],
+                );
                 self.start_unless_draining(cx, job, request);
             }
             Output::Finish { job } => self.finishing(job),

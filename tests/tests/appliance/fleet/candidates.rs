@@ -67,7 +67,7 @@ fn a_hold_covers_every_spelling_of_its_path() {
     let [paris, lyon] = &fleet[..] else { unreachable!() };
     let data = lyon.home.join("data");
     std::os::unix::fs::symlink(".", data.join("link")).unwrap();
-    lyon.ok(&format!("exports add alias {} --access write --members paris", data.display()));
+    lyon.ok(&format!("exports add alias {} --access write --members paris --hook=", data.display()));
     assert_code(&release(paris, "v1", ""), 0);
     paris.ok("releases hold data/live --sites lyon");
     assert_code(&release(paris, "v2", "--detach"), 0);

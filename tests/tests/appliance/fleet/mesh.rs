@@ -24,7 +24,7 @@ fn members_are_peers_that_may_use_only_what_names_them() {
     paris.ok("ping lyon --count 1");
 
     write_random(&paris.home.join("file"), 100_000, 1);
-    lyon.export("peers", "--access read-write");
+    lyon.export("peers", "--access read-write --peer all");
     lyon.export("others", "--access read-write --members region=moon");
     let shared = lyon.export("shared", "--access read-write --members paris");
     paris.until("the export is open", || (paris.run("send file lyon:shared/").code == 0).then_some(()));

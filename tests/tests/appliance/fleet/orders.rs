@@ -50,7 +50,7 @@ fn a_third_member_copies_and_replicates_with_its_own_rights() {
     assert_same(&builds.join("v1/large"), &at_lyon.join("large"));
     assert_eq!(tokyo.run("copy paris:builds/v1/empty lyon:data/ --idempotency-key nightly").code, 5);
 
-    paris.export("builds", "--members tokyo");
+    paris.export("builds", "--members tokyo --within=");
     write_random(&at_lyon.join("v1/stale"), 10, 2);
     let output = tokyo.ok("replicate paris:builds/v1 --to all --into data/ --delete");
     assert!(output.starts_with("order 2 done: 1.2 MiB to 2 nodes in "), "{output}");
@@ -118,7 +118,7 @@ fn the_author_and_the_owner_key_change_an_order_and_a_revoked_right_ends_a_part(
     lyon.ok(replicate);
     wait_for_data(lyon, 2, "tokyo");
     assert!(has_partial_file(&copies[1]));
-    tokyo.export("data", "--access write");
+    tokyo.export("data", "--members=");
     wait_for_part(lyon, 2, "tokyo", "denied");
     lift_limit(paris);
     let followed = lyon.run("orders follow 2");

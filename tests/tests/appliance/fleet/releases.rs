@@ -137,7 +137,7 @@ fn a_hook_runs_for_transfers_and_orders_and_a_failure_can_be_retried() {
     let lock = fs::File::open(lyon.home.join("hang")).unwrap();
     lyon.until("the hook's child processes are gone too", || lock.try_lock().ok());
     fs::remove_file(lyon.home.join("hang")).unwrap();
-    lyon.export("data", &flags);
+    lyon.export("data", "--hook-timeout 1m");
     paris.ok("orders retry 2");
     assert_eq!(calls(lyon).last(), Some(&format!("order 3 paris data {}", data.display())));
     assert!(paris.run("orders retry 3").stderr.contains("no receiver to retry"));

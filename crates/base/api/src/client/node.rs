@@ -194,7 +194,7 @@ impl Client {
     /// `PUT` of an entry at [`paths::PEER_PATTERN`] or [`paths::EXPORT_PATTERN`]; `DELETE` if `entry` is `None`.
     ///
     /// # Errors
-    /// Any [`ClientError`]; then nothing has changed.
+    /// Any [`ClientError`]; then nothing has changed, unless a removal reports that some access remains.
     pub async fn set_entry(
         &self,
         pattern: &str,

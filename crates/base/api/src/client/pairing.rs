@@ -3,11 +3,19 @@ use hyper::{Method, StatusCode};
 
 use super::{Client, ClientError, percent_encode, to_json};
 use crate::{
-    ClusterInvitationQuery, ClusterInvitationTerms, Pairing, PairingRequest, PeerInvitation,
+    AccessList, ClusterInvitationQuery, ClusterInvitationTerms, Pairing, PairingRequest, PeerInvitation,
     PeerInvitationList, PeerInvitationRequest, paths,
 };
 
 impl Client {
+    /// `GET /api/v1/dwcp/access`: what each peer, member and open invitation may reach.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn access(&self) -> Result<AccessList, ClientError> {
+        self.document(paths::ACCESS).await
+    }
+
     /// `GET /api/v1/dwcp/invitations`.
     ///
     /// # Errors

@@ -38,7 +38,7 @@ pub(crate) struct FleetState {
     /// One profile for each member, by fingerprint.
     pub(crate) profiles: BTreeMap<[u8; 32], Profile>,
     /// By expiry time and key, so that the invitations that expire first are the first to count as used.
-    pub(crate) invitations: UsedSet<(u64, [u8; 32]), USED_INVITATIONS_MAX>,
+    pub(crate) invitations: UsedInvitations,
     pub(crate) store: RecordStore,
 }
 
@@ -58,6 +58,8 @@ pub(crate) struct Profile {
 
 /// The sequence numbers that a signer has used.
 pub(crate) type Sequences = UsedSet<u64, SEQUENCES_MAX>;
+/// The invitations that have admitted a node, each as its expiry time and key.
+pub(crate) type UsedInvitations = UsedSet<(u64, [u8; 32]), USED_INVITATIONS_MAX>;
 
 /// The authenticated author of an action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

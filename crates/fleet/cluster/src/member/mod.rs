@@ -261,6 +261,11 @@ impl LocalMember {
         Arc::clone(&self.views.roster.borrow())
     }
 
+    /// Whether the invitation with this [`crate::Invitation::id`] has admitted a node. A partial roster knows of none.
+    pub fn is_invitation_used(&self, expires_at: u64, key: [u8; 32]) -> bool {
+        self.views.used_invitations.borrow().contains(&(expires_at, key))
+    }
+
     /// Subscribes to changes of the roster. The channel closes when the member stops.
     pub fn watch_roster(&self) -> watch::Receiver<Arc<Roster>> {
         self.views.roster.clone()

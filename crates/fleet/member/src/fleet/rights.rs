@@ -79,12 +79,11 @@ pub(crate) fn resolve(
             "no export covers it; run {command} on {node}, with --create for a new directory"
         ));
     };
-    let is_listed = mesh.is_listed_peer(export, &author.fingerprint)
-        || export.members.as_ref().is_some_and(|selector| author.matches(selector));
+    let is_listed = mesh.rights_to(export, &author.fingerprint).next().is_some();
     if !is_own && (!is_listed || export.access == denied) {
         let access = if export.access == denied { "read-write" } else { export.access.as_str() };
         return refuse(format!(
-            "{} may not {verb} the export {}; run {} on {node}, repeating the export's other options and members",
+            "{} may not {verb} the export {}; run {} on {node}, adding the export's other members",
             author.name,
             export.name,
             command(&export.name, access)
@@ -191,7 +190,7 @@ exports:
         assert_eq!(
             refusal(PARIS, "open/x", Read),
             "here:open/x: paris may not read the export open; run `dwcp exports add open DIRECTORY --access \
-             read-write --members paris` on here, repeating the export's other options and members"
+             read-write --members paris` on here, adding the export's other members"
         );
         assert!(refusal(LIMA, "named/x", Read).contains("may not"), "the configured peer is another node");
         assert!(refusal([9; 32], "open/x", Read).contains("not a member"));

@@ -3,18 +3,17 @@
 //!
 //! The active configuration itself never lists members, so they are not saved as peers, and code that reads it grants
 //! them nothing.
+mod rights;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use dwcp_config::{
-    ADDRESSES_MAX, Access, Addresses, Config, Export, ExportPeers, Identity, MemberSelector, Peer,
-    TunnelAllow,
-};
+use dwcp_config::{ADDRESSES_MAX, Addresses, Config, Export, Identity, MemberSelector, Peer};
 use serde::{Deserialize, Serialize};
 
+pub use rights::{Basis, Right, Target};
 pub use routes::Roles;
 
 /// The configured peers and the cluster's members together.
@@ -144,58 +143,12 @@ impl Mesh {
         peer.or_else(|| self.peer_name(&self.member_named(name)?.fingerprint))
     }
 
-    /// The dataplane's names of the nodes that an entry of `tunnels.allow` names or selects. It is empty for `*`.
-    pub fn tunnel_peers<'a>(&'a self, allow: &TunnelAllow) -> Vec<&'a str> {
-        // A configured peer takes precedence even if it is called `all`.
-        if let Some(peer) =
-            self.configured_peers().iter().find(|peer| Some(&peer.name) == allow.peer.as_ref())
-        {
-            return vec![&peer.name];
-        }
-        match allow.members() {
-            Ok(MemberSelector::Names(names)) => {
-                names.iter().filter_map(|name| self.resolve_peer(name)).collect()
-            }
-            Ok(selector) => {
-                let selected = self.membership.members.iter().filter(|member| member.matches(&selector));
-                selected.filter_map(|member| self.peer_name(&member.fingerprint)).collect()
-            }
-            Err(_) => Vec::new(),
-        }
-    }
-
-    /// Whether an export lists this node as a configured peer.
-    pub fn is_listed_peer(&self, export: &Export, fingerprint: &[u8; 32]) -> bool {
-        let peer = self.configured_peers().iter().find(|peer| peer.identity.0 == *fingerprint);
-        peer.is_some_and(|peer| match &export.peers {
-            ExportPeers::All => !peer.named_only,
-            ExportPeers::Only(names) => names.contains(&peer.name),
-        })
-    }
-
     /// The name and the `within` of each export that contains `path` or is contained in it.
     pub fn confinements<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = (&'a str, &'a MemberSelector)> {
         let overlaps =
             move |export: &&Export| export.path.starts_with(path) || path.starts_with(&export.path);
         let exports = self.config.exports.iter().filter(overlaps);
         exports.filter_map(|export| Some((export.name.as_str(), export.within.as_ref()?)))
-    }
-
-    /// The dataplane's names of the members that may use an export with `send` and `fetch`.
-    pub fn direct_members<'a>(&'a self, export: &'a Export) -> impl Iterator<Item = &'a str> {
-        // The dataplane has one access mode for each export, so a member that may not receive the data is excluded
-        // from writing too.
-        let within: Vec<&MemberSelector> = self
-            .confinements(&export.path)
-            .filter(|_| export.access != Access::Write)
-            .map(|entry| entry.1)
-            .collect();
-        let selected = export.members.as_ref().filter(|_| export.pool.is_none());
-        let members = self.membership.members.iter().filter(move |member| {
-            selected.is_some_and(|selector| member.matches(selector))
-                && within.iter().all(|selector| member.matches(selector))
-        });
-        members.filter_map(|member| self.peer_name(&member.fingerprint))
     }
 }
 
@@ -262,6 +215,13 @@ mod tests {
         mesh.config.peers.iter().map(|peer| peer.name.as_str()).collect()
     }
 
+    /// The peers that have a right to `target`.
+    fn users<'a>(mesh: &'a Mesh, target: Target<'_>) -> Vec<&'a str> {
+        let has_right =
+            |peer: &&Peer| mesh.rights(&peer.identity.0).iter().any(|right| right.target == target);
+        mesh.config.peers.iter().filter(has_right).map(|peer| peer.name.as_str()).collect()
+    }
+
     #[test]
     fn other_members_with_a_data_address_become_peers() {
         let mesh = Mesh::for_test("", &MEMBERS);
@@ -304,23 +264,24 @@ mod tests {
         let [for_peer, for_member] = &mesh.config.exports[..] else { panic!() };
         assert!(mesh.is_listed_peer(for_peer, &[9; 32]) && !mesh.is_listed_peer(for_peer, &[1; 32]));
         assert!(!mesh.is_listed_peer(for_member, &[9; 32]));
-        assert_eq!(mesh.direct_members(for_member).collect::<Vec<_>>(), ["paris+member"]);
+        assert_eq!(users(&mesh, Target::Export(for_member)), ["paris+member"]);
     }
 
     #[test]
     fn a_tunnel_rule_selects_members_unless_a_peer_has_its_name() {
         let peers = "peers: [{name: paris, identity: FINGERPRINT_9}, {name: l, identity: FINGERPRINT_2}]";
-        let mesh = Mesh::for_test(peers, &MEMBERS[..3]);
         for (selector, expected) in [
             ("paris", &["paris"][..]),
             ("paris+member", &["paris+member"]),
             ("lima,rome", &["l"]),
             ("region=eu", &["paris+member"]),
-            ("all", &["paris+member", "l"]),
+            ("all", &["l", "paris+member"]),
+            ("*", &["paris", "l"]),
             ("region=us", &[]),
         ] {
-            let allow = format!("{selector}:db:5432").parse().unwrap();
-            assert_eq!(mesh.tunnel_peers(&allow), expected, "{selector}");
+            let yaml = format!("{peers}\ntunnels: {{allow: ['{selector}:db:5432']}}");
+            let mesh = Mesh::for_test(&yaml, &MEMBERS[..3]);
+            assert_eq!(users(&mesh, Target::Tunnel(&mesh.config.tunnels.allow[0])), expected, "{selector}");
         }
     }
 
@@ -336,7 +297,7 @@ mod tests {
             ("members: all, pool: 1GB", &[]),
         ] {
             let mesh = Mesh::for_test(&format!("exports: [{{name: e, path: /e, {keys}}}]"), &MEMBERS[..3]);
-            assert_eq!(mesh.direct_members(&mesh.config.exports[0]).collect::<Vec<_>>(), expected, "{keys}");
+            assert_eq!(users(&mesh, Target::Export(&mesh.config.exports[0])), expected, "{keys}");
         }
     }
 }

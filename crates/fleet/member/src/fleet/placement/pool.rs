@@ -30,10 +30,10 @@ pub async fn check_new_pool(fleet: &Fleet, directory: &Path) -> Result<(), Strin
 
 /// The members that may store in this node's pool, and may ask it to move its copies.
 pub(super) fn admitted(mesh: &Mesh) -> Names {
-    let selector = own_pool(mesh).and_then(|pool| pool.members.as_ref());
+    let pool = own_pool(mesh);
     let is_admitted = |member: &&Member| {
         member.fingerprint == mesh.membership().local
-            || selector.is_some_and(|selector| member.matches(selector))
+            || pool.is_some_and(|pool| mesh.rights_to(pool, &member.fingerprint).next().is_some())
     };
     mesh.membership().members.iter().filter(is_admitted).map(|member| member.name.clone()).collect()
 }

@@ -7,39 +7,50 @@ use dwcp_api::{PeerInvitationState, Timestamp};
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 use serde::{Deserialize, Serialize};
 
-use super::grants::Terms;
-
 /// The stored invitations, the oldest first.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Ledger {
-    pub(super) invitations: Vec<Record>,
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ledger {
+    pub(crate) invitations: Vec<Record>,
 }
 
 /// One invitation.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Record {
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
     /// The digest of its secret, in hexadecimal.
-    pub(super) digest: String,
-    pub(super) terms: Terms,
-    pub(super) addresses: Vec<String>,
-    pub(super) expires_at: Timestamp,
-    pub(super) holder: Option<Holder>,
-    pub(super) is_revoked: bool,
+    pub(crate) digest: String,
+    pub(crate) terms: Terms,
+    pub(crate) addresses: Vec<String>,
+    pub(crate) expires_at: Timestamp,
+    pub(crate) holder: Option<Holder>,
+    pub(crate) is_revoked: bool,
+    /// The nodes that lost their access while it was open, and so may not accept it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) barred: Vec<[u8; 32]>,
+}
+
+/// What an invitation grants.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    pub(crate) export: String,
+    pub(crate) path: String,
+    pub(crate) access: String,
+    /// The name that the operator has chosen for the invited node.
+    pub(crate) peer: Option<String>,
 }
 
 /// The node that has accepted an invitation.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Holder {
-    pub(super) fingerprint: [u8; 32],
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Holder {
+    pub(crate) fingerprint: [u8; 32],
     /// Its name on this node.
-    pub(super) peer: String,
-    pub(super) address: String,
-    pub(super) accepted_at: Timestamp,
+    pub(crate) peer: String,
+    pub(crate) address: String,
+    pub(crate) accepted_at: Timestamp,
 }
 
 /// How a request may proceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Use {
+pub(crate) enum Use {
     /// The node may get the grant.
     First,
     /// The node has had the grant, but may have missed the response. It must not get the grant again, because the
@@ -48,7 +59,7 @@ pub(super) enum Use {
 }
 
 impl Ledger {
-    pub(super) fn load(state_dir: &Path) -> io::Result<Self> {
+    pub(crate) fn load(state_dir: &Path) -> io::Result<Self> {
         let file = state_dir.join(FILE_NAME);
         let loaded = match std::fs::read(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
@@ -61,12 +72,12 @@ impl Ledger {
         })
     }
 
-    pub(super) fn store(&self, state_dir: &Path) -> io::Result<()> {
+    pub(crate) fn store(&self, state_dir: &Path) -> io::Result<()> {
         replace(&state_dir.join(FILE_NAME), &serde_json::to_vec(self)?, PRIVATE, Durability::Synced)
     }
 
     /// Adds an invitation. If the ledger is full, the oldest one for which `has_ended` holds is dropped.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         record: Record,
         has_ended: impl Fn(&Self, &Record) -> bool,
@@ -82,7 +93,7 @@ impl Ledger {
     }
 
     /// Decides whether the node `fingerprint` may use an invitation. Returns its index, or the reason for that node.
-    pub(super) fn admit(
+    pub(crate) fn admit(
         &self,
         digest: &[u8; 32],
         fingerprint: &[u8; 32],
@@ -101,6 +112,9 @@ impl Ledger {
                 refuse("another node has already accepted this invitation")
             }
             Some(_) => Ok((index, Use::Repeat)),
+            None if record.barred.contains(fingerprint) => {
+                refuse("this node's access was revoked after the invitation was created")
+            }
             None if now >= record.expires_at => {
                 refuse(&format!("the invitation expired at {}", record.expires_at))
             }
@@ -108,9 +122,38 @@ impl Ledger {
         }
     }
 
+    /// Cancels the open invitations for whose terms `is_affected` holds, and returns their indices.
+    pub(crate) fn cancel(&mut self, now: Timestamp, is_affected: impl Fn(&Terms) -> bool) -> Vec<usize> {
+        let mut cancelled = Vec::new();
+        for (index, record) in self.invitations.iter_mut().enumerate() {
+            if record.is_open(now) && is_affected(&record.terms) {
+                record.is_revoked = true;
+                cancelled.push(index);
+            }
+        }
+        cancelled
+    }
+
+    /// Keeps a node from returning with an open invitation, and returns the indices of those that were for its name. The
+    /// others stay open to other nodes, because they may be meant for those.
+    pub(crate) fn shut_out(
+        &mut self,
+        name: &str,
+        fingerprint: Option<[u8; 32]>,
+        now: Timestamp,
+    ) -> Vec<usize> {
+        let cancelled = self.cancel(now, |terms| terms.peer.as_deref() == Some(name));
+        for record in self.invitations.iter_mut().filter(|record| record.is_open(now)) {
+            let is_new = |fingerprint: &[u8; 32]| !record.barred.contains(fingerprint);
+            let barred = fingerprint.filter(is_new);
+            record.barred.extend(barred);
+        }
+        cancelled
+    }
+
     /// The state of an invitation. `has_grant` tells whether its holder can use its export now. That decides, because the
     /// operator can also remove the access by hand, or bring it back with an old copy of the configuration.
-    pub(super) fn state(&self, record: &Record, has_grant: bool, now: Timestamp) -> PeerInvitationState {
+    pub(crate) fn state(&self, record: &Record, has_grant: bool, now: Timestamp) -> PeerInvitationState {
         let Some(holder) = &record.holder else {
             return match (record.is_revoked, now >= record.expires_at) {
                 (true, _) => PeerInvitationState::Revoked,
@@ -133,8 +176,12 @@ impl Ledger {
 
 impl Record {
     /// The name by which the operator refers to it.
-    pub(super) fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         self.digest.get(..ID_DIGITS).unwrap_or_default()
+    }
+
+    fn is_open(&self, now: Timestamp) -> bool {
+        self.holder.is_none() && !self.is_revoked && now < self.expires_at
     }
 }
 
@@ -161,7 +208,7 @@ mod tests {
             accepted_at: at(1),
         });
         let (digest, terms, addresses) = (hex::encode(DIGEST), Terms::default(), Vec::new());
-        Record { digest, terms, addresses, expires_at: at(1000), holder, is_revoked }
+        Record { digest, terms, addresses, expires_at: at(1000), holder, is_revoked, barred: Vec::new() }
     }
 
     #[test]
