@@ -26,6 +26,7 @@ pub(crate) fn values_of(document: &ConfigDocument) -> Option<Config> {
 pub(crate) struct Node {
     file: Option<PathBuf>,
     set: Overrides,
+    state: Option<PathBuf>,
 }
 
 impl Node {
@@ -44,12 +45,16 @@ impl Node {
     pub(crate) fn new(document: Option<&ConfigDocument>, state: &Path) -> Self {
         let source = document.and_then(|document| document.source.as_ref());
         let file = source.map(|source| source.as_path().to_owned()).or_else(|| locate(None));
-        Self { file, set: document.and_then(added).unwrap_or_else(|| stored_overrides(state)) }
+        Self {
+            file,
+            set: document.and_then(added).unwrap_or_else(|| stored_overrides(state)),
+            state: Some(state.to_owned()),
+        }
     }
 
     /// The configuration of a node that is about to start with this file and state directory.
     pub(crate) fn starting(file: Option<&Path>, state: &Path) -> Self {
-        Self { file: locate(file), set: stored_overrides(state) }
+        Self { file: locate(file), set: stored_overrides(state), state: Some(state.to_owned()) }
     }
 
     /// Loads `file`, or else the node's own, together with this process's environment.
@@ -61,7 +66,12 @@ impl Node {
         let real = |file: Option<&Path>| file.and_then(|file| file.canonicalize().ok());
         let nothing = Overrides::default();
         let values = if real(file) == real(own) { &self.set } else { &nothing };
-        dwcp_config::load_with(file, &[Layer { values, name: OVERRIDES_NAME }], environment)
+        dwcp_config::load_for_node(
+            file,
+            self.state.as_deref(),
+            &[Layer { values, name: OVERRIDES_NAME }],
+            environment,
+        )
     }
 
     /// Whether this user lacks permission to read the files that [`Node::load`] needs.

@@ -71,6 +71,19 @@ fn certificate(file: &Path) -> (String, String) {
 }
 
 #[test]
+fn another_node_never_gets_the_files_of_the_packaged_one() {
+    let site = Site::new();
+    fs::write(site.path("dwcp.yaml"), "enabled: true\n").unwrap();
+    let refused = site.renew(&["--dry-run"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--state-dir"), "{refused:?}");
+    let renewed = site.renew(&["--state-dir", site.path("state").to_str().unwrap()]);
+    assert!(
+        renewed.status.success() && site.text("state/certs/server.key").contains("PRIVATE KEY"),
+        "{renewed:?}"
+    );
+}
+
+#[test]
 fn renewal_keeps_names_and_old_files_and_protects_the_key() {
     let site = Site::new();
     let planned = site.renew(&["--dry-run", "--name", "a.example"]);

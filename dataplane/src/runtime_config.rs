@@ -18,7 +18,7 @@ use crate::identity::Fingerprint;
 use crate::network::peer::PeerName;
 use crate::pacing::PathLimits;
 use crate::sync_node::{LocalSources, Temporary};
-use dwcp_fstree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
+use dwcp_fstree::{Base, ExportDirectory, OwnFiles, OwnPaths, Root, Source, open_inside, refusal};
 
 /// An error code with a human-readable message.
 pub type Refusal = Cause;
@@ -38,6 +38,8 @@ pub struct RuntimeConfig {
     pub uplinks: Vec<Uplink>,
     /// Directories that peers may use.
     pub exports: Vec<Export>,
+    /// The files that neither a peer, an order nor a restricted job may touch.
+    pub own_paths: Arc<OwnPaths>,
     /// Tunnel listeners.
     pub tunnels: Vec<Tunnel>,
     /// Targets that peers' tunnels may reach from this node.
@@ -163,6 +165,7 @@ impl Default for RuntimeConfig {
             routing: Routing::default(),
             uplinks: Vec::new(),
             exports: Vec::new(),
+            own_paths: Arc::default(),
             tunnels: Vec::new(),
             tunnel_allow: Vec::new(),
             kernel: crate::bpf::Policy::default(),
@@ -248,6 +251,9 @@ impl RuntimeConfig {
             }],
             None => named.map(export).collect(),
         };
+        if let Some(confinement) = &temporary.confinement {
+            self.own_paths = Arc::clone(&confinement.own_paths);
+        }
         if let Some(peer) = self.peers.first() {
             let tunnel = |path: &String| Tunnel {
                 listen: path.clone(),
@@ -335,6 +341,7 @@ impl RuntimeConfig {
             return Ok((Root::Local { destination: path.to_vec() }, true));
         }
         let (export, directory, below) = self.resolve(peer, path, Access::Write)?;
+        let directory = directory.without(OwnFiles::for_writing(&self.own_paths));
         Ok((Root::Export { directory, destination: below.to_vec() }, export.privileged))
     }
 
@@ -343,12 +350,22 @@ impl RuntimeConfig {
     /// # Errors
     /// The refusal to send to the peer.
     pub fn source(&self, peer: &PeerName, path: &[u8]) -> Result<Source, Refusal> {
+        self.source_without(OwnFiles::for_reading(&self.own_paths), peer, path)
+    }
+
+    /// As [`RuntimeConfig::source`], for a job whose sources share `own_files`.
+    pub(crate) fn source_without(
+        &self,
+        own_files: OwnFiles,
+        peer: &PeerName,
+        path: &[u8],
+    ) -> Result<Source, Refusal> {
         if self.temporary.as_ref().is_some_and(|temporary| temporary.names(path)) {
             return Ok(Source { base: Base::Local, path: path.to_vec() });
         }
         let (export, directory, below) = self.resolve(peer, path, Access::Read)?;
         let base = if export.privileged { Base::PrivilegedExport } else { Base::Export };
-        Ok(Source { base: base(Arc::new(directory)), path: below.to_vec() })
+        Ok(Source { base: base(Arc::new(directory.without(own_files))), path: below.to_vec() })
     }
 
     /// Checks a peer's access to all `paths`. For each, returns its export's directory and whether the job is

@@ -2,17 +2,19 @@
 //! directory as `/`. The dataplane enforces the limit, because the directory is its only export.
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use dwcp_dataplane::sync_node::Confinement;
 use nix::dir::Dir;
 use nix::fcntl::{AtFlags, OFlag};
 use nix::sys::stat::{Mode, fstatat};
 
-use crate::Failure;
+use crate::{Failure, login_files};
 
-/// Parses the arguments after `temporary-node`. Without any, the client may use all files of the account.
-pub(crate) fn parse(arguments: &[OsString]) -> Result<Option<Confinement>, Failure> {
+/// Parses the arguments after `temporary-node`. Without any, the client may use all files of the account. `home`
+/// is that of the login.
+pub(crate) fn parse(arguments: &[OsString], home: Option<&Path>) -> Result<Option<Confinement>, Failure> {
     let wrong = |problem: String| Failure::usage(problem).with_hint(USAGE);
     let mut directory = None;
     let mut is_writable = true;
@@ -38,7 +40,13 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Option<Confinement>, Failu
     let real = directory.canonicalize().ok().filter(|real| real.is_dir());
     let real =
         real.ok_or_else(|| wrong(format!("--restrict: {} is not a directory", directory.display())))?;
-    Ok(Some(Confinement { directory: real.into_os_string().into_vec(), is_writable, is_privileged }))
+    let own_paths = Arc::new(login_files::paths(home));
+    Ok(Some(Confinement {
+        directory: real.into_os_string().into_vec(),
+        is_writable,
+        is_privileged,
+        own_paths,
+    }))
 }
 
 /// The names in a directory of the client's view; none if the path leads outside.
@@ -73,7 +81,7 @@ mod tests {
     fn a_mistyped_restriction_gives_no_access() {
         for line in ["--read-only", "--restrict", "--restrict / --readonly", "--restrict /dev/null", "/srv"] {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            assert!(parse(&words).is_err(), "{line}");
+            assert!(parse(&words, None).is_err(), "{line}");
         }
     }
 }

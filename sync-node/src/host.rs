@@ -31,7 +31,7 @@ use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, home, join, st
 /// The node cannot start or has failed. If the near end has been told why, the message is empty.
 pub async fn serve(arguments: &[OsString]) -> Result<(), Failure> {
     let (home, arguments) = home::parse(arguments);
-    let confinement = confinement::parse(arguments)?;
+    let confinement = confinement::parse(arguments, home.as_deref())?;
     if io::stdin().is_terminal() {
         return Err(Failure::usage(format!(
             "`dwcp temporary-node` is started by `dwcp sync` and {NO_TERMINAL}"

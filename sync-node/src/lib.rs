@@ -10,6 +10,7 @@ mod home;
 mod host;
 mod join;
 pub mod link;
+mod login_files;
 pub mod message;
 mod node;
 mod paths;

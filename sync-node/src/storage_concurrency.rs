@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn a_restricted_key_can_only_lower_the_limit() {
-        let confinement = crate::confinement::parse(&["--restrict".into(), "/usr".into()]).unwrap();
+        let confinement = crate::confinement::parse(&["--restrict".into(), "/usr".into()], None).unwrap();
         assert_eq!([0, 8, 500].map(|limit| granted(limit, confinement.as_ref())), [1, 8, 64]);
         assert_eq!([500, u16::MAX].map(|limit| granted(limit, None)), [500, MAX]);
     }

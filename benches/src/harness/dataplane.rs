@@ -223,7 +223,8 @@ impl Dataplane {
         let mut sources = (path.len() as u16).to_le_bytes().to_vec();
         sources.extend(path);
         let worker = (job % u64::from(self.attached.workers)) as usize;
-        let options = JobOptions { streams: lanes, is_urgent: false, tree: TreeOptions::NONE };
+        let options =
+            JobOptions { streams: lanes, is_urgent: false, is_restricted: false, tree: TreeOptions::NONE };
         let command = SendJob {
             job,
             attempt: 1,

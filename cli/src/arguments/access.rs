@@ -112,6 +112,9 @@ pub(crate) struct Renew {
     /// /etc/dwcp]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+    /// State directory of a stopped node, or of the node with --config
+    #[arg(long, value_name = "DIR", env = "DWCP_STATE_DIR", hide_env_values = true)]
+    pub(crate) state_dir: Option<PathBuf>,
     /// Show what would be done without doing it
     #[arg(long)]
     pub(crate) dry_run: bool,

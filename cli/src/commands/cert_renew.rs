@@ -86,12 +86,17 @@ async fn files(context: &Context, arguments: &Renew) -> Result<Files, CliError> 
             .with_hint("run it there without --addr, or specify a local configuration with --config FILE"));
     }
     if arguments.config.is_some() || !context.has_socket() {
-        let node = Node::find(context, Path::new(STATE_DIRECTORY)).await;
-        let security = node.require(arguments.config.as_deref())?.config.security;
-        let (certificate, key) = (security.certificate_file, security.key_file);
-        return Ok(Files { certificate, key, is_for_next_start: false });
+        return configured_files(context, arguments).await;
     }
     let document = context.client()?.config().await?;
+    // The socket may belong to another node than the one that the operator means.
+    if let Some(state) = &arguments.state_dir {
+        let status = context.client()?.status().await?;
+        let real = |path: &Path| path.canonicalize().ok();
+        if status.state_directory.as_ref().is_some_and(|running| real(Path::new(running)) != real(state)) {
+            return configured_files(context, arguments).await;
+        }
+    }
     let file = |name: &str| {
         let file = document.config[name].as_str().map(PathBuf::from);
         file.ok_or_else(|| {
@@ -107,6 +112,25 @@ async fn files(context: &Context, arguments: &Renew) -> Result<Files, CliError> 
             .iter()
             .any(|it| it == CERTIFICATE_SETTING || it == KEY_SETTING),
     })
+}
+
+/// Finds the paths in the configuration file.
+async fn configured_files(context: &Context, arguments: &Renew) -> Result<Files, CliError> {
+    let node = match &arguments.state_dir {
+        Some(state) => Node::starting(arguments.config.as_deref(), state),
+        None => Node::find(context, Path::new(STATE_DIRECTORY)).await,
+    };
+    let loaded = node.require(arguments.config.as_deref())?;
+    let is_packaged =
+        loaded.files.is_empty() || loaded.files.iter().any(|file| dwcp_config::is_default_location(file));
+    let are_given = [CERTIFICATE_SETTING, KEY_SETTING].iter().all(|key| loaded.origins.contains_key(*key));
+    // The defaults would be the packaged node's files.
+    if arguments.state_dir.is_none() && !is_packaged && !are_given {
+        return Err(CliError::usage("this configuration does not name its certificate, so the path depends on the node's state directory")
+            .with_hint(format!("add --state-dir DIR, which is {STATE_DIRECTORY} unless the node was given another")));
+    }
+    let security = loaded.config.security;
+    Ok(Files { certificate: security.certificate_file, key: security.key_file, is_for_next_start: false })
 }
 
 fn report(context: &Context, renewed: &Renewed, note: &str) -> Result<Code, CliError> {

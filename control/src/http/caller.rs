@@ -36,6 +36,11 @@ impl Caller {
         Self { client: name.clone(), name, auth_method, role: Some(role), why: None }
     }
 
+    /// Whether the caller's jobs must stay away from the node's own files. Those would make it an administrator.
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.role != Some(Role::Admin)
+    }
+
     pub(crate) fn with_reason(self, why: impl Into<String>) -> Self {
         Self { why: Some(why.into()), ..self }
     }

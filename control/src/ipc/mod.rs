@@ -208,6 +208,7 @@ fn send_runtime_config(
     let limits = schedule.begin(&mesh.config, node.now());
     let admission = Admission { open: settings.config.enabled && !node.lock().jobs.is_draining() };
     let tunnels = node.lock().tunnels.effective_tunnels(&mesh.config);
+    runtime_config::send_own_files(socket, &node.own_files())?;
     runtime_config::send(socket, &mesh, &tunnels, limits, admission, generation)?;
     let allocations = crate::monitoring::history::configured(&mesh.config, limits.total, &limits.peers);
     let mut state = node.lock();

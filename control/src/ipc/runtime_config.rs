@@ -5,13 +5,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 
 use dwcp_abi::ipc::{
-    ALL_PEERS, Access, Admission, ConfigEnd, Export, Peer, PeerAddress, Rdma, RelayRate, Setup, Tunnel,
-    TunnelAllow, Uplink,
+    ALL_PEERS, Access, Admission, ConfigEnd, Export, OwnFile, Peer, PeerAddress, Rdma, RelayRate, Setup,
+    Tunnel, TunnelAllow, Uplink,
 };
 use dwcp_job_adapter::transport::transport;
 use dwcp_sys::ipc::{LinkError, send_message};
 
 use crate::mesh::{Basis, Mesh, Right, Target};
+use crate::node::own_files;
 use crate::util::Limits;
 
 /// Sends the transport settings, peers, members and their roles, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
@@ -81,6 +82,14 @@ pub(super) fn send(
     )?;
     send_message(socket, &Setup::Admission(admission))?;
     send_message(socket, &Setup::ConfigEnd(ConfigEnd { generation }))
+}
+
+/// Sends the node's own files. They take effect with the configuration that follows.
+pub(super) fn send_own_files(socket: &UnixStream, files: &[own_files::OwnFile]) -> Result<(), LinkError> {
+    files.iter().try_for_each(|file| {
+        let message = OwnFile { path: file.path.as_os_str().as_bytes(), is_secret: file.is_secret };
+        send_message(socket, &Setup::OwnFile(message))
+    })
 }
 
 fn send_uplinks(

@@ -1,10 +1,34 @@
-//! Keeps an invitation from opening the node's own files. A peer that could read them would have the node's identity, and
-//! one that could write them would have its configuration.
+//! Lists the node's own files for the dataplane, and keeps an invitation from opening them. A peer that could read them
+//! would have the node's identity, and one that could write them would have its configuration.
 use std::path::{Component, Path, PathBuf};
+
+use dwcp_config::Config;
 
 use crate::node::Node;
 
+/// A file of the configuration, or one that the configuration names. It need not exist.
+pub(crate) struct OwnFile {
+    pub(crate) path: PathBuf,
+    /// Otherwise a job may read it.
+    pub(crate) is_secret: bool,
+}
+
 impl Node {
+    /// The own files beside the state and runtime directories, which the dataplane knows itself.
+    pub(crate) fn own_files(&self) -> Vec<OwnFile> {
+        let settings = self.settings();
+        let Config { security, state, api, .. } = &settings.config;
+        let mut secret = dwcp_config::possible_files(settings.source.as_deref());
+        // `dwcp cert renew` writes the new key, and keeps the previous one, under these names.
+        secret.extend(["new", "old"].map(|ending| security.key_file.with_added_extension(ending)));
+        secret.extend([&security.key_file, &state.postgres_password_file].map(PathBuf::clone));
+        let read_only = [&security.certificate_file, &security.ca_file, &state.postgres_ca_file, &api.socket];
+        // An empty path is a key that is not set, and has no absolute form.
+        let own = |path: &Path, is_secret| Some(OwnFile { path: std::path::absolute(path).ok()?, is_secret });
+        let secret = secret.iter().filter_map(|path| own(path, true));
+        secret.chain(read_only.into_iter().filter_map(|path| own(path, false))).collect()
+    }
+
     /// Refuses a directory that contains the node's state, sockets or configuration, or that lies among them. It blocks
     /// on disk.
     pub(crate) fn check_apart_from_own_files(&self, directory: &Path) -> Result<(), String> {

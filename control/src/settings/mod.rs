@@ -183,7 +183,12 @@ fn load_all(
         Layer { values: &shared, name: COMMON },
         Layer { values: &rollout, name: ROLLOUT },
     ];
-    let loaded = dwcp_config::load_with(path, &layers, environment)?;
+    let loaded = dwcp_config::load_for_node(
+        path,
+        sources.overrides.as_deref().and_then(Path::parent),
+        &layers,
+        environment,
+    )?;
     let mut hasher = blake3::Hasher::new();
     for file in &loaded.files {
         // The loader has just read it; a file that vanished since then counts as empty.

@@ -36,6 +36,7 @@ fn revert(database: &mut dyn Database, target: usize) -> Result<u64, Fault> {
     }
     // An earlier version would not keep the rows up to date.
     database.execute(super::peer_identities::DROP, &[])?;
+    database.execute(super::restricted_work::DROP, &[])?;
     Ok(before - unfinished(database)?)
 }
 

@@ -9,7 +9,7 @@ use dwcp_outcome::{Cause, Notes, list, released};
 
 use super::database::{Database, Fault, Row, Value};
 use super::peer_identities::{self, Work};
-use super::{PageQuery, Recovered};
+use super::{PageQuery, Recovered, restricted_work};
 use crate::jobs::{
     Deadline, JobOptions, JobRecord, JobRequest, PinnedAt, SyncRecord, join_filters, join_paths,
     join_safeguards,
@@ -19,8 +19,10 @@ use crate::jobs::{
 pub(super) fn recover(database: &mut dyn Database) -> Result<Recovered, Fault> {
     let mut unfinished = unfinished(database)?;
     let identities = peer_identities::Rows::load(database)?;
+    let restricted = restricted_work::Rows::load(database)?;
     for job in &mut unfinished {
         job.peer_identity = identities.get(Work::Job(job.id), &job.request.peer);
+        Arc::make_mut(&mut job.request).options.is_restricted = restricted.contains(Work::Job(job.id));
     }
     // The newest job is never pruned, so no ID is reused.
     let rows = database.query("SELECT max(id) AS last FROM jobs", &[])?;
@@ -70,6 +72,9 @@ pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<
         options.sync.0.clone().into(),
     ];
     database.execute(INSERT, &values)?;
+    if options.is_restricted {
+        restricted_work::insert(database, Work::Job(record.id))?;
+    }
     update(database, record)
 }
 
@@ -161,6 +166,8 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
         filters: split_filters(&row.bytes("filters")?)?,
         safeguards: safeguards(&row.bytes("safeguards")?)?,
         sync: SyncRecord(row.bytes("sync")?),
+        // Only the jobs that `recover` returns can run, and it looks up their restriction.
+        is_restricted: false,
     };
     let expected_bytes = row.optional_integer("expected_bytes")?.map(i64::cast_unsigned);
     let deadline_ms = row.optional_integer("deadline_ms")?.map(i64::cast_unsigned);

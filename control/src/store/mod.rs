@@ -17,6 +17,7 @@ mod performance;
 #[cfg_attr(not(feature = "postgres"), path = "postgres/absent.rs")]
 mod postgres;
 mod restored_work;
+mod restricted_work;
 mod schema;
 mod sqlite;
 #[cfg(test)]
@@ -233,6 +234,7 @@ impl Store {
                     tracing::info!(component = "store", removed, "old transfers removed");
                 }
                 peer_identities::prune(database)?;
+                restricted_work::prune(database)?;
                 incoming::prune(database, horizon.transfers_ms)?;
                 if let Some(before_ms) = horizon.audit_ms {
                     access::prune(database, before_ms)?;

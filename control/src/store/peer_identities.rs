@@ -29,7 +29,7 @@ pub(super) enum Work {
 pub(super) struct Rows(BTreeMap<(String, String), Identity>);
 
 impl Work {
-    fn key(self) -> String {
+    pub(super) fn key(self) -> String {
         match self {
             Self::Job(id) => format!("job {id}"),
             Self::Watch(id) => format!("watch {id}"),
@@ -68,8 +68,10 @@ pub(super) fn write(
 
 /// Removes the rows of finished jobs and of removed watches and tunnels.
 pub(super) fn prune(database: &mut dyn Database) -> Result<(), Fault> {
-    let sql = "DELETE FROM peer_identities WHERE work NOT IN
-        (SELECT 'job ' || id FROM jobs WHERE finished_ms IS NULL UNION SELECT 'watch ' || id FROM watches
-        UNION SELECT 'tunnel ' || listen FROM tunnels)";
-    database.execute(sql, &[]).map(drop)
+    database.execute(&format!("DELETE FROM peer_identities WHERE work NOT IN ({LIVE_WORK})"), &[]).map(drop)
 }
+
+/// Selects the keys of the unfinished jobs, the watches and the tunnels.
+pub(super) const LIVE_WORK: &str =
+    "SELECT 'job ' || id FROM jobs WHERE finished_ms IS NULL UNION SELECT 'watch ' || id FROM watches
+    UNION SELECT 'tunnel ' || listen FROM tunnels";

@@ -16,6 +16,7 @@ pub(super) fn migrate(database: &mut dyn Database, name: &str) -> Result<(), Sto
     for (number, step) in MIGRATIONS.iter().enumerate().skip(from) {
         database.migrate(step, number + 1).map_err(unusable)?;
     }
+    database.execute(super::restricted_work::CREATE, &[]).map_err(unusable)?;
     database.execute(super::peer_identities::CREATE, &[]).map(drop).map_err(unusable)
 }
 
@@ -38,7 +39,7 @@ pub(super) fn for_postgres(sql: &str) -> String {
 }
 
 /// The tables that a backup copies.
-pub(super) const TABLES: [&str; 9] = [
+pub(super) const TABLES: [&str; 10] = [
     "jobs",
     "api_keys",
     "audit",
@@ -48,6 +49,7 @@ pub(super) const TABLES: [&str; 9] = [
     "incoming",
     "watches",
     "peer_identities",
+    "restricted_work",
 ];
 
 /// The number of migrations. Each new one needs its inverse in `downgrade`.

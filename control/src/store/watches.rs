@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::database::{Database, Fault, Value, atomically};
 use super::peer_identities::{self, Work};
-use super::{Store, StoreError};
+use super::{Store, StoreError, restricted_work};
 
 /// `request` is the JSON of the request, and `pins` the identity of its sources as the dataplane reported it.
 pub(super) const TABLE: &str = "CREATE TABLE watches (
@@ -25,6 +25,8 @@ pub(crate) struct StoredWatch {
     pub(crate) peer_identity: Option<dwcp_config::Identity>,
     /// The watch sends nothing until an operator resumes it.
     pub(crate) is_paused: bool,
+    /// Its transfers must not touch the node's own files, because its latest caller had a role below `admin`.
+    pub(crate) is_restricted: bool,
 }
 
 /// The column `request` of a standing order's watch. Release 0.2.0 cannot parse it, and so never sends it as a transfer.
@@ -40,8 +42,10 @@ impl Store {
         self.run(|database| {
             let mut watches = all(database)?;
             let identities = peer_identities::Rows::load(database)?;
+            let restricted = restricted_work::Rows::load(database)?;
             for watch in &mut watches {
                 watch.peer_identity = identities.get(Work::Watch(watch.id), &watch.request.peer);
+                watch.is_restricted = restricted.contains(Work::Watch(watch.id));
             }
             Ok(watches)
         })
@@ -50,7 +54,17 @@ impl Store {
 
     /// Stores a new watch, or the changes of an existing one.
     pub(crate) async fn write_watch(&self, watch: StoredWatch) -> Result<(), StoreError> {
-        self.run(move |database| atomically(database, |database| write(database, watch))).await
+        self.run(move |database| {
+            atomically(database, |database| {
+                if watch.is_restricted {
+                    restricted_work::insert(database, Work::Watch(watch.id))?;
+                } else {
+                    restricted_work::delete(database, Work::Watch(watch.id))?;
+                }
+                write(database, watch)
+            })
+        })
+        .await
     }
 
     /// Deletes a watch.
@@ -70,7 +84,7 @@ impl Store {
 }
 
 pub(super) fn write(database: &mut dyn Database, watch: StoredWatch) -> Result<(), Fault> {
-    let StoredWatch { id, request, first_order, pins, peer_identity, is_paused } = watch;
+    let StoredWatch { id, request, first_order, pins, peer_identity, is_paused, .. } = watch;
     if let Some(identity) = peer_identity {
         peer_identities::write(database, Work::Watch(id), &request.peer, identity)?;
     }
@@ -95,9 +109,15 @@ pub(super) fn all(database: &mut dyn Database) -> Result<Vec<StoredWatch>, Fault
             Err(_) => serde_json::from_str(&text).map(|request| (request, None)),
         };
         match parsed {
-            Ok((request, first_order)) => {
-                watches.push(StoredWatch { id, request, first_order, pins, peer_identity: None, is_paused })
-            }
+            Ok((request, first_order)) => watches.push(StoredWatch {
+                id,
+                request,
+                first_order,
+                pins,
+                peer_identity: None,
+                is_paused,
+                is_restricted: false,
+            }),
             Err(error) => {
                 tracing::error!(component = "store", id, %error, "a watch cannot be read: create it again")
             }

@@ -48,6 +48,8 @@ pub(crate) struct ActiveWatch {
     pub(crate) peer_identity: Mutex<Option<dwcp_config::Identity>>,
     /// Set from a restore until an operator resumes the watch.
     pub(crate) is_paused: tokio::sync::watch::Sender<bool>,
+    /// See [`StoredWatch::is_restricted`].
+    pub(crate) is_restricted: bool,
     /// Tells the watch's task to stop.
     pub(crate) removed: Notify,
     status: Mutex<Watch>,
@@ -86,7 +88,7 @@ impl Watches {
 
 impl ActiveWatch {
     pub(crate) fn new(stored: StoredWatch) -> Arc<Self> {
-        let StoredWatch { id, request, first_order, pins, peer_identity, is_paused } = stored;
+        let StoredWatch { id, request, first_order, pins, peer_identity, is_paused, is_restricted } = stored;
         let status = Watch {
             schema: Watch::SCHEMA,
             id,
@@ -110,6 +112,7 @@ impl ActiveWatch {
             pins: Mutex::new(pins),
             peer_identity: Mutex::new(peer_identity),
             is_paused: tokio::sync::watch::Sender::new(is_paused),
+            is_restricted,
             removed: Notify::new(),
             status: Mutex::new(status),
         })
@@ -124,6 +127,7 @@ impl ActiveWatch {
             pins: lock(&self.pins).clone(),
             peer_identity: *lock(&self.peer_identity),
             is_paused: *self.is_paused.borrow(),
+            is_restricted: self.is_restricted,
         }
     }
 

@@ -2,6 +2,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
@@ -11,7 +12,7 @@ use dwcp_api::{Problem, RuleFile, SafeguardedRequest, SyncFlag, Watch, WatchList
 use dwcp_outcome::CauseKind;
 use tokio::sync::MappedMutexGuard;
 
-use crate::http::{ApiError, changed, json, not_stored};
+use crate::http::{ApiError, Caller, changed, json, not_stored};
 use crate::store::StoredWatch;
 use crate::transfers::routes::jobs::{check_send, read_request};
 use crate::watches::key_file::{read_rule_files, write_rule_files};
@@ -33,6 +34,7 @@ pub(crate) async fn list(State(handle): State<Arc<WatchesHandle>>) -> Result<Res
         (status = 503, body = Problem), (status = 507, body = Problem)))]
 pub(crate) async fn create(
     State(handle): State<Arc<WatchesHandle>>,
+    Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
@@ -56,16 +58,18 @@ pub(crate) async fn create(
     // The receiver has pinned the destination under its first spelling.
     earlier.iter().for_each(|earlier| request.destination.clone_from(&earlier.request.destination));
     let state = handle.node.files.roots.as_ref().map(|roots| roots.state.clone()).unwrap_or_default();
+    let is_restricted = caller.is_restricted();
     let stored = match &earlier {
         Some(earlier)
             if earlier.request == request
+                && earlier.is_restricted == is_restricted
                 && read_rule_files(&state, earlier.id).is_ok_and(|known| known == rule_files) =>
         {
             warning.iter().for_each(|warning| earlier.note_error(warning));
             return Ok(json(StatusCode::OK, &describe(&handle, earlier)));
         }
         // The pins stay, so that other options cannot make the watch adopt a bare mount point.
-        Some(earlier) => StoredWatch { request, ..earlier.stored() },
+        Some(earlier) => StoredWatch { request, is_restricted, ..earlier.stored() },
         None => {
             let peer_identity = handle.node.lock().jobs.peers.get(&request.peer);
             StoredWatch {
@@ -75,6 +79,7 @@ pub(crate) async fn create(
                 pins,
                 peer_identity,
                 is_paused: false,
+                is_restricted,
             }
         }
     };

@@ -380,6 +380,7 @@ fn serve(
             | Setup::ModelEnd(_)
             | Setup::Roles(_)
             | Setup::Relay(_)
+            | Setup::OwnFile(_)
             | Setup::Rdma(_) => {}
             Setup::Address(further) => peers.push(format!("also at {}", further.address.escape_ascii())),
             Setup::Uplink(uplink) => {

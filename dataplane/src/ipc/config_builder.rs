@@ -1,4 +1,6 @@
 //! Builds a runtime configuration from the messages on the setup socket.
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,6 +70,12 @@ impl Builder {
             Setup::Export(export) => {
                 check("exports", self.config.exports.len())?;
                 self.config.exports.push(Export::from_message(export)?);
+            }
+            Setup::OwnFile(file) => {
+                let own = Arc::make_mut(&mut self.config.own_paths);
+                let paths = if file.is_secret { &mut own.secret } else { &mut own.read_only };
+                check("own files", paths.len())?;
+                paths.push(OsStr::from_bytes(file.path).into());
             }
             Setup::Tunnel(tunnel) => {
                 check("tunnels", self.config.tunnels.len())?;

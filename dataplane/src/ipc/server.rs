@@ -3,12 +3,13 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Attached, IPC_VERSION, STREAM_SOCKET, Setup};
 use dwcp_abi::shm::{NodeCounter, NodeStats};
+use dwcp_fstree::OwnPaths;
 use dwcp_sys::clock::monotonic_ns;
 use dwcp_sys::dir_lock::DirLock;
 use dwcp_sys::fd_passing::peer_credentials;
@@ -109,12 +110,15 @@ pub fn serve(paths: &Paths, manager: ServiceManager, stopped: &dyn Fn() -> bool)
     streams.listen(&paths.runtime).map_err(failed)?;
     let failed =
         |source| ServeError::Socket { path: paths.runtime.join(dwcp_abi::ipc::PATHS_SOCKET), source };
-    crate::jobs::serve_paths(&paths.runtime, &paths.state).map_err(failed)?;
+    let node_directories = vec![std::path::absolute(&paths.state)?, std::path::absolute(&paths.runtime)?];
+    let own_paths = Arc::new(Mutex::new(Arc::new(OwnPaths { node_directories, ..OwnPaths::default() })));
+    crate::jobs::serve_paths(&paths.runtime, &paths.state, Arc::clone(&own_paths)).map_err(failed)?;
     tracing::info!(fingerprint = %identity.fingerprint(), "dataplane ready for control");
     manager.notifier.send("READY=1");
     let mut server = Server {
         identity,
         paths: paths.clone(),
+        own_paths,
         instance: instance(),
         running: None,
         control: None,
@@ -134,6 +138,8 @@ pub fn serve(paths: &Paths, manager: ServiceManager, stopped: &dyn Fn() -> bool)
 struct Server {
     identity: Identity,
     paths: Paths,
+    /// Those of the latest configuration, for the thread that serves paths.
+    own_paths: Arc<Mutex<Arc<OwnPaths>>>,
     instance: u64,
     running: Option<Running>,
     /// The attached control, and the configuration that it is sending.
@@ -290,7 +296,7 @@ impl Server {
         };
         match taken {
             Ok(None) => {}
-            Ok(Some(config)) => {
+            Ok(Some(mut config)) => {
                 let Some(running) = &mut self.running else { return };
                 tracing::info!(
                     generation = config.generation,
@@ -299,6 +305,10 @@ impl Server {
                     "applying configuration"
                 );
                 crate::process::logging::set_level(config.transport.log_level);
+                let mut own_paths = self.own_paths.lock().unwrap_or_else(PoisonError::into_inner);
+                Arc::make_mut(&mut config.own_paths).node_directories.clone_from(&own_paths.node_directories);
+                *own_paths = Arc::clone(&config.own_paths);
+                drop(own_paths);
                 let config = Arc::new(config);
                 running.configure(&config);
                 self.status.kernel.set_peer_addresses(running.node.known_addresses());

@@ -12,11 +12,13 @@ use dwcp_sys::roots::{JobRoot, Role};
 use super::backup_rules::{BackupCandidate, refused};
 use crate::runtime_config::{Refusal, RuntimeConfig};
 use crate::shared::SharedState;
-use dwcp_fstree::{BackupDir, Escaped, Root};
+use dwcp_fstree::{BackupDir, Escaped, Root, refusal};
 
 /// The request of one job.
 pub(super) struct BackupRequest<'a> {
     pub(super) job: JobKey,
+    /// The destination, whose restrictions apply to the directory too.
+    pub(super) root: &'a Root,
     pub(super) destination: &'a JobRoot,
     /// The destination is an existing file, so a relative path starts at its parent.
     pub(super) replaces_file: bool,
@@ -29,7 +31,7 @@ impl BackupRequest<'_> {
     pub(super) fn resolve(self, node: &SharedState) -> Result<BackupDir, Refusal> {
         let root = match self.destination.export {
             Some(_) => self.in_export(node)?,
-            None => Root::Local { destination: bytes(self.joined_to(&self.destination.path)) },
+            None => self.local(self.joined_to(&self.destination.path))?,
         };
         let config = node.config();
         let name = self.destination.export.as_ref().and_then(|_| config.export_name(&self.destination.name));
@@ -62,7 +64,7 @@ impl BackupRequest<'_> {
             if self.is_unnamed(&node.config(), &path) {
                 return Err(refused(ErrorCode::Forbidden, UNNAMED));
             }
-            return Ok(Root::Local { destination: bytes(path) });
+            return self.local(path);
         }
         let outside =
             format!("{option} {}: it lies outside the export of the destination", Escaped(self.path));
@@ -70,6 +72,10 @@ impl BackupRequest<'_> {
         let (config, peer) = (node.config(), node.peer_name(self.job.peer));
         config.source(&peer, &path)?;
         Ok(config.destination(&peer, &path)?.0)
+    }
+
+    fn local(&self, path: PathBuf) -> Result<Root, Refusal> {
+        self.root.with_destination(bytes(path)).map_err(|errno| refusal(errno, "open it", self.path))
     }
 
     /// Whether a temporary node's peer asks for a canonical path outside those that it may write.

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use dwcp_abi::ipc::{
     PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, strings,
 };
 use dwcp_abi::wire::LISTS_BYTES_MAX;
+use dwcp_fstree::{OwnFiles, OwnPaths};
 use dwcp_sys::roots::memory::Memory;
 use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, Role};
 use nix::errno::Errno;
@@ -25,13 +26,14 @@ use nix::errno::Errno;
 ///
 /// # Errors
 /// The system's error if the socket or the thread cannot be created.
-pub fn serve_paths(runtime: &Path, state: &Path) -> io::Result<()> {
+pub fn serve_paths(runtime: &Path, state: &Path, own_paths: Arc<Mutex<Arc<OwnPaths>>>) -> io::Result<()> {
     // Only users who may start transfers may probe paths with the dataplane's rights.
     let listener = dwcp_sys::fs::listen_private(&runtime.join(PATHS_SOCKET))?;
     let state: Arc<Path> = state.into();
     thread::Builder::new().name("paths".to_owned()).spawn(move || {
         for connection in listener.incoming() {
-            if let Err(error) = connection.and_then(|connection| start(connection, &state)) {
+            let own_files = OwnFiles::for_reading(&own_paths.lock().unwrap_or_else(PoisonError::into_inner));
+            if let Err(error) = connection.and_then(|connection| start(connection, &state, own_files)) {
                 tracing::warn!(%error, "a request about a path was not accepted");
                 // A process that is out of descriptors must not spin.
                 thread::sleep(PAUSE_AFTER_ERROR);
@@ -41,7 +43,7 @@ pub fn serve_paths(runtime: &Path, state: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn start(connection: UnixStream, state: &Arc<Path>) -> io::Result<()> {
+fn start(connection: UnixStream, state: &Arc<Path>, own_files: OwnFiles) -> io::Result<()> {
     // Each thread holds one reference.
     if Arc::strong_count(state) > CONNECTIONS_MAX {
         return Err(io::Error::other(format!(
@@ -50,7 +52,7 @@ fn start(connection: UnixStream, state: &Arc<Path>) -> io::Result<()> {
     }
     let state = Arc::clone(state);
     thread::Builder::new().name("path".to_owned()).spawn(move || {
-        if let Err(error) = serve(connection, &state)
+        if let Err(error) = serve(connection, &state, &own_files)
             && error.kind() != io::ErrorKind::UnexpectedEof
         {
             tracing::debug!(%error, "a request about a path was not answered");
@@ -59,7 +61,7 @@ fn start(connection: UnixStream, state: &Arc<Path>) -> io::Result<()> {
     Ok(())
 }
 
-fn serve(mut connection: UnixStream, state: &Path) -> io::Result<()> {
+fn serve(mut connection: UnixStream, state: &Path, own_files: &OwnFiles) -> io::Result<()> {
     connection.set_read_timeout(Some(IDLE_TIMEOUT))?;
     connection.set_write_timeout(Some(IDLE_TIMEOUT))?;
     loop {
@@ -72,20 +74,22 @@ fn serve(mut connection: UnixStream, state: &Path) -> io::Result<()> {
         let mut request = vec![0; length];
         connection.read_exact(&mut request)?;
         let mut body = None;
-        let result =
-            match PathRequest::decode(&request).map_err(io::Error::other)? {
-                PathRequest::Stat(stat) => fs::metadata(OsStr::from_bytes(stat.path))
-                    .map(|found| PathStatus { device: found.dev(), inode: found.ino(), ..SUCCESS }),
-                PathRequest::Pin(paths) => pin(&paths, state).map(|()| SUCCESS),
-                PathRequest::PinMany(many) => {
-                    pin(&PinPaths { paths: many.paths.0, ..many.request }, state).map(|()| SUCCESS)
-                }
-                PathRequest::Watch(id) => return watch(connection, id, state),
-                PathRequest::Sample(paths) => super::source_sample::sample(&paths).map(|sampled| {
-                    body = Some(sampled);
-                    SUCCESS
-                }),
-            };
+        let result = match PathRequest::decode(&request).map_err(io::Error::other)? {
+            PathRequest::Stat(stat) => fs::metadata(OsStr::from_bytes(stat.path)).map(|found| PathStatus {
+                device: found.dev(),
+                inode: found.ino(),
+                ..SUCCESS
+            }),
+            PathRequest::Pin(paths) => pin(&paths, state).map(|()| SUCCESS),
+            PathRequest::PinMany(many) => {
+                pin(&PinPaths { paths: many.paths.0, ..many.request }, state).map(|()| SUCCESS)
+            }
+            PathRequest::Watch(id) => return watch(connection, id, state),
+            PathRequest::Sample(paths) => super::source_sample::sample(&paths, own_files).map(|sampled| {
+                body = Some(sampled);
+                SUCCESS
+            }),
+        };
         let status = result.unwrap_or_else(|error| PathStatus {
             errno: error.raw_os_error().unwrap_or(Errno::EIO as i32).cast_unsigned(),
             ..SUCCESS

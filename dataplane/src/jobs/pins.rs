@@ -272,7 +272,9 @@ pub(crate) fn pin(
 /// Describes a destination as a [`JobRoot`] with this `name`.
 pub(crate) fn destination_root(name: &[u8], root: &Root) -> Result<JobRoot, Refusal> {
     match root {
-        Root::Local { destination } => Ok(JobRoot::local(destination, Role::Destination)),
+        Root::Local { destination } | Root::Restricted { destination, .. } => {
+            Ok(JobRoot::local(destination, Role::Destination))
+        }
         Root::Export { directory, destination } => {
             let export = directory.try_clone().map_err(|errno| refusal(errno, "open it", name))?;
             let (name, path) = (name.to_vec(), destination.clone());
@@ -286,7 +288,7 @@ pub(crate) fn source_root(index: usize, source: &Source) -> JobRoot {
     let path = source.path.clone();
     match &source.base {
         // A provider's path gets a pin only as far as it exists.
-        Base::Local | Base::Provided(_) => JobRoot::local(&path, Role::Source),
+        Base::Local | Base::Restricted(_) | Base::Provided(_) => JobRoot::local(&path, Role::Source),
         Base::Export(export) | Base::PrivilegedExport(export) => {
             // Two exports may have the same path below them.
             let name = [format!("source {} (", index + 1).as_bytes(), source.shown(), b")"].concat();

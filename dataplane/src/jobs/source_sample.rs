@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use dwcp_abi::codec::{Encoded as _, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{SamplePaths, SampledPaths, strings};
 use dwcp_compression::Choice;
-use dwcp_fstree::{Base, Source};
+use dwcp_fstree::{Base, OwnFiles, Source};
 use dwcp_order_storage::{Tree, estimate_all};
 
-/// Returns an encoded [`SampledPaths`].
-pub(super) fn sample(request: &SamplePaths<'_>) -> io::Result<Vec<u8>> {
+/// Returns an encoded [`SampledPaths`]. The sample may become a quote for any caller, so it omits the node's own files.
+pub(super) fn sample(request: &SamplePaths<'_>, own_files: &OwnFiles) -> io::Result<Vec<u8>> {
     let tree = |path: &[u8]| Tree {
-        source: Source { base: Base::Local, path: path.to_vec() },
+        source: Source { base: Base::Restricted(own_files.clone()), path: path.to_vec() },
         options: request.options,
         filters: request.filters.to_vec(),
     };

@@ -9,13 +9,18 @@ use dwcp_engine::JobKey;
 
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
-use dwcp_fstree::{Base, Source, SyncSpec};
+use dwcp_fstree::{Base, OwnFiles, Source, SyncSpec};
 
 /// The paths that a job sends.
 #[derive(Debug)]
 pub enum SourcePaths {
     /// The local operator chose them.
-    Local(Vec<Vec<u8>>),
+    Local {
+        /// The absolute paths.
+        paths: Vec<Vec<u8>>,
+        /// The job must not touch the node's own files.
+        is_restricted: bool,
+    },
     /// A peer fetches them from exports; the list is encoded as in its request.
     Exported(Vec<u8>),
 }
@@ -24,7 +29,7 @@ impl SourcePaths {
     /// The paths in the job's command, and then those in its lists.
     pub(super) fn all(&self, sync: &SyncSpec) -> Result<Vec<Vec<u8>>, Refusal> {
         let mut paths = match self {
-            Self::Local(paths) => paths.clone(),
+            Self::Local { paths, .. } => paths.clone(),
             Self::Exported(list) => strings(list)
                 .map(|path| path.map(<[u8]>::to_vec))
                 .collect::<Result<_, _>>()
@@ -48,10 +53,16 @@ impl SourcePaths {
     ) -> Result<Vec<Source>, Refusal> {
         let paths = self.all(sync)?;
         let config = node.config();
-        if let Self::Local(_) = self {
+        let own_files = if sync.has(SyncFlag::RemoveSourceFiles) {
+            OwnFiles::for_writing(&config.own_paths)
+        } else {
+            OwnFiles::for_reading(&config.own_paths)
+        };
+        if let Self::Local { is_restricted, .. } = *self {
+            let local = if is_restricted { Base::Restricted(own_files) } else { Base::Local };
             let source = |path| {
                 let provider = config.temporary.as_ref().and_then(|temporary| temporary.providers.get(&path));
-                Source { base: provider.cloned().map_or(Base::Local, Base::Provided), path }
+                Source { base: provider.cloned().map_or_else(|| local.clone(), Base::Provided), path }
             };
             return Ok(paths.into_iter().map(source).collect());
         }
@@ -63,7 +74,7 @@ impl SourcePaths {
             if sync.has(SyncFlag::RemoveSourceFiles) {
                 config.destination(&peer, path)?;
             }
-            let mut source = config.source(&peer, path)?;
+            let mut source = config.source_without(own_files.clone(), &peer, path)?;
             // The sources of one export share a descriptor, because they can outnumber the limit on open files.
             if let Base::Export(export) | Base::PrivilegedExport(export) = &mut source.base {
                 let prefix = &path[..path.len() - source.path.len()];

@@ -46,7 +46,7 @@ pub fn start_stream_receiver(
     let serial = node.next_serial();
     let previous_thread = node.receive_trees.take_ending(job);
     let shared = Arc::clone(node);
-    let (Destination::Exported(path) | Destination::Local(path)) = &destination;
+    let (Destination::Exported(path) | Destination::Local { path, .. }) = &destination;
     let path = path.clone();
     let hold = node.holds.take(job);
     let thread = thread::Builder::new().name(format!("join-{}", job.id)).spawn(move || {

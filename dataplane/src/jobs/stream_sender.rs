@@ -40,7 +40,7 @@ pub fn start_stream_sender(
     let serial = node.next_serial();
     let mut first = Attempt { worker, serial, commands: received };
     let mut next = None;
-    if let SourcePaths::Local(_) = sources {
+    if let SourcePaths::Local { .. } = sources {
         match node.resumable_streams.resume(job.id, first) {
             Ok(()) => return Ok(SendTree { serial, commands }),
             Err(attempt) => first = attempt,
@@ -90,7 +90,7 @@ fn open(
     job: JobKey,
     sources: SourcePaths,
 ) -> Result<(Arc<Content>, EntryHeader, Origin), Refusal> {
-    if let SourcePaths::Local(_) = sources {
+    if let SourcePaths::Local { .. } = sources {
         let cannot_spool = |error: std::io::Error| {
             Refusal::new(ErrorCode::Io, format!("cannot spool a stream: {error}"))
                 .with_errno(error.raw_os_error())

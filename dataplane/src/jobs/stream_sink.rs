@@ -60,7 +60,7 @@ impl Sink {
                     joined.previous_version().and_then(|replaced| access.replaced_unhashed(node, replaced));
                 Ok((Self::File(joined, fsync), replaced.map(Arc::new)))
             }
-            Destination::Local(_) => {
+            Destination::Local { .. } => {
                 let failed = |error: std::io::Error| {
                     Refusal::new(
                         ErrorCode::Io,

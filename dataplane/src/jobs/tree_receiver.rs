@@ -45,7 +45,12 @@ pub enum Destination {
     /// A path in an export, chosen by the peer.
     Exported(Vec<u8>),
     /// A path chosen by the local operator.
-    Local(Vec<u8>),
+    Local {
+        /// The absolute path.
+        path: Vec<u8>,
+        /// The job must not touch the node's own files.
+        is_restricted: bool,
+    },
 }
 
 /// The parameters of a receiving job's thread.
@@ -86,7 +91,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
         // logged.
         previous_thread.map(thread::JoinHandle::join);
         let watch = shared.stalls.watch_thread(job);
-        let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
+        let (Destination::Exported(path) | Destination::Local { path, .. }) = &tree.destination;
         let log = FailureLog::new(&shared, job, path);
         let (receiver, may_read, report, watch_pin, acceptance, partial_tag, result) =
             match open(&shared, tree, &watch) {

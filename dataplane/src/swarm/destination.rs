@@ -104,6 +104,7 @@ fn backup_root(location: &Location, given: &Path, replaces_file: bool) -> Result
     let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
     Ok(match location.root()? {
         Root::Local { .. } => Some(Root::Local { destination: bytes(&path) }),
+        Root::Restricted { own_files, .. } => Some(Root::Restricted { destination: bytes(&path), own_files }),
         Root::Export { directory, .. } => {
             path.strip_prefix(&export).ok().map(|below| Root::Export { directory, destination: bytes(below) })
         }

@@ -1,4 +1,5 @@
-//! Resolves the local paths that control names for orders. Every function may block on the file system.
+//! Resolves the local paths that control names for orders. Every function may block on the file system. An order does
+//! not record the role of its caller, so none may touch the node's own files.
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path};
@@ -6,7 +7,7 @@ use std::sync::Arc;
 
 use dwcp_abi::ipc::swarm::LocalPath;
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fstree::{Base, ExportDirectory, Root, Source, refusal};
+use dwcp_fstree::{Base, ExportDirectory, OwnFiles, Root, Source, refusal};
 use nix::errno::Errno;
 use nix::sys::statvfs::{Statvfs, statvfs};
 
@@ -53,19 +54,21 @@ impl Location {
     }
 
     pub(super) fn source(&self) -> Result<Source, Refusal> {
-        let base = match self.directory()?.map(Arc::new) {
-            None => Base::Local,
-            Some(directory) if self.privileged => Base::PrivilegedExport(directory),
-            Some(directory) => Base::Export(directory),
+        let own_files = OwnFiles::for_reading(&self.config.own_paths);
+        let export = if self.privileged { Base::PrivilegedExport } else { Base::Export };
+        let base = match self.directory()? {
+            None => Base::Restricted(own_files),
+            Some(directory) => export(Arc::new(directory.without(own_files))),
         };
         Ok(Source { base, path: self.path.clone() })
     }
 
     pub(super) fn root(&self) -> Result<Root, Refusal> {
         let destination = self.path.clone();
+        let own_files = OwnFiles::for_writing(&self.config.own_paths);
         Ok(match self.directory()? {
-            None => Root::Local { destination },
-            Some(directory) => Root::Export { directory, destination },
+            None => Root::Restricted { destination, own_files },
+            Some(directory) => Root::Export { directory: directory.without(own_files), destination },
         })
     }
 

@@ -35,8 +35,10 @@ impl ReleaseLocation {
     }
 
     pub(super) fn open(&self, restores: Option<[u8; 32]>) -> Result<Release, Refusal> {
+        let directory = self.directory.root()?;
+        directory.check_rename(&self.name)?;
         let spec = ReleaseSpec {
-            directory: self.directory.root()?,
+            directory,
             path: &[&self.directory.export[..], &self.directory.path].join(&b'/'),
             name: &self.name,
             source_path: &self.source_path,

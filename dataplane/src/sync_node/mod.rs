@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use dwcp_fstree::{ExportDirectory, Provider};
+use dwcp_fstree::{ExportDirectory, OwnFiles, Provider};
 use dwcp_sys::roots::Confined as _;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
+pub use dwcp_fstree::OwnPaths;
 pub use local_sources::LocalSources;
 pub(crate) use partial_tag::PartialTag;
 
@@ -58,6 +59,8 @@ pub struct Confinement {
     pub is_writable: bool,
     /// The peer may set owners and create devices, as in a `privileged` export.
     pub is_privileged: bool,
+    /// The files with which the peer could lift its confinement.
+    pub own_paths: Arc<OwnPaths>,
 }
 
 impl Confinement {
@@ -69,7 +72,9 @@ impl Confinement {
         let root = open(&self.directory[..], OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
         let names: Vec<_> =
             path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).collect();
-        ExportDirectory::new(root, &self.directory).open_directory(&names)
+        let directory = ExportDirectory::new(root, &self.directory).open_directory(&names)?;
+        OwnFiles::for_reading(&self.own_paths).check_directory(&directory)?;
+        Ok(directory)
     }
 }
 

@@ -33,7 +33,7 @@ impl Node {
     }
 
     fn submit_send(&mut self, peer: &str, job: u64, attempt: u32, sources: &[&Path], destination: &str) {
-        let options = JobOptions { streams: 0, is_urgent: false, tree: self.tree };
+        let options = JobOptions { streams: 0, is_urgent: false, is_restricted: false, tree: self.tree };
         let filters = self.filters.clone();
         let sources = list(sources);
         let (peer, destination) = (peer.as_bytes(), destination.as_bytes());
@@ -42,7 +42,7 @@ impl Node {
     }
 
     pub(crate) fn fetch(&mut self, job: u64, sources: &[&str], destination: &Path) {
-        let options = JobOptions { streams: 0, is_urgent: false, tree: self.tree };
+        let options = JobOptions { streams: 0, is_urgent: false, is_restricted: false, tree: self.tree };
         let filters = self.filters.clone();
         let sources: Vec<&Path> = sources.iter().map(Path::new).collect();
         let sources = list(&sources);

@@ -120,7 +120,7 @@ impl Site {
             attempt: 1,
             peer: b"peer",
             destination: b"data/",
-            options: JobOptions { streams: 0, is_urgent: false, tree },
+            options: JobOptions { streams: 0, is_urgent: false, is_restricted: false, tree },
             filters: &[],
             sources: &list(&[Path::new(SOURCE)]),
         });

@@ -15,6 +15,7 @@ mod hooks;
 mod incoming;
 mod members;
 mod multipath;
+mod own_files;
 mod pair;
 mod pairing;
 mod path;

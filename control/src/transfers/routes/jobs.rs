@@ -2,6 +2,7 @@
 //! becomes a job, and is durable before the response is sent.
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
@@ -14,7 +15,7 @@ use dwcp_api::{
 use dwcp_job_adapter::check::{Invalid, check_limit, check_paths, check_request, check_size};
 use dwcp_resilience::{Admission, Refusal};
 
-use crate::http::{ApiError, ListLimit, changed, idempotency_key, json, read_json, read_json_up_to};
+use crate::http::{ApiError, Caller, ListLimit, changed, idempotency_key, json, read_json, read_json_up_to};
 use crate::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, PinnedAt};
 use crate::node::Node;
 use crate::node::state::NodeState;
@@ -30,12 +31,14 @@ use crate::transfers::TransfersHandle;
         (status = 503, body = Problem), (status = 507, body = Problem)))]
 pub(crate) async fn create(
     State(handle): State<Arc<TransfersHandle>>,
+    Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
     let request = read_request(&headers, body).await?;
-    let (job, lists) = check_request(&request)?;
+    let (mut job, lists) = check_request(&request)?;
+    job.options.is_restricted = caller.is_restricted();
     let watch_pins = request.watch_key_and_pins();
     let has_watch_pins = watch_pins.is_some();
     let parsed = super::deadlines::parse(&request, handle.node.now().unix_ms);
@@ -142,6 +145,8 @@ async fn replay(
     let mut first = JobRequest::clone(&record.request);
     first.options.priority = request.options.priority;
     first.options.bandwidth_limit.clone_from(&request.options.bandwidth_limit);
+    // The store has the caller's restriction only while the job is unfinished.
+    first.options.is_restricted = request.options.is_restricted;
     // A relative deadline resolves to a different time in each request, so it is not compared either.
     first.deadline = request.deadline;
     // With `--delete-before`, commands up to 0.5.0 lower `max_delete` by a number that differs between runs.

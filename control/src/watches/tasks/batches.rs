@@ -110,7 +110,7 @@ impl Batches {
         let encode = |batch: &ChangeBatch| {
             let request = watch.request.for_batch(batch).in_watch(watch_key);
             let (options, lists) = JobOptions::new(&request).ok()?;
-            let job = JobRequest::new(&request, options);
+            let job = JobRequest::new(&request, JobOptions { is_restricted: watch.is_restricted, ..options });
             dwcp_job_adapter::encode::fits_the_ring(&job).then_some((job, lists))
         };
         // The paths may not fit next to very long filters.

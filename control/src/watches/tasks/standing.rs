@@ -59,6 +59,7 @@ async fn try_reconcile(handle: &WatchesHandle) -> anyhow::Result<()> {
             pins: Vec::new(),
             peer_identity: None,
             is_paused,
+            is_restricted: true,
         };
         handle.node.store.write_watch(stored.clone()).await?;
         table.insert(id, ActiveWatch::new(stored));

@@ -42,7 +42,12 @@ const URGENCY: Urgency = Urgency { weight: 4, due_in_ms: 5, bytes_left: 6, promi
 
 #[test]
 fn commands() {
-    let options = JobOptions { streams: 0x0102, is_urgent: true, tree: TreeOptions::SKIP_UNCHANGED };
+    let options = JobOptions {
+        streams: 0x0102,
+        is_urgent: true,
+        is_restricted: false,
+        tree: TreeOptions::SKIP_UNCHANGED,
+    };
     let (job, attempt, peer) = (0x1112_1314_1516_1718, 0x2122_2324, &b"peer"[..]);
     let (destination, sources) = (&b"/d"[..], &b"\x02\0/a\x03\0/bc"[..]);
     let filters = &b"\x02\x03\0*.o"[..];
@@ -432,6 +437,7 @@ fn setup() {
             bytes_per_s: 0x0102_0304,
             is_standby: true,
         }),
+        Setup::OwnFile(ipc::OwnFile { path: b"/etc/dwcp/config.yaml", is_secret: true }),
     ];
     let mut text = format!("version {IPC_VERSION}\nenvelope at most {ENVELOPE_MAX}\n");
     for message in all {
@@ -456,6 +462,7 @@ fn setup() {
             Setup::Relay(_) => "Relay",
             Setup::Address(_) => "Address",
             Setup::Uplink(_) => "Uplink",
+            Setup::OwnFile(_) => "OwnFile",
         };
         writeln!(text, "{name} {}", hex(&message)).unwrap();
     }

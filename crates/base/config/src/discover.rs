@@ -16,18 +16,34 @@ pub fn locate(explicit: Option<&Path>, environment: Option<PathBuf>) -> Option<P
     if let Some(path) = explicit {
         return Some(path.to_owned());
     }
-    environment
-        .filter(|path| !path.as_os_str().is_empty())
-        .or_else(|| default_location(Path::new("/etc/dwcp")))
+    environment.filter(|path| !path.as_os_str().is_empty()).or_else(|| default_location(Path::new(DIRECTORY)))
 }
 
 /// The first default location that exists. If the directory cannot be searched, returns the installed path, so that
 /// opening it reports the error.
 fn default_location(directory: &Path) -> Option<PathBuf> {
-    let mut places = ["v3/config.yaml", INSTALLED, "dwcp.yaml"].iter().map(|name| directory.join(name));
+    let mut places = DEFAULT_NAMES.iter().map(|name| directory.join(name));
     places
         .find(|path| path.exists())
         .or_else(|| Some(directory.join(INSTALLED)).filter(|path| may_exist(path)))
+}
+
+/// Whether a file is, or is an overlay of, one that a node finds without `--config`.
+#[must_use]
+pub fn is_default_location(path: &Path) -> bool {
+    let is_default =
+        |file: &PathBuf| DEFAULT_NAMES.iter().any(|name| *file == Path::new(DIRECTORY).join(name));
+    possible_layers(&std::path::absolute(path).unwrap_or_default()).iter().any(is_default)
+}
+
+/// All files that a node with the configuration file `path` reads, or would read at its next start if they existed.
+#[must_use]
+pub fn possible_files(path: Option<&Path>) -> Vec<PathBuf> {
+    let mut files = path.map(possible_layers).unwrap_or_default();
+    if path.is_none_or(is_default_location) {
+        files.extend(DEFAULT_NAMES.iter().flat_map(|name| possible_layers(&Path::new(DIRECTORY).join(name))));
+    }
+    files
 }
 
 /// Whether the path exists or its existence cannot be determined.
@@ -88,8 +104,32 @@ pub fn load_with(
     above: &[Layer<'_>],
     environment: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Loaded, Diagnostics> {
+    load_for_node(path, None, above, environment)
+}
+
+/// Like [`load_with`], for the node with the state directory `state`. Unless it has the packaged node's state directory or
+/// configuration, its certificates are in that directory by default, so that two nodes of one host never share them.
+///
+/// # Errors
+/// All errors in the configuration.
+pub fn load_for_node(
+    path: Option<&Path>,
+    state: Option<&Path>,
+    above: &[Layer<'_>],
+    environment: impl IntoIterator<Item = (String, String)>,
+) -> Result<Loaded, Diagnostics> {
     let files = path.map(layers).unwrap_or_default();
     let mut loader = Loader::new();
+    // Commands get these paths from the node, and have another working directory.
+    let state = state.and_then(|state| std::path::absolute(state).ok());
+    if let Some(state) =
+        state.filter(|state| state != Path::new(PACKAGED_STATE) && !path.is_some_and(is_default_location))
+    {
+        let security = &mut loader.config.security;
+        for file in [&mut security.certificate_file, &mut security.key_file, &mut security.ca_file] {
+            *file = state.join("certs").join(file.file_name().unwrap_or_default());
+        }
+    }
     if let Some(environment) = path.and_then(environment_of_name) {
         loader.config.environment = environment;
     }
@@ -164,15 +204,19 @@ pub fn parse_known(text: &str, name: &str) -> Result<(Config, Vec<Diagnostic>), 
 
 /// The files to read for `path`, in order: an overlay's base file, `path`, and the siblings of `v3/config.yaml`.
 fn layers(path: &Path) -> Vec<PathBuf> {
+    possible_layers(path).into_iter().filter(|file| file == path || may_exist(file)).collect()
+}
+
+/// Like [`layers`], including those that do not exist.
+fn possible_layers(path: &Path) -> Vec<PathBuf> {
     let parent = path.parent().unwrap_or(Path::new(""));
     let mut files = Vec::new();
     if environment_of_name(path).is_some() {
-        files.extend(Some(parent.join("dwcp.yaml")).filter(|base| may_exist(base)));
+        files.push(parent.join("dwcp.yaml"));
     }
     files.push(path.to_owned());
     if path.ends_with("v3/config.yaml") {
-        let siblings = ["resources.yaml", "security.yaml"].map(|name| parent.join(name));
-        files.extend(siblings.into_iter().filter(|sibling| may_exist(sibling)));
+        files.extend(["resources.yaml", "security.yaml"].map(|name| parent.join(name)));
     }
     files
 }
@@ -209,12 +253,39 @@ fn open_error(error: &std::io::Error) -> String {
 }
 
 const INSTALLED: &str = "config.yaml";
+/// The directory of the default locations, and their names in the order in which they are tried.
+const DIRECTORY: &str = "/etc/dwcp";
+const DEFAULT_NAMES: [&str; 3] = ["v3/config.yaml", INSTALLED, "dwcp.yaml"];
+/// The packaged node has its state in this directory.
+const PACKAGED_STATE: &str = "/var/lib/dwcp/state";
 /// Maximum size of a configuration file.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_packaged_node_has_its_certificates_in_etc() {
+        let key = |state: &str| {
+            load_for_node(None, Some(Path::new(state)), &[], []).unwrap().config.security.key_file
+        };
+        assert_eq!(key("/var/lib/dwcp/state/"), Path::new("/etc/dwcp/certs/server.key"));
+        assert_eq!(key("/srv/second"), Path::new("/srv/second/certs/server.key"));
+        assert!(is_default_location(Path::new("/etc/dwcp/dwcp.production.yaml")));
+        assert!(!is_default_location(Path::new("/etc/dwcp/second.yaml")));
+    }
+
+    #[test]
+    fn files_that_would_take_precedence_are_possible_files() {
+        let has = |path: Option<&str>, file: &str| possible_files(path.map(Path::new)).contains(&file.into());
+        assert!(
+            has(None, "/etc/dwcp/config.yaml")
+                && has(Some("/etc/dwcp/config.yaml"), "/etc/dwcp/v3/security.yaml")
+        );
+        assert!(has(Some("/srv/dwcp.staging.yaml"), "/srv/dwcp.yaml"));
+        assert!(!has(Some("/srv/config.yaml"), "/etc/dwcp/config.yaml"));
+    }
 
     #[test]
     fn unsearchable_directory_is_not_treated_as_empty() {

@@ -52,8 +52,8 @@ pub use choice::choose;
 pub use deadline::LocalClock;
 pub use diagnostic::{Diagnostic, Diagnostics};
 pub use discover::{
-    FILE_BYTES_MAX, Layer, is_unreadable, load, load_with, locate, parse, parse_known, parse_with_warnings,
-    read_overrides,
+    FILE_BYTES_MAX, Layer, is_default_location, is_unreadable, load, load_for_node, load_with, locate, parse,
+    parse_known, parse_with_warnings, possible_files, read_overrides,
 };
 pub use fleet::{Fleet, OwnerKey};
 pub use ignored_keys::instead;

@@ -23,6 +23,8 @@ pub struct JobOptions {
     pub safeguards: Safeguards,
     /// All other options. Only the dataplane reads them, so they stay encoded.
     pub sync: SyncRecord,
+    /// The job must not touch the node's own files. The caller's role decides this, and not the request.
+    pub is_restricted: bool,
 }
 
 impl JobOptions {
@@ -36,7 +38,19 @@ impl JobOptions {
         let tree = flags.fold(TreeOptions::NONE, |tree, option| tree.with(option.row().tree, true));
         let TransferOptions { streams, priority, bandwidth_limit, filters, .. } = request.options.clone();
         let safeguards = request.safeguards.clone();
-        Ok((Self { streams, priority, bandwidth_limit, tree, filters, safeguards, sync }, lists))
+        Ok((
+            Self {
+                streams,
+                priority,
+                bandwidth_limit,
+                tree,
+                filters,
+                safeguards,
+                sync,
+                is_restricted: false,
+            },
+            lists,
+        ))
     }
 
     /// Whether the job only reports what it would change.

@@ -7,6 +7,7 @@ use dwcp_outcome::{Cause, CauseKind};
 use nix::errno::Errno;
 
 use crate::hints::hint;
+use crate::own_files::{OWN_FILE, REFUSAL};
 use crate::volume_index::VolumeIndex;
 
 pub(crate) use dwcp_outcome::shortened;
@@ -171,6 +172,9 @@ impl EntryError {
 
 /// The cause of a failed system call that tried to `action` the path.
 pub fn refusal(errno: Errno, action: &str, path: &[u8]) -> Cause {
+    if errno == OWN_FILE {
+        return Cause::new(ErrorCode::Forbidden, format!("cannot {action}: {REFUSAL}")).with_path(path);
+    }
     let reason = format!("cannot {action}: {}{}", errno.desc(), hint(errno, path));
     Cause::new(code(errno), reason).with_path(path).with_errno(errno as i32)
 }

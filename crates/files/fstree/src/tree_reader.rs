@@ -1,5 +1,6 @@
 //! Opens the files of a source or destination by their entry names, in any order. `crates/fleet/order-storage` reads the pieces of
 //! an order with it. It opens only regular files, and follows a symlink inside the tree only if an option asks for that.
+use crate::own_files::{OWN_FILE, OwnFiles, Reserved};
 use crate::paths::beneath::{self, Links};
 use crate::paths::export::{Cursor, ExportDirectory};
 use crate::paths::regular::is_regular;
@@ -26,6 +27,7 @@ pub struct TreeReader {
     last: Option<(Vec<u8>, Arc<OwnedFd>)>,
     /// The destination's symlinks to directories are followed.
     keeps_dirlinks: bool,
+    own_files: OwnFiles,
 }
 
 #[derive(Debug)]
@@ -41,25 +43,35 @@ enum Top {
 }
 
 impl TreeReader {
-    pub(crate) fn of_source(directory: OwnedFd) -> Self {
+    pub(crate) fn of_source(directory: OwnedFd, own_files: OwnFiles) -> Self {
         // The file system stays known, so its files need no statfs(2).
-        Self::new(Top::Source { _system: FileSystem::of(&directory), directory })
+        Self::new(Top::Source { _system: FileSystem::of(&directory), directory }, own_files)
     }
 
-    pub(crate) fn of_linked_source(export: Option<Arc<ExportDirectory>>, path: Vec<u8>, last: Links) -> Self {
-        Self::new(Top::LinkedSource { export, path, last })
+    pub(crate) fn of_linked_source(
+        export: Option<Arc<ExportDirectory>>,
+        path: Vec<u8>,
+        last: Links,
+        own_files: OwnFiles,
+    ) -> Self {
+        Self::new(Top::LinkedSource { export, path, last }, own_files)
     }
 
     pub(crate) fn of_provider(provider: Arc<dyn Provider>, path: Vec<u8>) -> Self {
-        Self::new(Top::Provided { provider, path })
+        Self::new(Top::Provided { provider, path }, OwnFiles::default())
     }
 
-    pub(crate) fn of_destination(export: Option<ExportDirectory>, path: Vec<u8>, tag: [u8; 8]) -> Self {
-        Self::new(Top::Destination { export, path, names: TemporaryNames::new(tag) })
+    pub(crate) fn of_destination(
+        export: Option<ExportDirectory>,
+        path: Vec<u8>,
+        tag: [u8; 8],
+        own_files: OwnFiles,
+    ) -> Self {
+        Self::new(Top::Destination { export, path, names: TemporaryNames::new(tag) }, own_files)
     }
 
-    fn new(top: Top) -> Self {
-        Self { top: Arc::new(top), last: None, keeps_dirlinks: false }
+    fn new(top: Top, own_files: OwnFiles) -> Self {
+        Self { top: Arc::new(top), last: None, keeps_dirlinks: false, own_files }
     }
 
     /// Follows a destination's symlinks to directories, as its receiver does under `--keep-dirlinks`.
@@ -91,7 +103,13 @@ impl TreeReader {
     /// As [`TreeReader::open`], and also returns the open file's status, which may come from an attribute cache.
     pub fn open_with_status(&mut self, name: &[u8], flags: u8) -> Result<(OwnedFd, FileStat), Errno> {
         let (directory, leaf) = self.locate(name, flags)?;
-        open_file(&directory, &leaf)
+        let (file, status) = open_file(&directory, &leaf)?;
+        if self.own_files.contains(&status)
+            || self.own_files.reserves(&directory, &leaf) == Some(Reserved::Own)
+        {
+            return Err(OWN_FILE);
+        }
+        Ok((file, status))
     }
 
     /// Opens the partial file of an object at the destination.
@@ -110,6 +128,7 @@ impl TreeReader {
     pub fn is_vacant(&mut self, name: &[u8], flags: u8) -> bool {
         let is_vacant = if name.is_empty() {
             self.top.open().and_then(|top| {
+                self.own_files.check_directory(&top)?;
                 let mut listing =
                     Dir::openat(&top, c".", OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
                 Ok(listing.iter().flatten().all(|entry| matches!(entry.file_name().to_bytes(), b"." | b"..")))
@@ -131,6 +150,7 @@ impl TreeReader {
         (0..=components.len())
             .rev()
             .find_map(|depth| Cursor::new(export.as_ref()).ok()?.walk(&components[..depth]).ok())
+            .filter(|directory| self.own_files.check_directory(directory).is_ok())
     }
 
     fn locate_partial(&mut self, name: &[u8], flags: u8) -> Result<(Arc<OwnedFd>, Vec<u8>), Errno> {
@@ -147,6 +167,7 @@ impl TreeReader {
         if let Top::LinkedSource { export, path, last } = &*self.top {
             let components = joined(export.as_deref(), path, name)?;
             let (directory, leaf) = Cursor::new(export.as_deref())?.locate(&components, *last)?;
+            self.own_files.check_entry(&directory, &leaf)?;
             return Ok((Arc::new(directory), leaf));
         }
         let (parent, leaf) = split(name);
@@ -160,7 +181,9 @@ impl TreeReader {
             {
                 let components = components(export.as_ref(), path)?;
                 let (leaf, parents) = components.split_last().ok_or(Errno::ENOENT)?;
-                return Ok((Arc::new(Cursor::new(export.as_ref())?.walk(parents)?), leaf.to_vec()));
+                let directory = Cursor::new(export.as_ref())?.walk(parents)?;
+                self.own_files.check_entry(&directory, leaf)?;
+                return Ok((Arc::new(directory), leaf.to_vec()));
             }
             (top, _) => top?,
         };
@@ -170,6 +193,7 @@ impl TreeReader {
             }
             _ => beneath::open_inside(top, parent)?,
         });
+        self.own_files.check_directory(&directory)?;
         self.last = Some((parent.to_vec(), Arc::clone(&directory)));
         Ok((directory, leaf.to_vec()))
     }

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use dwcp_abi::wire::hello::FEATURE_SYNC_5;
 use dwcp_abi::wire::{SyncFlag, TreeOptions};
 use dwcp_fstree::{
-    Capabilities, Freeing, Job, Plan, Receiver, ReportFormat, Resources, Rights, Root, Transfer,
+    Capabilities, Freeing, Job, OwnFiles, Plan, Receiver, ReportFormat, Resources, Rights, Root, Transfer,
 };
 use dwcp_sys::roots::JobRoot;
 use dwcp_sys::roots::memory::{Acceptance, Checked};
@@ -57,7 +57,7 @@ pub(super) fn open(
     }
     let plan = Plan::resolve(&tree.request, &describe(node, &tree), rights, Capabilities::of_process())?;
 
-    let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
+    let (Destination::Exported(name) | Destination::Local { path: name, .. }) = &tree.destination;
     let attempt = Attempt { job, number: tree.attempt, tree: tree.request.tree };
     let destination = destination_root(name, &root)?;
     let mut watch_pin =
@@ -103,7 +103,7 @@ pub(super) fn open(
     }
     resources.is_destination_link =
         tree.fetched.is_some() && resources.placed_since.is_some_and(|since| is_link_since(name, since));
-    find_directories(node, &tree, &plan, &destination, &mut resources)?;
+    find_directories(node, &tree, &plan, &root, &destination, &mut resources)?;
     if let Some(backups) = &resources.backup_dir {
         end.check_backup_dir(&tree.request.backup_dir, backups.canonical.clone(), &destination)?;
     }
@@ -139,7 +139,13 @@ fn root_and_rights(node: &SharedState, tree: &ReceiveTree) -> Result<(Root, Righ
             let (root, is_privileged) = config.destination(&peer, path)?;
             Ok((root, Rights::Export { may_read: config.source(&peer, path).is_ok(), is_privileged }))
         }
-        Destination::Local(path) => Ok((Root::Local { destination: path.clone() }, Rights::Operator)),
+        Destination::Local { path, is_restricted: false } => {
+            Ok((Root::Local { destination: path.clone() }, Rights::Operator))
+        }
+        Destination::Local { path, is_restricted: true } => {
+            let own_files = OwnFiles::for_writing(&node.config().own_paths);
+            Ok((Root::Restricted { destination: path.clone(), own_files }, Rights::Operator))
+        }
     }
 }
 
@@ -180,6 +186,7 @@ fn find_directories(
     node: &SharedState,
     tree: &ReceiveTree,
     plan: &Plan,
+    root: &Root,
     destination: &JobRoot,
     resources: &mut Resources,
 ) -> Result<(), Refusal> {
@@ -192,6 +199,7 @@ fn find_directories(
     let replaces_file = !plan.is_blind() && root_and_rights(node, tree)?.0.is_file()?;
     let request = |path| BackupRequest {
         job: tree.job,
+        root,
         destination,
         replaces_file,
         path,

@@ -1,6 +1,6 @@
 //! Starts and stops jobs at control's command.
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, Outcome, SendJob, strings};
+use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, JobOptions, Outcome, SendJob, strings};
 use dwcp_abi::wire::hello::{FEATURE_PASSES, FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_4};
 use dwcp_abi::wire::{Safeguards, SyncFlag, SyncOptions, TreeOptions, WatchJob};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
@@ -20,6 +20,8 @@ pub(super) struct LocalJob {
     pub(super) sources: Vec<Vec<u8>>,
     pub(super) filters: Vec<u8>,
     pub(super) destination: Vec<u8>,
+    /// The job must not touch the node's own files.
+    pub(super) is_restricted: bool,
     /// The feature bits that the peer needs for the job's options.
     pub(super) needed_features: u64,
     /// The safeguards of a fetch, which the peer does not get.
@@ -43,6 +45,7 @@ struct JobSpec<'a> {
     peer: &'a [u8],
     tree: TreeOptions,
     sources: &'a [u8],
+    is_restricted: bool,
     filters: &'a [u8],
     destination: &'a [u8],
     /// The feature bits that the peer needs because it is the receiver.
@@ -57,6 +60,7 @@ impl LocalJob {
             sources: strings(spec.sources).map(|path| path.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?,
             filters: filters.to_vec(),
             destination: spec.destination.to_vec(),
+            is_restricted: spec.is_restricted,
             needed_features: spec.receiver_features
                 | if spec.tree.has(TreeOptions::SYNC) { FEATURE_SYNC } else { 0 }
                 | if sync.flags.has(SyncFlag::DeleteBefore) { FEATURE_PASSES } else { 0 }
@@ -75,9 +79,19 @@ impl LocalJob {
 impl JobTable {
     pub(in crate::worker) fn send(&mut self, cx: &mut Context, policy: &CodecPolicy, send: &SendJob<'_>) {
         let SendJob { job: id, attempt, peer, sources, filters, destination, options, .. } = *send;
-        let tree = options.tree;
+        let JobOptions { tree, is_restricted, .. } = options;
         let receiver_features = receiver_features(send);
-        let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, receiver_features };
+        let spec = JobSpec {
+            id,
+            attempt,
+            peer,
+            tree,
+            sources,
+            is_restricted,
+            filters,
+            destination,
+            receiver_features,
+        };
         let Some(job) = self.accept(cx, &spec) else { return };
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
         let has_passes = tree.has(TreeOptions::ONLY_FREES) || tree.has(TreeOptions::FREES_WHEN_FULL);
@@ -92,8 +106,18 @@ impl JobTable {
     pub(in crate::worker) fn fetch(&mut self, cx: &mut Context, policy: &CodecPolicy, fetch: &FetchJob<'_>) {
         let FetchJob { job: id, attempt, peer, sources, filters, destination, options, .. } = *fetch;
         // Only the receiver enforces safeguards, so a fetch can use them whatever the peer's version.
-        let tree = options.tree;
-        let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, receiver_features: 0 };
+        let JobOptions { tree, is_restricted, .. } = options;
+        let spec = JobSpec {
+            id,
+            attempt,
+            peer,
+            tree,
+            sources,
+            is_restricted,
+            filters,
+            destination,
+            receiver_features: 0,
+        };
         let Some(job) = self.accept(cx, &spec) else { return };
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
         let tree =

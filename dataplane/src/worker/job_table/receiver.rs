@@ -61,7 +61,10 @@ impl JobTable {
                 (Destination::Exported(send.destination.clone()), None, safeguards, filters)
             }
             (None, Some(local)) => {
-                let destination = Destination::Local(local.destination.clone());
+                let destination = Destination::Local {
+                    path: local.destination.clone(),
+                    is_restricted: local.is_restricted,
+                };
                 let safeguards = Safeguards { max_delete: local.max_delete, backup_dir: &local.backup_dir };
                 let sources = match cx.node.config().temporary {
                     Some(_) => FetchSources::Plain(local.sources.clone()),

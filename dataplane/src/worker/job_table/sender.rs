@@ -42,7 +42,9 @@ impl JobTable {
         let (sources, destination, filters) = match (fetch, self.local.get(&id.job)) {
             (Some(fetch), _) => (SourcePaths::Exported(fetch.sources), Vec::new(), fetch.filters),
             (None, Some(local)) => {
-                (SourcePaths::Local(local.sources.clone()), local.destination.clone(), local.filters.clone())
+                let sources =
+                    SourcePaths::Local { paths: local.sources.clone(), is_restricted: local.is_restricted };
+                (sources, local.destination.clone(), local.filters.clone())
             }
             (None, None) => return Err(Refusal::new(ErrorCode::NotFound, "the job's sources are gone")),
         };

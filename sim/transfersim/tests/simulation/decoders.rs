@@ -132,7 +132,8 @@ fn wire_frames() {
 fn ipc_messages() {
     let mut rng = Rng::new(2);
     let (peer, sources, text) = (&b"peer"[..], &b"\x02\0/a"[..], &b"why"[..]);
-    let options = JobOptions { streams: 4, is_urgent: true, tree: TreeOptions::SKIP_UNCHANGED };
+    let options =
+        JobOptions { streams: 4, is_urgent: true, is_restricted: true, tree: TreeOptions::SKIP_UNCHANGED };
     let counts = Counts {
         entries_done: 1,
         entries_total: 2,

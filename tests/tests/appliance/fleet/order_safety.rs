@@ -47,6 +47,35 @@ fn a_receiver_that_was_down_applies_overlapping_orders_in_sequence() {
 }
 
 #[test]
+fn no_order_or_release_touches_the_own_files_of_a_node() {
+    let fleet = Fleet::form(2);
+    let [paris, lyon] = [&fleet[0], &fleet[1]];
+    let builds = paris.export("builds", "--members all");
+    write_random(&builds.join("v1/identity.pem"), 10, 1);
+    for node in [paris, lyon] {
+        node.ok(&format!("exports add home {} --access read-write --members all", node.home.display()));
+    }
+    let identity = fs::read(lyon.home.join("state/identity.pem")).unwrap();
+    paris.until("the order is accepted", || paris.run("copy paris:home/ lyon:home/copy/ --delete").code == 0);
+    let copied = names(&lyon.home.join("copy"));
+    assert!(lyon.home.join("copy/builds/v1").is_dir(), "{copied:?}");
+    assert!(["state", "run", "dwcp.yaml"].iter().all(|name| !lyon.home.join("copy").join(name).exists()));
+
+    for command in [
+        format!("copy paris:{}/state/ lyon:home/copy/", paris.home.display()),
+        "copy lyon:home/state/identity.pem paris:home/builds/".to_owned(),
+        "copy paris:builds/v1/ lyon:home/state/".to_owned(),
+        "replicate paris:builds/v1/ --to lyon --into home/state --atomic".to_owned(),
+    ] {
+        let finished = paris.run(&command);
+        assert!(finished.code != 0 && finished.output().contains("own files"), "{command}: {finished:?}");
+    }
+    paris.ok("copy paris:builds/v1/ lyon:home/ --delete --max-delete 99");
+    assert!(!lyon.home.join("copy").exists() && lyon.home.join("dwcp.yaml").exists());
+    assert_eq!(fs::read(lyon.home.join("state/identity.pem")).unwrap(), identity);
+}
+
+#[test]
 fn an_order_in_doubt_is_not_refused_and_is_submitted_once() {
     let fleet = Fleet::form_voting(4, |_| json!({}));
     let [paris, lyon, tokyo, lima] = [&fleet[0], &fleet[1], &fleet[2], &fleet[3]];

@@ -55,6 +55,39 @@ fn no_path_leaves_the_directory() {
 }
 
 #[test]
+fn a_key_cannot_replace_its_own_confinement() {
+    let host = host("");
+    host.must(
+        "echo 'HOME=$PWD/jail PATH=$PWD/jail/bin:$PATH exec dwcp temporary-node --restrict jail' > shell
+         mkdir -p jail/.ssh jail/bin jail/.config/empty jail/dotfiles; echo forced > jail/.ssh/authorized_keys
+         echo kept > jail/dotfiles/bashrc; ln -s dotfiles/bashrc jail/.bashrc",
+    );
+    for name in [
+        ".ssh/authorized_keys",
+        ".ssh/rc",
+        ".bashrc",
+        "dotfiles/bashrc",
+        ".zshenv",
+        ".config/fish/config.fish",
+        "bin/dwcp",
+    ] {
+        let create = format!("rm -rf t; mkdir -p t/$(dirname {name}); echo planted > t/{name}");
+        for arguments in ["-r t/ far:", &format!("--mkpath t/{name} far:{name}")] {
+            let errors = host.fail(&format!("{create}; dwcp sync {arguments}"));
+            assert!(errors.contains("own files"), "{name}, {arguments}: {errors}");
+        }
+    }
+    host.fail("rm -rf t; mkdir t; ln -s logs t/.config; dwcp sync -a --force t/ far:");
+    let errors = host.fail("dwcp sync -r 'far:.ssh/*' pulled/");
+    assert!(!errors.contains("authorized_keys"), "{errors}");
+    host.must(
+        "dwcp sync -a far: pulled/; test ! -e pulled/.ssh; test -f pulled/dotfiles/bashrc
+         dwcp sync -a --delete s/ far:; test ! -e jail/logs; test ! -e jail/.config/empty; test -d jail/.config
+         grep -q forced jail/.ssh/authorized_keys; grep -q kept jail/.bashrc; test -z \"$(grep -rl planted jail)\"",
+    );
+}
+
+#[test]
 fn a_read_only_key_changes_nothing() {
     let host = host("--read-only");
     for arguments in ["s/ far:new", "--remove-source-files far:logs/ pulled"] {

@@ -42,6 +42,8 @@ records! {
         pub streams: u16,
         /// 1 = the job has high priority and may use the reserved slots.
         pub is_urgent: bool,
+        /// 1 = the job must not touch the node's own files, because its caller's role is below `admin`.
+        pub is_restricted: bool,
         /// How the tree is treated.
         pub tree: TreeOptions,
     }

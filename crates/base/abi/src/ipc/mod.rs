@@ -41,7 +41,7 @@ pub use paths::{
 pub use schedule::{IncomingLease, IncomingUrgency, LocalGrant, LocalUrgency};
 pub use setup::{
     ALL_PEERS, ATTACH_ERROR_TEXT_MAX, Access, Admission, Attach, AttachError, Attached, CONGESTION_AUTO,
-    Class, ConfigEnd, ENVELOPE_MAX, Ebpf, Export, Fairness, GuardMode, LogLevel, MemberRoles,
+    Class, ConfigEnd, ENVELOPE_MAX, Ebpf, Export, Fairness, GuardMode, LogLevel, MemberRoles, OwnFile,
     PathClassification, Peer, Rdma, RelayRate, Selector, SelectorKind, Setup, Transport, Tunnel, TunnelAllow,
     envelope, strings,
 };

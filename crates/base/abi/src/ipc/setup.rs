@@ -5,7 +5,7 @@
 //! control ◄─ Attached + SCM_RIGHTS ─────────────── dataplane   memfd per worker and one for the node, then per
 //!                                                              worker: command doorbell, event doorbell (eventfds)
 //!         ◄─ or AttachError ──────────────────────             the dataplane cannot start, and exits
-//! control ── Transport, Uplink…, Peer…, Member…, Roles…, Relay, Export…, Tunnel…, TunnelAllow…,
+//! control ── OwnFile…, Transport, Uplink…, Peer…, Member…, Roles…, Relay, Export…, Tunnel…, TunnelAllow…,
 //!            Ebpf, Class…, Selector…, Rdma, Admission,
 //!            ModelPart…, ModelEnd,                            only at first, and if the model or its role changed
 //!            ConfigEnd ────────────────────────► dataplane   the full configuration; applied at ConfigEnd
@@ -54,6 +54,8 @@ messages! {
         Address(PeerAddress<'a>) = 18,
         /// One uplink.
         Uplink(Uplink<'a>) = 19,
+        /// One file of the node's configuration.
+        OwnFile(OwnFile<'a>) = 20,
     }
 }
 
@@ -267,6 +269,14 @@ records! {
         pub is_rendezvous: bool,
         /// 1 = it relays connections.
         pub is_relay: bool,
+    }
+
+    /// A file that neither a peer nor a restricted job may change. It need not exist.
+    pub struct OwnFile<'a> {
+        /// Its absolute path.
+        pub path: &'a [u8],
+        /// 1 = they may not read it either.
+        pub is_secret: bool,
     }
 
     /// This node's service as a relay.

@@ -10,6 +10,7 @@ use super::listed_names::ListedNames;
 use super::probe::Capabilities;
 use crate::error::EntryError;
 use crate::metadata::{mode, open_up};
+use crate::own_files::{OWN_FILE, Reserved};
 use crate::paths::beneath::{Links, open_directory, open_drop_box};
 use crate::volume_index::VolumeIndex;
 use crate::window::Window;
@@ -101,6 +102,12 @@ impl Directories {
         self.volumes.adopt(descriptor)
     }
 
+    /// As [`Directories::adopt`], for a directory whose path may have symbolic links, so that its parent is unchecked.
+    pub(crate) fn adopt_resolved(&mut self, descriptor: OwnedFd) -> Result<Arc<Directory>, Errno> {
+        self.volumes.own_files.check_directory(&descriptor)?;
+        self.adopt(descriptor)
+    }
+
     /// The directory at `path` below `root`; the empty path is the root.
     pub(crate) fn open(
         &mut self,
@@ -143,7 +150,8 @@ impl Directories {
             let opened = open_child(&directory, name, if_missing, &mut self.volumes).or_else(|errno| {
                 let kept =
                     self.kept_links.as_ref().filter(|_| matches!(errno, Errno::ENOTDIR | Errno::ELOOP));
-                kept.and_then(|kept| kept.open(&path[..end])).ok_or(errno)
+                let target = kept.and_then(|kept| kept.open(&path[..end])).ok_or(errno)?;
+                self.volumes.own_files.check_directory(&target).map(|()| target)
             });
             let opened = match opened {
                 Err(Errno::ENOTDIR | Errno::ELOOP) if may_remove(&path[..end]) => {
@@ -209,6 +217,9 @@ fn open_child(
     if_missing: MkdirPolicy,
     volumes: &mut Volumes,
 ) -> Result<OwnedFd, Errno> {
+    if volumes.own_files.reserves(parent, name) == Some(Reserved::Own) {
+        return Err(OWN_FILE);
+    }
     let open = || open_directory(parent, name, Links::Refuse);
     let other_users_drop_box = || {
         let directory = open_drop_box(parent, name)?;

@@ -3,6 +3,7 @@ use super::dir_cache::Directory;
 use super::probe::Capabilities;
 use super::running;
 use crate::metadata::refused::RefusedMetadata;
+use crate::own_files::{OWN_FILE, OwnFiles};
 use crate::storage::durable::SYNCFS_TYPES;
 use crate::storage::durable::{DirectorySync, sync_directory};
 use crate::storage::file_system::{FileSystem, is_smb};
@@ -81,6 +82,8 @@ pub(crate) struct Volumes {
     synced_directories: u64,
     /// Probes must not create named files.
     pub(crate) is_dry_run: bool,
+    /// No directory among these is adopted.
+    pub(crate) own_files: OwnFiles,
     /// Metadata that could not be set.
     pub(crate) refused: RefusedMetadata,
     /// The tag to [announce](running::announce) in the first directory, which is the destination or holds it.
@@ -109,6 +112,9 @@ impl Volumes {
         status: &FileStat,
         descriptor: OwnedFd,
     ) -> Result<Arc<Directory>, Errno> {
+        if self.own_files.contains(status) {
+            return Err(OWN_FILE);
+        }
         let device = status.st_dev;
         let volume = self.index(&descriptor, device)?;
         if let Some(tag) = self.unannounced_tag.take() {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use dwcp_abi::wire::checksum;
 
 use super::dir_cache::Directory;
-use super::folding::fold;
+use crate::folded_names::fold;
 
 #[derive(Debug)]
 pub(super) struct ListedNames {

@@ -8,7 +8,8 @@ use nix::sys::stat::Mode;
 use std::os::fd::AsFd as _;
 
 use super::dir_cache::Directory;
-use super::folding::{exists, fold};
+use super::folding::exists;
+use crate::folded_names::fold;
 
 impl Directory {
     /// Whether this file system may have given `leaf` to another entry, judging without a system call.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode};
+use dwcp_outcome::Cause;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, readlinkat};
@@ -14,9 +15,10 @@ use nix::sys::stat::{FileStat, Mode, fstat, fstatat, mkdirat};
 
 use super::dir_cache::{Directories, Directory};
 use super::kept_links::KeptLinks;
-use crate::error::{EntryError, Failure, TreeError, shortened};
+use crate::error::{EntryError, Failure, TreeError, refusal, shortened};
 use crate::filters::{DirectoryRules, Filters};
 use crate::metadata::{change_mode, kind_of, mode, open_up};
+use crate::own_files::{OWN_FILE, OwnFiles};
 use crate::paths::beneath;
 use crate::paths::beneath::Links;
 use crate::paths::export::{Cursor, ExportDirectory};
@@ -38,6 +40,13 @@ pub enum Root {
         /// Absolute path.
         destination: Vec<u8>,
     },
+    /// The same for a caller who must not touch the node's own files.
+    Restricted {
+        /// Absolute path.
+        destination: Vec<u8>,
+        /// Those files.
+        own_files: OwnFiles,
+    },
 }
 
 impl Root {
@@ -56,19 +65,68 @@ impl Root {
     /// # Errors
     /// The process has too many open files.
     pub fn reader(&self, tag: [u8; 8]) -> Result<TreeReader, Errno> {
+        let export = self.export().map(ExportDirectory::try_clone).transpose()?;
+        Ok(TreeReader::of_destination(export, self.destination().to_vec(), tag, self.own_files()))
+    }
+
+    /// The path, which starts at the export if there is one.
+    #[must_use]
+    pub fn destination(&self) -> &[u8] {
+        let (Self::Export { destination, .. }
+        | Self::Local { destination }
+        | Self::Restricted { destination, .. }) = self;
+        destination
+    }
+
+    /// Another path under the same restrictions.
+    ///
+    /// # Errors
+    /// The process has too many open files.
+    pub fn with_destination(&self, destination: Vec<u8>) -> Result<Self, Errno> {
         Ok(match self {
-            Self::Export { directory, destination } => {
-                TreeReader::of_destination(Some(directory.try_clone()?), destination.clone(), tag)
+            Self::Export { directory, .. } => Self::Export { directory: directory.try_clone()?, destination },
+            Self::Local { .. } => Self::Local { destination },
+            Self::Restricted { own_files, .. } => {
+                Self::Restricted { destination, own_files: own_files.clone() }
             }
-            Self::Local { destination } => TreeReader::of_destination(None, destination.clone(), tag),
         })
+    }
+
+    /// Checks that the entry `name` of this directory may be renamed, with everything in it.
+    ///
+    /// # Errors
+    /// It is one of the node's own files, lies among them, or contains one.
+    pub fn check_rename(&self, name: &[u8]) -> Result<(), Cause> {
+        let own_files = self.own_files();
+        let components = beneath::components(self.destination(), Links::Follow).unwrap_or_default();
+        let checked = check_path(self.export(), &components, &own_files).and_then(|directory| {
+            let Some(directory) = directory else { return Ok(()) };
+            own_files.check_entry(&directory, name)?;
+            if own_files.reserves(&directory, name).is_some() { Err(OWN_FILE) } else { Ok(()) }
+        });
+        checked.map_err(|errno| refusal(errno, "replace it", name))
+    }
+
+    fn export(&self) -> Option<&ExportDirectory> {
+        match self {
+            Self::Export { directory, .. } => Some(directory),
+            Self::Local { .. } | Self::Restricted { .. } => None,
+        }
+    }
+
+    fn own_files(&self) -> OwnFiles {
+        match self {
+            Self::Export { directory, .. } => directory.own_files().clone(),
+            Self::Local { .. } => OwnFiles::default(),
+            Self::Restricted { own_files, .. } => own_files.clone(),
+        }
     }
 
     /// Drops the path below an export, for a peer that must not learn whether it exists.
     pub(crate) fn whole(self) -> Self {
         match self {
             Self::Export { directory, .. } => Self::Export { directory, destination: Vec::new() },
-            local @ Self::Local { .. } => local,
+            local @ (Self::Local { .. } | Self::Restricted { .. }) => local,
         }
     }
 }
@@ -79,6 +137,7 @@ impl Root {
 pub(crate) struct Destination {
     /// None for a path of the local operator.
     export: Option<ExportDirectory>,
+    pub(crate) own_files: OwnFiles,
     destination: Vec<u8>,
     is_directory: bool,
     occupant: Occupant,
@@ -108,9 +167,11 @@ pub(crate) struct Target<'a> {
 impl Destination {
     /// Inspects the destination without creating anything.
     pub(crate) fn find(root: Root, directories: &mut Directories) -> Result<Self, TreeError> {
+        let own_files = root.own_files();
+        directories.volumes.own_files = own_files.clone();
         let (export, destination) = match root {
             Root::Export { directory, destination } => (Some(directory), destination),
-            Root::Local { destination } => (None, destination),
+            Root::Local { destination } | Root::Restricted { destination, .. } => (None, destination),
         };
         let refuse = |errno| unusable(EntryError::resolving(errno, "use it as destination", &destination));
         let links = if export.is_some() { Links::Refuse } else { Links::Follow };
@@ -122,6 +183,7 @@ impl Destination {
             let text = "this name is reserved for incomplete files";
             return Err(unusable(EntryError::new(ErrorCode::Forbidden, &destination, text)));
         }
+        check_path(export.as_ref(), &components, &own_files).map_err(refuse)?;
         let names_directory = components.is_empty() || beneath::names_directory(&destination);
         let cursor = || Cursor::new(export.as_ref());
         let last = || {
@@ -130,7 +192,7 @@ impl Destination {
         };
         let (mut inside, mut occupant) = (None, Occupant::Nothing);
         match cursor().and_then(|cursor| cursor.walk(&components)).and_then(|found| open_for_job(&found)) {
-            Ok(descriptor) => inside = Some(directories.adopt(descriptor).map_err(refuse)?),
+            Ok(descriptor) => inside = Some(directories.adopt_resolved(descriptor).map_err(refuse)?),
             Err(Errno::ENOENT) => {}
             // A file or symlink can be replaced if it is the last component.
             Err(errno @ (Errno::ENOTDIR | Errno::ELOOP | Errno::EXDEV)) if !names_directory => {
@@ -142,9 +204,12 @@ impl Destination {
         }
         let is_replaceable_link = export.is_some()
             && !names_directory
-            && last().is_ok_and(|(parent, leaf)| readlinkat(&parent, leaf).is_ok());
+            && last().is_ok_and(|(parent, leaf)| {
+                readlinkat(&parent, leaf).is_ok() && own_files.check_entry(&parent, leaf).is_ok()
+            });
         Ok(Self {
             export,
+            own_files,
             destination,
             is_directory: names_directory || inside.is_some(),
             occupant,
@@ -219,6 +284,10 @@ impl Destination {
             }
         };
         let path = self.components().pop().unwrap_or(name);
+        // A symbolic link in the path may lead elsewhere than when the job began.
+        self.own_files.check_entry(&*root, path).map_err(|errno| {
+            unusable(EntryError::system(errno, "use it as destination", &self.destination))
+        })?;
         Ok(Target { root, path })
     }
 
@@ -326,7 +395,9 @@ impl Destination {
     pub(crate) fn follow(&self, path: &[u8]) -> Result<(OwnedFd, Vec<u8>), Errno> {
         let mut components = self.components();
         components.extend(beneath::components(path, Links::Refuse).ok_or(Errno::EINVAL)?);
-        Cursor::new(self.export.as_ref())?.locate(&components, Links::Follow)
+        let (parent, leaf) = Cursor::new(self.export.as_ref())?.locate(&components, Links::Follow)?;
+        self.own_files.check_entry(&parent, &leaf)?;
+        Ok((parent, leaf))
     }
 
     /// Creates the means to follow symbolic links below the destination.
@@ -339,7 +410,7 @@ impl Destination {
 
     /// Reads the merge files of the directories above the destination.
     pub(crate) fn rules_above(&self, filters: &Filters) -> Result<DirectoryRules, EntryError> {
-        filters.rules_above(self.export.as_ref(), &self.components())
+        filters.rules_above(self.export.as_ref(), &self.components(), &self.own_files)
     }
 
     /// Whether entries go inside the destination, even if there is only one.
@@ -386,7 +457,9 @@ impl Destination {
     pub(crate) fn last_component(&self) -> Result<(OwnedFd, &[u8]), Errno> {
         let components = self.components();
         let (leaf, parents) = components.split_last().ok_or(Errno::ENOENT)?;
-        Ok((Cursor::new(self.export.as_ref())?.walk(parents)?, leaf))
+        let parent = Cursor::new(self.export.as_ref())?.walk(parents)?;
+        self.own_files.check_entry(&parent, leaf)?;
+        Ok((parent, leaf))
     }
 
     /// Opens a directory and creates it with this mode if it is missing. Also returns whether it was created.
@@ -438,6 +511,29 @@ pub(crate) enum IsOnlyEntry {
     No,
 }
 
+/// Refuses a path that leads to the node's own files, or would once its missing part was created. Returns the directory
+/// at its end, if there are own files and the directory exists.
+fn check_path(
+    export: Option<&ExportDirectory>,
+    components: &[&[u8]],
+    own_files: &OwnFiles,
+) -> Result<Option<OwnedFd>, Errno> {
+    if own_files.is_empty() {
+        return Ok(None);
+    }
+    let mut cursor = Cursor::new(export)?;
+    for component in components {
+        match cursor.enter(component) {
+            Ok(()) => {}
+            // A later attempt could succeed, and would then use a path that was not checked.
+            Err(errno @ (Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM)) => return Err(errno),
+            Err(_) => return own_files.check_entry(cursor.directory(), component).map(|()| None),
+        }
+    }
+    own_files.check_directory(cursor.directory())?;
+    cursor.walk(&[]).map(Some)
+}
+
 /// Reopens an `O_PATH` descriptor of a directory for reading. A drop box stays `O_PATH`.
 fn open_for_job(directory: &OwnedFd) -> Result<OwnedFd, Errno> {
     match beneath::open_directory(directory, b".", Links::Refuse) {
@@ -459,6 +555,7 @@ fn make_all(
         is_created = false;
         match cursor.enter(component) {
             Err(Errno::ENOENT) => {
+                directories.volumes.own_files.check_entry(cursor.directory(), component)?;
                 let parent = directories.adopt(open_for_job(cursor.directory())?)?;
                 let creation_mode = if index + 1 == components.len() { last } else { mode(0o777) };
                 is_created = make_directory(&parent, component, creation_mode)?;
@@ -468,7 +565,7 @@ fn make_all(
             other => other?,
         }
     }
-    Ok((directories.adopt(open_for_job(cursor.directory())?)?, is_created))
+    Ok((directories.adopt_resolved(open_for_job(cursor.directory())?)?, is_created))
 }
 
 /// Creates a directory, also in a read-only directory of this user. Returns false if the name exists already.

@@ -18,7 +18,8 @@ use nix::sys::stat::fstatat;
 use super::first_versions::FirstVersions;
 use super::list::{ListBuilder, Name, Segment};
 use super::{Audience, Filters, RuleFileNames};
-use crate::error::EntryError;
+use crate::error::{EntryError, refusal};
+use crate::own_files::OwnFiles;
 use crate::paths::beneath::open_inside;
 use crate::paths::export::{Cursor, ExportDirectory};
 use crate::paths::regular::{is_regular, open_leaf};
@@ -37,6 +38,8 @@ pub(crate) struct DirectoryRules {
     first_versions: Option<FirstVersions>,
     /// Set at the sender of a move.
     file_names: Option<RuleFileNames>,
+    /// The names that a rule selects would reveal the words in these files.
+    own_files: OwnFiles,
 }
 
 /// Which merge files of a directory are read.
@@ -97,8 +100,9 @@ impl Filters {
         &self,
         export: Option<&ExportDirectory>,
         root: &[&[u8]],
+        own_files: &OwnFiles,
     ) -> Result<DirectoryRules, EntryError> {
-        let mut rules = self.unread.clone();
+        let mut rules = DirectoryRules { own_files: own_files.clone(), ..self.unread.clone() };
         if !rules.merges.iter().any(|merge| merge.reads_parents) {
             return Ok(rules);
         }
@@ -255,7 +259,7 @@ impl FileParser<'_> {
 
     /// Reads a file at or below the directory. Returns `None` if it does not exist.
     fn read_file(&mut self, path: &[u8]) -> Result<Option<Vec<u8>>, String> {
-        let read = || read_text(self.directory, path);
+        let read = || read_text(self.directory, path, &self.rules.own_files);
         let text = match (&self.rules.first_versions, self.location) {
             (Some(first_versions), Location::Inside(directory)) => {
                 first_versions.get(directory, path, read)?
@@ -345,7 +349,7 @@ impl Location {
     }
 }
 
-fn read_text(from: BorrowedFd<'_>, path: &[u8]) -> Result<Option<Vec<u8>>, String> {
+fn read_text(from: BorrowedFd<'_>, path: &[u8], own_files: &OwnFiles) -> Result<Option<Vec<u8>>, String> {
     let (parent, leaf) = split(path);
     let failed = |errno: Errno| format!("cannot read it: {}", errno.desc());
     let inner = (!parent.is_empty()).then(|| open_inside(from, parent)).transpose();
@@ -357,6 +361,7 @@ fn read_text(from: BorrowedFd<'_>, path: &[u8]) -> Result<Option<Vec<u8>>, Strin
         Ok(stat) if !is_regular(&stat) => return Err(NOT_REGULAR.to_owned()),
         Ok(_) => {}
     }
+    own_files.check_entry(directory, leaf).map_err(|errno| refusal(errno, "read it", path).reason)?;
     let file = File::from(open_leaf(directory, leaf).map_err(failed)?);
     let mut text = Vec::new();
     // The extra byte tells a file that is too long from one that just fits.

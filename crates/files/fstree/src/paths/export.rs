@@ -10,6 +10,7 @@
 //! there. `openat2` with `RESOLVE_BENEATH` cannot be used instead, because it rejects all absolute symlinks.
 use super::beneath::{self, Links};
 use super::regular::is_same;
+use crate::own_files::OwnFiles;
 use dwcp_sys::directory_path::directory_path;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, readlinkat};
@@ -26,6 +27,7 @@ pub struct ExportDirectory {
     descriptor: OwnedFd,
     /// The path in the configuration, which may contain symlinks.
     configured: Option<Vec<u8>>,
+    own_files: OwnFiles,
 }
 
 impl ExportDirectory {
@@ -33,13 +35,23 @@ impl ExportDirectory {
     /// directory's canonical path.
     #[must_use]
     pub fn new(descriptor: OwnedFd, configured: &[u8]) -> Self {
-        Self { descriptor, configured: Some(configured.to_vec()) }
+        Self { descriptor, configured: Some(configured.to_vec()), own_files: OwnFiles::default() }
+    }
+
+    /// Keeps the jobs that use this export away from these files.
+    #[must_use]
+    pub fn without(self, own_files: OwnFiles) -> Self {
+        Self { own_files, ..self }
+    }
+
+    pub(crate) fn own_files(&self) -> &OwnFiles {
+        &self.own_files
     }
 
     /// A second descriptor of the same export.
     pub fn try_clone(&self) -> Result<Self, Errno> {
         let descriptor = self.descriptor.try_clone().map_err(|_| Errno::EMFILE)?;
-        Ok(Self { descriptor, configured: self.configured.clone() })
+        Ok(Self { descriptor, configured: self.configured.clone(), own_files: self.own_files.clone() })
     }
 
     /// Whether `directory` is the export's own directory.
@@ -80,7 +92,7 @@ impl ExportDirectory {
 
 impl From<OwnedFd> for ExportDirectory {
     fn from(descriptor: OwnedFd) -> Self {
-        Self { descriptor, configured: None }
+        Self { descriptor, configured: None, own_files: OwnFiles::default() }
     }
 }
 

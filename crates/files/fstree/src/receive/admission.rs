@@ -16,6 +16,7 @@ use super::context::Context;
 use super::deletion::seen_names::SeenAs;
 use super::deletion::spellings::Usage;
 use super::earlier_names::EarlierNames;
+use super::own_names::OwnNames;
 use super::placer::Placer;
 use super::receiver::stop;
 use super::resources::Resources;
@@ -25,6 +26,7 @@ use crate::destination::short_names::SHORT_NAME_TAKEN;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failure, TreeError};
 use crate::filters::MergeFiles;
+use crate::own_files::OWN_FILE;
 use crate::paths::temp_name::{Escaped, has_temporary, split};
 use crate::plan::fetch_scope::{DestinationAge, FetchScope, Rejection};
 use crate::policies::Run;
@@ -41,6 +43,7 @@ pub(crate) struct Gate {
     link_check: Option<LinkCheck>,
     claimed_directory: ClaimedDirectory,
     earlier_names: Option<EarlierNames>,
+    own_names: OwnNames,
 }
 
 /// The result of the checks that precede any work on an entry.
@@ -75,6 +78,7 @@ impl Gate {
             link_check: resources.link_check.take(),
             claimed_directory: ClaimedDirectory::default(),
             earlier_names: EarlierNames::of_job(cx, resources.state.as_deref()),
+            own_names: OwnNames::default(),
         }
     }
 
@@ -108,9 +112,22 @@ impl Gate {
                 Admission::IdleMountPoint
             });
         }
-        let is_skipped = cx.plan.inspects_entries && entry.header.kind == EntryKind::Failed;
+        // Even without rsync's options, a sender leaves out its own files.
+        let may_skip = cx.plan.inspects_entries || entry.header.mode == SkipReason::Unselected as u32;
+        let is_skipped = may_skip && entry.header.kind == EntryKind::Failed;
         let skipped =
             SkipReason::ALL.iter().find(|reason| is_skipped && **reason as u32 == entry.header.mode);
+        if self.own_names.are_touched_by(cx, entry) {
+            // The notice of a skipped or failed entry changes nothing. Its name must not count as sent, because
+            // another entry could then be copied from it.
+            return match skipped {
+                None if entry.header.kind == EntryKind::Failed => Ok(Admission::FailedAtSender),
+                None | Some(SkipReason::Missing) => {
+                    refuse(EntryError::system(OWN_FILE, "change it", entry.name))
+                }
+                Some(_) => Ok(Admission::SkippedBySender(SkipReason::Unselected)),
+            };
+        }
         if skipped != Some(&SkipReason::Missing) {
             cx.sent.insert(entry.name, SeenAs::of(entry.header.kind));
         } else if has_temporary(entry.name) {

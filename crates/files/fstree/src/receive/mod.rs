@@ -11,6 +11,7 @@ mod freeing;
 pub(crate) mod history;
 mod ledger;
 mod number_set;
+mod own_names;
 mod placer;
 mod postponed;
 pub(crate) mod preview;

@@ -39,6 +39,8 @@ pub(super) enum Subject {
     Broken(EntryError),
     /// An entry that the job leaves out.
     Skipped(SkipReason),
+    /// One of the node's own files or directories.
+    OwnFile,
     /// A source directory whose contents the job leaves out. The entry's path is the source's name.
     SkippedContents,
     /// A directory with this mode that no file system has.
@@ -126,6 +128,8 @@ pub(super) struct Examined {
 #[derive(Debug)]
 pub(super) enum Body {
     Skipped(SkipReason),
+    /// One of the node's own files.
+    OwnFile,
     /// A line of `--list-only`.
     Shown,
     /// A symlink with its target, or a special file.

@@ -30,6 +30,7 @@ use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::owners::{OwnerNames, acl_accounts};
 use crate::metadata::xattr::AttributeReader;
 use crate::metadata::{fake_super, kind_of};
+use crate::own_files::OwnFiles;
 use crate::paths::temp_name::split;
 use crate::plan::ScanPlan;
 use crate::policies::{RecordPolicy, ScanPolicies};
@@ -53,6 +54,7 @@ pub(super) struct Examiner {
     /// The files sent to this receiver before, for finding similar ones.
     pub(super) sent: Option<Arc<dyn SimilarityIndex>>,
     pub(super) attributes: AttributeReader,
+    pub(super) own_files: OwnFiles,
     owners: Arc<Mutex<OwnerNames>>,
     #[cfg(test)]
     pub(super) settle: Option<Settle>,
@@ -83,6 +85,7 @@ impl Examiner {
             sparse_digests: SparseDigests::Off,
             sent: None,
             attributes,
+            own_files: OwnFiles::default(),
             owners: Arc::default(),
             #[cfg(test)]
             settle: None,
@@ -105,7 +108,12 @@ impl Examiner {
         check_path(path)?;
         let parent = name.holder.open().map_err(|errno| EntryError::system(errno, "read it", path))?;
         let leaf = name.followed.as_deref().unwrap_or_else(|| split(path).1);
-        Examination { examiner: self, name, path, parent, leaf }.run(arena)
+        let examined = Examination { examiner: self, name, path, parent, leaf }.run(arena)?;
+        // The walk knows only the names of own files. This is the status of the file that would be sent.
+        if self.own_files.contains(&examined.stat) {
+            return Ok(without_records(examined.stat, Body::OwnFile));
+        }
+        Ok(examined)
     }
 
     /// Whether a name need not be opened if it is a small file: its content is not sent yet, and no option adds to its

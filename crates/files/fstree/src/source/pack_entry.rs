@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use dwcp_abi::wire::{ContentDigest, EntryExtension, EntryHeader, EntryKind, SkipReason, check_name};
+use dwcp_outcome::CauseKind;
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
 
@@ -47,6 +48,7 @@ impl Scanner {
             Subject::Provided(content) => self.visit_provided(path, content, pack)?,
             Subject::Broken(entry_error) => return Err(entry_error.clone()),
             Subject::Skipped(reason) => skip(*reason, path, pack),
+            Subject::OwnFile => self.visit_own_file(path, pack),
             Subject::SkippedContents => outcome(pack.append(skip_header(SkipReason::Directory), path, b".")),
             Subject::Invented(mode) => {
                 let header = EntryHeader { mode: *mode, ..EntryHeader::bare(EntryKind::Directory) };
@@ -94,6 +96,7 @@ impl Scanner {
         let mut item = Item { path, name, stat, list: &mut records.list };
         let visited = match body {
             Body::Skipped(reason) => skip(*reason, path, pack),
+            Body::OwnFile => self.visit_own_file(path, pack),
             Body::Shown => self.visit_shown(&item, pack),
             Body::Node(kind, target) => self.visit_node(&mut item, *kind, target, pack),
             Body::Device(payload) => self.visit_payload(&mut item, payload, pack),
@@ -108,6 +111,23 @@ impl Scanner {
             self.follow_with(path, Subject::Broken(*error));
         }
         Ok(visited)
+    }
+
+    /// Leaves out one of the node's own files. A receiver that deletes must keep its copy, so it gets a notice. Without
+    /// rsync's options, a receiver up to 0.6.0 reports that notice as a failure, which is why it has a message.
+    fn visit_own_file(&mut self, path: &[u8], pack: &mut ScatteredPack) -> Visited {
+        self.first_own_file.get_or_insert_with(|| path.to_vec());
+        if !self.examiner.plan.content.is_mirrored || check_name(path).is_err() {
+            return Visited::Packed(0);
+        }
+        let text = "left out, because it is among the sending node's own files; exclude it";
+        let (header, text) =
+            dwcp_outcome::entry::write(&EntryError::new(CauseKind::LeftOut, path, text).cause);
+        outcome(pack.append(
+            EntryHeader { mode: SkipReason::Unselected as u32, ..header },
+            path,
+            text.as_bytes(),
+        ))
     }
 
     /// Makes a further entry for this path the next one.

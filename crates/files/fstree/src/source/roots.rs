@@ -15,6 +15,7 @@ use super::source_file;
 use super::source_file::SIZELESS;
 use crate::error::EntryError;
 use crate::metadata::{header, kind_of};
+use crate::own_files::OwnFiles;
 use crate::paths::beneath;
 use crate::paths::beneath::Links;
 use crate::paths::export::{Cursor, ExportDirectory};
@@ -31,6 +32,8 @@ use crate::tree_reader::TreeReader;
 pub enum Base {
     /// The root of the local file system. The path is the operator's, so symlinks in it are followed.
     Local,
+    /// The same for a caller who must not touch the node's own files.
+    Restricted(OwnFiles),
     /// An export's directory: the path is a peer's, and symlinks on the way are followed only inside the export.
     Export(Arc<ExportDirectory>),
     /// The same for a `privileged` export, whose `trusted.*` attributes a peer may read.
@@ -79,21 +82,21 @@ impl Source {
         // The scan also follows the symlinks on the way to a listed path.
         let has_list = plan.selections.iter().any(Option::is_some);
         if !has_list && !plan.policies.walk.follows_directory_links {
-            return Ok(TreeReader::of_source(directory));
+            return Ok(TreeReader::of_source(directory, self.own_files()));
         }
         let export = match &self.base {
-            Base::Local | Base::Provided(_) => None,
+            Base::Local | Base::Restricted(_) | Base::Provided(_) => None,
             Base::Export(export) | Base::PrivilegedExport(export) => Some(Arc::clone(export)),
         };
         let path = if self.arrives_as().is_empty() { &self.path[..] } else { split(&self.path).0 };
         let last = if plan.policies.walk.follows_all_links { Links::Follow } else { Links::Refuse };
-        Ok(TreeReader::of_linked_source(export, path.to_vec(), last))
+        Ok(TreeReader::of_linked_source(export, path.to_vec(), last, self.own_files()))
     }
 
     /// Opens the source's parent directory, or the source itself if its contents are meant.
     pub(crate) fn open(&self) -> Result<OpenedSource, EntryError> {
         let (from, links) = match &self.base {
-            Base::Local => (Cursor::new(None), Links::Follow),
+            Base::Local | Base::Restricted(_) => (Cursor::new(None), Links::Follow),
             Base::Export(export) | Base::PrivilegedExport(export) => {
                 (Cursor::new(Some(export)), Links::Refuse)
             }
@@ -110,10 +113,12 @@ impl Source {
         match components.split_last() {
             Some((leaf, parents)) if !beneath::names_directory(&self.path) => {
                 let parent = from.walk(parents).map_err(|errno| self.entry_error(errno))?;
+                self.own_files().check_entry(&parent, leaf).map_err(|errno| self.entry_error(errno))?;
                 Ok(OpenedSource::Entry(parent, leaf.to_vec()))
             }
             _ => from
                 .walk(&components)
+                .and_then(|directory| self.own_files().check_directory(&directory).map(|()| directory))
                 .and_then(|directory| beneath::open_directory(directory, b".", Links::Refuse))
                 .map(OpenedSource::Contents)
                 .map_err(|errno| self.entry_error(errno)),
@@ -124,14 +129,25 @@ impl Source {
     /// an export only inside it; `last` decides about the entry itself.
     pub(crate) fn locate(&self, path: &[u8], last: Links) -> Result<(OwnedFd, Vec<u8>), Errno> {
         let (export, links) = match &self.base {
-            Base::Local => (None, Links::Follow),
+            Base::Local | Base::Restricted(_) => (None, Links::Follow),
             Base::Export(export) | Base::PrivilegedExport(export) => (Some(&**export), Links::Refuse),
             Base::Provided(_) => return Err(Errno::ENOTDIR),
         };
         let mut components = beneath::components(&self.path, links).ok_or(Errno::EINVAL)?;
         components.pop_if(|_| !self.arrives_as().is_empty());
         components.extend(beneath::components(path, Links::Refuse).ok_or(Errno::EINVAL)?);
-        Cursor::new(export)?.locate(&components, last)
+        let (parent, leaf) = Cursor::new(export)?.locate(&components, last)?;
+        self.own_files().check_entry(&parent, &leaf)?;
+        Ok((parent, leaf))
+    }
+
+    /// The files that must not be sent.
+    pub(crate) fn own_files(&self) -> OwnFiles {
+        match &self.base {
+            Base::Local | Base::Provided(_) => OwnFiles::default(),
+            Base::Restricted(own_files) => own_files.clone(),
+            Base::Export(export) | Base::PrivilegedExport(export) => export.own_files().clone(),
+        }
     }
 
     /// Opens the current version of the source if it is a provider.
@@ -180,7 +196,7 @@ impl Source {
 
     /// Whether attributes that only root can read may be sent.
     pub(crate) fn is_privileged(&self) -> bool {
-        matches!(self.base, Base::Local | Base::PrivilegedExport(_) | Base::Provided(_))
+        matches!(self.base, Base::Local | Base::Restricted(_) | Base::PrivilegedExport(_) | Base::Provided(_))
     }
 
     /// The name under which it arrives; empty if its contents are sent.

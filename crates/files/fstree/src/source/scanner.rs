@@ -118,6 +118,8 @@ pub struct Scanner {
     pub(crate) ctime_sum: i64,
     /// The walk is complete.
     is_walked: bool,
+    /// The first of the node's own files that was left out.
+    pub(super) first_own_file: Option<Vec<u8>>,
 
     /// The mount points whose file systems have gone during the job.
     unmounted: Vec<Vec<u8>>,
@@ -162,10 +164,13 @@ impl Scanner {
         attributes.select(policies.records);
         let sent_files = policies.content.removes_sources.then(|| SentFiles::new(&sources, &mut plan));
         let mut examiner = Examiner::new(&plan, attributes, limits.inline_bytes_max);
-        examiner.may_read_volumes =
-            sources.iter().all(|source| matches!(source.base, Base::Local | Base::Provided(_)));
+        examiner.may_read_volumes = sources
+            .iter()
+            .all(|source| matches!(source.base, Base::Local | Base::Restricted(_) | Base::Provided(_)));
+        let walk = Walk::new(sources, plan, limits.depth_max);
+        examiner.own_files = walk.own_files.clone();
         Self {
-            walk: Walk::new(sources, plan, limits.depth_max),
+            walk,
             limits,
             examiner,
             walked: ReadAhead::default(),
@@ -182,6 +187,7 @@ impl Scanner {
             sent_files,
             ctime_sum: 0,
             is_walked: false,
+            first_own_file: None,
 
             unmounted: Vec::new(),
             unreported_mounts: Vec::new(),
@@ -474,6 +480,10 @@ impl Scanner {
         let incomplete = format!("incomplete files of transfers (.dwcp.*.part) were left out: {count}");
         let overruled = self.walk.first_overruled.as_deref().map(|path| format!("names that the sender's rule files include were left out, because a later rule excludes them \
                  (first: {}); add --trust-sender to transfer them", shortened(path)));
+        let own = self
+            .first_own_file
+            .as_deref()
+            .map(|path| format!("the sending node's own files were left out (first: {})", shortened(path)));
         let mut append = |kind: CauseKind, note: Option<&str>, mode| {
             note.is_none_or(|note| {
                 let (header, text) = dwcp_outcome::entry::write(&Cause::new(kind, note));
@@ -481,6 +491,7 @@ impl Scanner {
             })
         };
         append(CauseKind::PartialFiles, (count > 0).then_some(&incomplete), 0)
+            && append(CauseKind::Note, own.as_deref(), 0)
             && append(CauseKind::FilterRule, overruled.as_deref(), 0)
             && append(CauseKind::XattrsOmitted, self.examiner.attributes.note(), 0)
             && append(

@@ -27,6 +27,7 @@ use super::source_merge::Sources;
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, Filters};
 use crate::metadata::kind_of;
+use crate::own_files::{OWN_FILE, OwnFiles, Reserved};
 use crate::paths::regular::is_same;
 use crate::paths::selection::{Naming, Place};
 use crate::paths::temp_name::{is_temporary, split};
@@ -45,6 +46,8 @@ pub(crate) struct Walk {
     pub(crate) filters: Arc<Filters>,
     /// The receiver's rules. As in rsync, `--prune-empty-dirs` spares the directories that they protect.
     pub(crate) unpruned: Filters,
+    /// All sources of a job have the same ones.
+    pub(crate) own_files: OwnFiles,
 
     depth_max: usize,
     /// Those of the current source.
@@ -96,6 +99,8 @@ enum Item {
     Broken(EntryError),
     /// An entry that the job leaves out.
     Skipped(SkipReason),
+    /// One of the node's own files or directories.
+    OwnFile,
     /// A directory with this mode that no file system has.
     Invented(u32),
 }
@@ -104,6 +109,7 @@ impl Walk {
     /// Creates a walk over `sources`. It opens nothing yet.
     pub(crate) fn new(sources: Vec<Source>, plan: ScanPlan, depth_max: usize) -> Self {
         let ScanPlan { policies, filters, unpruned, selections, .. } = plan;
+        let own_files = sources.first().map(Source::own_files).unwrap_or_default();
         let mut sources = Sources::new(sources, selections);
         sources.stays_on_file_systems = policies.walk.stays_on_file_systems;
         if policies.walk.sorting == Sorting::Complete {
@@ -113,6 +119,7 @@ impl Walk {
             sources,
             filters: Arc::new(filters),
             unpruned,
+            own_files,
             depth_max,
             settings: Arc::default(),
             top: None,
@@ -153,6 +160,11 @@ impl Walk {
                 }
                 continue;
             }
+            if matches!(item, Item::Name(_))
+                && self.own_files.reserves(self.parent(), self.leaf()) == Some(Reserved::Own)
+            {
+                return Some(self.own_file());
+            }
             if self.is_pruned(&item) {
                 continue;
             }
@@ -163,6 +175,15 @@ impl Walk {
                 return Some(item);
             }
         }
+    }
+
+    /// The item for a current name that is one of the node's own files. If the user has listed it, the job must not
+    /// succeed without it.
+    fn own_file(&self) -> Item {
+        if self.place.naming != Naming::Found && self.plan.names_listed_paths() {
+            return Item::Broken(EntryError::system(OWN_FILE, "read the listed path", &self.path));
+        }
+        Item::OwnFile
     }
 
     /// Decides between the current name and the same path in other sources. An entry that loses is reported, unless it
@@ -219,7 +240,9 @@ impl Walk {
                 false
             }
             Item::Name(_) | Item::Provided(_) => self.excludes_current(|| self.is_directory(item)),
-            Item::Contents(_) | Item::Broken(_) | Item::Skipped(_) | Item::Invented(_) => false,
+            Item::Contents(_) | Item::Broken(_) | Item::Skipped(_) | Item::OwnFile | Item::Invented(_) => {
+                false
+            }
         }
     }
 

@@ -49,8 +49,10 @@ pub(super) fn open_receiver(
         backup_dir = Some(default);
     }
     let rights = match root {
-        Root::Local { .. } if rules.may_read && rules.privileged => Rights::Operator,
-        Root::Local { .. } | Root::Export { .. } => {
+        Root::Local { .. } | Root::Restricted { .. } if rules.may_read && rules.privileged => {
+            Rights::Operator
+        }
+        Root::Local { .. } | Root::Restricted { .. } | Root::Export { .. } => {
             Rights::Export { may_read: rules.may_read, is_privileged: rules.privileged }
         }
     };

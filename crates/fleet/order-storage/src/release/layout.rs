@@ -64,7 +64,7 @@ impl HiddenEntry {
 impl Layout {
     pub(super) fn open(&self) -> Result<OwnedFd, Errno> {
         let directory = match &self.directory {
-            Root::Local { destination } => {
+            Root::Local { destination } | Root::Restricted { destination, .. } => {
                 let opened = File::open(std::ffi::OsStr::from_bytes(destination));
                 opened.map_err(|error| error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))?.into()
             }
@@ -84,15 +84,8 @@ impl Layout {
 
     /// A file or directory below the directory that holds the release.
     pub(super) fn entry(&self, below: &[u8]) -> Result<Root, Error> {
-        let (Root::Export { destination: path, .. } | Root::Local { destination: path }) = &self.directory;
-        let destination = [path, &b"/"[..], below].concat();
-        Ok(match &self.directory {
-            Root::Local { .. } => Root::Local { destination },
-            Root::Export { directory, .. } => Root::Export {
-                directory: directory.try_clone().map_err(|errno| self.failure(errno))?,
-                destination,
-            },
-        })
+        let destination = [self.directory.destination(), b"/", below].concat();
+        self.directory.with_destination(destination).map_err(|errno| self.failure(errno))
     }
 
     pub(super) fn hidden(&self, tag: Tag) -> Vec<u8> {

@@ -28,9 +28,10 @@ use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 use super::spellings::Usage;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
-use crate::destination::folding::{fold, ignores_case, is_exact};
+use crate::destination::folding::ignores_case;
 use crate::destination::target::{Destination, Root};
 use crate::error::{EntryError, TreeError, refused};
+use crate::folded_names::{fold, is_exact};
 use crate::journal::Journal;
 use crate::metadata::{kind_of, mode};
 use crate::paths::beneath::{Links, open_directory, open_inside};
@@ -312,6 +313,7 @@ impl BackupTree {
             directory.as_ref().map_or(&resources.backup_journal, |directory| &directory.journal).clone();
         let (root, expected_path) = directory.map(|directory| (directory.root, directory.canonical)).unzip();
         let mut directories = Directories::new(resources.limits.directories_max);
+        directories.volumes.own_files = cx.tree.destination.own_files.clone();
         let place = root.map(|root| Destination::find(root, &mut directories)).transpose();
         let place = place.map_err(|error| refused(error.code(), b"--backup-dir", &error.to_string()))?;
         let journal = Journal::open(&journal).map_err(|error| {
@@ -355,6 +357,7 @@ impl BackupTree {
                 found.is_ok_and(|stat| kind_of(&stat) == Some(Type::Directory))
             };
             is(Taken::Entry)
+                || self.directories.volumes.own_files.reserves(to, split(&name).1).is_some()
                 || self.place.is_none() && is_directory()
                 || is(Taken::Backup)
                 || is(Taken::SimilarBackup) && ignores_case(to.as_fd()) != Ok(false)

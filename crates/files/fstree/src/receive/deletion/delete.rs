@@ -1,8 +1,8 @@
 //! The rules that decide which entries of a directory are deleted, or listed in a dry run. [`super::sweep`] applies them.
 //!
 //! Every entry is reached from an open directory, one component at a time and without following symlinks, so nothing
-//! outside it can be deleted. Unexpired temporary files of other jobs, excluded names and other file systems are kept,
-//! along with the directories that contain them.
+//! outside it can be deleted. Unexpired temporary files of other jobs, excluded names, the node's own files and other file
+//! systems are kept, along with the directories that contain them.
 use super::backups::{Backups, Existing};
 use super::fit::FreedSpace;
 use super::limit::PlannedDeletions;
@@ -12,11 +12,12 @@ use super::sweep::{Level, Sweep};
 use super::swept::{Candidate, Step, Swept};
 use crate::changes::Changes;
 use crate::destination::dir_cache::Directory;
-use crate::destination::folding::is_exact;
 use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failures};
 use crate::filters::{DirectoryRules, Filters, Parent};
+use crate::folded_names::is_exact;
 use crate::metadata::open_up;
+use crate::own_files::{OwnFiles, Reserved};
 use crate::paths::temp_name::{TemporaryNames, is_temporary, split};
 use crate::receive::by_path::Allowance;
 use dwcp_abi::wire::{COMPONENTS_MAX, ErrorCode};
@@ -42,6 +43,7 @@ pub(crate) enum DeleteMode {
 pub(crate) struct Deleter<'a> {
     pub(crate) sent: &'a SeenNames,
     pub(crate) filters: &'a Filters,
+    pub(crate) own_files: OwnFiles,
     /// The per-directory rules for the entry of [`Deleter::entry`] or [`Deleter::remove_directory`].
     pub(crate) rules: DirectoryRules,
     /// The job's temporary names. Files of earlier attempts with these names may be removed.
@@ -151,6 +153,7 @@ impl Deleter<'_> {
             Err(errno) => return Ok(candidate.failure(errno)),
         };
         if is_excluded
+            || self.is_own_file(parent, candidate, &stat)
             || self.backups.protects(path)
             || self.backups.is_kept_backup(path)
             || self.is_sent_in_other_spelling(parent.descriptor.as_fd(), path)?
@@ -170,6 +173,11 @@ impl Deleter<'_> {
             return Err(EntryError::new(ErrorCode::Forbidden, path, &text));
         }
         self.before_delete(parent, candidate, &stat).map(|()| Step::Unlink)
+    }
+
+    fn is_own_file(&self, parent: &Swept, candidate: &Candidate, stat: &FileStat) -> bool {
+        self.own_files.contains(stat)
+            || self.own_files.reserves(&parent.descriptor, &candidate.leaf) == Some(Reserved::Own)
     }
 
     /// Whether the job may have sent `path` in another spelling. If that is unknown, this reports a failure.
@@ -237,24 +245,30 @@ impl Deleter<'_> {
             );
             return Err(EntryError::new(ErrorCode::Io, path, &text));
         }
-        if self.backups.protects(path) {
+        if self.backups.protects(path) || self.is_own_file(parent, candidate, stat) {
             return Ok(Step::Kept);
         }
         self.before_delete(parent, candidate, stat)?;
-        let may_remove = self.delete_mode == DeleteMode::Delete && !self.backups.leads_through(path);
+        let may_remove = self.delete_mode == DeleteMode::Delete && !self.must_stay(parent, candidate);
         Ok(if may_remove { Step::Probe } else { Step::Enter })
     }
 
     /// The last step for a directory whose entries have all been deleted.
-    pub(super) fn step_for_empty(&self, path: &[u8]) -> Step {
-        if self.backups.leads_through(path) {
-            // An ancestor of the backup directory stays, because deleting its other entries may create that directory.
+    pub(super) fn step_for_empty(&self, parent: &Swept, candidate: &Candidate) -> Step {
+        if self.must_stay(parent, candidate) {
             Step::Kept
         } else if self.backups.are_beside_originals() && self.delete_mode == DeleteMode::Delete {
             Step::RemoveUnlessBackups
         } else {
             Step::RemoveDirectory
         }
+    }
+
+    /// An ancestor of the backup directory stays, because deleting its other entries may create that directory. An
+    /// ancestor of an own file stays, because the names in a new directory would not be reserved.
+    fn must_stay(&self, parent: &Swept, directory: &Candidate) -> bool {
+        self.backups.leads_through(&directory.path)
+            || self.own_files.reserves(&parent.descriptor, &directory.leaf).is_some()
     }
 
     /// Reports a directory that was sent and cannot be listed. Orphans in such a directory are harmless.

@@ -211,6 +211,7 @@ impl Deletion {
         let deleter = Deleter {
             sent,
             filters: &protection.filters,
+            own_files: cx.tree.destination.own_files.clone(),
             rules: DirectoryRules::default(),
             names: &cx.names,
             orphans: &placer.orphans,

@@ -1,6 +1,7 @@
 //! The spellings of the names that a job has received for directories that may fold names. They show that an entry
 //! would replace another entry of the job, or that a name in a listing is a received name in another spelling.
-use crate::destination::folding::{are_aliases, are_listed_as_one, fold, ignores_case};
+use crate::destination::folding::{are_aliases, are_listed_as_one, ignores_case};
+use crate::folded_names::fold;
 use crate::paths::temp_name::split;
 use crate::spill::{Key, Spill, SpillMap, name_hash};
 use nix::errno::Errno;

@@ -150,7 +150,7 @@ impl<'a, 'b> Sweep<'a, 'b> {
         for (candidate, swept) in opened.zip(inner) {
             candidate.step = match swept.listed {
                 Some(Err(errno)) => candidate.failure(errno),
-                _ if swept.is_empty => self.deleter.step_for_empty(&candidate.path),
+                _ if swept.is_empty => self.deleter.step_for_empty(&group[candidate.parent], candidate),
                 _ => Step::Kept,
             };
             if swept.extent != Extent::Nothing && !matches!(candidate.step, Step::RemoveDirectory) {

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use nix::sys::stat::{FileStat, fstat};
 
 use crate::destination::dir_cache::Directory;
+use crate::destination::listing::directory_status;
 use crate::destination::target::Destination;
 use crate::filters::{DirectoryRules, Filters, MergeFiles, Parent};
+use crate::own_files::{OwnFiles, Reserved};
 use crate::paths::beneath;
 use crate::paths::beneath::Links;
 use crate::paths::regular::open_regular;
@@ -24,6 +26,7 @@ pub(super) struct Bounds {
     above: Option<Vec<DirectoryRules>>,
     /// Consecutive candidates are usually in one directory.
     latest: Option<Arc<SearchedDirectory>>,
+    pub(super) own_files: OwnFiles,
 }
 
 /// An open directory that no rule excludes.
@@ -35,8 +38,14 @@ pub(super) struct SearchedDirectory {
 }
 
 impl Bounds {
-    pub(super) const fn new(readable: Option<FetchScope>) -> Self {
-        Self { readable, filters: Vec::new(), above: Some(Vec::new()), latest: None }
+    pub(super) fn new(readable: Option<FetchScope>) -> Self {
+        Self {
+            readable,
+            filters: Vec::new(),
+            above: Some(Vec::new()),
+            latest: None,
+            own_files: OwnFiles::default(),
+        }
     }
 
     pub(super) fn exclude(&mut self, filters: Filters, destination: &Destination) {
@@ -81,7 +90,10 @@ impl Bounds {
         let (parent, leaf) = split(path);
         let parent =
             self.open_directory(root, parent).filter(|parent| !self.excludes(parent, path, false))?;
-        open_regular(&parent.descriptor, leaf)
+        if self.own_files.reserves(&parent.descriptor, leaf) == Some(Reserved::Own) {
+            return None;
+        }
+        open_regular(&parent.descriptor, leaf).filter(|(_, stat)| !self.own_files.contains(stat))
     }
 
     fn enter(
@@ -90,6 +102,9 @@ impl Bounds {
         path: &[u8],
         inherited: &[DirectoryRules],
     ) -> Option<SearchedDirectory> {
+        if !self.own_files.is_empty() && self.own_files.contains(&directory_status(&descriptor).ok()?) {
+            return None;
+        }
         let read =
             |(filters, rules): (&Filters, _)| filters.enter(rules, &descriptor, path, MergeFiles::All).ok();
         let rules = self.filters.iter().zip(inherited).map(read).collect::<Option<_>>()?;

@@ -57,6 +57,7 @@ impl Reuse {
     pub(crate) fn new(plan: Option<SearchPlan>, destination: &Destination) -> Self {
         let (readable, filters) = plan.map(|plan| (plan.readable, plan.filters)).unzip();
         let mut bounds = Bounds::new(readable);
+        bounds.own_files = destination.own_files.clone();
         filters.into_iter().flatten().for_each(|filters| bounds.exclude(filters, destination));
         Self {
             search: Search::new(bounds),

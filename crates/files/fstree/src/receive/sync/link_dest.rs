@@ -14,6 +14,7 @@ use crate::destination::files::remove;
 use crate::destination::target::{Destination, IsOnlyEntry, Root};
 use crate::error::TreeError;
 use crate::metadata::mode;
+use crate::own_files::Reserved;
 use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::{NameBuffer, split};
 use crate::receive::compare::quick_check::{Examined, find_examined, with_equal_time};
@@ -83,7 +84,11 @@ impl BasisTree {
     fn look_up(&mut self, path: &[u8], examined: Option<&Examined>) -> Option<Existing> {
         let path = if path.is_empty() { b"." } else { path };
         let parent = self.directories.open(&self.root, split(path).0, MkdirPolicy::Refuse).ok()?;
-        Existing::find(parent, path, examined).ok()
+        let found = Existing::find(parent, path, examined).ok()?;
+        let own_files = &self.directories.volumes.own_files;
+        let is_own = own_files.contains(&found.stat)
+            || own_files.reserves(&*found.parent, found.leaf()) == Some(Reserved::Own);
+        (!is_own).then_some(found)
     }
 }
 

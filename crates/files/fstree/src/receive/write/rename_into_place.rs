@@ -247,6 +247,7 @@ impl RenameContext<'_> {
         let mut failures = Failures::default();
         let mut deleter = Deleter {
             sent: self.sent,
+            own_files: self.directories.volumes.own_files.clone(),
             filters,
             rules,
             names: self.names,

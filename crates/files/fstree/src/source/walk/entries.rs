@@ -33,6 +33,7 @@ impl Walk {
             Item::Provided(content) => check_path(&self.path).map(|()| Subject::Provided(content)),
             Item::Broken(entry_error) => Err(entry_error),
             Item::Skipped(reason) => Ok(Subject::Skipped(reason)),
+            Item::OwnFile => Ok(Subject::OwnFile),
             Item::Invented(mode) => check_path(&self.path).map(|()| Subject::Invented(mode)),
         };
         Some(Entry { path: self.path.clone(), subject: subject.unwrap_or_else(Subject::Broken) })
@@ -163,6 +164,10 @@ impl Walk {
 
     fn enter(&mut self, frame: Frame) -> Result<Subject, EntryError> {
         let scope = &frame.scope;
+        // A bind mount shows an own directory under a name that is not reserved.
+        if self.own_files.contains(&scope.stat) {
+            return Ok(Subject::OwnFile);
+        }
         let stat = original_status(self.records, &scope.directory, scope.stat, &self.path)?;
         // If several sources contain the same directory, it gets its metadata from the first source.
         let is_closed = !self.path.is_empty() && !self.is_merged;

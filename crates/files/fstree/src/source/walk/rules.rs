@@ -70,14 +70,21 @@ impl Walk {
         opened: &OpenedSource,
     ) -> Result<DirectoryRules, EntryError> {
         let export = match &source.base {
-            Base::Local | Base::Provided(_) => None,
+            Base::Local | Base::Restricted(_) | Base::Provided(_) => None,
             Base::Export(export) | Base::PrivilegedExport(export) => Some(&**export),
         };
         let mut root = beneath::components(&source.path, Links::Follow).unwrap_or_default();
-        let OpenedSource::Entry(parent, _) = opened else { return self.filters.rules_above(export, &root) };
+        let OpenedSource::Entry(parent, _) = opened else {
+            return self.filters.rules_above(export, &root, &self.own_files);
+        };
         // The root of the transfer is the directory that holds the source.
         root.pop();
-        self.filters.enter(&self.filters.rules_above(export, &root)?, parent, b"", MergeFiles::OfParents)
+        self.filters.enter(
+            &self.filters.rules_above(export, &root, &self.own_files)?,
+            parent,
+            b"",
+            MergeFiles::OfParents,
+        )
     }
 
     /// Whether another source excludes the current path. Each source has its own merge files.

@@ -13,6 +13,7 @@ use super::{Item, Walk, list_ahead};
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, Filters, MergeFiles, Parent};
 use crate::metadata::kind_of;
+use crate::own_files::OWN_FILE;
 use crate::paths::beneath::{Links, open_directory};
 use crate::paths::regular::is_same;
 use crate::paths::selection::Naming;
@@ -103,6 +104,7 @@ impl Walk {
                 self.has_followed = true;
                 Item::Name(kind_of(&stat))
             }
+            Err(OWN_FILE) if follows_all && !self.excludes_current(|| false) => self.own_file(),
             // The type of a missing target is unknown, so a rule for directories excludes the link too.
             Err(Errno::ENOENT)
                 if follows_all
