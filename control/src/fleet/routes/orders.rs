@@ -252,7 +252,13 @@ pub(crate) fn parse_id(text: &str) -> Result<OrderId, ApiError> {
 }
 
 pub(super) async fn find(fleet: &Fleet, id: OrderId) -> Result<Order, OrderError> {
-    fleet.core.query(move |core| commands::show(core, id)).await
+    fleet
+        .core
+        .run(async move |core| {
+            orders::details::ask(core, &[id]).await;
+            commands::show(core, id)
+        })
+        .await
 }
 
 fn unknown(detail: String) -> ApiError {

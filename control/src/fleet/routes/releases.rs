@@ -20,7 +20,11 @@ use crate::http::{ApiError, Caller, changed, json, read_json};
 #[utoipa::path(get, path = paths::RELEASES, tag = "orders", operation_id = "list_releases",
     responses((status = 200, body = ReleaseList), (status = 503, body = Problem)))]
 pub(crate) async fn list(State(fleet): State<Arc<Fleet>>) -> Result<Response, ApiError> {
-    Ok(json(StatusCode::OK, &fleet.core.query(releases::list).await))
+    let list = fleet.core.run(async |core| {
+        orders::details::ask_all(core).await;
+        releases::list(core)
+    });
+    Ok(json(StatusCode::OK, &list.await))
 }
 
 /// Promotes, aborts or holds the candidate of a destination, holds some of its sites, or removes it. Only the release's

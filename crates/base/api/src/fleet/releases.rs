@@ -156,7 +156,7 @@ pub struct ReleaseFailure {
     pub sites: Vec<String>,
     /// What has happened there.
     pub reason: String,
-    /// The end of the error output of one failed hook. It may have several lines.
+    /// The end of the error output of one failed hook, at that site and at the release's author. It may have several lines.
     pub hook_output: Option<String>,
     /// The time of the failure.
     pub at: Timestamp,
@@ -176,7 +176,7 @@ pub struct ReleaseSite {
     pub has: Option<String>,
     /// Why it differs, or a warning of a site that is current.
     pub reason: Option<String>,
-    /// The end of the error output of its failed hook. It may have several lines.
+    /// The end of the error output of its failed hook, at that site and at the release's author. It may have several lines.
     pub hook_output: Option<String>,
     /// The command that helps.
     pub command: Option<String>,

@@ -14,6 +14,8 @@ pub enum Service {
     Check,
     /// A receiver's report that its copy is complete.
     Completion,
+    /// The private texts about a part, for the order's author.
+    Details,
     /// What an order would delete.
     DryRun,
     /// Verifying or repairing a release.
@@ -26,14 +28,22 @@ pub enum Service {
 
 impl Service {
     /// Every service.
-    pub const ALL: [Self; 6] =
-        [Self::Check, Self::Completion, Self::DryRun, Self::Repair, Self::Probe, Self::Placement];
+    pub const ALL: [Self; 7] = [
+        Self::Check,
+        Self::Completion,
+        Self::Details,
+        Self::DryRun,
+        Self::Repair,
+        Self::Probe,
+        Self::Placement,
+    ];
 
     /// Its name on the wire.
     pub fn name(self) -> &'static str {
         match self {
             Self::Check => orders::CHECK_SERVICE,
             Self::Completion => orders::COMPLETION_SERVICE,
+            Self::Details => orders::details::SERVICE,
             Self::DryRun => orders::DRY_RUN_SERVICE,
             Self::Repair => releases::REPAIR_SERVICE,
             Self::Probe => deadlines::PROBE_SERVICE,
@@ -64,6 +74,7 @@ impl Service {
                 orders::handle_completion(fleet, local, from, request);
                 Vec::new()
             }
+            Self::Details => orders::details::answer(fleet, local, from, request),
             Self::DryRun => orders::answer_dry_run(fleet, local, from, request).await,
             Self::Repair => releases::answer_repair(fleet, local, from, request).await,
             Self::Probe => deadlines::answer_probe(fleet, request).await,

@@ -32,7 +32,7 @@ pub struct Report {
     /// After that failure, the receiver has returned to an earlier release, and only keeps this one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_returned: bool,
-    /// The last lines of that hook's error output, if the order is a release.
+    /// Why the hook of a release has left no output. Members up to 0.6.0 publish the end of the output itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hook_output: Option<String>,
     /// The digest of the release to which the receiver has switched, in hexadecimal.

@@ -15,7 +15,7 @@ pub struct Failure {
     pub at_ms: u64,
     /// The first sites at which it has happened.
     pub sites: Vec<String>,
-    /// The end of the error output of one of their hooks.
+    /// The `hook_output` that one of them has published.
     pub hook_output: Option<String>,
 }
 

@@ -46,7 +46,7 @@ pub struct Trees {
     /// The export had no hook when the current tree arrived.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_untested: bool,
-    /// The end of the hook's error output, for the latest of the `rejected` orders. A site that moves on may record no end.
+    /// The `hook_output` of the part's report, for the latest of the `rejected` orders. A site that moves on may record no end.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub hook_outputs: BTreeMap<OrderId, String>,
 }

@@ -47,13 +47,15 @@ pub(crate) async fn run_hook(fleet: &Fleet, ledger: &Ledger, arrived: End) -> En
         fleet.orders.book_mut().loaded_at.insert(path, fleet.now().instant);
     }
     let at_ms = fleet.now().unix_ms;
-    let mut report = Report { has_hook_failed: failure.is_some(), hook_output: None, ..arrived.report };
+    let report = Report { has_hook_failed: failure.is_some(), hook_output: None, ..arrived.report };
     let Some(failure) = failure else {
         return End { outcome: Outcome::Done, at_ms, error: report.describe_omissions(), report, ..arrived }
             .sanitized();
     };
     let is_release = ledger.order.options.atomic.is_some();
-    report.hook_output = Some(failure.output).filter(|output| is_release && !output.is_empty());
+    if is_release {
+        super::details::keep_hook_output(fleet, ledger, &failure.output);
+    }
     let hint = if is_release { "" } else { "; see `dwcp logs` there" };
     let error = Some(format!("{IN_PLACE}the export's hook {}{hint}", failure.error));
     End { outcome: Outcome::Failed, at_ms, error, report, ..arrived }.sanitized()

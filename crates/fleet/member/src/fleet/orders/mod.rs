@@ -7,6 +7,7 @@ mod change;
 mod check;
 pub mod commands;
 mod completion;
+pub mod details;
 mod dry_run;
 mod error;
 mod hook;

@@ -55,6 +55,10 @@ pub(crate) fn standing_notice(fleet: &Fleet, ledger: &Ledger) -> Option<String> 
 /// Why the author no longer follows the changes of a watched source.
 fn suspension(fleet: &Fleet, ledger: &Ledger) -> Option<String> {
     let first = ledger.first_version().filter(|_| is_in_force(fleet, ledger.id))?;
+    let book = fleet.orders.book();
+    if ledger.author == book.name {
+        return book.suspensions.get(&first).cloned();
+    }
     let fact = fleet
         .gossip
         .facts::<String>(&suspension_topic(first))
@@ -63,12 +67,16 @@ fn suspension(fleet: &Fleet, ledger: &Ledger) -> Option<String> {
     Some(clean(fact.value.as_bytes()))
 }
 
-/// Tells all members whether the watch whose first version is the order `first` is suspended, and why.
+/// Tells all members whether the watch whose first version is the order `first` is suspended. The reason may name local
+/// paths, so only this node shows it.
 pub fn publish_suspension(fleet: &Fleet, first: OrderId, reason: Option<&str>) {
-    let Some(reason) = reason else { return fleet.gossip.retract(&suspension_topic(first)) };
-    if let Err(error) = fleet
-        .gossip
-        .publish(&suspension_topic(first), &&reason[..reason.floor_char_boundary(SUSPENSION_BYTES_MAX)])
+    let Some(reason) = reason else {
+        fleet.orders.book_mut().suspensions.remove(&first);
+        return fleet.gossip.retract(&suspension_topic(first));
+    };
+    fleet.orders.book_mut().suspensions.insert(first, clean(reason.as_bytes()));
+    if let Err(error) =
+        fleet.gossip.publish(&suspension_topic(first), &"`dwcp watches` at its author tells why")
     {
         tracing::debug!(component = "fleet", %error, "cannot publish the suspension of a watch");
     }
@@ -264,5 +272,3 @@ pub fn is_being_delivered(fleet: &Fleet, id: OrderId) -> bool {
     order.state == OrderState::Running
         || waiting.any(|part| progress.get(&part.name).is_some_and(|it| it.is_ready))
 }
-
-const SUSPENSION_BYTES_MAX: usize = 400;

@@ -10,11 +10,11 @@ use dwcp_orchestration::order::{
 use dwcp_outcome::text::clean;
 use dwcp_outcome::{Cause, CauseKind};
 
-use super::causes;
 use super::progress::{progress, with_unrecorded_ends};
 use super::standing::{is_in_force, standing_notice};
 use super::submit::RANDOM_KEY_PREFIX;
 use super::support::announcers;
+use super::{causes, details};
 use crate::fleet::{Fleet, deadlines, releases};
 use crate::ports::SILENT_AFTER;
 
@@ -79,6 +79,7 @@ impl Listed<'_> {
 pub(super) fn waits<'a>(fleet: &Fleet, recorded: &Ledger, names: &[&'a String]) -> Vec<(&'a str, Cause)> {
     let ledger = with_unrecorded_ends(fleet, recorded);
     let view = View {
+        fleet,
         state: ledger.state(),
         ledger: &ledger,
         recorded,
@@ -112,9 +113,18 @@ fn describe(fleet: &Fleet, recorded: &Ledger, ages: &BTreeMap<String, Duration>)
     let (progress, etas) = (&progress(fleet, ledger.id), &deadlines::receiver_etas(fleet, ledger.id));
     let announcers = is_in_force(fleet, ledger.id).then(|| announcers(fleet));
     let is_held = is_held(fleet, ledger.id);
-    let order =
-        View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas, announcers, is_held }
-            .order(stale_s, deadlines::outlook(fleet, &ledger));
+    let order = View {
+        fleet,
+        state: ledger.state(),
+        ledger: &ledger,
+        recorded,
+        progress,
+        ages,
+        etas,
+        announcers,
+        is_held,
+    }
+    .order(stale_s, deadlines::outlook(fleet, &ledger));
     let obstacle = crate::fleet::placement::fetch_obstacle(fleet, &ledger);
     let described = releases::of_order(fleet, &ledger);
     let notice = obstacle
@@ -127,6 +137,7 @@ fn describe(fleet: &Fleet, recorded: &Ledger, ages: &BTreeMap<String, Duration>)
 
 /// Everything that is known about one order.
 struct View<'a> {
+    fleet: &'a Fleet,
     /// Includes the ends that are not recorded yet.
     ledger: &'a Ledger,
     state: State,
@@ -221,7 +232,9 @@ impl View<'_> {
     }
 
     fn part(&self, name: &str, role: Role, bytes_total: u64) -> OrderPart {
-        let (end, progress) = (self.ledger.ends.get(name), self.progress.get(name));
+        let published = self.ledger.ends.get(name);
+        let end = published.map(|end| details::restored(self.fleet, self.ledger.id, name, end));
+        let (end, progress) = (end.as_ref(), self.progress.get(name));
         let (state, wait) = end.map_or_else(|| self.unfinished(name, role), |end| (final_state(end), None));
         let error = end.map_or_else(|| wait.as_ref().map(Cause::to_string), |end| end.error.clone());
         let cause = end.map_or_else(|| wait.as_ref().map(Into::into), |end| causes::of_end(end, role));
@@ -248,7 +261,7 @@ impl View<'_> {
                 .copied()
                 .filter(|_| matches!(state, OrderPartState::Pending | OrderPartState::Running)),
             ended_at: end.map(|end| Timestamp::from_unix_ms(end.at_ms)),
-            is_recorded: end.is_some() && end == self.recorded.ends.get(name),
+            is_recorded: published.is_some() && published == self.recorded.ends.get(name),
             deleted: report.deleted,
             left_out: report.omitted,
             failures,
@@ -300,7 +313,7 @@ impl View<'_> {
         }
         if let Some(Progress { route_error: Some(error), route_error_kind, .. }) = self.progress.get(name) {
             let kind = route_error_kind.as_deref().map_or(CauseKind::Unknown, CauseKind::from_name);
-            return waiting(kind, &clean(error.as_bytes()));
+            return waiting(kind, &details::restored_obstacle(self.fleet, self.ledger.id, name, error));
         }
         if let Some(earlier) = self.progress.get(name).and_then(|progress| progress.waits_for) {
             return waiting(

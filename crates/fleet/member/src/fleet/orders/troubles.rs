@@ -50,7 +50,8 @@ pub(super) fn count_end(fleet: &Fleet, ledger: &Ledger, name: &str, end: &End) {
         causes::of_end(end, causes::role_of(ledger, name)).map(|cause| cause.kind)
     };
     if let Some(kind) = kind.filter(|kind| !matches!(kind, CauseKind::Cancelled | CauseKind::Superseded)) {
-        fleet.outbox.fail(trouble(ledger, name, kind, end.error.as_deref().unwrap_or_default()));
+        let error = super::details::restored(fleet, ledger.id, name, end).error;
+        fleet.outbox.fail(trouble(ledger, name, kind, &error.unwrap_or_default()));
     }
 }
 

@@ -87,6 +87,7 @@ pub async fn repair(fleet: &Rc<Fleet>, request: &RepairRequest) -> Result<Vec<Re
         ));
     }
     let failures = ask_all(fleet, &local, &requests).await;
+    orders::details::ask_all(fleet).await;
     let sites = list(fleet)
         .destinations
         .into_iter()

@@ -13,6 +13,7 @@ use crate::ports::SILENT_AFTER;
 
 /// Everything that is known about the sites of one destination.
 pub(super) struct View<'a> {
+    fleet: &'a Fleet,
     snapshot: &'a Snapshot,
     /// The releases by which trees are named: the group's own, and then those of the others at its path.
     releases: Vec<&'a Release>,
@@ -42,7 +43,7 @@ impl Delivery {
 
 impl<'a> View<'a> {
     pub(super) fn new(
-        fleet: &Fleet,
+        fleet: &'a Fleet,
         snapshot: &'a Snapshot,
         group: &'a Group,
         verdicts: &[Verdict<'_>],
@@ -57,6 +58,7 @@ impl<'a> View<'a> {
         }
         let others = snapshot.catalog.groups().iter().rev().filter(|it| it.record.path == group.record.path);
         Self {
+            fleet,
             snapshot,
             releases: [group].into_iter().chain(others).flat_map(|it| it.record.releases()).collect(),
             deliveries,
@@ -81,7 +83,7 @@ impl<'a> View<'a> {
             reachable: self.is_reachable(verdict.site),
             has: verdict.trees.runs.as_ref().and_then(|tree| self.name_of(tree)),
             reason: self.reason(verdict),
-            hook_output: self.failed_end(verdict).and_then(|end| end.report.hook_output.clone()),
+            hook_output: self.failed_end(verdict).and_then(|end| end.report.hook_output),
             command: verdict.advice.map(|advice| self.command(verdict, advice)),
             on_stable: verdict.is_on_schedule,
             held: verdict.held_at_ms.is_some(),
@@ -146,16 +148,20 @@ impl<'a> View<'a> {
     }
 
     /// The end of the part whose hook has failed. It may belong to a release that has since been cancelled or replaced.
-    fn failed_end(&self, verdict: &Verdict<'_>) -> Option<&'a End> {
+    fn failed_end(&self, verdict: &Verdict<'_>) -> Option<End> {
         let id = verdict
             .trees
             .failed
             .filter(|_| matches!(verdict.condition, Condition::HookFailed | Condition::OtherRelease))?;
-        self.snapshot.catalog.order(id)?.ends.get(verdict.site)
+        let end = self.snapshot.catalog.order(id)?.ends.get(verdict.site)?;
+        Some(orders::details::restored(self.fleet, id, verdict.site, end))
     }
 
     fn reason(&self, verdict: &Verdict<'_>) -> Option<String> {
-        let end = verdict.offer.end(verdict.site);
+        let restore =
+            |end| orders::details::restored(self.fleet, verdict.offer.release.id, verdict.site, end);
+        let end = verdict.offer.end(verdict.site).map(restore);
+        let end = end.as_ref();
         let error = end.and_then(|end| end.error.clone());
         let difference = end.and_then(|end| Some(end.report.difference.as_ref()?.text.clone()));
         let hold = verdict
@@ -169,7 +175,7 @@ impl<'a> View<'a> {
                 self.running_hook(&verdict.trees).or_else(|| Some(format!("it returns to {name}")))
             }
             Condition::HookFailed => {
-                let error = error.or_else(|| self.failed_end(verdict)?.error.clone());
+                let error = error.or_else(|| self.failed_end(verdict)?.error);
                 let error = error.unwrap_or_else(|| "its last hook has not succeeded".to_owned());
                 Some(difference.map_or_else(|| error.clone(), |difference| format!("{error}; {difference}")))
             }

@@ -221,7 +221,13 @@ impl SiteRelease {
             Ok(Access { release, options, .. }) => {
                 let release =
                     release.ok_or_else(|| Cause::new(CauseKind::Protocol, "the order is not a release"))?;
-                fleet.swarms.inspect(&release, &self.ledger.swarm_key(), &options, &is_full).await?
+                match fleet.swarms.inspect(&release, &self.ledger.swarm_key(), &options, &is_full).await? {
+                    (Found::Unreadable(error), disk) => (
+                        Found::Unreadable(orders::details::withhold_check_error(fleet, &self.ledger, error)),
+                        disk,
+                    ),
+                    inspection => inspection,
+                }
             }
             Err(refusal) => (Found::Unreadable(refusal), Default::default()),
         };

@@ -2,13 +2,14 @@
 use dwcp_api::{
     ReleaseCandidate, ReleaseFailure, ReleaseHalt, ReleaseHaltCause, ReleaseOutcome, ReleaseStep, Timestamp,
 };
-use dwcp_orchestration::order::{Ledger, last_lines};
+use dwcp_orchestration::order::{Ledger, OrderId, last_lines};
 use dwcp_orchestration::release::{Candidate, Condition, Failure, Fate, Group, Halt, HaltCause, Release};
 use dwcp_outcome::text::clean;
 
 use super::notice::{notice, undone_notice};
 use super::store::Snapshot;
 use crate::fleet::Fleet;
+use crate::fleet::orders::details;
 
 /// What the status of an atomic order says about its release.
 pub(crate) struct OrderRelease {
@@ -26,10 +27,10 @@ pub(crate) fn of_order(fleet: &Fleet, ledger: &Ledger) -> Option<OrderRelease> {
     }
     let mut described = match snapshot.catalog.release(ledger.id) {
         Some((group, release)) => OrderRelease {
-            release: describe(group, release),
+            release: describe(fleet, group, release),
             notice: undone_notice(group, release).or_else(|| notice(fleet, &snapshot, group, release)),
         },
-        None => OrderRelease { release: describe_alone(&Release::of(ledger)), notice: None },
+        None => OrderRelease { release: describe_alone(fleet, &Release::of(ledger)), notice: None },
     };
     if described.release.digest.is_none() {
         described.release.digest = ledger.ends.values().find_map(|end| end.report.digest.clone());
@@ -37,12 +38,12 @@ pub(crate) fn of_order(fleet: &Fleet, ledger: &Ledger) -> Option<OrderRelease> {
     Some(described)
 }
 
-pub(super) fn describe(group: &Group, release: &Release) -> dwcp_api::Release {
+pub(super) fn describe(fleet: &Fleet, group: &Group, release: &Release) -> dwcp_api::Release {
     let cause = group.record.candidate_of(release.id).and_then(Candidate::halt_cause);
-    dwcp_api::Release { halted: cause == Some(HaltCause::HookFailed), ..describe_alone(release) }
+    dwcp_api::Release { halted: cause == Some(HaltCause::HookFailed), ..describe_alone(fleet, release) }
 }
 
-fn describe_alone(release: &Release) -> dwcp_api::Release {
+fn describe_alone(fleet: &Fleet, release: &Release) -> dwcp_api::Release {
     let order = &release.order;
     let source = format!("{}:{}", order.sources.join(","), order.from.path().unwrap_or_default());
     dwcp_api::Release {
@@ -64,7 +65,7 @@ fn describe_alone(release: &Release) -> dwcp_api::Release {
         }),
         created_by: release.created_by.as_ref().map(|name| clean(name.as_bytes())),
         ended_by: release.ended_by.as_ref().map(|name| clean(name.as_bytes())),
-        failure: release.failure.as_ref().map(describe_failure),
+        failure: release.failure.as_ref().map(|failure| describe_failure(fleet, release.id, failure)),
     }
 }
 
@@ -94,7 +95,9 @@ pub(super) fn describe_candidate(candidate: &Candidate) -> ReleaseCandidate {
     }
 }
 
-fn describe_failure(failure: &Failure) -> ReleaseFailure {
+fn describe_failure(fleet: &Fleet, id: OrderId, failure: &Failure) -> ReleaseFailure {
+    let private = failure.sites.iter().find_map(|site| details::known(fleet, id, site)?.hook_output);
+    let output = private.as_ref().or(failure.hook_output.as_ref());
     ReleaseFailure {
         sites: failure.sites.iter().map(|site| clean(site.as_bytes())).collect(),
         reason: match failure.cause {
@@ -102,8 +105,8 @@ fn describe_failure(failure: &Failure) -> ReleaseFailure {
             HaltCause::Unreachable => "contact was lost after the switch",
         }
         .to_owned(),
-        // The record is untrusted.
-        hook_output: failure.hook_output.as_ref().map(|output| last_lines(output, output.len())),
+        // The record and the site's answer are untrusted.
+        hook_output: output.map(|output| last_lines(output, output.len())),
         at: Timestamp::from_unix_ms(failure.at_ms),
     }
 }

@@ -210,7 +210,9 @@ impl<'a> Steps<'a> {
         let (target, report) = match self.exchange_back(targets, request).await? {
             Ok(returned) => returned,
             Err(error) => {
-                end.error = Some(format!("{failure}; the site cannot go back: {}", error.text));
+                let failure = format!("{failure}; the site cannot go back");
+                end.error =
+                    Some(orders::details::withhold_reason(fleet, &self.switch.ledger, &failure, &error.text));
                 return Ok(end.sanitized());
             }
         };

@@ -1,5 +1,6 @@
 //! This node's knowledge of the cluster's orders: the ledgers read from the records, its own unrecorded ends, and the
 //! archive of ended orders. `fleet::orders` and `fleet::tasks::orders` act on it.
+mod details;
 mod files;
 mod own;
 
@@ -17,6 +18,7 @@ use dwcp_outcome::CauseKind;
 use crate::ports::Trouble;
 use crate::ports::{Outbox, Work};
 use crate::runtime::{Changes, Signal};
+pub(crate) use details::{Details, Inquiry, PublicState};
 use files::{DIRECTORY, Files, JOURNAL};
 pub(crate) use own::{Own, Returning, Switch};
 
@@ -79,6 +81,10 @@ pub(crate) struct Book {
     pub(crate) loaded_at: BTreeMap<String, Instant>,
     /// Why the automatic rollback of one of this node's releases has failed.
     pub(crate) rollback_errors: BTreeMap<OrderId, String>,
+    /// What the participants of this node's orders have told it privately, by their names.
+    pub(crate) inquiries: BTreeMap<OrderId, BTreeMap<String, Inquiry>>,
+    /// Why the watch of each of this node's orders is suspended, by the order's first version.
+    pub(crate) suspensions: BTreeMap<OrderId, String>,
     /// Set while this node has no quorum, or has not caught up with the cluster.
     pub(crate) stale_since: Option<Instant>,
 }

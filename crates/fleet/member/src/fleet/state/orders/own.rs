@@ -5,6 +5,8 @@ use dwcp_orchestration::order::{End, Ledger, OrderId};
 use dwcp_orchestration::release::{Fallback, Tree, Trees};
 use serde::{Deserialize, Serialize};
 
+use super::Details;
+
 /// The facts about orders that only this node knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,6 +35,9 @@ pub(crate) struct Own {
     /// The switches that it has begun, until their parts have ended.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) switches: BTreeMap<OrderId, Switch>,
+    /// The private texts about its latest parts that have any.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) details: BTreeMap<OrderId, Details>,
 }
 
 /// Everything that a site needs to finish or undo a switch alone.

@@ -24,6 +24,15 @@ pub(super) fn start(tasks: &mut Tasks) {
     tasks.spawn(async |fleet, _| checks::run(fleet).await);
     tasks.spawn(author::run);
     tasks.spawn(async |fleet, _| holds::run(fleet).await);
+    tasks.spawn(async |fleet, _| ask_for_details(fleet).await);
+}
+
+/// Asks early, because a site may be unreachable by the time that an operator looks.
+async fn ask_for_details(fleet: &Rc<Fleet>) {
+    loop {
+        orders::details::ask_all(fleet).await;
+        fleet.runtime.tick(TICK).await;
+    }
 }
 
 /// Reads the records when they change, and keeps the dataplane's parts in line with them.

@@ -252,6 +252,7 @@ impl<'a> Parts<'a> {
                 None => *end,
             };
             orders::audit_end(fleet, &ledger, &end);
+            let end = orders::details::withhold_end(fleet, &ledger, end);
             ledger.add_end(round.name, end.clone());
             self.new_ends.push((id, end.clone()));
             fleet.orders.book_mut().own.finish(id, end);
@@ -265,7 +266,8 @@ impl<'a> Parts<'a> {
             // Before the first arrival, a stall may only mean that the source is still hashing. Only a release
             // outlasts its source.
             let can_starve = ledger.delivered.is_some() && ledger.order.options.atomic.is_some();
-            let obstacle = || run.as_ref()?.obstacle(if can_starve { stalled } else { Duration::ZERO });
+            let obstacle =
+                || run.as_ref()?.obstacle(fleet, &ledger, if can_starve { stalled } else { Duration::ZERO });
             let no_route = orders::route_error(fleet, &ledger, stalled)
                 .map(|text| Cause::new(CauseKind::Unreachable, text));
             // A switch needs the journal.
@@ -281,7 +283,7 @@ impl<'a> Parts<'a> {
         // Until one receiver has the tree, the order cannot progress without its source, which may be unmounted.
         let is_only_supplier = role == Role::Source && ledger.delivered.is_none();
         if is_only_supplier && observation.result.is_none() {
-            let wait = run.as_ref().and_then(|run| run.obstacle(Duration::ZERO));
+            let wait = run.as_ref().and_then(|run| run.obstacle(fleet, &ledger, Duration::ZERO));
             progress.route_error_kind = wait.as_ref().map(|wait| wait.kind.name().to_owned());
             progress.route_error = wait.map(|wait| wait.reason);
         }

@@ -12,6 +12,8 @@ use dwcp_outcome::{Cause, CauseKind};
 
 use super::arrival::Arrival;
 use super::standby::Standby;
+use crate::fleet::Fleet;
+use crate::fleet::orders::details;
 use crate::swarm::{PartState, PartStatus};
 
 /// The state of one part since control declared it.
@@ -191,12 +193,16 @@ impl Run {
     }
 
     /// Why the part makes no progress, if its phase does not tell.
-    pub(super) fn obstacle(&self, stalled: Duration) -> Option<Cause> {
+    pub(super) fn obstacle(&self, fleet: &Fleet, ledger: &Ledger, stalled: Duration) -> Option<Cause> {
         let status = self.status.as_ref().filter(|status| status.age < STATUS_AGE_MAX)?;
         if let Some(failure) = &status.failure {
             let text = &failure.text[..failure.text.floor_char_boundary(OBSTACLE_BYTES_MAX)];
+            let cause = Cause {
+                errno: failure.cause.errno,
+                ..Cause::new(CauseKind::from_name(&failure.cause.kind), text)
+            };
             return (failure.code != ErrorCode::NoSpace)
-                .then(|| Cause::new(CauseKind::from_name(&failure.cause.kind), text));
+                .then(|| details::withhold_obstacle(fleet, ledger, cause));
         }
         let lacks_pieces = status.root.is_none() || status.pieces_available < status.pieces;
         let text = "no reachable member offers the missing files; start one that has them, set fleet.relay on the hub if \
