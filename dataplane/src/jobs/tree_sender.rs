@@ -169,6 +169,9 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
         };
         thread.reply(TreeReply::ScannerOpened { job, result: Ok(()) });
         thread.run(&received, &watch);
+        if policies.content.removes_sources || policies.content.is_mirrored {
+            thread.node.sender_cache.sweep();
+        }
     })?;
     Ok(SendTree { serial, commands })
 }
@@ -496,8 +499,11 @@ impl Scan {
         }
     }
 
-    /// Offers a delivered file to the baseline store.
+    /// Offers a delivered file to the baseline store, unless the job removes it.
     fn store_baseline(&self, object: u64, digest: &Hash) {
+        if self.policies.content.removes_sources {
+            return;
+        }
         let is_content_id = *digest != ObjectEnd::CHANGED && self.digest_kind == DigestKind::Blake3;
         let Some(source) = self.sources.get(&object).filter(|_| is_content_id) else { return };
         let Some(peer) = self.node.identity(self.job.peer) else { return };

@@ -37,6 +37,8 @@ fn check(release: &Release, binaries: &Path) {
     let is_first_release = release.version == "0.1.0";
     disk::restore(&release.fixture(if is_first_release { "state.tar.gz" } else { FIXTURE }));
     write_large_source();
+    // Only the releases up to 0.6.0 have saved dictionaries.
+    let has_dictionary = path("a/state/dictionaries").exists();
     let expected: Value = serde_json::from_slice(&read("expected.json")).unwrap();
     let [a, b] = ['a', 'b'].map(|name| Node::start(name, binaries));
     assert_contains(&stored_state(&a), &expected["a"], "a");
@@ -52,7 +54,7 @@ fn check(release: &Release, binaries: &Path) {
         adopt_owner_key(&a, &b);
     }
     until("the dictionary is loaded", || {
-        a.json("stats compression")["dictionary_size_bytes"].as_u64() > Some(0)
+        !has_dictionary || a.json("stats compression")["dictionary_size_bytes"].as_u64() > Some(0)
     });
     assert_eq!(a.json("send --idempotency-key first tree b:data/")["id"], 1);
 
@@ -88,7 +90,7 @@ fn check(release: &Release, binaries: &Path) {
 pub(crate) fn record(release: &Release, binaries: &Path) {
     disk::create();
     let [a, b] = Node::pair(binaries);
-    // Baselines and dictionaries are only kept for slow paths.
+    // Baselines are only kept for slow paths.
     a.run("config set transport.pacing_rate=40Mbps");
     b.run("config set tunnels.allow=a:127.0.0.1:7007");
     a.run("tunnel add 127.0.0.1:17007 b:127.0.0.1:7007");
@@ -110,13 +112,6 @@ pub(crate) fn record(release: &Release, binaries: &Path) {
     a.run("send -a obstructed/other b:data/");
     write("image", random_bytes("image", IMAGE_BYTES));
     a.run("send image b:data/");
-    let mut number = 0;
-    until("a dictionary is trained", || {
-        number += 1;
-        write("document.json", document(number));
-        a.run(&format!("send document.json b:data/document-{}.json", number % 2));
-        fs::read_dir(path("a/state/dictionaries")).is_ok_and(|mut entries| entries.next().is_some())
-    });
     let last_in_backup = a.json("transfers")["transfers"][0]["id"].clone();
     let causes_in_backup = causes(&a);
     for field in ["cause", "failure_causes", "note_causes"] {
@@ -207,12 +202,6 @@ fn write_large_source() {
     write("large", (0..16).flat_map(chunk).collect::<Vec<u8>>());
     let file = File::options().write(true).open(path("large")).unwrap();
     file.set_modified(UNIX_EPOCH + Duration::new(1_750_000_000, 250)).unwrap();
-}
-
-/// Small files that share their keys and differ in their values, as a dictionary needs them.
-fn document(number: u64) -> String {
-    let key = |index: u64| blake3::hash(&index.to_le_bytes()).to_hex()[..24].to_owned();
-    (0..150).map(|index| format!("\"{}\": {},\n", key(index), (index + 1) * number % 97)).collect()
 }
 
 const CHUNK_BYTES: u64 = 512 << 10;

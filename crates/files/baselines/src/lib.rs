@@ -2,7 +2,7 @@
 //!
 //! The receiver has the file that an object replaces (`hash_cache` caches its content ID), or a similar file under
 //! another name (`received_catalog`). The sender stores the files that it has sent (`sender_cache`) and finds those
-//! that resemble a new file (`sent_catalog`).
+//! that resemble a new file (`sent_catalog`). A stored file ends with its source (`sweep`).
 //!
 //! If both sides have the same content, `prepared` prepares it for searching. If only the receiver has it, its
 //! signature shows which ranges of the new file match (`signature`). Large files are first compared at equal
@@ -27,7 +27,9 @@ mod sample;
 mod sender_cache;
 mod sent_catalog;
 mod signature;
+mod source_mounts;
 mod store;
+mod sweep;
 #[cfg(test)]
 mod test_corruption;
 #[cfg(test)]
@@ -49,3 +51,6 @@ pub use sent_catalog::SentTo;
 pub use signature::{
     CommonRanges, RemoteSignature, SignatureAssembler, SignatureBuilder, SignatureProgress, SignatureRequest,
 };
+
+/// How long content stays without a use if nothing shows that its source still has it. A weekly job may miss one run.
+const UNCONFIRMED_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(15 * 86_400);

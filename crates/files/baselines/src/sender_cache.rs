@@ -1,5 +1,6 @@
 //! The sender's cache of sent files, which lets it send their next versions as deltas. One thread copies sent files
-//! ([`super::writer`]) and another serves control's requests. [`super::store`] manages the files.
+//! ([`super::writer`]) and another serves control's requests. [`super::store`] manages the files, and
+//! [`super::sweep`] deletes those whose sources are gone.
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use crate::admin::{PendingPrune, PruneRequest, PruneResult, answer};
 use crate::metadata::name;
 use crate::sent_catalog::{SentCatalog, SentTo, Tag};
 use crate::store::Store;
+use crate::sweep::Sweeper;
 use crate::writer::{BaselineWriter, DeliveredFile, WriterCommand};
 use crate::{BaselineIndex, FileBaseline, PreparedBaseline};
 use dwcp_fstree::{Content, FileStamp};
@@ -28,6 +30,7 @@ pub struct SenderCache {
     directory: PathBuf,
     sent: Arc<SentCatalog>,
     writer: Option<BaselineWriter>,
+    sweeper: Option<Sweeper>,
     prune_requests: Option<Sender<PendingPrune>>,
     /// The file systems of `/` and of the state directory, which cannot be unmounted while the node runs.
     busy_devices: Vec<u64>,
@@ -60,6 +63,7 @@ impl SenderCache {
         let store = Arc::new(Store::open(state)?);
         let sent = Arc::new(SentCatalog::open(state));
         let writer = Some(BaselineWriter::start(&store, &sent)?);
+        let sweeper = Some(Sweeper::start(&store, &sent)?);
         let (prune_requests, requests) = bounded(PRUNE_QUEUE_MAX);
         let answering = Arc::clone(&store);
         thread::Builder::new().name("baseline-list".into()).spawn(move || answer(&answering, &requests))?;
@@ -72,6 +76,7 @@ impl SenderCache {
             directory,
             sent,
             writer,
+            sweeper,
             prune_requests,
             ..Self::default()
         })
@@ -129,6 +134,13 @@ impl SenderCache {
         let version = BaselineRef { content, length: seen.size.unsigned_abs() };
         if self.accepts(version.length) && !self.sent.note_first_version(Tag::of(&peer.0), file, version) {
             self.keep(peer, file, seen, content, hold);
+        }
+    }
+
+    /// Soon deletes the versions of files that no longer exist. Call it after a job that deletes or moves.
+    pub fn sweep(&self) {
+        if let Some(sweeper) = &self.sweeper {
+            sweeper.request();
         }
     }
 

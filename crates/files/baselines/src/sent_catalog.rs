@@ -8,9 +8,10 @@
 mod entry;
 mod index;
 
-use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::collections::{BTreeSet, HashMap};
+use std::fs::{self, File, Metadata};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -32,12 +33,23 @@ pub(crate) struct SentCatalog {
 }
 
 /// A 64-bit hash of a peer's fingerprint, a path or an inode's identity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Tag(pub(crate) u64);
 
 impl Tag {
     pub(crate) fn of(bytes: &[u8]) -> Self {
         Self(blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)))
+    }
+
+    /// The identity under which the catalog knows a file. `None` without a birth time, because a new file may then have the
+    /// identity of a deleted one.
+    pub(crate) fn of_inode(found: &Metadata) -> Option<Self> {
+        let birth = found.created().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+        Some(Self::of_words([found.ino(), birth.as_nanos() as u64]))
+    }
+
+    fn of_words(words: [u64; 2]) -> Self {
+        Self::of(words.map(u64::to_le_bytes).as_flattened())
     }
 }
 
@@ -138,6 +150,11 @@ impl SentCatalog {
     pub(crate) fn to(self: &Arc<Self>, peer: Tag) -> Option<SentTo> {
         let is_any = self.lock().files.values().any(|sent| sent.peer == peer);
         is_any.then(|| SentTo { sent: Arc::clone(self), peer })
+    }
+
+    /// The inode from which each content was last sent.
+    pub(crate) fn inodes(&self) -> HashMap<ContentId, Tag> {
+        self.lock().files.values().map(|sent| (sent.content, sent.node)).collect()
     }
 
     /// Saves the catalog if it has changed.
@@ -244,7 +261,7 @@ fn spacing(length: u64) -> u64 {
 /// Identifies a file by inode number and birth time, because inode numbers are reused. Errors are left for the file's
 /// reader to report.
 fn node_of(file: &Content) -> Tag {
-    file.inode_and_birth().map_or(Tag(0), |words| Tag::of(words.map(u64::to_le_bytes).as_flattened()))
+    file.inode_and_birth().map_or(Tag(0), Tag::of_words)
 }
 
 /// Sketches evenly spaced windows of a file, or all of a small one.
@@ -263,8 +280,6 @@ fn read_windows(file: &Content, length: u64) -> io::Result<Features> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt as _;
-
     use dwcp_testkit::data::random_bytes;
 
     use super::*;

@@ -18,6 +18,7 @@ use nix::sys::statvfs::statvfs;
 
 use crate::index_cache::IndexCache;
 use crate::metadata::{Note, Notes, content_of, name, since_epoch};
+use crate::source_mounts::SourceMounts;
 use crate::{BaselineIndex, FileBaseline};
 use dwcp_fstree::{Content, FileStamp};
 
@@ -28,6 +29,7 @@ pub(crate) struct Store {
     /// Serialises copying, delta-encoding and expanding versions. Lock it before `versions`.
     writing: Mutex<()>,
     pub(crate) maps: IndexCache,
+    pub(crate) mounts: SourceMounts,
 }
 
 /// The rules until the first configuration arrives: nothing is evicted.
@@ -85,6 +87,7 @@ impl Store {
             versions: Mutex::new(versions),
             writing: Mutex::default(),
             maps: IndexCache::default(),
+            mounts: SourceMounts::open(state),
         };
         store.remove_broken();
         Ok(store)
@@ -171,8 +174,8 @@ impl Store {
         Ok(())
     }
 
-    /// Updates the source path of content that was sent again from another file.
-    fn rename(&self, content: ContentId, object: Arc<[u8]>) -> io::Result<()> {
+    /// Updates the source path of a version, unless it is stored as a delta.
+    pub(crate) fn rename(&self, content: ContentId, object: Arc<[u8]>) -> io::Result<()> {
         let _writing = self.begin_writing();
         let record = self.lock().record(content).cloned();
         let Some(record) = record.filter(|record| record.object != object && record.parent.is_none()) else {
@@ -299,6 +302,14 @@ impl Store {
         removed.into_iter().for_each(|content| self.delete(content));
     }
 
+    /// As [`Self::remove`], unless the version has been given another source since `record` was read.
+    pub(crate) fn remove_version(&self, record: &VersionRecord) {
+        let is_same = self.lock().record(record.content).is_some_and(|now| now.object == record.object);
+        if is_same {
+            self.remove(record.content);
+        }
+    }
+
     /// Deletes the files and the index of a version whose record is gone.
     fn delete(&self, content: ContentId) {
         if self.lock().record(content).is_some() {
@@ -378,7 +389,7 @@ mod tests {
         assert_eq!((files(space.path()), store.lock().count()), (1, 1));
     }
 
-    /// As with `dwcp send dump … && rm dump`, or with a growing log.
+    /// As with a log that grows or is rotated. The sweep deals with a source that stays away.
     #[test]
     fn version_is_stored_after_its_source_is_moved_deleted_or_appended_to() {
         let acts: [fn(&Path); 4] = [

@@ -1,6 +1,9 @@
 //! The background thread that stores sent files as baselines. It copies files, evicts old
 //! versions and saves the catalog of sent files. Used by [`super::sender_cache`].
 use std::borrow::Borrow;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -11,6 +14,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, ContentId};
 use crate::sent_catalog::{SentCatalog, Tag};
 use crate::store::Store;
 use dwcp_fstree::{Content, FileStamp};
+use dwcp_sys::roots::MountTable;
 
 /// A handle to the writer thread.
 pub(crate) struct BaselineWriter {
@@ -45,7 +49,7 @@ impl Borrow<Content> for DeliveredFile {
 }
 
 /// Smallest file that is stored. Smaller ones save too little to justify a copy.
-const STORED_BYTES_MIN: u64 = CHUNK_BYTES as u64 / 2;
+pub(crate) const STORED_BYTES_MIN: u64 = CHUNK_BYTES as u64 / 2;
 /// Queue capacity. Files that do not fit are not stored.
 const QUEUE_MAX: usize = 1024;
 /// Only this many queued files keep their pages. Later ones are read from their storage again.
@@ -103,14 +107,23 @@ impl BaselineWriter {
 
 fn run(store: &Store, sent: &SentCatalog, commands: &Receiver<WriterCommand>) {
     let mut saved = Instant::now();
+    let mut noted_mount = None;
     loop {
         let command = commands.recv_timeout(QUIET);
         if command.is_err() || saved.elapsed() >= SAVE_INTERVAL {
             sent.save();
             saved = Instant::now();
+            noted_mount = None;
         }
         match command {
-            Ok(WriterCommand::Keep(arrived)) => keep(store, sent, *arrived),
+            Ok(WriterCommand::Keep(arrived)) => {
+                // The files of one job mostly share their mount, and the table may be long.
+                if noted_mount.replace(arrived.seen.device) != Some(arrived.seen.device) {
+                    let path = Path::new(OsStr::from_bytes(&arrived.path));
+                    store.mounts.note(&MountTable::read().unwrap_or_default(), path);
+                }
+                keep(store, sent, *arrived);
+            }
             Ok(WriterCommand::Evict) => store.enforce_limits(),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
@@ -127,6 +140,10 @@ fn keep(store: &Store, sent: &SentCatalog, delivered: DeliveredFile) {
     let DeliveredFile { peer, seen, content, .. } = delivered;
     let path = Arc::clone(&delivered.path);
     let noted = sent.note(peer, &delivered.file, &path, seen.size.unsigned_abs(), content);
+    // A file without a path has been deleted.
+    if path.is_empty() {
+        return;
+    }
     if let Err(error) = noted.and_then(|()| store.keep(delivered, &path, &seen, content)) {
         tracing::warn!(%error, "cannot store a sent file as a baseline; its next transfer may send more data");
     }

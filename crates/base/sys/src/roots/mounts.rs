@@ -70,6 +70,16 @@ impl MountTable {
         self.mount(id).map(|mount| !mount.device.starts_with("0:") || mount.is_one_of(LOCAL_WITHOUT_DEVICE))
     }
 
+    /// The mount point and the ID of the file system that holds a canonical path. An automount that has expired does not
+    /// count.
+    #[must_use]
+    pub fn holder_of(&self, path: &Path) -> Option<(&Path, u64)> {
+        let covering = self.mounts.iter().filter(|mount| path.starts_with(&mount.point));
+        let real = covering.filter(|mount| !mount.is_one_of(&["autofs"]) && !self.is_self_bind(mount));
+        // Of several mounts at one point, this takes the last one, which hides the others.
+        real.max_by_key(|mount| mount.point.as_os_str().len()).map(|mount| (mount.point.as_path(), mount.id))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.mounts.is_empty()
     }

@@ -2,8 +2,10 @@
 //! codec to exploit what they have in common.
 //!
 //! A worker looks up a dictionary when it compresses a small pack ([`Dictionaries::suited`]). If the pack's key
-//! ([`key`]) has no recent dictionary, the pack becomes a sample for the training thread ([`trainer`]). Dictionaries
-//! are also saved in the state directory ([`store`]).
+//! ([`key`]) has no recent dictionary, the pack becomes a sample for the training thread ([`trainer`]).
+//!
+//! Dictionaries and samples contain fragments of files, whose deletion they must not outlast for long. They are therefore
+//! only in memory, and both nodes drop them after [`UNCONFIRMED_AGE_MAX`].
 //!
 //! A dictionary is sent to a peer once it would have saved as many bytes as it takes to send. It is used after the peer
 //! acknowledges it. A pack that is resent for any reason uses no dictionary, and the peer is then assumed to have none.
@@ -15,7 +17,7 @@ mod trainer;
 use std::collections::{HashMap, VecDeque};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{io, thread};
 
 use crossbeam_channel::{Sender, bounded};
@@ -24,9 +26,9 @@ use dwcp_compression::{Dictionary, DictionaryError};
 
 pub use table::TrainedDictionary;
 
+use crate::UNCONFIRMED_AGE_MAX;
 use dwcp_sys::identity::Fingerprint;
 use key::{Class, DictionaryKey};
-use store::Files;
 use table::Shared;
 use trainer::{Trainer, TrainingSample};
 
@@ -34,8 +36,14 @@ use trainer::{Trainer, TrainingSample};
 pub struct Dictionaries {
     shared: Shared,
     samples: Sender<TrainingSample>,
-    received: Mutex<HashMap<Fingerprint, VecDeque<Arc<Dictionary>>>>,
+    received: Received,
 }
+
+/// The dictionaries of each peer with the times of their arrival, newest last.
+#[derive(Clone, Default)]
+struct Received(Arc<Mutex<HashMap<Fingerprint, VecDeque<Arrived>>>>);
+
+type Arrived = (Arc<Dictionary>, SystemTime);
 
 /// One incarnation of a peer. It holds the dictionaries that it received until it exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,31 +88,27 @@ impl Holder {
 /// Accepts the dictionaries of peers, but trains none.
 impl Default for Dictionaries {
     fn default() -> Self {
-        Self { shared: Shared::default(), samples: bounded(0).0, received: Mutex::default() }
+        Self { shared: Shared::default(), samples: bounded(0).0, received: Received::default() }
     }
 }
 
 impl Dictionaries {
-    /// Loads the saved dictionaries and starts the training thread.
+    /// Starts the training thread.
     ///
     /// # Errors
-    /// Fails if the directory cannot be created or read, or the thread cannot be spawned.
+    /// Fails if the thread cannot be spawned.
     pub fn open(state: &Path) -> io::Result<Self> {
-        let (files, shared) = (Files::open(state)?, Shared::default());
-        for (at, kind, dictionary) in files.all()? {
-            let id = dictionary.id();
-            match TrainedDictionary::new(dictionary).filter(|_| shared.has_capacity_for(kind)) {
-                Some(learned) => {
-                    // The table has space, so nothing is evicted.
-                    shared.put(kind, Some(Arc::new(learned)), at);
-                }
-                None => files.remove(kind, id),
+        let shared = Shared::default();
+        for (at, kind, dictionary) in store::take_saved(state) {
+            if shared.has_capacity_for(kind) {
+                shared.put(kind, TrainedDictionary::new(dictionary, at).map(Arc::new), at);
             }
         }
-        let (samples, received) = bounded(SAMPLE_QUEUE_MAX);
-        let learner = Trainer::new(shared.clone(), files);
-        thread::Builder::new().name("dictionaries".into()).spawn(move || learner.run(&received))?;
-        Ok(Self { shared, samples, received: Mutex::default() })
+        let (samples, queue) = bounded(SAMPLE_QUEUE_MAX);
+        let received = Received::default();
+        let learner = Trainer::new(shared.clone(), received.clone());
+        thread::Builder::new().name("dictionaries".into()).spawn(move || learner.run(&queue))?;
+        Ok(Self { shared, samples, received })
     }
 
     /// Returns the dictionary for a small pack to a peer, or `None` if none is trained yet. A dictionary older than
@@ -146,10 +150,10 @@ impl Dictionaries {
         if dictionary.id() != given.id {
             return Err(RefusedDictionary::Name);
         }
-        let mut received = self.received();
+        let mut received = self.received.lock();
         let kept = received.entry(holder.peer).or_default();
-        kept.retain(|known| known.id() != given.id);
-        kept.push_back(Arc::new(dictionary));
+        kept.retain(|(known, _)| known.id() != given.id);
+        kept.push_back((Arc::new(dictionary), SystemTime::now()));
         if kept.len() > DICTIONARIES_CACHED_MAX {
             kept.pop_front();
         }
@@ -159,19 +163,36 @@ impl Dictionaries {
     /// Looks up a dictionary that a peer has sent.
     #[must_use]
     pub fn received_from(&self, holder: Holder, id: ContentId) -> Option<Arc<Dictionary>> {
-        self.received().get(&holder.peer)?.iter().find(|known| known.id() == id).cloned()
+        self.received
+            .lock()
+            .get(&holder.peer)?
+            .iter()
+            .map(|(known, _)| known)
+            .find(|known| known.id() == id)
+            .cloned()
     }
 
     /// Memory used by all dictionaries, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        let received: usize = self.received().values().flatten().map(|known| known.memory_bytes()).sum();
+        let received: usize =
+            self.received.lock().values().flatten().map(|(known, _)| known.memory_bytes()).sum();
         (received + self.shared.memory_bytes()) as u64
     }
+}
 
-    fn received(&self) -> MutexGuard<'_, HashMap<Fingerprint, VecDeque<Arc<Dictionary>>>> {
-        self.received.lock().unwrap_or_else(PoisonError::into_inner)
+impl Received {
+    fn expire(&self, now: SystemTime) {
+        self.lock().values_mut().for_each(|kept| kept.retain(|(_, at)| !has_expired(*at, now)));
     }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Fingerprint, VecDeque<Arrived>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn has_expired(since: SystemTime, now: SystemTime) -> bool {
+    now.duration_since(since).is_ok_and(|age| age > UNCONFIRMED_AGE_MAX)
 }
 
 #[cfg(test)]

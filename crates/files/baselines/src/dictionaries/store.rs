@@ -1,57 +1,24 @@
-//! Trained dictionaries on disk, one file each. The name gives the peer, file class and dictionary ID; the mtime is the
-//! time of the last training. Used by [`super::trainer`] and at startup.
-use std::fs::{self, DirEntry, File};
-use std::io;
-use std::path::{Path, PathBuf};
+//! Takes over the dictionaries that releases up to 0.6.0 have saved, one file each. The name gives the peer, file class
+//! and dictionary ID; the mtime is the time of the last training.
+use std::fs::{self, DirEntry};
+use std::path::Path;
 use std::time::SystemTime;
 
 use dwcp_abi::wire::ContentId;
 use dwcp_compression::{DICTIONARY_BYTES_MAX, Dictionary};
-use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
 use super::key::{Class, DictionaryKey};
 
-/// The `dictionaries` directory.
-#[derive(Debug)]
-pub(super) struct Files(PathBuf);
-
-impl Files {
-    pub(super) fn open(state: &Path) -> io::Result<Self> {
-        let directory = state.join("dictionaries");
-        fs::create_dir_all(&directory)?;
-        Ok(Self(directory))
+/// Loads all valid dictionaries, newest first, and deletes their directory.
+pub(super) fn take_saved(state: &Path) -> Vec<(SystemTime, DictionaryKey, Dictionary)> {
+    let directory = state.join("dictionaries");
+    let Ok(entries) = fs::read_dir(&directory) else { return Vec::new() };
+    let mut all = Vec::from_iter(entries.filter_map(|entry| read(&entry.ok()?)));
+    all.sort_by_key(|(at, ..)| std::cmp::Reverse(*at));
+    if let Err(error) = fs::remove_dir_all(&directory) {
+        tracing::warn!(%error, "cannot delete the saved dictionaries, which contain fragments of sent files");
     }
-
-    /// Loads all dictionaries, newest first, and deletes invalid files.
-    pub(super) fn all(&self) -> io::Result<Vec<(SystemTime, DictionaryKey, Dictionary)>> {
-        let mut all = Vec::new();
-        for entry in fs::read_dir(&self.0)?.filter_map(Result::ok) {
-            match read(&entry) {
-                Some(found) => all.push(found),
-                None => drop(fs::remove_file(entry.path())),
-            }
-        }
-        all.sort_by_key(|(at, ..)| std::cmp::Reverse(*at));
-        Ok(all)
-    }
-
-    pub(super) fn keep(&self, kind: DictionaryKey, dictionary: &Dictionary) -> io::Result<()> {
-        replace(&self.path(kind, dictionary.id()), dictionary.bytes(), PRIVATE, Durability::Unsynced)
-    }
-
-    /// Updates the mtime after training found no better dictionary.
-    pub(super) fn renew(&self, kind: DictionaryKey, id: ContentId) -> io::Result<()> {
-        File::open(self.path(kind, id))?.set_modified(SystemTime::now())
-    }
-
-    pub(super) fn remove(&self, kind: DictionaryKey, id: ContentId) {
-        // It may be gone already.
-        drop(fs::remove_file(self.path(kind, id)));
-    }
-
-    fn path(&self, kind: DictionaryKey, id: ContentId) -> PathBuf {
-        self.0.join(file_name(kind, id))
-    }
+    all
 }
 
 fn read(entry: &DirEntry) -> Option<(SystemTime, DictionaryKey, Dictionary)> {

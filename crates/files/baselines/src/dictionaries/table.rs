@@ -9,7 +9,7 @@ use dwcp_abi::wire::{CONTROL_PAYLOAD_MAX, ContentId, DICTIONARIES_CACHED_MAX, Di
 use dwcp_compression::{Dictionary, PreparedDictionary};
 
 use super::key::DictionaryKey;
-use super::{Holder, SelectedDictionary};
+use super::{Holder, SelectedDictionary, has_expired};
 use dwcp_sys::identity::Fingerprint;
 
 /// A locally trained dictionary, prepared for encoding and for sending to the peer.
@@ -17,6 +17,8 @@ pub struct TrainedDictionary {
     dictionary: Dictionary,
     prepared: PreparedDictionary,
     message: Vec<u8>,
+    /// When the oldest of its samples was sent.
+    sampled_at: SystemTime,
 }
 
 /// A shared handle to the table.
@@ -51,14 +53,14 @@ const LEVEL: u8 = 9;
 
 impl TrainedDictionary {
     /// Returns `None` if allocation fails or the dictionary does not fit in a frame.
-    pub(super) fn new(dictionary: Dictionary) -> Option<Self> {
+    pub(super) fn new(dictionary: Dictionary, sampled_at: SystemTime) -> Option<Self> {
         let prepared = PreparedDictionary::new(&dictionary, LEVEL)?;
         let mut message = vec![0; CONTROL_PAYLOAD_MAX];
         let given = DictionaryMessage { id: dictionary.id(), bytes: dictionary.bytes() };
         let length = given.encode(&mut message).ok()?;
         message.truncate(length);
         message.shrink_to_fit();
-        Some(Self { dictionary, prepared, message })
+        Some(Self { dictionary, prepared, message, sampled_at })
     }
 
     /// The dictionary in the form that an encoder uses.
@@ -113,19 +115,21 @@ impl Shared {
         table.kinds.len() < KINDS_MAX && !table.kinds.contains_key(&kind)
     }
 
-    /// Records a training result. Returns the evicted dictionary, whose file the caller should delete.
-    pub(super) fn put(
-        &self,
-        kind: DictionaryKey,
-        learned: Option<Arc<TrainedDictionary>>,
-        at: SystemTime,
-    ) -> Option<(DictionaryKey, ContentId)> {
+    /// Records a training result.
+    pub(super) fn put(&self, kind: DictionaryKey, learned: Option<Arc<TrainedDictionary>>, at: SystemTime) {
         let mut table = self.lock();
         let is_full = table.kinds.len() >= KINDS_MAX && !table.kinds.contains_key(&kind);
         let oldest = table.kinds.iter().min_by_key(|(_, found)| found.at).map(|(kind, _)| *kind);
-        let gone = oldest.filter(|_| is_full).and_then(|oldest| table.kinds.remove_entry(&oldest));
+        if let Some(oldest) = oldest.filter(|_| is_full) {
+            table.kinds.remove(&oldest);
+        }
         table.kinds.insert(kind, TrainingResult { learned, at, missed: 0 });
-        gone.and_then(|(kind, found)| Some((kind, found.learned?.dictionary.id())))
+    }
+
+    /// Drops the dictionaries whose samples are too old. Later packs then train new ones.
+    pub(super) fn expire(&self, now: SystemTime) {
+        let is_old = |learned: &Arc<TrainedDictionary>| has_expired(learned.sampled_at, now);
+        self.lock().kinds.retain(|_, found| !found.learned.as_ref().is_some_and(is_old));
     }
 
     /// Adds `bytes` to the total that the dictionary would have saved if the peer had it. Returns true once that total

@@ -37,32 +37,23 @@ fn documents_for(holder: Holder) -> DictionaryKey {
 }
 
 /// Trains as the training thread does, but on the calling thread.
-fn learn(space: &TempDir) -> ContentId {
-    let shared = Shared::default();
-    let mut learner = Trainer::new(shared.clone(), Files::open(space.path()).unwrap());
+fn learn(dictionaries: &Dictionaries) -> (Trainer, ContentId) {
+    let mut learner = Trainer::new(dictionaries.shared.clone(), dictionaries.received.clone());
     let kind = documents_for(paris(1));
     let packs = (0..).map(|number| pack("a.json", document(number).as_bytes()));
     let samples = packs.take(1000).find_map(|pack| learner.note(kind, &pack)).expect("that is enough");
-    let samples: Vec<&[u8]> = samples.iter().map(Vec::as_slice).collect();
-    let better = dwcp_compression::train(&samples, None).unwrap();
-    let id = better.id();
-    learner.keep(kind, TrainedDictionary::new(better), None);
-    let previous = shared.learned(kind);
-    assert_eq!(previous.as_ref().map(|previous| previous.dictionary().id()), Some(id));
-    learner.keep(kind, None, previous);
-    assert!(shared.learned(kind).is_some(), "the previous dictionary stays if none is better");
-    id
-}
-
-fn files(space: &TempDir) -> usize {
-    fs::read_dir(space.path().join("dictionaries")).unwrap().count()
+    learner.learn(kind, &samples);
+    let learned = dictionaries.shared.learned(kind).unwrap();
+    learner.learn(kind, &samples);
+    assert!(Arc::ptr_eq(&learned, &dictionaries.shared.learned(kind).unwrap()), "none is better");
+    (learner, learned.dictionary().id())
 }
 
 #[test]
-fn dictionary_survives_a_restart_and_serves_only_its_peer() {
+fn dictionary_serves_only_its_peer_and_is_never_saved() {
     let space = TempDir::new().unwrap();
-    let id = learn(&space);
     let dictionaries = Dictionaries::open(space.path()).unwrap();
+    let (_, id) = learn(&dictionaries);
     let suited = |holder, name| dictionaries.suited(holder, &pack(name, b"{}"), DAY);
     let found = suited(paris(1), "b.json").expect("it is for documents like this");
     assert_eq!((found.learned.dictionary().id(), found.peer_has_it), (id, false));
@@ -70,32 +61,44 @@ fn dictionary_survives_a_restart_and_serves_only_its_peer() {
     let rome = Holder::new(Fingerprint([2; 32]), 1);
     assert!(suited(rome, "b.json").is_none(), "it contains data that was sent to paris");
     assert!(dictionaries.memory_bytes() > 5000);
+    assert_eq!(fs::read_dir(space.path()).unwrap().count(), 0);
 }
 
 #[test]
-fn invalid_and_misnamed_files_are_deleted() {
-    let space = TempDir::new().unwrap();
-    learn(&space);
-    let directory = space.path().join("dictionaries");
-    let file = fs::read_dir(&directory).unwrap().next().unwrap().unwrap().path();
-    let sound = fs::read(&file).unwrap();
-    fs::write(directory.join("new"), &sound).unwrap();
-    fs::write(directory.join(format!("{}.json.{:032x}", Fingerprint([1; 32]), 2)), &sound).unwrap();
-    drop(Dictionaries::open(space.path()).unwrap());
-    assert_eq!(files(&space), 1);
-    let mut damaged = sound;
-    *damaged.last_mut().unwrap() ^= 1;
-    fs::write(&file, damaged).unwrap();
-    let dictionaries = Dictionaries::open(space.path()).unwrap();
-    assert_eq!(files(&space), 0);
-    assert!(dictionaries.suited(paris(1), &pack("a.json", b"{}"), DAY).is_none());
+fn saved_dictionaries_are_loaded_if_they_are_valid_and_then_deleted() {
+    let trained = Dictionaries::default();
+    let (_, id) = learn(&trained);
+    let learned = trained.shared.learned(documents_for(paris(1))).unwrap();
+    let id = u128::from_be_bytes(id.0);
+    for (id, is_valid) in [(id, true), (id ^ 1, false)] {
+        let space = TempDir::new().unwrap();
+        let directory = space.path().join("dictionaries");
+        fs::create_dir(&directory).unwrap();
+        let name = format!("{}.json.{id:032x}", paris(1).peer);
+        fs::write(directory.join(name), learned.dictionary().bytes()).unwrap();
+        let dictionaries = Dictionaries::open(space.path()).unwrap();
+        assert_eq!(dictionaries.suited(paris(1), &pack("a.json", b"{}"), DAY).is_some(), is_valid);
+        assert!(!directory.exists());
+    }
+}
+
+#[test]
+fn trained_and_received_dictionaries_expire() {
+    let dictionaries = Dictionaries::default();
+    let (mut learner, id) = learn(&dictionaries);
+    let learned = dictionaries.shared.learned(documents_for(paris(1))).unwrap();
+    dictionaries.receive(paris(1), &DictionaryMessage::decode(learned.message()).unwrap()).unwrap();
+    for (age, stays) in [(UNCONFIRMED_AGE_MAX - DAY, true), (UNCONFIRMED_AGE_MAX + DAY, false)] {
+        learner.expire(SystemTime::now() + age);
+        assert_eq!(dictionaries.suited(paris(1), &pack("a.json", b"{}"), DAY).is_some(), stays);
+        assert_eq!(dictionaries.received_from(paris(1), id).is_some(), stays);
+    }
 }
 
 #[test]
 fn dictionary_is_sent_when_worthwhile_and_lost_when_the_peer_restarts() {
-    let space = TempDir::new().unwrap();
-    let id = learn(&space);
-    let dictionaries = Dictionaries::open(space.path()).unwrap();
+    let dictionaries = Dictionaries::default();
+    let (_, id) = learn(&dictionaries);
     let suited = |instance| dictionaries.suited(paris(instance), &pack("a.json", b"{}"), DAY).unwrap();
     let found = suited(1);
     let cost = found.learned.message().len();
@@ -126,25 +129,6 @@ fn dictionary_is_sent_when_worthwhile_and_lost_when_the_peer_restarts() {
     dictionaries.confirm(paris(1), id);
     dictionaries.reset_peer(paris(1));
     assert!(!suited(1).peer_has_it, "a pack did not arrive");
-}
-
-#[test]
-fn evicted_dictionary_leaves_no_file() {
-    let space = TempDir::new().unwrap();
-    learn(&space);
-    let file = fs::read_dir(space.path().join("dictionaries")).unwrap().next().unwrap().unwrap().path();
-    let bytes = fs::read(&file).unwrap();
-    fs::remove_file(file).unwrap();
-    let shared = Shared::default();
-    let learner = Trainer::new(shared.clone(), Files::open(space.path()).unwrap());
-    let kind = |peer| DictionaryKey { peer: Fingerprint([peer; 32]), class: Class::default() };
-    let kinds: Vec<DictionaryKey> = (0..100).map(kind).collect();
-    for &kind in &kinds {
-        learner.keep(kind, TrainedDictionary::new(Dictionary::new(&bytes).unwrap()), None);
-    }
-    let known = kinds.iter().filter(|kind| shared.learned(**kind).is_some()).count();
-    assert!(known < kinds.len());
-    assert_eq!(files(&space), known);
 }
 
 #[test]

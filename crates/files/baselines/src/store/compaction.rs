@@ -51,6 +51,7 @@ impl Store {
         let stored_bytes = out.metadata()?.len();
         let mut versions = self.lock();
         if versions.record(content).is_none() || versions.record(newest).is_none() {
+            self.notes.forget_new();
             return Ok(true);
         }
         self.notes.finish(&out, content, version.used_at)?;

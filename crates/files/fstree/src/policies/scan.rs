@@ -128,11 +128,12 @@ pub struct ContentPolicy {
     pub(crate) makes_holes: bool,
     /// What happens to a file that changes while it is read.
     pub on_change: OnChange,
-    pub(crate) removes_sources: bool,
+    /// Each file is removed once it has arrived.
+    pub removes_sources: bool,
     /// Set if the receiver is asked to write no file in this attempt.
     pub(crate) freeing: Option<super::Freeing>,
     /// The receiver deletes what the sources do not have.
-    pub(crate) is_mirrored: bool,
+    pub is_mirrored: bool,
     /// The receiver gives directories the times of their sources.
     pub(crate) keeps_directory_times: bool,
     /// A block device that is itself a source stands for its content.
