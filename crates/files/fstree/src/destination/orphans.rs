@@ -333,6 +333,24 @@ mod tests {
     }
 
     #[test]
+    fn all_names_of_a_large_directory_are_searched() {
+        let space = tempfile::tempdir().unwrap();
+        let mut parts = Vec::new();
+        // The order of a listing is unknown, so the partial files are spread among the others.
+        for number in 0..2 * LARGE_NAMES as u64 {
+            let mut path = space.path().join(number.to_string());
+            if number % 256 == 0 {
+                let names = TemporaryNames::new([2; 8]);
+                path.set_file_name(OsStr::from_bytes(names.keyed(number, &mut NameBuffer::new())));
+                parts.push(path.clone());
+            }
+            File::create(path).unwrap();
+        }
+        Orphans::new(Some(SystemTime::now() + HOUR)).visit(&open(space.path()), &TemporaryNames::new([1; 8]));
+        assert!(parts.iter().all(|part| !part.exists()));
+    }
+
+    #[test]
     fn files_of_running_attempts_do_not_expire() {
         let space = tempfile::tempdir().unwrap();
         let below = space.path().join("below");
