@@ -1,7 +1,11 @@
 //! `dwcp config`: validates files and explains keys locally; reads and changes the effective values through the daemon.
 use std::collections::BTreeMap;
+use std::fs::{File, Permissions};
+use std::io::Write as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
+use dwcp_abi::wire::limit_to_readers;
 use dwcp_api::client::ClientError;
 use dwcp_api::{ConfigChange, KeyChange, Problem};
 use dwcp_config::Applies;
@@ -257,7 +261,7 @@ fn migrate(context: &Context, file: &Path, output: Option<&Path>) -> Result<Code
         context.note(&format!("left out: {}", output::plain(&finding.to_string())));
     }
     if let Some(place) = output {
-        write_with_backup(place, &migrated.text)
+        write_with_backup(place, &migrated.text, file)
             .map_err(|error| CliError::general(format!("{}: {error}", place.display())))?;
     }
     if context.json {
@@ -275,14 +279,30 @@ fn migrate(context: &Context, file: &Path, output: Option<&Path>) -> Result<Code
     Ok(Code::Ok)
 }
 
-/// Writes a file, after copying any existing one to `.old`.
-fn write_with_backup(place: &Path, text: &str) -> std::io::Result<()> {
-    if place.exists() {
+/// Writes a file, after copying any existing one to `.old`. A configuration may hold secrets, so the file becomes no more
+/// readable than `source`.
+fn write_with_backup(place: &Path, text: &str, source: &Path) -> std::io::Result<()> {
+    let source = source.metadata()?;
+    let exists = place.exists();
+    if exists {
         let mut kept = place.as_os_str().to_owned();
         kept.push(".old");
         std::fs::copy(place, kept)?;
     }
-    std::fs::write(place, text)
+    let mut file =
+        File::options().write(true).create(true).truncate(false).mode(source.mode() & 0o666).open(place)?;
+    let found = file.metadata()?;
+    // The service reads its configuration through its group. Another group gets no more than all other users.
+    let has_group = found.gid() == source.gid() || !exists && fchown(&file, None, Some(source.gid())).is_ok();
+    let readers = if has_group { source.mode() } else { (source.mode() & 0o004) * 0o11 };
+    let mode = limit_to_readers(found.mode(), readers);
+    if found.is_file() {
+        if mode != found.mode() {
+            file.set_permissions(Permissions::from_mode(mode))?;
+        }
+        file.set_len(0)?;
+    }
+    file.write_all(text.as_bytes())
 }
 
 fn explain(context: &Context, key: &str) -> Result<Code, CliError> {

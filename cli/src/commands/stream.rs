@@ -6,11 +6,11 @@ use std::fs::File;
 use std::io::{self, Read, stdin, stdout};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
-use dwcp_api::client::Streaming;
+use dwcp_api::client::{StreamOrigin, Streaming};
 use dwcp_api::{PathText, STREAM_PATH, TransferOptions, TransferRequest};
 use nix::errno::Errno;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -127,11 +127,11 @@ pub(super) async fn run(
     let mut interrupts = Interrupts::new()?;
     let started = async {
         match input {
-            Some(input) if input.program.is_some() => {
-                client.bring_checked(request, input).await.map_err(CliError::from)
+            Some(input) => {
+                let origin = input.origin().map_err(|error| broken(source, &error))?;
+                client.bring_with(request, input, origin).await.map_err(CliError::from)
             }
-            Some(input) => client.bring(request, input).await.map_err(CliError::from),
-            None => client.take(request, output()?).await.map_err(CliError::from),
+            None => client.take_into_file(request, output()?).await.map_err(CliError::from),
         }
     };
     let (transfer, streaming) = tokio::select! {
@@ -247,6 +247,21 @@ struct Input {
     ends: mpsc::Sender<EofQuery>,
     /// The process that writes the source, if known.
     program: Option<Pid>,
+}
+
+impl Input {
+    fn origin(&self) -> io::Result<StreamOrigin> {
+        let found = self.file.metadata()?;
+        let mode = if found.is_file() {
+            Some(found.mode() & 0o777)
+        } else if found.file_type().is_block_device() {
+            // A device's group bits are meant for a group such as `disk`, which its image does not get.
+            Some(0o600)
+        } else {
+            None
+        };
+        Ok(StreamOrigin { mode, is_checked: self.program.is_some() })
+    }
 }
 
 impl Read for Input {

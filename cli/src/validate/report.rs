@@ -1,4 +1,5 @@
 //! Renders a result for the terminal, as Markdown and as JUnit XML, and writes the report files.
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use dwcp_api::{DeploymentEnvironment, ValidationCheck, ValidationStatus};
@@ -144,7 +145,8 @@ pub(super) fn save(report: &Report, directory: Option<&Path>) -> Result<PathBuf,
         std::fs::create_dir_all(&directory)?;
         let json = serde_json::to_string_pretty(report)? + "\n";
         for (extension, text) in [("md", markdown(report)), ("json", json), ("xml", junit(report))] {
-            std::fs::write(directory.join("validation-report").with_extension(extension), text)?;
+            let path = directory.join("validation-report").with_extension(extension);
+            dwcp_sys::fs::create_private(&path)?.write_all(text.as_bytes())?;
         }
         Ok(())
     };

@@ -160,7 +160,14 @@ fn file_stream(file: std::fs::File) -> ReceiverStream<std::io::Result<Bytes>> {
 
 async fn receive(body: Body, target: &Path) -> Result<(), ApiError> {
     let write_error = |error: std::io::Error| write_failed(&error.to_string());
-    let mut file = tokio::fs::File::create(target).await.map_err(write_error)?;
+    let mut file = tokio::fs::File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(dwcp_sys::fs::PRIVATE)
+        .open(target)
+        .await
+        .map_err(write_error)?;
     let mut stream = body.into_data_stream();
     let mut total = 0;
     while let Some(block) = stream.next().await {

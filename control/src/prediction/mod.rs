@@ -12,7 +12,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -98,7 +98,8 @@ impl Predictions {
             }
         }
         for trace in &traces {
-            std::fs::write(directory.join(trace.file_name()), &trace.text)?;
+            dwcp_sys::fs::create_private(&directory.join(trace.file_name()))?
+                .write_all(trace.text.as_bytes())?;
         }
         Ok(traces.len())
     }

@@ -1,6 +1,6 @@
 //! Backup and restore. A backup is taken while the store is in use, verified before it is trusted, and restored at the
 //! next start. It is an ordinary SQLite file.
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -78,11 +78,12 @@ pub(crate) fn check_backup(backup: &TempFile) -> Result<BackupCheck, StoreError>
 
 /// Writes a consistent backup to `target`, which must not exist.
 pub(super) fn copy(database: &mut dyn Database, target: &Path) -> Result<(), StoreError> {
+    // SQLite would create the file with the umask's mode, and accepts an empty one.
+    dwcp_sys::fs::create_private(target).map_err(|error| StoreError::Operation(error.to_string()))?;
     database.backup(target).map_err(operation)?;
     // VACUUM INTO does not flush (SQLite documentation, lang_vacuum.html).
     let flushed = std::fs::File::open(target).and_then(|file| file.sync_all());
-    flushed.map_err(|error| StoreError::Operation(error.to_string()))?;
-    restrict_permissions(target)
+    flushed.map_err(|error| StoreError::Operation(error.to_string()))
 }
 
 /// Copies all rows of all tables. The tables of `to` must be empty.
@@ -316,11 +317,6 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
-}
-
-fn restrict_permissions(file: &Path) -> Result<(), StoreError> {
-    std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600))
-        .map_err(|error| StoreError::Operation(error.to_string()))
 }
 
 const PAGE_ROWS: u64 = 1000;

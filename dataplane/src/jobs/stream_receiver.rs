@@ -353,6 +353,9 @@ impl StreamReceiver {
             for entry in Pack::new(entries) {
                 let entry = entry.map_err(damaged)?;
                 let (size, held) = (entry.header.size, Vec::new());
+                if let Some(Sink::Program { outlet, .. }) = &self.sink {
+                    outlet.note_mode(entry.header.mode);
+                }
                 if entry.header.object == STREAM_CHECKPOINT {
                     checkpoint = StreamCheckpoint::of(&entry);
                     let (object, target, baseline) =

@@ -336,8 +336,9 @@ impl StreamSender {
                     parts.extend(StreamPart::new(self.header.size / PART_BYTES + 1));
                     self.header.size += length;
                 }
-                ReadEvent::End { has_succeeded } => {
-                    (self.has_ended, self.has_succeeded) = (true, has_succeeded)
+                ReadEvent::End(trailer) => {
+                    (self.has_ended, self.has_succeeded) = (true, trailer.has_succeeded);
+                    self.header.mode = trailer.mode & 0o777;
                 }
                 ReadEvent::Broken(text) => {
                     let text = format!("the stream was aborted: {text}; the peer keeps none of it");
@@ -450,12 +451,12 @@ impl Drop for StreamSender {
     }
 }
 
-/// The header for a client's stream, with the current time as its mtime.
+/// The header for a client's stream, with the current time as its mtime. The client names the mode at the end.
 fn new_stream_header() -> EntryHeader {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     EntryHeader {
         flags: FLAG_ONLY_ENTRY,
-        mode: 0o644,
+        mode: 0o600,
         mtime_ns: now.subsec_nanos(),
         mtime_s: now.as_secs() as i64,
         ..EntryHeader::bare(EntryKind::StreamEnd)

@@ -92,18 +92,20 @@ impl Streams {
         Ok(())
     }
 
-    /// Waits for the job's client to connect. Returns `None` on timeout or if the job ends.
+    /// Waits for the job's client to connect in one of these directions. Returns `None` on timeout or if the job ends.
     fn wait_for_client(
         &self,
         job: u64,
-        direction: StreamDirection,
+        directions: &[StreamDirection],
         is_over: &AtomicBool,
-    ) -> Option<UnixStream> {
+    ) -> Option<(UnixStream, StreamDirection)> {
         let deadline = Instant::now() + PROGRAM_TIMEOUT;
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         while !is_over.load(Ordering::Relaxed) && Instant::now() < deadline {
-            if let Some(connection) = waiting.remove(&(job, direction)) {
-                return Some(connection);
+            for &direction in directions {
+                if let Some(connection) = waiting.remove(&(job, direction)) {
+                    return Some((connection, direction));
+                }
             }
             let waited = self.connected.wait_timeout(waiting, POLL_INTERVAL);
             waiting = waited.unwrap_or_else(PoisonError::into_inner).0;

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
-use dwcp_abi::ipc::{STREAM_FRAME_BYTES_MAX, StreamDirection};
+use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::ipc::{STREAM_FRAME_BYTES_MAX, STREAM_TRAILER_BYTES, StreamDirection, StreamTrailer};
 use dwcp_abi::wire::{PART_BYTES, PARTS_MAX, StreamPart};
 
 use super::spool::{Spool, write_at};
@@ -18,10 +19,7 @@ pub enum ReadEvent {
     /// The next part, with its size. Only the last is shorter than [`PART_BYTES`].
     Part(u64),
     /// The client has sent its end marker.
-    End {
-        /// The client knows that the data's producer has succeeded.
-        has_succeeded: bool,
-    },
+    End(StreamTrailer),
     /// The stream failed for this reason.
     Broken(String),
 }
@@ -81,15 +79,15 @@ struct ReaderThread {
 
 impl ReaderThread {
     fn run(&self, streams: &Streams, job: u64) {
-        let taken = match streams.wait_for_client(job, StreamDirection::In, &self.is_over) {
-            Some(connection) => {
+        let taken = match streams.wait_for_client(job, &[StreamDirection::In], &self.is_over) {
+            Some((connection, _)) => {
                 let mut frames = Frames { connection, left: 0, is_over: &self.is_over };
-                self.take(&mut frames).map(|()| frames.has_success_trailer())
+                self.take(&mut frames).map(|()| frames.trailer().unwrap_or(NO_TRAILER))
             }
             None => Err(io::Error::other(NO_CLIENT)),
         };
         let last = match taken {
-            Ok(has_succeeded) => ReadEvent::End { has_succeeded },
+            Ok(trailer) => ReadEvent::End(trailer),
             Err(error) => ReadEvent::Broken(error.to_string()),
         };
         // If the job has ended, the channel is closed.
@@ -143,11 +141,11 @@ impl Frames<'_> {
     }
 
     /// Reads what follows the end marker. Both come from one write, so this need not wait for a client that sends none.
-    fn has_success_trailer(&mut self) -> bool {
-        let mut trailer = [0];
-        self.connection.set_nonblocking(true).is_ok()
-            && self.connection.read(&mut trailer).is_ok()
-            && trailer == [dwcp_abi::ipc::STREAM_PRODUCER_SUCCEEDED]
+    fn trailer(&mut self) -> Option<StreamTrailer> {
+        let mut bytes = [0; STREAM_TRAILER_BYTES];
+        self.connection.set_nonblocking(true).ok()?;
+        self.connection.read_exact(&mut bytes).ok()?;
+        StreamTrailer::decode(&bytes).ok()
     }
 
     fn next_length(&mut self) -> io::Result<usize> {
@@ -181,6 +179,8 @@ impl Read for Frames<'_> {
     }
 }
 
+/// A client without a trailer is assumed to have the usual umask.
+const NO_TRAILER: StreamTrailer = StreamTrailer { has_succeeded: false, mode: 0o644 };
 const BUFFER_BYTES: usize = 256 * 1024;
 const ENDED_EARLY: &str = "the sending process disconnected before it marked the end of the stream";
 

@@ -3,8 +3,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -30,6 +30,7 @@ pub struct PipeWriter {
     /// The writer's events, in order.
     pub events: Receiver<WriteEvent>,
     parts: Option<Sender<(StreamPart, u64)>>,
+    source_mode: Arc<OnceLock<u32>>,
     is_over: Arc<AtomicBool>,
 }
 
@@ -42,11 +43,22 @@ impl PipeWriter {
         let (parts, wanted) = unbounded();
         let (sender, events) = unbounded();
         let is_over = Arc::new(AtomicBool::new(false));
-        let giving =
-            WriterThread { file: spool.handle()?, wanted, events: sender, is_over: Arc::clone(&is_over) };
+        let source_mode = Arc::default();
+        let giving = WriterThread {
+            file: spool.handle()?,
+            wanted,
+            events: sender,
+            source_mode: Arc::clone(&source_mode),
+            is_over: Arc::clone(&is_over),
+        };
         let streams = Arc::clone(streams);
         thread::Builder::new().name(format!("outlet-{job}")).spawn(move || giving.run(&streams, job))?;
-        Ok(Self { events, parts: Some(parts), is_over })
+        Ok(Self { events, parts: Some(parts), source_mode, is_over })
+    }
+
+    /// Notes the mode of the source, which the client may want to know before the first part.
+    pub fn note_mode(&self, mode: u32) {
+        self.source_mode.get_or_init(|| mode & 0o777);
     }
 
     /// Queues the next part, of `length` bytes.
@@ -73,13 +85,15 @@ struct WriterThread {
     file: File,
     wanted: Receiver<(StreamPart, u64)>,
     events: Sender<WriteEvent>,
+    source_mode: Arc<OnceLock<u32>>,
     is_over: Arc<AtomicBool>,
 }
 
 impl WriterThread {
     fn run(&self, streams: &Streams, job: u64) {
-        let given = match streams.wait_for_client(job, StreamDirection::Out, &self.is_over) {
-            Some(connection) => self.give(&connection),
+        let directions = [StreamDirection::Out, StreamDirection::OutWithMode];
+        let given = match streams.wait_for_client(job, &directions, &self.is_over) {
+            Some((connection, direction)) => self.give(&connection, direction),
             None => Err(io::Error::other(NO_CLIENT)),
         };
         let last = match given {
@@ -93,9 +107,16 @@ impl WriterThread {
         drop(self.events.send(last));
     }
 
-    fn give(&self, connection: &UnixStream) -> io::Result<()> {
+    fn give(&self, connection: &UnixStream, direction: StreamDirection) -> io::Result<()> {
         let mut buffer = vec![0; 4 + STREAM_FRAME_BYTES_MAX];
-        while let Ok((part, length)) = self.wanted.recv() {
+        let mut parts = self.wanted.iter().peekable();
+        if direction == StreamDirection::OutWithMode {
+            // The mode is known once the first part or the end has come, unless the job was abandoned before.
+            parts.peek();
+            let mode = self.source_mode.get().ok_or(io::ErrorKind::ConnectionAborted)?;
+            self.write_all(connection, &mode.to_le_bytes())?;
+        }
+        for (part, length) in parts {
             let mut at = 0;
             while at < length {
                 let count = (length - at).min(STREAM_FRAME_BYTES_MAX as u64) as usize;

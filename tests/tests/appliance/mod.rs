@@ -5,6 +5,7 @@
 mod access;
 mod classes;
 mod closing;
+mod copies;
 mod deadlines;
 mod deletion_limit;
 mod dual_stack;

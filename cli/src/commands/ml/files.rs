@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use dwcp_inference::catalog::AnyModel;
 use dwcp_inference::model::Component;
 use dwcp_models::{ReadError, read_model};
-use dwcp_sys::fs::{Durability, Replacement};
+use dwcp_sys::fs::{Durability, PRIVATE, Replacement};
 use serde_json::json;
 
 use super::node::Node;
@@ -52,7 +52,7 @@ impl Output {
         }
         let temporary = dwcp_sys::fs::parent(path).join(format!(".dwcp-ml.{}.tmp", std::process::id()));
         let replacement =
-            Replacement::create(path, temporary, 0o666).map_err(|error| cannot_write(path, &error))?;
+            Replacement::create(path, temporary, PRIVATE).map_err(|error| cannot_write(path, &error))?;
         Ok(Self { path: path.to_owned(), replacement })
     }
 

@@ -32,6 +32,24 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32, durability: Durability) -> 
     replacement.commit(durability)
 }
 
+/// Opens a file for writing from its start, and makes it [`PRIVATE`] first. Unlike [`replace`], it follows a symbolic link.
+///
+/// # Errors
+/// The system's error.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    let file = File::options().write(true).create(true).truncate(true).mode(PRIVATE).open(path)?;
+    let found = file.metadata()?;
+    if found.is_file() && found.permissions().mode() & 0o077 != 0 {
+        match file.set_permissions(std::fs::Permissions::from_mode(PRIVATE)) {
+            // FAT and some network file systems have no modes.
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => {}
+            result => result?,
+        }
+    }
+    Ok(file)
+}
+
 /// A temporary file that takes its target's name on [`commit`](Self::commit), and is removed if it is dropped without a
 /// commit. Use it instead of [`replace`] to stream the content, choose the temporary name or change the owner.
 #[derive(Debug)]

@@ -46,8 +46,8 @@ pub use setup::{
     envelope, strings,
 };
 pub use stream::{
-    STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_PRODUCER_SUCCEEDED, STREAM_SOCKET, StreamDirection,
-    StreamHello,
+    STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, STREAM_TRAILER_BYTES, StreamDirection,
+    StreamHello, StreamTrailer,
 };
 pub use watch::{
     BatchKind, BatchOutcome, LongBytes, NO_DELETE_LIMIT, WATCH_ANSWER_BYTES, WATCH_MESSAGE_BYTES_MAX,

@@ -8,8 +8,7 @@
 //! A length is at most [`STREAM_FRAME_BYTES_MAX`]. Only the zero length marks a complete stream. If the connection
 //! closes before it, the client was killed or the transfer failed, and the data must be treated as incomplete.
 //!
-//! A client that knows that the data's producer has succeeded adds [`STREAM_PRODUCER_SUCCEEDED`] to the zero length, in
-//! the same write.
+//! A sending client adds a [`StreamTrailer`] to the zero length, in the same write.
 use crate::codec::{codes, records};
 
 codes! {
@@ -19,6 +18,8 @@ codes! {
         In = 1,
         /// To the client, fetched from a peer.
         Out = 2,
+        /// As `Out`, but the source's mode precedes the first length, as a `u32`.
+        OutWithMode = 3,
     }
 }
 
@@ -32,6 +33,14 @@ records! {
         /// The job ID.
         pub job: u64,
     }
+
+    /// Last bytes of a stream that a client sends.
+    pub struct StreamTrailer {
+        /// No failed program can have truncated the data.
+        pub has_succeeded: bool,
+        /// The permission bits of the new file.
+        pub mode: u32,
+    }
 }
 
 impl StreamHello {
@@ -42,8 +51,8 @@ impl StreamHello {
 /// Bytes of a [`StreamHello`].
 pub const STREAM_HELLO_BYTES: usize = 13;
 
-/// The byte after the end of a stream that no failed program can have truncated.
-pub const STREAM_PRODUCER_SUCCEEDED: u8 = 1;
+/// Bytes of a [`StreamTrailer`].
+pub const STREAM_TRAILER_BYTES: usize = 5;
 
 /// Maximum size of one frame.
 pub const STREAM_FRAME_BYTES_MAX: usize = 1 << 20;

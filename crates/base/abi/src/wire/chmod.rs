@@ -37,6 +37,15 @@ pub fn mode_changes(text: &[u8]) -> impl Iterator<Item = Result<ModeChange, Inva
     text.split(|byte| *byte == b',').filter(|_| !text.is_empty()).map(ModeChange::parse)
 }
 
+/// The mode of a copy that would otherwise have `mode`. The group and others lose all access unless they may read a file
+/// with the mode `source`.
+#[must_use]
+pub const fn limit_to_readers(mode: u32, source: u32) -> u32 {
+    let group = if source & 0o040 == 0 { 0o070 } else { 0 };
+    let others = if source & 0o004 == 0 { 0o007 } else { 0 };
+    mode & !(group | others)
+}
+
 /// The set-ID bits that clauses give to every file.
 pub fn granted_set_id_bits(changes: impl Iterator<Item = ModeChange>) -> u32 {
     changes.fold(0, |mode, change| change.apply(mode, 0, false, 0)) & 0o6000

@@ -70,7 +70,7 @@ pub use changes::{
     CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, JobSavings,
     NOTES_BYTES_MAX, WARNINGS_BYTES_MAX, changed_names,
 };
-pub use chmod::{InvalidModeChange, ModeChange, granted_set_id_bits, mode_changes};
+pub use chmod::{InvalidModeChange, ModeChange, granted_set_id_bits, limit_to_readers, mode_changes};
 pub use chunk::{CHUNK_HEAD_BYTES, ChunkHead, Codec, PACK_HEAD_BYTES, PackHead};
 pub use cluster::{
     CLUSTER_ALPN, CLUSTER_ALPN_FLEET, CLUSTER_ALPN_RESTRICTED, CLUSTER_FRAME_BYTES_MAX,

@@ -41,7 +41,7 @@ pub use events::{TransferEvent, TransferEvents};
 pub use https::{Https, Login, Trust};
 pub use orders::OrderEvents;
 pub use reports::{OrderReports, Reports};
-pub use streams::Streaming;
+pub use streams::{StreamOrigin, Streaming};
 
 use crate::paths::percent_encode;
 use crate::{

@@ -1,15 +1,18 @@
 //! Streams: transfers whose data the calling process supplies or consumes. The data flows directly to or from the
 //! dataplane, over a Unix socket in the same directory as control's. Streams therefore work only on the node itself.
 //! [`dwcp_abi::ipc::StreamHello`] documents the protocol.
+use std::fs::{File, Permissions};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{
-    STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_PRODUCER_SUCCEEDED, STREAM_SOCKET, StreamDirection,
-    StreamHello,
+    STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, STREAM_TRAILER_BYTES, StreamDirection,
+    StreamHello, StreamTrailer,
 };
+use dwcp_abi::wire::limit_to_readers;
 use tokio::sync::oneshot;
 
 use super::{Client, ClientError, Endpoint};
@@ -19,6 +22,16 @@ use crate::{Direction, PathText, STREAM_PATH, Transfer, TransferId, TransferOpti
 #[derive(Debug)]
 pub struct Streaming {
     ended: oneshot::Receiver<Result<u64, Broken>>,
+}
+
+/// What the caller knows about the data that it sends.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StreamOrigin {
+    /// The permission bits of the new file. The default is 0666 less this process's umask.
+    pub mode: Option<u32>,
+    /// The reader fails unless the producer of its data has succeeded. The peer then does not keep the file that the
+    /// stream replaces.
+    pub is_checked: bool,
 }
 
 /// Which side of a stream failed.
@@ -62,7 +75,8 @@ impl Streaming {
 
 impl Client {
     /// Sends all data from `reader` as one file to the peer. The file gets its final name only once it is durable. If
-    /// the reader fails, nothing is stored. If the transfer fails, the reader is dropped after its next read.
+    /// the reader fails, nothing is stored. If the transfer fails, the reader is dropped after its next read. A new file
+    /// gets the mode 0666 less this process's umask.
     ///
     /// Dropping the future only stops the wait: the reader and the transfer continue on a separate thread. For a
     /// cancellable stream, use [`Client::bring`], which returns the transfer's ID, and [`Client::cancel_transfer`].
@@ -123,20 +137,21 @@ impl Client {
         request: &TransferRequest,
         reader: impl Read + Send + 'static,
     ) -> Result<(Transfer, Streaming), ClientError> {
-        self.stream(request, StreamDirection::In, move |connection| feed(reader, connection, &[])).await
+        self.bring_with(request, reader, StreamOrigin::default()).await
     }
 
-    /// As [`Client::bring`], for a reader that fails unless the producer of its data has succeeded. The peer then does
-    /// not keep the file that the stream replaces.
+    /// As [`Client::bring`], for a caller that knows where the data comes from.
     ///
     /// # Errors
     /// As for [`Client::bring`].
-    pub async fn bring_checked(
+    pub async fn bring_with(
         &self,
         request: &TransferRequest,
         reader: impl Read + Send + 'static,
+        origin: StreamOrigin,
     ) -> Result<(Transfer, Streaming), ClientError> {
-        let trailer = &[STREAM_PRODUCER_SUCCEEDED];
+        let mode = origin.mode.unwrap_or_else(default_mode);
+        let trailer = StreamTrailer { has_succeeded: origin.is_checked, mode };
         self.stream(request, StreamDirection::In, move |connection| feed(reader, connection, trailer)).await
     }
 
@@ -150,6 +165,28 @@ impl Client {
         writer: impl Write + Send + 'static,
     ) -> Result<(Transfer, Streaming), ClientError> {
         self.stream(request, StreamDirection::Out, move |connection| drain(connection, writer)).await
+    }
+
+    /// As [`Client::take`]. If `file` is a regular file, the group and others lose their access to it before the first
+    /// write, unless they may read the source. The stream fails if that is not possible.
+    ///
+    /// # Errors
+    /// As for [`Client::take`].
+    pub async fn take_into_file(
+        &self,
+        request: &TransferRequest,
+        file: File,
+    ) -> Result<(Transfer, Streaming), ClientError> {
+        if !file.metadata().map_err(ClientError::Stream)?.is_file() {
+            return self.take(request, file).await;
+        }
+        let work = move |mut connection: &UnixStream| {
+            let mut mode = [0; 4];
+            connection.read_exact(&mut mode).map_err(Broken::Dataplane)?;
+            protect(&file, u32::from_le_bytes(mode)).map_err(Broken::Program)?;
+            drain(connection, file)
+        };
+        self.stream(request, StreamDirection::OutWithMode, work).await
     }
 
     async fn stream(
@@ -206,7 +243,32 @@ fn stream_request(
     TransferRequest { direction, peer, sources, destination, options }
 }
 
-fn feed(mut reader: impl Read, mut connection: &UnixStream, trailer: &[u8]) -> Result<u64, Broken> {
+/// The mode of a file that this process would create. umask(2) cannot read the mask without changing it for all threads,
+/// so the file is private if `/proc` is not mounted.
+fn default_mode() -> u32 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let umask =
+        status.lines().find_map(|line| u32::from_str_radix(line.strip_prefix("Umask:")?.trim(), 8).ok());
+    0o666 & !umask.unwrap_or(0o077)
+}
+
+/// Makes a file no more readable than a source with this mode.
+fn protect(file: &File, source_mode: u32) -> io::Result<()> {
+    let mode = file.metadata()?.permissions().mode() & 0o7777;
+    let limited = limit_to_readers(mode, source_mode);
+    if limited == mode {
+        return Ok(());
+    }
+    file.set_permissions(Permissions::from_mode(limited)).map_err(|error| {
+        let text = format!(
+            "the file has mode {mode:04o} and its source {source_mode:04o}, and the mode cannot be changed: {error}; \
+             create the file with `umask 077`, or pipe the data through `cat`"
+        );
+        io::Error::new(error.kind(), text)
+    })
+}
+
+fn feed(mut reader: impl Read, mut connection: &UnixStream, trailer: StreamTrailer) -> Result<u64, Broken> {
     let (mut buffer, mut all) = (vec![0; 4 + BUFFER_BYTES], 0);
     loop {
         let count = match reader.read(&mut buffer[4..]) {
@@ -215,7 +277,9 @@ fn feed(mut reader: impl Read, mut connection: &UnixStream, trailer: &[u8]) -> R
         };
         if count == 0 {
             // A length of 0 marks the end of the data.
-            connection.write_all(&[&[0; 4], trailer].concat()).map_err(Broken::Dataplane)?;
+            let mut end = [0; 4 + STREAM_TRAILER_BYTES];
+            trailer.encode(&mut end[4..]).expect("the buffer has room for a trailer");
+            connection.write_all(&end).map_err(Broken::Dataplane)?;
             return Ok(all);
         }
         buffer[..4].copy_from_slice(&(count as u32).to_le_bytes());

@@ -381,6 +381,9 @@ impl Scanner {
             let now = UNIX_EPOCH.elapsed().unwrap_or_default();
             header.mtime_s = now.as_secs().cast_signed();
             header.mtime_ns = now.subsec_nanos();
+        } else if kind_of(item.stat) == Some(Type::BlockDevice) {
+            // A device's group bits are meant for a group such as `disk`, which its image usually does not get.
+            header.mode &= 0o700;
         }
         let is_appended = item.append(header, &[], pack);
         self.objects += u64::from(is_appended);

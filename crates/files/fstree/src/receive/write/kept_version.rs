@@ -1,6 +1,6 @@
 //! Keeps the file that a stream replaces, for one generation. A pipe ends in the same way whether its writer has
 //! succeeded or failed, so the new version may be a truncated dump and the old one the last good one.
-use dwcp_abi::wire::{COMPONENT_BYTES_MAX, EntryHeader};
+use dwcp_abi::wire::{COMPONENT_BYTES_MAX, EntryHeader, limit_to_readers};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, renameat};
 use nix::unistd::linkat;
@@ -8,11 +8,37 @@ use nix::unistd::linkat;
 use super::replace::{ReplaceError, replace};
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::remove;
-use crate::paths::regular::{is_regular, is_unchanged};
+use crate::metadata::change_mode;
+use crate::paths::regular::{is_regular, is_unchanged, open_regular};
 use crate::storage::caches::fresh_stat;
 
-/// As [`replace`], but the old version first gets its kept name. `new` has the size and mtime of the new version.
+/// As [`replace`], but the old version first gets its kept name. `new` has the size, mtime and mode of the stream.
 pub(super) fn replace_keeping(
+    directory: &Directory,
+    temporary: &[u8],
+    leaf: &[u8],
+    new: &EntryHeader,
+) -> Result<(), ReplaceError> {
+    keep_and_replace(directory, temporary, leaf, new)?;
+    protect(directory, &kept_name(leaf), new.mode);
+    Ok(())
+}
+
+/// Makes the kept version no more readable than the stream, whose content it mostly shares.
+fn protect(directory: &Directory, kept: &[u8], stream_mode: u32) {
+    let Some((file, stat)) = open_regular(directory, kept) else { return };
+    let mode = stat.st_mode & 0o7777;
+    let limited = limit_to_readers(mode, stream_mode);
+    // Another name of the file, such as one in a snapshot, must keep its mode.
+    if limited != mode
+        && stat.st_nlink == 1
+        && let Err(errno) = change_mode(&file, limited)
+    {
+        tracing::debug!(%errno, "the kept version of a file keeps its mode");
+    }
+}
+
+fn keep_and_replace(
     directory: &Directory,
     temporary: &[u8],
     leaf: &[u8],

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode};
+use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, limit_to_readers};
 use dwcp_outcome::Notes;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, PosixFadviseAdvice, openat, posix_fadvise};
@@ -166,8 +166,8 @@ impl StreamFile {
         regular_file(&*self.directory, &self.leaf)
     }
 
-    /// Gives the file the owner of the file that it replaces, if any, and returns the mode to set. A stream has no
-    /// metadata except its mtime. If this process could have overwritten the old file in place, the new file keeps the
+    /// Gives the file the owner of the file that it replaces, if any, and returns the mode that it inherits. A stream has no
+    /// owner of its own. If this process could have overwritten the old file in place, the new file keeps the
     /// old owner and mode. The same applies in a privileged export. Otherwise the peer must not be able to supply
     /// content in the old owner's name, even if the process has `CAP_CHOWN` for other exports.
     fn inherit_ownership(&self, file: &OwnedFd) -> Option<u32> {
@@ -213,7 +213,8 @@ impl StreamFile {
         let policy = Policy::new(false, false, false);
         let times = times_of(policy, end, &[]);
         let set_metadata = |file: &OwnedFd| {
-            let header = EntryHeader { mode: self.inherit_ownership(file).unwrap_or(end.mode), ..*end };
+            let inherited = self.inherit_ownership(file).unwrap_or(end.mode);
+            let header = EntryHeader { mode: limit_to_readers(inherited, end.mode), ..*end };
             policy.finish_private(file, &header)
         };
         let rename = || {
