@@ -81,7 +81,7 @@ monitoring:
 security:
   enable_tls: true # disable only on trusted links
   trust_loopback: true
-  loopback_role: read # role at api.listen of local users other than root and the node's user: read, operate, admin
+#  loopback_role: none # role at api.listen of local users other than root and the node's user: none, read, operate, admin
   rate_limit: 1000 # requests per minute for each remote client; 0: no limit
   tls: # for the HTTPS interface, which is served only if the certificate and key exist
     cert_file: /etc/dwcp/certs/server.crt

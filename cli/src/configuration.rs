@@ -97,6 +97,8 @@ fn added(document: &ConfigDocument) -> Option<Overrides> {
     for key in dwcp_config::KEYS {
         if origins.get(key.name).is_some_and(|origin| Path::new(origin).ends_with(OVERRIDES_NAME))
             && let Some(value) = document.config.get(key.name)
+            // The node has validated a secret, and does not show it.
+            && value != dwcp_config::MASK
         {
             let text = match value.as_array() {
                 Some(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),

@@ -299,10 +299,10 @@ async fn conclude(handle: &Arc<RolloutHandle>, stored: &Stored) {
         Err(error) => tracing::error!(component = "rollout", %error, "cannot write the rollout's report"),
     }
     let webhook = config.rollout.webhook.0.clone();
-    if rollout.phase == Phase::RolledBack && !webhook.is_empty() {
+    if rollout.phase == Phase::RolledBack && !webhook.expose().is_empty() {
         let work = handle.node.work.clone();
         tokio::spawn(async move {
-            if let Err(error) = webhook::notify(&webhook, &report::message(&report)).await {
+            if let Err(error) = webhook::notify(webhook.expose(), &report::message(&report)).await {
                 let error = format!("{error:#}");
                 tracing::error!(component = "rollout", error, "the webhook failed; check rollout.webhook");
                 work.fail(

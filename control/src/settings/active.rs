@@ -89,7 +89,7 @@ impl ActiveConfig {
         let startup = lock(&self.dataplane_startup);
         let needs_restart = |key: &&Key<Config>| match key.applies {
             Applies::Reload => false,
-            Applies::Restart => key.text(&self.control_startup) != key.text(config),
+            Applies::Restart => key.differs(&self.control_startup, config),
             Applies::DataplaneRestart => startup.as_ref().is_some_and(|startup| startup.differs(key, config)),
         };
         dwcp_config::KEYS.iter().filter(needs_restart).map(|key| key.name.to_owned()).collect()

@@ -14,7 +14,15 @@ choices! {
         ApiKey = "api_key",
     }
 
-    /// The role of a certificate holder or of another local user.
+    /// The role of local users other than root and the node's own.
+    pub enum LoopbackRole {
+        None = "none",
+        Read = "read",
+        Operate = "operate",
+        Admin = "admin",
+    }
+
+    /// The role of a certificate holder.
     pub enum SubjectRole {
         Read = "read",
         Operate = "operate",

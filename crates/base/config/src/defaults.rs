@@ -3,7 +3,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::access::{CipherSuite, Mechanism, SubjectRole, TlsVersion};
+use crate::access::{CipherSuite, LoopbackRole, Mechanism, TlsVersion};
 use crate::address::{CLUSTER_PORT, PEER_PORT};
 use crate::fleet::Fleet;
 use crate::learning::{Ml, Prediction, SelectorService};
@@ -61,7 +61,7 @@ impl Default for Config {
             security: Security {
                 enable_tls: true,
                 trust_loopback: true,
-                loopback_role: SubjectRole::Read,
+                loopback_role: LoopbackRole::None,
                 rate_limit: 1000,
                 certificate_file: "/etc/dwcp/certs/server.crt".into(),
                 key_file: "/etc/dwcp/certs/server.key".into(),

@@ -36,7 +36,7 @@ pub enum Privacy {
     Public,
     /// The value can name a host, a path, a key or an organisation.
     Identifying,
-    /// The value can be a credential, as the URL of a webhook is.
+    /// The value can be a credential, as the URL of a webhook is. Its type holds a [`crate::Secret`].
     Secret,
 }
 
@@ -70,16 +70,23 @@ pub struct Key<T: 'static> {
     pub(crate) range: Range,
     pub(crate) kind: fn(&T) -> String,
     pub(crate) show: fn(&T) -> String,
+    pub(crate) stored: fn(&T) -> String,
     pub(crate) json: fn(&T) -> serde_json::Value,
     pub(crate) read: fn(&mut T, &Node, Range) -> Result<(), ParseError>,
     pub(crate) is_portable: fn(&T, &str) -> bool,
 }
 
 impl<T> Key<T> {
-    /// The key's value as canonical text.
+    /// The key's value as canonical text, in which a credential is masked.
     #[must_use]
     pub fn text(&self, target: &T) -> String {
         (self.show)(target)
+    }
+
+    /// Whether the key has different values in `first` and `second`, even if both are masked.
+    #[must_use]
+    pub fn differs(&self, first: &T, second: &T) -> bool {
+        (self.stored)(first) != (self.stored)(second)
     }
 
     /// Reads a value from a command or an environment variable. If the text is invalid as it stands, it may be written
@@ -116,6 +123,7 @@ macro_rules! keys {
             range: $range,
             kind: |target: &$target| kind_of(&target.$($field).+, $range),
             show: |target| Value::show(&target.$($field).+),
+            stored: |target| Value::stored(&target.$($field).+),
             json: |target| Value::json(&target.$($field).+),
             read: |target, node, range| {
                 target.$($field).+ = read_within(node, range, || <$target>::default().$($field).+)?;
@@ -192,7 +200,7 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "monitoring.tracing_endpoint" => tracing.endpoint, Any, Reload, Secret, "URL of the collector, which must accept OTLP/HTTP with JSON. To send credentials or headers, give the absolute path of a file with the URL in its first line and one header in each further line.";
     "security.enable_tls" => security.enable_tls, Any, Reload, Public, "Encrypt lanes with TLS 1.3. Turn it off only on trusted links: then only the handshake is authenticated, and anyone on the path can read and alter the data and send requests as the peer. Received data is then checked by CRC-32C, and by BLAKE3 only if it may later serve as a baseline.";
     "security.trust_loopback" => security.trust_loopback, Any, Reload, Public, "Accept requests from this host at `api.listen`. Root and the node's own user get the `admin` role; other users get `security.loopback_role`. If false, local clients must use the unix socket.";
-    "security.loopback_role" => security.loopback_role, Any, Reload, Public, "Role of other local users at `api.listen`. `read`: view only. `operate`: also submit transfers, which read and write files with the node's permissions. `admin`: everything.";
+    "security.loopback_role" => security.loopback_role, Any, Reload, Public, "Role of other local users at `api.listen`. `none`: only health, metrics and a summary without paths or messages. `read`: view everything, including the names of files. `operate`: also submit transfers, which read and write files with the node's permissions. `admin`: everything.";
     "security.rate_limit" => security.rate_limit, Within(0, 1_000_000), Reload, Public, "Requests per minute allowed for each remote client. Health probes and metrics are not counted. 0: no limit.";
     "security.tls.cert_file" => security.certificate_file, Any, Restart, Identifying, "PEM certificate chain of the HTTPS interface. It is reloaded when it changes. If the file does not exist, HTTPS is not served. For a node with its own state directory and no configuration at a default location, this file and the next two default to `certs/` in that directory.";
     "security.tls.key_file" => security.key_file, Any, Restart, Identifying, "PEM private key of that certificate.";
@@ -210,7 +218,7 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "recovery.max_retries" => recovery.max_retries, Within(0, 100), Reload, Public, "Attempts to recover a failed component before it is reported as unhealthy. After that, each health check retries once. `dwcp server` restarts a failed daemon this many times before it waits for the health check.";
     "recovery.backoff" => recovery.backoff, Any, Reload, Public, "Delays before those attempts: 1 to 16 values, of which the last repeats.";
     "state.backend" => state.backend, Any, Restart, Public, "Where transfers, API keys, the audit log and tunnels are stored: in a file in the state directory, or on a PostgreSQL server. While the store is unavailable, at startup or later, running transfers continue, new ones are refused, and the health report gives the reason.";
-    "state.postgres_url" => state.postgres_url, Any, Restart, Secret, "A libpq connection string without a password: `postgres://USER@HOST:PORT/DATABASE` or `host=HOST user=USER dbname=DATABASE`. `sslmode` (default `prefer`), `sslrootcert`, `sslcert`, `sslkey` and `channel_binding` work as in libpq. The database belongs to this node alone. A connection pooler must be in session mode.";
+    "state.postgres_url" => state.postgres_url, Any, Restart, Identifying, "A libpq connection string without a password: `postgres://USER@HOST:PORT/DATABASE` or `host=HOST user=USER dbname=DATABASE`. `sslmode` (default `prefer`), `sslrootcert`, `sslcert`, `sslkey` and `channel_binding` work as in libpq. The database belongs to this node alone. A connection pooler must be in session mode.";
     "state.postgres_password_file" => state.postgres_password_file, Any, Restart, Identifying, "File that contains the password. It is read for every connection. Empty: no password.";
     "state.postgres_ca_file" => state.postgres_ca_file, Any, Restart, Identifying, "PEM file with the certificate authorities that sign the server's certificate. If set, the connection uses `sslmode=verify-full`, or `verify-ca` if the URL asks for it. Empty: the URL decides.";
     "state.keep_transfers" => state.keep_transfers, Within(60_000, 315_360_000_000), Reload, Public, "Retention period of finished transfers. Beyond 100000 records, the oldest are deleted earlier.";
@@ -387,6 +395,23 @@ mod tests {
             .filter(takes_name)
             .map(|key| key.name)
             .collect()
+    }
+
+    #[test]
+    fn a_secret_key_is_stored_but_never_shown() {
+        let secret_keys: Vec<_> = KEYS.iter().filter(|key| key.privacy == Privacy::Secret).collect();
+        assert!(!secret_keys.is_empty());
+        for key in secret_keys {
+            let [mut config, mut other] = [Config::default(), Config::default()];
+            let refusal = key.read_text(&mut config, "s3cret.example/s3cret").unwrap_err();
+            key.read_text(&mut config, "https://s3cret.example/s3cret").unwrap();
+            let shown = format!("{refusal:?} {config:?} {} {}", key.text(&config), crate::effective(&config));
+            assert!(!shown.contains("s3cret"), "{}: {shown}", key.name);
+            assert_eq!(crate::parse(&crate::text(&config), "f.yaml").unwrap(), config);
+            assert_eq!(crate::portable(key.name, "https://s3cret.example/"), "https://s3cret.example/");
+            key.read_text(&mut other, "https://s3cret.example/other").unwrap();
+            assert_eq!(crate::changed(&config, &other).count(), 1);
+        }
     }
 
     #[test]

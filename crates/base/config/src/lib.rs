@@ -43,8 +43,8 @@ mod variables;
 mod yaml;
 
 pub use access::{
-    CipherSuite, CipherSuites, Mechanism, Mechanisms, SubjectField, SubjectRole, SubjectRule, Subjects,
-    TlsVersion, subject_role,
+    CipherSuite, CipherSuites, LoopbackRole, Mechanism, Mechanisms, SubjectField, SubjectRole, SubjectRule,
+    Subjects, TlsVersion, subject_role,
 };
 pub use address::{ADDRESSES_MAX, CLUSTER_PORT, PEER_PORT, is_host_and_port, with_default_port};
 pub use aliases::canonical;
@@ -77,7 +77,7 @@ pub use reference::{Explained, changed, effective, explain, reference, text_of};
 pub use resources::Resources;
 pub use rollout::{Rollout, Webhook, parse_step};
 pub use schedule::{Schedule, WeekTime, portable_schedule};
-pub use secrets::mask_passwords;
+pub use secrets::{MASK, Secret, mask_passwords, mask_secret_settings};
 pub use suggest::{nearest, similar};
 pub use tracing::{Fraction, HttpUrl, Tracing};
 pub use traffic_match::{Protocol, Selector, Selectors};

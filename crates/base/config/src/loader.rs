@@ -197,14 +197,14 @@ impl Loader {
     }
 
     fn set(&mut self, key: &Key<Config>, node: &Node, at: Position) {
-        let before = key.text(&self.config);
+        let before = (key.stored)(&self.config);
         match (key.read)(&mut self.config, node, key.range) {
             Ok(()) => {
                 let earlier = self.locations.insert(key.name.to_owned(), (self.file.clone(), Some(at)));
                 // A file can set one key twice under different names.
                 if let Some((file, Some(first))) = earlier
                     && file == self.file
-                    && before != key.text(&self.config)
+                    && before != (key.stored)(&self.config)
                 {
                     self.warn(
                         Some(first),

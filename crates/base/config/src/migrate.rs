@@ -43,7 +43,7 @@ pub fn text(config: &Config) -> String {
 fn write(config: &Config, keys: impl Iterator<Item = &'static Key<Config>>) -> String {
     let mut sections = Section::default();
     for key in keys {
-        sections.insert(&mut key.name.split('.'), scalar(&key.text(config)));
+        sections.insert(&mut key.name.split('.'), scalar(&(key.stored)(config)));
     }
     let mut text = String::new();
     sections.render(0, &mut text);

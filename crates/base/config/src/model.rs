@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::access::{CipherSuites, Mechanisms, SubjectRole, Subjects, TlsVersion};
+use crate::access::{CipherSuites, LoopbackRole, Mechanisms, Subjects, TlsVersion};
 use crate::fleet::Fleet;
 use crate::learning::{Ml, Prediction, SelectorService};
 use crate::list::Addresses;
@@ -161,7 +161,7 @@ pub struct Monitoring {
 pub struct Security {
     pub enable_tls: bool,
     pub trust_loopback: bool,
-    pub loopback_role: SubjectRole,
+    pub loopback_role: LoopbackRole,
     /// Requests a minute for each client; 0 = no limit.
     pub rate_limit: u32,
     /// The certificate of the HTTPS interface.

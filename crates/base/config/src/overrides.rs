@@ -119,7 +119,7 @@ pub fn portable(name: &str, text: &str) -> String {
     match KEYS.iter().find(|key| key.name == name) {
         Some(key) if key.read_text(&mut config, text).is_ok() => {
             // Members approve a change by its text, so a spelling that both versions read must stay as it is.
-            if (key.is_portable)(&config, text) { text.to_owned() } else { key.text(&config) }
+            if (key.is_portable)(&config, text) { text.to_owned() } else { (key.stored)(&config) }
         }
         _ => text.to_owned(),
     }

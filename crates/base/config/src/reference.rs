@@ -57,7 +57,7 @@ pub fn text_of(name: &str, value: &serde_json::Value) -> String {
 
 /// The keys whose values differ between `a` and `b`.
 pub fn changed<'a>(a: &'a Config, b: &'a Config) -> impl Iterator<Item = &'static Key<Config>> + 'a {
-    KEYS.iter().filter(move |key| (key.show)(a) != (key.show)(b))
+    KEYS.iter().filter(move |key| key.differs(a, b))
 }
 
 /// Describes one key for `dwcp config explain`. Returns `None` if the key does not exist.

@@ -1,7 +1,8 @@
 //! `rollout.*`, and the syntax of the steps of rollouts and releases.
 use std::time::Duration;
 
-use crate::tracing::HttpUrl;
+use crate::secrets::Secret;
+use crate::tracing::{HttpUrl, masked};
 use crate::units::parse_duration;
 use crate::value::Value;
 
@@ -26,7 +27,7 @@ impl Rollout {
 
 impl Default for Rollout {
     fn default() -> Self {
-        Self { v3_percentage: 100, webhook: Webhook(String::new()) }
+        Self { v3_percentage: 100, webhook: Webhook(Secret::new("")) }
     }
 }
 
@@ -42,21 +43,25 @@ pub fn parse_step(text: &str) -> Option<(u8, Option<Duration>)> {
 
 /// Empty, a URL, or the absolute path of a file that contains one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Webhook(pub String);
+pub struct Webhook(pub Secret);
 
 impl Value for Webhook {
     const MAY_BE_EMPTY: bool = true;
+    const IS_SECRET: bool = true;
 
     fn kind() -> String {
         HttpUrl::kind()
     }
     fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
-            return Ok(Self(String::new()));
+            return Ok(Self(Secret::new("")));
         }
         HttpUrl::parse(text).map(|url| Self(url.0))
     }
     fn show(&self) -> String {
-        self.0.clone()
+        masked(&self.0)
+    }
+    fn stored(&self) -> String {
+        self.0.expose().to_owned()
     }
 }

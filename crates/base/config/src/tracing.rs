@@ -1,4 +1,5 @@
 //! The settings of trace export.
+use crate::secrets::{MASK, Secret};
 use crate::units::expected;
 use crate::value::Value;
 
@@ -13,7 +14,7 @@ pub struct Tracing {
 
 impl Default for Tracing {
     fn default() -> Self {
-        let endpoint = HttpUrl("http://localhost:4318/v1/traces".into());
+        let endpoint = HttpUrl(Secret::new(DEFAULT_ENDPOINT));
         Self { enabled: false, sample_rate: Fraction(0.01), endpoint }
     }
 }
@@ -42,19 +43,21 @@ impl Value for Fraction {
     }
 }
 
-/// An `http` or `https` URL without credentials, or the absolute path of a file with a URL and headers. Secrets belong
-/// in such a file, because every reader of the configuration would see them here.
+/// An `http` or `https` URL without a password, or the absolute path of a file with a URL and headers. Any part of the
+/// URL may be a credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HttpUrl(pub String);
+pub struct HttpUrl(pub Secret);
 
 impl Value for HttpUrl {
+    const IS_SECRET: bool = true;
+
     fn kind() -> String {
         "URL or path".into()
     }
     fn parse(text: &str) -> Result<Self, String> {
         let text = String::parse(text)?;
         if text.starts_with('/') {
-            return Ok(Self(text));
+            return Ok(Self(Secret::new(text)));
         }
         let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
         let authority = rest.and_then(|rest| rest.split(['/', '?']).next()).unwrap_or_default();
@@ -63,9 +66,23 @@ impl Value for HttpUrl {
                 "expected an http or https URL without a password, or the absolute path of a file".into()
             );
         }
-        Ok(Self(text))
+        Ok(Self(Secret::new(text)))
     }
     fn show(&self) -> String {
-        self.0.clone()
+        masked(&self.0)
+    }
+    fn stored(&self) -> String {
+        self.0.expose().to_owned()
     }
 }
+
+/// Masks a URL. The default, the path of a file and an empty value are no secrets.
+pub(crate) fn masked(target: &Secret) -> String {
+    let text = target.expose();
+    if text.is_empty() || text.starts_with('/') || text == DEFAULT_ENDPOINT {
+        return text.to_owned();
+    }
+    MASK.to_owned()
+}
+
+const DEFAULT_ENDPOINT: &str = "http://localhost:4318/v1/traces";

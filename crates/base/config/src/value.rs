@@ -17,13 +17,20 @@ use crate::yaml::{Content, Node, ParseError};
 pub(crate) trait Value: Sized {
     /// Whether a key without a value means the empty text. For other types it is an error.
     const MAY_BE_EMPTY: bool = false;
+    /// Whether the value can be a credential. An error then does not quote it.
+    const IS_SECRET: bool = false;
 
     /// The type's name in the reference.
     fn kind() -> String;
     /// Reads one scalar.
     fn parse(text: &str) -> Result<Self, String>;
-    /// The canonical text.
+    /// The canonical text, in which a credential is masked.
     fn show(&self) -> String;
+
+    /// The text that is written to a file, and that [`Value::parse`] reads again.
+    fn stored(&self) -> String {
+        self.show()
+    }
 
     /// Reads a node; only lists need more than [`Value::parse`].
     fn read(node: &Node) -> Result<Self, ParseError> {
@@ -40,8 +47,12 @@ pub(crate) trait Value: Sized {
                 ));
             }
         };
-        Self::parse(text)
-            .map_err(|message| ParseError::new(node.at, format!("{message}, found `{}`", shorten(text))))
+        Self::parse(text).map_err(|message| {
+            if Self::IS_SECRET {
+                return ParseError::new(node.at, message);
+            }
+            ParseError::new(node.at, format!("{message}, found `{}`", shorten(text)))
+        })
     }
 
     /// Like [`Value::read`], for a type that takes missing parts from the key's default.

@@ -20,7 +20,7 @@ impl Loader {
                 self.warn_about(key, format!("has no effect because {reason}"));
             }
         }
-        for key in KEYS.iter().filter(|key| key.text(&config).contains("${")) {
+        for key in KEYS.iter().filter(|key| (key.stored)(&config).contains("${")) {
             self.warn_about(key.name, "is used literally: environment variables are not expanded");
         }
         for (number, peer) in config.peers.iter().enumerate() {

@@ -123,5 +123,5 @@ fn refuse_password(name: &str) -> Result<(), String> {
 
 const SCHEMES: [&str; 2] = ["postgres://", "postgresql://"];
 const FORMS: &str = "expected postgres://USER@HOST:PORT/DATABASE or `host=HOST user=USER dbname=DATABASE`";
-const PASSWORD: &str = "must not contain a password, because every local user can read the configuration; put the \
+const PASSWORD: &str = "must not contain a password, because the role `read` can see the configuration; put the \
     password in a file and name that file in `state.postgres_password_file`";
