@@ -136,9 +136,9 @@ fn tunnelled_requests_are_not_trusted_as_local() {
     assert_eq!(request("/live", TUNNEL_TARGET_DSCP), 200);
 }
 
-/// Every local user can connect to the port, but other users get only read access.
+/// Every local user can connect to the port, but other users have no role until the operator gives them one.
 #[test]
-fn other_local_users_have_read_access() {
+fn other_local_users_have_only_the_role_that_the_operator_gives_them() {
     if !require(&[Need::OtherUsers]) {
         return;
     }
@@ -156,19 +156,23 @@ fn other_local_users_have_read_access() {
         line.split(' ').nth(1).unwrap_or_else(|| panic!("{output:?}")).parse::<u16>().unwrap()
     };
     assert_eq!(request("GET", "/api/v1/dwcp/status"), 200);
+    assert_eq!(request("GET", "/api/v1/dwcp/transfers"), 403);
     assert_eq!(request("POST", "/api/v1/dwcp/drain"), 403);
     assert_eq!(request("GET", "/api/v1/auth/keys"), 403);
     assert_eq!(request("POST", "/circuit-breaker/reset"), 200);
     assert_eq!(control.request_tcp("POST", "/api/v1/dwcp/drain", &["host: localhost"], "").status, 202);
     let audit = control.get("/api/v1/dwcp/audit").json();
-    assert_eq!(
-        (&audit["entries"][2]["who"], &audit["entries"][2]["role"]),
-        (&"uid 65534".into(), &"read".into())
-    );
-    assert_eq!(
-        control.request("PATCH", "/api/v1/dwcp/config", r#"{"security.loopback_role": "operate"}"#).status,
-        200
-    );
+    // The reset is on record, but the refused request is not.
+    assert_eq!(audit["entries"].as_array().unwrap().len(), 2, "{audit}");
+    assert_eq!(audit["entries"][1]["who"], "uid 65534");
+    let give = |role: &str| {
+        let change = format!(r#"{{"security.loopback_role": "{role}"}}"#);
+        assert_eq!(control.request("PATCH", "/api/v1/dwcp/config", &change).status, 200);
+    };
+    give("read");
+    assert_eq!(request("GET", "/api/v1/dwcp/transfers"), 200);
+    assert_eq!(request("DELETE", "/api/v1/dwcp/drain"), 403);
+    give("operate");
     assert_eq!(request("DELETE", "/api/v1/dwcp/drain"), 200);
 }
 

@@ -12,11 +12,11 @@ use dwcp_api::{
     ConfigChange, ConfigChangeQuery, ConfigCheck, ConfigDocument, ConfigQuery, ConfigSection, ConfigText,
     Mode, ModeDocument, Problem, paths,
 };
-use dwcp_config::{Changes, Diagnostic};
+use dwcp_config::{Changes, Diagnostic, Privacy};
 use serde_json::Value;
 
 use super::status::mode_in_use;
-use crate::http::{ApiError, AuthMethod, Caller, audit, invalid_config, json, read_json};
+use crate::http::{ApiError, Audience, AuthMethod, Caller, audit, invalid_config, json, read_json};
 use crate::node::Node;
 use crate::settings::Persist;
 
@@ -55,9 +55,10 @@ pub(crate) async fn effective(
     responses((status = 200, body = ConfigSection), (status = 400, body = Problem)))]
 pub(crate) async fn amst(
     State(node): State<Arc<Node>>,
+    Extension(audience): Extension<Audience>,
     query: QueryResult<ConfigQuery>,
 ) -> Result<Response, ApiError> {
-    section(&node, "transport.", query)
+    section(&node, "transport.", audience, query)
 }
 
 /// Returns the `compression.*` keys.
@@ -65,20 +66,35 @@ pub(crate) async fn amst(
     responses((status = 200, body = ConfigSection), (status = 400, body = Problem)))]
 pub(crate) async fn hde(
     State(node): State<Arc<Node>>,
+    Extension(audience): Extension<Audience>,
     query: QueryResult<ConfigQuery>,
 ) -> Result<Response, ApiError> {
-    section(&node, "compression.", query)
+    section(&node, "compression.", audience, query)
 }
 
-fn section(node: &Node, prefix: &str, query: QueryResult<ConfigQuery>) -> Result<Response, ApiError> {
+fn section(
+    node: &Node,
+    prefix: &str,
+    audience: Audience,
+    query: QueryResult<ConfigQuery>,
+) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let settings = node.settings();
     let Value::Object(all) = dwcp_config::effective(&settings.config) else {
         return Ok(json(StatusCode::OK, &()));
     };
-    let config =
+    let mut config =
         all.into_iter().filter(|(key, _)| key.starts_with(prefix)).collect::<serde_json::Map<_, _>>();
-    let origins = settings.origins.iter().filter(|(key, _)| key.starts_with(prefix));
+    if audience == Audience::Public {
+        for (key, value) in &mut config {
+            if Privacy::of(key) != Privacy::Public && value != "" {
+                *value = dwcp_config::MASK.into();
+            }
+        }
+    }
+    // An origin is the path of a file.
+    let origins =
+        settings.origins.iter().filter(|(key, _)| audience == Audience::Reader && key.starts_with(prefix));
     let origins = query.origin.then(|| origins.map(|(key, origin)| (key.clone(), origin.clone())).collect());
     let document = ConfigSection { schema: ConfigSection::SCHEMA, config: config.into(), origins };
     Ok(json(StatusCode::OK, &document))

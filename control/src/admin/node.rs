@@ -26,7 +26,7 @@ use crate::node::state::ActiveCounts;
 /// Lists the six components and their health.
 #[utoipa::path(get, path = paths::COMPONENTS, tag = "node", responses((status = 200, body = ComponentList)))]
 pub(crate) async fn components(State(health): State<Arc<HealthHandle>>) -> Response {
-    let health = health.latest().health.components.clone();
+    let health = health.latest().full.health.components.clone();
     let one = |(component, name, function): &(Component, &str, &str)| {
         let ComponentHealth { status, detail } = of_component(&health, *component);
         ComponentStats {

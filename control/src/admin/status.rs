@@ -2,27 +2,31 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_abi::bpf::{Class, Direction};
 use dwcp_abi::shm::{FLOW_CORES_MAX, NodeCounter, NodeStats, ProgramFlag, WorkerCounter};
 use dwcp_api::{
     BpfClass, BpfStats, CoreStats, CoreStatus, DataplaneStatus, Mode, PeerList, PeerState, PeersTotal, Stats,
-    Status, paths,
+    Status, WorkReport, paths,
 };
 
 use crate::fleet::Fleet;
-use crate::http::json;
+use crate::http::{Audience, json};
 use crate::monitoring::stats::pinned;
 use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::prediction::{ForecastLink, Predictions};
 use crate::unattended;
 
-/// Returns a summary of the node's status.
+/// Returns a summary of the node's status. For a local user without a role, it has no paths and no messages.
 #[utoipa::path(get, path = paths::STATUS, tag = "node", responses((status = 200, body = Status)))]
-pub(crate) async fn status(State(node): State<Arc<Node>>, State(fleet): State<Arc<Fleet>>) -> Response {
+pub(crate) async fn status(
+    State(node): State<Arc<Node>>,
+    State(fleet): State<Arc<Fleet>>,
+    Extension(audience): Extension<Audience>,
+) -> Response {
     let settings = node.settings();
     let config = &settings.config;
     let uptime = node.now().uptime;
@@ -60,7 +64,25 @@ pub(crate) async fn status(State(node): State<Arc<Node>>, State(fleet): State<Ar
         cores: cores(&state),
     };
     drop(state);
-    json(StatusCode::OK, &document)
+    match audience {
+        Audience::Reader => json(StatusCode::OK, &document),
+        Audience::Public => json(StatusCode::OK, &without_text(document)),
+    }
+}
+
+/// Removes the paths from a status, and replaces each message with the name of a state or of a kind of cause.
+fn without_text(mut status: Status) -> Status {
+    status.state_directory = None;
+    for feature in &mut status.dataplane.features {
+        feature.reason = feature.state.name().to_owned();
+    }
+    for WorkReport { cause, message, kind: _, count: _, failed_at: _ } in
+        status.blocked.iter_mut().chain(&mut status.failed)
+    {
+        *message = cause.kind.name().to_owned();
+        *cause = cause.kind.into();
+    }
+    status
 }
 
 /// Converts the configured mode to the API type.

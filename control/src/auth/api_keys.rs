@@ -67,35 +67,6 @@ pub(crate) fn new_key(
     (ApiKey { id, name, role, digest, created_ms, expires_ms }, text)
 }
 
-/// The role that a request needs: read for queries, operate for transfers, orders, releases, breakers and draining, and
-/// admin for everything else.
-pub(crate) fn required(method: &axum::http::Method, path: &str) -> Role {
-    use dwcp_api::paths;
-    let is_reading = method == axum::http::Method::GET || method == axum::http::Method::HEAD;
-    if path.starts_with(paths::AUTH_KEYS) || [paths::AUDIT, paths::AUTH_TOKEN_KEYS].contains(&path) {
-        return Role::Admin;
-    }
-    // A report can list every file of a peer's export.
-    if path.starts_with(paths::TRANSFERS) && path.ends_with("/report") {
-        return Role::Operate;
-    }
-    // The token handler limits a token to the caller's own role.
-    if is_reading || [paths::CONFIG_VALIDATE, paths::COMPRESSION_SELECT, paths::AUTH_TOKEN].contains(&path) {
-        return Role::Read;
-    }
-    let is_operational = path.starts_with(paths::TRANSFERS)
-        || path.starts_with(paths::ORDERS)
-        || path.starts_with(paths::RELEASES)
-        || path.starts_with(paths::WATCHES)
-        || path.starts_with(paths::CONFIRMATIONS)
-        || path
-            .strip_prefix(paths::DATASETS)
-            .is_some_and(|rest| rest.is_empty() || rest.ends_with("/fetch") || rest.ends_with("/verify"))
-        || (method == axum::http::Method::POST && path.starts_with(paths::PEERS))
-        || [paths::BREAKER_RESET, paths::DRAIN].contains(&path);
-    if is_operational { Role::Operate } else { Role::Admin }
-}
-
 /// One entry of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AuditRecord {
@@ -119,6 +90,8 @@ impl AuditRecord {
         // Version 0.1.0 recorded PostgreSQL URLs with their passwords.
         let has_url = detail.contains(dwcp_config::PostgresUrl::KEY);
         let detail = if has_url { dwcp_config::mask_passwords(&detail) } else { detail };
+        // Versions up to 0.6.0 recorded the URLs of webhooks and collectors. The changes are separated by semicolons.
+        let detail = detail.split("; ").map(dwcp_config::mask_secret_settings).collect::<Vec<_>>().join("; ");
         dwcp_api::AuditEntry { timestamp, who, role, method, path, status, request_id, detail }
     }
 }
@@ -131,8 +104,6 @@ pub(crate) const KEYS_MAX: usize = 1000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::http::Method;
-    use dwcp_api::paths;
 
     fn keys() -> (ApiKeys, String) {
         let (key, text) = new_key("ci".into(), Role::Operate, Some(1000), &[7; RANDOM_BYTES], 5);
@@ -152,30 +123,5 @@ mod tests {
         }
         let id = keys.list().next().unwrap().id.clone();
         assert!(keys.remove(&id).is_some() && keys.verify(&text, 0).is_none());
-    }
-
-    #[test]
-    fn changes_need_more_than_the_read_role() {
-        assert_eq!(required(&Method::GET, paths::STATUS), Role::Read);
-        assert_eq!(required(&Method::POST, paths::TRANSFERS), Role::Operate);
-        assert_eq!(required(&Method::POST, "/api/v1/dwcp/peers/rome/ping"), Role::Operate);
-        assert_eq!(required(&Method::DELETE, "/api/v1/dwcp/transfers/7"), Role::Operate);
-        for (method, path) in [
-            (Method::PATCH, paths::CONFIG),
-            (Method::POST, paths::CONFIG_RELOAD),
-            (Method::PUT, paths::MODE),
-            (Method::PUT, "/api/v1/dwcp/peers/rome"),
-            (Method::DELETE, "/api/v1/dwcp/exports/in"),
-            (Method::POST, paths::BACKUP),
-            (Method::POST, paths::RESTORE),
-            (Method::GET, paths::AUTH_KEYS),
-            (Method::GET, paths::AUTH_TOKEN_KEYS),
-            (Method::POST, paths::AUTH_TOKEN_KEYS),
-            (Method::DELETE, "/api/v1/auth/keys/00"),
-            (Method::GET, paths::AUDIT),
-            (Method::POST, "/something/new"),
-        ] {
-            assert_eq!(required(&method, path), Role::Admin, "{method} {path}");
-        }
     }
 }

@@ -8,7 +8,9 @@ use dwcp_config::Config;
 use dwcp_inference::model::Component as Learned;
 use dwcp_resilience::{Component, Overall, RecoveryState, Report};
 
+use super::detail::Detail;
 use crate::cluster::gossip::GossipHealth;
+use crate::http::Audience;
 use crate::models::Models;
 use crate::monitoring::stats::monotonic_ns;
 use crate::node::state::NodeState;
@@ -35,45 +37,71 @@ pub(crate) struct Features<'a> {
 pub(crate) struct Evaluation {
     pub(super) overall: Overall,
     pub(super) breaker: BreakerState,
-    pub(super) reports: Vec<(Component, ComponentState, Option<String>)>,
+    pub(super) reports: Vec<(Component, ComponentState, Option<Detail>)>,
     /// The node accepts no new transfers.
     pub(super) is_draining: bool,
     /// Why the node is not a member, if it must be one.
-    pub(super) membership_error: Option<String>,
+    pub(super) membership_error: Option<Detail>,
     /// Health of subcomponents, for the verbose response.
-    pub(super) parts: Vec<PartHealth>,
+    pub(super) parts: Vec<Part>,
+}
+
+/// The health of a subcomponent.
+pub(super) struct Part {
+    pub(super) name: String,
+    pub(super) status: ComponentState,
+    pub(super) detail: Option<Detail>,
+}
+
+fn membership_error(state: &NodeState) -> Option<Detail> {
+    state.faults.membership_error().map(|error| Detail::new("the node has not joined its cluster", error))
+}
+
+fn store_error(state: &NodeState) -> Option<Detail> {
+    state.faults.store_error().map(|error| Detail::new("the database has failed", error))
+}
+
+fn config_error(state: &NodeState) -> Option<Detail> {
+    state.faults.config_error().map(|error| Detail::new("the configuration is invalid", error))
 }
 
 /// A consensus failure only degrades the node, because transfers do not depend on it.
-fn consensus(state: &NodeState, health: Option<&ClusterHealth>) -> (ComponentState, Option<String>) {
-    if let Some(error) = state.faults.membership_error() {
-        return (ComponentState::Degraded, Some(error.to_owned()));
+fn consensus(state: &NodeState, health: Option<&ClusterHealth>) -> (ComponentState, Option<Detail>) {
+    if let Some(error) = membership_error(state) {
+        return (ComponentState::Degraded, Some(error));
     }
     match health {
-        None => (ComponentState::Disabled, Some("not in a cluster: dwcp cluster init creates one".into())),
+        None => (
+            ComponentState::Disabled,
+            Some(Detail::constant("not in a cluster: dwcp cluster init creates one")),
+        ),
         Some(ClusterHealth::Deciding) => (ComponentState::Healthy, None),
         Some(ClusterHealth::Starting) => (ComponentState::Starting, None),
-        Some(ClusterHealth::Failing(why)) => (ComponentState::Degraded, Some(why.clone())),
+        Some(ClusterHealth::Failing(why)) => {
+            (ComponentState::Degraded, Some(Detail::new("consensus is failing", why)))
+        }
     }
 }
 
 /// Stale gossip only degrades the node, because no decision depends on it.
-fn sync(health: Option<&GossipHealth>) -> (ComponentState, Option<String>) {
+fn sync(health: Option<&GossipHealth>) -> (ComponentState, Option<Detail>) {
     match health {
-        None => (ComponentState::Disabled, Some("not in a cluster, or sync.enabled is false".into())),
+        None => {
+            (ComponentState::Disabled, Some(Detail::constant("not in a cluster, or sync.enabled is false")))
+        }
         Some(GossipHealth::Fresh) => (ComponentState::Healthy, None),
         Some(GossipHealth::Starting) => (ComponentState::Starting, None),
-        Some(GossipHealth::Stale(why)) => (ComponentState::Degraded, Some(why.clone())),
+        Some(GossipHealth::Stale(why)) => {
+            (ComponentState::Degraded, Some(Detail::new("the state of other members is stale", why)))
+        }
     }
 }
 
 /// Control is as healthy as its store, and degraded while the configuration files are invalid.
-fn control(state: &NodeState, store: ComponentState) -> (ComponentState, Option<String>) {
-    match state.faults.config_error() {
-        Some(detail) if store == ComponentState::Healthy => {
-            (ComponentState::Degraded, Some(detail.to_owned()))
-        }
-        _ => (store, state.faults.store_error().map(str::to_owned)),
+fn control(state: &NodeState, store: ComponentState) -> (ComponentState, Option<Detail>) {
+    match config_error(state) {
+        Some(detail) if store == ComponentState::Healthy => (ComponentState::Degraded, Some(detail)),
+        _ => (store, store_error(state)),
     }
 }
 
@@ -82,27 +110,30 @@ fn compression(
     config: &Config,
     models: &Models,
     dataplane: ComponentState,
-) -> (ComponentState, Option<String>) {
+) -> (ComponentState, Option<Detail>) {
     match (config.compression.enabled, dataplane) {
-        (false, _) => (ComponentState::Disabled, Some("compression.enabled is false".into())),
+        (false, _) => (ComponentState::Disabled, Some(Detail::constant("compression.enabled is false"))),
         (true, ComponentState::Healthy | ComponentState::Degraded) => learned(models, Learned::Compression),
-        (true, _) => (dataplane, Some("runs in the dataplane, which is not working".into())),
+        (true, _) => (dataplane, Some(Detail::constant("runs in the dataplane, which is not working"))),
     }
 }
 
-fn prediction(config: &Config, models: &Models) -> (ComponentState, Option<String>) {
+fn prediction(config: &Config, models: &Models) -> (ComponentState, Option<Detail>) {
     if config.prediction.enabled {
         learned(models, Learned::Predictor)
     } else {
-        (ComponentState::Disabled, Some("prediction.enabled is false; ETAs use moving averages".into()))
+        (
+            ComponentState::Disabled,
+            Some(Detail::constant("prediction.enabled is false; ETAs use moving averages")),
+        )
     }
 }
 
 /// An unusable model only degrades its component, because the heuristic takes its place.
-fn learned(models: &Models, component: Learned) -> (ComponentState, Option<String>) {
+fn learned(models: &Models, component: Learned) -> (ComponentState, Option<Detail>) {
     let status = models.status(component);
     if status.is_degraded {
-        (ComponentState::Degraded, Some(status.reason))
+        (ComponentState::Degraded, Some(Detail::new("a model is unusable", status.reason)))
     } else {
         (ComponentState::Healthy, None)
     }
@@ -162,7 +193,9 @@ pub(crate) fn evaluate(
     let (prediction, detail) = prediction(config, models);
     reports.push((Component::Prediction, prediction, detail));
     let (allocation, detail) = match state.faults.placement_error() {
-        Some(error) => (ComponentState::Degraded, Some(error.to_owned())),
+        Some(error) => {
+            (ComponentState::Degraded, Some(Detail::new("a pool or a data set needs attention", error)))
+        }
         None => learned(models, Learned::Allocator),
     };
     reports.push((Component::Placement, allocation, detail));
@@ -171,23 +204,19 @@ pub(crate) fn evaluate(
     let breaker = state.jobs.breakers.node().state(now.uptime);
     let overall = dwcp_resilience::overall(&plain.collect::<Vec<_>>(), breaker);
     let mut parts = vec![
-        PartHealth {
-            name: "store".into(),
-            status: store,
-            detail: state.faults.store_error().map(str::to_owned),
-        },
-        PartHealth { name: "dataplane".into(), status, detail: dataplane.detail },
+        Part { name: "store".into(), status: store, detail: store_error(state) },
+        Part { name: "dataplane".into(), status, detail: dataplane.detail },
     ];
-    if let Some(detail) = state.faults.config_error() {
-        let (name, detail) = ("configuration".into(), Some(detail.to_owned()));
-        parts.push(PartHealth { name, status: ComponentState::Degraded, detail });
+    if let Some(detail) = config_error(state) {
+        let (name, detail) = ("configuration".into(), Some(detail));
+        parts.push(Part { name, status: ComponentState::Degraded, detail });
     }
     if stalled.is_some() {
-        parts.push(PartHealth { name: "storage".into(), status: ComponentState::Degraded, detail: stalled });
+        parts.push(Part { name: "storage".into(), status: ComponentState::Degraded, detail: stalled });
     }
     parts.extend(dataplane.cores);
     let is_draining = state.jobs.is_draining();
-    let membership_error = state.faults.membership_error().map(str::to_owned);
+    let membership_error = membership_error(state);
     Evaluation {
         overall,
         breaker: BreakerState::from_policy(breaker),
@@ -201,11 +230,11 @@ pub(crate) fn evaluate(
 /// The result of checking the dataplane.
 struct DataplaneHealth {
     state: ComponentState,
-    detail: Option<String>,
+    detail: Option<Detail>,
     /// Whether to report the result to recovery. False while the dataplane may still be starting, or if only an
     /// operator can fix the failure.
     is_certain: bool,
-    cores: Vec<PartHealth>,
+    cores: Vec<Part>,
 }
 
 /// Checks that the dataplane is attached and that all its workers are responsive.
@@ -216,7 +245,7 @@ fn check_dataplane(state: &NodeState, now: Now) -> DataplaneHealth {
         } else {
             "no dataplane yet"
         };
-        let detail = state.dataplane.ipc_error().unwrap_or(absent).to_owned();
+        let detail = Detail::new(absent, state.dataplane.ipc_error().unwrap_or(absent));
         let is_starting = state.dataplane.fingerprint().is_none()
             && !state.dataplane.is_version_mismatch()
             && now.uptime < START_GRACE;
@@ -230,18 +259,20 @@ fn check_dataplane(state: &NodeState, now: Now) -> DataplaneHealth {
     let ages = heartbeat_ages(state);
     let core = |(index, age): (usize, &Duration)| {
         let (status, seconds) = (heartbeat_health(*age), age.as_secs_f64());
-        let detail = (status != ComponentState::Healthy)
-            .then(|| format!("worker {index} has been unresponsive for {seconds:.1} s"));
-        PartHealth { name: format!("worker {index}"), status, detail }
+        let detail = (status != ComponentState::Healthy).then(|| {
+            let message = format!("worker {index} has been unresponsive for {seconds:.1} s");
+            Detail::new("a worker is unresponsive", message)
+        });
+        Part { name: format!("worker {index}"), status, detail }
     };
-    let cores: Vec<PartHealth> = ages.iter().enumerate().map(core).collect();
+    let cores: Vec<Part> = ages.iter().enumerate().map(core).collect();
     let slowest = ages.iter().enumerate().max_by_key(|(_, age)| **age);
     let (status, detail) = slowest.map_or((ComponentState::Healthy, None), |(index, age)| {
         (heartbeat_health(*age), cores[index].detail.clone())
     });
     let (status, detail) = match status {
         ComponentState::Healthy if cannot_accept(state) => {
-            (ComponentState::Degraded, Some(ACCEPT_FAILED.into()))
+            (ComponentState::Degraded, Some(Detail::constant(ACCEPT_FAILED)))
         }
         _ => (status, detail),
     };
@@ -249,11 +280,14 @@ fn check_dataplane(state: &NodeState, now: Now) -> DataplaneHealth {
 }
 
 /// The exports and paths whose storage does not respond. The dataplane itself works, so no recovery is attempted.
-fn stalled_storage(state: &NodeState) -> Option<String> {
+fn stalled_storage(state: &NodeState) -> Option<Detail> {
     let stalls = state.dataplane.attachment()?.node.stalls().ok()?;
     let stalls: Vec<String> =
         stalls.lines().map(|line| format!("{} for {} s", line.name, line.state)).collect();
-    (!stalls.is_empty()).then(|| format!("storage is stalled: {}", stalls.join(", ")))
+    if stalls.is_empty() {
+        return None;
+    }
+    Some(Detail::new("storage is stalled", format!("storage is stalled: {}", stalls.join(", "))))
 }
 
 /// Whether `accept` on the peer port failed recently. The dataplane retries at least every two seconds.
@@ -299,17 +333,18 @@ pub(crate) fn is_stuck(state: &NodeState) -> bool {
 }
 
 /// Describes the peer circuit breakers that are not closed.
-fn open_breakers(state: &mut NodeState, now: Now) -> Option<String> {
+fn open_breakers(state: &mut NodeState, now: Now) -> Option<Detail> {
     let stats = state.jobs.breakers.peer_stats(now);
     let blocked = stats.iter().filter(|(_, breaker)| breaker.state != dwcp_resilience::BreakerState::Closed);
     let blocked: Vec<String> = blocked
         .map(|(name, breaker)| format!("circuit breaker of {name} is {}", breaker.state.name()))
         .collect();
-    (!blocked.is_empty()).then(|| blocked.join(", "))
+    (!blocked.is_empty())
+        .then(|| Detail::new("the circuit breaker of a peer is not closed", blocked.join(", ")))
 }
 
 /// Whether the node accepts work, with the reasons if it does not.
-pub(super) fn readiness(is_enabled: bool, evaluation: &Evaluation) -> Ready {
+pub(super) fn readiness(is_enabled: bool, evaluation: &Evaluation, audience: Audience) -> Ready {
     let mut reasons = Vec::new();
     if !is_enabled {
         reasons.push("disabled by the configuration (enabled: false)".to_owned());
@@ -326,11 +361,11 @@ pub(super) fn readiness(is_enabled: bool, evaluation: &Evaluation) -> Ready {
         let is_needed = matches!(component, Component::Control | Component::Transport);
         let works = matches!(state, ComponentState::Healthy | ComponentState::Degraded);
         if is_needed && !works {
-            let detail = detail.as_deref().unwrap_or("no detail");
+            let detail = detail.as_ref().map_or("no detail", |detail| detail.text(audience));
             reasons.push(format!("{} is {}: {detail}", component.name(), state.policy().name()));
         }
     }
-    reasons.extend(evaluation.membership_error.clone());
+    reasons.extend(evaluation.membership_error.iter().map(|detail| detail.text(audience).to_owned()));
     Ready { ready: reasons.is_empty(), reasons }
 }
 

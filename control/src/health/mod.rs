@@ -1,5 +1,6 @@
 //! Node health. The monitor evaluates and renders it once a second and after changes, and HTTP serves the
 //! cached result. The rules are in `dwcp_resilience`.
+mod detail;
 mod evaluate;
 pub(crate) mod monitor;
 pub(crate) mod operations;
@@ -15,6 +16,7 @@ use dwcp_config::Config;
 use dwcp_resilience::{Component, Overall};
 
 use crate::cluster::gossip::Gossip;
+use crate::http::Audience;
 use crate::models::Models;
 use crate::monitoring::stats::HttpStats;
 use crate::node::Node;
@@ -50,34 +52,42 @@ impl HealthCache {
 
     /// Renders and caches an evaluation, and logs a change of the overall status.
     pub(crate) fn update(&self, evaluation: Evaluation, config: &Config, uptime: Duration) -> Verdict {
-        let ready = evaluate::readiness(config.enabled, &evaluation);
-        let health = evaluation.document(&config.version, config.enabled, uptime);
-        let rendered = Arc::new(HealthSnapshot::new(health, ready, evaluation));
+        let snapshot = Arc::new(HealthSnapshot::new(&evaluation, |audience| {
+            let ready = evaluate::readiness(config.enabled, &evaluation, audience);
+            (evaluation.document(&config.version, config.enabled, uptime, audience), ready)
+        }));
+        let Responses { health, ready, .. } = &snapshot.full;
+        let verdict =
+            Verdict { status: health.status, breaker: health.circuit_breaker, is_ready: ready.ready };
         let mut latest = lock(&self.0);
-        if latest.health.status != rendered.health.status {
-            let (status, error) = (rendered.health.status.name(), rendered.health.error.as_deref());
+        if latest.full.health.status != health.status {
+            let (status, error) = (health.status.name(), health.error.as_deref());
             tracing::info!(component = "health", status, error, "health changed");
         }
-        *latest = rendered;
-        Verdict {
-            status: latest.health.status,
-            breaker: latest.health.circuit_breaker,
-            is_ready: latest.ready.ready,
-        }
+        *latest = snapshot;
+        verdict
     }
 }
 
 /// The result of a health check.
 #[derive(Debug, Clone)]
 pub(crate) struct HealthSnapshot {
+    pub(crate) reports: Vec<(Component, ComponentState)>,
+    /// For callers with a role.
+    pub(crate) full: Responses,
+    public: Responses,
+}
+
+/// What the probes answer to one audience.
+#[derive(Debug, Clone)]
+pub(crate) struct Responses {
     /// The fixed-length response body.
-    pub(crate) body: axum::body::Bytes,
+    body: axum::body::Bytes,
     pub(crate) health: Health,
     /// `health.error` before it was truncated, for the verbose response.
-    pub(crate) reason: Option<String>,
-    pub(crate) ready: Ready,
-    pub(crate) reports: Vec<(Component, ComponentState)>,
-    pub(crate) parts: Vec<PartHealth>,
+    reason: Option<String>,
+    ready: Ready,
+    parts: Vec<PartHealth>,
 }
 
 impl HealthSnapshot {
@@ -92,19 +102,26 @@ impl HealthSnapshot {
             membership_error: None,
             parts: Vec::new(),
         };
-        let ready = Ready { ready: false, reasons: vec!["control is starting".into()] };
-        Self::new(evaluation.document("", true, Duration::ZERO), ready, evaluation)
+        Self::new(&evaluation, |audience| {
+            let ready = Ready { ready: false, reasons: vec!["control is starting".into()] };
+            (evaluation.document("", true, Duration::ZERO, audience), ready)
+        })
     }
 
-    fn new(health: Health, ready: Ready, evaluation: Evaluation) -> Self {
+    fn new(evaluation: &Evaluation, documents: impl Fn(Audience) -> (Health, Ready)) -> Self {
+        let responses = |audience| {
+            let (health, ready) = documents(audience);
+            let (reason, parts) = (evaluation.reason(audience), evaluation.parts(audience));
+            Responses { body: padded(&health).into(), health, reason, ready, parts }
+        };
         let reports = evaluation.reports.iter().map(|(component, state, _)| (*component, *state)).collect();
-        Self {
-            body: padded(&health).into(),
-            health,
-            reason: evaluation.reason(),
-            ready,
-            reports,
-            parts: evaluation.parts,
+        Self { reports, full: responses(Audience::Reader), public: responses(Audience::Public) }
+    }
+
+    fn responses(&self, audience: Audience) -> &Responses {
+        match audience {
+            Audience::Public => &self.public,
+            Audience::Reader => &self.full,
         }
     }
 }

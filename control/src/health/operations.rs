@@ -5,6 +5,7 @@ use dwcp_abi::shm::NodeCounter;
 use dwcp_api::{Health, LatencyMs, Performance};
 
 use crate::health::{self, HealthHandle, Round};
+use crate::http::Audience;
 use crate::monitoring::stats::process;
 use crate::node::state::recovery::RecoveryAction;
 use crate::store::{Recovered, StoreError};
@@ -48,15 +49,16 @@ impl HealthHandle {
     /// Runs an extra check between ticks if a worker became unresponsive or recovered.
     pub(crate) fn check_heartbeats(self: &Arc<Self>) {
         let latest = self.latest();
-        let has_changed = health::worker_health_changed(&self.node.lock(), &latest.parts);
+        let has_changed = health::worker_health_changed(&self.node.lock(), &latest.full.parts);
         if has_changed {
             self.check(Round::Changed);
         }
     }
 
     /// The variable-length response for `/health?verbose=true`.
-    pub(crate) fn verbose_health(&self) -> Health {
-        let latest = self.latest();
+    pub(crate) fn verbose_health(&self, audience: Audience) -> Health {
+        let snapshot = self.latest();
+        let latest = snapshot.responses(audience);
         let mut health = latest.health.clone();
         health.error.clone_from(&latest.reason);
         health.parts = Some(latest.parts.clone());
@@ -78,6 +80,9 @@ impl HealthHandle {
             memory_bytes: process::resident_bytes()
                 + state.dataplane.stats().node.value(NodeCounter::ResidentBytes),
         });
+        if audience == Audience::Public {
+            remove_text(&mut health);
+        }
         health
     }
 
@@ -122,5 +127,16 @@ impl HealthHandle {
             health::is_stuck(state)
         });
         self.node.ipc.set_kill_request(is_stuck);
+    }
+}
+
+/// Removes the paths and messages that the verbose response adds. The errors and warnings can still be counted.
+fn remove_text(health: &mut Health) {
+    for error in health.recent_errors.iter_mut().flatten() {
+        error.message.clone_from(&error.kind);
+    }
+    if let Some(configuration) = &mut health.configuration {
+        configuration.source = None;
+        configuration.warnings.fill("see `dwcp config validate`".to_owned());
     }
 }

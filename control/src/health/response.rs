@@ -1,38 +1,56 @@
 //! Renders the result of a health check as the fixed-length `/health` response.
 use std::time::Duration;
 
-use dwcp_api::{ComponentHealth, ComponentState, Components, Health, HealthStatus};
+use dwcp_api::{ComponentHealth, ComponentState, Components, Health, HealthStatus, PartHealth};
 use dwcp_resilience::{Component, Overall};
 
-use super::evaluate::Evaluation;
+use super::detail::Detail;
+use super::evaluate::{Evaluation, Part};
+use crate::http::Audience;
 use crate::util::ToPolicy;
 
 impl Evaluation {
-    fn state(&self, wanted: Component) -> (ComponentState, Option<String>) {
+    fn state(&self, wanted: Component, audience: Audience) -> (ComponentState, Option<String>) {
         let found = self.reports.iter().find(|(component, ..)| *component == wanted);
         found.map_or((ComponentState::Disabled, None), |(_, state, detail)| {
-            (*state, detail.as_deref().map(|text| truncate(text, DETAIL_BYTES_MAX)))
+            (*state, detail.as_ref().map(|detail| truncate(detail.text(audience), DETAIL_BYTES_MAX)))
         })
     }
 
     /// The reason for bad health, in full.
-    pub(super) fn reason(&self) -> Option<String> {
+    pub(super) fn reason(&self, audience: Audience) -> Option<String> {
+        let text = |detail: &Option<Detail>| detail.as_ref().map(|detail| detail.text(audience).to_owned());
         let failed = self.reports.iter().find(|(_, state, _)| *state == ComponentState::Unhealthy);
         let mut degraded = self.reports.iter().filter(|(_, state, _)| !state.policy().is_fine());
         match (self.overall, failed) {
             (Overall::Unhealthy, Some((component, _, detail))) => {
-                Some(format!("{} failed: {}", component.name(), detail.as_deref().unwrap_or("")))
+                Some(format!("{} failed: {}", component.name(), text(detail).unwrap_or_default()))
             }
             (Overall::Unhealthy, None) => Some("the circuit breaker is open".into()),
             // Report the first degraded component's reason. Control comes first, because it has no entry in
             // `components`.
-            (Overall::Degraded | Overall::Healthy, _) => degraded.find_map(|(_, _, detail)| detail.clone()),
+            (Overall::Degraded | Overall::Healthy, _) => degraded.find_map(|(_, _, detail)| text(detail)),
         }
     }
 
-    pub(super) fn document(&self, version: &str, enabled: bool, uptime: Duration) -> Health {
+    pub(super) fn parts(&self, audience: Audience) -> Vec<PartHealth> {
+        let render = |Part { name, status, detail }: &Part| PartHealth {
+            name: name.clone(),
+            status: *status,
+            detail: detail.as_ref().map(|detail| detail.text(audience).to_owned()),
+        };
+        self.parts.iter().map(render).collect()
+    }
+
+    pub(super) fn document(
+        &self,
+        version: &str,
+        enabled: bool,
+        uptime: Duration,
+        audience: Audience,
+    ) -> Health {
         let long = |component| {
-            let (status, detail) = self.state(component);
+            let (status, detail) = self.state(component, audience);
             ComponentHealth { status, detail }
         };
         let bad = |state: ComponentState| !state.policy().is_fine();
@@ -42,7 +60,7 @@ impl Evaluation {
             .filter(|(_, state, _)| bad(*state))
             .map(|(component, ..)| component.name().into())
             .collect();
-        let error = self.reason().map(|reason| truncate(&reason, DETAIL_BYTES_MAX));
+        let error = self.reason(audience).map(|reason| truncate(&reason, DETAIL_BYTES_MAX));
         Health {
             status: match self.overall {
                 Overall::Healthy => HealthStatus::Healthy,
@@ -61,8 +79,8 @@ impl Evaluation {
                 .any(|(_, state, _)| *state == ComponentState::Recovering),
             circuit_breaker: self.breaker,
             components: Components {
-                transport: self.state(Component::Transport).0,
-                compression: self.state(Component::Compression).0,
+                transport: self.state(Component::Transport, audience).0,
+                compression: self.state(Component::Compression, audience).0,
                 circuit_breaker: self.breaker,
                 amst_transport: long(Component::Transport),
                 hde_compression: long(Component::Compression),
@@ -116,7 +134,9 @@ mod tests {
 
     #[test]
     fn degraded_node_reports_the_reason() {
-        let report = |component, state, detail: Option<&str>| (component, state, detail.map(str::to_owned));
+        let report = |component, state, detail: Option<&str>| {
+            (component, state, detail.map(|text| Detail::new("kind", text)))
+        };
         let evaluation = Evaluation {
             overall: Overall::Degraded,
             breaker: dwcp_api::BreakerState::Closed,
@@ -129,14 +149,15 @@ mod tests {
             membership_error: None,
             parts: Vec::new(),
         };
-        let health = evaluation.document("1", true, Duration::ZERO);
-        assert_eq!(health.error.as_deref(), Some("port 7000 is taken"));
+        let error = |audience| evaluation.document("1", true, Duration::ZERO, audience).error.unwrap();
+        assert_eq!(error(Audience::Reader), "port 7000 is taken");
+        assert_eq!(error(Audience::Public), "kind");
     }
 
     #[test]
     fn longest_response_fits() {
         for text in ["\u{1}", "\"", "x", "\\", "ä"] {
-            let detail = Some(text.repeat(5000));
+            let detail = Some(Detail::new("kind", text.repeat(5000)));
             let report = |component| (component, ComponentState::Recovering, detail.clone());
             let evaluation = Evaluation {
                 overall: Overall::Unhealthy,
@@ -146,10 +167,11 @@ mod tests {
                 membership_error: None,
                 parts: Vec::new(),
             };
-            let mut long = evaluation.document(&"9".repeat(500), true, Duration::from_secs(u64::MAX));
+            let mut long =
+                evaluation.document(&"9".repeat(500), true, Duration::from_secs(u64::MAX), Audience::Reader);
             long.error = Some(truncate(&text.repeat(5000), DETAIL_BYTES_MAX));
             assert_eq!(padded(&long).len(), HEALTH_BYTES);
         }
-        assert_eq!(crate::health::HealthSnapshot::starting().body.len(), HEALTH_BYTES);
+        assert_eq!(crate::health::HealthSnapshot::starting().full.body.len(), HEALTH_BYTES);
     }
 }

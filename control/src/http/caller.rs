@@ -13,6 +13,16 @@ pub(crate) enum AuthMethod {
     Nothing,
 }
 
+/// How much a route that admits callers without a role may say. The middleware attaches it to every request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// The caller has no role. It gets states, counts and kinds of cause, but no path and no message.
+    #[default]
+    Public,
+    /// The caller has at least the role `read`.
+    Reader,
+}
+
 /// The identity of a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
@@ -39,6 +49,10 @@ impl Caller {
     /// Whether the caller's jobs must stay away from the node's own files. Those would make it an administrator.
     pub(crate) fn is_restricted(&self) -> bool {
         self.role != Some(Role::Admin)
+    }
+
+    pub(crate) fn audience(&self) -> Audience {
+        if self.role.is_some() { Audience::Reader } else { Audience::Public }
     }
 
     pub(crate) fn with_reason(self, why: impl Into<String>) -> Self {

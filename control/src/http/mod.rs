@@ -16,7 +16,7 @@ use crate::node::Node;
 
 pub(crate) use audit::changed;
 pub(crate) use body::{idempotency_key, json, read_body, read_json, read_json_up_to};
-pub(crate) use caller::{AuthMethod, Caller};
+pub(crate) use caller::{Audience, AuthMethod, Caller};
 pub(crate) use json_limits::ListLimit;
 pub(crate) use problem::{ApiError, RateLimited, invalid_config, not_stored, refuse};
 pub(crate) use waits::{mark_waiting, noting_waits};

@@ -11,6 +11,7 @@ use prometheus::{Registry, TextEncoder};
 use super::families::{FAMILIES, Family, Kind};
 use super::page::Page;
 use super::{cluster, dataplane, gossip, incoming, node, prediction};
+use crate::http::Audience;
 use crate::metrics::MetricsHandle;
 
 /// Renders all metrics in text format 0.0.4.
@@ -37,6 +38,8 @@ struct NodeCollector {
 pub(crate) struct Answers {
     pub(crate) fleet: Option<Metrics>,
     pub(crate) blocked: Vec<WorkReport>,
+    /// Who the answers are for.
+    pub(crate) audience: Audience,
 }
 
 impl Collector for NodeCollector {
@@ -59,7 +62,7 @@ impl Collector for NodeCollector {
         node::breakers(&mut page, &mut state, now);
         node::configuration(&mut page, &state, &settings);
         node::transfers(&mut page, &state);
-        super::paths::paths(&mut page, &state.peers);
+        super::paths::paths(&mut page, &state.peers, self.answers.audience);
         node::tunnels(&mut page, &state, &handle.node.mesh().config);
         node::backup(&mut page, &state);
         incoming::incoming(&mut page, &state);
@@ -89,7 +92,7 @@ impl Collector for NodeCollector {
         gossip::gossip(&mut page, &handle.fleet.gossip);
         super::work::work(&mut page, &handle.node, &self.answers.blocked);
         if let Some(fleet) = &self.answers.fleet {
-            super::orders::orders(&mut page, fleet);
+            super::orders::orders(&mut page, fleet, self.answers.audience);
             super::deadlines::deadlines(&mut page, fleet);
         }
         super::swarm::swarm(&mut page, &handle.fleet.swarms);

@@ -22,12 +22,13 @@ mod work;
 
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 
 use crate::fleet::Fleet;
 use crate::health::HealthHandle;
+use crate::http::Audience;
 use crate::http::listeners::ListenerStatus;
 use crate::monitoring::nic_speed::NicSpeeds;
 use crate::monitoring::stats::{HostLimits, HttpStats};
@@ -50,17 +51,21 @@ pub(crate) struct MetricsHandle {
     pub(crate) host_limits: HostLimits,
 }
 
-/// Returns Prometheus metrics in text format 0.0.4.
+/// Returns Prometheus metrics in text format 0.0.4. For a caller without a role, the labels `destination` and `path` are numbers.
 #[utoipa::path(get, path = dwcp_api::paths::METRICS, tag = "probes",
     responses((status = 200, content_type = "text/plain", body = String)))]
-pub(crate) async fn metrics(State(handle): State<Arc<MetricsHandle>>, headers: HeaderMap) -> Response {
+pub(crate) async fn metrics(
+    State(handle): State<Arc<MetricsHandle>>,
+    Extension(audience): Extension<Audience>,
+    headers: HeaderMap,
+) -> Response {
     // Prometheus and compatible agents send this header with every scrape, and other clients do not.
     if headers.contains_key("x-prometheus-scrape-timeout-seconds") {
         handle.listeners.note_scrape(std::time::SystemTime::now().into());
     }
     let fleet = handle.fleet.core.query(dwcp_member::fleet::reports::metrics).await;
     let blocked = crate::unattended::blocked(&handle.fleet).await;
-    let text = collector::render(&handle, collector::Answers { fleet, blocked });
+    let text = collector::render(&handle, collector::Answers { fleet, blocked, audience });
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 

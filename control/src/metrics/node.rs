@@ -181,7 +181,7 @@ pub(super) fn resources(
     page.one("dwcp_memory_limit_bytes", HostLimits::memory_bytes(&config.resources));
     page.one(
         "dwcp_metrics_age_seconds",
-        uptime.as_secs().saturating_sub(handle.health.latest().health.uptime_seconds),
+        uptime.as_secs().saturating_sub(handle.health.latest().full.health.uptime_seconds),
     );
 }
 

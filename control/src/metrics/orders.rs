@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use dwcp_api::{OrderState, ReleaseSite, ReleaseSiteState};
 use dwcp_member::fleet::reports::Metrics;
 
-use super::page::Page;
+use super::page::{Page, private_label};
+use crate::http::Audience;
 
-pub(super) fn orders(page: &mut Page, fleet: &Metrics) {
+pub(super) fn orders(page: &mut Page, fleet: &Metrics, audience: Audience) {
     let states = &fleet.orders;
     page.family("dwcp_orders");
     for state in OrderState::ALL {
@@ -16,11 +17,11 @@ pub(super) fn orders(page: &mut Page, fleet: &Metrics) {
         );
     }
     page.one("dwcp_orders_unrecorded_ends", fleet.unrecorded_ends);
-    releases(page, fleet);
-    sites_behind(page, fleet);
+    releases(page, fleet, audience);
+    sites_behind(page, fleet, audience);
 }
 
-fn releases(page: &mut Page, fleet: &Metrics) {
+fn releases(page: &mut Page, fleet: &Metrics, audience: Audience) {
     // Releases with different selectors can share a path, and a series must not appear twice.
     let mut paths = BTreeMap::<&str, Vec<&str>>::new();
     // A hold is intended, so it must not raise the alert for blocked sites.
@@ -32,22 +33,24 @@ fn releases(page: &mut Page, fleet: &Metrics) {
     }
     page.family("dwcp_release_sites");
     for (path, states) in &paths {
+        let label = private_label(audience, path, paths.keys().copied());
         for state in ReleaseSiteState::ALL.iter().map(|state| state.name()).chain([HELD]) {
             let count = states.iter().filter(|other| **other == state).count();
-            page.sample(&[("destination", path), ("state", state)], count as u64);
+            page.sample(&[("destination", &label), ("state", state)], count as u64);
         }
     }
 }
 
-fn sites_behind(page: &mut Page, fleet: &Metrics) {
+fn sites_behind(page: &mut Page, fleet: &Metrics, audience: Audience) {
     let mut counts = BTreeMap::<&str, usize>::new();
     for destination in &fleet.destinations {
         *counts.entry(&destination.path).or_default() +=
             dwcp_member::fleet::releases::sites_behind(destination).count();
     }
     page.family("dwcp_release_sites_behind");
-    for (path, count) in counts {
-        page.sample(&[("destination", path)], count as u64);
+    for (path, count) in &counts {
+        let label = private_label(audience, path, counts.keys().copied());
+        page.sample(&[("destination", &label)], *count as u64);
     }
 }
 

@@ -3,6 +3,7 @@
 use prometheus::proto::{self, LabelPair, Metric, MetricFamily, MetricType};
 
 use super::families::{FAMILIES, Kind};
+use crate::http::Audience;
 
 /// The families collected so far. Samples go to the last one.
 #[derive(Default)]
@@ -84,6 +85,19 @@ impl Page {
         if let Some(family) = self.families.last_mut() {
             family.mut_metric().push(metric);
         }
+    }
+}
+
+/// The value of a label that names a path or an address. A caller without a role gets its position among the sorted
+/// `names`, such as `#2`, which keeps the series apart and changes only with the set of names.
+pub(super) fn private_label<'a>(
+    audience: Audience,
+    name: &str,
+    names: impl Iterator<Item = &'a str>,
+) -> String {
+    match audience {
+        Audience::Reader => name.to_owned(),
+        Audience::Public => format!("#{}", names.filter(|other| *other <= name).count()),
     }
 }
 

@@ -1,18 +1,21 @@
 //! Metrics of the individual paths. A peer with only one path has none, so a large fleet adds no series by default.
 use dwcp_api::PathState;
 
-use super::page::Page;
+use super::page::{Page, private_label};
+use crate::http::Audience;
 use crate::peers::Peers;
 use crate::peers::path_list::KnownPath;
 
-pub(super) fn paths(page: &mut Page, peers: &Peers) {
+pub(super) fn paths(page: &mut Page, peers: &Peers, audience: Audience) {
     let mut family = |name: &str, value: fn(&KnownPath) -> Option<f64>| {
         page.family(name);
         for (peer, list) in peers.path_lists().filter(|(_, list)| list.has_several()) {
             for path in list.shown() {
                 let Some(value) = value(path) else { continue };
                 let uplink = path.report.uplink.as_deref().unwrap_or("");
-                page.sample(&[("peer", peer), ("path", &path.report.name), ("uplink", uplink)], value);
+                let names = list.shown().map(|path| path.report.name.as_str());
+                let label = private_label(audience, &path.report.name, names);
+                page.sample(&[("peer", peer), ("path", &label), ("uplink", uplink)], value);
             }
         }
     };

@@ -73,7 +73,7 @@ impl LogBuffer {
         self.appended.notified()
     }
 
-    fn add(&self, level: Level, fields: Fields) {
+    fn add(&self, level: Level, fields: Fields, location: Option<String>) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.last_number += 1;
         let event = NodeEvent {
@@ -82,6 +82,7 @@ impl LogBuffer {
             level: level.as_str().to_ascii_lowercase(),
             component: fields.component.unwrap_or_else(|| "control".into()),
             message: fields.message,
+            location,
             fields: fields
                 .rest
                 .into_iter()
@@ -111,7 +112,11 @@ impl<S: Subscriber> Layer<S> for LogBufferLayer {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         let mut fields = Fields::default();
         event.record(&mut fields);
-        self.0.add(*event.metadata().level(), fields);
+        let metadata = event.metadata();
+        // The file of a library has an absolute path on the machine that built the program.
+        let file = metadata.file().filter(|file| !file.starts_with('/'));
+        let location = file.zip(metadata.line()).map(|(file, line)| format!("{file}:{line}"));
+        self.0.add(*metadata.level(), fields, location);
     }
 }
 
@@ -124,7 +129,7 @@ mod tests {
 
     fn log(log_buffer: &LogBuffer, level: Level, component: &str, message: &str) {
         let fields = Fields { component: Some(component.into()), message: message.into(), rest: Vec::new() };
-        log_buffer.add(level, fields);
+        log_buffer.add(level, fields, None);
     }
 
     fn messages(events: &[NodeEvent]) -> Vec<&str> {

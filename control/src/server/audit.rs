@@ -44,8 +44,8 @@ pub(crate) fn note(node: &Arc<Node>, request: AuditedRequest<'_>, response: &mut
     };
     let AuditRecord { who, role, method, path, status, request_id, detail, .. } = &record;
     tracing::info!(component = "audit", who, role, method, path, status, request_id, detail, "request");
-    if caller.role.is_none() {
-        // Unauthenticated clients must not be able to fill the store.
+    if caller.role.is_none() && !response.status().is_success() {
+        // Refused callers without a role must not be able to fill the store.
         return;
     }
     node.audit(record);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, header};
 use dwcp_abi::ipc::TUNNEL_TARGET_DSCP;
 use dwcp_api::Role;
-use dwcp_config::{Mechanism, Security, SubjectRole};
+use dwcp_config::{LoopbackRole, Mechanism, Security, SubjectRole};
 
 use crate::http::{AuthMethod, Caller, ServerHandle};
 
@@ -72,16 +72,22 @@ pub(crate) fn identify(
     let settings = server.node.settings();
     let security = &settings.config.security;
     match kind {
-        PeerKind::Unix { uid } => local(Some(uid), Role::Read),
+        PeerKind::Unix { uid } => local(Some(uid), Some(Role::Read)),
         PeerKind::Loopback { client, server } if security.trust_loopback => {
             let owner = dwcp_sys::sock_diag::owner(client, server).unwrap_or_default();
             if owner.dscp == TUNNEL_TARGET_DSCP {
                 return Caller::anonymous("tunnel")
                     .with_reason("requests through a peer's tunnel are not trusted as local");
             }
-            // A socket whose owner is unknown gets only the read role. It could be a tunnel connection that was reset
-            // after it sent its request.
-            let others = owner.user.map_or(Role::Read, |_| role(security.loopback_role));
+            let others = match security.loopback_role {
+                LoopbackRole::None => None,
+                // A socket whose owner is unknown may change nothing. It could be a tunnel connection that was reset
+                // after it sent its request.
+                _ if owner.user.is_none() => Some(Role::Read),
+                LoopbackRole::Read => Some(Role::Read),
+                LoopbackRole::Operate => Some(Role::Operate),
+                LoopbackRole::Admin => Some(Role::Admin),
+            };
             local(owner.user, others)
         }
         PeerKind::Loopback { .. } => Caller::anonymous("loopback"),
@@ -111,10 +117,11 @@ pub(crate) fn identify(
 }
 
 /// A local user. Root and control's own user are admins; other users get the role `others`.
-fn local(uid: Option<u32>, others: Role) -> Caller {
+fn local(uid: Option<u32>, others: Option<Role>) -> Caller {
     let is_ours = uid.is_some_and(|uid| uid == 0 || uid == nix::unistd::geteuid().as_raw());
     let name = uid.map_or_else(|| "loopback".to_owned(), |uid| format!("uid {uid}"));
-    Caller::authenticated(name, AuthMethod::Local, if is_ours { Role::Admin } else { others })
+    let role = if is_ours { Some(Role::Admin) } else { others };
+    Caller { auth_method: AuthMethod::Local, role, ..Caller::anonymous(name) }
 }
 
 fn role(configured: SubjectRole) -> Role {

@@ -15,20 +15,24 @@ use dwcp_api::{Problem, Role, paths};
 
 use super::audit;
 use super::authn::{CertificateNames, PeerKind, identify};
-use crate::http::{ApiError, AuthMethod, Caller, RateLimited, ServerHandle, refuse};
+use super::roles::Access;
+use crate::http::{ApiError, Audience, AuthMethod, Caller, RateLimited, ServerHandle, refuse};
 
 /// The parts of a request that authorization depends on.
 struct RequestInfo<'a> {
     kind: PeerKind,
     client_certificate: Option<&'a CertificateNames>,
     method: &'a Method,
-    path: &'a str,
-    is_public: bool,
+    access: Access,
 }
 
 /// Marks requests to the dedicated metrics listener, which serves only this path.
 #[derive(Debug, Clone)]
 pub(crate) struct MetricsOnly(pub(crate) Arc<str>);
+
+/// Marks requests to the compression selector's own listener.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SelectorOnly;
 
 /// Wraps every handler. Mutating requests run in their own task, so that they complete and are audited even if the
 /// client disconnects and hyper drops the future.
@@ -55,15 +59,14 @@ async fn handle_request(server: Arc<ServerHandle>, mut request: Request, next: N
         request.extensions().get::<PeerKind>().copied().unwrap_or(PeerKind::Remote { ip: UNKNOWN_ADDRESS });
     let client_certificate = request.extensions().get::<Option<Arc<CertificateNames>>>().cloned().flatten();
     let mut caller = None;
-    let is_public = is_public(&path) || request.extensions().get::<MetricsOnly>().is_some();
     let info = RequestInfo {
         kind,
         client_certificate: client_certificate.as_deref(),
         method: &method,
-        path: &path,
-        is_public,
+        access: access(&request),
     };
     let admitted = admit(&server, &info, request.headers(), &mut caller);
+    request.extensions_mut().insert(caller.as_ref().map_or(Audience::Public, Caller::audience));
     if let Some(caller) = caller.clone() {
         request.extensions_mut().insert(caller);
     }
@@ -105,17 +108,38 @@ async fn handle_request(server: Arc<ServerHandle>, mut request: Request, next: N
     response
 }
 
-/// Authorizes the request. Sets `caller` if authentication was needed.
+/// Who may make the request. That depends on its route and on its listener.
+fn access(request: &Request) -> Access {
+    let extensions = request.extensions();
+    if extensions.get::<MetricsOnly>().is_some() && !is_change(request.method()) {
+        return Access::Anyone;
+    }
+    let Some(route) = extensions.get::<MatchedPath>() else {
+        // No handler runs, and the answer only says that there is no such route.
+        return Access::LocalUserOr(Role::Read);
+    };
+    // The operator has opened this listener for the applications of this host.
+    if extensions.get::<SelectorOnly>().is_some() && route.as_str() == paths::COMPRESSION_SELECT {
+        return Access::LocalUserOr(Role::Read);
+    }
+    Access::of(request.method(), route.as_str())
+}
+
+/// Authorizes the request. Sets `caller` if the request was authenticated.
 fn admit(
     server: &ServerHandle,
     info: &RequestInfo<'_>,
     headers: &HeaderMap,
     caller: &mut Option<Caller>,
 ) -> Result<(), ApiError> {
-    if info.is_public && info.method != Method::POST {
+    if info.access == Access::Anyone {
+        // The caller's role only decides how much the answer says. A web page gets the public answer.
+        if reject_web_pages(server, info, headers).is_ok() {
+            *caller = Some(identify(server, info.kind, info.client_certificate, headers));
+        }
         return Ok(());
     }
-    if !is_change(info.method) && crate::admin::page::is_file(info.path) {
+    if info.access == Access::PageFile {
         match info.kind {
             // A browser needs the sign-in form before it can send a credential.
             PeerKind::Secure { .. } => return Ok(()),
@@ -125,6 +149,18 @@ fn admit(
             PeerKind::Unix { .. } | PeerKind::Remote { .. } => {}
         }
     }
+    reject_web_pages(server, info, headers)?;
+    let identity = caller.insert(identify(server, info.kind, info.client_certificate, headers));
+    limit(server, info.kind, identity)?;
+    permit(info.kind, identity, info.access)
+}
+
+/// Refuses a request that a web page may have sent with the identity of the browser's user.
+fn reject_web_pages(
+    server: &ServerHandle,
+    info: &RequestInfo<'_>,
+    headers: &HeaderMap,
+) -> Result<(), ApiError> {
     // Only browsers are checked on the socket, because scripts send any name there, such as `http://unix/`.
     if matches!(info.kind, PeerKind::Unix { .. }) && is_from_browser(headers) {
         reject_foreign_host(headers)?;
@@ -145,9 +181,7 @@ fn admit(
         | PeerKind::Remote { .. }
         | PeerKind::Secure { .. } => {}
     }
-    let identity = caller.insert(identify(server, info.kind, info.client_certificate, headers));
-    limit(server, info.kind, identity)?;
-    permit(info.kind, identity, info.method, info.path)
+    Ok(())
 }
 
 /// Applies the rate limit per credential, or per address if unauthenticated. The per-address limit also slows down key
@@ -177,7 +211,12 @@ pub(crate) fn network(ip: IpAddr) -> String {
     }
 }
 
-fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Result<(), ApiError> {
+fn permit(kind: PeerKind, caller: &Caller, access: Access) -> Result<(), ApiError> {
+    let is_local = caller.auth_method == AuthMethod::Local;
+    if is_local && matches!(access, Access::LocalUserOr(_)) {
+        return Ok(());
+    }
+    let needed = access.role();
     let Some(role) = caller.role else {
         return match kind {
             PeerKind::Secure { .. } => Err(ApiError::new(
@@ -186,18 +225,17 @@ fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Resul
                 "Authentication required",
                 caller.why.as_deref().unwrap_or(CREDENTIALS_HINT),
             )),
+            PeerKind::Loopback { .. } if is_local => refuse(&format!(
+                "this needs the role {}, {} has none: use sudo, or see security.loopback_role",
+                needed.name(),
+                caller.name
+            )),
             PeerKind::Loopback { .. } => refuse(caller.why.as_deref().unwrap_or(LOOPBACK_UNTRUSTED)),
             PeerKind::Unix { .. } | PeerKind::Remote { .. } => refuse(
                 "other hosts can get only health, readiness and metrics in plaintext: use HTTPS \
                  (api.tls_listen), `dwcp` on the node itself, or its socket through `ssh -L`",
             ),
         };
-    };
-    let needed = match path {
-        // Existing runbooks reset the breakers with curl as an ordinary local user. This is harmless, because a reset
-        // only triggers another attempt.
-        paths::BREAKER_RESET if caller.auth_method == AuthMethod::Local => Role::Read,
-        _ => crate::auth::api_keys::required(method, path),
     };
     if role >= needed {
         return Ok(());
@@ -263,20 +301,6 @@ fn timeout_of(path: &str) -> Duration {
     .contains(&path);
     let is_retry = path.starts_with(paths::ORDERS) && path.ends_with("/retry");
     if is_long || is_retry { LONG_TIMEOUT } else { REQUEST_TIMEOUT }
-}
-
-/// Whether the path needs no authentication.
-pub(crate) fn is_public(path: &str) -> bool {
-    let fixed = [
-        paths::HEALTH,
-        paths::READY,
-        paths::LIVE,
-        paths::METRICS,
-        paths::BREAKER_STATE,
-        paths::CLUSTER_CONTACT,
-    ];
-    let mut all = fixed.into_iter().chain(paths::READY_ALIASES).chain(paths::LIVE_ALIASES);
-    all.any(|public| public == path)
 }
 
 fn host_is_local(headers: &HeaderMap) -> bool {
@@ -353,7 +377,9 @@ mod tests {
     #[test]
     fn routes_require_their_role_and_reject_anonymous_callers() {
         let caller = |role| Caller { role, ..Caller::anonymous("x") };
-        let may = |kind, role, method: &Method, path: &str| permit(kind, &caller(role), method, path).is_ok();
+        let may = |kind, role, method: &Method, path: &str| {
+            permit(kind, &caller(role), Access::of(method, path)).is_ok()
+        };
         let secure = PeerKind::Secure { ip: IP };
         assert!(may(secure, Some(Role::Read), &Method::GET, paths::STATUS));
         assert!(!may(secure, Some(Role::Read), &Method::POST, paths::TRANSFERS));
@@ -365,13 +391,10 @@ mod tests {
         for kind in [secure, PeerKind::Remote { ip: IP }, loopback] {
             assert!(!may(kind, None, &Method::GET, paths::STATUS), "{kind:?}");
         }
-        let user = Caller { auth_method: AuthMethod::Local, ..caller(Some(Role::Read)) };
-        assert!(permit(loopback, &user, &Method::POST, paths::BREAKER_RESET).is_ok());
-        assert!(permit(loopback, &user, &Method::POST, paths::DRAIN).is_err());
-        for path in ["/health", "/ready", "/readyz", "/live", "/metrics", "/circuit-breaker/state"] {
-            assert!(is_public(path), "{path}");
-        }
-        assert!(!is_public(paths::STATUS) && !is_public("/healthy"));
+        let user = Caller { auth_method: AuthMethod::Local, ..caller(None) };
+        let user_may = |method: &Method, path| permit(loopback, &user, Access::of(method, path)).is_ok();
+        assert!(user_may(&Method::POST, paths::BREAKER_RESET) && user_may(&Method::GET, paths::STATUS));
+        assert!(!user_may(&Method::POST, paths::DRAIN) && !user_may(&Method::GET, paths::TRANSFERS));
         assert_eq!(network("2001:db8:1:2:3:4:5:6".parse().unwrap()), "2001:db8:1:2::/64");
     }
 }

@@ -8,6 +8,7 @@ mod fallback;
 mod listeners;
 mod middleware;
 mod openapi;
+mod roles;
 mod roster;
 mod router;
 mod tls;
@@ -133,7 +134,9 @@ async fn start_selector(app: &App) {
     let routes = Router::new()
         .route(paths::HEALTH, get(crate::selector::routes::health))
         .route(paths::COMPRESSION_SELECT, post(crate::selector::routes::select_codec));
-    let (routes, app) = (with_fallbacks(routes.with_state(app.clone()), app), app.clone());
+    let routes =
+        with_fallbacks(routes.with_state(app.clone()), app).layer(Extension(middleware::SelectorOnly));
+    let app = app.clone();
     tokio::spawn(async move { connection::serve_tcp(endpoint.wait(listener).await, routes, app.node).await });
 }
 

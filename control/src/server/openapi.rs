@@ -1,7 +1,7 @@
 //! Generates the OpenAPI 3.1 document from the handlers' annotations. A test keeps `docs/openapi.json` identical to it.
 use std::sync::LazyLock;
 
-use axum::http::header;
+use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use dwcp_api::{Problem, paths};
 use utoipa::OpenApi as _;
@@ -9,7 +9,7 @@ use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{self, Content, KnownFormat, OpenApi, Ref, RefOr, Schema, SchemaFormat};
 
-use super::middleware;
+use super::roles::Access;
 
 /// Returns this OpenAPI 3.1 document.
 #[utoipa::path(get, path = paths::OPENAPI, tag = "node", responses((status = 200, content_type = "application/json")))]
@@ -76,7 +76,7 @@ fn complete(description: &mut OpenApi) {
         described.extend(aliases.map(|alias| (alias.to_owned(), item.clone())));
     }
     for (path, item) in described {
-        let is_public = middleware::is_public(path);
+        let is_public = Access::of(&Method::GET, path) == Access::Anyone;
         for operation in operations(item) {
             if is_public {
                 operation.security = Some(Vec::new());
@@ -138,7 +138,7 @@ const REFUSALS: [(&str, &str, &str); 3] = [
     ("429", "Limited", "Too many requests; `Retry-After` gives the time to wait (`security.rate_limit`)"),
 ];
 const BEARER: &str = "An API key (`dwcp auth key create`) or a token (`dwcp auth token`), at `api.tls_listen`. A client certificate \
- also works if `security.enable_mtls` is on. Local callers need no credentials.";
+ also works if `security.enable_mtls` is on. Root and the node's user need none on this host.";
 
 #[cfg(test)]
 mod tests {

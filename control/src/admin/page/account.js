@@ -20,6 +20,18 @@ export function account(caller, showSignIn) {
     button(credential() ? "Sign out" : "Sign in", showSignIn));
 }
 
+/**
+ * What an account without a role sees below the node's health.
+ * @param {Snapshot} snapshot
+ */
+export function howToSeeMore({ caller, health }) {
+  return element("section.card",
+    element("h2", `This node is ${health.status}`),
+    note(`Your account (${caller.name}) has no role here, so the page shows no transfers, peers or releases.`),
+    note("To see them, sign in over HTTPS with a key from", element("code", "sudo dwcp auth key create --name NAME --role read")),
+    note("To show them to every account of this host, run", element("code", "sudo dwcp config set security.loopback_role=read")));
+}
+
 /** @param {string | null} refusal Why the last credential was not accepted. @param {(secret: string) => void} signIn */
 export function signInForm(refusal, signIn) {
   // The field has no name, so even a submission without this script could not put the credential in a URL.

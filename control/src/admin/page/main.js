@@ -1,5 +1,5 @@
 // The entry point. It owns the page's state, refreshes it from the node, and renders it.
-import { account, canAct, signInForm } from "./account.js";
+import { account, canAct, howToSeeMore, signInForm } from "./account.js";
 import { IS_HTTPS, Refusal, credential, messageOf, setCredential } from "./api.js";
 import { banners, findings } from "./attention.js";
 import { CHANGED_EVENT } from "./dialog.js";
@@ -68,7 +68,9 @@ function render() {
   const header = element("header.top", element("h1", "DWCP ", element("span", name)));
   // Old data stays visible, but without the colours that would suggest that it still holds.
   const main = element(failure ? "main.stack.stale" : "main.stack", banners(all));
-  if (snapshot) {
+  if (snapshot && !snapshot.caller.role) {
+    main.append(howToSeeMore(snapshot));
+  } else if (snapshot) {
     const view = { ...filteredView(snapshot, currentRoute()), canAct: canAct(snapshot.caller) };
     header.append(navigation(snapshot, view), account(snapshot.caller, () => showSignIn(null)));
     main.append(filterFields(), content(snapshot, view));

@@ -15,11 +15,14 @@ pub(crate) async fn index() -> Response {
 
 /// The routes that only the page uses. They change with it, so the API's description omits them.
 pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    let router = Router::new().route("/page/caller", get(caller));
+    let router = Router::new().route(CALLER, get(caller));
     FILES.iter().fold(router, |router, file| {
         router.route(file.path, get(move || async move { respond(file.media_type, file.text) }))
     })
 }
+
+/// The route that tells the page who is calling.
+pub(crate) const CALLER: &str = "/page/caller";
 
 /// Whether the path is one of the page's files. They are the same on every node, and contain no data.
 pub(crate) fn is_file(path: &str) -> bool {

@@ -12,6 +12,10 @@ let cachedDay = { loadedAtMs: -Infinity, history: null };
 export async function load(route) {
   // This request is first, so that an invalid credential is sent only once.
   const caller = await read("/page/caller");
+  if (!caller.role) {
+    const [status, health] = await Promise.all([read(`${API}/status`), read("/health", [503])]);
+    return { caller, status, health, fleet: null, fleetProblem: null, datasets: null };
+  }
   const [status, health, cluster] = await Promise.all([
     read(`${API}/status`),
     read("/health", [503]),

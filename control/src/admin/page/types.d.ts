@@ -9,7 +9,8 @@ type Tone = "bad" | "warning" | "good" | "active" | "neutral";
 /** The response of `/page/caller`. */
 interface Caller {
   name: string;
-  role: Api.Role;
+  /** Null for an account of the node's host that has no role. */
+  role: Api.Role | null;
 }
 
 /** The result of one refresh. An optional field is loaded only for the tabs that show it. */

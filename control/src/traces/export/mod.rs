@@ -25,7 +25,7 @@ pub(crate) async fn run(node: Arc<Node>, traces: Arc<Traces>) {
             continue;
         }
         let endpoint = node.settings().config.tracing.endpoint.0.clone();
-        exporter.export(&endpoint, Instant::now()).await;
+        exporter.export(endpoint.expose(), Instant::now()).await;
     }
 }
 

@@ -2,14 +2,14 @@
 use std::sync::Arc;
 
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::{Extension, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dwcp_api::{
     BreakerReset, BreakerResetQuery, BreakerState, BreakerStats, CircuitBreakers, PeerBreaker, Problem, paths,
 };
 
-use crate::http::{ApiError, json};
+use crate::http::{ApiError, Audience, json};
 use crate::node::Node;
 use crate::util::FromPolicy;
 
@@ -50,6 +50,7 @@ fn stats(breaker: &crate::jobs::BreakerStats) -> BreakerStats {
     responses((status = 200, body = BreakerReset), (status = 400, body = Problem), (status = 404, body = Problem)))]
 pub(crate) async fn reset(
     State(node): State<Arc<Node>>,
+    Extension(audience): Extension<Audience>,
     query: Result<Query<BreakerResetQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
@@ -68,7 +69,7 @@ pub(crate) async fn reset(
     });
     let Some(previous) = previous else {
         let name: String = peer.unwrap_or_default().chars().filter(|c| !c.is_control()).take(64).collect();
-        let near = node.lock().peers.nearest(&name);
+        let near = node.lock().peers.nearest(&name).filter(|_| audience == Audience::Reader);
         let detail = format!("no peer is called '{name}'");
         let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown peer", detail);
         return Err(failure.with_nearest(near.as_deref()));

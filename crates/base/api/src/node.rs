@@ -184,6 +184,9 @@ pub struct NodeEvent {
     pub component: String,
     /// Human-readable description.
     pub message: String,
+    /// The file and line of DWCP's source code that wrote the message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
     /// Structured details.
     pub fields: BTreeMap<String, serde_json::Value>,
 }

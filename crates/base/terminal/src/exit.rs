@@ -181,7 +181,7 @@ impl From<ClientError> for CliError {
             }
             ClientError::Unreachable { .. } => Self::new(Code::Unreachable, message).with_hint(IS_IT_RUNNING),
             ClientError::Permission { .. } => Self::new(Code::Permission, message)
-                .with_hint("use sudo; for read-only access, `--addr http://127.0.0.1:8080` is open to every user"),
+                .with_hint("use sudo; `dwcp --addr http://127.0.0.1:8080 status` shows a summary to every user"),
             ClientError::Certificate { fingerprint, .. } => {
                 Self::new(Code::Unreachable, message).with_hint(format!(
                     "if `dwcp cert show` at that node prints the same fingerprint, accept it: --trust {fingerprint}"
