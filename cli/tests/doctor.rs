@@ -161,7 +161,9 @@ fn a_report_contains_responses_and_errors() {
     let bytes = std::fs::read(&file).unwrap();
     let text = String::from_utf8_lossy(&bytes);
     assert!(
-        text.contains("dwcp-report/peers.json") && text.contains("no answer: not now, said <peer"),
+        text.contains("dwcp-report/peers.json")
+            && text.contains("no answer: <")
+            && text.contains(r#""state": "idle""#),
         "{text}"
     );
     assert!(!text.contains("paris") && !text.contains("ccdd"), "{text}");

@@ -1,8 +1,10 @@
 //! `dwcp report`: writes a support archive with the node's status, the findings of `doctor`, and versions. It contains
-//! no keys or passwords, because no API response does. `--redact` also removes names, addresses, URLs and paths.
+//! no credential, because no API response does. `--redact` also removes names, addresses, paths and messages.
 mod redaction;
 
 use std::collections::BTreeMap;
+use std::fs::{OpenOptions, Permissions};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use dwcp_api::EventQuery;
@@ -21,13 +23,13 @@ pub(super) async fn run(context: &Context, arguments: &Report) -> Result<Code, C
     let client = context.client()?;
     let mut parts = collect(&client).await;
     parts.insert("doctor.json", to_text(&doctor::findings(context).await?)?);
-    parts.insert("about.json", to_text(&about())?);
     if arguments.redact {
-        let redaction = Redaction::new(&parts);
+        let mut redaction = Redaction::default();
         for text in parts.values_mut() {
             *text = redaction.apply(text)?;
         }
     }
+    parts.insert("about.json", to_text(&about())?);
     let target = arguments.output.clone().unwrap_or_else(|| PathBuf::from("dwcp-report.tar"));
     write(&target, &parts)?;
     if context.json {
@@ -57,7 +59,7 @@ async fn collect(client: &Client) -> BTreeMap<&'static str, String> {
     parts.insert("logs.json", part(client.logs(&query).await));
     parts.insert(
         "metrics.txt",
-        client.metrics().await.unwrap_or_else(|error| format!("no answer: {error}\n")),
+        client.metrics().await.unwrap_or_else(|error| format!("{NO_ANSWER}{error}\n")),
     );
     parts
 }
@@ -65,7 +67,7 @@ async fn collect(client: &Client) -> BTreeMap<&'static str, String> {
 fn part(answer: Result<impl Serialize, ClientError>) -> String {
     match answer {
         Ok(document) => to_text(&document).unwrap_or_default(),
-        Err(error) => format!("no answer: {error}\n"),
+        Err(error) => format!("{NO_ANSWER}{error}\n"),
     }
 }
 
@@ -85,20 +87,34 @@ fn about() -> Value {
     })
 }
 
-/// Writes a reproducible tar archive.
+/// Writes a reproducible tar archive that only its owner can read.
 fn write(target: &Path, parts: &BTreeMap<&'static str, String>) -> Result<(), CliError> {
     let failed =
         |error: std::io::Error| CliError::general(format!("{} cannot be written: {error}", target.display()));
-    let mut archive = tar::Builder::new(std::fs::File::create(target).map_err(failed)?);
+    let mut options = OpenOptions::new();
+    let file = options.write(true).create(true).truncate(true).mode(PRIVATE).open(target).map_err(failed)?;
+    let metadata = file.metadata().map_err(failed)?;
+    // An earlier archive keeps its mode. A file system without modes, such as FAT, refuses the change.
+    if metadata.is_file()
+        && metadata.permissions().mode() & 0o077 != 0
+        && let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE))
+    {
+        output::error(&format!("other users may be able to read {}: {error}", target.display()));
+    }
+    let mut archive = tar::Builder::new(file);
     for (name, text) in parts {
         let mut header = tar::Header::new_ustar();
         header.set_size(text.len() as u64);
-        header.set_mode(0o600);
+        header.set_mode(PRIVATE);
         header.set_mtime(0);
         archive.append_data(&mut header, format!("dwcp-report/{name}"), text.as_bytes()).map_err(failed)?;
     }
     archive.into_inner().and_then(|file| file.sync_all()).map_err(failed)
 }
+
+/// Begins the part of a request that has failed.
+const NO_ANSWER: &str = "no answer: ";
+const PRIVATE: u32 = 0o600;
 
 #[cfg(test)]
 mod tests {
@@ -111,7 +127,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("r.tar");
         let parts = ["events.json", "peers.json", "status.json"].map(|name| (name, "{}\n".to_owned()));
+        std::fs::write(&target, "earlier").unwrap();
+        std::fs::set_permissions(&target, Permissions::from_mode(0o644)).unwrap();
         write(&target, &BTreeMap::from(parts)).unwrap();
+        assert_eq!(target.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         let bytes = std::fs::read(&target).unwrap();
         assert_eq!(bytes.len() % 512, 0);
         if !require(&[Need::Program("tar")]) {
