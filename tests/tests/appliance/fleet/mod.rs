@@ -6,6 +6,7 @@ mod campaign;
 mod candidates;
 mod convergence;
 mod data;
+mod exposure;
 mod joining;
 mod large;
 mod manual;
