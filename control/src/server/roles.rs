@@ -69,6 +69,7 @@ const ROUTES: &[(&str, &str, Access)] = &[
     ("GET", page::CALLER, LOCAL_OR_READ),
     // Runbooks reset the breakers with curl as an ordinary user. A reset only causes another attempt.
     ("POST", paths::BREAKER_RESET, Access::LocalUserOr(Role::Operate)),
+    ("GET", paths::ACCESS, READ),
     ("GET", paths::CERTIFICATES, READ),
     ("GET", paths::BREAKERS, READ),
     ("GET", paths::CLUSTER_MEMBERS, READ),
