@@ -9,7 +9,12 @@ pub(crate) async fn submit<T>(
     request: &SafeguardedRequest,
     create: impl AsyncFn(&SafeguardedRequest) -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
-    let result = create(request).await;
+    let mut result = create(request).await;
+    if let Err(ClientError::Refused(problem)) = &mut result
+        && released::is_unknown_field(&problem.to_string(), "long_list")
+    {
+        problem.detail = Some(NO_LONG_LISTS.to_owned());
+    }
     let lacks_flags = result.as_ref().is_err_and(|error| {
         let message = error.to_string();
         released::is_unknown_field(&message, "extra_flags")
@@ -27,3 +32,6 @@ pub(crate) async fn submit<T>(
         .retain(|flag| !matches!(flag, SyncExtraFlag::DeleteBefore | SyncExtraFlag::FreeWhenFull));
     create(&plain).await
 }
+
+const NO_LONG_LISTS: &str = "the running node takes at most 1,000,000 listed paths, of 32 MiB together: restart it with \
+    this version of DWCP, or split the list of --files-from over several transfers";

@@ -136,6 +136,7 @@ const WIRE: &[Check] = values![
     wire::manifest::Withdrawal<'_>,
     wire::SyncOptions<'_>,
     wire::ListRecord<'_>,
+    wire::LongListEntry<'_>,
     wire::ReportRecord<'_>,
     wire::AttachmentMessage<'_>,
 ];

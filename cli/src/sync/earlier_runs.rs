@@ -1,10 +1,12 @@
 //! The command's part in comparing a run with the earlier ones ([`dwcp_sys::roots::memory`]). The nodes check their own
 //! mounts and disks. Only the command knows the route, and it stands in for the near node if rsync takes over.
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use dwcp_api::{Cause, CauseKind, Direction, PathText, SafeguardedRequest, SyncFlag, TransferState};
-use dwcp_fstree::{Filters, Side, SyncSpec};
+use dwcp_fstree::{Filters, LongList, Selection, Side, SyncSpec};
 use dwcp_rsync::{Ended, HandedOver, JobPlan, RemoteDirectory, RoutePlan};
 use dwcp_sys::roots::memory::{Memory, Reach, Refused, RouteUse, Run};
 use dwcp_sys::roots::{JobRoot, Role};
@@ -89,12 +91,22 @@ pub(crate) fn check_before_rsync(command: HandedOver) -> Result<(), CliError> {
     spec.lists = dwcp_api::watcher::rules(&resolved.sync, &resolved.options)
         .map_err(|error| CliError::usage(error.to_string()))?;
     let filters = Filters::for_side(Side::Sender, &spec, &[]).map_err(CliError::usage)?;
+    let long_list = resolved.sync.long_list.as_ref().map(open_long_list).transpose()?;
     let reach = |index: usize, point: &Path| {
-        let listed = resolved.sync.paths.get(index).map_or(&[][..], Vec::as_slice);
-        let listed = || listed.iter().map(|path| path.as_path().strip_prefix(".").unwrap_or(path.as_path()));
-        let is_listed = listed().any(|path| path.starts_with(point));
-        let is_selected =
-            listed().next().is_none() || is_listed || listed().any(|path| point.starts_with(path));
+        let (is_listed, is_selected) = if let Some(list) = &long_list {
+            let selection = Selection::of_long_list(list, index as u16);
+            let point = point.as_os_str().as_bytes();
+            (selection.leads_to_listed(point), selection.covers(point))
+        } else {
+            let listed = resolved.sync.paths.get(index).map_or(&[][..], Vec::as_slice);
+            let listed =
+                || listed.iter().map(|path| path.as_path().strip_prefix(".").unwrap_or(path.as_path()));
+            let is_listed = listed().any(|path| path.starts_with(point));
+            (
+                is_listed,
+                listed().next().is_none() || is_listed || listed().any(|path| point.starts_with(path)),
+            )
+        };
         let name = if role == Role::Source {
             roots[index].sent_path(point)
         } else {
@@ -116,6 +128,13 @@ pub(crate) fn check_before_rsync(command: HandedOver) -> Result<(), CliError> {
         record_route(used.as_ref());
     }
     Ok(())
+}
+
+fn open_long_list(list: &dwcp_api::LongList) -> Result<Arc<LongList>, CliError> {
+    let id = list.id().map_err(CliError::usage)?;
+    let file = list.file.as_ref().map_or(Err(io::ErrorKind::NotFound.into()), |file| file.try_clone());
+    let opened = file.and_then(|file| LongList::open(file, id)).map(Arc::new);
+    opened.map_err(|error| CliError::general(format!("--files-from: cannot read the sorted list: {error}")))
 }
 
 fn refused(refused: Refused) -> CliError {

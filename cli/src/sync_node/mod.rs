@@ -147,16 +147,20 @@ impl Pair {
             )?;
         }
         let is_batch = request.sync.watch.is_some();
+        let long_list = request.sync.long_list.as_ref().and_then(|list| list.file.as_ref());
         let (request, lists) = job::checked(request)?;
         let attachments = Attachments::of(&self.started.state);
         self.followed.borrow_mut().retain(|reports| !reports.is_closed());
         if self.followed.borrow().is_empty() {
             attachments.release();
         }
+        let not_stored =
+            |error| CliError::general(format!("cannot store the lists of patterns and paths: {error}"));
         if let Some((digest, lists)) = request.options.sync.attached_digest().zip(lists) {
-            attachments.store_lists(&digest, &lists).map_err(|error| {
-                CliError::general(format!("cannot store the lists of patterns and paths: {error}"))
-            })?;
+            attachments.store_lists(&digest, &lists).map_err(not_stored)?;
+        }
+        if let Some((list, file)) = request.options.sync.long_list().zip(long_list) {
+            attachments.adopt_long_list(&list.digest, file).map_err(not_stored)?;
         }
         let id = self.last_id.get() + 1;
         self.last_id.set(id);

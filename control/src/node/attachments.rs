@@ -28,9 +28,9 @@ impl Node {
         let mut needed = Vec::new();
         for (record, _) in state.jobs.list() {
             needed.push(attachments.report(record.id));
-            needed.extend(
-                record.request.options.sync.attached_digest().map(|digest| attachments.lists(&digest)),
-            );
+            let sync = &record.request.options.sync;
+            let digests = [sync.attached_digest(), sync.long_list().map(|list| list.digest)];
+            needed.extend(digests.iter().flatten().map(|digest| attachments.lists(digest)));
         }
         drop(state);
         tokio::task::spawn_blocking(move || attachments.prune(age, &needed));

@@ -273,7 +273,7 @@ fn reject_cross_origin(headers: &HeaderMap) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Backups can be large, joining a cluster waits for a new epoch, an order waits for the scan of its source, a retry
+/// Backups and lists can be large, joining a cluster waits for a new epoch, an order waits for the scan of its source, a retry
 /// or a repair waits for hooks, and a validation runs many checks.
 fn timeout_of(path: &str) -> Duration {
     let is_long = [
@@ -293,6 +293,7 @@ fn timeout_of(path: &str) -> Duration {
         paths::RELEASES_ROLLBACK,
         paths::RELEASES_REPAIR,
         paths::TRANSFER_QUOTE,
+        paths::TRANSFER_LISTS,
         paths::VALIDATION,
         paths::VALIDATION_STORE,
         paths::DATASETS,

@@ -166,6 +166,7 @@ pub(super) fn documented() -> OpenApiRouter<App> {
             transfers::routes::jobs::change
         ))
         .routes(routes!(transfers::routes::attachments::report))
+        .routes(routes!(transfers::routes::long_lists::upload))
         .routes(routes!(transfers::routes::deadlines::quote))
         .routes(routes!(transfers::routes::jobs::pause))
         .routes(routes!(transfers::routes::jobs::resume))

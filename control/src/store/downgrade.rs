@@ -96,6 +96,7 @@ fn missing_feature(flags: u64, target: usize) -> Option<&'static str> {
         // The job would delete the files that it has already moved.
         (has(SyncFlag::DeleteBefore) && has(SyncFlag::RemoveSourceFiles), "moves that delete first"),
         (has(SyncFlag::ListedSources), "long lists of sources"),
+        (has(SyncFlag::LongList), "long lists of paths"),
         (has(SyncFlag::ListDigests), "listings with digests"),
     ];
     needs.into_iter().find_map(|(is_needed, feature)| is_needed.then_some(feature))

@@ -2,6 +2,7 @@
 //! unpacks and commits (`tree_receiver`). Streams have similar threads. Workers send
 //! commands that refer to files by descriptor or number, and get replies in their inbox. The payload of large objects
 //! does not pass through these threads.
+mod attached_lists;
 mod backup_dir;
 pub(crate) mod backup_rules;
 mod baseline_access;

@@ -1,7 +1,7 @@
 //! The steps that rsync's options add to a job's threads: obtaining the lists before the job starts, and passing the
 //! receiver's report to the sender at its end.
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use dwcp_fstree::{SentFiles, SyncSpec};
 use dwcp_sys::roots::{Attachments, JobFiles};
 use dwcp_sys::state_files::{self, Access};
 
+use super::attached_lists::{AttachedLists, Content};
 use super::mailbox::Mailbox;
 use super::pins::SourcePins;
 use crate::runtime_config::Refusal;
@@ -26,8 +27,8 @@ pub struct SyncJob {
 
     /// Set if the job is a batch of a watch.
     pub watch: Option<WatchJob>,
-    /// The size and digest of the lists, if they are attached.
-    pub attached: Option<(u32, [u8; 32])>,
+    /// Set if the job has attached lists or a long list.
+    pub attached: Option<AttachedLists>,
     /// Set if this thread sends or receives the lists.
     pub lists: Option<Mailbox>,
     /// Set if the report travels to the sender.
@@ -43,8 +44,7 @@ impl SyncJob {
     /// The refusal of the job.
     pub fn parse(options: &SyncOptions<'_>) -> Result<Self, Refusal> {
         let spec = SyncSpec::parse(options).map_err(|text| Refusal::new(ErrorCode::Protocol, text))?;
-        let attached =
-            (options.attached_bytes > 0).then_some((options.attached_bytes, options.attached_digest));
+        let attached = AttachedLists::of(options)?;
         Ok(Self { spec, watch: None, attached, lists: None, report: None, receipts: None })
     }
 
@@ -57,40 +57,19 @@ impl SyncJob {
     /// Completes the options with the attached lists. The job's owner reads them from its state directory and sends
     /// them; its peer receives them.
     pub fn exchange_lists(&mut self, state: &Path, job: JobKey) -> Result<(), Refusal> {
-        let Some((length, digest)) = self.attached else { return Ok(()) };
-        let mut lists = Vec::new();
-        match (job.owner, self.lists.take()) {
-            (Owner::Local, mailbox) => {
-                // After an error the peer gets lists that do not match the digest, and refuses the job.
-                let file = state_files::open(&Attachments::of(state).lists(&digest), Access::Read);
-                match file.and_then(|file| state_files::read_from(&file, 0, length.into())) {
-                    Ok(stored) => lists = stored,
-                    Err(error) => tracing::warn!(%error, "cannot read the lists of a job"),
-                }
-                let read = |buffer: &mut [u8], at: u64| (&lists[at as usize..]).read_exact(buffer);
-                // The job's own timeout ends the wait for an unreachable peer.
-                mailbox
-                    .map_or(Ok(()), |mailbox| mailbox.send(lists.len() as u64, read, Duration::MAX))
-                    .map_err(unsent)?;
-            }
-            (Owner::Remote, Some(mailbox)) => {
-                let total = mailbox.receive(&mut lists, length.into()).map_err(unsent)?;
-                mailbox.acknowledge(total, Some(""));
-            }
-            (Owner::Remote, None) => {}
-        }
-        if blake3::hash(&lists) != digest {
-            let text = "the transfer's patterns and paths are missing from the state directory of the node that started \
-                it; start the transfer again";
-            return Err(Refusal::new(ErrorCode::NotFound, text));
-        }
-        self.spec.lists = lists;
-        Ok(())
+        let Some(attached) = self.attached else { return Ok(()) };
+        let content = match (job.owner, self.lists.take()) {
+            (Owner::Local, mailbox) => attached.read_and_send(state, mailbox)?,
+            (Owner::Remote, Some(mailbox)) => attached.receive(state, &mailbox)?,
+            (Owner::Remote, None) => Content::default(),
+        };
+        attached.add_to(&mut self.spec, content)
     }
-}
 
-fn unsent(why: String) -> Refusal {
-    Refusal::new(ErrorCode::Again, format!("the transfer's patterns and paths did not reach the peer: {why}"))
+    /// Only sends the attached lists of a local job.
+    pub fn send_lists(self, state: &Path) -> Result<(), Refusal> {
+        self.attached.map_or(Ok(()), |attached| attached.read_and_send(state, self.lists).map(drop))
+    }
 }
 
 /// The receiver's report.

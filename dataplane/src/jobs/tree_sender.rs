@@ -302,9 +302,13 @@ impl Scan {
             SparseDigests::Offered
         });
         let (pack, filled) = self.scanner.next_pack(CHUNK_BYTES as usize);
+        // After a read error of the list, the pack may lack names that the receiver would then delete.
+        let is_complete = self.scanner.check_list();
         // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last
         // pack.
-        let verified = if filled.end { self.end_scan() } else { self.pins.verify_pack(&mut self.scanner) };
+        let verified = is_complete.and_then(|()| {
+            if filled.end { self.end_scan() } else { self.pins.verify_pack(&mut self.scanner) }
+        });
         if let Err(refusal) = verified {
             return self.reply(TreeReply::ScannerOpened { job: self.job, result: Err(refusal) });
         }

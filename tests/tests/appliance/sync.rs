@@ -11,6 +11,10 @@ use crate::appliance::pair::Pair;
 const TREE: &str =
     "mkdir -p src/sub; echo one > src/a; head -c 600000 /dev/urandom > src/sub/large; ln -s a src/link";
 
+/// Makes two lists from the file `paths`. Both also have `$deep/f`, and `long` repeats that until it exceeds 32 MiB.
+pub(super) const LONG_LIST: &str = "deep=$(printf %0250d/ $(seq 14))last; (cat paths; echo $deep/f) > short
+    (head -1 paths; yes $deep/f | head -9600; cat paths) > long";
+
 /// Adds exports to `b`. Each is a directory of the same name in the test's directory.
 fn export(pair: &Pair, exports: &[(&str, &str)]) {
     for (name, access) in exports {
@@ -174,6 +178,19 @@ fn lists_of_a_hundred_thousand_patterns_or_files_work() {
         "cp -r src b/incoming/; dwcp sync --files-from - --ignore-missing-args b:incoming/src back < files",
     );
     assert_eq!(pair.must("find back -type f"), "back/sub/large\n");
+}
+
+#[test]
+fn a_list_beyond_the_limit_of_a_request_works_in_both_directions() {
+    let pair = Pair::start();
+    pair.must(&format!(
+        "{TREE}; printf '%s\\n' sub/large a link > paths; {LONG_LIST}; mkdir -p src/$deep; touch src/$deep/f src/other
+         (seq -f 'other-%g.bin' 1000; echo link) > patterns
+         dwcp sync -a --exclude-from patterns --files-from long src/ b:incoming/m/
+         rm src/other src/link; diff -r src b/incoming/m; touch b/incoming/m/other
+         dwcp fetch --files-from long --ignore-missing-args b:incoming/m/ back; diff -r src back"
+    ));
+    assert_eq!(pair.must("dwcp transfers --json | grep -c '\"direction\"'"), "2\n");
 }
 
 #[test]

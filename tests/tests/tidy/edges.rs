@@ -129,7 +129,10 @@ const MAP: &[(&str, &[&str])] = &[
         &["abi", "baselines", "engine", "fstree", "compression", "outcome", "swarm", "sys"],
     ),
     ("crates/base/resilience", &[]),
-    ("crates/files/rsync", &["abi", "api", "job-adapter", "outcome", "rule-file", "terminal", "version"]),
+    (
+        "crates/files/rsync",
+        &["abi", "api", "fstree", "job-adapter", "outcome", "rule-file", "terminal", "version"],
+    ),
     ("crates/files/rule-file", &["abi"]),
     ("crates/transport/scheduler", &["abi", "inference"]),
     ("crates/fleet/swarm", &["abi"]),

@@ -47,7 +47,7 @@ fn may_fold(request: &SafeguardedRequest) -> bool {
     // With a dir-merge rule, the directory's own rule file would apply to the sources.
     let has_merges = request.sync.rule_texts.iter().any(|rule| rule.as_bytes().starts_with(b":"));
     // With -x, the file system of the directory would decide instead of that of each source.
-    may_name_directories && !has_merges && !request.options.one_file_system && request.sync.paths.is_empty()
+    may_name_directories && !has_merges && !request.options.one_file_system && !request.sync.has_paths()
 }
 
 fn fits(sources: &[PathText]) -> bool {

@@ -2,6 +2,8 @@
 mod peers;
 mod remote_list;
 
+use std::fs::File;
+
 use dwcp_rsync::{Hosts, SshPlan};
 
 use crate::context::Context;
@@ -12,7 +14,7 @@ impl Hosts for Context {
         peers::is_peer(self, name).await
     }
 
-    async fn read_list(&self, ssh: &SshPlan, path: &[u8]) -> Result<Vec<u8>, CliError> {
+    async fn read_list(&self, ssh: &SshPlan, path: &[u8]) -> Result<File, CliError> {
         remote_list::read(self, ssh, path).await
     }
 }

@@ -15,13 +15,23 @@ use crate::http::{ApiError, json};
 use crate::jobs::SyncRecord;
 use crate::node::Node;
 
-/// Stores a new job's lists, if it has any.
+/// Stores a new job's lists, if it has any. Its long list must have been uploaded.
 pub(crate) async fn store(node: &Node, sync: &SyncRecord, lists: Option<Vec<u8>>) -> Result<(), ApiError> {
-    node.store_lists(sync, lists).await.map_err(|error| {
-        let detail =
-            format!("nothing was started: the lists cannot be stored in the state directory: {error}");
-        ApiError::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
-    })
+    if let Some(list) = sync.long_list() {
+        let attachments = Attachments::of(&node.files.state_dir);
+        let renewed = tokio::task::spawn_blocking(move || attachments.renew_lists(&list.digest)).await;
+        renewed.map_err(io::Error::other).flatten().map_err(|error| {
+            let detail =
+                format!("sync.long_list is not stored: {error}; upload it to {}", paths::TRANSFER_LISTS);
+            ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::UNKNOWN_LIST, "No list", detail)
+        })?;
+    }
+    node.store_lists(sync, lists).await.map_err(|error| not_stored(&error))
+}
+
+pub(super) fn not_stored(error: &io::Error) -> ApiError {
+    let detail = format!("nothing was started: the lists cannot be stored in the state directory: {error}");
+    ApiError::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
 }
 
 /// Returns a page of the report of a transfer that has the flag `report`. A report is kept for at least an hour,

@@ -7,3 +7,4 @@ pub(crate) mod deadlines;
 pub(crate) mod events;
 pub(crate) mod incoming;
 pub(crate) mod jobs;
+pub(crate) mod long_lists;

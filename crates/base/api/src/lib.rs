@@ -59,6 +59,7 @@ mod health;
 mod history;
 mod incoming;
 mod latency;
+mod long_list;
 mod mirrored;
 mod models;
 mod node;
@@ -150,6 +151,7 @@ pub use history::{
 };
 pub use incoming::{IncomingDirection, IncomingId, IncomingIdError, IncomingList, IncomingTransfer};
 pub use latency::{ChunkTimes, LatencyBreakdown, LatencyQuery, LatencyReport, StageTimes};
+pub use long_list::LongList;
 pub use models::{
     LearnedComponent, ModelBytes, ModelExport, ModelImport, ModelInfo, ModelList, RetrainRequest,
     TrainingJob, TrainingResult, TrainingState, ValidationLosses,

@@ -137,6 +137,8 @@ pub const BREAKER_RESET: &str = "/circuit-breaker/reset";
 pub const TRANSFERS: &str = "/api/v1/dwcp/transfers";
 /// `POST` a transfer request with a deadline: its verdict, without a transfer.
 pub const TRANSFER_QUOTE: &str = "/api/v1/dwcp/transfers/quote";
+/// `POST` the file of a [`crate::LongList`].
+pub const TRANSFER_LISTS: &str = "/api/v1/dwcp/transfers/lists";
 /// Route pattern of one transfer: show (GET) and cancel (DELETE).
 pub const TRANSFER_PATTERN: &str = "/api/v1/dwcp/transfers/{id}";
 /// Route pattern that pauses a transfer (POST).
@@ -314,6 +316,7 @@ pub const ALL: [&str; 42] = [
 const NEWER: &[&str] = &[
     ACCESS,
     TRANSFER_QUOTE,
+    TRANSFER_LISTS,
     CLUSTER_ROSTER,
     CLUSTER_INVITATIONS,
     CLUSTER_CONTACT,

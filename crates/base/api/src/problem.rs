@@ -57,6 +57,8 @@ impl Problem {
     pub const DEADLINE: &str = "urn:dwcp:problem:deadline";
     /// The cluster has not decided in time, and may still apply the request. This is not a refusal.
     pub const IN_DOUBT: &str = "urn:dwcp:problem:in-doubt";
+    /// The long list that a request names has not been uploaded, or has expired.
+    pub const UNKNOWN_LIST: &str = "urn:dwcp:problem:unknown-list";
     /// This node has no report on that rollout or transfer.
     pub const UNKNOWN_REPORT: &str = "urn:dwcp:problem:unknown-report";
     /// `type`: no API key has this id.

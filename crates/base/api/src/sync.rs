@@ -10,7 +10,7 @@ use dwcp_abi::wire::{
 use serde::{Deserialize, Serialize};
 
 use crate::mirrored::mirrored;
-use crate::{Filter, PathText};
+use crate::{Filter, LongList, PathText};
 
 /// Options that select, compare and store entries as rsync does.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +72,9 @@ pub struct SyncOptions {
     /// With the flag `list_digests`: a digest covers at most this many bytes at the start of its file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub digest_bytes: Option<u64>,
+    /// In place of `paths`: a list that was uploaded to `/api/v1/dwcp/transfers/lists`. It needs nodes newer than 0.6.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub long_list: Option<LongList>,
     /// Set if the transfer is a batch of a watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watch: Option<WatchMark>,
@@ -184,6 +187,12 @@ impl SyncOptions {
         self.extra_flags.contains(&flag)
     }
 
+    /// Whether only listed paths are sent.
+    #[must_use]
+    pub fn has_paths(&self) -> bool {
+        !self.paths.is_empty() || self.long_list.is_some()
+    }
+
     /// Whether an option with a value needs nodes newer than 0.2.0.
     #[must_use]
     pub fn has_extra_values(&self) -> bool {
@@ -223,6 +232,9 @@ impl SyncOptions {
         }
         for rule in &self.rules {
             Filter::Exclude(rule.pattern.clone()).check().map_err(|refused| refused.to_string())?;
+        }
+        if self.long_list.is_some() && !self.paths.is_empty() {
+            return Err("sync.long_list cannot be combined with sync.paths".to_owned());
         }
         let leaves = |path: &&PathText| path.as_bytes().split(|byte| *byte == b'/').any(|name| name == b"..");
         match self.paths.iter().flatten().find(leaves) {

@@ -176,7 +176,7 @@ impl SafeguardedRequest {
             // These options are fields of the request. The others are in its lists of flags.
             Opt::DryRun => options.dry_run,
             Opt::HardLinks => options.hard_links,
-            Opt::FilesFrom => !sync.paths.is_empty(),
+            Opt::FilesFrom => sync.has_paths(),
             flag => {
                 flag.try_into().is_ok_and(|flag| sync.has(flag))
                     || flag.try_into().is_ok_and(|flag| sync.has_extra(flag))

@@ -1,10 +1,10 @@
 //! Encodes a request's [`SyncOptions`] for the dataplane and the store.
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::wire::{
-    self, INLINE_LISTS_BYTES_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX, ListRecord, ListedPath, SyncRule,
-    TreeOptions, WatchJob,
+    self, INLINE_LISTS_BYTES_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX, ListRecord, ListedPath, LongListId,
+    SyncRule, TreeOptions, WatchJob,
 };
-use dwcp_api::{PATH_BYTES_MAX, PathText, SyncOptions};
+use dwcp_api::{LongList, PATH_BYTES_MAX, PathText, SyncOptions};
 
 use super::encode::join_paths;
 
@@ -38,12 +38,21 @@ impl SyncRecord {
         if !sources.is_empty() {
             options.flags = options.flags.with(wire::SyncFlag::ListedSources);
         }
+        // Control must know which long list a stored job needs, so that record is never attached.
+        let mut inline = Vec::new();
+        if let Some(id) = sync.long_list.as_ref().map(LongList::id).transpose()? {
+            options.flags = options.flags.with(wire::SyncFlag::LongList);
+            inline.resize(INLINE_LISTS_BYTES_MAX, 0);
+            let length = ListRecord::LongList(id).encode(&mut inline).map_err(|error| error.to_string())?;
+            inline.truncate(length);
+        }
         if is_attached {
             (options.attached_bytes, options.attached_digest) =
                 (lists.len() as u32, blake3::hash(&lists).into());
         } else {
-            options.lists = &lists;
+            inline.extend_from_slice(&lists);
         }
+        options.lists = &inline;
         let mut record = vec![0; SHORT_BYTES_MAX];
         let mut start = 0;
         if let Some(mark) = sync.watch {
@@ -91,6 +100,12 @@ impl SyncRecord {
     pub fn attached_digest(&self) -> Option<[u8; 32]> {
         let options = self.decode()?;
         (options.attached_bytes > 0).then_some(options.attached_digest)
+    }
+
+    /// The job's long list, if it has one.
+    #[must_use]
+    pub fn long_list(&self) -> Option<LongListId> {
+        self.decode()?.long_list()
     }
 
     /// Whether the lists have all sources of the job except the first.

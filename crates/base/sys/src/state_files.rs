@@ -86,6 +86,11 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.set_len(bytes.len() as u64)
 }
 
+/// Gives an open file a path in a state directory whose files are in memory. The file itself may be on a disk.
+pub(crate) fn adopt(path: &Path, file: File) -> io::Result<()> {
+    with_store(path, |store| store.insert(path, file)).ok_or(ErrorKind::Unsupported.into())
+}
+
 /// Removes a file.
 ///
 /// # Errors
@@ -139,16 +144,21 @@ impl Store {
             None => memory_file()?,
         };
         let duplicate = file.try_clone();
-        // A peer's jobs leave files behind, and a watch may run for months.
-        if self.files.len() == FILES_MAX {
-            self.files.remove(0);
-        }
-        self.files.push((path.to_owned(), file));
+        self.insert(path, file);
         let duplicate = duplicate?;
         if access == Access::Append {
             fcntl(&duplicate, FcntlArg::F_SETFL(OFlag::O_APPEND))?;
         }
         Ok(duplicate)
+    }
+
+    fn insert(&mut self, path: &Path, file: File) {
+        self.take(path);
+        // A peer's jobs leave files behind, and a watch may run for months.
+        if self.files.len() == FILES_MAX {
+            self.files.remove(0);
+        }
+        self.files.push((path.to_owned(), file));
     }
 
     fn take(&mut self, path: &Path) -> Option<File> {

@@ -1,11 +1,14 @@
 //! A job's [`SyncOptions`] in owned and validated form, from which its [plan](crate::plan) is made.
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use dwcp_abi::ipc::strings;
 use dwcp_abi::wire::{
     LINK_DEST_MAX, ListRecord, ModeChange, SyncFlag, SyncFlags, SyncOptions, list_records, mode_changes,
 };
+
+use crate::long_list::LongList;
 
 /// The options. The default changes nothing about a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,6 +25,8 @@ pub struct SyncSpec {
     pub link_dest: Vec<Vec<u8>>,
     /// The filter rules and listed paths, as in [`dwcp_abi::wire::list_records`].
     pub lists: Vec<u8>,
+    /// The listed paths, if they are too many for `lists`.
+    pub long_list: Option<Arc<LongList>>,
 }
 
 impl Default for SyncSpec {
@@ -36,12 +41,13 @@ impl Default for SyncSpec {
             chmod: Vec::new(),
             link_dest: Vec::new(),
             lists: Vec::new(),
+            long_list: None,
         }
     }
 }
 
 impl SyncSpec {
-    /// Validates the options of the operator or a peer. The caller adds attached lists.
+    /// Validates the options of the operator or a peer. The caller adds attached lists and the long list.
     ///
     /// # Errors
     /// A message that names the invalid option.
@@ -63,6 +69,7 @@ impl SyncSpec {
             chmod: chmod.map_err(|error| format!("--chmod: {error}"))?,
             link_dest: link_dest.ok_or(format!("--link-dest must be at most {LINK_DEST_MAX} paths"))?,
             lists: options.lists.to_vec(),
+            long_list: None,
         })
     }
 
@@ -112,7 +119,8 @@ impl SyncSpec {
     /// Whether a source directory is itself among the listed paths.
     pub(crate) fn lists_root(&self) -> bool {
         let is_root = |path: &[u8]| path.split(|byte| *byte == b'/').all(|name| matches!(name, b"" | b"."));
-        self.records().any(|record| matches!(record, ListRecord::Path(listed) if is_root(listed.path)))
+        self.long_list.as_ref().is_some_and(|list| list.lists_root)
+            || self.records().any(|record| matches!(record, ListRecord::Path(listed) if is_root(listed.path)))
     }
 
     /// The records of the lists. Parsing the filters reports a damaged record.

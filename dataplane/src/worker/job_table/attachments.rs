@@ -96,7 +96,7 @@ impl AttachmentRoutes {
         sync.lists = Some(self.open(cx, job, AttachmentKind::Lists));
         let state = cx.node.streams.state().to_owned();
         // If this fails, the job has ended or the peer refuses it.
-        let send = move || drop(sync.exchange_lists(&state, job));
+        let send = move || drop(sync.send_lists(&state));
         std::thread::Builder::new().name(format!("lists-{}", job.id)).spawn(send).map(drop).map_err(no_thread)
     }
 

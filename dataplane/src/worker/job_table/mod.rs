@@ -18,8 +18,8 @@ use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::hello::{
-    FEATURE_LIST_DIGESTS, FEATURE_LISTED_SOURCES, FEATURE_PASSES, FEATURE_SAFEGUARDS, FEATURE_SYNC,
-    FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4,
+    FEATURE_LIST_DIGESTS, FEATURE_LISTED_SOURCES, FEATURE_LONG_LISTS, FEATURE_PASSES, FEATURE_SAFEGUARDS,
+    FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4,
 };
 use dwcp_engine::{Input, JobKey, Output, PeerId};
 use dwcp_outcome::{Cause, CauseKind, list};
@@ -173,6 +173,7 @@ impl JobTable {
             (FEATURE_SAFEGUARDS, NO_SAFEGUARDS),
             (FEATURE_PASSES, NO_PASSES),
             (FEATURE_LISTED_SOURCES, NO_LISTED_SOURCES),
+            (FEATURE_LONG_LISTS, NO_LONG_LISTS),
             (FEATURE_LIST_DIGESTS, NO_LIST_DIGESTS),
         ]
         .into_iter();
@@ -269,6 +270,8 @@ const NO_SYNC_3: &str = "the peer's version of DWCP does not support one of thes
     upgrade the peer, or omit the options that need a version after 0.3.0, such as --fake-super and --allow-changing-files";
 const NO_LISTED_SOURCES: &str = "the peer's version of DWCP takes at most 256 sources, of 15 KiB together, so nothing \
     was transferred: upgrade the peer, or name a common directory and list the paths below it with --files-from";
+const NO_LONG_LISTS: &str = "the peer's version of DWCP takes at most 1,000,000 listed paths, of 32 MiB together, so \
+    nothing was transferred: upgrade the peer, or split the list of --files-from over several transfers";
 const NO_LIST_DIGESTS: &str =
     "the peer's version of DWCP cannot list the digests of its files: upgrade the peer";
 const NO_SYNC_2: &str = "the peer's version of DWCP does not support one of these options, so nothing was transferred: \

@@ -9,6 +9,7 @@ mod file_errors;
 mod lanes;
 mod local;
 mod logins;
+mod long_lists;
 mod moves;
 mod named_paths;
 mod obstacles;

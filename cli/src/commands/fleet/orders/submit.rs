@@ -148,6 +148,10 @@ pub(crate) fn select(
     origin: Origin,
 ) -> Result<Vec<u8>, CliError> {
     let directories = resolved.select(vec![source], origin)?;
+    if resolved.sync.long_list.is_some() {
+        return Err(CliError::usage("--files-from: the list exceeds an order's limit of 32 KiB")
+            .with_hint("send it to each member with `dwcp sync`, or select the paths with filter rules"));
+    }
     let [directory] = <[Vec<u8>; 1]>::try_from(directories).map_err(|_| {
         CliError::usage("an order has one source directory, so the list must have paths, and none with `/./`")
     })?;

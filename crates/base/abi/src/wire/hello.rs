@@ -205,6 +205,9 @@ pub const FEATURE_SIGNALLING: u64 = 1 << 52;
 /// Feature bit: this end accepts [`super::ListRecord::Source`].
 pub const FEATURE_LISTED_SOURCES: u64 = 1 << 60;
 
+/// Feature bit: this end accepts [`super::ListRecord::LongList`].
+pub const FEATURE_LONG_LISTS: u64 = 1 << 55;
+
 /// Feature bit: this end honours [`super::SyncFlag::ListDigests`].
 pub const FEATURE_LIST_DIGESTS: u64 = 1 << 61;
 

@@ -33,6 +33,7 @@ mod filter;
 mod frame;
 pub mod hello;
 mod job;
+mod long_list;
 pub mod manifest;
 pub mod options;
 mod owner_map;
@@ -124,6 +125,10 @@ pub use job::{
     BaselineRef, Close, ErrorCode, FetchRequest, JOB_PATHS_BYTES_MAX, JobAbort, JobAccept, JobDone, JobEnd,
     JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Ping,
     SIGNATURE_PART_BYTES, Signature, SignatureRequest,
+};
+pub use long_list::{
+    ALL_SOURCES, LISTED_WITH_DOT, LISTED_WITH_SLASH, LONG_LIST_BYTES_MAX, LONG_LIST_ENTRIES_MAX,
+    LongListEntry, LongListId,
 };
 pub use options::TreeOptions;
 pub use owner_map::{InvalidOwnerMapping, MappedOwners, OwnerMapping, owner_mappings};

@@ -5,8 +5,8 @@
 //! [`super::Safeguards`] and the rules of [`super::filter_rules`]. Only peers with [`super::hello::FEATURE_SYNC`]
 //! understand that. The job's *lists* are a sequence of [`ListRecord`]s. Short lists are part of the record, and
 //! longer ones travel as an [attachment](super::AttachmentMessage).
-use super::TreeOptions;
 pub use super::options::SyncFlag;
+use super::{LongListId, TreeOptions};
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, read_each, records};
 
 codes! {
@@ -110,7 +110,7 @@ records! {
         pub chmod: &'a [u8],
         /// Directories at the receiver whose unchanged files are linked, each prefixed with a `u16` length.
         pub link_dest: &'a [u8],
-        /// The lists, unless they are attached.
+        /// The records of the lists that are not attached.
         pub lists: &'a [u8],
         /// The size of the attached lists; 0 = there are none.
         pub attached_bytes: u32,
@@ -158,6 +158,8 @@ messages! {
         Source(&'a [u8]) = 10,
         /// With [`SyncFlag::ListDigests`]: a digest covers at most this many bytes at the start of its file.
         DigestBytes(u64) = 11,
+        /// The paths of all sources are in this long list. It needs [`SyncFlag::LongList`], and is never attached.
+        LongList(LongListId) = 12,
     }
 }
 
@@ -208,6 +210,13 @@ impl<'a> SyncOptions<'a> {
             return Err(CodecError::TooLarge { field: "bytes of lists", value, max });
         }
         Ok((sync, reader.rest()))
+    }
+
+    /// The job's long list, if it has one.
+    #[must_use]
+    pub fn long_list(&self) -> Option<LongListId> {
+        let mut records = list_records(self.lists).map_while(Result::ok);
+        records.find_map(|record| if let ListRecord::LongList(id) = record { Some(id) } else { None })
     }
 }
 

@@ -71,6 +71,15 @@ fn sync_records() {
 }
 
 #[test]
+fn long_list() {
+    use dwcp_abi::wire::{LISTED_WITH_DOT, LISTED_WITH_SLASH, LongListEntry, LongListId};
+    let record = ListRecord::LongList(LongListId { bytes: 1, digest: [2; 32] });
+    let entry = |flags| hex(&LongListEntry { flags, shared: 3, suffix: b"a\0b" });
+    let text = format!("{}\n{}\n{}\n", hex(&record), entry(LISTED_WITH_SLASH), entry(LISTED_WITH_DOT));
+    assert_golden("long_list.txt", &text);
+}
+
+#[test]
 fn report_details() {
     let mut text = String::new();
     for record in [

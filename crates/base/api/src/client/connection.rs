@@ -1,6 +1,6 @@
 //! One HTTP/1.1 exchange: connect, send a request, and read a response of bounded size.
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::{Bytes, Incoming};
+use hyper::body::{Body, Bytes, Incoming};
 use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
@@ -63,9 +63,30 @@ pub(super) async fn open_as(
     send_to(endpoint, request(endpoint, method, path, content_type, body)?).await
 }
 
+/// Posts a body that is produced while it is sent, and waits for the response head.
+pub(super) async fn upload(
+    endpoint: &Endpoint,
+    path: &str,
+    body: impl RequestBody,
+) -> Result<Response<Incoming>, ClientError> {
+    let head = request(endpoint, Method::POST, path, "application/octet-stream", Some(Vec::new()))?;
+    send_to(endpoint, head.map(|_| body)).await
+}
+
+/// A body that hyper can send from its own task.
+pub(super) trait RequestBody:
+    Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static
+{
+}
+
+impl<B> RequestBody for B where
+    B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static
+{
+}
+
 async fn send_to(
     endpoint: &Endpoint,
-    request: Request<Full<Bytes>>,
+    request: Request<impl RequestBody>,
 ) -> Result<Response<Incoming>, ClientError> {
     match endpoint {
         Endpoint::Unix(socket) => match UnixStream::connect(socket).await {
@@ -155,7 +176,7 @@ fn request(
     builder.body(Full::new(Bytes::from(body.unwrap_or_default()))).map_err(ClientError::Address)
 }
 
-async fn exchange<S>(stream: S, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, ClientError>
+async fn exchange<S>(stream: S, request: Request<impl RequestBody>) -> Result<Response<Incoming>, ClientError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {

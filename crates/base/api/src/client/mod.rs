@@ -8,6 +8,7 @@ mod error;
 mod events;
 mod https;
 mod incoming;
+mod long_lists;
 mod models;
 mod node;
 mod orders;
@@ -251,7 +252,16 @@ impl Client {
         request: &crate::SafeguardedRequest,
         key: Option<&str>,
     ) -> Result<Transfer, ClientError> {
-        self.submit(request, key).await
+        // The request goes first, so that a node which refuses it, or which has its long list, needs no upload.
+        match (self.submit(request, key).await, &request.sync.long_list) {
+            (Err(ClientError::Refused(problem)), Some(crate::LongList { file: Some(file), bytes, .. }))
+                if problem.kind == crate::Problem::UNKNOWN_LIST =>
+            {
+                self.upload_long_list(Arc::clone(file), *bytes).await?;
+                self.submit(request, key).await
+            }
+            (result, _) => result,
+        }
     }
 
     /// `POST /api/v1/dwcp/transfers/quote`: the verdict that the request's deadline would get now. Nothing is sent or

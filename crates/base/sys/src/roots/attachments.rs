@@ -5,8 +5,11 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use nix::sys::statvfs::fstatvfs;
+
+use crate::fs::{FREE_BYTES_MIN, has_room};
 use crate::state_files;
 
 /// The directory of a node's attachments.
@@ -20,7 +23,7 @@ impl Attachments {
         Self(state.join("attachments"))
     }
 
-    /// The file with the lists that have this digest.
+    /// The file with the lists or the long list that have this digest.
     #[must_use]
     pub fn lists(&self, digest: &[u8; 32]) -> PathBuf {
         let name = hex::encode(digest);
@@ -49,18 +52,60 @@ impl Attachments {
     /// # Errors
     /// The system's error.
     pub fn store_lists(&self, digest: &[u8; 32], lists: &[u8]) -> io::Result<()> {
-        static TEMPORARIES: AtomicU64 = AtomicU64::new(0);
-        self.create()?;
         let path = self.lists(digest);
         if state_files::is_in_memory(&path) {
             return state_files::write(&path, lists);
         }
-        let temporary = path.with_extension(TEMPORARIES.fetch_add(1, Ordering::Relaxed).to_string());
+        self.store(|file| file.write_all(lists).map(|()| *digest)).map(drop)
+    }
+
+    /// Stores a long list of this size durably. `write` fills its file, and returns its digest.
+    ///
+    /// # Errors
+    /// The system's error or that of `write`, or too little free space. Nothing is stored then.
+    pub fn store_long_list(
+        &self,
+        bytes: u64,
+        write: impl FnOnce(&mut File) -> io::Result<[u8; 32]>,
+    ) -> io::Result<[u8; 32]> {
+        self.store(|file| {
+            if !has_room(&fstatvfs(&*file)?, bytes) {
+                let text = format!("it needs {bytes} bytes, and {} GiB must stay free", FREE_BYTES_MIN >> 30);
+                return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+            }
+            write(file)
+        })
+    }
+
+    /// Makes an open file the long list with this digest, at a node that has its files in memory.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn adopt_long_list(&self, digest: &[u8; 32], file: &File) -> io::Result<()> {
+        state_files::adopt(&self.lists(digest), file.try_clone()?)
+    }
+
+    /// Makes stored lists count as new, so that they are not pruned before their job exists.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn renew_lists(&self, digest: &[u8; 32]) -> io::Result<()> {
+        File::open(self.lists(digest))?.set_modified(SystemTime::now())
+    }
+
+    fn store(&self, write: impl FnOnce(&mut File) -> io::Result<[u8; 32]>) -> io::Result<[u8; 32]> {
+        static TEMPORARIES: AtomicU64 = AtomicU64::new(0);
+        self.create()?;
+        let temporary = self.0.join(format!("{}.new", TEMPORARIES.fetch_add(1, Ordering::Relaxed)));
         let mut file = File::create(&temporary)?;
-        file.write_all(lists)?;
-        file.sync_all()?;
-        fs::rename(temporary, path)?;
-        File::open(&self.0)?.sync_all()
+        let stored = write(&mut file).and_then(|digest| {
+            file.sync_all()?;
+            fs::rename(&temporary, self.lists(&digest))?;
+            File::open(&self.0)?.sync_all()?;
+            Ok(digest)
+        });
+        // If the removal fails too, the file is pruned later.
+        stored.inspect_err(|_| drop(fs::remove_file(&temporary)))
     }
 
     /// Releases all attachments of a node that has its files in memory.

@@ -101,6 +101,7 @@ impl Filters {
                     .map_err(|error| format!("the rule '{}' cannot be used: {error}", Escaped(text)))?,
                 ListRecord::Selection(_)
                 | ListRecord::Path(_)
+                | ListRecord::LongList(_)
                 | ListRecord::Source(_)
                 | ListRecord::DigestBytes(_)
                 | ListRecord::TempDir(_)

@@ -1,26 +1,36 @@
 //! The listed paths of one source, from `--files-from` or `--relative`. They are sorted so that the paths below each
 //! directory form a range, which lets the walk treat the list as a tree.
-use std::cmp::Ordering;
 use std::fmt::Debug;
 use std::ops::Range;
+use std::sync::Arc;
 
-use dwcp_abi::wire::{ListRecord, list_records};
+use dwcp_abi::wire::{ALL_SOURCES, LISTED_WITH_DOT, LISTED_WITH_SLASH, ListRecord, list_records};
+use dwcp_outcome::Cause;
 
 use super::beneath;
 use super::beneath::Links;
 use super::temp_name::Escaped;
+use crate::long_list::LongList;
+use crate::long_list::keys::{Keys, key_of, path_of};
+use crate::sync_spec::SyncSpec;
 
 /// The sorted paths.
-#[derive(Debug, Default)]
-pub struct Selection(Vec<Listed>);
-
 #[derive(Debug)]
-struct Listed {
-    /// Without empty components and `.`; empty for the source itself.
-    path: Vec<u8>,
-    has_trailing_slash: bool,
-    /// It is written as `./PATH`.
-    starts_with_dot: bool,
+pub struct Selection {
+    table: Table,
+    /// The index with which its keys start.
+    source: u16,
+    /// The positions of its keys in the table.
+    positions: Range<usize>,
+    /// A path is written as `./PATH`.
+    names_root: bool,
+}
+
+/// The sorted keys of all sources of a job.
+#[derive(Debug, Clone)]
+enum Table {
+    Short(Arc<Keys>),
+    Long(Arc<LongList>),
 }
 
 /// How an entry became part of the job.
@@ -50,96 +60,143 @@ impl Selection {
     ///
     /// # Errors
     /// A message that names the invalid path or record.
-    pub fn parse(lists: &[u8], sources: usize) -> Result<Vec<Option<Self>>, String> {
-        let mut selections: Vec<Option<Self>> = std::iter::repeat_with(|| None).take(sources).collect();
-        for record in list_records(lists) {
-            let (source, listed) =
-                match record.map_err(|error| format!("the job's lists cannot be used: {error}"))? {
-                    ListRecord::Rule(_)
-                    | ListRecord::RuleText(_)
-                    | ListRecord::Source(_)
-                    | ListRecord::DigestBytes(_)
-                    | ListRecord::TempDir(_)
-                    | ListRecord::UserMap(_)
-                    | ListRecord::GroupMap(_) => continue,
-                    ListRecord::Selection(source) => (source, None),
-                    ListRecord::Path(listed) => (listed.source, Some(Listed::parse(listed.path)?)),
-                };
-            let selection = selections.get_mut(usize::from(source)).ok_or("a list belongs to no source")?;
-            selection.get_or_insert_default().0.extend(listed);
-        }
-        selections.iter_mut().flatten().for_each(Self::sort);
-        Ok(selections)
+    pub fn parse(sync: &SyncSpec, sources: usize) -> Result<Vec<Option<Self>>, String> {
+        let (table, has_list) = match &sync.long_list {
+            Some(list) if list.sources != sources => {
+                return Err(format!(
+                    "the list of paths is for {} sources, but the job has {sources}",
+                    list.sources
+                ));
+            }
+            Some(list) => (Table::Long(Arc::clone(list)), vec![true; sources]),
+            None => {
+                let (keys, has_list) = read_lists(&sync.lists, sources, |source| source)?;
+                (Table::sorted(keys), has_list)
+            }
+        };
+        let selection =
+            |(source, has_list): (usize, bool)| has_list.then(|| Self::new(table.clone(), source as u16));
+        Ok(has_list.into_iter().enumerate().map(selection).collect())
     }
 
-    /// The selection of a whole source that arrives under `name`. An empty name means the source's contents.
-    pub(crate) fn of_source(name: &[u8]) -> Self {
-        Self(vec![Listed {
-            path: name.to_vec(),
-            has_trailing_slash: name.is_empty(),
-            starts_with_dot: false,
-        }])
+    /// The paths of one source in a long list.
+    #[must_use]
+    pub fn of_long_list(list: &Arc<LongList>, source: u16) -> Self {
+        Self::new(Table::Long(Arc::clone(list)), source)
     }
 
     /// The paths that a job lists for any of its sources.
-    pub(crate) fn of_job(lists: &[u8]) -> Result<Self, String> {
-        Ok(Self::union(Self::parse(lists, usize::from(u16::MAX) + 1)?.into_iter().flatten()))
+    pub(crate) fn of_job(sync: &SyncSpec) -> Result<Self, String> {
+        match &sync.long_list {
+            Some(list) => Ok(Self::of_long_list(list, if list.sources > 1 { ALL_SOURCES } else { 0 })),
+            None => {
+                let (keys, _) = read_lists(&sync.lists, usize::from(u16::MAX) + 1, |_| ALL_SOURCES)?;
+                Ok(Self::new(Table::sorted(keys), ALL_SOURCES))
+            }
+        }
     }
 
-    /// The paths that any of the selections lists.
-    pub(crate) fn union(selections: impl Iterator<Item = Self>) -> Self {
-        let mut union = Self(selections.flat_map(|selection| selection.0).collect());
-        union.sort();
-        union
+    /// The paths that a job lists, and its sources that have no list. Each source arrives under one of `names`.
+    pub(crate) fn of_job_and_names(sync: &SyncSpec, names: &[&[u8]]) -> Result<Self, String> {
+        // With a long list, no source is sent whole.
+        if sync.long_list.is_some() {
+            return Self::of_job(sync);
+        }
+        let (keys, has_list) = read_lists(&sync.lists, names.len(), |_| ALL_SOURCES)?;
+        let whole = names.iter().zip(has_list).filter(|(_, has_list)| !has_list).map(|(name, _)| *name);
+        Ok(Self::with_names(keys, whole))
     }
 
-    /// Sorts the paths and removes duplicates. A path with a trailing slash selects more, so it is the one that stays.
-    fn sort(&mut self) {
-        self.0
-            .sort_by(|a, b| compare(&a.path, &b.path).then(b.has_trailing_slash.cmp(&a.has_trailing_slash)));
-        self.0.dedup_by(|later, first| {
-            let is_duplicate = later.path == first.path;
-            first.starts_with_dot |= is_duplicate && later.starts_with_dot;
-            is_duplicate
-        });
+    /// The whole sources that arrive under these names.
+    pub(crate) fn of_names(names: &[&[u8]]) -> Self {
+        Self::with_names(Keys::default(), names.iter().copied())
+    }
+
+    /// An empty name means a source's contents.
+    fn with_names<'a>(mut keys: Keys, names: impl Iterator<Item = &'a [u8]>) -> Self {
+        for name in names {
+            keys.push(&key_of(ALL_SOURCES, name), if name.is_empty() { LISTED_WITH_SLASH } else { 0 });
+        }
+        Self::new(Table::sorted(keys), ALL_SOURCES)
+    }
+
+    fn new(table: Table, source: u16) -> Self {
+        let start_of = |source: u16| table.count_before(&source.to_be_bytes());
+        let positions = start_of(source)..source.checked_add(1).map_or_else(|| table.count(), start_of);
+        let names_root = match &table {
+            Table::Short(keys) => {
+                positions.clone().filter_map(|at| keys.get(at)).any(|(_, flags)| flags & LISTED_WITH_DOT != 0)
+            }
+            Table::Long(list) => list.dotted.contains(&source),
+        };
+        Self { table, source, positions, names_root }
     }
 
     /// The place of a path; the empty path is the source itself. `Found` if neither it nor anything below it is listed.
     pub(crate) fn place(&self, path: &[u8]) -> Place {
-        let start = self.0.partition_point(|listed| compare(&listed.path, path).is_lt());
-        let end = start + self.0[start..].partition_point(|listed| contains(path, &listed.path));
-        match self.0[start..end].first() {
-            Some(first) if first.path == path => {
-                let naming = if first.has_trailing_slash { Naming::Contents } else { Naming::Listed };
-                Place { naming, below: start + 1..end }
+        let mut key = key_of(self.source, path);
+        let mut range = self.positions.clone();
+        if !path.is_empty() {
+            range.start = self.table.count_before(&key);
+            // The keys below the path continue with a NUL, and all later ones with a greater byte.
+            key.push(1);
+            range.end = self.table.count_before(&key);
+            key.pop();
+            if range.is_empty() {
+                return Place::default();
             }
-            None if !path.is_empty() => Place::default(),
-            Some(_) | None => Place { naming: Naming::Implied, below: start..end },
+        }
+        match self.table.with_entry(range.start, |first, flags| (first == key).then_some(flags)).flatten() {
+            Some(flags) => {
+                let naming = if flags & LISTED_WITH_SLASH == 0 { Naming::Listed } else { Naming::Contents };
+                Place { naming, below: range.start + 1..range.end }
+            }
+            None => Place { naming: Naming::Implied, below: range },
         }
     }
 
-    /// Removes the first child of a directory from `below`, and returns its path and place.
-    pub(crate) fn next_child(
-        &self,
-        below: &mut Range<usize>,
-        parent_length: usize,
-    ) -> Option<(&[u8], Place)> {
-        let path = &self.0[below.clone()].first()?.path;
-        let slash = path.iter().skip(parent_length + 1).position(|byte| *byte == b'/');
-        let child = &path[..slash.map_or(path.len(), |at| parent_length + 1 + at)];
-        let place = self.place(child);
-        below.start = place.below.end;
-        Some((child, place))
+    /// Removes the first child of a directory from `below`, and returns its path.
+    pub(crate) fn next_child(&self, below: &mut Range<usize>, parent_length: usize) -> Option<Vec<u8>> {
+        let mut child = self.path(below.next()?);
+        if self.is_unreadable() {
+            below.start = below.end;
+            return None;
+        }
+        if let Some(slash) = child.iter().skip(parent_length + 1).position(|byte| *byte == b'/') {
+            child.truncate(parent_length + 1 + slash);
+        }
+        below.start = below.start.max(self.place(&child).below.end);
+        Some(child)
+    }
+
+    /// Whether a lookup has failed. All paths then seem to be unlisted.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.check().is_err()
+    }
+
+    /// See [`LongList::check`].
+    pub(crate) fn check(&self) -> Result<(), Cause> {
+        match &self.table {
+            Table::Short(_) => Ok(()),
+            Table::Long(list) => list.check(),
+        }
+    }
+
+    /// Whether a path is listed, or leads to a listed path.
+    #[must_use]
+    pub fn leads_to_listed(&self, path: &[u8]) -> bool {
+        self.place(path).naming != Naming::Found
     }
 
     /// Whether a path is listed, leads to a listed path, or lies below one.
-    pub(crate) fn covers(&self, path: &[u8]) -> bool {
-        self.place(path).naming != Naming::Found || self.listed_ancestor(path).is_some()
+    #[must_use]
+    pub fn covers(&self, path: &[u8]) -> bool {
+        self.leads_to_listed(path) || self.listed_ancestor(path).is_some()
     }
 
     /// Whether a path is written as `./PATH`. As in rsync, the destination then gets the source directory's metadata.
     pub(crate) fn names_root(&self) -> bool {
-        self.0.iter().any(|listed| listed.starts_with_dot)
+        self.names_root
     }
 
     /// Whether a path below the destination is part of the job only because it leads to a listed path.
@@ -159,30 +216,72 @@ impl Selection {
     }
 
     /// The listed path with an index from [`Place::below`].
-    pub(crate) fn path(&self, index: usize) -> &[u8] {
-        &self.0[index].path
+    pub(crate) fn path(&self, index: usize) -> Vec<u8> {
+        self.table.with_entry(index, |key, _| path_of(key)).unwrap_or_default()
     }
 }
 
-impl Listed {
-    fn parse(text: &[u8]) -> Result<Self, String> {
-        let components = beneath::components(text, Links::Refuse)
-            .ok_or_else(|| format!("the relative path '{}' must not contain `..`", Escaped(text)))?;
-        Ok(Self {
-            path: components.join(&b'/'),
-            has_trailing_slash: beneath::names_directory(text),
-            starts_with_dot: text.starts_with(b"./"),
-        })
+impl Table {
+    fn sorted(mut keys: Keys) -> Self {
+        keys.sort();
+        Self::Short(Arc::new(keys))
+    }
+
+    fn count(&self) -> usize {
+        match self {
+            Self::Short(keys) => keys.count(),
+            Self::Long(list) => list.count(),
+        }
+    }
+
+    fn count_before(&self, key: &[u8]) -> usize {
+        match self {
+            Self::Short(keys) => keys.count_before(key),
+            Self::Long(list) => list.count_before(key),
+        }
+    }
+
+    fn with_entry<T>(&self, position: usize, visit: impl FnOnce(&[u8], u8) -> T) -> Option<T> {
+        match self {
+            Self::Short(keys) => keys.get(position).map(|(key, flags)| visit(key, flags)),
+            Self::Long(list) => list.with_entry(position, visit),
+        }
     }
 }
 
-/// Orders paths by components, so that a directory's descendants follow it directly.
-fn compare(one: &[u8], other: &[u8]) -> Ordering {
-    let rank = |byte: &u8| if *byte == b'/' { 0 } else { *byte };
-    one.iter().map(rank).cmp(other.iter().map(rank))
+/// Returns the unsorted keys of the paths in a job's lists, and whether each source has a list. `index` gives the index
+/// with which the keys of a source start.
+fn read_lists(lists: &[u8], sources: usize, index: impl Fn(u16) -> u16) -> Result<(Keys, Vec<bool>), String> {
+    let mut keys = Keys::default();
+    let mut has_list = vec![false; sources];
+    for record in list_records(lists) {
+        let source = match record.map_err(|error| format!("the job's lists cannot be used: {error}"))? {
+            ListRecord::Rule(_)
+            | ListRecord::RuleText(_)
+            | ListRecord::Source(_)
+            | ListRecord::DigestBytes(_)
+            | ListRecord::TempDir(_)
+            | ListRecord::UserMap(_)
+            | ListRecord::GroupMap(_) => continue,
+            // Without its list, the job would send everything.
+            ListRecord::LongList(_) => return Err("the job's long list of paths is missing".to_owned()),
+            ListRecord::Selection(source) => source,
+            ListRecord::Path(listed) => {
+                let (key, flags) = parse_listed(index(listed.source), listed.path)?;
+                keys.push(&key, flags);
+                listed.source
+            }
+        };
+        *has_list.get_mut(usize::from(source)).ok_or("a list belongs to no source")? = true;
+    }
+    Ok((keys, has_list))
 }
 
-/// Whether `path` is `directory` or lies below it.
-fn contains(directory: &[u8], path: &[u8]) -> bool {
-    directory.is_empty() || path.strip_prefix(directory).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+/// The key and the flags of a path as the user has written it.
+pub(crate) fn parse_listed(source: u16, text: &[u8]) -> Result<(Vec<u8>, u8), String> {
+    let components = beneath::components(text, Links::Refuse)
+        .ok_or_else(|| format!("the relative path '{}' must not contain `..`", Escaped(text)))?;
+    let slash = if beneath::names_directory(text) { LISTED_WITH_SLASH } else { 0 };
+    let dot = if text.starts_with(b"./") { LISTED_WITH_DOT } else { 0 };
+    Ok((key_of(source, &components.join(&b'/')), slash | dot))
 }

@@ -83,15 +83,15 @@ impl FetchScope {
         }
         let filters = request.filters(Side::Sender)?.for_fetch(sync);
         let sources = &sources.followed_by(sync.listed_sources());
-        let lists = Selection::parse(&sync.lists, sources.paths().len()).map_err(invalid)?;
-        Ok(Self(Some(Requested { filters, walk: scan::walk(request), ..Requested::new(sources, lists) })))
+        let paths = Selection::of_job_and_names(sync, &sources.names()).map_err(invalid)?;
+        Ok(Self(Some(Requested { filters, walk: scan::walk(request), ..Requested::new(sources, paths) })))
     }
 
     /// The scope of these paths in a peer's exports, without rules or lists.
     #[must_use]
     pub fn of(sources: &[Vec<u8>]) -> Self {
-        let lists = sources.iter().map(|_| None).collect();
-        Self(Some(Requested::new(&FetchSources::Exported(sources.to_vec()), lists)))
+        let sources = FetchSources::Exported(sources.to_vec());
+        Self(Some(Requested::new(&sources, Selection::of_names(&sources.names()))))
     }
 
     /// Records that an earlier attempt has put a symbolic link in the destination's place.
@@ -142,6 +142,10 @@ impl FetchSources {
         paths
     }
 
+    fn names(&self) -> Vec<&[u8]> {
+        self.paths().iter().map(|path| self.arrives_as(path)).collect()
+    }
+
     /// The name under which a source arrives. It is empty if the source's contents arrive.
     fn arrives_as<'a>(&self, path: &'a [u8]) -> &'a [u8] {
         let is_export_name = matches!(self, Self::Exported(_)) && !path.contains(&b'/');
@@ -150,14 +154,10 @@ impl FetchSources {
 }
 
 impl Requested {
-    /// `lists` has the listed paths of each source that has any.
-    fn new(sources: &FetchSources, lists: Vec<Option<Selection>>) -> Self {
+    fn new(sources: &FetchSources, requested: Selection) -> Self {
         let paths = sources.paths();
         let is_name = |path: &Vec<u8>| !sources.arrives_as(path).is_empty();
         let has_absolute_name = paths.iter().any(|path| path.starts_with(b"/") && is_name(path));
-        let whole = |path| Selection::of_source(sources.arrives_as(path));
-        let selections = paths.iter().zip(lists).map(|(path, list)| list.unwrap_or_else(|| whole(path)));
-        let requested = Selection::union(selections);
         Self {
             has_root_metadata: requested.names_root(),
             paths: requested,

@@ -1,5 +1,6 @@
 //! The receiver's plan.
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use dwcp_abi::wire::{ErrorCode, ListRecord, ModeChange, SyncFlag as Flag, TreeOptions};
 use dwcp_outcome::{Cause, Notes};
@@ -10,6 +11,7 @@ use super::rights::{Capabilities, Rights};
 use super::{receive_policies, scan};
 use crate::error::EntryError;
 use crate::filters::{Filters, Side};
+use crate::long_list::LongList;
 use crate::paths::selection::Selection;
 use crate::policies::{Freeing, Policies};
 
@@ -30,6 +32,7 @@ pub struct Plan {
     pub(crate) backups: BackupPlan,
     pub(crate) owners: OwnerChoices,
     pub(crate) chmod: Vec<ModeChange>,
+    pub(crate) long_list: Option<Arc<LongList>>,
 }
 
 /// The kind of job, which its caller states.
@@ -157,6 +160,7 @@ impl Plan {
             },
             owners: owners(request),
             chmod: sync.chmod.clone(),
+            long_list: sync.long_list.clone(),
         })
     }
 
@@ -237,9 +241,10 @@ fn search(request: &Request, job: &Job, policies: &Policies) -> Result<Option<Se
 
 fn paths(request: &Request, job: &Job, rights: Rights) -> Result<PathPlan, Cause> {
     let sync = &request.sync;
-    let has_list =
-        sync.records().any(|record| matches!(record, ListRecord::Selection(_) | ListRecord::Path(_)));
-    let kept_parents = sync.has(Flag::NoImpliedDirs).then(|| Selection::of_job(&sync.lists));
+    let has_list = sync.records().any(|record| {
+        matches!(record, ListRecord::Selection(_) | ListRecord::Path(_) | ListRecord::LongList(_))
+    });
+    let kept_parents = sync.has(Flag::NoImpliedDirs).then(|| Selection::of_job(sync));
     Ok(PathPlan {
         // The error would tell a write-only peer which directories exist.
         needs_parent: sync.has(Flag::NoMkpath) && rights.may_read(),
@@ -258,7 +263,8 @@ fn boundary(request: &Request) -> Option<Boundary> {
         return None;
     }
     // The sender refuses lists that are invalid.
-    let listed = || Boundary::Named(Selection::of_job(&request.sync.lists).unwrap_or_default());
+    let listed =
+        || Boundary::Named(Selection::of_job(&request.sync).unwrap_or_else(|_| Selection::of_names(&[])));
     Some(if walk.names_listed_paths() { listed() } else { Boundary::Root })
 }
 

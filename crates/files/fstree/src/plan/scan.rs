@@ -42,7 +42,7 @@ impl ScanPlan {
             policies: ScanPolicies { walk, records: records(request), content: content(request, attempt) },
             filters: request.filters(Side::Sender)?,
             unpruned: unpruned.transpose().map_err(invalid)?.unwrap_or_default(),
-            selections: Selection::parse(&sync.lists, sources).map_err(invalid)?,
+            selections: Selection::parse(sync, sources).map_err(invalid)?,
             sizes: sync.sizes.clone(),
         })
     }

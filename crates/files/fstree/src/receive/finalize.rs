@@ -40,7 +40,10 @@ impl Receiver {
         }
         assert!(self.freeing().is_none(), "a pass that frees space must not end its job");
         self.cx.ledger.check_early_deletion();
+        self.check_list()?;
         let Completion { failures, errors } = self.complete()?;
+        // The deletion searches the list too.
+        self.check_list()?;
         self.decider.arrivals.forget();
         if errors == 0 {
             self.decider.arrivals.conclude();
@@ -53,6 +56,11 @@ impl Receiver {
             failures: failures.kept,
             ..std::mem::take(&mut ledger.totals)
         })
+    }
+
+    fn check_list(&self) -> Result<(), TreeError> {
+        let checked = self.long_list.as_ref().map_or(Ok(()), |list| list.check());
+        checked.map_err(|cause| TreeError::Destination(crate::error::Failure::new(cause, b"", None)))
     }
 
     /// Runs the steps that follow the last pack.

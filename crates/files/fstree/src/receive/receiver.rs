@@ -30,6 +30,7 @@ use super::write::writer::Writer;
 use crate::changes::Changes;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failure, TreeError};
+use crate::long_list::LongList;
 use crate::storage::digest::DigestKind;
 
 /// The result of unpacking one pack.
@@ -89,6 +90,8 @@ pub struct Receiver {
     pub(super) decider: Decider,
     pub(super) writer: Writer,
     pub(super) deletion: Deletion,
+    /// The stages search it, and a read error fails the job.
+    pub(super) long_list: Option<Arc<LongList>>,
 }
 
 impl Receiver {

@@ -241,6 +241,15 @@ impl Scanner {
         self.walk.sources.lists(source, path)
     }
 
+    /// Fails if a long list could not be read. The latest pack is then incomplete, and must not be sent.
+    ///
+    /// # Errors
+    /// The cause with which the job must end.
+    pub fn check_list(&self) -> Result<(), Cause> {
+        // All sources share one long list.
+        self.walk.sources.selections.first().and_then(Option::as_ref).map_or(Ok(()), |listed| listed.check())
+    }
+
     /// Keeps the receiver from deleting anything below these mount points, whose file systems have gone. Each is also a
     /// failure, unless the job would not have read it. Call this before [`Scanner::fill_dir_metadata`].
     pub fn protect_unmounted(&mut self, points: Vec<Vec<u8>>) {

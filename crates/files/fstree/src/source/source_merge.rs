@@ -122,8 +122,7 @@ impl Sources {
     /// Whether a source's list has this path, or a path below it.
     pub(crate) fn lists(&self, source: usize, path: &[u8]) -> bool {
         let selection = self.selections.get(source).and_then(Option::as_ref);
-        selection
-            .is_some_and(|selection| selection.place(path).naming != crate::paths::selection::Naming::Found)
+        selection.is_some_and(|selection| selection.leads_to_listed(path))
     }
 
     /// Finds a sent path in the first source that has it, as [`Source::locate`] does.

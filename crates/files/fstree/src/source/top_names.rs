@@ -57,8 +57,8 @@ impl TopNames {
         }
         if let Some(selection) = selection.filter(|selection| !selection.lists(b"")) {
             let mut below = selection.place(b"").below;
-            while let Some((name, _)) = selection.next_child(&mut below, 0) {
-                self.insert(index, name)?;
+            while let Some(name) = selection.next_child(&mut below, 0) {
+                self.insert(index, &name)?;
             }
             return Some(());
         }

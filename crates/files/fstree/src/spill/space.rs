@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use dwcp_sys::fs::{PRIVATE, has_room};
+use dwcp_sys::fs::{PRIVATE, has_room, unnamed_file};
 use dwcp_sys::{limits, state_files};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
@@ -24,11 +24,24 @@ impl SpillFile {
     /// memfd of a few times `memory_max`, because a job that deletes may be the one that is to free the disk.
     pub(super) fn create(state: Option<&Path>, bytes: u64, memory_max: usize) -> io::Result<Self> {
         let state = state.ok_or(io::ErrorKind::OutOfMemory)?;
+        Self::choose(candidates(state), bytes, memory_max)
+    }
+
+    /// As [`Self::create`], for a command, which has no state directory.
+    pub(super) fn create_temporary(bytes: u64, memory_max: usize) -> io::Result<Self> {
+        Self::choose(vec![unnamed_file(&std::env::temp_dir()), in_var_tmp()], bytes, memory_max)
+    }
+
+    /// Creates a memfd of a few times `memory_max`.
+    pub(super) fn create_in_memory(memory_max: usize) -> io::Result<Self> {
+        Self::choose(Vec::new(), 0, memory_max)
+    }
+
+    fn choose(candidates: Vec<io::Result<File>>, bytes: u64, memory_max: usize) -> io::Result<Self> {
         let has_space = |file: &File| fstatvfs(file).is_ok_and(|disk| has_room(&disk, bytes));
         let is_in_memory =
             |file: &File| fstatfs(file).is_ok_and(|disk| disk.filesystem_type() == TMPFS_MAGIC);
-        if let Some(file) = candidates(state).into_iter().flatten().filter(has_space).min_by_key(is_in_memory)
-        {
+        if let Some(file) = candidates.into_iter().flatten().filter(has_space).min_by_key(is_in_memory) {
             return Ok(Self { file, length: 0, length_max: None });
         }
         let length_max = memory_max as u64 * FALLBACK_FACTOR;
@@ -59,6 +72,10 @@ impl SpillFile {
         self.length
     }
 
+    pub(super) fn into_file(self) -> File {
+        self.file
+    }
+
     /// Replaces the content of `buffer` with up to `bytes` from the offset `start`. An error leaves it empty.
     pub(super) fn read(&self, start: u64, bytes: usize, buffer: &mut Vec<u8>) -> io::Result<()> {
         buffer.resize(self.length.saturating_sub(start).min(bytes as u64) as usize, 0);
@@ -77,11 +94,14 @@ fn candidates(state: &Path) -> Vec<io::Result<File>> {
     let Some(temporary) = state.ancestors().take_while(|path| state_files::is_in_memory(path)).last() else {
         return vec![state_files::unnamed(state)];
     };
-    // A temporary node may have its directory on tmpfs, or have none. Other users can write to /var/tmp, so the file must
-    // never have a name there.
+    // A temporary node may have its directory on tmpfs, or have none.
+    vec![state_files::unnamed(temporary), in_var_tmp()]
+}
+
+/// Other users can write to /var/tmp, so the file must never have a name there.
+fn in_var_tmp() -> io::Result<File> {
     let mut options = File::options();
-    options.read(true).write(true).mode(PRIVATE).custom_flags(nix::libc::O_TMPFILE);
-    vec![state_files::unnamed(temporary), options.open("/var/tmp")]
+    options.read(true).write(true).mode(PRIVATE).custom_flags(nix::libc::O_TMPFILE).open("/var/tmp")
 }
 
 /// Lowers the memory of one store under `ulimit -v` or `ulimit -d`.

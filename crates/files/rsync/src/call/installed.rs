@@ -1,7 +1,7 @@
 //! Finds the installed rsync, and replaces this process with it.
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{self, Seek as _, Write as _};
+use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::process::CommandExt as _;
@@ -11,7 +11,6 @@ use std::process::{ChildStdout, Command, Stdio};
 use dwcp_terminal::exit::{CliError, Code};
 use dwcp_terminal::output::{self, plain};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
-use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::line::Line;
 use crate::plan::read_once;
@@ -57,7 +56,11 @@ fn replay_lists(command: &mut Command, arguments: &mut [OsString]) -> io::Result
     let mut inherited = Vec::new();
     // rsync reads the same nothing from /dev/null.
     for list in read_once::take().into_iter().filter(|list| list.path != "/dev/null") {
-        let copy = pipe_of(&list.content)?;
+        let consumed = || {
+            let path = plain(&list.path.to_string_lossy());
+            io::Error::other(format!("the pipe {path} has been read already"))
+        };
+        let copy = pipe_of(list.content.as_ref().ok_or_else(consumed)?)?;
         if list.is_stdin() {
             command.stdin(copy);
             continue;
@@ -65,10 +68,7 @@ fn replay_lists(command: &mut Command, arguments: &mut [OsString]) -> io::Result
         let named =
             arguments.iter_mut().find_map(|argument| Some((before_path(argument, &list.path)?, argument)));
         // Only a file of rules can name a pipe that the command line does not.
-        let Some((before, argument)) = named else {
-            let path = plain(&list.path.to_string_lossy());
-            return Err(io::Error::other(format!("the pipe {path} has been read already")));
-        };
+        let (before, argument) = named.ok_or_else(consumed)?;
         *argument =
             OsString::from_vec([before, format!("/dev/fd/{}", copy.as_raw_fd()).into_bytes()].concat());
         fcntl(&copy, FcntlArg::F_SETFD(FdFlag::empty()))?;
@@ -79,11 +79,8 @@ fn replay_lists(command: &mut Command, arguments: &mut [OsString]) -> io::Result
 
 /// A pipe with this content. rsync 3.5 opens `/dev/fd/N` only if it is a pipe or a file with a name. The writer must be
 /// another process, because this one is about to be replaced.
-fn pipe_of(content: &[u8]) -> io::Result<ChildStdout> {
-    let mut file = File::from(memfd_create(c"list", MFdFlags::MFD_CLOEXEC)?);
-    file.write_all(content)?;
-    file.rewind()?;
-    let writer = Command::new("cat").stdin(file).stdout(Stdio::piped()).spawn()?;
+fn pipe_of(content: &File) -> io::Result<ChildStdout> {
+    let writer = Command::new("cat").stdin(read_once::rewound(content)?).stdout(Stdio::piped()).spawn()?;
     writer.stdout.ok_or_else(|| io::Error::other("cat has no output"))
 }
 

@@ -35,7 +35,7 @@ impl ListPlan {
         old_args::apply(typed, &mut operands)?;
         let remote_list = remote_list::read(typed, operands.host.as_ref(), hosts).await?;
         let route = RoutePlan::choose(typed, operands.host.as_ref(), hosts).await?;
-        let mut resolved = typed.clone().with(&LISTING).resolve(remote_list.as_deref())?;
+        let mut resolved = typed.clone().with(&LISTING).resolve(remote_list.as_ref())?;
         // The receiver must not examine or refuse anything because of the options that describe the destination.
         resolved.safeguards = Safeguards::default();
         resolved.sync.link_dest.clear();

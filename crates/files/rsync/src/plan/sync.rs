@@ -1,5 +1,6 @@
 //! Plans `dwcp sync`.
 use std::ffi::OsString;
+use std::fs::File;
 use std::os::unix::ffi::OsStringExt as _;
 use std::time::Instant;
 
@@ -106,7 +107,7 @@ impl SyncArguments {
         }
         let printer = output_settings::printer(parsed, verbosity, operands.flow())?;
         let remote_list = remote_list::read(parsed, operands.host.as_ref(), hosts).await?;
-        let resolved = self.request_options(remote_list.as_deref(), &printer)?;
+        let resolved = self.request_options(remote_list.as_ref(), &printer)?;
         let run = self.plan_run(&operands)?;
         let route = RoutePlan::choose(parsed, operands.host.as_ref(), hosts).await?;
         if self.detach && !route.is_peer() {
@@ -126,7 +127,7 @@ impl SyncArguments {
     /// rsync's options, DWCP's own ones, and the flags that make the receiver report what the printer needs.
     fn request_options(
         &self,
-        remote_list: Option<&[u8]>,
+        remote_list: Option<&File>,
         printer: &Printer,
     ) -> Result<ResolvedOptions, CliError> {
         let mut resolved = self.rsync.0.resolve(remote_list)?;

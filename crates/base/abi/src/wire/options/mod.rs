@@ -196,6 +196,8 @@ macro_rules! options {
                 Extended = 32,
                 /// The lists have [`crate::wire::ListRecord::Source`]s.
                 ListedSources = 56,
+                /// The lists have a [`crate::wire::ListRecord::LongList`].
+                LongList = 45,
                 $($(#[doc = $help] $name = $bit,)? $(#[doc = $help] $name = $extra_bit,)?)*
             }
         }
@@ -206,6 +208,7 @@ macro_rules! options {
                 match self {
                     Self::Extended => FEATURE_SYNC_2,
                     Self::ListedSources => crate::wire::hello::FEATURE_LISTED_SOURCES,
+                    Self::LongList => crate::wire::hello::FEATURE_LONG_LISTS,
                     $($(Self::$name => $feature,)?)*
                     _ => 0,
                 }

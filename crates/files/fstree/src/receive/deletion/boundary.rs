@@ -20,7 +20,12 @@ impl Boundary {
             Self::Named(listed) if listed.lists(path) => return false,
             Self::Named(listed) => {
                 let source = if has_root { None } else { path.split(|byte| *byte == b'/').next() };
-                listed.listed_ancestor(path).or(source).unwrap_or_default()
+                let top = listed.listed_ancestor(path).or(source).unwrap_or_default();
+                // The boundary is then unknown, so nothing is deleted. The job fails at its end.
+                if listed.is_unreadable() {
+                    return true;
+                }
+                top
             }
         };
         !directories.open(root, top, MkdirPolicy::Refuse).is_ok_and(|top| top.inode.0 == directory.inode.0)

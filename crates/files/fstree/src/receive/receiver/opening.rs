@@ -21,8 +21,19 @@ impl Receiver {
     /// # Errors
     /// [`TreeError::Destination`] if the destination, another directory or a name of a user cannot be used.
     pub fn open(root: Root, plan: Plan, mut resources: Resources) -> Result<Self, TreeError> {
-        let Plan { mut policies, notes, scope, filters, search, paths, boundary, backups, owners, chmod } =
-            plan;
+        let Plan {
+            mut policies,
+            notes,
+            scope,
+            filters,
+            search,
+            paths,
+            boundary,
+            backups,
+            owners,
+            chmod,
+            long_list,
+        } = plan;
         policies.quick_check.placed_since = resources.placed_since;
         let root_files = if paths.has_list { MergeFiles::All } else { MergeFiles::OfParents };
         let tree = Tree::open(root, policies, paths, &resources)?;
@@ -37,7 +48,7 @@ impl Receiver {
         let mut writer = Writer::open(&mut cx, placer, search, &mut resources)?;
         // This consumes the previous attempt's file, so nothing may fail after it.
         writer.placer.resume_counts(&mut cx, resources.counts);
-        Ok(Self { cx, gate, decider, writer, deletion: Deletion::new(boundary) })
+        Ok(Self { cx, gate, decider, writer, deletion: Deletion::new(boundary), long_list })
     }
 }
 

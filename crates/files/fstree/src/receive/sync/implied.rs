@@ -29,7 +29,8 @@ impl ImpliedDirectories {
     }
 
     pub(crate) fn contains(&self, path: &[u8]) -> bool {
-        self.0.as_ref().is_some_and(|listed| listed.implies(path))
+        // If the list cannot be read, the destination keeps what it has. The job fails at its end.
+        self.0.as_ref().is_some_and(|listed| listed.implies(path) || listed.is_unreadable())
     }
 }
 

@@ -47,7 +47,7 @@ impl Walk {
         let Some(selection) = self.sources.selection() else { return false };
         let prunes = self.plan.prunes_empty_directories;
         self.plan.omits_unused_parents
-            && self.place.below.clone().all(|index| self.omits_listed(selection.path(index), prunes))
+            && self.place.below.clone().all(|index| self.omits_listed(&selection.path(index), prunes))
     }
 
     /// Whether a path is written as `./PATH`. As in rsync, that has no effect if the rules exclude every listed path.
@@ -55,7 +55,7 @@ impl Walk {
     pub(super) fn is_root_named(&self) -> bool {
         let Some(selection) = self.sources.selection() else { return false };
         let mut root = selection.place(b"");
-        let is_included = |index| !self.omits_listed(selection.path(index), false);
+        let is_included = |index| !self.omits_listed(&selection.path(index), false);
         selection.names_root() && (root.naming != Naming::Implied || root.below.any(is_included))
     }
 
@@ -86,7 +86,7 @@ impl Walk {
             return None;
         }
         let index = self.unreachable.next()?;
-        self.path = self.sources.selection()?.path(index).to_vec();
+        self.path = self.sources.selection()?.path(index);
         Some(self.missing(Errno::ENOTDIR))
     }
 

@@ -227,9 +227,9 @@ impl Batch {
     fn read_list(&mut self, scope: &Scope, mut listed: Range<usize>) {
         let Some(selection) = &scope.settings.selection else { return };
         while self.names.len() < scope.batch_names()
-            && let Some((path, _)) = selection.next_child(&mut listed, scope.path.len())
+            && let Some(path) = selection.next_child(&mut listed, scope.path.len())
         {
-            self.push(split(path).1).is_listed = true;
+            self.push(split(&path).1).is_listed = true;
         }
         self.rest = (!listed.is_empty()).then_some(Position::Listed(listed));
         self.stat_names(scope, |_, _| true);

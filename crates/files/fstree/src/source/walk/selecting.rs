@@ -79,8 +79,8 @@ impl Walk {
             // The user has typed a path below an implied directory, and not the directory itself.
             let below =
                 self.place.below.clone().next().filter(|_| self.is_implied()).zip(self.sources.selection());
-            let listed = below.map_or(&self.path[..], |(index, selection)| selection.path(index));
-            Item::Broken(EntryError::resolving(errno, "read the listed path", listed))
+            let listed = below.map_or_else(|| self.path.clone(), |(index, selection)| selection.path(index));
+            Item::Broken(EntryError::resolving(errno, "read the listed path", &listed))
         }
     }
 

@@ -1,4 +1,5 @@
 //! The operands of `sync`, `ls` and `check`, and which of them are remote.
+mod listed_paths;
 pub(super) mod old_args;
 mod selections;
 
@@ -10,8 +11,9 @@ use dwcp_terminal::exit::CliError;
 use dwcp_terminal::output::plain;
 
 use crate::output::Flow;
-pub(super) use selections::Selections;
+pub(super) use listed_paths::{ListedPaths, long_list_of};
 pub use selections::{Origin, split_at_marker};
+pub(super) use selections::{Paths, Selections};
 
 /// `[USER@]HOST`.
 #[derive(Debug, Clone, PartialEq, Eq)]

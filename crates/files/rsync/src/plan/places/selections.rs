@@ -1,14 +1,21 @@
 //! Splits sources into directories and the paths below them, for `--relative` and `--files-from`.
-use dwcp_api::PathText;
+use dwcp_api::{LongList, PathText};
 use dwcp_terminal::exit::CliError;
 use dwcp_terminal::output::plain;
 
 /// Sources as directories, each with the paths below it that are sent.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Selections {
     /// Each ends with a slash.
     pub(crate) directories: Vec<Vec<u8>>,
-    pub(crate) paths: Vec<Vec<PathText>>,
+    pub(crate) paths: Paths,
+}
+
+/// The paths below each directory.
+#[derive(Debug, Clone)]
+pub(crate) enum Paths {
+    Short(Vec<Vec<PathText>>),
+    Long(LongList),
 }
 
 /// Where the preserved part of a path begins if the path has no `/./`.
@@ -23,7 +30,8 @@ pub enum Origin {
 impl Selections {
     /// For `--relative`.
     pub(crate) fn of_relative(sources: &[Vec<u8>], origin: Origin) -> Result<Self, CliError> {
-        let mut selections = Self::default();
+        let mut directories: Vec<Vec<u8>> = Vec::new();
+        let mut lists: Vec<Vec<PathText>> = Vec::new();
         for source in sources {
             let (directory, path) = match (split_at_marker(source), source.first(), origin) {
                 (Some(parts), ..) => parts,
@@ -39,45 +47,38 @@ impl Selections {
                     source.split_at(source.iter().position(|byte| *byte == b'/').unwrap_or(source.len()))
                 }
             };
-            selections.add(directory, path)?;
+            let path = checked_path(path)?;
+            match directories.iter().rposition(|known| known.strip_suffix(b"/") == Some(directory)) {
+                Some(index) => lists[index].push(path),
+                None => {
+                    directories.push([directory, b"/"].concat());
+                    lists.push(vec![path]);
+                }
+            }
         }
-        Ok(selections)
+        Ok(Self { directories, paths: Paths::Short(lists) })
     }
 
-    /// For `--files-from`.
-    pub(crate) fn of_list(sources: &[Vec<u8>], listed: &[Vec<u8>]) -> Result<Self, CliError> {
+    /// For `--files-from`: puts the directories of a list below the source.
+    pub(crate) fn below(mut self, sources: &[Vec<u8>]) -> Result<Self, CliError> {
         let [source] = sources else {
             return Err(CliError::usage(
                 "--files-from needs exactly one source, the directory at which its paths start",
             ));
         };
         let source = source.strip_suffix(b"/").unwrap_or(source);
-        let mut selections = Self::default();
-        for line in listed {
-            match split_at_marker(line).filter(|(directory, _)| !directory.is_empty()) {
-                Some((directory, path)) => selections.add(&[source, b"/", directory].concat(), path)?,
-                None => selections.add(source, line)?,
-            }
+        for directory in &mut self.directories {
+            let end: &[u8] = if directory.is_empty() { b"" } else { b"/" };
+            *directory = [source, b"/", directory, end].concat();
         }
-        if listed.is_empty() {
-            selections = Self { directories: vec![[source, b"/"].concat()], paths: vec![Vec::new()] };
-        }
-        Ok(selections)
+        Ok(self)
     }
+}
 
-    fn add(&mut self, directory: &[u8], path: &[u8]) -> Result<(), CliError> {
-        let path = PathText::new(if path.is_empty() { b"." } else { path }).map_err(|error| {
-            CliError::usage(format!("'{}': {error}", plain(&String::from_utf8_lossy(path))))
-        })?;
-        match self.directories.iter().rposition(|known| known.strip_suffix(b"/") == Some(directory)) {
-            Some(index) => self.paths[index].push(path),
-            None => {
-                self.directories.push([directory, b"/"].concat());
-                self.paths.push(vec![path]);
-            }
-        }
-        Ok(())
-    }
+/// The empty path means the directory itself.
+pub(super) fn checked_path(path: &[u8]) -> Result<PathText, CliError> {
+    PathText::new(if path.is_empty() { b"." } else { path })
+        .map_err(|error| CliError::usage(format!("'{}': {error}", plain(&String::from_utf8_lossy(path)))))
 }
 
 /// Splits a path at its first `/./`.

@@ -1,13 +1,14 @@
 //! Reads the files that options name: filter rules, patterns and lists of paths.
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, Read as _};
-use std::os::unix::ffi::OsStrExt as _;
+use std::io::{self, Read};
 
 use dwcp_abi::options::Opt;
+use dwcp_abi::wire::LONG_LIST_BYTES_MAX;
 use dwcp_rule_file::{BadLine, Fault};
 use dwcp_terminal::output::plain;
 
+use super::lines::{LineReader, is_comment};
 use super::{read_once, rule_files};
 use crate::arguments::ParsedOptions;
 use crate::mode;
@@ -20,18 +21,23 @@ type Lines = Vec<(usize, Vec<u8>)>;
 pub(super) struct ListReader<'a> {
     pub(super) parsed: &'a ParsedOptions,
     /// The content of `--files-from`, if it names a file on another host.
-    pub(super) remote_list: Option<&'a [u8]>,
+    pub(super) remote_list: Option<&'a File>,
 }
 
 impl ListReader<'_> {
-    /// The paths in a list, each with the number of its line. They keep their bytes, because a name may have any encoding.
-    pub(super) fn paths(self, path: &OsStr) -> Result<Lines, String> {
-        Ok(self.without_comments(self.raw_lines(path, &self.read(path)?)?))
+    /// The paths in a list. They keep their bytes, because a name may have any encoding.
+    pub(super) fn paths(self, path: &OsStr) -> Result<LineReader<File>, String> {
+        let lines = self.lines(path, self.open(path, LONG_LIST_BYTES_MAX)?);
+        Ok(if self.has_comments() { lines.without_comments() } else { lines })
     }
 
     /// The lines of a file of patterns, without its comments.
     pub(super) fn patterns(self, path: &OsStr) -> Result<Lines, String> {
-        Ok(self.without_comments(self.rule_lines(path)?))
+        let mut lines = self.rule_lines(path)?;
+        if self.has_comments() {
+            lines.retain(|(_, line)| !is_comment(line));
+        }
+        Ok(lines)
     }
 
     /// The lines of a file of rules that are not blank.
@@ -39,7 +45,12 @@ impl ListReader<'_> {
         let text = self.read(path)?;
         rule_files::remember(path, &text);
         if self.is_from_program() {
-            return self.raw_lines(path, &text);
+            let mut reader = self.lines(path, &text[..]);
+            let mut lines = Vec::new();
+            while let Some((number, line)) = reader.next()? {
+                lines.push((number, line.to_vec()));
+            }
+            return Ok(lines);
         }
         dwcp_rule_file::lines(&text).map_err(|BadLine { number, fault }| {
             let other_fix =
@@ -53,53 +64,43 @@ impl ListReader<'_> {
         self.parsed.has(Opt::From0)
     }
 
-    fn without_comments(self, mut lines: Lines) -> Lines {
-        // A list with NUL separators usually comes from a program, and may have any name. rsync skips comments even there.
-        if !self.is_from_program() || mode::is_rsync() {
-            lines.retain(|(_, line)| !b"#;".contains(&line[0]));
-        }
-        lines
+    /// A list with NUL separators usually comes from a program, and may have any name. rsync skips comments even there.
+    fn has_comments(self) -> bool {
+        !self.is_from_program() || mode::is_rsync()
     }
 
-    /// `-` is the standard input.
+    fn lines<R: Read>(self, path: &OsStr, content: R) -> LineReader<R> {
+        let separator = if self.is_from_program() { 0 } else { b'\n' };
+        LineReader::new(content, separator, plain(&path.to_string_lossy()))
+    }
+
     fn read(self, path: &OsStr) -> Result<Vec<u8>, String> {
         let mut text = Vec::new();
-        let shown = plain(&path.to_string_lossy());
-        let remote_list = self.remote_list.filter(|_| self.parsed.value(Opt::FilesFrom) == Some(path));
-        let read = match path.as_bytes() {
-            _ if let Some(mut list) = remote_list => list.read_to_end(&mut text),
-            _ if let Some(list) = read_once::find(path) => list.as_slice().read_to_end(&mut text),
-            b"-" => io::stdin().lock().take(FILE_BYTES_MAX + 1).read_to_end(&mut text),
-            _ => File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text)),
-        };
-        if read.map_err(|error| format!("cannot read {shown}: {error}"))? as u64 > FILE_BYTES_MAX {
-            return Err(format!(
-                "{shown} exceeds the limit of {} MiB; split it over several transfers",
-                FILE_BYTES_MAX >> 20
-            ));
-        }
-        if remote_list.is_none() {
-            read_once::remember(path, &text);
-        }
+        let read = self.open(path, FILE_BYTES_MAX)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut text);
+        check_size(path, read.map_err(|error| unreadable(path, &error))? as u64, FILE_BYTES_MAX)?;
         Ok(text)
     }
 
-    fn raw_lines(self, path: &OsStr, text: &[u8]) -> Result<Lines, String> {
-        let shown = plain(&path.to_string_lossy());
-        if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-            return Err(format!("{shown} is in UTF-16; save it as UTF-8"));
-        }
-        let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
-        let is_nul_separated = self.is_from_program();
-        if !is_nul_separated && text.contains(&0) {
-            return Err(format!("{shown} contains NUL bytes; add --from0 if they separate its lines"));
-        }
-        let lines = (1..).zip(text.split(|byte| *byte == if is_nul_separated { 0 } else { b'\n' }));
-        let lines = lines.flat_map(|(number, line)| {
-            line.split(|byte| !is_nul_separated && *byte == b'\r').map(move |line| (number, line))
-        });
-        Ok(lines.filter(|(_, line)| !line.is_empty()).map(|(number, line)| (number, line.to_vec())).collect())
+    /// `-` is the standard input.
+    fn open(self, path: &OsStr, bytes_max: u64) -> Result<File, String> {
+        let remote_list = self.remote_list.filter(|_| self.parsed.value(Opt::FilesFrom) == Some(path));
+        let opened = remote_list.map_or_else(|| read_once::open(path, bytes_max), read_once::rewound);
+        let file = opened.map_err(|error| unreadable(path, &error))?;
+        check_size(path, file.metadata().map_err(|error| unreadable(path, &error))?.len(), bytes_max)?;
+        Ok(file)
     }
+}
+
+fn unreadable(path: &OsStr, error: &io::Error) -> String {
+    format!("cannot read {}: {error}", plain(&path.to_string_lossy()))
+}
+
+fn check_size(path: &OsStr, bytes: u64, bytes_max: u64) -> Result<(), String> {
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    let shown = plain(&path.to_string_lossy());
+    Err(format!("{shown} exceeds the limit of {} MiB; split it over several transfers", bytes_max >> 20))
 }
 
 const FILE_BYTES_MAX: u64 = dwcp_api::LISTS_BYTES_MAX as u64;

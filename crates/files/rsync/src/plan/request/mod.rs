@@ -1,5 +1,6 @@
 //! The options of a transfer request. They become a request once the caller knows the nodes and their paths.
 mod flags;
+mod lines;
 mod lists;
 mod orders;
 pub(crate) mod read_once;
@@ -10,14 +11,16 @@ mod super_user;
 mod values;
 
 use dwcp_abi::options::Opt;
+use dwcp_abi::wire::JOB_SOURCES_MAX;
 use dwcp_api::{
     Direction, PathText, SafeguardedRequest, Safeguards, SyncExtraFlag, SyncFlag, SyncOptions,
     TransferOptions, TransferRequest,
 };
+use dwcp_job_adapter::check::check_request;
 use dwcp_job_adapter::options::tree_fields;
 use dwcp_terminal::exit::CliError;
 
-use super::places::{Origin, Selections};
+use super::places::{Origin, Paths, Selections, long_list_of};
 use super_user::SuperUser;
 pub(super) use super_user::without_fake_super;
 pub use values::bandwidth_limit;
@@ -32,7 +35,7 @@ pub struct ResolvedOptions {
     /// Becomes [`SafeguardedRequest::sync`].
     pub sync: SyncOptions,
     /// The paths of `--files-from`.
-    listed: Option<Vec<Vec<u8>>>,
+    listed: Option<Selections>,
     /// Sources keep their paths.
     is_relative: bool,
     pub(super) super_user: SuperUser,
@@ -66,11 +69,14 @@ impl ResolvedOptions {
     /// them in the options.
     pub fn select(&mut self, sources: Vec<Vec<u8>>, origin: Origin) -> Result<Vec<Vec<u8>>, CliError> {
         let Selections { directories, paths } = match self.listed.take() {
-            Some(listed) => Selections::of_list(&sources, &listed)?,
+            Some(listed) => listed.below(&sources)?,
             None if self.is_relative => Selections::of_relative(&sources, origin)?,
             None => return Ok(sources),
         };
-        self.sync.paths = paths;
+        match paths {
+            Paths::Short(lists) => self.sync.paths = lists,
+            Paths::Long(list) => self.sync.long_list = Some(list),
+        }
         Ok(directories)
     }
 
@@ -116,6 +122,11 @@ impl ResolvedOptions {
         request.sync = self.sync;
         self.super_user.apply(&mut request);
         request.check_sync().map_err(CliError::usage)?;
+        // Paths share the limits of a job's lists with the rules and the sources, so only now is it known whether they
+        // fit. If the request has another fault, the node reports that.
+        if (1..=JOB_SOURCES_MAX).contains(&request.sync.paths.len()) && check_request(&request).is_err() {
+            request.sync.long_list = Some(long_list_of(&std::mem::take(&mut request.sync.paths))?);
+        }
         Ok(request)
     }
 }

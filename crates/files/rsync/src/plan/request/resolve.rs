@@ -1,5 +1,6 @@
 //! Turns the options of a command line into those of a transfer request.
 use std::ffi::OsStr;
+use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
 
 use dwcp_abi::options::{Opt, SEND};
@@ -10,6 +11,7 @@ use dwcp_terminal::output::plain;
 use super::lists::ListReader;
 use super::{ResolvedOptions, rules, values};
 use crate::arguments::{ParsedOptions, RsyncOptions};
+use crate::plan::places::{ListedPaths, Selections};
 
 impl RsyncOptions<SEND> {
     /// Validates the values and reads the lists, for `send` and `fetch`.
@@ -20,7 +22,7 @@ impl RsyncOptions<SEND> {
 
 impl ParsedOptions {
     /// Validates the values and reads the lists. `remote_list` is the content of a remote `--files-from`.
-    pub(crate) fn resolve(&self, remote_list: Option<&[u8]>) -> Result<ResolvedOptions, CliError> {
+    pub(crate) fn resolve(&self, remote_list: Option<&File>) -> Result<ResolvedOptions, CliError> {
         self.check_combinations()?;
         let mut resolved = ResolvedOptions { super_user: self.super_user()?, ..ResolvedOptions::default() };
         resolved.is_relative = self.has(Opt::Relative);
@@ -69,8 +71,7 @@ impl ParsedOptions {
             sync.rules.clear();
         }
         if let Some(file) = self.value(Opt::FilesFrom) {
-            let lines = reader.paths(file).map_err(|why| CliError::usage(format!("--files-from: {why}")))?;
-            resolved.listed = Some(lines.into_iter().map(|(_, line)| self.listed_path(line)).collect());
+            resolved.listed = Some(self.listed_paths(reader, file)?);
         }
         self.add_basis_directories(&mut resolved)?;
         resolved.sync.temp_dir = self.value(Opt::TempDir).map(|dir| path(dir, Opt::TempDir)).transpose()?;
@@ -78,8 +79,20 @@ impl ParsedOptions {
         Ok(resolved)
     }
 
-    /// A line of `--files-from` as a path below the source.
-    fn listed_path(&self, line: Vec<u8>) -> Vec<u8> {
+    /// Reads the list of `--files-from`.
+    fn listed_paths(&self, reader: ListReader<'_>, file: &OsStr) -> Result<Selections, CliError> {
+        let unreadable = |why| CliError::usage(format!("--files-from: {why}"));
+        let is_flat = self.was_negated(Opt::Relative) && !self.has(Opt::Relative);
+        let mut lines = reader.paths(file).map_err(unreadable)?;
+        let mut paths = ListedPaths::default();
+        while let Some((_, line)) = lines.next().map_err(unreadable)? {
+            paths.add(&self.listed_path(line, is_flat))?;
+        }
+        paths.finish()
+    }
+
+    /// A line of `--files-from` as a path below the source. `is_flat` stands for `--no-relative`.
+    fn listed_path(&self, line: &[u8], is_flat: bool) -> Vec<u8> {
         let mut components = Vec::new();
         for component in line.split(|byte| *byte == b'/') {
             // As in rsync, `..` removes the previous name, and cannot leave the source.
@@ -89,7 +102,6 @@ impl ParsedOptions {
                 components.push(component);
             }
         }
-        let is_flat = self.was_negated(Opt::Relative) && !self.has(Opt::Relative);
         if is_flat && components.len() > 1 {
             // Only the last component is kept. After a trailing slash, that means the directory's contents.
             components.retain(|component| *component != b".");

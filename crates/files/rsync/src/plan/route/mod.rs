@@ -2,6 +2,8 @@
 pub(super) mod remote_list;
 mod ssh;
 
+use std::fs::File;
+
 use dwcp_abi::options::Opt;
 use dwcp_terminal::exit::CliError;
 use dwcp_terminal::output::{self, plain};
@@ -16,8 +18,8 @@ pub trait Hosts {
     /// Whether this host's node has a configured peer of this name.
     fn is_peer(&self, name: &str) -> impl Future<Output = Result<bool, CliError>>;
 
-    /// Reads the list of a remote `--files-from`.
-    fn read_list(&self, ssh: &SshPlan, path: &[u8]) -> impl Future<Output = Result<Vec<u8>, CliError>>;
+    /// Reads the list of a remote `--files-from` into a temporary file.
+    fn read_list(&self, ssh: &SshPlan, path: &[u8]) -> impl Future<Output = Result<File, CliError>>;
 }
 
 /// The nodes that carry a job.

@@ -1,4 +1,5 @@
 //! `--files-from=HOST:PATH` and `--files-from=:PATH`, which name a list on the transfer's other host.
+use std::fs::File;
 use std::path::Path;
 
 use dwcp_abi::options::Opt;
@@ -13,7 +14,7 @@ pub(crate) async fn read(
     parsed: &ParsedOptions,
     host: Option<&Host>,
     hosts: &impl Hosts,
-) -> Result<Option<Vec<u8>>, CliError> {
+) -> Result<Option<File>, CliError> {
     // Release 0.2.0 read any name as a local file, so an existing file with a colon in its name stays local.
     let value = parsed.value(Opt::FilesFrom).filter(|value| !value.is_empty() && !Path::new(value).exists());
     let Some(Place { host: Some(named), path }) = value.map(Place::parse).transpose()? else {
