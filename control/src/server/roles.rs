@@ -140,6 +140,7 @@ const ROUTES: &[(&str, &str, Access)] = &[
     ("POST", paths::RELEASES_REPAIR, OPERATE),
     ("POST", paths::RELEASES_ROLLBACK, OPERATE),
     ("POST", paths::TRANSFERS, OPERATE),
+    ("POST", paths::TRANSFER_LISTS, OPERATE),
     ("POST", paths::TRANSFER_PAUSE_PATTERN, OPERATE),
     ("POST", paths::TRANSFER_QUOTE, OPERATE),
     ("POST", paths::TRANSFER_RESUME_PATTERN, OPERATE),
