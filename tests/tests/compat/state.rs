@@ -38,7 +38,7 @@ fn check(release: &Release, binaries: &Path) {
     disk::restore(&release.fixture(if is_first_release { "state.tar.gz" } else { FIXTURE }));
     write_large_source();
     // Only the releases up to 0.6.0 have saved dictionaries.
-    let has_dictionary = path("a/state/dictionaries").exists();
+    let has_dictionary = Path::new(&path("a/state/dictionaries")).exists();
     let expected: Value = serde_json::from_slice(&read("expected.json")).unwrap();
     let [a, b] = ['a', 'b'].map(|name| Node::start(name, binaries));
     assert_contains(&stored_state(&a), &expected["a"], "a");

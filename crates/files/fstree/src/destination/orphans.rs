@@ -337,7 +337,7 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let mut parts = Vec::new();
         // The order of a listing is unknown, so the partial files are spread among the others.
-        for number in 0..2 * LARGE_NAMES as u64 {
+        for number in 0..2 * LARGE_NAMES as u128 {
             let mut path = space.path().join(number.to_string());
             if number % 256 == 0 {
                 let names = TemporaryNames::new([2; 8]);
