@@ -71,7 +71,7 @@ impl Tunnels {
 
     /// Every operator-added tunnel.
     pub(crate) fn all_added(&self) -> impl Iterator<Item = &Tunnel> {
-        self.added.values()
+        self.added.values().map(|added| &added.tunnel)
     }
 
     /// Whether the limit of added tunnels is reached.

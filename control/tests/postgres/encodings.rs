@@ -26,6 +26,7 @@ fn fail_transfer(control: &Control, dataplane: &mut FakeDataplane, message: &str
         &Event::Finished(JobFinished {
             job,
             attempt: 1,
+            is_accepted: true,
             outcome: Outcome::Failed,
             lanes: 1,
             counts: Counts::NOTHING,

@@ -66,6 +66,6 @@ fn the_next_attempt_requires_the_peers_pin_only_after_an_acceptance() {
         let Ok(Command::Send(send)) = Command::decode(bench.jobs.next_command(0).unwrap()) else {
             panic!("no second attempt")
         };
-        assert_eq!((send.attempt, send.options.has(TreeOptions::PEER_PINNED)), (2, is_accepted));
+        assert_eq!((send.attempt, send.options.tree.has(TreeOptions::PEER_PINNED)), (2, is_accepted));
     }
 }
