@@ -36,7 +36,7 @@ fn a_peer_reads_everything_in_a_parent_but_the_own_files() {
     ));
     for options in ["", "-L", "--delete", "-a --delete"] {
         let output = pair.must(&format!(
-            "rm -rf got; mkdir -p got/state; touch got/state/old; dwcp fetch {options} b:home/ got/"
+            "rm -rf got; mkdir -p got/state; touch got/state/old; dwcp fetch {options} --exclude /log b:home/ got/"
         ));
         assert!(output.contains("own files were left out"), "{options}: {output}");
         // A mirror keeps the copy that an administrator has made.
@@ -148,13 +148,13 @@ fn the_role_of_a_caller_outlasts_a_restart() {
     pair.must("dwcp send a/state/identity.pem b:incoming/admin/; rm b/incoming/admin/identity.pem");
 
     b.kill();
-    let id = pair.must("sh operate --quiet send --detach $PWD/a/ b:incoming/job/");
+    let id = pair.must("sh operate --quiet send --detach --exclude /log $PWD/a/ b:incoming/job/");
     let id = id.lines().next().unwrap();
-    pair.must("sh operate sync -a --exclude '*.db*' --watch --detach $PWD/a/ b:incoming/watch/");
+    pair.must("sh operate sync -a --exclude /log --watch --detach $PWD/a/ b:incoming/watch/");
     a.restart();
     b.restart();
     a.until("the job has ended", || {
-        a.get(&format!("/api/v1/dwcp/transfers/{id}")).unwrap()["state"] == "succeeded"
+        a.get(&format!("/api/v1/dwcp/transfers/{id}")).unwrap()["state"] == "done"
     });
     pair.must("touch a/incoming/later");
     a.until("the watch has sent a change", || b.incoming().join("watch/incoming/later").exists());

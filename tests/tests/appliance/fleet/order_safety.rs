@@ -56,7 +56,9 @@ fn no_order_or_release_touches_the_own_files_of_a_node() {
         node.ok(&format!("exports add home {} --access read-write --members all", node.home.display()));
     }
     let identity = fs::read(lyon.home.join("state/identity.pem")).unwrap();
-    paris.until("the order is accepted", || paris.run("copy paris:home/ lyon:home/copy/ --delete").code == 0);
+    paris.until("the order is accepted", || {
+        paris.run("copy paris:home/ lyon:home/copy/ --delete --exclude /log").code == 0
+    });
     let copied = names(&lyon.home.join("copy"));
     assert!(lyon.home.join("copy/builds/v1").is_dir(), "{copied:?}");
     assert!(["state", "run", "dwcp.yaml"].iter().all(|name| !lyon.home.join("copy").join(name).exists()));
