@@ -2,7 +2,7 @@
 //! would have the node's identity, and one that could write them would have its configuration.
 use std::path::{Component, Path, PathBuf};
 
-use dwcp_config::Config;
+use dwcp_config::{Config, PostgresUrl};
 
 use crate::node::Node;
 
@@ -17,11 +17,19 @@ impl Node {
     /// The own files beside the state and runtime directories, which the dataplane knows itself.
     pub(crate) fn own_files(&self) -> Vec<OwnFile> {
         let settings = self.settings();
-        let Config { security, state, api, .. } = &settings.config;
+        let Config { security, state, api, rollout, tracing, .. } = &settings.config;
         let mut secret = dwcp_config::possible_files(settings.source.as_deref());
         // `dwcp cert renew` writes the new key, and keeps the previous one, under these names.
         secret.extend(["new", "old"].map(|ending| security.key_file.with_added_extension(ending)));
         secret.extend([&security.key_file, &state.postgres_password_file].map(PathBuf::clone));
+        // Instead of a URL, these keys may name a file with the URL and its credentials.
+        let targets = [&rollout.webhook.0, &tracing.endpoint.0].map(|target| Path::new(target.expose()));
+        secret.extend(targets.into_iter().filter(|target| target.is_absolute()).map(Path::to_owned));
+        if let Ok(PostgresUrl { client_certificate: Some(client), .. }) =
+            PostgresUrl::parse(&state.postgres_url)
+        {
+            secret.push(client.key);
+        }
         let read_only = [&security.certificate_file, &security.ca_file, &state.postgres_ca_file, &api.socket];
         // An empty path is a key that is not set, and has no absolute form.
         let own = |path: &Path, is_secret| Some(OwnFile { path: std::path::absolute(path).ok()?, is_secret });

@@ -29,6 +29,19 @@ fn assert_intact(pair: &Pair) {
 const REFUSAL: &str = "the node's own files";
 
 #[test]
+fn a_peer_reads_no_file_with_a_credential_that_the_configuration_names() {
+    let pair = exporting_its_home(Pair::start());
+    pair.must("for name in webhook collector; do echo http://127.0.0.1:9/token > b/$name; done");
+    let home = pair.b.home.display();
+    pair.b.ok(&format!(
+        "config set rollout.webhook={home}/webhook monitoring.tracing_endpoint={home}/collector"
+    ));
+    pair.a.until("the settings are in use", || pair.run("dwcp fetch b:home/webhook early/").0 != 0);
+    pair.fails("dwcp fetch b:home/webhook named/", REFUSAL);
+    pair.fails("dwcp fetch b:home/collector named/", REFUSAL);
+}
+
+#[test]
 fn a_peer_reads_everything_in_a_parent_but_the_own_files() {
     let pair = exporting_its_home(Pair::start());
     pair.must(&with_name(
