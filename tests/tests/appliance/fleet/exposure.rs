@@ -108,7 +108,7 @@ fn plant_in_settings(node: &Node) {
     let mut planted = 0;
     for key in KEYS.iter().filter(|key| key.privacy != Privacy::Public) {
         let marker = match (key.name, key.privacy) {
-            ("version" | "node.name", _) => NAME,
+            ("version" | "node.name" | "consensus.address", _) => NAME,
             (_, Privacy::Secret) => SECRET,
             (_, _) => PRIVATE,
         };
