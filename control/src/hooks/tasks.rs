@@ -131,7 +131,10 @@ impl Runner {
             return None;
         }
         let mesh = self.node.mesh();
-        let (export, below) = crate::mesh::covering(&mesh, transfer.paths.first()?.as_bytes())?;
+        let (first, below) = crate::mesh::covering(&mesh, transfer.paths.first()?.as_bytes())?;
+        // Several exports can have this directory, and the hook is that of the one that admitted the transfer.
+        let mut twins = mesh.config.exports.iter().filter(|export| export.path == first.path);
+        let export = twins.find(|export| transfer.export.as_ref() == Some(&export.name)).unwrap_or(first);
         let hook = Hook::of(export, below, &mesh.config.exports)?;
         Some(hook.with("EVENT", "transfer").with("ID", transfer.id.to_string()).with("PEER", &transfer.peer))
     }
