@@ -1,7 +1,7 @@
 //! One consistent view of the peers, exports, members and tunnels, from which a change is derived.
 use std::collections::BTreeMap;
 
-use dwcp_config::{Config, Export, ExportPeers, Overrides, Peer, Tunnel};
+use dwcp_config::{Config, Export, ExportPeers, Overrides, Peer};
 use serde_json::{Map, Value};
 
 use crate::mesh::{Membership, Mesh};
@@ -20,8 +20,6 @@ pub(crate) struct Configuration {
     /// Only the entries in here can be changed. The others are in files.
     overrides: Overrides,
     origins: BTreeMap<String, String>,
-    /// The tunnels that `dwcp tunnel add` has created.
-    added_tunnels: Vec<Tunnel>,
     /// This node's fingerprint, once the dataplane has reported it.
     own: Option<[u8; 32]>,
 }
@@ -38,24 +36,19 @@ impl Configuration {
     }
 
     fn of(node: &Node, settings: Settings) -> Self {
-        let membership = node.mesh().membership().clone();
-        let state = node.lock();
-        let (added_tunnels, own) =
-            (state.tunnels.all_added().cloned().collect(), state.dataplane.fingerprint());
-        drop(state);
-        Self { added_tunnels, own, ..Self::new(settings, membership) }
+        let own = node.lock().dataplane.fingerprint();
+        Self::new(settings, node.mesh().membership().clone(), own)
     }
 
     /// The same node with other settings.
     pub(super) fn with_settings(&self, settings: Settings) -> Self {
-        let (added_tunnels, own) = (self.added_tunnels.clone(), self.own);
-        Self { added_tunnels, own, ..Self::new(settings, self.mesh.membership().clone()) }
+        Self::new(settings, self.mesh.membership().clone(), self.own)
     }
 
-    fn new(settings: Settings, membership: Membership) -> Self {
+    fn new(settings: Settings, membership: Membership, own: Option<[u8; 32]>) -> Self {
         let Settings { config, overrides, origins, load_error, .. } = settings;
         let (mesh, is_loaded) = (Mesh::new(&config, membership), load_error.is_none());
-        Self { config, mesh, is_loaded, overrides, origins, added_tunnels: Vec::new(), own: None }
+        Self { config, mesh, is_loaded, overrides, origins, own }
     }
 
     /// A node whose entries were all added by commands. It is in a cluster with the member `lima`, `[1; 32]`.
@@ -65,7 +58,7 @@ impl Configuration {
         let config = dwcp_config::load_with(None, &[layer], std::iter::empty()).unwrap().config;
         let mesh = Mesh::new(&config, Mesh::for_test("", &[("here", ""), ("lima", "")]).membership().clone());
         let (overrides, origins) = (overrides.clone(), BTreeMap::new());
-        Self { config, mesh, is_loaded: true, overrides, origins, added_tunnels: Vec::new(), own: None }
+        Self { config, mesh, is_loaded: true, overrides, origins, own: None }
     }
 
     /// Whether this is the node itself. It can be its own peer, for example in `dwcp validate`, but that is no way in.
@@ -100,7 +93,8 @@ impl Configuration {
         peers.chain(others.map(|member| (member.name.as_str(), member.fingerprint))).collect()
     }
 
-    /// The tunnel or tunnel rule that has this name in it, and how to remove that.
+    /// The configured tunnel or tunnel rule that has this name in it, and how to remove that. A tunnel of `dwcp tunnel add`
+    /// does not count, because it is bound to its peer's fingerprint.
     pub(crate) fn tunnel_use(&self, name: &str) -> Option<String> {
         let tunnels = &self.config.tunnels;
         let mut allowed =
@@ -108,11 +102,8 @@ impl Configuration {
         if allowed.any(|allowed| allowed == name) {
             return Some(format!("tunnels.allow names the peer `{name}`: remove it there first"));
         }
-        if tunnels.listen.iter().any(|tunnel| tunnel.peer == name) {
-            return Some(format!("tunnels.listen names the peer `{name}`: remove it there first"));
-        }
-        let listen = self.added_tunnels.iter().find(|tunnel| tunnel.peer == name)?.listen;
-        Some(format!("a tunnel leads to the peer `{name}`: run `dwcp tunnel remove {listen}` first"))
+        let is_dialled = tunnels.listen.iter().any(|tunnel| tunnel.peer == name);
+        is_dialled.then(|| format!("tunnels.listen names the peer `{name}`: remove it there first"))
     }
 
     /// Whether a command has added this entry.

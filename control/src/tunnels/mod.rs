@@ -69,11 +69,6 @@ impl Tunnels {
         self.added.get(&listen)
     }
 
-    /// Every operator-added tunnel.
-    pub(crate) fn all_added(&self) -> impl Iterator<Item = &Tunnel> {
-        self.added.values().map(|added| &added.tunnel)
-    }
-
     /// Whether the limit of added tunnels is reached.
     pub(crate) fn is_full(&self) -> bool {
         self.added.len() >= ADDED_MAX

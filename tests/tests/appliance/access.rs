@@ -56,10 +56,11 @@ fn a_new_export_peer_or_hook_widens_nothing() {
     assert_fails(lyon, &add_peer("first", 'b'), 2, "--replace-identity");
     lyon.ok(&format!("{} --replace-identity", add_peer("first", 'b')));
     assert_eq!(rights(lyon, "first").len(), 4);
-    let entrance = address();
-    lyon.ok(&format!("tunnel add {entrance} first:db:5432"));
-    assert_fails(lyon, "peers remove first", 2, &format!("dwcp tunnel remove {entrance}"));
-    lyon.ok(&format!("tunnel remove {entrance}"));
+    lyon.ok("config set tunnels.allow=first:db:5432");
+    assert!(rights(lyon, "first").contains(&"connect first:db:5432 name".to_owned()));
+    assert_fails(lyon, "peers revoke first", 5, "`first:db:5432` of tunnels.allow");
+    lyon.ok("config unset tunnels.allow");
+    lyon.export("payroll", "--peer first");
     lyon.ok("peers remove first");
     lyon.ok(&format!("{} --named-only", add_peer("first", 'c')));
     lyon.ok(&add_peer("first", 'd'));
