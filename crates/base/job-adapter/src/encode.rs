@@ -100,7 +100,7 @@ pub fn start(request: &JobRequest, job: u64, attempt: u32, passes: &Passes) -> R
     let tree = tree.with(moved.without(TreeOptions::INTERMEDIATE), true);
     let tree = tree.with(passes.options(), true);
     let is_urgent = request.options.priority == dwcp_api::Priority::High;
-    let crate::JobOptions { streams, is_restricted, .. } = request.options;
+    let (streams, is_restricted) = (request.options.streams, request.options.is_restricted);
     let options = ipc::JobOptions { streams, is_urgent, is_restricted, tree };
     let (peer, destination) = (request.peer.as_bytes(), request.destination.as_bytes());
     let command = match request.direction {

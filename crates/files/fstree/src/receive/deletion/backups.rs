@@ -293,7 +293,7 @@ impl Backups {
             return Ok(());
         }
         let to = tree.directory(old, b"", split(old.path).0)?;
-        let suffix = tree.free_suffix(&to, old.path)?;
+        let suffix = tree.free_suffix(&to, old)?;
         tree.protect_earlier(&to, old, &suffix, stat)?;
         if renameat(old.directory, old.leaf, &*to, &[old.leaf, &suffix].concat()[..]).is_ok() {
             tree.note_backup(&to, old.path, &suffix);
@@ -346,8 +346,10 @@ impl BackupTree {
         }
     }
 
-    /// The suffix that gives the backup of `path` a name that is not [`Taken`].
-    fn free_suffix(&self, to: &Directory, path: &[u8]) -> Result<Vec<u8>, EntryError> {
+    /// The suffix that gives the backup of `old` a name that is neither [`Taken`] nor that of an own file.
+    fn free_suffix(&self, to: &Directory, old: Existing<'_>) -> Result<Vec<u8>, EntryError> {
+        // The only entry of a job may have another name at the destination than in its path.
+        let Existing { leaf, path, .. } = old;
         let is_taken = |suffix: &[u8]| {
             let name = [path, suffix].concat();
             let is = |taken: Taken| self.journal.contains(&taken.record(&name));
@@ -357,7 +359,7 @@ impl BackupTree {
                 found.is_ok_and(|stat| kind_of(&stat) == Some(Type::Directory))
             };
             is(Taken::Entry)
-                || self.directories.volumes.own_files.reserves(to, split(&name).1).is_some()
+                || self.directories.volumes.own_files.reserves(to, &[leaf, suffix].concat()).is_some()
                 || self.place.is_none() && is_directory()
                 || is(Taken::Backup)
                 || is(Taken::SimilarBackup) && ignores_case(to.as_fd()) != Ok(false)
@@ -412,7 +414,7 @@ impl BackupTree {
     /// Gives an entry a second name, or a copy, in the backup tree. That atomically replaces an older backup.
     fn duplicate(&mut self, old: Existing<'_>, stat: &FileStat, how: Duplicate) -> Result<(), EntryError> {
         let to = self.directory(old, b"", split(old.path).0)?;
-        let suffix = self.free_suffix(&to, old.path)?;
+        let suffix = self.free_suffix(&to, old)?;
         self.protect_earlier(&to, old, &suffix, stat)?;
         let temporary = &self.temporary[..];
         remove(&to, temporary);
