@@ -104,6 +104,9 @@ pub struct ServiceManager {
 pub fn serve(paths: &Paths, manager: ServiceManager, stopped: &dyn Fn() -> bool) -> Result<(), ServeError> {
     let _claim = lock_runtime_dir(&paths.runtime)?;
     let identity = Identity::load_or_create(&paths.state)?;
+    if let Err(error) = dwcp_fstree::close_to_other_users(&paths.state) {
+        tracing::warn!(%error, "other users can read parts of the state directory; give it the mode 0700");
+    }
     let listener = listen(paths)?;
     let streams = Arc::new(Streams::new(&paths.state));
     let failed = |source| ServeError::Socket { path: paths.runtime.join(STREAM_SOCKET), source };

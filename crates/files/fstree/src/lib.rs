@@ -39,7 +39,7 @@ pub use filters::{Filters, Side};
 pub use folded_names::fold;
 pub use hints::{hint, mention_service};
 pub use long_list::LongList;
-pub use own_files::{OwnFiles, OwnPaths};
+pub use own_files::{OwnFiles, OwnPaths, close_to_other_users};
 pub use paths::beneath::open_inside;
 pub use paths::export::ExportDirectory;
 pub use paths::inode_search::{find_moved, open_placed};

@@ -2,6 +2,7 @@
 //! by device and inode, so the path that leads to them does not matter. Their names are reserved too, because a file may
 //! be missing, or be replaced during the job. `docs/design/security.md` lists where the checks apply.
 mod snapshot;
+mod subdirectories;
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -13,6 +14,7 @@ use nix::sys::stat::{FileStat, Mode};
 
 use crate::folded_names::is_exact;
 use snapshot::{Purpose, Snapshot, Status};
+pub use subdirectories::close_to_other_users;
 
 /// The absolute paths of a node's own files. They need not exist.
 #[derive(Debug, Clone, Default)]

@@ -248,7 +248,7 @@ fn reversed_components(path: &Path) -> Vec<OsString> {
 
 /// The subdirectories that the daemons create in the state directory. Any other one is the operator's, and may hold an
 /// export, a pool or other data.
-const NODE_SUBDIRECTORIES: [&str; 21] = [
+pub(super) const NODE_SUBDIRECTORIES: [&str; 21] = [
     "attachments",
     "baselines",
     "certs",
