@@ -154,6 +154,10 @@ fn undo_commands(
         let had_value = origins.get(&name).is_some_and(is_set);
         let changed = change.changes.iter().find(|change| change.key == name);
         match changed {
+            // The node does not show a secret, so the operator has to supply the earlier one.
+            Some(KeyChange { from, .. }) if had_value && from == dwcp_config::MASK => {
+                set.push(format!("{name}=EARLIER-URL"));
+            }
             Some(KeyChange { from, .. }) if had_value => set.push(output::quoted(&format!("{name}={from}"))),
             None if had_value => {}
             _ => unset.push(key.clone()),

@@ -87,8 +87,8 @@ fn section(
         all.into_iter().filter(|(key, _)| key.starts_with(prefix)).collect::<serde_json::Map<_, _>>();
     if audience == Audience::Public {
         for (key, value) in &mut config {
-            if Privacy::of(key) != Privacy::Public && value != "" {
-                *value = dwcp_config::MASK.into();
+            if Privacy::of(key) != Privacy::Public {
+                mask(value);
             }
         }
     }
@@ -98,6 +98,16 @@ fn section(
     let origins = query.origin.then(|| origins.map(|(key, origin)| (key.clone(), origin.clone())).collect());
     let document = ConfigSection { schema: ConfigSection::SCHEMA, config: config.into(), origins };
     Ok(json(StatusCode::OK, &document))
+}
+
+/// Masks each text in a value, and keeps its structure.
+fn mask(value: &mut Value) {
+    match value {
+        Value::String(text) if !text.is_empty() => dwcp_config::MASK.clone_into(text),
+        Value::Array(items) => items.iter_mut().for_each(mask),
+        Value::Object(members) => members.values_mut().for_each(mask),
+        Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
 }
 
 /// Sets keys (`{"transport.max_streams": 512}`) or unsets them (`null`). The change is atomic and persistent.

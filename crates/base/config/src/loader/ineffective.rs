@@ -16,6 +16,10 @@ impl Loader {
         let defaults = Config::default();
         let changed: Vec<&str> = crate::reference::changed(&config, &defaults).map(|key| key.name).collect();
         for key in changed {
+            // The default paths of the certificates follow the state directory, so they can differ without being set.
+            if key.starts_with("security.tls.") && !self.is_given(key) {
+                continue;
+            }
             if let Some(reason) = disabled_by(key, &config) {
                 self.warn_about(key, format!("has no effect because {reason}"));
             }
