@@ -456,9 +456,10 @@ groups:
           summary: "Members that have signed conflicting messages: {{ $value }}"
           runbook_url: docs/runbook.md#dwcpbyzantinemember
       - alert: DWCPCpuHigh
+        # `rate` falls short if the sample at either end of its window is missing, and `deriv` does not.
         expr: >-
-          (rate(process_cpu_seconds_total[5m]) + rate(dwcp_dataplane_cpu_seconds_total[5m])) / last_over_time(dwcp_cpu_limit_cores[5m]) > 0.8
-          or rate(process_cpu_seconds_total{job=~"dwcp.*"}[5m]) > 0.8
+          (deriv(process_cpu_seconds_total[5m]) + deriv(dwcp_dataplane_cpu_seconds_total[5m])) / last_over_time(dwcp_cpu_limit_cores[5m]) > 0.8
+          or deriv(process_cpu_seconds_total{job=~"dwcp.*"}[5m]) > 0.8
         for: 5m
         labels: {severity: warning, priority: P1}
         annotations:
