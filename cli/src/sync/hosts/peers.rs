@@ -86,7 +86,8 @@ fn rule_out_peer(context: &Context, name: &str, obstacle: Obstacle) -> Result<()
         .iter()
         .any(|list| list.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied));
     // The package closes its directories to ordinary users, but a node that has never run has never had a peer.
-    if is_closed && files.are_default && matches!(obstacle, Obstacle::Stopped) && !has_default_node_run() {
+    // The obstacle proves nothing here, because a socket's path in a closed directory is forbidden even if it is absent.
+    if is_closed && files.are_default && !has_default_node_run() {
         return Ok(());
     }
     if is_closed || configured.is_none() || matches!(obstacle, Obstacle::Forbidden) {
