@@ -39,7 +39,7 @@ fn rsync_takes_over_whatever_the_status_of_a_forced_command() {
         for STATUS in 0 1 255; do
             export STATUS
             rsync -a s/ far:d; diff -r s d
-            rsync -a --files-from=:list far:s/ listed; test "$(ls listed)" = a
+            rsync -a --files-from=:list far:s/ listed/; test "$(ls listed)" = a
             exits 3 dwcp sync -a s/ far:d 2> errors; grep 'did not start a temporary node.*gate: not rsync' errors
             rm -r d listed
         done"#,

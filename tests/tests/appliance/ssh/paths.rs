@@ -79,7 +79,7 @@ fn a_backslash_escapes_only_a_wildcard() {
     ] {
         host.must(&format!(
             "dwcp sync -a source/ 'far:{typed}/'; diff -r source '{name}'
-             dwcp sync -aI --backup-dir=attic source/ 'far:{typed}/'; test -f '{name}/attic/a'
+             echo more >> source/a; dwcp sync -a --backup-dir=attic source/ 'far:{typed}/'; test -f '{name}/attic/a'
              for last in a '?'; do dwcp sync 'far:{typed}/'\"$last\" pulled; rm pulled; done"
         ));
     }
