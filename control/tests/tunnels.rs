@@ -201,10 +201,12 @@ fn added_tunnel_does_not_lead_to_another_machine_with_its_peers_name() {
     let site = Site::new();
     let mut control = site.start();
     assert_eq!(control.request("POST", TUNNELS, DATABASE).status, 201);
-    let other = format!(r#"{{"identity": "sha256:{}"}}"#, "ab".repeat(32));
-    assert_eq!(control.request("PUT", "/api/v1/dwcp/peers/paris", &other).status, 200);
     control.kill();
     drop(control);
+    let file = site.path("dwcp.yaml");
+    let other = format!("sha256:{}", "ab".repeat(32));
+    let replaced = std::fs::read_to_string(&file).unwrap().replace(crate::support::IDENTITY, &other);
+    std::fs::write(file, replaced).unwrap();
 
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();

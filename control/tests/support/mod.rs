@@ -15,7 +15,7 @@ use std::process::Command;
 use dwcp_testkit::{Daemon, Need, Process, process, require, until};
 use serde_json::Value;
 
-const IDENTITY: &str = "sha256:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
+pub(crate) const IDENTITY: &str = "sha256:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
 /// A directory with everything that a control needs.
 pub(crate) struct Site {

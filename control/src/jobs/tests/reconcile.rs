@@ -63,6 +63,9 @@ fn the_next_attempt_requires_the_peers_pin_only_after_an_acceptance() {
         bench.commands();
         bench.jobs.resume(id);
         bench.advance(1);
+        while !matches!(Command::decode(bench.jobs.next_command(0).unwrap()), Ok(Command::Send(_))) {
+            bench.jobs.handle_command_taken(0);
+        }
         let Ok(Command::Send(send)) = Command::decode(bench.jobs.next_command(0).unwrap()) else {
             panic!("no second attempt")
         };
