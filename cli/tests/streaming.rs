@@ -1,6 +1,7 @@
 //! Tests streaming `send` and `fetch` against a fake dataplane.
 use std::fs::File;
 use std::io::{Read, Write};
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Mutex;
@@ -72,7 +73,8 @@ fn the_command_reads_its_own_descriptors() {
     let mut command = daemon.command(&["send", "/dev/stdin", "berlin:in/dump"]);
     let ran = Ran::of(command.stdin(File::open(&dump).unwrap()));
     assert_eq!(ran.code, 0, "{}", ran.stderr);
-    assert_eq!(came.try_recv().unwrap(), b"\x03\0\0\0all\0\0\0\0");
+    let mode = (dump.metadata().unwrap().mode() & 0o777).to_le_bytes();
+    assert_eq!(came.try_recv().unwrap(), [&b"\x03\0\0\0all\0\0\0\0\0"[..], &mode].concat());
     let request = daemon.requests.try_iter().find(|request| request.line == CREATE).unwrap();
     let body: serde_json::Value = serde_json::from_str(&request.body).unwrap();
     assert_eq!(body["sources"][0], "-");
@@ -92,7 +94,9 @@ fn program_output_is_complete_only_if_it_succeeds() {
         let (daemon, came) = node(b"", state);
         let ran = daemon.run(&["send", "-", "berlin:in/dump", "--", "/bin/sh", "-c", script]);
         assert_eq!(ran.code, i32::from(error.is_some()), "{}", ran.stderr);
-        assert_eq!(came.try_recv().unwrap(), all, "{script}");
+        // A complete stream ends with the mode, which depends on the umask.
+        let (came, mode_bytes) = (came.try_recv().unwrap(), if error.is_none() { 4 } else { 0 });
+        assert_eq!(&came[..came.len() - mode_bytes], all, "{script}");
         assert!(ran.stderr.contains(error.unwrap_or_default()), "{}", ran.stderr);
     }
 }

@@ -170,7 +170,8 @@ async fn the_client_reconnects_after_a_control_restart() {
     let script = |mut node: Node| {
         let mut came = Vec::new();
         node.program().read_to_end(&mut came).unwrap();
-        assert_eq!(came, b"\x03\0\0\0all\0\0\0\0");
+        // The last four bytes are the mode, which depends on the umask.
+        assert_eq!(&came[..came.len() - 4], b"\x03\0\0\0all\0\0\0\0\0");
         // The connection breaks in the middle of a report.
         node.reports().write_all(b"fff\r\nevent: progress").unwrap();
         node.restart_control();
