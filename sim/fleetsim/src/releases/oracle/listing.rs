@@ -108,9 +108,15 @@ fn check_failures(context: &mut Context<'_>, destinations: &[ReleaseDestination]
         let mut shown = destinations
             .iter()
             .filter_map(|it| it.failed.as_ref().filter(|it| it.order == release.id)?.failure.as_ref());
+        // No record has the hook's output, so the hub is sure to have it only if it can ask one of the sites.
+        let can_ask = world.nodes.iter().enumerate().any(|(index, node)| {
+            let has_run = world.now_ms() - node.started_ms > REPORT_MS;
+            failed.contains(&&node.name) && world.is_connected(index) && has_run
+        });
+        let output = format!("cannot load build {build}");
         let is_shown = shown.any(|it| {
             failed.iter().all(|site| it.sites.contains(site))
-                && it.hook_output == Some(format!("cannot load build {build}"))
+                && (!can_ask || it.hook_output.as_ref() == Some(&output))
         });
         context.require(is_shown, "a failure is no longer visible", (release.id, failed));
     }
