@@ -400,7 +400,8 @@ mod tests {
     #[test]
     fn a_secret_key_is_stored_but_never_shown() {
         let secret_keys: Vec<_> = KEYS.iter().filter(|key| key.privacy == Privacy::Secret).collect();
-        assert!(!secret_keys.is_empty());
+        let names: Vec<_> = secret_keys.iter().filter_map(|key| key.name.rsplit('.').next()).collect();
+        assert_eq!(names, crate::secrets::SECRET_NAMES);
         for key in secret_keys {
             let [mut config, mut other] = [Config::default(), Config::default()];
             let refusal = key.read_text(&mut config, "s3cret.example/s3cret").unwrap_err();

@@ -2,10 +2,11 @@
 //! error messages and stored audit records quote.
 use std::fmt;
 
-use crate::keys::{KEYS, Privacy};
-
 /// What is shown in place of a secret.
 pub const MASK: &str = "***";
+
+/// The last part of the name of each secret key.
+pub(crate) const SECRET_NAMES: [&str; 2] = ["webhook", "tracing_endpoint"];
 
 /// The text of a setting that may be a credential. It implements neither `Display` nor `Serialize`, and `Debug` masks
 /// it, so it reaches a log or a response only through a call of [`Self::expose`].
@@ -45,8 +46,7 @@ pub(crate) fn shorten(text: &str) -> String {
 #[must_use]
 pub fn mask_secret_settings(text: &str) -> String {
     let lowercase = text.to_ascii_lowercase();
-    let secret_keys = KEYS.iter().filter(|key| key.privacy == Privacy::Secret);
-    let names = secret_keys.filter_map(|key| key.name.rsplit('.').next());
+    let names = SECRET_NAMES.into_iter();
     let ends = names.flat_map(|name| lowercase.match_indices(name).map(|(start, name)| start + name.len()));
     match ends.filter(|end| text[*end..].starts_with([':', '=', ' '])).min() {
         Some(end) => format!("{}: {MASK}", &text[..end]),
