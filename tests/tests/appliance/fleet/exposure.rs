@@ -43,7 +43,7 @@ fn a_marker_reaches_only_those_who_have_a_right_to_it() {
         ("/metrics", PRIVATE),
         ("/metrics", NAME),
         ("/api/v1/dwcp/status", PRIVATE),
-        ("/api/v1/dwcp/amst/config?origin=true", PRIVATE),
+        ("/api/v1/dwcp/amst/config", NAME),
         ("/api/v1/dwcp/transfers", PRIVATE),
     ] {
         assert!(
@@ -56,11 +56,13 @@ fn a_marker_reaches_only_those_who_have_a_right_to_it() {
 
     for (node, api) in [(hub, &api[0]), (failing_shop, &api[1])] {
         assert_absent(&responses(api, node, Some(NOBODY)), &[SECRET, PRIVATE, OUTPUT]);
-        assert_absent(&[report(node, "--redact")], &[SECRET, PRIVATE, OUTPUT, NAME, "paris", "lyon"]);
+        assert_absent(&[report(node, "--redact")], &[SECRET, PRIVATE, OUTPUT, NAME, "paris\"", "lyon"]);
     }
     let scraped = get(&format!("127.0.0.1:{metrics_port}"), "/metrics", Some(NOBODY));
     assert!(scraped.contains(r##"dwcp_release_sites{destination="#1",state="hook_failed"} 1"##), "{scraped}");
     assert_absent(&[("the port of the metrics".into(), scraped)], &[SECRET, PRIVATE, OUTPUT]);
+    let transport = get(&api[0], "/api/v1/dwcp/amst/config?origin=true", Some(NOBODY));
+    assert_absent(&[("the transport's settings".into(), transport)], &[NAME, ".yaml"]);
     let health = get(&api[0], "/health", Some(NOBODY));
     assert!(health.contains(r#""error":"the configuration is invalid""#), "{health}");
     assert!(report(hub, "--redact").1.contains("about rollout.webhook"));
@@ -109,6 +111,7 @@ fn plant_in_settings(node: &Node) {
     for key in KEYS.iter().filter(|key| key.privacy != Privacy::Public) {
         let marker = match (key.name, key.privacy) {
             ("version" | "node.name" | "consensus.address", _) => NAME,
+            ("transport.uplinks" | "transport.rdma_device", _) => NAME,
             (_, Privacy::Secret) => SECRET,
             (_, _) => PRIVATE,
         };
