@@ -197,7 +197,7 @@ pub(crate) enum CircuitBreaker {
 /// Arguments of `report`.
 #[derive(Debug, Args)]
 pub(crate) struct Report {
-    /// Redact addresses, paths, and the names of nodes, peers and exports
+    /// Replace all names, addresses, paths and messages with placeholders
     #[arg(long)]
     pub(crate) redact: bool,
     /// Output file [default: dwcp-report.tar]

@@ -105,8 +105,15 @@ pub(super) async fn set_entry(
     name: &str,
     entry: Option<Value>,
 ) -> Result<Code, CliError> {
-    let change = context.client()?.set_entry(pattern, name, entry.as_ref()).await;
-    report(context, &change.map_err(as_configuration)?)
+    let change =
+        context.client()?.set_entry(pattern, name, entry.as_ref()).await.map_err(as_configuration)?;
+    // A repeated removal succeeds, but a mistyped name must not look as if the access had ended.
+    if entry.is_none() && change.changes.is_empty() {
+        let subject = if pattern == dwcp_api::paths::PEER_PATTERN { "peer" } else { "export" };
+        context
+            .note(&format!("no {subject} is called {}; `dwcp {subject}s` lists them", output::plain(name)));
+    }
+    report(context, &change)
 }
 
 /// Prints only the effective value.

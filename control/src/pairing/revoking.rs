@@ -41,6 +41,7 @@ impl PairingHandle {
                 // This needs no record, because a node that was rebuilt from a backup has its peers but not its invitations.
                 let exports: Vec<&str> = before.config.exports.iter().map(|it| it.name.as_str()).collect();
                 take_exports(&edit, &ledger, &node, &exports)?;
+                make_named_only(&edit, &node)?;
                 indices.extend(
                     (0..ledger.invitations.len()).filter(|at| is_held_by(&ledger.invitations[*at], &node)),
                 );
@@ -102,6 +103,19 @@ fn take_exports(
             changes.insert(format!("peers.{}", peer.name), None);
         }
         Ok(changes)
+    })
+}
+
+/// Takes from a peer what is open to all peers, and keeps it out of later exports that do not name it. A peer that a file
+/// defines cannot be changed, so the check after the revocation reports its remaining rights.
+fn make_named_only(edit: &ConfigEdit<'_>, node: &[u8; 32]) -> Result<(), ApiError> {
+    configure(edit, Persist::Yes, |configuration| {
+        let Some(peer) = configuration.peer(node) else { return Ok(Changes::new()) };
+        if peer.named_only || !configuration.is_changeable("peers", &peer.name) {
+            return Ok(Changes::new());
+        }
+        let entry = configuration.entry_with("peers", &peer.name, "named_only", true.into())?;
+        Ok(Changes::from([(format!("peers.{}", peer.name), Some(entry))]))
     })
 }
 

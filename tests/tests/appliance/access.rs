@@ -60,6 +60,11 @@ fn a_new_export_peer_or_hook_widens_nothing() {
     assert!(rights(lyon, "first").contains(&"connect first:db:5432 name".to_owned()));
     assert_fails(lyon, "peers revoke first", 5, "`first:db:5432` of tunnels.allow");
     lyon.ok("config unset tunnels.allow");
+    // A revoked peer has lost what is open to all peers, and does not count as present for a new export.
+    lyon.export("later", "");
+    assert!(rights(lyon, "first").is_empty());
+    let mistyped = lyon.run("exports remove latre");
+    assert!(mistyped.stderr.contains("no export is called latre"), "{mistyped:?}");
     lyon.export("payroll", "--peer first");
     lyon.ok("peers remove first");
     lyon.ok(&format!("{} --named-only", add_peer("first", 'c')));
