@@ -31,6 +31,8 @@ fn trees_and_streams_arrive_on_an_object_store_with_a_note_about_metadata() {
     let quirks =
         Quirks { sequential: true, metadata_error: Some(Errno::EPERM), owner: 1234, ..Quirks::default() };
     let Some(mock) = Mock::mount(&mount, quirks) else { return };
+    // A spool directory that exists when a job starts is among the node's own files, but the job must still use it.
+    fs::create_dir_all(receiver.root.join("state/spool")).unwrap();
     let source = directory.path().join("tree");
     tree(&source, &[0, 5000, 200_000, 3_000_001]);
     sender.send(1, &[&source], "data/bucket/");

@@ -73,7 +73,7 @@ impl SpoolDirectory {
             return Ok(Arc::clone(directory));
         }
         let path = self.path.as_ref().ok_or(Errno::ENOENT)?;
-        volumes.adopt(open_directory(AT_FDCWD, path.as_os_str().as_bytes(), Links::Follow)?)
+        volumes.adopt_spool(open_directory(AT_FDCWD, path.as_os_str().as_bytes(), Links::Follow)?)
     }
 }
 

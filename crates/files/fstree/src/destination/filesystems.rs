@@ -115,6 +115,15 @@ impl Volumes {
         if self.own_files.contains(status) {
             return Err(OWN_FILE);
         }
+        self.register(status, descriptor)
+    }
+
+    /// As [`Volumes::adopt`], for the spool directory. It is among the own files, but the node has chosen it, and not the job.
+    pub(super) fn adopt_spool(&mut self, descriptor: OwnedFd) -> Result<Arc<Directory>, Errno> {
+        self.register(&fstat(&descriptor)?, descriptor)
+    }
+
+    fn register(&mut self, status: &FileStat, descriptor: OwnedFd) -> Result<Arc<Directory>, Errno> {
         let device = status.st_dev;
         let volume = self.index(&descriptor, device)?;
         if let Some(tag) = self.unannounced_tag.take() {
