@@ -20,6 +20,7 @@ pub(crate) fn without_list(mut arguments: Vec<OsString>) -> Vec<OsString> {
 }
 
 const LISTS: &[&str] = &[
+    "dwcp access",
     "dwcp audit",
     "dwcp config preset",
     "dwcp datasets pools",
