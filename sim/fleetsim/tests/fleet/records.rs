@@ -284,7 +284,10 @@ fn mutated_records_cause_no_panic() {
         };
         let mut record = group.record.clone();
         assert_eq!(record.apply(Event::Tick(tick), 0).is_ok(), group.record.candidate.is_some());
-        assert!(catalog.update("n0", record).changes.len() <= 3 && catalog.verdicts(group, 0).len() <= 3);
+        // The source of a release is not among its sites, unless a mutation has changed the source's name.
+        let is_hub_a_source = record.active().all(|release| release.order.sources == ["n0"]);
+        assert!(catalog.verdicts(group, 0).len() <= if is_hub_a_source { 3 } else { 4 }, "{record:?}");
+        assert!(catalog.update("n0", record).changes.len() <= 3);
     }
     assert!((100..1900).contains(&accepted), "{accepted}");
 }
