@@ -5,7 +5,8 @@
 //! ([`key`]) has no recent dictionary, the pack becomes a sample for the training thread ([`trainer`]).
 //!
 //! Dictionaries and samples contain fragments of files, whose deletion they must not outlast for long. They are therefore
-//! only in memory, and both nodes drop them after [`UNCONFIRMED_AGE_MAX`].
+//! only in memory, and both nodes drop them after [`UNCONFIRMED_AGE_MAX`]. The files of earlier releases ([`store`])
+//! expire in the same way.
 //!
 //! A dictionary is sent to a peer once it would have saved as many bytes as it takes to send. It is used after the peer
 //! acknowledges it. A pack that is resent for any reason uses no dictionary, and the peer is then assumed to have none.
@@ -29,6 +30,7 @@ pub use table::TrainedDictionary;
 use crate::UNCONFIRMED_AGE_MAX;
 use dwcp_sys::identity::Fingerprint;
 use key::{Class, DictionaryKey};
+use store::Saved;
 use table::Shared;
 use trainer::{Trainer, TrainingSample};
 
@@ -99,14 +101,15 @@ impl Dictionaries {
     /// Fails if the thread cannot be spawned.
     pub fn open(state: &Path) -> io::Result<Self> {
         let shared = Shared::default();
-        for (at, kind, dictionary) in store::take_saved(state) {
+        let saved = Saved::below(state);
+        for (at, kind, dictionary) in saved.load() {
             if shared.has_capacity_for(kind) {
                 shared.put(kind, TrainedDictionary::new(dictionary, at).map(Arc::new), at);
             }
         }
         let (samples, queue) = bounded(SAMPLE_QUEUE_MAX);
         let received = Received::default();
-        let learner = Trainer::new(shared.clone(), received.clone());
+        let learner = Trainer::new(shared.clone(), received.clone(), saved);
         thread::Builder::new().name("dictionaries".into()).spawn(move || learner.run(&queue))?;
         Ok(Self { shared, samples, received })
     }

@@ -38,7 +38,8 @@ fn documents_for(holder: Holder) -> DictionaryKey {
 
 /// Trains as the training thread does, but on the calling thread.
 fn learn(dictionaries: &Dictionaries) -> (Trainer, ContentId) {
-    let mut learner = Trainer::new(dictionaries.shared.clone(), dictionaries.received.clone());
+    let mut learner =
+        Trainer::new(dictionaries.shared.clone(), dictionaries.received.clone(), Saved::default());
     let kind = documents_for(paris(1));
     let packs = (0..).map(|number| pack("a.json", document(number).as_bytes()));
     let samples = packs.take(1000).find_map(|pack| learner.note(kind, &pack)).expect("that is enough");
@@ -65,7 +66,7 @@ fn dictionary_serves_only_its_peer_and_is_never_saved() {
 }
 
 #[test]
-fn saved_dictionaries_are_loaded_if_they_are_valid_and_then_deleted() {
+fn saved_dictionaries_are_loaded_if_they_are_valid_and_stay_until_they_expire() {
     let trained = Dictionaries::default();
     let (_, id) = learn(&trained);
     let learned = trained.shared.learned(documents_for(paris(1))).unwrap();
@@ -78,7 +79,11 @@ fn saved_dictionaries_are_loaded_if_they_are_valid_and_then_deleted() {
         fs::write(directory.join(name), learned.dictionary().bytes()).unwrap();
         let dictionaries = Dictionaries::open(space.path()).unwrap();
         assert_eq!(dictionaries.suited(paris(1), &pack("a.json", b"{}"), DAY).is_some(), is_valid);
-        assert!(!directory.exists());
+        let mut trainer = Trainer::new(Shared::default(), Received::default(), Saved::below(space.path()));
+        for (age, files) in [(UNCONFIRMED_AGE_MAX - DAY, 1), (UNCONFIRMED_AGE_MAX + DAY, 0)] {
+            trainer.expire(SystemTime::now() + age);
+            assert_eq!(fs::read_dir(&directory).unwrap().count(), files);
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use dwcp_compression::{Dictionary, SAMPLE_BYTES_MAX, train};
 use dwcp_sys::scheduling::lower_priority;
 
 use super::key::DictionaryKey;
+use super::store::Saved;
 use super::table::{Shared, TrainedDictionary};
 use super::{Received, has_expired};
 
@@ -24,6 +25,7 @@ pub(super) struct TrainingSample {
 pub(super) struct Trainer {
     shared: Shared,
     received: Received,
+    saved: Saved,
     sample_sets: HashMap<DictionaryKey, SampleSet>,
     sequence: u64,
 }
@@ -46,8 +48,8 @@ const SAMPLE_SETS_MAX: usize = 8;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Trainer {
-    pub(super) fn new(shared: Shared, received: Received) -> Self {
-        Self { shared, received, sample_sets: HashMap::new(), sequence: 0 }
+    pub(super) fn new(shared: Shared, received: Received, saved: Saved) -> Self {
+        Self { shared, received, saved, sample_sets: HashMap::new(), sequence: 0 }
     }
 
     /// Runs until the channel closes.
@@ -71,6 +73,7 @@ impl Trainer {
     }
 
     pub(super) fn expire(&mut self, now: SystemTime) {
+        self.saved.expire(now);
         self.sample_sets.retain(|_, set| !set.first_at.is_some_and(|at| has_expired(at, now)));
         self.shared.expire(now);
         // The peer must have stopped using its dictionary by then.
