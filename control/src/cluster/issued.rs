@@ -37,12 +37,9 @@ pub(super) fn record(
         .map_err(|error| failure(&error))
 }
 
-/// The time until which an unused invitation of this node admits a node, if there is one.
+/// The time until which an unused invitation of this node admits a node, if there is one. With a partial copy of
+/// the cluster's state, an invitation that is not known to be used counts as unused.
 pub(crate) fn open_until(edit: &ConfigEdit<'_>, local: &LocalMember) -> Result<Option<Timestamp>, ApiError> {
-    // A partial copy of the cluster's state does not tell which invitations are used.
-    if local.roster().is_partial {
-        return Ok(None);
-    }
     let latest = open(edit, local)?.iter().map(|invitation| invitation.expires_at).max();
     Ok(latest.map(|expires_at| Timestamp::from_unix_ms(expires_at * 1000)))
 }
