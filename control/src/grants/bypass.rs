@@ -108,9 +108,10 @@ fn between<'a>(
 
 /// The nodes that could read `through`, but that neither `guarded` nor its `within` admits.
 fn outside_readers<'a>(configuration: &'a Configuration, through: &Export, guarded: &Export) -> Vec<&'a str> {
-    let Some(within) = guarded.within.as_ref().filter(|_| through.access != Access::Write) else {
+    if through.access == Access::Write {
         return Vec::new();
-    };
+    }
+    let Some(within) = &guarded.within else { return Vec::new() };
     let (mesh, is_readable) = (&configuration.mesh, guarded.access != Access::Write);
     // `within` limits only members, so a configured peer may read whatever lists it.
     let peers = configuration.config.peers.iter().filter(|peer| {

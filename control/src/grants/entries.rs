@@ -98,7 +98,7 @@ fn export_entry(current: &Configuration, name: &str, request: &Keys, removed_pee
         entry.remove("hook_timeout");
     }
     entry.extend(request.clone());
-    // An empty value clears a key. It is not stored, because an older release may not know the key.
+    // An empty value clears a key, and an absent key means the same.
     entry.retain(|key, value| !(CLEARABLE.contains(&key.as_str()) && is_empty(value)));
     entry
 }

@@ -138,8 +138,11 @@ impl Configuration {
     /// Uploads to a second export of a directory would not run the hook of the first.
     fn check_hook_kept(&self, terms: &Terms) -> Result<(), String> {
         let Terms { export, path, access, .. } = terms;
+        if access == "read" {
+            return Ok(());
+        }
         let has_hook = |other: &&Export| other.path == Path::new(path) && runs_hook(other);
-        let Some(other) = self.config.exports.iter().find(has_hook).filter(|_| access != "read") else {
+        let Some(other) = self.config.exports.iter().find(has_hook) else {
             return Ok(());
         };
         Err(format!(

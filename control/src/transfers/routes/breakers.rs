@@ -69,7 +69,7 @@ pub(crate) async fn reset(
     });
     let Some(previous) = previous else {
         let name: String = peer.unwrap_or_default().chars().filter(|c| !c.is_control()).take(64).collect();
-        let near = node.lock().peers.nearest(&name).filter(|_| audience == Audience::Reader);
+        let near = if audience == Audience::Reader { node.lock().peers.nearest(&name) } else { None };
         let detail = format!("no peer is called '{name}'");
         let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown peer", detail);
         return Err(failure.with_nearest(near.as_deref()));

@@ -137,8 +137,10 @@ impl CliError {
 
     /// Replaces the hint with one that says what becomes of a job. The advice for a missing right still applies.
     pub fn with_fate(self, fate: &str) -> Self {
-        let advice = self.hint.as_deref().filter(|_| self.code == Code::Permission);
-        let hint = advice.map_or_else(|| fate.to_owned(), |advice| format!("{advice}; {fate}"));
+        let hint = match &self.hint {
+            Some(advice) if self.code == Code::Permission => format!("{advice}; {fate}"),
+            Some(_) | None => fate.to_owned(),
+        };
         self.with_hint(hint)
     }
 
