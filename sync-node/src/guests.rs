@@ -1,8 +1,10 @@
 //! Runs the requests of `dwcp vm` on a thread, so that heartbeats and lanes continue while they block.
-use std::sync::mpsc;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use dwcp_vm::libvirt::{Request, Server};
+use tokio::sync::Notify;
 
 use crate::Failure;
 use crate::link::LinkEnd;
@@ -12,6 +14,7 @@ use crate::message::Message;
 #[derive(Default)]
 pub(crate) struct GuestThread {
     running: Option<Running>,
+    replaced: Arc<Notify>,
 }
 
 struct Running {
@@ -25,20 +28,30 @@ impl GuestThread {
     pub(crate) fn submit(&mut self, request: Request, link: &LinkEnd) -> Result<(), Failure> {
         let running = match &mut self.running {
             Some(running) => running,
-            empty => empty.insert(start(link)?),
+            empty => empty.insert(start(link, Arc::clone(&self.replaced))?),
         };
         running.requests.try_send(request).map_err(|_| Failure::general("it received too many requests"))
     }
+
+    /// Completes if the near host has connected again. Its new connection waits for the guest's lock until this node ends.
+    pub(crate) async fn replaced(&self) {
+        self.replaced.notified().await;
+    }
 }
 
-fn start(link: &LinkEnd) -> Result<Running, Failure> {
+fn start(link: &LinkEnd, replaced: Arc<Notify>) -> Result<Running, Failure> {
     let (requests, queued) = mpsc::sync_channel(1);
     let (ending, ended) = mpsc::channel();
     let sender = link.sender();
     let serve = move || {
         let mut server = Server::default();
-        for request in queued {
-            sender.blocking_send(Message::GuestResponse(Box::new(server.handle(request))));
+        loop {
+            match queued.recv_timeout(CHECK_INTERVAL) {
+                Ok(request) => sender.blocking_send(Message::GuestResponse(Box::new(server.handle(request)))),
+                Err(RecvTimeoutError::Timeout) if server.is_replaced() => replaced.notify_one(),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
         }
         drop(server);
         drop(ending);
@@ -57,3 +70,5 @@ impl Drop for GuestThread {
         let _ = ended.recv_timeout(Duration::from_secs(1));
     }
 }
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);

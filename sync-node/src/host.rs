@@ -104,6 +104,7 @@ impl Host {
                     }
                     continue;
                 }
+                () = replaced(self.guests.as_ref()) => return Ok(()),
                 failure = self.rings.drain() => return Err(failure),
                 failure = self.node.failure() => return Err(failure),
             };
@@ -122,6 +123,13 @@ impl Host {
                 Event::Message(_) | Event::Noise(_) => return Err(unexpected()),
             }
         }
+    }
+}
+
+async fn replaced(guests: Option<&GuestThread>) {
+    match guests {
+        Some(guests) => guests.replaced().await,
+        None => std::future::pending().await,
     }
 }
 

@@ -21,6 +21,7 @@ pub mod storage_concurrency;
 
 pub use descriptor_table::grow_descriptor_table;
 pub use directory::protecting_rules;
+pub use dwcp_dataplane::sync_node::Providers;
 pub use failure::Failure;
 pub use home::HOME_OPTION;
 pub use host::{NO_TERMINAL, SUBCOMMAND, serve};

@@ -15,7 +15,7 @@ use dwcp_dataplane::connector::{ConnectorConfig, Direction, LaneParameters, Peer
 use dwcp_dataplane::ipc::{Embedded, EmbeddedSettings, Scale};
 use dwcp_dataplane::network::handover::Handover;
 use dwcp_dataplane::runtime_config;
-use dwcp_dataplane::sync_node::{LocalSources, Temporary};
+use dwcp_dataplane::sync_node::{LocalSources, Providers, Temporary};
 use dwcp_sys::identity::Identity;
 use dwcp_sys::state_files::InMemory;
 use dwcp_sys::{limits, threads};
@@ -132,6 +132,12 @@ impl Node {
     pub(crate) fn socket(&self) -> PathBuf {
         let name = join::socket_name(self.dataplane().lane_parameters().instance);
         self.directory.as_ref().map_or_else(|| self.state.join(&name), |directory| directory.join(&name))
+    }
+
+    /// The sources of its own jobs that are not files.
+    #[must_use]
+    pub fn providers(&self) -> Providers {
+        self.dataplane().temporary().providers.clone()
     }
 
     /// Makes its jobs and lanes respect the peer's limit on open files. Call it before [`Self::set_peer`].

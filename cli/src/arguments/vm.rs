@@ -1,5 +1,4 @@
 //! Arguments of `dwcp vm`.
-use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -46,6 +45,20 @@ pub(crate) enum Vm {
         #[arg(short, long, alias = "force")]
         yes: bool,
     },
+    /// Boot a throwaway copy of this host's standby without a network, and report whether it runs
+    Rehearse {
+        /// The guest's name
+        guest: String,
+        /// How long the copy must run, unless its guest agent answers earlier
+        #[arg(long, value_name = "DURATION", value_parser = parse_age, default_value = "30s")]
+        duration: Duration,
+    },
+    /// Fail if a standby of the guest has been started; libvirt's hook runs this
+    #[command(hide = true)]
+    CheckStart {
+        /// The guest's name
+        guest: String,
+    },
     /// Drop this host's record of a guest; the guest and its disks stay
     Forget {
         /// The guest's name
@@ -58,7 +71,7 @@ pub(crate) enum Vm {
 pub(crate) struct VmList {
     /// Show only this guest
     pub(crate) guest: Option<String>,
-    /// Exit with 1 if a guest has a conflict, or no standby as recent as this, such as 90m
+    /// Exit with 1 if a guest has a conflict, or no intact standby as recent as this, such as 90m
     #[arg(long, value_name = "AGE", value_parser = parse_age)]
     pub(crate) max_age: Option<Duration>,
 }
@@ -77,10 +90,10 @@ pub(crate) struct VmOptions {
     pub(crate) overwrite: bool,
     /// The remote shell [default: ssh]
     #[arg(short = 'e', long, value_name = "COMMAND")]
-    pub(crate) rsh: Option<OsString>,
+    pub(crate) rsh: Option<String>,
     /// The command that runs dwcp at the destination, such as 'sudo dwcp'
     #[arg(long, value_name = "COMMAND")]
-    pub(crate) dwcp_path: Option<OsString>,
+    pub(crate) dwcp_path: Option<String>,
     /// Copy DWCP to the destination first, if it has none
     #[arg(long, conflicts_with = "dwcp_path")]
     pub(crate) install_remote: bool,

@@ -209,6 +209,11 @@ impl Pair {
         &self.started.write
     }
 
+    /// The near node's sources that are not files.
+    pub(crate) fn providers(&self) -> &dwcp_sync_node::Providers {
+        &self.started.providers
+    }
+
     /// The version of the requests of `dwcp vm` that the far end serves.
     pub(crate) fn guest_protocol(&self) -> Option<u32> {
         self.started.guests.as_ref().map(|guests| guests.protocol)

@@ -43,6 +43,7 @@ pub(super) struct Started {
     pub(super) features: u64,
     /// The near node's state directory.
     pub(super) state: PathBuf,
+    pub(super) providers: dwcp_sync_node::Providers,
     /// It is set if the far end serves `dwcp vm`.
     pub(super) guests: Option<Box<Guests>>,
 }
@@ -154,6 +155,7 @@ async fn serve_local(plan: &SessionSetup, channels: Channels) -> Result<Infallib
         write: paths.write.clone(),
         features: near.offer().features(),
         state: near.state(),
+        providers: near.providers(),
         guests: None,
     };
     let (far, mut far_rings) =
@@ -214,6 +216,7 @@ async fn serve_remote(
         write: prepared.write.clone(),
         features: prepared.attached.map_or(0, |offer| offer.features()),
         state: near.state(),
+        providers: near.providers(),
     };
     let activity = watch::Sender::<Activity>::default();
     let answers = watch::Sender::<Answers>::default();

@@ -1,5 +1,6 @@
 //! One login to the destination: a pair of temporary nodes, with transfers for the disks and tunnels for libvirt.
 use std::ffi::OsString;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_api::client::TransferEvent;
@@ -7,10 +8,12 @@ use dwcp_api::{CauseKind, Direction, PathText, Transfer, TransferState};
 use dwcp_rsync::{Plan, ResolvedOptions, RoutePlan, SshPlan};
 use dwcp_vm::Problem;
 use dwcp_vm::decide::{Input, View};
-use dwcp_vm::libvirt::{Directory, Host, PROTOCOL, Request, Sockets};
+use dwcp_vm::libvirt::{Directory, Export, Host, PROTOCOL, Request, Sockets};
+use dwcp_vm::record::Login;
 
+use super::export::Frozen;
 use super::{error_of, problem_of};
-use crate::arguments::{Command, VmOptions};
+use crate::arguments::Command;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::plain;
@@ -19,15 +22,24 @@ use crate::sync_node::{Access, Pair};
 
 /// The other host, and the options of the transfers to it.
 pub(super) struct Destination {
-    /// Its name in messages and records.
-    pub(super) name: String,
+    pub(super) login: Login,
     ssh: SshPlan,
     options: ResolvedOptions,
+}
+
+/// Where the far end's program comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Program {
+    Installed,
+    /// It is copied there first.
+    Install,
 }
 
 /// Why a step with the far host has not succeeded.
 pub(super) enum Setback {
     Failed(Problem),
+    /// Another program has changed the guest.
+    Changed,
     /// The connection must be closed.
     Lost(CliError),
 }
@@ -36,14 +48,18 @@ pub(super) enum Setback {
 pub(super) struct Connection {
     pub(super) pair: Pair,
     pub(super) sockets: Sockets,
+    /// The stages that the far node accepts.
+    pub(super) writable: Vec<String>,
     host: String,
     options: ResolvedOptions,
     _directory: Directory,
 }
 
 impl Destination {
-    /// The login is planned by `dwcp sync`'s own parser, so both commands reach a host in the same way.
-    pub(super) async fn new(context: &Context, host: &str, options: &VmOptions) -> Result<Self, CliError> {
+    /// The login is planned by `dwcp sync`'s own parser, so both commands reach a host in the same way. The
+    /// host's name is taken from the operand.
+    pub(super) async fn new(context: &Context, login: Login, program: Program) -> Result<Self, CliError> {
+        let host = &login.operand;
         let invalid = || {
             CliError::usage(format!("'{}' is not a host", plain(host)))
                 .with_hint("write [USER@]HOST, and map paths with --map")
@@ -52,10 +68,10 @@ impl Destination {
         let fixed =
             ["dwcp", "sync", "--route=ssh", "--inplace", "--sparse", "--ignore-times", "--copy-devices"];
         let mut words = Vec::from(fixed.map(OsString::from));
-        for (option, value) in [("--rsh=", &options.rsh), ("--dwcp-path=", &options.dwcp_path)] {
-            words.extend(value.iter().map(|value| OsString::from_iter([option.as_ref(), value.as_os_str()])));
+        for (option, value) in [("--rsh=", &login.rsh), ("--dwcp-path=", &login.dwcp_path)] {
+            words.extend(value.iter().map(|value| format!("{option}{value}").into()));
         }
-        words.extend(options.install_remote.then(|| "--install-remote".into()));
+        words.extend((program == Program::Install).then(|| "--install-remote".into()));
         words.extend(["--".into(), "/".into(), format!("{}:/", operand(host).ok_or_else(invalid)?).into()]);
         let Command::Sync(arguments) = crate::usage::parse(&words)?.command else { return Err(invalid()) };
         let Plan::Transfer(plan) = arguments.into_plan(context.rsync_verbosity(), context).await? else {
@@ -63,7 +79,8 @@ impl Destination {
         };
         let RoutePlan::Ssh(mut ssh) = plan.job.route else { return Err(invalid()) };
         ssh.has_fallback = false;
-        Ok(Self { name: plain(&ssh.host.name.to_string_lossy()), ssh, options: plan.job.resolved })
+        let login = Login { host: plain(&ssh.host.name.to_string_lossy()), ..login };
+        Ok(Self { login, ssh, options: plan.job.resolved })
     }
 
     /// Logs in. The far node accepts the `writable` files and the probe, and no others.
@@ -77,26 +94,44 @@ impl Destination {
         let sockets = Sockets::new(guest);
         let directory = sockets.create(host).map_err(error_of)?;
         let access = Access {
-            write: writable.into_iter().chain([sockets.probe_file()]).map(OsString::from).collect(),
+            write: writable.iter().cloned().chain([sockets.probe_file()]).map(OsString::from).collect(),
             sockets: sockets.paths().into(),
             heartbeat: Some(HEARTBEAT_INTERVAL),
             ..Access::default()
         };
-        let pair = far_program::start(context, &self.ssh, &access).await?;
-        if pair.guest_protocol() != Some(PROTOCOL) {
-            return Err(CliError::new(
-                Code::Refused,
-                format!("the far end on {} does not serve `dwcp vm`", self.name),
-            )
-            .with_hint("install this version of dwcp there, and use a key without `--restrict`"));
-        }
         Ok(Connection {
-            pair,
+            pair: self.start(context, &access).await?,
             sockets,
-            host: self.name.clone(),
+            writable,
+            host: self.login.host.clone(),
             options: self.options.clone(),
             _directory: directory,
         })
+    }
+
+    /// Logs in, and reads the far host's record of a guest.
+    pub(super) async fn record(&self, context: &Context, guest: &str) -> Result<View, CliError> {
+        let pair = self.start(context, &Access::default()).await?;
+        let response = pair.ask(Request::Record(guest.to_owned())).await;
+        pair.close().await;
+        response?.map_err(error_of)
+    }
+
+    async fn start(&self, context: &Context, access: &Access) -> Result<Pair, CliError> {
+        let pair = far_program::start(context, &self.ssh, access).await?;
+        if pair.guest_protocol() == Some(PROTOCOL) {
+            return Ok(pair);
+        }
+        let message = format!("the far end on {} does not serve this version of `dwcp vm`", self.login.host);
+        Err(CliError::new(Code::Refused, message)
+            .with_hint("install this version of dwcp there, and use a key without `--restrict`"))
+    }
+}
+
+impl Setback {
+    /// The connection is given up for a reason of this host's.
+    pub(super) fn interrupted(message: &str) -> Self {
+        Self::Lost(CliError::new(Code::Interrupted, message))
     }
 }
 
@@ -119,10 +154,18 @@ impl Connection {
         })
     }
 
-    /// Sends one file or device, and returns the finished transfer.
+    /// Completes if the far end has been silent for longer than a paused guest should wait.
+    pub(super) async fn silence(&self) -> Setback {
+        self.pair.silence(SILENCE_MAX).await;
+        let message = format!("{} has not answered for {} s", self.host, SILENCE_MAX.as_secs());
+        Setback::Lost(CliError::new(Code::Unreachable, message))
+    }
+
+    /// Sends one file or device, or else the export of that name, and returns the finished transfer.
     pub(super) async fn send(
         &self,
         source: &str,
+        export: Option<Export>,
         destination: &str,
         mut on_progress: impl FnMut(&Transfer),
     ) -> Result<Box<Transfer>, Setback> {
@@ -132,7 +175,11 @@ impl Connection {
         // The paths of volumes are symbolic links.
         let real = std::fs::canonicalize(source).map_err(|error| failed(&error))?;
         let path = |bytes: &[u8]| PathText::new(bytes).map_err(|error| failed(&error));
-        let sources = vec![path(real.as_os_str().as_encoded_bytes())?];
+        let real = real.as_os_str().as_encoded_bytes();
+        if let Some(export) = export {
+            self.pair.providers().insert(real, Arc::new(Frozen::new(export)));
+        }
+        let sources = vec![path(real)?];
         let request = self.options.clone().request(
             Direction::Send,
             self.pair.peer().to_owned(),
@@ -148,6 +195,7 @@ impl Connection {
                 _ => return Err(Setback::Lost(self.pair.lost().await)),
             }
         };
+        self.pair.providers().remove(real);
         on_progress(&transfer);
         let reason = transfer
             .failures
@@ -169,11 +217,13 @@ impl From<Setback> for Input {
     fn from(setback: Setback) -> Self {
         match setback {
             Setback::Failed(problem) => Self::Failed(problem),
+            Setback::Changed => Self::Changed,
             Setback::Lost(error) => Self::Lost(problem_of(error)),
         }
     }
 }
 
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

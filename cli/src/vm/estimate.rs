@@ -31,7 +31,7 @@ pub(super) async fn of(connection: &Connection, needs: &Needs, far: &View) -> Re
     write().map_err(|error| Setback::Failed(Problem::failure(format!("cannot write {path}: {error}"))))?;
     let started = Instant::now();
     let mut bytes = 0;
-    let sending = connection.send(&path, &path, |transfer| bytes = transfer.counts.bytes_done);
+    let sending = connection.send(&path, None, &path, |transfer| bytes = transfer.counts.bytes_done);
     // On a slow link, the part that has arrived is enough.
     if let Ok(sent) = tokio::time::timeout(PROBE_TIMEOUT, sending).await {
         sent?;

@@ -1,7 +1,7 @@
 //! `dwcp vm list`: each guest's role, and the age of its standbys.
 use dwcp_vm::decide::{State, View};
 use dwcp_vm::libvirt;
-use dwcp_vm::record::Role;
+use dwcp_vm::record::{Record, Role};
 use serde::Serialize;
 
 use super::{error_of, now_ms};
@@ -23,6 +23,8 @@ struct Guest {
     standbys: Vec<Standby>,
     conflict: Option<String>,
     has_overlays: bool,
+    /// The files of this host's standby that are missing, or have been changed since they arrived.
+    damaged_files: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -51,6 +53,7 @@ pub(super) fn run(context: &Context, arguments: &VmList) -> Result<Code, CliErro
     let Some(max_age) = arguments.max_age else { return Ok(Code::Ok) };
     let is_stale = |guest: &&Guest| {
         guest.conflict.is_some()
+            || !guest.damaged_files.is_empty()
             || guest.standbys.iter().all(|standby| standby.age_seconds > max_age.as_secs())
     };
     let stale = Vec::from_iter(guests.iter().filter(is_stale).map(|guest| plain(&guest.name)));
@@ -75,7 +78,9 @@ impl Guest {
             standbys: Vec::new(),
             conflict: None,
             has_overlays: false,
+            damaged_files: Vec::new(),
         };
+        let damaged = Vec::from_iter(view.damaged_files().map(|file| file.path.clone()));
         let is_of_deleted_guest = |role, uuid: &str| {
             role == Role::Primary && view.domain.as_ref().is_some_and(|domain| domain.uuid != uuid)
         };
@@ -100,7 +105,10 @@ impl Guest {
             Role::Standby => "standby",
         };
         let peer = (record.role != Role::Primary).then_some(record.peer);
-        Self { role, peer, standbys, conflict: record.conflict, has_overlays: record.has_overlays, ..plain }
+        let damaged_files =
+            if record.role == Role::Standby && !standbys.is_empty() { damaged } else { Vec::new() };
+        let Record { conflict, has_overlays, .. } = record;
+        Self { role, peer, standbys, conflict, has_overlays, damaged_files, ..plain }
     }
 
     fn cells(&self) -> [String; 4] {
@@ -142,9 +150,13 @@ impl Guest {
                 "is being started; if that command has ended, run `dwcp vm start` here".to_owned()
             }
             (None, "primary") if self.has_overlays => {
-                "is being copied; if that command has ended, run `dwcp vm sync` or `move` here again"
+                "is being moved; if that command has ended, run `dwcp vm move` or `sync` here again"
                     .to_owned()
             }
+            (None, "standby") if !self.damaged_files.is_empty() => format!(
+                "these files are missing or have been changed: {}; run `dwcp vm sync` on {peer} again",
+                plain(&self.damaged_files.join(", "))
+            ),
             (None, _) => return None,
         };
         Some(format!("{}: {text}\n", plain(&self.name)))

@@ -1,7 +1,7 @@
 //! `dwcp vm start` and `dwcp vm forget`, which contact no other host.
 use dwcp_vm::decide::{State, View, local};
 use dwcp_vm::libvirt;
-use dwcp_vm::record::Role;
+use dwcp_vm::record::{Record, Role};
 
 use super::{error_of, now_ms};
 use crate::context::Context;
@@ -15,35 +15,42 @@ pub(super) struct Confirmed;
 pub(super) fn start(context: &Context, guest: &str, confirmed: Option<Confirmed>) -> Result<Code, CliError> {
     let host = super::open(context, guest)?;
     let first = host.act(&[]).map_err(error_of)?;
-    let number = libvirt::random();
     let name = plain(guest);
     // A refusal comes before the question.
-    let is_needed = local::start(guest, &first, number).map_err(error_of)?.is_some();
-    if let Some(record) = first.record.as_ref().filter(|record| local::needs_confirmation(record, &first)) {
-        let peer = plain(&record.peer);
+    let record = local::check_start(guest, &first).map_err(error_of)?;
+    let was_running = record.role == Role::Primary && is_running(&first);
+    if local::needs_confirmation(record, &first) {
         let warning = format!(
-            "Only you can know that {peer} no longer runs '{name}', and will not start it again.\nIf it does, two copies run.{}",
+            "Only you can know that {} no longer runs '{name}', and will not start it again.\nIf it does, two copies run.{}",
+            plain(other_host(record)),
             loss(&first)
         );
         confirm(context, &warning, confirmed)?;
     }
-    let mut view = first;
-    while let Some(actions) = local::start(guest, &view, number).map_err(error_of)? {
-        view = host.act(&actions).map_err(error_of)?;
-    }
-    if view.domain.is_none_or(|domain| domain.state != State::Running) {
+    let view = local::start(guest, libvirt::random(), &mut |actions| host.act(actions)).map_err(error_of)?;
+    if !is_running(&view) {
         return Err(CliError::new(
             Code::Refused,
             format!("'{name}' belongs to this host already, but is not running"),
         )
         .with_hint("use `virsh start` or `virsh resume`"));
     }
-    let (outcome, text) = if is_needed {
-        ("started", "started on this host")
-    } else {
+    let (outcome, text) = if was_running {
         ("already_running", "runs on this host already")
+    } else {
+        ("started", "started on this host")
     };
     print(context, guest, outcome, text)
+}
+
+fn is_running(view: &View) -> bool {
+    view.domain.as_ref().is_some_and(|domain| domain.state == State::Running)
+}
+
+/// The host that may run the guest.
+fn other_host(record: &Record) -> &str {
+    let of_standby = record.conflict.as_ref().or(record.logins.first().map(|login| &login.host));
+    if record.role == Role::Primary { of_standby.unwrap_or(&record.peer) } else { &record.peer }
 }
 
 /// What the guest loses by starting here.
@@ -53,7 +60,10 @@ fn loss(view: &View) -> String {
     let age = older
         .and_then(|record| record.taken_ms)
         .map(|taken_ms| units::seconds(now_ms().saturating_sub(taken_ms) / 1000));
-    age.map(|age| format!(" This standby is {age} old, and lacks all later writes.")).unwrap_or_default()
+    let Some(age) = age else { return String::new() };
+    let changed =
+        view.damaged_files().map(|file| format!(" {} has been changed since it arrived.", plain(&file.path)));
+    format!(" This standby is {age} old, and lacks all later writes.{}", changed.collect::<String>())
 }
 
 fn confirm(context: &Context, warning: &str, confirmed: Option<Confirmed>) -> Result<(), CliError> {
@@ -72,13 +82,11 @@ fn confirm(context: &Context, warning: &str, confirmed: Option<Confirmed>) -> Re
 
 pub(super) fn forget(context: &Context, guest: &str) -> Result<Code, CliError> {
     let host = super::open(context, guest)?;
-    let mut view = host.act(&[]).map_err(error_of)?;
-    let Some(record) = view.record.clone() else {
+    let view = host.act(&[]).map_err(error_of)?;
+    let Some(record) = &view.record else {
         return print(context, guest, "unknown", "this host has no record of it");
     };
-    while let Some(actions) = local::forget(guest, &view).map_err(error_of)? {
-        view = host.act(&actions).map_err(error_of)?;
-    }
+    local::forget(guest, &mut |actions| host.act(actions)).map_err(error_of)?;
     if view.domain.is_some() {
         return print(
             context,

@@ -1,115 +1,170 @@
-//! Runs libvirt's migration, shows its progress, and ends it if the link falls silent.
+//! Runs libvirt's migration, and shows its progress.
+//!
+//! QEMU connects for the RAM once its mirror of the overlays is ready. That connection waits at a *gate* in this process.
+//! Until the gate opens, the migration cannot end, and libvirt's job keeps other programs from changing the disks. That is
+//! the only time at which a check of the guest stays true, and at which a paused guest can safely be resumed.
+use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_vm::libvirt::migration::{self, Migration};
-use dwcp_vm::libvirt::{Host, Request};
+use dwcp_vm::Problem;
+use dwcp_vm::libvirt::Request;
+use dwcp_vm::libvirt::migration::{self, Migration, Mirror};
 use nix::sys::signal::Signal;
+use tokio::net::{UnixListener, UnixStream};
 use tokio::process::Command;
+use tokio::task::JoinHandle;
 
 use super::connection::{Connection, Setback};
 use super::progress::Progress;
-use crate::exit::{CliError, Code};
 
-/// Also returns when the source has paused the guest. After [`Setback::Lost`], the caller must call [`end`].
+/// What a migration leaves to its caller, however it ends.
+#[derive(Default)]
+pub(super) struct Traces {
+    /// When the source has paused the guest for the switch.
+    pub(super) paused_at: Cell<Option<Instant>>,
+    /// A request to pause the guest, which waits for a dead link until the tunnels close.
+    pub(super) pausing: RefCell<Option<JoinHandle<()>>>,
+}
+
+/// `check` fails if the guest has changed. After [`Setback::Lost`], the caller must close the connection.
 pub(super) async fn run(
     commands: Migration,
     connection: &Connection,
     progress: &Progress<'_>,
-    cancelled: impl Future<Output = Setback>,
-) -> (Result<(), Setback>, Option<Instant>) {
-    let Migration { migrate, mut wait_for_pause, progress: query, documents: _documents } = commands;
+    traces: &Traces,
+    check: impl Future<Output = Result<(), Setback>>,
+) -> Result<(), Setback> {
+    let Migration {
+        migrate,
+        mut wait_for_pause,
+        progress: query,
+        definition,
+        pause,
+        resume,
+        documents: _documents,
+    } = commands;
     dwcp_sys::process::end_with_this_thread(&mut wait_for_pause, Signal::SIGKILL);
-    let mut paused_at = None;
-    let watch_pause = async {
-        let status = Command::from(wait_for_pause)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .kill_on_drop(true)
-            .status()
-            .await;
-        paused_at = status.is_ok_and(|status| status.success()).then(Instant::now);
-        std::future::pending::<Infallible>().await
+    let (listener, tunnel) = connection.sockets.intercept_memory().map_err(Setback::Failed)?;
+    let listener = UnixListener::from_std(listener).map_err(failed)?;
+    let mut query = Command::from(query);
+    let guide = async {
+        let mut memory = wait_for_mirror(&listener, &mut query, progress, traces, [pause, resume]).await?;
+        let mut definition = Command::from(definition);
+        let checked = output(&mut definition).await?;
+        let open = async {
+            check.await?;
+            let mut tunnel = UnixStream::connect(tunnel).await.map_err(failed)?;
+            let relay =
+                tokio::io::copy_bidirectional_with_sizes(&mut memory, &mut tunnel, RELAY_BYTES, RELAY_BYTES);
+            // libvirt reports a connection that has failed.
+            drop(relay.await);
+            drop((memory, tunnel));
+            std::future::pending().await
+        };
+        tokio::select! {
+            failure = open => failure,
+            () = show_progress(&mut query, progress, &mut definition, &checked) => Err(Setback::Changed),
+            never = note_pause(wait_for_pause.into(), traces) => Ok(never),
+        }
     };
     let mut migrate = Command::from(migrate);
     let result = tokio::select! {
+        biased;
         output = migrate.output() => match output {
             // The migration outlives a client that is killed.
-            Ok(output) if output.status.code().is_none() => {
-                Err(Setback::Lost(CliError::new(Code::Interrupted, "virsh was killed")))
-            }
-            output => migration::result(output).map_err(Setback::Failed),
+            Ok(output) if output.status.code().is_none() => Err(Setback::interrupted("virsh was killed")),
+            output => migration::result(output).map(drop).map_err(Setback::Failed),
         },
-        // Each write of the guest waits for the far host, so the guest must be freed long before the link times out.
-        () = connection.pair.silence(SILENCE_MAX) => Err(silent()),
-        error = connection.pair.lost() => Err(Setback::Lost(error)),
-        setback = cancelled => Err(setback),
-        never = watch_pause => match never {},
-        never = show_progress(query.into(), progress) => match never {},
+        Err(setback) = guide => Err(setback),
     };
-    let result = match result {
+    if matches!(result, Err(Setback::Failed(_))) {
         // libvirt also fails if the tunnels have gone, and that failure is worth another attempt.
-        Err(Setback::Failed(problem)) => match probe(connection).await {
-            Some(Err(lost @ Setback::Lost(_))) => Err(lost),
-            Some(_) => Err(Setback::Failed(problem)),
-            None => Err(silent()),
-        },
-        other => other,
-    };
-    (result, paused_at)
-}
-
-/// Ends a migration by closing its tunnels. libvirt or the procedure resumes the guest.
-pub(super) async fn end(host: Arc<Host>, connection: Connection, may_be_up: bool) {
-    let is_up = may_be_up && matches!(probe(&connection).await, Some(Ok(())));
-    if !is_up {
-        return connection.pair.close().await;
+        if let Err(lost @ Setback::Lost(_)) = connection.ask(Request::Act(Vec::new())).await {
+            return Err(lost);
+        }
     }
-    let mut pausing = tokio::task::spawn_blocking(move || migration::pause(&host));
-    // If the link fails now, the guest's writes end only when the tunnels close.
-    let is_paused = tokio::select! {
-        _ = &mut pausing => true,
-        _ = tokio::time::timeout(PAUSE_TIMEOUT, connection.pair.silence(SILENCE_MAX)) => false,
+    result
+}
+
+/// Returns QEMU's connection for the RAM. The guest is paused once if the mirror does not become ready by itself.
+async fn wait_for_mirror(
+    listener: &UnixListener,
+    query: &mut Command,
+    progress: &Progress<'_>,
+    traces: &Traces,
+    [pause, resume]: [std::process::Command; 2],
+) -> Result<UnixStream, Setback> {
+    let started = Instant::now();
+    let mut mirror = Mirror::default();
+    let is_stalled = async {
+        loop {
+            tokio::time::sleep(MIRROR_INTERVAL).await;
+            if let Some(now) = sample(query, progress, started).await
+                && mirror.needs_pause(started.elapsed(), &now)
+            {
+                return;
+            }
+        }
     };
-    connection.pair.close().await;
-    if !is_paused {
-        drop(pausing.await);
+    tokio::select! {
+        accepted = listener.accept() => return Ok(accepted.map_err(failed)?.0),
+        () = is_stalled => {}
     }
+    let (paused, is_paused) = tokio::sync::oneshot::channel();
+    let pausing = async move { drop(paused.send(output(&mut pause.into()).await)) };
+    traces.pausing.replace(Some(tokio::spawn(pausing)));
+    is_paused.await.map_err(|error| failed(std::io::Error::other(error)))??;
+    let (memory, _) = listener.accept().await.map_err(failed)?;
+    output(&mut resume.into()).await?;
+    Ok(memory)
 }
 
-/// Returns `None` if the destination does not answer.
-async fn probe(connection: &Connection) -> Option<Result<(), Setback>> {
-    let answer = tokio::time::timeout(SILENCE_MAX, connection.ask(Request::Act(Vec::new()))).await;
-    Some(answer.ok()?.map(drop))
+async fn note_pause(mut wait_for_pause: Command, traces: &Traces) -> Infallible {
+    let status = wait_for_pause.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).status().await;
+    traces.paused_at.set(status.is_ok_and(|status| status.success()).then(Instant::now));
+    std::future::pending().await
 }
 
-fn silent() -> Setback {
-    Setback::Lost(CliError::new(
-        Code::Unreachable,
-        format!("the destination has not answered for {} s", SILENCE_MAX.as_secs()),
-    ))
-}
-
-async fn show_progress(mut query: Command, progress: &Progress<'_>) -> Infallible {
+/// Returns if the guest's definition is no longer the checked one, which the destination would get.
+async fn show_progress(
+    query: &mut Command,
+    progress: &Progress<'_>,
+    definition: &mut Command,
+    checked: &str,
+) {
     let started = Instant::now();
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let Some(now) =
-            query.output().await.ok().and_then(|output| migration::Progress::parse(&output.stdout))
-        else {
-            continue;
-        };
-        let seconds = now.bytes_left as f64 * started.elapsed().as_secs_f64() / now.bytes_done.max(1) as f64;
-        progress.show(
-            None,
-            now.bytes_done,
-            now.bytes_done + now.bytes_left,
-            (now.bytes_done > 0).then_some(seconds as u64),
-        );
+        // A migration that has ended has no progress, and then no definition.
+        if sample(query, progress, started).await.is_some_and(|now| now.bytes_left > 0)
+            && output(definition).await.is_ok_and(|present| present != checked)
+        {
+            return;
+        }
     }
 }
 
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
+async fn sample(
+    query: &mut Command,
+    progress: &Progress<'_>,
+    started: Instant,
+) -> Option<migration::Progress> {
+    let now = migration::Progress::parse(&output(query).await.ok()?)?;
+    let seconds = now.bytes_left as f64 * started.elapsed().as_secs_f64() / now.bytes_done.max(1) as f64;
+    let eta_seconds = (now.bytes_done > 0).then_some(seconds as u64);
+    progress.show(None, now.bytes_done, now.bytes_done + now.bytes_left, eta_seconds);
+    Some(now)
+}
+
+async fn output(command: &mut Command) -> Result<String, Setback> {
+    migration::result(command.output().await).map_err(Setback::Failed)
+}
+
+fn failed(error: std::io::Error) -> Setback {
+    Setback::Failed(Problem::failure(format!("cannot relay the guest's RAM: {error}")))
+}
+
+const MIRROR_INTERVAL: Duration = Duration::from_millis(150);
+const RELAY_BYTES: usize = 256 << 10;

@@ -1,12 +1,15 @@
 //! `dwcp vm`. [`dwcp_vm`] makes the decisions and drives libvirt. This module logs in, moves the data with a pair of
 //! temporary nodes, and prints.
+mod check_start;
 mod connection;
 mod driver;
 mod estimate;
+mod export;
 mod list;
 mod local;
 mod migration;
 mod progress;
+mod rehearse;
 mod report;
 
 use std::sync::Arc;
@@ -15,14 +18,14 @@ use std::time::Duration;
 use dwcp_vm::Problem;
 use dwcp_vm::decide::Goal;
 use dwcp_vm::libvirt::{self, Host};
-use dwcp_vm::record::Role;
+use dwcp_vm::record::{Login, Role};
 
 use crate::arguments::{Vm, VmList, VmOptions};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::signals;
-use connection::Destination;
+use connection::{Destination, Program};
 use driver::Selection;
 use report::Report;
 
@@ -32,6 +35,8 @@ pub(crate) async fn run(context: &Context, command: Option<Vm>) -> Result<Code, 
         Vm::Sync { guest, host, options } => copy(context, Goal::Sync, Some(guest), &host, &options).await,
         Vm::Move { guest, host, options, all: _ } => copy(context, Goal::Move, guest, &host, &options).await,
         Vm::Start { guest, yes } => local::start(context, &guest, yes.then_some(local::Confirmed)),
+        Vm::Rehearse { guest, duration } => rehearse::run(context, &guest, duration).await,
+        Vm::CheckStart { guest } => check_start::run(context, &guest).await,
         Vm::Forget { guest } => local::forget(context, &guest),
     }
 }
@@ -45,7 +50,15 @@ async fn copy(
     options: &VmOptions,
 ) -> Result<Code, CliError> {
     signals::include_hangup();
-    let destination = Destination::new(context, host, options).await?;
+    let login = Login {
+        operand: host.to_owned(),
+        rsh: options.rsh.clone(),
+        dwcp_path: options.dwcp_path.clone(),
+        is_tried: true,
+        ..Login::default()
+    };
+    let program = if options.install_remote { Program::Install } else { Program::Installed };
+    let destination = Destination::new(context, login, program).await?;
     let is_single = guest.is_some();
     let selection = if is_single { Selection::One } else { Selection::All };
     let guests = guest.map_or_else(own_guests, |guest| Ok(vec![guest]))?;

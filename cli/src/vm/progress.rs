@@ -40,14 +40,14 @@ impl Phase {
             Step::Send => Some(Self::Send),
             Step::Migrate => Some(Self::Migrate),
             Step::Act(end, actions) => actions.iter().find_map(|action| match action {
-                Action::PrepareStage => Some(Self::Prepare),
-                Action::Freeze => Some(Self::Freeze),
+                Action::PrepareStage(..) => Some(Self::Prepare),
+                Action::BeginBackup { .. } | Action::AddOverlays => Some(Self::Freeze),
                 Action::Install | Action::InstallCopy => Some(Self::Install),
                 Action::Run | Action::Define if *end == End::Far => Some(Self::Release),
-                Action::Merge => Some(Self::Merge),
+                Action::Merge(_) => Some(Self::Merge),
                 _ => None,
             }),
-            Step::Finish(_) => None,
+            Step::Recheck | Step::Finish(_) => None,
         }
     }
 

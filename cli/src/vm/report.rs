@@ -1,5 +1,5 @@
 //! The result of a sync or a move, as text and as JSON.
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dwcp_vm::decide::{Goal, Outcome, Settings};
 use serde::Serialize;
@@ -15,7 +15,6 @@ use crate::units;
 pub(super) struct Measured {
     /// The bytes that the transfers have put on the wire.
     pub(super) disk_bytes: u64,
-    pub(super) paused_at: Option<Instant>,
     /// From the pause until the destination's report of the resume has arrived.
     pub(super) downtime: Option<Duration>,
     pub(super) estimate: Option<Estimate>,
@@ -40,7 +39,7 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn new(settings: &Settings, outcome: Outcome, elapsed: Duration, measured: Measured) -> Self {
-        let host = &settings.far_host;
+        let host = &settings.far.host;
         let seconds = elapsed.as_secs_f64();
         let downtime_seconds = measured.downtime.map(|downtime| downtime.as_secs_f64());
         let work = format!(
@@ -90,7 +89,7 @@ impl Report {
         let error = Some(format!("{}{hint}", error.message));
         Self {
             guest: guest.to_owned(),
-            host: destination.name.clone(),
+            host: destination.login.host.clone(),
             outcome: "failed",
             error,
             ..Self::default()

@@ -60,9 +60,9 @@ impl SourcePaths {
         };
         if let Self::Local { is_restricted, .. } = *self {
             let local = if is_restricted { Base::Restricted(own_files) } else { Base::Local };
-            let source = |path| {
+            let source = |path: Vec<u8>| {
                 let provider = config.temporary.as_ref().and_then(|temporary| temporary.providers.get(&path));
-                Source { base: provider.cloned().map_or_else(|| local.clone(), Base::Provided), path }
+                Source { base: provider.map_or_else(|| local.clone(), Base::Provided), path }
             };
             return Ok(paths.into_iter().map(source).collect());
         }

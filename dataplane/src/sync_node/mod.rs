@@ -2,8 +2,9 @@
 //! describes the access rules.
 mod local_sources;
 mod partial_tag;
+mod providers;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use dwcp_fstree::{ExportDirectory, OwnFiles, Provider};
+use dwcp_fstree::{ExportDirectory, OwnFiles};
 use dwcp_sys::roots::Confined as _;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
@@ -19,6 +20,7 @@ use nix::sys::stat::Mode;
 pub use dwcp_fstree::OwnPaths;
 pub use local_sources::LocalSources;
 pub(crate) use partial_tag::PartialTag;
+pub use providers::Providers;
 
 /// The paths that the peer of a temporary node may use.
 #[derive(Debug, Default)]
@@ -39,8 +41,8 @@ pub struct Temporary {
     pub forwarded_sockets: Vec<String>,
     /// The absolute paths of the Unix sockets that the peer's tunnels may reach.
     pub served_sockets: Vec<String>,
-    /// The sources that are not files, by the path with which this node's own jobs name them. The peer cannot fetch them.
-    pub providers: HashMap<Vec<u8>, Arc<dyn Provider>>,
+    /// The sources that are not files.
+    pub providers: Providers,
     /// Both nodes of a local copy have the same value here.
     pub local_sources: Option<Arc<LocalSources>>,
     /// The peer's limit on open files, once it has reported one.

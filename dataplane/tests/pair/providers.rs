@@ -145,7 +145,8 @@ impl Site {
     }
 
     fn start_sender(&self, provider: Arc<dyn Provider>) -> Embedded {
-        let temporary = Temporary { providers: [(SOURCE.into(), provider)].into(), ..Temporary::default() };
+        let temporary = Temporary::default();
+        temporary.providers.insert(SOURCE.as_bytes(), provider);
         let settings =
             EmbeddedSettings { temporary, listener: None, answers_pings: false, scale: Scale::Small };
         let sender = Embedded::start(settings, &self.identity, self.directory.path()).unwrap();

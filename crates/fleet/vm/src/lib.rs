@@ -7,7 +7,7 @@
 //! the caller (cli/src/vm) logs in, sends the disks, and passes each request to the near or the far host
 //!    │ requests
 //!    ▼
-//! libvirt/   one host: its record, `virsh` and `qemu-img`
+//! libvirt/   one host: its record, `virsh`, `qemu-img` and `qemu-nbd`
 //! ```
 //!
 //! This crate moves no data between hosts, and links no library of libvirt.

@@ -29,6 +29,11 @@ impl Problem {
         Self { hint: Some(hint.into()), ..self }
     }
 
+    /// Adds the failure of the attempt to clean up after this one.
+    pub(crate) fn followed_by(self, second: Self) -> Self {
+        Self { message: format!("{}; then: {}", self.message, second.message), ..second }
+    }
+
     /// Returns a function that describes the failure of a system call on a path.
     pub(crate) fn at<E: std::fmt::Display>(
         action: &str,

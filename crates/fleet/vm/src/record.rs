@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 /// One host's part in the life of one guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Always [`FORMAT`].
+    /// At most [`FORMAT`].
     pub format: u32,
     /// What this host may do with the guest.
     pub role: Role,
@@ -28,6 +28,21 @@ pub struct Record {
     pub standbys: Vec<Standby>,
     /// The host on which this primary has found another primary.
     pub conflict: Option<String>,
+    /// A backup job, its scratch files, and frozen copies of the UEFI variables and the TPM's state may exist.
+    #[serde(default)]
+    pub is_frozen: bool,
+    /// The versions of the files when a standby installed them, or when a leaving guest was frozen.
+    #[serde(default)]
+    pub stamps: Option<Vec<Stamp>>,
+    /// The primary's checkpoint from the instant of this standby's version.
+    #[serde(default)]
+    pub checkpoint: Option<String>,
+    /// The checkpoints whose bitmaps may be in the guest's disks.
+    #[serde(default)]
+    pub checkpoints: Vec<Checkpoint>,
+    /// The hosts that may have started a standby, and are asked before the guest starts here.
+    #[serde(default)]
+    pub logins: Vec<Login>,
 }
 
 /// What a host may do with a guest.
@@ -71,15 +86,27 @@ pub struct Layout {
     pub files: Vec<GuestFile>,
 }
 
-/// A writable disk, or the UEFI variables.
+/// A writable disk, the UEFI variables, or the state of an emulated TPM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuestFile {
-    /// The disk's name in the guest, such as `vda`; or `nvram`.
+    /// The disk's name in the guest, such as `vda`; or `nvram` or `tpm`.
     pub target: String,
     /// Its absolute path.
     pub path: String,
     /// What the path leads to.
     pub kind: FileKind,
+    /// `raw` or `qcow2`.
+    pub format: String,
+    /// The backing files, from the nearest to the base.
+    #[serde(default)]
+    pub backing: Vec<Layer>,
+}
+
+/// One backing file of a disk.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layer {
+    /// Its absolute path.
+    pub path: String,
     /// `raw` or `qcow2`.
     pub format: String,
 }
@@ -94,6 +121,52 @@ pub enum FileKind {
     Device,
     /// The UEFI variables.
     Variables,
+    /// The permanent state of an emulated TPM.
+    Tpm,
+}
+
+/// The version of one file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stamp {
+    /// Its path.
+    pub path: String,
+    /// A text that changes with the file, or `None` if the file is missing.
+    pub version: Option<String>,
+}
+
+/// The instant of a refresh, since which QEMU marks each written block in a bitmap.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The name of its bitmaps. No name is used twice.
+    pub name: String,
+    /// The standby's host.
+    pub host: String,
+    /// The disks that have a bitmap.
+    pub disks: Vec<TrackedDisk>,
+}
+
+/// A disk that can store a bitmap.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrackedDisk {
+    /// As [`GuestFile::target`].
+    pub target: String,
+    /// Describes what a bitmap does not notice: the disk's size, its chain, and the versions of its backing files.
+    pub identity: String,
+}
+
+/// How a primary reaches the host of a standby.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    /// As [`Standby::host`].
+    pub host: String,
+    /// The operand `[USER@]HOST`.
+    pub operand: String,
+    /// The option `--rsh`.
+    pub rsh: Option<String>,
+    /// The option `--dwcp-path`.
+    pub dwcp_path: Option<String>,
+    /// A command has used this login. Otherwise it is only the name of the host from which the guest has moved.
+    pub is_tried: bool,
 }
 
 /// A primary's note of a standby.
@@ -121,6 +194,11 @@ impl Record {
             staging: Vec::new(),
             standbys: Vec::new(),
             conflict: None,
+            is_frozen: false,
+            stamps: None,
+            checkpoint: None,
+            checkpoints: Vec::new(),
+            logins: Vec::new(),
         }
     }
 
@@ -138,8 +216,35 @@ impl Record {
     }
 }
 
-/// The version of the record's form.
-pub const FORMAT: u32 = 1;
+impl Layout {
+    /// The files that are disks.
+    pub fn disks(&self) -> impl Iterator<Item = &GuestFile> {
+        self.files.iter().filter(|file| file.is_disk())
+    }
+}
+
+impl GuestFile {
+    /// A file without backing files.
+    #[must_use]
+    pub fn new(target: &str, path: &str, kind: FileKind, format: &str) -> Self {
+        let [target, path, format] = [target, path, format].map(str::to_owned);
+        Self { target, path, kind, format, backing: Vec::new() }
+    }
+
+    /// Whether it is neither the UEFI variables nor the TPM's state.
+    #[must_use]
+    pub fn is_disk(&self) -> bool {
+        matches!(self.kind, FileKind::Image | FileKind::Device)
+    }
+
+    /// Its own path, and then those of its backing files.
+    pub fn chain(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.path).chain(self.backing.iter().map(|layer| &layer.path))
+    }
+}
+
+/// The version of the record's form. Version 1 lacks the fields that have defaults.
+pub const FORMAT: u32 = 2;
 const HISTORY_MAX: usize = 256;
 
 #[cfg(test)]
@@ -148,7 +253,7 @@ mod tests {
 
     #[test]
     fn a_stored_record_keeps_its_form() {
-        let text = r#"{"format":1,"role":{"leaving":{"ticket":7,"is_live":true}},"peer":"berlin","history":[1,2],"layout":{"uuid":"u","xml":"<domain/>","autostart":true,"files":[{"target":"vda","path":"/a","kind":"image","format":"raw"}]},"taken_ms":5,"has_overlays":true,"is_staged":false,"staging":[],"standbys":[{"host":"rome","taken_ms":4}],"conflict":null}"#;
+        let text = r#"{"format":2,"role":{"leaving":{"ticket":7,"is_live":true}},"peer":"berlin","history":[1,2],"layout":{"uuid":"u","xml":"<domain/>","autostart":true,"files":[{"target":"vda","path":"/a","kind":"image","format":"qcow2","backing":[{"path":"/b","format":"raw"}]}]},"taken_ms":5,"has_overlays":true,"is_staged":false,"staging":[],"standbys":[{"host":"rome","taken_ms":4}],"conflict":null,"is_frozen":true,"stamps":[{"path":"/a","version":"1"}],"checkpoint":"c","checkpoints":[{"name":"d","host":"rome","disks":[{"target":"vda","identity":"i"}]}],"logins":[{"host":"rome","operand":"root@rome","rsh":null,"dwcp_path":null,"is_tried":true}]}"#;
         let record: Record = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&record).unwrap(), text);
     }

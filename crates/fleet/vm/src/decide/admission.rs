@@ -15,6 +15,10 @@ pub(super) fn check_source(guest: &str, near: &View) -> Result<(), Problem> {
             format!("'{guest}' is defined here, but this host holds the standby of the guest on {peer}"),
             "make sure that only one copy runs; to keep this one, run `dwcp vm forget` for it here",
         ),
+        (Some((Role::Starting { .. }, _)), _) => Problem::refusal(
+            format!("'{guest}' was being started on this host, and that command has not finished"),
+            "if no other host runs the guest, run `dwcp vm start` here",
+        ),
         (Some((_, peer)), _) => Problem::refusal(
             format!("this host holds only a standby of '{guest}', which belongs to {peer}"),
             format!("run the command on {peer}; if that host is dead, use `dwcp vm start`"),
@@ -24,14 +28,15 @@ pub(super) fn check_source(guest: &str, near: &View) -> Result<(), Problem> {
 }
 
 /// Whether the far host has run a copy of the near host's guest, which the near host knows nothing of.
-pub(super) fn is_conflict(near: &View, far: &View) -> bool {
+#[must_use]
+pub fn is_conflict(near: &View, far: &View) -> bool {
     let (Some(own), Some(other)) = (&near.record, &far.record) else { return false };
     other.layout.uuid == own.layout.uuid && other.descends_from(own) && !own.descends_from(other)
 }
 
 /// Refuses a destination whose guest or files are not an older version of the source's.
 pub(super) fn check_destination(settings: &Settings, near: &View, far: &View) -> Result<(), Problem> {
-    let Settings { guest, far_host, .. } = settings;
+    let (guest, far_host) = (&settings.guest, &settings.far.host);
     let may_overwrite = settings.overwrites && far.domain.is_none();
     if is_conflict(near, far) && !may_overwrite {
         return Err(Problem::refusal(

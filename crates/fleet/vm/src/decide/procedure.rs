@@ -1,16 +1,21 @@
 //! One `dwcp vm sync` or `dwcp vm move`. The caller alternates [`Procedure::poll`] and [`Procedure::handle`].
 //!
 //! ```text
-//! Settling ─check─► Checked ─► Prepared ─freeze─► Frozen ─send─► Sent ─┬─► Committed ────────────────► Settling
-//!                                                                      └─► Arriving ─► Leaving ─migrate─► Settling
+//! Settling ─check─► Checked ─► Prepared ─freeze─► Frozen ─send─► Sent ─recheck─► Rechecked
+//!
+//! Rechecked ─┬─► Committed ─────────────────────► Settling
+//!            └─► Arriving ─► Leaving ─migrate───► Settling
 //! ```
 //!
 //! Anything but success returns to `Settling`, which decides only by what both hosts report.
+use super::handover::{self, Verdict};
+use super::pass::Pass;
 use super::{
-    Action, Domain, End, Goal, Input, Outcome, Plan, Settings, State, Step, View, admission, recovery, store,
+    Action, Domain, End, Goal, Input, Outcome, Plan, Settings, State, Step, View, admission, checkpoints,
+    overlays, recovery, store,
 };
 use crate::Problem;
-use crate::record::{Handover, Record, Role, Standby};
+use crate::record::{Handover, Record, Role};
 
 /// The state of one command for one guest.
 #[derive(Debug)]
@@ -21,14 +26,20 @@ pub struct Procedure {
     near: Option<View>,
     far: Option<View>,
     link: Link,
-    plan: Plan,
+    pass: Pass,
     /// The phase that follows if the present step succeeds.
     pending: Phase,
     /// No migration from the near host is in progress, and its result is durable.
     is_source_quiet: bool,
+    /// The near host was leaving when it was last seen.
+    is_leaving: bool,
     /// The far host may have something to undo.
     has_changed_far: bool,
     passes: u32,
+    /// How often another program has changed the guest during a pass.
+    changes: u32,
+    /// The problem names the overlays that must stay.
+    has_named_overlays: bool,
     /// The size of the overlays after the previous pass.
     overlay_bytes: u64,
     outcome: Option<Outcome>,
@@ -45,6 +56,7 @@ enum Phase {
     Prepared,
     Frozen,
     Sent,
+    Rechecked,
     Committed,
     Arriving(Handover),
     Leaving,
@@ -69,11 +81,14 @@ impl Procedure {
             near: None,
             far: None,
             link: Link::Untried,
-            plan: Plan::default(),
+            pass: Pass::default(),
             pending: Phase::Settling,
             is_source_quiet: false,
+            is_leaving: false,
             has_changed_far: false,
             passes: 0,
+            changes: 0,
+            has_named_overlays: false,
             overlay_bytes: u64::MAX,
             outcome: None,
             problem: None,
@@ -84,7 +99,19 @@ impl Procedure {
     /// The result of the latest check.
     #[must_use]
     pub fn plan(&self) -> &Plan {
-        &self.plan
+        &self.pass.plan
+    }
+
+    /// Whether the near host's guest is still the one that was frozen.
+    #[must_use]
+    pub fn is_unchanged(&self, near: &View) -> bool {
+        self.pass.is_unchanged(self.settings.goal, near)
+    }
+
+    /// Whether the guest may be paused until the far host answers.
+    #[must_use]
+    pub fn is_handing_over(&self) -> bool {
+        self.is_leaving
     }
 
     /// Gives up as soon as that is safe. Call it between two steps. If the source's domain has already gone, the move is
@@ -104,21 +131,25 @@ impl Procedure {
         let was_settling = self.pending == Phase::Settling && self.phase == Phase::Settling;
         self.phase = self.pending;
         match input {
-            Input::Viewed(End::Near, view) => self.near = Some(*view),
+            Input::Viewed(End::Near, view) => {
+                self.is_leaving = handover_of(&view).is_some();
+                self.near = Some(*view);
+            }
             Input::Viewed(End::Far, view) => {
                 self.far = Some(*view);
                 self.link = Link::Up;
             }
-            Input::Checked(plan) => self.plan = *plan,
+            Input::Checked(plan) => self.pass = Pass::new(*plan),
             Input::Done => {}
+            Input::Changed => {
+                self.restart();
+                self.count_change();
+            }
             Input::Failed(problem) => {
                 self.restart();
                 self.is_stuck = was_settling;
                 self.problem = Some(match self.problem.take() {
-                    Some(first) if was_settling => Problem {
-                        message: format!("{}; then: {}", first.message, problem.message),
-                        ..problem
-                    },
+                    Some(first) if was_settling => first.followed_by(problem),
                     first => first.unwrap_or(problem),
                 });
             }
@@ -134,6 +165,25 @@ impl Procedure {
         self.near = None;
         self.far = None;
         self.is_source_quiet = false;
+    }
+
+    fn count_change(&mut self) {
+        self.changes += 1;
+        if self.changes >= CHANGES_MAX {
+            let message = format!(
+                "other programs have changed '{}' during {CHANGES_MAX} attempts",
+                self.settings.guest
+            );
+            let hint = "run the command again when nothing else works on the guest";
+            self.problem.get_or_insert(Problem::failure(message).with_hint(hint));
+        }
+    }
+
+    /// Gives up a pass whose guest or standby another program has changed. The next pass makes a new plan.
+    fn plan_again(&mut self, near: &View) -> (Step, Phase) {
+        self.phase = Phase::Settling;
+        self.count_change();
+        self.settle(near)
     }
 
     fn handle_lost(&mut self, now_ms: u64, problem: Problem) {
@@ -175,14 +225,21 @@ impl Procedure {
         let far = self.far.clone().unwrap_or_default();
         match self.phase {
             Phase::Settling => self.settle(&near),
-            Phase::Checked => (Step::Act(End::Far, self.prepare(&far)), Phase::Prepared),
-            Phase::Prepared => (Step::Act(End::Near, self.freeze(&near, now_ms)), Phase::Frozen),
+            Phase::Checked => (Step::Act(End::Far, self.pass.prepare(&self.settings, &far)), Phase::Prepared),
+            Phase::Prepared => {
+                let actions = self.pass.freeze(&self.settings, &near, self.number(), now_ms);
+                (Step::Act(End::Near, actions), Phase::Frozen)
+            }
+            Phase::Frozen if !self.pass.fits(self.settings.goal, &near) => self.plan_again(&near),
             Phase::Frozen => {
-                // The overlays grow, and the guest may start or stop.
+                self.pass.stamps = near.stamps;
+                // Anything may happen to the guest while its disks travel.
                 self.near = None;
                 (Step::Send, Phase::Sent)
             }
-            Phase::Sent => self.commit(&near),
+            Phase::Sent if !self.is_unchanged(&near) => self.plan_again(&near),
+            Phase::Sent => (Step::Recheck, Phase::Rechecked),
+            Phase::Rechecked => self.commit(&near, &far),
             Phase::Committed => {
                 self.outcome = near
                     .record
@@ -191,12 +248,19 @@ impl Procedure {
                 self.phase = Phase::Settling;
                 self.settle(&near)
             }
-            Phase::Arriving(handover) => self.leave(&near, handover),
+            Phase::Arriving(handover) => match &near.record {
+                Some(own) if self.is_unchanged(&near) => {
+                    self.is_source_quiet = false;
+                    let next = if handover.is_live { Phase::Leaving } else { Phase::Settling };
+                    (Step::Act(End::Near, self.pass.leave(&self.settings, own, handover)), next)
+                }
+                _ => self.plan_again(&near),
+            },
             Phase::Leaving => (Step::Migrate, Phase::Migrated),
             Phase::Migrated => {
                 // libvirt has reported the far domain, so asking for it would only add an RTT to the downtime.
                 let domain = Domain {
-                    uuid: self.plan.far.uuid.clone(),
+                    uuid: self.pass.plan.far.uuid.clone(),
                     state: State::Paused,
                     is_persistent: true,
                     has_crashed: false,
@@ -211,10 +275,7 @@ impl Procedure {
     /// Brings the near host to rest, then the far host, and then begins a pass or ends the command.
     fn settle(&mut self, near: &View) -> (Step, Phase) {
         let act = |end, actions| (Step::Act(end, actions), Phase::Settling);
-        let handover = near.record.as_ref().and_then(|record| match record.role {
-            Role::Leaving(handover) => Some(handover),
-            _ => None,
-        });
+        let handover = handover_of(near);
         if handover.is_some() && !std::mem::replace(&mut self.is_source_quiet, true) {
             return act(End::Near, vec![Action::AbortMigration, Action::Flush]);
         }
@@ -228,10 +289,16 @@ impl Procedure {
             self.problem =
                 Some(Problem::failure(message).with_hint("QEMU's log has the cause; run the command again"));
         }
-        // A standby that was defined by hand must keep its disks.
-        let is_foreign =
-            near.domain.is_some() && near.record.as_ref().is_some_and(|record| record.role == Role::Standby);
-        if let Some(actions) = recovery::settle(near).filter(|_| !is_foreign) {
+        if let Some(kept) = overlays::kept(&self.settings.guest, near)
+            && handover.is_none()
+            && !std::mem::replace(&mut self.has_named_overlays, true)
+        {
+            self.problem = Some(match self.problem.take() {
+                Some(first) => first.followed_by(kept),
+                None => kept,
+            });
+        }
+        if let Some(actions) = recovery::settle(near) {
             return act(End::Near, actions);
         }
         let is_over = self.problem.is_some() || self.outcome.is_some();
@@ -261,8 +328,11 @@ impl Procedure {
         if let Some(actions) = recovery::settle_far(near, &far) {
             return act(End::Far, actions);
         }
-        let noted = recovery::note_standby(near, &far, &self.settings.far_host);
-        if let Some(actions) = noted.filter(|_| !self.settings.is_dry_run) {
+        let noted = recovery::note_standby(near, &far, &self.settings)
+            .or_else(|| checkpoints::prune(near, &far, &self.settings.far.host));
+        if let Some(actions) = noted
+            && !self.settings.is_dry_run
+        {
             return act(End::Near, actions);
         }
         if is_over {
@@ -271,59 +341,25 @@ impl Procedure {
         self.begin_pass(near, &far)
     }
 
-    /// Decides who gets a guest whose domain has gone from the near host. No other code releases the far host.
     fn hand_over(&mut self, near: &View, far: &View, handover: Handover) -> Step {
-        let (Some(own), other) = (&near.record, far.record.as_ref()) else {
-            unreachable!("the record is leaving")
-        };
-        let Settings { guest, far_host, .. } = &self.settings;
-        if let Some(actions) = recovery::retire(near, far) {
-            if other.is_some_and(|other| matches!(other.role, Role::Starting { .. })) {
-                return Step::Act(End::Far, recovery::settle(far).unwrap_or_default());
+        let own = near.record.as_ref().expect("the record is leaving");
+        match handover::judge(&self.settings, near, own, far, handover) {
+            Verdict::Release { actions, was_rebooted } => {
+                self.outcome = Some(Outcome::Moved { was_rebooted });
+                Step::Act(End::Far, actions)
             }
-            self.outcome.get_or_insert(Outcome::Moved { was_rebooted: false });
-            self.problem = None;
-            return Step::Act(End::Near, actions);
+            Verdict::FinishFar(actions) => Step::Act(End::Far, actions),
+            Verdict::Retire(actions) => {
+                self.outcome.get_or_insert(Outcome::Moved { was_rebooted: false });
+                self.problem = None;
+                Step::Act(End::Near, actions)
+            }
+            Verdict::TakeBack(actions, problem) => {
+                self.problem = Some(problem);
+                Step::Act(End::Near, actions)
+            }
+            Verdict::Refuse(problem) => Step::Finish(Err(problem)),
         }
-        // Only an arrival with this ticket proves that the far host has never run the guest.
-        let Some(other) =
-            other.filter(|other| other.role == Role::Arriving(handover) && near.domain.is_none())
-        else {
-            return Step::Finish(Err(Problem::refusal(
-                format!("'{guest}' was moving to {}, and {far_host} has no record of that move", own.peer),
-                format!(
-                    "run `dwcp vm move` to {} again; if the guest runs nowhere, use `dwcp vm start` here",
-                    own.peer
-                ),
-            )));
-        };
-        let arrived = far.domain.as_ref().filter(|domain| domain.is_persistent);
-        let is_complete = if handover.is_live { arrived.is_some() } else { !near.is_overlay_written };
-        if !is_complete {
-            // The near host's disks and overlays have every write.
-            let cause = if handover.is_live {
-                "has vanished there, so it was booted here"
-            } else {
-                "was started during the move, so it stays here"
-            };
-            self.problem = Some(
-                Problem::failure(format!("'{guest}' did not reach {far_host}: it {cause}"))
-                    .with_hint("run the command again"),
-            );
-            return Step::Act(
-                End::Near,
-                vec![store(Record { role: Role::Starting { runs: handover.is_live }, ..own.clone() })],
-            );
-        }
-        self.outcome =
-            Some(Outcome::Moved { was_rebooted: arrived.is_some_and(|domain| domain.state == State::Off) });
-        let mut released = other.promoted(handover.ticket, Role::Starting { runs: handover.is_live });
-        released.standbys =
-            Vec::from_iter(own.taken_ms.map(|taken_ms| Standby { host: other.peer.clone(), taken_ms }));
-        Step::Act(
-            End::Far,
-            [store(released)].into_iter().chain(handover.is_live.then_some(Action::Run)).collect(),
-        )
     }
 
     fn begin_pass(&mut self, near: &View, far: &View) -> (Step, Phase) {
@@ -342,95 +378,57 @@ impl Procedure {
         self.passes += 1;
         if self.passes > ATTEMPTS_MAX {
             let message =
-                format!("the link to {} has failed in {ATTEMPTS_MAX} attempts", self.settings.far_host);
+                format!("the link to {} has failed in {ATTEMPTS_MAX} attempts", self.settings.far.host);
             return finish(Err(Problem::failure(message).with_hint("run the command again to continue")));
         }
         (Step::Check, Phase::Checked)
     }
 
-    /// The far host keeps its present version, and adds stage files.
-    fn prepare(&self, far: &View) -> Vec<Action> {
-        let mut record = far.record.clone().unwrap_or_else(|| Record::new(Role::Standby));
-        let mut actions = Vec::new();
-        if record.role != Role::Standby {
-            // `--overwrite` has given this copy up, and its files are now only a basis for deltas.
-            actions.push(Action::RemoveOverlays);
-            record = Record { layout: record.layout, staging: record.staging, ..Record::new(Role::Standby) };
-        }
-        if record.taken_ms.is_none() {
-            record.peer.clone_from(&self.settings.near_host);
-        }
-        record.staging.retain(|file| !self.plan.far.files.contains(file));
-        record.staging.extend(self.plan.far.files.iter().cloned());
-        actions.extend([store(record), Action::PrepareStage]);
-        actions
-    }
-
-    fn freeze(&self, near: &View, now_ms: u64) -> Vec<Action> {
-        // A record with another UUID belongs to a deleted guest of the same name.
-        let known = near.record.clone().filter(|record| record.layout.uuid == self.plan.near.uuid);
-        let record =
-            known.unwrap_or_else(|| Record::new(Role::Primary).promoted(self.settings.seed, Role::Primary));
-        let frozen =
-            Record { layout: self.plan.near.clone(), taken_ms: Some(now_ms), has_overlays: true, ..record };
-        vec![store(frozen), Action::Freeze]
+    /// A number that no other pass has.
+    fn number(&self) -> u64 {
+        self.settings.seed.wrapping_add(self.passes.into())
     }
 
     /// Makes the stage files the far host's version, with one write of its record.
-    fn commit(&mut self, near: &View) -> (Step, Phase) {
-        let (Some(own), Some(domain)) = (&near.record, &near.domain) else {
-            self.problem =
-                Some(Problem::failure(format!("'{}' was undefined during the copy", self.settings.guest)));
-            return self.settle(near);
-        };
-        let staging =
-            self.far.iter().flat_map(|far| &far.record).flat_map(|record| record.staging.clone()).collect();
-        let version = Record {
-            peer: self.settings.near_host.clone(),
-            history: own.history.clone(),
-            layout: self.plan.far.clone(),
-            taken_ms: own.taken_ms,
-            is_staged: true,
-            staging,
-            ..Record::new(Role::Standby)
-        };
+    fn commit(&mut self, near: &View, far: &View) -> (Step, Phase) {
+        let own = near.record.as_ref().expect("the freeze has stored a record");
+        // Changes complete only the version for which they were read.
+        let has_lost_basis = self.pass.plan.basis.is_some() && far.damaged_files().next().is_some();
+        if far.domain.is_some() || has_lost_basis {
+            return self.plan_again(near);
+        }
+        let version = self.pass.version(&self.settings, own, far);
         if self.settings.goal == Goal::Sync {
-            return (Step::Act(End::Far, vec![store(version)]), Phase::Committed);
+            return (Step::Act(End::Far, vec![store(version), Action::Install]), Phase::Committed);
         }
-        // The mirror sends the overlays without deltas while it slows the guest's writes. Another pass is cheaper, unless
-        // the guest writes as fast as the passes remove it.
-        let before = std::mem::replace(&mut self.overlay_bytes, near.overlay_bytes);
-        if near.overlay_bytes > OVERLAY_BYTES_MAX && near.overlay_bytes < before / 2 {
+        // The mirror sends the overlays without deltas. Another pass is cheaper, unless the guest writes as fast as the
+        // passes remove it.
+        let bytes = near.overlays.iter().map(|overlay| overlay.bytes).sum();
+        let before = std::mem::replace(&mut self.overlay_bytes, bytes);
+        if bytes > OVERLAY_BYTES_MAX && bytes < before / 2 {
+            self.phase = Phase::Settling;
             return self.settle(near);
         }
-        let ticket = self.settings.seed.wrapping_add(self.passes.into());
-        let handover = Handover { ticket, is_live: domain.state != State::Off };
-        let arriving = store(Record { role: Role::Arriving(handover), ..version });
-        // The mirror writes into the files, so the stage files must stay as the complete version.
-        let install = if handover.is_live { Action::InstallCopy } else { Action::Install };
-        (Step::Act(End::Far, vec![arriving, install]), Phase::Arriving(handover))
-    }
-
-    fn leave(&mut self, near: &View, handover: Handover) -> (Step, Phase) {
-        let peer = self.settings.far_host.clone();
-        let leaving =
-            near.record.clone().map(|record| store(Record { role: Role::Leaving(handover), peer, ..record }));
-        let mut actions = Vec::from_iter(leaving);
-        self.is_source_quiet = false;
-        actions.extend((!handover.is_live).then_some(Action::Undefine));
-        (Step::Act(End::Near, actions), if handover.is_live { Phase::Leaving } else { Phase::Settling })
+        let handover = Handover { ticket: self.number(), is_live: self.pass.plan.shape.is_active };
+        let mut actions = vec![store(Record { role: Role::Arriving(handover), ..version })];
+        if handover.is_live {
+            // The mirror writes into the files, so the stage files must stay as the complete version.
+            actions.push(Action::InstallCopy);
+        } else {
+            // The source lets go only of a guest that the destination has defined.
+            actions.extend([Action::Install, Action::DefineGuarded]);
+        }
+        // The installation takes a while.
+        self.near = None;
+        (Step::Act(End::Far, actions), Phase::Arriving(handover))
     }
 
     fn finish(&mut self) -> Step {
-        let is_waiting = self
-            .near
-            .as_ref()
-            .and_then(|near| near.record.as_ref())
-            .is_some_and(|record| matches!(record.role, Role::Leaving(_)));
+        let is_waiting = self.is_leaving;
         Step::Finish(match (self.problem.take(), self.outcome) {
             (Some(problem), _) if is_waiting => Err(Problem { is_refusal: false, ..problem }.with_hint(format!(
-                "the guest has left this host, and may be paused on {0}; run the command again, or `dwcp vm start` on {0}",
-                self.settings.far_host
+                "the guest may have left this host, and be waiting on {0}; run the command again, or `dwcp vm start` on {0}",
+                self.settings.far.host
             ))),
             (Some(problem), _) if problem.hint.is_none() && !problem.is_refusal && self.passes > 0 && !self.is_stuck => {
                 Err(problem.with_hint("the guest stays on this host; run the command again to continue"))
@@ -441,6 +439,14 @@ impl Procedure {
     }
 }
 
+fn handover_of(view: &View) -> Option<Handover> {
+    match view.record.as_ref()?.role {
+        Role::Leaving(handover) => Some(handover),
+        Role::Primary | Role::Arriving(_) | Role::Starting { .. } | Role::Standby => None,
+    }
+}
+
+const CHANGES_MAX: u32 = 4;
 /// Passes in one command, including those that the link has interrupted.
 const ATTEMPTS_MAX: u32 = 30;
 const OVERLAY_BYTES_MAX: u64 = 64 << 20;

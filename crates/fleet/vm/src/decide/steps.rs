@@ -1,7 +1,7 @@
 //! What a [`super::Procedure`] and its caller exchange.
-use super::{Action, View};
+use super::{Action, Basis, Shape, Stage, View};
 use crate::Problem;
-use crate::record::Layout;
+use crate::record::{GuestFile, Layout, Login, TrackedDisk};
 
 /// What the user has asked for.
 #[derive(Debug, Clone)]
@@ -10,8 +10,8 @@ pub struct Settings {
     pub guest: String,
     /// This host's name.
     pub near_host: String,
-    /// The destination's name.
-    pub far_host: String,
+    /// The destination.
+    pub far: Login,
     /// A standby or a move.
     pub goal: Goal,
     /// Only the checks run.
@@ -50,6 +50,28 @@ pub struct Plan {
     pub near: Layout,
     /// At the destination, with the files in the same order.
     pub far: Layout,
+    /// The source's domain, as the checks have seen it.
+    pub shape: Shape,
+    /// The disks that can store a bitmap.
+    pub tracked: Vec<TrackedDisk>,
+    /// The checkpoint since which only changes need to be read.
+    pub basis: Option<Basis>,
+    /// The targets of the qcow2 disks that travel as files, because their internal snapshots must arrive too.
+    pub verbatim: Vec<String>,
+}
+
+impl Plan {
+    /// Whether a bitmap may spare the comparison of this disk.
+    #[must_use]
+    pub fn has_basis(&self, target: &str) -> bool {
+        self.basis.iter().flat_map(|basis| &basis.targets).any(|own| own == target)
+    }
+
+    /// The form in which a file arrives if all of it is compared.
+    #[must_use]
+    pub fn whole_stage(&self, far: &GuestFile) -> Stage {
+        if far.format == "raw" || self.verbatim.contains(&far.target) { Stage::File } else { Stage::Content }
+    }
 }
 
 /// What the caller must do next. Each step may also end in [`Input::Failed`] or [`Input::Lost`].
@@ -63,7 +85,10 @@ pub enum Step {
     Check,
     /// Send the frozen files into the far host's stage files, and answer with [`Input::Done`].
     Send,
-    /// Migrate the running guest, so that it is paused at the far host, and answer with [`Input::Done`].
+    /// Check again that the far host's files may be replaced, and answer with that host's view.
+    Recheck,
+    /// Migrate the running guest, so that it is paused at the far host, and answer with [`Input::Done`]. No RAM may leave
+    /// until [`super::Procedure::is_unchanged`] has accepted a view from within libvirt's job.
     Migrate,
     /// The command has ended.
     Finish(Result<Outcome, Problem>),
@@ -78,6 +103,8 @@ pub enum Input {
     Checked(Box<Plan>),
     /// The step has succeeded.
     Done,
+    /// The step was given up, because [`super::Procedure::is_unchanged`] has rejected a view.
+    Changed,
     /// The step has failed.
     Failed(Problem),
     /// The connection is closed, and the step may or may not have taken effect.

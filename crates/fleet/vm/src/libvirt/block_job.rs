@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::definition::{self, Mirror};
 use super::virsh::Programs;
 use crate::Problem;
+use crate::record::GuestFile;
 
 /// One disk of a running guest.
 pub(super) struct Disk<'a> {
@@ -22,16 +23,27 @@ impl Disk<'_> {
         drop(self.virsh("blockjob", &["--abort"]));
     }
 
-    /// Starts `blockcommit` or `blockcopy`, and switches the guest to the job's destination once that has all data.
+    /// Starts `blockcommit` or `blockcopy`, and waits until the job's destination has all data.
     pub(super) fn mirror(&self, subcommand: &str, options: &[&str]) -> Result<(), Problem> {
         self.virsh(subcommand, options)?;
         loop {
             match definition::mirror(&self.xml()?, self.target)? {
-                Some(Mirror::Ready) => return self.virsh("blockjob", &["--pivot"]).map(drop),
+                Some(Mirror::Ready) => return Ok(()),
                 Some(Mirror::Copying) => sleep(POLL_INTERVAL),
                 None => return Err(self.failure(subcommand)),
             }
         }
+    }
+
+    /// Switches the guest to the destination of its job.
+    pub(super) fn pivot(&self) -> Result<(), Problem> {
+        self.virsh("blockjob", &["--pivot"]).map(drop)
+    }
+
+    /// The disk with the backing files that libvirt names, if the guest has it and it has a path.
+    pub(super) fn present(&self) -> Result<Option<GuestFile>, Problem> {
+        let mut disks = definition::chains(&self.xml()?)?.into_iter().map(|(file, _)| file);
+        Ok(disks.find(|file| file.target == self.target))
     }
 
     /// Copies the data of the backing file into the overlay, which then stands alone.
@@ -40,8 +52,8 @@ impl Disk<'_> {
         while self.virsh("blockjob", &["--raw"])?.contains("type=") {
             sleep(POLL_INTERVAL);
         }
-        match definition::active_source(&self.xml()?, self.target)? {
-            Some((_, false)) => Ok(()),
+        match self.present()? {
+            Some(file) if file.backing.is_empty() => Ok(()),
             _ => Err(self.failure("blockpull")),
         }
     }

@@ -1,19 +1,25 @@
-//! Reads a domain's XML (libvirt.org/formatdomain.html), and rewrites its paths. Everything else keeps its bytes.
-use std::ops::Range;
+//! Reads a domain's XML (libvirt.org/formatdomain.html).
+use std::collections::BTreeSet;
 
 use roxmltree::{Document, Node};
 
-use super::PathMap;
 use crate::Problem;
-use crate::record::{FileKind, GuestFile};
+use crate::record::{FileKind, GuestFile, Layer};
 
 /// The parts of a definition that `dwcp vm` depends on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Definition {
-    /// The writable disks, and the UEFI variables.
+pub(super) struct Definition {
+    pub(super) name: String,
+    pub(super) uuid: String,
+    /// The writable disks, and the UEFI variables. [`super::files::list`] adds the files that are only implied.
     pub(super) files: Vec<GuestFile>,
-    /// The targets of the other disks.
-    pub(super) read_only_targets: Vec<String>,
+    /// Every path that the guest reads or writes, once [`super::files::list`] has found them.
+    pub(super) paths: BTreeSet<String>,
+    /// libvirt chooses the path of the UEFI variables when the guest starts.
+    pub(super) has_implied_variables: bool,
+    /// The version of its emulated TPM.
+    pub(super) tpm_version: Option<String>,
+    pub(super) has_block_job: bool,
     /// The files that the guest only reads.
     pub(super) media: Vec<String>,
     /// libvirt's virtual networks.
@@ -37,37 +43,38 @@ impl Definition {
     ///
     /// # Errors
     /// The document is not well formed.
-    pub fn parse(xml: &str) -> Result<Self, Problem> {
+    pub(super) fn parse(xml: &str) -> Result<Self, Problem> {
         let document = parse(xml)?;
         let root = document.root_element();
-        let mut found = Self::default();
+        let text = |name| child(root, name).and_then(|node| node.text()).unwrap_or_default().to_owned();
+        let mut found = Self { name: text("name"), uuid: text("uuid"), ..Self::default() };
         let memory_kib = child(root, "memory").and_then(|node| node.text()?.parse().ok());
         found.memory_bytes = u64::saturating_mul(memory_kib.unwrap_or(0), 1024);
         found.read_machine(root);
-        for device in child(root, "devices").into_iter().flat_map(|devices| devices.children()) {
-            found.read_device(device);
-        }
+        devices(root).for_each(|device| found.read_device(device));
         found.media.extend(boot_files(root).filter_map(|node| node.text()).map(str::to_owned));
-        if let Some(variables) = child(root, "os").and_then(|os| child(os, "nvram")) {
-            match variables_path(variables) {
-                Some(path) => found.files.push(GuestFile {
-                    target: VARIABLES.to_owned(),
-                    path: path.to_owned(),
-                    kind: FileKind::Variables,
-                    format: "raw".to_owned(),
-                }),
-                None if variables.has_children() => {
-                    found.obstacles.push("its UEFI variables are not in a file; store them in one".to_owned())
-                }
-                None => {}
-            }
-        }
+        child(root, "os").into_iter().for_each(|os| found.read_variables(os));
         if child(root, "launchSecurity").is_some() {
             found
                 .obstacles
                 .push("its memory is encrypted (<launchSecurity>); copy it with another tool".to_owned());
         }
         Ok(found)
+    }
+
+    fn read_variables(&mut self, os: Node<'_, '_>) {
+        let variables = child(os, "nvram");
+        let format = variables.and_then(|node| node.attribute("format")).unwrap_or("raw");
+        if let Some(path) = variables.and_then(variables_path) {
+            // The file travels as it is, whatever its format.
+            self.files.push(GuestFile::new(VARIABLES, path, FileKind::Variables, "raw"));
+        } else if variables.is_some_and(|node| node.has_children()) || format != "raw" {
+            self.obstacles.push("its UEFI variables are not in a named file; give <nvram> a path".to_owned());
+        } else {
+            let is_flash =
+                child(os, "loader").is_some_and(|loader| loader.attribute("type") == Some("pflash"));
+            self.has_implied_variables = is_flash || os.attribute("firmware") == Some("efi");
+        }
     }
 
     fn read_machine(&mut self, root: Node<'_, '_>) {
@@ -107,7 +114,19 @@ impl Definition {
             | ("input", Some("passthrough" | "evdev")) => "it has a passed-through device",
             ("filesystem", _) => "it mounts a directory of its host",
             ("shmem", _) => "it shares memory with its host",
-            ("tpm", _) => "it has a TPM, whose state is not copied",
+            ("tpm", _) => {
+                let backend =
+                    child(device, "backend").filter(|backend| backend.attribute("type") == Some("emulator"));
+                let is_plain = |backend: &Node<'_, '_>| {
+                    ["encryption", "source"].iter().all(|name| child(*backend, name).is_none())
+                };
+                let Some(backend) = backend.filter(is_plain) else {
+                    let text = "its TPM is not emulated by libvirt, or its state is encrypted or at a path of its own; copy it with another tool";
+                    return self.obstacles.push(text.to_owned());
+                };
+                self.tpm_version = Some(backend.attribute("version").unwrap_or("2.0").to_owned());
+                return;
+            }
             ("lease", _) => "it holds a lease on shared storage",
             ("memory", _) if child(device, "source").and_then(|source| child(source, "path")).is_some() => {
                 "it has persistent memory"
@@ -123,16 +142,19 @@ impl Definition {
     fn read_disk(&mut self, disk: Node<'_, '_>) {
         let target = target_of(disk).to_owned();
         let path = source_of(disk).map(str::to_owned);
-        let format = child(disk, "driver").and_then(|driver| driver.attribute("type")).unwrap_or("raw");
+        let format = format_of(disk, "driver");
+        self.has_block_job |= child(disk, "mirror").is_some();
         let has = |name| disk.descendants().any(|node| node.has_tag_name(name));
         let obstacle = match (disk.attribute("type"), path) {
             (Some("network"), _) => "is on shared storage; use `virsh migrate`, which needs no copy",
-            (Some("volume"), _) => "names a volume of a pool; give its path with `virsh edit` instead",
+            (Some("volume"), _) if child(disk, "source").is_none() => return,
+            (Some("volume"), _) => {
+                "is a volume that is missing, or has no local path; start its pool, or use `virsh migrate`"
+            }
             _ if has("shareable") => "is shared with other guests; detach it",
             _ if disk.attribute("device") == Some("lun") => "is a passed-through device; detach it",
             (Some("file" | "block"), path) if has("readonly") || path.is_none() => {
-                self.media.extend(path);
-                return self.read_only_targets.push(target);
+                return self.media.extend(path);
             }
             _ if has("encryption") || has("slices") || has("transient") || has("dataStore") => {
                 "is encrypted by QEMU, transient, or not in one whole file; convert it with `qemu-img convert`"
@@ -145,7 +167,7 @@ impl Definition {
                 if path.starts_with('/') && target.bytes().all(|byte| byte.is_ascii_alphanumeric()) =>
             {
                 let kind = if kind == "file" { FileKind::Image } else { FileKind::Device };
-                return self.files.push(GuestFile { target, path, kind, format: format.to_owned() });
+                return self.files.push(GuestFile::new(&target, &path, kind, format));
             }
             _ => "is neither a file nor a block device with an absolute path; detach it",
         };
@@ -153,72 +175,27 @@ impl Definition {
     }
 }
 
-/// Points the disks at these files, without backing files, and passes all other paths through `maps`.
-pub(super) fn rewritten(xml: &str, files: &[GuestFile], maps: &[PathMap]) -> Result<String, Problem> {
+/// Each disk that has a path, with the backing files that the document names, and whether those are all.
+pub(super) fn chains(xml: &str) -> Result<Vec<(GuestFile, bool)>, Problem> {
     let document = parse(xml)?;
-    let root = document.root_element();
-    let mut edits: Vec<(Range<usize>, String)> = Vec::new();
-    let mapped = |path| escaped(&PathMap::apply(maps, path));
-    for disk in disks(root) {
-        let Some(location) = child(disk, "source")
-            .and_then(|source| source.attributes().find(|found| ["file", "dev"].contains(&found.name())))
-        else {
-            continue;
-        };
-        let Some(file) = files.iter().find(|file| file.target == target_of(disk)) else {
-            edits.push((location.range_value(), mapped(location.value())));
-            continue;
-        };
-        let (kind, attribute) =
-            if file.kind == FileKind::Device { ("block", "dev") } else { ("file", "file") };
-        edits.push((location.range(), format!("{attribute}='{}'", escaped(&file.path))));
-        let value = |node: Node<'_, '_>| Some(node.attribute_node("type")?.range_value());
-        edits.extend(value(disk).map(|range| (range, kind.to_owned())));
-        edits.extend(child(disk, "driver").and_then(value).map(|range| (range, escaped(&file.format))));
-        let chain =
-            disk.children().filter(|node| node.has_tag_name("backingStore") || node.has_tag_name("mirror"));
-        edits.extend(chain.map(|node| (node.range(), String::new())));
-    }
-    let variables = child(root, "os").and_then(|os| child(os, "nvram"));
-    let in_source = variables.and_then(|node| child(node, "source")?.attribute_node("file"));
-    edits.extend(in_source.map(|file| (file.range_value(), mapped(file.value()))));
-    let texts = boot_files(root)
-        .chain(variables.filter(|_| in_source.is_none()))
-        .filter_map(|node| node.first_child());
-    edits.extend(texts.filter(Node::is_text).filter_map(|text| Some((text.range(), mapped(text.text()?)))));
-    // Later edits come first, so that the earlier ranges stay valid.
-    edits.sort_by_key(|(range, _)| std::cmp::Reverse(range.start));
-    let mut xml = xml.to_owned();
-    edits.into_iter().for_each(|(range, text)| xml.replace_range(range, &text));
-    Ok(xml)
-}
-
-/// Drops the security labels that libvirt has added at the guest's start. They name this host's security driver, which
-/// the other host may lack. That host adds its own.
-pub(super) fn without_added_labels(live: &str, persistent: &str) -> Result<String, Problem> {
-    let labels = |xml| {
-        let document = parse(xml)?;
-        let labels = document.root_element().children().filter(|node| node.has_tag_name("seclabel"));
-        Ok(Vec::from_iter(labels.map(|node| (node.attribute("model").map(str::to_owned), node.range()))))
-    };
-    let configured = labels(persistent)?;
-    let mut xml = live.to_owned();
-    for (model, range) in labels(live)?.into_iter().rev() {
-        // A configured label without a model applies to the host's own driver.
-        if !configured.iter().any(|(own, _)| own.is_none() || *own == model) {
-            xml.replace_range(range, "");
+    let chain = |disk: Node<'_, '_>| {
+        let kind = if disk.attribute("type") == Some("block") { FileKind::Device } else { FileKind::Image };
+        let mut file = GuestFile::new(target_of(disk), source_of(disk)?, kind, format_of(disk, "driver"));
+        let mut last = disk;
+        // An empty element ends the chain. Without one, libvirt asks the last image when the guest starts.
+        while let Some(layer) = child(last, "backingStore").filter(|layer| layer.has_attribute("type")) {
+            let path = source_of(layer).unwrap_or_default().to_owned();
+            file.backing.push(Layer { path, format: format_of(layer, "format").to_owned() });
+            last = layer;
         }
-    }
-    Ok(xml)
+        Some((file, child(last, "backingStore").is_some()))
+    };
+    Ok(disks(document.root_element()).filter_map(chain).collect())
 }
 
-/// The path that a disk uses now, and whether it has a backing file.
-pub(super) fn active_source(xml: &str, target: &str) -> Result<Option<(String, bool)>, Problem> {
-    let document = parse(xml)?;
-    let disk = disks(document.root_element()).find(|disk| target_of(*disk) == target);
-    Ok(disk.and_then(|disk| {
-        Some((source_of(disk)?.to_owned(), child(disk, "backingStore").and_then(source_of).is_some()))
-    }))
+/// The targets of all disks, including empty drives.
+pub(super) fn targets(xml: &str) -> Result<Vec<String>, Problem> {
+    Ok(disks(parse(xml)?.root_element()).map(|disk| target_of(disk).to_owned()).collect())
 }
 
 /// The state of a block job that copies a disk to the file which the guest is to use next.
@@ -254,24 +231,29 @@ pub(super) fn escaped(text: &str) -> String {
     text.chars().map(|c| if special(c) { format!("&#{};", u32::from(c)) } else { c.to_string() }).collect()
 }
 
-fn child<'a, 'input>(node: Node<'a, 'input>, name: &str) -> Option<Node<'a, 'input>> {
+pub(super) fn child<'a, 'input>(node: Node<'a, 'input>, name: &str) -> Option<Node<'a, 'input>> {
     node.children().find(|child| child.has_tag_name(name))
 }
 
-fn disks<'a, 'input>(root: Node<'a, 'input>) -> impl Iterator<Item = Node<'a, 'input>> {
-    child(root, "devices")
-        .into_iter()
-        .flat_map(|devices| devices.children())
-        .filter(|node| node.has_tag_name("disk"))
+pub(super) fn devices<'a, 'input>(root: Node<'a, 'input>) -> impl Iterator<Item = Node<'a, 'input>> {
+    child(root, "devices").into_iter().flat_map(|devices| devices.children())
 }
 
-fn boot_files<'a, 'input>(root: Node<'a, 'input>) -> impl Iterator<Item = Node<'a, 'input>> {
+pub(super) fn disks<'a, 'input>(root: Node<'a, 'input>) -> impl Iterator<Item = Node<'a, 'input>> {
+    devices(root).filter(|node| node.has_tag_name("disk"))
+}
+
+pub(super) fn boot_files<'a, 'input>(root: Node<'a, 'input>) -> impl Iterator<Item = Node<'a, 'input>> {
     let elements = child(root, "os").into_iter().flat_map(|os| os.children());
     elements.filter(|node| ["kernel", "initrd", "dtb", "loader"].contains(&node.tag_name().name()))
 }
 
-fn target_of<'a>(disk: Node<'a, '_>) -> &'a str {
+pub(super) fn target_of<'a>(disk: Node<'a, '_>) -> &'a str {
     child(disk, "target").and_then(|target| target.attribute("dev")).unwrap_or_default()
+}
+
+fn format_of<'a>(layer: Node<'a, '_>, element: &str) -> &'a str {
+    child(layer, element).and_then(|node| node.attribute("type")).unwrap_or("raw")
 }
 
 fn source_of<'a>(node: Node<'a, '_>) -> Option<&'a str> {
@@ -283,46 +265,23 @@ fn variables_path<'a>(variables: Node<'a, '_>) -> Option<&'a str> {
     in_source.or(variables.text()).filter(|path| path.starts_with('/'))
 }
 
-const VARIABLES: &str = "nvram";
-const AGENT: &str = "org.qemu.guest_agent.0";
+pub(super) const VARIABLES: &str = "nvram";
+pub(super) const AGENT: &str = "org.qemu.guest_agent.0";
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn domain(devices: &str) -> String {
+    pub(crate) fn domain(devices: &str) -> String {
         format!(
-            "<domain type='kvm'><memory unit='KiB'>1024</memory><os><type arch='x86_64' machine='q35'>hvm</type>\
+            "<domain type='kvm'><name>web</name><memory unit='KiB'>1024</memory><os><type arch='x86_64' machine='q35'>hvm</type>\
              <kernel>/srv/a&amp;b</kernel><nvram template='/t'>/srv/vars</nvram></os><devices>{devices}</devices></domain>"
         )
     }
 
-    const DISKS: &str = "<disk type='file' device='disk'><driver name='qemu' type='qcow2'/><source file='/o' index='2'/>\
+    pub(crate) const DISKS: &str = "<disk type='file' device='disk'><driver name='qemu' type='qcow2'/><source file='/o' index='2'/>\
         <backingStore type='file'><source file='/srv/a'/></backingStore><target dev='vda'/></disk>\
         <disk type='file' device='cdrom'><source file='/srv/cd'/><target dev='sda'/><readonly/></disk>";
-
-    #[test]
-    fn rewriting_changes_only_paths_and_keeps_them_text() {
-        let path = "/dev/it's <\"odd\"> &\n$(so)".to_owned();
-        let file = GuestFile { target: "vda".into(), path, kind: FileKind::Device, format: "raw".into() };
-        let xml =
-            rewritten(&domain(DISKS), std::slice::from_ref(&file), &["/srv=/x'y".parse().unwrap()]).unwrap();
-        let found = Definition::parse(&xml).unwrap();
-        assert_eq!(found.files[0], file);
-        assert_eq!(found.files[1].path, "/x'y/vars");
-        assert_eq!(found.media, ["/x'y/cd", "/x'y/a&b"]);
-        assert_eq!(found.machine, ["--virttype=kvm", "--arch=x86_64", "--machine=q35"]);
-        assert_eq!(active_source(&xml, "vda").unwrap(), Some((file.path, false)));
-        assert_eq!(active_source(&domain(DISKS), "vda").unwrap(), Some(("/o".to_owned(), true)));
-    }
-
-    #[test]
-    fn only_added_security_labels_are_dropped() {
-        let kept = "<seclabel type='static' model='dac'/>";
-        let live = format!("<domain><seclabel type='dynamic' model='apparmor'/>{kept}</domain>");
-        let persistent = format!("<domain>{kept}</domain>");
-        assert_eq!(without_added_labels(&live, &persistent).unwrap(), persistent);
-    }
 
     #[test]
     fn each_part_that_cannot_be_copied_is_named() {
@@ -332,7 +291,8 @@ mod tests {
         for (device, expected) in [
             ("<hostdev type='pci'/>".to_owned(), "passed-through"),
             ("<interface type='hostdev'/>".to_owned(), "passed-through"),
-            ("<tpm/>".to_owned(), "TPM"),
+            ("<tpm><backend type='passthrough'/></tpm>".to_owned(), "TPM"),
+            ("<tpm><backend type='emulator'><encryption/></backend></tpm>".to_owned(), "TPM"),
             ("<filesystem/>".to_owned(), "directory of its host"),
             (disk("type='network'", ""), "shared storage"),
             (disk("type='volume'", ""), "pool"),
@@ -346,19 +306,5 @@ mod tests {
             assert!(matches!(&obstacles[..], [only] if only.contains(expected)), "{device}: {obstacles:?}");
         }
         assert_eq!(Definition::parse(&domain(DISKS)).unwrap().obstacles, [""; 0]);
-    }
-
-    #[test]
-    fn damaged_documents_are_refused_or_rewritten_into_valid_ones() {
-        let whole = domain(DISKS);
-        let files = Definition::parse(&whole).unwrap().files;
-        for start in 0..whole.len() {
-            for length in [1, 7, 30] {
-                let damaged = [&whole[..start], whole.get(start + length..).unwrap_or_default()].concat();
-                if Definition::parse(&damaged).is_ok() {
-                    Definition::parse(&rewritten(&damaged, &files, &[]).unwrap()).unwrap();
-                }
-            }
-        }
     }
 }

@@ -2,56 +2,84 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Read as _;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
+use super::stage::Names;
 use super::survey::{self, FileNeed, Needs, sizes};
 use super::virsh::field;
-use super::{Host, definition, state};
+use super::{Host, definition, files, state};
 use crate::Problem;
-use crate::decide::View;
+use crate::decide::{Stage, View};
 use crate::record::{FileKind, GuestFile, Role};
 
 pub(super) fn check(host: &Host, view: &View, needs: &Needs) -> Result<(), Problem> {
     let mut obstacles = Vec::from_iter(of_machine(host, needs));
     obstacles.extend(of_networks(host, needs)?);
-    obstacles.extend(of_other_guests(host, needs)?);
+    obstacles.extend(of_same_uuid(host, &needs.uuid)?);
     for (path, length) in &needs.media {
         // Firmware differs between distributions, but a migration fails if its size does.
         if sizes(path).ok().is_none_or(|found| found.length != *length) {
             obstacles.push(format!("{path} is missing or has another size, and read-only files are not copied; copy it with `dwcp sync`, eject it, or pass --map"));
         }
     }
-    let standby = view.record.as_ref().filter(|record| record.role == Role::Standby);
-    let owned = standby.map(|record| &record.layout.files[..]).unwrap_or_default();
-    let of_files =
-        Vec::from_iter(needs.files.iter().filter_map(|need| of_file(need, owned, needs.overwrites)));
+    let of_files = of_files(host, view, needs)?;
     if of_files.is_empty() {
         obstacles.extend(of_space(host, needs)?);
     }
     obstacles.extend(of_files);
+    obstacles.extend(of_memory(needs.memory_bytes)?);
+    refuse(host, obstacles)
+}
+
+/// Another program may have created or taken a file while the disks were travelling.
+pub(super) fn recheck(host: &Host, view: &View, needs: &Needs) -> Result<(), Problem> {
+    // The procedure refuses a domain of the guest's name in its own words.
+    if view.domain.is_some() {
+        return Ok(());
+    }
+    refuse(host, [of_same_uuid(host, &needs.uuid)?, of_files(host, view, needs)?].concat())
+}
+
+pub(super) fn require_unused(host: &Host, files: &[GuestFile]) -> Result<(), Problem> {
+    refuse(host, of_other_guests(host, files.iter())?)
+}
+
+fn refuse(host: &Host, obstacles: Vec<String>) -> Result<(), Problem> {
+    survey::refuse(&format!("cannot take '{}'", host.guest), obstacles)
+}
+
+pub(super) fn of_memory(needed_bytes: u64) -> Result<Option<String>, Problem> {
     let memory = fs::read_to_string("/proc/meminfo").map_err(Problem::at("read", "/proc/meminfo"))?;
     let kib = |name| {
         field(&memory, name).and_then(|value| value.trim_end_matches(" kB").parse::<u64>().ok()).unwrap_or(0)
     };
     let available = 1024 * (kib("MemAvailable") + kib("HugePages_Free") * kib("Hugepagesize"));
-    if available < needs.memory_bytes {
-        obstacles.push(format!(
+    Ok((available < needed_bytes).then(|| {
+        format!(
             "it has {} MiB of available memory, and the guest needs {} MiB; stop another guest there",
             available >> 20,
-            needs.memory_bytes >> 20
-        ));
-    }
-    survey::refuse(&format!("cannot take '{}'", host.guest), obstacles)
+            needed_bytes >> 20
+        )
+    }))
 }
 
 fn of_machine(host: &Host, needs: &Needs) -> Option<String> {
     let machine = Vec::from_iter(needs.machine.iter().map(String::as_str));
-    if let Err(problem) = host.programs.virsh(&[&["domcapabilities"], &machine[..]].concat()) {
-        return Some(format!(
-            "it lacks the guest's emulator or machine type ({}); upgrade QEMU there, or change the guest's <os><type>",
-            problem.message
-        ));
+    let capabilities = match host.programs.virsh(&[&["domcapabilities"], &machine[..]].concat()) {
+        Ok(capabilities) => capabilities,
+        Err(problem) => {
+            return Some(format!(
+                "it lacks the guest's emulator or machine type ({}); upgrade QEMU there, or change the guest's <os><type>",
+                problem.message
+            ));
+        }
+    };
+    let document = definition::parse(&capabilities).ok()?;
+    let mut backends =
+        document.descendants().filter(|node| node.has_tag_name("tpm")).flat_map(|tpm| tpm.descendants());
+    if needs.has_tpm && !backends.any(|node| node.text() == Some("emulator")) {
+        return Some("it cannot emulate a TPM; install swtpm there".to_owned());
     }
     // The comparison spells the option differently.
     let machine =
@@ -84,36 +112,74 @@ fn of_networks(host: &Host, needs: &Needs) -> Result<Vec<String>, Problem> {
         .collect())
 }
 
-fn of_other_guests(host: &Host, needs: &Needs) -> Result<Vec<String>, Problem> {
-    let real = |path: &str| fs::canonicalize(path).unwrap_or_else(|_| path.into());
-    let mut obstacles = Vec::new();
+fn of_same_uuid(host: &Host, uuid: &str) -> Result<Vec<String>, Problem> {
+    let same = host.programs.domains()?.into_iter().filter(|(own, _)| own == uuid);
+    let describe = |(_, name)| {
+        format!("its guest '{name}' has the same UUID; undefine that guest if it is an outdated copy")
+    };
+    Ok(same.map(describe).collect())
+}
+
+fn of_files(host: &Host, view: &View, needs: &Needs) -> Result<Vec<String>, Problem> {
+    let used = of_other_guests(host, needs.files.iter().map(|need| &need.file))?;
+    // Any further line would suggest `--overwrite`, which does not help here.
+    if !used.is_empty() {
+        return Ok(used);
+    }
+    let standby = view.record.as_ref().filter(|record| record.role == Role::Standby);
+    let owned = standby.map(|record| &record.layout.files[..]).unwrap_or_default();
+    Ok(needs.files.iter().filter_map(|need| of_file(need, owned, needs.overwrites)).collect())
+}
+
+fn of_other_guests<'a>(
+    host: &Host,
+    files: impl Iterator<Item = &'a GuestFile>,
+) -> Result<Vec<String>, Problem> {
+    let programs = &host.programs;
     let mut users = BTreeMap::new();
-    for (uuid, name) in host.programs.domains()? {
-        if uuid == needs.uuid {
-            obstacles.push(format!(
-                "its guest '{name}' has the same UUID; undefine that guest if it is an outdated copy"
-            ));
-        }
-        for options in [&[][..], &["--inactive"]] {
-            let xml = host.programs.virsh(&[&["dumpxml", &uuid], options].concat())?;
-            users.extend(definition::all_sources(&xml)?.iter().map(|path| (real(path), name.clone())));
+    for (uuid, name) in programs.domains()? {
+        let paths = || {
+            let mut paths = files::of_snapshots(programs, &uuid)?;
+            let (present, stored) = (programs.virsh(&["dumpxml", &uuid])?, programs.stored_xml(&uuid)?);
+            paths.extend(files::list(programs, &present)?.paths);
+            paths.extend(files::list(programs, &stored)?.paths);
+            Ok(paths)
+        };
+        match paths() {
+            Ok(paths) => users.extend(paths.iter().map(|path| (Identity::of(path), name.clone()))),
+            // Transient guests come and go.
+            Err(_) if programs.domain(&name)?.is_none() => {}
+            Err(problem) => return Err(problem),
         }
     }
     for name in state::GuestDirectory::names().into_iter().filter(|name| *name != host.guest) {
-        let files = state::GuestDirectory::of(&name)?
-            .read()?
-            .into_iter()
-            .flat_map(|record| [record.layout.files, record.staging])
-            .flatten();
-        users.extend(files.map(|file| (real(&file.path), name.clone())));
+        let Some(record) = state::GuestDirectory::of(&name)?.read()? else { continue };
+        let paths = record.layout.files.iter().chain(&record.staging).flat_map(GuestFile::chain);
+        users.extend(paths.map(|path| (Identity::of(path), name.clone())));
     }
-    for FileNeed { file, .. } in &needs.files {
-        let user = users.get(&real(&file.path));
-        obstacles.extend(user.map(|name| {
-            format!("{} belongs to its guest '{name}'; choose another path with --map", file.path)
-        }));
+    let describe = |file: &GuestFile| {
+        let name = users.get(&Identity::of(&file.path))?;
+        Some(format!("{} belongs to its guest '{name}'; choose another path with --map", file.path))
+    };
+    Ok(files.filter_map(describe).collect())
+}
+
+/// Is equal for all paths that lead to the same storage.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Identity {
+    Device(u64),
+    File { device: u64, inode: u64 },
+    Missing(String),
+}
+
+impl Identity {
+    fn of(path: &str) -> Self {
+        match fs::metadata(path) {
+            Ok(found) if state::is_device(path) => Self::Device(found.rdev()),
+            Ok(found) => Self::File { device: found.dev(), inode: found.ino() },
+            Err(_) => Self::Missing(path.to_owned()),
+        }
     }
-    Ok(obstacles)
 }
 
 fn of_file(need: &FileNeed, owned: &[GuestFile], overwrites: bool) -> Option<String> {
@@ -122,7 +188,9 @@ fn of_file(need: &FileNeed, owned: &[GuestFile], overwrites: bool) -> Option<Str
     let directory = state::parent(Path::new(path));
     let is_shared = match file.kind {
         FileKind::Device => survey::device_identity(path).as_ref() == Some(marker),
-        FileKind::Image | FileKind::Variables => marker.starts_with('.') && directory.join(marker).exists(),
+        FileKind::Image | FileKind::Variables | FileKind::Tpm => {
+            marker.starts_with('.') && directory.join(marker).exists()
+        }
     };
     if is_shared {
         return Some(format!(
@@ -145,7 +213,7 @@ fn of_file(need: &FileNeed, owned: &[GuestFile], overwrites: bool) -> Option<Str
         return of_device(need, may_replace);
     }
     match fs::symlink_metadata(path) {
-        _ if !directory.is_dir() => Some(format!(
+        _ if !directory.is_dir() && file.kind != FileKind::Tpm => Some(format!(
             "there is no directory {}; create it, or name another with --map",
             directory.display()
         )),
@@ -159,9 +227,8 @@ fn of_file(need: &FileNeed, owned: &[GuestFile], overwrites: bool) -> Option<Str
 fn of_device(need: &FileNeed, may_replace: bool) -> Option<String> {
     let path = &need.file.path;
     let length = need.sizes.length;
-    let is_device = fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device());
     // QEMU's mirror needs equal sizes.
-    if !is_device || sizes(path).ok().is_none_or(|found| found.length != length) {
+    if !state::is_device(path) || sizes(path).ok().is_none_or(|found| found.length != length) {
         return Some(format!(
             "{path} is not a block device of exactly {length} bytes; create one, or name a file with --map"
         ));
@@ -181,37 +248,45 @@ fn of_device(need: &FileNeed, may_replace: bool) -> Option<String> {
     })
 }
 
-/// Each file needs its stage file. A live move keeps that beside the file, which replaces the old version.
+/// Each file that is compared as a whole needs its stage. A live move keeps that beside the file, which replaces the old
+/// version, and so does a conversion to qcow2 while it runs.
 fn of_space(host: &Host, needs: &Needs) -> Result<Vec<String>, Problem> {
     let allocated = |path: &str| sizes(path).unwrap_or_default().allocated;
     let mut file_systems = BTreeMap::new();
-    for need in &needs.files {
-        let stage = host.directory.stage(&need.file);
+    for (need, form) in needs.files.iter().filter_map(|need| Some((need, need.stage.as_ref()?))) {
+        let Names { whole, content, .. } = Names::of(&host.directory, &need.file);
+        let is_converted = *form != Stage::File;
+        let stage = if is_converted { content } else { whole };
         let directory = state::parent(Path::new(&stage)).to_owned();
         let is_file = need.file.kind != FileKind::Device;
         let old = if is_file { allocated(&need.file.path) } else { 0 };
         let growth = need.sizes.allocated.saturating_sub(old);
-        let bytes = match (is_file && has_reflinks(host, &directory), is_file && needs.memory_bytes > 0) {
-            (true, _) => growth,
-            (false, true) => need.sizes.allocated + growth,
-            (false, false) => need.sizes.allocated,
+        let bytes = if !is_file {
+            need.sizes.allocated
+        } else if !is_converted && has_reflinks(host, &directory) {
+            growth
+        } else if is_converted || needs.memory_bytes > 0 {
+            need.sizes.allocated + growth
+        } else {
+            need.sizes.allocated
         };
         let device = fs::metadata(&directory).map_err(Problem::at("read", &directory))?.dev();
         file_systems.entry(device).or_insert((directory, 0)).1 += bytes.saturating_sub(allocated(&stage));
     }
-    let mut obstacles = Vec::new();
-    for (directory, bytes) in file_systems.into_values() {
-        let free = state::free_bytes(&directory)?;
-        if free < bytes {
-            obstacles.push(format!(
-                "{} has {} MiB free, and the copy needs {} MiB; free space there, or pass --map",
-                directory.display(),
-                free >> 20,
-                bytes.div_ceil(1 << 20)
-            ));
-        }
-    }
-    Ok(obstacles)
+    let obstacles = file_systems.into_values().map(|(directory, bytes)| of_free_space(&directory, bytes));
+    obstacles.filter_map(Result::transpose).collect()
+}
+
+pub(super) fn of_free_space(directory: &Path, needed_bytes: u64) -> Result<Option<String>, Problem> {
+    let free = state::free_bytes(directory)?;
+    Ok((free < needed_bytes).then(|| {
+        format!(
+            "{} has {} MiB free, and the copy needs {} MiB; free space there, or pass --map",
+            directory.display(),
+            free >> 20,
+            needed_bytes.div_ceil(1 << 20)
+        )
+    }))
 }
 
 fn has_reflinks(host: &Host, directory: &Path) -> bool {

@@ -28,6 +28,11 @@ impl PathMap {
         (!paths.any(|path| Path::new(path).starts_with(&self.from))).then(|| self.from.display().to_string())
     }
 
+    /// Whether a map names this very file, and not only a directory above it.
+    pub(super) fn names(maps: &[Self], path: &str) -> bool {
+        maps.iter().any(|map| map.from == Path::new(path))
+    }
+
     /// Applies the map with the longest matching prefix. Only whole components match.
     pub(super) fn apply(maps: &[Self], path: &str) -> String {
         let matches =

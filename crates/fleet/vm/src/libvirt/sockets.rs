@@ -1,7 +1,8 @@
 //! The Unix sockets of one connection. Each has the same path at both hosts, as libvirt requires
 //! (libvirt.org/migration.html, "Migration using only UNIX sockets"), and a tunnel joins the two.
 use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt as _, chown, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown, symlink};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,24 @@ impl Sockets {
             .filter(|suffix| root.len() + suffix.len() + "/q/r".len() < PATH_BYTES_MAX);
         let suffix = suffix.unwrap_or_default();
         [format!("{root}/root/libvirt"), format!("{root}/q/r{suffix}"), format!("{root}/q/d{suffix}")]
+    }
+
+    /// Takes the place of the tunnel for the RAM at the source. Returns a listener that does not block, and the tunnel's new
+    /// path.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn intercept_memory(&self) -> Result<(UnixListener, PathBuf), Problem> {
+        let [_, path, _] = self.paths();
+        let tunnel = self.root().join("root/memory");
+        let listen = || {
+            // An earlier migration of this connection has moved the tunnel already.
+            if tunnel.exists() { fs::remove_file(&path) } else { fs::rename(&path, &tunnel) }?;
+            let listener = UnixListener::bind(&path)?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o666))?;
+            listener.set_nonblocking(true).map(|()| listener)
+        };
+        Ok((listen().map_err(Problem::at("listen at", &path))?, tunnel))
     }
 
     /// A file in a private directory, which a dry run sends to measure the link.

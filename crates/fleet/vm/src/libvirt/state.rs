@@ -1,7 +1,7 @@
 //! A guest's directory under `/var/lib/dwcp-vm`: its record, its lock, and the names of its working files.
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -35,10 +35,14 @@ impl GuestDirectory {
         names.filter_map(|name| Some(name.strip_suffix(SUFFIX)?.to_owned())).collect()
     }
 
+    fn create(&self) -> Result<(), Problem> {
+        create_searchable(Path::new(ROOT))?;
+        create_searchable(&self.0)
+    }
+
     /// Takes the guest's lock. `on_wait` is called if another process holds it.
     pub(super) fn lock(&self, patience: Duration, on_wait: impl FnOnce()) -> Result<File, Problem> {
-        create_searchable(Path::new(ROOT))?;
-        create_searchable(&self.0)?;
+        self.create()?;
         let path = self.0.join("lock");
         let opened =
             File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path);
@@ -68,7 +72,7 @@ impl GuestDirectory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             bytes => bytes.map_err(Problem::at("read", &path))?,
         };
-        let record = serde_json::from_slice(&bytes).ok().filter(|record: &Record| record.format == FORMAT);
+        let record = serde_json::from_slice(&bytes).ok().filter(|record: &Record| record.format <= FORMAT);
         record.map(Some).ok_or_else(|| {
             Problem::refusal(
                 format!("{} is damaged, or from a newer release", path.display()),
@@ -78,15 +82,8 @@ impl GuestDirectory {
     }
 
     pub(super) fn write(&self, record: &Record) -> Result<(), Problem> {
-        let (path, new) = (self.record(), self.0.join("record.new"));
-        let write = || {
-            let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-            file.write_all(&serde_json::to_vec(record)?)?;
-            file.sync_all()?;
-            fs::rename(&new, &path)
-        };
-        write().map_err(Problem::at("write", &path))?;
-        flush(&self.0)
+        let (path, record) = (self.record(), Record { format: FORMAT, ..record.clone() });
+        replace(&path, &serde_json::to_vec(&record).map_err(Problem::at("write", &path))?, 0o600)
     }
 
     pub(super) fn forget(&self) -> Result<(), Problem> {
@@ -97,23 +94,71 @@ impl GuestDirectory {
         self.0.join("record.json")
     }
 
-    /// The file that takes a disk's writes while it is frozen. For the UEFI variables, it is their frozen copy. Its
-    /// extension is one that AppArmor lets libvirt's helper read.
+    /// The definition that a move has removed.
+    pub(super) fn departed(&self) -> PathBuf {
+        self.0.join("departed.xml")
+    }
+
+    pub(super) fn proof_of_merge(&self, target: &str) -> PathBuf {
+        self.0.join(format!("{target}.{MERGED}"))
+    }
+
+    pub(super) fn proofs_of_merges(&self) -> impl Iterator<Item = PathBuf> {
+        let paths = fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path());
+        paths.filter(|path| path.extension().is_some_and(|extension| extension == MERGED))
+    }
+
+    /// The directory of a rehearsal's overlays.
+    pub(super) fn rehearsal(&self) -> String {
+        format!("{}/rehearsal", self.0.display())
+    }
+
+    /// The file that takes a disk's writes during a move.
     pub(super) fn overlay(&self, file: &GuestFile) -> String {
-        self.beside(file, "dwcp-overlay.qcow2")
+        self.beside(file, OVERLAY_SUFFIX)
     }
 
-    /// The file in which a new version arrives.
-    pub(super) fn stage(&self, file: &GuestFile) -> String {
-        self.beside(file, "dwcp-stage")
+    /// The file that takes a disk's old blocks during a backup.
+    pub(super) fn scratch(&self, file: &GuestFile) -> String {
+        self.beside(file, "dwcp-scratch.qcow2")
     }
 
-    fn beside(&self, file: &GuestFile, suffix: &str) -> String {
+    /// The frozen copy of the UEFI variables, or of the TPM's state.
+    pub(super) fn copy(&self, file: &GuestFile) -> String {
+        self.beside(file, "dwcp-frozen")
+    }
+
+    pub(super) fn beside(&self, file: &GuestFile, suffix: &str) -> String {
         match file.kind {
             FileKind::Image | FileKind::Variables => format!("{}.{suffix}", file.path),
-            FileKind::Device => format!("{}/{}.{suffix}", self.0.display(), file.target),
+            // libvirt deletes a TPM's whole directory with its domain.
+            FileKind::Device | FileKind::Tpm => format!("{}/{}.{suffix}", self.0.display(), file.target),
         }
     }
+}
+
+/// A private directory that a reboot empties.
+pub(super) fn runtime_directory() -> Result<&'static str, Problem> {
+    DirBuilder::new().recursive(true).mode(0o700).create(RUNTIME).map_err(Problem::at("create", RUNTIME))?;
+    Ok(RUNTIME)
+}
+
+/// Replaces a small file durably and atomically.
+pub(super) fn replace(path: impl AsRef<Path>, content: &[u8], mode: u32) -> Result<(), Problem> {
+    let path = path.as_ref();
+    let new = path.with_added_extension("new");
+    let write = || {
+        let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&new)?;
+        file.write_all(content)?;
+        file.sync_all()?;
+        fs::rename(&new, path)
+    };
+    write().map_err(Problem::at("write", path))?;
+    flush(parent(path))
+}
+
+pub(super) fn is_device(path: &str) -> bool {
+    fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device())
 }
 
 pub(super) fn require_root() -> Result<(), Problem> {
@@ -165,6 +210,12 @@ pub(super) fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }
 
+/// The extension is one that AppArmor lets libvirt's helper read.
+pub(super) const OVERLAY_SUFFIX: &str = "dwcp-overlay.qcow2";
+/// libvirt's own state.
+pub(super) const LIBVIRT: &str = "/var/lib/libvirt";
+const RUNTIME: &str = "/run/dwcp-vm";
+const MERGED: &str = "merged";
 const ROOT: &str = "/var/lib/dwcp-vm";
 const SUFFIX: &str = ".guest";
 const NAME_BYTES_MAX: usize = 240;

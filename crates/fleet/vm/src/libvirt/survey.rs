@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
 use super::definition::{self, Definition};
-use super::virsh::field;
-use super::{Host, PathMap, state};
+use super::observe::{self, Observed};
+use super::{Host, PathMap, edit, files, state};
 use crate::Problem;
-use crate::decide::{Domain, Goal, Plan, Settings, State};
-use crate::record::{FileKind, GuestFile, Layout};
+use crate::decide::{Basis, Domain, Goal, Plan, Settings, Stage, State, View};
+use crate::record::{FileKind, GuestFile, Layout, Role, TrackedDisk};
 
 /// The result of the source's checks.
 pub struct Survey {
@@ -25,7 +25,7 @@ pub struct Survey {
     /// The first path of each map that applies to nothing of this guest.
     pub unused_maps: Vec<String>,
     /// The files that [`FileNeed::marker`] names, which are removed with this value.
-    _markers: Vec<NamedTempFile>,
+    markers: Vec<NamedTempFile>,
 }
 
 /// What a guest needs from its destination.
@@ -35,6 +35,7 @@ pub struct Needs {
     pub(super) overwrites: bool,
     pub(super) machine: Vec<String>,
     pub(super) cpu: Option<String>,
+    pub(super) has_tpm: bool,
     pub(super) networks: Vec<String>,
     pub(super) interfaces: Vec<String>,
     /// The path and the length of each file that is not copied.
@@ -50,6 +51,8 @@ pub(super) struct FileNeed {
     pub(super) file: GuestFile,
     pub(super) source: String,
     pub(super) sizes: Sizes,
+    /// The form in which it arrives, unless only its changes do.
+    pub(super) stage: Option<Stage>,
     /// The name of a file beside the source's image, or the identity of its device. A destination that finds it shares
     /// the storage.
     pub(super) marker: String,
@@ -61,15 +64,21 @@ pub(super) struct Sizes {
     pub(super) allocated: u64,
 }
 
-/// One file of a pass.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Transfer {
-    /// The disk's name in the guest.
-    pub target: String,
-    /// The frozen file at the source.
-    pub source: String,
-    /// The stage file at the destination.
-    pub destination: String,
+/// What `qemu-img` reports about the top file of a disk.
+#[derive(Default)]
+struct Image {
+    guest_bytes: Option<u64>,
+    can_store_bitmaps: bool,
+    has_snapshots: bool,
+    /// It has a data file, or is encrypted.
+    is_unsupported: bool,
+}
+
+impl Survey {
+    /// Removes the markers, once the destination has looked for them.
+    pub fn remove_markers(&mut self) {
+        self.markers.clear();
+    }
 }
 
 impl Needs {
@@ -81,67 +90,25 @@ impl Needs {
 }
 
 impl Host {
-    /// The stage files that a pass would write. A login must name them before the checks can run.
-    #[must_use]
-    pub fn stage_files(&self, maps: &[PathMap]) -> Vec<String> {
-        // The checks report the cause of a failure, and a guest that has left has nothing to send.
-        let Ok(Some(domain)) = self.programs.domain(&self.guest) else { return Vec::new() };
-        let files = self
-            .programs
-            .persistent_xml(&domain.uuid)
-            .and_then(|xml| Definition::parse(&xml))
-            .unwrap_or_default()
-            .files;
-        files.iter().map(|file| self.directory.stage(&mapped(file, maps))).collect()
-    }
-
-    /// The files that a pass sends.
-    #[must_use]
-    pub fn transfers(&self, plan: &Plan) -> Vec<Transfer> {
-        let transfer = |(near, far): (&GuestFile, &GuestFile)| Transfer {
-            target: near.target.clone(),
-            source: if near.kind == FileKind::Variables {
-                self.directory.overlay(near)
-            } else {
-                near.path.clone()
-            },
-            destination: self.directory.stage(far),
-        };
-        plan.near.files.iter().zip(&plan.far.files).map(transfer).collect()
-    }
-
-    /// Checks that the guest can be copied.
+    /// Checks that the guest can be copied to a host with this view.
     ///
     /// # Errors
     /// A refusal that lists every obstacle.
-    pub fn survey(&self, settings: &Settings, maps: &[PathMap]) -> Result<Survey, Problem> {
+    pub fn survey(&self, settings: &Settings, maps: &[PathMap], far: &View) -> Result<Survey, Problem> {
         let domain =
             self.programs.domain(&self.guest)?.ok_or_else(|| Problem::failure("the guest has vanished"))?;
-        let persistent_xml = self.programs.persistent_xml(&domain.uuid)?;
-        let mut persistent = Definition::parse(&persistent_xml)?;
-        let present = Definition::parse(&self.programs.virsh(&["dumpxml", &domain.uuid])?)?;
-        let info = self.programs.virsh(&["dominfo", &domain.uuid])?;
-        let mut obstacles = [&persistent.obstacles[..], &present.obstacles].concat();
-        if present.files != persistent.files {
-            obstacles.push(
-                "it runs with other disks than its definition has; restart it, or make both agree".to_owned(),
-            );
-        }
-        // libvirt creates the variables at the first start.
-        persistent.files.retain(|file| file.kind != FileKind::Variables || Path::new(&file.path).exists());
-        obstacles.extend(self.obstacles_of_files(&persistent, maps)?);
-        obstacles.extend(self.obstacles_of_state(&domain, &info, settings.goal)?);
-        refuse(&format!("'{}' cannot be copied", self.guest), obstacles)?;
+        let found = observe::of_domain(&self.programs, &domain)?;
+        let Observed { stored, present, .. } = &found;
+        let subject = format!("'{}' cannot be copied", self.guest);
+        let of_state = obstacles_of_state(&domain, &found, settings.goal);
+        refuse(&subject, [stored.obstacles.clone(), present.obstacles.clone(), of_state].concat())?;
 
-        let far_files = Vec::from_iter(persistent.files.iter().map(|file| mapped(file, maps)));
-        let layout = |files: &[GuestFile], maps| {
-            let xml = definition::rewritten(&persistent_xml, files, maps)?;
-            let autostart = field(&info, "Autostart") == Some("enable");
-            Ok(Layout { uuid: domain.uuid.clone(), xml, autostart, files: files.to_vec() })
-        };
-        let plan = Plan { near: layout(&persistent.files, &[])?, far: layout(&far_files, maps)? };
-        let is_live = settings.goal == Goal::Move && domain.state != State::Off;
-        let definitions = if is_live { vec![&persistent, &present] } else { vec![&persistent] };
+        let images = present.files.iter().map(|file| self.image(file)).collect::<Result<Vec<_>, _>>()?;
+        let plan = self.plan(settings, maps, far, &found, &images)?;
+        refuse(&subject, self.obstacles_of_files(settings.goal, &plan, &images)?)?;
+
+        let is_live = settings.goal == Goal::Move && plan.shape.is_active;
+        let definitions = if is_live { vec![stored, present] } else { vec![stored] };
         let all = |list: fn(&Definition) -> &Vec<String>| {
             Vec::from_iter(BTreeSet::from_iter(definitions.iter().flat_map(|found| list(found).clone())))
         };
@@ -149,80 +116,120 @@ impl Host {
             Ok((PathMap::apply(maps, &path), sizes(&path).map_err(Problem::at("read", &path))?.length))
         };
         let prefix = format!(".dwcp-probe.{}.", domain.uuid);
-        persistent.files.iter().try_for_each(|file| remove_markers(file, &prefix))?;
+        present.files.iter().try_for_each(|file| remove_markers(file, &prefix))?;
         let mut markers = Vec::new();
-        let files = persistent
-            .files
-            .iter()
-            .zip(far_files)
-            .map(|(near, far)| file_need(near, far, &prefix, &mut markers));
+        let mut files = Vec::new();
+        for ((near, far), image) in plan.near.files.iter().zip(&plan.far.files).zip(&images) {
+            files.push(FileNeed {
+                file: far.clone(),
+                source: near.path.clone(),
+                sizes: sizes_at(near, far, image)?,
+                stage: (!plan.has_basis(&far.target)).then(|| plan.whole_stage(far)),
+                marker: marker(near, &prefix, &mut markers)?,
+            });
+        }
         let needs = Needs {
             uuid: domain.uuid.clone(),
             overwrites: settings.overwrites,
             machine: definitions[definitions.len() - 1].machine.clone(),
-            cpu: if is_live { self.live_cpu(&present)? } else { persistent.cpu.clone() },
+            cpu: if is_live { self.live_cpu(present)? } else { stored.cpu.clone() },
+            has_tpm: stored.tpm_version.is_some(),
             networks: all(|found| &found.networks),
             interfaces: all(|found| &found.interfaces),
             media: all(|found| &found.media).into_iter().map(medium).collect::<Result<_, Problem>>()?,
-            files: files.collect::<Result<_, _>>()?,
+            files,
             memory_bytes: if is_live { present.memory_bytes } else { 0 },
         };
-        let paths =
-            || present.files.iter().map(|file| &file.path).chain(&present.media).chain(&persistent.media);
-        let unused_maps = maps.iter().filter_map(|map| map.unused(paths())).collect();
-        Ok(Survey { plan, needs, unused_maps, _markers: markers })
+        let unused_maps =
+            maps.iter().filter_map(|map| map.unused(present.paths.union(&stored.paths))).collect();
+        Ok(Survey { plan, needs, unused_maps, markers })
     }
 
-    fn obstacles_of_files(&self, guest: &Definition, maps: &[PathMap]) -> Result<Vec<String>, Problem> {
+    fn plan(
+        &self,
+        settings: &Settings,
+        maps: &[PathMap],
+        far: &View,
+        found: &Observed,
+        images: &[Image],
+    ) -> Result<Plan, Problem> {
+        let Observed { stored, present, stored_xml, .. } = found;
+        let place = |file| far_file(settings, maps, far, file, mapped(stored, file, maps));
+        let far_files = Vec::from_iter(present.files.iter().map(place));
+        let layout =
+            |xml, files| Layout { uuid: stored.uuid.clone(), xml, autostart: found.autostart, files };
+        let far_xml = edit::rewritten(&files::with_paths(&self.programs, stored_xml)?, &far_files, maps)?;
+        let mut plan = Plan {
+            near: layout(stored_xml.clone(), present.files.clone()),
+            far: layout(far_xml, far_files),
+            shape: found.shape.clone(),
+            ..Plan::default()
+        };
+        for (file, image) in present.files.iter().zip(images) {
+            match settings.goal {
+                Goal::Move if image.has_snapshots => plan.verbatim.push(file.target.clone()),
+                // QEMU does not return a disk with a bitmap to an internal snapshot.
+                Goal::Sync if image.can_store_bitmaps && !image.has_snapshots => {
+                    let backing =
+                        Vec::from_iter(file.backing.iter().map(|layer| observe::version(&layer.path)));
+                    let identity =
+                        format!("{:?}", (image.guest_bytes, Vec::from_iter(file.chain()), backing));
+                    plan.tracked.push(TrackedDisk { target: file.target.clone(), identity });
+                }
+                Goal::Move | Goal::Sync => {}
+            }
+        }
+        let record = self.directory.read()?.filter(|record| record.layout.uuid == stored.uuid);
+        plan.basis = record.and_then(|record| Basis::of(&record, &plan.tracked, far, &plan.far.files));
+        Ok(plan)
+    }
+
+    fn image(&self, file: &GuestFile) -> Result<Image, Problem> {
+        if file.format != "qcow2" {
+            return Ok(Image::default());
+        }
+        let info = self.programs.image_info("qcow2", &file.path)?;
+        let specific = &info["format-specific"]["data"];
+        Ok(Image {
+            guest_bytes: info["virtual-size"].as_u64(),
+            can_store_bitmaps: specific["compat"] != "0.10",
+            has_snapshots: info["snapshots"].is_array(),
+            is_unsupported: specific["data-file"].is_string() || info["encrypted"] == true,
+        })
+    }
+
+    fn obstacles_of_files(&self, goal: Goal, plan: &Plan, images: &[Image]) -> Result<Vec<String>, Problem> {
         let mut obstacles = Vec::new();
-        if guest.files.iter().all(|file| file.kind == FileKind::Variables) && guest.obstacles.is_empty() {
+        if plan.near.disks().next().is_none() {
             obstacles.push("it has no writable disk; use `virsh migrate`".to_owned());
         }
-        for file in &guest.files {
-            let overlay = self.directory.overlay(file);
-            if file.format == "qcow2" {
-                let info = self.programs.image_info("qcow2", &file.path)?;
-                if info["backing-filename"].is_string()
-                    || info["format-specific"]["data"]["data-file"].is_string()
-                {
-                    obstacles.push(format!("its disk {} has a backing file or a data file; flatten it with `virsh blockpull` or `qemu-img convert`", file.target));
-                }
-            }
-            // QEMU pauses a guest whose overlay cannot grow.
-            let directory = state::parent(Path::new(&overlay));
-            if file.kind != FileKind::Variables && state::free_bytes(directory)? < OVERLAY_SPACE_MIB << 20 {
-                obstacles.push(format!("{} has less than {OVERLAY_SPACE_MIB} MiB free for its writes during the copy; free space there", directory.display()));
-            }
-            if Path::new(&overlay).exists() {
+        let files = plan.near.files.iter().zip(&plan.far.files).zip(images);
+        for ((file, far), image) in files.filter(|((file, _), _)| file.is_disk()) {
+            let target = &file.target;
+            if image.is_unsupported {
                 obstacles.push(format!(
-                    "{overlay} is in the way, and may hold writes of an earlier guest; remove it"
+                    "its disk {target} has a data file or is encrypted; convert it with `qemu-img convert`"
+                ));
+            }
+            if plan.verbatim.contains(target) && (!file.backing.is_empty() || far.format != "qcow2") {
+                obstacles.push(format!("its disk {target} has internal snapshots, which would be lost with its backing files; remove them with `qemu-img snapshot -d`"));
+            }
+            let overlay = self.directory.overlay(file);
+            // The guest's writes need the overlay or the scratch file, which are in the same directory.
+            let directory = state::parent(Path::new(&overlay));
+            if plan.shape.is_active && state::free_bytes(directory)? < WORKING_SPACE_MIB << 20 {
+                obstacles.push(format!("{} has less than {WORKING_SPACE_MIB} MiB free for its writes during the copy; free space there", directory.display()));
+            }
+            if goal == Goal::Move && Path::new(&overlay).exists() {
+                obstacles.push(format!(
+                    "{overlay} is left from an earlier move, and may hold writes that the disk lacks; merge or remove it"
                 ));
             }
         }
-        let far_paths = BTreeSet::from_iter(guest.files.iter().map(|file| PathMap::apply(maps, &file.path)));
-        if far_paths.len() < guest.files.len() {
+        if BTreeSet::from_iter(plan.far.files.iter().map(|file| &file.path)).len() < plan.far.files.len() {
             obstacles.push("two of its disks would get the same path; correct --map".to_owned());
         }
         Ok(obstacles)
-    }
-
-    fn obstacles_of_state(&self, domain: &Domain, info: &str, goal: Goal) -> Result<Vec<String>, Problem> {
-        let lists = |command| Ok(!self.programs.virsh(&[command, &domain.uuid, "--name"])?.trim().is_empty());
-        let is_move = goal == Goal::Move;
-        let conditions = [
-            (!domain.is_persistent, "it is transient; define it with `virsh define`"),
-            (field(info, "Managed save") == Some("yes"), "its RAM is in a saved image; start it first"),
-            (is_move && domain.state == State::Paused, "it is paused; resume it or shut it down"),
-            (
-                is_move && lists("snapshot-list")?,
-                "it has snapshots, which libvirt does not migrate; remove them with `virsh snapshot-delete`",
-            ),
-            (
-                lists("checkpoint-list")?,
-                "it has checkpoints, whose bitmaps would miss the writes to an overlay; remove them with `virsh checkpoint-delete`",
-            ),
-        ];
-        Ok(conditions.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text.to_owned()).collect())
     }
 
     /// A running guest keeps the features that it has seen. With the host's own CPU, those are the host's.
@@ -246,6 +253,32 @@ impl Host {
     }
 }
 
+fn obstacles_of_state(domain: &Domain, found: &Observed, goal: Goal) -> Vec<String> {
+    let (shape, is_move) = (&found.shape, goal == Goal::Move);
+    let tops = |guest: &Definition| {
+        Vec::from_iter(guest.files.iter().map(|file| (file.target.clone(), file.path.clone())))
+    };
+    let conditions = [
+        (!domain.is_persistent, "it is transient; define it with `virsh define`"),
+        (
+            tops(&found.present) != tops(&found.stored),
+            "it runs with other disks than its definition has; restart it, or make both agree",
+        ),
+        (shape.has_managed_save, "its RAM is in a saved image; start it first"),
+        (shape.has_block_job, "a block job is copying one of its disks; wait for its end"),
+        (is_move && domain.state == State::Paused, "it is paused; resume it or shut it down"),
+        (
+            is_move && found.has_checkpoints,
+            "it has checkpoints, which libvirt does not migrate; remove them with `virsh checkpoint-delete`",
+        ),
+        (
+            is_move && shape.has_snapshots && !found.has_checkpoints,
+            "it has snapshots, which libvirt does not migrate; remove them with `virsh snapshot-delete --metadata`",
+        ),
+    ];
+    conditions.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text.to_owned()).collect()
+}
+
 /// Fails if there is any obstacle. Each has the form `cause; fix`.
 pub(super) fn refuse(subject: &str, mut obstacles: Vec<String>) -> Result<(), Problem> {
     let mut seen = BTreeSet::new();
@@ -257,15 +290,40 @@ pub(super) fn refuse(subject: &str, mut obstacles: Vec<String>) -> Result<(), Pr
     Err(Problem { message: format!("{subject}:{lines}"), hint: None, is_refusal: true })
 }
 
-/// A disk is a device at the destination if its path there is under `/dev`.
-fn mapped(file: &GuestFile, maps: &[PathMap]) -> GuestFile {
+/// The file at the destination, without backing files. A disk is a device there if its path is under `/dev`.
+pub(super) fn mapped(guest: &Definition, file: &GuestFile, maps: &[PathMap]) -> GuestFile {
+    // libvirt looks for these files only at their usual paths.
+    if files::implied(guest).contains(file) {
+        return file.clone();
+    }
     let path = PathMap::apply(maps, &file.path);
     let kind = match file.kind {
-        kind if path == file.path || kind == FileKind::Variables => kind,
+        kind if path == file.path || !file.is_disk() => kind,
         _ if path.starts_with("/dev/") && !path.starts_with("/dev/shm/") => FileKind::Device,
         _ => FileKind::Image,
     };
-    GuestFile { path, kind, ..file.clone() }
+    GuestFile::new(&file.target, &path, kind, &file.format)
+}
+
+/// Snapshots and commits give a disk another top file. Its standby then keeps its path and its format.
+fn far_file(
+    settings: &Settings,
+    maps: &[PathMap],
+    far: &View,
+    near: &GuestFile,
+    mapped: GuestFile,
+) -> GuestFile {
+    let standby = far.record.iter().filter(|record| record.role == Role::Standby && !settings.overwrites);
+    let earlier = standby.flat_map(|record| record.layout.disks()).find(|own| own.target == near.target);
+    let Some(earlier) =
+        earlier.filter(|own| own.path != mapped.path && ["raw", "qcow2"].contains(&&*own.format))
+    else {
+        return mapped;
+    };
+    let is_related = near.chain().any(|path| earlier.chain().any(|own| *own == PathMap::apply(maps, path)));
+    // A commit leaves no trace of the earlier top. The paths of a standby do not matter as those of a moved guest do.
+    let is_refresh = settings.goal == Goal::Sync && !PathMap::names(maps, &near.path);
+    if is_related || is_refresh { GuestFile { backing: Vec::new(), ..earlier.clone() } } else { mapped }
 }
 
 /// Removes the markers that a killed command has left beside a file. The guest's lock excludes any that are in use.
@@ -276,24 +334,28 @@ fn remove_markers(file: &GuestFile, prefix: &str) -> Result<(), Problem> {
         .try_for_each(|entry| state::remove(&entry.path()))
 }
 
-fn file_need(
-    near: &GuestFile,
-    far: GuestFile,
-    prefix: &str,
-    markers: &mut Vec<NamedTempFile>,
-) -> Result<FileNeed, Problem> {
-    let sizes = sizes(&near.path).map_err(Problem::at("read", &near.path))?;
-    let marker = if near.kind == FileKind::Device {
-        device_identity(&near.path).unwrap_or_default()
-    } else {
-        let directory = state::parent(Path::new(&near.path));
-        let marker = tempfile::Builder::new().prefix(prefix).rand_bytes(16).tempfile_in(directory);
-        let marker = marker.map_err(Problem::at("create a file in", directory))?;
-        let name = marker.path().file_name().unwrap_or_default().display().to_string();
-        markers.push(marker);
-        name
-    };
-    Ok(FileNeed { file: far, source: near.path.clone(), sizes, marker })
+/// As [`FileNeed::marker`].
+fn marker(near: &GuestFile, prefix: &str, markers: &mut Vec<NamedTempFile>) -> Result<String, Problem> {
+    if near.kind == FileKind::Device {
+        return Ok(device_identity(&near.path).unwrap_or_default());
+    }
+    let directory = state::parent(Path::new(&near.path));
+    let marker = tempfile::Builder::new().prefix(prefix).rand_bytes(16).tempfile_in(directory);
+    let marker = marker.map_err(Problem::at("create a file in", directory))?;
+    let name = marker.path().file_name().unwrap_or_default().display().to_string();
+    markers.push(marker);
+    Ok(name)
+}
+
+/// The sizes that a file will have at the destination, with the data of its backing files.
+fn sizes_at(near: &GuestFile, far: &GuestFile, image: &Image) -> Result<Sizes, Problem> {
+    let layers = near.chain().map(|path| sizes(path).map_err(Problem::at("read", path)));
+    let layers = layers.collect::<Result<Vec<_>, _>>()?;
+    let guest_bytes = image.guest_bytes.unwrap_or(layers[0].length);
+    Ok(Sizes {
+        length: if far.format == "raw" { guest_bytes } else { layers[0].length },
+        allocated: layers.iter().map(|layer| layer.allocated).sum::<u64>().min(guest_bytes),
+    })
 }
 
 pub(super) fn sizes(path: &str) -> io::Result<Sizes> {
@@ -320,4 +382,4 @@ pub(super) fn device_identity(path: &str) -> Option<String> {
     global.or_else(|| Some(format!("{} {number}", read("/proc/sys/kernel/random/boot_id")?)))
 }
 
-const OVERLAY_SPACE_MIB: u64 = 128;
+const WORKING_SPACE_MIB: u64 = 128;

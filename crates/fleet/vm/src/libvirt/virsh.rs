@@ -19,14 +19,19 @@ pub(super) struct Programs {
 impl Programs {
     /// The program gets its own process group, so that Ctrl-C cannot interrupt it halfway.
     pub(super) fn command(&self, program: &str) -> Result<Command, Problem> {
-        let lock =
-            self.lock.as_ref().map(File::try_clone).transpose().map_err(Problem::at("run", program))?;
         let mut command = Command::new(program);
-        command.env("LC_ALL", "C").process_group(0).stdin(lock.map_or_else(Stdio::null, Stdio::from));
+        command.env("LC_ALL", "C").process_group(0).stdin(self.lock()?);
         if program == "virsh" {
             command.args(["--connect", "qemu:///system"]);
         }
         Ok(command)
+    }
+
+    /// The guest's lock, as a standard stream of a program.
+    pub(super) fn lock(&self) -> Result<Stdio, Problem> {
+        let lock =
+            self.lock.as_ref().map(File::try_clone).transpose().map_err(Problem::at("share", "the lock"))?;
+        Ok(lock.map_or_else(Stdio::null, Stdio::from))
     }
 
     /// Returns the program's standard output.
@@ -43,7 +48,7 @@ impl Programs {
         let listed = self.virsh(&["list", "--all", "--uuid", "--name"]).map_err(|problem| {
             let hint = problem
                 .hint
-                .unwrap_or_else(|| "start libvirt, which must have version 7.0 or later".to_owned());
+                .unwrap_or_else(|| "start libvirt, which must have version 9.0 or later".to_owned());
             Problem::refusal(problem.message, hint)
         })?;
         let columns = listed.lines().filter_map(|line| line.split_once(' '));
@@ -58,11 +63,7 @@ impl Programs {
             Err(_) if find()?.is_none() => return Ok(None),
             info => info?,
         };
-        let state = match field(&info, "State") {
-            Some("running" | "idle" | "in shutdown") => State::Running,
-            Some("shut off") => State::Off,
-            _ => State::Paused,
-        };
+        let state = Self::state_in(&info);
         let has_crashed = state == State::Off && self.is_off_because(&uuid, "crashed");
         Ok(Some(Domain {
             uuid,
@@ -70,6 +71,15 @@ impl Programs {
             is_persistent: field(&info, "Persistent") == Some("yes"),
             has_crashed,
         }))
+    }
+
+    /// The state in the output of `virsh dominfo`.
+    pub(super) fn state_in(info: &str) -> State {
+        match field(info, "State") {
+            Some("running" | "idle" | "in shutdown") => State::Running,
+            Some("shut off") => State::Off,
+            _ => State::Paused,
+        }
     }
 
     /// libvirt forgets the reason when its daemon restarts.
@@ -81,6 +91,11 @@ impl Programs {
     /// The definition with which the domain will start the next time, in the form for another host.
     pub(super) fn persistent_xml(&self, uuid: &str) -> Result<String, Problem> {
         self.virsh(&["dumpxml", uuid, "--inactive", "--migratable", "--security-info"])
+    }
+
+    /// The same definition, in the form for this host.
+    pub(super) fn stored_xml(&self, uuid: &str) -> Result<String, Problem> {
+        self.virsh(&["dumpxml", uuid, "--inactive", "--security-info"])
     }
 
     /// Runs a subcommand of `virsh` whose last argument is a file with this document.
@@ -114,15 +129,17 @@ pub(super) fn result_of(program: &str, subject: &str, output: io::Result<Output>
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
+    Err(failure(program, subject, &output))
+}
+
+/// The messages of a program, on one line.
+pub(super) fn failure(program: &str, subject: &str, output: &Output) -> Problem {
     let text =
         String::from_utf8_lossy(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });
     let lines =
         text.lines().map(|line| line.trim().trim_start_matches("error: ")).filter(|line| !line.is_empty());
     let reason = Some(lines.collect::<Vec<_>>().join("; ")).filter(|reason| !reason.is_empty());
-    Err(Problem::failure(format!(
-        "{program} {subject}: {}",
-        reason.unwrap_or_else(|| output.status.to_string())
-    )))
+    Problem::failure(format!("{program} {subject}: {}", reason.unwrap_or_else(|| output.status.to_string())))
 }
 
 /// An XML file for `virsh`. It may contain the password of a display, so it has no name that a killed command could leave.
