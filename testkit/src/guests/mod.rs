@@ -5,6 +5,7 @@ mod guest;
 mod hypervisor;
 #[expect(dead_code, reason = "`Guest` compiles it as a program; it is a module only so that it is linted")]
 mod program;
+pub mod sequence;
 
 use std::path::{Path, PathBuf};
 

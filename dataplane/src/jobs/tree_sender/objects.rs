@@ -41,7 +41,9 @@ impl Scan {
         let inspect = |found: FoundObject| {
             let content = &found.content;
             content.note_writers();
-            let extents = if policies.content.sends_holes_as_data && found.size > 0 {
+            // A provider's receiver clears each hole. A guest's disk may be terabytes of them.
+            let extents = if policies.content.sends_holes_as_data && found.size > 0 && !content.is_provided()
+            {
                 // The receiver's old content may have data at the offsets of the source's holes.
                 vec![(0, found.size)]
             } else {

@@ -115,6 +115,12 @@ impl Content {
         self.file().is_some_and(|file| fstat(&file.fd).is_ok_and(|stat| is_regular(&stat)))
     }
 
+    /// Whether it is a [`Provider`]'s.
+    #[must_use]
+    pub const fn is_provided(&self) -> bool {
+        matches!(self.backend, Backend::Provided { .. })
+    }
+
     /// Queries the kind of storage, which can block.
     #[must_use]
     pub fn medium(&self) -> Medium {

@@ -31,7 +31,7 @@ pub enum Action {
     /// Removes a checkpoint's bitmaps from the disks.
     RemoveCheckpoint(Checkpoint),
     /// Writes a disk's overlay into it, and returns the domain to the disk. It does nothing if the overlay is no longer the
-    /// disk's top.
+    /// disk's top, or if the guest has been saved.
     Merge(Overlay),
     /// Deletes an overlay that has been merged, or has arrived at the new primary.
     RemoveOverlay(Overlay),

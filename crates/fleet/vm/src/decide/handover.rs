@@ -27,7 +27,9 @@ pub(super) fn judge(
 ) -> Verdict {
     let (guest, far_host) = (&settings.guest, &settings.far.host);
     if let Some(actions) = retire(near, far) {
+        let is_running = far.own_domain().is_some_and(|domain| domain.state == State::Running);
         return match far.record.as_ref().map(|other| (other, other.role)) {
+            Some((other, Role::Starting { .. })) if is_running => Verdict::FinishFar(recovery::become_primary(other)),
             Some((other, Role::Starting { runs })) => {
                 Verdict::FinishFar([launch(runs), recovery::become_primary(other)].concat())
             }

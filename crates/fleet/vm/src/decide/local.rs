@@ -72,7 +72,8 @@ pub fn start(guest: &str, number: u64, act: Act<'_>) -> Result<View, Problem> {
     let record = check_start(guest, &view)?;
     // Only a finished migration has defined its domain. That copy is newer than the stage files, and still has its RAM.
     let has_arrived = view.own_domain().is_some_and(|domain| domain.is_persistent);
-    match record.role {
+    let first_role = record.role;
+    match first_role {
         Role::Arriving(_) if !has_arrived => view = act(&recovery::abandon_arrival(record))?,
         Role::Leaving(_) => view = act(&[Action::AbortMigration])?,
         Role::Arriving(_) | Role::Primary | Role::Starting { .. } | Role::Standby => {}
@@ -89,7 +90,9 @@ pub fn start(guest: &str, number: u64, act: Act<'_>) -> Result<View, Problem> {
     };
     let starting = Record { conflict: None, ..starting };
     if let Err(problem) = act(&[store(starting.clone()), Action::Define, Action::Run]) {
-        return Err(match undo_start(record, &view, act) {
+        // The source can take its guest back only from a host that is still waiting for it.
+        let role = if matches!(first_role, Role::Arriving(_)) { first_role } else { record.role };
+        return Err(match undo_start(&Record { role, ..record.clone() }, &view, act) {
             Ok(()) => problem,
             Err(second) => problem.followed_by(second),
         });

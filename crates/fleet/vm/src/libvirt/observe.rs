@@ -68,7 +68,7 @@ pub(super) fn view(host: &Host) -> Result<View, Problem> {
     view.overlays = overlays::list(host, &record, observed.as_ref())?;
     view.stamps = stamps(&host.guest, &host.directory, &record);
     if record.is_frozen && observed.as_ref().is_some_and(|found| found.shape.is_active) {
-        view.has_backup = backup::job(host, &record).is_some();
+        view.has_backup = !record.has_overlays && backup::job(host, &record).is_some();
         view.has_copies = side_files::are_copied(host, &record);
     }
     view.was_redefined = domain::departed(host).is_some_and(|xml| !is_same(&xml, &record.layout.xml));

@@ -10,7 +10,8 @@ use super::block_job::Disk;
 use super::definition::{self, Definition, escaped};
 use super::observe::{self, Observed};
 use super::state::OVERLAY_SUFFIX;
-use super::{Host, domain, edit, files, side_files, state, survey};
+use super::virsh::{Programs, field};
+use super::{Host, domain, edit, files, side_files, start_hook, state, survey};
 use crate::Problem;
 use crate::decide::{Overlay, State};
 use crate::record::{FileKind, GuestFile, Record};
@@ -162,7 +163,12 @@ fn merge_once(host: &Host, record: &Record, overlay: &Overlay) -> Result<(), Pro
         return Ok(());
     }
     let proof = host.directory.proof_of_merge(&file.target);
-    if is_off(host)? {
+    let info = host.programs.virsh(&["dominfo", uuid])?;
+    if Programs::state_in(&info) == State::Off {
+        // The guest will continue on the overlay, whatever its definition says.
+        if field(&info, "Managed save") == Some("yes") {
+            return Ok(());
+        }
         state::remove(&proof)?;
         return merge_offline(host, record, overlay);
     }
@@ -182,6 +188,13 @@ fn merge_once(host: &Host, record: &Record, overlay: &Overlay) -> Result<(), Pro
             // Whenever libvirt rewrites a guest's AppArmor profile, as at its start, it denies writes to all backing files
             // (`add_file_path` in virt-aa-helper.c). Once the overlay has all data, the disk is no longer one.
             Err(problem) if problem.message.contains("Permission denied") => disk.pull()?,
+            // If a mirror fails while QEMU 7.2 pauses the guest, its filter stays on the disk, and blocks every later job.
+            // Only a new process is free of it. One `virsh` does both, so that the guest returns if this process is killed.
+            Err(problem) if problem.message.contains("Need a root block node") => {
+                start_hook::note_confirmed(&host.guest)?;
+                host.programs.virsh(&[&format!("managedsave {uuid} ; start {uuid}")])?;
+                return Err(problem);
+            }
             committed => return committed,
         }
     }
@@ -230,10 +243,6 @@ fn prove(host: &Host, overlay: &Overlay, version: Option<String>) -> Result<(), 
     let path = host.directory.proof_of_merge(&overlay.file.target);
     let proof = serde_json::to_vec(&Merged { overlay: overlay.clone(), version });
     state::replace(&path, &proof.map_err(Problem::at("write", &path))?, 0o600)
-}
-
-fn is_off(host: &Host) -> Result<bool, Problem> {
-    Ok(host.programs.domain(&host.guest)?.is_some_and(|domain| domain.state == State::Off))
 }
 
 pub(super) fn remove(host: &Host, record: &Record, overlay: &Overlay) -> Result<(), Problem> {

@@ -4,7 +4,7 @@ use super::stage::Names;
 use super::{Host, PathMap, backup, checkpoint, files, survey};
 use crate::Problem;
 use crate::decide::{Plan, Stage};
-use crate::record::GuestFile;
+use crate::record::{FileKind, GuestFile};
 
 /// One file of a pass.
 pub struct Transfer {
@@ -58,10 +58,12 @@ impl Host {
 
     fn export(&self, plan: &Plan, near: &GuestFile, far: &GuestFile) -> Result<Option<Export>, Problem> {
         let (programs, record) = (&self.programs, self.record()?);
+        // An export would only slow the reading of a raw device, which has no holes to skip.
+        let is_raw_device = near.kind == FileKind::Device && near.format == "raw";
         let (server, bitmap) = if plan.shape.is_active && !record.has_overlays {
             let job = backup::job(self, &record).ok_or_else(|| Problem::failure("the backup has ended"))?;
             job.export(&near.target)?
-        } else if near.format == "raw" && far.format == "raw" || plan.verbatim.contains(&near.target) {
+        } else if is_raw_device && far.format == "raw" || plan.verbatim.contains(&near.target) {
             return Ok(None);
         } else {
             let mut bitmap = None;

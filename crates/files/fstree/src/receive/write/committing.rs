@@ -16,6 +16,7 @@ impl Writer {
 
     pub(crate) fn offers_sparse_digest(&self, object: u64) -> bool {
         self.objects.incoming(object).is_some_and(|incoming| sparse_record(incoming.extra).is_some())
+            || self.in_place.0.get(&object).is_some_and(|open| open.is_sparse)
     }
 
     pub(crate) fn incoming_file(&self, cx: &Context, object: u64) -> Option<IncomingFile<'_>> {

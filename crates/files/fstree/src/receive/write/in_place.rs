@@ -43,7 +43,7 @@ use crate::storage::changed_pages::changed_pages;
 use crate::storage::consistency::starts_with;
 use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
-use crate::storage::extents::Zeros;
+use crate::storage::extents::{Zeros, sparse_record};
 use crate::storage::stamp::stat_file;
 
 /// The large files that are being written in place, by object number.
@@ -59,6 +59,8 @@ pub(crate) struct InPlaceFile {
     compared_bytes: u64,
     /// The file has the data of an earlier read of its source.
     is_reread: bool,
+    /// It gets holes, and its sender offers a sparse digest.
+    pub(crate) is_sparse: bool,
     pub(crate) header: EntryHeader,
     pub(crate) path: Vec<u8>,
     extra: Vec<u8>,
@@ -82,6 +84,7 @@ impl InPlaceFile {
             is_device: stat.is_none(),
             compared_bytes: stat.map_or(entry.header.size, |stat| stat.st_size.unsigned_abs()),
             is_reread: false,
+            is_sparse: false,
             header: entry.header,
             path: entry.name.to_vec(),
             extra: entry.extra.to_vec(),
@@ -249,7 +252,11 @@ impl Writer {
 
     pub(crate) fn compares_only_in_place(&self, cx: &Context, object: u64) -> bool {
         self.is_reread(object)
-            || self.in_place.0.get(&object).is_some_and(|open| open.is_device || !cx.plan.reuse.baselines)
+            || self
+                .in_place
+                .0
+                .get(&object)
+                .is_some_and(|open| open.is_device || open.is_sparse || !cx.plan.reuse.baselines)
     }
 
     pub(crate) fn is_reread(&self, object: u64) -> bool {
@@ -328,6 +335,8 @@ fn open_existing_file(
 ) -> Result<InPlaceFile, Errno> {
     let (file, stat) = open_file(existing)?;
     let mut open = InPlaceFile::new(file, entry, Some(&stat));
+    let update = &cx.plan.update;
+    open.is_sparse = update.punches_holes && !update.appends && sparse_record(entry.extra).is_some();
     // A file that an interrupted `--inplace` has marked is no prefix, so it stays marked until it is complete.
     if !cx.plan.update.appends || is_incomplete(existing) {
         mark_incomplete(&open.file, &stat, || is_incomplete(existing), &entry.header)?;
