@@ -19,6 +19,12 @@ pub(super) async fn run(context: &Context, guest: &str) -> Result<Code, CliError
     else {
         return Ok(Code::Ok);
     };
+    // The hook passes the domain's definition. A record with another UUID belongs to a deleted guest of the same name.
+    let definition = std::io::read_to_string(std::io::stdin())
+        .map_err(|error| CliError::general(format!("cannot read the guest's definition: {error}")))?;
+    if !definition.contains(&record.layout.uuid) {
+        return Ok(Code::Ok);
+    }
     let name = plain(guest);
     let refusal = |message: String| {
         CliError::new(Code::Refused, message)

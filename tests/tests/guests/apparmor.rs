@@ -57,10 +57,10 @@ fn a_confined_guest_with_two_disks_is_merged_and_moved() {
     }
 }
 
-/// Kills a `dwcp vm sync` while it sends, and restarts the guest, so that libvirt writes a new profile.
+/// Kills a `dwcp vm move` while it sends, and restarts the guest, so that libvirt writes a new profile.
 fn restart_on_overlays(sites: &Sites) {
     let paris = sites.host(PARIS);
-    let words = ["dwcp", "vm", "sync", "web", "root@berlin", "--progress=json"];
+    let words = ["dwcp", "vm", "move", "web", "root@berlin", "--progress=json"];
     let mut command = Process::spawn(paris.command(&words).stdout(Stdio::piped())).unwrap();
     let mut lines = BufReader::new(command.stdout.take().unwrap()).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.contains("\"phase\":\"send\"")));

@@ -2,9 +2,12 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
+use dwcp_testkit::guests::sequence::Actor;
 use dwcp_testkit::guests::{Disk, Guest, Hypervisor};
 use dwcp_testkit::{Need, require, until};
 
+use super::idle::Idle;
+use super::traps::Traps;
 use super::{BERLIN, LOGINS, PARIS, Sites, runs_long_tests};
 
 /// A loop device, which is detached on drop.
@@ -137,4 +140,64 @@ fn a_guest_with_the_usual_devices_answers_at_its_address_after_a_move() {
         }
     }
     sites.assert_no_write_is_lost("web", PARIS, &consoles);
+}
+
+#[test]
+fn a_clone_in_a_pool_with_chosen_firmware_and_a_tpm_keeps_everything() {
+    let is_possible = runs_long_tests() && require(&[Need::Program("swtpm_setup")]);
+    let Some(sites) = is_possible.then(Sites::start).flatten() else { return };
+    let [paris, berlin] = [PARIS, BERLIN].map(|index| sites.host(index));
+    let mut guest = Idle::define(&sites, "web");
+    let base = guest.add_base();
+    let checksum =
+        |host: &Hypervisor, path: &str| host.run(&["sh", "-c", &format!("cat {path} | cksum")]).unwrap();
+    let base_before = checksum(paris, &base);
+    paris.run(&["install", "-d", "-o", "tss", "/var/lib/swtpm-localca"]).unwrap();
+    paris.run(&["virsh", "pool-create-as", "default", "dir", "--target", Hypervisor::IMAGES]).unwrap();
+    let qcow2 = "device='disk'>\n      <driver name='qemu' type='qcow2'/>\n      <source";
+    let volume = format!("type='volume' {qcow2} pool='default' volume='web-sdb.qcow2'");
+    guest.edit(&format!("type='file' {qcow2} file='{}'", guest.path("sdb", "qcow2")), &volume);
+    guest.edit("</devices>", "<tpm model='tpm-tis'><backend type='emulator' version='2.0'/></tpm></devices>");
+    guest.edit("<os>", "<os firmware='efi'>");
+    guest.virsh(PARIS, "autostart", &[]).unwrap();
+    guest.virsh(PARIS, "start", &["--paused"]).unwrap();
+    guest.virsh(PARIS, "destroy", &[]).unwrap();
+    let side_files =
+        ["/var/lib/libvirt/qemu/nvram/web_VARS.fd", "/var/lib/libvirt/swtpm/*/tpm2/tpm2-00.permall"];
+    // The certificate of the endorsement key is made once, so it identifies a TPM.
+    let identity = |host: &Hypervisor| {
+        host.run(&["sh", "-c", &format!("grep -ao 'web:[0-9a-f-]*' {} | sort -u", side_files[1])]).unwrap()
+    };
+    let tpm = identity(paris);
+    assert!(!tpm.is_empty());
+
+    sites.vm(PARIS, &["sync", "web", "root@berlin"]);
+    assert_eq!(side_files.map(|path| checksum(berlin, path)), side_files.map(|path| checksum(paris, path)));
+    assert_eq!(sites.vm(BERLIN, &["rehearse", "web", "--duration", "1s"])["outcome"], "rehearsed");
+    sites.vm(BERLIN, &["list", "--max-age", "1h"]);
+
+    // The volume returns to its own file and definition after a move that fails.
+    guest.act(PARIS, Actor::Start);
+    sites.vm(PARIS, &["sync", "web", "root@berlin"]);
+    let traps = Traps::install(&sites);
+    let output = traps
+        .run(PARIS, &["move", "web", "root@berlin"], &[(" migrate ", 1)], |_| guest.act(PARIS, Actor::Stop));
+    assert!(
+        !output.status.success()
+            && guest.virsh(PARIS, "dumpxml", &[]).unwrap().contains("volume='web-sdb.qcow2'")
+    );
+    guest.assert_whole(PARIS);
+
+    for (from, actor, state) in [(PARIS, Actor::Start, "running"), (BERLIN, Actor::Stop, "shut off")] {
+        guest.act(from, actor);
+        sites.vm(from, &["move", "web", LOGINS[1 - from]]);
+        sites.assert_at_rest("web", 1 - from, state);
+        sites.vm(from, &["list", "--max-age", "1h"]);
+        guest.assert_whole(1 - from);
+        assert!(guest.virsh(1 - from, "dominfo", &[]).unwrap().contains("enable"));
+        assert_eq!([paris, berlin].map(identity), [tpm.clone(), tpm.clone()]);
+    }
+    assert_eq!(side_files.map(|path| checksum(berlin, path)), side_files.map(|path| checksum(paris, path)));
+    assert_eq!(checksum(paris, &base), base_before);
+    guest.virsh(PARIS, "start", &[]).unwrap();
 }

@@ -2,9 +2,14 @@
 mod aborts;
 mod apparmor;
 mod campaign;
+mod failover;
+mod idle;
+mod interference;
 mod kinds;
+mod refresh;
 mod refusals;
 mod round_trip;
+mod traps;
 
 use std::process::Output;
 

@@ -26,6 +26,18 @@ fn a_guest_that_cannot_arrive_is_refused_before_anything_changes() {
     refused(&[], &["is not a standby", "--overwrite"]);
     Guest::small("other", &["a.raw"]).define(berlin).unwrap();
     refused(&["--overwrite"], &["belongs to its guest 'other'"]);
+    // The other guest names the file as a pool's volume, and then only as a backing file.
+    berlin.run(&["virsh", "pool-define-as", "default", "dir", "--target", Hypervisor::IMAGES]).unwrap();
+    let clone = format!("{}/clone", Hypervisor::IMAGES);
+    berlin.run(&["qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", disk, &clone, "1M"]).unwrap();
+    let plain = berlin.run(&["virsh", "dumpxml", "other"]).unwrap();
+    let as_volume = plain.replace("<disk type='file'", "<disk type='volume'");
+    let as_volume = as_volume.replace(&format!("file='{disk}'"), "pool='default' volume='a.raw'");
+    for xml in [as_volume, plain.replace(disk, &clone).replace("type='raw'", "type='qcow2'")] {
+        fs::write(berlin.path("/var/lib/home/other.xml"), xml).unwrap();
+        berlin.run(&["virsh", "define", "/var/lib/home/other.xml"]).unwrap();
+        refused(&["--overwrite"], &["belongs to its guest 'other'"]);
+    }
     berlin.run(&["virsh", "domrename", "other", "web"]).unwrap();
     refused(&["--overwrite"], &["already has a guest"]);
     berlin.run(&["virsh", "undefine", "web"]).unwrap();

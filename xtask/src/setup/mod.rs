@@ -148,6 +148,8 @@ impl Group {
                 "qemu-system-x86",
                 "qemu-utils",
                 "ovmf",
+                "swtpm",
+                "swtpm-tools",
                 "attr",
                 "busybox-static",
                 "kmod",

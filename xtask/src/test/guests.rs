@@ -10,9 +10,13 @@ use super::{
     watchdog::tallied,
 };
 
-/// One move there and back, and the refusals.
+/// One move there and back, one under a snapshot, and the refusals.
 pub(super) fn few(suites: &[Suite]) -> Result<Tally> {
-    tallied(&mut suites::find(suites, GUESTS)?.select(&["there_and_back", "refusals::"])?.command())
+    tallied(
+        &mut suites::find(suites, GUESTS)?
+            .select(&["there_and_back", "a_snapshot_just_before", "refusals::"])?
+            .command(),
+    )
 }
 
 /// Runs one test at a time, because each keeps two cores busy.
@@ -23,6 +27,12 @@ pub(super) fn all() -> Result<Tally> {
         tests.env(ROUNDS, "100");
     }
     super::checked(&mut tests)
+}
+
+/// The simulator's long run.
+pub(super) fn simulated() -> Result<Tally> {
+    let mut tests = suites::command("crates/fleet/vm/simulation", "sequences::")?;
+    super::checked(tests.env("DWCP_SEQUENCES", "100000"))
 }
 
 /// AppArmor judges paths from the real root, which only the machine with systemd switches to.

@@ -401,6 +401,7 @@ fn machine(session: &mut Session) {
 }
 
 fn guest_moves(session: &mut Session) {
+    session.step("simulated moves of guests", guests::simulated);
     session.step("moves of guests", guests::all);
     session.step("moves of guests under AppArmor", guests::under_apparmor);
 }

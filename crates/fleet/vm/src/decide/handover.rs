@@ -29,7 +29,9 @@ pub(super) fn judge(
     if let Some(actions) = retire(near, far) {
         let is_running = far.own_domain().is_some_and(|domain| domain.state == State::Running);
         return match far.record.as_ref().map(|other| (other, other.role)) {
-            Some((other, Role::Starting { .. })) if is_running => Verdict::FinishFar(recovery::become_primary(other)),
+            Some((other, Role::Starting { .. })) if is_running => {
+                Verdict::FinishFar(recovery::become_primary(other))
+            }
             Some((other, Role::Starting { runs })) => {
                 Verdict::FinishFar([launch(runs), recovery::become_primary(other)].concat())
             }
@@ -66,6 +68,9 @@ pub(super) fn judge(
     let host = &other.peer;
     released.standbys = Vec::from_iter(own.taken_ms.map(|taken_ms| Standby { host: host.clone(), taken_ms }));
     released.logins = vec![Login { host: host.clone(), operand: host.clone(), ..Login::default() }];
+    // The standbys on third hosts can still be started, but the far host may be unable to reach those.
+    let third = own.logins.iter().filter(|login| login.host != *far_host && login.host != *host);
+    released.logins.extend(third.map(|login| Login { is_tried: false, ..login.clone() }));
     Verdict::Release {
         actions: [vec![store(released)], launch(handover.is_live)].concat(),
         was_rebooted: handover.is_live && arrived.is_some_and(|domain| domain.state == State::Off),

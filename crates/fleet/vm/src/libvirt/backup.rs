@@ -10,7 +10,7 @@ use super::scratch::Watch;
 use super::virsh::{self, Document};
 use super::{Host, checkpoint, side_files, state};
 use crate::Problem;
-use crate::decide::Basis;
+use crate::decide::{Basis, State};
 use crate::record::{Checkpoint, Record};
 
 /// The description of a running backup of DWCP's.
@@ -18,12 +18,27 @@ pub(super) struct Job {
     xml: String,
 }
 
+/// Returns `None` if another program has stopped the guest, or has ended the backup at once.
 pub(super) fn begin(
     host: &Host,
     record: &Record,
     basis: Option<&Basis>,
     new: Option<&Checkpoint>,
-) -> Result<Watch, Problem> {
+) -> Result<Option<Watch>, Problem> {
+    match start(host, record, basis, new) {
+        Err(_) if host.programs.domain(&host.guest)?.is_none_or(|domain| domain.state == State::Off) => {
+            Ok(None)
+        }
+        started => started,
+    }
+}
+
+fn start(
+    host: &Host,
+    record: &Record,
+    basis: Option<&Basis>,
+    new: Option<&Checkpoint>,
+) -> Result<Option<Watch>, Problem> {
     let (programs, uuid) = (&host.programs, &record.layout.uuid);
     let basis = basis.map(|basis| checkpoint::intact_part(host, uuid, basis)).transpose()?.flatten();
     let job = Document::new(&description(host, record, basis.as_ref())?)?;
@@ -51,16 +66,19 @@ pub(super) fn begin(
     // The job outlives its client, and no one would watch its scratch files.
     let abort = r#"virsh -c qemu:///system backup-dumpxml "$1" | grep -qF "$2" && virsh -c qemu:///system domjobabort "$1""#;
     let companion = Companion::afterwards(programs, abort, &[uuid, SOCKET])?;
+    let mut is_running = false;
     side_files::copy_around(host, record, || {
         let output = programs.command("virsh")?.arg(steps.join(" ; ")).stdin(companion.lifeline()?).output();
         let output = output.map_err(Problem::at("run", "virsh"))?;
         // The exit status is that of the last step.
-        match self::job(host, record) {
-            Some(_) => Ok(()),
-            None => Err(virsh::failure("virsh", "backup-begin", &output)),
+        is_running = self::job(host, record).is_some();
+        if is_running || output.stderr.trim_ascii().is_empty() {
+            return Ok(());
         }
+        Err(virsh::failure("virsh", "backup-begin", &output))
     })?;
-    Watch::start(record.layout.disks().map(|file| host.directory.scratch(file)), companion)
+    let scratches = record.layout.disks().map(|file| host.directory.scratch(file));
+    is_running.then(|| Watch::start(scratches, companion)).transpose()
 }
 
 /// Ends the job, and removes whatever a killed command or a crashed QEMU has left of it.

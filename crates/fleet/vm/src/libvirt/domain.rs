@@ -15,11 +15,15 @@ pub(super) fn define_xml(host: &Host, xml: &str) -> Result<(), Problem> {
 }
 
 pub(super) fn define(host: &Host, record: &Record) -> Result<(), Problem> {
+    // The guest may be waiting, so the likely case goes first.
+    let removed = remove_guard(host, record);
+    if removed == Ok(true) {
+        return Ok(());
+    }
     let domain = host.programs.domain(&host.guest)?;
     if let Some(domain) = domain.as_ref().filter(|domain| domain.is_persistent) {
-        let removed = remove_guard(host, record);
-        // A paused guest must not wait for space on this host's system disk. [`adopt`] tries again, and reports the failure.
-        return if domain.state == State::Off { removed } else { Ok(()) };
+        // A paused guest must not wait for space on this host's system disk. `adopt` tries again, and reports the failure.
+        return if domain.state == State::Off { removed.map(drop) } else { Ok(()) };
     }
     side_files::restore_missing(host, record)?;
     let xml = departed(host).map_or_else(|| overlays::definition(host, record), Ok)?;
@@ -37,10 +41,11 @@ pub(super) fn adopt(host: &Host, record: &Record) -> Result<(), Problem> {
     state::flush_definitions()
 }
 
-fn remove_guard(host: &Host, record: &Record) -> Result<(), Problem> {
+/// Returns whether there was a guard.
+fn remove_guard(host: &Host, record: &Record) -> Result<bool, Problem> {
     let xml = host.programs.stored_xml(&record.layout.uuid)?;
     let unguarded = edit::unguarded(&xml)?;
-    if unguarded == xml { Ok(()) } else { define_xml(host, &unguarded) }
+    if unguarded == xml { Ok(false) } else { define_xml(host, &unguarded).map(|()| true) }
 }
 
 /// Makes the next start use the files on which the guest runs. A snapshot between reading and writing a definition would
@@ -49,9 +54,9 @@ pub(super) fn follow_running_disks(host: &Host, record: &Record) -> Result<(), P
     let (programs, uuid) = (&host.programs, &record.layout.uuid);
     let disks = |xml: &str| Ok(definition::Definition::parse(&files::with_paths(programs, xml)?)?.files);
     for _ in 0..ATTEMPTS {
-        let xml = programs.stored_xml(uuid)?;
+        let [xml, present] = programs.ask_all(uuid, ["dumpxml --inactive --security-info", "dumpxml"])?;
         let stored = disks(&xml)?;
-        let mut moved = disks(&programs.virsh(&["dumpxml", uuid])?)?;
+        let mut moved = disks(&present)?;
         let has_moved =
             |file: &GuestFile| stored.iter().any(|own| own.target == file.target && own.path != file.path);
         moved.retain(|file| file.is_disk() && has_moved(file));

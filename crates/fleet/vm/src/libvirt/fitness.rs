@@ -139,8 +139,10 @@ fn of_other_guests<'a>(
     let mut users = BTreeMap::new();
     for (uuid, name) in programs.domains()? {
         let paths = || {
-            let mut paths = files::of_snapshots(programs, &uuid)?;
-            let (present, stored) = (programs.virsh(&["dumpxml", &uuid])?, programs.stored_xml(&uuid)?);
+            let [present, stored, snapshots] =
+                programs.ask_all(&uuid, ["dumpxml", "dumpxml --inactive", "snapshot-list --name"])?;
+            let mut paths =
+                if snapshots.trim().is_empty() { Vec::new() } else { files::of_snapshots(programs, &uuid)? };
             paths.extend(files::list(programs, &present)?.paths);
             paths.extend(files::list(programs, &stored)?.paths);
             Ok(paths)

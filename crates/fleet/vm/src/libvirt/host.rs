@@ -28,7 +28,7 @@ impl Host {
     pub fn open(guest: &str, patience: Duration, on_wait: impl FnOnce()) -> Result<Self, Problem> {
         state::require_root()?;
         let directory = GuestDirectory::of(guest)?;
-        let programs = Programs { lock: Some(directory.lock(patience, on_wait)?) };
+        let programs = Programs::holding(directory.lock(patience, on_wait)?);
         Ok(Self { guest: guest.to_owned(), directory, programs, backup: Mutex::default() })
     }
 
@@ -61,7 +61,7 @@ impl Host {
             Action::Forget => self.directory.forget(),
             Action::BeginBackup { basis, checkpoint } => {
                 let watch = backup::begin(self, &record()?, basis.as_ref(), checkpoint.as_ref())?;
-                *self.backup.lock().unwrap_or_else(PoisonError::into_inner) = Some(watch);
+                *self.backup.lock().unwrap_or_else(PoisonError::into_inner) = watch;
                 Ok(())
             }
             Action::AddOverlays => overlays::add(self, &record()?),

@@ -76,29 +76,30 @@ pub(super) fn view(host: &Host) -> Result<View, Problem> {
 }
 
 pub(super) fn of_domain(programs: &Programs, domain: &Domain) -> Result<Observed, Problem> {
-    let uuid = &domain.uuid;
-    let info = programs.virsh(&["dominfo", uuid])?;
+    let stored = "dumpxml --inactive --migratable --security-info";
+    let [info, stored_xml, present_xml, checkpoints, snapshots] = programs.ask_all(
+        &domain.uuid,
+        ["dominfo", stored, "dumpxml", "checkpoint-list --name", "snapshot-list --name"],
+    )?;
     let is_active = Programs::state_in(&info) != State::Off;
-    let stored_xml = programs.persistent_xml(uuid)?;
     let stored = files::list(programs, &stored_xml)?;
-    let mut present = stored.clone();
-    if is_active {
-        present = files::list(programs, &programs.virsh(&["dumpxml", uuid])?)?;
-    }
-    let has = |command| Ok(!programs.virsh(&[command, uuid, "--name"])?.trim().is_empty());
-    let has_checkpoints = has("checkpoint-list")?;
+    let present = if is_active { files::list(programs, &present_xml)? } else { stored.clone() };
+    let has_checkpoints = !checkpoints.trim().is_empty();
     let autostart = field(&info, "Autostart") == Some("enable");
     let (disks, others): (Vec<_>, Vec<_>) = stored.files.iter().partition(|file| file.is_disk());
     let blank = |file: &&GuestFile| GuestFile::new(&file.target, "", crate::record::FileKind::Image, "");
     let without_paths = edit::rewritten(&stored_xml, &Vec::from_iter(disks.iter().map(blank)), &[])?;
     let chain = |file: &GuestFile| (file.target.clone(), file.chain().cloned().collect());
     let shape = Shape {
-        definition: format!("{:?} {others:?} {autostart}", Vec::from_iter(without_paths.split_whitespace())),
+        definition: format!(
+            "{:?} {others:?} {autostart}",
+            without_paths.split_whitespace().collect::<String>()
+        ),
         chains: present.files.iter().filter(|file| file.is_disk()).map(chain).collect(),
         stored: disks.iter().map(|file| (file.target.clone(), file.path.clone())).collect(),
         is_active,
         has_managed_save: field(&info, "Managed save") == Some("yes"),
-        has_snapshots: has_checkpoints || has("snapshot-list")?,
+        has_snapshots: has_checkpoints || !snapshots.trim().is_empty(),
         has_block_job: present.has_block_job,
     };
     Ok(Observed { shape, stored_xml, stored, present, autostart, has_checkpoints })

@@ -54,7 +54,7 @@ const HOOK: &str = "/etc/libvirt/hooks/qemu.d/dwcp";
 const SCRIPT: &str = r#"#!/bin/sh
 # `dwcp vm` has written this file. Before a guest with a standby starts, it asks whether that standby has been started.
 [ "$2" = prepare ] && [ -e "/var/lib/dwcp-vm/$1.guest/record.json" ] || exit 0
-/usr/bin/env PATH='DIRECTORY':/usr/local/bin:/usr/bin:/bin dwcp vm check-start -- "$1" < /dev/null
+/usr/bin/env PATH='DIRECTORY':/usr/local/bin:/usr/bin:/bin dwcp vm check-start -- "$1"
 code=$?
 # 2 and 127 mean that no installed program has that command.
 [ $code = 0 ] || [ $code = 2 ] || [ $code = 127 ]

@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Output, Stdio};
+use std::sync::OnceLock;
 
 use crate::Problem;
 use crate::decide::{Domain, State};
@@ -13,10 +14,15 @@ use crate::decide::{Domain, State};
 #[derive(Default)]
 pub(super) struct Programs {
     /// Each program inherits the guest's lock, so a rerun waits for those that a killed command has left running.
-    pub(super) lock: Option<File>,
+    lock: Option<File>,
+    qemu_owner: OnceLock<(u32, u32)>,
 }
 
 impl Programs {
+    pub(super) fn holding(lock: File) -> Self {
+        Self { lock: Some(lock), ..Self::default() }
+    }
+
     /// The program gets its own process group, so that Ctrl-C cannot interrupt it halfway.
     pub(super) fn command(&self, program: &str) -> Result<Command, Problem> {
         let mut command = Command::new(program);
@@ -41,6 +47,27 @@ impl Programs {
 
     pub(super) fn virsh(&self, arguments: &[&str]) -> Result<String, Problem> {
         self.run("virsh", arguments)
+    }
+
+    /// Asks several questions about a domain in one process, which takes little longer than one.
+    pub(super) fn ask_all<const N: usize>(
+        &self,
+        uuid: &str,
+        subcommands: [&str; N],
+    ) -> Result<[String; N], Problem> {
+        // No definition can contain a number that is drawn now.
+        let separator = format!("{:016x}", super::random());
+        let script = subcommands.map(|subcommand| format!("{subcommand} --domain {uuid} ; echo {separator}"));
+        let output = self.command("virsh")?.args(["--quiet", &script.join(" ; ")]).output();
+        // The exit status is that of the last `echo`.
+        if let Ok(output) = &output
+            && output.stderr.starts_with(b"error")
+        {
+            return Err(failure("virsh", subcommands[0], output));
+        }
+        let text = result_of("virsh", subcommands[0], output)?;
+        let mut answers = text.split(&separator);
+        Ok(subcommands.map(|_| answers.next().unwrap_or_default().trim_start_matches('\n').to_owned()))
     }
 
     /// The UUID and the name of each domain.
@@ -112,13 +139,16 @@ impl Programs {
 
     /// The user and the group as which libvirt runs QEMU.
     pub(super) fn qemu_owner(&self) -> Result<(u32, u32), Problem> {
+        if let Some(owner) = self.qemu_owner.get() {
+            return Ok(*owner);
+        }
         let capabilities = self.virsh(&["capabilities"])?;
         let document = super::definition::parse(&capabilities)?;
         let labels = document.descendants().filter(|node| node.has_tag_name("baselabel"));
         let owner = labels.filter_map(|label| label.text()?.split_once(':')).find_map(|(user, group)| {
             Some((user.strip_prefix('+')?.parse().ok()?, group.strip_prefix('+')?.parse().ok()?))
         });
-        Ok(owner.unwrap_or((0, 0)))
+        Ok(*self.qemu_owner.get_or_init(|| owner.unwrap_or((0, 0))))
     }
 }
 

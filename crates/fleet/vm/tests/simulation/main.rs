@@ -23,7 +23,12 @@ fn beginnings() -> Vec<World> {
 }
 
 /// Calls `then` with each world in which one of the faults has met one command, and with the command's result.
-fn with_each(faults: &[Fault], world: &World, goal: Goal, mut then: impl FnMut(World, Fault, Option<Outcome>)) {
+fn with_each(
+    faults: &[Fault],
+    world: &World,
+    goal: Goal,
+    mut then: impl FnMut(World, Fault, Option<Outcome>),
+) {
     for &fault in faults {
         for moment in 0.. {
             let mut world = world.clone();
@@ -66,7 +71,8 @@ fn a_rerun_finishes_after_any_fault_at_any_step() {
                 );
                 if fault == Fault::Interrupt && outcome.is_none() {
                     let [near, far] = &world.hosts;
-                    let is_left = near.state() != Some(State::Paused) && near.stored.is_some() && far.state().is_none();
+                    let is_left =
+                        near.state() != Some(State::Paused) && near.stored.is_some() && far.state().is_none();
                     assert!(is_left && near.view().overlays.is_empty(), "{}", world.trace());
                 }
                 if world.crashes > 0 {
@@ -95,7 +101,8 @@ fn a_rerun_finishes_after_a_kill_and_any_fault_in_the_first_rerun() {
 
 #[test]
 fn no_other_program_breaks_a_promise_at_any_step() {
-    let outside = [End::Near, End::Far].map(|end| Actor::ALL.map(|actor| Fault::Outside(end, actor))).concat();
+    let outside =
+        [End::Near, End::Far].map(|end| Actor::ALL.map(|actor| Fault::Outside(end, actor))).concat();
     for world in [1, 4].map(|index| beginnings().remove(index)) {
         for goal in [Goal::Sync, Goal::Move] {
             let mut successes = 0;

@@ -10,7 +10,8 @@ use crate::model::{Command, Fault, Flaw, World};
 fn play(seed: u64, flaw: Option<Flaw>, trace: Option<Vec<String>>) -> World {
     let sequence = Sequence::draw(seed);
     let mut random = Random::new(!seed);
-    let mut world = World::new(if sequence.is_running { State::Running } else { State::Off }, sequence.has_chain);
+    let mut world =
+        World::new(if sequence.is_running { State::Running } else { State::Off }, sequence.has_chain);
     (world.flaw, world.trace) = (flaw, trace);
     if sequence.has_standby {
         world.run(Command::new(0, Goal::Sync)).unwrap();

@@ -173,8 +173,8 @@ impl Receiver {
         self.writer.overwritten_bytes(object)
     }
 
-    /// Whether an object is compared with its old content only at equal offsets. Data does not move in a volume or
-    /// between two reads of a file, and a search for it is not worthwhile on a fast path.
+    /// Whether an object is compared with its old content only at equal offsets. Data does not move in a volume, in a
+    /// sparse image, or between two reads of a file, and a search for it is not worthwhile on a fast path.
     #[must_use]
     pub fn compares_only_in_place(&self, object: u64) -> bool {
         self.writer.compares_only_in_place(&self.cx, object)

@@ -29,7 +29,8 @@ impl World {
             Actor::Commit | Actor::ShallowCommit if may_change && host.process.is_some() => {
                 for top in tops.values() {
                     let chain = host.files.chain(top);
-                    let base = if actor == Actor::Commit { chain.last() } else { chain.get(1) }.unwrap_or(top);
+                    let base =
+                        if actor == Actor::Commit { chain.last() } else { chain.get(1) }.unwrap_or(top);
                     host.files.commit(top, base);
                     host.switch(top, base);
                 }
@@ -38,8 +39,12 @@ impl World {
                 let target = char::from(b'a' + self.acknowledged.len() as u8).to_string();
                 host.files.put(&target, File::default());
                 self.acknowledged.insert(target.clone(), Writes::default());
-                host.process.iter_mut().for_each(|process| drop(process.tops.insert(target.clone(), target.clone())));
-                host.stored.iter_mut().for_each(|stored| drop(stored.tops.insert(target.clone(), target.clone())));
+                host.process
+                    .iter_mut()
+                    .for_each(|process| drop(process.tops.insert(target.clone(), target.clone())));
+                host.stored
+                    .iter_mut()
+                    .for_each(|stored| drop(stored.tops.insert(target.clone(), target.clone())));
             }
             Actor::Detach if may_change && !is_arriving && tops.len() > 1 => {
                 let (target, top) = tops.last_key_value().unwrap();
@@ -53,7 +58,9 @@ impl World {
                 self.advance();
                 self.hosts[index].process = None;
             }
-            Actor::ManagedSave if may_change && host.state() != Some(State::Off) => host.saved = host.process.take(),
+            Actor::ManagedSave if may_change && host.state() != Some(State::Off) => {
+                host.saved = host.process.take()
+            }
             Actor::Edit => host.stored.iter_mut().for_each(|stored| stored.text = name.to_string()),
             _ => {}
         }
@@ -62,7 +69,8 @@ impl World {
     /// Someone overwrites or deletes the first disk of a standby.
     pub(crate) fn damage_standby(&mut self, index: usize, deletes: bool) {
         let host = &mut self.hosts[index];
-        let is_at_rest = |record: &&dwcp_vm::record::Record| record.role == Role::Standby && record.stamps.is_some();
+        let is_at_rest =
+            |record: &&dwcp_vm::record::Record| record.role == Role::Standby && record.stamps.is_some();
         let Some(record) = host.record.as_ref().filter(is_at_rest) else { return };
         let path = record.layout.files[0].path.clone();
         if deletes {

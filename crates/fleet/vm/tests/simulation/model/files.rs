@@ -83,7 +83,8 @@ impl Files {
     /// The writes that a guest on this file sees, unless a layer is missing or torn.
     pub(crate) fn content(&self, top: &str) -> Option<Writes> {
         let file = self.all.get(top).filter(|file| !file.is_torn)?;
-        let mut writes = file.backing.as_ref().map_or(Some(Writes::default()), |backing| self.content(backing))?;
+        let mut writes =
+            file.backing.as_ref().map_or(Some(Writes::default()), |backing| self.content(backing))?;
         writes.add(file.writes);
         Some(writes)
     }

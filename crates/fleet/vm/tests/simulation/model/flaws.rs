@@ -41,7 +41,10 @@ impl Flaw {
                 for (target, chain) in &mut shape.chains {
                     let Some(planned) = plan.shape.chains.get(target) else { continue };
                     let overlay = overlay_of(&planned[0]);
-                    if has_overlays && chain.contains(&overlay) && view.record.as_ref().is_some_and(|own| own.is_frozen) {
+                    if has_overlays
+                        && chain.contains(&overlay)
+                        && view.record.as_ref().is_some_and(|own| own.is_frozen)
+                    {
                         *chain = [vec![overlay.clone()], planned.clone()].concat();
                         shape.stored.insert(target.clone(), overlay);
                     }

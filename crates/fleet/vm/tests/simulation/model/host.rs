@@ -67,14 +67,19 @@ impl Host {
     }
 
     pub(crate) fn file(&self, target: &str, top: &str) -> GuestFile {
-        let backing = self.files.chain(top).into_iter().skip(1).map(|path| Layer { path, format: String::new() });
+        let backing =
+            self.files.chain(top).into_iter().skip(1).map(|path| Layer { path, format: String::new() });
         GuestFile { backing: backing.collect(), ..GuestFile::new(target, top, FileKind::Image, "") }
     }
 
     pub(crate) fn shape(&self) -> Option<Shape> {
         let stored = self.stored.clone().unwrap_or_default();
         Some(Shape {
-            chains: self.tops()?.iter().map(|(target, top)| (target.clone(), self.files.chain(top))).collect(),
+            chains: self
+                .tops()?
+                .iter()
+                .map(|(target, top)| (target.clone(), self.files.chain(top)))
+                .collect(),
             definition: stored.text,
             stored: stored.tops,
             is_active: self.process.is_some(),
@@ -133,7 +138,8 @@ impl Host {
         for overlay in all {
             let Some(file) = self.files.all.get(&overlay.path) else { continue };
             // The model keeps the merged version in the field for the size.
-            let is_merged = self.merged.iter().any(|own| own.path == overlay.path && own.bytes == file.version);
+            let is_merged =
+                self.merged.iter().any(|own| own.path == overlay.path && own.bytes == file.version);
             if overlays.iter().all(|listed| listed.path != overlay.path) {
                 overlays.push(Overlay { is_merged, bytes: 0, ..overlay });
             }
@@ -184,7 +190,10 @@ impl Host {
                     let content = self.files.content(top).expect("a running guest has its files");
                     let bitmaps = &mut self.files.all.get_mut(top).unwrap().bitmaps;
                     let basis = basis.as_ref().filter(|basis| basis.targets.contains(target));
-                    backup.insert(target.clone(), (content, basis.and_then(|basis| bitmaps.get(&basis.name).copied())));
+                    backup.insert(
+                        target.clone(),
+                        (content, basis.and_then(|basis| bitmaps.get(&basis.name).copied())),
+                    );
                     bitmaps.extend(checkpoint.iter().map(|new| (new.name.clone(), Writes::default())));
                 }
                 process.backup = Some(backup);
@@ -195,7 +204,10 @@ impl Host {
                 self.departed = None;
             }
             Action::RemoveCheckpoint(checkpoint) => {
-                self.files.all.values_mut().for_each(|file| file.bitmaps.retain(|name, _| *name != checkpoint.name));
+                self.files
+                    .all
+                    .values_mut()
+                    .for_each(|file| file.bitmaps.retain(|name, _| *name != checkpoint.name));
             }
             Action::Merge(_) if self.saved.is_some() => {}
             Action::Merge(overlay) => self.merge(overlay),
@@ -216,7 +228,9 @@ impl Host {
             }
             Action::Seal => self.seal(),
             Action::RemoveStage => self.stages.clear(),
-            Action::DefineGuarded => self.define(Definition { is_guarded: true, ..Definition::of(self.layout()) })?,
+            Action::DefineGuarded => {
+                self.define(Definition { is_guarded: true, ..Definition::of(self.layout()) })?
+            }
             Action::Define | Action::Adopt => self.define_for_start(action)?,
             Action::Undefine if self.saved.is_some() => return Err("it has a managed save"),
             Action::Undefine => self.departed = Some(self.stored.take().ok_or("it is not defined")?),
@@ -240,7 +254,9 @@ impl Host {
 
     fn add_overlays(&mut self) -> Result<(), &'static str> {
         let (tops, files) = (self.tops().ok_or("no domain")?.clone(), self.layout().files.clone());
-        if self.saved.is_some() || files.iter().any(|file| self.files.all.contains_key(&overlay_of(&file.path))) {
+        if self.saved.is_some()
+            || files.iter().any(|file| self.files.all.contains_key(&overlay_of(&file.path)))
+        {
             return Err("it cannot get a snapshot");
         }
         for (target, top) in tops {
@@ -266,7 +282,9 @@ impl Host {
     fn install(&mut self, part: usize) {
         let Some(GuestFile { path, .. }) = self.layout().files.get(part).cloned() else {
             self.stages.clear();
-            self.record.iter_mut().for_each(|record| (record.is_staged, record.staging) = (false, Vec::new()));
+            self.record
+                .iter_mut()
+                .for_each(|record| (record.is_staged, record.staging) = (false, Vec::new()));
             return self.seal();
         };
         assert!(self.process.is_none(), "a disk is replaced under a guest");

@@ -139,16 +139,20 @@ impl World {
         if states == [None; 2] && !self.may_be_undefined {
             return Some("no host has the guest");
         }
-        let is_whole = |host: &Host, target: &String, top: &str| host.files.content(top) == Some(self.acknowledged[target]);
+        let is_whole = |host: &Host, target: &String, top: &str| {
+            host.files.content(top) == Some(self.acknowledged[target])
+        };
         for (index, host) in self.hosts.iter().enumerate() {
             // Anyone may start the guest at any time, so a definition without a guard must be as good as a process.
             let process = host.process.iter().chain(&host.saved).filter(|process| !process.is_paused);
             let stored = host.stored.iter().filter(|stored| !stored.is_guarded);
-            let mut disks = process.map(|process| &process.tops).chain(stored.map(|stored| &stored.tops)).flatten();
+            let mut disks =
+                process.map(|process| &process.tops).chain(stored.map(|stored| &stored.tops)).flatten();
             if !disks.all(|(target, top)| is_whole(host, target, top)) {
                 return Some("a write is lost");
             }
-            if self.had_standby[index] && host.record.as_ref().is_none_or(|record| record.taken_ms.is_none()) {
+            if self.had_standby[index] && host.record.as_ref().is_none_or(|record| record.taken_ms.is_none())
+            {
                 return Some("the standby is gone");
             }
             if self.has_torn_standby(host) {
@@ -166,7 +170,9 @@ impl World {
 
     /// Whether a host offers a standby whose disks are not those of one instant.
     fn has_torn_standby(&self, host: &Host) -> bool {
-        let Some(record) = host.record.as_ref().filter(|record| record.taken_ms.is_some()) else { return false };
+        let Some(record) = host.record.as_ref().filter(|record| record.taken_ms.is_some()) else {
+            return false;
+        };
         if !matches!(record.role, Role::Standby | Role::Arriving(_)) {
             return false;
         }
@@ -180,9 +186,11 @@ impl World {
             }),
             None => host.files.content(path),
         };
-        let disks = Vec::from_iter(record.layout.files.iter().map(|file| (&file.target, content(&file.path))));
+        let disks =
+            Vec::from_iter(record.layout.files.iter().map(|file| (&file.target, content(&file.path))));
         let instant = disks.iter().filter_map(|(_, writes)| Some(writes.as_ref()?.last())).max().unwrap_or(0);
-        let is_whole = disks.iter().all(|(target, writes)| *writes == Some(self.acknowledged[*target].until(instant)));
+        let is_whole =
+            disks.iter().all(|(target, writes)| *writes == Some(self.acknowledged[*target].until(instant)));
         !is_whole && host.view().damaged_files().next().is_none()
     }
 

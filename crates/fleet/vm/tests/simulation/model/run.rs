@@ -87,7 +87,8 @@ impl World {
     pub(crate) fn run(&mut self, command: Command) -> Result<Outcome, Problem> {
         self.note(|| format!("{command:?}"));
         let near = command.near;
-        let is_starting = self.hosts[near].record.as_ref().is_some_and(|own| matches!(own.role, Role::Starting { .. }));
+        let is_starting =
+            self.hosts[near].record.as_ref().is_some_and(|own| matches!(own.role, Role::Starting { .. }));
         if is_starting && self.flaw == Some(Flaw::KeepsFailedStart) {
             let _outcome = self.hosts[near].start();
         }
@@ -234,14 +235,17 @@ impl Run<'_> {
             GuestFile::new(&file.target, path, file.kind, "")
         };
         let track = |file: &GuestFile| {
-            let backing = file.backing.iter().map(|layer| near.files.all.get(&layer.path).map(|layer| layer.version));
+            let backing =
+                file.backing.iter().map(|layer| near.files.all.get(&layer.path).map(|layer| layer.version));
             let identity = format!("{:?}", (&shape.chains[&file.target], Vec::from_iter(backing)));
             TrackedDisk { target: file.target.clone(), identity }
         };
         let tracked = if is_move { Vec::new() } else { files.iter().map(track).collect() };
-        let layout = |files| Layout { uuid: UUID.to_owned(), xml: shape.definition.clone(), autostart: false, files };
+        let layout =
+            |files| Layout { uuid: UUID.to_owned(), xml: shape.definition.clone(), autostart: false, files };
         let far_layout = layout(files.iter().map(place).collect());
-        let basis = near.record.as_ref().and_then(|own| Basis::of(own, &tracked, &far.view(), &far_layout.files));
+        let basis =
+            near.record.as_ref().and_then(|own| Basis::of(own, &tracked, &far.view(), &far_layout.files));
         Ok(Plan { near: layout(files), far: far_layout, shape, tracked, basis, verbatim: Vec::new() })
     }
 
@@ -274,13 +278,15 @@ impl Run<'_> {
         let (near, far, plan) = (self.index(End::Near), self.index(End::Far), procedure.plan());
         self.moment(End::Far)?;
         self.world.note(|| "  migrate".to_owned());
-        let definition = Definition { is_guarded: self.world.flaw != Some(Flaw::LacksGuard), ..Definition::of(&plan.far) };
+        let definition =
+            Definition { is_guarded: self.world.flaw != Some(Flaw::LacksGuard), ..Definition::of(&plan.far) };
         let source = self.world.hosts[near].process.as_ref().ok_or(Stop::Failed("it does not run"))?;
         if !source.tops.keys().eq(definition.tops.keys()) {
             return Err(Stop::Failed("the definitions have other disks"));
         }
         assert_eq!(self.world.hosts[far].state(), None, "{}", self.world.trace());
-        self.world.hosts[far].process = Some(Process { tops: definition.tops.clone(), is_paused: true, backup: None });
+        self.world.hosts[far].process =
+            Some(Process { tops: definition.tops.clone(), is_paused: true, backup: None });
         self.world.hosts.iter_mut().for_each(|host| host.is_migrating = true);
         let mut phases = || {
             self.moment(End::Far)?;
@@ -301,7 +307,11 @@ impl Run<'_> {
             destination.define(definition.clone()).map_err(Stop::Failed)?;
             self.moment(End::Far)?;
             // A guest that someone has started again is not the one that has migrated.
-            if self.world.hosts[near].state() == Some(State::Paused) { Ok(()) } else { Err(Stop::Failed("it has stopped")) }
+            if self.world.hosts[near].state() == Some(State::Paused) {
+                Ok(())
+            } else {
+                Err(Stop::Failed("it has stopped"))
+            }
         };
         let result = phases();
         let source = &mut self.world.hosts[near];
@@ -351,7 +361,8 @@ impl Run<'_> {
             }
             Fault::ArrivalVanishes => {
                 let host = &mut self.world.hosts[far];
-                let is_arriving = host.record.as_ref().is_some_and(|record| matches!(record.role, Role::Arriving(_)));
+                let is_arriving =
+                    host.record.as_ref().is_some_and(|record| matches!(record.role, Role::Arriving(_)));
                 if is_arriving && host.stored.take().is_some() {
                     (host.process, host.saved) = (None, None);
                     self.world.may_be_undefined = true;
