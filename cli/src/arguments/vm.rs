@@ -46,7 +46,7 @@ pub(crate) enum Vm {
         yes: bool,
     },
     /// Boot a throwaway copy of this host's standby without a network, and report whether it runs
-    Rehearse {
+    Drill {
         /// The guest's name
         guest: String,
         /// How long the copy must run, unless its guest agent answers earlier

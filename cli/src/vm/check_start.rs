@@ -31,7 +31,10 @@ pub(super) async fn run(context: &Context, guest: &str) -> Result<Code, CliError
             .with_hint(format!("if no other host runs the guest, `dwcp vm start {name}` starts it here"))
     };
     let conflict = |host: &str| {
-        refusal(format!("CONFLICT: the standby of '{name}' on {} has been started", plain(host)))
+        refusal(format!(
+            "CONFLICT: the standby of '{name}' on {} has been started, so this copy lacks its writes",
+            plain(host)
+        ))
     };
     if let Some(host) = &record.conflict {
         return Err(conflict(host));
@@ -41,7 +44,11 @@ pub(super) async fn run(context: &Context, guest: &str) -> Result<Code, CliError
         // A host that has been up since it last heard from the other is not returning from a disaster.
         let is_required = login.is_tried && !start_hook::is_confirmed(guest);
         match ask(context, guest, login, if is_required { BOOT_PATIENCE } else { Duration::ZERO }).await {
-            Ok(far) if is_conflict(&near, &far) => return Err(conflict(&login.host)),
+            Ok(far) if is_conflict(&near, &far) => {
+                // The start is refused in any case, and the next sync makes the same note.
+                drop(start_hook::note_conflict(guest, &login.host));
+                return Err(conflict(&login.host));
+            }
             Ok(_) => {}
             Err(error) if is_required => {
                 let host = plain(&login.host);

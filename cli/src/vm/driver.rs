@@ -255,7 +255,7 @@ impl Driver<'_> {
         let (settings, maps, far) = (self.settings.clone(), self.options.map.clone(), self.far.clone());
         let mut survey = self.blocking(move |host| host.survey(&settings, &maps, &far)).await?;
         // With `--all`, a map may be meant for another guest.
-        if let Some(path) = survey.unused_maps.first().filter(|_| self.selection == Selection::One) {
+        if let (Some(path), Selection::One) = (survey.unused_maps.first(), self.selection) {
             let message =
                 format!("--map names {path}, but '{}' has no disk or other file there", self.settings.guest);
             return Err(Setback::Failed(Problem::refusal(

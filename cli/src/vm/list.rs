@@ -37,7 +37,9 @@ pub(super) fn run(context: &Context, arguments: &VmList) -> Result<Code, CliErro
     let all = libvirt::guests().map_err(error_of)?.into_iter();
     let wanted = all.filter(|(name, _)| arguments.guest.as_ref().is_none_or(|guest| guest == name));
     let guests = Vec::from_iter(wanted.map(|(name, view)| Guest::new(name, view)));
-    if let Some(guest) = arguments.guest.as_ref().filter(|_| guests.is_empty()) {
+    if let Some(guest) = &arguments.guest
+        && guests.is_empty()
+    {
         return Err(CliError::general(format!("this host has no guest or standby named '{}'", plain(guest))));
     }
     if context.json {

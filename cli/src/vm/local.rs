@@ -95,7 +95,9 @@ pub(super) fn forget(context: &Context, guest: &str) -> Result<Code, CliError> {
             "forgotten; the guest stays, and a sync to an existing standby needs --overwrite",
         );
     }
-    let files: String = record.layout.files.iter().map(|file| format!("\n  {}", plain(&file.path))).collect();
+    let former = record.former_files.iter().map(|file| &file.path);
+    let paths = record.layout.files.iter().map(|file| &file.path).chain(former);
+    let files: String = paths.map(|path| format!("\n  {}", plain(path))).collect();
     let list = if files.is_empty() { "" } else { "; its files stay:" };
     print(context, guest, "forgotten", &format!("forgotten{list}{files}"))
 }

@@ -2,6 +2,7 @@
 //! temporary nodes, and prints.
 mod check_start;
 mod connection;
+mod drill;
 mod driver;
 mod estimate;
 mod export;
@@ -9,7 +10,6 @@ mod list;
 mod local;
 mod migration;
 mod progress;
-mod rehearse;
 mod report;
 
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(crate) async fn run(context: &Context, command: Option<Vm>) -> Result<Code, 
         Vm::Sync { guest, host, options } => copy(context, Goal::Sync, Some(guest), &host, &options).await,
         Vm::Move { guest, host, options, all: _ } => copy(context, Goal::Move, guest, &host, &options).await,
         Vm::Start { guest, yes } => local::start(context, &guest, yes.then_some(local::Confirmed)),
-        Vm::Rehearse { guest, duration } => rehearse::run(context, &guest, duration).await,
+        Vm::Drill { guest, duration } => drill::run(context, &guest, duration).await,
         Vm::CheckStart { guest } => check_start::run(context, &guest).await,
         Vm::Forget { guest } => local::forget(context, &guest),
     }
@@ -80,7 +80,9 @@ async fn copy(
         if !context.json {
             report.print()?;
         }
-        stopped = report.signal.filter(|_| !is_single).map(|code| CliError::new(code, "interrupted"));
+        if !is_single {
+            stopped = report.signal.map(|code| CliError::new(code, "interrupted"));
+        }
         reports.push(report);
         if stopped.is_some() {
             break;

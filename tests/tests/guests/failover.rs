@@ -60,6 +60,15 @@ fn a_standby_with_a_missing_or_changed_file_fails_the_check_until_its_refresh() 
         sites.vm(BERLIN, &["list", "--max-age", "1h"]);
         assert!(guest.is_whole(BERLIN, "sdb", &path));
     }
+
+    // A disk that has left the standby can return to its file.
+    guest.act(PARIS, Actor::Detach);
+    sites.vm(PARIS, &["sync", "web", "root@berlin"]);
+    let options = [&path, "sdb", "--subdriver=qcow2", "--targetbus=scsi", "--persistent"];
+    guest.virsh(PARIS, "attach-disk", &options).unwrap();
+    guest.write();
+    sites.vm(PARIS, &["sync", "web", "root@berlin"]);
+    assert!(guest.is_whole(BERLIN, "sdb", &path));
 }
 
 #[test]
@@ -91,10 +100,19 @@ fn a_host_that_returns_starts_its_guest_only_if_the_standby_has_not_taken_over()
     assert_eq!(reboot(&mut sites), "shut off");
     let refusal = sites.host(PARIS).run(&["virsh", "start", "web"]).unwrap_err().to_string();
     assert!(refusal.contains("CONFLICT: the standby of 'web' on berlin"), "{refusal}");
+    assert_eq!(sites.vm(PARIS, &[])["conflict"], "berlin");
+
+    // The same holds for the standby that a move leaves behind.
+    sites.host(PARIS).run(&["virsh", "undefine", "web"]).unwrap();
+    sites.vm(BERLIN, &["move", "web", "root@paris", "--overwrite"]);
+    sites.hosts[PARIS] = None;
+    sites.vm(BERLIN, &["start", "web", "--yes"]);
+    assert_eq!(reboot(&mut sites), "shut off");
+    sites.refused(PARIS, &["sync", "web", "root@berlin"], &["CONFLICT"]);
 }
 
 #[test]
-fn a_rehearsal_boots_the_standby_without_its_network_and_leaves_it_unchanged() {
+fn a_drill_boots_the_standby_without_its_network_and_leaves_it_unchanged() {
     let Some(sites) = runs_long_tests().then(Sites::start).flatten() else { return };
     let berlin = sites.host(BERLIN);
     [sites.host(PARIS), berlin]
@@ -103,11 +121,11 @@ fn a_rehearsal_boots_the_standby_without_its_network_and_leaves_it_unchanged() {
     let devices =
         "<interface type='bridge'><source bridge='br0'/><model type='virtio'/></interface>".to_owned();
     let small = Guest::small("web", &["a.raw", "b.qcow2"]);
-    // The rehearsal drops the options that change the size of the RAM.
+    // The drill drops the options that change the size of the RAM.
     sites.define(&Guest { devices, has_agent: true, memory_mib: 256, ..small });
-    sites.refused(BERLIN, &["rehearse", "web"], &["no standby"]);
+    sites.refused(BERLIN, &["drill", "web"], &["not a standby"]);
     sites.vm(PARIS, &["sync", "web", "root@berlin"]);
-    sites.refused(PARIS, &["rehearse", "web"], &["not a standby on this host"]);
+    sites.refused(PARIS, &["drill", "web"], &["not a standby on this host"]);
     // A guest with an interface could not start now.
     berlin.run(&["ip", "link", "delete", "br0"]).unwrap();
     let state = || {
@@ -120,13 +138,13 @@ fn a_rehearsal_boots_the_standby_without_its_network_and_leaves_it_unchanged() {
             .unwrap()
     };
     let before = state();
-    let report = sites.vm(BERLIN, &["rehearse", "web", "--duration", "5m"]);
-    assert!(report["outcome"] == "rehearsed" && report["has_agent"] == true, "{report}");
+    let report = sites.vm(BERLIN, &["drill", "web", "--duration", "5m"]);
+    assert!(report["outcome"] == "booted" && report["has_agent"] == true, "{report}");
     assert_eq!(state(), before);
 
     for (program, code) in [("qemu-system-x86", Some(1)), ("dwcp", None)] {
         let mut command =
-            dwcp_testkit::Process::spawn(&mut berlin.command(&["dwcp", "vm", "rehearse", "web"])).unwrap();
+            dwcp_testkit::Process::spawn(&mut berlin.command(&["dwcp", "vm", "drill", "web"])).unwrap();
         until("the copy runs", || berlin.run(&["virsh", "list"]).unwrap().contains("running"));
         berlin.run(&["pkill", "-KILL", "-x", program]).unwrap();
         assert_eq!(command.wait().unwrap().code(), code);

@@ -173,7 +173,7 @@ fn a_clone_in_a_pool_with_chosen_firmware_and_a_tpm_keeps_everything() {
 
     sites.vm(PARIS, &["sync", "web", "root@berlin"]);
     assert_eq!(side_files.map(|path| checksum(berlin, path)), side_files.map(|path| checksum(paris, path)));
-    assert_eq!(sites.vm(BERLIN, &["rehearse", "web", "--duration", "1s"])["outcome"], "rehearsed");
+    assert_eq!(sites.vm(BERLIN, &["drill", "web", "--duration", "1s"])["outcome"], "booted");
     sites.vm(BERLIN, &["list", "--max-age", "1h"]);
 
     // The volume returns to its own file and definition after a move that fails.

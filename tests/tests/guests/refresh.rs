@@ -104,6 +104,13 @@ fn the_checkpoints_and_snapshots_of_other_programs_keep_working() {
     assert_eq!(map.matches("theirs").count(), 3, "{map}");
     guest.virsh(PARIS, "checkpoint-delete", &["first", "--children"]).unwrap();
 
+    let output = Traps::install(&sites).run(PARIS, &SYNC, &[("backup-begin", 1)], |_| {
+        guest.virsh(PARIS, "blockresize", &["sdb", "32M"]).unwrap();
+        write(&guest, &["write -P 7 30M 4k".to_owned()]);
+    });
+    assert!(output.status.success(), "{output:?}");
+    assert_equal(&guest, &guest.path("sdb", "qcow2"));
+
     for actor in [Actor::Snapshot, Actor::Snapshot, Actor::ShallowCommit, Actor::Commit] {
         let before = guest.tops(PARIS);
         guest.act(PARIS, actor);

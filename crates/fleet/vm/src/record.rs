@@ -34,6 +34,9 @@ pub struct Record {
     /// The versions of the files when a standby installed them, or when a leaving guest was frozen.
     #[serde(default)]
     pub stamps: Option<Vec<Stamp>>,
+    /// The files of disks that have left this standby. They stay, and serve again if their disk returns.
+    #[serde(default)]
+    pub former_files: Vec<Stamp>,
     /// The primary's checkpoint from the instant of this standby's version.
     #[serde(default)]
     pub checkpoint: Option<String>,
@@ -196,6 +199,7 @@ impl Record {
             conflict: None,
             is_frozen: false,
             stamps: None,
+            former_files: Vec::new(),
             checkpoint: None,
             checkpoints: Vec::new(),
             logins: Vec::new(),
@@ -253,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_stored_record_keeps_its_form() {
-        let text = r#"{"format":2,"role":{"leaving":{"ticket":7,"is_live":true}},"peer":"berlin","history":[1,2],"layout":{"uuid":"u","xml":"<domain/>","autostart":true,"files":[{"target":"vda","path":"/a","kind":"image","format":"qcow2","backing":[{"path":"/b","format":"raw"}]}]},"taken_ms":5,"has_overlays":true,"is_staged":false,"staging":[],"standbys":[{"host":"rome","taken_ms":4}],"conflict":null,"is_frozen":true,"stamps":[{"path":"/a","version":"1"}],"checkpoint":"c","checkpoints":[{"name":"d","host":"rome","disks":[{"target":"vda","identity":"i"}]}],"logins":[{"host":"rome","operand":"root@rome","rsh":null,"dwcp_path":null,"is_tried":true}]}"#;
+        let text = r#"{"format":2,"role":{"leaving":{"ticket":7,"is_live":true}},"peer":"berlin","history":[1,2],"layout":{"uuid":"u","xml":"<domain/>","autostart":true,"files":[{"target":"vda","path":"/a","kind":"image","format":"qcow2","backing":[{"path":"/b","format":"raw"}]}]},"taken_ms":5,"has_overlays":true,"is_staged":false,"staging":[],"standbys":[{"host":"rome","taken_ms":4}],"conflict":null,"is_frozen":true,"stamps":[{"path":"/a","version":"1"}],"former_files":[],"checkpoint":"c","checkpoints":[{"name":"d","host":"rome","disks":[{"target":"vda","identity":"i"}]}],"logins":[{"host":"rome","operand":"root@rome","rsh":null,"dwcp_path":null,"is_tried":true}]}"#;
         let record: Record = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&record).unwrap(), text);
     }

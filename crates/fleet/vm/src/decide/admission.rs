@@ -27,11 +27,16 @@ pub(super) fn check_source(guest: &str, near: &View) -> Result<(), Problem> {
     Err(refusal)
 }
 
+/// Whether the far host has a copy of the near host's guest that is at least as new.
+pub(super) fn is_successor(near: &View, far: &View) -> bool {
+    let (Some(own), Some(other)) = (&near.record, &far.record) else { return false };
+    other.layout.uuid == own.layout.uuid && other.descends_from(own)
+}
+
 /// Whether the far host has run a copy of the near host's guest, which the near host knows nothing of.
 #[must_use]
 pub fn is_conflict(near: &View, far: &View) -> bool {
-    let (Some(own), Some(other)) = (&near.record, &far.record) else { return false };
-    other.layout.uuid == own.layout.uuid && other.descends_from(own) && !own.descends_from(other)
+    is_successor(near, far) && !is_successor(far, near)
 }
 
 /// Refuses a destination whose guest or files are not an older version of the source's.

@@ -83,14 +83,14 @@ pub(super) fn retire(view: &View, other: &View) -> Option<Vec<Action>> {
     let record = view.record.as_ref()?;
     let (Role::Leaving(handover), None) = (record.role, &view.domain) else { return None };
     let standby = Record {
-        role: Role::Standby,
         standbys: Vec::new(),
         logins: Vec::new(),
         conflict: None,
         stamps: None,
         // The rules for a standby then remove the working files, and note the stamps.
         is_frozen: true,
-        ..record.clone()
+        // With the new primary's number, that host recognises this standby if it is started.
+        ..record.promoted(handover.ticket, Role::Standby)
     };
     other.record.as_ref()?.history.contains(&handover.ticket).then(|| vec![store(standby)])
 }

@@ -27,7 +27,8 @@ pub(super) fn kept(guest: &str, view: &View) -> Option<Problem> {
     } else if view.overlays.iter().all(|overlay| is_used(shape, overlay)) {
         (
             "got a snapshot",
-            "the guest has all its writes and needs those files; `virsh blockcommit --active --pivot` merges a disk's chain",
+            "the guest has all its writes and needs those files; once `virsh blockcommit --active --pivot` has merged a \
+             disk's chain, remove its kept file",
         )
     } else {
         (

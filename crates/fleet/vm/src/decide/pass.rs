@@ -128,7 +128,15 @@ impl Pass {
 
     /// The record that makes the stage files the far host's version.
     pub(super) fn version(&self, settings: &Settings, own: &Record, far: &View) -> Record {
+        let mut former_files = Vec::new();
+        if let Some(old) = &far.record {
+            let is_own = |stamp: &&Stamp| old.layout.files.iter().any(|file| file.path == stamp.path);
+            former_files.extend(old.former_files.iter().chain(far.stamps.iter().filter(is_own)).cloned());
+        }
+        let is_replaced = |stamp: &Stamp| self.plan.far.files.iter().any(|file| file.path == stamp.path);
+        former_files.retain(|stamp| stamp.version.is_some() && !is_replaced(stamp));
         Record {
+            former_files,
             peer: settings.near_host.clone(),
             history: own.history.clone(),
             layout: self.plan.far.clone(),

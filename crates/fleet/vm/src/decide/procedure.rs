@@ -365,7 +365,8 @@ impl Procedure {
     fn begin_pass(&mut self, near: &View, far: &View) -> (Step, Phase) {
         let finish = |result| (Step::Finish(result), Phase::Settling);
         if let Err(problem) = admission::check_source(&self.settings.guest, near) {
-            let is_there = far.domain.is_some() && near.domain.is_none() && admission::is_conflict(near, far);
+            let is_there =
+                far.domain.is_some() && near.domain.is_none() && admission::is_successor(near, far);
             return finish(if is_there { Ok(Outcome::AlreadyMoved) } else { Err(problem) });
         }
         if let Err(problem) = admission::check_destination(&self.settings, near, far) {

@@ -8,10 +8,10 @@ use std::path::Path;
 use super::stage::Names;
 use super::survey::{self, FileNeed, Needs, sizes};
 use super::virsh::field;
-use super::{Host, definition, files, state};
+use super::{Host, definition, files, observe, state};
 use crate::Problem;
 use crate::decide::{Stage, View};
-use crate::record::{FileKind, GuestFile, Role};
+use crate::record::{FileKind, GuestFile, Role, Stamp};
 
 pub(super) fn check(host: &Host, view: &View, needs: &Needs) -> Result<(), Problem> {
     let mut obstacles = Vec::from_iter(of_machine(host, needs));
@@ -128,7 +128,13 @@ fn of_files(host: &Host, view: &View, needs: &Needs) -> Result<Vec<String>, Prob
     }
     let standby = view.record.as_ref().filter(|record| record.role == Role::Standby);
     let owned = standby.map(|record| &record.layout.files[..]).unwrap_or_default();
-    Ok(needs.files.iter().filter_map(|need| of_file(need, owned, needs.overwrites)).collect())
+    // A file that has changed since its disk left may belong to someone else by now.
+    let is_former = |file: &GuestFile| {
+        let present = Stamp { path: file.path.clone(), version: observe::version(&file.path) };
+        file.kind != FileKind::Device && standby.is_some_and(|record| record.former_files.contains(&present))
+    };
+    let may_replace = |file: &GuestFile| needs.overwrites || is_former(file);
+    Ok(needs.files.iter().filter_map(|need| of_file(need, owned, may_replace(&need.file))).collect())
 }
 
 fn of_other_guests<'a>(

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::definition::{self, Definition};
 use super::state::{self, GuestDirectory};
 use super::virsh::{Programs, field};
-use super::{Host, backup, domain, edit, files, overlays, rehearsal, side_files, stage, survey};
+use super::{Host, backup, domain, drill, edit, files, overlays, side_files, stage, survey};
 use crate::Problem;
 use crate::decide::{Domain, Shape, State, View};
 use crate::record::{GuestFile, Record, Role, Stamp};
@@ -33,7 +33,7 @@ pub fn guests() -> Result<Vec<(String, View)>, Problem> {
     let programs = Programs::default();
     let mut names = BTreeSet::from_iter(GuestDirectory::names());
     names.extend(programs.domains()?.into_iter().map(|(_, name)| name));
-    names.retain(|name| !name.starts_with(rehearsal::PREFIX));
+    names.retain(|name| !name.starts_with(drill::PREFIX));
     let mut guests = Vec::new();
     for name in names {
         let directory = GuestDirectory::of(&name)?;

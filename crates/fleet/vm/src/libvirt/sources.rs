@@ -1,7 +1,7 @@
 //! What a pass reads at the source, and where it arrives.
 use super::export::{Export, Server};
 use super::stage::Names;
-use super::{Host, PathMap, backup, checkpoint, files, survey};
+use super::{Host, PathMap, backup, checkpoint, files, plan};
 use crate::Problem;
 use crate::decide::{Plan, Stage};
 use crate::record::{FileKind, GuestFile};
@@ -27,7 +27,7 @@ impl Host {
         let listed =
             self.programs.persistent_xml(&domain.uuid).and_then(|xml| files::list(&self.programs, &xml));
         let guest = listed.unwrap_or_default();
-        self.stages(&Vec::from_iter(guest.files.iter().map(|file| survey::mapped(&guest, file, maps))))
+        self.stages(&Vec::from_iter(guest.files.iter().map(|file| plan::mapped(&guest, file, maps))))
     }
 
     /// The stages of these files at the destination, in each form.
@@ -60,7 +60,7 @@ impl Host {
         let (programs, record) = (&self.programs, self.record()?);
         // An export would only slow the reading of a raw device, which has no holes to skip.
         let is_raw_device = near.kind == FileKind::Device && near.format == "raw";
-        let (server, bitmap) = if plan.shape.is_active && !record.has_overlays {
+        let (server, mut bitmap) = if plan.shape.is_active && !record.has_overlays {
             let job = backup::job(self, &record).ok_or_else(|| Problem::failure("the backup has ended"))?;
             job.export(&near.target)?
         } else if is_raw_device && far.format == "raw" || plan.verbatim.contains(&near.target) {
@@ -75,6 +75,12 @@ impl Host {
             }
             (Server::reading(programs, near, bitmap.as_deref())?, bitmap)
         };
+        // The disk may have been resized between the checks and the freeze.
+        if bitmap.is_some()
+            && plan::tracked(near, &plan::image(self, near)?).is_none_or(|now| !plan.tracked.contains(&now))
+        {
+            bitmap = None;
+        }
         Export::open(programs, server, bitmap.as_deref()).map(Some)
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::state::{self, GuestDirectory};
 use crate::Problem;
 use crate::decide::View;
+use crate::record::Record;
 
 /// The record of a guest, without its domain. It takes no lock.
 ///
@@ -23,6 +24,18 @@ pub fn record_only(guest: &str) -> Result<View, Problem> {
 pub fn note_confirmed(guest: &str) -> Result<(), Problem> {
     let path = marker(guest)?;
     fs::write(&path, "").map_err(Problem::at("create", &path))
+}
+
+/// Notes that this host's standby has been started, so that `dwcp vm` shows it and no later start depends on the link.
+///
+/// # Errors
+/// Another command has the guest, or the record cannot be written.
+pub fn note_conflict(guest: &str, host: &str) -> Result<(), Problem> {
+    state::remove(&marker(guest)?)?;
+    let directory = GuestDirectory::of(guest)?;
+    let _lock = directory.lock(std::time::Duration::ZERO, || {})?;
+    let Some(record) = directory.read()? else { return Ok(()) };
+    directory.write(&Record { conflict: Some(host.to_owned()), ..record })
 }
 
 /// Whether [`note_confirmed`] has been called since the host's boot.

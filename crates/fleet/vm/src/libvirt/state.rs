@@ -108,9 +108,9 @@ impl GuestDirectory {
         paths.filter(|path| path.extension().is_some_and(|extension| extension == MERGED))
     }
 
-    /// The directory of a rehearsal's overlays.
-    pub(super) fn rehearsal(&self) -> String {
-        format!("{}/rehearsal", self.0.display())
+    /// The directory of a drill's overlays.
+    pub(super) fn drill(&self) -> String {
+        format!("{}/drill", self.0.display())
     }
 
     /// The file that takes a disk's writes during a move.

@@ -11,10 +11,11 @@ use tempfile::NamedTempFile;
 
 use super::definition::{self, Definition};
 use super::observe::{self, Observed};
-use super::{Host, PathMap, edit, files, state};
+use super::plan::{self, Image};
+use super::{Host, PathMap, state};
 use crate::Problem;
-use crate::decide::{Basis, Domain, Goal, Plan, Settings, Stage, State, View};
-use crate::record::{FileKind, GuestFile, Layout, Role, TrackedDisk};
+use crate::decide::{Domain, Goal, Plan, Settings, Stage, State, View};
+use crate::record::{FileKind, GuestFile};
 
 /// The result of the source's checks.
 pub struct Survey {
@@ -64,16 +65,6 @@ pub(super) struct Sizes {
     pub(super) allocated: u64,
 }
 
-/// What `qemu-img` reports about the top file of a disk.
-#[derive(Default)]
-struct Image {
-    guest_bytes: Option<u64>,
-    can_store_bitmaps: bool,
-    has_snapshots: bool,
-    /// It has a data file, or is encrypted.
-    is_unsupported: bool,
-}
-
 impl Survey {
     /// Removes the markers, once the destination has looked for them.
     pub fn remove_markers(&mut self) {
@@ -103,8 +94,9 @@ impl Host {
         let of_state = obstacles_of_state(&domain, &found, settings.goal);
         refuse(&subject, [stored.obstacles.clone(), present.obstacles.clone(), of_state].concat())?;
 
-        let images = present.files.iter().map(|file| self.image(file)).collect::<Result<Vec<_>, _>>()?;
-        let plan = self.plan(settings, maps, far, &found, &images)?;
+        let images =
+            present.files.iter().map(|file| plan::image(self, file)).collect::<Result<Vec<_>, _>>()?;
+        let plan = plan::new(self, settings, maps, far, &found, &images)?;
         refuse(&subject, self.obstacles_of_files(settings.goal, &plan, &images)?)?;
 
         let is_live = settings.goal == Goal::Move && plan.shape.is_active;
@@ -145,59 +137,6 @@ impl Host {
         Ok(Survey { plan, needs, unused_maps, markers })
     }
 
-    fn plan(
-        &self,
-        settings: &Settings,
-        maps: &[PathMap],
-        far: &View,
-        found: &Observed,
-        images: &[Image],
-    ) -> Result<Plan, Problem> {
-        let Observed { stored, present, stored_xml, .. } = found;
-        let place = |file| far_file(settings, maps, far, file, mapped(stored, file, maps));
-        let far_files = Vec::from_iter(present.files.iter().map(place));
-        let layout =
-            |xml, files| Layout { uuid: stored.uuid.clone(), xml, autostart: found.autostart, files };
-        let far_xml = edit::rewritten(&files::with_paths(&self.programs, stored_xml)?, &far_files, maps)?;
-        let mut plan = Plan {
-            near: layout(stored_xml.clone(), present.files.clone()),
-            far: layout(far_xml, far_files),
-            shape: found.shape.clone(),
-            ..Plan::default()
-        };
-        for (file, image) in present.files.iter().zip(images) {
-            match settings.goal {
-                Goal::Move if image.has_snapshots => plan.verbatim.push(file.target.clone()),
-                // QEMU does not return a disk with a bitmap to an internal snapshot.
-                Goal::Sync if image.can_store_bitmaps && !image.has_snapshots => {
-                    let backing =
-                        Vec::from_iter(file.backing.iter().map(|layer| observe::version(&layer.path)));
-                    let identity =
-                        format!("{:?}", (image.guest_bytes, Vec::from_iter(file.chain()), backing));
-                    plan.tracked.push(TrackedDisk { target: file.target.clone(), identity });
-                }
-                Goal::Move | Goal::Sync => {}
-            }
-        }
-        let record = self.directory.read()?.filter(|record| record.layout.uuid == stored.uuid);
-        plan.basis = record.and_then(|record| Basis::of(&record, &plan.tracked, far, &plan.far.files));
-        Ok(plan)
-    }
-
-    fn image(&self, file: &GuestFile) -> Result<Image, Problem> {
-        if file.format != "qcow2" {
-            return Ok(Image::default());
-        }
-        let info = self.programs.image_info("qcow2", &file.path)?;
-        let specific = &info["format-specific"]["data"];
-        Ok(Image {
-            guest_bytes: info["virtual-size"].as_u64(),
-            can_store_bitmaps: specific["compat"] != "0.10",
-            has_snapshots: info["snapshots"].is_array(),
-            is_unsupported: specific["data-file"].is_string() || info["encrypted"] == true,
-        })
-    }
-
     fn obstacles_of_files(&self, goal: Goal, plan: &Plan, images: &[Image]) -> Result<Vec<String>, Problem> {
         let mut obstacles = Vec::new();
         if plan.near.disks().next().is_none() {
@@ -222,7 +161,7 @@ impl Host {
             }
             if goal == Goal::Move && Path::new(&overlay).exists() {
                 obstacles.push(format!(
-                    "{overlay} is left from an earlier move, and may hold writes that the disk lacks; merge or remove it"
+                    "{overlay} is left from an earlier move, and may hold writes that the disk lacks; remove it if a commit has merged it, and otherwise move it away"
                 ));
             }
         }
@@ -288,42 +227,6 @@ pub(super) fn refuse(subject: &str, mut obstacles: Vec<String>) -> Result<(), Pr
     }
     let lines: String = obstacles.iter().map(|obstacle| format!("\n  - {obstacle}")).collect();
     Err(Problem { message: format!("{subject}:{lines}"), hint: None, is_refusal: true })
-}
-
-/// The file at the destination, without backing files. A disk is a device there if its path is under `/dev`.
-pub(super) fn mapped(guest: &Definition, file: &GuestFile, maps: &[PathMap]) -> GuestFile {
-    // libvirt looks for these files only at their usual paths.
-    if files::implied(guest).contains(file) {
-        return file.clone();
-    }
-    let path = PathMap::apply(maps, &file.path);
-    let kind = match file.kind {
-        kind if path == file.path || !file.is_disk() => kind,
-        _ if path.starts_with("/dev/") && !path.starts_with("/dev/shm/") => FileKind::Device,
-        _ => FileKind::Image,
-    };
-    GuestFile::new(&file.target, &path, kind, &file.format)
-}
-
-/// Snapshots and commits give a disk another top file. Its standby then keeps its path and its format.
-fn far_file(
-    settings: &Settings,
-    maps: &[PathMap],
-    far: &View,
-    near: &GuestFile,
-    mapped: GuestFile,
-) -> GuestFile {
-    let standby = far.record.iter().filter(|record| record.role == Role::Standby && !settings.overwrites);
-    let earlier = standby.flat_map(|record| record.layout.disks()).find(|own| own.target == near.target);
-    let Some(earlier) =
-        earlier.filter(|own| own.path != mapped.path && ["raw", "qcow2"].contains(&&*own.format))
-    else {
-        return mapped;
-    };
-    let is_related = near.chain().any(|path| earlier.chain().any(|own| *own == PathMap::apply(maps, path)));
-    // A commit leaves no trace of the earlier top. The paths of a standby do not matter as those of a moved guest do.
-    let is_refresh = settings.goal == Goal::Sync && !PathMap::names(maps, &near.path);
-    if is_related || is_refresh { GuestFile { backing: Vec::new(), ..earlier.clone() } } else { mapped }
 }
 
 /// Removes the markers that a killed command has left beside a file. The guest's lock excludes any that are in use.

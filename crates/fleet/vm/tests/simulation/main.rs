@@ -155,6 +155,15 @@ fn the_source_takes_its_guest_back_if_the_destination_dies_before_it_runs() {
 }
 
 #[test]
+fn a_start_of_the_standby_that_a_move_has_left_is_a_conflict() {
+    let mut world = beginnings().remove(0);
+    world.run(Command::new(0, Goal::Move)).unwrap();
+    world.is_split = true;
+    world.start_after_disaster(0).unwrap();
+    assert!(world.run(Command::new(1, Goal::Sync)).unwrap_err().message.contains("CONFLICT"));
+}
+
+#[test]
 fn a_primary_drops_its_note_of_a_standby_that_has_gone() {
     let mut world = beginnings().remove(1);
     assert_eq!(world.hosts[0].record.as_ref().unwrap().standbys.len(), 1);

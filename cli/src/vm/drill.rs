@@ -1,9 +1,9 @@
-//! `dwcp vm rehearse`: boots a throwaway copy of a standby, and reports what it does.
+//! `dwcp vm drill`: boots a throwaway copy of a standby, and reports what it does.
 use std::time::{Duration, Instant};
 
 use dwcp_vm::Problem;
 use dwcp_vm::decide::local;
-use dwcp_vm::libvirt::{Rehearsal, Signs};
+use dwcp_vm::libvirt::{Drill, Signs};
 use dwcp_vm::record::Role;
 
 use super::error_of;
@@ -16,7 +16,7 @@ use crate::units;
 pub(super) async fn run(context: &Context, guest: &str, duration: Duration) -> Result<Code, CliError> {
     let host = super::open(context, guest)?;
     let mut view = host.act(&[]).map_err(error_of)?;
-    if local::check_start(guest, &view).map_err(error_of)?.role != Role::Standby {
+    if view.record.as_ref().is_none_or(|record| record.role != Role::Standby) {
         let message = format!("'{guest}' is not a standby on this host");
         return Err(error_of(Problem::refusal(message, "run the command on the standby's host")));
     }
@@ -24,19 +24,17 @@ pub(super) async fn run(context: &Context, guest: &str, duration: Duration) -> R
     let record = local::check_start(guest, &view).map_err(error_of)?;
     let name = plain(guest);
     let mut interrupts = Interrupts::new()?;
-    let rehearsal = Rehearsal::start(&host, record).map_err(error_of)?;
+    let drill = Drill::start(&host, record).map_err(error_of)?;
     let started = Instant::now();
-    context.note(&format!(
-        "{name}: booting a copy without a network; `virsh console {}` shows it",
-        rehearsal.name
-    ));
+    context
+        .note(&format!("{name}: booting a copy without a network; `virsh console {}` shows it", drill.name));
     let mut signs = Signs::default();
     loop {
         tokio::select! {
             code = interrupts.next() => return Err(CliError::new(code, "interrupted; the standby is unchanged")),
             () = tokio::time::sleep(Duration::from_secs(1)) => {}
         }
-        let now = rehearsal.signs().map_err(error_of)?;
+        let now = drill.signs().map_err(error_of)?;
         // libvirt forgets the counts of a copy that has stopped.
         signs = if now.is_running { now } else { Signs { is_running: false, ..signs } };
         if !signs.is_running || signs.has_agent || started.elapsed() >= duration {
@@ -44,16 +42,16 @@ pub(super) async fn run(context: &Context, guest: &str, duration: Duration) -> R
         }
     }
     let seconds = started.elapsed().as_secs_f64();
-    drop(rehearsal);
+    drop(drill);
     let [read, written] = [signs.bytes_read, signs.bytes_written].map(units::bytes);
     let work = format!("after {}, having read {read} and written {written}", units::elapsed(seconds));
     if !signs.is_running {
         let message = format!("the standby of '{name}' has stopped {work}");
-        return Err(CliError::general(message).with_hint("rehearse again, and watch its console"));
+        return Err(CliError::general(message).with_hint("run the drill again, and watch its console"));
     }
     if context.json {
         let report = serde_json::json!({
-            "guest": guest, "outcome": "rehearsed", "seconds": seconds, "has_agent": signs.has_agent,
+            "guest": guest, "outcome": "booted", "seconds": seconds, "has_agent": signs.has_agent,
             "bytes_read": signs.bytes_read, "bytes_written": signs.bytes_written,
         });
         output::json_line(&serde_json::json!({"schema": "dwcp.vm.result/1", "guests": [report]}))?;

@@ -10,7 +10,7 @@ use crate::decide::State;
 use crate::record::{FileKind, GuestFile, Record};
 
 /// A booted copy. It is destroyed with this value, or with this process.
-pub struct Rehearsal<'a> {
+pub struct Drill<'a> {
     host: &'a Host,
     /// Its name in libvirt.
     pub name: String,
@@ -30,7 +30,7 @@ pub struct Signs {
     pub bytes_written: u64,
 }
 
-impl<'a> Rehearsal<'a> {
+impl<'a> Drill<'a> {
     /// Boots the complete standby that `record` describes.
     ///
     /// # Errors
@@ -46,7 +46,7 @@ impl<'a> Rehearsal<'a> {
         let subject = format!("cannot boot the standby of '{}'", host.guest);
         survey::refuse(&subject, Vec::from_iter(fitness::of_memory(copy.memory_bytes)?))?;
 
-        let directory = host.directory.rehearsal();
+        let directory = host.directory.drill();
         let implied = files::implied(&copy);
         let tpm = format!("{}/swtpm/{uuid}", state::LIBVIRT);
         let mut arguments = vec![name.as_str(), &directory, &tpm];
@@ -112,4 +112,4 @@ fn variables_in(directory: &str) -> GuestFile {
 }
 
 /// The start of a copy's name.
-pub(super) const PREFIX: &str = "dwcp-rehearsal-";
+pub(super) const PREFIX: &str = "dwcp-drill-";
