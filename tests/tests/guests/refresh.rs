@@ -38,7 +38,8 @@ fn a_refresh_reads_only_the_changes_unless_their_bitmap_is_lost() {
     // Each round changes 1 % of the disk, and returns the share that the guest's QEMU then reads.
     let refresh = |round: u64, before: &dyn Fn()| {
         let change = |block: u64| {
-            let content = if block % 8 == 0 { "-z -u".to_owned() } else { format!("-P {}", round + 1) };
+            let content =
+                if block.is_multiple_of(8) { "-z -u".to_owned() } else { format!("-P {}", round + 1) };
             format!("write {content} {} 64k", (100 * block + round) << 16)
         };
         write(&guest, &Vec::from_iter((0..655).map(change)));

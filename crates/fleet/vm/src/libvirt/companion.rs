@@ -21,7 +21,9 @@ impl Companion {
 
     /// Runs a program, and sends it SIGTERM when this value or this process has gone.
     pub(super) fn server(programs: &Programs, words: &[&str]) -> Result<Self, Problem> {
-        Self::spawn(programs, r#"exec 3<&0; { read -r _ <&3; kill $$; } & exec "$@""#, words)
+        // `qemu-nbd` forgets a signal that arrives while it opens its image, so the signal is repeated.
+        let stop = "n=0; while [ $((n += 1)) -le 600 ] && kill $$; do sleep 0.1; done";
+        Self::spawn(programs, &format!(r#"exec 3<&0; {{ read -r _ <&3; {stop}; }} 9>&- & exec "$@""#), words)
     }
 
     fn spawn(programs: &Programs, script: &str, arguments: &[&str]) -> Result<Self, Problem> {
@@ -55,5 +57,21 @@ impl Drop for Companion {
     fn drop(&mut self) {
         // `wait` closes the pipe first. The next command repeats whatever the shell has failed to do.
         drop(self.child.wait());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_forgets_the_first_signal_is_stopped_too() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = directory.path().join("state");
+        let script = r#"trap 'trap - TERM' TERM; echo ready > "$0"; for n in $(seq 200); do sleep 0.1; done; echo old > "$0""#;
+        let server = Companion::server(&Programs::default(), &["sh", "-c", script, state.to_str().unwrap()]);
+        dwcp_testkit::until("the server is ready", || state.exists());
+        drop(server.unwrap());
+        assert_eq!(std::fs::read_to_string(state).unwrap(), "ready\n");
     }
 }
