@@ -44,6 +44,8 @@ fn a_released_command_can_start_this_build_as_its_far_end() {
                 "fingerprint" | "socket" => assert!(prepared[field].is_string(), "{prepared}"),
                 "port" => assert!(prepared[field].is_u64(), "{prepared}"),
                 "attached" => assert_offer_covers(&prepared[field], value),
+                // Only `dwcp vm` reads this. It needs the same version at both ends, and refuses any other by this number.
+                "guest_protocol" => assert!(prepared[field].as_u64() >= value.as_u64(), "{prepared}"),
                 _ => assert_eq!(prepared[field], *value, "{field}"),
             }
         }
