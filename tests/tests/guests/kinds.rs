@@ -69,6 +69,11 @@ fn devices_variables_an_agent_and_odd_names_move_live_and_shut_off() {
     until("the guest has thawed", || {
         consoles.count("AGENT freeze") == 1 && consoles.count("AGENT thaw") >= 1
     });
+    sites.vm(BERLIN, &["list", "--max-age", "1h"]);
+    berlin
+        .run(&["dd", "if=/dev/urandom", &format!("of={}", there.0), "seek=999", "count=1", "conv=fsync"])
+        .unwrap();
+    assert_eq!(sites.vm(BERLIN, &[])["damaged_files"], serde_json::json!([there.0]));
     sites.refused(PARIS, &["move", name, "root@berlin", &forward[0]], &["its standby has vda", "--map"]);
     sites.vm(PARIS, &["move", name, "root@berlin", &forward[0], &forward[1]]);
     consoles.wait_for_work(BERLIN).unwrap();

@@ -25,7 +25,7 @@ impl Basis {
         }
         let is_unchanged = |disk: &&TrackedDisk| {
             let file = far_files.iter().find(|file| file.target == disk.target);
-            // A write to a device leaves no trace in its stamp.
+            // A device's stamp misses the writes of other hosts, and those that are still cached.
             let file = file.filter(|file| file.kind == FileKind::Image);
             checkpoint.disks.contains(disk) && file.is_some_and(|file| standby.layout.files.contains(file))
         };

@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
+use nix::sys::stat::{major, minor};
+
 use super::definition::{self, Definition};
 use super::state::{self, GuestDirectory};
 use super::virsh::{Programs, field};
@@ -126,7 +128,7 @@ pub(super) fn stamps(guest: &str, directory: &GuestDirectory, record: &Record) -
         );
     }
     if is_source && !record.has_overlays {
-        // libvirt logs each start. Nothing else shows that a guest on block devices has run.
+        // libvirt logs each start. That shows a start even if no write has reached the disks yet.
         let path = format!("/var/log/libvirt/qemu/{guest}.log");
         stamps.push(Stamp { version: Some(version(&path).unwrap_or_default()), path });
     }
@@ -137,9 +139,18 @@ pub(super) fn stamps(guest: &str, directory: &GuestDirectory, record: &Record) -
 pub(super) fn version(path: &str) -> Option<String> {
     let found = fs::metadata(path).ok()?;
     if found.file_type().is_block_device() {
-        return Some(survey::sizes(path).ok()?.length.to_string());
+        return Some(format!("{} {}", survey::sizes(path).ok()?.length, writes_to(found.rdev())));
     }
     Some(format!("{} {}.{}", found.len(), found.mtime(), found.mtime_nsec()))
+}
+
+/// A device has no mtime, but the kernel counts its written and discarded sectors since the boot (docs.kernel.org/block/stat.html).
+fn writes_to(device: u64) -> String {
+    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    let statistics = read(&format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)));
+    let [written, discarded] =
+        [6, 13].map(|index| statistics.split_whitespace().nth(index).unwrap_or_default());
+    format!("{} {written} {discarded}", read("/proc/sys/kernel/random/boot_id").trim())
 }
 
 /// Also notices a file that has been replaced by one with the same mtime.
