@@ -1,8 +1,8 @@
 //! Sources that change while they are read, interrupted appends, and partial files on a full disk.
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
-use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Barrier, Once};
 
 use dwcp_testkit::{Need, OutputInTime as _, Process, process, require, until};
 
@@ -11,6 +11,7 @@ use super::local::Host;
 /// Runs a script that must succeed, while `change` is called again and again. Returns the script's standard error.
 fn while_changing(host: &Host, script: &str, change: impl Fn(u64) + Sync) -> String {
     let is_done = AtomicBool::new(false);
+    let has_started = Barrier::new(2);
     let output = std::thread::scope(|scope| {
         scope.spawn(|| {
             // On a busy machine, the writer could otherwise pause for a whole read, which then rightly succeeds. Only root
@@ -18,11 +19,14 @@ fn while_changing(host: &Host, script: &str, change: impl Fn(u64) + Sync) -> Str
             let thread = fs::read_link("/proc/thread-self").unwrap();
             let mut renice = std::process::Command::new("renice");
             renice.args(["--priority", "-20", "--pid"]).arg(thread.file_name().unwrap()).output_in_time();
+            has_started.wait();
             for round in (0..60_000).take_while(|_| !is_done.load(Ordering::Relaxed)) {
                 change(round);
                 std::thread::sleep(std::time::Duration::from_millis(2));
             }
         });
+        // `renice` can take longer than the script's first copy, which would then read a file that nothing changes.
+        has_started.wait();
         let output = host.command(script).output_in_time();
         is_done.store(true, Ordering::Relaxed);
         output
