@@ -41,9 +41,9 @@ fn a_slow_killed_or_non_forwarding_receiver_does_not_delay_the_others() {
 #[test]
 fn promises_are_kept_on_varying_links_with_outages() {
     let mut tally = Tally::default();
-    // The coverage of one campaign varies between 0.5 and 1.
+    // The orders of one campaign delay each other, so its coverage alone varies widely.
     (200..205).for_each(|seed| tally.run(&Variation::Generated, 16, seed));
     assert!(tally.kept_ratio() >= 0.95 && tally.admitted_ratio() >= 0.55, "{tally:?}");
-    assert!(tally.coverage() >= 0.8 && tally.oversold == 0, "{tally:?}");
+    assert!(tally.coverage() >= 0.88 && tally.oversold == 0, "{tally:?}");
     assert_eq!(tally.warned, tally.promised - tally.kept, "{tally:?}");
 }

@@ -16,8 +16,9 @@ pub struct Meter {
     recent: RecentRate,
     sampled_s: f64,
     planning_rate: Option<f64>,
-    /// A moving average of the traffic.
-    mean_rate: f64,
+    /// An EWMA of the traffic, and the sum of its samples' weights, which approaches 1.
+    weighted_rate: f64,
+    total_weight: f64,
 }
 
 /// A log-normal distribution.
@@ -51,7 +52,9 @@ impl Meter {
             return;
         }
         let rate = window.bytes / (now_s - window.start_s);
-        self.mean_rate += (rate - self.mean_rate) * ((now_s - window.start_s) / MEAN_RATE_S).min(1.0);
+        let weight = ((now_s - window.start_s) / MEAN_RATE_S).min(1.0);
+        self.weighted_rate += (rate - self.weighted_rate) * weight;
+        self.total_weight += (1.0 - self.total_weight) * weight;
         *window = Window { start_s: now_s, bytes: 0.0 };
         let is_confirmed =
             |estimate: &&mut Estimate| estimate.probes > 0 && rate >= CONFIRMING_SHARE * estimate.rate;
@@ -70,8 +73,10 @@ impl Meter {
             return;
         }
         self.recent.push(rate);
-        let Some(seen) = self.recent.forecast(0.95).filter(|_| self.recent.samples() >= BOUND_SAMPLES_MIN)
-        else {
+        if self.recent.samples() < BOUND_SAMPLES_MIN {
+            return;
+        }
+        let Some(seen) = self.recent.forecast(0.95) else {
             return;
         };
         let deviation = (seen.median / seen.low.max(1.0)).ln() / Z_95;
@@ -118,7 +123,7 @@ impl Meter {
         let own = self.estimate.filter(|own| own.probes > 0 || is_recent(own));
         let forecast = predicted.filter(|it| !is_outdone(it)).or(own.map(Estimate::forecast));
         let busy_percent =
-            forecast.map_or(0.0, |it| 100.0 * self.mean_rate / it.median.max(1) as f64).min(100.0) as u8;
+            forecast.map_or(0.0, |it| 100.0 * self.mean_rate() / it.median.max(1) as f64).min(100.0) as u8;
         let link = AccessLink { forecast, limits, planning_bytes_per_s: None, busy_percent, needs_probe };
         // A lower bound must not decide on partners: a node that had little to forward would be given even less.
         let measured = forecast.filter(|it| !it.is_lower_bound).map_or(f64::INFINITY, |it| it.median as f64);
@@ -128,6 +133,12 @@ impl Meter {
             self.planning_rate = Some(rate.max(1.0)).filter(|rate| rate.is_finite());
         }
         AccessLink { planning_bytes_per_s: self.planning_rate.map(|rate| rate as u64), ..link }
+    }
+
+    /// The mean traffic of about the last hour. The EWMA starts at zero, so without this correction the time before the
+    /// first sample would count as idle, and quotes would not allow for the orders that follow.
+    fn mean_rate(&self) -> f64 {
+        self.weighted_rate / self.total_weight.max(TOTAL_WEIGHT_MIN)
     }
 }
 
@@ -167,6 +178,8 @@ const BOUND_SAMPLES_MIN: u32 = 3;
 const SAMPLE_MIN_S: f64 = 0.5;
 const Z_95: f64 = 1.96;
 const MEAN_RATE_S: f64 = 3600.0;
+/// The weight of the first ten minutes. A single order in a shorter time does not show a link that is always busy.
+const TOTAL_WEIGHT_MIN: f64 = 0.15;
 /// Less traffic than this shows nothing about a link.
 const TRAFFIC_MIN_BYTES_PER_S: f64 = 16_384.0;
 const CONFIRMING_SHARE: f64 = 0.9;

@@ -137,3 +137,14 @@ fn traffic_raises_an_estimate_and_only_a_probe_lowers_it() {
     meter.handle_probe(1600.0, MB);
     assert!(run(&mut meter, 1600, 0.0).planning_bytes_per_s.unwrap() < 4_000_000);
 }
+
+#[test]
+fn the_utilisation_leaves_out_the_time_before_the_meter_started() {
+    let busy_percent = |seconds: u32| {
+        let mut meter = Meter::default();
+        meter.handle_probe(0.0, 10.0 * MB);
+        (0..=seconds).for_each(|now_s| meter.handle_traffic(now_s.into(), 4.05 * MB));
+        meter.report(seconds.into(), None, Vec::new(), 0).busy_percent
+    };
+    assert_eq!([60, 900, 20_000].map(busy_percent), [4, 40, 40]);
+}

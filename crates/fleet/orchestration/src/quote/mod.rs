@@ -83,8 +83,10 @@ pub fn quote(calendar: &Calendar, running: &[Demand], candidate: &Demand) -> Quo
     let mut entry = Entry::new(calendar, &promised_by(None));
     let unknown = entry.unknown_link(calendar);
     let admission = Admission::new(calendar, &entries, &entry, candidate.id);
-    let promised_s =
-        candidate.deadline_ms.filter(|_| unknown.is_none()).and_then(|at_ms| admission.fit(at_ms));
+    let promised_s = match candidate.deadline_ms {
+        Some(at_ms) if unknown.is_none() => admission.fit(at_ms),
+        Some(_) | None => None,
+    };
     let is_refused = candidate.deadline_ms.is_some() && promised_s.is_none();
     let earliest_ms = (is_refused && unknown.is_none()).then(|| admission.earliest_ms()).flatten();
     if promised_s.is_some() {
@@ -93,10 +95,11 @@ pub fn quote(calendar: &Calendar, running: &[Demand], candidate: &Demand) -> Quo
     entries.push(entry);
     let (entry, end) = (&entries[entries.len() - 1], median_ends(calendar, &entries)[entries.len() - 1]);
     let utilisation = calendar.utilisation(&entry.median);
-    let span = entry.span(end).map(|span| span.allowing_for_later_orders(utilisation, entry.median.rank));
-    // A lower bound on the limiting rate does not show how early the order can end.
     let may_be_faster = entry.may_be_faster(calendar, end);
-    let span = span.map(|span| if may_be_faster { Span { low_s: START.low_s, ..span } } else { span });
+    let span = entry.span(end).map(|span| {
+        let span = if may_be_faster { span.allowing_for_lower_bound(&entry.alone) } else { span };
+        span.allowing_for_later_orders(utilisation, entry.median.rank)
+    });
     let due_s = calendar.due_s(&entry.median).unwrap_or(f64::INFINITY);
     let eta = span.map(|span| span.at_most(due_s).eta(calendar.now_ms()));
     let verdict = candidate.deadline_ms.map(|deadline_ms| match eta {
@@ -106,11 +109,14 @@ pub fn quote(calendar: &Calendar, running: &[Demand], candidate: &Demand) -> Quo
         Some(eta) if eta.expected_ms > deadline_ms && !may_be_faster => Verdict::Infeasible,
         Some(_) | None => Verdict::Unknown,
     });
-    let limit = unknown.filter(|_| verdict != Some(Verdict::Infeasible));
-    let limit = limit.unwrap_or_else(|| entry.cause(calendar, end));
+    let limit = match unknown {
+        // If the known links alone make the order late, measuring another one would not help.
+        Some(link) if verdict != Some(Verdict::Infeasible) => link,
+        Some(_) | None => entry.cause(calendar, end),
+    };
     Quote {
         verdict,
-        eta: eta.filter(|_| unknown.is_none()),
+        eta: if unknown.is_none() { eta } else { None },
         earliest_ms,
         bottleneck: (entry.median.total_bytes > 0.0).then(|| calendar.bottleneck(limit)),
         is_delayed: unknown.is_none() && entry.is_delayed(end),
@@ -129,7 +135,7 @@ pub fn outlooks(calendar: &Calendar, running: &[Demand]) -> Vec<Outlook> {
     for ((demand, entry), end) in running.iter().zip(&entries).zip(median_ends(calendar, &entries)) {
         let low_end = calendar.due_s(&entry.low).and_then(|_| low_ends.next());
         let unknown = entry.unknown_link(calendar);
-        let span = entry.span(end).filter(|_| unknown.is_none());
+        let span = if unknown.is_none() { entry.span(end) } else { None };
         let span =
             span.map(|span| span.at_most(low_end.map_or(f64::INFINITY, |end| end.seconds + START.high_s)));
         let open = demand.bytes_left.iter().filter(|(_, bytes)| **bytes > 0);
@@ -303,6 +309,13 @@ struct Span {
 }
 
 impl Span {
+    /// A lower bound on the limiting rate does not show how early the order can end. Its spread is only the noise of a
+    /// few seconds of traffic, so it does not show how far the rate can fall in the next minutes either.
+    fn allowing_for_lower_bound(self, alone: &Alone) -> Self {
+        let missing_s = (alone.median_s * LOWER_BOUND_SLOWDOWN - alone.high_s).max(0.0);
+        Self { low_s: START.low_s, high_s: self.high_s + missing_s, ..self }
+    }
+
     /// Orders that are submitted later may take the links. At a utilisation of `u`, work that always yields takes
     /// `u / (1 - u)` longer on average; the late end allows for a multiple of that.
     fn allowing_for_later_orders(self, utilisation: f64, rank: Rank) -> Self {
@@ -343,6 +356,8 @@ const MARGIN: f64 = 1.1;
 /// The interval of the time that an order loses to others, as factors.
 const WAIT_LOW: f64 = 0.1;
 const WAIT_HIGH: f64 = 1.5;
+/// A lower bound is no more certain than a single probe, whose low forecast is two thirds of its result.
+const LOWER_BOUND_SLOWDOWN: f64 = 1.5;
 const LATER_ORDERS_PROMISED: f64 = 1.5;
 const LATER_ORDERS_SHARED: f64 = 4.0;
 const UTILISATION_MAX: f64 = 0.6;

@@ -114,6 +114,15 @@ fn the_eta_is_about_the_last_receiver() {
     assert!(outlook.receivers["n1"].expected_ms < outlook.receivers["n2"].expected_ms / 5);
 }
 
+#[test]
+fn the_first_interval_allows_for_a_link_that_falls_below_a_steady_lower_bound() {
+    let mut members = members(2);
+    members[0].report.uplink.forecast =
+        Some(Forecast { low: 495, median: 500, high: 505, is_lower_bound: true });
+    let eta = quote(&Calendar::new(0, &members), &[], &order(0, 1, 9000)).eta.unwrap();
+    assert!((3_000_000..3_100_000).contains(&eta.high_ms), "{eta:?}");
+}
+
 /// The first second at which a promise for 2,000 s is at risk, if its receiver makes progress at `rate`.
 fn first_risk(rate: u64, silent: &str) -> Option<(u64, Risk)> {
     let mut watch = Watch::default();
