@@ -127,6 +127,17 @@ fn the_policy_can_change_during_a_transfer() {
 }
 
 #[test]
+fn a_path_that_has_yielded_in_the_background_regains_its_fair_share() {
+    let link = link(LINKS[1]);
+    let mut world = contended(&link, Sender::Dwcp(Fairness::Background));
+    world.run(20.0);
+    world.control(0).unwrap().set_fairness(Fairness::Fair);
+    world.run(10.0);
+    let both = shares(&mut world, &link, 40.0);
+    assert!(both.iter().all(|share| *share > 0.3), "{both:?}");
+}
+
+#[test]
 fn paths_behind_one_bottleneck_share_it() {
     for text in [LINKS[1], "rate=10mbit,delay=15ms,buffer=600kib"] {
         let link = link(text);

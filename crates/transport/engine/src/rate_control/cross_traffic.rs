@@ -1,139 +1,239 @@
-//! Shares the bottleneck with other flows. Their queue does not answer to our rate, so it becomes part of the base RTT, and
-//! our margin alone then decides our share. That is too much in a small buffer, and too little in a large one.
+//! Detects other flows at the bottleneck, and decides which part of the link is ours beside them. In a small buffer, our
+//! lanes would otherwise starve a loss-based flow such as CUBIC (RFC 9438).
 //!
-//! In `fair` mode, the window is therefore corrected towards half of the link. In `background` mode, it ignores every
-//! recent rise of the base RTT.
+//! Another flow shows as a delivery rate that falls while a queue stands. A short path is then capped at its share, and a
+//! paced path [shrinks its window](super::window_share). That is also the test: our own queue then shrinks, whereas another
+//! flow refills what we release.
 use dwcp_abi::ipc::Fairness;
 
-use super::base_rtt::Intent;
-use super::loss_cause::{LossCause, LossClassifier};
-use super::margin;
-use super::max_filter::{MaxFilter, MinFilter};
+use super::max_filter::MaxFilter;
 use super::reading::Reading;
 use crate::io::Time;
 
 #[derive(Debug, Default)]
 pub(super) struct CrossTraffic {
-    /// The lowest recent base RTT.
-    lowest_ns: MinFilter,
-    lowest_clock_ns: Time,
-    /// The highest delivery rate, in bytes per second. It ages only while no other queue persists.
+    current: Period,
+    /// The last periods, the newest first.
+    recent: [Period; 4],
+    /// The highest delivery rate, in bytes per second. Its clock runs only while the path seems to be alone.
     capacity: MaxFilter,
     alone_ns: Time,
-    /// EWMA of the RTT.
-    mean_rtt_ns: Option<f64>,
-    losses: LossClassifier,
-    overflow: Option<Overflow>,
+    detection: Option<Detection>,
+    /// Consecutive detections that found no other flow, and the periods until the next one is allowed.
+    false_alarms: u32,
+    pause: u32,
 }
 
-/// A period in which a long queue loses data again and again, as it does under a loss-based flow such as CUBIC.
-#[derive(Debug, Default)]
-struct Overflow {
-    latest: Time,
-    /// The highest RTT at a loss.
-    full_ns: f64,
-    /// The lowest recent RTT in this period. Such a flow lets its queue shrink after each loss, but a longer route stays.
-    trough_ns: MinFilter,
-}
-
-/// How the window accounts for other flows.
+/// What bounds the queue of our own lanes.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Share {
-    /// The policy that applies now.
-    pub(super) fairness: Fairness,
-    /// The RTT above which delay counts as our queue.
-    pub(super) rtt_ns: f64,
-    /// The bytes that the window holds in addition to its margin.
-    pub(super) claimed_bytes: f64,
+pub(super) enum OwnQueue {
+    /// The path is not paced, so the kernel's bursts decide.
+    Bursts,
+    /// The path is paced.
+    Window {
+        /// A longer queueing delay may fill the buffer.
+        delay_ns: f64,
+        /// Whether a queue has outlasted the window's recent drains.
+        has_other_queue: bool,
+        /// Whether the buffer has overflowed in this sample, and our own queue does not explain that.
+        has_overflow: bool,
+    },
+}
+
+/// The sums of consecutive samples. A single sample holds too few bursts.
+#[derive(Debug, Default, Clone, Copy)]
+struct Period {
+    length_ns: Time,
+    delivered_bytes: f64,
+    has_loss: bool,
+    /// The queueing delays, each multiplied by the length of its sample.
+    weighted_queue: f64,
+}
+
+/// The time in which the path yields to another flow.
+#[derive(Debug)]
+struct Detection {
+    /// Our share, in bytes per second.
+    share: f64,
+    /// A shorter queue shows that no other flow wants the link.
+    shared_queue_ns: f64,
+    periods: u32,
+    /// Consecutive periods without loss.
+    lossless_periods: u32,
 }
 
 impl CrossTraffic {
-    /// Records a backlogged interval, and the measured base RTT. Returns the cause of any loss.
-    pub(super) fn record(
-        &mut self,
-        reading: &Reading,
-        base_ns: f64,
-        intent: &Intent,
-        fairness: Fairness,
-    ) -> Option<LossCause> {
-        let memory_ns = if fairness == Fairness::Background { LONG_MEMORY_NS } else { MEMORY_NS };
-        // `background` would otherwise take the full buffer for the path's own delay in the end.
-        if fairness != Fairness::Background || self.overflow.is_none() {
-            self.lowest_clock_ns += reading.interval_ns;
-        }
-        self.lowest_ns.add(self.lowest_clock_ns, base_ns, memory_ns);
-        if self.lowest_ns.value() < reading.rtt_min_ns * ALONE_RTTS + intent.queue_ns {
-            self.alone_ns += reading.interval_ns;
-        }
-        self.capacity.add(self.alone_ns, intent.rate, LONG_MEMORY_NS);
-        let cause = self.detect_overflow(reading, base_ns, intent);
-        if let Some(overflow) = &mut self.overflow {
-            overflow.trough_ns.add(reading.now, reading.upper_rtt_ns() - intent.queue_ns, LONG_MEMORY_NS);
-        }
-        cause
+    pub(super) const fn is_detected(&self) -> bool {
+        self.detection.is_some()
     }
 
-    fn detect_overflow(&mut self, reading: &Reading, base_ns: f64, intent: &Intent) -> Option<LossCause> {
-        let lowest_ns = self.lowest_ns.value().min(self.trough_ns());
-        let mean_ns = self.mean_rtt_ns.get_or_insert(base_ns);
-        *mean_ns += (reading.rtt_ns - *mean_ns) * reading.weight(MEAN_MEMORY_NS);
-        let long_ns = match &self.overflow {
-            // While we yield, nearly every RTT looks long beside the trough. But a buffer is always full at the same RTT.
-            Some(overflow) => ((overflow.full_ns - lowest_ns) * NEARLY_FULL).max(*mean_ns - lowest_ns),
-            // A large margin may itself fill the buffer.
-            None => intent.queue_ns.min(margin::fitting_ns(lowest_ns) + intent.lane_ns) * LONG_QUEUE,
+    /// The rate limit of an unpaced path in bytes per second, while another flow is detected.
+    pub(super) fn cap(&self) -> Option<f64> {
+        self.detection.as_ref().map(|detection| detection.share)
+    }
+
+    /// The rate that `fair` mode aims at beside other flows, in bytes per second.
+    pub(super) fn fair_share(&self) -> f64 {
+        self.capacity.value() * FAIR_SHARE
+    }
+
+    /// Whether the link has a queue, and no other flow is known to have taken most of it.
+    pub(super) fn fills_link(&self) -> bool {
+        self.recent[0].queue_ns() > NOISE_NS && self.recent[0].rate() >= self.capacity.value() / 2.0
+    }
+
+    pub(super) fn step(&mut self, reading: &Reading, own_queue: OwnQueue, fairness: Fairness) {
+        let queue_ns = (reading.smoothed_rtt_ns - reading.rtt_min_ns).max(0.0);
+        self.current.length_ns += reading.interval_ns;
+        self.current.delivered_bytes += reading.delivered_bytes;
+        self.current.has_loss |= match own_queue {
+            OwnQueue::Bursts => reading.has_resent,
+            // On a long path, jitter looks like a queue, and the link's random loss would then look like its overflow.
+            OwnQueue::Window { has_overflow, .. } => has_overflow,
         };
-        let cause = self.losses.classify(reading, reading.rtt_ns - lowest_ns, long_ns);
-        // Our own queue overflows too if the link slows down, but it leaves the base RTT as it is.
-        let is_shared = base_ns - lowest_ns >= intent.queue_ns * OTHER_QUEUE;
-        match cause {
-            Some(LossCause::FullBuffer { queue_ns })
-                if is_shared && queue_ns > intent.queue_ns * LONG_QUEUE =>
-            {
-                let overflow = self.overflow.get_or_insert_default();
-                overflow.latest = reading.now;
-                overflow.full_ns = overflow.full_ns.max(reading.rtt_ns.min(reading.smoothed_rtt_ns));
-            }
-            // The earlier loss was probably the link's own too.
-            Some(LossCause::Link) => self.overflow = None,
-            _ => drop(self.overflow.take_if(|overflow| reading.now - overflow.latest > MEMORY_NS)),
+        self.current.weighted_queue += queue_ns * reading.interval_ns as f64;
+        if self.current.length_ns < PERIOD_NS {
+            return;
         }
-        cause
-    }
-
-    /// Applies the configured policy. `rate` is the delivery rate.
-    pub(super) fn share(&self, reading: &Reading, base_ns: f64, rate: f64, fairness: Fairness) -> Share {
-        let lowest_ns = base_ns.min(self.lowest_ns.value());
-        let missing = self.capacity.value() / 2.0 - rate;
-        let yielding = |rtt_ns: f64| Share { fairness: Fairness::Background, rtt_ns, claimed_bytes: 0.0 };
-        match fairness {
-            Fairness::Background => yielding(lowest_ns),
-            // The other flow backs off after each loss, and we must not keep what it releases.
-            Fairness::Fair if self.overflow.is_some() && missing < 0.0 => {
-                yielding(base_ns.min(self.trough_ns()).max(reading.rtt_min_ns))
-            }
-            Fairness::Fair | Fairness::Aggressive => {
-                // A flow's share of the link is its share of the queue.
-                let others_ns = (lowest_ns - reading.rtt_min_ns).max(0.0);
-                Share { fairness, rtt_ns: base_ns, claimed_bytes: missing.max(0.0) * others_ns / 1e9 }
-            }
+        self.recent.rotate_right(1);
+        self.recent[0] = core::mem::take(&mut self.current);
+        // While we yield, the delivery rate says nothing about the link.
+        if self.detection.is_some() {
+            return self.review(own_queue, fairness);
+        }
+        self.measure_capacity(own_queue);
+        self.pause = self.pause.saturating_sub(1);
+        if self.pause == 0 {
+            self.detection = self.detect(reading.rtt_min_ns, own_queue, fairness);
         }
     }
 
-    fn trough_ns(&self) -> f64 {
-        self.overflow.as_ref().map_or(f64::INFINITY, |overflow| overflow.trough_ns.value())
+    fn measure_capacity(&mut self, own_queue: OwnQueue) {
+        let (rate, is_alone, memory_ns) = match own_queue {
+            // On a link that always varies, a lower rate is no sign of another flow, and a needless cap would cost
+            // throughput. Only a steady rate counts.
+            OwnQueue::Bursts => (self.steady_rate().unwrap_or(0.0), true, CAPACITY_MEMORY_NS),
+            // A smaller window still fills a link that no other flow wants, so every rate counts. In a large buffer,
+            // another flow causes no loss for a long time, and the capacity must not follow our shrinking share.
+            OwnQueue::Window { has_other_queue, .. } => {
+                (self.recent[0].rate(), !has_other_queue, PACED_CAPACITY_MEMORY_NS)
+            }
+        };
+        if is_alone {
+            self.alone_ns += self.recent[0].length_ns;
+        }
+        self.capacity.add(self.alone_ns, rate, memory_ns);
+    }
+
+    /// The lowest recent rate, if all recent periods had about the same.
+    fn steady_rate(&self) -> Option<f64> {
+        let rates = self.recent.map(|period| period.rate());
+        let lowest = rates.into_iter().fold(f64::MAX, f64::min);
+        rates.iter().all(|rate| rate * STEADY <= lowest).then_some(lowest)
+    }
+
+    fn detect(&self, rtt_min_ns: f64, own_queue: OwnQueue, fairness: Fairness) -> Option<Detection> {
+        // BBR's own pause of 200 ms lowers the rate of up to two periods.
+        let periods = &self.recent[..3];
+        if needs_loss(own_queue, fairness) && !periods.iter().any(|period| period.has_loss) {
+            return None;
+        }
+        let fraction = match fairness {
+            Fairness::Background => BACKGROUND_SHARE,
+            Fairness::Fair => FAIR_SHARE,
+            Fairness::Aggressive => return None,
+        };
+        let capacity = self.capacity.value();
+        let is_slower = periods.iter().all(|period| period.rate() < capacity * STEADY);
+        let queue_ns = periods.iter().map(Period::queue_ns).fold(f64::MAX, f64::min);
+        // If our own lanes have slowed down, as they do after a trial, the queue shrinks with the rate.
+        let is_standing = periods[0].queue_ns() >= periods[2].queue_ns() * STANDING;
+        // The less we send, the shorter is the queue that we could cause alone. Only the kernel's bursts do not shrink.
+        let (own_queue_ns, shared_queue_ns) = match own_queue {
+            OwnQueue::Bursts => {
+                let own_bytes = (burst_bytes(rtt_min_ns) * BURST_DELAY).max(OWN_BYTES_MIN);
+                let delay_ns = own_bytes / capacity * 1e9 + NOISE_NS;
+                (delay_ns, delay_ns.max(queue_ns * fraction))
+            }
+            OwnQueue::Window { delay_ns, .. } => (delay_ns, delay_ns * fraction),
+        };
+        if !is_slower || !is_standing || queue_ns <= own_queue_ns {
+            return None;
+        }
+        Some(Detection { share: capacity * fraction, shared_queue_ns, periods: 0, lossless_periods: 0 })
+    }
+
+    /// Ends the detection if the other flow has gone, or if it was never there.
+    fn review(&mut self, own_queue: OwnQueue, fairness: Fairness) {
+        let Some(detection) = &mut self.detection else { return };
+        detection.periods += 1;
+        detection.lossless_periods = if self.recent[0].has_loss { 0 } else { detection.lossless_periods + 1 };
+        let (lossless_periods_max, is_expired) = match own_queue {
+            // A longer route looks like a queue for minutes, so every cap expires.
+            OwnQueue::Bursts => (LOSSLESS_PERIODS_MAX, detection.periods >= CAP_PERIODS_MAX),
+            // Only overflows count as loss here, and they end with the other flow.
+            OwnQueue::Window { .. } => (PACED_LOSSLESS_PERIODS_MAX, false),
+        };
+        let has_room = needs_loss(own_queue, fairness) && detection.lossless_periods >= lossless_periods_max;
+        // A starved flow needs time to fill what we release, and any flow may pause for a retransmission timeout.
+        let short_periods = if fairness == Fairness::Background { 3 } else { 2 };
+        let is_short = |period: &Period| period.queue_ns() < detection.shared_queue_ns;
+        let is_alone = self.recent[..short_periods].iter().all(is_short);
+        // The operator may have changed the policy meanwhile.
+        let may_yield = fairness != Fairness::Aggressive;
+        if may_yield && !is_alone && !has_room && !is_expired {
+            return;
+        }
+        // Each false alarm costs throughput, so the next test waits four times as long.
+        let is_confirmed = detection.periods > CONFIRMING_PERIODS;
+        self.false_alarms = if is_confirmed { 0 } else { (self.false_alarms + 1).min(FALSE_ALARMS_MAX) };
+        // The periods in which we yielded must leave `recent` first.
+        self.pause = (self.recent.len() as u32) << (2 * self.false_alarms);
+        self.detection = None;
     }
 }
 
-/// A longer route counts as the path's own after this time, and an overflow is forgotten.
-const MEMORY_NS: Time = 8_000_000_000;
+impl Period {
+    fn rate(&self) -> f64 {
+        self.delivered_bytes * 1e9 / self.length_ns.max(1) as f64
+    }
+
+    fn queue_ns(&self) -> f64 {
+        self.weighted_queue / self.length_ns.max(1) as f64
+    }
+}
+
+/// Whether only a queue that loses data counts. A loss-based flow is held back only if the buffer overflows. `background`
+/// mode yields to any queue, but a window does that without the detector.
+fn needs_loss(own_queue: OwnQueue, fairness: Fairness) -> bool {
+    fairness != Fairness::Background || matches!(own_queue, OwnQueue::Window { .. })
+}
+
+/// What Linux sends at once, whatever the pacing rate (`tcp_tso_autosize` in net/ipv4/tcp_output.c).
+fn burst_bytes(rtt_min_ns: f64) -> f64 {
+    let halvings = (rtt_min_ns as Time / 512_000).min(16);
+    f64::from(65_536_u32 >> halvings)
+}
+
+const PERIOD_NS: Time = 240_000_000;
+const CAPACITY_MEMORY_NS: Time = 15_000_000_000;
 /// On a long and fast path, CUBIC's queue may grow for this long between two losses.
-const LONG_MEMORY_NS: Time = 30_000_000_000;
-/// A base RTT up to this multiple of the minimum RTT shows no other flow.
-const ALONE_RTTS: f64 = 1.25;
-/// The delay of a long queue, and the part of it that must belong to other flows, as multiples of our margin.
-const LONG_QUEUE: f64 = 1.2;
-const OTHER_QUEUE: f64 = 0.25;
-/// A queue below this fraction of the one that has overflowed leaves room in the buffer.
-const NEARLY_FULL: f64 = 0.75;
-const MEAN_MEMORY_NS: f64 = 4e9;
+const PACED_CAPACITY_MEMORY_NS: Time = 30_000_000_000;
+/// Rates down to this fraction of another count as the same.
+const STEADY: f64 = 0.94;
+/// Our share beside other flows, as a fraction of the capacity.
+const FAIR_SHARE: f64 = 0.55;
+const BACKGROUND_SHARE: f64 = 0.12;
+/// The fraction of a burst's duration that shows in the smoothed RTT.
+const BURST_DELAY: f64 = 0.6;
+/// The minimum RTT comes from small packets, whereas data waits for whole segments and for delayed ACKs.
+const OWN_BYTES_MIN: f64 = 4.0 * super::SEGMENT_BYTES_MIN as f64;
+/// CUBIC keeps 70 % of its window after a loss.
+const STANDING: f64 = 0.7;
+const NOISE_NS: f64 = 1.5e6;
+const CONFIRMING_PERIODS: u32 = 3;
+/// After this many periods without loss, the buffer has room. With a longer RTT, CUBIC needs longer to refill it.
+const LOSSLESS_PERIODS_MAX: u32 = 8;
+const PACED_LOSSLESS_PERIODS_MAX: u32 = 32;
+const CAP_PERIODS_MAX: u32 = 40;
+const FALSE_ALARMS_MAX: u32 = 2;

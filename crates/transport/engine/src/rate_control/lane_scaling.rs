@@ -85,6 +85,7 @@ impl Scaling {
         self.lane_limited_intervals =
             if interval.is_lane_limited { self.lane_limited_intervals + 1 } else { 0 };
         let more = (self.lanes * interval.scaling_thousandths).div_ceil(1000).min(interval.most);
+        // The path needs at least a third more lanes than it has.
         let is_short = 3 * interval.wanted >= 4 * self.lanes;
         if let Some(trial) = &mut self.trial {
             trial.intervals += 1;
@@ -98,18 +99,21 @@ impl Scaling {
                 (self.lanes, trial.intervals) = (more, 0);
                 return;
             }
+            // The new lanes have gained too little, so they are removed, and the next trial waits.
             if interval.delivered < trial.before * interval.required_gain(trial.from, self.lanes) {
                 (self.lanes, self.pause) = (trial.from, interval.rules.pause_intervals);
             }
             (self.trial, self.lane_limited_intervals) = (None, 0);
             return;
         }
-        if is_short || interval.is_crowded || interval.is_idle && 3 * interval.wanted <= 2 * self.lanes {
+        let has_idle_surplus = interval.is_idle && 3 * interval.wanted <= 2 * self.lanes;
+        if is_short || interval.is_crowded || has_idle_surplus {
             self.lanes = interval.wanted;
         } else if self.lane_limited_intervals >= interval.rules.limited_intervals
             && self.pause == 0
             && more > self.lanes
         {
+            // The lanes should suffice, but they are still the limit. Only a trial shows whether more of them help.
             self.trial = Some(Trial { from: self.lanes, before: interval.delivered, intervals: 0 });
             self.lanes = more;
         }

@@ -12,23 +12,28 @@ impl MaxFilter {
     pub(super) fn add(&mut self, now: Time, value: f64, window_ns: Time) {
         let new = (now, value);
         let since = |then: Time| now.saturating_sub(then);
+        // A new maximum outlasts all samples, and so does any value once all samples have expired.
         if value >= self.samples[0].1 || since(self.samples[2].0) > window_ns {
             self.samples = [new; 3];
             return;
         }
+        // The value replaces each older candidate that is not higher.
         if value >= self.samples[1].1 {
             (self.samples[1], self.samples[2]) = (new, new);
         } else if value >= self.samples[2].1 {
             self.samples[2] = new;
         }
         if since(self.samples[0].0) > window_ns {
+            // The maximum has expired, and the second candidate may have too.
             self.samples = [self.samples[1], self.samples[2], new];
             if since(self.samples[0].0) > window_ns {
                 self.samples = [self.samples[1], self.samples[2], new];
             }
         } else if self.samples[1].0 == self.samples[0].0 && since(self.samples[1].0) > window_ns / 4 {
+            // A quarter of the window has passed without a second candidate, so this value becomes one.
             (self.samples[1], self.samples[2]) = (new, new);
         } else if self.samples[2].0 == self.samples[1].0 && since(self.samples[2].0) > window_ns / 2 {
+            // The same holds for the third candidate after half of the window.
             self.samples[2] = new;
         }
     }

@@ -5,8 +5,8 @@
 //! retransmit a tenth of their data or more. A common limit, which keeps a short queue at the bottleneck, avoids that.
 //!
 //! [`io`] defines the inputs and outputs, and [`startup`] and [`steady_state`] are the two phases. [`lane_scaling`]
-//! chooses the number of lanes, and [`lane_congestion`] their algorithm. A [`short_path`] is not paced, but [`short_share`]
-//! caps it beside other flows.
+//! chooses the number of lanes, and [`lane_congestion`] their algorithm. A [`short_path`] is not paced. [`cross_traffic`]
+//! detects other flows on any path.
 mod base_rtt;
 mod cross_traffic;
 mod delivery;
@@ -21,20 +21,20 @@ mod max_filter;
 mod reading;
 mod send_history;
 mod short_path;
-mod short_share;
 mod startup;
 mod steady_state;
+mod window_share;
 
 use dwcp_abi::ipc::Fairness;
 
 use crate::io::Time;
+use cross_traffic::{CrossTraffic, OwnQueue};
 pub use io::{Congestion, Demand, PathConfig, PathMode, PathSample, RateDecision, Reason};
 pub use lane_congestion::{CongestionChange, LaneCongestion, lanes_in_use, spare_thousandths};
 use lane_scaling::{PathFacts, Scaling, Stage};
 use reading::Reading;
 use send_history::SendHistory;
 use short_path::{ShortInterval, ShortPath};
-use short_share::ShortShare;
 use startup::Startup;
 use steady_state::SteadyState;
 
@@ -48,7 +48,7 @@ pub struct RateController {
     phase: Phase,
     scaling: Scaling,
     short_path: ShortPath,
-    short_share: ShortShare,
+    cross_traffic: CrossTraffic,
     congestion: Congestion,
     history: SendHistory,
     /// Delivery rate of the last sample, in bytes per second.
@@ -80,7 +80,7 @@ impl Default for RateController {
             phase: Phase::Starting(Startup::default()),
             scaling: Scaling::new(PathConfig::default().lanes_min.into()),
             short_path: ShortPath::default(),
-            short_share: ShortShare::default(),
+            cross_traffic: CrossTraffic::default(),
             congestion: Congestion::Bbr,
             history: SendHistory::default(),
             latest: 0.0,
@@ -167,12 +167,17 @@ impl RateController {
         self.choose_mode();
         let allowed = self.decision().rate_bytes_per_s.unwrap_or(0) as f64;
         let uses_rate = sample.sent_bytes as f64 * 1e9 / sample.interval_ns as f64 >= allowed * USED;
-        let queue_delay_ns = self.step(sample, lost_bytes, loss);
+        let reading = self.reading(sample, lost_bytes);
+        let queue_delay_ns = self.step(sample, &reading, loss);
         self.choose_congestion(sample);
         if self.mode == PathMode::Datacenter {
-            self.short_share.step(sample, self.fairness);
-            let interval =
-                ShortInterval { arrived, peak: self.peak(), loss, fills_link: self.short_share.fills_link() };
+            self.cross_traffic.step(&reading, OwnQueue::Bursts, self.fairness);
+            let interval = ShortInterval {
+                arrived,
+                peak: self.peak(),
+                loss,
+                fills_link: self.cross_traffic.fills_link(),
+            };
             return self.short_path.step(&interval, &self.config, self.fairness);
         }
         // Lanes probe and pause at different times, and ACKs arrive in bursts, so one interval is unreliable.
@@ -180,14 +185,14 @@ impl RateController {
         self.scaling.step(&facts.interval(self.scaling.lanes()));
     }
 
-    /// Advances the phase, and returns the queueing delay.
-    fn step(&mut self, sample: &PathSample, lost_bytes: u64, loss: f64) -> Time {
-        let reading = Reading {
+    fn reading(&self, sample: &PathSample, lost_bytes: u64) -> Reading {
+        Reading {
             now: self.now,
             interval_ns: sample.interval_ns,
             delivered_bytes: sample.delivered_bytes as f64,
             sent_bytes: sample.sent_bytes as f64,
             lost_bytes: lost_bytes as f64,
+            has_resent: sample.resent_bytes > 0,
             in_flight_bytes: sample.in_flight_bytes as f64,
             segment_bytes: sample.segment_bytes.max(SEGMENT_BYTES_MIN).into(),
             rtt_ns: (self.now - self.history.sent_at(sample.in_flight_bytes)).max(sample.rtt_min_ns) as f64,
@@ -196,7 +201,11 @@ impl RateController {
             loss: self.loss,
             busy_lanes: sample.busy_lanes,
             is_backlogged: sample.demand == Demand::Backlogged,
-        };
+        }
+    }
+
+    /// Advances the phase, and returns the queueing delay.
+    fn step(&mut self, sample: &PathSample, reading: &Reading, loss: f64) -> Time {
         if let Phase::Starting(startup) = &mut self.phase {
             let interval = startup::Interval {
                 arrived: self.latest,
@@ -206,13 +215,17 @@ impl RateController {
                 backlogged_intervals: self.backlogged_intervals,
                 lanes: self.config.lanes_min,
             };
-            match startup.step(&interval).filter(|_| self.mode == PathMode::Internet) {
-                Some(capacity) => self.phase = Phase::Steady(SteadyState::new(capacity, reading.rtt_min_ns)),
-                None => return interval.queue_delay_ns,
+            let Some(capacity) = startup.step(&interval) else { return interval.queue_delay_ns };
+            // An unpaced path has no window, so it stays in startup, which measures its peak.
+            if self.mode == PathMode::Datacenter {
+                return interval.queue_delay_ns;
             }
+            self.phase = Phase::Steady(SteadyState::new(capacity, reading.rtt_min_ns));
+            // Anything that the detector knows comes from a shorter route.
+            self.cross_traffic = CrossTraffic::default();
         }
         let Phase::Steady(steady) = &mut self.phase else { return 0 };
-        steady.step(&reading, self.fairness);
+        steady.step(reading, &mut self.cross_traffic, self.fairness);
         (reading.rtt_ns - steady.base_rtt_ns()) as Time
     }
 
@@ -258,9 +271,13 @@ impl RateController {
         self.mode == PathMode::Datacenter && is_short && self.config.lanes_min < self.config.lanes_max
     }
 
-    /// There is no cap if the operator has turned pacing off, or within a rack, where busy hosts cause the delays.
+    /// The rate limit of an unpaced path, in bytes per second.
     fn short_cap(&self) -> Option<f64> {
-        self.short_share.cap().filter(|_| self.config.mode.is_none() && self.rtt_min_ns >= RACK_BELOW_NS)
+        // There is no cap if the operator has turned pacing off, or within a rack, where busy hosts cause the delays.
+        if self.config.mode.is_some() || self.rtt_min_ns < RACK_BELOW_NS {
+            return None;
+        }
+        self.cross_traffic.cap()
     }
 
     /// The highest recent delivery rate, in bytes per second.
@@ -310,6 +327,10 @@ impl RateController {
             self.mode = mode;
             self.transitions += 1;
             if mode == PathMode::Datacenter {
+                // A cap may rest only on a steady rate, but the window's capacity is a peak.
+                if matches!(self.phase, Phase::Steady(_)) {
+                    self.cross_traffic = CrossTraffic::default();
+                }
                 self.phase = Phase::Starting(Startup::default());
             }
         }

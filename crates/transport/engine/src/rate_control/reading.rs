@@ -1,4 +1,4 @@
-//! One sample of a path, as the parts of the steady state use it. Times are in nanoseconds.
+//! One sample of a path, as the parts of the controller use it. Times are in nanoseconds.
 use crate::io::Time;
 
 #[derive(Debug, Clone, Copy)]
@@ -8,6 +8,7 @@ pub(super) struct Reading {
     pub(super) delivered_bytes: f64,
     pub(super) sent_bytes: f64,
     pub(super) lost_bytes: f64,
+    pub(super) has_resent: bool,
     pub(super) in_flight_bytes: f64,
     pub(super) segment_bytes: f64,
     /// The RTT of the data that is being acknowledged. It is too low after a pause in sending.

@@ -138,6 +138,7 @@ impl Startup {
         let growth = match self.previous {
             // There is no feedback yet for data sent after the idle period.
             Some(_) if interval.backlogged_intervals < BACKLOGGED_INTERVALS => 1.0,
+            // The path may have been full at the previous peak.
             Some(_) => GROWING_AGAIN,
             None if is_near => GROWING_SLOWLY,
             None => DOUBLING,
@@ -149,6 +150,7 @@ impl Startup {
             // Each RTT of startup is expensive here, so the limit never slows the doubling while there is no queue.
             self.peak * DOUBLING_LEAD
         } else if is_used && !is_near && self.previous.is_none() {
+            // The delivery rate lags, so a limit that follows only the peak would hold the lanes back.
             (latest * 2.0).min(interval.arrived * LEAD_MAX)
         } else {
             0.0

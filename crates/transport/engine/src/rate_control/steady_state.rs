@@ -14,6 +14,7 @@ use super::drain::DrainStep;
 use super::loss_limit::LossLimit;
 use super::margin::{self, Boost, HIGH_QUEUE, Room, SHORT_QUEUE};
 use super::reading::Reading;
+use super::window_share::WindowShare;
 use crate::io::Time;
 
 #[derive(Debug)]
@@ -21,7 +22,7 @@ pub(super) struct SteadyState {
     delivery: Delivery,
     base: BaseRtt,
     loss_limit: LossLimit,
-    cross_traffic: CrossTraffic,
+    window_share: WindowShare,
     boost: Boost,
     room: Room,
     /// The pacing rate, in bytes per second.
@@ -40,7 +41,7 @@ impl SteadyState {
             delivery: Delivery::new(capacity),
             base: BaseRtt::new(rtt_min_ns),
             loss_limit: LossLimit::default(),
-            cross_traffic: CrossTraffic::default(),
+            window_share: WindowShare::default(),
             boost: Boost::default(),
             room: Room::default(),
             rate: capacity,
@@ -72,7 +73,7 @@ impl SteadyState {
         self.base.rtt_ns()
     }
 
-    pub(super) fn step(&mut self, reading: &Reading, fairness: Fairness) {
+    pub(super) fn step(&mut self, reading: &Reading, cross_traffic: &mut CrossTraffic, fairness: Fairness) {
         if !reading.is_backlogged {
             self.app_limited_at = Some(reading.now);
         }
@@ -80,12 +81,12 @@ impl SteadyState {
         self.measure_delivery(reading, feedback_ns);
         // Lost data leaves the network too, and must be replaced.
         let rate = self.delivery.rate().max(1.0) / (1.0 - reading.loss.min(self.loss_limit.tolerated()));
-        let share = self.cross_traffic.share(reading, self.base.rtt_ns(), rate, fairness);
+        let share = self.window_share.share(reading, self.base.rtt_ns(), rate, cross_traffic, fairness);
         let variation = self.delivery.variation();
         let margin_ns = margin::delay_ns(reading, share.rtt_ns, variation, &self.room, share.fairness);
         let lane_ns = margin::lane_bytes(reading) / rate * 1e9;
         let intent = Intent { rate, queue_ns: margin_ns + lane_ns, lane_ns };
-        let drain = self.learn(reading, &intent, fairness);
+        let drain = self.learn(reading, &intent, cross_traffic, fairness);
         self.queue_ns = intent.queue_ns;
 
         // A link that was faster a moment ago may soon be again, and only data in its queue can use that at once.
@@ -140,6 +141,7 @@ impl SteadyState {
         // If the receiver has closed its window, nothing is in flight, and the smoothed RTT keeps its last value.
         let has_queue = is_delayed && reading.in_flight_bytes > 0.0;
         let is_full = has_queue || is_lossy(self.loss_limit.tolerated()) || self.reason == Reason::Loss;
+        // During a drain or after a pause, we limit the rate ourselves, so a sample is only a lower bound.
         if is_drained || reading.may_show(self.app_limited_at) {
             self.delivery.raise(reading, feedback_ns);
         } else if is_full || reading.per_second(reading.delivered_bytes) >= self.delivery.rate() {
@@ -148,7 +150,13 @@ impl SteadyState {
     }
 
     /// Updates the base RTT, the limits that loss sets, and the knowledge of other flows. Returns what a drain asks for.
-    fn learn(&mut self, reading: &Reading, intent: &Intent, fairness: Fairness) -> Option<DrainStep> {
+    fn learn(
+        &mut self,
+        reading: &Reading,
+        intent: &Intent,
+        cross_traffic: &mut CrossTraffic,
+        fairness: Fairness,
+    ) -> Option<DrainStep> {
         if reading.rtt_ns - self.base.rtt_ns() > self.queue_ns * HIGH_QUEUE {
             self.long_queue_at = Some(reading.now);
         }
@@ -157,14 +165,17 @@ impl SteadyState {
             self.base.on_app_limited();
             return None;
         }
+        // A long queue explains the loss, so it shows no policer.
         if reading.may_show(self.long_queue_at) {
             self.loss_limit.on_long_queue();
         } else {
             self.loss_limit.step(reading, self.delivery.variation());
         }
         let drain = self.base.step(reading, intent);
+        // Before the first drain, our own queue cannot be told from that of another flow.
         if self.base.is_measured() {
-            let cause = self.cross_traffic.record(reading, self.base.rtt_ns(), intent, fairness);
+            let cause =
+                self.window_share.record(reading, self.base.rtt_ns(), intent, cross_traffic, fairness);
             self.room.step(reading, cause, intent.queue_ns - intent.lane_ns);
         }
         drain
