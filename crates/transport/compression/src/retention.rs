@@ -269,11 +269,14 @@ impl Versions {
         {
             let parent = self.take(content).and_then(|record| record.parent);
             removed.push(content);
+            // A full version belongs to no other chain, so its removal changes nothing else.
             let Some(parent) = parent else { continue };
             let whole = self.chain(parent).ok().and_then(|chain| chain.first().copied());
+            // Converting the full version frees space without losing another version.
             if whole.is_some_and(|whole| older.contains_key(&whole) && self.may_pack(whole)) {
                 break;
             }
+            // The parent has lost its last dependant, so it may be evicted too.
             if !self.is_needed(parent) {
                 free.extend(self.records.get(&parent).map(by_use));
             }

@@ -162,12 +162,14 @@ impl Blocks {
                 (done, next) = (at, block + 1);
                 window = file.get(at..at + self.bytes).map(|block| polynomial.hash(block));
             } else {
+                // No block starts here, so the checksum rolls by one byte, as in rsync.
                 let entering = file.get(at + self.bytes);
                 let left = leaving[usize::from(file[at])];
                 window = entering.map(|byte| polynomial.next(current, left + u64::from(*byte)));
                 at += 1;
             }
         }
+        // The search above finds only whole blocks, so the old file's end is compared separately.
         let rest = &file[done..];
         if !rest.is_empty() {
             let copied = self.same_at_end(file, polynomial).min(rest.len());
@@ -179,9 +181,13 @@ impl Blocks {
 
     /// Returns how many trailing bytes of `file` match the old file's overlapping last block.
     fn same_at_end(&self, file: &[u8], polynomial: &Polynomial) -> usize {
+        // If the old file consists of whole blocks, it has no such block.
+        if self.sums.len() == self.sorted.len() {
+            return 0;
+        }
         let bytes = self.bytes.min(self.length);
         let end = file.len().checked_sub(bytes).map(|start| &file[start..]);
-        let last = self.sums.last().filter(|_| self.sums.len() > self.sorted.len());
+        let last = self.sums.last();
         if end.is_some_and(|end| last == Some(&sum(polynomial.hash(end)))) { bytes } else { 0 }
     }
 }

@@ -119,6 +119,7 @@ impl Copies {
 
     /// Looks up the next chunk of the file being sent.
     pub fn look_up(&mut self, chunk: SignedChunk) {
+        // Equal chunks may occur at several offsets. The one after the last match is preferred, because it extends a copy.
         let continues = self.signed.get(self.next).is_some_and(|(entry, _)| *entry == chunk.entry);
         let known = || self.first.get(&chunk.entry).map(|index| *index as usize);
         let found = if continues { Some(self.next) } else { known() };
@@ -131,6 +132,7 @@ impl Copies {
         if let Some(last) = self.copied.last_mut()
             && (last.target + last.length, last.base + last.length) == (target, base)
         {
+            // The chunk follows the last copy in both files.
             last.length += length;
         } else if self.copied.len() < COPIES_MAX {
             self.copied.push(Copied { target, base, length });

@@ -159,6 +159,7 @@ impl ArchiveCodec {
             }
             let mut number = || take(&mut list).ok_or(LIST);
             let (start, gap, block) = (at.checked_add(number()?).ok_or(LIST)?, number()?, number()?);
+            // The list comes from the peer, so both the work and the reads from the baseline are bounded.
             bits_left = bits_left.checked_sub(gap).and_then(|left| left.checked_sub(block)).ok_or(LIST)?;
             at = start
                 .checked_add(gap + block)
@@ -169,8 +170,13 @@ impl ArchiveCodec {
                 Record { start: first, header: first + gap as usize, end: first + (gap + block) as usize };
             self.bytes.resize(record.end.div_ceil(8), 0);
             baseline.read(start / 8, &mut self.bytes)?;
-            let codes = || Codes::read(&self.bytes, record.header).filter(|codes| codes.end <= record.end);
-            let codes = (block > 0).then(|| codes().ok_or(LIST)).transpose()?;
+            // A record that is only a gap has no header.
+            let codes = if block > 0 {
+                let codes = Codes::read(&self.bytes, record.header);
+                Some(codes.filter(|codes| codes.end <= record.end).ok_or(LIST)?)
+            } else {
+                None
+            };
             unpack(&self.bytes, record, codes.as_ref(), &mut self.baseline_tokens, TOKEN_BYTES_MAX);
         }
         if list.is_empty() { Ok(()) } else { Err(LIST) }

@@ -76,6 +76,7 @@ impl ArchiveIndex {
             bytes.resize(READ_BYTES.min(end / 8 - start / 8), 0);
             baseline.read(start as u64 / 8, &mut bytes)?;
             let is_last = start / 8 + bytes.len() == end / 8;
+            // A record that starts in the last quarter may end beyond these bytes, so the next read indexes it.
             let enough = if is_last { bytes.len() } else { READ_BYTES / 4 * 3 };
             let reached = self.add(&bytes, start, enough, &mut tokens);
             if !is_last {
@@ -121,17 +122,21 @@ impl ArchiveIndex {
             // Include short gaps between matching records: those records have changed a lot or are too short to have an
             // anchor.
             let behind = chosen.last().map_or(number, |(_, last)| last + 1);
-            chosen.extend(
-                (behind..number).filter(|_| number - behind <= BETWEEN_MAX).map(|number| (0, number)),
-            );
+            if number - behind <= BETWEEN_MAX {
+                chosen.extend((behind..number).map(|number| (0, number)));
+            }
             chosen.push((same.len(), number));
         }
         chosen.sort_unstable_by(|left, right| right.cmp(left));
-        let mut left = 8 * bytes_max;
-        let records = chosen.into_iter().map(|(_, number)| self.records[number]);
-        let fits =
-            |record: &Record| left.checked_sub(record.end - record.start).map(|rest| left = rest).is_some();
-        let mut records: Vec<Record> = records.filter(fits).take(RECORDS_MAX).collect();
+        let (mut records, mut bits_left) = (Vec::new(), 8 * bytes_max);
+        for (_, number) in chosen {
+            let record = self.records[number];
+            // A record that is too long does not end the search, because a shorter one may still fit.
+            if record.end - record.start <= bits_left && records.len() < RECORDS_MAX {
+                bits_left -= record.end - record.start;
+                records.push(record);
+            }
+        }
         records.sort_unstable_by_key(|record| record.start);
         records
     }

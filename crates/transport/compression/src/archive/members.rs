@@ -130,9 +130,14 @@ impl Walk<'_> {
         if matches!(first, [0x1f, 0x8b, 8, ..] | [b'P', b'K', 3, 4, ..]) {
             return self.members.push(range);
         }
-        let (mut header, mut at) = (Some(first).filter(|_| depth < DEPTH_MAX), range.start);
+        // The file is untrusted, and its nested tar files must not exhaust the stack.
+        if depth >= DEPTH_MAX {
+            return;
+        }
+        let (mut header, mut at) = (Some(first), range.start);
         while let Some(size) = header.as_ref().and_then(member_size) {
             let start = at + BLOCK as u64;
+            // The archive is truncated, or the header is damaged.
             if size > range.end.saturating_sub(start) {
                 return;
             }
@@ -156,7 +161,10 @@ impl Walk<'_> {
 
 /// The size field of a ustar header (POSIX.1-2017, pax). Sizes from 8 GiB on are not octal, and end the walk.
 fn member_size(header: &[u8; BLOCK]) -> Option<u64> {
-    let digits = str::from_utf8(&header[124..136]).ok().filter(|_| header[257..].starts_with(b"ustar"))?;
+    if !header[257..].starts_with(b"ustar") {
+        return None;
+    }
+    let digits = str::from_utf8(&header[124..136]).ok()?;
     u64::from_str_radix(digits.trim_matches([' ', '\0']), 8).ok()
 }
 

@@ -53,7 +53,10 @@ pub(super) fn lead(before: &[u8], tokens: &mut Vec<u8>, lead: &mut Vec<u8>) -> O
 
 /// Like [`lead`], if `before` is already unpacked. `tokens` ends with the record `last`.
 pub(super) fn lead_after(before: &[u8], last: Record, tokens: &[u8], lead: &mut Vec<u8>) -> Option<()> {
-    (last.header < last.end && is_cut(tokens)).then_some(())?;
+    // Only a deflate block that is cut off continues in the following bytes.
+    if last.header >= last.end || !is_cut(tokens) {
+        return None;
+    }
     let parts = [last.header..Codes::read(before, last.header)?.end, last.end..8 * before.len()];
     let bits: usize = parts.iter().map(ExactSizeIterator::len).sum();
     lead.resize(bits.div_ceil(8), 0);

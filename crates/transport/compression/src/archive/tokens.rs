@@ -67,11 +67,13 @@ impl Tokens {
     fn fill(&mut self, bytes: &[u8], end: usize, codes: &Codes, out: &mut [u8]) -> Option<u8> {
         let Self { mut at, mut run, mut length } = *self;
         let last = loop {
+            // The next token may not fit. The caller enlarges `out`, or cuts the block here.
             if length + TOKEN_BYTES >= out.len() {
                 break None;
             }
             let word = peek(bytes, at);
             let entry = codes.main.decode(word);
+            // Symbols below `END` are literals (RFC 1951, 3.2.5).
             if entry.base() < END && at + entry.bits() <= end {
                 // The first literal of a run reserves a byte for the run's length.
                 length += usize::from(run == 0);
@@ -81,14 +83,19 @@ impl Tokens {
                 continue;
             }
             if entry.base() <= END {
-                let is_whole = at + entry.bits() <= end;
-                at += if is_whole { entry.bits() } else { 0 };
-                break Some(if is_whole { ENDED } else { CUT });
+                // The record ends inside this code, so its bits are left to the next record's gap.
+                if at + entry.bits() > end {
+                    break Some(CUT);
+                }
+                at += entry.bits();
+                break Some(ENDED);
             }
+            // Any other symbol is the length of a match, and the code of its distance follows.
             let (matched, far) =
                 (entry.number(word) - SHORTEST, codes.distances.decode(word >> entry.bits()));
             let behind = at + entry.bits() + far.bits();
-            // The longest match has two encodings, and only the usual one round-trips.
+            // The block is cut at an invalid or incomplete code, and at the unusual one of the two encodings of the
+            // longest match. None of these would round-trip.
             if entry == Entry::NONE || far == Entry::NONE || matched == 255 || behind > end {
                 break Some(CUT);
             }
@@ -119,7 +126,10 @@ pub(super) fn pack(mut records: &[u8], out: &mut [u8]) -> Option<()> {
         writer.copy(&mut records, gap.checked_add(header)?)?;
         if header > 0 {
             let codes = Codes::read(writer.bytes(), writer.at() - header)?;
-            (codes.end == writer.at()).then_some(())?;
+            // The record claims a different length for its header than the header has.
+            if codes.end != writer.at() {
+                return None;
+            }
             pack_tokens(&mut records, &codes, &mut writer)?;
         }
     }

@@ -108,6 +108,7 @@ impl Search<'_> {
         while let Some(start) = walk.gear.next(self.target, walk.at) {
             let Some(window) = self.target[start..].first_chunk::<WINDOW>() else { continue };
             let own = walk.alignment.base_of(start);
+            // The present alignment matches this anchor, so the lookup is not needed.
             if self.baseline.get(own..own + WINDOW).is_some_and(|own| own == window) {
                 continue;
             }
@@ -180,6 +181,7 @@ impl Search<'_> {
                     return Some(Alignment { start: self.backward(found, from), ..found });
                 }
             }
+            // Data with many small changes has no intact anchor, but it may still match at or near the last alignment.
             let resumed = before.and_then(|before| {
                 self.resume(before, at, end).or_else(|| nudge.due(at).then(|| self.nudge(before, at))?)
             });

@@ -35,6 +35,7 @@ impl Tables {
         runs: &mut Vec<Run>,
     ) {
         let covered: usize = segments.iter().map(|segment| segment.length).sum();
+        // No region can have enough literals to be worth a search.
         if target.len() - covered < LITERALS_MIN {
             return;
         }
@@ -50,6 +51,7 @@ impl Tables {
                 different += own.length();
                 run += 1;
             }
+            // A short or poor segment may be misaligned, so it belongs to the region that is searched again.
             if segment.length < RELIABLE_BYTES_MIN || different * RELIABLE_SHARE > segment.length {
                 continue;
             }
@@ -58,6 +60,7 @@ impl Tables {
             self.runs.extend_from_slice(&runs[own_run..run]);
             (before, first, first_run) = (Some(*segment), at + 1, run);
         }
+        // The last region has no reliable segment after it.
         self.stretch(&mut pass, before, None, &segments[first..], &runs[first_run..]);
         if pass.is_better {
             std::mem::swap(segments, &mut self.segments);
@@ -179,11 +182,13 @@ impl TablePass<'_> {
             }
         }
         let has_ended = latest.is_some_and(|latest| at >= latest.target_end());
-        own.filter(|_| has_ended && own_similarity >= EQUAL_MIN)
+        // No other offset is better, but the latest alignment matches again after its segment has ended.
+        if has_ended && own_similarity >= EQUAL_MIN { own } else { None }
     }
 
     /// Starts a segment around `at`, and ends the previous one at the point where the new one becomes better.
     fn switch_alignment(&self, stretch: &Range<usize>, at: usize, base: usize, found: &mut Vec<Segment>) {
+        // The new segment may take bytes from the latest one only if it starts inside it.
         let floor = found.last().map_or(stretch.start, |latest| {
             if at < latest.target_end() { latest.target } else { latest.target_end() }
         });
@@ -198,6 +203,7 @@ impl TablePass<'_> {
         if let Some(latest) = found.last_mut()
             && new.target <= latest.target_end()
         {
+            // Both have the same alignment, so one segment covers them.
             if new.base + latest.target == latest.base + new.target {
                 latest.length = new.target_end() - latest.target;
                 return;

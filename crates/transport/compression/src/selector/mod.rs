@@ -289,6 +289,7 @@ impl CodecSelector {
             Ok(prediction) => decision.model = Some(propose(prediction, &object.model)),
             Err(abstention) => decision.abstention = Some(abstention),
         }
+        // A shadow model decides nothing. Its proposal is only recorded, so that trials can score it.
         if let (ModelRole::Acting, Some(model)) = (role, decision.model) {
             (decision.choice, decision.rule) = (model.selection.choice, Rule::Model);
         }
