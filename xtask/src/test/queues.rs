@@ -74,9 +74,8 @@ pub(super) const STORAGE: &str = "tests/storage";
 /// Its emulated guests keep two cores busy, so this suite has steps of its own too.
 pub(super) const GUESTS: &str = "tests/guests";
 
-/// Suites and filters of long tests that check a simulator or a published figure, or repeat a simulator's work on real nodes.
-const LONG_TESTS: [(&str, &str); 3] = [
-    ("tests/appliance", "fleet::sequences::"),
+/// Suites and filters of long tests that check a simulator or a published figure.
+const LONG_TESTS: [(&str, &str); 2] = [
     ("crates/fleet/consensus/simulation", "mutants::"),
     ("crates/fleet/consensus/simulation", "performance::"),
 ];

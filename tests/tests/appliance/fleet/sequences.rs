@@ -1,5 +1,5 @@
-//! Long sequences of faults and commands on a candidate. The fleet simulator runs the same core through them, so only
-//! `cargo xtask test --all` repeats them on real nodes.
+//! Long sequences of faults and commands on a candidate. The fleet simulator runs the same core through them, but only
+//! real nodes show that control, the dataplane and the hooks follow it.
 use std::fs;
 
 use serde_json::json;
