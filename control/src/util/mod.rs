@@ -8,7 +8,7 @@ mod sync;
 pub(crate) mod ticks;
 mod time;
 
-pub(crate) use dwcp_job_adapter::share::week_time;
+pub(crate) use dwcp_config::week_time;
 pub(crate) use dwcp_outcome::text::{clean, printable};
 pub(crate) use histogram::{Histogram, RecentHistogram};
 pub(crate) use policy_types::{FromPolicy, ToPolicy};

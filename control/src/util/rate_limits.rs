@@ -1,6 +1,6 @@
 //! Computes the current rate limits from the fixed limits and the bandwidth schedules, in local time.
+use dwcp_config::week_time;
 use dwcp_config::{Config, Schedule};
-use dwcp_job_adapter::share::week_time;
 
 /// Rate limits in bytes per second; 0 means unlimited.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

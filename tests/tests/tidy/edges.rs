@@ -137,7 +137,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/transport/scheduler", &["abi", "inference"]),
     ("crates/fleet/swarm", &["abi"]),
     ("crates/base/sys", &["abi"]),
-    ("crates/base/terminal", &["api", "config", "outcome", "sys"]),
+    ("crates/base/terminal", &["api", "config", "outcome"]),
     ("sync-node", &["abi", "api", "config", "dataplane", "job-adapter", "sys", "version", "vm"]),
     ("crates/fleet/vm", &[]),
     ("sim/ratesim", &["abi", "engine", "wan"]),

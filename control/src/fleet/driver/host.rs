@@ -49,7 +49,7 @@ impl Host for NodeHost {
     }
 
     fn local_clock(&self, now_ms: u64) -> LocalClock {
-        LocalClock { now_ms, utc_offset_s: dwcp_sys::clock::utc_offset_s }
+        LocalClock::system(now_ms)
     }
 }
 

@@ -81,7 +81,7 @@ pub(crate) fn parse(request: &SafeguardedRequest, now_ms: u64) -> Result<Option<
     if dwcp_api::is_stream(request.direction, &request.sources, &request.destination) {
         return Err(ApiError::unprocessable("a stream (`-`) cannot have a deadline: its size is not known"));
     }
-    let clock = LocalClock { now_ms, utc_offset_s: dwcp_sys::clock::utc_offset_s };
+    let clock = LocalClock::system(now_ms);
     let at_ms =
         clock.parse_deadline(text).map_err(|error| ApiError::unprocessable(format!("deadline: {error}")))?;
     Ok((!request.options.dry_run).then_some(Deadline { at_ms, expected_bytes }))

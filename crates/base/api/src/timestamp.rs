@@ -2,10 +2,9 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::SignedDuration;
+use jiff::civil::{DateTime, datetime};
 use serde::{Deserialize, Serialize};
-use time::UtcDateTime;
-use time::format_description::BorrowedFormatItem;
-use time::macros::format_description;
 #[cfg(feature = "openapi")]
 use utoipa::openapi::{KnownFormat, Object, RefOr, Schema, SchemaFormat, Type};
 #[cfg(feature = "openapi")]
@@ -47,9 +46,9 @@ impl From<SystemTime> for Timestamp {
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Neither conversion fails, because the constructor limits the range.
-        let time = UtcDateTime::from_unix_timestamp_nanos(i128::from(self.unix_ms) * NS_PER_MS);
-        f.write_str(&time.ok().and_then(|time| time.format(OUTPUT_FORMAT).ok()).ok_or(fmt::Error)?)
+        // The sum is valid, because the constructor limits the range.
+        let time = EPOCH.saturating_add(SignedDuration::from_millis(self.unix_ms.cast_signed()));
+        write!(f, "{time:.3}Z")
     }
 }
 
@@ -82,24 +81,17 @@ impl std::str::FromStr for Timestamp {
     type Err = TimestampError;
 
     fn from_str(text: &str) -> Result<Self, TimestampError> {
-        // The parser would also accept a sign before the year and any number of decimals.
-        if text.starts_with('+') || text.len() > TEXT_BYTES_MAX {
+        let time = DateTime::strptime("%Y-%m-%dT%H:%M:%S%.fZ", text).map_err(|_| TimestampError)?;
+        // `strptime` also accepts a sign, fields without their leading zeros, and a leap second.
+        if time < EPOCH || !text.starts_with(&format!("{time:.0}")) {
             return Err(TimestampError);
         }
-        let time = UtcDateTime::parse(text, INPUT_FORMAT).map_err(|_| TimestampError)?;
-        let unix_ms = time.unix_timestamp_nanos().div_euclid(NS_PER_MS);
-        u64::try_from(unix_ms).map(Self::from_unix_ms).map_err(|_| TimestampError)
+        Ok(Self::from_unix_ms(time.duration_since(EPOCH).as_millis() as u64))
     }
 }
 
-const OUTPUT_FORMAT: &[BorrowedFormatItem<'_>] =
-    format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
-const INPUT_FORMAT: &[BorrowedFormatItem<'_>] = format_description!(
-    version = 2,
-    "[year]-[month]-[day]T[hour]:[minute]:[second][optional [.[subsecond]]]Z"
-);
-const TEXT_BYTES_MAX: usize = "2026-11-21T09:30:00.123456789Z".len();
-const NS_PER_MS: i128 = 1_000_000;
+/// Times are counted from a civil time, because the range of `jiff::Timestamp` ends a day before the year 9999 does.
+const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
 /// 9999-12-31T23:59:59.999Z, because RFC 3339 years have four digits.
 const UNIX_MS_MAX: u64 = 253_402_300_799_999;
 

@@ -1,20 +1,35 @@
 //! Reads a deadline or a past time as people write it, such as `06:00`, `tomorrow 6am`, `2026-12-27 06:00` or `90m`.
 use std::time::Duration;
 
-use time::{Date, Month, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset, Weekday};
+use jiff::Timestamp;
+use jiff::civil::{Date, Time, Weekday};
+use jiff::fmt::strtime;
+use jiff::tz::{Offset, TimeZone};
 
+use crate::schedule::day_of;
 use crate::units::{DAY_MS, parse_duration};
 
 /// The present time and the local time zone.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct LocalClock {
     /// Milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// Returns the seconds by which local time is ahead of UTC at a Unix time.
-    pub utc_offset_s: fn(i64) -> i32,
+    zone: TimeZone,
 }
 
 impl LocalClock {
+    /// A clock in the time zone of `TZ` or `/etc/localtime`.
+    #[must_use]
+    pub fn system(now_ms: u64) -> Self {
+        Self { now_ms, zone: TimeZone::system() }
+    }
+
+    /// A clock that does not depend on the host, for simulations.
+    #[must_use]
+    pub fn utc(now_ms: u64) -> Self {
+        Self { now_ms, zone: TimeZone::UTC }
+    }
+
     /// Parses a deadline into milliseconds since the Unix epoch. A time of day or a weekday means its next occurrence,
     /// and a day without a time means its start.
     ///
@@ -46,7 +61,7 @@ impl LocalClock {
     /// As [`Self::parse_deadline`], or if the end does not follow the start.
     pub fn parse_end(&self, text: &str, start_ms: u64) -> Result<u64, String> {
         let has_day = Spelling::parse(&text.trim().to_ascii_lowercase()).is_some_and(|it| it.day.is_some());
-        let clock = Self { now_ms: if has_day { self.now_ms } else { start_ms }, ..*self };
+        let clock = self.at(if has_day { self.now_ms } else { start_ms });
         let end_ms = clock.parse_deadline(text)?;
         if end_ms <= start_ms {
             return Err(format!("{} is not after the start, {}", self.show(end_ms), self.show(start_ms)));
@@ -71,7 +86,7 @@ impl LocalClock {
             Some(Day::Weekday(_)) => 7 * DAY_MS,
             Some(Day::Yesterday | Day::Today | Day::Tomorrow | Day::Date(_)) => 0,
         };
-        let earlier = Self { now_ms: self.now_ms.saturating_sub(period_ms), ..*self };
+        let earlier = self.at(self.now_ms.saturating_sub(period_ms));
         let ago_ms =
             earlier.resolve(&spelling).and_then(|at_ms| u64::try_from(i128::from(self.now_ms) - at_ms).ok());
         ago_ms
@@ -83,44 +98,36 @@ impl LocalClock {
     #[must_use]
     pub fn show(&self, unix_ms: u64) -> String {
         let unix_s = (unix_ms / 1000).cast_signed();
-        let offset_s = (self.utc_offset_s)(unix_s);
-        let local = OffsetDateTime::from_unix_timestamp(unix_s + i64::from(offset_s));
-        let Ok(local) = local else { return format!("@{unix_s}") };
-        let ((hour, minute, second), minutes) = (local.to_hms(), offset_s.abs() / 60);
-        let sign = if offset_s < 0 { '-' } else { '+' };
-        format!(
-            "{} {hour:02}:{minute:02}:{second:02} {sign}{:02}:{:02}",
-            local.date(),
-            minutes / 60,
-            minutes % 60
-        )
+        let Ok(time) = Timestamp::from_second(unix_s) else { return format!("@{unix_s}") };
+        time.to_zoned_datetime(self.zone.clone()).strftime("%Y-%m-%d %H:%M:%S %:z").to_string()
+    }
+
+    fn at(&self, now_ms: u64) -> Self {
+        Self { now_ms, zone: self.zone.clone() }
     }
 
     fn resolve(&self, spelling: &Spelling) -> Option<i128> {
-        let offset_s =
-            |unix_s| i64::from(spelling.offset.map_or((self.utc_offset_s)(unix_s), UtcOffset::whole_seconds));
-        let now_s = (self.now_ms / 1000).cast_signed();
-        let today = OffsetDateTime::from_unix_timestamp(now_s + offset_s(now_s)).ok()?.date();
-        let time = spelling.time.unwrap_or(Time::MIDNIGHT);
+        let zone = spelling.offset.map_or_else(|| self.zone.clone(), TimeZone::fixed);
+        let today = zone.to_datetime(Timestamp::from_millisecond(self.now_ms.cast_signed()).ok()?).date();
+        let time = spelling.time.unwrap_or(Time::midnight());
         let on = |date: Date| {
-            let wall_s = PrimitiveDateTime::new(date, time).assume_utc().unix_timestamp();
             // A daylight saving shift repeats or skips an hour. Choosing the earlier of the two possible times never
             // makes a transfer late.
-            let [before, after] = [-DAY_S, DAY_S].map(|shift| wall_s - offset_s(wall_s + shift));
-            let exact = [before, after].into_iter().filter(|unix_s| unix_s + offset_s(*unix_s) == wall_s);
-            i128::from(exact.min().unwrap_or(before.min(after))) * 1000 + i128::from(time.millisecond())
+            let at = zone.to_ambiguous_timestamp(date.to_datetime(time)).earlier();
+            // Only the last two days of the year 9999 are out of range.
+            i128::from(at.unwrap_or(Timestamp::MAX).as_millisecond())
         };
         let next = |weekday: Option<Weekday>| {
-            let days = std::iter::successors(Some(today), |date| date.next_day()).take(8);
+            let days = std::iter::successors(Some(today), |date| date.tomorrow().ok()).take(8);
             let matching = days.filter(|date| weekday.is_none_or(|weekday| date.weekday() == weekday));
             matching.map(on).find(|at_ms| *at_ms > i128::from(self.now_ms))
         };
         match spelling.day {
             None => spelling.time.and_then(|_| next(None)),
             Some(Day::Weekday(weekday)) => next(Some(weekday)),
-            Some(Day::Yesterday) => today.previous_day().map(on),
+            Some(Day::Yesterday) => today.yesterday().ok().map(on),
             Some(Day::Today) => Some(on(today)),
-            Some(Day::Tomorrow) => today.next_day().map(on),
+            Some(Day::Tomorrow) => today.tomorrow().ok().map(on),
             Some(Day::Date(date)) => Some(on(date)),
         }
     }
@@ -137,7 +144,7 @@ fn relative(text: &str) -> Option<Duration> {
 struct Spelling {
     day: Option<Day>,
     time: Option<Time>,
-    offset: Option<UtcOffset>,
+    offset: Option<Offset>,
 }
 
 #[derive(Clone, Copy)]
@@ -182,22 +189,22 @@ impl Spelling {
 }
 
 fn parse_day(word: &str) -> Option<Day> {
-    let mut weekdays = (0..7).map(|days| Weekday::Monday.nth_next(days));
-    let is_named =
-        |weekday: &Weekday| word.len() >= 3 && weekday.to_string().to_ascii_lowercase().starts_with(word);
     match word {
         "yesterday" => Some(Day::Yesterday),
         "today" => Some(Day::Today),
         "tomorrow" => Some(Day::Tomorrow),
-        _ => weekdays.find(is_named).map(Day::Weekday).or_else(|| parse_date(word).map(Day::Date)),
+        _ => match day_of(word) {
+            Some(day) => Weekday::from_monday_zero_offset(day as i8).ok().map(Day::Weekday),
+            None => parse_date(word).map(Day::Date),
+        },
     }
 }
 
 /// Parses `2026-12-27` or `2026/12/27`. Other orders are ambiguous.
 fn parse_date(word: &str) -> Option<Date> {
-    let [year, month, day] = word.split(['-', '/']).collect::<Vec<_>>()[..] else { return None };
-    let month = Month::try_from(month.parse::<u8>().ok()?).ok()?;
-    Date::from_calendar_date(year.parse().ok().filter(|_| year.len() == 4)?, month, day.parse().ok()?).ok()
+    let date = Date::strptime("%Y-%m-%d", word.replace('/', "-")).ok()?;
+    // `strptime` reads 27/12/26 as a day in the year 27.
+    (date.year() >= 1000).then_some(date)
 }
 
 /// Parses `6:00`, `06:00:30.5`, `6am` or `6:30pm`. A bare number could be an hour or a duration, and is refused.
@@ -207,59 +214,41 @@ fn parse_time(word: &str) -> Option<Time> {
         "midnight" => "00:00",
         _ => word,
     };
-    let half_day =
-        [("am", 0), ("pm", 12)].into_iter().find_map(|(end, hours)| Some((word.strip_suffix(end)?, hours)));
-    let (hour, minute, second) =
-        match half_day.map_or(word, |(clock, _)| clock).split(':').collect::<Vec<_>>()[..] {
-            [hour] if half_day.is_some() => (hour, "00", "0"),
-            [hour, minute] => (hour, minute, "0"),
-            [hour, minute, second] => (hour, minute, second),
-            _ => return None,
-        };
-    let hour = match (hour.parse::<u8>().ok()?, half_day) {
-        (hour, None) => hour,
-        (hour @ 1..=12, Some((_, hours))) => hour % 12 + hours,
-        _ => return None,
-    };
-    let second = second.parse::<f64>().ok().filter(|second| (0.0..60.0).contains(second))?;
-    let ms = ((second * 1000.0).round() as u16).min(59_999);
-    let minute = minute.parse().ok().filter(|_| minute.len() == 2)?;
-    Time::from_hms_milli(hour, minute, (ms / 1000) as u8, ms % 1000).ok()
+    // `strptime` reads 6:5 as 06:05, but 06:50 may have been meant.
+    if word.split(':').nth(1).is_some_and(|minutes| minutes.trim_end_matches(char::is_alphabetic).len() != 2)
+    {
+        return None;
+    }
+    let formats = ["%H:%M", "%H:%M:%S%.f", "%I%P", "%I:%M%P", "%I:%M:%S%.f%P"];
+    formats.into_iter().find_map(|format| Time::strptime(format, word).ok())
 }
 
 /// Parses `z`, `+01`, `+0100` or `-03:30`.
-fn parse_offset(word: &str) -> Option<UtcOffset> {
+fn parse_offset(word: &str) -> Option<Offset> {
     if word == "z" {
-        return Some(UtcOffset::UTC);
+        return Some(Offset::UTC);
     }
-    let sign = if word.starts_with('-') { -1 } else { 1 };
-    let digits = word.strip_prefix(['+', '-'])?.replace(':', "");
-    let (hours, minutes) =
-        digits.split_at_checked(2).filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
-    let minutes: i8 = if minutes.is_empty() { 0 } else { minutes.parse().ok()? };
-    UtcOffset::from_hms(sign * hours.parse::<i8>().ok()?, sign * minutes, 0).ok()
+    ["%z", "%:::z"].into_iter().find_map(|format| strtime::parse(format, word).ok()?.offset())
 }
 
 const EXPECTED: &str =
     "expected a time such as 06:00, 'tomorrow 6am' or '2026-12-27 06:00', or a duration such as 90m";
 const AHEAD_MAX_DAYS: u64 = 366;
-const DAY_S: i64 = 86_400;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Saturday 2026-03-28 22:00 in Berlin, where 02:00 becomes 03:00 that night and 03:00 becomes 02:00 on 25 October.
-    const CLOCK: LocalClock = LocalClock {
-        now_ms: 1_774_731_600_000,
-        utc_offset_s: |unix_s| if (1_774_746_000..1_792_890_000).contains(&unix_s) { 7200 } else { 3600 },
-    };
+    fn clock() -> LocalClock {
+        LocalClock { now_ms: 1_774_731_600_000, zone: TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap() }
+    }
 
     #[track_caller]
     fn assert_means(spellings: &[&str], expected: &str) {
         for text in spellings {
             assert_eq!(
-                CLOCK.parse_deadline(text).map(|at| CLOCK.show(at)).as_deref(),
+                clock().parse_deadline(text).map(|at| clock().show(at)).as_deref(),
                 Ok(expected),
                 "{text}"
             );
@@ -280,8 +269,14 @@ mod tests {
 
     #[test]
     fn an_offset_overrides_the_time_zone() {
-        let spellings =
-            ["2026-03-29T04:00:00.000Z", "04:00 UTC", "2026-03-29T00:30-03:30", "2026-03-29 06:00:00 +02:00"];
+        let spellings = [
+            "2026-03-29T04:00:00.000Z",
+            "04:00 UTC",
+            "5am +01",
+            "05:00+0100",
+            "2026-03-29T00:30-03:30",
+            "2026-03-29 06:00:00 +02:00",
+        ];
         assert_means(&spellings, "2026-03-29 06:00:00 +02:00");
     }
 
@@ -299,7 +294,7 @@ mod tests {
 
     #[test]
     fn bad_deadlines_are_refused_with_the_reason() {
-        let error = |text| CLOCK.parse_deadline(text).unwrap_err();
+        let error = |text| clock().parse_deadline(text).unwrap_err();
         for text in [
             "",
             "6",
@@ -310,6 +305,9 @@ mod tests {
             "-2h",
             "2026-02-30",
             "27/12/2026",
+            "27/12/26",
+            "6:5pm",
+            "0am",
             "6am 7am",
             "utc",
             "6:00+é1",

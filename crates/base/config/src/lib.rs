@@ -76,7 +76,7 @@ pub use presets::{PRESETS, Preset};
 pub use reference::{Explained, changed, effective, explain, reference, text_of};
 pub use resources::Resources;
 pub use rollout::{Rollout, Webhook, parse_step};
-pub use schedule::{Schedule, WeekTime, portable_schedule};
+pub use schedule::{Schedule, WeekTime, portable_schedule, week_time};
 pub use secrets::{MASK, Secret, mask_passwords, mask_secret_settings};
 pub use suggest::{nearest, similar};
 pub use tracing::{Fraction, HttpUrl, Tracing};

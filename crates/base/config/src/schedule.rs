@@ -1,5 +1,8 @@
 //! Weekly schedules of bandwidth limits. They are parsed with the configuration, and control looks up the current
 //! limit.
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
 use crate::choice::is_unlimited;
 use crate::units::{Rate, is_bare_rate, parse_rate};
 use crate::value::Value;
@@ -33,6 +36,23 @@ pub struct WeekTime {
     pub day: u8,
     /// Since midnight; below 1440.
     pub minute_of_day: u16,
+}
+
+/// The minute of the week at a Unix time, in the time zone of `TZ` or `/etc/localtime`. The library keeps the zone for five
+/// minutes, so a change of the host's zone applies after that time.
+#[must_use]
+pub fn week_time(unix_seconds: u64) -> WeekTime {
+    WeekTime::in_zone(unix_seconds, &TimeZone::system())
+}
+
+impl WeekTime {
+    fn in_zone(unix_seconds: u64, zone: &TimeZone) -> Self {
+        let local = zone.to_datetime(Timestamp::from_second(unix_seconds.cast_signed()).unwrap_or_default());
+        Self {
+            day: local.weekday().to_monday_zero_offset() as u8,
+            minute_of_day: local.hour() as u16 * 60 + local.minute() as u16,
+        }
+    }
 }
 
 impl Schedule {
@@ -169,7 +189,8 @@ fn parse_days(text: &str) -> Option<u8> {
     })
 }
 
-fn day_of(text: &str) -> Option<usize> {
+/// The day that `text` names or abbreviates; 0 is Monday.
+pub(crate) fn day_of(text: &str) -> Option<usize> {
     let text = text.to_ascii_lowercase();
     DAY_NAMES.iter().position(|day| text.len() >= 3 && day.starts_with(&text))
 }
@@ -237,6 +258,16 @@ const EXPECTED: &str = "expected a rate of at least 64kbps such as 10Mbps, `off`
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_time_of_the_week_follows_daylight_saving() {
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        // Saturday 2026-03-28 21:00 UTC. The clocks go forward in that night.
+        let at = |hours: u64| WeekTime::in_zone(1_774_731_600 + hours * 3600, &berlin);
+        assert_eq!(at(0), WeekTime { day: 5, minute_of_day: 22 * 60 });
+        assert_eq!(at(24), WeekTime { day: 6, minute_of_day: 23 * 60 });
+        assert_eq!(at(25), WeekTime { day: 0, minute_of_day: 0 });
+    }
 
     fn at(timetable: &str, day: u8, hours: u16, minutes: u16) -> u64 {
         let now = WeekTime { day, minute_of_day: hours * 60 + minutes };

@@ -266,8 +266,8 @@ fn suggestions_for_keys_are_related_to_the_input() {
 
 #[test]
 fn a_past_time_is_its_last_occurrence() {
-    // Saturday 2026-03-28 22:00, one hour ahead of UTC.
-    let clock = LocalClock { now_ms: 1_774_731_600_000, utc_offset_s: |_| 3600 };
+    // Saturday 2026-03-28 22:00.
+    let clock = LocalClock::utc(1_774_735_200_000);
     for (text, hours) in [
         ("1w", 168),
         ("3 hours ago", 3),

@@ -1,8 +1,7 @@
 //! A job's bandwidth share: a weight from its priority, and its own rate limit, which may follow a weekly schedule.
 use dwcp_abi::wire::JobShare;
 use dwcp_api::Priority;
-use dwcp_config::{Schedule, WeekTime};
-use dwcp_sys::clock::local_minute;
+use dwcp_config::{Schedule, week_time};
 
 use crate::JobOptions;
 
@@ -14,6 +13,10 @@ pub fn share_at(options: &JobOptions, unix_seconds: u64) -> JobShare {
         Priority::Normal => JobShare::default().weight,
         Priority::Low => 1,
     };
+    // Most jobs have no limit, and a short run should not spend time on loading the time zone.
+    if options.bandwidth_limit.is_empty() {
+        return JobShare { weight, bytes_per_s: 0 };
+    }
     // An invalid limit is rejected before it is stored.
     let schedule: Schedule = options.bandwidth_limit.parse().unwrap_or_default();
     let limit = schedule.limit_at(week_time(unix_seconds));
@@ -24,12 +27,6 @@ pub fn share_at(options: &JobOptions, unix_seconds: u64) -> JobShare {
 #[must_use]
 pub fn divided(share: JobShare, jobs: usize) -> JobShare {
     JobShare { bytes_per_s: share.bytes_per_s.div_ceil(jobs.max(1) as u64), ..share }
-}
-
-/// Converts a Unix time to the local weekday and time.
-pub fn week_time(unix_seconds: u64) -> WeekTime {
-    local_minute(unix_seconds)
-        .map_or_else(WeekTime::default, |now| WeekTime { day: now.day, minute_of_day: now.minute_of_day })
 }
 
 #[cfg(test)]

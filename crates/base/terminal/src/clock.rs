@@ -7,5 +7,5 @@ use dwcp_config::LocalClock;
 /// The current time and the time zone.
 pub fn now() -> LocalClock {
     let now_ms = Timestamp::from(SystemTime::now()).unix_ms();
-    LocalClock { now_ms, utc_offset_s: dwcp_sys::clock::utc_offset_s }
+    LocalClock::system(now_ms)
 }

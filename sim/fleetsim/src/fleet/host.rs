@@ -148,7 +148,7 @@ impl Host for SimulatedHost {
     }
 
     fn local_clock(&self, now_ms: u64) -> LocalClock {
-        LocalClock { now_ms, utc_offset_s: |_| 0 }
+        LocalClock::utc(now_ms)
     }
 }
 

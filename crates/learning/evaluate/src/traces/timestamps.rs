@@ -1,5 +1,5 @@
 //! Reads the time column of a trace: seconds, Unix time, or calendar dates in the usual spellings.
-use time::{Date, Month};
+use jiff::civil::Date;
 
 use super::Unreadable;
 use super::column::{Cell, Column, Context};
@@ -84,9 +84,8 @@ fn calendar(field: &str) -> Option<Timestamp> {
     }
     let of_day = time_of_day(clock.trim())?;
     let at = |year: u16, month: u16, day: u16| {
-        let month = Month::try_from(u8::try_from(month).ok()?).ok()?;
-        let date = Date::from_calendar_date(year.into(), month, day.try_into().ok()?).ok()?;
-        Some(date.midnight().assume_utc().unix_timestamp() as f64 + of_day)
+        let date = Date::new(year.try_into().ok()?, month.try_into().ok()?, day.try_into().ok()?).ok()?;
+        Some(date.duration_since(Date::constant(1970, 1, 1)).as_secs_f64() + of_day)
     };
     let year = if third < 100 { third + 2000 } else { third };
     let stamp = if first > 31 {

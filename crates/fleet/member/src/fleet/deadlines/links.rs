@@ -1,8 +1,8 @@
 //! This node's report on its links, and the reports of all members.
 use std::collections::BTreeMap;
 
+use dwcp_config::week_time;
 use dwcp_config::{Config, Rate, Schedule, WeekTime};
-use dwcp_job_adapter::share::week_time;
 use dwcp_orchestration::calendar::{
     INCOMING_MAX, Limit, LinkReport, Member, PromisedTransfer, TRANSFERS_MAX,
 };

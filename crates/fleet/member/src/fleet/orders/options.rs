@@ -5,10 +5,10 @@
 use dwcp_abi::options::{COPY, FETCH_DATASET, Opt, STORE};
 use dwcp_abi::wire::filter_rules;
 use dwcp_api::{Direction, PathText, SyncOptions, TransferOptions, TransferRequest};
+use dwcp_config::week_time;
 use dwcp_config::{Rate, Schedule};
 use dwcp_job_adapter::encode::join_filters;
 use dwcp_job_adapter::options::{JobOptions, from_json_name};
-use dwcp_job_adapter::share::week_time;
 use dwcp_orchestration::order::{Location, Options, Order, Purpose, Role, Safeguards, Terms};
 use dwcp_outcome::text::clean;
 use serde::Serialize;
