@@ -3,16 +3,18 @@
 //! needs no privilege and sends no packet.
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd};
 
+use netlink_packet_core::{DefaultMessage, DefaultNla, Nla, Parseable, parse_u32};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteProtocol, RouteVia,
+};
+use netlink_packet_route::{AddressFamily, IpProtocol};
+use netlink_sys::Socket;
 use nix::errno::Errno;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::{if_indextoname, if_nametoindex};
-use nix::sys::socket::{
-    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, send, socket,
-};
 
-use crate::netlink::{HEADER_BYTES, NLMSG_ERROR, read_u16, read_u32, write_header};
+use crate::netlink::{self, attribute, invalid};
 use crate::socket::ip_of;
 
 /// A TCP connection that exists or is planned. A port of 0 is unknown.
@@ -70,10 +72,12 @@ pub struct TableEntry {
 /// # Errors
 /// As for [`lookup`].
 pub fn table_entry(flow: Flow<'_>) -> io::Result<TableEntry> {
-    let route = exchange(&request(flow, libc::RTM_F_FIB_MATCH)?, RTMSG_BYTES)?;
-    let is_multipath = find_attribute(&route[RTMSG_BYTES..], libc::RTA_MULTIPATH).is_some();
-    // These bytes are `rtm_dst_len` and `rtm_protocol` (rtnetlink(7)).
-    Ok(TableEntry { prefix_bits: route[1], is_multipath, is_connected: route[5] == libc::RTPROT_KERNEL })
+    let route = matching_route(flow, RouteFlags::FibMatch)?;
+    Ok(TableEntry {
+        prefix_bits: route.header.destination_prefix_length,
+        is_multipath: route.attributes.iter().any(|found| matches!(found, RouteAttribute::MultiPath(_))),
+        is_connected: route.header.protocol == RouteProtocol::Kernel,
+    })
 }
 
 /// The name of the VRF device to which an interface belongs. A lookup that is bound to that device searches the VRF's table.
@@ -112,7 +116,7 @@ pub fn source_routing_commands(interface: &str, source: IpAddr) -> String {
 
 /// Receives the kernel's notifications of everything that can change the result of a lookup.
 #[derive(Debug)]
-pub struct RouteMonitor(OwnedFd);
+pub struct RouteMonitor(Socket);
 
 impl RouteMonitor {
     /// Subscribes to the changes of interfaces, addresses, routes, rules, next hops and `rp_filter`.
@@ -120,9 +124,9 @@ impl RouteMonitor {
     /// # Errors
     /// The system's error if netlink is not permitted.
     pub fn open() -> io::Result<Self> {
-        let socket = open_socket()?;
+        let socket = Socket::new(libc::NETLINK_ROUTE)?;
         let groups = NOTIFICATION_GROUPS.iter().fold(0, |mask, group| mask | 1 << (group - 1));
-        bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
+        socket.bind(&netlink_sys::SocketAddr::new(0, groups))?;
         Ok(Self(socket))
     }
 
@@ -130,27 +134,37 @@ impl RouteMonitor {
     #[must_use]
     pub fn take_changes(&self) -> bool {
         // Any error but EAGAIN means that notifications were lost.
-        let receive = || recv(self.0.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT) != Err(Errno::EAGAIN);
+        let is_drained = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
+        let receive = || !self.0.recv(&mut [0], libc::MSG_DONTWAIT).is_err_and(is_drained);
         (0..NOTIFICATIONS_MAX).take_while(|_| receive()).count() > 0
     }
 }
 
-fn open_socket() -> nix::Result<OwnedFd> {
-    socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)
+fn query(flow: Flow<'_>) -> io::Result<Egress> {
+    let (mut index, mut preferred_source, mut gateway) = (None, None, None);
+    for found in matching_route(flow, RouteFlags::empty())?.attributes {
+        match found {
+            RouteAttribute::Oif(outgoing) => index = Some(outgoing),
+            RouteAttribute::PrefSource(address) => preferred_source = ip_address(&address),
+            RouteAttribute::Gateway(address) => gateway = ip_address(&address),
+            // An IPv4 route may have an IPv6 next hop (RFC 8950).
+            RouteAttribute::Via(RouteVia::Inet6(address)) => gateway = Some(address.into()),
+            _ => {}
+        }
+    }
+    Ok(Egress {
+        interface: if_indextoname(index.ok_or(Errno::ENETUNREACH)?)?.to_string_lossy().into_owned(),
+        source: flow.source.map(|source| source.ip().to_canonical()).or(preferred_source),
+        gateway,
+    })
 }
 
-fn query(flow: Flow<'_>) -> io::Result<Egress> {
-    let route = exchange(&request(flow, 0)?, RTMSG_BYTES)?;
-    let attribute = |kind| find_attribute(&route[RTMSG_BYTES..], kind);
-    let index = attribute(libc::RTA_OIF).and_then(|value| read_u32(value, 0)).ok_or(Errno::ENETUNREACH)?;
-    let given_source = flow.source.map(|source| source.ip().to_canonical());
-    // A next hop of the other family (RFC 8950) comes as a `struct rtvia`, in which the address follows its family.
-    let gateway = attribute(libc::RTA_GATEWAY).or_else(|| attribute(RTA_VIA)?.get(2..));
-    Ok(Egress {
-        interface: if_indextoname(index)?.to_string_lossy().into_owned(),
-        source: given_source.or_else(|| attribute(libc::RTA_PREFSRC).and_then(parse_address)),
-        gateway: gateway.and_then(parse_address),
-    })
+fn ip_address(address: &RouteAddress) -> Option<IpAddr> {
+    match *address {
+        RouteAddress::Inet(address) => Some(address.into()),
+        RouteAddress::Inet6(address) => Some(address.into()),
+        _ => None,
+    }
 }
 
 fn has_neighbours(entry: &InterfaceAddress) -> bool {
@@ -166,105 +180,63 @@ fn has_neighbours(entry: &InterfaceAddress) -> bool {
 }
 
 fn link_attributes(interface: &str) -> io::Result<Vec<u8>> {
-    let mut request = vec![0; HEADER_BYTES + IFINFOMSG_BYTES];
-    push_attribute(&mut request, libc::IFLA_IFNAME, format!("{interface}\0").as_bytes());
-    write_header(&mut request, libc::RTM_GETLINK, 0);
-    Ok(exchange(&request, IFINFOMSG_BYTES)?.split_off(IFINFOMSG_BYTES))
+    // A `struct ifinfomsg` of zeros selects the interface by the name that follows it.
+    let mut payload = vec![0; IFINFOMSG_BYTES];
+    let name = DefaultNla::new(libc::IFLA_IFNAME, format!("{interface}\0").into_bytes());
+    name.emit(&mut payload).map_err(invalid)?;
+    let link = netlink::get(libc::NETLINK_ROUTE, DefaultMessage::new(libc::RTM_GETLINK, payload))??;
+    Ok(link.get(IFINFOMSG_BYTES..).ok_or(Errno::EBADMSG)?.to_vec())
 }
 
 fn vrf_index(link_attributes: &[u8]) -> Option<u32> {
-    let master = read_u32(find_attribute(link_attributes, libc::IFLA_MASTER)?, 0)?;
-    let info = find_attribute(link_attributes, libc::IFLA_LINKINFO)?;
+    let master = parse_u32(attribute(link_attributes, libc::IFLA_MASTER)?).ok()?;
+    let info = attribute(link_attributes, libc::IFLA_LINKINFO)?;
     // A bridge or a bond is a master too, but has no routing table.
-    (find_attribute(info, libc::IFLA_INFO_SLAVE_KIND)? == b"vrf\0").then_some(master)
+    (attribute(info, libc::IFLA_INFO_SLAVE_KIND)? == b"vrf\0").then_some(master)
 }
 
-/// Sends one request, and returns the response's payload: a whole struct of `struct_bytes`, and its attributes.
-fn exchange(request: &[u8], struct_bytes: usize) -> io::Result<Vec<u8>> {
-    let socket = open_socket()?;
-    send(socket.as_raw_fd(), request, MsgFlags::empty())?;
-    let mut response = [0; RESPONSE_BYTES_MAX];
-    // The kernel queues the response before `send` returns.
-    let length = recv(socket.as_raw_fd(), &mut response, MsgFlags::MSG_DONTWAIT)?;
-    let response = &response[..length];
-    if read_u16(response, 4) == Some(NLMSG_ERROR) {
-        let code = read_u32(response, HEADER_BYTES).ok_or(Errno::EBADMSG)?;
-        return Err(io::Error::from_raw_os_error(code.cast_signed().wrapping_neg()));
-    }
-    let payload = response.get(HEADER_BYTES..).filter(|payload| payload.len() >= struct_bytes);
-    Ok(payload.ok_or(Errno::EBADMSG)?.to_vec())
+fn matching_route(flow: Flow<'_>, flags: RouteFlags) -> io::Result<RouteMessage> {
+    let request = netlink::request(libc::RTM_GETROUTE, &describe(flow, flags)?)?;
+    let response = netlink::get(libc::NETLINK_ROUTE, request)??;
+    RouteMessage::parse(&response).map_err(invalid)
 }
 
-/// `struct rtmsg` of include/uapi/linux/rtnetlink.h, and its attributes.
-fn request(flow: Flow<'_>, flags: u32) -> io::Result<Vec<u8>> {
+/// Describes a flow with everything that a rule of policy routing can match, except a firewall's mark.
+fn describe(flow: Flow<'_>, flags: RouteFlags) -> io::Result<RouteMessage> {
     let destination = flow.destination.ip().to_canonical();
     let (family, prefix_bits) =
-        if destination.is_ipv4() { (libc::AF_INET, 32) } else { (libc::AF_INET6, 128) };
-    let mut bytes = vec![0; HEADER_BYTES + RTMSG_BYTES];
-    bytes[HEADER_BYTES] = family as u8;
-    bytes[HEADER_BYTES + 1] = prefix_bits;
-    bytes[HEADER_BYTES + 8..].copy_from_slice(&flags.to_ne_bytes());
-    push_address(&mut bytes, libc::RTA_DST, destination);
-    push_attribute(&mut bytes, RTA_IP_PROTO, &[libc::IPPROTO_TCP as u8]);
-    push_attribute(&mut bytes, RTA_DPORT, &flow.destination.port().to_be_bytes());
-    if let Some(source) = flow.source {
-        let address = source.ip().to_canonical();
-        if address.is_ipv4() != destination.is_ipv4() {
-            return Err(Errno::EAFNOSUPPORT.into());
-        }
-        bytes[HEADER_BYTES + 2] = prefix_bits;
-        push_address(&mut bytes, libc::RTA_SRC, address);
-        push_attribute(&mut bytes, RTA_SPORT, &source.port().to_be_bytes());
-    }
+        if destination.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) };
     let index = match (flow.interface, flow.destination) {
         (Some(name), _) => if_nametoindex(name)?,
         // A link-local address names its interface.
         (None, SocketAddr::V6(destination)) => destination.scope_id(),
         (None, SocketAddr::V4(_)) => 0,
     };
-    push_attribute(&mut bytes, libc::RTA_OIF, &index.to_ne_bytes());
-    write_header(&mut bytes, libc::RTM_GETROUTE, 0);
-    Ok(bytes)
-}
-
-fn push_address(bytes: &mut Vec<u8>, kind: u16, address: IpAddr) {
-    match address {
-        IpAddr::V4(address) => push_attribute(bytes, kind, &address.octets()),
-        IpAddr::V6(address) => push_attribute(bytes, kind, &address.octets()),
-    }
-}
-
-/// Appends a `struct rtattr`.
-fn push_attribute(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
-    bytes.extend((4 + value.len() as u16).to_ne_bytes());
-    bytes.extend(kind.to_ne_bytes());
-    bytes.extend(value);
-    bytes.resize(bytes.len().next_multiple_of(4), 0);
-}
-
-fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    loop {
-        let length = usize::from(read_u16(attributes, 0)?);
-        if read_u16(attributes, 2)? == kind {
-            return attributes.get(4..length);
+    let mut route = RouteMessage::default();
+    route.header.address_family = family;
+    route.header.destination_prefix_length = prefix_bits;
+    route.header.flags = flags;
+    route.attributes = vec![
+        RouteAttribute::Destination(destination.into()),
+        RouteAttribute::IpProtocol(IpProtocol::Tcp),
+        RouteAttribute::Dport(flow.destination.port()),
+        RouteAttribute::Oif(index),
+    ];
+    if let Some(source) = flow.source {
+        let address = source.ip().to_canonical();
+        if address.is_ipv4() != destination.is_ipv4() {
+            return Err(Errno::EAFNOSUPPORT.into());
         }
-        attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
+        route.header.source_prefix_length = prefix_bits;
+        route
+            .attributes
+            .extend([RouteAttribute::Source(address.into()), RouteAttribute::Sport(source.port())]);
     }
-}
-
-fn parse_address(value: &[u8]) -> Option<IpAddr> {
-    let four = <[u8; 4]>::try_from(value).map(IpAddr::from);
-    four.or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from)).ok()
+    Ok(route)
 }
 
 /// include/uapi/linux/rtnetlink.h
-const RTMSG_BYTES: usize = 12;
 const IFINFOMSG_BYTES: usize = 16;
-const RTA_VIA: u16 = 18;
-const RTA_IP_PROTO: u16 = 27;
-const RTA_SPORT: u16 = 28;
-const RTA_DPORT: u16 = 29;
-const RESPONSE_BYTES_MAX: usize = 4096;
 const RTNLGRP_NEXTHOP: u32 = 32;
 const NOTIFICATION_GROUPS: [u32; 9] = [
     libc::RTNLGRP_LINK,
@@ -283,6 +255,10 @@ const NOTIFICATIONS_MAX: usize = 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn push_attribute(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
+        DefaultNla::new(kind, value.to_vec()).emit(bytes).unwrap();
+    }
 
     fn to_loopback() -> Flow<'static> {
         Flow { destination: ([127, 0, 0, 1], 9000).into(), source: None, interface: None }
@@ -308,7 +284,7 @@ mod tests {
     #[test]
     fn only_a_master_of_the_kind_vrf_is_a_vrf() {
         let loopback = link_attributes("lo").unwrap();
-        assert_eq!(find_attribute(&loopback, libc::IFLA_IFNAME), Some(&b"lo\0"[..]));
+        assert_eq!(attribute(&loopback, libc::IFLA_IFNAME), Some(&b"lo\0"[..]));
         assert_eq!(vrf_index(&loopback), None);
         for (kind, expected) in [("vrf\0", Some(7)), ("bridge\0", None)] {
             let mut info = Vec::new();
@@ -318,17 +294,5 @@ mod tests {
             push_attribute(&mut link, libc::IFLA_LINKINFO, &info);
             assert_eq!(vrf_index(&link), expected);
         }
-    }
-
-    #[test]
-    fn truncated_attributes_yield_nothing_or_the_whole_value() {
-        let mut bytes = Vec::new();
-        push_attribute(&mut bytes, RTA_IP_PROTO, &[6]);
-        push_attribute(&mut bytes, libc::RTA_OIF, &[1, 2, 3, 4]);
-        assert_eq!(find_attribute(&bytes, libc::RTA_OIF), Some(&[1, 2, 3, 4][..]));
-        for length in 0..bytes.len() {
-            assert_eq!(find_attribute(&bytes[..length], libc::RTA_OIF), None);
-        }
-        assert_eq!(find_attribute(&[0; 64], libc::RTA_OIF), None);
     }
 }

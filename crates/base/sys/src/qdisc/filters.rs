@@ -3,10 +3,12 @@
 #![expect(unsafe_code, reason = "BPF_PROG_QUERY, which aya only offers with CAP_SYS_ADMIN")]
 use std::io;
 
+use netlink_packet_core::parse_u32;
+use netlink_packet_route::tc::{TcHandle, TcHeader, TcMessage};
 use nix::errno::Errno;
 
-use super::{NLM_F_DUMP, TCA_KIND, TCMSG_BYTES, attribute, dump, text};
-use crate::netlink::{HEADER_BYTES, read_u32, write_header};
+use super::{TCMSG_BYTES, dump, kind};
+use crate::netlink::attribute;
 
 /// One of an interface's two hooks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,15 +33,14 @@ pub struct Filter {
 /// # Errors
 /// The system's error.
 pub fn filters(interface: u32, side: Side) -> io::Result<Vec<Filter>> {
-    let parent = match side {
-        Side::Ingress => CLSACT_INGRESS,
-        Side::Egress => CLSACT_EGRESS,
+    let hook = match side {
+        Side::Ingress => TcHandle::MIN_INGRESS,
+        Side::Egress => TcHandle::MIN_EGRESS,
     };
-    let mut request = [0; HEADER_BYTES + TCMSG_BYTES];
-    write_header(&mut request, RTM_GETTFILTER, NLM_F_DUMP);
-    request[HEADER_BYTES + 4..][..4].copy_from_slice(&interface.to_ne_bytes());
-    request[HEADER_BYTES + 12..][..4].copy_from_slice(&parent.to_ne_bytes());
-    let mut found = dump(&request, RTM_NEWTFILTER, filter)?;
+    let mut request = TcMessage::with_index(interface.cast_signed());
+    request.header.parent = TcHandle::new(TcHandle::CLSACT.major, hook);
+    let mut found =
+        Vec::from_iter(dump(libc::RTM_GETTFILTER, &request)?.iter().filter_map(|found| filter(found)));
     found.sort();
     found.dedup();
     Ok(found)
@@ -70,11 +71,13 @@ pub fn tcx_programs(interface: u32, side: Side) -> io::Result<Vec<u32>> {
 }
 
 /// Parses a `struct tcmsg` with its attributes. The upper half of `tcm_info` is the priority.
-fn filter(body: &[u8]) -> Option<Filter> {
-    let chain = attribute(body, TCA_CHAIN).and_then(|value| read_u32(value, 0)).unwrap_or(0);
-    let filter =
-        Filter { priority: (read_u32(body, 16)? >> 16) as u16, kind: text(attribute(body, TCA_KIND)?) };
-    (chain == 0).then_some(filter)
+fn filter(payload: &[u8]) -> Option<Filter> {
+    let priority = (TcHeader::parse(payload).ok()?.info >> 16) as u16;
+    let chain = attribute(payload.get(TCMSG_BYTES..)?, TCA_CHAIN).map_or(Ok(0), parse_u32).ok()?;
+    if chain != 0 {
+        return None;
+    }
+    Some(Filter { priority, kind: kind(payload)? })
 }
 
 /// The `query` member of `union bpf_attr` (include/uapi/linux/bpf.h).
@@ -99,11 +102,7 @@ const BPF_TCX_INGRESS: u32 = 46;
 const BPF_TCX_EGRESS: u32 = 47;
 /// `BPF_MPROG_MAX` (include/linux/bpf_mprog.h).
 const TCX_PROGRAMS_MAX: usize = 64;
-/// include/uapi/linux/pkt_sched.h and rtnetlink.h.
-const CLSACT_INGRESS: u32 = 0xffff_fff2;
-const CLSACT_EGRESS: u32 = 0xffff_fff3;
-const RTM_NEWTFILTER: u16 = 44;
-const RTM_GETTFILTER: u16 = 46;
+/// include/uapi/linux/rtnetlink.h
 const TCA_CHAIN: u16 = 11;
 
 #[cfg(test)]
@@ -113,7 +112,7 @@ mod tests {
     fn message(priority: u16, chain: u32) -> Vec<u8> {
         let mut body = vec![0; TCMSG_BYTES];
         body[16..].copy_from_slice(&(u32::from(priority) << 16 | 0x0300).to_ne_bytes());
-        for (kind, value) in [(TCA_KIND, *b"u32\0"), (TCA_CHAIN, chain.to_ne_bytes())] {
+        for (kind, value) in [(libc::TCA_KIND, *b"u32\0"), (TCA_CHAIN, chain.to_ne_bytes())] {
             body.extend([8_u16.to_ne_bytes(), kind.to_ne_bytes()].concat());
             body.extend(value);
         }
