@@ -91,8 +91,9 @@ impl Url {
     pub(super) fn parse(text: &str) -> Result<Self> {
         let uri: Uri = text.parse().context("invalid URL")?;
         let is_tls = uri.scheme_str() == Some("https");
-        let authority = uri.authority().filter(|_| is_tls || uri.scheme_str() == Some("http"));
-        let authority = authority.context("the URL must start with http:// or https://")?;
+        let (Some("http" | "https"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
+            bail!("the URL must start with http:// or https://")
+        };
         let (user, server) = match authority.as_str().rsplit_once('@') {
             Some((user, server)) => (Some(user), server),
             None => (None, authority.as_str()),
@@ -114,6 +115,12 @@ impl Url {
             path_and_query: format!("{}{query}", uri.path()),
             credentials: user.map(basic_credentials).transpose()?,
         })
+    }
+
+    /// The scheme, the host and the port, which are not secret.
+    pub(super) fn origin(&self) -> Result<Uri> {
+        let scheme = if self.is_tls { "https" } else { "http" };
+        Ok(format!("{scheme}://{}", self.host_and_port()).parse()?)
     }
 
     pub(super) fn host_and_port(&self) -> String {

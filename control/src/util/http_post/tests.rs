@@ -104,12 +104,7 @@ async fn a_proxy_forwards_http_and_tunnels_https() {
     for (scheme, reply, request_line, expected) in [
         ("http", OK, "POST http://collector.invalid/secret HTTP/1.1", "Ok"),
         ("https", OK, "CONNECT collector.invalid:443 HTTP/1.1", "TLS with collector.invalid failed"),
-        (
-            "https",
-            refused,
-            "CONNECT collector.invalid:443 HTTP/1.1",
-            "refused to connect to collector.invalid:443: 407",
-        ),
+        ("https", refused, "CONNECT collector.invalid:443 HTTP/1.1", "proxy authorization required"),
     ] {
         let (address, requests) = server(&[reply]).await;
         let target = Target::parse(&format!("{scheme}://collector.invalid/secret\nX-Key: secret")).unwrap();
@@ -120,7 +115,9 @@ async fn a_proxy_forwards_http_and_tunnels_https() {
         assert!(result.contains(expected), "{result}");
         let request = requests.try_recv().unwrap();
         assert!(request.starts_with(request_line), "{request}");
-        assert!(request.contains("proxy-authorization: Basic YW5uOmEvYg==\r\n"), "{request}");
+        let mut headers = request.lines().filter_map(|line| line.split_once(": "));
+        let credentials = headers.find(|(name, _)| name.eq_ignore_ascii_case("proxy-authorization"));
+        assert_eq!(credentials.map(|(_, value)| value), Some("Basic YW5uOmEvYg=="), "{request}");
         assert_eq!(request.contains("secret"), scheme == "http", "{request}");
     }
 }
@@ -134,22 +131,41 @@ fn no_proxy_covers_domains_addresses_and_networks() {
         ("https://A.example.net", "other.org, Example.net", false),
         ("https://example.net", ".example.net", false),
         ("https://badexample.net", "example.net,,", true),
-        ("https://example.net:4318", "example.net:4318", false),
-        ("https://example.net", "example.net:4318", true),
+        ("https://example.net:4318", "example.net", false),
         ("https://10.1.2.3", "10.0.0.0/8", false),
         ("https://10.1.2.3", "10.1.2.3", false),
         ("https://10.1.2.3", "10.0.0.0/16,2.3,10.1.2.2,::/0", true),
         ("https://[fd00::1]", "fd00::/8", false),
         ("https://localhost", "", false),
+        ("https://127.0.0.2", "", false),
         ("https://[::1]:4318", "", false),
     ] {
         let variables = [("HTTPS_PROXY", "http://proxy:3128"), ("NO_PROXY", exceptions)];
         let proxy = Proxy::select(&Url::parse(url).unwrap(), environment(&variables)).unwrap();
         assert_eq!(proxy.is_some(), is_proxied, "{url} with {exceptions}");
     }
-    for setting in ["https://proxy", "socks5://proxy"] {
-        let url = Url::parse("https://example.net").unwrap();
-        let error = Proxy::select(&url, environment(&[("HTTPS_PROXY", setting)])).err().unwrap();
-        assert!(error.to_string().contains("HTTPS_PROXY"), "{error}");
+}
+
+#[test]
+fn an_invalid_proxy_is_refused_without_repeating_it() {
+    let url = Url::parse("https://example.net").unwrap();
+    for setting in [
+        "https://proxy",
+        "socks5://proxy",
+        "ftp://ann:secret@proxy",
+        "http://ann:secret/secret@proxy",
+        "a secret",
+    ] {
+        let error =
+            format!("{:#}", Proxy::select(&url, environment(&[("HTTPS_PROXY", setting)])).err().unwrap());
+        assert!(error.contains("HTTPS_PROXY") && !error.contains("secret"), "{error}");
     }
+}
+
+#[test]
+fn a_lower_case_variable_takes_precedence() {
+    let url = Url::parse("https://example.net").unwrap();
+    let variables = [("HTTPS_PROXY", "proxy:3128"), ("NO_PROXY", "other.org"), ("no_proxy", "example.net")];
+    assert!(Proxy::select(&url, environment(&variables[..2])).unwrap().is_some());
+    assert!(Proxy::select(&url, environment(&variables)).unwrap().is_none());
 }
