@@ -238,7 +238,7 @@ fn read_bounded(path: &Path) -> Result<String, Diagnostic> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(error(None, format!("is larger than {FILE_BYTES_MAX} bytes")));
     }
-    crate::encoding::decode(bytes).map_err(|cause| error(Some(cause.at), cause.message))
+    crate::encoding::decode(&bytes).map_err(|cause| error(Some(cause.at), cause.message))
 }
 
 fn open_error(error: &std::io::Error) -> String {

@@ -202,8 +202,9 @@ These forms work in files, environment variables, `dwcp config set` and flags. A
 A form with two usual meanings is an error that names both: `10mb/s` (bits or bytes), `5M` as a duration (minutes or
 months), `30` as a key's duration, and `1,5`. An environment variable that is empty is ignored, unless its key may be empty.
 
-A file is UTF-8 or UTF-16; only its comments may be in another encoding. Anchors, aliases and merge keys (`<<`) work
-within one file, up to the [limits](limits.md). Top-level keys that begin with `x-` are ignored, so they can hold anchors.
+A file is UTF-8, or UTF-16 with a byte order mark; only its comments may be in another encoding. Anchors, aliases and merge
+keys (`<<`) work within one file, up to the [limits](limits.md). Top-level keys that begin with `x-` are ignored, so they
+can hold anchors.
 
 ## Keys
 

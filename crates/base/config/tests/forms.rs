@@ -217,11 +217,12 @@ fn files_may_be_utf16_or_have_latin1_comments() {
         std::fs::write(&file, bytes).unwrap();
         load(Some(&file), []).map(|loaded| loaded.config).map_err(|errors| errors.to_string())
     };
-    for text in ["\u{feff}node: {name: Tromsø}\r\n", "node: {name: Tromsø}\n"] {
-        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-            let bytes: Vec<u8> = text.encode_utf16().flat_map(unit).collect();
-            assert_eq!(read("f.yaml", &bytes).unwrap().node_name, "Tromsø");
-        }
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        let text = "\u{feff}# A comment\r\nnode: {name: Tromsø}\r\n";
+        let bytes: Vec<u8> = text.encode_utf16().flat_map(unit).collect();
+        assert_eq!(read("f.yaml", &bytes).unwrap().node_name, "Tromsø");
+        let without_mark = read("f.yaml", &bytes[2..]).unwrap_err();
+        assert!(without_mark.contains("has null bytes: save it as UTF-8"), "{without_mark}");
     }
     assert_eq!(read("f.yaml", b"node: {name: a} # Troms\xf8\n").unwrap().node_name, "a");
     let message = read("f.yaml", b"# Troms\xf8\nnode: {name: Troms\xf8}\n").unwrap_err();

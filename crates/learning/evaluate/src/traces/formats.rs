@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use super::column::{Cell, Column};
 use super::series::{self, VALUE_MAX};
-use super::table::{Table, decode};
+use super::table::Table;
 use super::timestamps::{TimeColumn, is_calendar};
 use super::units::{Dimension, Unit};
 use super::{Arrival, Content, LabelledContent, Matrices, Quantity, Sample, Series, Unreadable, json};
@@ -22,7 +22,8 @@ const COLUMNS_MAX: usize = 64;
 /// # Errors
 /// If the format is unknown, or a number cannot be read with certainty.
 pub fn parse(bytes: &[u8]) -> Result<Vec<LabelledContent>, Unreadable> {
-    let text = decode(bytes)?;
+    // This follows a byte order mark. The 8-bit encodings differ only in text that is not read.
+    let (text, _, _) = encoding_rs::UTF_8.decode(bytes);
     let text = text.trim_start_matches('\u{feff}');
     if json::is_json(text) {
         return json::parse(text);

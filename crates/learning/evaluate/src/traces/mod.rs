@@ -129,12 +129,6 @@ pub enum Unreadable {
     /// The file has only comments and blank lines.
     #[error("the file has no data")]
     Empty,
-    /// Loading a pickle would run code.
-    #[error("Python pickles are never loaded; convert the file to text")]
-    Pickle,
-    /// The file is not text.
-    #[error("not a text file or a .tar.gz archive")]
-    Binary,
     /// The columns match no format.
     #[error(
         "unknown format; expected lines of `seconds Mbit/s`, a table with a time column, the JSON of Prometheus or \

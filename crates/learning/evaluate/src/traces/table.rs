@@ -259,18 +259,3 @@ fn content(line: &str) -> Option<&str> {
     let ignored = start.is_empty() || ["//", "%", "sep="].iter().any(|mark| start.starts_with(mark));
     (!ignored).then_some(line)
 }
-
-/// Decodes UTF-16 with a byte order mark, or UTF-8. Other 8-bit encodings differ only in text that is not read.
-pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        Cow::Owned(String::from_utf16_lossy(&units))
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => Ok(utf16(rest, u16::from_le_bytes)),
-        [0xfe, 0xff, rest @ ..] => Ok(utf16(rest, u16::from_be_bytes)),
-        [0x80, 2..=5, ..] => Err(Unreadable::Pickle),
-        _ if bytes.contains(&0) => Err(Unreadable::Binary),
-        _ => Ok(String::from_utf8_lossy(bytes)),
-    }
-}

@@ -243,8 +243,8 @@ fn matrices_and_arrivals_are_recognised() {
 fn other_files_are_refused_with_their_reason() {
     for (bytes, reason) in [
         (&b"# nothing\n\n"[..], Unreadable::Empty),
-        (b"\x80\x04\x95", Unreadable::Pickle),
-        (b"\x7fELF\0", Unreadable::Binary),
+        (b"\x80\x04\x95", Unreadable::UnknownFormat),
+        (b"\x7fELF\0", Unreadable::UnknownFormat),
         (b"Read me\nfirst, please\nthank you\n", Unreadable::UnknownFormat),
         (b"1\n2\n3\n", Unreadable::UnknownFormat),
         (b"0 1\n1 2\na\nb\nc\n", Unreadable::TooFewRows { usable: 2, rows: 5 }),
