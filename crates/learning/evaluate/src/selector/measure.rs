@@ -5,7 +5,7 @@ use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_compression::selector::{
     CANDIDATES, FeatureProbe, Features, Outcome, PerCandidate, candidate_index, reference_ns_per_byte,
 };
-use dwcp_compression::{Choice, CompressibilityProbe, Encoder, Estimate, Limits, encoded_length_max};
+use dwcp_compression::{Choice, Encoder, Limits, encoded_length_max};
 use nix::time::{ClockId, clock_gettime};
 
 use super::sampling::Run;
@@ -24,8 +24,6 @@ pub enum Speeds {
 pub struct Chunk {
     /// The selector's input.
     pub features: Features,
-    /// The input of the baseline `release_0_1`.
-    pub estimate: Estimate,
     /// The results.
     pub outcomes: PerCandidate<Outcome>,
 }
@@ -51,7 +49,6 @@ pub struct MeasuredRun {
 pub struct Meter {
     speeds: Speeds,
     encoder: Encoder,
-    probe: CompressibilityProbe,
     feature_probe: FeatureProbe,
     out: Vec<u8>,
 }
@@ -63,7 +60,6 @@ impl Meter {
         Self {
             speeds,
             encoder: Encoder::new(limits),
-            probe: CompressibilityProbe::new(),
             feature_probe: FeatureProbe::new(),
             out: vec![0; encoded_length_max(CHUNK_BYTES as usize)],
         }
@@ -80,7 +76,7 @@ impl Meter {
     /// # Panics
     /// If `plain` is longer than a chunk.
     pub fn chunk(&mut self, plain: &[u8]) -> Chunk {
-        let (features, estimate) = (self.feature_probe.features(plain), self.probe.estimate(plain));
+        let features = self.feature_probe.features(plain);
         let outcomes = std::array::from_fn(|index| {
             let start = thread_cpu_time();
             let encoded =
@@ -93,7 +89,7 @@ impl Meter {
             }
             outcome
         });
-        Chunk { features, estimate, outcomes }
+        Chunk { features, outcomes }
     }
 }
 

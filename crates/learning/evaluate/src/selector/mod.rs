@@ -1,7 +1,6 @@
 //! Scores the compression selector on any files. It samples chunks, encodes each with every candidate, and replays the
 //! rules on the results. `docs/design/selector.md` defines the rows and the scores.
 pub mod measure;
-mod release_rule;
 pub mod replay;
 pub mod sampling;
 pub mod synthetic;
@@ -55,7 +54,6 @@ pub fn score(runs: &[MeasuredRun], model: &Model, prior: Prior, seed: u64) -> Ve
         ("model", replay_in(Mode::Learned)),
         ("gated", replay_in(Mode::Auto)),
         ("best_fixed", replay::best_fixed(runs)),
-        ("release_0_1", replay::release_rule(runs)),
     ];
     let set = |family: Option<&str>| {
         let is_member = |run: &usize| family.is_none_or(|family| runs[*run].family == family);
@@ -116,7 +114,7 @@ mod tests {
         assert_eq!((all.name.as_str(), all.items, report.sets.len()), ("all", 24, 13));
         let regret = |row| all.score(row, "regret").unwrap();
         assert!(regret("model") < 0.04 && all.score("model", "within_5_percent").unwrap() > 0.82, "{all:#?}");
-        for baseline in ["heuristic", "best_fixed", "release_0_1"] {
+        for baseline in ["heuristic", "best_fixed"] {
             assert!(regret("model") < regret(baseline), "{all:#?}");
         }
         assert!(regret("gated") < regret("heuristic"), "the built-in model acts from the start: {all:#?}");

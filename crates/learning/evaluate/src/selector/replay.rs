@@ -11,7 +11,6 @@ use dwcp_inference::gate::{Gate, Mode, Source};
 use dwcp_inference::selector::log::{TOLERANCE, relative_losses};
 
 use super::measure::{Chunk, MeasuredRun};
-use super::release_rule::ReleaseRule;
 
 /// The link rates, in Mbit/s. One core encodes.
 pub const RATES_MBIT_PER_S: [u64; RATES] = [10, 50, 100, 300, 1000, 2500];
@@ -83,14 +82,6 @@ pub fn selector(runs: &[MeasuredRun], forest: Option<&Arc<Forest>>, mut gate: Ga
         }
         decision.choice
     })
-}
-
-/// Replays the cost model of release 0.1.0, after it has learned from all the data once.
-pub fn release_rule(runs: &[MeasuredRun]) -> Vec<RunResult> {
-    let mut rule = ReleaseRule::new();
-    let mut choose = |step: &Step<'_>| rule.choose_and_learn(step.chunk, &step.resources);
-    replay(runs, &mut choose);
-    replay(runs, &mut choose)
 }
 
 /// For each rate, replays the single codec that turns out to have the lowest total cost.
