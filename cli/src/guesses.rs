@@ -25,8 +25,30 @@ pub(crate) fn tip(command: &Command, typed: &str) -> Option<String> {
         _ if is_id && command.find_subcommand("show").is_some() => {
             Some(format!("write `{path} show {typed}`"))
         }
-        _ => None,
+        _ => {
+            let meant = same_meaning(command, path, typed);
+            (!meant.is_empty()).then(|| format!("write `{}`", meant.join("` or `")))
+        }
     }
+}
+
+/// The flags or commands that do what other programs call `typed`. `path` is the full name of `command`.
+fn same_meaning(command: &Command, path: &str, typed: &str) -> Vec<String> {
+    let word = typed.strip_prefix("--").unwrap_or(typed);
+    let synonyms = SAME_MEANING.iter().filter(|group| group.contains(&word)).flat_map(|group| group.iter());
+    if typed.starts_with("--") {
+        let is_flag = |name: &str| command.get_arguments().any(|flag| flag.get_long() == Some(name));
+        return synonyms.filter(|name| is_flag(name)).map(|name| format!("--{name}")).collect();
+    }
+    let visible = || command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    let found = synonyms.filter(|name| visible().any(|subcommand| subcommand.get_name() == **name));
+    let meant: Vec<String> = found.map(|name| format!("{path} {name}")).collect();
+    if !meant.is_empty() {
+        return meant;
+    }
+    // The word may belong one level down, as `cancel` belongs to `transfers` and to `orders`.
+    let parents = visible().filter(|parent| parent.find_subcommand(typed).is_some());
+    parents.map(|parent| format!("{path} {} {typed}", parent.get_name())).collect()
 }
 
 struct Guess {
@@ -36,6 +58,21 @@ struct Guess {
     words: &'static str,
     tip: &'static str,
 }
+
+/// Words that different programs use for the same subcommand or flag.
+const SAME_MEANING: &[&[&str]] = &[
+    &["add", "create", "new"],
+    &["remove", "rm", "delete", "del", "unset", "revoke", "prune"],
+    &["list", "ls"],
+    &["send", "push", "put", "upload"],
+    &["fetch", "pull", "get", "download"],
+    &["cancel", "abort", "kill", "stop"],
+    &["show", "status", "info", "describe"],
+    &["transfers", "jobs"],
+    &["bwlimit", "bandwidth", "bandwidth-limit", "limit-rate", "rate-limit"],
+    &["streams", "parallel", "lanes"],
+    &["lines", "tail"],
+];
 
 const SYNC: &str = "`dwcp sync -a SRC DEST` copies files, locally or over ssh";
 const PAIR: &str =

@@ -1,11 +1,11 @@
 //! Runs the argument parser and improves on its errors. A listed value is accepted in any spelling that the
-//! configuration accepts, a suggestion is made only if it is related to what was typed, and the help is [`help`]'s.
+//! configuration accepts, a tip of [`guesses`] replaces clap's suggestion, and the help is [`help`]'s.
 use std::ffi::OsString;
 
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, Command, CommandFactory, Error, FromArgMatches, Parser};
-use dwcp_config::{choose, similar};
+use dwcp_config::{choose, nearest};
 use dwcp_rsync::SyncArguments;
 
 use crate::arguments::{Cli, Global, TemporaryNode};
@@ -49,7 +49,12 @@ pub(crate) fn find_command(names: &[String]) -> Result<Command, Error> {
         let Some(subcommand) = command.find_subcommand(name) else {
             let mut error = Error::new(ErrorKind::InvalidSubcommand).with_cmd(&command);
             error.insert(ContextKind::InvalidSubcommand, ContextValue::String(name.clone()));
-            return Err(with_suggestions(error, command));
+            // clap suggests a name only in an error of its own parser.
+            let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+            if let Some(near) = nearest(name, visible.map(Command::get_name)) {
+                error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(near.to_owned()));
+            }
+            return Err(with_tip(error, command));
         };
         command = subcommand.clone();
     }
@@ -66,8 +71,10 @@ pub(crate) fn help_request(page: StyledStr, flags: &[&str]) -> Error {
 
 fn improve(error: Error, arguments: &[OsString]) -> Error {
     // The words after an unknown subcommand do not select a command, as in `dwcp list peers`.
-    let unknown =
-        text(&error, ContextKind::InvalidSubcommand).filter(|_| error.kind() == ErrorKind::InvalidSubcommand);
+    let unknown = match error.kind() {
+        ErrorKind::InvalidSubcommand => text(&error, ContextKind::InvalidSubcommand),
+        _ => None,
+    };
     let end = unknown.and_then(|unknown| arguments.iter().position(|word| word == unknown));
     let command = innermost(&arguments[..end.unwrap_or(arguments.len())]);
     let asks_for_all = arguments.iter().any(|word| word == "--help");
@@ -78,7 +85,7 @@ fn improve(error: Error, arguments: &[OsString]) -> Error {
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             return help_page(help::summary(&command), &[]);
         }
-        _ => with_suggestions(error, command),
+        _ => with_tip(error, command),
     };
     if let Some(ContextValue::StyledStr(usage)) = error.get(ContextKind::Usage) {
         error.insert(ContextKind::Usage, ContextValue::StyledStr(as_typed(usage, arguments)));
@@ -89,10 +96,11 @@ fn improve(error: Error, arguments: &[OsString]) -> Error {
 /// Spells the command in `text` as the arguments do, so that the usage of `dwcp diff` does not say `dwcp check`.
 pub(crate) fn as_typed(text: &StyledStr, arguments: &[OsString]) -> StyledStr {
     let command = innermost(arguments);
-    let alias = command.get_all_aliases().find(|alias| arguments.iter().any(|word| word == alias));
-    let Some(alias) = alias.filter(|_| arguments.iter().all(|word| word != command.get_name())) else {
+    let is_typed = |name: &str| arguments.iter().any(|word| word == name);
+    if is_typed(command.get_name()) {
         return text.clone();
-    };
+    }
+    let Some(alias) = command.get_all_aliases().find(|alias| is_typed(alias)) else { return text.clone() };
     let path = command.get_bin_name().unwrap_or_default();
     let typed = format!("{}{alias}", path.trim_end_matches(command.get_name()));
     text.ansi().to_string().replace(path, &typed).into()
@@ -100,7 +108,10 @@ pub(crate) fn as_typed(text: &StyledStr, arguments: &[OsString]) -> StyledStr {
 
 /// The arguments with the refused value in its listed spelling, such as `high` for `HIGH`.
 fn respell(arguments: &[OsString], error: &Error) -> Option<Vec<OsString>> {
-    let typed = text(error, ContextKind::InvalidValue).filter(|_| error.kind() == ErrorKind::InvalidValue)?;
+    if error.kind() != ErrorKind::InvalidValue {
+        return None;
+    }
+    let typed = text(error, ContextKind::InvalidValue)?;
     let listed = choose(typed, &valid_values(error))?;
     let replaced = |index: usize| {
         let parts = arguments[index].to_str()?.split_inclusive(['=', ',']);
@@ -120,65 +131,24 @@ fn respell(arguments: &[OsString], error: &Error) -> Option<Vec<OsString>> {
     (1..arguments.len()).filter_map(replaced).find(is_fixed)
 }
 
-/// Replaces clap's suggestions, which rest on shared letters: it offers `--credentials` for `--partial`.
-fn with_suggestions(mut error: Error, mut command: Command) -> Error {
-    let (kind, suggestions) = match error.kind() {
-        ErrorKind::UnknownArgument => {
-            let typed = text(&error, ContextKind::InvalidArg).unwrap_or_default().to_owned();
-            // The tip to put `--` first helps only with a negative number.
-            if typed.parse::<f64>().is_err() {
-                error.remove(ContextKind::Suggested);
-            }
-            // clap has added its own suggestion to the usage line.
-            error.insert(ContextKind::Usage, ContextValue::StyledStr(command.render_usage()));
-            (ContextKind::SuggestedArg, similar_flags(&command, &typed))
-        }
-        ErrorKind::InvalidSubcommand => {
-            let typed = text(&error, ContextKind::InvalidSubcommand).unwrap_or_default();
-            (ContextKind::SuggestedSubcommand, similar_subcommands(&command, typed))
-        }
-        ErrorKind::InvalidValue => {
-            let typed = text(&error, ContextKind::InvalidValue).unwrap_or_default();
-            let values = similar(typed, valid_values(&error));
-            (ContextKind::SuggestedValue, values.into_iter().map(str::to_owned).collect())
-        }
+/// Replaces clap's suggestion, which rests on the spelling, if there is a tip for the meaning of the unknown word.
+fn with_tip(mut error: Error, mut command: Command) -> Error {
+    let (typed, suggestion) = match error.kind() {
+        ErrorKind::UnknownArgument => (ContextKind::InvalidArg, ContextKind::SuggestedArg),
+        ErrorKind::InvalidSubcommand => (ContextKind::InvalidSubcommand, ContextKind::SuggestedSubcommand),
         _ => return error,
     };
-    error.remove(kind);
-    let typed = text(&error, ContextKind::InvalidSubcommand).or(text(&error, ContextKind::InvalidArg));
-    let is_value = error.kind() == ErrorKind::InvalidValue;
-    if let Some(tip) = typed.filter(|_| !is_value).and_then(|typed| guesses::tip(&command, typed)) {
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-    } else if !suggestions.is_empty() {
-        error.insert(kind, ContextValue::Strings(suggestions));
+    let typed = text(&error, typed).unwrap_or_default().to_owned();
+    // clap's tip to put `--` first helps only with a negative number.
+    if typed.parse::<f64>().is_err() {
+        error.remove(ContextKind::Suggested);
     }
+    let Some(tip) = guesses::tip(&command, &typed) else { return error };
+    error.remove(suggestion);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    // clap has added its own suggestion to the usage line.
+    error.insert(ContextKind::Usage, ContextValue::StyledStr(command.render_usage()));
     error
-}
-
-fn similar_flags(command: &Command, typed: &str) -> Vec<String> {
-    let Some(name) = typed.strip_prefix("--") else { return Vec::new() };
-    let visible = command.get_arguments().filter(|argument| !argument.is_hide_set());
-    let flags: Vec<&str> = visible.filter_map(clap::Arg::get_long_and_visible_aliases).flatten().collect();
-    related(name, &flags).into_iter().map(|flag| format!("--{flag}")).collect()
-}
-
-fn similar_subcommands(command: &Command, typed: &str) -> Vec<String> {
-    let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
-    let names: Vec<&str> = visible.map(Command::get_name).collect();
-    let suggestions = related(typed, &names);
-    if !suggestions.is_empty() {
-        return suggestions.into_iter().map(str::to_owned).collect();
-    }
-    // The word may belong one level down, as `cancel` belongs to `transfers` and to `orders`.
-    let parents = command.get_subcommands().filter(|parent| parent.find_subcommand(typed).is_some());
-    parents.map(|parent| format!("{} {typed}", parent.get_name())).collect()
-}
-
-/// The names with the same meaning as `typed`, otherwise those with a similar spelling.
-fn related<'a>(typed: &str, names: &[&'a str]) -> Vec<&'a str> {
-    let group = SAME_MEANING.iter().filter(|group| group.contains(&typed)).flat_map(|group| group.iter());
-    let same: Vec<&str> = group.filter_map(|word| names.iter().copied().find(|name| name == word)).collect();
-    if same.is_empty() { similar(typed, names.iter().copied()) } else { same }
 }
 
 /// The last subcommand that the arguments name.
@@ -202,21 +172,6 @@ fn valid_values(error: &Error) -> Vec<&str> {
         _ => Vec::new(),
     }
 }
-
-/// Words that different programs use for the same subcommand or flag.
-const SAME_MEANING: &[&[&str]] = &[
-    &["add", "create", "new"],
-    &["remove", "rm", "delete", "del", "unset", "revoke", "prune"],
-    &["list", "ls"],
-    &["send", "push", "put", "upload"],
-    &["fetch", "pull", "get", "download"],
-    &["cancel", "abort", "kill", "stop"],
-    &["show", "status", "info", "describe"],
-    &["transfers", "jobs"],
-    &["bwlimit", "bandwidth", "bandwidth-limit", "limit-rate", "rate-limit"],
-    &["streams", "parallel", "lanes"],
-    &["lines", "tail"],
-];
 
 #[cfg(test)]
 mod tests {
@@ -304,19 +259,18 @@ mod tests {
     }
 
     #[test]
-    fn suggestions_are_related_to_the_input() {
+    fn an_unknown_word_gets_one_tip() {
         for (line, expected) in [
-            ("status --partial", None),
             ("status --wacth", Some("'--watch'")),
             ("rebalance --dry", Some("'--dry-run'")),
-            ("send a b:c --limit-rate 1M", Some("'--bwlimit'")),
+            ("send a b:c --limit-rate 1M", Some("write `--bwlimit`")),
             ("send a b:c --skip_unchanged", Some("'--skip-unchanged'")),
             ("send a b:c -9x", Some("-- -9")),
             ("send a b:c -Z", None),
-            ("reticulate", None),
+            ("xyzzy", None),
             ("stauts", Some("'status'")),
-            ("cancel 7", Some("'transfers cancel', 'orders cancel'")),
-            ("peers rm b", Some("'remove'")),
+            ("cancel 7", Some("write `dwcp transfers cancel` or `dwcp orders cancel`")),
+            ("peers rm b", Some("write `dwcp peers remove`")),
             ("priority 7 hihg", Some("'high'")),
             ("cp a b", Some("`dwcp sync -a SRC DEST`")),
             ("-av a host:b", Some("`dwcp sync -a SRC DEST`")),
@@ -327,17 +281,14 @@ mod tests {
             ("stop", Some("`systemctl stop dwcp`")),
             ("list peers", Some("the noun comes first")),
             ("orders 7", Some("`dwcp orders show 7`")),
-            ("transfers stop 7", Some("'cancel'")),
-            ("transfers status 7", Some("'show'")),
+            ("transfers stop 7", Some("write `dwcp transfers cancel`")),
+            ("transfers status 7", Some("write `dwcp transfers show`")),
             ("cluster members", Some("`dwcp cluster list`")),
         ] {
             let message = parsed(line).unwrap_err();
             let tips: Vec<&str> = message.lines().filter(|line| line.contains("tip:")).collect();
             assert_eq!(tips.len(), usize::from(expected.is_some()), "{line}: {message}");
-            assert!(
-                message.contains(expected.unwrap_or_default()) && !message.contains("--credentials"),
-                "{message}"
-            );
+            assert!(message.contains(expected.unwrap_or_default()), "{message}");
         }
     }
 }

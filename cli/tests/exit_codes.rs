@@ -19,7 +19,7 @@ fn usage_is_2() {
         assert_eq!(ran.code, 2, "{arguments:?} {}", ran.stderr);
         assert_eq!(ran.stdout, "");
     }
-    assert!(run(&["statsu"]).stderr.contains("a similar subcommand exists: 'status'"));
+    assert!(run(&["statsu"]).stderr.contains("some similar subcommands exist: 'status', 'stats'"));
 }
 
 #[test]

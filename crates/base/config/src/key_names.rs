@@ -1,7 +1,6 @@
 //! Interprets names that are not in the table of configuration keys: list entries, and unknown keys.
 use crate::keys::{KEYS, LISTS};
-use crate::suggest::fold;
-use crate::suggest::similar;
+use crate::suggest::{fold, nearest};
 
 /// The list and entry name of an entry's key, or `None` for any other key.
 #[must_use]
@@ -33,17 +32,13 @@ pub(crate) fn unknown(prefix: &str, word: &str) -> String {
 /// wrong section.
 #[must_use]
 pub fn similar_keys(prefix: &str, word: &str) -> Vec<String> {
-    let mut found = vec![prefix.to_owned()];
-    for component in word.split_terminator('.') {
-        let correct = |section: &String| {
-            let names = KEYS.iter().map(|key| key.name).chain(LISTS);
-            let below = names.filter_map(|name| name.strip_prefix(section.as_str())?.split('.').next());
-            similar(component, below).into_iter().map(|near| format!("{section}{near}.")).collect::<Vec<_>>()
-        };
-        found = found.iter().flat_map(correct).collect();
-    }
-    if !found.is_empty() {
-        return found.iter().map(|name| name.trim_end_matches('.').to_owned()).collect();
+    let correct = |section: String, component| {
+        let names = KEYS.iter().map(|key| key.name).chain(LISTS);
+        let below = names.filter_map(|name| name.strip_prefix(section.as_str())?.split('.').next());
+        Some(format!("{section}{}.", nearest(component, below)?))
+    };
+    if let Some(name) = word.split_terminator('.').try_fold(prefix.to_owned(), correct) {
+        return vec![name.trim_end_matches('.').to_owned()];
     }
     let (whole, leaf) = (fold(&format!("{prefix}{word}").replace('.', "")), fold(last_component(word)));
     let keys = KEYS.iter().map(|key| key.name);

@@ -78,7 +78,7 @@ pub use resources::Resources;
 pub use rollout::{Rollout, Webhook, parse_step};
 pub use schedule::{Schedule, WeekTime, portable_schedule, week_time};
 pub use secrets::{MASK, Secret, mask_passwords, mask_secret_settings};
-pub use suggest::{nearest, similar};
+pub use suggest::nearest;
 pub use tracing::{Fraction, HttpUrl, Tracing};
 pub use traffic_match::{Protocol, Selector, Selectors};
 pub use tunnels::{Tunnel, TunnelAllow, Tunnels};

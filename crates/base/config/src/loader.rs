@@ -17,7 +17,7 @@ use crate::loaded::{Loaded, Origin};
 use crate::model::Config;
 use crate::overrides::Overrides;
 use crate::secrets::shorten;
-use crate::suggest::similar;
+use crate::suggest::nearest;
 use crate::validate::check;
 use crate::yaml::{self, Content, Entry, Node, ParseError, Position, START};
 
@@ -451,7 +451,7 @@ fn is_below(key: &str, section: &str) -> bool {
 }
 
 pub(crate) fn unknown_among<'a>(word: &str, names: impl Iterator<Item = &'a str> + Clone) -> String {
-    match similar(word, names.clone()).first() {
+    match nearest(word, names.clone()) {
         Some(near) => format!("unknown key, did you mean `{near}`?"),
         None => format!("unknown key, expected one of {}", names.collect::<Vec<_>>().join(", ")),
     }

@@ -1,4 +1,4 @@
-//! "Did you mean" suggestions for unknown keys, flags and peer names. The search is linear, so it suits only short lists.
+//! "Did you mean" suggestions for unknown keys and names. The search is linear, so it suits only short lists.
 
 /// The candidate closest to `word`, or `None` if no candidate is close enough to suggest a typo.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
@@ -11,33 +11,6 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
         .map(|(_, candidate)| candidate)
 }
 
-/// The names that `word` may be meant as, at most three: one with a typo, otherwise those that it abbreviates or whose
-/// words it shares, such as `read_timeout` for `timeout`.
-pub fn similar<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
-    let mut candidates: Vec<&str> = candidates.into_iter().collect();
-    candidates.dedup();
-    let folded = fold(word);
-    let respelled = candidates.iter().copied().find(|candidate| fold(candidate) == folded);
-    // Two names that differ in more than two letters are usually two different words.
-    let typo = nearest(word, candidates.iter().copied()).filter(|near| distance(word, near) <= 2);
-    if let Some(near) = respelled.or(typo) {
-        return vec![near];
-    }
-    let typed = words(word);
-    candidates.retain(|candidate| {
-        let known = words(candidate);
-        let is_abbreviated = folded.len() >= 3 && fold(candidate).starts_with(&folded);
-        is_abbreviated || !typed.is_empty() && typed.iter().all(|word| known.contains(word))
-    });
-    if candidates.len() > SIMILAR_MAX { Vec::new() } else { candidates }
-}
-
-/// The words of a name, without the endings that distinguish `enable` from `enabled` and `peer` from `peers`.
-fn words(name: &str) -> Vec<String> {
-    let words = name.split(['_', '-']).filter(|word| !word.is_empty());
-    words.map(|word| word.to_lowercase().trim_end_matches(['d', 's']).to_owned()).collect()
-}
-
 /// The optimal string alignment distance, ignoring case. Words are truncated to [`WORD_MAX`] characters to bound the
 /// cost.
 fn distance(a: &str, b: &str) -> usize {
@@ -45,9 +18,9 @@ fn distance(a: &str, b: &str) -> usize {
     strsim::osa_distance(&normalize(a), &normalize(b))
 }
 
-const SIMILAR_MAX: usize = 3;
 const WORD_MAX: usize = 96;
-const DISTANCE_MAX: usize = 4;
+/// Two names that differ in more letters are usually two different words.
+const DISTANCE_MAX: usize = 2;
 
 /// Lower case, without separators.
 pub(crate) fn fold(text: &str) -> String {
