@@ -5,7 +5,7 @@ use crate::units;
 /// Parses the limit of an order, which must have its units.
 pub(crate) fn parse_with_units(limit: &str) -> Result<String, String> {
     limit.parse::<dwcp_config::Schedule>()?;
-    match entries(limit).into_iter().find_map(unitless) {
+    match entries(limit).iter().find_map(|entry| unitless(entry)) {
         Some(rate) => Err(format!("the rate {rate} needs a unit, as in 10Mbps or 10MB/s")),
         None => Ok(limit.to_owned()),
     }
@@ -43,12 +43,6 @@ fn in_both_units(bits_per_s: u64) -> String {
     format!("{} {unit} ({})", (bits_per_s as f64 / factor * 10.0).round() / 10.0, units::rate(bits_per_s / 8))
 }
 
-/// The limit as the daemon should store it: in a spelling that survives a rollback to version 0.1.0. An invalid limit is
-/// left for the daemon to refuse.
-pub(crate) fn portable(limit: &str) -> String {
-    dwcp_config::portable_schedule(limit).unwrap_or_else(|_| limit.to_owned())
-}
-
 /// The rate or schedule with every unit shown.
 pub(crate) fn with_units(limit: &str) -> String {
     let shown = |entry: &str| match unitless(entry) {
@@ -56,11 +50,11 @@ pub(crate) fn with_units(limit: &str) -> String {
         Some(_) => format!("{entry} bit/s"),
         None => entry.to_owned(),
     };
-    entries(limit).into_iter().map(shown).collect::<Vec<_>>().join(" ")
+    entries(limit).iter().map(|entry| shown(entry)).collect::<Vec<_>>().join(" ")
 }
 
-fn entries(limit: &str) -> Vec<&str> {
-    if limit.contains(':') { limit.split_ascii_whitespace().collect() } else { vec![limit.trim()] }
+fn entries(limit: &str) -> Vec<String> {
+    if limit.contains(':') { dwcp_config::schedule_entries(limit) } else { vec![limit.trim().to_owned()] }
 }
 
 /// The rate of an entry if it has no unit. 0 means no limit in any unit.
@@ -92,7 +86,7 @@ mod tests {
     fn explicit_units_mean_the_same_in_sync_and_send() {
         for unit in "bps kbps Mbps Gbps Mbit Mbit/s Mb/s B KB kB MB GB MB/s KiB MiB GiB MiB/s".split(' ') {
             let limit = format!("12{unit}");
-            let in_send = dwcp_config::parse_rate(&portable(&limit)).expect(unit);
+            let in_send = dwcp_config::parse_rate(&limit).expect(unit);
             assert_eq!(dwcp_config::parse_rate(&dwcp_rsync::bandwidth_limit(&limit)), Ok(in_send), "{unit}");
             assert_eq!(warning(&limit), None);
         }
@@ -117,6 +111,7 @@ mod tests {
     fn only_bare_numbers_get_a_unit() {
         assert_eq!(with_units("100000"), "100000 bit/s");
         assert_eq!(with_units("mon,tue@08:00,100000 18:00,0"), "mon,tue@08:00,100000 bit/s 18:00,0");
+        assert_eq!(with_units("08:00, 10 Mbps 18:00, 2M"), "08:00,10Mbps 18:00,2Mbit/s");
         for limit in ["", "0", "off", "10Mbps", "10 Mbps", "08:00,10Mbps 18:00,off"] {
             assert_eq!(with_units(limit), limit);
         }

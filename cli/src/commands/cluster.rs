@@ -116,7 +116,6 @@ pub(super) async fn settings(
         let place = format!("config/{key}");
         let answer = match value {
             Some(value) => {
-                let value = dwcp_config::portable(&key, &value);
                 client.put_cluster_value(&place, &ClusterPut { value, expected_version: None }).await
             }
             None => client.delete_cluster_value(&place).await,

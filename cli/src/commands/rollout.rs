@@ -40,8 +40,7 @@ pub(super) async fn run(context: &Context, command: Rollout) -> Result<Code, Cli
 
 fn request(arguments: RolloutStart) -> Result<RolloutRequest, CliError> {
     let mut request = RolloutRequest::default();
-    let portable = |(key, value): (String, String)| (key.clone(), dwcp_config::portable(&key, &value));
-    request.changes = arguments.changes.into_iter().map(portable).collect();
+    request.changes = arguments.changes.into_iter().collect();
     request.profile = Some(arguments.profile);
     request.steps = arguments.steps;
     request.automatic = (arguments.auto || arguments.manual).then_some(arguments.auto);

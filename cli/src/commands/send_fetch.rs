@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::remote_path::{Remote, local};
 use crate::view::DataplaneView;
-use crate::{bwlimit, deadline, output, progress, submission, sync};
+use crate::{deadline, output, progress, submission, sync};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
     let request = send_request(arguments)?;
@@ -162,7 +162,7 @@ fn resolve(job: &Job) -> Result<ResolvedOptions, CliError> {
     let mut resolved = job.rsync.resolve()?;
     resolved.options.streams = job.streams.unwrap_or(0);
     resolved.options.priority = job.priority;
-    resolved.options.bandwidth_limit = bwlimit::portable(&job.bwlimit);
+    resolved.options.bandwidth_limit.clone_from(&job.bwlimit);
     Ok(resolved)
 }
 

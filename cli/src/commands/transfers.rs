@@ -132,8 +132,7 @@ pub(super) async fn change(context: &Context, command: ChangeTransfer) -> Result
         }
         ChangeTransfer::Limit { id, limit } => {
             context.explain_limit(&limit);
-            let bandwidth_limit = Some(bwlimit::portable(&limit));
-            change_share(context, id, TransferChange { priority: None, bandwidth_limit }).await
+            change_share(context, id, TransferChange { priority: None, bandwidth_limit: Some(limit) }).await
         }
     }
 }
@@ -170,9 +169,11 @@ async fn change_share(context: &Context, id: TransferId, change: TransferChange)
 
 /// Describes the priority and bandwidth limit, such as `low priority, at most 10Mbps`.
 fn share(transfer: &Transfer) -> String {
-    let limit = match transfer.options.bandwidth_limit.trim() {
-        "" | "off" | "0" => "no limit of its own".to_owned(),
-        limit => format!("at most {}", plain(&bwlimit::with_units(limit))),
+    let limit = &transfer.options.bandwidth_limit;
+    let limit = if limit.parse() == Ok(dwcp_config::Schedule::default()) {
+        "no limit of its own".to_owned()
+    } else {
+        format!("at most {}", plain(&bwlimit::with_units(limit)))
     };
     format!("{} priority, {limit}", transfer.options.priority.name())
 }

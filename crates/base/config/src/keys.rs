@@ -73,7 +73,6 @@ pub struct Key<T: 'static> {
     pub(crate) stored: fn(&T) -> String,
     pub(crate) json: fn(&T) -> serde_json::Value,
     pub(crate) read: fn(&mut T, &Node, Range) -> Result<(), ParseError>,
-    pub(crate) is_portable: fn(&T, &str) -> bool,
 }
 
 impl<T> Key<T> {
@@ -129,7 +128,6 @@ macro_rules! keys {
                 target.$($field).+ = read_within(node, range, || <$target>::default().$($field).+)?;
                 Ok(())
             },
-            is_portable: |target, text| is_portable(&target.$($field).+, text),
         },)*]
     };
 }
@@ -248,7 +246,7 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "fleet.uplink" => fleet.uplink, Any, Reload, Public, "Capacity of this site's uplink that orders may plan with, in the format of `transport.bandwidth_limit`. It caps the measured capacity. Empty: only measurements are used. Like all `fleet` keys, it cannot be set for the whole cluster.";
     "fleet.downlink" => fleet.downlink, Any, Reload, Public, "Like `fleet.uplink`, for the downlink.";
     "fleet.data_address" => fleet.data_address, Any, Reload, Identifying, "`host:port` that other members dial for transfers. Empty: the host of this node's cluster address, with the port of `peer.listen`.";
-    "fleet.data_addresses" => fleet.data_addresses, Any, Reload, Identifying, "Up to 3 further addresses that other members dial for transfers; the default port is that of `peer.listen`. Members of release 0.3.0 use only `fleet.data_address`.";
+    "fleet.data_addresses" => fleet.data_addresses, Any, Reload, Identifying, "Up to 3 further addresses that other members dial for transfers; the default port is that of `peer.listen`.";
     "fleet.dial_out" => fleet.dial_out, Any, Reload, Public, "Publish no data address, because this node accepts no connections, for example behind NAT. Other members then ask it to dial them, or use a relay.";
     "fleet.relay" => fleet.relay, ZeroOr(1_000_000, 10_000_000_000_000), Reload, Public, "Relay connections between members that cannot reach each other, at this total rate in bits/s. The relay sees only ciphertext. 0: this node is not a relay.";
     "fleet.expect" => fleet.expect, Any, Reload, Identifying, "Public owner key of the cluster that may admit this node with `dwcp cluster join --address`, run on one of its members. Empty: this node joins only if the command is run here.";
@@ -333,10 +331,6 @@ pub const EXPORT_KEYS: &[Key<Export>] = keys! { Export;
 /// The top-level lists, which are not in [`KEYS`].
 pub(crate) const LISTS: [&str; 2] = ["peers", "exports"];
 
-fn is_portable<V: Value>(_: &V, text: &str) -> bool {
-    V::is_portable(text)
-}
-
 fn kind_of<V: Value>(_: &V, range: Range) -> String {
     match bounds::<V>(range) {
         Some(bounds) => format!("{}, {bounds}", V::kind()),
@@ -409,7 +403,6 @@ mod tests {
             let shown = format!("{refusal:?} {config:?} {} {}", key.text(&config), crate::effective(&config));
             assert!(!shown.contains("s3cret"), "{}: {shown}", key.name);
             assert_eq!(crate::parse(&crate::text(&config), "f.yaml").unwrap(), config);
-            assert_eq!(crate::portable(key.name, "https://s3cret.example/"), "https://s3cret.example/");
             key.read_text(&mut other, "https://s3cret.example/other").unwrap();
             assert_eq!(crate::changed(&config, &other).count(), 1);
         }

@@ -70,13 +70,13 @@ pub use model::{
     ExportPeers, Fairness, Guard, GuardMode, Hugepages, Identity, LaneCongestion, Level, LogLevel, Mode,
     Monitoring, Peer, Recovery, Security, State, StateBackend, Sync, Transport, Uplink, Workers,
 };
-pub use overrides::{Changes, OVERRIDES_NAME, Overrides, entry_keys, portable};
+pub use overrides::{Changes, OVERRIDES_NAME, Overrides, entry_keys};
 pub use postgres::{ClientCertificate, PostgresTls, PostgresUrl, RootCertificates, SslMode};
 pub use presets::{PRESETS, Preset};
 pub use reference::{Explained, changed, effective, explain, reference, text_of};
 pub use resources::Resources;
 pub use rollout::{Rollout, Webhook, parse_step};
-pub use schedule::{Schedule, WeekTime, portable_schedule, week_time};
+pub use schedule::{Schedule, WeekTime, schedule_entries, week_time};
 pub use secrets::{MASK, Secret, mask_passwords, mask_secret_settings};
 pub use suggest::nearest;
 pub use tracing::{Fraction, HttpUrl, Tracing};

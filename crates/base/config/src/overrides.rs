@@ -6,7 +6,6 @@ use std::fmt::Write;
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::key_names::{entry_of, unknown};
 use crate::keys::KEYS;
-use crate::model::Config;
 use crate::secrets::shorten;
 
 /// The file, in the state directory. Values that come from it have its path as their origin, without a line.
@@ -47,14 +46,14 @@ impl Overrides {
         Ok(Self(values))
     }
 
-    /// Returns a copy with the changes applied, aliases resolved and values made [`portable`]. The loader checks that the keys exist.
+    /// Returns a copy with the changes applied and aliases resolved. The loader checks that the keys exist.
     #[must_use]
     pub fn with(&self, changes: &Changes) -> Self {
         let mut values = self.0.clone();
         for (key, value) in changes {
             let name = crate::aliases::canonical(key).unwrap_or_else(|| key.clone());
             match value {
-                Some(value) => drop(values.insert(name, portable(key, value))),
+                Some(value) => drop(values.insert(name, value.clone())),
                 None => drop(values.remove(&name)),
             }
         }
@@ -107,21 +106,6 @@ impl Overrides {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
-    }
-}
-
-/// A value of the key `name` in a spelling that version 0.1.0 also reads, so that older cluster members accept it and a
-/// rollback still starts. An invalid value is returned as it is, for the loader to report.
-#[must_use]
-pub fn portable(name: &str, text: &str) -> String {
-    let name = crate::aliases::canonical(name).unwrap_or_else(|| name.to_owned());
-    let mut config = Config::default();
-    match KEYS.iter().find(|key| key.name == name) {
-        Some(key) if key.read_text(&mut config, text).is_ok() => {
-            // Members approve a change by its text, so a spelling that both versions read must stay as it is.
-            if (key.is_portable)(&config, text) { text.to_owned() } else { (key.stored)(&config) }
-        }
-        _ => text.to_owned(),
     }
 }
 

@@ -109,7 +109,7 @@ impl Value for Schedule {
             let limit = parse_limit(text)?;
             limit.map(|_| Entry { days: EVERY_DAY, minute_of_day: 0, limit }).into_iter().collect()
         } else {
-            let entries = split_entries(text);
+            let entries = schedule_entries(text);
             if entries.len() > ENTRIES_MAX {
                 return Err(format!("expected at most {ENTRIES_MAX} entries"));
             }
@@ -118,20 +118,6 @@ impl Value for Schedule {
         let timetable = Self { entries };
         timetable.check()?;
         Ok(timetable)
-    }
-
-    fn is_portable(text: &str) -> bool {
-        let is_limit = |limit: &str| {
-            limit == "off" || limit == "0" || Rate::is_portable(limit) && parse_limit(limit) != Ok(None)
-        };
-        let is_entry = |entry: &str| {
-            let (days, rest) = entry.split_once('@').unwrap_or(("mon", entry));
-            days.split([',', '-']).all(|day| day.len() == 3)
-                && rest
-                    .split_once(',')
-                    .is_some_and(|(time, limit)| parse_time(time).is_some() && is_limit(limit))
-        };
-        is_limit(text) || text.split_ascii_whitespace().all(is_entry)
     }
 
     fn show(&self) -> String {
@@ -151,17 +137,9 @@ impl std::str::FromStr for Schedule {
     }
 }
 
-/// The text of a valid rate or schedule in a spelling that version 0.1.0 also reads.
-///
-/// # Errors
-/// A message that describes the expected format.
-pub fn portable_schedule(text: &str) -> Result<String, String> {
-    let schedule = <Schedule as Value>::parse(text)?;
-    Ok(if Schedule::is_portable(text) { text.to_owned() } else { schedule.show() })
-}
-
 /// Splits a schedule at spaces, except those within an entry, as in `08:00, 10 Mbps`.
-fn split_entries(text: &str) -> Vec<String> {
+#[must_use]
+pub fn schedule_entries(text: &str) -> Vec<String> {
     let mut entries: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match entries.last_mut() {

@@ -184,20 +184,6 @@ pub(crate) fn expected(text: &str, what: &str) -> String {
     format!("expected {what}{advice}")
 }
 
-/// Whether version 0.1.0 reads this size or rate, given that this version does.
-pub(crate) fn has_released_unit(text: &str, units: &[&str]) -> bool {
-    let unit = text.trim().trim_start_matches(|c: char| c.is_ascii_digit() || "._".contains(c)).trim();
-    unit.is_empty() || units.contains(&unit)
-}
-
-/// The units of version 0.1.0.
-pub(crate) const RELEASED_SIZE_UNITS: [&str; 10] =
-    ["TiB", "GiB", "MiB", "KiB", "TB", "GB", "MB", "KB", "kB", "B"];
-pub(crate) const RELEASED_RATE_UNITS: [&str; 16] = [
-    "Gbit/s", "Mbit/s", "kbit/s", "Gbps", "Mbps", "Kbps", "kbps", "bps", "GiB/s", "MiB/s", "KiB/s", "GB/s",
-    "MB/s", "KB/s", "kB/s", "B/s",
-];
-
 /// Each unit of time in milliseconds, and its names.
 const TIME_UNITS: [(u64, &[&str]); 7] = [
     (1, &["ms", "msec", "msecs", "millisecond", "milliseconds"]),

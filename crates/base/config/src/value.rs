@@ -8,8 +8,7 @@ use crate::address::parse_listen;
 use crate::choice::parse_bool;
 use crate::secrets::shorten;
 use crate::units::{
-    ByteSize, DAY_MS, RELEASED_RATE_UNITS, RELEASED_SIZE_UNITS, Rate, expected, has_released_unit,
-    parse_duration, parse_rate, parse_size, parse_whole, show_duration,
+    ByteSize, DAY_MS, Rate, expected, parse_duration, parse_rate, parse_size, parse_whole, show_duration,
 };
 use crate::yaml::{Content, Node, ParseError};
 
@@ -58,11 +57,6 @@ pub(crate) trait Value: Sized {
     /// Like [`Value::read`], for a type that takes missing parts from the key's default.
     fn read_with_default(node: &Node, _default: fn() -> Self) -> Result<Self, ParseError> {
         Self::read(node)
-    }
-
-    /// Whether version 0.1.0 is known to read this valid text, although it is not the canonical one.
-    fn is_portable(_text: &str) -> bool {
-        false
     }
 
     /// The value in the unit of its range, if the type supports ranges.
@@ -163,9 +157,6 @@ impl Value for f64 {
     fn parse(text: &str) -> Result<Self, String> {
         text.parse().ok().filter(|value: &f64| value.is_finite()).ok_or_else(|| expected(text, "a number"))
     }
-    fn is_portable(text: &str) -> bool {
-        Self::parse(text).is_ok()
-    }
     fn show(&self) -> String {
         self.to_string()
     }
@@ -216,12 +207,6 @@ impl Value for Duration {
     fn parse(text: &str) -> Result<Self, String> {
         parse_duration(text)
     }
-    fn is_portable(text: &str) -> bool {
-        let mut units = text.split(|c: char| c.is_ascii_digit() || c == '.');
-        text == "0"
-            || text.ends_with(char::is_alphabetic)
-                && units.all(|unit| ["", "ms", "s", "m", "h", "d"].contains(&unit))
-    }
     fn show(&self) -> String {
         show_duration(*self)
     }
@@ -243,9 +228,6 @@ impl Value for Vec<Duration> {
     fn parse(text: &str) -> Result<Self, String> {
         text.split(',').take(LIST_MAX).map(|item| parse_duration(item.trim())).collect()
     }
-    fn is_portable(text: &str) -> bool {
-        text.split(',').all(|item| Duration::is_portable(item.trim()))
-    }
     fn show(&self) -> String {
         self.iter().map(|item| show_duration(*item)).collect::<Vec<_>>().join(",")
     }
@@ -260,9 +242,6 @@ impl Value for ByteSize {
     }
     fn parse(text: &str) -> Result<Self, String> {
         parse_size(text)
-    }
-    fn is_portable(text: &str) -> bool {
-        has_released_unit(text, &RELEASED_SIZE_UNITS)
     }
     fn show(&self) -> String {
         self.to_string()
@@ -284,9 +263,6 @@ impl Value for Rate {
     }
     fn parse(text: &str) -> Result<Self, String> {
         parse_rate(text)
-    }
-    fn is_portable(text: &str) -> bool {
-        has_released_unit(text, &RELEASED_RATE_UNITS)
     }
     fn show(&self) -> String {
         self.to_string()

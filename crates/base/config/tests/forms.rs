@@ -2,7 +2,7 @@
 //! the cause.
 use std::time::Duration;
 
-use dwcp_config::{Changes, Config, KEYS, Layer, LocalClock, Overrides, load, load_with, parse, portable};
+use dwcp_config::{Changes, Config, KEYS, Layer, LocalClock, Overrides, load, load_with, parse};
 
 fn text(config: &Config, name: &str) -> String {
     KEYS.iter().find(|key| key.name == name).unwrap().text(config)
@@ -91,7 +91,8 @@ fn every_boolean_and_word_key_ignores_case() {
     for key in KEYS {
         let (kind, default) = (dwcp_config::explain(key.name).unwrap().kind, key.text(&defaults));
         if kind == "true or false" || kind.split(" | ").any(|word| word == default) {
-            assert_eq!(portable(key.name, &default.to_uppercase()), default, "{}", key.name);
+            let config = parse(&format!("{}: {}\n", key.name, default.to_uppercase()), "f.yaml");
+            assert_eq!(text(&config.expect(key.name), key.name), default, "{}", key.name);
             checked += 1;
         }
     }
@@ -125,22 +126,10 @@ fn ambiguous_forms_are_refused_with_the_cause() {
 }
 
 #[test]
-fn stored_values_are_respelled_only_if_the_first_release_cannot_read_them() {
-    for (name, typed, stored) in [
-        ("hde.enabled", "no", "false"),
-        ("transport.read_timeout", "60s", "60s"),
-        ("transport.read_timeout", "60 sec", "1m"),
-        ("transport.pacing_rate", "125MB/s", "125MB/s"),
-        ("transport.pacing_rate", "1G", "1Gbps"),
-        ("transport.pacing_rate", "off", "0"),
-        ("transport.send_buffer_size", "4M", "4MiB"),
-        ("transport.bandwidth_limit", "mon-fri@08:00,1MB/s 18:00,off", "mon-fri@08:00,1MB/s 18:00,off"),
-        ("transport.bandwidth_limit", "Mon-08:00,8Mbps", "mon@08:00,8Mbps"),
-        ("compression.level", "high", "high"),
-        ("mode", "nonsense", "nonsense"),
-    ] {
-        assert_eq!(portable(name, typed), stored, "{name}");
-    }
+fn an_override_is_stored_as_it_was_typed() {
+    let changes = Changes::from([("hde.enabled".to_owned(), Some("no".to_owned()))]);
+    let stored = Overrides::parse(&Overrides::default().with(&changes).text(), "overrides.yaml").unwrap();
+    assert_eq!(Vec::from_iter(stored.iter()), [("compression.enabled", "no")]);
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! The keys that give a node several paths: uplinks, and the further addresses of peers and members.
-use dwcp_config::{effective, is_shareable_key, parse, portable, text};
+use dwcp_config::{Changes, KEYS, Layer, Overrides, effective, is_shareable_key, load_with, parse, text};
 
 fn peer(keys: &str) -> String {
     format!("peers: [{{name: b, identity: 'sha256:{}', {keys}}}]\n", "ab".repeat(32))
@@ -29,13 +29,15 @@ fn addresses_and_uplinks_are_completed_and_round_trip() {
 
 #[test]
 fn lists_can_be_set_by_command_but_only_for_one_node() {
-    for (key, typed, stored) in [
+    for (key, typed, expected) in [
         ("transport.uplinks", "wan0,wan1", "{interface: wan0}, {interface: wan1}"),
         ("transport.uplinks", "[{interface: wan0, standby: on}]", "{interface: wan0, standby: true}"),
         ("transport.uplinks", "[]", ""),
-        ("fleet.data_addresses", "[a:1, b]", "a:1,b"),
+        ("fleet.data_addresses", "[a:1, b]", "a:1,b:9000"),
     ] {
-        assert_eq!(portable(key, typed), stored);
+        let values = Overrides::default().with(&Changes::from([(key.to_owned(), Some(typed.to_owned()))]));
+        let config = load_with(None, &[Layer { values: &values, name: "set" }], []).unwrap().config;
+        assert_eq!(KEYS.iter().find(|known| known.name == key).unwrap().text(&config), expected);
         assert!(!is_shareable_key(key));
     }
 }

@@ -24,9 +24,6 @@ impl Value for Level {
         };
         Ok(Self(level))
     }
-    fn is_portable(text: &str) -> bool {
-        ["fast", "balanced", "high", "max"].contains(&text)
-    }
     fn show(&self) -> String {
         self.0.to_string()
     }
