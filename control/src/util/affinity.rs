@@ -37,7 +37,10 @@ impl Cores {
     /// Updates the affinity, given the workers' CPUs and their total CPU time. The CPUs may change after a restart.
     pub(crate) fn handle_workers(&mut self, now: Duration, workers: Vec<usize>, cpu_time: Duration) {
         let avoided = if self.activity.is_busy(now, cpu_time) { workers } else { Vec::new() };
-        let Some(topology) = self.topology.as_ref().filter(|_| avoided != self.avoided) else { return };
+        if avoided == self.avoided {
+            return;
+        }
+        let Some(topology) = &self.topology else { return };
         let cores = topology.unused_cores(&avoided);
         self.avoided = avoided;
         match set_affinity(&cores) {

@@ -73,7 +73,7 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
     let may_have_port = text
         .rsplit_once(':')
         .is_some_and(|(host, port)| host.parse::<Ipv6Addr>().is_ok() && port.parse::<u16>().is_ok());
-    text.parse().ok().filter(|_| !may_have_port)
+    if may_have_port { None } else { text.parse().ok() }
 }
 
 pub(crate) fn unbracketed(text: &str) -> Option<&str> {

@@ -15,7 +15,7 @@ impl Transport {
     /// The rate limit that applies to `uplink` at `time`.
     #[must_use]
     pub fn uplink_limit(&self, uplink: &Uplink, time: WeekTime) -> Option<Rate> {
-        uplink.bandwidth_limit.limit_at(time).filter(|_| self.enable_pacing)
+        if self.enable_pacing { uplink.bandwidth_limit.limit_at(time) } else { None }
     }
 }
 

@@ -22,7 +22,10 @@ pub(crate) fn instead(variable: &str, config: &Config) -> Option<String> {
 /// The variable that a misspelled `DWCP_…` name was probably meant to be. Other names with that prefix are ignored,
 /// because container runtimes derive variables such as `DWCP_SERVICE_HOST` from the name of a service.
 fn intended(variable: &str) -> Option<String> {
-    let name = variable.strip_prefix("DWCP_").filter(|_| !KNOWN.contains(&variable))?;
+    if KNOWN.contains(&variable) {
+        return None;
+    }
+    let name = variable.strip_prefix("DWCP_")?;
     let words = name.to_lowercase().replace("__", "_");
     let is_whole = |key: &&str| key.replace('.', "_") == words;
     let is_leaf = |key: &&str| key.rsplit('.').next() == Some(words.as_str());

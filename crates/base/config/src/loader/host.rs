@@ -30,7 +30,9 @@ impl Loader {
         let security = &self.config.security;
         let needed = [&security.certificate_file, &security.key_file, &security.ca_file];
         let missing = needed.into_iter().find(|file| matches!(file.try_exists(), Ok(false)));
-        if let Some(file) = missing.filter(|_| security.enable_mtls) {
+        if security.enable_mtls
+            && let Some(file) = missing
+        {
             let message = format!("HTTPS is not served until {} exists", file.display());
             self.warn_about(ENABLE_MTLS, message);
         }

@@ -50,7 +50,7 @@ impl Epoll {
     /// resumes the operations that became ready.
     pub(super) fn turn(&mut self, table: &mut OpTable, sleep: Option<Duration>) -> Result<(), TurnError> {
         self.perform(table);
-        let sleep = sleep.filter(|_| !table.has_ready() && !table.has_requests());
+        let sleep = if table.has_ready() || table.has_requests() { None } else { sleep };
         table.counters.submissions += 1;
         let count = match self.epoll.wait(&mut self.events, timeout(sleep)) {
             Ok(count) => count,

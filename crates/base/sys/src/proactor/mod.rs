@@ -346,7 +346,7 @@ impl Proactor {
     pub fn turn(&mut self, wait: Wait, out: &mut Vec<Completion>) -> Result<(), TurnError> {
         let deadline = Deadline::new(wait);
         loop {
-            let sleep = deadline.remaining().filter(|_| !self.table.has_ready());
+            let sleep = if self.table.has_ready() { None } else { deadline.remaining() };
             let result = self.drive(sleep);
             self.close_removed();
             result?;
@@ -362,14 +362,14 @@ impl Proactor {
     /// Runs the backend once, and records in the waker's state whether it sleeps.
     fn drive(&mut self, sleep: Option<Duration>) -> Result<(), TurnError> {
         let due = self.pairs.turn(&mut self.table, sleep.is_some());
-        let sleep = sleep.filter(|_| !self.table.has_ready());
+        let sleep = if self.table.has_ready() { None } else { sleep };
         let sleep = sleep.map(|sleep| due.map_or(sleep, |due| due.min(sleep)));
         let attention = self.waker.wake_state();
         let asleep = sleep.is_some() && attention.fall_asleep();
         if sleep.is_some() && !asleep {
             self.table.woken = true;
         }
-        let sleep = sleep.filter(|_| asleep);
+        let sleep = if asleep { sleep } else { None };
         let result = match &mut self.driver {
             Driver::Uring(uring) => uring.turn(&mut self.table, sleep),
             Driver::Epoll(epoll) => epoll.turn(&mut self.table, sleep),

@@ -254,7 +254,10 @@ impl Stream {
 
     /// Arms the completion queue. Returns true if it was not armed before.
     fn arm(&mut self, table: &mut OpTable) -> bool {
-        let Some(queue) = self.queue.as_mut().filter(|_| !self.armed) else { return false };
+        if self.armed {
+            return false;
+        }
+        let Some(queue) = &mut self.queue else { return false };
         match queue.verbs.arm() {
             Ok(()) => self.armed = true,
             Err(errno) => self.fail(table, format!("cannot arm the completion queue: {}", errno.desc())),

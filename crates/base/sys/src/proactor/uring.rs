@@ -108,8 +108,11 @@ impl Uring {
     /// `sleep` (`None`: no wait).
     pub(super) fn turn(&mut self, table: &mut OpTable, sleep: Option<Duration>) -> Result<(), TurnError> {
         self.prepare(table)?;
-        let sleep = sleep.filter(|_| self.ring.completion().is_empty());
-        let sleep = sleep.filter(|_| !table.has_ready() && !table.has_requests());
+        let may_sleep = sleep.is_some()
+            && self.ring.completion().is_empty()
+            && !table.has_ready()
+            && !table.has_requests();
+        let sleep = if may_sleep { sleep } else { None };
         let entered = self.enter(table, sleep);
         self.reap(table);
         match entered {

@@ -24,8 +24,10 @@ pub fn inherited() -> Vec<(String, OwnedFd)> {
 }
 
 fn promised(pid: &str, count: &str, own: u32) -> RawFd {
-    let is_ours = pid.parse() == Ok(own);
-    count.parse().ok().filter(|_| is_ours).unwrap_or(0).clamp(0, super::KEPT_MAX as RawFd)
+    if pid.parse() != Ok(own) {
+        return 0;
+    }
+    count.parse().unwrap_or(0).clamp(0, super::KEPT_MAX as RawFd)
 }
 
 fn take(number: RawFd) -> Option<OwnedFd> {

@@ -159,8 +159,9 @@ fn log_uniform(range: Range<f64>, rng: &mut StdRng) -> f64 {
 /// The time that a request takes if it has its links to itself, up to [`ALLOWED_MAX_S`].
 fn time_alone_s(request: &Request, scenario: &Scenario) -> f64 {
     let sender = &scenario.senders[request.sender];
-    let shared = scenario.shared_link.iter().filter(|_| !sender.is_apart).map(|link| &link.capacity);
-    let links = shared.chain([&sender.uplink, &sender.paths[request.path]]);
+    let shared = if sender.is_apart { None } else { scenario.shared_link.as_ref() };
+    let links =
+        shared.map(|link| &link.capacity).into_iter().chain([&sender.uplink, &sender.paths[request.path]]);
     let mut now_s = request.at_s;
     let mut left = request.bytes * request.compression.ratio;
     for step in (request.at_s / STEP_S) as usize..((request.at_s + ALLOWED_MAX_S) / STEP_S) as usize {

@@ -71,14 +71,17 @@ pub fn score(runs: &[MeasuredRun], model: &Model, prior: Prior, seed: u64) -> Ve
                     ("within_5_percent", total.within_5_percent()),
                     ("regret", total.regret()),
                 ]),
-                gain: Gain::bootstrap("regret", &gains, seed).filter(|_| *name != "heuristic"),
+                gain: if *name == "heuristic" { None } else { Gain::bootstrap("regret", &gains, seed) },
             }
         });
         Set { name: family.unwrap_or("all").to_owned(), items: members.len(), rows: rows.collect() }
     };
     let families: BTreeSet<&str> = runs.iter().map(|run| run.family.as_str()).collect();
-    let parts = families.iter().copied().filter(|_| families.len() > 1).map(Some);
-    [None].into_iter().chain(parts).map(set).collect()
+    let mut sets = vec![set(None)];
+    if families.len() > 1 {
+        sets.extend(families.into_iter().map(|family| set(Some(family))));
+    }
+    sets
 }
 
 #[cfg(test)]

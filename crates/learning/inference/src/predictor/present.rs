@@ -74,12 +74,15 @@ impl Present {
 
     /// The capacity, unless it is too old to say more than the bins do.
     pub(super) fn capacity(&self, now_s: f64, settings: &Settings) -> Option<Measured> {
+        if !self.is_finer_than_bins {
+            return None;
+        }
         let run = self.capacity.as_ref().filter(|run| (now_s - run.at_s).abs() <= AGE_MAX_S)?;
-        run.measured(settings).filter(|_| self.is_finer_than_bins)
+        run.measured(settings)
     }
 
     pub(super) fn lower_bound(&self) -> Option<Measured> {
-        self.best_bound.filter(|_| self.is_finer_than_bins)
+        if self.is_finer_than_bins { self.best_bound } else { None }
     }
 }
 

@@ -66,7 +66,10 @@ impl Scores {
         }
         let (mut relative, mut loss, mut last_value_loss, mut covered) = (0.0, 0.0, 0.0, 0.0);
         for outcome in &self.recent {
-            let forecast = outcome.learned.filter(|_| source == Source::Model).unwrap_or(outcome.heuristic);
+            let forecast = match outcome.learned {
+                Some(learned) if source == Source::Model => learned,
+                _ => outcome.heuristic,
+            };
             relative +=
                 ((forecast.median - outcome.actual).abs() / outcome.actual.max(f64::MIN_POSITIVE)).min(1.0);
             loss += outcome.loss(forecast.median);

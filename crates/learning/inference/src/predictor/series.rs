@@ -134,7 +134,9 @@ impl Series {
     pub fn observe(&mut self, now_s: f64, sample: Sample, model: Option<&Model>) -> Vec<Event> {
         let events = self.advance(now_s, model);
         let (Sample::Capacity(value) | Sample::LowerBound(value) | Sample::Rtt(value)) = sample;
-        if let Some(number) = self.0.bin_at(now_s).filter(|_| is_amount(value)) {
+        if is_amount(value)
+            && let Some(number) = self.0.bin_at(now_s)
+        {
             let open = self.0.open.get_or_insert(OpenBin { number, ..OpenBin::default() });
             match sample {
                 Sample::Capacity(rate) => {
@@ -165,7 +167,7 @@ impl Series {
             }
             None => Vec::new(),
         };
-        state.bound = state.highest_bound(Some(&open)).filter(|_| open.capacity.value().is_none());
+        state.bound = if open.capacity.value().is_some() { None } else { state.highest_bound(Some(&open)) };
         events.extend(rtt_shift.map(Event::Drift));
         events
     }
@@ -173,7 +175,9 @@ impl Series {
     /// The forecasts of the mean rate from `now_s` over `horizon_s`, or `None` if the rate is unknown.
     pub fn forecast(&self, now_s: f64, horizon_s: f64) -> Option<Prediction> {
         let state = &self.0;
-        state.bin_at(now_s).filter(|_| horizon_s >= 0.0)?;
+        if state.bin_at(now_s).is_none() || horizon_s.is_nan() || horizon_s < 0.0 {
+            return None;
+        }
         let horizon_s = horizon_s.clamp(1e-3, TIME_MAX_S);
         let binned = state.binned(now_s, horizon_s);
         let Some(present) = state.present.capacity(now_s, &state.settings) else {
@@ -187,7 +191,8 @@ impl Series {
             );
         };
         let has_history = state.tracker.bins.len() >= HISTORY_BINS_MIN;
-        let next_bin = state.tracker.estimates(1.0).filter(|_| has_history).map(|next| next.heuristic.median);
+        let next_bin =
+            if has_history { state.tracker.estimates(1.0).map(|next| next.heuristic.median) } else { None };
         let combine =
             |estimate| next_bin.map_or(alone, |next| present.combined(estimate, next, age_s + horizon_s));
         Some(

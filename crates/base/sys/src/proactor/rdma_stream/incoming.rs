@@ -59,7 +59,9 @@ impl Incoming {
         regions: &mut Regions,
         policy: GrantPolicy,
     ) -> Result<(), Errno> {
-        if let Some(total) = self.inbox.pending_credit().filter(|_| queue.accepts_replies()) {
+        if let Some(total) = self.inbox.pending_credit()
+            && queue.accepts_replies()
+        {
             queue.post_control(Immediate::Returned { total })?;
             self.inbox.announce();
         }
@@ -113,7 +115,8 @@ impl Incoming {
     }
 
     fn next_message(&self) -> Option<Span> {
-        self.grants.front().filter(|_| self.grants.is_next(self.inbox.taken_total()))
+        let message = self.grants.front()?;
+        self.grants.is_next(self.inbox.taken_total()).then_some(message)
     }
 
     fn deliver_message(&mut self, table: &mut OpTable, key: Key, operation: &Operation, message: Span) {

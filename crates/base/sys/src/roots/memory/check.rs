@@ -390,9 +390,10 @@ impl<'a> Comparison<'a> {
     }
 
     fn compare_peer(&mut self, found: &Found<'_>) -> io::Result<()> {
-        let Some((name, fingerprint)) = self.run.peer.filter(|_| self.run.deletes || self.run.moves) else {
+        if !self.run.deletes && !self.run.moves {
             return Ok(());
-        };
+        }
+        let Some((name, fingerprint)) = self.run.peer else { return Ok(()) };
         let (file, record) = self.job(found, &found.place)?;
         let before = record.fingerprint_of(name).map(|before| String::from_utf8_lossy(before).into_owned());
         let acceptance = (file, peer_fact(name, fingerprint));

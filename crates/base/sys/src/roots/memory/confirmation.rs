@@ -35,17 +35,20 @@ impl Memory {
         let own = Vec::from_iter(facts.iter().filter(|fact| fact[0] == token.as_bytes()));
         // An old message must not switch the protection off for a disk that is back.
         let table = MountTable::read()?;
-        let is_outdated = own.iter().any(|fact| is_mounted_again(fact, &table));
+        if own.iter().any(|fact| is_mounted_again(fact, &table)) {
+            return Ok(None);
+        }
         let mut details = Vec::new();
-        for fact in own.into_iter().filter(|_| !is_outdated) {
+        for fact in own {
             let [_, detail, file, accepted @ ..] = &fields(fact)[..] else { continue };
             let file = String::from_utf8_lossy(file);
             self.append_durably(&file, &[accepted.iter().map(|field| field.to_vec()).collect()])?;
             details.push(String::from_utf8_lossy(detail).into_owned());
         }
-        let Some(directory) = self.directory.as_ref().filter(|_| !details.is_empty()) else {
+        if details.is_empty() {
             return Ok(None);
-        };
+        }
+        let Some(directory) = &self.directory else { return Ok(None) };
         fs::remove_file(directory.join(name))?;
         details.dedup();
         Ok(Some(details))
@@ -77,7 +80,10 @@ impl Memory {
         // A refusal that must be confirmed at its own host continues after the command.
         let Some((text, token)) = message.rsplit_once(COMMAND) else { return Ok(()) };
         let Some((token, rest)) = token.split_once('`') else { return Ok(()) };
-        let Some(name) = pending_file(token).filter(|_| !rest.starts_with(" on ")) else { return Ok(()) };
+        if rest.starts_with(" on ") {
+            return Ok(());
+        }
+        let Some(name) = pending_file(token) else { return Ok(()) };
         if self.read(&name)?.iter().any(|fact| fact[0] == token.as_bytes()) {
             return Ok(());
         }

@@ -100,7 +100,10 @@ impl LinkCheck {
             }
         };
         // Without `/proc`, every mount point would look bare.
-        for point in path.ancestors().filter(|_| !table.is_empty()) {
+        if table.is_empty() {
+            return Ok(None);
+        }
+        for point in path.ancestors() {
             if let Some(mount) = table.real_mount_at(point) {
                 let facts = points.learn(table.lasting_mount(mount), None, table);
                 if !facts.is_empty() && !self.is_dry_run {

@@ -110,7 +110,10 @@ fn on_a_wandering_path_etas_are_calibrated_and_beat_the_current_rate() {
         let mut path = Path::new(None);
         for (second, &rate) in rates[..160].iter().enumerate() {
             path.seconds(1, rate, 0.0);
-            for true_s in [5, 15, 40].into_iter().filter(|_| second >= 4) {
+            if second < 4 {
+                continue;
+            }
+            for true_s in [5, 15, 40] {
                 let bytes: f64 = rates[second + 1..][..true_s].iter().sum();
                 let current_rate = rates[second - 3..=second].iter().sum::<f64>() / 4.0;
                 let eta = path.eta(bytes, Source::Heuristic);
