@@ -28,7 +28,10 @@ impl Bullshark {
 
     /// When the next header is due if no other event occurs.
     pub(super) fn proposes_at(&self, core: &Core) -> Time {
-        let Some((round, since)) = self.complete_since.filter(|_| self.votes(core)) else { return Time::MAX };
+        if !self.votes(core) {
+            return Time::MAX;
+        }
+        let Some((round, since)) = self.complete_since else { return Time::MAX };
         if round < self.round || round >= self.stable_round + 2 * core.config.dag_rounds_max {
             return Time::MAX;
         }
@@ -83,6 +86,7 @@ impl Bullshark {
         let voted = self.voted.get(&core.config.me).map_or(0, |vote| vote.round);
         let parents = self.dag.authors(before);
         let sound = parents.count() >= core.config.committee.quorum() || before == 0;
+        // A header needs a quorum of parents, and must be above every round in which this replica may have proposed before.
         if before < voted || !sound {
             return false;
         }
@@ -152,9 +156,12 @@ impl Bullshark {
         }
         let digest = header.digest();
         let voted = self.voted.get(&from).copied().unwrap_or(VoteRecord { round: 0, digest });
+        // The author has retransmitted its header, so the first vote was probably lost.
         if voted.round == header.round && voted.digest == digest {
             return self.send_vote(core, from, voted);
         }
+        // Only the last vote for each author is stored. A vote in that round or an earlier one could therefore certify a second
+        // header for the same round.
         let is_late = voted.round >= header.round;
         if is_late && !mutant!(core, VotesTwice) {
             return;
@@ -162,6 +169,8 @@ impl Bullshark {
         if !is_valid(core, &header) {
             return core.count_rejected();
         }
+        // A vote attests that this replica has the header's history. It holds one header for each author until the parents
+        // arrive, which bounds the memory.
         if self.missing_parents(core, &header).0 != 0 {
             let round = header.round;
             let newer = self.held.get(&from).is_none_or(|(held, _)| held.round < round);
@@ -233,6 +242,7 @@ impl Bullshark {
             self.insert(core, vertex);
             self.insert_waiting(core);
         } else {
+            // The DAG must have the whole history of each vertex, because a commit orders that history.
             self.waiting.insert((round, author), vertex);
             self.fetch_parents_of(core, round, author, author);
         }

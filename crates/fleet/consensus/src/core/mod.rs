@@ -335,6 +335,7 @@ impl Core {
     /// Executes ordered blocks until a payload is missing.
     pub(crate) fn execute(&mut self) {
         while let Some(ordered) = self.ledger.next() {
+            // Blocks that were ordered after the epoch's last checkpoint must not change the state that the next epoch starts from.
             if self.checkpoints.is_over() && !mutant!(self, EndIgnored) {
                 return;
             }
@@ -347,7 +348,8 @@ impl Core {
             }
             let ordered = self.ledger.finish_block();
             let is_over = self.checkpoints.is_over();
-            if let Some(successor) = self.successor().filter(|_| !is_over) {
+            // An epoch ends only between blocks, so that every replica ends it at the same position.
+            if !is_over && let Some(successor) = self.successor() {
                 self.begin_last_checkpoint(&ordered.order_state, successor);
             } else if position.is_multiple_of(self.config.checkpoint_interval) {
                 self.begin_checkpoint(&ordered.order_state);

@@ -107,7 +107,7 @@ impl EpochConfig {
         rotation: Option<Rotation>,
     ) -> Option<Self> {
         let committee = members.iter().map(|member| member.replica).collect();
-        let rotation = rotation.filter(|_| protocol == ProtocolKind::TPbft);
+        let rotation = if protocol == ProtocolKind::TPbft { rotation } else { None };
         let mut epoch_config = Self { epoch, protocol, members, committee, rotation };
         if !epoch_config.is_valid() {
             return None;

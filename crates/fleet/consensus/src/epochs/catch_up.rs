@@ -150,7 +150,10 @@ impl Epochs {
     }
 
     fn handle_fetch_origin(&mut self, from: ReplicaId, request: &OriginRequest) {
-        let Some(origin) = self.origin.clone().filter(|_| request.digest == self.anchor.origin) else {
+        if request.digest != self.anchor.origin {
+            return;
+        }
+        let Some(origin) = self.origin.clone() else {
             return;
         };
         let offset = request.offset as usize;
@@ -204,6 +207,7 @@ impl Epochs {
             return self.request_part();
         }
         let sound = have == total && Digest::of(domain::SNAPSHOT, &transfer.bytes) == self.anchor.origin;
+        // The digest covers only the whole state, so no part of a wrong one can be kept.
         if !sound && !skips_check {
             self.refused += 1;
             transfer.bytes.clear();
@@ -267,7 +271,7 @@ mod tests {
         let mut state = Core::new(settings(), Box::new(AcceptAllCrypto), None).ledger.head(0).encoded();
         state.extend_from_slice(b"the application's");
         let digest = Digest::of(domain::SNAPSHOT, &state);
-        if let Some(last) = state.last_mut().filter(|_| is_changed) {
+        if is_changed && let Some(last) = state.last_mut() {
             *last ^= 1;
         }
         let mut epochs = newcomer(digest);

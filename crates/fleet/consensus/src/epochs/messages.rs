@@ -91,7 +91,10 @@ pub(crate) fn forged_epoch_end(core: &crate::core::Core) -> crate::shared_bytes:
 #[must_use]
 pub fn falsify_origin(bytes: &[u8]) -> Option<alloc::vec::Vec<u8>> {
     let is_origin = bytes.get(8) == Some(&super::PLANE) && bytes.get(9) == Some(&2);
+    if !is_origin {
+        return None;
+    }
     let mut other = bytes.to_vec();
-    *other.last_mut().filter(|_| is_origin)? ^= 1;
+    *other.last_mut()? ^= 1;
     Some(other)
 }

@@ -218,8 +218,11 @@ impl Epochs {
     fn emit_began(&mut self) {
         let epoch_config = self.anchor.epoch_config.clone();
         let head = self.origin.as_ref().and_then(|origin| Head::read(&mut Reader::new(origin)).ok());
-        let standing =
-            head.filter(|_| epoch_config.rotation.is_some()).map(|head| head.trust().standing(&epoch_config));
+        let standing = if epoch_config.rotation.is_some() {
+            head.map(|head| head.trust().standing(&epoch_config))
+        } else {
+            None
+        };
         let millionths =
             |trust: u64| (u128::from(trust) * 1_000_000 / u128::from(crate::epoch_config::trust::ONE)) as u32;
         let (trust, trust_rounds) = standing.map_or((Vec::new(), 0), |standing| {
@@ -317,13 +320,15 @@ impl Epochs {
     }
 
     fn handle_bytes(&mut self, from: ReplicaId, bytes: &Bytes) {
-        let head = bytes.split_at_checked(ENVELOPE_BYTES).filter(|_| bytes.len() <= MESSAGE_BYTES_MAX);
+        let head =
+            if bytes.len() <= MESSAGE_BYTES_MAX { bytes.split_at_checked(ENVELOPE_BYTES) } else { None };
         let Some(((epoch, plane), body)) =
             head.and_then(|(head, body)| Some((<(u64, u8)>::decoded(head).ok()?, body)))
         else {
             self.refused += 1;
             return;
         };
+        // These messages let replicas of different epochs catch up, so they are valid in any epoch.
         if plane == PLANE {
             match Message::decoded(body) {
                 Ok(message) => self.handle_epoch_message(from, epoch, message),
@@ -332,11 +337,13 @@ impl Epochs {
             return;
         }
         if epoch < self.epoch() {
+            // The sender has missed the end of its epoch. It may also lack a batch that it needs to get there.
             self.send_epoch_end(from, epoch);
             if plane == 0 {
                 self.serve_previous_batch(from, epoch, body);
             }
         } else if epoch > self.epoch() {
+            // This replica may have missed the end of its own epoch. It follows only a proof of that, and not the sender's claim.
             self.request_epoch_end(from);
         }
         if epoch == self.epoch() || mutant!(self, EpochUnbound) {

@@ -70,6 +70,7 @@ impl Pbft {
     }
 
     pub(super) fn handle_propose(&mut self, core: &mut Core, from: ReplicaId, propose: Propose) {
+        // A proposal can overtake the new-view message of its view.
         if self.is_future_view(propose.view) {
             return self.defer(from, Message::Propose(propose));
         }
@@ -82,6 +83,7 @@ impl Pbft {
         }
         let digest = block.digest();
         let slot = self.slots.entry(number).or_default();
+        // A proposal is also the leader's prepare vote, so two different ones for a slot prove that it has equivocated.
         if let Added::Conflict(other, other_signature) = slot.prepares.add(from, digest, signature) {
             return core.accuse(
                 from,
@@ -94,6 +96,7 @@ impl Pbft {
             return;
         }
         if !is_valid(core, &block) {
+            // The vote for an invalid block must not count towards a quorum.
             slot.prepares.remove(from);
             return core.count_rejected();
         }
@@ -101,6 +104,7 @@ impl Pbft {
         if self.votes(core) {
             core.broadcast_protocol(&Message::Prepare(Vote { view, slot: number, digest, signature }));
         }
+        // The votes of other replicas may have arrived before the proposal.
         self.check_prepared(core, number);
         self.check_decided(core, number, digest);
     }
@@ -128,7 +132,10 @@ impl Pbft {
         let view = self.view;
         let quorum = prepare_quorum(core);
         let Some(slot) = self.slots.get_mut(&number) else { return };
-        let Some(digest) = slot.proposed_in(view).filter(|_| slot.prepared_in(view).is_none()) else {
+        if slot.prepared_in(view).is_some() {
+            return;
+        }
+        let Some(digest) = slot.proposed_in(view) else {
             return;
         };
         let statement = core.statement(Kind::Prepare, [view, number], &digest);
@@ -252,6 +259,7 @@ impl Pbft {
         if committee.contains(peer) && !committee.contains(core.config.me) {
             return;
         }
+        // The peer has not entered this view, and would ignore its votes without the new-view message.
         if status.mark < self.mark() && self.active {
             self.send_new_view(core, peer);
         }

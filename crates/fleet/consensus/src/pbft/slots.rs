@@ -99,7 +99,10 @@ impl Slot {
 /// Rates each committee member by whether its commit vote arrived in time. Skips slots for which this replica saw no
 /// commit votes.
 fn observe(core: &mut Core, slot: &Slot) {
-    let Some(decided) = slot.decided.as_ref().filter(|_| !slot.commits.is_empty()) else { return };
+    if slot.commits.is_empty() {
+        return;
+    }
+    let Some(decided) = &slot.decided else { return };
     let me = core.config.me;
     for member in core.config.committee.members().to_vec().into_iter().filter(|member| *member != me) {
         core.observe(member, slot.commits.is_for(member, &decided.digest));

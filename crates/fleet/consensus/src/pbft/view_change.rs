@@ -104,6 +104,7 @@ impl Pbft {
         if change.view < self.view || (change.view == self.view && self.active) {
             return;
         }
+        // Only each sender's latest view change is kept, which bounds the memory and spares verifying retransmissions.
         let newer = self.changes.get(&from).is_none_or(|known| known.view < change.view);
         if !newer {
             return;
@@ -167,6 +168,7 @@ impl Pbft {
         }
         let leader = core.config.committee.leader(view);
         let statement = core.statement(Kind::NewView, [view, 0], &NewView::digest(&new_view.changes));
+        // A faulty leader could otherwise fill the quorum with copies of one view change.
         let mut senders: Vec<_> = new_view.changes.iter().map(|change| change.sender).collect();
         senders.sort_unstable();
         senders.dedup();
@@ -175,6 +177,7 @@ impl Pbft {
         let sound = quorum
             && core.verify(leader, &statement, &new_view.signature)
             && new_view.changes.iter().all(|change| {
+                // A view change that arrived directly was verified then, and its certificates are expensive to verify.
                 let known = self.changes.get(&change.sender) == Some(change);
                 change.view == view && (known || is_valid(core, change))
             });

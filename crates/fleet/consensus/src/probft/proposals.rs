@@ -62,6 +62,7 @@ impl ProBft {
         if range > self.pbft.delivered() + 2 || !self.pbft.is_open(core, range) {
             return;
         }
+        // A carried-over subblock may have been decided in an earlier view, so it must keep its place.
         while let Some(entry) = self.queue.first_entry()
             && entry.key().range <= range
         {
@@ -111,6 +112,8 @@ impl ProBft {
         if from != core.config.committee.leader(view) || subblock_id.index >= subblocks_max(core) {
             return core.count_rejected();
         }
+        // An announcement can be checked only once its view has begun, its carried-over subblocks are known, and its range is
+        // near. Until then it waits in a bounded queue.
         let is_early = view > self.view
             || (view == self.view && self.carried.is_none())
             || subblock_id.range > self.pbft.delivered() + super::RANGES_MAX;
@@ -131,6 +134,7 @@ impl ProBft {
         if let Some(known) =
             self.subblocks.get(&subblock_id).and_then(|subblock| subblock.accepted_in(view)).copied()
         {
+            // A second announcement is either a retransmission or a proof that the leader has equivocated.
             return self.compare(core, subblock_id, &known, (digest, signature));
         }
         let statement = core.statement(Kind::Subblock, [view, subblock_id.number()], &digest);
@@ -298,6 +302,7 @@ impl ProBft {
                 let took = core.now - subblock.since;
                 core.put(Output::Reached(Reached { stage: Stage::Quorum, took }));
                 if self.pbft.votes(core) {
+                    // The proof is stored before the commit vote, because a view change must carry the subblock over even after a restart.
                     self.persist(core, subblock_id);
                     self.vote(core, Kind::SubblockCommit, subblock_id, &accepted);
                 }

@@ -63,6 +63,7 @@ impl ProBft {
         if report.view < self.view || core.config.committee.leader(report.view) != core.config.me {
             return;
         }
+        // The view has begun without this report, so its sender only needs the result.
         if report.view == self.view
             && let Some(resume) = self.resume.clone()
         {
@@ -133,6 +134,7 @@ impl ProBft {
         if resume.view < self.view || (resume.view == self.view && self.carried.is_some()) {
             return;
         }
+        // The message has overtaken the view change of PBFT, and is handled once that view is active.
         if resume.view > self.view || !self.pbft.is_active() {
             if self.early_resume.as_ref().is_none_or(|early| early.view <= resume.view) {
                 self.early_resume = Some(resume);

@@ -57,11 +57,14 @@ impl Raft {
         if pre_vote && (has_live_leader || matches!(self.role, Role::Leader { .. })) {
             return;
         }
+        // A pre-vote changes no state, so that a replica which was cut off cannot depose a working leader.
         if !pre_vote && term > self.term {
             self.enter_term(core, term);
         }
+        // A leader must have every committed entry (section 5.4.1 of the Raft paper).
         let mine = self.log.last();
         let is_up_to_date = (last_term, last) >= (mine.1, mine.0) || mutant!(core, ElectsAnybody);
+        // A replica has one vote in each term, and repeats it if the candidate's request is retransmitted.
         let free = if pre_vote {
             term > self.term
         } else {
@@ -75,6 +78,7 @@ impl Raft {
             }
             self.reset_election_timer(core);
         }
+        // A refusal carries this replica's term, so that a candidate which is behind steps down.
         let term = if granted { term } else { self.term };
         core.send_protocol(from, &Message::VoteResponse(VoteResponse { term, pre_vote, granted }));
     }
@@ -84,6 +88,7 @@ impl Raft {
             return self.enter_term(core, voted.term);
         }
         let Role::Candidate { pre_vote, votes } = &mut self.role else { return };
+        // A pre-vote is for the next term, which the candidate has not entered yet.
         let for_this = voted.term == self.term + u64::from(*pre_vote) && voted.pre_vote == *pre_vote;
         if voted.granted && for_this && !votes.contains(&from) {
             votes.push(from);

@@ -114,10 +114,12 @@ impl Raft {
     /// slot or a retry hint.
     fn take(&mut self, core: &mut Core, append: &AppendEntries) -> (bool, u64) {
         let base = self.log.base();
+        // The entries below the base are committed, so they match those of every leader.
         let fits = append.previous < base
             || self.log.term(append.previous) == Some(append.previous_term)
             || mutant!(core, AppendsBlindly);
         if !fits {
+            // The leader retries from one slot earlier, but need not go below the entries that are committed here.
             let slot = self.log.last().0.min(append.previous.saturating_sub(1)).max(self.commit);
             return (false, slot);
         }
@@ -129,10 +131,12 @@ impl Raft {
                 continue;
             }
             if self.log.term(slot) != Some(entry.term) {
+                // No correct leader contradicts a committed entry, and this replica must never undo one.
                 if slot <= self.commit {
                     core.stats.conflicts += 1;
                     return (false, self.commit);
                 }
+                // The entries from this slot on are those of a deposed leader (section 5.3 of the Raft paper).
                 for number in self.log.truncate(slot) {
                     core.put(Output::Forget { key: Key::Protocol { kind: RECORD_ENTRY, number } });
                 }
@@ -160,7 +164,11 @@ impl Raft {
         }
         let last = self.log.last().0;
         let Role::Leader { followers, .. } = &mut self.role else { return };
-        let Some(follower) = followers.get_mut(&from).filter(|_| response.term == self.term) else { return };
+        // A response from another term says nothing about the log that this leader has sent.
+        if response.term != self.term {
+            return;
+        }
+        let Some(follower) = followers.get_mut(&from) else { return };
         follower.last_seen = core.now;
         follower.counts = response.counts;
         if !response.counts && !response.matches {

@@ -154,7 +154,7 @@ impl Node {
             signed_statements: instance.signed_statements.clone(),
             mutation: scenario.mutation,
         };
-        let mutation = scenario.mutation.filter(|_| self.is_correct);
+        let mutation = if self.is_correct { scenario.mutation } else { None };
         let parts = EpochParts { me: self.id, maker: Box::new(maker), anchor, start };
         let mut replica = Epochs::start(parts, now).expect("the records are intact");
         replica.mutate(mutation);

@@ -157,7 +157,7 @@ impl World {
                 let received = self.received.entry(kind).or_default();
                 *received += 1;
                 let wanted = *received <= TAPPED_MAX || received.is_multiple_of(64);
-                if let Some(tap) = self.tap.as_mut().filter(|_| wanted) {
+                if wanted && let Some(tap) = &mut self.tap {
                     tap.push(bytes.clone());
                 }
                 self.input(to, incarnation, Input::Message { from, bytes: &bytes });
@@ -229,7 +229,10 @@ impl World {
         let node = &mut self.nodes[to.node];
         let now = node.local(self.now);
         let instance = &mut node.instances[to.instance];
-        let Some(replica) = instance.replica.as_mut().filter(|_| instance.incarnation == incarnation) else {
+        if instance.incarnation != incarnation {
+            return;
+        }
+        let Some(replica) = &mut instance.replica else {
             return;
         };
         replica.handle(now, input);

@@ -103,12 +103,14 @@ impl Core {
         let Some(transfer) = self.checkpoints.transfer.as_mut() else { return };
         let expected =
             part.position == transfer.target.position && part.offset as usize == transfer.bytes.len();
+        // A duplicate, or a late part of an earlier snapshot, is no fault of the server.
         if !expected {
             return;
         }
         transfer.bytes.extend_from_slice(&part.bytes);
         transfer.is_retried = false;
         let (have, total) = (transfer.bytes.len(), part.total as usize);
+        // The server is faulty if it exceeds a limit, or if it sends empty parts, with which it could stall the transfer.
         if total > snapshot_bytes_max || have > total || (part.bytes.is_empty() && have < total) {
             self.count_rejected();
             return self.try_next_server();
@@ -116,6 +118,7 @@ impl Core {
         if have < total {
             return self.request_part();
         }
+        // One server has supplied all parts, so only the checkpoint's digest shows that they are correct.
         let digest = Digest::of(domain::SNAPSHOT, &transfer.bytes);
         if digest != transfer.target.digest && !mutant!(self, SnapshotUnchecked) {
             self.count_rejected();

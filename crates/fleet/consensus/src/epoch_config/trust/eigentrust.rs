@@ -61,7 +61,11 @@ fn row(
     opinion: &impl Fn(ReplicaId, ReplicaId) -> Option<Opinion>,
 ) -> Vec<u64> {
     let score = |rated: &ReplicaId| {
-        let opinion = opinion(rater, *rated).filter(|_| *rated != rater).unwrap_or_default();
+        // A member's opinion of itself does not count.
+        if *rated == rater {
+            return 0;
+        }
+        let opinion = opinion(rater, *rated).unwrap_or_default();
         u64::from(opinion.satisfied.saturating_sub(opinion.unsatisfied))
     };
     let scores: Vec<u64> = members.iter().map(score).collect();
