@@ -47,7 +47,7 @@ impl PendingExport {
         let query = ClusterInvitationQuery { token: InvitationText(token.to_owned()), directory: path };
         let terms = client.cluster_invitation_terms(&query).await;
         let Some(directory) = directory else {
-            // The join reports a damaged invitation, and an older daemon lacks the route.
+            // The join reports a damaged invitation.
             let export = terms.ok().and_then(|terms| terms.export);
             return Ok(export.map(|export| Self { export, directory: None, exists: false }));
         };

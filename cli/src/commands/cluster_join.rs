@@ -4,7 +4,7 @@ use std::time::Duration;
 use dwcp_api::client::Client;
 use dwcp_api::{
     ClusterAdmissionRequest, ClusterAttributes, ClusterEntryRequest, ClusterInvitationRequest,
-    ClusterJoinRequest, ClusterNode, ClusterRoster,
+    ClusterJoinRequest, ClusterRoster,
 };
 
 use super::cluster_export::{self, PendingExport};
@@ -21,15 +21,8 @@ use crate::units;
 pub(super) async fn init(context: &Context, client: &Client, arguments: ClusterInit) -> Result<(), CliError> {
     let ClusterInit { node_id, address, attributes, key } = arguments;
     let (is_named, attributes, owner_key) = (address.is_some(), convert(attributes), read_owner_key(&key)?);
-    // A daemon of version 0.1.0 has only the first route.
-    let members = if owner_key.is_none() && attributes.site.is_empty() && attributes.labels.is_empty() {
-        let region = Some(attributes.region).filter(|region| !region.is_empty());
-        client.init_cluster(&ClusterNode { node_id, address, region }).await?
-    } else {
-        client
-            .enter_cluster(&ClusterEntryRequest { peer: None, node_id, address, attributes, owner_key })
-            .await?
-    };
+    let request = ClusterEntryRequest { peer: None, node_id, address, attributes, owner_key };
+    let members = client.enter_cluster(&request).await?;
     show(context, &members)?;
     if let (false, Some(own)) = (is_named, members.members.first()) {
         let address = plain(&own.address);
@@ -61,10 +54,11 @@ pub(super) async fn token(
         owner_key: read_owner_key(&arguments.key)?,
     };
     let has_options = request != ClusterInvitationRequest::default();
-    // A daemon of version 0.1.0 has no roster.
-    let roster = client.cluster_roster().await.ok();
-    if !has_options && roster.as_ref().is_none_or(|roster| roster.owner_key_file.is_none()) {
-        return member_token(context, client, roster.as_ref()).await;
+    if !has_options {
+        let roster = client.accepting_partial_roster().cluster_roster().await?;
+        if roster.owner_key_file.is_none() {
+            return member_token(context, client, &roster).await;
+        }
     }
     let created = client.create_cluster_invitations(&request).await?;
     let Some(first) = created.invitations.first() else { return Ok(()) };
@@ -81,17 +75,13 @@ pub(super) async fn token(
 }
 
 /// Prints a token of this member, which needs no owner key.
-async fn member_token(
-    context: &Context,
-    client: &Client,
-    roster: Option<&ClusterRoster>,
-) -> Result<(), CliError> {
+async fn member_token(context: &Context, client: &Client, roster: &ClusterRoster) -> Result<(), CliError> {
     let token = client.cluster_token().await?;
     if context.json {
         return output::json(&token);
     }
     output::result(&format!("{}\n", plain(&token.token)))?;
-    context.note(if roster.is_some_and(|roster| roster.owner_key.is_some()) {
+    context.note(if roster.owner_key.is_some() {
         "this member does not have the owner key, so the token only readmits a member that has lost its records; for a \
          new node, run the command on the member that has the key, or pass --owner-key FILE"
     } else {

@@ -25,12 +25,13 @@ pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), Cl
     let mut table = Table::new(&columns).dropping(&["SITE", "REGION", "DATA ADDRESS", "LABELS"]);
     for member in &roster.members {
         let labels: Vec<String> = member.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        let state = match (member.reached, member.supports_fleet && !member.needs_upgrade) {
+        let state = match (member.reached, member.needs_upgrade) {
             _ if member.duplicate => "duplicate",
             (None, _) => "this node",
-            (Some(false), _) => "not reached",
-            (Some(true), true) => "reached",
-            (Some(true), false) => "needs an upgrade",
+            (Some(true), false) => "reached",
+            (Some(true), true) => "needs an upgrade",
+            (Some(false), false) => "not reached",
+            (Some(false), true) => "not reached, needs an upgrade",
         };
         let labels = labels.join(",");
         let address = match &member.data_address {
@@ -61,8 +62,8 @@ pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), Cl
     }
     if roster.owner_key.is_some() && !roster.membership_restricted {
         context.note(
-            "a member of version 0.2.0 can admit and remove members without the owner key until ten minutes after all \
-             members are upgraded",
+            "members can be admitted and removed without the owner key until all of them have announced their \
+             support; start or upgrade those that need it",
         );
     }
     if !roster.deciding {

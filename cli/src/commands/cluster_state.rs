@@ -37,7 +37,7 @@ fn row(node: &ClusterNodeState) -> [String; 10] {
         NodeFreshness::Unheard => "none yet",
     };
     // An old report says nothing about a member that may have died since.
-    let report = node.report.filter(|_| node.freshness == NodeFreshness::Fresh);
+    let report = if node.freshness == NodeFreshness::Fresh { node.report } else { None };
     [
         plain(&node.name),
         news.to_owned(),

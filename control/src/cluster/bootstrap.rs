@@ -127,7 +127,10 @@ impl Bootstrap {
     pub(super) async fn correct_role(&self, local: &LocalMember) -> Result<(), ClusterError> {
         let roster = local.roster();
         // Until the member has caught up, its roster may be outdated.
-        let Some(own) = roster.by_fingerprint(&local.fingerprint()).filter(|_| roster.is_caught_up) else {
+        if !roster.is_caught_up {
+            return Ok(());
+        }
+        let Some(own) = roster.by_fingerprint(&local.fingerprint()) else {
             return Ok(());
         };
         let Some(role) = self.role_of(&own.address).filter(|role| *role != Role::of(own.replica)) else {

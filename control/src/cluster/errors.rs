@@ -14,7 +14,7 @@ pub(crate) fn failure(error: ClusterError) -> ApiError {
         ClusterError::Member => {
             ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already a member", detail)
         }
-        ClusterError::Write(WriteError::Conflict | WriteError::Unsupported(_)) => {
+        ClusterError::Write(WriteError::Conflict) => {
             ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Conflict", detail)
         }
         ClusterError::Impossible(_)

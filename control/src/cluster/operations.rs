@@ -192,10 +192,6 @@ pub(super) const LIFETIME_DEFAULT_S: u64 = 3600;
 /// Gives both reasons if a node can join neither with its address, because of `reason`, nor without one.
 fn explain_failed_fallback(reason: &str, error: ClusterError) -> ClusterError {
     match error {
-        // Only release 0.2.0 and earlier try to dial an empty address.
-        ClusterError::NotReachable(_) => ClusterError::NotReachable(format!(
-            "{reason}. The node cannot join without an address either: that needs a version after 0.2.0 on every member"
-        )),
         // The refusal comes first, because an open port seldom lifts it, and a node behind NAT has none.
         ClusterError::Refused(obstacle) => ClusterError::NotReachable(format!(
             "{obstacle}. This node tried to join without an address. Only if it should accept connections: {reason}"

@@ -154,7 +154,9 @@ impl Observer {
         if !ended.has_failed {
             self.recovered.insert(job.request.peer.clone());
         }
-        if let Some(step) = self.step.as_mut().filter(|_| !ended.has_failed) {
+        if !ended.has_failed
+            && let Some(step) = &mut self.step
+        {
             step.stalls.iter_mut().for_each(|detector| detector.handle_success(&job.request.peer));
         }
         if self.ended[0].len() < JOBS_MAX {
@@ -194,7 +196,10 @@ impl Observer {
         }
         let Some((step, started_ms)) = self.step.as_mut().zip(job.started_ms) else { return };
         let is_due = started_ms >= step.since_ms && now.unix_ms.saturating_sub(started_ms) >= LONG_MS;
-        if let Some(goodput) = goodput(job, now.unix_ms).filter(|_| is_due && step.sampled.insert(job.id)) {
+        if is_due
+            && let Some(goodput) = goodput(job, now.unix_ms)
+            && step.sampled.insert(job.id)
+        {
             step.count_goodput(job.id, goodput);
         }
     }
@@ -300,7 +305,7 @@ impl Step {
         if let Some(latency) = latency {
             tally.slow.count(latency > latency_max);
         }
-        if let Some(goodput) = ended.goodput.filter(|_| !was_sampled) {
+        if !was_sampled && let Some(goodput) = ended.goodput {
             self.count_goodput(ended.id, goodput);
         }
     }
@@ -318,7 +323,7 @@ impl Ended {
     fn of(job: &JobRecord) -> Option<Self> {
         let has_failed = matches!(job.state, TransferState::Failed | TransferState::Partial);
         let counts = if has_failed { !job.blames_request() } else { job.state == TransferState::Done };
-        let goodput = job.finished_ms.filter(|_| !has_failed && job.counts.bytes_moved > 0);
+        let goodput = if !has_failed && job.counts.bytes_moved > 0 { job.finished_ms } else { None };
         (counts && !job.request.options.is_dry_run()).then(|| Self {
             id: job.id,
             started_ms: job.started_ms.unwrap_or(job.created_ms),

@@ -114,7 +114,7 @@ impl RolloutHandle {
         let kept =
             if is_rollback { self.keep_rollout(member.as_deref(), signed.clone()).await } else { Ok(()) };
         if let Some(member) = &member {
-            publish(member, &signed, version.filter(|_| !is_rollback)).await?;
+            publish(member, &signed, if is_rollback { None } else { version }).await?;
         }
         Ok(if is_rollback { kept } else { self.keep_rollout(member.as_deref(), signed).await }?)
     }

@@ -29,7 +29,7 @@ pub(crate) fn describe(rollout: &Rollout, progress: &Progress) -> dwcp_api::Roll
         member: clean(event.member.as_bytes()),
         text: clean(event.text.as_bytes()),
     });
-    let canaries = rollout.canaries().into_iter().filter(|_| rollout.is_of_nodes());
+    let canaries = if rollout.is_of_nodes() { rollout.canaries() } else { Default::default() }.into_iter();
     dwcp_api::Rollout {
         id: rollout.plan.id,
         scope: if rollout.is_of_nodes() { "nodes" } else { "transfers" }.into(),

@@ -50,7 +50,9 @@ impl Stored {
     /// The disturbed periods that the next rollout inherits, including this one's if it was rolled back.
     pub(crate) fn into_disturbed_ms(self) -> Vec<Range<u64>> {
         let (rollout, mut periods) = (self.signed.rollout, self.disturbed_ms);
-        if let Some(end) = rollout.timeline.last().filter(|_| rollout.phase == Phase::RolledBack) {
+        if rollout.phase == Phase::RolledBack
+            && let Some(end) = rollout.timeline.last()
+        {
             periods.push(rollout.plan.started_ms..end.at_ms.saturating_add(ROLLBACK_DELAY_MS));
         }
         periods.split_off(periods.len().saturating_sub(PERIODS_MAX))

@@ -86,8 +86,9 @@ async fn follow(handle: &Arc<RolloutHandle>) {
             stored.signed.rollout = undone;
             store(handle, stored.clone()).await;
         }
-    } else if let Some(member) =
-        member.filter(|_| stored.is_settled && stored.rollout().phase == Phase::RolledBack)
+    } else if stored.is_settled
+        && stored.rollout().phase == Phase::RolledBack
+        && let Some(member) = member
     {
         handle.republish_rollback(member, &stored.signed).await;
     }
@@ -178,7 +179,7 @@ fn excused_peers(handle: &RolloutHandle, stored: &Stored) -> BTreeSet<String> {
     let ages = handle.gossip.ages();
     let down = ages.iter().filter(|(_, age)| **age > SILENT_AFTER).map(|(name, _)| name.as_str());
     let is_control = stored.rollout().is_of_nodes() && !stored.is_canary();
-    let canaries = stored.rollout().canaries().into_iter().filter(|_| is_control);
+    let canaries = if is_control { stored.rollout().canaries() } else { Default::default() }.into_iter();
     let mesh = handle.node.mesh();
     let peer = |name| Some(mesh.peer_name(&mesh.member_named(name)?.fingerprint)?.to_owned());
     down.chain(canaries).filter_map(peer).chain(stored.failing_before.iter().cloned()).collect()

@@ -14,7 +14,10 @@ pub(crate) async fn notify(webhook: &str, message: &Value) -> anyhow::Result<()>
         // After any other failure, a repetition would fail again, or deliver the message twice.
         let busy =
             error.downcast_ref::<UnexpectedStatus>().filter(|answer| RETRYABLE.contains(&answer.status));
-        let Some(answer) = busy.filter(|_| retries < RETRIES_MAX) else { return Err(error) };
+        if retries >= RETRIES_MAX {
+            return Err(error);
+        }
+        let Some(answer) = busy else { return Err(error) };
         let pause = answer.retry_after.unwrap_or(FIRST_PAUSE * (1 << retries));
         tokio::time::sleep(pause.min(PAUSE_MAX)).await;
         retries += 1;

@@ -35,5 +35,5 @@ async fn answer(handle: Arc<ValidationHandle>, call: Call) {
         tracing::info!(component = "control", replica = call.from.0, "validated this node for a member");
     }
     // The caller may have timed out.
-    drop(call.reply.send(encode_result(&call.request, &reply)));
+    drop(call.reply.send(encode_result(&reply)));
 }

@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 
-use dwcp_abi::wire::{CLUSTER_ALPN_RESTRICTED, ClusterFrameKind, cluster_frame_header};
+use dwcp_abi::wire::{CLUSTER_ALPN, ClusterFrameKind, cluster_frame_header};
 use dwcp_sys::cert_pinning::{Accept, PinnedVerifier};
 use dwcp_sys::identity::{Fingerprint, Identity};
 use rustls::pki_types::ServerName;
@@ -26,7 +26,7 @@ pub(crate) fn connect(state: &Path, address: &str) -> Member {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_cert_resolver(shown);
-    config.alpn_protocols = vec![CLUSTER_ALPN_RESTRICTED.to_vec()];
+    config.alpn_protocols = vec![CLUSTER_ALPN.to_vec()];
     let stream = TcpStream::connect(address).unwrap();
     let name = ServerName::IpAddress(stream.peer_addr().unwrap().ip().into());
     Member(StreamOwned::new(ClientConnection::new(Arc::new(config), name).unwrap(), stream))

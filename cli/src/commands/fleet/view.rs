@@ -13,7 +13,7 @@ pub(crate) async fn run(context: &Context, shows_all: bool) -> Result<Code, CliE
         return Ok(Code::Ok);
     }
     let datasets = client.datasets().await?.datasets;
-    let size = terminal_size::terminal_size().filter(|_| !shows_all && output::stdout_is_terminal());
+    let size = if !shows_all && output::stdout_is_terminal() { terminal_size::terminal_size() } else { None };
     // The note and the shell's prompt take two lines.
     let area = size.map_or(Area::UNLIMITED, |(width, height)| Area {
         width: width.0.into(),

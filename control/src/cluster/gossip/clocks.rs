@@ -6,8 +6,8 @@ use super::replica::GossipMember;
 use super::{Gossip, GossipState, facts};
 
 impl Gossip {
-    /// The milliseconds by which each member's wall clock is ahead of this node's. A member is missing if it is silent, runs
-    /// a release up to 0.5.0, or follows another voter and has a correct clock.
+    /// The milliseconds by which each member's wall clock is ahead of this node's. A member is missing if it is silent, or
+    /// if it follows another voter and has a correct clock.
     pub(crate) fn clock_offsets(&self) -> BTreeMap<String, i64> {
         let state = self.lock();
         let offsets = state.iter().flat_map(offsets);
@@ -46,8 +46,10 @@ fn offsets(state: &GossipState) -> impl Iterator<Item = (&GossipMember, i64)> {
     let now_ns = super::now().monotonic_ns;
     state.monitored().filter_map(move |member| {
         let published = || {
-            let value =
-                state.value(member, &key).filter(|_| state.age(member, now_ns) < facts::SILENT_AFTER)?;
+            if state.age(member, now_ns) >= facts::SILENT_AFTER {
+                return None;
+            }
+            let value = state.value(member, &key)?;
             Some(serde_json::from_slice::<i64>(value).ok()?.saturating_mul(MINUTE_MS))
         };
         Some((member, state.star.clock_offset_ms(member.id).or_else(published)?))

@@ -7,6 +7,7 @@ mod clocks;
 pub(crate) mod facts;
 mod node_state;
 mod replica;
+mod versions;
 
 use std::sync::{Mutex, MutexGuard};
 

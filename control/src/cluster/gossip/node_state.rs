@@ -11,6 +11,8 @@ use super::replica::{GossipState, now};
 
 /// The counter of uncompressed bytes that all nodes have sent since the gossip state was created.
 pub(super) const BYTES_SENT: &[u8] = b"carried";
+/// The key of a node's version and start time.
+pub(super) const PRESENCE: &str = "presence";
 
 /// The state that one node has published.
 #[derive(Debug, Default)]
@@ -38,7 +40,7 @@ pub(super) fn value<'a>(store: &'a Store, node: NodeId, key: &str) -> Option<&'a
 
 /// Whether members act on a key's value. The other values are only displayed.
 pub(super) fn is_essential(key: &[u8]) -> bool {
-    key.starts_with(b"fact/") && key != b"fact/traffic"
+    key == PRESENCE.as_bytes() || (key.starts_with(b"fact/") && key != b"fact/traffic")
 }
 
 /// Reads a node's published state from its entries.
@@ -101,7 +103,7 @@ impl Publisher {
         let version = env!("CARGO_PKG_VERSION").into();
         let presence = NodePresence { version, since: self.since };
         let presence = bytes(&presence);
-        let key = format!("{prefix}presence");
+        let key = format!("{prefix}{PRESENCE}");
         let is_published =
             gossip.replica.store().get(key.as_bytes()).is_some_and(|(_, value)| value == presence);
         let mut full = !is_published && gossip.replica.put(now(), key.as_bytes(), &presence).is_err();

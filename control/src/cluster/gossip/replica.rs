@@ -11,7 +11,7 @@ use dwcp_config::Sync as Settings;
 use dwcp_consensus::ReplicaId;
 use dwcp_crdt::{Input, NodeId, Now, Output, RejectReason, Replica, Star};
 
-use super::{GossipHealth, GossipStats, clocks, node_state};
+use super::{GossipHealth, GossipStats, clocks, node_state, versions};
 use crate::monitoring::stats::monotonic_ns;
 
 /// One member.
@@ -56,6 +56,8 @@ pub(crate) struct GossipState {
     recent: VecDeque<Duration>,
     /// Sorted by replica ID.
     pub(super) members: Vec<GossipMember>,
+    /// The members that need an upgrade. They are found once in each round, because every order asks for them.
+    pub(super) outdated_versions: BTreeMap<String, String>,
     settings: Settings,
 }
 
@@ -80,6 +82,7 @@ impl GossipState {
             latency: Latency::default(),
             recent: VecDeque::new(),
             members: Vec::new(),
+            outdated_versions: BTreeMap::new(),
             settings: settings.clone(),
         }
     }
@@ -109,6 +112,7 @@ impl GossipState {
                 entry.unreached_ns = monotonic_ns();
             }
         }
+        self.outdated_versions = versions::outdated(self);
         self.replica.set_interval(settings.sync_interval.as_nanos() as u64);
         self.settings = settings.clone();
     }

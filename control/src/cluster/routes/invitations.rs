@@ -217,8 +217,8 @@ async fn find_node(address: &str, name: String) -> Result<(Invitee, bool), ApiEr
     let contact = Client::new(Endpoint::Tcp(address.to_owned()), CONTACT_TIMEOUT).cluster_contact().await;
     let contact = contact.map_err(|error| {
         ApiError::refused(format!(
-            "cannot query the node at {address}: {error}. The address must be its api.listen, and it must run a newer \
-             version than 0.1.0. Alternatively, create an invitation with `dwcp cluster token`"
+            "cannot query the node at {address}: {error}. The address must be its api.listen. \
+             Alternatively, create an invitation with `dwcp cluster token`"
         ))
     })?;
     let identity: Identity = contact

@@ -19,7 +19,9 @@ pub(crate) async fn run(handle: Arc<ClusterHandle>) {
         // The health check already reports a missing quorum.
         let error = result.err().filter(|error| matches!(error, WriteError::Rejected(_)));
         let error = error.map(|error| format!("cannot publish consensus.address: {error}"));
-        if let Some(error) = error.as_deref().filter(|_| error != reported) {
+        if error != reported
+            && let Some(error) = error.as_deref()
+        {
             tracing::warn!(component = "acp", error, "the members still use the recorded address");
             handle.node.note_error("acp", "cluster", error);
         }

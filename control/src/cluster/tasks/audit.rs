@@ -39,7 +39,9 @@ async fn follow(handle: &ClusterHandle, local: &LocalMember) {
 
 fn changes(before: &Roster, after: &Roster) -> Vec<String> {
     let mut changes = Vec::new();
-    if let Some(key) = after.owner_key.filter(|_| after.owner_key != before.owner_key) {
+    if after.owner_key != before.owner_key
+        && let Some(key) = after.owner_key
+    {
         changes.push(format!("owner key: {}", owner_key_text(&key)));
     }
     if after.is_restricted && !before.is_restricted {

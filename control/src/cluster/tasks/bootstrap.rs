@@ -86,7 +86,9 @@ async fn watch_membership(handle: &ClusterHandle, bootstrap: &Bootstrap) {
             Ok(local) => {
                 report(handle, None);
                 let error = bootstrap.correct_role(&local).await.err().map(|error| error.to_string());
-                if let Some(error) = error.as_deref().filter(|_| error != role_error) {
+                if error != role_error
+                    && let Some(error) = error.as_deref()
+                {
                     tracing::warn!(
                         component = "acp",
                         error,

@@ -21,7 +21,9 @@ pub(crate) async fn run(handle: Arc<ClusterHandle>) {
                 () = changed(&handle, expected) => continue,
             };
             let error = received.as_ref().err().map(ToString::to_string);
-            if let Some(error) = error.as_deref().filter(|_| error != reported) {
+            if error != reported
+                && let Some(error) = error.as_deref()
+            {
                 tracing::warn!(component = "acp", error, "cannot wait for an invitation");
             }
             reported = error;
@@ -43,7 +45,10 @@ struct Expectation {
 fn expectation(handle: &ClusterHandle) -> Option<Expectation> {
     let config = &handle.node.settings().config;
     let is_alone = matches!(handle.cluster.member(), Err(ClusterError::NotMember));
-    let owner_key = config.fleet.expect.as_ref().filter(|_| is_alone)?.0;
+    if !is_alone {
+        return None;
+    }
+    let owner_key = config.fleet.expect.as_ref()?.0;
     Some(Expectation { listen: config.consensus.listen, owner_key })
 }
 

@@ -33,7 +33,7 @@ pub(crate) async fn run(handle: Arc<ClusterHandle>, is_busy: impl Fn() -> bool) 
     }
 }
 
-/// A fleet needs gossip, and has no member of a release that lacks it.
+/// A fleet needs gossip, whatever the configuration says.
 fn is_enabled(handle: &ClusterHandle, local: &LocalMember) -> bool {
     handle.node.settings().config.sync.enabled || local.roster().is_fleet_enabled
 }

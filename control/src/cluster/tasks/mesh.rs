@@ -9,7 +9,7 @@ use crate::cluster::ClusterHandle;
 use crate::cluster::gossip::facts::SILENT_AFTER;
 use crate::mesh::{Member, Membership, Roles};
 
-/// What the members publish by gossip, which older releases ignore. Members are identified by name.
+/// The facts that the members publish by gossip. Members are identified by name.
 #[derive(PartialEq)]
 struct Published {
     relays: BTreeSet<String>,

@@ -26,8 +26,10 @@ pub(crate) async fn run(handle: Arc<ClusterHandle>) {
         let applied = local.view().applied.iter().sum();
         let rate = before.map(|(at, count)| rate(now - at, count, applied));
         before = Some((now, applied));
-        let Some(commands_per_s) = rate.filter(|_| handle.node.settings().config.consensus.adaptive_mode)
-        else {
+        if !handle.node.settings().config.consensus.adaptive_mode {
+            continue;
+        }
+        let Some(commands_per_s) = rate else {
             continue;
         };
         if let Some(choice) = evaluate(&handle, &local, &mut selector, commands_per_s, now - start) {

@@ -24,7 +24,9 @@ pub(crate) async fn start(handle: &Arc<ClusterHandle>) {
 async fn attempt(handle: &ClusterHandle, reported: &mut Option<String>) {
     let listen = handle.node.settings().config.consensus.listen;
     let start_error = handle.cluster.resume(listen).await.err().map(|error| error.to_string());
-    if let Some(error) = start_error.as_deref().filter(|_| start_error != *reported) {
+    if start_error != *reported
+        && let Some(error) = start_error.as_deref()
+    {
         tracing::error!(component = "acp", error, "cannot start the cluster member; retrying");
         handle.node.note_error("acp", "cluster", error);
     }

@@ -77,6 +77,10 @@ impl Gossip for NodeHost {
     fn clock_offsets(&self) -> BTreeMap<String, i64> {
         self.0.gossip.clock_offsets()
     }
+
+    fn outdated_versions(&self) -> BTreeMap<String, String> {
+        self.0.gossip.outdated_versions()
+    }
 }
 
 impl PartTable for NodeHost {

@@ -247,6 +247,7 @@ fn document(fleet: &Fleet, local: &LocalMember) -> ClusterRoster {
     let (roster, reached) = (local.roster(), local.reached());
     let mesh = fleet.node.mesh();
     let duplicates = local.duplicates();
+    let outdated = fleet.gossip.outdated_versions();
     let ledgers = &fleet.core.summary().ledgers;
     let in_force: Vec<_> = ledgers.values().filter(|ledger| ledger.is_in_force()).collect();
     let standing_orders = |name: &String| {
@@ -270,7 +271,8 @@ fn document(fleet: &Fleet, local: &LocalMember) -> ClusterRoster {
         non_voter: !member.is_voter(),
         relay: mesh.member(&member.fingerprint).is_some_and(|member| member.roles.offers_relay),
         supports_fleet: member.supports_fleet,
-        needs_upgrade: !member.supports_restriction,
+        // A member that is too old to connect gossips no version, but it has not announced its support either.
+        needs_upgrade: outdated.contains_key(&member.name) || !member.supports_restriction,
         duplicate: duplicates.contains(&member.name),
         standing_orders: standing_orders(&member.name),
         reached: (member.replica != local.me).then(|| reached.contains(&member.replica)),

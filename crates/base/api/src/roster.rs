@@ -88,9 +88,9 @@ pub struct ClusterRosterMember {
     /// Whether it offers to relay connections between other members.
     #[serde(default)]
     pub relay: bool,
-    /// Whether it has announced a version newer than 0.1.0.
+    /// Whether it has announced that it understands orders and data sets.
     pub supports_fleet: bool,
-    /// Whether it has not announced a version newer than 0.2.0.
+    /// Whether it runs a version before 0.6.0. Its parts of orders and releases then wait for its upgrade.
     #[serde(default)]
     pub needs_upgrade: bool,
     /// Whether this node is connected to it; null for this node itself.

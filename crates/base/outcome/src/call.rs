@@ -1,38 +1,33 @@
 //! Carries the cause of a refusal in a call between members.
 //!
-//! The answers of releases up to 0.5.0 have a message, and most of them cannot take another field. The cause therefore
-//! precedes the answer, and only if the request has asked for it. A feature bit in the handshake would not do, because a
-//! call may pass through a voter of another version.
+//! A service's answer has only the message of a refusal, so the cause precedes the answer.
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
-use dwcp_abi::wire::{CALL_READS_CAUSES, CALL_REFUSAL_MARK, CauseRecord};
+use dwcp_abi::wire::{CALL_READS_CAUSES, CALL_REFUSAL_MARK, CauseKind, CauseRecord};
 
 use crate::cause::Cause;
+use crate::list;
 use crate::text::clean;
-use crate::{list, released};
 
-/// Encodes a request that asks for the cause of a refusal. `body` must start with JSON.
+/// Encodes a request. Without its first byte, a member of 0.6.0 would omit the cause of a refusal. `body` must start with JSON.
 #[must_use]
 pub fn encode_request(body: &[u8]) -> Vec<u8> {
     [&[CALL_READS_CAUSES], body].concat()
 }
 
-/// Encodes the reply to `request`. `body` is the service's answer, which has the message of the `refusal`, if any.
+/// Encodes a reply. `body` is the service's answer, which has the message of the `refusal`, if any.
 #[must_use]
-pub fn encode_reply(request: &[u8], body: Vec<u8>, refusal: Option<&Cause>) -> Vec<u8> {
+pub fn encode_reply(body: Vec<u8>, refusal: Option<&Cause>) -> Vec<u8> {
     let Some(refusal) = refusal else { return body };
-    if request.first() != Some(&CALL_READS_CAUSES) {
-        return body;
-    }
     let without_text = Cause { errno: refusal.errno, ..Cause::new(refusal.kind, String::new()) };
     let mut record = [0; CauseRecord::FIXED_BYTES];
     list::record(&without_text).encode(&mut record).expect("a record without text has a fixed size");
     [&[CALL_REFUSAL_MARK], &record[..], &body[..]].concat()
 }
 
-/// The reply of a member of any version.
+/// The reply of a member.
 #[derive(Debug)]
 pub struct Reply<'a> {
     /// The service's answer.
@@ -59,15 +54,13 @@ impl<'a> Reply<'a> {
         let message = clean(message.as_bytes());
         match &self.cause {
             Some(cause) => Cause { errno: cause.errno, ..Cause::new(cause.kind, message) },
-            None => Cause::new(released::refusal_kind(&message), message),
+            None => Cause::new(CauseKind::Unknown, message),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use dwcp_abi::wire::CauseKind;
-
     use super::*;
 
     /// The kind `no_export`, its general kind `forbidden`, no flags, EACCES, a count of 1, no text, and the body.
@@ -80,23 +73,15 @@ mod tests {
     #[test]
     fn the_encoding_matches_its_golden_bytes() {
         assert_eq!(encode_request(b"{}"), b" {}");
-        assert_eq!(encode_reply(b" {}", b"body".into(), Some(&no_export())), REFUSAL);
+        assert_eq!(encode_reply(b"body".into(), Some(&no_export())), REFUSAL);
         let reply = Reply::decode(REFUSAL);
         assert_eq!(reply.body, b"body");
         assert_eq!(reply.refusal("no"), no_export());
     }
 
     #[test]
-    fn a_success_and_a_reply_to_a_released_caller_are_only_the_body() {
-        assert_eq!(encode_reply(b" {}", b"body".into(), None), b"body");
-        assert_eq!(encode_reply(b"{}", b"body".into(), Some(&no_export())), b"body");
-    }
-
-    #[test]
-    fn the_message_decides_only_if_the_reply_has_no_cause() {
-        let message = "oslo is draining or disabled";
-        assert_eq!(Reply::decode(REFUSAL).refusal(message).kind, CauseKind::NoExport);
-        assert_eq!(Reply::decode(b"body").refusal(message).kind, CauseKind::Postponed);
+    fn a_success_is_only_the_body() {
+        assert_eq!(encode_reply(b"body".into(), None), b"body");
     }
 
     #[test]

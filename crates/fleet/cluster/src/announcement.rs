@@ -1,7 +1,7 @@
 //! A member's signed statement that it understands signed actions. It also carries the member's data address.
 //!
-//! A member of version 0.1.0 ignores commands that it does not know, so its state would diverge. Announcements are
-//! therefore stored as ordinary values, which that version applies identically. Any member can overwrite a value, but
+//! Signed actions apply only from the position of the log at which every member has announced, so that a log of version
+//! 0.1.0 replays to the same state. Until then, announcements are ordinary values. Any member can overwrite a value, but
 //! the signature keeps it from announcing for another member.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Announcement, MemberInfo};
@@ -13,6 +13,9 @@ use crate::text::printable;
 
 /// The key prefix of the values that hold announcements.
 pub(crate) const PREFIX: &str = "dwcp/support/";
+/// The refusal of a command that needs the announcements of all members.
+pub(crate) const MISSING: &str = "a member has not announced support for this command; `dwcp cluster status` marks it. \
+    Start it, upgrade it, or use `dwcp cluster remove`";
 
 /// The key of the value that holds a member's announcement.
 pub(crate) fn key(replica: ReplicaId) -> String {
@@ -28,8 +31,10 @@ pub(crate) fn sign<'a>(key: &SecretKey, fingerprint: &[u8; 32], data_address: &'
 pub(crate) fn verify<'a>(announcement: &Announcement<'a>, member: &Member) -> Option<&'a str> {
     let fingerprint = MemberInfo::decode(&member.about).ok()?.fingerprint;
     let statement = statement(&fingerprint, announcement.data_address);
+    if !statement.is_signed_by(&member.keys.0, &announcement.signature) {
+        return None;
+    }
     printable(announcement.data_address)
-        .filter(|_| statement.is_signed_by(&member.keys.0, &announcement.signature))
 }
 
 /// Returns the member's data address if `values` holds a valid announcement of it.

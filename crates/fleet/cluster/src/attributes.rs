@@ -44,7 +44,7 @@ impl Attributes {
     /// Whether the owner key has set the region of a member that stated `stated` when it joined.
     ///
     /// The replicated attributes hold the stated region unless the owner key has set another. If the owner key sets the
-    /// same one, a label records that. Only the owner key writes labels, and version 0.2.0 stores them identically.
+    /// same one, a label records that. Only the owner key writes labels.
     pub(crate) fn is_region_confirmed(&self, stated: &str) -> bool {
         self.region.is_empty() || self.region != stated || self.labels.contains_key(REGION_LABEL)
     }

@@ -2,7 +2,7 @@
 //! listener passes incoming messages to the driver. Sending never blocks: a full queue drops the new message, and
 //! consensus retransmits it.
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use crate::error::ClusterError;
 use crate::paths::{Connector, PathSelector, Stream};
-use crate::restriction::UPGRADE_TO_TAKE_PART;
-use crate::tls::{knows_restriction, speaks_fleet};
+use crate::tls::is_other_protocol;
 
 /// All connections of a member.
 #[derive(Debug)]
@@ -27,8 +27,6 @@ pub struct ConnectionPool {
     /// Members by the fingerprint of their certificate.
     known: RwLock<BTreeMap<[u8; 32], ReplicaId>>,
     pub(crate) counters: Arc<Counters>,
-    /// Whether the membership is restricted. Version 0.2.0 would then compute another state, so it gets no messages.
-    is_restricted: Arc<AtomicBool>,
 }
 
 /// Counters of consensus messages.
@@ -60,7 +58,7 @@ struct Outgoing {
     new_address: Option<String>,
     queue: mpsc::Sender<Frame>,
     queued_bytes: Arc<AtomicUsize>,
-    /// `DOWN`, `UP`, `REFUSED`, `OUTDATED` or `UNRESTRICTED`.
+    /// `DOWN`, `UP` or `REFUSED`.
     status: Arc<AtomicU8>,
     task: JoinHandle<()>,
     runtime: tokio::runtime::Handle,
@@ -71,10 +69,6 @@ const DOWN: u8 = 0;
 const UP: u8 = 1;
 /// The remote side reports that this node is not a member.
 const REFUSED: u8 = 2;
-/// The connection is up, and the remote side runs version 0.1.0.
-const OUTDATED: u8 = 3;
-/// The connection is up, and the remote side runs version 0.2.0.
-const UNRESTRICTED: u8 = 4;
 
 impl Drop for Outgoing {
     /// Lets the task send its queued messages before it ends. A member that is being removed needs these last votes to
@@ -97,18 +91,7 @@ impl ConnectionPool {
             outgoing: Mutex::default(),
             known: RwLock::default(),
             counters: Arc::default(),
-            is_restricted: Arc::default(),
         }
-    }
-
-    /// Stops the exchange of messages with members of version 0.2.0 and older.
-    pub(crate) fn restrict(&self) {
-        self.is_restricted.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether the remote side of an incoming connection is too old to take part.
-    pub(crate) fn excludes(&self, connection: &rustls::CommonState) -> bool {
-        self.is_restricted.load(Ordering::Relaxed) && !knows_restriction(connection)
     }
 
     /// Looks up a member by its certificate's fingerprint.
@@ -163,17 +146,7 @@ impl ConnectionPool {
 
     /// Members with an established connection.
     pub(crate) fn reached(&self) -> Vec<ReplicaId> {
-        self.with_status(&[UP, OUTDATED, UNRESTRICTED])
-    }
-
-    /// Connected members that run version 0.2.0 or older.
-    pub(crate) fn unrestricted(&self) -> Vec<ReplicaId> {
-        self.with_status(&[OUTDATED, UNRESTRICTED])
-    }
-
-    /// Connected members that run version 0.1.0.
-    pub(crate) fn outdated(&self) -> Vec<ReplicaId> {
-        self.with_status(&[OUTDATED])
+        self.with_status(UP)
     }
 
     /// Whether a member's queue is so long that the rest must be left for consensus messages.
@@ -187,14 +160,13 @@ impl ConnectionPool {
 
     /// Members that report that this node is not a member.
     pub(crate) fn refusing(&self) -> Vec<ReplicaId> {
-        self.with_status(&[REFUSED])
+        self.with_status(REFUSED)
     }
 
-    fn with_status(&self, statuses: &[u8]) -> Vec<ReplicaId> {
+    fn with_status(&self, status: u8) -> Vec<ReplicaId> {
         let outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
-        let matching = outgoing
-            .iter()
-            .filter(|(_, connection)| statuses.contains(&connection.status.load(Ordering::Relaxed)));
+        let matching =
+            outgoing.iter().filter(|(_, connection)| connection.status.load(Ordering::Relaxed) == status);
         matching.map(|(replica, _)| *replica).collect()
     }
 
@@ -228,7 +200,6 @@ impl ConnectionPool {
             queued_bytes: Arc::clone(&queued_bytes),
             counters: Arc::clone(&self.counters),
             status: Arc::clone(&status),
-            is_restricted: Arc::clone(&self.is_restricted),
         };
         let runtime = self.runtime.clone();
         let task = runtime.spawn(dialler.run(inbox));
@@ -246,7 +217,6 @@ struct Dialler {
     queued_bytes: Arc<AtomicUsize>,
     counters: Arc<Counters>,
     status: Arc<AtomicU8>,
-    is_restricted: Arc<AtomicBool>,
 }
 
 impl Dialler {
@@ -254,8 +224,8 @@ impl Dialler {
         let (mut pause, mut last_error) = (PAUSE_MIN, String::new());
         loop {
             let (status, error) = match self.connect().await {
-                Ok((stream, paths, status)) => {
-                    if self.status.swap(status, Ordering::Relaxed) != REFUSED {
+                Ok((stream, paths)) => {
+                    if self.status.swap(UP, Ordering::Relaxed) != REFUSED {
                         tracing::info!(component = "acp", address = self.address, "connected to member");
                         last_error.clear();
                     }
@@ -289,22 +259,15 @@ impl Dialler {
         }
     }
 
-    /// Connects, and returns the connection with its status.
-    async fn connect(&self) -> std::io::Result<(Stream, PathSelector, u8)> {
+    async fn connect(&self) -> std::io::Result<(Stream, PathSelector)> {
         let addresses = [&self.address].into_iter().chain(&self.fallback).cloned().collect();
-        let (stream, paths) = self.connector.connect_to_member(self.fingerprint, addresses).await?;
-        let status = match stream.get_ref().1 {
-            connection if knows_restriction(connection) => UP,
-            connection if speaks_fleet(connection) => UNRESTRICTED,
-            _ => OUTDATED,
-        };
-        self.check_version(status)?;
-        Ok((stream, paths, status))
-    }
-
-    fn check_version(&self, status: u8) -> std::io::Result<()> {
-        let is_excluded = status != UP && self.is_restricted.load(Ordering::Relaxed);
-        if is_excluded { Err(std::io::Error::other(UPGRADE_TO_TAKE_PART)) } else { Ok(()) }
+        match self.connector.connect_to_member(self.fingerprint, addresses).await {
+            // The alert of TLS names neither the cause nor the fix.
+            Err(error) if is_other_protocol(&error) => {
+                Err(std::io::Error::other(ClusterError::Foreign(self.address.clone())))
+            }
+            result => result,
+        }
     }
 
     /// Sends queued frames. Returns `Ok` once the queue is closed and empty.
@@ -342,17 +305,6 @@ impl Dialler {
     async fn write(&self, writer: &mut (impl AsyncWriteExt + Unpin), frame: &Frame) -> std::io::Result<()> {
         let Frame { kind, bytes } = frame;
         self.queued_bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
-        // The membership may have been restricted since the handshake.
-        self.check_version(self.status.load(Ordering::Relaxed))?;
-        // Version 0.1.0 would close the connection. The frame may have been queued before a downgrade.
-        let is_call = matches!(kind, ClusterFrameKind::Call | ClusterFrameKind::Reply);
-        if is_call && self.status.load(Ordering::Relaxed) == OUTDATED {
-            return Ok(());
-        }
-        // Version 0.2.0 would close it too.
-        if *kind >= ClusterFrameKind::Follow && self.status.load(Ordering::Relaxed) != UP {
-            return Ok(());
-        }
         let header = cluster_frame_header(*kind, bytes.len());
         let header = header.map_err(|_| std::io::ErrorKind::InvalidData)?;
         writer.write_all(&header).await?;

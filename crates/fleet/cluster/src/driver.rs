@@ -345,9 +345,6 @@ impl Driver {
             Output::Reached(reached) => self.view().reached(reached),
             Output::Persist { .. } | Output::Forget { .. } | Output::Ended(_) => {}
         }
-        if incarnation.state.is_restricted() {
-            self.connections.restrict();
-        }
         Ok(())
     }
 
@@ -432,7 +429,7 @@ impl Driver {
                 Instant::now() + (PUBLICATION_PAUSE_FACTOR * started.elapsed()).min(PUBLICATION_PAUSE_MAX);
         }
         // The history must include a publication before any non-voter can hold it.
-        if let Some(publication) = publication.as_ref().filter(|_| is_only_voter) {
+        if is_only_voter && let Some(publication) = publication.as_ref() {
             publication
                 .roots()
                 .try_for_each(|(_, root)| self.record_root(&incarnation.store, version, root))?;

@@ -48,8 +48,11 @@ pub enum ClusterError {
     /// No member is reachable. The field lists the addresses and their errors.
     #[error("cannot contact a member ({0}). Check that one is running, and open its port to this node")]
     NoContact(String),
-    /// The service at this address is not a cluster member.
-    #[error("another service answers at {0}: members listen at `consensus.listen`, usually port 6000")]
+    /// The service at this address does not speak the cluster's protocol.
+    #[error(
+        "another service answers at {0}, or a version of DWCP that needs an upgrade: members listen at \
+         `consensus.listen`, usually port 6000"
+    )]
     Foreign(String),
     /// The cluster refused the join request, for this reason.
     #[error("not admitted: {0}")]
@@ -128,11 +131,6 @@ pub enum WriteError {
     /// A condition does not hold. The local records already show the newer state.
     #[error("another change was applied first; retry")]
     Conflict,
-    /// These members have not announced support for signed actions.
-    #[error(
-        "this needs a newer version than 0.1.0 on every member; upgrade or start {0}, or use `dwcp cluster remove`"
-    )]
-    Unsupported(String),
     /// The action is invalid, for this reason.
     #[error("{0}")]
     Rejected(Cow<'static, str>),
@@ -150,9 +148,6 @@ pub enum CallError {
     /// No member has this replica ID.
     #[error("the node is not a member of the cluster")]
     UnknownMember,
-    /// The member runs version 0.1.0.
-    #[error("the member runs version 0.1.0; upgrade it")]
-    Unsupported,
     /// There is no connection to the member.
     #[error("the member is unreachable")]
     Unreachable,

@@ -1,7 +1,7 @@
 //! The start of a non-voter's connection: its `Follow` frame with its receipt and its stamp, and the voter's answers.
 //!
-//! Release 0.3.0 closes a connection on an unknown frame kind, but ignores a known one that it does not expect. The
-//! frames of this module therefore use kinds that otherwise never travel in their direction.
+//! A member closes a connection on an unknown frame kind, but ignores a known one that it does not expect. The frames of
+//! this module therefore use kinds that otherwise never travel in their direction.
 use std::time::Duration;
 
 use dwcp_abi::wire::{ClusterFrameKind, cluster_frame_header};
@@ -26,7 +26,7 @@ pub(crate) fn opening(request: &[u8], receipt: Option<&Receipt>, supplement: &Su
     .concat()
 }
 
-/// Reads the receipt after a `Follow` frame. Returns `None` if the non-voter has no excerpt, or runs release 0.3.0.
+/// Reads the receipt after a `Follow` frame. Returns `None` if the non-voter has none.
 pub(crate) async fn read_receipt(stream: &mut (impl AsyncRead + Unpin)) -> Option<Receipt> {
     Receipt::decode(&read_opening_frame(stream, RECEIPT).await?)
 }

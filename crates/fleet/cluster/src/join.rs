@@ -20,7 +20,7 @@ use crate::invitation::Invitation;
 use crate::join_token::JoinToken;
 use crate::paths::{Connector, Stream};
 use crate::signature::SecretKey;
-use crate::tls::speaks_fleet;
+use crate::tls::is_other_protocol;
 use crate::{announcement, store};
 
 /// The description that this node gives to a cluster.
@@ -166,13 +166,8 @@ impl Candidate {
                 (self.join([0; 16]), Some(invitation), contact_any(connector, invitation).await?)
             }
         };
-        let (kind, body) = if speaks_fleet(stream.get_ref().1) {
-            let credentials = self.credentials(data_address, invitation);
-            (ClusterFrameKind::Enroll, to_vec(&ClusterEnroll { join, credentials }))
-        } else {
-            (ClusterFrameKind::Join, to_vec(&join))
-        };
-        let mut response = std::pin::pin!(exchange(kind, &body, stream, &address));
+        let body = to_vec(&ClusterEnroll { join, credentials: self.credentials(data_address, invitation) });
+        let mut response = std::pin::pin!(exchange(ClusterFrameKind::Enroll, &body, stream, &address));
         tokio::select! {
             response = &mut response => response,
             () = accept_dial_back(listener, acceptor, member) => response.await,
@@ -225,16 +220,6 @@ async fn contact_any(connector: &Connector, invitation: &Invitation) -> Result<C
 fn unreachable(peer: &str, error: std::io::Error) -> ClusterError {
     let peer = peer.to_owned();
     if is_other_protocol(&error) { ClusterError::Foreign(peer) } else { ClusterError::Peer { peer, error } }
-}
-
-/// Whether the remote side speaks no TLS, or another protocol over TLS (as the dataplane does).
-fn is_other_protocol(error: &std::io::Error) -> bool {
-    use rustls::{AlertDescription, Error};
-    let error = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
-    matches!(
-        error,
-        Some(Error::InvalidMessage(_) | Error::AlertReceived(AlertDescription::NoApplicationProtocol))
-    )
 }
 
 /// Sends one frame to the member at `peer`, and returns the body of its `Admitted` frame.

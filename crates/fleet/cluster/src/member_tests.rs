@@ -13,7 +13,6 @@ use tokio::time::timeout;
 
 use crate::encoding::to_vec;
 use crate::frame::{read_frame, write_frame};
-use crate::join::Candidate;
 use crate::tls::Tls;
 use crate::*;
 
@@ -84,9 +83,13 @@ async fn records_need_every_member_to_support_them_and_a_quorum() {
     let [paris, lyon] = pair().await;
     paris.local().announce("paris:9000").await.unwrap();
     let refused = paris.local().write_records(paris.put("a")).await;
-    assert!(matches!(&refused, Err(WriteError::Unsupported(names)) if names == "lyon"), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(WriteError::Rejected(why)) if why == announcement::MISSING),
+        "{refused:?}"
+    );
+    assert!(paris.cluster.create_owner_key(None).await.is_err());
     lyon.local().announce("lyon:9000").await.unwrap();
-    paris.roster(|roster| roster.unsupported().is_empty()).await;
+    paris.roster(Roster::has_all_announcements).await;
 
     let mut writes = JoinSet::new();
     for key in 0..20 {
@@ -104,17 +107,6 @@ async fn records_need_every_member_to_support_them_and_a_quorum() {
     assert_eq!(serials, Vec::from_iter(1..=20));
     lyon.local().announce("elsewhere:9000").await.unwrap();
     paris.roster(|roster| roster.members[1].data_address.as_deref() == Some("elsewhere:9000")).await;
-
-    // A node of version 0.1.0 sends a `Join` frame.
-    let (released, token) =
-        (Identity::generate().unwrap(), paris.cluster.issue_token(&paris.local()).unwrap());
-    let about = NodeInfo { name: "old".into(), ..lyon.info.clone() }.encoded(released.fingerprint()).unwrap();
-    let join = to_vec(&Candidate::new(&released, about).unwrap().join(token.secret));
-    let mut stream =
-        Connector::from(Tls::new(&released)).connect(token.fingerprint, &paris.info.address).await.unwrap();
-    write_frame(&mut stream, ClusterFrameKind::Join, &join).await.unwrap();
-    let refusal = (ClusterFrameKind::Refused, state_machine::UPGRADE_TO_JOIN.into());
-    assert_eq!(read_frame(&mut stream, 1024).await.unwrap(), refusal);
 
     lyon.cluster.stop();
     until(|| paris.local().reached().is_empty()).await;
@@ -166,68 +158,22 @@ async fn calls_are_answered_within_their_limits() {
     assert!(calls.recv().await.is_none());
 }
 
-/// Version 0.1.0 would close the connection on a call, and cannot apply a signed action.
 #[tokio::test]
-async fn downgraded_member_gets_no_calls_and_blocks_records() {
-    let [paris, lyon] = pair().await;
-    for node in [&paris, &lyon] {
-        node.local().announce("").await.unwrap();
-    }
-    paris.roster(|roster| roster.unsupported().is_empty()).await;
-    let (local, to) = (paris.local(), lyon.local().me);
-    lyon.cluster.stop();
-    until(|| local.reached().is_empty()).await;
-    let tls = Tls::new(&Identity::load_or_create(lyon.directory.path()).unwrap());
+async fn a_node_that_offers_only_another_protocol_is_told_apart_from_a_network_fault() {
+    let [paris, lyon] = ["paris", "lyon"].map(Node::new);
+    let tls = Tls::new(&Identity::generate().unwrap());
     let mut config = rustls::ServerConfig::clone(tls.acceptor().unwrap().config());
-    config.alpn_protocols = vec![dwcp_abi::wire::CLUSTER_ALPN.into()];
-    let (stream, _) = member::listener::bind(lyon.listen).await.unwrap().accept().await.unwrap();
-    let mut stream = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(stream).await.unwrap();
-    until(|| local.reached() == [to]).await;
-
-    assert_eq!(local.call(to, "repeat", Vec::new(), TIMEOUT).await, Err(CallError::Unsupported));
-    assert!(matches!(local.write_records(paris.put("a")).await, Err(WriteError::Unsupported(_))));
-    local.connections.send(to, ClusterFrameKind::Reply, vec![0].into());
-    local.send_gossip(to, vec![0]);
-    let first_other = loop {
-        let (kind, _) = read_frame(&mut stream, usize::MAX).await.unwrap();
-        if kind != ClusterFrameKind::Message {
-            break kind;
-        }
-    };
-    assert_eq!(first_other, ClusterFrameKind::State);
-}
-
-/// Version 0.2.0 would apply an admission or a removal that the others refuse.
-#[tokio::test]
-async fn restricted_cluster_exchanges_nothing_with_a_downgraded_member() {
-    let [paris, lyon] = pair().await;
-    for node in [&paris, &lyon] {
-        node.local().announce("").await.unwrap();
-    }
-    paris.roster(|roster| roster.unsupported().is_empty()).await;
-    paris.cluster.create_owner_key(None).await.unwrap();
-    paris.local().restrict_membership().await.unwrap();
-    assert!(paris.local().roster().is_restricted);
-    lyon.cluster.stop();
-    until(|| paris.local().reached().is_empty()).await;
-    let tls = Tls::new(&Identity::load_or_create(lyon.directory.path()).unwrap());
-    let previous = vec![dwcp_abi::wire::CLUSTER_ALPN_FLEET.to_vec()];
-
-    let mut config = rustls::ServerConfig::clone(tls.acceptor().unwrap().config());
-    config.alpn_protocols.clone_from(&previous);
-    let (stream, _) = member::listener::bind(lyon.listen).await.unwrap().accept().await.unwrap();
-    // The member closes the connection at once, possibly before this side has finished the handshake.
-    if let Ok(mut stream) = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(stream).await {
-        assert!(timeout(TIMEOUT, read_frame(&mut stream, usize::MAX)).await.unwrap().is_err());
-    }
-
-    let mut config = rustls::ClientConfig::clone(tls.connector(None).unwrap().config());
-    config.alpn_protocols = previous;
-    let stream = tokio::net::TcpStream::connect(paris.listen).await.unwrap();
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-    let mut stream = connector.connect("dwcp".try_into().unwrap(), stream).await.unwrap();
-    write_frame(&mut stream, ClusterFrameKind::Message, &[0]).await.unwrap();
-    assert!(timeout(TIMEOUT, read_frame(&mut stream, usize::MAX)).await.unwrap().is_err());
+    config.alpn_protocols = vec![b"dwcp-cluster/2".to_vec(), b"dwcp-cluster/1".to_vec()];
+    let listener = member::listener::bind(paris.listen).await.unwrap();
+    let refusing = tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.unwrap();
+        tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(stream).await.unwrap_err();
+    });
+    let token = format!("dwcp1-{}", "0".repeat(96)).parse().unwrap();
+    let permit = JoinPermit::Token { peer: paris.info.address.clone(), token };
+    let error = lyon.cluster.join(&lyon.info, lyon.listen, &permit, "").await.err().unwrap();
+    assert!(error.to_string().contains("needs an upgrade"), "{error}");
+    refusing.await.unwrap();
 }
 
 async fn until(condition: impl Fn() -> bool) {

@@ -3,7 +3,8 @@ use std::path::PathBuf;
 
 use dwcp_sys::identity::Identity;
 
-use crate::error::ClusterError;
+use crate::announcement;
+use crate::error::{ClusterError, WriteError};
 use crate::invitation::{CONTACTS_MAX, Contact, Invitation, Terms};
 use crate::invite::{self, Invitee};
 use crate::member::LocalMember;
@@ -67,7 +68,10 @@ impl Cluster {
         current: Option<&OwnerKey>,
     ) -> Result<CreatedOwnerKey, ClusterError> {
         let local = self.member()?;
-        local.ensure_support()?;
+        // A refused command must leave no key file behind.
+        if !local.roster().has_all_announcements() {
+            return Err(WriteError::Rejected(announcement::MISSING.into()).into());
+        }
         let key = OwnerKey(SecretKey(join::secret()?));
         // Store the key first, because the cluster may adopt it even if no result arrives.
         key.store(&self.directory)?;

@@ -191,8 +191,10 @@ impl Acceptance {
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let fingerprint = Fingerprint::of_certificate(certificate.ok_or(io::ErrorKind::InvalidData)?).0;
             let (kind, body) = read_frame(&mut stream, PAIRING_FRAME_BYTES_MAX).await?;
-            let request = PairingRequest::decode(&body).ok().filter(|_| kind == ClusterFrameKind::Join);
-            let request = request.ok_or(io::ErrorKind::InvalidData)?;
+            if kind != ClusterFrameKind::Join {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            let request = PairingRequest::decode(&body).map_err(|_| io::ErrorKind::InvalidData)?;
             let digest = Secret(request.secret).digest();
             Ok(Self { digest, fingerprint, name: clean(request.name), remote, stream })
         })

@@ -1,9 +1,8 @@
 //! Restricted membership: in a cluster with an owner key, only that key admits, removes and renames members.
 //!
-//! Version 0.2.0 lets f + 1 members do all three, so the state machine may apply these rules only after every member has
-//! announced that it knows them. The announcements are ordinary values, which every version applies identically. The
-//! action `RestrictMembership` then turns the rules on permanently. Until it has, each member that knows the rules
-//! neither submits nor approves a command that breaks them.
+//! In a log of version 0.2.0, f + 1 members do all three, and such a log must replay to the same state. The action
+//! `RestrictMembership` therefore turns these rules on permanently, once every member has announced that it knows them.
+//! The announcements are ordinary values. Until then, a member neither submits nor approves a command that breaks the rules.
 use dwcp_abi::wire::MemberInfo;
 use dwcp_consensus::{Member, ReplicaId};
 
@@ -18,9 +17,6 @@ pub(crate) const REMOVAL_NEEDS_OWNER_KEY: &str = "removing another member needs 
     member that has the key, or pass --owner-key FILE. `dwcp cluster owner-key create --replace` replaces a lost key";
 const RENAMING_NEEDS_OWNER_KEY: &str =
     "a member gets another name only with an invitation; join under the previous name (--node-id NAME)";
-/// The reason why a node of version 0.2.0 or older can neither join nor take part.
-pub(crate) const UPGRADE_TO_TAKE_PART: &str =
-    "this cluster restricts its membership, which version 0.2.0 and older cannot do; upgrade the node";
 
 /// Checks the join of a node that has no invitation. `known_name` is its name if it is a member already. Such a node has
 /// lost its records, and gains nothing by joining again.

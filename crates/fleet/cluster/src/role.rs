@@ -81,8 +81,8 @@ pub(crate) fn voters(members: &Members) -> impl Iterator<Item = &Member> {
 pub(crate) const ROLE_LABEL: &str = "dwcp.role";
 pub(crate) const VOTER_NEEDS_ADDRESS: &str =
     "a member that only dials out cannot vote; open its cluster port, and set consensus.address on it";
-pub(crate) const NEEDS_RESTRICTION: &str = "non-voters and changes of address need an owner key, and a version after \
-    0.2.0 on every member for ten minutes; `dwcp cluster status` shows what is missing";
+pub(crate) const NEEDS_RESTRICTION: &str = "non-voters and changes of address need a restricted membership, \
+    which needs an owner key and the support of every member; `dwcp cluster status` shows what is missing";
 pub(crate) const NEEDS_VOTER: &str =
     "this member is a non-voter; use a voter instead (`dwcp cluster list` shows which members vote)";
 pub(crate) const LAST_VOTER: &str =

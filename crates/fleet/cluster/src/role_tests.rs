@@ -150,11 +150,11 @@ fn only_the_owner_key_changes_roles_and_one_voter_remains() {
 
 /// Version 0.2.0 rejects the new actions, and gives every new member a vote.
 #[test]
-fn roles_and_addresses_stay_while_version_0_2_0_may_take_part() {
+fn roles_and_addresses_stay_until_the_membership_is_restricted() {
     let mut log = Log::owned(3, ProtocolKind::Pbft);
     let members = log.state.members.clone();
-    assert_rejected(log.set_role(By::OwnerKey, 1, Role::NonVoter), "after 0.2.0");
-    assert_rejected(log.act(By::Member(1), &ClusterAction::SetAddress(b"new:6000")), "after 0.2.0");
+    assert_rejected(log.set_role(By::OwnerKey, 1, Role::NonVoter), "restricted membership");
+    assert_rejected(log.act(By::Member(1), &ClusterAction::SetAddress(b"new:6000")), "restricted membership");
     assert_eq!(log.state.members, members);
     assert_eq!(log.admit(Some("non-voter")), Outcome::Admitted(ReplicaId(3)));
     assert_eq!(log.state.revision(), 0);

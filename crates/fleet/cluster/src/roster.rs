@@ -21,10 +21,9 @@ pub struct Roster {
     pub owner_key: Option<[u8; 32]>,
     /// The members, including this node, sorted by replica ID.
     pub members: Vec<RosterMember>,
-    /// Whether the cluster has applied a signed action. Version 0.1.0 cannot take part afterwards.
+    /// Whether the cluster has applied a signed action.
     pub is_fleet_enabled: bool,
-    /// Whether the state machine refuses admissions and removals without the owner key. Version 0.2.0 cannot take part
-    /// afterwards.
+    /// Whether the state machine refuses admissions and removals without the owner key.
     pub is_restricted: bool,
     /// Whether a command of this process has been decided. Until then, the roster may be older than it was before a
     /// restart.
@@ -89,9 +88,9 @@ impl Roster {
         self.owner_key.is_some() && !self.is_restricted && is_supported
     }
 
-    /// The members that have not announced support for records. No record can be written while there are any.
-    pub fn unsupported(&self) -> Vec<&RosterMember> {
-        self.members.iter().filter(|member| !member.supports_fleet).collect()
+    /// Whether every member has announced support for records. No record can be written before that.
+    pub fn has_all_announcements(&self) -> bool {
+        self.is_fleet_enabled || self.members.iter().all(|member| member.supports_fleet)
     }
 
     /// The member with this name.

@@ -137,7 +137,7 @@ impl MemberSet {
         Self(bytes[..bytes.len().min(SET_BYTES_MAX)].to_vec())
     }
 
-    /// Encodes this set and the duplicates. Their IDs follow the longest possible set, so release 0.3.0 ignores them.
+    /// Encodes this set and the duplicates. Their IDs follow the longest possible set.
     pub(crate) fn with_duplicates(self, duplicates: &BTreeSet<ReplicaId>) -> Vec<u8> {
         let mut bytes = self.0;
         if !duplicates.is_empty() {

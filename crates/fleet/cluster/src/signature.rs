@@ -21,7 +21,7 @@ pub(crate) enum Purpose {
     Excerpt = 8,
     /// A call or a reply that voters pass on.
     Routed = 9,
-    /// The root of the partial excerpts. Releases up to 0.5.0 must not take one for a full excerpt.
+    /// The root of the partial excerpts. A member must not take one for a full excerpt.
     PartialExcerpt = 10,
     /// The root of the supplement that custodians hold.
     Supplement = 11,

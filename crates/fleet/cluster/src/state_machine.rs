@@ -69,9 +69,9 @@ enum Change<'a> {
 /// The key that sets `rollout.v3_percentage` on all members.
 pub const ROLLOUT_PERCENT: &str = "rollout/percent";
 
-/// The refusal of a node of version 0.1.0.
-pub(crate) const UPGRADE_TO_JOIN: &str =
-    "this cluster uses features that version 0.1.0 does not have; upgrade the joining node, and join again";
+/// The refusal of an `Admit` command that was submitted before the cluster's first signed action, and ordered after it.
+pub(crate) const JOIN_AGAIN: &str =
+    "the cluster has changed its rules during the join; run the command again";
 
 const NAME_TAKEN: &str = "another member has this name. If this node replaces that member, first run `dwcp cluster \
     remove NAME` on the member that has the owner key; otherwise choose another name (--node-id NAME)";
@@ -205,13 +205,12 @@ impl State {
         let (signer, fleet) = if let Some(fleet) = &mut self.fleet {
             (fleet.authenticate(signed, ordered.cluster, &self.members)?, fleet)
         } else {
-            // A removed member executes commands until the epoch ends, and it may run version 0.1.0.
+            // A removed member executes commands until the epoch ends, although its announcement no longer counts.
             if !self.members.values().eq(&ordered.voters.members) {
                 return Err(Outcome::Rejected("the membership is changing; retry"));
             }
-            let mut fleet = FleetState::from_announcements(&self.members, &self.values).ok_or(
-                Outcome::Rejected("a member has not announced support for this command; upgrade it"),
-            )?;
+            let mut fleet = FleetState::from_announcements(&self.members, &self.values)
+                .ok_or(Outcome::Rejected(crate::announcement::MISSING))?;
             let signer = fleet.authenticate(signed, ordered.cluster, &self.members)?;
             (0..REPLICAS_MAX as u16)
                 .for_each(|number| self.values.remove(&announcement::key(ReplicaId(number))));
@@ -233,7 +232,7 @@ impl State {
                 let known = key(name).filter(|key| self.values.get(key).is_some());
                 known.map(Change::Delete).ok_or(Outcome::Rejected("there is no such value"))
             }
-            ReplicatedCommand::Admit(_) if self.fleet.is_some() => Err(Outcome::Rejected(UPGRADE_TO_JOIN)),
+            ReplicatedCommand::Admit(_) if self.fleet.is_some() => Err(Outcome::Rejected(JOIN_AGAIN)),
             ReplicatedCommand::Admit(candidate) => self.validate_candidate(candidate, None).map(Change::Seat),
             ReplicatedCommand::Enroll(enrollment) => self.validate_enrollment(enrollment, ordered.cluster),
             // A member that leaves signs an action instead, because a Raft leader can forge this command's author.
@@ -312,9 +311,11 @@ impl State {
         let fleet = self.fleet.as_ref().ok_or(Outcome::Rejected("unknown command"))?;
         // The invitation's signature is verified below. Version 0.2.0 knows no roles.
         let invitation = SignedInvitation::decode(enrollment.credentials.invitation).ok();
-        let attributes =
-            invitation.filter(|_| fleet.is_restricted).map(|it| Attributes::from_wire(&it.terms.attributes));
-        let invited = Role::invited(&attributes.unwrap_or_default()).map_err(Outcome::Rejected)?;
+        let attributes = match invitation {
+            Some(invitation) if fleet.is_restricted => Attributes::from_wire(&invitation.terms.attributes),
+            Some(_) | None => Attributes::default(),
+        };
+        let invited = Role::invited(&attributes).map_err(Outcome::Rejected)?;
         let member = self.validate_candidate(&enrollment.candidate, invited)?;
         let admission = fleet.validate_enrollment(enrollment, &member, &self.members, cluster);
         Ok(Change::Enroll(member, Box::new(admission.map_err(Outcome::Rejected)?)))

@@ -12,7 +12,7 @@ use crate::fleet_state::UnsignedAction;
 use crate::join::{Candidate, replicated_candidate};
 use crate::proposals::Voters;
 use crate::signature::SecretKey;
-use crate::state_machine::{OrderedCommand, State, UPGRADE_TO_JOIN};
+use crate::state_machine::{JOIN_AGAIN, OrderedCommand, State};
 use crate::*;
 
 #[path = "restriction_tests.rs"]
@@ -181,15 +181,15 @@ fn assert_rejected(outcome: Outcome, reason: &str) {
     assert!(matches!(outcome, Outcome::Rejected(why) if why.contains(reason)), "{outcome:?}");
 }
 
-/// Version 0.1.0 ignores the new commands, so they must leave no trace while such a member takes part.
+/// A log that a member of version 0.1.0 has applied must replay to the same state, and that version ignores these commands.
 #[test]
 fn new_commands_change_nothing_until_every_member_has_announced() {
     let mut log = Log::released(3, ProtocolKind::Pbft);
     log.announce(0, 0);
     log.announce(1, 1);
     log.announce(2, 0);
-    let names: Vec<_> = log.roster().unsupported().iter().map(|member| member.name.clone()).collect();
-    assert_eq!(names, ["node-2"], "a member cannot announce for another");
+    let announced: Vec<bool> = log.roster().members.iter().map(|member| member.supports_fleet).collect();
+    assert_eq!(announced, [true, true, false], "a member cannot announce for another");
     assert_eq!(log.roster().members[0].data_address.as_deref(), Some("host:9000"));
     let (before, write) = (log.state.snapshot(), put(log.id("orders", 0, "a"), b"1"));
     assert_rejected(log.write(By::Member(0), &write), "upgrade");
@@ -210,14 +210,14 @@ fn new_commands_change_nothing_until_every_member_has_announced() {
     let forged =
         log.sign(By::Member(0), &ClusterAction::SetOwnerKey([1; 32]), |action| action.cluster = &[8; 32]);
     assert_rejected(log.apply(0, &forged), "signature");
-    assert!(!log.roster().is_fleet_enabled, "only an authentic action excludes version 0.1.0");
+    assert!(!log.roster().is_fleet_enabled, "only an authentic action converts the state");
     assert_eq!(log.write(By::Member(0), &write), DONE);
     assert_eq!(log.state.values.len(), 0, "the announcements are removed");
     assert_eq!(log.roster().members[2].data_address.as_deref(), Some("host:9000"));
     let released = Node::new("released", "");
     let candidate =
         replicated_candidate(&released.candidate.join([0; 16]), released.identity.certificate_der());
-    assert_rejected(log.apply(0, &to_vec(&ReplicatedCommand::Admit(candidate))), UPGRADE_TO_JOIN);
+    assert_rejected(log.apply(0, &to_vec(&ReplicatedCommand::Admit(candidate))), JOIN_AGAIN);
 }
 
 /// Member 0 orders every command here, as a Raft leader could.

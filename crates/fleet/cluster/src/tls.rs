@@ -2,14 +2,14 @@
 //! The user of the connection decides what that fingerprint is authorised to do.
 use std::sync::Arc;
 
-use dwcp_abi::wire::{CLUSTER_ALPN, CLUSTER_ALPN_FLEET, CLUSTER_ALPN_RESTRICTED};
+use dwcp_abi::wire::CLUSTER_ALPN;
 use dwcp_sys::cert_pinning::{Accept, PinnedVerifier};
 use dwcp_sys::identity::{Fingerprint, Identity};
 use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, Error, ServerConfig};
+use rustls::{AlertDescription, ClientConfig, Error, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// The TLS settings that all of this node's handshakes share.
@@ -33,7 +33,7 @@ impl Tls {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self.verifier(expected)))
             .with_client_cert_resolver(Arc::clone(&self.presented) as _);
-        config.alpn_protocols = protocols();
+        config.alpn_protocols = vec![CLUSTER_ALPN.to_vec()];
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_sni = false;
         Ok(TlsConnector::from(Arc::new(config)))
@@ -45,7 +45,7 @@ impl Tls {
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(self.verifier(None)))
             .with_cert_resolver(Arc::clone(&self.presented) as _);
-        config.alpn_protocols = protocols();
+        config.alpn_protocols = vec![CLUSTER_ALPN.to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(TlsAcceptor::from(Arc::new(config)))
@@ -56,19 +56,14 @@ impl Tls {
     }
 }
 
-/// Whether the remote side of a connection is newer than version 0.1.0.
-pub(crate) fn speaks_fleet(connection: &rustls::ClientConnection) -> bool {
-    matches!(connection.alpn_protocol(), Some(CLUSTER_ALPN_FLEET | CLUSTER_ALPN_RESTRICTED))
-}
-
-/// Whether the remote side of a connection is newer than version 0.2.0.
-pub(crate) fn knows_restriction(connection: &rustls::CommonState) -> bool {
-    connection.alpn_protocol() == Some(CLUSTER_ALPN_RESTRICTED)
-}
-
-/// The ALPN protocol IDs in order of preference.
-fn protocols() -> Vec<Vec<u8>> {
-    vec![CLUSTER_ALPN_RESTRICTED.to_vec(), CLUSTER_ALPN_FLEET.to_vec(), CLUSTER_ALPN.to_vec()]
+/// Whether a handshake has failed because the remote side speaks no TLS, or another protocol over TLS. The dataplane does
+/// that, and so does a member that needs an upgrade.
+pub(crate) fn is_other_protocol(error: &std::io::Error) -> bool {
+    let error = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
+    matches!(
+        error,
+        Some(Error::InvalidMessage(_) | Error::AlertReceived(AlertDescription::NoApplicationProtocol))
+    )
 }
 
 /// The expected fingerprint; `None` accepts any.

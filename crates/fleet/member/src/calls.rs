@@ -10,10 +10,10 @@ pub fn encode_request(request: &impl Serialize) -> Vec<u8> {
     call::encode_request(&serde_json::to_vec(request).unwrap_or_default())
 }
 
-/// Encodes the reply to `request`, for a service whose answer is `{"Ok": VALUE}` or `{"Err": MESSAGE}`.
-pub fn encode_result(request: &[u8], result: &Result<impl Serialize, Cause>) -> Vec<u8> {
+/// Encodes the reply of a service whose answer is `{"Ok": VALUE}` or `{"Err": MESSAGE}`.
+pub fn encode_result(result: &Result<impl Serialize, Cause>) -> Vec<u8> {
     let body = serde_json::to_vec(&result.as_ref().map_err(Cause::to_string)).unwrap_or_default();
-    call::encode_reply(request, body, result.as_ref().err())
+    call::encode_reply(body, result.as_ref().err())
 }
 
 /// Decodes the reply of such a service. Returns `None` if this version does not understand it.
@@ -23,12 +23,12 @@ pub fn decode_result<T: DeserializeOwned>(bytes: &[u8]) -> Option<Result<T, Caus
     Some(result.map_err(|message| reply.refusal(&message)))
 }
 
-/// The cause of a call without an answer. Its kind is never `NeedsUpgrade` or `Postponed`, because callers conclude from
-/// those that the member has read the request.
+/// The cause of a call without an answer. Its kind is never `NeedsUpgrade`, because that means that the member has read
+/// the request, and has not understood it.
 pub fn unanswered(error: CallError) -> Cause {
     let kind = match error {
         CallError::UnknownMember => CauseKind::NotFound,
-        CallError::Unreachable | CallError::Unsupported | CallError::NoService => CauseKind::Unreachable,
+        CallError::Unreachable | CallError::NoService => CauseKind::Unreachable,
         CallError::Busy => CauseKind::Busy,
         CallError::TooLarge => CauseKind::Protocol,
         CallError::Dropped => CauseKind::Interrupted,
@@ -41,7 +41,6 @@ pub fn unanswered(error: CallError) -> Cause {
 pub fn write_failure(error: WriteError) -> Cause {
     let kind = match error {
         WriteError::Conflict => CauseKind::Interrupted,
-        WriteError::Unsupported(_) => CauseKind::NeedsUpgrade,
         WriteError::Rejected(_) => CauseKind::Forbidden,
         WriteError::NoQuorum(_) => CauseKind::Unreachable,
         WriteError::InDoubt(_) => CauseKind::Timeout,
@@ -54,30 +53,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_cross_with_released_members() {
+    fn a_result_has_its_documented_form() {
         assert_eq!(serde_json::from_slice::<[u8; 1]>(&encode_request(&[7])).unwrap(), [7]);
-        let results =
-            [(Ok(7), r#"{"Ok":7}"#), (Err(Cause::new(CauseKind::Unknown, "no")), r#"{"Err":"no"}"#)];
-        for (result, released) in results {
-            assert_eq!(encode_result(b"{}", &result), released.as_bytes());
-            assert_eq!(decode_result(released.as_bytes()), Some(result));
-        }
+        assert_eq!(encode_result(&Ok(7)), br#"{"Ok":7}"#);
+        assert_eq!(decode_result(br#"{"Ok":7}"#), Some(Ok(7)));
+        let refusal = encode_result(&Err::<u64, _>(Cause::new(CauseKind::Busy, "no")));
+        assert_eq!(Reply::decode(&refusal).body, br#"{"Err":"no"}"#);
         assert_eq!(decode_result::<u64>(br#"{"Later":7}"#), None);
     }
 
     #[test]
     fn a_refusal_keeps_its_kind_errno_and_message() {
         let refusal = Cause::new(CauseKind::NoSpace, "full").with_errno(28).prefixed("oslo: ");
-        let reply = encode_result(&encode_request(&()), &Err::<u64, _>(refusal));
+        let reply = encode_result(&Err::<u64, _>(refusal));
         let expected = Cause::new(CauseKind::NoSpace, "oslo: full").with_errno(28);
         assert_eq!(decode_result::<u64>(&reply), Some(Err(expected)));
-    }
-
-    /// Such a member must not abstain from the expiry of a data set, or count as one that understands an order.
-    #[test]
-    fn a_member_without_the_service_is_unreachable() {
-        for error in [CallError::Unsupported, CallError::NoService] {
-            assert_eq!(unanswered(error).kind, CauseKind::Unreachable);
-        }
     }
 }

@@ -35,8 +35,12 @@ impl PieceBuffer {
     /// Returns an empty buffer that can grow to this size.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
-        let list = FREE_LISTS.iter().find(|list| list.capacity >= bytes);
-        let Some(list) = list.filter(|_| bytes >= REUSED_BYTES_MIN) else {
+        let list = if bytes >= REUSED_BYTES_MIN {
+            FREE_LISTS.iter().find(|list| list.capacity >= bytes)
+        } else {
+            None
+        };
+        let Some(list) = list else {
             return Self { memory: Memory::new(bytes), start: 0, length: 0, list: None };
         };
         let memory = list.pop().unwrap_or_else(|| {

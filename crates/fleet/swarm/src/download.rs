@@ -257,7 +257,9 @@ impl Download {
             self.wanted.remove_bits(word, bits);
             source.into_iter().for_each(|source| local.request(source, Request::Have { word, bits }));
         }
-        if let Some(source) = source.filter(|_| local.is_complete()) {
+        if let Some(source) = source
+            && local.is_complete()
+        {
             local.request(source, Request::Complete);
         }
     }

@@ -23,6 +23,8 @@ pub(crate) struct SimulatedHost {
     roster: RefCell<Arc<Roster>>,
     mesh: RefCell<Arc<Mesh>>,
     pub(crate) memory: RefCell<Memory>,
+    /// The other members whose lanes this node refuses, because they need an upgrade.
+    pub(super) outdated_versions: RefCell<BTreeMap<String, String>>,
 }
 
 /// What a crash erases.
@@ -62,6 +64,7 @@ impl SimulatedHost {
             roster: RefCell::default(),
             mesh,
             memory: RefCell::default(),
+            outdated_versions: RefCell::default(),
         }
     }
 
@@ -240,6 +243,10 @@ impl Gossip for SimulatedHost {
 
     fn absences(&self, _: &[ReplicaId]) -> BTreeMap<String, Duration> {
         self.ages()
+    }
+
+    fn outdated_versions(&self) -> BTreeMap<String, String> {
+        self.outdated_versions.borrow().clone()
     }
 
     fn clock_offsets(&self) -> BTreeMap<String, i64> {

@@ -69,6 +69,16 @@ impl Node {
         self.core.is_some()
     }
 
+    /// Sets the members that it takes for too old to exchange data with, as pairs of a name and a version.
+    pub fn set_outdated_versions(&self, versions: &[(&str, &str)]) {
+        let versions = versions.iter().map(|&(name, version)| (name.to_owned(), version.to_owned()));
+        self.host.outdated_versions.replace(versions.collect());
+    }
+
+    pub(super) fn refuses(&self, other: &Self) -> bool {
+        self.host.outdated_versions.borrow().contains_key(&other.name)
+    }
+
     /// Its wall clock.
     pub fn unix_ms(&self) -> u64 {
         (START_UNIX_MS + self.host.now_ms()).saturating_add_signed(self.host.clock_offset_ms.get())

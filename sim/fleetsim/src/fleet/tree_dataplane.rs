@@ -90,6 +90,8 @@ fn suppliers<'a>(world: &'a World, index: usize, part: &'a DeclaredPart) -> impl
         let partner = &world.nodes[*partner];
         !receiver.is_cut
             && !partner.is_cut
+            && !receiver.refuses(partner)
+            && !partner.refuses(receiver)
             && partner.host.memory.borrow().parts.get(&part.key).is_some_and(serves)
     })
 }

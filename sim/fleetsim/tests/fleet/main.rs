@@ -8,3 +8,4 @@ mod releases;
 mod scale;
 mod seeds;
 mod shops;
+mod upgrades;

@@ -68,7 +68,7 @@ async fn show(
         tokio::select! {
             report = reports.recv() => match report {
                 Some(Ok(Some(order))) => {
-                    let verdict = waiting::verdict(&order, succeed_at, on_absence).filter(|_| cancelled.is_none());
+                    let verdict = if cancelled.is_none() { waiting::verdict(&order, succeed_at, on_absence) } else { None };
                     if verdict.is_some() || order.state.is_final() {
                         break Ok((order, verdict));
                     }
@@ -125,7 +125,10 @@ async fn show(
     // The savings take a moment to arrive, which `--quiet` and JSON must not cost a script.
     let prints_savings = verdict.is_none() && !display.is_json() && !context.json && !context.quiet;
     let verdict = verdict.unwrap_or_else(|| Verdict {
-        code: cancelled.filter(|_| order.state == OrderState::Cancelled).unwrap_or_else(|| exit_code(&order)),
+        code: match cancelled {
+            Some(code) if order.state == OrderState::Cancelled => code,
+            Some(_) | None => exit_code(&order),
+        },
         text: text::outcome(&order),
     });
     let printed = match (display.is_json(), context.json) {

@@ -127,11 +127,8 @@ async fn change(
         format!("the change may still take effect: repeat it, or see `dwcp orders show {}`", order.id);
     let changed = changed.map_err(|error| submission_error(error, &recovery))?;
     // A resumed release may still wait for its canary or its pause, and the notice names the command that ends that wait.
-    let notice = changed
-        .release
-        .as_ref()
-        .and(changed.notice.as_ref())
-        .filter(|_| change.action == Some(OrderAction::Resume));
+    let is_resumed_release = changed.release.is_some() && change.action == Some(OrderAction::Resume);
+    let notice = if is_resumed_release { changed.notice.as_ref() } else { None };
     let notice = notice.map(|notice| format!("\n  {}", output::plain(notice))).unwrap_or_default();
     report(context, &changed, &format!("order {} {outcome}{notice}", order.id))
 }
@@ -145,7 +142,7 @@ fn report(context: &Context, order: &Order, note: &str) -> Result<Code, CliError
     Ok(Code::Ok)
 }
 
-/// A note for `dwcp transfers`, which does not list orders. A daemon of an older release has none.
+/// A note for `dwcp transfers`, which does not list orders.
 pub(crate) async fn local_parts_note(client: &Client) -> Option<String> {
     let list = client
         .accepting_partial_roster()

@@ -167,8 +167,10 @@ async fn submit(
     if options.rsync.has(Opt::DryRun) {
         let quote = client.quote_safeguarded_order(request).await.map_err(refusal)?;
         let code = deadlines::report_quote(context, &quote, request.best_effort)?;
-        for warning in quote.warnings.iter().filter(|_| !context.json) {
-            output::error(&format!("dwcp: warning: {}", output::plain(warning)));
+        if !context.json {
+            for warning in &quote.warnings {
+                output::error(&format!("dwcp: warning: {}", output::plain(warning)));
+            }
         }
         return entries::report_deletions(context, &quote.deletions, code);
     }

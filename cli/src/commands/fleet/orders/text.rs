@@ -91,7 +91,9 @@ pub(super) fn outcome(order: &Order) -> String {
     let id = order.id;
     let counts = entries::omissions(order).into_iter().chain(entries::deletions(order));
     let counts: String = counts.map(|count| format!("; {count}")).collect();
-    if let Some(rollback) = release_text::of_rollback(order).filter(|_| order.state == OrderState::Done) {
+    if order.state == OrderState::Done
+        && let Some(rollback) = release_text::of_rollback(order)
+    {
         return format!("order {id} done: {rollback} at {}", receivers(order));
     }
     if order.state == OrderState::Done {

@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use dwcp_api::{Order, OrderPart, OrderPartState, OrderState, ReleaseOutcome};
-use dwcp_outcome::{CauseKind, released};
+use dwcp_outcome::CauseKind;
 
 use super::text;
 use crate::exit::Code;
@@ -112,8 +112,7 @@ pub(super) fn is_stalled(order: &Order) -> bool {
 }
 
 fn is_ready(part: &OrderPart) -> bool {
-    let kind = part.cause.as_ref().map(|cause| cause.kind);
-    kind.or_else(|| part.error.as_deref().map(released::wait_kind)) == Some(CauseKind::Ready)
+    part.cause.as_ref().is_some_and(|cause| cause.kind == CauseKind::Ready)
 }
 
 fn stopped_release(order: &Order) -> Option<String> {

@@ -94,8 +94,8 @@ pub(crate) async fn evacuate(context: &Context, arguments: &Evacuate) -> Result<
                 format!("{node} keeps {copies} that no other pool can take"),
             )
             .with_hint(
-                "add a pool that the rules select and that admits their authors, upgrade holders that run release \
-                 0.2.0, or remove the data sets; the evacuation continues",
+                "add a pool that the rules select and that admits their authors, upgrade the holders that \
+                 `dwcp cluster status` marks, or remove the data sets; the evacuation continues",
             ));
         }
         notes.remaining(context, pool.copies);

@@ -7,11 +7,8 @@
 //!  └───────────────┴────────┴────────┘
 //! ```
 //! A voter sends to another only on connections that it has dialled; the other direction uses a separate connection. A joining
-//! node sends one [`ClusterJoin`] and gets one reply. Before that, it uses the same exchange to query the advertised
-//! address of the member that it contacts.
-//!
-//! Version 0.1.0 closes a connection on which it receives a frame kind above 4. Those kinds are therefore sent only if
-//! the handshake selected [`CLUSTER_ALPN_FLEET`] or a later ID. Kinds above 9 need [`CLUSTER_ALPN_RESTRICTED`].
+//! node sends one [`ClusterEnroll`] and gets one reply. With a token, it first sends a [`ClusterJoin`] to query the
+//! advertised address of the member that it contacts.
 use super::cluster_fleet::{Credentials, LongBytes};
 use crate::codec::{CodecError, Encoded, Reader, codes, records};
 
@@ -78,11 +75,7 @@ pub const CLUSTER_FRAME_BYTES_MAX: usize = 8 << 20;
 /// Longest reason for a refusal.
 pub const CLUSTER_REASON_BYTES_MAX: usize = 1024;
 /// The ALPN protocol ID of cluster connections.
-pub const CLUSTER_ALPN: &[u8] = b"dwcp-cluster/1";
-/// The ALPN protocol ID of nodes that also understand calls, invitations and signed actions.
-pub const CLUSTER_ALPN_FLEET: &[u8] = b"dwcp-cluster/2";
-/// The ALPN protocol ID of nodes that also understand [`super::ClusterAction::RestrictMembership`].
-pub const CLUSTER_ALPN_RESTRICTED: &[u8] = b"dwcp-cluster/3";
+pub const CLUSTER_ALPN: &[u8] = b"dwcp-cluster/3";
 /// Longest name, region and address of a member.
 pub const CLUSTER_TEXT_BYTES_MAX: usize = 128;
 

@@ -75,11 +75,11 @@ pub struct SafeguardedOrderRequest {
     /// In the transferred directories, delete each receiver's entries that the source does not have.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub delete: bool,
-    /// Limits on what the order may destroy at each receiver. Every participant needs a release after 0.2.0.
+    /// Limits on what the order may destroy at each receiver.
     #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
     pub safeguards: Safeguards,
-    /// Filters, preserved metadata and the bandwidth limit, as in a transfer. Every participant needs a release after
-    /// 0.2.0. An option that does not apply to an order is refused.
+    /// Filters, preserved metadata and the bandwidth limit, as in a transfer.
+    /// An option that does not apply to an order is refused.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: TransferOptions,
     /// Further options of rsync, under the same conditions.
@@ -379,7 +379,7 @@ pub struct OrderPart {
     pub bytes_sent: u64,
     /// Why the part waits or has not succeeded.
     pub error: Option<String>,
-    /// The cause of `error`; absent without an error, and from a node up to 0.4.0.
+    /// The cause of `error`; absent without an error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<crate::Cause>,
     /// When an unfinished receiver is expected to end.
@@ -397,13 +397,13 @@ pub struct OrderPart {
     /// The first of those entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<TransferFailure>,
-    /// The cause of each of `failures`, in the same order; absent from a node up to 0.4.0.
+    /// The cause of each of `failures`, in the same order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failure_causes: Vec<crate::Cause>,
     /// The first warnings of a receiver that is done.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// The cause of each of `notes`, in the same order; absent from a node up to 0.4.0.
+    /// The cause of each of `notes`, in the same order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub note_causes: Vec<crate::Cause>,
 }

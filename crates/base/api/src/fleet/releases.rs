@@ -8,7 +8,7 @@ use crate::{ReleaseCandidate, ReleaseOutcome, ReleaseState, SchemaName, Timestam
 
 documents!(ReleaseList = "dwcp.releases/1", RepairResult = "dwcp.repair/1");
 
-/// The options of a release. Each needs `atomic`, and version 0.4.0 at every participant.
+/// The options of a release. Each needs `atomic`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
@@ -26,12 +26,10 @@ pub struct ReleaseOptions {
     /// No site switches before this time, which has the form of a deadline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub switch_at: Option<String>,
-    /// The end of the window that `switch_at` opens. A site that misses it waits for the same hours on a later day. It
-    /// needs a version after 0.4.0.
+    /// The end of the window that `switch_at` opens. A site that misses it waits for the same hours on a later day.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub switch_until: Option<String>,
-    /// The number of sites that may newly fail before the release halts: 0 to 100, and 0 by default. Any other number
-    /// needs a version after 0.4.0.
+    /// The number of sites that may newly fail before the release halts: 0 to 100, and 0 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_failures: Option<u16>,
     /// A site whose hook fails returns to the tree that worked there, and a release that failed hooks halt is aborted.
@@ -122,7 +120,7 @@ pub struct Release {
     pub order: u64,
     /// Its name, if it has one.
     pub name: Option<String>,
-    /// The digest of its names and contents in hexadecimal; null until a site of version 0.4.0 or later has switched.
+    /// The digest of its names and contents in hexadecimal; null until a site has reported it.
     pub digest: Option<String>,
     /// Its source, as `MEMBER:PATH`.
     pub source: String,

@@ -277,7 +277,7 @@ impl Publications {
         attestations.push_front(attestation);
     }
 
-    /// Whether every voter that signs full excerpts also signs partial ones. Releases up to 0.5.0 do not.
+    /// Whether every voter that signs full excerpts also signs partial ones. A voter that needs an upgrade does not.
     pub(super) fn is_partial_supported(&self) -> bool {
         self.attestations.keys().all(|(key, _)| self.attestations.contains_key(&(*key, Scope::Partial)))
     }

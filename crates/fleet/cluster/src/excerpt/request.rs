@@ -1,4 +1,4 @@
-//! What a non-voter after release 0.5.0 asks of its voter. Older voters ignore both forms, and send full excerpts.
+//! The requests that a non-voter sends to its voter. A non-voter that sends none gets full excerpts.
 //!
 //! ```text
 //! extension, after the last whole key of a `Follow` frame:  scope:u8 [ content ID:16 ]

@@ -126,7 +126,10 @@ impl Subscriber {
     ) -> Option<(Selection<'a>, Vec<u8>)> {
         // Beside an older voter, the scope would otherwise depend on which signatures arrive first.
         let is_supported = self.signers.needed == 1 || publications.is_partial_supported();
-        let partial = publication.partial.as_ref().filter(|_| scope == Scope::Partial && is_supported)?;
+        if scope != Scope::Partial || !is_supported {
+            return None;
+        }
+        let partial = publication.partial.as_ref()?;
         partial.select(&self.fingerprint).zip(publications.signatures(
             Scope::Partial,
             &partial.root,

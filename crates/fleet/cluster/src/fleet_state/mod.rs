@@ -239,12 +239,12 @@ impl FleetState {
         if self.owner_key.is_none() {
             return Err(Outcome::Rejected("the cluster has no owner key"));
         }
-        // A removed member executes commands until the epoch ends, and it may run version 0.2.0.
+        // A removed member executes commands until the epoch ends, although its announcement no longer counts.
         if !members.values().eq(&voters.members) {
             return Err(Outcome::Rejected("the membership is changing; retry"));
         }
         if !members.values().all(|member| restriction::has_announced(values, member)) {
-            return Err(Outcome::Rejected("a member has not announced support for this command; upgrade it"));
+            return Err(Outcome::Rejected(crate::announcement::MISSING));
         }
         for number in 0..REPLICAS_MAX as u16 {
             values.remove(&restriction::announcement_key(ReplicaId(number)));
@@ -336,7 +336,7 @@ impl FleetState {
         let known = self.profiles.get(&fingerprint).zip(seated(members, &fingerprint));
         // An invitation without attributes takes the place of a token, so a known member keeps its own. Version 0.2.0
         // replaces them, so the rule applies only after the restriction.
-        let kept = known.filter(|_| self.is_restricted && is_plain);
+        let kept = if self.is_restricted && is_plain { known } else { None };
         if let Some((known, seated)) = &kept {
             profile.attributes = known.attributes_after_rejoin(seated, &about);
         }

@@ -80,7 +80,7 @@ impl LocalMember {
         self.announce_data_address(data_address, deadline).await
     }
 
-    /// Version 0.1.0 applies these commands identically until the cluster has applied its first signed action.
+    /// The address is an ordinary value until the cluster has applied its first signed action.
     async fn announce_data_address(&self, data_address: &str, deadline: Instant) -> Result<(), WriteError> {
         let roster = self.roster();
         let is_current = |own: &RosterMember| own.has_announced(data_address);
@@ -102,37 +102,10 @@ impl LocalMember {
         self.act(None, action, CHANGE_TIMEOUT).await.map(drop)
     }
 
-    /// Deletes the announcements of members that were downgraded. Otherwise the first signed action would exclude those
-    /// of version 0.1.0, and the restriction of the membership those of version 0.2.0.
-    pub async fn retract_outdated_announcements(&self) -> Result<(), WriteError> {
-        let roster = self.roster();
-        let outdated = self.connections.outdated();
-        let unrestricted = self.connections.unrestricted();
-        for member in &roster.members {
-            let replica = member.replica;
-            if !roster.is_fleet_enabled && member.supports_fleet && outdated.contains(&replica) {
-                self.retract(&announcement::key(replica)).await?;
-            }
-            if !roster.is_restricted && member.supports_restriction && unrestricted.contains(&replica) {
-                self.retract(&restriction::announcement_key(replica)).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn retract(&self, key: &str) -> Result<(), WriteError> {
-        let command = to_vec(&ReplicatedCommand::Delete(key.as_bytes()));
-        match self.decide(command, Instant::now() + CHANGE_TIMEOUT).await {
-            // A rejection means that another member has deleted the value first.
-            Ok(_) | Err(WriteError::Rejected(_)) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
     /// Makes the state machine refuse admissions and removals without the owner key, permanently. Does nothing if the
-    /// cluster has no owner key, or if a member runs version 0.2.0 or older.
+    /// cluster has no owner key, or if a member has not announced its support.
     pub async fn restrict_membership(&self) -> Result<(), WriteError> {
-        if !self.roster().is_ready_to_restrict() || !self.connections.unrestricted().is_empty() {
+        if !self.roster().is_ready_to_restrict() {
             return Ok(());
         }
         self.act(None, to_vec(&ClusterAction::RestrictMembership(0)), CHANGE_TIMEOUT).await.map(drop)
@@ -186,7 +159,6 @@ impl LocalMember {
     ) -> Result<Option<Approvals>, WriteError> {
         let deadline = Instant::now() + timeout;
         self.await_quorum(deadline).await?;
-        self.ensure_support()?;
         self.decide(self.sign_action(owner, &action), deadline).await
     }
 
@@ -236,17 +208,6 @@ impl LocalMember {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Fails if a member runs version 0.1.0. This is advice for the operator; the state machine enforces the rule.
-    pub(crate) fn ensure_support(&self) -> Result<(), WriteError> {
-        let (roster, outdated) = (self.roster(), self.connections.outdated());
-        let blocks = |member: &&RosterMember| {
-            !roster.is_fleet_enabled && (!member.supports_fleet || outdated.contains(&member.replica))
-        };
-        let names: Vec<&str> =
-            roster.members.iter().filter(blocks).map(|member| member.name.as_str()).collect();
-        if names.is_empty() { Ok(()) } else { Err(WriteError::Unsupported(names.join(", "))) }
     }
 
     /// Submits a command. Returns the count of approvals if it needs more.

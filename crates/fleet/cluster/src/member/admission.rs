@@ -18,7 +18,6 @@ use crate::join::NOT_REACHABLE;
 use crate::outcome::Outcome;
 use crate::pending::CommandResponse;
 use crate::role::Role;
-use crate::state_machine::UPGRADE_TO_JOIN;
 use crate::text::clean;
 use crate::{invitation, join, membership_proof, role};
 
@@ -51,22 +50,21 @@ impl Tokens {
     }
 }
 
-/// A decoded `Join` or `Enroll` frame.
+/// A decoded `Enroll` frame.
 struct JoinRequest<'a> {
     join: ClusterJoin<'a>,
-    /// `None` if the node runs version 0.1.0, or only queries this member's address.
-    credentials: Option<Credentials<'a>>,
+    credentials: Credentials<'a>,
     certificate: &'a [u8],
 }
 
 impl<'a> JoinRequest<'a> {
-    fn enrollment(&self) -> Option<Enrollment<'a>> {
+    fn enrollment(&self) -> Enrollment<'a> {
         let candidate = join::replicated_candidate(&self.join, self.certificate);
-        Some(Enrollment { candidate, credentials: self.credentials? })
+        Enrollment { candidate, credentials: self.credentials }
     }
 
     fn invited(&self) -> Option<Enrollment<'a>> {
-        self.enrollment().filter(|enrollment| !enrollment.credentials.invitation.is_empty())
+        if self.credentials.invitation.is_empty() { None } else { Some(self.enrollment()) }
     }
 }
 
@@ -84,18 +82,17 @@ pub(super) async fn process_join(
     if kind == ClusterFrameKind::Identify {
         return Ok(membership_proof::show(&local.directory, &local.roster(), &local.fingerprint)?);
     }
-    let decoded = if kind == ClusterFrameKind::Enroll {
-        ClusterEnroll::decode(body).map(|enroll| (enroll.join, Some(enroll.credentials)))
-    } else {
-        ClusterJoin::decode(body).map(|join| (join, None))
-    };
-    let (join, credentials) = decoded.map_err(|error| format!("invalid join request: {error}"))?;
-    // The node only asks for this member's address, which does not consume the token.
-    if join.about.is_empty() && local.tokens.holds(&join.secret) {
+    let invalid = |error| format!("invalid join request: {error}");
+    // With `Join`, the node only asks for this member's address, which does not consume the token.
+    if kind == ClusterFrameKind::Join {
+        if !local.tokens.holds(&ClusterJoin::decode(body).map_err(invalid)?.secret) {
+            return Err(UNKNOWN_TOKEN.into());
+        }
         let address = local.address().map(String::into_bytes);
         return address
             .ok_or_else(|| "this member was removed from the cluster; join through another one".into());
     }
+    let ClusterEnroll { join, credentials } = ClusterEnroll::decode(body).map_err(invalid)?;
     let request = JoinRequest { join, credentials, certificate };
     authorize(local, &request)?;
     let about = MemberInfo::decode(join.about).map_err(|error| error.to_string())?;
@@ -138,14 +135,7 @@ fn authorize(local: &LocalMember, request: &JoinRequest<'_>) -> Result<(), &'sta
         }
         return Ok(());
     }
-    if roster.is_fleet_enabled && request.credentials.is_none() && local.tokens.holds(&request.join.secret) {
-        return Err(UPGRADE_TO_JOIN);
-    }
-    if local.tokens.take(&request.join.secret) {
-        Ok(())
-    } else {
-        Err("the token is unknown, used or older than an hour; create one with `dwcp cluster token`")
-    }
+    if local.tokens.take(&request.join.secret) { Ok(()) } else { Err(UNKNOWN_TOKEN) }
 }
 
 async fn submit_admission(local: &LocalMember, request: &JoinRequest<'_>) -> Result<ReplicaId, String> {
@@ -156,12 +146,14 @@ async fn submit_admission(local: &LocalMember, request: &JoinRequest<'_>) -> Res
     let is_member = local.view().epoch_config.is_some_and(|epoch_config| {
         epoch_config.members.iter().any(|member| Some(member.replica) == presented && member.keys == keys)
     });
-    if let Some(replica) = presented.filter(|_| is_member) {
+    if is_member && let Some(replica) = presented {
         return Ok(replica);
     }
-    let command = match request.enrollment().filter(|_| local.roster().is_fleet_enabled) {
-        Some(enrollment) => ReplicatedCommand::Enroll(enrollment),
-        None => ReplicatedCommand::Admit(join::replicated_candidate(&request.join, request.certificate)),
+    let command = if local.roster().is_fleet_enabled {
+        ReplicatedCommand::Enroll(request.enrollment())
+    } else {
+        // The state machine knows enrolments only after the cluster's first signed action.
+        ReplicatedCommand::Admit(request.enrollment().candidate)
     };
     let (is_invited, start) = (request.invited().is_some(), Instant::now());
     if is_invited {
@@ -215,6 +207,8 @@ async fn dial_back(local: &LocalMember, certificate: &[u8], address: &[u8]) -> R
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 const TOKENS_MAX: usize = 64;
+const UNKNOWN_TOKEN: &str =
+    "the token is unknown, used or older than an hour; create one with `dwcp cluster token`";
 /// How long an invited node waits for the admissions before its own.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(45);
 const QUEUE_FULL: &str = "too many other nodes are joining through this member; run the command again";

@@ -179,7 +179,7 @@ impl LocalMember {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        if self.connections.outdated().contains(&to) { Err(CallError::Unsupported) } else { Ok(()) }
+        Ok(())
     }
 
     fn expect_reply(&self, to: ReplicaId, id: u64) -> Result<oneshot::Receiver<Answer>, CallError> {
@@ -193,10 +193,9 @@ impl LocalMember {
         Ok(answer)
     }
 
-    /// Version 0.2.0 would start its service again for each copy. Copies must not pile up for a member that is down.
+    /// Copies must not pile up for a member that is down.
     fn may_retransmit(&self, to: ReplicaId) -> bool {
-        let is_older = self.connections.unrestricted().contains(&to);
-        !is_older && self.reached().contains(&to) && !self.is_congested(to)
+        self.reached().contains(&to) && !self.is_congested(to)
     }
 
     fn send_call(
@@ -239,7 +238,9 @@ impl LocalMember {
             let Some(local) = local.upgrade() else { return };
             lock(&local.calls.running).remove(&(from, id));
             // Another node may have been admitted with the caller's replica ID in the meantime.
-            if let Some(answer) = answer.ok().filter(|_| fingerprint(&local) == caller) {
+            if fingerprint(&local) == caller
+                && let Ok(answer) = answer
+            {
                 local.send_reply(from, id, &answer);
             }
         });

@@ -171,7 +171,7 @@ impl LocalMember {
             self.compare(fingerprint, proven.map_or(request.version, |it| it.version), proven).await?;
         }
         if self.continuity.is_outdated() {
-            // Release 0.3.0 would take a refusal for its removal.
+            // A member without a receipt may take a refusal for its removal.
             if receipt.is_some() {
                 write_last_frame(stream, ClusterFrameKind::Refused, REFUSED_OUTDATED).await?;
             }

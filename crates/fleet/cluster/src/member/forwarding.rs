@@ -60,8 +60,7 @@ impl LocalMember {
                         CallError::Busy
                         | CallError::NoService
                         | CallError::Unreachable
-                        | CallError::UnknownMember
-                        | CallError::Unsupported,
+                        | CallError::UnknownMember,
                     ) => {}
                 }
             }

@@ -20,7 +20,6 @@ use crate::error::ClusterError;
 use crate::follow::OPENING_FRAME_BYTES_MAX;
 use crate::frame::{read_frame, write_last_frame};
 use crate::paths::prepare;
-use crate::restriction::UPGRADE_TO_TAKE_PART;
 use crate::text::printable;
 
 /// Listens for other members; `[::]` includes IPv4.
@@ -81,8 +80,6 @@ async fn serve_connection(
             {
                 return admit(&mut stream, local, &presented, kind, &body).await;
             }
-            // The member was downgraded, so its state may differ and its votes must not count.
-            _ if local.connections.excludes(stream.get_ref().1) => break,
             ClusterFrameKind::Message => forward_to_driver(local, member, body).await,
             ClusterFrameKind::State => {
                 local.duplicates_mut().handle_frame(member, opened, Instant::now());
@@ -208,9 +205,6 @@ async fn admit(
     kind: ClusterFrameKind,
     body: &[u8],
 ) -> std::io::Result<()> {
-    if local.connections.excludes(stream.get_ref().1) {
-        return write_last_frame(stream, ClusterFrameKind::Refused, UPGRADE_TO_TAKE_PART.as_bytes()).await;
-    }
     match process_join(local, certificate, kind, body).await {
         Ok(body) => write_last_frame(stream, ClusterFrameKind::Admitted, &body).await,
         Err(reason) => {

@@ -362,8 +362,9 @@ impl LocalMember {
             return Ok(CommandResponse::Outcome(Outcome::Rejected(why)));
         }
         let bytes = encoded(command)?;
-        let Some(name) = name.filter(|_| !needs_approval(command)) else {
-            return self.request(bytes, None, None).await;
+        let name = match name {
+            Some(name) if !needs_approval(command) => name,
+            Some(_) | None => return self.request(bytes, None, None).await,
         };
         let named = encoded(&ReplicatedCommand::Identified(IdentifiedCommand { name, command: &bytes }))?;
         let name = command_id::of_command(&named);

@@ -68,15 +68,16 @@ impl LocalMember {
         }
     }
 
-    /// Fails if the cluster may still have members of version 0.2.0, and names those that it knows.
+    /// Fails unless the membership is restricted, and names the members whose announcements are missing.
     pub(crate) fn ensure_restricted(&self) -> Result<(), WriteError> {
         let roster = self.roster();
         if roster.is_restricted {
             return Ok(());
         }
-        let outdated = roster.members.iter().filter(|member| !member.supports_restriction);
-        let names: Vec<&str> = outdated.map(|member| member.name.as_str()).collect();
-        let fix = if names.is_empty() { String::new() } else { format!(": upgrade {}", names.join(", ")) };
+        let missing = roster.members.iter().filter(|member| !member.supports_restriction);
+        let names: Vec<&str> = missing.map(|member| member.name.as_str()).collect();
+        let fix =
+            if names.is_empty() { String::new() } else { format!(": start or upgrade {}", names.join(", ")) };
         Err(WriteError::Rejected(format!("{}{fix}", role::NEEDS_RESTRICTION).into()))
     }
 

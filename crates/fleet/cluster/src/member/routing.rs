@@ -66,7 +66,10 @@ impl LocalMember {
         }
         // A frame from a voter may only go on to a non-voter of this one, so that no frame can loop.
         let may_pass = self.is_voter() && (!is_voter(neighbour) || self.routes.link(to).is_some());
-        if let Some(hop) = self.next_hop(to).filter(|_| may_pass && !self.is_congested(to)) {
+        if may_pass
+            && let Some(hop) = self.next_hop(to)
+            && !self.is_congested(to)
+        {
             self.note_route(neighbour, from);
             self.send_to_neighbour(hop, ClusterFrameKind::Routed, frame.into());
         }

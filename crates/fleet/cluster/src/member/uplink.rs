@@ -215,7 +215,7 @@ impl Uplink {
         opening: &[u8],
     ) -> Result<Vec<u8>, UplinkError> {
         let (kind, body) = send_opening(stream, opening).await?;
-        let Some(receipt) = self.receiver.receipt.as_ref().filter(|_| kind == EXCERPT_REQUEST) else {
+        let (EXCERPT_REQUEST, Some(receipt)) = (kind, &self.receiver.receipt) else {
             return expect_presence(kind, body);
         };
         tracing::info!(component = "acp", voter = voter.name, "sending the cluster's records for a restore");

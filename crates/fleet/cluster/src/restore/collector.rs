@@ -79,17 +79,20 @@ impl Collector {
         let presented = stream.get_ref().1.peer_certificates().and_then(|certificates| certificates.first());
         let holder = Fingerprint::of_certificate(presented.ok_or(ErrorKind::PermissionDenied)?).0;
         let (kind, body) = timeout(SILENCE_MAX, read_frame(&mut stream, OPENING_FRAME_BYTES_MAX)).await??;
-        let request = ClusterFollow::decode(&body).ok().filter(|_| kind == ClusterFrameKind::Follow);
-        self.survey().add_claim(holder, request.ok_or(ErrorKind::InvalidData)?.version);
-        // Release 0.3.0 cannot send its excerpt, and would take a refusal for its removal.
+        if kind != ClusterFrameKind::Follow {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        let request = ClusterFollow::decode(&body).map_err(|_| ErrorKind::InvalidData)?;
+        self.survey().add_claim(holder, request.version);
+        // A member without a receipt cannot prove its excerpt, and may take a refusal for its removal.
         let Some(receipt) = read_receipt(&mut stream).await else { return Ok(()) };
         let unsealed = ReplicaKeys::unseal(&receipt.sealed_keys, &self.node);
         let stamp = read_opening_frame(&mut stream, SUPPLEMENT_STAMP).await;
         let keys = self.survey().add_receipt(holder, &receipt, unsealed);
         let offer = stamp.and_then(|stamp| self.survey().add_stamp(holder, &stamp, unsealed));
         // A member that finds no free slot calls again within seconds.
-        let Some(_slot) = self.downloads.try_acquire().ok().filter(|_| keys.is_some() || offer.is_some())
-        else {
+        let slot = if keys.is_some() || offer.is_some() { self.downloads.try_acquire().ok() } else { None };
+        let Some(_slot) = slot else {
             return write_last_frame(&mut stream, ClusterFrameKind::Refused, REFUSED_RESTORING).await;
         };
         write_frame(&mut stream, EXCERPT_REQUEST, &[]).await?;

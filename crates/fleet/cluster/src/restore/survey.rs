@@ -122,7 +122,10 @@ impl Survey {
         unsealed: Option<ReplicaKeys>,
     ) -> Option<Offer> {
         self.expects_supplement = true;
-        let stamp = Stamp::decode(stamp).filter(|_| self.claims.contains_key(&holder))?;
+        if !self.claims.contains_key(&holder) {
+            return None;
+        }
+        let stamp = Stamp::decode(stamp)?;
         let keys = self.keys(unsealed).find(|keys| stamp.is_signed_by(&keys.cluster, &keys.public()))?;
         let offer = Offer { keys, stamp, is_lost: self.history.has_lost(stamp.version, &stamp.root()) };
         self.supplements.offers.insert(holder, offer);
@@ -132,7 +135,7 @@ impl Survey {
     /// The keys with which this node may have signed what a member holds.
     fn keys(&self, unsealed: Option<ReplicaKeys>) -> impl Iterator<Item = ReplicaKeys> {
         // A node that has a state must not be moved to a cluster of which it was a member earlier.
-        let unsealed = unsealed.filter(|_| self.own().is_none());
+        let unsealed = if self.own().is_none() { unsealed } else { None };
         unsealed.into_iter().chain(self.copies.iter().map(|copy| copy.keys))
     }
 
@@ -262,8 +265,8 @@ impl Survey {
             ahead.map(|(node, _)| node).or_else(|| self.supplements.awaited(self.choice(chosen)))
         {
             return Err(format!(
-                "{} reports newer records than {source} has, but has not sent them. Upgrade it if it runs release \
-                 0.3.0, start the absent members, allow more time with --wait, or accept the loss with --from {source}",
+                "{} reports newer records than {source} has, but has not sent them. Start it and \
+                 the other absent members, allow more time with --wait, or accept the loss with --from {source}",
                 chosen.name_of(node)
             ));
         }

@@ -1,5 +1,5 @@
 //! Measures the offset of a neighbour's wall clock. Each message ends with its sender's time, as an entry in the row of its
-//! recipient. Releases up to 0.5.0 ignore that entry.
+//! recipient.
 use alloc::collections::VecDeque;
 
 /// The latest differences between a neighbour's timestamps and their times of arrival.
@@ -16,7 +16,7 @@ impl ClockFilter {
 
     /// A delay only lowers a sample, so the greatest one is the most accurate (compare RFC 5905 section 10).
     pub(super) fn offset_ms(&self) -> Option<i64> {
-        self.0.iter().copied().max().filter(|_| self.0.len() == SAMPLES)
+        if self.0.len() == SAMPLES { self.0.iter().copied().max() } else { None }
     }
 }
 

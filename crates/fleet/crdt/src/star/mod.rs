@@ -281,7 +281,10 @@ impl Star {
     /// # Errors
     /// [`RejectReason`] if the message or a part of it was ignored.
     pub fn handle_message(&mut self, now_ns: u64, from: NodeId, bytes: &[u8]) -> Result<(), RejectReason> {
-        let is_hub = *self.members.get(&from).filter(|_| from != self.me).ok_or(RejectReason::NotMember)?;
+        if from == self.me {
+            return Err(RejectReason::NotMember);
+        }
+        let is_hub = *self.members.get(&from).ok_or(RejectReason::NotMember)?;
         let (header, items) = message::decode(bytes).map_err(RejectReason::Malformed)?;
         let neighbour = self.neighbours.entry(from).or_default();
         let mut affected = neighbour.handle_header(now_ns, &header, self.incarnation);
@@ -293,7 +296,8 @@ impl Star {
         }
         let mut result = Ok(());
         // After a lost message, the items are sent again with it.
-        for (node, item) in items.into_iter().filter(|_| header.from <= neighbour.received) {
+        let items = if header.from <= neighbour.received { items } else { Vec::new() };
+        for (node, item) in items {
             if !self.members.contains_key(&node) {
                 neighbour.has_unknown_rows = true;
             } else if node != self.me && (is_hub || node == from) {
@@ -314,7 +318,8 @@ impl Star {
     fn merge(&mut self, node: NodeId) {
         // The hubs get each other's rows directly. Another hub's copy would be from the node's time as a spoke.
         let is_direct = self.is_hub(self.me) && self.is_hub(node);
-        let hubs = self.hubs.iter().filter(|_| !is_direct).filter_map(|hub| self.neighbours.get(hub));
+        let relaying_hubs = if is_direct { &[] } else { &self.hubs[..] };
+        let hubs = relaying_hubs.iter().filter_map(|hub| self.neighbours.get(hub));
         let own_link = self.neighbours.get(&node);
         let sources = hubs.chain(own_link);
         // Of several equally recent rows, the last one wins, which is the one from the node itself.
@@ -322,7 +327,9 @@ impl Star {
         if let Some((row, liveness)) = best.filter(|(_, liveness)| *liveness != Liveness::Unknown) {
             self.merged.set(node, row, liveness);
         }
-        if let Some((row, liveness)) = own_link.filter(|_| !self.is_hub(node)).and_then(|it| it.row(node)) {
+        if !self.is_hub(node)
+            && let Some((row, liveness)) = own_link.and_then(|it| it.row(node))
+        {
             self.direct.set(node, row, liveness);
         }
     }

@@ -1,5 +1,5 @@
 //! The rows that a spoke asks for. The request is an entry of the spoke's own row, so it reaches each hub that the spoke
-//! moves to. A hub up to release 0.5.0 ignores it, and sends all rows.
+//! moves to.
 //!
 //! ```text
 //! generation:u64 { node:u64 }

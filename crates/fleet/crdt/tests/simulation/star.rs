@@ -71,7 +71,10 @@ impl Cluster {
         for hub in &hubs {
             connections[*hub].extend(hubs.iter().filter(|other| *other != hub).map(|other| id(*other)));
         }
-        for spoke in spokes.into_iter().filter(|_| !hubs.is_empty()) {
+        for spoke in spokes {
+            if hubs.is_empty() {
+                break;
+            }
             let hub = hubs[self.nodes[spoke].hub % hubs.len()];
             connections[spoke].push(id(hub));
             connections[hub].push(id(spoke));
@@ -84,7 +87,7 @@ impl Cluster {
             self.now_ns += SECOND_NS;
             for (from, connected) in self.connections().into_iter().enumerate() {
                 let node = &mut self.nodes[from];
-                node.star.subscribe(node.subscription.clone().filter(|_| !node.is_hub));
+                node.star.subscribe(if node.is_hub { None } else { node.subscription.clone() });
                 node.star.set_own(node.row.iter().map(|(key, value)| (&key[..], &value[..])));
                 let messages = node.star.round(self.now_ns, &connected);
                 self.deliver(messages.into_iter().map(|(to, bytes)| (id(from), to, bytes)).collect());

@@ -48,7 +48,7 @@ pub struct Member {
     pub region: String,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// `None` if the member has not published one, because it only dials out or runs release 0.1.0.
+    /// `None` if the member has not published one, because it only dials out or has only just joined.
     pub data_address: Option<String>,
     /// The member's `fleet.data_addresses`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -83,7 +83,7 @@ impl Mesh {
         let configured = config.peers.len();
         let mut taken = config.peers.iter().map(|peer| peer.name.clone()).collect();
         for member in membership.members.iter().filter(|member| member.fingerprint != membership.local) {
-            // A member of release 0.1.0 does not accept members as peers.
+            // The member has announced neither an address nor that it has none, so no route to it is known.
             if member.data_address.is_none() && !member.roles.dials_out {
                 continue;
             }

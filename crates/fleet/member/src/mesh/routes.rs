@@ -20,12 +20,10 @@ pub struct Roles {
 impl Roles {
     /// The roles of a member, whose offer of a relay arrives by gossip.
     pub fn of(member: &RosterMember, offers_relay: bool) -> Self {
-        // Release 0.2.0 has no signalling. Every later one announces the restriction of the membership.
-        let has_signalling = member.supports_restriction;
         let has_address = member.data_address.is_some();
         Self {
             dials_out: member.supports_fleet && !has_address,
-            may_be_rendezvous: has_signalling && has_address,
+            may_be_rendezvous: has_address,
             offers_relay: offers_relay && has_address,
         }
     }

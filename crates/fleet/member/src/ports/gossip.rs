@@ -4,11 +4,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dwcp_consensus::ReplicaId;
+use dwcp_outcome::{Cause, CauseKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// A member counts as silent after this time without a heartbeat.
 pub const SILENT_AFTER: Duration = Duration::from_secs(5);
+/// The oldest version of a member with which this node exchanges data.
+pub const OLDEST_VERSION: &str = "0.6.0";
 
 /// This node's copy of the gossiped state.
 pub trait Gossip {
@@ -24,6 +27,9 @@ pub trait Gossip {
     fn absences(&self, reached: &[ReplicaId]) -> BTreeMap<String, Duration>;
     /// The milliseconds by which each member's wall clock is ahead of this node's, if that is measured.
     fn clock_offsets(&self) -> BTreeMap<String, i64>;
+
+    /// The version of each member that runs one before [`OLDEST_VERSION`].
+    fn outdated_versions(&self) -> BTreeMap<String, String>;
 }
 
 /// Encodes and parses the facts, which are JSON.
@@ -77,5 +83,16 @@ impl Facts {
 
     pub(crate) fn clock_offsets(&self) -> BTreeMap<String, i64> {
         self.0.clock_offsets()
+    }
+
+    /// The members whose lanes the dataplane refuses, each with the cause that names the fix.
+    pub(crate) fn needed_upgrades(&self) -> BTreeMap<String, Cause> {
+        let with_cause = |(name, version): (String, String)| {
+            let text = format!(
+                "DWCP {version} on {name} is too old to exchange data; upgrade {name} to {OLDEST_VERSION} or later"
+            );
+            (name, Cause::new(CauseKind::NeedsUpgrade, text))
+        };
+        self.0.outdated_versions().into_iter().map(with_cause).collect()
     }
 }

@@ -11,7 +11,7 @@ pub(crate) use cluster::{Cluster, LocalMember};
 pub use dataplane::Query;
 pub(crate) use dataplane::Swarms;
 pub(crate) use gossip::Facts;
-pub use gossip::{Gossip, SILENT_AFTER};
+pub use gossip::{Gossip, OLDEST_VERSION, SILENT_AFTER};
 pub use host::{Host, Links, PartTable};
 pub(crate) use output::Outbox;
 pub use output::{

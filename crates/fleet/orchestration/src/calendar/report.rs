@@ -13,7 +13,7 @@ pub struct LinkReport {
     pub forwards: bool,
     /// The member's plain transfers that have a promised deadline, at most [`TRANSFERS_MAX`].
     pub transfers: Vec<PromisedTransfer>,
-    /// The same for the transfers that the member receives, at most [`INCOMING_MAX`]. Version 0.2.0 does not report them.
+    /// The same for the transfers that the member receives, at most [`INCOMING_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub incoming: Vec<PromisedTransfer>,
 }
@@ -72,7 +72,7 @@ pub struct PromisedTransfer {
 pub const LIMITS_MAX: usize = 16;
 /// The most transfers in a report.
 pub const TRANSFERS_MAX: usize = 8;
-/// The most incoming transfers in a report. More would not fit into a fact, which 0.2.0 limits to 2 KiB.
+/// The most incoming transfers in a report. More would not fit into a fact, which is limited to 2 KiB.
 pub const INCOMING_MAX: usize = 4;
 
 impl Limit {

@@ -1,4 +1,4 @@
-//! The options of an order beyond its paths and safeguards. Release 0.2.0 ignores an order that has any.
+//! The options of an order beyond its paths and safeguards.
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

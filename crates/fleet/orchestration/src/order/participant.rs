@@ -90,7 +90,7 @@ pub fn next_action(ledger: &Ledger, name: &str, observation: &Observation) -> Ac
     let is_stuck = observation.is_ready || observation.is_disk_full || observation.stalled_ms >= STUCK_MS;
     let is_under_way =
         observation.is_running && !is_stuck && state == State::Running && !ledger.is_in_force();
-    if let Some(later) = observation.replaced_by.filter(|_| !is_under_way) {
+    if !is_under_way && let Some(later) = observation.replaced_by {
         let mut end = End::new(
             Outcome::Withdrawn,
             observation.now_ms,
@@ -149,7 +149,10 @@ pub fn skipped_receivers<'a>(
     is_absent: impl Fn(&str) -> bool,
 ) -> Vec<&'a str> {
     let is_own = ledger.author == name && !ledger.is_in_force() && !ledger.state().is_final();
-    let Some(path) = ledger.release_path().filter(|_| is_own) else { return Vec::new() };
+    if !is_own {
+        return Vec::new();
+    }
+    let Some(path) = ledger.release_path() else { return Vec::new() };
     let later = ledgers.range(ledger.id + 1..).map(|(_, later)| later);
     let later: Vec<_> = later
         .filter(|it| it.author == name && it.is_open() && it.release_path().as_ref() == Some(&path))

@@ -48,7 +48,7 @@ pub struct Progress {
     /// Why the part waits, such as a missing route or an unmounted source.
     #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
     pub route_error: Option<String>,
-    /// The name of the kind of `route_error`. A member up to 0.4.0 reports none.
+    /// The name of the kind of `route_error`.
     #[serde(rename = "k", skip_serializing_if = "Option::is_none")]
     pub route_error_kind: Option<String>,
     /// The end of the part. It lets the other members see an end that cannot be recorded without a quorum.
@@ -57,7 +57,7 @@ pub struct Progress {
     /// The participant's signature of `end`.
     #[serde(rename = "g", skip_serializing_if = "Vec::is_empty")]
     pub signature: Vec<u8>,
-    /// The report of `end`. It travels outside the signed bytes, because release 0.2.0 would drop it from them.
+    /// The report of `end`. It travels outside the signed bytes, which every member must compute alike.
     #[serde(rename = "t", skip_serializing_if = "Report::is_empty")]
     pub report: Report,
     /// The time since the participant was last heard from. The reader fills it in.

@@ -41,7 +41,7 @@ pub struct Order {
     pub dataset: Option<Dataset>,
     /// Whether receivers delete entries that the source does not have.
     pub delete: bool,
-    /// Limits on what the order may destroy. Release 0.2.0 ignores an order that has any.
+    /// Limits on what the order may destroy.
     #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
     pub safeguards: Safeguards,
     /// Filters, metadata and other options.

@@ -35,7 +35,7 @@ pub fn readiness(ledger: &Ledger, ready: &BTreeSet<String>) -> Readiness {
 /// Checks that an atomic order tells which entry its receivers replace. The error continues the option's name.
 pub(super) fn check(order: &Order, author: &str) -> Result<(), &'static str> {
     let Some(atomic) = order.options.atomic else { return Ok(()) };
-    let Some(destination) = order.into.path().filter(|_| order.purpose == Purpose::Copy) else {
+    let (Purpose::Copy, Some(destination)) = (order.purpose, order.into.path()) else {
         return Err("does not apply to a data set");
     };
     if atomic.ready_percent > 100 {

@@ -1,4 +1,4 @@
-//! The options of a release that version 0.3.0 lacks. It ignores an order that has any.
+//! The options of a release: its name, its waves, its window, and its automatic repairs and rollbacks.
 use serde::{Deserialize, Serialize};
 
 use super::record::{Order, OrderId, is_digest};
@@ -16,8 +16,7 @@ pub struct ReleasePlan {
     pub canaries: Option<String>,
     /// No site switches before this time, in milliseconds since the Unix epoch.
     pub switch_at_ms: Option<u64>,
-    /// The sites switch only for this long after that time, and after the same time on each later day. Version 0.4.0
-    /// ignores an order with this field or the next.
+    /// The sites switch only for this long after that time, and after the same time on each later day.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window_ms: Option<u64>,
     /// The number of sites that may newly fail or fall silent before the waves halt.
@@ -54,11 +53,6 @@ impl ReleasePlan {
     /// Whether an option works only while the order is in force.
     pub fn needs_keep(&self) -> bool {
         !self.steps.is_empty() || self.window_ms.is_some() || self.auto_repair || self.restores.is_some()
-    }
-
-    /// Whether version 0.4.0 lacks one of the options.
-    pub fn needs_record(&self) -> bool {
-        self.window_ms.is_some() || self.max_failures > 0
     }
 
     /// Whether the stated times let a site switch.

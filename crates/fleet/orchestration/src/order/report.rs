@@ -132,7 +132,7 @@ impl Report {
             path: cause.path.filter(|path| printable(path, TEXT_BYTES_MAX) == *path),
             ..cause
         });
-        // Members up to 0.5.0 keep only this many bytes from the start, so a longer output would lose its end there.
+        // The end of the output usually has the error.
         let hook_output = self.hook_output.map(|output| last_lines(&output, TEXT_BYTES_MAX));
         let digest = self.digest.filter(|digest| is_digest(digest));
         let difference =

@@ -73,7 +73,7 @@ impl Footprint {
     pub fn add(&mut self, order: &Order, author: &str, destination: &str) {
         // Without the slash, a single file takes the destination's own name unless that is a directory.
         let is_directory = names_directory(destination);
-        let name = arriving_name(order, author).filter(|_| is_directory).unwrap_or_default();
+        let name = if is_directory { arriving_name(order, author).unwrap_or_default() } else { "" };
         self.push(&format!("{destination}/{name}"));
         let Some(backup_dir) = &order.safeguards.backup_dir else { return };
         if backup_dir.starts_with('/') {
@@ -108,9 +108,8 @@ impl Footprint {
 /// The only name that an order creates in its destination, if the order itself tells it.
 pub(super) fn arriving_name<'a>(order: &'a Order, author: &str) -> Option<&'a str> {
     // An export arrives as its contents. Any absolute path may be an export, except at the author's own node.
-    order
-        .source_name()
-        .filter(|_| !order.from.path().is_some_and(|path| path.starts_with('/')) || order.sources == [author])
+    let is_absolute = order.from.path().is_some_and(|path| path.starts_with('/'));
+    if is_absolute && order.sources != [author] { None } else { order.source_name() }
 }
 
 pub(super) fn names_directory(path: &str) -> bool {

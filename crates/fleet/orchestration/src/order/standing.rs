@@ -43,7 +43,7 @@ impl Order {
     }
 
     /// The order as its record has it. Members derive the receivers of a standing order from its selector, so the record
-    /// lists only as many as version 0.3.0 accepts.
+    /// lists only the first ones.
     #[must_use]
     pub fn as_recorded(&self) -> Self {
         let mut order = self.clone();
@@ -108,7 +108,10 @@ impl Ledger {
 
     /// The order of the first version, if the source is watched.
     pub fn first_version(&self) -> Option<OrderId> {
-        let watched = self.order.watched().filter(|_| !self.terms.is_unwatched)?;
+        if self.terms.is_unwatched {
+            return None;
+        }
+        let watched = self.order.watched()?;
         Some(watched.first.unwrap_or(self.id))
     }
 }

@@ -35,8 +35,11 @@ pub fn base_path(ledger: &Ledger, known: &Ledgers) -> Option<String> {
     let score = |earlier: &Ledger| {
         let holders = order.receivers.iter().filter(|name| has_or_gets(earlier, name)).count();
         // An order to a few canaries is a poor base for an order to all members, however closely it is related.
+        if holders == 0 {
+            return None;
+        }
         let has_most = 2 * holders > order.receivers.len();
-        Some((has_most, relation(order, &earlier.order)?, earlier.id)).filter(|_| holders > 0)
+        Some((has_most, relation(order, &earlier.order)?, earlier.id))
     };
     let candidates = known.range(..ledger.id).map(|(_, earlier)| &**earlier).filter(is_candidate);
     let scored = candidates.filter_map(|earlier| Some((score(earlier)?, earlier)));

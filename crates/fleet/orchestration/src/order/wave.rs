@@ -1,4 +1,5 @@
-//! The wave in an order's terms. The author copies it from the record of the release, for the members that run 0.4.0.
+//! The wave in an order's terms. The author copies it from the record of the release, and another member changes it
+//! to resume a halted release. An author of version 0.4.0 has stored the wave only here.
 use serde::{Deserialize, Serialize};
 
 use super::ledger::Ledger;
@@ -10,7 +11,7 @@ use crate::rollout::steps::Step;
 pub struct Wave {
     /// The index of the current step. It is the number of steps once the last one has passed.
     pub step: u8,
-    /// The sites up to this rank may switch.
+    /// The rank up to which an author of version 0.4.0 or 0.5.0 has admitted the sites.
     pub rank_max: u64,
     /// The number of failed hooks that do not halt the release.
     pub accepted_failures: u16,

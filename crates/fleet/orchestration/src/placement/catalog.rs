@@ -193,7 +193,7 @@ impl Catalog {
         self.by_serial.insert(record.serial, set.id.clone());
         let earlier = self.sets.remove(&set.id);
         let is_removed = set.is_removed || earlier.as_ref().is_some_and(|earlier| earlier.is_removed);
-        let set = earlier.filter(|_| !is_listed_by_author).unwrap_or(set);
+        let set = if is_listed_by_author { set } else { earlier.unwrap_or(set) };
         self.sets.insert(set.id.clone(), DataSet { is_removed, ..set });
         Some(())
     }

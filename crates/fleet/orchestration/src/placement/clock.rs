@@ -7,17 +7,12 @@ pub struct Clocks {
     pub readings_ms: Vec<u64>,
     /// The number of members of the cluster.
     pub members: usize,
-    /// The members that have answered that they cannot report their clock, as those of release 0.2.0 do.
-    pub abstentions: usize,
 }
 
 impl Clocks {
-    /// The latest time that a majority of the clocks have reached, or `None` if too few members have answered. Members
-    /// that abstain do not count, but one clock decides only in a cluster of one.
+    /// The latest time that a majority of the clocks have reached, or `None` if too few members have answered.
     pub fn agreed_ms(&self) -> Option<u64> {
-        let majority = self.members.saturating_sub(self.abstentions) / 2 + 1;
-        let needed = majority.max(self.members.min(2));
-        self.latest_first().get(needed - 1).copied()
+        self.latest_first().get(self.members / 2).copied()
     }
 
     /// The median of the clocks. Of two middle ones it is the later, because a late start never shortens a lifetime.
@@ -36,28 +31,22 @@ impl Clocks {
 mod tests {
     use super::*;
 
-    fn clocks(readings_ms: &[u64], members: usize, abstentions: usize) -> Clocks {
-        Clocks { readings_ms: readings_ms.to_vec(), members, abstentions }
+    fn clocks(readings_ms: &[u64], members: usize) -> Clocks {
+        Clocks { readings_ms: readings_ms.to_vec(), members }
     }
 
     #[test]
     fn a_minority_of_fast_clocks_does_not_advance_the_time() {
-        assert_eq!(clocks(&[900, 10, 11], 3, 0).agreed_ms(), Some(11));
-        assert_eq!(clocks(&[900, 10], 2, 0).agreed_ms(), Some(10));
-        assert_eq!(clocks(&[900, 901, 10], 5, 0).agreed_ms(), Some(10));
-        assert_eq!(clocks(&[900, 901], 5, 0).agreed_ms(), None);
-        assert_eq!(clocks(&[900], 1, 0).agreed_ms(), Some(900));
-    }
-
-    #[test]
-    fn members_that_abstain_never_leave_the_decision_to_one_clock() {
-        assert_eq!(clocks(&[900], 3, 2).agreed_ms(), None);
-        assert_eq!(clocks(&[900, 10], 5, 3).agreed_ms(), Some(10));
+        assert_eq!(clocks(&[900, 10, 11], 3).agreed_ms(), Some(11));
+        assert_eq!(clocks(&[900, 10], 2).agreed_ms(), Some(10));
+        assert_eq!(clocks(&[900, 901, 10], 5).agreed_ms(), Some(10));
+        assert_eq!(clocks(&[900, 901], 5).agreed_ms(), None);
+        assert_eq!(clocks(&[900], 1).agreed_ms(), Some(900));
     }
 
     #[test]
     fn one_slow_clock_does_not_shorten_a_lifetime() {
-        assert_eq!(clocks(&[1, 500], 2, 0).median_ms(), Some(500));
-        assert_eq!(clocks(&[1, 500, 9000], 3, 0).median_ms(), Some(500));
+        assert_eq!(clocks(&[1, 500], 2).median_ms(), Some(500));
+        assert_eq!(clocks(&[1, 500, 9000], 3).median_ms(), Some(500));
     }
 }

@@ -279,7 +279,7 @@ impl Context<'_> {
             return Some(Action::Withdraw);
         }
         let is_damaged = damage.is_some();
-        // Release 0.2.0 does not know the damage field, but it does not count a copy without a digest.
+        // No member counts a copy without a digest.
         let manifest = if is_damaged { String::new() } else { manifest.clone() };
         let mut record = CopyRecord { manifest, damage, ..CopyRecord::default() };
         let Some(own) = own else { return Some(Action::Record { record, version: 0 }) };
@@ -361,12 +361,7 @@ impl Context<'_> {
         }
         let is_repair =
             view.sufficient(set, present().chain(incoming())).len() < usize::from(set.policy.copies);
-        let mut excluded = memory.excluded(self.now_ms);
-        if !is_repair {
-            // The new copy must be the witness for the one that is evacuated.
-            excluded.extend(view.outdated());
-        }
-        let targets = view.choose(set, name, &holders, &excluded);
+        let targets = view.choose(set, name, &holders, &memory.excluded(self.now_ms));
         for target in targets.iter().filter(|target| set.is_damaged_at(target)) {
             memory.note_repair(target, self.now_ms);
         }
@@ -401,10 +396,6 @@ impl Context<'_> {
     /// Whether the move of a rebalance can still lead to the deletion of this copy.
     fn is_move_alive(&self, target: &str, memory: &Memory) -> bool {
         let set = self.set;
-        // Without witnesses this copy could never be deleted, so the move would only add a copy.
-        if !self.view.can_witness_move(set, self.name, target) {
-            return false;
-        }
         if set.copy_at(target).is_some() {
             // If the new copy turned out to be needed in addition, this one stays.
             let genuine = set.copies.iter().filter(|copy| set.is_genuine(copy));
@@ -432,10 +423,10 @@ impl Context<'_> {
         if view.domain(set.policy.spread, name).is_none() && !is_moving && own.record.damage.is_none() {
             return None;
         }
-        // A witness must be able to verify its whole copy, and must not be about to give it up.
+        // A witness must be able to serve a read-back, and must not be about to give it up.
         let is_reliable = |copy: &&RecordedCopy| {
             view.is_staying(&copy.holder)
-                && !view.is_outdated(&copy.holder)
+                && !view.needs_upgrade(&copy.holder)
                 && set.distrust_of(&copy.holder) == 0
         };
         let mut copies: Vec<&RecordedCopy> = self.trusted(own, SILENT_MS).filter(is_reliable).collect();
@@ -485,7 +476,10 @@ impl Context<'_> {
                 // Another sample could miss the damage.
                 Checked::Corrupt => u64::MAX,
             });
-            copy.holder != self.name && self.view.is_heard(&copy.holder, SILENT_MS) && self.now_ms >= due_ms
+            // A read-back from a holder that needs an upgrade would fail, and would lead to distrust.
+            let can_answer =
+                self.view.is_heard(&copy.holder, SILENT_MS) && !self.view.needs_upgrade(&copy.holder);
+            copy.holder != self.name && can_answer && self.now_ms >= due_ms
         };
         let copy = self.set.copies.iter().filter(|copy| self.set.is_genuine(copy)).find(is_due)?;
         // A distrusted copy must pass the thorough check to count again.

@@ -196,7 +196,6 @@ impl<'a> Rebalancer<'a> {
             set.copies.iter().map(|copy| &copy.holder).chain(holders).filter(|name| *name != from);
         self.pools[to].room >= set.rule.bytes
             && self.view.is_allowed(set, from, to)
-            && self.view.can_witness_move(set, from, to)
             && domain(to).is_some()
             && others.all(|name| domain(name) != domain(to))
     }

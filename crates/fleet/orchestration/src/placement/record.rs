@@ -82,7 +82,7 @@ pub struct Entry {
     pub manifest: Option<String>,
     /// The time of the data set's removal, in milliseconds since the Unix epoch.
     pub removed_ms: Option<u64>,
-    /// The policy that replaces the rule's own. Release 0.2.0 ignores it.
+    /// The policy that replaces the rule's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub amendment: Option<Policy>,
     /// A rescan has written the entry, so the rule's lifetime may be outdated. Releases up to 0.6.0 ignore this.

@@ -42,8 +42,8 @@ pub struct Node {
     pub silent_ms: u64,
     /// The share of its downlink that is booked for the next hour.
     pub booked: f64,
-    /// Whether it runs release 0.2.0, which cannot verify a whole copy and so cannot be a witness.
-    pub is_outdated: bool,
+    /// Whether the dataplane refuses its lanes. Its copies count, but it takes no new ones and serves no read-back.
+    pub needs_upgrade: bool,
     /// Why it cannot use its pool's directory.
     pub pool_error: Option<String>,
 }
@@ -100,7 +100,9 @@ impl View {
 
     /// Whether a member has a pool that takes new copies.
     pub fn is_accepting(&self, member: &str) -> bool {
-        let is_open = |node: &Node| node.pool_bytes > 0 && node.is_reachable() && !node.is_draining;
+        let is_open = |node: &Node| {
+            node.pool_bytes > 0 && node.is_reachable() && !node.is_draining && !node.needs_upgrade
+        };
         self.nodes.get(member).is_some_and(is_open) && self.is_staying(member)
     }
 
@@ -192,17 +194,13 @@ impl View {
             // Every reachable copy is damaged, so no new one can be completed.
             return false;
         }
-        // Release 0.2.0 accepts any witness for its own deletions.
-        let unfit = if self.is_outdated(member) { Names::new() } else { self.outdated() };
         let is_reliable =
             |holder: &&str| *holder != member && self.is_staying(holder) && set.distrust_of(holder) == 0;
         let incoming = self.incoming(set).filter_map(|transfer| transfer.target.as_deref());
-        let mut reliable: Vec<&str> = sources.into_iter().chain(incoming).filter(is_reliable).collect();
-        reliable.sort_by_key(|holder| unfit.contains(*holder));
-        let holders = self.sufficient(set, reliable.into_iter());
-        let possible = holders.len() + self.choose(set, member, &holders, &unfit).len();
-        // An outdated holder counts towards the rule, so no copy is made to take its place as a witness.
-        possible == usize::from(set.policy.copies) && holders.iter().all(|holder| !unfit.contains(*holder))
+        let holders = self.sufficient(set, sources.into_iter().chain(incoming).filter(is_reliable));
+        let possible = holders.len() + self.choose(set, member, &holders, &Names::new()).len();
+        // A holder that needs an upgrade is no witness, and no copy is made to take its place.
+        possible == usize::from(set.policy.copies) && !holders.iter().any(|holder| self.needs_upgrade(holder))
     }
 
     /// Whether a member would accept a new copy from `mover`.
@@ -215,20 +213,8 @@ impl View {
         member != mover && set.is_damaged_at(member) && self.is_open_to(set, mover, member)
     }
 
-    /// Whether the holders that would remain after a move can all verify their copies.
-    pub(super) fn can_witness_move(&self, set: &DataSet, from: &str, to: &str) -> bool {
-        let others = set.copies.iter().map(|copy| copy.holder.as_str()).filter(|holder| *holder != from);
-        others.chain([to]).all(|member| !self.is_outdated(member))
-    }
-
-    /// Whether a member runs a release that cannot verify a whole copy.
-    pub fn is_outdated(&self, member: &str) -> bool {
-        self.nodes.get(member).is_some_and(|node| node.is_outdated)
-    }
-
-    /// The members for which [`Self::is_outdated`] holds.
-    pub(super) fn outdated(&self) -> Names {
-        self.nodes.keys().filter(|member| self.is_outdated(member)).cloned().collect()
+    pub(super) fn needs_upgrade(&self, member: &str) -> bool {
+        self.nodes.get(member).is_some_and(|node| node.needs_upgrade)
     }
 
     /// Like [`Self::can_take`], without the check for room.

@@ -1,4 +1,4 @@
-//! Translates between orders and records. Versions 0.3.0 and 0.4.0 know only orders, and keep the waves in their terms.
+//! Translates between orders and records. Versions 0.3.0 and 0.4.0 have stored only orders, with the waves in their terms.
 //!
 //! Every reader replays the orders that a record does not include yet. That adds a new release, whose ID is not known until
 //! its order is recorded. Starting from an empty record, it also migrates the releases of an older author.
@@ -126,15 +126,10 @@ impl Catalog {
         Self::default().read(Stored::default(), ledgers.clone(), archive, &Receivers(ledgers), 0)
     }
 
-    /// Whether a site runs a version up to 0.4.0, which records the ends of its parts without a report of its trees.
+    /// Whether a site has recorded the ends of its parts without a report of its trees, as versions up to 0.4.0 have.
     pub fn is_older(&self, path: &str, site: &str) -> bool {
         self.report(path, site).is_none()
             && self.orders_at(path, 0).any(|ledger| ledger.ends.contains_key(site))
-    }
-
-    /// Whether a site has reported at a path with a version up to 0.5.0.
-    pub fn is_before_recorded_waves(&self, path: &str, site: &str) -> bool {
-        self.report(path, site).map_or_else(|| self.is_older(path, site), |trees| trees.has_hook.is_none())
     }
 
     /// The group whose latest release `orders revert` means by an order: that order, or a repeat of it for the same sites.
@@ -143,9 +138,10 @@ impl Catalog {
         let path = ledger.release_path()?;
         let release = Release::of(ledger);
         let is_meant = |group: &&Group| {
-            let Some(latest) = group.record.latest().filter(|_| group.record.path == path) else {
+            if group.record.path != path {
                 return false;
-            };
+            }
+            let Some(latest) = group.record.latest() else { return false };
             let Some(order) = self.order(latest.id).filter(|order| order.author == group.author) else {
                 return false;
             };
@@ -200,12 +196,10 @@ impl Candidate {
         self.published = terms;
     }
 
-    /// The terms under which a site of version 0.4.0 comes closest to this state. It halts if it counts more failed hooks
-    /// than are accepted.
+    /// This state in the order's terms. Another member resumes a halted release by raising the accepted failures there.
     pub(super) fn as_terms(&self, ledger: &Ledger) -> Wave {
         let is_tolerant = self.step().is_some() && self.halt.is_none();
         let accepted_failures = if is_tolerant { ledger.failed_hooks().count() as u16 } else { 0 };
-        let rank_max = if self.is_stopped() { 0 } else { self.rank_max };
-        Wave { step: self.wave, rank_max, accepted_failures, accepted_losses: 0 }
+        Wave { step: self.wave, rank_max: 0, accepted_failures, accepted_losses: 0 }
     }
 }

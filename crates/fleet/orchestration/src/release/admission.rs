@@ -9,7 +9,7 @@ impl Candidate {
         if is_canary || self.step().is_none_or(|step| step.percent == 100) {
             return true;
         }
-        // An author up to 0.5.0 records only a rank.
+        // A record that an author up to 0.5.0 has stored has only a rank.
         self.admitted.as_ref().map_or_else(|| rank(site) <= self.rank_max, |admitted| admitted.contains(site))
     }
 
@@ -34,11 +34,6 @@ impl Candidate {
             });
             placed.extend(&others[..free]);
         }
-        // A site up to 0.5.0 knows only the rank.
-        let older = placed
-            .iter()
-            .filter(|site| site.has_hook.is_none() && !site.is_canary && site.trial == Trial::Pending);
-        self.rank_max = older.map(|site| rank(site.name)).fold(self.rank_max, u64::max);
         self.admitted = Some(placed.iter().map(|site| site.name).chain(departed).collect());
         is_filled
     }

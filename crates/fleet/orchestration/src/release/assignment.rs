@@ -121,7 +121,7 @@ impl Catalog {
     /// The paths at which the author of an order holds the waves of the same selector.
     pub fn paths_with_held_waves<'a>(&'a self, ledger: &'a Ledger) -> impl Iterator<Item = &'a String> {
         // A hold of the waves stops no rollback.
-        let selector = ledger.order.selector().filter(|_| ledger.order.options.undone().is_none());
+        let selector = if ledger.order.options.undone().is_none() { ledger.order.selector() } else { None };
         let is_held = move |group: &&Group| {
             group.record.are_waves_held()
                 && group.author == ledger.author

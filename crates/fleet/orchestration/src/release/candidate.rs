@@ -19,7 +19,7 @@ pub struct Candidate {
     /// up to 0.5.0 records none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admitted: Option<SiteSet>,
-    /// The sites of versions up to 0.5.0 take themselves for admitted up to this rank.
+    /// Without `admitted`, the sites up to this rank are admitted. Only an author up to 0.5.0 has relied on it.
     pub rank_max: u64,
     /// Set once the sites of the wave have switched.
     pub pause: Option<Pause>,

@@ -51,7 +51,7 @@ impl Catalog {
         if failing.is_empty() {
             let Some(halt) = candidate.and_then(|it| it.halt.as_ref()) else {
                 // The sites of a release in force may recover, but those of an ended one only move on.
-                return release.failure.clone().filter(|_| release.fate.is_some());
+                return if release.fate.is_some() { release.failure.clone() } else { None };
             };
             cause = halt.cause;
             failing.extend(halt.sites.iter().map(String::as_str));

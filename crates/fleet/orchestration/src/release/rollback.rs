@@ -163,20 +163,10 @@ impl Catalog {
         })
     }
 
-    /// The sites of a group that follow another one, but would take its rollback because they run an older version.
-    pub fn older_taken_sites<'a>(&self, group: &'a Group) -> Vec<&'a String> {
-        let Some(stable) = group.record.stable.as_ref().filter(|_| group.origin == Origin::Stored) else {
-            return Vec::new();
-        };
-        let is_taken =
-            |site: &&String| self.is_older(&group.record.path, site) && self.is_taken(group, stable, site);
-        group.sites.iter().filter(is_taken).collect()
-    }
-
     /// Whether a release was meant for every site of a group.
     fn covers(&self, release: &Release, group: &Group) -> bool {
         // A standing release is also meant for the sites that its selector has matched only later.
-        let selector = release.order.selector().filter(|_| group.origin != Origin::Once);
+        let selector = if group.origin == Origin::Once { None } else { release.order.selector() };
         selector.and_then(|selector| includes(selector, &group.record.selector)).unwrap_or_else(|| {
             let was_receiver = |site: &String| {
                 self.order(release.id).is_some_and(|it| it.role(site) == Some(Role::Receiver))

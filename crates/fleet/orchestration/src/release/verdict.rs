@@ -107,7 +107,7 @@ impl Catalog {
             verdict.is_on_schedule = false;
             verdict.advice = None;
         }
-        // An older site answers only about its newest order.
+        // Without a report of its trees, a site is known to check only its newest order.
         if verdict.checked_order != Some(assignment.desired.release.id)
             && self.is_older(&group.record.path, site)
         {

@@ -69,7 +69,10 @@ impl Candidate {
     pub(super) fn advance(&mut self, tick: Tick<'_>, now_ms: u64) {
         // Each early return starts the pause again.
         let pause = self.pause.take();
-        let Some(step) = self.step().filter(|_| !self.is_stopped() && !tick.is_paused) else { return };
+        if self.is_stopped() || tick.is_paused {
+            return;
+        }
+        let Some(step) = self.step() else { return };
         if !self.fill_wave(step, tick.sites, now_ms) {
             return;
         }

@@ -48,7 +48,7 @@ impl Holder for CopyHolder {
         let head = self.manifest.head()?;
         let segment = self.manifest.segment_of(piece)?;
         let piece = segment.piece(piece);
-        let spool = self.spool.as_ref().filter(|_| encoding == Encoding::Delta);
+        let spool = if encoding == Encoding::Delta { self.spool.as_ref() } else { None };
         let delta = spool.and_then(|spool| spool.block(head, &piece));
         delta.map(Into::into).or_else(|| self.copy.read(head, &piece)).ok_or(Error::Unavailable)
     }

@@ -26,7 +26,10 @@ pub(crate) struct Signed<'a> {
 impl<'a> Signed<'a> {
     pub(crate) fn split(all: &'a [u8]) -> Result<Self, Error> {
         let split = || {
-            let (signed, signature) = all.split_last_chunk().filter(|_| all.len() <= SEGMENT_BYTES_MAX)?;
+            if all.len() > SEGMENT_BYTES_MAX {
+                return None;
+            }
+            let (signed, signature) = all.split_last_chunk()?;
             let (number, content) = signed.split_first_chunk()?;
             Some(Self { all, number: u32::from_le_bytes(*number), content, signed, signature })
         };

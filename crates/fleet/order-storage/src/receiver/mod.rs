@@ -131,7 +131,7 @@ impl Sink {
         let SinkSpec { directory, mut options, may_read, privileged, bytes_max, .. } = spec;
         let manifest = Manifest::open_in(&directory, spec.manifest)?;
         let state = State::open(&directory)?;
-        let summary = state.result().filter(|_| manifest.tail().is_complete);
+        let summary = if manifest.tail().is_complete { state.result() } else { None };
         let mut release = None;
         let mut default_backup_dir = None;
         let mut may_compare = may_read;
@@ -177,11 +177,10 @@ impl Sink {
         let tree = receiver.transpose()?.map(TreeWriter::new);
         let is_named = spec.source_path.as_deref().is_some_and(has_name);
         let old = OldFiles::new(may_compare, spec.base, is_named, spec.receipts.as_ref())?;
-        let top = spec
-            .source_path
-            .as_deref()
-            .filter(|_| is_named)
-            .and_then(|path| path.rsplit(|byte| *byte == b'/').next());
+        let top = match &spec.source_path {
+            Some(path) if is_named => path.rsplit(|byte| *byte == b'/').next(),
+            Some(_) | None => None,
+        };
         let window = runs::window_of(&reader, top.unwrap_or_default());
         let sink = Self {
             shared: Shared {
@@ -203,7 +202,7 @@ impl Sink {
             directory,
             copy,
             release,
-            receipts: spec.receipts.filter(|_| !may_read),
+            receipts: if may_read { None } else { spec.receipts },
             scope: spec.source_path.map_or_else(FetchScope::default, |path| FetchScope::of(&[path])),
             bytes_max,
             deletes: options.has(TreeOptions::DELETE),
@@ -326,14 +325,20 @@ impl Sink {
             }
             if let Some(assembler) = work.assembler.take() {
                 let summary = assembler.tree.finish()?;
-                if let Some(copy) = self.copy.as_ref().filter(|_| summary.failed == 0) {
+                if summary.failed == 0
+                    && let Some(copy) = &self.copy
+                {
                     copy.complete(&self.shared.manifest)?;
                 }
-                if let Some(receipts) = self.receipts.as_ref().filter(|_| summary.failed == 0) {
+                if summary.failed == 0
+                    && let Some(receipts) = &self.receipts
+                {
                     receipts.store(&self.shared.manifest, self.shared.reader.clone(), self.release.is_some());
                 }
                 self.shared.manifest.sync()?;
-                if let Some(release) = self.release.as_ref().filter(|_| summary.failed == 0) {
+                if summary.failed == 0
+                    && let Some(release) = &self.release
+                {
                     release.finish(&self.shared.manifest, &self.directory)?;
                 }
                 self.shared.state.store_result(&summary)?;
@@ -418,7 +423,10 @@ impl Sink {
     fn read(&self, piece: &Piece<'_>, withdrawn: Option<&Withdrawn>, plain: &mut [u8]) -> Option<()> {
         let mut reader = self.shared.reader.clone();
         // A complete release moves with each switch, and the hidden directory then has another release.
-        let release = self.release.as_ref().filter(|_| self.is_complete());
+        let release = match &self.release {
+            Some(release) if self.is_complete() => Some(release),
+            Some(_) | None => None,
+        };
         let mut located = release.and_then(|release| release.reader(self.shared.manifest.id()));
         for (index, extent) in piece.extents.iter().enumerate() {
             if withdrawn.is_some_and(|withdrawn| withdrawn.contains(index)) {

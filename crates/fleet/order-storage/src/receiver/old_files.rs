@@ -37,7 +37,10 @@ impl OldFiles {
         receipts: Option<&Receipts>,
     ) -> Result<Self, Error> {
         let needs_receipts = !may_read || base.as_ref().is_some_and(|base| !base.may_read);
-        let delivered = receipts.filter(|_| needs_receipts).map(Receipts::load).unwrap_or_default();
+        let delivered = match receipts {
+            Some(receipts) if needs_receipts => receipts.load(),
+            Some(_) | None => Default::default(),
+        };
         let base = base.map(|base| base.root.reader([0; 8]).map(|reader| (reader, base.may_read)));
         let base = base.transpose().map_err(|errno| Error::system(errno, "open it", b"the base"))?;
         Ok(Self { may_read, base, is_named, delivered })
@@ -61,7 +64,7 @@ impl OldFiles {
 
     /// An entry's path below the base. A single file keeps its name, and its flags select the base itself.
     pub(super) fn name_in_base<'a>(&self, name: &'a [u8]) -> &'a [u8] {
-        split_top(name).1.strip_prefix(b"/").filter(|_| self.is_named).unwrap_or(name)
+        if self.is_named { split_top(name).1.strip_prefix(b"/").unwrap_or(name) } else { name }
     }
 
     fn open_if_known(&self, may_read: bool, open: impl FnOnce() -> Option<OwnedFd>) -> Option<OwnedFd> {

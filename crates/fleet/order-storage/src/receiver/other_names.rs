@@ -38,7 +38,8 @@ impl OtherNames {
         self.misses += 1;
         // An unrelated file is only sampled.
         let is_due = self.misses <= MISSES_BEFORE_SAMPLING || self.misses.is_power_of_two();
-        let found = self.file.as_ref().filter(|_| is_due).and_then(|file| {
+        let file = if is_due { self.file.as_ref() } else { None };
+        let found = file.and_then(|file| {
             let mut plain = vec![0; piece.length as usize];
             file.read_exact_at(&mut plain, extent.offset).ok()?;
             existing.verified(Some(plain))

@@ -80,7 +80,7 @@ impl State {
     pub(super) fn mark_of(&self, piece: u32) -> PieceMark {
         let mut mark = [0];
         let is_read = self.is_resumed && self.marks.read_exact_at(&mut mark, piece.into()).is_ok();
-        PieceMark::decode(&mark).ok().filter(|_| is_read).unwrap_or(PieceMark::Missing)
+        if is_read { PieceMark::decode(&mark).unwrap_or(PieceMark::Missing) } else { PieceMark::Missing }
     }
 
     pub(super) fn mark(&self, pieces: Range<u32>, mark: PieceMark) {
@@ -114,10 +114,10 @@ impl State {
         let bytes = fs::read(&self.result).ok()?;
         let ReceiverResult { deleted, failed, lines } = ReceiverResult::decode(&bytes).ok()?;
         // Without lines, the list can only be that of an attempt that was killed before it stored its result.
-        let causes = match fs::read(&self.causes).ok().filter(|_| !lines.is_empty()) {
-            Some(causes) => list::decode(&causes, released::Origin::Failures),
-            None if failed > 0 => list::decode(lines, released::Origin::Failures),
-            None => list::decode(lines, released::Origin::CompletePart),
+        let causes = match fs::read(&self.causes) {
+            Ok(causes) if !lines.is_empty() => list::decode(&causes, released::Origin::Failures),
+            _ if failed > 0 => list::decode(lines, released::Origin::Failures),
+            _ => list::decode(lines, released::Origin::CompletePart),
         };
         let omitted =
             fs::read_to_string(&self.omitted).ok().and_then(|count| count.parse().ok()).unwrap_or(0);

@@ -23,7 +23,9 @@ impl Twins {
 
     /// Records a piece that no existing file has.
     pub(super) fn note_missing(&mut self, piece: &Piece<'_>) {
-        if let Some(pieces) = piece.large_file.as_ref().filter(|_| self.by_size.len() < SIZES_MAX) {
+        if self.by_size.len() < SIZES_MAX
+            && let Some(pieces) = &piece.large_file
+        {
             let twins = self.by_size.entry(piece.extents[0].entry.header.size).or_default();
             if twins.last() != Some(&pieces.start) && twins.len() < TWINS_MAX {
                 twins.push(pieces.start);

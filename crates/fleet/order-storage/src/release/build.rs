@@ -221,7 +221,7 @@ impl Release {
         self.records.create(self.tag)?;
         let path = self.records.inventory(self.tag);
         let mut delivered =
-            Inventory::open(&path).ok().filter(|_| record.is_adopted || slots.is_own_current());
+            if record.is_adopted || slots.is_own_current() { Inventory::open(&path).ok() } else { None };
         // A new tree has no carried paths yet, but an order that runs again may still have their list.
         let exclusions = if slots.is_own_current() {
             self.exclusions(self.tag)?

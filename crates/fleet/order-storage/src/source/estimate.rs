@@ -66,7 +66,7 @@ pub fn estimate_and_list(
     let Estimate { files, bytes, data_bytes, entries, unreadable, .. } = found;
     let totals = Totals { files, bytes, data_bytes, entries, unreadable };
     // An entry may have been unreadable only for a moment, so the order tries it again.
-    let saved = file.filter(|_| unreadable == 0).map(|file| SavedListing { file, totals });
+    let saved = if unreadable == 0 { file.map(|file| SavedListing { file, totals }) } else { None };
     Ok((found, saved))
 }
 

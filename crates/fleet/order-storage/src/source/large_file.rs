@@ -228,7 +228,9 @@ impl Reading {
             if let Some((matcher, plain)) = self.matcher.as_mut().zip(piece.payload.content()) {
                 piece.delta = matcher.encode(content, piece.offset, plain);
             }
-            piece.checksum = piece.checksum.filter(|_| self.is_quiet);
+            if !self.is_quiet {
+                piece.checksum = None;
+            }
             piece.has_small_files = content.size() <= SMALL_BYTES_MAX;
         }
         pieces

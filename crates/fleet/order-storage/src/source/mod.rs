@@ -247,7 +247,8 @@ impl Origin {
     /// bytes. This call performs no I/O.
     #[must_use]
     pub fn take_cached(&self, piece: u32) -> Option<PieceBuffer> {
-        self.cache.as_ref().filter(|_| piece < self.status().pieces)?.take(piece)
+        let cache = self.cache.as_ref()?;
+        if piece < self.status().pieces { cache.take(piece) } else { None }
     }
 
     /// Lists a few thousand entries or publishes one segment. Call it until [`Status::is_final`] is set.
@@ -380,12 +381,16 @@ impl Origin {
         self.content_ids.write_all_at(builder.content_ids.as_flattened(), at).map_err(Error::state)?;
         self.checksums.store(tail.position.pieces, &builder.checksums)?;
         // The history is committed first, because the next order may follow as soon as this one is complete.
-        if let Some(lineage) = self.lineage.as_ref().filter(|_| end == End::Last) {
+        if end == End::Last
+            && let Some(lineage) = &self.lineage
+        {
             lineage.commit();
         }
         let segment = builder.finish(&self.spec.identity, end)?;
         // No receiver can finish without the last segment, so the copy is complete before the files can be reused.
-        if let Some(copy) = self.copy.as_ref().filter(|_| end == End::Last) {
+        if end == End::Last
+            && let Some(copy) = &self.copy
+        {
             copy.complete(&self.manifest, Some(&segment));
         }
         self.cache.iter().for_each(|cache| cache.set_flushing(true));

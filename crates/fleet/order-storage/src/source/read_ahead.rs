@@ -69,8 +69,9 @@ impl ReadAhead {
         while self.listing.is_some() && self.runs.len() < runs_max && self.bytes < BYTES_MAX {
             let mut entries = Vec::new();
             let mut bytes = 0;
-            while let Some(listing) =
-                self.listing.as_mut().filter(|_| entries.len() < length && bytes < RUN_BYTES)
+            while entries.len() < length
+                && bytes < RUN_BYTES
+                && let Some(listing) = &mut self.listing
             {
                 if let Some(listed) = listing.next_entry()? {
                     bytes += listed.header.size.min(BATCH_BYTES as u64) + listed.entry().extra.len() as u64;

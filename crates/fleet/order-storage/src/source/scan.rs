@@ -115,8 +115,10 @@ impl Scan {
             Phase::Walk => (self.scanner.fill(&mut self.pack), self.after_walk),
             Phase::DirectoryMetadata => (self.scanner.fill_dir_metadata(&mut self.pack), Phase::Done),
             Phase::Done => {
-                let failure = self.first_failure.take().filter(|_| self.totals.entries == 0);
-                return failure.map_or(Ok(None), |failure| Err(Error::Failed(failure.cause)));
+                return match self.first_failure.take() {
+                    Some(failure) if self.totals.entries == 0 => Err(Error::Failed(failure.cause)),
+                    Some(_) | None => Ok(None),
+                };
             }
         };
         if filled.end {

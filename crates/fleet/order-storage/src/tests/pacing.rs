@@ -40,7 +40,7 @@ fn every_piece_of_a_paced_order_comes_from_memory() {
             let block = origin.take_cached(piece).unwrap();
             let content = uncompressed_content(&block).unwrap();
             assert!(content.len() < PIECE || content.as_ptr().addr().is_multiple_of(4096));
-            // Release 0.2.0 decodes every block, which checks its CRC.
+            // A receiver may decode any block, which checks its CRC.
             assert!(crate::codec::decode(&block[1..], content.len() as u32).is_some());
             sink.accept(piece, &block).unwrap();
         }

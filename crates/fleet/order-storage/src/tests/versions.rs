@@ -75,7 +75,7 @@ fn sent_as_packs(world: &World, source: &str, node: &str) -> usize {
         Limits::default(),
     );
 
-    scanner.may_offer(true);
+    scanner = scanner.for_transfer();
     let root = Root::Export { directory: world.export(node), destination: Vec::new() };
     let job = Job::Transfer(Transfer { uses_deltas: true, takes_patches: true, ..Transfer::default() });
     let plan = Plan::resolve(&request, &job, Rights::Operator, Capabilities::of_process()).unwrap();

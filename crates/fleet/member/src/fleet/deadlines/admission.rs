@@ -26,7 +26,7 @@ pub(crate) struct Admission {
 
 struct Offer {
     quote: Quote,
-    /// A participant that does not respond, so that nothing can be promised.
+    /// Why a participant can move no data, so that nothing can be promised.
     unreachable: Option<String>,
     reservations_version: u64,
 }
@@ -154,6 +154,7 @@ async fn offer(
         ));
     }
     let mut snapshot = Snapshot::take(fleet);
+    let upgrades = fleet.gossip.needed_upgrades();
     let quoting = fleet.outbox.compute(move || {
         let links =
             snapshot.members.iter_mut().flat_map(|it| [&mut it.report.uplink, &mut it.report.downlink]);
@@ -165,7 +166,11 @@ async fn offer(
         let is_silent = |name: &&String| snapshot.silent.contains(*name);
         let needs_source = demand.sources.iter().all(|name| is_silent(&name));
         let open = demand.bytes_left.iter().filter(|(_, bytes)| **bytes > 0).map(|(name, _)| name);
-        let unreachable = open.chain(demand.sources.iter().filter(|_| needs_source)).find(is_silent).cloned();
+        let lost_sources = if needs_source { &demand.sources[..] } else { &[] };
+        let unreachable = open.chain(lost_sources).find(is_silent).map(|name| match upgrades.get(name) {
+            Some(cause) => cause.to_string(),
+            None => format!("{name} is unreachable"),
+        });
         if unreachable.is_some() {
             quote = Quote {
                 verdict: quote.verdict.and(Some(Verdict::Unknown)),
@@ -212,7 +217,7 @@ impl Offer {
             .as_ref()
             .map_or_else(|| "link".to_owned(), |it| describe::bottleneck(it, false));
         (self.quote.verdict == Some(Verdict::Unknown)).then(|| match &self.unreachable {
-            Some(name) => format!("{name} is unreachable"),
+            Some(reason) => reason.clone(),
             None => format!(
                 "the {link} could not be measured; check that the members reach each other's data port"
             ),
@@ -223,7 +228,9 @@ impl Offer {
         let quote = &self.quote;
         let reason = self.refusal().map(str::to_owned).or_else(|| self.unknown()).unwrap_or_default();
         let mut text = format!("the deadline cannot be promised: {reason}");
-        if let Some(link) = quote.bottleneck.as_ref().filter(|_| self.refusal().is_some()) {
+        if self.refusal().is_some()
+            && let Some(link) = &quote.bottleneck
+        {
             let expected = quote
                 .eta
                 .map(|eta| format!("expected {}; ", clock.show(eta.expected_ms)))

@@ -12,20 +12,21 @@ use crate::fleet::Fleet;
 /// The outlook of an order whose ledger includes the unrecorded ends.
 pub(crate) fn outlook(fleet: &Fleet, ledger: &Ledger) -> OrderOutlook {
     let live = fleet.deadlines.board().outlooks.get(&ledger.id).cloned();
-    let live = live.filter(|_| !ledger.state().is_final()).unwrap_or_default();
+    let live = if ledger.state().is_final() { Default::default() } else { live.unwrap_or_default() };
     let outcome = promise_outcome(ledger, fleet.now().unix_ms);
     let is_open = ledger.terms.quote.is_promised && outcome.is_none() && !ledger.state().is_final();
-    let risk = live.risk.filter(|_| is_open).map(|risk| risk.to_string());
+    let risk = if is_open { live.risk.map(|risk| risk.to_string()) } else { None };
     let open = if risk.is_some() { PromiseState::AtRisk } else { PromiseState::Promised };
     OrderOutlook {
         promise: outcome.or(is_open.then_some(open)),
         risk,
         eta: live.eta.map(eta),
         first_eta: ledger.order.terms.quote.eta.or(ledger.terms.quote.eta).map(eta),
-        bottleneck: live
-            .bottleneck
-            .filter(|_| live.is_measured)
-            .map(|link| bottleneck(&link, live.is_delayed)),
+        bottleneck: if live.is_measured {
+            live.bottleneck.map(|link| bottleneck(&link, live.is_delayed))
+        } else {
+            None
+        },
     }
 }
 
@@ -41,8 +42,10 @@ pub(crate) fn receiver_etas(fleet: &Fleet, id: OrderId) -> BTreeMap<String, Orde
 pub(crate) fn promise_outcome(ledger: &Ledger, now_ms: u64) -> Option<PromiseState> {
     // An order that ends in time during its probation has kept the promise that it asked for.
     let is_on_probation = lacks_promise(ledger) && !ledger.terms.best_effort;
-    let deadline_ms =
-        ledger.terms.deadline_ms.filter(|_| ledger.terms.quote.is_promised || is_on_probation)?;
+    if !ledger.terms.quote.is_promised && !is_on_probation {
+        return None;
+    }
+    let deadline_ms = ledger.terms.deadline_ms?;
     let ends = ledger.order.receivers.iter().map(|name| ledger.ends.get(name));
     let ends: Vec<_> = ends.filter(|end| end.is_none_or(|end| end.outcome != Outcome::Withdrawn)).collect();
     let is_in_time =

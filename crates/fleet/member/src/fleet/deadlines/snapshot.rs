@@ -18,6 +18,7 @@ pub(crate) struct Snapshot {
     pub(crate) now_ms: u64,
     /// By name. A silent member does not forward.
     pub(crate) members: Vec<Member>,
+    /// The members that move no data, because they are unreachable or need an upgrade.
     pub(crate) silent: BTreeSet<String>,
     /// The unfinished orders, by ID.
     pub(crate) demands: Vec<Demand>,
@@ -40,8 +41,9 @@ impl Snapshot {
 
     pub(super) fn without_orders(fleet: &Fleet) -> Self {
         let ages = fleet.gossip.ages().into_iter();
-        let silent: BTreeSet<String> =
+        let mut silent: BTreeSet<String> =
             ages.filter(|(_, age)| *age >= SILENT_AFTER).map(|(name, _)| name).collect();
+        silent.extend(fleet.gossip.needed_upgrades().into_keys());
         let mut members = super::links::members(fleet);
         members.iter_mut().for_each(|member| member.report.forwards &= !silent.contains(&member.name));
         let roster = fleet.cluster.member().map(|local| local.roster()).unwrap_or_default();
@@ -99,7 +101,10 @@ impl Snapshot {
         let mut sites = BTreeMap::<&str, Vec<&Member>>::new();
         self.members.iter().for_each(|member| sites.entry(&member.site).or_default().push(member));
         let node = |name: &String| {
-            let member = self.member(name).filter(|_| !self.silent.contains(name))?;
+            if self.silent.contains(name) {
+                return None;
+            }
+            let member = self.member(name)?;
             let rate = |direction: Direction| {
                 let at_site = sites[member.site.as_str()].iter();
                 at_site.filter_map(|other| other.report.link(direction).planning_bytes_per_s).max()
@@ -118,11 +123,11 @@ impl Snapshot {
         let nodes: Vec<Node> =
             demand.sources.iter().chain(demand.bytes_left.keys()).filter_map(node).collect();
         let selector = self.ledgers.get(&demand.id).and_then(|ledger| ledger.order.selector());
-        match selector.filter(|_| self.roster.is_large()) {
-            Some(selector) => {
+        match selector {
+            Some(selector) if self.roster.is_large() => {
                 planner::plan_in_overlay(&demand.sources, &nodes, &self.roster.partners(selector))
             }
-            None => planner::plan(demand.id, &demand.sources, &nodes),
+            Some(_) | None => planner::plan(demand.id, &demand.sources, &nodes),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Checks the author's right to this node's part of an order, and finds the part's local paths. The same check runs at
 //! submission and for as long as the part does.
 use dwcp_orchestration::order::{Location, Order, OrderId, Role};
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::options::part_options;
 use super::versions::{resolve_base, resolve_release};
@@ -21,41 +22,73 @@ pub(crate) struct Access {
     pub(crate) release: Option<Release>,
 }
 
+/// Why this node does not run its part. Each text names the cause and the fix.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AccessError {
+    /// The author lacks a right, or this node's configuration rules the part out.
+    #[error("{0}")]
+    Forbidden(String),
+    /// This node does not accept an option of the order. The author has checked them, so it runs a later version.
+    #[error("{0}")]
+    UnknownOption(String),
+    /// The records of the data set rule the part out. That is certain only once this node has caught up.
+    #[error("{0}")]
+    DataSet(String),
+}
+
+impl From<rights::Refusal> for AccessError {
+    fn from(refusal: rights::Refusal) -> Self {
+        Self::Forbidden(refusal.0)
+    }
+}
+
+impl From<AccessError> for Cause {
+    fn from(error: AccessError) -> Self {
+        match error {
+            AccessError::Forbidden(text) | AccessError::DataSet(text) => {
+                Self::new(CauseKind::Forbidden, text)
+            }
+            AccessError::UnknownOption(text) => Self::new(CauseKind::NeedsUpgrade, text),
+        }
+    }
+}
+
 /// Resolves this node's part with the author's rights. `id` is `None` while the order is being submitted.
-///
-/// # Errors
-/// The author lacks a right, and the text names the command that grants it. Or this node cannot honour an option.
 pub(crate) fn access(
     fleet: &Fleet,
     author: &Member,
     id: Option<OrderId>,
     order: &Order,
     role: Role,
-) -> Result<Access, String> {
+) -> Result<Access, AccessError> {
     let mesh = &fleet.host.mesh();
-    let options = part_options(order, role)?;
+    let options = part_options(order, role).map_err(AccessError::UnknownOption)?;
     let (location, operation) = match role {
         Role::Source => (&order.from, Operation::Read),
         Role::Receiver => (&order.into, Operation::Write),
     };
     match location {
         Location::Export(path) | Location::Local(path) => {
-            let grant = rights::resolve(mesh, &author.fingerprint, path.as_bytes(), operation);
-            let grant = grant.map_err(|refusal| refusal.0)?;
+            let grant = rights::resolve(mesh, &author.fingerprint, path.as_bytes(), operation)?;
             if role == Role::Source && !grant.within.is_empty() {
                 for receiver in order.receivers.iter().filter_map(|name| mesh.member_named(name)) {
-                    grant.check_within(receiver).map_err(|refusal| refusal.0)?;
+                    grant.check_within(receiver)?;
                 }
             }
             // The source may be down when a member is selected later, so the selector itself must confine the data.
-            if let Some(keep) = order.options.keep.as_ref().filter(|_| role == Role::Source && id.is_none()) {
-                grant.check_selector(mesh, "to", &keep.to.parse()?).map_err(|refusal| refusal.0)?;
+            if role == Role::Source
+                && id.is_none()
+                && let Some(keep) = &order.options.keep
+            {
+                grant.check_selector(mesh, "to", &keep.to.parse().map_err(AccessError::Forbidden)?)?;
             }
-            if let Some(base) = order.options.base.as_ref().filter(|_| role == Role::Receiver) {
+            if role == Role::Receiver
+                && let Some(base) = &order.options.base
+            {
                 resolve_base(mesh, author, order, base)?;
             }
             let replaces = role == Role::Receiver && order.options.atomic.is_some();
-            let release = replaces.then(|| resolve_release(mesh, author, order)).transpose()?;
+            let release = if replaces { Some(resolve_release(mesh, author, order)?) } else { None };
             let Grant { root, path, may_read, privileged, .. } = grant;
             Ok(Access {
                 data: LocalPath { export: root, path, privileged, may_read },

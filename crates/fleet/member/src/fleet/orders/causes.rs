@@ -37,7 +37,7 @@ pub(super) fn role_of(ledger: &Ledger, name: &str) -> Role {
 pub(super) fn notes(report: &Report) -> impl Iterator<Item = (String, Cause)> {
     let recorded = report.notes.iter().enumerate().map(|(index, text)| {
         let kind = report.note_kinds.get(index).map(|name| CauseKind::from_name(name));
-        (text.clone(), kind.unwrap_or_else(|| released::note(text).kind))
+        (text.clone(), kind.unwrap_or(CauseKind::Note))
     });
     let difference = report.difference.iter().map(|it| (it.text.clone(), CauseKind::ReleaseDiffers));
     let hook = report.hook_output.iter().map(|output| (format!("hook: {output}"), CauseKind::Note));
@@ -51,7 +51,9 @@ pub(super) fn left_out(omission: &Omission) -> (TransferFailure, Cause) {
         Cause::from(kind.as_deref().map_or_else(|| released::omission_kind(reason), CauseKind::from_name));
     cause.side = Some(CauseSide::Sender);
     // A backslash may be an escape, so such a path is not exact and is reported only as text.
-    cause.path = PathText::new(path.as_str()).ok().filter(|_| !path.contains('\\'));
+    if !path.contains('\\') {
+        cause.path = PathText::new(path.as_str()).ok();
+    }
     let error = if cause.path.is_some() { reason.clone() } else { format!("{path}: {reason}") };
     (TransferFailure { path: cause.path.clone(), error, left_out: true }, cause)
 }

@@ -8,13 +8,11 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_consensus::ReplicaId;
 use dwcp_orchestration::order::{Invalid, Location, Order, Role};
 use dwcp_outcome::call::{Reply, encode_reply};
-use dwcp_outcome::released::MEMBER_DRAINING;
 use dwcp_outcome::{Cause, CauseKind};
 use serde::{Deserialize, Serialize};
 
-use super::access::access;
+use super::access::{AccessError, access};
 use super::audit::audit;
-use super::routes::older_partner;
 use crate::calls::{encode_request, unanswered};
 use crate::fleet::Fleet;
 use crate::ports::LocalMember;
@@ -32,7 +30,7 @@ pub(super) enum Answer<R = Cause> {
         bytes: u64,
         files: u64,
         coded_thousandths: u16,
-        /// Equal stamps show that the data has not been touched. Versions up to 0.5.0 send none.
+        /// Equal stamps show that the data has not been touched.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stamp: Option<u64>,
     },
@@ -44,7 +42,7 @@ pub(super) enum Answer<R = Cause> {
     Denied(R),
     /// The order or its path cannot be used. With `NeedsUpgrade`, the participant does not understand the order.
     Invalid(R),
-    /// The participant cannot start a part at present. With `Postponed`, it has understood the order.
+    /// The participant cannot start a part at present.
     Unavailable(R),
 }
 
@@ -71,9 +69,9 @@ impl<R> Answer<R> {
 }
 
 impl Answer {
-    fn encode(&self, request: &[u8]) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         let body = serde_json::to_vec(&self.map_refusal(Cause::to_string)).unwrap_or_default();
-        encode_reply(request, body, self.refusal())
+        encode_reply(body, self.refusal())
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
@@ -124,7 +122,7 @@ pub(crate) async fn answer_check(
     from: ReplicaId,
     request: &[u8],
 ) -> Vec<u8> {
-    check(fleet, local, from, request).await.encode(request)
+    check(fleet, local, from, request).await.encode()
 }
 
 /// This node's part in an order that has not been submitted, and to which its author has the right.
@@ -163,21 +161,22 @@ pub(super) fn admit(
     let role = order.role(node).ok_or_else(|| {
         Answer::Invalid(Cause::new(CauseKind::Protocol, format!("{node} is not a participant")))
     })?;
-    let access = access(fleet, author, None, &order, role).map_err(|reason| {
-        audit(fleet, None, &author.name, 403, &format!("refused: {reason}"));
-        Answer::Denied(Cause::new(CauseKind::Forbidden, reason))
+    let access = access(fleet, author, None, &order, role).map_err(|error| {
+        audit(fleet, None, &author.name, 403, &format!("refused: {error}"));
+        match error {
+            AccessError::Forbidden(_) | AccessError::DataSet(_) => Answer::Denied(error.into()),
+            AccessError::UnknownOption(_) => {
+                Answer::Invalid(Cause::from(error).prefixed(&format!("{node}: ")))
+            }
+        }
     })?;
-    if let Some(reason) = older_partner(fleet, &roster, &order, role) {
-        // With `NeedsUpgrade`, the author would ask for an upgrade of this node instead of its partner.
-        return Err(Answer::Invalid(Cause::new(CauseKind::Unreachable, reason)));
-    }
     if let Some(trouble) = &fleet.orders.book().journal_error {
         return Err(Answer::Unavailable(Cause::new(trouble.cause, format!("{node}: {}", trouble.message))));
     }
     if !mesh.config.enabled || fleet.host.is_draining() {
         return Err(Answer::Unavailable(Cause::new(
             CauseKind::Postponed,
-            format!("{node} {MEMBER_DRAINING}"),
+            format!("{node} is draining or disabled"),
         )));
     }
     Ok(Admitted {
@@ -262,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_cross_with_released_members() {
+    fn answers_keep_their_json_and_their_kind() {
         let answers: [(Answer, &str); 6] = [
             (
                 Answer::Scanned { bytes: 1, files: 2, coded_thousandths: 3, stamp: None },
@@ -270,26 +269,20 @@ mod tests {
             ),
             (Answer::Holds, r#""holds""#),
             (Answer::Accepts { free_bytes: 4 }, r#"{"accepts":{"free_bytes":4}}"#),
-            (Answer::Denied(Cause::new(CauseKind::Unknown, "no")), r#"{"denied":"no"}"#),
+            (Answer::Denied(Cause::new(CauseKind::Forbidden, "no")), r#"{"denied":"no"}"#),
             (
                 Answer::Invalid(Cause::new(CauseKind::NeedsUpgrade, format!("oslo: {}", Invalid::Format))),
                 r#"{"invalid":"oslo: the record is not an order that this version understands"}"#,
             ),
             (
-                Answer::Unavailable(Cause::new(CauseKind::Postponed, format!("oslo {MEMBER_DRAINING}"))),
+                Answer::Unavailable(Cause::new(CauseKind::Postponed, "oslo is draining or disabled")),
                 r#"{"unavailable":"oslo is draining or disabled"}"#,
             ),
         ];
-        for (answer, released) in answers {
-            assert_eq!(answer.encode(b"{}"), released.as_bytes());
-            assert_eq!(Answer::decode(released.as_bytes()), Some(answer));
+        for (answer, json) in answers {
+            let reply = answer.encode();
+            assert_eq!(Reply::decode(&reply).body, json.as_bytes());
+            assert_eq!(Answer::decode(&reply), Some(answer));
         }
-    }
-
-    #[test]
-    fn a_refusal_keeps_its_kind_whatever_its_message_is() {
-        let answer = Answer::Unavailable(Cause::new(CauseKind::Postponed, "other words"));
-        let reply = answer.encode(&encode_request(&()));
-        assert_eq!(Answer::decode(&reply), Some(answer));
     }
 }

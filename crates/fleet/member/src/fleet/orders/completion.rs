@@ -1,5 +1,5 @@
 //! The call by which a receiver tells the author that its copy is complete. It arrives two round trips before the record
-//! does. It carries the same signed end as gossip, and if it is lost or the author is older, gossip and the record follow.
+//! does. It carries the same signed end as gossip, and if it is lost, gossip and the record follow.
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -251,17 +251,18 @@ fn withholding(fleet: &Fleet, id: OrderId) -> BTreeMap<String, PublicState> {
 async fn ask_one(fleet: Rc<Fleet>, local: Rc<LocalMember>, id: OrderId, name: String, state: PublicState) {
     let Some(replica) = local.roster().by_name(&name).map(|member| member.replica) else { return };
     let answer = local.call_idempotent(replica, SERVICE, id.to_string().into_bytes(), TIMEOUT).await;
+    // An answer that is too long or malformed is worth no quick retry, like one of a member without the service.
     let details = answer.and_then(|bytes| {
         let details =
             if bytes.len() <= ANSWER_BYTES_MAX { serde_json::from_slice(&bytes).ok() } else { None };
-        details.ok_or(CallError::Unsupported)
+        details.ok_or(CallError::NoService)
     });
     let mut book = fleet.orders.book_mut();
     let inquiry = book.inquiries.entry(id).or_default().entry(name).or_default();
     match details {
         Ok(details) => (inquiry.details, inquiry.answered, inquiry.retry_at) = (details, Some(state), None),
-        // The member is still starting, or is older and has published its texts.
-        Err(CallError::NoService | CallError::Unsupported) => {
+        // The member is still starting, or runs 0.6.0 and has published its texts.
+        Err(CallError::NoService) => {
             inquiry.retry_at = Some(fleet.now().instant + UNSUPPORTED_DELAY);
         }
         Err(_) => inquiry.retry_at = Some(fleet.now().instant + RETRY_DELAY),

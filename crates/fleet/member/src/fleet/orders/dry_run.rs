@@ -15,7 +15,7 @@ use dwcp_consensus::ReplicaId;
 use dwcp_orchestration::order::{Order, Role};
 use dwcp_outcome::call::{Reply, encode_reply, encode_request};
 use dwcp_outcome::text::clean;
-use dwcp_outcome::{Cause, CauseKind};
+use dwcp_outcome::{Cause, CauseKind, Notes, with_notes};
 use serde::{Deserialize, Serialize};
 
 use super::check::{Admitted, SCAN_TIMEOUT, admit, silence};
@@ -39,7 +39,10 @@ struct Cursor {
 
 /// What each receiver of a prepared order would delete.
 pub(crate) async fn deletions(fleet: &Rc<Fleet>, order: &Order) -> Result<Vec<OrderDeletions>, OrderError> {
-    let Some(source) = order.sources.first().filter(|_| order.delete) else { return Ok(Vec::new()) };
+    if !order.delete {
+        return Ok(Vec::new());
+    }
+    let Some(source) = order.sources.first() else { return Ok(Vec::new()) };
     let local = fleet.cluster.member()?;
     let mut cursor = Cursor { run: random_key(fleet), offset: 0 };
     // Each receiver's latest answer. A receiver that has failed gets no more pages.
@@ -93,9 +96,6 @@ async fn call(
     };
     match reply {
         Ok(reply) => decode_result(&reply),
-        Err(CallError::NoService) => {
-            Err(Cause::new(CauseKind::NeedsUpgrade, format!("{name} needs a release after 0.2.0 for this")))
-        }
         Err(error) => Err(unanswered(error).prefixed(&format!("{name}: "))),
     }
 }
@@ -125,15 +125,15 @@ pub(crate) async fn answer_dry_run(
     from: ReplicaId,
     request: &[u8],
 ) -> Vec<u8> {
-    encode_result(request, &handle(fleet, local, from, request).await)
+    encode_result(&handle(fleet, local, from, request).await)
 }
 
-fn encode_result(request: &[u8], result: &Result<Vec<u8>, Cause>) -> Vec<u8> {
+fn encode_result(result: &Result<Vec<u8>, Cause>) -> Vec<u8> {
     let body = match result {
         Ok(bytes) => [&[SUCCESS], &bytes[..]].concat(),
         Err(cause) => [&[FAILURE], cause.to_string().as_bytes()].concat(),
     };
-    encode_reply(request, body, result.as_ref().err())
+    encode_reply(body, result.as_ref().err())
 }
 
 fn decode_result(bytes: &[u8]) -> Result<Vec<u8>, Cause> {
@@ -167,12 +167,12 @@ async fn handle(
     let result = match role {
         Role::Source => fleet.swarms.list(&path, &options, &position).await,
         Role::Receiver if path.may_read => {
-            // The caller may run any release, and only shows the notes.
+            // The caller only shows the notes, and reads them as lines of text.
             fleet
                 .swarms
                 .dry_run(&path, &options, &position, page)
                 .await
-                .map(|changes| dwcp_outcome::with_text_notes(&changes))
+                .map(|changes| with_notes(&changes, Notes::of_changes(&changes).to_string().as_bytes()))
         }
         Role::Receiver => {
             return Err(Cause::new(
@@ -192,18 +192,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_cross_with_released_members() {
-        let results =
-            [(Ok(vec![0xff, 7]), b"\x00\xff\x07"), (Err(Cause::new(CauseKind::Unknown, "no")), b"\x01no")];
-        for (result, released) in results {
-            assert_eq!(encode_result(b"{}", &result), released);
-            assert_eq!(decode_result(released), result);
+    fn results_keep_their_bytes_and_their_kind() {
+        let results = [
+            (Ok(vec![0xff, 7]), b"\x00\xff\x07"),
+            (Err(Cause::new(CauseKind::ExportDenied, "no")), b"\x01no"),
+        ];
+        for (result, body) in results {
+            let reply = encode_result(&result);
+            assert_eq!(Reply::decode(&reply).body, body);
+            assert_eq!(decode_result(&reply), result);
         }
-    }
-
-    #[test]
-    fn a_refusal_keeps_its_kind() {
-        let result = Err(Cause::new(CauseKind::ExportDenied, "no"));
-        assert_eq!(decode_result(&encode_result(&encode_request(b"{}"), &result)), result);
     }
 }

@@ -54,7 +54,6 @@ impl From<WriteError> for OrderError {
         let text = error.to_string();
         match error {
             WriteError::Conflict => Self::Conflict(text),
-            WriteError::Unsupported(_) => Self::Unsupported(text),
             WriteError::Rejected(_) => Self::Invalid(text),
             WriteError::NoQuorum(_) => Self::Unavailable(text),
             WriteError::InDoubt(_) => Self::InDoubt(text),

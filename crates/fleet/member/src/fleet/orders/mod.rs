@@ -25,7 +25,7 @@ mod support;
 mod troubles;
 mod versions;
 
-pub(crate) use access::{Access, access};
+pub(crate) use access::{Access, AccessError, access};
 pub(crate) use audit::{audit, audit_end};
 pub(crate) use change::change;
 pub use change::withdraw;
@@ -41,7 +41,7 @@ pub(crate) use request::{on_miss, parse_deadline, parse_selector, priority, reso
 pub(crate) use restored::withholds_source;
 pub use restored::{await_members, pause_mirrors};
 pub(crate) use retry::retry;
-pub(crate) use routes::route_error;
+pub(crate) use routes::{route_error, source_upgrade};
 pub use standing::{
     changed_stamp, current_version, is_being_delivered, next_version, publish_suspension, watch_request,
 };
@@ -50,6 +50,6 @@ pub(crate) use status::listing;
 pub use status::{list, status};
 pub use submit::Submitted;
 pub(crate) use submit::{Prepared, Submission, prepare, replayed, submit, unless_in_doubt};
-pub(crate) use support::{announce_support, announcers};
+pub(crate) use support::announce_support;
 pub(crate) use troubles::{add_blocked, count_overdue};
 pub(crate) use versions::part_versions;

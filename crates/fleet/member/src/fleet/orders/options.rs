@@ -19,7 +19,7 @@ use super::error::OrderError;
 use crate::swarm::PartOptions;
 
 /// Converts a request's options for the record, and refuses those that do not apply. The caller records `delete` in the
-/// order's own field, which release 0.2.0 understands.
+/// order's own field.
 pub(crate) fn recorded_options(
     purpose: Purpose,
     options: &TransferOptions,
@@ -125,7 +125,7 @@ pub(super) fn check_deadline(order: &Order, terms: &Terms) -> Result<(), OrderEr
 }
 
 /// The names of the options that are set, as in the API.
-pub(super) fn names(options: &Options) -> impl Iterator<Item = &str> {
+fn names(options: &Options) -> impl Iterator<Item = &str> {
     let flags = FLAG_LISTS.iter().filter_map(|list| options.sync.get(*list)?.as_array()).flatten();
     let fields = options.transfer.keys().chain(options.sync.keys()).map(String::as_str);
     fields.filter(|name| !FLAG_LISTS.contains(name)).chain(flags.filter_map(Value::as_str))
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn options_without_an_effect_leave_the_order_readable_for_release_0_2_0() {
+    fn options_without_an_effect_are_not_recorded() {
         let options = TransferOptions { delete: true, checksum: true, ..TransferOptions::default() };
         assert!(recorded_options(Purpose::Copy, &options, &SyncOptions::default()).unwrap().is_empty());
     }

@@ -49,7 +49,10 @@ pub(crate) fn with_unrecorded_ends(fleet: &Fleet, recorded: &Ledger) -> Ledger {
     if let Some(end) = own {
         ledger.add_end(&name, end);
     }
-    let Some(local) = fleet.cluster.member().ok().filter(|_| !recorded.state().is_final()) else {
+    if recorded.state().is_final() {
+        return ledger;
+    }
+    let Ok(local) = fleet.cluster.member() else {
         return ledger;
     };
     for (member, end) in fleet.orders.book().completions.get(&ledger.id).into_iter().flatten() {
@@ -75,8 +78,11 @@ pub(super) fn verified_end(
     name: &str,
     signed: SignedEnd,
 ) -> Option<End> {
+    if !concerns(signed.created_ms, ledger) {
+        return None;
+    }
     let roster = local.roster();
-    let member = roster.by_name(name).filter(|_| concerns(signed.created_ms, ledger))?;
+    let member = roster.by_name(name)?;
     signed.verify(ledger.id, |bytes, signature| {
         local.replica.is_signed_by(member, END_DOMAIN, bytes, signature)
     })

@@ -21,8 +21,10 @@ pub(crate) fn refresh(fleet: &Fleet, local: &LocalMember) -> bool {
     let records = local.records();
     let roster = local.roster();
     let is_ready = local.is_caught_up() && fleet.orders.book().cluster == Some(roster.cluster);
-    let Some(name) = roster.by_replica(local.me).filter(|_| is_ready).map(|member| member.name.clone())
-    else {
+    if !is_ready {
+        return false;
+    }
+    let Some(name) = roster.by_replica(local.me).map(|member| member.name.clone()) else {
         return false;
     };
     if is_read(&fleet.orders.book(), &records, &roster) {

@@ -2,8 +2,8 @@
 //! the routes themselves.
 use std::time::Duration;
 
-use dwcp_cluster::Roster;
-use dwcp_orchestration::order::{Ledger, Order, Role};
+use dwcp_orchestration::order::{Ledger, Order};
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::error::OrderError;
 use crate::fleet::{Fleet, deadlines};
@@ -26,41 +26,42 @@ pub(super) async fn check_routes(fleet: &Fleet, order: &Order) -> Result<(), Ord
     }
 }
 
-/// Why this node cannot take `role` in an order. Release 0.2.0 does not accept a member without a data address as a peer.
-/// Each participant checks this for itself, because the author may run that release too.
-pub(super) fn older_partner(fleet: &Fleet, roster: &Roster, order: &Order, role: Role) -> Option<String> {
-    let mesh = fleet.host.mesh();
-    let local = mesh.local().filter(|local| local.roles.dials_out)?;
-    let partners = if role == Role::Source { &order.receivers } else { &order.sources };
-    let mut members = partners.iter().filter_map(|name| roster.by_name(name));
-    let older = &members.find(|member| !member.supports_restriction)?.name;
-    let name = &local.name;
-    Some(format!(
-        "{name} only dials out, which release 0.2.0 does not support: upgrade {older}, or unset fleet.dial_out on {name}"
-    ))
+/// The upgrade for which the receivers of an order wait, if all of its remaining sources need one.
+pub(crate) fn source_upgrade(fleet: &Fleet, ledger: &Ledger) -> Option<Cause> {
+    let mut upgrades = fleet.gossip.needed_upgrades();
+    if ledger.active_sources().any(|source| !upgrades.contains_key(source)) {
+        return None;
+    }
+    upgrades.remove(ledger.active_sources().next()?)
 }
 
 /// Why this node's part as a receiver has made no progress for `stalled`, if a route is the cause.
-pub(crate) fn route_error(fleet: &Fleet, ledger: &Ledger, stalled: Duration) -> Option<String> {
+pub(crate) fn route_error(fleet: &Fleet, ledger: &Ledger, stalled: Duration) -> Option<Cause> {
     // A lost lane is usually replaced before that.
     if stalled < STALLED_MIN {
         return None;
+    }
+    if let Some(cause) = source_upgrade(fleet, ledger) {
+        return Some(cause);
     }
     let mesh = fleet.host.mesh();
     // The relay may have been turned off since the submission.
     if mesh.local()?.roles.dials_out
         && let Some(reason) = missing_relay(fleet, &ledger.order)
     {
-        return Some(reason);
+        return Some(Cause::new(CauseKind::Unreachable, reason));
     }
-    // The order already shows a participant that is down.
+    // The order already shows a participant that is down or needs an upgrade.
+    let upgrades = fleet.gossip.needed_upgrades();
     let ages = fleet.gossip.ages();
     let running = ledger.swarm().filter(|name| ages.get(*name).is_some_and(|age| *age < SILENT_AFTER));
+    let running = running.filter(|name| !upgrades.contains_key(*name));
     let peers = running.filter_map(|name| mesh.peer_name(&mesh.member_named(name)?.fingerprint));
     let since_ms = fleet.now().unix_ms.saturating_sub(stalled.min(ERROR_AGE_MAX).as_millis() as u64);
 
-    let errors = peers.filter_map(|peer| Some((peer, fleet.host.peer_error(peer, since_ms)?)));
-    errors.map(|(peer, error)| format!("no data arrives from {peer}: {error}")).next()
+    let mut errors = peers.filter_map(|peer| Some((peer, fleet.host.peer_error(peer, since_ms)?)));
+    let (peer, error) = errors.next()?;
+    Some(Cause::new(CauseKind::Unreachable, format!("no data arrives from {peer}: {error}")))
 }
 
 /// The message for an order in which a receiver and all participants that could serve it only dial out.

@@ -54,7 +54,10 @@ pub(crate) fn standing_notice(fleet: &Fleet, ledger: &Ledger) -> Option<String> 
 
 /// Why the author no longer follows the changes of a watched source.
 fn suspension(fleet: &Fleet, ledger: &Ledger) -> Option<String> {
-    let first = ledger.first_version().filter(|_| is_in_force(fleet, ledger.id))?;
+    if !is_in_force(fleet, ledger.id) {
+        return None;
+    }
+    let first = ledger.first_version()?;
     let book = fleet.orders.book();
     if ledger.author == book.name {
         return book.suspensions.get(&first).cloned();
@@ -238,7 +241,8 @@ fn source_access(fleet: &Fleet, order: &Order) -> Result<Access, OrderError> {
         || OrderError::Unavailable("this member is still catching up with the cluster; retry".into());
     let author = mesh.local().ok_or_else(unknown)?;
     // With an ID, the check is that of a running order. A path in an export does not depend on the ID's value.
-    access(fleet, author, Some(0), order, Role::Source).map_err(|refusal| OrderError::Denied(vec![refusal]))
+    access(fleet, author, Some(0), order, Role::Source)
+        .map_err(|refusal| OrderError::Denied(vec![refusal.to_string()]))
 }
 
 fn set_version(order: &mut Order, version: Watched) {

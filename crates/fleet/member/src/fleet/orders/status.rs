@@ -13,7 +13,6 @@ use dwcp_outcome::{Cause, CauseKind};
 use super::progress::{progress, with_unrecorded_ends};
 use super::standing::{is_in_force, standing_notice};
 use super::submit::RANDOM_KEY_PREFIX;
-use super::support::announcers;
 use super::{causes, details};
 use crate::fleet::{Fleet, deadlines, releases};
 use crate::ports::SILENT_AFTER;
@@ -86,12 +85,12 @@ pub(super) fn waits<'a>(fleet: &Fleet, recorded: &Ledger, names: &[&'a String]) 
         progress: &progress(fleet, ledger.id),
         ages: &absences(fleet),
         etas: &BTreeMap::new(),
-        announcers: is_in_force(fleet, ledger.id).then(|| announcers(fleet)),
+        upgrades: fleet.gossip.needed_upgrades(),
         is_held: is_held(fleet, ledger.id),
     };
     let wait = |name: &&'a String| {
         let (state, cause) = view.unfinished(name, causes::role_of(&ledger, name));
-        Some((name.as_str(), cause.filter(|_| !state.is_final())?))
+        if state.is_final() { None } else { Some((name.as_str(), cause?)) }
     };
     names.iter().filter(|name| !ledger.ends.contains_key(**name)).filter_map(wait).collect()
 }
@@ -111,7 +110,7 @@ fn describe(fleet: &Fleet, recorded: &Ledger, ages: &BTreeMap<String, Duration>)
     let ledger = releases::without_returning_sites(fleet, with_unrecorded_ends(fleet, recorded));
     let stale_s = fleet.stale_s();
     let (progress, etas) = (&progress(fleet, ledger.id), &deadlines::receiver_etas(fleet, ledger.id));
-    let announcers = is_in_force(fleet, ledger.id).then(|| announcers(fleet));
+    let upgrades = fleet.gossip.needed_upgrades();
     let is_held = is_held(fleet, ledger.id);
     let order = View {
         fleet,
@@ -121,7 +120,7 @@ fn describe(fleet: &Fleet, recorded: &Ledger, ages: &BTreeMap<String, Duration>)
         progress,
         ages,
         etas,
-        announcers,
+        upgrades,
         is_held,
     }
     .order(stale_s, deadlines::outlook(fleet, &ledger));
@@ -145,8 +144,8 @@ struct View<'a> {
     progress: &'a BTreeMap<String, Progress>,
     ages: &'a BTreeMap<String, Duration>,
     etas: &'a BTreeMap<String, OrderEta>,
-    /// If the order is in force, the members that are known to understand it.
-    announcers: Option<Vec<String>>,
+    /// The members that need an upgrade.
+    upgrades: BTreeMap<String, Cause>,
     /// The order carries a candidate whose waves are held.
     is_held: bool,
 }
@@ -193,11 +192,11 @@ impl View<'_> {
                 .map(|atomic| atomic.ready_percent)
                 .filter(|percent| *percent > 0),
             reverts: order.options.undone(),
-            in_force_for: self
-                .announcers
-                .as_ref()
-                .and(order.options.keep.as_ref())
-                .map(|keep| keep.to.clone()),
+            in_force_for: if is_in_force(self.fleet, *id) {
+                order.selector().map(str::to_owned)
+            } else {
+                None
+            },
             first_version: self.ledger.first_version(),
             priority: match terms.priority {
                 Priority::High => dwcp_api::Priority::High,
@@ -210,12 +209,20 @@ impl View<'_> {
                 OnMiss::Cancel => dwcp_api::OnMiss::Cancel,
             },
             // The forecast assumes that the participants can move data.
-            outlook: OrderOutlook { eta: outlook.eta.filter(|_| state != OrderState::Waiting), ..outlook },
+            outlook: if state == OrderState::Waiting {
+                OrderOutlook { eta: None, ..outlook }
+            } else {
+                outlook
+            },
             bytes_total,
             entries_total: order.entries,
             bytes_done: mean_bytes_done(&receivers),
             created_at: Timestamp::from_unix_ms(order.created_ms),
-            ended_at: self.ledger.last_end_ms().filter(|_| has_ended_by_parts).map(Timestamp::from_unix_ms),
+            ended_at: if has_ended_by_parts {
+                self.ledger.last_end_ms().map(Timestamp::from_unix_ms)
+            } else {
+                None
+            },
             stale_s,
             sources,
             receivers,
@@ -247,6 +254,7 @@ impl View<'_> {
         let report = end.map(|end| end.report.clone()).unwrap_or_default();
         let (notes, note_causes) = causes::notes(&report).unzip();
         let (failures, failure_causes) = report.omissions.iter().map(causes::left_out).unzip();
+        let is_live = matches!(state, OrderPartState::Pending | OrderPartState::Running);
         OrderPart {
             name: name.to_owned(),
             state,
@@ -255,11 +263,7 @@ impl View<'_> {
             bytes_sent: end.map_or(0, |end| end.bytes_sent).max(reported.bytes_sent),
             error,
             cause,
-            eta: self
-                .etas
-                .get(name)
-                .copied()
-                .filter(|_| matches!(state, OrderPartState::Pending | OrderPartState::Running)),
+            eta: if is_live { self.etas.get(name).copied() } else { None },
             ended_at: end.map(|end| Timestamp::from_unix_ms(end.at_ms)),
             is_recorded: published.is_some() && published == self.recorded.ends.get(name),
             deleted: report.deleted,
@@ -298,15 +302,10 @@ impl View<'_> {
         }
         let waiting =
             |kind: CauseKind, reason: &str| (OrderPartState::Waiting, Some(Cause::new(kind, reason)));
-        if self
-            .announcers
-            .as_ref()
-            .is_some_and(|announcers| announcers.binary_search(&name.to_owned()).is_err())
-        {
-            return waiting(
-                CauseKind::NeedsUpgrade,
-                "it has just joined, or runs release 0.2.0 and needs an upgrade for standing orders",
-            );
+        // Such a member may have its data already, or may get it from members that still accept its lanes.
+        let is_advancing = self.progress.get(name).is_some_and(|it| it.is_ready || it.rate_bytes_per_s > 0);
+        if !is_advancing && let Some(cause) = self.upgrades.get(name) {
+            return (OrderPartState::Waiting, Some(cause.clone()));
         }
         if let Some(refusal) = self.progress.get(name).and_then(|progress| progress.refusal.as_ref()) {
             return waiting(CauseKind::Forbidden, &clean(refusal.as_bytes()));

@@ -2,11 +2,10 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use dwcp_cluster::{Condition, RecordId, RecordPut, RecordWrite, Roster, WriteError};
+use dwcp_cluster::{Condition, RecordId, RecordPut, RecordWrite, WriteError};
 use dwcp_orchestration::order::{
     Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX, Role, Terms,
 };
-use dwcp_outcome::text::clean;
 
 use super::check::{Answer, ask};
 use super::error::OrderError;
@@ -14,7 +13,7 @@ use super::options::{check_deadline, part_options};
 use super::records::{refresh, writable_member};
 use super::routes::check_routes;
 use super::standing;
-use super::support::{announcers, check_understood};
+use super::support::check_understood;
 use crate::fleet::deadlines::{self, Admission};
 use crate::fleet::releases::Provenance;
 use crate::fleet::{Fleet, releases};
@@ -186,7 +185,6 @@ pub(super) fn random_key(fleet: &Fleet) -> String {
 pub(crate) async fn prepare(fleet: &Rc<Fleet>, order: Order) -> Result<Prepared, OrderError> {
     let local = fleet.cluster.member()?;
     let roster = local.roster();
-    check_support(&roster)?;
     order.check(roster.by_replica(local.me).map_or("", |member| &member.name))?;
     part_options(&order, Role::Receiver).map_err(OrderError::Invalid)?;
     check_deadline(&order, &order.terms)?;
@@ -198,17 +196,25 @@ pub(crate) async fn prepare(fleet: &Rc<Fleet>, order: Order) -> Result<Prepared,
             "the names of the receivers and the options exceed {RECORD_BYTES_MAX} bytes; add --keep, which records the selector instead"
         )));
     }
+    let mut upgrades = fleet.gossip.needed_upgrades();
     let mut calls = fleet.runtime.task_set();
     for (index, name) in shared.participants().enumerate() {
-        let call = ask(Rc::clone(fleet), Rc::clone(&local), name.to_owned(), Arc::clone(&shared));
-        // A rollback or a revert works while the source is down.
-        let is_idle = shared.options.undone().is_some() && index < shared.sources.len();
-        calls.spawn(async move { (index, if is_idle { Answer::Holds } else { call.await }) });
+        let is_source = index < shared.sources.len();
+        if is_source && shared.options.undone().is_some() {
+            // A rollback or a revert works while the source is down.
+            calls.spawn(async move { (index, Answer::Holds) });
+        } else if !is_source && let Some(cause) = upgrades.remove(name) {
+            // The receiver would accept the order, but it can get no data, like one that is down.
+            calls.spawn(async move { (index, Answer::Unavailable(cause)) });
+        } else {
+            let call = ask(Rc::clone(fleet), Rc::clone(&local), name.to_owned(), Arc::clone(&shared));
+            calls.spawn(async move { (index, call.await) });
+        }
     }
     let mut answers = calls.join_all().await;
     answers.sort_by_key(|answer| answer.0);
     let answers: Vec<Answer> = answers.into_iter().map(|answer| answer.1).collect();
-    check_understood(&shared, &answers, &announcers(fleet))?;
+    check_understood(&shared, &answers)?;
     let order = evaluate(Order { created_ms: fleet.now().unix_ms, ..order }, &answers)?;
     let warnings = warnings(&order, &answers[order.sources.len()..]);
     let stamp = if let Some(Answer::Scanned { stamp, .. }) = answers.first() { *stamp } else { None };
@@ -233,17 +239,6 @@ fn warnings(order: &Order, answers: &[Answer]) -> Vec<String> {
         _ => None,
     };
     order.receivers.iter().zip(answers).filter_map(warning).collect()
-}
-
-fn check_support(roster: &Roster) -> Result<(), OrderError> {
-    let unsupported: Vec<&str> = roster.unsupported().iter().map(|member| member.name.as_str()).collect();
-    if !roster.is_fleet_enabled && !unsupported.is_empty() {
-        return Err(OrderError::Unsupported(format!(
-            "orders need a newer release on every member: upgrade {}",
-            clean(unsupported.join(", ").as_bytes())
-        )));
-    }
-    Ok(())
 }
 
 /// Accepts or refuses an order, given the answers of its sources and then its receivers.
@@ -326,7 +321,6 @@ const ATTEMPTS_MAX: u32 = 5;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_cluster::RosterMember;
     use dwcp_orchestration::order::Purpose;
     use dwcp_outcome::{Cause, CauseKind};
 
@@ -359,31 +353,12 @@ mod tests {
     }
 
     #[test]
-    fn the_refusal_names_the_members_of_an_older_release() {
-        let member = |name: &str, supports_fleet| RosterMember {
-            name: name.into(),
-            supports_fleet,
-            ..RosterMember::default()
-        };
-        let members = vec![member("paris", true), member("lima", false), member("oslo", false)];
-        let error = check_support(&Roster { members, ..Roster::default() }).unwrap_err();
-        assert!(error.to_string().ends_with("upgrade lima, oslo"), "{error}");
-    }
-
-    #[test]
-    fn options_are_refused_unless_every_participant_is_known_to_support_them() {
-        let mut limited = order(Terms::default());
-        limited.safeguards.max_delete = Some(1);
-        let older = br#"{"invalid":"lima: the record is not an order that this version understands"}"#;
-        let older = Answer::decode(older).unwrap();
-        let error = check_understood(&limited, &[SCANNED, older, down()], &[]).unwrap_err().to_string();
-        assert!(error.contains("--max-delete") && error.contains("upgrade lima; start oslo"), "{error}");
-        let mut filtered = order(Terms::default());
-        filtered.options.transfer.insert("xattrs".into(), true.into());
-        let error = check_understood(&filtered, &[SCANNED, FULL, down()], &[]).unwrap_err().to_string();
-        assert!(error.contains("with xattrs") && error.contains("start oslo"), "{error}");
-        assert!(check_understood(&limited, &[SCANNED, FULL, down()], &["oslo".into()]).is_ok());
-        assert!(check_understood(&order(Terms::default()), &[SCANNED, FULL, down()], &[]).is_ok());
+    fn an_order_is_refused_only_if_a_participant_says_that_it_does_not_understand_it() {
+        let order = order(Terms::default());
+        let puzzled = Answer::Invalid(Cause::new(CauseKind::NeedsUpgrade, "unknown option"));
+        let error = check_understood(&order, &[SCANNED, puzzled, down()]).unwrap_err().to_string();
+        assert!(error.ends_with("upgrade lima"), "{error}");
+        assert!(check_understood(&order, &[SCANNED, FULL, down()]).is_ok());
     }
 
     #[test]
@@ -399,16 +374,6 @@ mod tests {
         let [full, absent] = &warnings(&order, &[FULL, down()])[..] else { panic!("not two warnings") };
         assert!(full.starts_with("lima has only 99 bytes") && absent.contains("wait for oslo"));
         assert!(warnings(&order, &[Answer::Accepts { free_bytes: 100 }]).is_empty());
-    }
-
-    #[test]
-    fn a_draining_receiver_shows_that_it_understands_the_options() {
-        let mut order = order(Terms::default());
-        order.safeguards.max_delete = Some(1);
-        let draining = Answer::decode(br#"{"unavailable":"oslo is draining or disabled"}"#).unwrap();
-        assert!(check_understood(&order, &[SCANNED, FULL, draining], &[]).is_ok());
-        assert!(check_understood(&order, &[SCANNED, FULL, down()], &[]).is_err());
-        assert!(check_understood(&order, &[SCANNED, FULL, down()], &["oslo".into()]).is_ok());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use dwcp_orchestration::order::{Order, Role};
 
 use super::access::Access;
-use crate::fleet::rights::{self, Grant, Operation};
+use crate::fleet::rights::{self, Grant, Operation, Refusal};
 use crate::mesh::{Member, Mesh};
 use crate::swarm::{LocalPath, Release, Versions};
 
@@ -51,7 +51,7 @@ pub(crate) fn part_versions(
         restores: restores.map(Into::into),
         restored_order: None,
         is_repair: false,
-        watch_key: order.watched().and_then(|watched| watched.first).filter(|_| restores.is_none()),
+        watch_key: if restores.is_none() { order.watched().and_then(|watched| watched.first) } else { None },
         keeps_copy: is_archived && order.options.keep.is_some(),
     }
 }
@@ -63,10 +63,9 @@ pub(super) fn resolve_base(
     author: &Member,
     order: &Order,
     base: &str,
-) -> Result<LocalPath, String> {
+) -> Result<LocalPath, Refusal> {
     let resolve = |operation| rights::resolve(mesh, &author.fingerprint, base.as_bytes(), operation);
-    let grant =
-        resolve(Operation::Write).or_else(|_| resolve(Operation::Read)).map_err(|refusal| refusal.0)?;
+    let grant = resolve(Operation::Write).or_else(|_| resolve(Operation::Read))?;
     // The source sees which pieces a receiver requests, and so learns which ones the base has.
     let mut sources = order.sources.iter().filter_map(|name| mesh.member_named(name));
     let is_confined = sources.any(|source| grant.check_within(source).is_err());
@@ -75,22 +74,22 @@ pub(super) fn resolve_base(
 }
 
 /// Resolves the entry that an atomic order replaces at a receiver.
-pub(super) fn resolve_release(mesh: &Mesh, author: &Member, order: &Order) -> Result<Release, String> {
+pub(super) fn resolve_release(mesh: &Mesh, author: &Member, order: &Order) -> Result<Release, Refusal> {
     let arrival = order.arrival_path().unwrap_or_default();
     let grant = rights::resolve(mesh, &author.fingerprint, arrival.as_bytes(), Operation::Write);
-    let Grant { root, mut path, may_read, privileged, .. } = grant.map_err(|refusal| refusal.0)?;
+    let Grant { root, mut path, may_read, privileged, .. } = grant?;
     let absolute = root.clone().unwrap_or_default().join(OsStr::from_bytes(&path));
     // The switch would move an export's directory away, and the new tree would lie outside the export.
     if mesh.config.exports.iter().any(|export| export.path.starts_with(&absolute)) {
         let node = mesh.local().map_or("this node", |member| &member.name);
-        return Err(format!(
+        return Err(Refusal(format!(
             "{node}:{arrival}: --atomic cannot replace an export or a directory that holds one; name a directory inside it"
-        ));
+        )));
     }
     let name = path.split_off(path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1));
     // The dataplane reads an empty name as a plain order, which would delete in place.
     if name.is_empty() {
-        return Err("--atomic cannot replace the root directory; name a directory inside it".into());
+        return Err(Refusal("--atomic cannot replace the root directory; name a directory inside it".into()));
     }
     let source_path = order.from.path().unwrap_or_default().into();
     Ok(Release { directory: LocalPath { export: root, path, privileged, may_read }, name, source_path })

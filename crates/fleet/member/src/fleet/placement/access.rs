@@ -8,6 +8,7 @@ use dwcp_orchestration::placement::{DataSet, Denial, Transfer, View};
 use super::pool::{copy_path, local_pool, own_pool};
 use super::view::{current_view, set_of, view};
 use crate::fleet::Fleet;
+use crate::fleet::orders::AccessError;
 use crate::fleet::state::pools::DoubtedOrder;
 use crate::mesh::Mesh;
 use crate::swarm::{LocalPath, Stored};
@@ -22,18 +23,20 @@ pub(crate) fn pool_access(
     id: Option<OrderId>,
     order: &Order,
     role: Role,
-) -> Result<(LocalPath, Stored), String> {
-    let (mesh, local) = (fleet.host.mesh(), fleet.cluster.member().map_err(|error| error.to_string())?);
+) -> Result<(LocalPath, Stored), AccessError> {
+    let mesh = fleet.host.mesh();
+    let local = fleet.cluster.member().map_err(|error| AccessError::DataSet(error.to_string()))?;
     let node = mesh.local().map_or("this node", |member| &member.name);
-    let pool = own_pool(&mesh).ok_or_else(|| no_pool(node))?;
+    let pool = own_pool(&mesh).ok_or_else(|| AccessError::Forbidden(no_pool(node)))?;
     let view = view(fleet, &local);
-    let set = set_of(&view.catalog, order).ok_or_else(|| format!("{node}: {}", Denial::Ended))?;
+    let set = set_of(&view.catalog, order)
+        .ok_or_else(|| AccessError::DataSet(format!("{node}: {}", Denial::Ended)))?;
     let request = Request { view: &view, set, node, author, order };
     let result = match role {
         Role::Source => request.check_source(),
         Role::Receiver => request.check_receiver(fleet, &mesh, id),
     };
-    result.map_err(|reason| format!("{node}: data set {}: {reason}", set.rule.name))?;
+    result.map_err(|reason| AccessError::DataSet(format!("{node}: data set {}: {reason}", set.rule.name)))?;
     Ok((copy_path(&pool.path, &set.rule), Stored { rule: set.rule.to_bytes(), bytes_max: set.rule.bytes }))
 }
 

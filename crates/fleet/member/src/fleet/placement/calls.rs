@@ -7,7 +7,7 @@ use dwcp_consensus::ReplicaId;
 use dwcp_orchestration::order::{Order, Role};
 use dwcp_orchestration::placement::{COPIES, DATASETS, POOLS, Verification};
 use dwcp_outcome::call::{Reply, encode_reply};
-use dwcp_outcome::{Cause, CauseKind, released};
+use dwcp_outcome::{Cause, CauseKind};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ pub(super) enum Request {
     OpenReadBack {
         set: String,
         nonce: u64,
-        /// Whether the caller asks its witnesses to verify their copies. Release 0.2.0 does not send this field.
+        /// Always true. Without it, a holder of 0.6.0 verifies its whole copy before each read-back.
         #[serde(default)]
         asks_witnesses: bool,
     },
@@ -109,9 +109,11 @@ pub(crate) async fn answer(
             await_versions(local, envelope.versions).await;
             dispatch(fleet, local, from, envelope.body).await
         }
-        Err(_) => Err(Cause::new(CauseKind::NeedsUpgrade, released::REQUEST_NOT_UNDERSTOOD)),
+        Err(_) => {
+            Err(Cause::new(CauseKind::NeedsUpgrade, "a member does not understand the request; upgrade it"))
+        }
     };
-    encode_result(request, versions(&local.records()), &result)
+    encode_result(versions(&local.records()), &result)
 }
 
 async fn dispatch(
@@ -158,14 +160,8 @@ async fn dispatch(
             return Ok(Answer::Verifications(verify::serve(fleet, local, name, &sets, nonce).await));
         }
         Request::Clock => Ok(fleet.now().unix_ms),
-        Request::OpenReadBack { set, nonce, asks_witnesses } => {
-            let opened = async {
-                if !asks_witnesses {
-                    verify::verify_for_outdated_holder(fleet, local, name, &set).await?;
-                }
-                read_back::serve(fleet, local, caller, &set, nonce).await
-            };
-            opened.await.map(|()| 0)
+        Request::OpenReadBack { set, nonce, .. } => {
+            read_back::serve(fleet, local, caller, &set, nonce).await.map(|()| 0)
         }
         Request::CloseReadBack { nonce } => {
             read_back::close(fleet, read_back::key(&caller.fingerprint, nonce));
@@ -193,8 +189,7 @@ async fn dispatch(
 
 /// Applies the checks of the order, and those that apply only to new copies.
 async fn admit(fleet: &Fleet, local: &LocalMember, author: &str, order: &Order) -> Result<(), Cause> {
-    let (path, stored) = pool_access(fleet, author, None, order, Role::Receiver)
-        .map_err(|denial| Cause::new(CauseKind::Forbidden, denial))?;
+    let (path, stored) = pool_access(fleet, author, None, order, Role::Receiver)?;
     let mesh = fleet.host.mesh();
     let view = view(fleet, local);
     let node = mesh.local().map_or("", |member| &member.name);
@@ -229,9 +224,9 @@ fn versions(records: &dwcp_cluster::Records) -> [u64; 3] {
     [DATASETS, COPIES, POOLS].map(|table| records.table_version(table))
 }
 
-fn encode_result(request: &[u8], versions: [u64; 3], result: &Result<Answer, Cause>) -> Vec<u8> {
+fn encode_result(versions: [u64; 3], result: &Result<Answer, Cause>) -> Vec<u8> {
     let envelope = Envelope { versions, body: result.as_ref().map_err(Cause::to_string) };
-    encode_reply(request, serde_json::to_vec(&envelope).unwrap_or_default(), result.as_ref().err())
+    encode_reply(serde_json::to_vec(&envelope).unwrap_or_default(), result.as_ref().err())
 }
 
 fn decode_result<T: DeserializeOwned>(bytes: &[u8]) -> Option<Envelope<Result<T, Cause>>> {
@@ -256,30 +251,20 @@ mod tests {
     use super::*;
 
     const VERSIONS: [u64; 3] = [1, 2, 3];
-    const RELEASED_REQUEST: &[u8] = br#"{"versions":[1,2,3],"body":"rescan"}"#;
 
     #[test]
-    fn results_cross_with_released_members() {
-        let not_understood = Cause::new(CauseKind::NeedsUpgrade, released::REQUEST_NOT_UNDERSTOOD);
-        let results = [
-            (Ok(7), r#"{"Ok":7}"#),
-            (Err(not_understood), r#"{"Err":"a member does not understand the request; upgrade it"}"#),
-        ];
-        for (result, body) in results {
-            let released = format!(r#"{{"versions":[1,2,3],"body":{body}}}"#).into_bytes();
-            let decoded = decode_result::<u64>(&released).unwrap();
-            assert_eq!(decoded.versions, VERSIONS);
-            assert_eq!(decoded.body, result);
-            assert_eq!(encode_result(RELEASED_REQUEST, VERSIONS, &result.map(Answer::Number)), released);
-        }
-    }
-
-    #[test]
-    fn a_request_is_the_released_json_and_gets_the_kind_of_a_refusal() {
+    fn requests_and_results_keep_their_json_and_their_kind() {
         let request = encode_request(&Envelope { versions: VERSIONS, body: Request::Rescan });
-        assert_eq!(request.trim_ascii_start(), RELEASED_REQUEST);
+        assert_eq!(request, br#" {"versions":[1,2,3],"body":"rescan"}"#);
         let refusal = Cause::new(CauseKind::Forbidden, "no");
-        let reply = encode_result(&request, VERSIONS, &Err(refusal.clone()));
-        assert_eq!(decode_result::<u64>(&reply).unwrap().body, Err(refusal));
+        for (result, body) in [(Ok(7), r#"{"Ok":7}"#), (Err(refusal), r#"{"Err":"no"}"#)] {
+            let reply = encode_result(VERSIONS, &result.clone().map(Answer::Number));
+            assert_eq!(
+                Reply::decode(&reply).body,
+                format!(r#"{{"versions":[1,2,3],"body":{body}}}"#).as_bytes()
+            );
+            let decoded = decode_result::<u64>(&reply).unwrap();
+            assert_eq!((decoded.versions, decoded.body), (VERSIONS, result));
+        }
     }
 }

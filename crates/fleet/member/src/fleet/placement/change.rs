@@ -24,7 +24,6 @@ pub async fn change(fleet: &Fleet, set: &DataSet, change: &DatasetChange) -> Res
     }
     let policy = changed_policy(fleet, &local, &set.policy, change).await?;
     let selected = selected_members(fleet, &selector("where", &policy.holders)?);
-    check_support(fleet, set, &selected)?;
     if change.holders.is_some() || change.copies.is_some() {
         check_pools(&view, &policy, &selected)?;
     }
@@ -76,17 +75,6 @@ fn selected_members(fleet: &Fleet, selector: &MemberSelector) -> Vec<String> {
     let mesh = fleet.host.mesh();
     let selected = mesh.membership().members.iter().filter(|member| member.matches(selector));
     selected.map(|member| member.name.clone()).collect()
-}
-
-/// A holder of release 0.2.0 would keep serving, repairing and deleting its copy by the original rule.
-fn check_support(fleet: &Fleet, set: &DataSet, selected: &[String]) -> Result<(), OrderError> {
-    let announcers = orders::announcers(fleet);
-    let holders = set.copies.iter().map(|copy| &copy.holder);
-    let Some(name) = holders.chain(selected).find(|name| !announcers.contains(name)) else { return Ok(()) };
-    Err(OrderError::Unsupported(format!(
-        "every member that holds or may hold a copy needs a release after 0.2.0 to follow a changed rule: upgrade \
-         {name}, or start it if it is down"
-    )))
 }
 
 /// A misspelled selector would otherwise make every copy misplaced.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use dwcp_cluster::Role;
 use dwcp_consensus::ReplicaId;
 use dwcp_orchestration::placement::Clocks;
-use dwcp_outcome::CauseKind;
 
 use super::calls::{Request, call};
 use crate::ports::LocalMember;
@@ -23,15 +22,9 @@ pub(crate) async fn read_clocks(local: &Rc<LocalMember>) -> Clocks {
         let name = member.name.clone();
         calls.spawn(async move { local.runtime.timeout(TIMEOUT, call(&local, &name, Request::Clock)).await });
     }
-    let mut clocks = Clocks { members: selected.len(), ..Clocks::default() };
-    for answer in calls.join_all().await.into_iter().flatten() {
-        match answer {
-            Ok(unix_ms) => clocks.readings_ms.push(unix_ms),
-            Err(cause) if cause.kind == CauseKind::NeedsUpgrade => clocks.abstentions += 1,
-            Err(_) => {}
-        }
-    }
-    clocks
+    // A member that has refused or has timed out still counts towards the majority that is needed.
+    let readings_ms = calls.join_all().await.into_iter().filter_map(|answer| answer.ok()?.ok()).collect();
+    Clocks { readings_ms, members: selected.len() }
 }
 
 /// The members whose clocks count. These are the voters, because any number of non-voters may be offline.

@@ -44,14 +44,16 @@ pub async fn fetch(
 fn no_source(fleet: &Fleet, view: &View, set: &DataSet, node: &str) -> OrderError {
     let name = &set.rule.name;
     let mesh = fleet.host.mesh();
-    if let Some(pool) = own_pool(&mesh).filter(|_| view.sources(set).contains(&node)) {
+    if view.sources(set).contains(&node)
+        && let Some(pool) = own_pool(&mesh)
+    {
         return OrderError::Conflict(format!(
             "this node holds the only reachable copy of {name}; read it from {}",
             pool.path.join(set.rule.directory()).join("data").display()
         ));
     }
     let holders: Vec<&str> = set.copies.iter().map(|copy| copy.holder.as_str()).collect();
-    let obstacle = view.fetch_obstacle(set, node, &holders).filter(|_| !holders.is_empty());
+    let obstacle = if holders.is_empty() { None } else { view.fetch_obstacle(set, node, &holders) };
     let reason =
         obstacle.map(|obstacle| format!(" ({})", clean(obstacle.text.as_bytes()))).unwrap_or_default();
     OrderError::Unavailable(format!(

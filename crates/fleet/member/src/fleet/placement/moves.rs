@@ -130,7 +130,7 @@ pub async fn evacuate(fleet: &Fleet, member: &str, change: Evacuation) -> Result
              `dwcp cluster remove {shown}`"
         )));
     }
-    // A cluster of release 0.1.0 stays readable by that release until the first record is written.
+    // A member without a pool or copies has nothing to evacuate, so it needs no record.
     if node.pool_bytes == 0
         && !view.catalog.stored_bytes.contains_key(member)
         && !view.catalog.evacuating.contains(member)

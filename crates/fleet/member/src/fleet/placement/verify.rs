@@ -6,7 +6,6 @@ use std::time::Duration;
 use dwcp_api::{CopyVerification, CopyVerificationState, DatasetVerification};
 use dwcp_orchestration::placement::{DataSet, Verification};
 use dwcp_outcome::text::clean;
-use dwcp_outcome::{Cause, CauseKind};
 
 use super::calls::{Request, call_for, random_nonce};
 use super::pool::admitted;
@@ -62,9 +61,6 @@ pub(super) async fn ask(
     let reason = match call_for::<Vec<Verification>>(local, holder, Request::Verify { sets, nonce }).await {
         Ok(answers) if answers.len() == count => return answers,
         Ok(_) => format!("{holder} sent an incomplete answer"),
-        Err(cause) if cause.kind == CauseKind::NeedsUpgrade => {
-            format!("{holder} cannot verify a whole copy; upgrade it")
-        }
         Err(cause) => cause.to_string(),
     };
     vec![Verification::Failed(reason); count]
@@ -122,29 +118,4 @@ pub(super) async fn serve(
     answers
 }
 
-/// A holder of release 0.2.0 deletes its copy after a read-back alone. Each of its read-backs must therefore follow a
-/// verification of this node's whole copy.
-///
-/// # Errors
-/// The copy is not known to be intact. The caller repeats its read-back later.
-pub(super) async fn verify_for_outdated_holder(
-    fleet: &Fleet,
-    local: &LocalMember,
-    caller: &str,
-    id: &str,
-) -> Result<(), Cause> {
-    let result = match serve(fleet, local, caller, &[id.to_owned()], OUTDATED_NONCE).await.remove(0) {
-        Verification::Running(_) => {
-            return Err(Cause::new(CauseKind::Busy, "it is still verifying its copy"));
-        }
-        Verification::Intact => Ok(()),
-        Verification::Damaged(reason) => Err(Cause::new(CauseKind::Integrity, reason)),
-        Verification::Failed(reason) => Err(Cause::new(CauseKind::Interrupted, reason)),
-    };
-    fleet.pools.state_mut().verifier.forget(caller, id, OUTDATED_NONCE);
-    result
-}
-
 const WAIT: Duration = Duration::from_secs(5);
-/// Release 0.2.0 uses a new nonce for each attempt, so its own nonce cannot identify the verification.
-const OUTDATED_NONCE: u64 = 0;

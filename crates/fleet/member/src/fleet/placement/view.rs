@@ -27,7 +27,7 @@ struct PoolFact {
     /// The replica numbers of the members that may store in it. Names could exceed the size of a fact.
     admits: Vec<u16>,
     is_closed: bool,
-    /// Whether it can verify a whole copy. Release 0.2.0 does not send this field.
+    /// Always true. Without it, a holder of 0.6.0 does not accept this member as a witness.
     can_verify: bool,
     /// Why it cannot use the pool's directory.
     error: Option<String>,
@@ -85,7 +85,7 @@ pub(crate) fn publish_pool(fleet: &Fleet, local: &LocalMember) {
     let is_draining = !mesh.config.enabled || fleet.host.is_draining();
     let error = fleet.pools.state().pool_error.clone();
     let listing = fleet.pools.state().listing.clone();
-    let free_bytes = listing.filter(|_| error.is_none()).map(|listing| listing.free_bytes);
+    let free_bytes = if error.is_none() { listing.map(|listing| listing.free_bytes) } else { None };
     let fact = PoolFact {
         bytes: pool.pool.map_or(0, |size| size.0),
         free_bytes: free_bytes.unwrap_or(0),
@@ -135,7 +135,9 @@ fn nodes(fleet: &Fleet, roster: &Roster) -> BTreeMap<String, Node> {
     let (mut facts, ages): (BTreeMap<_, _>, _) =
         (facts.map(|fact| (fact.member, fact.value)).collect(), fleet.gossip.ages());
     let booked = fleet.deadlines.board().booked_downlinks.clone();
+    let mut upgrades = fleet.gossip.needed_upgrades();
     let nodes = roster.members.iter().map(|member| {
+        let upgrade = upgrades.remove(&member.name);
         let fact = facts.remove(&member.name).unwrap_or_default();
         let admits = fact.admits.iter().filter_map(|replica| roster.by_replica(ReplicaId(*replica)));
         let node = Node {
@@ -147,8 +149,8 @@ fn nodes(fleet: &Fleet, roster: &Roster) -> BTreeMap<String, Node> {
             is_draining: fact.is_closed,
             silent_ms: ages.get(&member.name).map_or(0, |age| age.as_millis() as u64),
             booked: booked.get(&member.site).copied().unwrap_or(0.0),
-            is_outdated: fact.bytes > 0 && !fact.can_verify,
-            pool_error: fact.error.map(|error| clean(error.as_bytes())),
+            needs_upgrade: upgrade.is_some(),
+            pool_error: fact.error.map(|error| clean(error.as_bytes())).or(upgrade.map(|cause| cause.reason)),
         };
         (member.name.clone(), node)
     });

@@ -20,13 +20,11 @@ pub(crate) async fn abort(
 ) -> Result<Option<OrderId>, OrderError> {
     let undo = Undo::new(fleet, snapshot, group, operator)?;
     undo.check_authority()?;
-    let Some(stable) = group.record.stable.as_ref().filter(|_| !group.sites.is_empty()) else {
-        return exchange_back(fleet, snapshot, group, operator).await;
+    let stable = match &group.record.stable {
+        Some(stable) if !group.sites.is_empty() => stable,
+        Some(_) | None => return exchange_back(fleet, snapshot, group, operator).await,
     };
-    if group.author != snapshot.name
-        && keeps_stable_order(snapshot, group)
-        && knows_aborted_terms(snapshot, group)
-    {
+    if group.author != snapshot.name && keeps_stable_order(snapshot, group) {
         // Only the author writes the record, so every member takes this abort over from the terms.
         let edit = |terms: &mut Terms| *terms = Terms { intent: Intent::Cancel, is_aborted: true, ..*terms };
         orders::change(fleet, undo.latest.id, operator.owner_key.as_ref(), edit).await?;
@@ -43,21 +41,13 @@ pub(crate) async fn note_abort(fleet: &Fleet, group: &Group, operator: &Operator
     apply(fleet, group, Event::Abort(&operator.name)).await.map(drop)
 }
 
-/// Whether the stable release's own order can take the sites back. A site of 0.4.0 follows only the newest order.
+/// Whether the stable release's own order can take the sites back.
 pub(super) fn keeps_stable_order(snapshot: &Snapshot, group: &Group) -> bool {
     let catalog = &snapshot.catalog;
     let carrier = group.record.stable.as_ref().and_then(|stable| catalog.carrier(group, stable));
     let is_delivering =
         carrier.is_some_and(|ledger| ledger.keeps_parts() && ledger.terms.intent == Intent::Run);
-    is_delivering
-        && group.origin == Origin::Stored
-        && !group.sites.iter().any(|site| catalog.is_older(&group.record.path, site))
-}
-
-/// Whether the author and all sites run a version after 0.5.0. Only such an author records who has created a release.
-fn knows_aborted_terms(snapshot: &Snapshot, group: &Group) -> bool {
-    let is_older = |site: &String| snapshot.catalog.is_before_recorded_waves(&group.record.path, site);
-    group.record.desired().is_some_and(|it| it.created_by.is_some()) && !group.sites.iter().any(is_older)
+    is_delivering && group.origin == Origin::Stored
 }
 
 /// Without a stable release that all sites can take, each returns to the last tree that has worked there.

@@ -64,15 +64,7 @@ pub async fn change(
         }
         ReleaseAction::Promote if request.full => Event::PromoteFully,
         ReleaseAction::Promote => Event::Promote,
-        ReleaseAction::Hold => {
-            check_support(fleet, group, &group.sites).map_err(|error| {
-                OrderError::Unsupported(format!(
-                    "{error}, or run `dwcp orders pause {}`",
-                    group.record.last_order
-                ))
-            })?;
-            Event::HoldWaves
-        }
+        ReleaseAction::Hold => Event::HoldWaves,
         ReleaseAction::Unhold => Event::UnholdWaves,
         ReleaseAction::Remove => Event::Remove,
         _ => return Err(OrderError::Invalid("this version does not know that action".into())),
@@ -105,7 +97,7 @@ pub(crate) async fn resume(
     if group.author == snapshot.name {
         return apply(fleet, group, Event::Resume).await.map(drop);
     }
-    // Only the author writes the record. It takes this change over from the terms, as an author of version 0.4.0 does.
+    // Only the author writes the record. It takes this change over from the terms.
     let presences = Presences::read(fleet, id, Duration::ZERO);
     let lost = ledger.active_receivers().filter(|site| presences.of(site) == Presence::Lost);
     let losses = lost.count().max(candidate.halt.is_some().into()) as u16;
@@ -199,7 +191,10 @@ fn check_unambiguous(snapshot: &Snapshot, group: &Group) -> Result<(), OrderErro
         .filter(is_newest)
         .filter(|it| it.fate == Some(Fate::Replaced) && it.failure.is_none());
     let sites: BTreeSet<&String> = new_failures(record).collect();
-    let Some((replaced, desired)) = replaced.zip(record.desired()).filter(|_| !sites.is_empty()) else {
+    if sites.is_empty() {
+        return Ok(());
+    }
+    let Some((replaced, desired)) = replaced.zip(record.desired()) else {
         return Ok(());
     };
     let sites = listed(sites);
@@ -310,9 +305,6 @@ async fn hold_sites(
             }
         };
         let names: BTreeSet<String> = selected.iter().filter(is_meant).cloned().collect();
-        if is_hold {
-            check_support(fleet, group, &names)?;
-        }
         changes.extend((!names.is_empty()).then_some((group, names)));
     }
     for (group, names) in &changes {
@@ -329,14 +321,4 @@ async fn hold_sites(
         (false, true) => Ok("none of these sites is held".into()),
         (false, false) => Ok(format!("the hold of {names} has ended")),
     }
-}
-
-/// An older version would ignore the hold.
-fn check_support(fleet: &Fleet, group: &Group, sites: &BTreeSet<String>) -> Result<(), OrderError> {
-    let catalog = fleet.orders.releases();
-    let older = listed(sites.iter().filter(|site| catalog.is_older(&group.record.path, site)));
-    if older.is_empty() {
-        return Ok(());
-    }
-    Err(OrderError::Unsupported(format!("a hold needs a version after 0.4.0 at the site: upgrade {older}")))
 }

@@ -1,4 +1,4 @@
-//! The exchange, by which version 0.3.0 undoes a release. It also serves if no earlier release is known for the whole group.
+//! The exchange, which undoes a release if no earlier release is known for the whole group.
 use std::time::Duration;
 
 use dwcp_orchestration::order::{Atomic, Ledger, Options, Order, OrderId, Reverted, State, Terms};
@@ -11,7 +11,7 @@ use crate::fleet::orders::{self, OrderError};
 pub(super) fn exchange_order(fleet: &Fleet, current: &Ledger) -> Result<Order, OrderError> {
     let id = current.id;
     let progress = orders::progress(fleet, id);
-    // A site whose hook is still running has no end yet. Version 0.3.0 reports only that it is ready.
+    // A site whose hook is still running has no end yet. Without a gate, a site that is ready is about to switch.
     let has_gate = current.order.options.ready_percent() > 0 || !current.order.options.release.is_empty();
     let catalog = fleet.orders.releases();
     let path = current.release_path().unwrap_or_default();

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use dwcp_api::Timestamp;
 use dwcp_orchestration::order::Intent;
-use dwcp_orchestration::release::{Candidate, Fate, Group, HaltCause, Origin, Presence, Release, Trial};
+use dwcp_orchestration::release::{Candidate, Fate, Group, HaltCause, Presence, Release, Trial};
 use dwcp_outcome::text::clean;
 
 use super::presence::Presences;
@@ -49,21 +49,14 @@ pub(super) fn notice(fleet: &Fleet, snapshot: &Snapshot, group: &Group, release:
     };
     if let Some(halt) = candidate.and_then(|it| it.halt.as_ref()) {
         let cause = failure_reason(halt.cause, &listed(&halt.sites));
-        // Version 0.4.0 has neither of the newer commands.
         let choices = if group.record.are_waves_held() {
             format!(
                 "An operator also holds the waves. Undo it with {}, or end the hold with {}",
                 run("abort"),
                 run("unhold")
             )
-        } else if group.origin == Origin::Stored {
-            format!("Undo it with {}, or go on with {}", run("abort"), run("promote"))
         } else {
-            format!(
-                "Undo it with {}, or go on there with `dwcp orders resume {}`",
-                run("rollback"),
-                release.id
-            )
+            format!("Undo it with {}, or go on with {}", run("abort"), run("promote"))
         };
         let next = match fleet.orders.book().rollback_errors.get(&release.id) {
             Some(error) => format!("It was not rolled back: {error}. {choices}"),
@@ -112,7 +105,7 @@ pub(super) fn notice(fleet: &Fleet, snapshot: &Snapshot, group: &Group, release:
             run("promote")
         ));
     }
-    let canaries = release.plan().canaries.as_ref().filter(|_| candidate.wave == 0);
+    let canaries = if candidate.wave == 0 { release.plan().canaries.as_ref() } else { None };
     let sites = canaries.map_or_else(
         || format!("{} % of the sites", step.percent),
         |it| format!("the canaries {}", clean(it.as_bytes())),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dwcp_orchestration::order::{OrderId, Phase, Progress};
 use dwcp_orchestration::release::Presence;
+use dwcp_outcome::Cause;
 
 use crate::fleet::{Fleet, orders};
 use crate::ports::SILENT_AFTER;
@@ -12,13 +13,20 @@ use crate::ports::SILENT_AFTER;
 pub(crate) struct Presences {
     progress: BTreeMap<String, Progress>,
     ages: BTreeMap<String, Duration>,
+    /// The members that need an upgrade.
+    upgrades: BTreeMap<String, Cause>,
     /// For how long this node has followed the order.
     observed: Duration,
 }
 
 impl Presences {
     pub(crate) fn read(fleet: &Fleet, id: OrderId, observed: Duration) -> Self {
-        Self { progress: orders::progress(fleet, id), ages: fleet.gossip.ages(), observed }
+        Self {
+            progress: orders::progress(fleet, id),
+            ages: fleet.gossip.ages(),
+            upgrades: fleet.gossip.needed_upgrades(),
+            observed,
+        }
     }
 
     pub(crate) fn of(&self, site: &str) -> Presence {
@@ -30,13 +38,17 @@ impl Presences {
                 Presence::Absent
             };
         }
+        // The site can get no data, so it must not take a place in a wave.
+        if self.upgrades.contains_key(site) {
+            return Presence::Blocked;
+        }
         match progress {
             Some(it) if matches!(it.phase, Phase::Starting | Phase::Running) && it.route_error.is_none() => {
                 Presence::Active
             }
             // The site is still getting the stable release, which it skips once it is admitted.
             Some(it) if it.waits_for.is_some() && self.observed < FIRST_REPORT_DELAY_MAX => Presence::Active,
-            // A site of version 0.3.0 never reports on the order.
+            // The first report of a site takes a few rounds of gossip.
             None if self.observed < FIRST_REPORT_DELAY_MAX => Presence::Active,
             Some(_) | None => Presence::Blocked,
         }

@@ -28,10 +28,10 @@ pub(crate) const REPAIR_SERVICE: &str = "release repair";
 struct Request {
     order: OrderId,
     action: RepairAction,
-    /// The site reads only the files whose status has changed. Version 0.4.0 reads all.
+    /// The site reads only the files whose status has changed.
     #[serde(default)]
     is_quick: bool,
-    /// The site answers with its running time. Version 0.5.0 does not.
+    /// The site answers with its running time.
     #[serde(default)]
     wants_time: bool,
 }
@@ -41,8 +41,6 @@ struct Request {
 enum Failure {
     #[error("it did not answer: {0}")]
     Unanswered(CallError),
-    #[error("it needs version 0.4.0 for this, or is still starting")]
-    Unsupported,
     #[error("{0}")]
     Refused(Cause),
 }
@@ -108,7 +106,7 @@ pub async fn repair(fleet: &Rc<Fleet>, request: &RepairRequest) -> Result<Vec<Re
 }
 
 /// Has the failed sites of a release try again within the same order. Returns whether any has. Only a new order can retry the
-/// others: sites of version 0.3.0, and those that lack the data of an order that is not in force.
+/// sites that lack the data of an order that is not in force.
 pub(crate) async fn retry(fleet: &Rc<Fleet>, id: OrderId) -> Result<bool, OrderError> {
     let Snapshot { catalog, now_ms, .. } = Snapshot::current(fleet);
     let Some((group, _)) = catalog.release(id) else { return Ok(false) };
@@ -127,28 +125,30 @@ pub(crate) async fn retry(fleet: &Rc<Fleet>, id: OrderId) -> Result<bool, OrderE
         return Ok(true);
     }
     match failures.into_iter().next() {
-        None | Some((_, Failure::Unsupported)) => Ok(false),
+        None => Ok(false),
         Some((name, failure)) => {
             Err(OrderError::Conflict(format!("{name} cannot retry order {id}: {failure}")))
         }
     }
 }
 
-/// Asks sites whether they still run the release of an order, and returns those that do, with their running times.
+/// Asks sites whether they still run the release of an order, and returns those that do, with their running times
+/// in milliseconds.
 pub(crate) async fn confirm(
     fleet: Rc<Fleet>,
     local: Rc<LocalMember>,
     order: OrderId,
     sites: Vec<String>,
-) -> BTreeMap<String, Option<Duration>> {
+) -> BTreeMap<String, u64> {
     let request = Request { order, action: RepairAction::Verify, is_quick: true, wants_time: true };
     let mut calls = fleet.runtime.task_set();
     for name in sites {
         let call = ask(Rc::clone(&fleet), Rc::clone(&local), name.clone(), request);
         calls.spawn(async move {
             let (end, time) = match call.await.ok()? {
-                Checked::Running(end, time_ms) => (end, Some(Duration::from_millis(time_ms))),
-                Checked::Ended(end) => (end, None),
+                Checked::Running(end, time_ms) => (end, time_ms),
+                // Without a running time, only the author's clock measures the pause.
+                Checked::Ended(end) => (end, u64::MAX),
                 Checked::Reopened | Checked::Unfinished => return None,
             };
             (Trial::of(order, &end) == Trial::Succeeded).then_some((name, time))
@@ -221,7 +221,10 @@ async fn ask(
     };
     match reply.map(|reply| decode_result(&reply)) {
         Ok(Some(result)) => result.map_err(Failure::Refused),
-        Ok(None) | Err(CallError::NoService | CallError::Unsupported) => Err(Failure::Unsupported),
+        Ok(None) => Err(Failure::Refused(Cause::new(
+            CauseKind::Protocol,
+            "this version does not understand its answer",
+        ))),
         Err(error) => Err(Failure::Unanswered(error)),
     }
 }
@@ -238,7 +241,7 @@ pub(crate) async fn answer_repair(
         Ok(request) => fleet.runtime.shield(perform(Rc::clone(fleet), request)).await,
         Err(refusal) => Err(refusal),
     };
-    encode_result(request, &answer)
+    encode_result(&answer)
 }
 
 /// The caller needs the right with which it could send the release itself.
@@ -250,8 +253,7 @@ fn admit(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u8]) ->
     let (Some(caller), Some(ledger)) = (caller, fleet.orders.ledger(request.order)) else {
         return Err(Cause::new(CauseKind::Interrupted, "it is still catching up with the cluster; retry"));
     };
-    orders::access(fleet, caller, Some(ledger.id), &ledger.order, Role::Receiver)
-        .map_err(|denial| Cause::new(CauseKind::Forbidden, denial))?;
+    orders::access(fleet, caller, Some(ledger.id), &ledger.order, Role::Receiver)?;
     if let Some(trouble) = fleet.orders.book().journal_error.clone() {
         return Err(Cause::new(trouble.cause, trouble.message));
     }

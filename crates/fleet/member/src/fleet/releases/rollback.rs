@@ -12,7 +12,7 @@ use super::change::{Operator, check_seen};
 use super::choice::{Choices, unknown_path};
 use super::exchange::{exchange_order, has_failed_everywhere};
 use super::store::Snapshot;
-use super::words::{command, label, listed, shell_word, unnamed};
+use super::words::{command, label, shell_word, unnamed};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError, Submission};
 use crate::ports::LocalMember;
@@ -48,8 +48,9 @@ pub async fn roll_back(
             let is_followed =
                 exact.is_some_and(|it| !snapshot.catalog.verdicts(it, snapshot.now_ms).is_empty());
             let is_active = exact.is_some_and(|it| it.record.desired().is_some());
-            if let Some(part) =
-                Part::find(&local, &snapshot, &choices, selector).filter(|_| !is_followed && !is_active)
+            if !is_followed
+                && !is_active
+                && let Some(part) = Part::find(&local, &snapshot, &choices, selector)
             {
                 check_seen(&part.group.record, request.order, None)?;
                 return Undo::new(fleet, &snapshot, part.group, operator)?.for_part(part, wanted).await;
@@ -87,7 +88,9 @@ pub async fn revert(fleet: &Rc<Fleet>, id: OrderId, operator: &Operator) -> Resu
             .return_to(catalog.previous(group).as_ref())
             .await;
     }
-    if let Some((group, _)) = catalog.release(id).filter(|_| orders::is_in_force(fleet, id)) {
+    if orders::is_in_force(fleet, id)
+        && let Some((group, _)) = catalog.release(id)
+    {
         return Err(OrderError::Conflict(format!(
             "the release of order {id} is no longer the current one; `{}` undoes the latest",
             command(catalog, group, "rollback")
@@ -149,7 +152,7 @@ impl<'a> Undo<'a> {
         self.replace(exchange).await
     }
 
-    /// Returns `None` if a site of an older version is in the way, so that only an exchange works.
+    /// Returns `None` if no order can deliver `target` again, so that only an exchange works.
     pub(super) async fn try_rollback(&self, target: &Release) -> Result<Option<OrderId>, OrderError> {
         match self.deliver(target).await {
             Err(OrderError::Unsupported(_)) => Ok(None),
@@ -165,10 +168,13 @@ impl<'a> Undo<'a> {
             .stable
             .as_ref()
             .filter(|stable| stable.id < self.latest.id && stable.has_tree_of(target));
-        match stable.filter(|_| group.author == snapshot.name && keeps_stable_order(snapshot, group)) {
-            Some(stable) => note_abort(fleet, group, self.operator).await.map(|()| stable.id),
-            None => self.replace(self.order_for(target)?).await,
+        if let Some(stable) = stable
+            && group.author == snapshot.name
+            && keeps_stable_order(snapshot, group)
+        {
+            return note_abort(fleet, group, self.operator).await.map(|()| stable.id);
         }
+        self.replace(self.order_for(target)?).await
     }
 
     /// Gives some sites a release of their own, which lasts until the next one of their group.
@@ -194,7 +200,7 @@ impl<'a> Undo<'a> {
             |order: &Order| order.selector().is_some_and(|it| it.parse::<MemberSelector>().is_ok());
         self.snapshot.catalog.rollback_order(self.group, target).filter(is_valid).ok_or_else(|| {
             OrderError::Unsupported(format!(
-                "{} has reached only sites of version 0.3.0, or its rollback would have to name more than 128 sites; send \
+                "the sites have no manifest of {}, or its rollback would have to name more than 128 sites; send \
                  it again with `dwcp releases create`",
                 label(target)
             ))
@@ -279,12 +285,6 @@ impl<'a> Undo<'a> {
     /// Records `order` before it cancels the ones that it replaces, so that a refusal changes nothing.
     async fn replace(&self, order: Order) -> Result<OrderId, OrderError> {
         self.check_authority()?;
-        let older = listed(self.snapshot.catalog.older_taken_sites(self.group));
-        if !older.is_empty() && order.selector().is_some() {
-            return Err(OrderError::Unsupported(format!(
-                "the rollback would also reach sites of another group that run an older version: upgrade {older}"
-            )));
-        }
         let mut replaced = self.open_orders();
         // An exchange undoes only one switch, so the stable release stays if that was a candidate's.
         replaced.retain(|id| order.options.reverted().is_none() || *id == self.latest.id);
@@ -303,7 +303,8 @@ impl<'a> Undo<'a> {
     }
 
     pub(super) async fn cancel(&self, id: OrderId) -> Result<(), OrderError> {
-        let owner_key = self.operator.owner_key.as_ref().filter(|_| self.group.author != self.snapshot.name);
+        let owner_key =
+            if self.group.author == self.snapshot.name { None } else { self.operator.owner_key.as_ref() };
         match orders::change(self.fleet, id, owner_key, |terms| terms.intent = Intent::Cancel).await {
             Err(OrderError::Finished(_)) => Ok(()),
             result => result,

@@ -133,7 +133,7 @@ impl<'a> View<'a> {
                 offset_ms.unsigned_abs() / 1000
             ));
         }
-        self.running_hook(&verdict.trees).filter(|_| site.reachable)
+        if site.reachable { self.running_hook(&verdict.trees) } else { None }
     }
 
     fn running_hook(&self, trees: &Trees) -> Option<String> {
@@ -149,10 +149,10 @@ impl<'a> View<'a> {
 
     /// The end of the part whose hook has failed. It may belong to a release that has since been cancelled or replaced.
     fn failed_end(&self, verdict: &Verdict<'_>) -> Option<End> {
-        let id = verdict
-            .trees
-            .failed
-            .filter(|_| matches!(verdict.condition, Condition::HookFailed | Condition::OtherRelease))?;
+        if !matches!(verdict.condition, Condition::HookFailed | Condition::OtherRelease) {
+            return None;
+        }
+        let id = verdict.trees.failed?;
         let end = self.snapshot.catalog.order(id)?.ends.get(verdict.site)?;
         Some(orders::details::restored(self.fleet, id, verdict.site, end))
     }

@@ -14,7 +14,7 @@ use super::holds::{Hold, describe_hold, held_paths, look_up_hold};
 use super::store::Snapshot;
 use super::switch::begin_return;
 use crate::fleet::Fleet;
-use crate::fleet::orders::{self, Access};
+use crate::fleet::orders::{self, Access, AccessError};
 use crate::mesh::covering;
 
 /// What this node should do at one path.
@@ -29,8 +29,6 @@ pub(crate) struct Assigned {
     /// The orders in which it checks its part once that has ended.
     pub(crate) checked: Vec<OrderId>,
     pub(crate) is_held: bool,
-    /// Whether the target's author reads from the records which sites have begun to switch.
-    pub(crate) is_wave_recorded: bool,
     /// Whether the desired release stays in force.
     pub(super) is_standing: bool,
     /// The digests of the trees that it must keep.
@@ -53,10 +51,6 @@ pub(crate) fn assigned_here(fleet: &Fleet) -> BTreeMap<String, Assigned> {
             spared: assignment.spared_order(&name),
             checked: assignment.checked_orders(&name),
             is_held: assignment.held_at_ms.is_some(),
-            is_wave_recorded: assignment
-                .target
-                .and_then(|offer| offer.candidate)
-                .is_some_and(|it| it.admitted.is_some()),
             is_standing: assignment.desired.group.origin != Origin::Once,
             pinned: assignment.pinned(&trees),
         };
@@ -112,11 +106,11 @@ impl SiteRelease {
     /// Fails unless the release is desired here, and nothing is changing this node's part in it.
     pub(crate) fn settled(fleet: &Fleet, id: OrderId) -> Result<Self, Cause> {
         let ledgers = fleet.orders.ledgers();
-        let is_desired = is_checked(fleet, id);
-        let ledger = ledgers
-            .get(&id)
-            .filter(|_| is_desired)
-            .ok_or_else(|| Cause::new(CauseKind::Superseded, "it should have another release by now"))?;
+        let superseded = || Cause::new(CauseKind::Superseded, "it should have another release by now");
+        if !is_checked(fleet, id) {
+            return Err(superseded());
+        }
+        let ledger = ledgers.get(&id).ok_or_else(superseded)?;
         let book = fleet.orders.book();
         if book.stale_since.is_some() {
             return Err(Cause::new(CauseKind::Unreachable, "it does not reach a quorum of the voters"));
@@ -124,11 +118,10 @@ impl SiteRelease {
         let is_busy = book.own.ends.contains_key(&id)
             || book.reopened.contains_key(&id)
             || book.is_switching(&ledger.release_path().unwrap_or_default(), None);
-        let end = ledger
-            .ends
-            .get(&book.name)
-            .filter(|_| !is_busy)
-            .ok_or_else(|| Cause::new(CauseKind::Busy, "it is still busy with the release"))?;
+        let end = match ledger.ends.get(&book.name) {
+            Some(end) if !is_busy => end,
+            Some(_) | None => return Err(Cause::new(CauseKind::Busy, "it is still busy with the release")),
+        };
         Ok(Self {
             ledger: Arc::clone(ledger),
             path: ledger.release_path().unwrap_or_default(),
@@ -229,7 +222,7 @@ impl SiteRelease {
                     inspection => inspection,
                 }
             }
-            Err(refusal) => (Found::Unreadable(refusal), Default::default()),
+            Err(refusal) => (Found::Unreadable(refusal.to_string()), Default::default()),
         };
         // A later release or another check may have acted meanwhile.
         let ledgers = fleet.orders.ledgers();
@@ -298,8 +291,10 @@ fn reopen(fleet: &Fleet, ledger: &Ledger) -> Checked {
     Checked::Reopened
 }
 
-pub(super) fn access(fleet: &Fleet, author: &str, id: OrderId, order: &Order) -> Result<Access, String> {
+pub(super) fn access(fleet: &Fleet, author: &str, id: OrderId, order: &Order) -> Result<Access, AccessError> {
     let mesh = fleet.host.mesh();
-    let author = mesh.member_named(author).ok_or("the order's author is not a member")?;
+    let author = mesh
+        .member_named(author)
+        .ok_or_else(|| AccessError::Forbidden("the order's author is not a member".into()))?;
     orders::access(fleet, author, Some(id), order, Role::Receiver)
 }

@@ -111,7 +111,7 @@ impl<'a> Steps<'a> {
             Err(error) => return Ok(error.end(Outcome::Failed, fleet.now().unix_ms)),
         };
         let mut end = End {
-            manifest: self.switch.root.clone().filter(|_| digest.is_some()),
+            manifest: if digest.is_some() { self.switch.root.clone() } else { None },
             ..End::done(fleet.now().unix_ms)
         };
         end.report.digest.clone_from(&digest);
@@ -129,7 +129,10 @@ impl<'a> Steps<'a> {
             end = self.run_hook(end).await;
         }
         fleet.orders.book_mut().trees_mut(path).handle_hook(ledger.id, &end);
-        let Some(fallback) = fallback.filter(|_| end.report.has_hook_failed) else { return Ok(end) };
+        if !end.report.has_hook_failed {
+            return Ok(end);
+        }
+        let Some(fallback) = fallback else { return Ok(end) };
         let returning = Returning { end, fallback };
         fleet.orders.book_mut().own.returning.insert(ledger.id, returning.clone());
         // The write keeps the hook's output across a restart. The return does not depend on it, and must happen even if
@@ -267,7 +270,10 @@ impl<'a> Steps<'a> {
         let book = self.fleet.orders.book();
         let has_tree = |path: &str| book.trees(path).runs.is_some();
         let mut others = assigned.iter().filter(|(path, it)| it.is_standing && are_nested(path, &self.path));
-        let (other, _) = others.find(|(path, _)| has_tree(path)).filter(|_| !has_tree(&self.path))?;
+        if has_tree(&self.path) {
+            return None;
+        }
+        let (other, _) = others.find(|(path, _)| has_tree(path))?;
         Some(format!(
             "not switched, because it would overlap the release at {}; label this site for only one of them",
             shell_word(other)

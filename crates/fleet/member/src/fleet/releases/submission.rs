@@ -4,7 +4,7 @@ use dwcp_orchestration::order::{Order, OrderId};
 use dwcp_orchestration::release::Release;
 
 use super::store::{Snapshot, changed_meanwhile};
-use super::words::{command, listed, shell_word};
+use super::words::{command, shell_word};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::ports::LocalMember;
@@ -55,19 +55,6 @@ pub(crate) fn add_submission(
     let is_overtaken = first.is_some() && desired.is_some_and(|ledger| ledger.first_version() != first);
     if is_overtaken || update.record.active().any(is_later) {
         return Err(changed_meanwhile(&update.record.path));
-    }
-    let path = &update.record.path;
-    if update.record.are_waves_held() && order.options.undone().is_none() {
-        // Such a site would not know that the hold applies to the new candidate until the record says so.
-        let older = listed(
-            order.receivers.iter().filter(|site| snapshot.catalog.is_before_recorded_waves(path, site)),
-        );
-        if !older.is_empty() {
-            return Err(OrderError::Conflict(format!(
-                "an operator holds the waves, and {older} would not keep that hold for a new release: run `dwcp releases unhold {}` first, or upgrade them",
-                shell_word(path)
-            )));
-        }
     }
     update.record.submitted_by.clone_from(&provenance.operator);
     update.record.submitted_stamp = provenance.stamp;

@@ -37,7 +37,7 @@ pub(crate) fn is_due(fleet: &Fleet, ledger: &Ledger, assigned: Option<&Assigned>
 /// Starts the switch to an order's complete tree. Its result appears in the journal.
 pub(crate) fn begin_switch(fleet: &Rc<Fleet>, ledger: &Ledger, assigned: Option<&Assigned>) {
     let mut book = fleet.orders.book_mut();
-    // An author of version 0.4.0 rolls every site back itself, and expects to find the release in place.
+    // Without a stored record, a site returns to an earlier release only after a command.
     let is_stored = book.releases.release(ledger.id).is_some_and(|(group, _)| group.origin == Origin::Stored);
     let returns_by_itself = ledger.order.options.release.auto_rollback && is_stored;
     let trees = book.trees(&ledger.release_path().unwrap_or_default());
@@ -49,7 +49,7 @@ pub(crate) fn begin_switch(fleet: &Rc<Fleet>, ledger: &Ledger, assigned: Option<
         root: root.map(hex::encode),
         pinned,
         proven,
-        fallback: book.releases.fallback(&trees, ledger).filter(|_| returns_by_itself),
+        fallback: if returns_by_itself { book.releases.fallback(&trees, ledger) } else { None },
         is_retry: trees.rejected.contains(&ledger.id),
         ..journal_entry(ledger, fleet.now().unix_ms)
     };

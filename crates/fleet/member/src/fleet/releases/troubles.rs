@@ -15,7 +15,8 @@ pub(crate) fn add_blocked(fleet: &Fleet, blocked: &mut Vec<Trouble>) {
         let path = &group.record.path;
         let is_author = group.author == own_name;
         let mut halting_sites = Vec::new();
-        if let Some(candidate) = group.record.candidate.as_ref().filter(|_| is_author)
+        if is_author
+            && let Some(candidate) = &group.record.candidate
             && let Some(halt) = &candidate.halt
         {
             let (kind, reason) = match halt.cause {

@@ -59,7 +59,7 @@ fn destination(fleet: &Fleet, snapshot: &Snapshot, group: &Group) -> Option<Rele
             .flat_map(|it| it.record.releases())
             .all(|it| it.id <= failed.id || it.order.options.undone().is_some())
     };
-    let failed = record.failed().filter(|_| group.origin != Origin::Once);
+    let failed = if group.origin == Origin::Once { None } else { record.failed() };
     let is_in_force = group.origin != Origin::Once && record.desired().is_some();
     let unselected: Vec<_> = if is_in_force { catalog.unselected(group).collect() } else { Vec::new() };
     if verdicts.is_empty() && unselected.is_empty() && !is_halt_alone && !failed.is_some_and(is_newest) {

@@ -10,10 +10,6 @@ pub(super) fn command(catalog: &Catalog, group: &Group, verb: &str) -> String {
 
 /// Such a command that names a release, so that it is refused once another has replaced that.
 pub(super) fn command_for(catalog: &Catalog, group: &Group, verb: &str, release: &Release) -> String {
-    // The command of an author up to 0.5.0, which records no operator, takes no release.
-    if release.created_by.is_none() {
-        return command(catalog, group, verb);
-    }
     let is_unique = |name: &&String| group.record.releases().filter(|it| it.is_called(name)).count() == 1;
     let name = release.plan().name.as_ref().filter(|name| is_unique(name) && !name.starts_with('-'));
     let name = name.cloned().unwrap_or_else(|| release.id.to_string());

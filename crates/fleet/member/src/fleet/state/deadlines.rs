@@ -34,7 +34,7 @@ pub(crate) struct Board {
     pub(crate) uplink_bytes: BTreeMap<OrderId, f64>,
     /// The promised transfers that this node receives.
     pub(crate) promised_incoming: Vec<PromisedTransfer>,
-    /// The rate of the incoming transfers that the scheduler cannot slow down, because their senders are older.
+    /// The rate of the incoming transfers that the scheduler cannot slow down, because their senders state no urgency.
     pub(crate) unscheduled_bytes_per_s: f64,
 }
 

@@ -73,16 +73,20 @@ fn damaged_copies_repair_each_other_and_are_no_witnesses() {
 }
 
 #[test]
-fn a_member_that_cannot_verify_its_copy_is_no_witness() {
+fn a_member_that_needs_an_upgrade_is_no_witness_and_gets_no_copy() {
     let rule = rule("x", 1);
     let mut view = Cluster::default().with(&rule, &[0, 2]).view();
-    view.nodes.get_mut("a").unwrap().is_outdated = true;
-    assert!(!deletes("c", &view));
+    view.nodes.get_mut("a").unwrap().needs_upgrade = true;
+    assert_eq!(
+        actions("c", &view, |_| Outcome::Done),
+        [],
+        "it neither deletes its copy nor reads the other back"
+    );
     assert!(!view.can_replace(&view.catalog.sets[&rule.id()], "c"));
 
     let mut view = Cluster::default().with(&super::rule("y", 2), &[0, 1]).view();
     assert_eq!(plan_rebalance(&view, "a", Strategy::Spread).len(), 1);
-    view.nodes.values_mut().skip(2).for_each(|node| node.is_outdated = true);
+    view.nodes.values_mut().skip(2).for_each(|node| node.needs_upgrade = true);
     assert_eq!(plan_rebalance(&view, "a", Strategy::Spread), []);
 }
 

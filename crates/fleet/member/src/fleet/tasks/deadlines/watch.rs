@@ -55,7 +55,8 @@ fn set_partners(fleet: &Fleet, snapshot: &Snapshot) {
 }
 
 fn count(fleet: &Fleet, ledger: &Ledger, counted: &mut Counted, now_ms: u64) {
-    let outcome = promise_outcome(ledger, now_ms).filter(|_| counted.promise_ms != ledger.terms.deadline_ms);
+    let is_counted = counted.promise_ms == ledger.terms.deadline_ms;
+    let outcome = if is_counted { None } else { promise_outcome(ledger, now_ms) };
     match outcome {
         Some(PromiseState::Kept) => tracing::info!(component = "fleet", order = ledger.id, "promise kept"),
         Some(_) => tracing::warn!(component = "fleet", order = ledger.id, "promise broken"),
@@ -69,8 +70,11 @@ fn count(fleet: &Fleet, ledger: &Ledger, counted: &mut Counted, now_ms: u64) {
         orders::count_overdue(fleet, ledger);
     }
     // A change of terms, such as a pause, makes the first ETA void.
-    let first_eta =
-        ledger.order.terms.quote.eta.filter(|_| ledger.state() == State::Done && ledger.revision == 0);
+    let first_eta = if ledger.state() == State::Done && ledger.revision == 0 {
+        ledger.order.terms.quote.eta
+    } else {
+        None
+    };
     let is_covered =
         first_eta.zip(ledger.last_end_ms()).map(|(eta, end_ms)| (eta.low_ms..=eta.high_ms).contains(&end_ms));
     let counts = &mut fleet.deadlines.board_mut().counts;

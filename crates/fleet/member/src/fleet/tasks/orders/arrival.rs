@@ -4,7 +4,6 @@
 //! a second time.
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
 use dwcp_orchestration::order::{
     Clearance, End, Ledger, Observation, OrderId, Outcome, Readiness, readiness,
@@ -23,8 +22,8 @@ pub(super) enum Arrival {
     Incomplete,
     /// The tree of a release is complete, but the switch must wait.
     Ready,
-    /// The site's wave came at this time. It reports that before it switches, in case the release cuts it off.
-    Announced(Instant),
+    /// The site's wave has come. It reports that before it switches, in case the release cuts it off.
+    Announced,
     /// The journal has the switch.
     Switching,
     /// The hook of a plain order is running.
@@ -73,7 +72,7 @@ impl Arrival {
             Self::Switching => {
                 fleet.orders.book().own.switches.get(&id).is_some_and(|it| it.result.is_none())
             }
-            Self::Incomplete | Self::Ready | Self::Announced(_) => false,
+            Self::Incomplete | Self::Ready | Self::Announced => false,
         };
         if !is_running {
             *self = Self::Incomplete;
@@ -88,10 +87,7 @@ impl Arrival {
         assigned: Option<&Assigned>,
         observation: &Observation,
     ) -> Option<End> {
-        let announced_at = match std::mem::replace(self, Self::Ready) {
-            Self::Announced(at) => at,
-            _ => fleet.now().instant,
-        };
+        *self = Self::Ready;
         let is_permitted = observation.denial.is_none() && observation.clearance == Clearance::Granted;
         // A stopping node switches after its next start, because its host may be shutting the application down.
         let is_able = !fleet.host.is_stopping() && fleet.orders.book().store_error.is_none();
@@ -111,11 +107,11 @@ impl Arrival {
                 );
                 return Some(end.with_kind(CauseKind::Cancelled.name()));
             }
-            Readiness::Reached if is_announced(fleet, ledger, assigned, announced_at) => {
+            Readiness::Reached if is_announced(fleet, ledger) => {
                 releases::begin_switch(fleet, ledger, assigned);
                 *self = Self::Switching;
             }
-            Readiness::Reached => *self = Self::Announced(announced_at),
+            Readiness::Reached => *self = Self::Announced,
         }
         None
     }
@@ -137,14 +133,10 @@ impl Arrival {
 }
 
 /// Whether the author can tell that this site takes its place in the wave.
-fn is_announced(fleet: &Fleet, ledger: &Ledger, assigned: Option<&Assigned>, announced_at: Instant) -> bool {
+fn is_announced(fleet: &Fleet, ledger: &Ledger) -> bool {
     // The last wave has a place for every site.
     if ledger.current_step().is_none_or(|step| step.percent == 100) {
         return true;
-    }
-    // An author up to 0.5.0 reads only gossip.
-    if !assigned.is_some_and(|assigned| assigned.is_wave_recorded) {
-        return fleet.elapsed(announced_at) >= GOSSIP_TIME;
     }
     let book = fleet.orders.book();
     let report = book.releases.report(&ledger.release_path().unwrap_or_default(), &book.name);
@@ -159,6 +151,3 @@ async fn run_hook(fleet: Rc<Fleet>, ledger: Ledger) -> End {
     fleet.orders.wake.notify();
     end
 }
-
-/// One round of gossip, and its delay.
-const GOSSIP_TIME: Duration = Duration::from_millis(1500);

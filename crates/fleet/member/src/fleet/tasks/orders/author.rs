@@ -69,19 +69,18 @@ struct Observer {
     call_at: Instant,
     call_delay: Duration,
     abort_at: Instant,
-    /// The hash of the sites in the current pause, and since when this node has seen all of them run.
-    watched: Option<(u64, Instant)>,
 }
 
 /// The sites that have confirmed the release, and the pause that had ended before they were asked.
 struct Confirmation {
     pause: Option<Pause>,
-    sites: BTreeMap<String, Option<Duration>>,
+    /// The milliseconds for which each site has run the release.
+    sites: BTreeMap<String, u64>,
 }
 
 impl Observer {
     fn new(now: Instant) -> Self {
-        Self { since: now, calls: None, call_at: now, call_delay: super::TICK, abort_at: now, watched: None }
+        Self { since: now, calls: None, call_at: now, call_delay: super::TICK, abort_at: now }
     }
 }
 
@@ -111,18 +110,12 @@ impl Author<'_> {
         let id = candidate.release.id;
         let presences = Presences::read(self.fleet, id, fleet.elapsed(observer.since));
         let sites = catalog.evidence(self.group, |site| presences.of(site));
-        let pause =
-            candidate.pause.filter(|_| candidate.pause_end_ms().is_some_and(|end_ms| *now_ms >= end_ms));
+        let has_pause_ended = candidate.pause_end_ms().is_some_and(|end_ms| *now_ms >= end_ms);
+        let pause = if has_pause_ended { candidate.pause } else { None };
         // Each answer is used once, so that it is fresh.
         let answers = observer.calls.as_mut().and_then(Task::try_take).filter(|it| it.pause == pause);
         let answers = answers.map(|it| it.sites).unwrap_or_default();
-        // A site up to 0.5.0 does not tell for how long it has run.
-        let watched = observer.watched.map(|(_, since)| fleet.elapsed(since)).unwrap_or_default();
-        let confirmed_ms = answers
-            .values()
-            .map(|time| time.unwrap_or(watched))
-            .min()
-            .map_or(u64::MAX, |time| time.as_millis() as u64);
+        let confirmed_ms = answers.values().copied().min().unwrap_or(u64::MAX);
         let confirmed = answers.into_keys().collect();
         let is_paused = catalog.order(id).is_some_and(|ledger| ledger.terms.intent == Intent::Pause);
         // Only a record without a candidate refuses a tick.
@@ -131,10 +124,6 @@ impl Author<'_> {
             *now_ms,
         );
 
-        let paused_sites = record.candidate.as_ref().and_then(|it| it.pause).map(|pause| pause.sites);
-        if observer.watched.map(|(sites, _)| sites) != paused_sites {
-            observer.watched = paused_sites.map(|sites| (sites, fleet.now().instant));
-        }
         let is_unchanged = record.candidate.as_ref() == Some(candidate);
         let witnesses: Vec<String> =
             candidate.witnesses(&sites, *now_ms).into_iter().map(str::to_owned).collect();
@@ -263,8 +252,10 @@ impl Author<'_> {
 /// The write that deletes the oldest record without releases, if there are too many.
 fn oldest_ended(local: &LocalMember, snapshot: &Snapshot, own: &[&Group]) -> Option<RecordWrite> {
     let ended = own.iter().map(|group| &group.record).filter(|record| record.desired().is_none());
-    let oldest =
-        ended.clone().min_by_key(|record| record.last_order).filter(|_| ended.count() > ENDED_MAX)?;
+    if ended.clone().count() <= ENDED_MAX {
+        return None;
+    }
+    let oldest = ended.min_by_key(|record| record.last_order)?;
     let id = RecordId::new(TABLE, local.fingerprint(), oldest.key());
     Some(RecordWrite { conditions: vec![snapshot.unchanged(&id)], puts: Vec::new(), deletes: vec![id] })
 }

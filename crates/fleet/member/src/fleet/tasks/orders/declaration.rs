@@ -39,7 +39,11 @@ impl Declaration<'_> {
                 (Role::Source, Origin::Stored { .. }) => swarm::Role::Holder,
             },
             path: access.release.map_or(access.data, |release| release.directory),
-            remote_path: remote.path().filter(|_| order.dataset.is_none()).unwrap_or_default().into(),
+            remote_path: if order.dataset.is_some() {
+                Vec::new()
+            } else {
+                remote.path().unwrap_or_default().into()
+            },
             options: access.options,
             origin,
             participants: self.peer_names(ledger.swarm()),
@@ -82,7 +86,10 @@ impl Declaration<'_> {
         let roster = Arc::clone(&self.fleet.orders.book().roster);
         let order = &self.ledger.order;
         let is_receiving = self.role == Role::Receiver && !self.ledger.ends.contains_key(self.name);
-        let Some(selector) = order.selector().filter(|_| is_receiving && roster.is_large()) else {
+        if !is_receiving || !roster.is_large() {
+            return part;
+        }
+        let Some(selector) = order.selector() else {
             return part;
         };
         let mut partners = roster.partners(selector).remove(self.name).unwrap_or_default();

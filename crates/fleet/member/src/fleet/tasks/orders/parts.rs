@@ -14,6 +14,7 @@ use super::claims::Claims;
 use super::declaration::Declaration;
 use super::run::Run;
 use super::standby::KEPT_PARTS_MAX;
+use crate::fleet::orders::AccessError;
 use crate::fleet::releases::{self, Assigned, Hold};
 use crate::fleet::{Fleet, orders};
 use crate::mesh::Mesh;
@@ -107,7 +108,8 @@ impl<'a> Parts<'a> {
         self.has_waiting_part = false;
         self.kept_parts = 0;
         for ledger in open {
-            let Some(role) = ledger.role(&name).filter(|_| !reopened.contains(&ledger.id)) else {
+            let role = if reopened.contains(&ledger.id) { None } else { ledger.role(&name) };
+            let Some(role) = role else {
                 // If this node ran the standing order again, the end in a lingering fact would count.
                 if self.published.remove(&ledger.id).is_some() {
                     orders::retract_progress(fleet, ledger.id);
@@ -192,14 +194,16 @@ impl<'a> Parts<'a> {
             return Progress { phase: Phase::Running, ..Progress::default() };
         }
         let access = orders::access(fleet, author, Some(id), &ledger.order, role);
-        if access.is_err() && ledger.order.dataset.is_some() && !round.is_caught_up {
+        if matches!(access, Err(AccessError::DataSet(_))) && !round.is_caught_up {
             // The data set's record may not have been read yet.
-            self.is_undecided |= run.is_some() && !round.is_caught_up;
+            self.is_undecided |= run.is_some();
             return Progress::default();
         }
         let mut observation = Observation { now_ms: round.now_ms, ..Observation::default() };
         // A part that never starts must expire too, or the order would keep its slot at every participant.
-        if let Some(since) = self.held_since.filter(|_| run.is_none()) {
+        if run.is_none()
+            && let Some(since) = self.held_since
+        {
             let age_ms = round.now_ms.saturating_sub(ledger.order.created_ms);
             observation.stalled_ms = age_ms.min(round.now.duration_since(since).as_millis() as u64);
         }
@@ -213,9 +217,12 @@ impl<'a> Parts<'a> {
                     format!("{partner} served a piece that failed verification, and is no longer used");
                 orders::audit(fleet, Some(id), &ledger.author, 502, &detail);
             }
+            if role == Role::Receiver && orders::source_upgrade(fleet, &ledger).is_some() {
+                run.handle_outdated_source(round.now);
+            }
             observation = run.observe(round.now, round.now_ms);
         }
-        observation.denial = access.as_ref().err().cloned();
+        observation.denial = access.as_ref().err().map(AccessError::to_string);
         observation.clearance = round.clearance(&ledger);
         let assigned = ledger.release_path().and_then(|path| round.assigned.get(&path));
         observation.replaced_by = assigned
@@ -231,7 +238,7 @@ impl<'a> Parts<'a> {
         if matches!(hold, Hold::At(_)) || (hold == Hold::Unknown && run.is_none()) {
             observation.clearance = Clearance::Undecided;
         }
-        if let Some(run) = run.as_mut().filter(|_| is_receiving) {
+        if is_receiving && let Some(run) = &mut run {
             observation.result = run.arrival.advance(fleet, &ledger, round.name, assigned, &observation);
             observation.is_ready = run.arrival.is_ready();
         } else if let Some(run) = &mut run {
@@ -268,14 +275,13 @@ impl<'a> Parts<'a> {
             let can_starve = ledger.delivered.is_some() && ledger.order.options.atomic.is_some();
             let obstacle =
                 || run.as_ref()?.obstacle(fleet, &ledger, if can_starve { stalled } else { Duration::ZERO });
-            let no_route = orders::route_error(fleet, &ledger, stalled)
-                .map(|text| Cause::new(CauseKind::Unreachable, text));
-            // A switch needs the journal.
-            let no_journal = fleet.orders.book().store_error.clone().filter(|_| !progress.is_switching);
-            let wait = if progress.is_ready {
-                no_journal.map(|it| Cause::new(it.cause, it.message))
+            let wait = if progress.is_switching {
+                None
+            } else if progress.is_ready {
+                // A switch needs the journal.
+                fleet.orders.book().store_error.clone().map(|it| Cause::new(it.cause, it.message))
             } else {
-                no_route.or_else(obstacle)
+                orders::route_error(fleet, &ledger, stalled).or_else(obstacle)
             };
             progress.route_error_kind = wait.as_ref().map(|wait| wait.kind.name().to_owned());
             progress.route_error = wait.map(|wait| wait.reason);

@@ -73,11 +73,10 @@ fn puts(fleet: &Fleet, local: &LocalMember, records: &Records, is_settled: bool)
             away.map(|name| (name.to_owned(), known.get(name).copied().unwrap_or(now_ms))).collect();
     }
     let away_ms = |name: &str| {
-        book.own
-            .away_since_ms
-            .get(name)
-            .filter(|_| is_settled)
-            .map_or(0, |since| now_ms.saturating_sub(*since))
+        if !is_settled {
+            return 0;
+        }
+        book.own.away_since_ms.get(name).map_or(0, |since| now_ms.saturating_sub(*since))
     };
     let put = |ledger: &Ledger| {
         let end = book.own.ends.get(&ledger.id);

@@ -90,6 +90,12 @@ impl Run {
         self.progress_at = now;
     }
 
+    /// The time for which a part waits for its source's upgrade does not count towards its expiry. It still counts as stalled.
+    pub(super) fn handle_outdated_source(&mut self, now: Instant) {
+        let stalled = now.duration_since(self.progress_at);
+        self.progress_at += stalled.saturating_sub(STARVED_AFTER);
+    }
+
     /// The part's state for the order rules, without the author's right and the clearance.
     pub(super) fn observe(&self, now: Instant, now_ms: u64) -> Observation {
         Observation {
@@ -129,7 +135,7 @@ impl Run {
         let Some(status) = &self.status else { return end };
         let bytes = if self.role == Role::Source { status.total_bytes } else { status.verified_bytes };
         let is_copy = end.outcome == Outcome::Done && ledger.order.dataset.is_some();
-        let root = status.root.filter(|_| is_copy || end.report.digest.is_some());
+        let root = if is_copy || end.report.digest.is_some() { status.root } else { None };
         let manifest = root.map(|root| blake3::Hash::from_bytes(root).to_hex().to_string()).or(end.manifest);
         let Report { deleted, omitted, omissions, notes, note_kinds, .. } = self.report(ledger, status);
         let report = Report {
@@ -149,7 +155,7 @@ impl Run {
             return Report::default();
         }
         let report = Report {
-            deleted: status.report.deleted.filter(|_| ledger.order.delete),
+            deleted: if ledger.order.delete { status.report.deleted } else { None },
             ..status.report.clone()
         };
         // The order that first sent a data set or a restored release has reported its omissions.
@@ -280,6 +286,16 @@ mod tests {
             assert_eq!(observation.stalled_ms, second * 1000);
         }
         assert_eq!(retries, [5, 16, 37]);
+    }
+
+    #[test]
+    fn the_wait_for_an_outdated_source_does_not_count_towards_the_expiry() {
+        let start = Instant::now();
+        let mut run = Run::new(Role::Receiver, Terms::default(), start);
+        let week_later = start + Duration::from_secs(7 * 24 * 3600);
+        run.handle_outdated_source(week_later);
+        assert_eq!(run.observe(week_later, 0).stalled_ms, 30_000);
+        assert_eq!(run.observe(week_later + Duration::from_secs(5), 0).stalled_ms, 35_000);
     }
 
     #[test]

@@ -26,7 +26,10 @@ pub(super) async fn run(fleet: &Rc<Fleet>, local: &Rc<LocalMember>) {
         placement::note_damage_of_parts(fleet);
         let disk = lister.update(fleet, &name).await;
         // Without a quorum the records may be out of date, and no step could be committed.
-        if let Some(disk) = disk.filter(|_| !name.is_empty() && orders::has_quorum(local)) {
+        if let Some(disk) = disk
+            && !name.is_empty()
+            && orders::has_quorum(local)
+        {
             let view = placement::view(fleet, local);
             for step in poll(fleet, &name, &view, &disk) {
                 let (fleet, local, view) = (Rc::clone(fleet), Rc::clone(local), Arc::clone(&view));
@@ -172,7 +175,7 @@ async fn perform(fleet: &Rc<Fleet>, local: &Rc<LocalMember>, set: &DataSet, acti
         }
         Action::Transfer { targets, is_repair, is_retry } => {
             let purpose = if *is_repair { Purpose::Repair } else { Purpose::Move };
-            let counted: Names = targets.iter().filter(|_| !is_retry).cloned().collect();
+            let counted = if *is_retry { Names::new() } else { targets.iter().cloned().collect() };
             return placement::pass_on(fleet, local, set, targets, purpose, &counted).await;
         }
         Action::ReadBack { holder, pieces, .. } => {

@@ -104,7 +104,7 @@ fn count_results(state: &mut PoolsState, ledgers: &Ledgers, now_ms: u64) {
                 None => return true,
             };
             *counter += u64::from(choice.counted.contains(target));
-            if let Some(holder) = holder.as_mut().filter(|_| !is_done) {
+            if !is_done && let Some(holder) = holder.as_mut() {
                 holder.handle_failed_copy(&choice.set, target, now_ms);
             }
             false

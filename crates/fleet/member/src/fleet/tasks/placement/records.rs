@@ -84,7 +84,7 @@ fn update_entry(
         write.deletes.push(id.clone());
     } else {
         let hashed = first.and_then(|first| fleet.swarms.status(first.swarm_key())?.root).as_ref().map(hex);
-        let manifest = hashed.or_else(|| set.manifest.clone().filter(|_| !view.is_storing(set)));
+        let manifest = if view.is_storing(set) { hashed } else { hashed.or_else(|| set.manifest.clone()) };
         // Rewriting a record would drop the owner key's signature from a removal.
         if entry.manifest.is_some() || manifest.is_none() || set.is_removed {
             return;
