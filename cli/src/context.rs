@@ -170,7 +170,7 @@ impl Context {
 
     /// Warns if a rate or schedule has an ambiguous unit. Otherwise `-v` prints the limit in bits and in bytes.
     pub(crate) fn explain_limit(&self, limit: &str) {
-        let note = || crate::bwlimit::note(limit).filter(|_| self.verbosity > 0);
+        let note = || if self.verbosity > 0 { crate::bwlimit::note(limit) } else { None };
         if let Some(text) = crate::bwlimit::warning(limit).or_else(note) {
             self.note(&text);
         }

@@ -37,7 +37,7 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Cli
     let client = context.client()?;
     let daemon = node::Daemon::query(&client).await;
     // A daemon given by --addr may be on another host.
-    let state = daemon.state_directory(&arguments.state.path).filter(|_| !context.has_address());
+    let state = if context.has_address() { None } else { daemon.state_directory(&arguments.state.path) };
     let place = state.unwrap_or(&arguments.state.path);
 
     let (own, file) = (Node::new(daemon.config.as_ref(), place), arguments.config.as_deref());

@@ -19,7 +19,6 @@ mod incoming;
 mod listing;
 mod multicall;
 mod network_paths;
-mod older_node;
 mod progress;
 mod release_text;
 mod remote_path;

@@ -7,7 +7,6 @@ use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{Problem, SafeguardedRequest, Transfer};
 
 use crate::exit::CliError;
-use crate::older_node;
 
 /// Gives up `return_timeout` after the first failure. Without a `key`, it uses a random one.
 pub(crate) async fn create_transfer(
@@ -17,10 +16,9 @@ pub(crate) async fn create_transfer(
     return_timeout: Duration,
 ) -> Result<Transfer, CliError> {
     let key = key.map_or_else(random_key, str::to_owned);
-    let create = async |request: &_| client.create_safeguarded_transfer(request, Some(&key)).await;
     let (mut may_exist, mut failed_at, mut pause) = (false, None, PAUSE_MIN);
     loop {
-        let error = match older_node::submit(request, create).await {
+        let error = match client.create_safeguarded_transfer(request, Some(&key)).await {
             Ok(transfer) => return Ok(transfer),
             Err(error) => error,
         };

@@ -67,7 +67,7 @@ impl DataplaneView {
     /// A file may be replaced between the two stat calls, so it counts as different only if its directory differs too.
     fn source_differs(&mut self, source: &Path) -> bool {
         let is_directory = source.symlink_metadata().is_ok_and(|found| found.is_dir());
-        let parent = source.parent().filter(|_| !is_directory);
+        let parent = if is_directory { None } else { source.parent() };
         self.differs(source) && parent.is_none_or(|parent| self.differs(parent))
     }
 

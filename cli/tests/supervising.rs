@@ -206,13 +206,3 @@ fn a_second_server_leaves_the_first_one_alone() {
     first.signal(Signal::SIGTERM);
     assert_eq!(first.end().0, Some(0));
 }
-
-#[test]
-fn the_child_command_also_has_its_released_name() {
-    for name in ["child", "half"] {
-        let parent = std::process::id().to_string();
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_dwcp"));
-        let output = command.args([name, "--parent", &parent, "--", "echo", "started"]).output().unwrap();
-        assert_eq!(output.stdout, b"started\n", "{name}: {output:?}");
-    }
-}

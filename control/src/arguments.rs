@@ -39,9 +39,9 @@ pub(crate) struct Arguments {
     #[arg(long, hide = true)]
     pub(crate) bootstrap: bool,
     /// Verify or restore a backup from standard input and exit; used by `dwcp`
-    #[arg(long, alias = "copy", value_enum, hide = true)]
+    #[arg(long, value_enum, hide = true)]
     pub(crate) backup: Option<BackupCommand>,
-    /// Convert the state database to this earlier schema and exit; 15 is that of version 0.1.0
+    /// Convert the state database for a return to version 0.6.0, whose schema is 22, and exit
     #[arg(long, value_name = "SCHEMA", conflicts_with_all = ["validate", "backup"])]
     pub(crate) downgrade: Option<usize>,
 }
@@ -50,7 +50,6 @@ pub(crate) struct Arguments {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum BackupCommand {
     /// Verify the backup and describe its contents
-    #[value(alias = "judge")]
     Verify,
     /// Verify the backup and restore it at the next start
     Restore,

@@ -130,16 +130,12 @@ fn run_backup_command(command: BackupCommand, arguments: &Arguments) -> ExitCode
 fn downgrade(arguments: &Arguments, state: &dwcp_config::State, schema: usize) -> ExitCode {
     let location = store_location(state, arguments.state_dir.join(arguments::STORE_NAME));
     match location.and_then(|location| Ok(store::downgrade(&location, schema)?)) {
-        Ok(0) => {}
-        Ok(ended) => {
-            println!("transfers that failed because the earlier version lacks their options: {ended}")
-        }
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error:#}");
-            return ExitCode::FAILURE;
+            ExitCode::FAILURE
         }
     }
-    ExitCode::SUCCESS
 }
 
 fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) -> anyhow::Result<()> {
@@ -195,7 +191,7 @@ fn resume_previous_run(app: &App) {
     }
     app.node.settings().log_warnings();
     let is_recovered = app.node.lock().jobs.is_recovered();
-    if let Some(roots) = app.node.files.roots.as_ref().filter(|_| is_recovered) {
+    if is_recovered && let Some(roots) = app.node.files.roots.as_ref() {
         roots.retain(|job| app.node.lock().jobs.watch(job).is_some());
     }
     if app.node.files.drain_mark.is_set() {

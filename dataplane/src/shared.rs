@@ -16,10 +16,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use dwcp_abi::wire::hello::{
-    FEATURE_COMPARE, FEATURE_EARLY_REPORT, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SPARSE,
-    FEATURE_SPECULATION, FEATURE_STREAM_RESUME,
-};
 use dwcp_compression::VersionRules;
 use dwcp_engine::{JobKey, LaneId, Owner, PathId, PeerId, WorkerMessage};
 use dwcp_sys::proactor::Waker;
@@ -153,6 +149,8 @@ pub enum Inbox {
     DialFailed { peer: PeerName, text: Arc<str> },
     /// A peer has not responded yet. Forwarded to control.
     Unanswered { peer: PeerName, text: String },
+    /// A peer needs an upgrade. Forwarded to control.
+    PeerOutdated { peer: PeerName, text: String },
     /// The result of a ping. Forwarded to control.
     Pong { token: u64, rtt_ns: u64, text: String },
     /// A response about stored baselines. Forwarded to control.
@@ -352,95 +350,11 @@ impl SharedState {
         self.features.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, features);
     }
 
-    /// Whether a peer replies to offers with the files that it needs. False before the first handshake.
-    #[must_use]
-    pub fn answers_offers(&self, peer: PeerId) -> bool {
-        self.has(peer, FEATURE_OFFERS)
-    }
-
-    /// Whether a peer accepts speculative chunks, sent before it has accepted their object. False before the first
-    /// handshake.
-    #[must_use]
-    pub fn accepts_speculative_chunks(&self, peer: PeerId) -> bool {
-        self.has(peer, FEATURE_SPECULATION)
-    }
-
-    /// Whether a peer supports deltas against previous versions of small files. False before the first handshake.
-    #[must_use]
-    pub fn accepts_patches(&self, peer: PeerId) -> bool {
-        self.has(peer, FEATURE_PATCHES)
-    }
-
-    /// Whether a peer accepts a job's report while it grows. False before the first handshake.
-    #[must_use]
-    pub fn accepts_early_reports(&self, peer: PeerId) -> bool {
-        self.has(peer, FEATURE_EARLY_REPORT)
-    }
-
-    /// Whether a peer understands the failures, matched bytes and remarks in a report. False before the first handshake.
-    #[must_use]
-    pub fn reads_detailed_reports(&self, peer: PeerId) -> bool {
-        self.has(peer, dwcp_abi::wire::hello::FEATURE_SYNC_3)
-    }
-
-    /// Whether a peer reads causes in place of messages. False before the first handshake.
-    #[must_use]
-    pub fn reads_causes(&self, peer: PeerId) -> bool {
-        self.has(peer, dwcp_abi::wire::hello::FEATURE_CAUSES)
-    }
-
-    /// Whether a peer supports sparse digests. False before the first handshake.
-    #[must_use]
-    pub fn accepts_sparse_digests(&self, peer: PeerId) -> bool {
-        self.has(peer, FEATURE_SPARSE)
-    }
-
-    /// Whether a peer accepts the entry of a source directory that only leads to listed paths. False before the first
-    /// handshake.
-    #[must_use]
-    pub fn takes_implied_root(&self, peer: PeerId) -> bool {
-        self.has(peer, dwcp_abi::wire::hello::FEATURE_SYNC_2)
-    }
-
-    /// Whether a peer compares large files by segments and pages. False before the first handshake.
-    #[must_use]
-    pub fn compares_segments(&self, peer: PeerId) -> bool {
-        self.has(peer, FEATURE_COMPARE)
-    }
-
-    /// Whether a peer builds files from earlier ones of the same job. False before the first handshake.
-    #[must_use]
-    pub fn reuses_files(&self, peer: PeerId) -> bool {
-        self.has(peer, dwcp_abi::wire::hello::FEATURE_REUSE)
-    }
-
-    /// Whether a peer takes part in attempts that only free space. False before the first handshake.
-    #[must_use]
-    pub fn has_passes(&self, peer: PeerId) -> bool {
-        self.has(peer, dwcp_abi::wire::hello::FEATURE_PASSES)
-    }
-
-    /// Whether the peer has [`dwcp_abi::wire::hello::FEATURE_SYNC_4`].
-    pub fn has_sync_4(&self, peer: PeerId) -> bool {
-        self.has(peer, dwcp_abi::wire::hello::FEATURE_SYNC_4)
-    }
-
-    /// Whether a peer can resume an interrupted stream. False before the first handshake.
-    #[must_use]
-    pub fn resumes_streams(&self, peer: PeerId) -> bool {
-        self.has(peer, FEATURE_STREAM_RESUME)
-    }
-
-    /// Whether a peer's handshake showed that it lacks a feature bit.
+    /// Whether a peer's handshake showed that it lacks an optional feature.
     #[must_use]
     pub fn lacks(&self, peer: PeerId, feature: u64) -> bool {
         let features = self.features.lock().unwrap_or_else(PoisonError::into_inner);
         features.get(&peer).is_some_and(|features| features & feature == 0)
-    }
-
-    fn has(&self, peer: PeerId, feature: u64) -> bool {
-        let features = self.features.lock().unwrap_or_else(PoisonError::into_inner);
-        features.get(&peer).is_some_and(|features| features & feature != 0)
     }
 
     /// Registers the next worker's inbox.

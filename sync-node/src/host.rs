@@ -9,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use dwcp_abi::wire::hello::OLDEST_PEER;
 use dwcp_api::PathText;
 use dwcp_dataplane::sync_node::Confinement;
 use dwcp_sys::roots::memory::Memory;
@@ -140,11 +141,17 @@ async fn prepare(
     home: Option<&Path>,
     link: &mut LinkEnd,
 ) -> Result<Host, Failure> {
+    // A command with tunnels makes no offer. The handshakes of its lanes check its version.
+    if request.sockets.is_empty() && !request.attached.is_some_and(LaneOffer::is_current) {
+        return Err(Failure::general(format!("it needs DWCP {OLDEST_PEER} or later at both ends"))
+            .with_hint("upgrade dwcp on the host that runs this command"));
+    }
     let storage_concurrency =
         request.storage_concurrency.map(|limit| storage_concurrency::granted(limit, confinement.as_ref()));
     let guests = confinement.is_none().then(GuestThread::default);
     // A confirmation also affects the account's other jobs, so a confined client cannot give one.
-    for token in request.confirmed.iter().filter(|_| confinement.is_none()) {
+    let confirmed = if confinement.is_none() { &request.confirmed[..] } else { &[] };
+    for token in confirmed {
         let failed = |error| Failure::general(format!("cannot store the confirmation {token}: {error}"));
         Memory::of_user().confirm(token).map_err(failed)?;
     }
@@ -161,7 +168,6 @@ async fn prepare(
         paths,
         listener,
         local_sources: None,
-        answers_pings: offer.is_none(),
         omits_directory: false,
         storage_concurrency,
         always_compresses: request.always_compresses,

@@ -35,7 +35,9 @@ fn programs() -> Vec<PathBuf> {
     let mut programs = Vec::from_iter(env::current_exe());
     if invoked.components().count() > 1 {
         programs.extend(std::path::absolute(&invoked));
-    } else if let Some(search_path) = env::var_os("PATH").filter(|_| invoked.file_name().is_some()) {
+    } else if invoked.file_name().is_some()
+        && let Some(search_path) = env::var_os("PATH")
+    {
         // An empty or relative entry starts at the working directory.
         let candidates = env::split_paths(&search_path).map(|directory| directory.join(&invoked));
         programs.extend(candidates.filter_map(|path| std::path::absolute(path).ok()));

@@ -2,6 +2,7 @@
 //! later version can add optional ones; any other change needs a new [`super::link::VERSION`].
 use std::net::{IpAddr, SocketAddr};
 
+use dwcp_abi::wire::hello::speaks_protocol;
 use dwcp_api::PathText;
 use dwcp_dataplane::connector::LaneParameters;
 use dwcp_vm::libvirt::{Request, Response};
@@ -54,10 +55,10 @@ pub struct Prepare {
     pub read: Vec<PathText>,
     /// The destination and the other directories that the transfer uses there, as typed.
     pub write: Vec<PathText>,
-    /// The near node's offer of attached lanes. Release 0.2.0 makes none.
+    /// The near node's offer of attached lanes. It makes none if it has `sockets`, whose tunnels need dialled lanes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<LaneOffer>,
-    /// The near node's limit on open files. Releases before 0.4.0 report none.
+    /// The near node's limit on open files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_files: Option<u64>,
     /// The interval of heartbeats that `--timeout` needs.
@@ -97,6 +98,12 @@ impl LaneOffer {
     #[must_use]
     pub const fn features(self) -> u64 {
         self.features
+    }
+
+    /// Whether the node speaks the protocol.
+    #[must_use]
+    pub const fn is_current(self) -> bool {
+        speaks_protocol(self.features)
     }
 }
 
@@ -146,13 +153,13 @@ pub struct Prepared {
     /// it leads to `port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<LaneOffer>,
-    /// The node's limit on open files. Releases before 0.4.0 report none.
+    /// The node's limit on open files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_files: Option<u64>,
     /// Repeats [`Prepare::heartbeat_ms`] if the node honours it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat_ms: Option<u64>,
-    /// The version of the requests of `dwcp vm`. A confined node and releases before 0.6.0 report none.
+    /// The version of the requests of `dwcp vm`. A confined node reports none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guest_protocol: Option<u32>,
 }
@@ -180,7 +187,7 @@ pub enum Route {
     Direct,
     /// Over a network with a short RTT. Only the near node, which dials, is given this route.
     Nearby,
-    /// As one TLS connection inside ssh, for a far end without attached lanes.
+    /// As one TLS connection inside ssh, for tunnels.
     InsideSsh,
 }
 

@@ -45,8 +45,6 @@ pub struct Setup {
     pub listener: Option<TcpListener>,
     /// Set for both nodes of a local copy, to the same value.
     pub local_sources: Option<Arc<LocalSources>>,
-    /// A near end of release 0.2.0 verifies its route with a ping.
-    pub answers_pings: bool,
     /// It gets no private directory, and thus no spool.
     pub omits_directory: bool,
     /// Replaces the default of `dataplane.storage_concurrency`.
@@ -71,7 +69,6 @@ impl Node {
             paths,
             listener,
             local_sources,
-            answers_pings,
             omits_directory,
             storage_concurrency,
             always_compresses,
@@ -101,7 +98,7 @@ impl Node {
             counterpart: counterpart.into_bytes(),
             ..access(&paths)
         };
-        let settings = EmbeddedSettings { temporary, listener, answers_pings, scale };
+        let settings = EmbeddedSettings { temporary, listener, scale };
         let dataplane = Embedded::start(settings, &identity, &state).map_err(cannot_start_dataplane)?;
         let node = Self {
             dataplane: Some(dataplane),

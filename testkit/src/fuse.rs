@@ -275,7 +275,10 @@ impl State {
 
     /// Returns `error` if a write to the file was dropped.
     fn report(&mut self, error: Option<Errno>, node: usize) -> Result<(), Errno> {
-        let Some(errno) = error.filter(|_| self.nodes[node].has_lost_a_write) else { return Ok(()) };
+        let Some(errno) = error else { return Ok(()) };
+        if !self.nodes[node].has_lost_a_write {
+            return Ok(());
+        }
         self.nodes[node].has_lost_a_write = !self.quirks.reports_once;
         Err(errno)
     }

@@ -172,7 +172,9 @@ impl<'a> Scenario<'a> {
             match (contender.run)(release.filter(|_| contender.role == Role::Release).unwrap_or(current)) {
                 Ok(stats) => {
                     // The table appears only at the end, so long runs report their progress.
-                    if let Some(main) = stats.all.first().filter(|_| started.elapsed().as_secs() > 0) {
+                    if started.elapsed().as_secs() > 0
+                        && let Some(main) = stats.all.first()
+                    {
                         eprintln!("{label}: {} = {:.3}", main.column, main.value);
                     }
                     contender.rounds.push(stats);

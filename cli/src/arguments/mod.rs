@@ -333,7 +333,7 @@ pub(crate) enum Command {
         directory: PathBuf,
     },
     /// Execute a daemon so that it terminates when its parent process does
-    #[command(hide = true, alias = "half")]
+    #[command(hide = true)]
     Child(Child),
     /// Wait for the work that cannot resume; the caller must stop the dataplane afterwards
     #[command(hide = true)]

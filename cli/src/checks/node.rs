@@ -71,11 +71,9 @@ pub(crate) fn identity(state_directory: &Path) -> Check {
 pub(crate) struct Daemon {
     endpoint: String,
     answer: Result<(Status, Health), CliError>,
-    /// Absent with an older daemon.
+    /// This field and the next two are absent if their request has failed.
     kernel: Option<KernelReport>,
-    /// Absent with an older daemon.
     certificates: Option<CertificateList>,
-    /// Absent with an older daemon.
     breakers: Option<CircuitBreakers>,
     is_draining: bool,
     /// Unreachable peers and their errors.
@@ -341,7 +339,7 @@ pub(crate) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> 
 /// Connects to each address of a peer from this process.
 async fn addresses_check(peer: dwcp_config::Peer, node: Option<Client>) -> Check {
     // The answer to a ping does not show which address it came from.
-    let node = node.filter(|_| peer.addresses.0.is_empty());
+    let node = if peer.addresses.0.is_empty() { node } else { None };
     let mut checks = Vec::new();
     for address in std::iter::once(&peer.address).chain(&peer.addresses.0) {
         checks.push(peer_check(&peer.name, address, node.as_ref()).await);

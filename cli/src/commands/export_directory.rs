@@ -117,7 +117,10 @@ fn create(path: &Path, dataplane: Option<UnixCredentials>) -> Result<(), CliErro
         CliError::new(Code::General, format!("cannot create {}: {error}", shown(path))).with_hint(hint)
     };
     fs::create_dir(path).map_err(failure)?;
-    let Some(owner) = dataplane.filter(|_| nix::unistd::geteuid().is_root()) else { return Ok(()) };
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    let Some(owner) = dataplane else { return Ok(()) };
     let (uid, gid) = (owner.uid(), owner.gid());
     // `lchown` does not follow a link that another user may have put there meanwhile.
     let is_owned = path.symlink_metadata().is_ok_and(|found| found.uid() == uid);

@@ -98,7 +98,6 @@ fn render(peer: &PeerStats) -> String {
     let pacing = match path.pacing {
         Some(PacingMethod::Ebpf) => "eBPF, over all lanes",
         None if path.ceiling_bytes_per_s.or(path.configured_bytes_per_s).is_none() => "none",
-        // An older node names no method, and has only this one.
         Some(PacingMethod::Sockets) | None => "sockets, each lane at its share",
     };
     let queue_us = path.rtt_us.saturating_sub(path.rtt_min_us);

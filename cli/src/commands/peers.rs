@@ -30,11 +30,10 @@ async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
     let identity = identity.to_string();
     let mut entry =
         json!({"address": address.first(), "identity": identity, "stay_connected": stay_connected});
-    // Releases up to 0.3.0 refuse this key, so a peer with one address is stored without it.
     if address.len() > 1 {
         entry["addresses"] = json!(address[1..]);
     }
-    // The same holds for this key, up to 0.5.0.
+    // Without the option, an existing peer keeps its value.
     if let Some(named_only) = *named_only {
         entry["named_only"] = named_only.into();
     }
@@ -75,7 +74,7 @@ async fn at_the_peer(context: &Context, peer: &NewPeer) -> Option<(String, Strin
     let listen: SocketAddr = client.config().await.ok()?.config["peer.listen"].as_str()?.parse().ok()?;
     let known = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
     // With --addr, this command may run on a different host than the node.
-    let remote = peer.address.first().filter(|_| known.is_none() && !context.has_address());
+    let remote = if known.is_none() && !context.has_address() { peer.address.first() } else { None };
     let ip = match remote {
         Some(remote) => own_address(remote).await,
         None => known,

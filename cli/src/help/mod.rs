@@ -126,7 +126,7 @@ fn render_only(page: &Command, shown: &[&str]) -> StyledStr {
         let is_shown = shown.contains(&id(&argument));
         let text = argument.get_help().map(ToString::to_string).unwrap_or_default();
         // The text of several operands has a sentence for each, so only options are cut.
-        let first_sentence = text.split_once(". ").filter(|_| !argument.is_positional());
+        let first_sentence = if argument.is_positional() { None } else { text.split_once(". ") };
         let text = first_sentence.map_or(text.as_str(), |(first, _)| first).to_owned();
         let brief = SYNC_OPTIONS.iter().find(|(name, _)| is_sync(page) && *name == id(&argument));
         let text = brief.map_or(text, |(_, brief)| (*brief).to_owned());

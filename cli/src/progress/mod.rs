@@ -128,7 +128,9 @@ impl<'a> Follower<'a> {
     /// Gives a dry run the verdict on the bytes that it would send.
     async fn add_verdict(&mut self, transfer: &mut Transfer) -> Result<(), CliError> {
         let has_result = matches!(transfer.state, TransferState::Done | TransferState::Partial);
-        if let Some(mut request) = self.quoted.take().filter(|_| has_result) {
+        if let Some(mut request) = self.quoted.take()
+            && has_result
+        {
             request.expected_bytes = transfer.changes.as_ref().map(|changes| changes.bytes);
             let client = self.context.client_with_timeout(QUOTE_TIMEOUT)?;
             transfer.deadline = Some(client.quote_transfer(&request).await?.deadline);
@@ -212,10 +214,11 @@ impl<'a> Follower<'a> {
             TransferState::Failed => self.owner == Owner::Command,
             _ => false,
         };
-        let cancelled = self.cancelled.filter(|_| is_interrupted);
+        let cancelled = if is_interrupted { self.cancelled } else { None };
         let code = cancelled.unwrap_or_else(|| Code::of_transfer(transfer.state));
-        if let Some(deadline) =
-            transfer.deadline.as_ref().filter(|_| self.following.strict_deadline && code == Code::Ok)
+        if self.following.strict_deadline
+            && code == Code::Ok
+            && let Some(deadline) = transfer.deadline.as_ref()
         {
             let message = if self.context.json {
                 format!("deadline {}", crate::deadline::describe(deadline))
@@ -246,7 +249,9 @@ impl<'a> Follower<'a> {
         if let Some(deadline) = transfer.deadline.as_ref().filter(|it| it.state == DeadlineState::Missed) {
             output::error(&format!("dwcp: deadline {}", crate::deadline::describe(deadline)));
         }
-        if let Some(deadline) = transfer.deadline.as_ref().filter(|_| transfer.options.dry_run) {
+        if transfer.options.dry_run
+            && let Some(deadline) = transfer.deadline.as_ref()
+        {
             self.context.result(&format!("deadline {}\n", crate::deadline::describe(deadline)))?;
         }
         for (outcome, entry) in failures(transfer) {

@@ -22,7 +22,7 @@ pub(crate) fn has_rate(transfer: &Transfer) -> bool {
         return true;
     }
     let counts = &transfer.counts;
-    // An older daemon does not report `bytes_moved`, so fall back to the last attempt's bytes.
+    // The stored record of an old transfer lacks `bytes_moved`, so the last attempt's bytes count too.
     let moved = counts.bytes_moved.max(counts.bytes_done.saturating_sub(counts.bytes_resumed));
     moved >= RATE_BYTES_MIN && moved.saturating_mul(RATE_SHARE) >= counts.bytes_done
 }

@@ -251,7 +251,10 @@ impl Supervisor {
 
     /// After the drain, stops control first, so that it stops submitting work and saves its state, and then the dataplane.
     fn advance_stop(&mut self, now: Duration) {
-        let Some(reason) = self.stopping.filter(|_| !self.is_draining) else { return };
+        if self.is_draining {
+            return;
+        }
+        let Some(reason) = self.stopping else { return };
         for daemon in [Daemon::Control, Daemon::Dataplane] {
             match self.child(daemon).phase {
                 Phase::Down => {}

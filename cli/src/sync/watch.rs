@@ -56,8 +56,7 @@ pub(super) async fn store(
 ) -> Result<Code, CliError> {
     let request = &checked_request(request, plan)?;
     let client = context.client()?;
-    let watch =
-        crate::older_node::submit(request, async |request| client.create_watch(request).await).await?;
+    let watch = client.create_watch(request).await?;
     if context.json { output::json(&watch) } else { output::result(&format!("{}\n", watch.id)) }?;
     if watch.state == WatchState::Suspended {
         let reason = plain(watch.last_error.as_deref().unwrap_or_default());

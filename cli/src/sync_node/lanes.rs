@@ -5,8 +5,7 @@
 //!                           └─ it is not ─────────────► a long transfer adds ssh connections
 //! ```
 //!
-//! A far end of release 0.2.0 has no attached lanes. Its port is tried first, and one TLS lane inside ssh is the
-//! fallback.
+//! Tunnels cannot use attached lanes. A pair with tunnels tries the far port first, and otherwise dials inside ssh.
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
@@ -63,7 +62,7 @@ impl Lanes<'_> {
     /// Calls `on_usable` as soon as a transfer can start, and maintains the lanes from then on.
     pub(super) async fn run(self, lookup: Lookup, on_usable: impl FnOnce()) -> Result<Infallible, CliError> {
         let Some(offer) = self.far.attached else {
-            self.connect_without_attached_lanes(lookup).await?;
+            self.connect_for_tunnels(lookup).await?;
             on_usable();
             return std::future::pending().await;
         };
@@ -91,7 +90,7 @@ impl Lanes<'_> {
         Ok(())
     }
 
-    /// Returns to ssh if all lanes are lost. A far end of release 0.3.0 closes the attached lane once it has direct ones.
+    /// Returns to ssh if all lanes are lost.
     async fn keep_a_lane(&self, offer: LaneOffer) -> Result<Infallible, CliError> {
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -122,7 +121,7 @@ impl Lanes<'_> {
         Ok(connections.run(&self.activity, |socket| self.node.attach_near(socket, offer)).await)
     }
 
-    async fn connect_without_attached_lanes(&self, lookup: Lookup) -> Result<(), CliError> {
+    async fn connect_for_tunnels(&self, lookup: Lookup) -> Result<(), CliError> {
         if let Some(lookup) = lookup {
             let Err(reason) = self.connect_directly(lookup).await? else { return Ok(()) };
             self.note_inside_ssh(&reason);

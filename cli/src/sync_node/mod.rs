@@ -75,6 +75,8 @@ pub(crate) struct Access {
     pub(crate) always_compresses: bool,
     /// The Unix sockets at which the near node listens. Each leads through a tunnel to the same path at the far end.
     pub(crate) sockets: Vec<String>,
+    /// The far end must serve `dwcp vm`.
+    pub(crate) needs_guests: bool,
     /// The interval of the far end's heartbeats, if the command watches [`Pair::silence`].
     pub(crate) heartbeat: Option<Duration>,
 }
@@ -188,7 +190,7 @@ impl Pair {
         Ok(report)
     }
 
-    /// Whether the far node has a feature bit of [`dwcp_abi::wire::hello`].
+    /// Whether the far node has an optional feature of [`dwcp_abi::wire::hello`].
     pub(crate) fn has_feature(&self, feature: u64) -> bool {
         self.started.features & feature != 0
     }
@@ -212,11 +214,6 @@ impl Pair {
     /// The near node's sources that are not files.
     pub(crate) fn providers(&self) -> &dwcp_sync_node::Providers {
         &self.started.providers
-    }
-
-    /// The version of the requests of `dwcp vm` that the far end serves.
-    pub(crate) fn guest_protocol(&self) -> Option<u32> {
-        self.started.guests.as_ref().map(|guests| guests.protocol)
     }
 
     /// Sends a request of `dwcp vm`, and waits for its response. If this future is dropped, the pair must be closed.
@@ -292,9 +289,11 @@ impl SessionThread {
 
     async fn failure(&self) -> CliError {
         match self.failure.clone().wait_for(Option::is_some).await.as_deref() {
-            Ok(Some(error)) => {
-                CliError { hint: error.hint.clone(), ..CliError::new(error.code, &error.message) }
-            }
+            Ok(Some(error)) => CliError {
+                hint: error.hint.clone(),
+                cause: error.cause.clone(),
+                ..CliError::new(error.code, &error.message)
+            },
             Ok(None) | Err(_) => CliError::general("the temporary nodes stopped unexpectedly"),
         }
     }

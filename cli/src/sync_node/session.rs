@@ -5,14 +5,15 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use dwcp_api::PathText;
+use dwcp_abi::wire::hello::OLDEST_PEER;
+use dwcp_api::{CauseKind, PathText};
 use dwcp_sync_node::link::MessageSender;
-use dwcp_sync_node::message::{Listen, Message, Peer, Prepare, Route};
+use dwcp_sync_node::message::{LaneOffer, Listen, Message, Peer, Prepare, Route};
 use dwcp_sync_node::{NamedPaths, Node, Setup, storage_concurrency};
 use dwcp_sys::roots::memory::Memory;
-use dwcp_vm::libvirt::Response;
+use dwcp_vm::libvirt::{PROTOCOL, Response};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::backlog::Backlog;
@@ -24,7 +25,7 @@ use super::process::Process;
 use super::ssh::{Login, RemoteShell};
 use super::{Access, route, silence};
 use crate::context::Context;
-use crate::exit::CliError;
+use crate::exit::{CliError, Code};
 
 /// What to start.
 pub(super) struct SessionSetup {
@@ -32,6 +33,7 @@ pub(super) struct SessionSetup {
     shell: Option<RemoteShell>,
     far: Prepare,
     has_lane_count: bool,
+    needs_guests: bool,
 }
 
 /// What the command needs to know about a running pair.
@@ -39,18 +41,17 @@ pub(super) struct Started {
     pub(super) peer: String,
     pub(super) read: Vec<PathText>,
     pub(super) write: Vec<PathText>,
-    /// The far node's feature bits. Release 0.2.0 does not state them.
+    /// The far node's feature bits, if it has attached lanes.
     pub(super) features: u64,
     /// The near node's state directory.
     pub(super) state: PathBuf,
     pub(super) providers: dwcp_sync_node::Providers,
-    /// It is set if the far end serves `dwcp vm`.
+    /// It is set for `dwcp vm`.
     pub(super) guests: Option<Box<Guests>>,
 }
 
 /// The command's access to the link, for `dwcp vm`.
 pub(super) struct Guests {
-    pub(super) protocol: u32,
     pub(super) requests: MessageSender,
     pub(super) responses: watch::Receiver<Option<Response>>,
     pub(super) arrivals: watch::Receiver<()>,
@@ -94,7 +95,13 @@ impl SessionSetup {
             // The programs that use the tunnels must be stopped first.
             shell.outlives_interrupt = !access.sockets.is_empty();
         }
-        Ok(Self { context: context.clone(), shell, far, has_lane_count: access.has_lane_count })
+        Ok(Self {
+            context: context.clone(),
+            shell,
+            far,
+            has_lane_count: access.has_lane_count,
+            needs_guests: access.needs_guests,
+        })
     }
 
     /// The settings that all nodes in this process share.
@@ -199,13 +206,18 @@ async fn serve_remote(
     far.link.send(Message::Prepare(Prepare { attached, open_files, ..plan.far.clone() })).await;
     far.link.send(Message::Start(peer(CLIENT, near.fingerprint(), Route::Direct))).await;
     let prepared = far.prepared().await?;
+    if attached.is_some() && !prepared.attached.is_some_and(LaneOffer::is_current) {
+        return Err(outdated(&shell.host()));
+    }
+    if plan.needs_guests && prepared.guest_protocol != Some(PROTOCOL) {
+        return Err(no_guests(&shell.host(), prepared.guest_protocol));
+    }
     near.set_peer_open_files(prepared.open_files);
     let peer = peer(&peer_name(&shell.host()), &prepared.fingerprint, Route::Direct);
     let responses = watch::Sender::default();
     let started = Started {
-        guests: prepared.guest_protocol.map(|protocol| {
+        guests: plan.needs_guests.then(|| {
             Box::new(Guests {
-                protocol,
                 requests: far.link.sender(),
                 responses: responses.subscribe(),
                 arrivals: far.link.arrivals.clone(),
@@ -221,7 +233,7 @@ async fn serve_remote(
     let activity = watch::Sender::<Activity>::default();
     let answers = watch::Sender::<Answers>::default();
     let silent = silence::exceeded(
-        silence::limit(&plan.context, &prepared),
+        plan.context.timeout_or(Duration::MAX),
         far.link.arrivals.clone(),
         activity.subscribe(),
     );
@@ -253,6 +265,24 @@ async fn serve_remote(
             Err(error)
         }
     }
+}
+
+/// The error for a far end that speaks an earlier protocol. Its code lets another program or the installed rsync take over.
+fn outdated(host: &str) -> CliError {
+    CliError::new(Code::NoFarNode, format!("{host} runs a version of DWCP before {OLDEST_PEER}"))
+        .with_hint(format!("upgrade dwcp on {host}, or add --install-remote"))
+        .with_cause(Some(&CauseKind::NeedsUpgrade.into()))
+}
+
+/// The error for a far end that is confined, or has another version of the requests of `dwcp vm`.
+fn no_guests(host: &str, protocol: Option<u32>) -> CliError {
+    let message = format!("the far end on {host} does not serve this version of `dwcp vm`");
+    let error = CliError::new(Code::Refused, message)
+        .with_hint("install this version of dwcp there, and use a key without `--restrict`");
+    if protocol.is_some_and(|protocol| protocol > PROTOCOL) {
+        return error;
+    }
+    error.with_cause(Some(&CauseKind::NeedsUpgrade.into()))
 }
 
 /// Measures the RTT of ssh, and publishes the far end's answers until it fails.

@@ -2,7 +2,6 @@
 use std::time::Duration;
 
 use dwcp_sync_node::link::HEARTBEAT_INTERVAL;
-use dwcp_sync_node::message::Prepared;
 use tokio::sync::watch;
 
 use super::jobs::Activity;
@@ -14,12 +13,6 @@ use crate::exit::{CliError, Code};
 pub(super) fn heartbeat_ms(context: &Context) -> Option<u64> {
     let interval = context.timeout_or(Duration::MAX) / 4;
     (interval < HEARTBEAT_INTERVAL).then_some(interval.as_millis() as u64)
-}
-
-/// How long this far end may be silent. An older release keeps the usual interval of heartbeats.
-pub(super) fn limit(context: &Context, far: &Prepared) -> Duration {
-    let timeout = context.timeout_or(Duration::MAX);
-    if far.heartbeat_ms.is_some() { timeout } else { timeout.max(2 * HEARTBEAT_INTERVAL) }
 }
 
 /// Completes if nothing arrives on the link for `limit`, and the transfer makes no progress either.

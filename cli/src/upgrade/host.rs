@@ -50,9 +50,8 @@ impl Steps for Host<'_> {
     fn restore_backup(&mut self) -> Result<(), CliError> {
         let path = self.previous.backup();
         let backup = File::open(&path).map_err(service::file_error(&path))?;
-        // `--copy` is the name of `--backup` that every version accepts.
         let mut control = control()?;
-        let status = control.args(["--copy", "restore"]).stdin(backup).stdout(Stdio::null()).status();
+        let status = control.args(["--backup", "restore"]).stdin(backup).stdout(Stdio::null()).status();
         match status {
             Ok(status) if status.success() => Ok(()),
             _ => Err(CliError::general(format!("cannot restore {}", path.display()))),

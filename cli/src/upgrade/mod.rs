@@ -79,6 +79,18 @@ async fn rollback(context: &Context) -> Result<Code, CliError> {
     service::require(context, WITHOUT_UNITS)?;
     let (store, dpkg) = lock(context).await?;
     let previous = store.latest()?;
+    // The only way back to such a version is its backup, which lacks all work since the upgrade.
+    if previous.record.schema < OLDEST_CONVERTIBLE_SCHEMA {
+        let (version, backup) = (&previous.record.version, previous.backup());
+        return Err(CliError::new(
+            Code::Refused,
+            format!("the database cannot be converted for version {version}"),
+        )
+        .with_hint(format!(
+            "to give up the work that was accepted since the upgrade, install that version and restore {}",
+            backup.display()
+        )));
+    }
     let from = package::installed_version()?;
     let to = previous.record.version.clone();
     ignore_signals()?;
@@ -117,6 +129,8 @@ fn report(context: &Context, action: &str, from: &str, to: &str) -> Result<Code,
     Ok(Code::Ok)
 }
 
+/// The schema of release 0.6.0.
+const OLDEST_CONVERTIBLE_SCHEMA: u64 = 22;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 const WITHOUT_UNITS: &str =
     "replace the programs by hand, as \"Upgrade and roll back\" in docs/guide/upgrade.md describes";

@@ -41,7 +41,7 @@ pub(crate) async fn run(context: &Context, arguments: &Validate) -> Result<Code,
     let (client, system, expected) = (context.client()?, System::real(), arguments.expected());
     if arguments.quick {
         // The files of a node that --addr names are not on this host.
-        let local = Some(&system).filter(|_| !context.has_address());
+        let local = if context.has_address() { None } else { Some(&system) };
         let lines = interruptible(&system, &client, quick::run(local, &client)).await?;
         return quick::print(context, &lines);
     }

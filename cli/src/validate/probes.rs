@@ -94,7 +94,7 @@ pub(super) fn served_addresses(listener: SocketAddr) -> Vec<SocketAddr> {
     let addresses = up.filter_map(|interface| {
         let address = interface.address?;
         let v4 = address.as_sockaddr_in().map(|v4| v4.ip()).filter(|ip| !ip.is_link_local());
-        let v6 = address.as_sockaddr_in6().map(|v6| v6.ip()).filter(|_| listener.is_ipv6());
+        let v6 = if listener.is_ipv6() { address.as_sockaddr_in6().map(|v6| v6.ip()) } else { None };
         v4.map(IpAddr::from).or(v6.filter(|ip| !Ipv6Addr::is_unicast_link_local(ip)).map(IpAddr::from))
     });
     let mut served = vec![local(listener)];

@@ -8,7 +8,7 @@ use dwcp_api::{CauseKind, Direction, PathText, Transfer, TransferState};
 use dwcp_rsync::{Plan, ResolvedOptions, RoutePlan, SshPlan};
 use dwcp_vm::Problem;
 use dwcp_vm::decide::{Input, View};
-use dwcp_vm::libvirt::{Directory, Export, Host, PROTOCOL, Request, Sockets};
+use dwcp_vm::libvirt::{Directory, Export, Host, Request, Sockets};
 use dwcp_vm::record::Login;
 
 use super::export::Frozen;
@@ -118,13 +118,7 @@ impl Destination {
     }
 
     async fn start(&self, context: &Context, access: &Access) -> Result<Pair, CliError> {
-        let pair = far_program::start(context, &self.ssh, access).await?;
-        if pair.guest_protocol() == Some(PROTOCOL) {
-            return Ok(pair);
-        }
-        let message = format!("the far end on {} does not serve this version of `dwcp vm`", self.login.host);
-        Err(CliError::new(Code::Refused, message)
-            .with_hint("install this version of dwcp there, and use a key without `--restrict`"))
+        far_program::start(context, &self.ssh, &Access { needs_guests: true, ..access.clone() }).await
     }
 }
 

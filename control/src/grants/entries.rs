@@ -66,7 +66,7 @@ fn peer_entry(current: &Configuration, name: &str, mut entry: Keys) -> Keys {
     if current.config.peers.iter().any(|peer| peer.name == name && peer.named_only) {
         entry.entry("named_only").or_insert(true.into());
     }
-    // Releases up to 0.5.0 refuse the key even if it is false.
+    // The default is not stored.
     entry.retain(|key, value| key != "named_only" || *value != false);
     entry
 }

@@ -224,6 +224,7 @@ impl Jobs {
 
     /// Counts the hours for which jobs have been blocked, and fails those that exceed the limit.
     pub(super) fn time_out_blocked(&mut self, now: Now) {
+        self.outdated_peers.expire(now);
         if self.is_draining() || self.dataplane.is_none() {
             // Time during which this node itself blocks the jobs does not count.
             let held = self.active.values_mut().filter_map(|job| job.held_since.as_mut());
@@ -250,6 +251,7 @@ impl Jobs {
         let Some(breaker) = self.breakers.breakers.peer(peer) else { return };
         breaker.handle_replacement();
         self.breakers.log_changes(now);
+        self.handle_peer_upgraded(peer);
         self.retry_refused(peer);
         self.submit_waiting(now);
     }
@@ -295,7 +297,10 @@ impl ActiveJob {
             Phase::Backoff(_) => self.refused_by.is_some(),
             phase => phase == Phase::Waiting,
         };
-        let Some(since) = self.held_since.filter(|_| waits) else { return false };
+        if !waits {
+            return false;
+        }
+        let Some(since) = self.held_since else { return false };
         let hours = now.saturating_sub(since).as_secs() / HOUR_S;
         self.held_since = Some(since + Duration::from_secs(hours * HOUR_S));
         self.record.held_hours += hours;

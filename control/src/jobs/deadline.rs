@@ -136,7 +136,7 @@ impl ActiveJob {
             return None;
         }
         let size = self.wire_bytes();
-        let eta = self.eta.filter(|_| self.ticks_running >= TELLING_TICKS);
+        let eta = if self.ticks_running >= TELLING_TICKS { self.eta } else { None };
         Some(Outgoing {
             id: *id,
             request: Arc::clone(request),

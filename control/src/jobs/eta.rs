@@ -71,7 +71,9 @@ impl Jobs {
     }
 
     pub(super) fn note_completion(&mut self, id: u64, now: Now) {
-        if let Some(job) = self.active.get(&id).filter(|_| self.completions.len() < COMPLETIONS_MAX) {
+        if self.completions.len() < COMPLETIONS_MAX
+            && let Some(job) = self.active.get(&id)
+        {
             self.completions.push(Completion { id, attempt: job.record.attempt, uptime: now.uptime });
         }
     }

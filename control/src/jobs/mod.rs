@@ -18,6 +18,7 @@ mod eta;
 mod lease;
 mod no_space;
 mod operations;
+mod outdated_peer;
 mod peer_identity;
 mod persist;
 mod pinning;
@@ -85,6 +86,7 @@ pub(crate) struct Jobs {
     /// The circuit breakers.
     pub(crate) breakers: CircuitBreakers,
     pub(crate) peers: PeerIdentities,
+    outdated_peers: outdated_peer::OutdatedPeers,
     is_drain_requested: bool,
     /// Why no dataplane is attached.
     unavailable_reason: Option<String>,
@@ -112,6 +114,7 @@ impl Jobs {
             unix_seconds: 0,
             breakers,
             peers: PeerIdentities::of(config),
+            outdated_peers: outdated_peer::OutdatedPeers::default(),
             is_drain_requested: false,
             unavailable_reason: None,
             finished: FinishedCounts::default(),
@@ -279,7 +282,7 @@ impl Jobs {
         record.peer_identity = self.peers.get(&record.request.peer);
         record.pinned_at = pinned_at;
         let starts = self.would_start(&record.request.peer, now) && !self.queue(now).outranks(&record);
-        if let Some(dataplane) = self.dataplane.as_ref().filter(|_| starts) {
+        if starts && let Some(dataplane) = self.dataplane.as_ref() {
             // One write makes the job and its first attempt durable.
             (record.attempt, record.instance) = (1, dataplane.instance);
         }

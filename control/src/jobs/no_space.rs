@@ -5,7 +5,7 @@ use std::time::Duration;
 use dwcp_api::{Direction, TransferState};
 use dwcp_job_adapter::PassEnd;
 use dwcp_job_adapter::progress::after_freeing;
-use dwcp_outcome::{Cause, CauseKind};
+use dwcp_outcome::Cause;
 
 use super::Jobs;
 use super::active_job::{ActiveJob, Phase};
@@ -16,7 +16,9 @@ use crate::util::Now;
 impl Jobs {
     /// Handles an attempt that has ended as planned, so that the job's next pass can start.
     pub(super) fn start_next_pass(&mut self, id: u64, end: PassEnd, reason: &Cause, now: Now) {
-        if let Some(job) = self.active.get_mut(&id).filter(|_| end == PassEnd::Freeing) {
+        if end == PassEnd::Freeing
+            && let Some(job) = self.active.get_mut(&id)
+        {
             job.record.counts = after_freeing(&job.record.counts, &job.before);
         }
         if self.stop_unless_retryable(id, reason, Backoff::None, now) {
@@ -50,8 +52,6 @@ impl Jobs {
             "waiting for disk space on {receiver}; the partial files use space there until the transfer is \
              cancelled: "
         );
-        // `dwcp sync` prints this cause and cancels the transfer, so the cause must not announce a wait.
-        let text = if reason.kind == CauseKind::CannotMakeRoom { String::new() } else { text };
         if job.no_space_backoff == PAUSE_FIRST {
             tracing::warn!(component = "jobs", job = id, %reason, "transfer is waiting for disk space");
         } else {

@@ -138,7 +138,7 @@ impl Jobs {
             Event::Progress(progress) => self.handle_progress(worker, progress, now),
             Event::CurrentFile(file) => {
                 if let Some(job) = self.active.get_mut(&file.job) {
-                    let name = PathText::new(file.name).ok().filter(|_| !file.name.is_empty());
+                    let name = if file.name.is_empty() { None } else { PathText::new(file.name).ok() };
                     job.current_file = name.map(|name| (file.attempt, name));
                 }
                 Ok(())
@@ -161,6 +161,7 @@ impl Jobs {
             | Event::Urgency(_)
             | Event::Grant(_)
             | Event::PathReport(_)
+            | Event::PeerOutdated(_)
             | Event::Incoming(_)
             | Event::IncomingEnded(_) => Ok(()),
         }
@@ -236,7 +237,8 @@ impl Jobs {
     pub(crate) fn handle_peer_error(&mut self, peer: &[u8], text: &str) {
         let waiting = self.active.values_mut().filter(|job| job.has_no_lane());
         for job in waiting.filter(|job| job.record.request.peer.as_bytes() == peer) {
-            job.record.causes = vec![Cause::new(CauseKind::Unreachable, text)];
+            let outdated = self.outdated_peers.cause(&job.record.request.peer).cloned();
+            job.record.causes = vec![outdated.unwrap_or_else(|| Cause::new(CauseKind::Unreachable, text))];
             job.changed.send_replace(());
         }
     }
@@ -247,8 +249,11 @@ impl Jobs {
         if !job.record.causes.is_empty() || !job.has_no_lane() {
             return;
         }
-        if let Some(text) = error_text(&job.record.request.peer) {
-            job.record.causes = vec![Cause::new(CauseKind::Unreachable, text)];
+        let peer = &job.record.request.peer;
+        let outdated = self.outdated_peers.cause(peer).cloned();
+        if let Some(cause) = outdated.or_else(|| Some(Cause::new(CauseKind::Unreachable, error_text(peer)?)))
+        {
+            job.record.causes = vec![cause];
             job.changed.send_replace(());
         }
     }
@@ -312,6 +317,7 @@ impl Jobs {
             (None, Outcome::Postponed) if is_root_changed => self.wait_for_root(id, &reason, now),
             (None, Outcome::Postponed) => self.interrupt(id, &reason, Backoff::Peer, now),
             (None, _) if is_refused => self.interrupt(id, &reason, Backoff::LocalRefusal, now),
+            (None, _) if let Some(cause) = self.awaited_upgrade(id) => self.wait_for_upgrade(id, &cause, now),
             (None, _) => self.interrupt(id, &reason, Backoff::Policy, now),
         }
         if !is_refused {

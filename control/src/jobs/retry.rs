@@ -96,8 +96,9 @@ impl Jobs {
         }
         if backoff == Backoff::Policy {
             self.handle_peer_signal(id, PeerSignal::Interrupted, now);
-            let is_blocked_by_breaker = self.is_blocked_by_breaker(id, now);
-            if let Some(job) = self.active.get_mut(&id).filter(|_| is_blocked_by_breaker) {
+            if self.is_blocked_by_breaker(id, now)
+                && let Some(job) = self.active.get_mut(&id)
+            {
                 // The peer is failing, not the job, so the job waits for it.
                 job.exempt_attempts = job.exempt_attempts.saturating_add(1).min(attempt);
                 job.held_since.get_or_insert(now.uptime);

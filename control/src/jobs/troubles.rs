@@ -1,5 +1,4 @@
 //! Tells which jobs are blocked, and why a job has failed.
-use std::collections::BTreeSet;
 
 use dwcp_api::Direction;
 use dwcp_outcome::{Cause, CauseKind};
@@ -18,10 +17,8 @@ impl Jobs {
 
     /// Adds the jobs that wait for anything but their turn, unless an operator has paused them.
     pub(crate) fn add_blocked(&self, blocked: &mut Tally) {
-        let running = self.active.values().filter(|job| job.phase == Phase::Submitted && job.is_proven);
-        let serving_peers = running.map(|job| job.record.request.peer.as_str()).collect();
         for job in self.active.values().filter(|job| !job.record.is_paused || job.phase == Phase::Paused) {
-            if let Some(cause) = self.obstacle(job, &serving_peers) {
+            if let Some(cause) = self.obstacle(job) {
                 blocked.add(job.record.trouble(&cause));
             }
         }
@@ -39,7 +36,7 @@ impl Jobs {
     }
 
     /// A blocked job keeps making attempts. The kind of the result must not change with them, or no alert would last.
-    fn obstacle(&self, job: &ActiveJob, serving_peers: &BTreeSet<&str>) -> Option<Cause> {
+    fn obstacle(&self, job: &ActiveJob) -> Option<Cause> {
         let last = job.record.causes.first();
         let last_error_as =
             |kind| Some(Cause::new(kind, last.map_or_else(|| "it is trying again".into(), Cause::to_string)));
@@ -55,6 +52,7 @@ impl Jobs {
             Phase::Waiting if self.is_draining() => {
                 Some(Cause::new(CauseKind::Postponed, "this node is draining"))
             }
+            _ if let Some(cause) = self.awaited_upgrade(job.record.id) => Some(cause),
             Phase::Waiting if job.held_by.is_some() => {
                 job.waits_for().filter(|wait| wait.kind != CauseKind::Queued)
             }
@@ -63,9 +61,6 @@ impl Jobs {
             Phase::Waiting | Phase::Storing | Phase::Submitted | Phase::Backoff(_) => match job.refused_by {
                 Some(FullSide::Worker) => None,
                 Some(FullSide::Peer) if last.is_some_and(|refusal| refusal.kind == CauseKind::Queued) => None,
-                // A peer up to 0.4.0 has one refusal for a drain and for a lack of slots. If it runs other jobs, it is
-                // probably only busy.
-                Some(FullSide::Peer) if serving_peers.contains(job.record.request.peer.as_str()) => None,
                 Some(FullSide::Peer) => last_error_as(CauseKind::Postponed),
                 // The last error stays in the record until an attempt has a lane. Attempts to reach a dead peer
                 // alternate between connection errors and timeouts.

@@ -6,14 +6,15 @@ use super::active_job::{ActiveJob, Phase};
 use crate::util::Now;
 
 impl Jobs {
-    /// The jobs that wait for a slot, a draining peer, disk space, a changed export or a removed peer.
+    /// The jobs that wait for a slot, a draining peer, disk space, a changed export, a removed peer or an upgrade.
     pub(crate) fn postponed(&self, now: Now) -> BTreeSet<u64> {
         let queue = self.queue(now);
         let is_postponed = |job: &&ActiveJob| {
             let is_refused = job.refused_by.is_some();
             let is_outranked = job.phase == Phase::Waiting && queue.outranks(&job.record);
             let has_peer = self.breakers.has_peer(&job.record.request.peer);
-            is_refused || is_outranked || !has_peer || job.awaits_storage()
+            let is_outdated = self.outdated_peers.cause(&job.record.request.peer).is_some();
+            is_refused || is_outranked || is_outdated || !has_peer || job.awaits_storage()
         };
         self.active.values().filter(is_postponed).map(|job| job.record.id).collect()
     }

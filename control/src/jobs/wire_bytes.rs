@@ -100,7 +100,7 @@ impl WireBytes {
     ) -> Self {
         let walked = source.filter(|_| sends_all_it_walks(request)).map(|source| source.bytes);
         let stated = request.deadline.and_then(|deadline| deadline.expected_bytes);
-        let expected = walked.or(stated).filter(|_| !is_scanned);
+        let expected = if is_scanned { None } else { walked.or(stated) };
         let total = counts.bytes_total.max(expected.unwrap_or(0));
         let payload_left = total.saturating_sub(counts.bytes_done) as f64;
         let has_evidence = counts.bytes_moved >= OBSERVED_BYTES_MIN;

@@ -102,7 +102,7 @@ pub(super) fn process(page: &mut Page, state: &NodeState) {
     let is_connected = state.dataplane.is_attached();
     page.one("dwcp_dataplane_connected", is_connected);
     page.one("dwcp_dataplane_restarts_total", state.dataplane.totals().restarts);
-    let age = stats.heartbeat_age(monotonic_ns()).filter(|_| is_connected);
+    let age = if is_connected { stats.heartbeat_age(monotonic_ns()) } else { None };
     page.one("dwcp_dataplane_heartbeat_age_seconds", age.map(|age| age.as_secs_f64()));
     page.one("dwcp_dataplane_events_garbage_total", state.dataplane.totals().invalid_events);
     page.one("dwcp_dataplane_resident_memory_bytes", node.value(NodeCounter::ResidentBytes));
@@ -166,12 +166,14 @@ pub(super) fn rdma(page: &mut Page, state: &NodeState, transport: &dwcp_config::
     }
     page.family("dwcp_rdma_up");
     let feature_status = stats.features.iter().find(|feature| feature.name == "rdma");
-    if let Some(feature_status) = feature_status.filter(|_| transport.enable_rdma) {
+    if transport.enable_rdma
+        && let Some(feature_status) = feature_status
+    {
         let is_up = feature_status.state == FeatureState::On;
         // The reason starts with "DEVICE port NUMBER,". If the device and port were selected automatically, this text
         // is the only place that names them.
-        let mut used = feature_status.reason.split([' ', ',']).filter(|_| is_up);
-        let (device, port) = (used.next(), used.nth(1));
+        let mut words = feature_status.reason.split([' ', ',']);
+        let (device, port) = if is_up { (words.next(), words.nth(1)) } else { (None, None) };
         let port = port.map_or_else(|| transport.rdma_port.to_string(), str::to_owned);
         page.sample(&[("device", device.unwrap_or(&transport.rdma_device)), ("port", &port)], is_up);
     }

@@ -27,7 +27,7 @@ impl Node {
             state.jobs.handle_stored(id, then, stored, now);
             state.handle_store_result(result)
         });
-        if let Some(roots) = self.files.roots.as_ref().filter(|_| has_ended) {
+        if has_ended && let Some(roots) = self.files.roots.as_ref() {
             roots.release(id);
         }
         if is_changed {

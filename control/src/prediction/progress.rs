@@ -48,7 +48,10 @@ impl Progress {
             let mut rate = before.as_mut().map(|before| std::mem::take(&mut before.rate)).unwrap_or_default();
             let mut plain_rate =
                 before.as_mut().map(|before| std::mem::take(&mut before.plain_rate)).unwrap_or_default();
-            if let Some(before) = before.filter(|_| elapsed_s > 0.0 && !job.is_finishing) {
+            if elapsed_s > 0.0
+                && !job.is_finishing
+                && let Some(before) = before
+            {
                 let per_second = |now: u64, before: u64| now.saturating_sub(before) as f64 / elapsed_s;
                 let plain = per_second(job.counts.bytes_moved, before.job.counts.bytes_moved);
                 let wire = per_second(job.counts.bytes_wire, before.job.counts.bytes_wire);

@@ -130,7 +130,9 @@ impl Arbiter {
         let Some(deadline) = claim.job.deadline else { return Consent::Refused };
         let others = || round.claims.iter().filter(|other| other.peer != claim.peer);
         // The peer's debt must not reach its limit before the deadline, or this node would break the promise.
-        if let Some(capacity) = round.direction.capacity().filter(|_| others().next().is_some()) {
+        if others().next().is_some()
+            && let Some(capacity) = round.direction.capacity()
+        {
             let excess_s = claim.job.bytes_left / capacity - PEER_SHARE * deadline.due_in_s;
             if self.debt_s(&incoming.peer) + excess_s > DEBT_MAX_S {
                 return Consent::Refused;

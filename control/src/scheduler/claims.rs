@@ -54,7 +54,7 @@ pub(crate) struct PeerJob {
     /// This node sends the data.
     pub(crate) is_fetch: bool,
     pub(crate) counts: Counts,
-    /// An older peer states none, and does not obey grants.
+    /// It is `None` until the peer has stated it.
     pub(crate) urgency: Option<Urgency>,
 }
 

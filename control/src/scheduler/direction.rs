@@ -57,7 +57,7 @@ impl Direction {
                 || claims[at].job.rate_max.is_finite();
             // A claim that is held back may move nothing for seconds. If that counted as idle, it would leave the queue
             // and lose its cap.
-            if let Some(counter) = self.counters.get_mut(&claims[at].key).filter(|_| is_held_back) {
+            if is_held_back && let Some(counter) = self.counters.get_mut(&claims[at].key) {
                 counter.active_s = now_s;
             }
             shares[at] = share;

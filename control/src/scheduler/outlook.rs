@@ -87,7 +87,8 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
         }
         Feasibility::Promised => too_slow.unwrap_or((DeadlineState::Feasible, String::new())),
     };
-    let earliest_s = quote.earliest_s.filter(|_| job.is_size_known && state != DeadlineState::Unknown);
+    let earliest_s =
+        if job.is_size_known && state != DeadlineState::Unknown { quote.earliest_s } else { None };
     Outlook {
         state,
         is_size_known: job.is_size_known && (job.size.is_ratio_known || state == DeadlineState::Feasible),
@@ -135,7 +136,9 @@ fn check(question: &Question, links: &Links, steering: &Steering) -> (Quote, Que
             with_handover(job.bytes_left, capacity)
         };
         // Admission ignores a job that is clearly late, so the margins must not make another job look that late.
-        if let Some(deadline) = job.deadline.filter(|_| outgoing.id != question.job.id) {
+        if outgoing.id != question.job.id
+            && let Some(deadline) = job.deadline
+        {
             let timely_bytes = deadline.due_in_s * capacity.min(job.rate_max);
             // Steering still serves a deadline that is only somewhat late, so that job may keep the link until then.
             let median = forecast.map_or(0.0, |forecast| forecast.median).min(job.rate_max);
@@ -171,8 +174,10 @@ fn planned_queue(planned: &[&Outgoing], due_in_s: f64, links: &Links, steering: 
     let mut expected = links.queue(planned, Duration::from_secs_f64(due_in_s), steering).queue;
     for (outgoing, job) in planned.iter().zip(&mut expected.jobs) {
         // A job's own schedule counts with its mean until that job's deadline.
-        let Some(deadline) = job.deadline.filter(|_| !outgoing.request.options.bandwidth_limit.is_empty())
-        else {
+        if outgoing.request.options.bandwidth_limit.is_empty() {
+            continue;
+        }
+        let Some(deadline) = job.deadline else {
             continue;
         };
         let capacity =

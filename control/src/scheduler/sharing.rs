@@ -61,9 +61,12 @@ impl Sharing {
         let (mut flows, mut paths, mut positions) =
             (Vec::new(), Vec::<PathReport<String>>::new(), Vec::new());
         for (at, claim) in uplink.claims.iter().enumerate() {
-            let Some(work) = uplink.work(claim).filter(|_| uplink.direction.is_moving(now_s, claim)) else {
+            let Some(work) = uplink.work(claim) else {
                 continue;
             };
+            if !uplink.direction.is_moving(now_s, claim) {
+                continue;
+            }
             let name = claim.path();
             let path = paths.iter().position(|path| path.name == name).unwrap_or(paths.len());
             if path == paths.len() {

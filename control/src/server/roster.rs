@@ -119,9 +119,7 @@ async fn with_roster(
     }
     let is_doubtful =
         !is_current && [StatusCode::NOT_FOUND, StatusCode::UNPROCESSABLE_ENTITY].contains(&response.status());
-    if let Some(Problem { detail: Some(detail), .. }) =
-        response.extensions_mut().get_mut().filter(|_| is_doubtful)
-    {
+    if is_doubtful && let Some(Problem { detail: Some(detail), .. }) = response.extensions_mut().get_mut() {
         detail.push_str(" (this member has not caught up with the cluster since its start)");
     }
     Ok(response)

@@ -101,7 +101,8 @@ pub(super) fn update(database: &mut dyn Database, record: &JobRecord) -> Result<
         record.started_ms.into(),
         record.finished_ms.into(),
         error.as_ref().into(),
-        dwcp_outcome::with_text_notes(&record.changes).into(),
+        // The notes have a column of their own.
+        dwcp_outcome::with_notes(&record.changes, &[]).into(),
         record.request.options.priority.name().into(),
         record.request.options.bandwidth_limit.as_str().into(),
         record.held_hours.into(),

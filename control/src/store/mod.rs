@@ -51,6 +51,12 @@ pub(crate) use watches::StoredWatch;
 /// A store error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
+    /// `--downgrade` has named another schema than that of the last release.
+    #[error(
+        "the database can be converted only to schema 22, which is that of DWCP 0.6.0, and not to {0}; an earlier \
+         version needs a backup that it has made"
+    )]
+    TooOld(usize),
     /// The store cannot be opened.
     #[error(
         "the job store {file} cannot be used: {reason}. Free disk space or fix its permissions if that is the \

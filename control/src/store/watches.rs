@@ -29,7 +29,7 @@ pub(crate) struct StoredWatch {
     pub(crate) is_restricted: bool,
 }
 
-/// The column `request` of a standing order's watch. Release 0.2.0 cannot parse it, and so never sends it as a transfer.
+/// The column `request` of a standing order's watch.
 #[derive(Serialize, Deserialize)]
 struct OrderWatch {
     first_order: u64,

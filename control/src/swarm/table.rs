@@ -105,7 +105,9 @@ impl Table {
     }
 
     pub(super) fn set_lease(&mut self, key: OrderKey, lease: Lease) {
-        if let Some(entry) = self.parts.get_mut(&key).filter(|_| self.is_connected) {
+        if self.is_connected
+            && let Some(entry) = self.parts.get_mut(&key)
+        {
             entry.leases.handle_lease(lease, Instant::now());
         }
     }

@@ -215,7 +215,7 @@ impl Tunnels {
     pub(crate) fn one(&self, tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> TunnelStats {
         let listen = tunnel.listen.to_string();
         let blocked_reason = self.blocked_reason(tunnel, origin, config);
-        let status = self.statuses.get(&listen).filter(|_| blocked_reason.is_none());
+        let status = if blocked_reason.is_none() { self.statuses.get(&listen) } else { None };
         let status = status.filter(|status| status.peer == tunnel.peer && status.target == tunnel.target);
         TunnelStats {
             listen,

@@ -59,7 +59,8 @@ impl Watches {
     /// The first order of each watched source, and the reason if its watch is suspended.
     pub(crate) async fn suspensions(&self) -> BTreeMap<u64, Option<String>> {
         let table = self.table.lock().await;
-        let reason = |status: Watch| status.last_error.filter(|_| status.state == WatchState::Suspended);
+        let reason =
+            |status: Watch| if status.state == WatchState::Suspended { status.last_error } else { None };
         table
             .iter()
             .flatten()

@@ -51,7 +51,9 @@ impl EnforcedPath {
         self.lanes.difference(&lanes).for_each(|lane| self.maps.remove_lane(lane));
         lanes.difference(&self.lanes).for_each(|lane| self.maps.add_lane(lane, self.aggregate));
         self.lanes = lanes;
-        if let Some(previous) = self.source.filter(|_| self.source != source) {
+        if self.source != source
+            && let Some(previous) = self.source
+        {
             self.maps.remove_rates(previous);
         }
         self.source = source;

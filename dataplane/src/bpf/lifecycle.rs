@@ -161,7 +161,8 @@ impl Kernel {
     /// Adds the programs' counters to `stats`. About once a second, also publishes flows and program state.
     pub(crate) fn publish(&mut self, stats: &mut NodeStats, region: &NodeRegion, now_ns: u64) {
         let is_off = self.policy.is_off;
-        if let Some(programs) = self.programs.as_ref().filter(|_| !is_off)
+        if !is_off
+            && let Some(programs) = self.programs.as_ref()
             && let Err(error) = count(programs, stats)
         {
             tracing::warn!(%error, "cannot read the eBPF counters; unloading the programs");
@@ -176,7 +177,7 @@ impl Kernel {
         if is_off && self.programs.is_some() {
             self.unload_if_done();
         }
-        let mut programs = self.programs.as_mut().filter(|_| !is_off);
+        let mut programs = if is_off { None } else { self.programs.as_mut() };
         if let Some(programs) = &mut programs {
             programs.refresh();
         }

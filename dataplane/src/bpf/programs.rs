@@ -71,9 +71,12 @@ impl Programs {
             Ok(ebpf) => (ebpf, earlier.is_some()),
             Err(error) => {
                 // The verifier can reject pinned maps even if their sizes match.
-                let Some(pins) = earlier.filter(|_| matches!(error, Unavailable::Refused { .. })) else {
+                let Some(pins) = earlier else {
                     return Err(error);
                 };
+                if !matches!(error, Unavailable::Refused { .. }) {
+                    return Err(error);
+                }
                 tracing::warn!(%error, "cannot reuse the previous process's pins; removing them");
                 pins.remove();
                 (load_object(&options, None)?, false)
@@ -188,7 +191,7 @@ impl Programs {
         let eligible = if self.policy.is_off { BTreeMap::new() } else { host.eligible };
         let is_guarding = matches!(self.guard, Ok(true));
         let hooks = Hook::ALL.into_iter().filter(|hook| *hook != Hook::Guard || is_guarding);
-        let pins = self.pins.as_ref().ok().filter(|_| self.is_persistent);
+        let pins = if self.is_persistent { self.pins.as_ref().ok() } else { None };
         self.interfaces.reconcile(&mut self.ebpf, eligible, &hooks.collect::<Vec<_>>(), pins);
         if self.has_policy {
             self.interfaces.check_order(&mut self.ebpf);
@@ -313,7 +316,7 @@ impl Programs {
     }
 
     fn attach_socket(&mut self) {
-        let pins = self.pins.as_ref().ok().filter(|_| self.is_persistent);
+        let pins = if self.is_persistent { self.pins.as_ref().ok() } else { None };
         self.socket.set(&mut self.ebpf, self.policy.cgroup.as_deref(), pins);
     }
 
@@ -374,7 +377,7 @@ impl Programs {
             }
         }
         self.is_persistent = is_persistent;
-        let pins = Some(pins).filter(|_| is_persistent);
+        let pins = if is_persistent { Some(pins) } else { None };
         self.interfaces.set_pins(pins);
         self.socket.set_pins(pins);
     }

@@ -125,6 +125,10 @@ impl EventLoop {
         if let HandshakeError::StaleIncarnation(stale) = error {
             self.report_stale_incarnation(stale, remote);
         }
+        // A peer without an address is never dialled, so its own handshakes must count too.
+        if let HandshakeError::Outdated(peer) = error {
+            self.parts.sink.peer_outdated(peer, &error.to_string());
+        }
         let is_unauthorized =
             kind == FailureKind::Refused && !matches!(error, HandshakeError::StaleIncarnation(_));
         match origin {

@@ -54,7 +54,10 @@ pub(super) fn handshake_failed(dialled: Dialled<'_>, error: &HandshakeError) -> 
             "the peer `{name}` at {remote} does not know this node, or has revoked its invitation: accept a \
              new invitation from it, or run `dwcp peers add NAME ADDRESS {own}` there"
         ),
-        DialFailure::Version => format!("the peer `{name}` at {remote} speaks another protocol: {error}"),
+        DialFailure::Version => match error {
+            HandshakeError::Outdated(_) => error.to_string(),
+            other => format!("the peer `{name}` at {remote} speaks another protocol: {other}"),
+        },
         DialFailure::Cloned => match error {
             HandshakeError::StaleIncarnation(stale) => cloned(name, remote.ip(), stale.other),
             other => format!("no lane to the peer `{name}` at {remote}: {other}. {CLONE_HINT}"),
@@ -118,7 +121,7 @@ pub(crate) fn on_all_paths(name: &PeerName, reasons: &[String]) -> String {
     let prefix = format!("the peer `{name}` cannot be reached: ");
     let parts = reasons.iter().enumerate().map(|(index, reason)| {
         let reason = if index + 1 < reasons.len() { without_hint(reason) } else { reason };
-        reason.strip_prefix(&prefix).filter(|_| index > 0).unwrap_or(reason)
+        if index == 0 { reason } else { reason.strip_prefix(&prefix).unwrap_or(reason) }
     });
     parts.collect::<Vec<_>>().join("; ")
 }
@@ -168,7 +171,7 @@ pub(super) fn may_be_elsewhere(error: &HandshakeError) -> bool {
 fn kind(error: &HandshakeError) -> DialFailure {
     match error {
         HandshakeError::Identity { .. } => DialFailure::WrongIdentity,
-        HandshakeError::Version { .. } | HandshakeError::Unsupported(_) => DialFailure::Version,
+        HandshakeError::Version { .. } | HandshakeError::Outdated(_) => DialFailure::Version,
         HandshakeError::Refused { code, .. } if *code == REFUSE_VERSION => DialFailure::Version,
         HandshakeError::Refused { code, .. } if *code == REFUSE_CLONE => DialFailure::Cloned,
         HandshakeError::StaleIncarnation(stale) if stale.is_clone() => DialFailure::Cloned,

@@ -2,12 +2,13 @@
 use std::io;
 
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::wire::hello::VersionRange;
+use dwcp_abi::wire::hello::{OLDEST_PEER, VersionRange};
 use dwcp_sys::rdma::RdmaError;
 
 use super::incarnation::StaleIncarnation;
 use super::record_reader::RecordReadError;
 use crate::identity::Fingerprint;
+use crate::network::peer::PeerName;
 use crate::tls_record::RecordError;
 
 /// Why a handshake failed.
@@ -29,8 +30,8 @@ pub(super) enum HandshakeError {
     Protocol(&'static str),
     #[error("no version in common: this node speaks {ours}, the other end {theirs}")]
     Version { ours: VersionRange, theirs: VersionRange },
-    #[error("the other end's version does not support {0}: update it")]
-    Unsupported(&'static str),
+    #[error("the peer `{0}` runs a version of DWCP before {OLDEST_PEER}: upgrade `{0}`")]
+    Outdated(PeerName),
     #[error(transparent)]
     StaleIncarnation(#[from] StaleIncarnation),
     #[error("refused by the other end: {text}")]

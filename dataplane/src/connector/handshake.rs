@@ -25,8 +25,8 @@ use std::time::Instant;
 
 use dwcp_abi::wire::PathLabel;
 use dwcp_abi::wire::hello::{
-    FEATURE_RDMA, HANDSHAKE_MESSAGE_MAX, HandshakeMessage, Hello, REFUSE_CLONE, REFUSE_STALE_INCARNATION,
-    REFUSE_VERSION, Refuse, VersionRange, Welcome,
+    FEATURE_RDMA, HANDSHAKE_MESSAGE_MAX, HandshakeMessage, Hello, OLDEST_PEER, REFUSE_CLONE,
+    REFUSE_STALE_INCARNATION, REFUSE_VERSION, Refuse, VersionRange, Welcome, speaks_protocol,
 };
 use dwcp_sys::rdma::{Prepared, QueuePair};
 use dwcp_uplinks::Endpoints;
@@ -382,6 +382,9 @@ impl Handshake {
         match (&self.state, greeting) {
             (State::Accepting, HandshakeMessage::Hello(hello)) => self.handle_hello(hello, known),
             (State::AwaitingWelcome { token, purpose }, HandshakeMessage::Welcome(welcome)) => {
+                if !speaks_protocol(welcome.features) {
+                    return Err(HandshakeError::Outdated(self.peer(known.peer_config)?.name.clone()));
+                }
                 let agreement = self.accept_welcome(welcome, *token, *purpose)?;
                 known.check_incarnation(presented(&self.verifier), agreement.instance)?;
                 self.agree_as_dialler(agreement)
@@ -447,6 +450,12 @@ impl Handshake {
             );
             return self.refuse(REFUSE_VERSION, &text, HandshakeError::Version { ours, theirs });
         };
+        if !speaks_protocol(hello.features) {
+            let name = &peer.name;
+            let text =
+                format!("it needs DWCP {OLDEST_PEER} or later at both ends: upgrade this node, `{name}`");
+            return self.refuse(REFUSE_VERSION, &text, HandshakeError::Outdated(name.clone()));
+        }
         if let Err(stale) = known.check_incarnation(Some(peer.fingerprint), hello.instance) {
             let text = format!("another process uses this node's identity, from {}", stale.other);
             let code = if stale.is_clone() { REFUSE_CLONE } else { REFUSE_STALE_INCARNATION };
@@ -506,11 +515,7 @@ impl Handshake {
         purpose: Purpose,
     ) -> Result<Negotiated, HandshakeError> {
         if Purpose::of(welcome.features & self.params.features) != purpose {
-            return Err(HandshakeError::Unsupported(match purpose {
-                Purpose::Swarm => "orders",
-                Purpose::Signalling => "relays",
-                Purpose::Jobs | Purpose::Tunnels | Purpose::Stripes => "tunnels",
-            }));
+            return Err(HandshakeError::Protocol("the peer chose another kind of lane"));
         }
         let ours = self.params.versions;
         let chosen = VersionRange { min: welcome.version, max: welcome.version };

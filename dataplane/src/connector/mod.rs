@@ -47,13 +47,8 @@ use crossbeam_channel::{Sender, TrySendError, bounded};
 use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::PathLabel;
 use dwcp_abi::wire::hello::{
-    FEATURE_ARCHIVES, FEATURE_CAUSES, FEATURE_COMPARE, FEATURE_DEFERRAL, FEATURE_DICTIONARIES,
-    FEATURE_EARLY_REPORT, FEATURE_HISTORY, FEATURE_LIST_DIGESTS, FEATURE_LISTED_SOURCES, FEATURE_LONG_LISTS,
-    FEATURE_OFFERS, FEATURE_PASSES, FEATURE_PATCHES, FEATURE_PINS, FEATURE_REPEATS, FEATURE_REUSE,
-    FEATURE_SAFEGUARDS, FEATURE_SCHEDULE, FEATURE_SIGNALLING, FEATURE_SPARSE, FEATURE_SPECULATION,
-    FEATURE_STREAM_RESUME, FEATURE_STRIPE_LANE, FEATURE_STRIPING, FEATURE_SWARM, FEATURE_SYNC,
-    FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4, FEATURE_SYNC_5, FEATURE_TUNNEL, FEATURE_URGENT,
-    FEATURE_WATCH, VERSIONS, VersionRange,
+    FEATURE_CHANGING_FILES, FEATURE_LONG_LISTS, FEATURE_SIGNALLING, FEATURE_STRIPE_LANE, FEATURE_SWARM,
+    FEATURE_TUNNEL, PROTOCOL_FEATURES, VERSIONS, VersionRange,
 };
 use dwcp_engine::paths::Route;
 use dwcp_engine::{PathId, PeerId};
@@ -174,7 +169,7 @@ pub enum Direction {
     Accepted,
 }
 
-/// What a lane carries. The dialler signals it with a feature bit that both sides must support.
+/// What a lane carries. The dialler signals it with feature bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// Frames of jobs, for a worker.
@@ -198,7 +193,7 @@ impl Purpose {
     const fn features(self) -> u64 {
         match self {
             Self::Jobs => 0,
-            Self::Tunnels => FEATURE_TUNNEL | FEATURE_HISTORY | FEATURE_STRIPING,
+            Self::Tunnels => FEATURE_TUNNEL,
             Self::Stripes => Self::Tunnels.features() | FEATURE_STRIPE_LANE,
             Self::Swarm => FEATURE_SWARM,
             Self::Signalling => FEATURE_SIGNALLING,
@@ -273,7 +268,7 @@ pub enum DialFailure {
     WrongIdentity,
     /// The peer does not accept this node's identity.
     NotAccepted,
-    /// No protocol version in common.
+    /// The peer speaks another protocol, so one of the two nodes needs an upgrade.
     Version,
     /// Another process uses this node's identity, or the peer's.
     Cloned,
@@ -354,6 +349,8 @@ pub trait LaneSink: Send {
     }
     /// Two processes use a peer's identity. `text` gives their addresses and the fix.
     fn peer_cloned(&mut self, _peer: &PeerName, _text: &str) {}
+    /// A handshake in either direction has failed because of the peer's version. `text` names the node to upgrade.
+    fn peer_outdated(&mut self, _peer: &PeerName, _text: &str) {}
     /// A peer has not responded, as `text` explains, at an address that accepts connections.
     fn dial_unanswered(&mut self, _path: PathId, _text: &str) {}
     /// A pending dial has received a packet from the peer.
@@ -427,33 +424,7 @@ impl ConnectorConfig {
             pairing_socket: None,
             instance,
             versions: VERSIONS,
-            features: FEATURE_OFFERS
-                | FEATURE_URGENT
-                | FEATURE_SCHEDULE
-                | FEATURE_SPARSE
-                | FEATURE_COMPARE
-                | FEATURE_EARLY_REPORT
-                | FEATURE_DICTIONARIES
-                | FEATURE_SPECULATION
-                | FEATURE_DEFERRAL
-                | FEATURE_PATCHES
-                | FEATURE_STREAM_RESUME
-                | FEATURE_REPEATS
-                | FEATURE_SAFEGUARDS
-                | FEATURE_SYNC
-                | FEATURE_LIST_DIGESTS
-                | FEATURE_SYNC_5
-                | FEATURE_LISTED_SOURCES
-                | FEATURE_LONG_LISTS
-                | FEATURE_SYNC_2
-                | FEATURE_SYNC_3
-                | FEATURE_PASSES
-                | FEATURE_SYNC_4
-                | FEATURE_REUSE
-                | FEATURE_CAUSES
-                | FEATURE_WATCH
-                | FEATURE_PINS
-                | FEATURE_ARCHIVES,
+            features: PROTOCOL_FEATURES | FEATURE_LONG_LISTS | FEATURE_CHANGING_FILES,
             chunk_length_max,
             limits,
             rdma: Arc::default(),

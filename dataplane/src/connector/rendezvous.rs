@@ -92,8 +92,10 @@ impl EventLoop {
             config.routing.members.iter().filter(|roles| roles.is_rendezvous || roles.is_relay);
         let entries =
             intermediaries.filter_map(|roles| config.by_fingerprint(&Fingerprint(roles.fingerprint)));
-        let kept = entries.filter(|_| dials_out);
-        self.signalling.kept = kept.map(|entry| entry.name.clone()).collect();
+        self.signalling.kept.clear();
+        if dials_out {
+            self.signalling.kept.extend(entries.map(|entry| entry.name.clone()));
+        }
         self.signalling.labels.retain(|(name, _), _| config.by_name(name).is_some());
         for member in self.signalling.kept.clone() {
             self.dial_signalling(&member);

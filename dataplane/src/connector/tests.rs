@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, unbounded};
 use dwcp_abi::wire::hello::{
-    HANDSHAKE_MESSAGE_MAX, HandshakeMessage, Hello, REFUSE_CLONE, REFUSE_STALE_INCARNATION, REFUSE_VERSION,
-    Refuse, Welcome,
+    HANDSHAKE_MESSAGE_MAX, HandshakeMessage, Hello, PROTOCOL_FEATURES, REFUSE_CLONE,
+    REFUSE_STALE_INCARNATION, REFUSE_VERSION, Refuse, Welcome,
 };
 use nix::sys::socket::{AddressFamily, SockFlag, SockType};
 use rustls::Connection;
@@ -137,7 +137,7 @@ impl Client {
 fn hello() -> Hello {
     Hello {
         versions: VERSIONS,
-        features: 0,
+        features: PROTOCOL_FEATURES,
         instance: 2,
         token: 3,
         plaintext: false,
@@ -147,7 +147,14 @@ fn hello() -> Hello {
 }
 
 fn welcome() -> Welcome {
-    Welcome { version: 1, features: 0, instance: 2, plaintext: false, chunk_length_max: 4096, path: None }
+    Welcome {
+        version: 1,
+        features: PROTOCOL_FEATURES,
+        instance: 2,
+        plaintext: false,
+        chunk_length_max: 4096,
+        path: None,
+    }
 }
 
 fn framed(greeting: &HandshakeMessage<'_>) -> Vec<u8> {
@@ -212,7 +219,10 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
         config.rdma = Arc::clone(&rdma);
     });
     let mut client = node.dialled_by(&Tls::new(&known));
-    client.send(&framed(&HandshakeMessage::Hello(Hello { features: FEATURE_RDMA, ..hello() })));
+    client.send(&framed(&HandshakeMessage::Hello(Hello {
+        features: PROTOCOL_FEATURES | FEATURE_RDMA,
+        ..hello()
+    })));
     assert!(matches!(
         HandshakeMessage::decode_framed(&client.receive(1)),
         Ok(Some((HandshakeMessage::Welcome(_), _)))
@@ -239,20 +249,23 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
     assert!(rdma.is_retry_due(&peer, much_later), "RDMA is retried after a pause");
 }
 
-/// Version 0.1.0 sends baseline queries only if the welcome repeats its `FEATURE_SEEK`.
 #[test]
-fn a_tunnel_lane_is_accepted_without_the_offered_baseline_queries() {
-    use dwcp_abi::wire::hello::{FEATURE_HISTORY, FEATURE_SEEK, FEATURE_TUNNEL};
+fn a_dialler_that_lacks_any_bit_of_the_protocol_is_told_to_upgrade() {
     let known = Identity::generate().expect("identity");
     let node = Node::with_peer(&known, "");
-    let mut client = node.dialled_by(&Tls::new(&known));
-    let common = FEATURE_TUNNEL | FEATURE_HISTORY;
-    client.send(&framed(&HandshakeMessage::Hello(Hello { features: common | FEATURE_SEEK, ..hello() })));
-    assert!(matches!(
-        HandshakeMessage::decode_framed(&client.receive(1)),
-        Ok(Some((HandshakeMessage::Welcome(welcome), _))) if welcome.features == common
-    ));
-    assert!(matches!(node.events.recv_timeout(TIMEOUT), Ok(Event::Lane(lane)) if lane.features == common));
+    for bit in [3, 61] {
+        let mut client = node.dialled_by(&Tls::new(&known));
+        let features = PROTOCOL_FEATURES & !(1 << bit);
+        client.send(&framed(&HandshakeMessage::Hello(Hello { features, ..hello() })));
+        let received = client.receive(1);
+        let Ok(Some((HandshakeMessage::Refuse(refuse), _))) = HandshakeMessage::decode_framed(&received)
+        else {
+            panic!("{received:?}")
+        };
+        assert!(refuse.code == REFUSE_VERSION && refuse.text.ends_with(b"upgrade this node, `peer`"));
+    }
+    node.until(|stats| stats.refused == 2);
+    assert!(node.events.is_empty());
 }
 
 #[test]

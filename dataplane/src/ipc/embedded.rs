@@ -39,8 +39,6 @@ pub struct EmbeddedSettings {
     pub temporary: Temporary,
     /// Without a listener, the peer cannot dial this node.
     pub listener: Option<TcpListener>,
-    /// Whether to start the tunnel thread, which answers pings. A node with tunnels starts it in any case.
-    pub answers_pings: bool,
     /// How many workers, buffers and lanes there are.
     pub scale: Scale,
 }
@@ -62,7 +60,7 @@ impl Embedded {
     /// # Errors
     /// Fails if any component cannot be started.
     pub fn start(settings: EmbeddedSettings, identity: &Identity, state: &Path) -> Result<Self, ServeError> {
-        let EmbeddedSettings { temporary, listener, answers_pings, scale } = settings;
+        let EmbeddedSettings { temporary, listener, scale } = settings;
         let mut connector = ConnectorConfig::new(Vec::new(), instance(), CHUNK_BYTES);
         if let Some(listener) = listener {
             connector.listen.push(connector.listeners.adopt(listener)?);
@@ -71,7 +69,7 @@ impl Embedded {
         let streams = Arc::new(Streams::new(state));
         let (mut running, inboxes) =
             Running::start_workers(scale.settings(connector), identity, state, &streams)?;
-        if answers_pings || !temporary.forwarded_sockets.is_empty() || !temporary.served_sockets.is_empty() {
+        if !temporary.forwarded_sockets.is_empty() || !temporary.served_sockets.is_empty() {
             running.start_tunnels(inboxes.tunnels)?;
         }
         Ok(Self { running, temporary: Arc::new(temporary), parameters })

@@ -139,7 +139,7 @@ impl PathDriver {
                 self.tunnels.post(TunnelMessage::PathsChanged);
                 (0..self.node.worker_count()).for_each(|worker| self.node.post(worker, Inbox::PathsChanged));
             }
-            PathOutput::NoLane { peer: id, usage, texts, is_reachable, is_repeated } => {
+            PathOutput::NoLane { peer: id, usage, texts, is_repeated } => {
                 let peer = self.node.peer_name(id);
                 let reason = self.reason(&peer, &texts);
                 // Dials are retried indefinitely, so warn only once until the peer is back.
@@ -150,7 +150,7 @@ impl PathDriver {
                 }
                 match usage {
                     Usage::Jobs => self.fail_jobs(&peer, &reason.into()),
-                    Usage::Tunnels => self.tunnels.post(TunnelMessage::NoLane { peer, reason, is_reachable }),
+                    Usage::Tunnels => self.tunnels.post(TunnelMessage::NoLane { peer, reason }),
                     Usage::Link(link) => self.fail_link(id, link, reason),
                     // Bulk connections continue on the lanes that exist.
                     Usage::Stripes | Usage::Signalling | Usage::Probe => {}
@@ -297,7 +297,6 @@ impl LaneSink for PathDriver {
             return;
         };
         let fault = match failure {
-            DialFailure::Version => PathFault::None,
             DialFailure::WrongIdentity => PathFault::WrongNode,
             DialFailure::NoUplink => PathFault::NoUplink,
             DialFailure::NoRoute => PathFault::NoRoute,
@@ -306,6 +305,7 @@ impl LaneSink for PathDriver {
             | DialFailure::Unreachable
             | DialFailure::TimedOut
             | DialFailure::NotAccepted
+            | DialFailure::Version
             | DialFailure::Cloned
             | DialFailure::Broken
             | DialFailure::Busy => PathFault::Unreachable,
@@ -339,13 +339,17 @@ impl LaneSink for PathDriver {
         self.tunnels.post(TunnelMessage::CloseRelayed(member.clone()));
     }
 
+    fn peer_outdated(&mut self, peer: &PeerName, text: &str) {
+        self.node.post(0, Inbox::PeerOutdated { peer: peer.clone(), text: text.to_owned() });
+    }
+
     fn peer_cloned(&mut self, peer: &PeerName, text: &str) {
         // One worker is enough to notify control.
         self.node.post(0, Inbox::DialFailed { peer: peer.clone(), text: text.into() });
     }
 }
 
-/// The purpose and the token in the handshake. A probe is a stripe lane, because every release lets one close quietly.
+/// The purpose and the token in the handshake. A probe is a stripe lane, because such a lane may close quietly.
 const fn on_wire(usage: Usage) -> (Purpose, u64) {
     match usage {
         Usage::Jobs => (Purpose::Jobs, 0),

@@ -80,7 +80,7 @@ impl BackupRequest<'_> {
 
     /// Whether a temporary node's peer asks for a canonical path outside those that it may write.
     fn is_unnamed(&self, config: &RuntimeConfig, path: &Path) -> bool {
-        let temporary = config.temporary.as_ref().filter(|_| self.job.owner == Owner::Remote);
+        let temporary = if self.job.owner == Owner::Remote { config.temporary.as_ref() } else { None };
         let covers = |named: &Vec<u8>| {
             JobRoot::local(named, Role::Destination).canonical().is_ok_and(|named| path.starts_with(named))
         };

@@ -104,7 +104,8 @@ impl End<'_> {
         let name = node.peer_name(job.peer);
         let is_service = node.config().temporary.is_none();
         // A temporary node has a new identity in every run, and ssh has checked its host.
-        let fingerprint = node.identity(job.peer).filter(|_| is_service && job.owner == Owner::Local);
+        let fingerprint =
+            if is_service && job.owner == Owner::Local { node.identity(job.peer) } else { None };
         let peer = fingerprint.map(|fingerprint| (String::from_utf8_lossy(&name.0), fingerprint.to_string()));
         let run = Run {
             owner: (is_service && job.owner == Owner::Remote).then_some(&name.0[..]),

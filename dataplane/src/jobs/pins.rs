@@ -134,7 +134,7 @@ impl SourcePins {
     ) -> Result<Self, Refusal> {
         let tree = attempt.tree;
         // A peer must not be able to name the pins of this node's watches.
-        let watch = watch.filter(|_| attempt.job.owner == Owner::Local);
+        let watch = if attempt.job.owner == Owner::Local { watch } else { None };
         let load = |watch: WatchJob| WatchedSources::load(node.streams.state(), watch.key, attempt.deletes());
         let watched = watch.map(load).transpose()?.flatten();
         if let Some(watched) = &watched {

@@ -231,8 +231,8 @@ impl StreamReceiver {
     fn handle(&mut self, command: ReceiveCommand) {
         match command {
             ReceiveCommand::Unpack { worker, task, attempt, pack } => {
-                let pack = Some(pack).filter(|_| attempt == self.attempt);
-                let reply = pack.map_or_else(|| nothing_unpacked(task), |pack| self.unpack(task, pack));
+                let reply =
+                    if attempt == self.attempt { self.unpack(task, pack) } else { nothing_unpacked(task) };
                 self.reply(worker, reply);
             }
             ReceiveCommand::Commit { object, digest, verify } => {
@@ -332,7 +332,7 @@ impl StreamReceiver {
             Arc::clone(&self.file)
         } else {
             // The previous attempt may have renamed the file and been killed before it reported success.
-            let end = self.parts.end.filter(|_| self.may_read_replaced);
+            let end = if self.may_read_replaced { self.parts.end } else { None };
             let Some(placed) = end.and_then(|end| joined.placed(&end)) else {
                 return Err(self.lost(ErrorCode::NotFound, "the partial file is missing"));
             };
@@ -376,7 +376,10 @@ impl StreamReceiver {
 
     fn verify(&self, object: u64, digest: Hash, verify: bool) -> Result<(), String> {
         let part = StreamPart::new(object).and_then(|part| Some((part, self.parts.open.get(&part)?)));
-        let Some((part, size)) = part.filter(|_| verify) else { return Ok(()) };
+        if !verify {
+            return Ok(());
+        }
+        let Some((part, size)) = part else { return Ok(()) };
         let mut bytes = vec![0; *size as usize];
         match read_at(&self.file, &mut bytes, part.start()) {
             Ok(()) if *blake3::hash(&bytes).as_bytes() == digest => Ok(()),

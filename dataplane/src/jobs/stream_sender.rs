@@ -181,9 +181,7 @@ impl StreamSender {
         self.signature = SignatureState::Unknown;
         self.is_pack_requested = false;
         self.is_resuming = true;
-        let can_resume = self.checkpoint.bytes == 0 || self.node.resumes_streams(self.job.peer);
-        let result = if can_resume { Ok(()) } else { Err(Refusal::new(ErrorCode::Io, CANNOT_RESUME)) };
-        self.reply(TreeReply::ScannerOpened { job: self.job, result });
+        self.reply(TreeReply::ScannerOpened { job: self.job, result: Ok(()) });
     }
 
     fn run(&mut self, commands: &Receiver<ScanCommand>) {
@@ -469,9 +467,6 @@ const LOST: &str = "its reader thread crashed (see the dataplane's log)";
 const NAME: &[u8] = b"stream";
 /// The file ID of the checkpoint entry, which has no data to read. No file has this ID.
 const NO_FILE: FileId = FileId(0);
-/// The error for a peer that cannot resume a stream.
-const CANNOT_RESUME: &str = "the peer's version cannot resume an interrupted stream, and a stream can be read only once: start it again from \
- its beginning";
 /// Parts in flight: 128 MiB, the bandwidth-delay product of 10 Gbit/s at an RTT of 100 ms.
 const PARTS_OPEN_MAX: usize = 32;
 /// Parts in the spool: those in flight, and as many again that wait for the receiver's flush.

@@ -100,7 +100,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
                 }
                 Err(refusal) => (None, false, None, None, None, None, Err(refusal)),
             };
-        let comparisons = Comparisons::new(&shared, job.peer);
+        let comparisons = Comparisons::default();
         let mut thread = Store {
             current_file: shared.current_files.track(job, attempt),
             node: shared,
@@ -247,7 +247,8 @@ impl Store {
             self.advance_reads();
             self.compare_next();
             let has_reads = !self.readings.is_empty() || !self.comparisons.is_empty();
-            if let Some(delay) = self.unflushed.delay().filter(|_| !has_reads)
+            if !has_reads
+                && let Some(delay) = self.unflushed.delay()
                 && let Ok(command) = commands.recv_timeout(delay)
             {
                 return Some(command);
@@ -302,7 +303,9 @@ impl Store {
                 PackBytes::Received { verified, .. } => receiver.stage_shared(number, &pack, verified),
                 PackBytes::Handed(_) => receiver.stage_scattered(number, &pack),
             };
-            if let Some(tracker) = self.current_file.as_mut().filter(|_| staged.is_ok()) {
+            if staged.is_ok()
+                && let Some(tracker) = self.current_file.as_mut()
+            {
                 pack.show_files(tracker);
             }
             self.watch_pin.iter_mut().for_each(WatchPin::pin_if_created);

@@ -11,7 +11,6 @@ use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::hello::{FEATURE_REUSE, FEATURE_SYNC_2};
 use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ErrorCode, ObjectEnd, Signature, SyncFlag, TreeOptions};
 use dwcp_compression::{id_of_digest, parts_of};
 use dwcp_engine::{FileId, FoundObject, Hash, JobKey, Offers, Owner};
@@ -28,9 +27,7 @@ use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use crate::sync_node::Temporary;
 use copies::Copies;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
-use dwcp_fstree::{
-    Content, DigestKind, Filled, Limits, Request, ScanPlan, ScanPolicies, Scanner, SparseDigests,
-};
+use dwcp_fstree::{Content, DigestKind, Filled, Limits, Request, ScanPlan, ScanPolicies, Scanner};
 use objects::{Check, Inspected, SourceFile};
 use prefetch::Prefetcher;
 
@@ -100,7 +97,8 @@ fn open(
     let roots = Vec::from_iter(sources.iter().enumerate().map(|(index, source)| source_root(index, source)));
     let mut limits = Limits::default();
     limits.objects_per_pack_max = descriptors_within(limits.objects_per_pack_max, open_files(node));
-    let mut scanner = Scanner::new(sources, plan, limits).inventing(exports).spilling_to(state);
+    let mut scanner =
+        Scanner::new(sources, plan, limits).for_transfer().inventing(exports).spilling_to(state);
     pins.verify(&mut scanner)?;
     let is_watch = scan.sync.watch.is_some();
     let is_confirmed = is_watch && pins.is_confirmed(&memory(node));
@@ -244,12 +242,10 @@ impl Scan {
     fn handle(&mut self, command: ScanCommand) {
         match command {
             ScanCommand::Fill { compare } => {
-                let peer = self.node.identity(self.job.peer).filter(|_| compare);
+                let peer = if compare { self.node.identity(self.job.peer) } else { None };
                 self.scanner.compare_with(peer.and_then(|peer| self.node.sender_cache.sent_to(peer)));
                 self.scanner.set_fast_path(!compare);
-                self.copies.is_enabled = compare
-                    && self.policies.content.uses_deltas
-                    && !self.node.lacks(self.job.peer, FEATURE_REUSE);
+                self.copies.is_enabled = compare && self.policies.content.uses_deltas;
                 self.is_pack_requested = true;
             }
             ScanCommand::OnOfferReply { offer_id, missing } => {
@@ -287,20 +283,7 @@ impl Scan {
     }
 
     fn fill(&mut self) {
-        self.scanner.may_offer(self.node.answers_offers(self.job.peer));
-        // The first pack may precede the handshake. An older receiver ignores the record of such a link.
-        self.scanner.may_link_nodes(!self.node.lacks(self.job.peer, FEATURE_SYNC_2));
-        self.scanner.may_send_implied_root(self.node.takes_implied_root(self.job.peer));
-        self.scanner.may_offer_copies(self.copies.is_enabled && self.node.reuses_files(self.job.peer));
-        if self.node.has_passes(self.job.peer) {
-            self.scanner.rely_on_passes();
-        }
-        let is_supported = self.node.accepts_sparse_digests(self.job.peer);
-        self.scanner.set_sparse_digests(if is_supported {
-            SparseDigests::Supported
-        } else {
-            SparseDigests::Offered
-        });
+        self.scanner.may_offer_copies(self.copies.is_enabled);
         let (pack, filled) = self.scanner.next_pack(CHUNK_BYTES as usize);
         // After a read error of the list, the pack may lack names that the receiver would then delete.
         let is_complete = self.scanner.check_list();
@@ -359,8 +342,9 @@ impl Scan {
         let may_reread = found.reread.is_some();
         let source_file = SourceFile { content: Arc::clone(&file), baseline: None, reread: found.reread };
         self.sources.insert(found.object, source_file);
-        let may_share = self.policies.content.may_share_blocks;
-        if let Some(sources) = self.node.config().local_sources().filter(|_| may_share) {
+        if self.policies.content.may_share_blocks
+            && let Some(sources) = self.node.config().local_sources()
+        {
             sources.lend(found.object, &file);
         }
         if !found.parts.is_empty() {
@@ -370,15 +354,8 @@ impl Scan {
             self.sparse.insert(found.object);
         }
         let id = self.node.files.insert_opened(source, &[], None);
-        // Before the first handshake the peer's features are unknown, so only files without a baseline are sent
-        // speculatively.
-        let may_take = |expected: &BaselineRef| {
-            if expected.length == 0 {
-                found.size < BLIND_SPECULATION_BYTES_MAX
-            } else {
-                self.node.accepts_speculative_chunks(self.job.peer)
-            }
-        };
+        let may_take =
+            |expected: &BaselineRef| expected.length > 0 || found.size < BLIND_SPECULATION_BYTES_MAX;
         let mut expected_baseline =
             found.old_version.filter(|expected| self.policies.content.is_speculative && may_take(expected));
         let mut whole = false;
@@ -435,7 +412,9 @@ impl Scan {
                 return self.copies.unmatched.push(object);
             }
             // An original is another file of this job, and no earlier version.
-            if let Some(source) = self.sources.get_mut(&object).filter(|_| baseline.original().is_none()) {
+            if baseline.original().is_none()
+                && let Some(source) = self.sources.get_mut(&object)
+            {
                 source.baseline = Some(baseline.content);
             }
             if let Some(against) = self.node.sender_cache.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
@@ -509,7 +488,10 @@ impl Scan {
             return;
         }
         let is_content_id = *digest != ObjectEnd::CHANGED && self.digest_kind == DigestKind::Blake3;
-        let Some(source) = self.sources.get(&object).filter(|_| is_content_id) else { return };
+        if !is_content_id {
+            return;
+        }
+        let Some(source) = self.sources.get(&object) else { return };
         let Some(peer) = self.node.identity(self.job.peer) else { return };
         let content = id_of_digest(digest);
         let file = &source.content;

@@ -117,7 +117,9 @@ impl WatchPin {
         let Ok(table) = MountTable::read() else { return };
         let created = Pin::take(&self.root, &table).filter(|pin| pin.is_of_directory(&self.root));
         // The file system may have been unmounted since the job began.
-        if let Some(created) = created.filter(|_| ancestor.verify(&self.root, &table).is_ok()) {
+        if let Some(created) = created
+            && ancestor.verify(&self.root, &table).is_ok()
+        {
             self.store(&created);
             self.found = Some(created);
         }

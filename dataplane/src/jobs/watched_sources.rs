@@ -19,7 +19,7 @@ pub(crate) struct WatchedSources {
 }
 
 impl WatchedSources {
-    /// Returns `None` if the node has no pins for this key. A command up to 0.5.0 supplies none.
+    /// Returns `None` if the node has no pins for this key, because the request has supplied none.
     pub(crate) fn load(state: &Path, key: u64, deletes: bool) -> Result<Option<Self>, Refusal> {
         let pins = JobFiles::of_watched_sources(state, key).load().map_err(unverifiable)?;
         Ok(pins.map(|pins| Self { pins, deletes }))

@@ -65,7 +65,7 @@ impl SharedPaths {
         let result = act(&mut table, self.start.elapsed().as_nanos() as Time);
         let has_output = table.has_output();
         drop(table);
-        if let Some(wake) = self.driver.get().filter(|_| has_output) {
+        if has_output && let Some(wake) = self.driver.get() {
             // This fails only if the counter is full, and then the thread wakes up anyway.
             let _ = wake.write(1);
         }

@@ -61,7 +61,10 @@ impl ReceiveTrees {
             return running.commands.send(command).map_or(PackAdmission::NoJob, |()| PackAdmission::Yes);
         }
         let is_over = || self.over.lock().unwrap_or_else(PoisonError::into_inner).contains(&job);
-        let Some(now) = early.filter(|_| !is_over()) else { return PackAdmission::NoJob };
+        if is_over() {
+            return PackAdmission::NoJob;
+        }
+        let Some(now) = early else { return PackAdmission::NoJob };
         let mut waiting = self.early.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.len() >= EARLY_MAX {
             return PackAdmission::QueueFull;

@@ -41,8 +41,6 @@ pub enum TunnelMessage {
         peer: PeerName,
         /// The cause and the fix.
         reason: String,
-        /// The peer has answered, but does not support tunnels.
-        is_reachable: bool,
     },
     /// A path has failed or was removed.
     PathsChanged,

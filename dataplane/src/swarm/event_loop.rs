@@ -262,7 +262,9 @@ impl EventLoop {
                 Some(join) => self.assign(join, waiting.lane),
                 None => Some(waiting.lane),
             };
-            if let Some(lane) = lane.filter(|_| self.cx.now < waiting.since + ASSIGN_TIMEOUT) {
+            if self.cx.now < waiting.since + ASSIGN_TIMEOUT
+                && let Some(lane) = lane
+            {
                 self.unassigned.push(Unassigned { lane, ..waiting });
             }
         }

@@ -177,7 +177,7 @@ impl Spec {
         let pinned =
             PinnedSource::open(&directory, &tree, &self.remote_path, &self.versions).map_err(failed)?;
         // The scan before a release keeps no listing, so a recent one could be older than the release.
-        let pin = pinned.pin().filter(|_| !self.versions.is_archived);
+        let pin = if self.versions.is_archived { None } else { pinned.pin() };
         let listing = pin.and_then(|pin| self.recent_scan.take(&self.location, &tree, pin));
         let spec = OriginSpec { order: self.order, identity, directory, tree, deltas };
         let archive = self.versions.state_directory.join("release-manifests");

@@ -72,13 +72,7 @@ impl Compressor {
     }
 
     /// Compresses the frame at the start of `bytes` in place if that makes it smaller, and returns its length.
-    /// `context` is the lane's, if the peer supports one.
-    pub(super) fn encode(
-        &mut self,
-        bytes: &mut [u8],
-        length: usize,
-        context: Option<&mut LaneContext>,
-    ) -> usize {
+    pub(super) fn encode(&mut self, bytes: &mut [u8], length: usize, context: &mut LaneContext) -> usize {
         let Some(choice) = self.choice else { return length };
         let Some(frame) = TunnelFrame::decode_front(&bytes[..length]).ok().flatten() else { return length };
         let TunnelHeader { kind, flags, connection, offset, .. } = frame.header;
@@ -86,13 +80,11 @@ impl Compressor {
         if kind != TunnelKind::Data {
             return length;
         }
-        let history = context.as_ref().map_or(&[][..], |context| context.sent.of(key));
+        let history = context.sent.of(key);
         let Some(encoded) = self.encode_with_history(key, history, frame.payload, choice) else {
             return length;
         };
-        if let Some(context) = context {
-            context.sent.append(key, frame.payload);
-        }
+        context.sent.append(key, frame.payload);
         let block = &self.coded[..encoded.length];
         bytes[TUNNEL_HEADER_BYTES..][..block.len()].copy_from_slice(block);
         // The block is shorter than the payload that it replaces, so it fits.
@@ -133,11 +125,11 @@ impl Compressor {
         encoded
     }
 
-    /// Decompresses a frame. `context` is as for [`Self::encode`].
+    /// Decompresses a frame.
     pub(super) fn decode<'a>(
         &'a mut self,
         frame: &TunnelFrame<'a>,
-        context: Option<&mut LaneContext>,
+        context: &mut LaneContext,
     ) -> Result<TunnelFrame<'a>, DecompressError> {
         if frame.header.flags & TUNNEL_FLAG_COMPRESSED == 0 {
             return Ok(*frame);
@@ -146,13 +138,10 @@ impl Compressor {
         // The decoder validates the length against its limits.
         let BlockHeader { plain_length, codec, .. } = BlockHeader::from_bytes(head)?;
         let key = (frame.header.flags & TUNNEL_FLAG_OPENER, frame.header.connection);
-        let referenced = context.as_ref().filter(|_| codec == BlockCodec::Reference);
-        let history = referenced.map(|context| MemoryBaseline::new(context.received.of(key)));
+        let history = (codec == BlockCodec::Reference).then(|| MemoryBaseline::new(context.received.of(key)));
         let known = SingleBaseline(history.as_ref().map(|history| history as &dyn Baseline), None);
         let count = self.decoder.decode_with(frame.payload, plain_length, &known, &mut self.plain)?;
-        if let Some(context) = context {
-            context.received.append(key, &self.plain[..count]);
-        }
+        context.received.append(key, &self.plain[..count]);
         let flags = frame.header.flags & !TUNNEL_FLAG_COMPRESSED;
         // The decoder's limits keep the length within a `u16`.
         let header = TunnelHeader { flags, length: count as u16, ..frame.header };
@@ -200,22 +189,30 @@ mod tests {
             let mut compressor = compressor(codec);
             let mut bytes = frame(&text);
             let plain_length = bytes.len();
-            let length = compressor.encode(&mut bytes, plain_length, None);
+            let length = compressor.encode(&mut bytes, plain_length, &mut LaneContext::default());
             assert!(length < plain_length / 2, "{length} of {plain_length}");
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-            let decoded = compressor.decode(&coded, None).unwrap();
+            let decoded = compressor.decode(&coded, &mut LaneContext::default()).unwrap();
             assert_eq!((decoded.payload, decoded.header.offset), (&text[..], 99));
             assert_eq!((decoded.header.flags, usize::from(decoded.header.length)), (1, text.len()));
             let mut bytes = frame(&random);
             let length = bytes.len();
-            assert_eq!(compressor.encode(&mut bytes, length, None), length);
+            assert_eq!(compressor.encode(&mut bytes, length, &mut LaneContext::default()), length);
             let mut bytes = frame(&text[..100]);
             let length = bytes.len();
-            assert_eq!(compressor.encode(&mut bytes, length, None), length, "too small");
+            assert_eq!(
+                compressor.encode(&mut bytes, length, &mut LaneContext::default()),
+                length,
+                "too small"
+            );
         }
         let mut bytes = frame(&text);
         let length = bytes.len();
-        assert_eq!(compressor(0).encode(&mut bytes, length, None), length, "not configured");
+        assert_eq!(
+            compressor(0).encode(&mut bytes, length, &mut LaneContext::default()),
+            length,
+            "not configured"
+        );
     }
 
     #[test]
@@ -230,7 +227,7 @@ mod tests {
             tried += u32::from(skip == 0);
             let mut bytes = frame(&random);
             let length = bytes.len();
-            compressor.encode(&mut bytes, length, None);
+            compressor.encode(&mut bytes, length, &mut LaneContext::default());
         }
         assert!((7..30).contains(&tried), "{tried}");
     }
@@ -241,7 +238,7 @@ mod tests {
         let mut sender = compressor(1);
         let mut bytes = frame(&text);
         let length = bytes.len();
-        let length = sender.encode(&mut bytes, length, None);
+        let length = sender.encode(&mut bytes, length, &mut LaneContext::default());
         for at in TUNNEL_HEADER_BYTES..length {
             let mut damaged = bytes[..length].to_vec();
             damaged[at] ^= 0x41;
@@ -249,7 +246,7 @@ mod tests {
             write_tunnel_header(TunnelKind::Data, 1 | TUNNEL_FLAG_COMPRESSED, 7, 99, count, &mut damaged)
                 .unwrap();
             let frame = TunnelFrame::decode_front(&damaged).unwrap().unwrap();
-            assert!(sender.decode(&frame, None).is_err(), "byte {at}");
+            assert!(sender.decode(&frame, &mut LaneContext::default()).is_err(), "byte {at}");
         }
     }
 
@@ -272,9 +269,9 @@ mod tests {
             let mut bytes = frame(&text);
             let plain_length =
                 write_tunnel_header(TunnelKind::Data, 1, connection, 99, text.len(), &mut bytes).unwrap();
-            let length = compressor.encode(&mut bytes, plain_length, Some(&mut sent));
+            let length = compressor.encode(&mut bytes, plain_length, &mut sent);
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-            let decoded = compressor.decode(&coded, Some(&mut received)).unwrap();
+            let decoded = compressor.decode(&coded, &mut received).unwrap();
             assert_eq!(decoded.payload, text, "{number}");
             if number % 4 > 0 {
                 (plain_bytes, coded_bytes) = (plain_bytes + plain_length, coded_bytes + length);
@@ -293,14 +290,17 @@ mod tests {
             let text: Vec<u8> = (0..5).flat_map(|part| message(number * 5 + part)).collect();
             let mut bytes = frame(&text);
             let length = bytes.len();
-            alone += compressor.encode(&mut bytes.clone(), length, None);
-            let length = compressor.encode(&mut bytes, length, Some(&mut sent));
+            alone += compressor.encode(&mut bytes.clone(), length, &mut LaneContext::default());
+            let length = compressor.encode(&mut bytes, length, &mut sent);
             after += length;
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-            assert_eq!(compressor.decode(&coded, Some(&mut received)).unwrap().payload, text);
+            assert_eq!(compressor.decode(&coded, &mut received).unwrap().payload, text);
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
             if number > 0 {
-                assert!(compressor.decode(&coded, None).is_err(), "the history is missing");
+                assert!(
+                    compressor.decode(&coded, &mut LaneContext::default()).is_err(),
+                    "the history is missing"
+                );
             }
         }
         println!("{alone} bytes alone, {after} with history");

@@ -194,10 +194,9 @@ impl EventLoop {
                         self.end_peer(&name);
                     }
                 }
-                TunnelMessage::NoLane { peer, reason, is_reachable } => {
-                    // A peer without tunnel support may still accept transfers. With `stay_connected`, the dial for job
-                    // lanes reports the failure.
-                    if !is_reachable && !self.config.stays_connected(&peer) {
+                TunnelMessage::NoLane { peer, reason } => {
+                    // With `stay_connected`, the dial for job lanes reports the failure.
+                    if !self.config.stays_connected(&peer) {
                         self.report_lanes(&peer);
                         self.node.post(
                             REPORTING_WORKER,

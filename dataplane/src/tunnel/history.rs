@@ -5,8 +5,6 @@
 //! history, so that frame lengths cannot leak the contents of another connection.
 use std::collections::HashMap;
 
-use dwcp_abi::wire::hello::FEATURE_HISTORY;
-
 /// The histories of one lane.
 #[derive(Debug, Default)]
 pub(super) struct LaneContext {
@@ -15,11 +13,6 @@ pub(super) struct LaneContext {
 }
 
 impl LaneContext {
-    /// Creates the context for the negotiated features. Returns `None` if the peer keeps no history.
-    pub(super) fn of(features: u64) -> Option<Self> {
-        (features & FEATURE_HISTORY != 0).then(Self::default)
-    }
-
     /// Memory usage in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         self.sent.memory_bytes() + self.received.memory_bytes()

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_abi::wire::hello::FEATURE_STRIPING;
 use dwcp_engine::paths::{Ending, Usage};
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits};
 
@@ -31,7 +30,7 @@ pub(super) struct Peer {
     name: PeerName,
     mux: Mux,
     lanes: BTreeMap<TunnelLane, Lane>,
-    /// Compression contexts of the lanes that support them.
+    /// The compression context of each lane.
     contexts: BTreeMap<TunnelLane, LaneContext>,
     dialled: BTreeSet<TunnelLane>,
     sockets: HashMap<ConnectionKey, LocalSocket>,
@@ -86,8 +85,7 @@ impl Peer {
         cx: &mut LoopContext<'_>,
     ) {
         let (direction, incarnation, remote) = (ready.direction, ready.incarnation.number(), ready.remote);
-        let (is_stripe, can_stripe) =
-            (ready.purpose == Purpose::Stripes, ready.features & FEATURE_STRIPING != 0);
+        let is_stripe = ready.purpose == Purpose::Stripes;
         if direction == Direction::Dialled && !is_stripe {
             self.last_dial_error = None;
         }
@@ -100,7 +98,7 @@ impl Peer {
             lease.ending = Ending::Refused;
             return tracing::debug!(peer = %self.name, "closed a tunnel lane over the limit");
         }
-        let (encrypted, context) = (ready.secrets.is_some(), LaneContext::of(ready.features));
+        let encrypted = ready.secrets.is_some();
         let lane = Lane::new(ready, lease).and_then(|mut lane| {
             let id = TunnelLane(cx.poller.number());
             let source = Source::Lane(self.name.clone(), id);
@@ -119,13 +117,11 @@ impl Peer {
             self.dialled.insert(id);
         }
         self.lanes.insert(id, lane);
-        self.contexts.extend(context.map(|context| (id, context)));
         if is_stripe {
             self.mux.handle_stripe_up(id, end, incarnation, cx.time);
         } else {
             self.lost_last_lane = false;
             self.mux.handle_lane_up(id, end, incarnation, cx.time);
-            self.mux.set_striping_support(can_stripe);
         }
         tracing::debug!(peer = %self.name, lane = id.0, %remote, encrypted, is_stripe, "tunnel lane up");
     }
@@ -314,7 +310,7 @@ impl Peer {
         // If there is no lane, add the reason.
         let is_out_of_reach = cx.config.peer(&self.name).is_some_and(|peer| !cx.config.can_dial(peer));
         let why = if is_out_of_reach { Some(no_address(&self.name)) } else { self.last_dial_error.clone() };
-        let why = why.filter(|_| !self.has_lane());
+        let why = if self.has_lane() { None } else { why };
         let text = why.map_or_else(|| text.to_owned(), |why| format!("{text}: {why}"));
         tracing::warn!(peer = %self.name, text, "a tunnelled connection was refused");
         let Some(socket) = self.detach(key, cx) else { return };

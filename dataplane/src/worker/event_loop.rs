@@ -220,7 +220,7 @@ impl Worker {
                 let Some(lane) = lanes.add(cx, *ready, lease) else { return };
                 // The lane has revealed the peer's features. Refuse the jobs that the peer does not support before the
                 // engine can use the lane for them.
-                jobs.refuse_unsupported(cx, lane.peer);
+                jobs.refuse_long_lists(cx, lane.peer);
                 lanes.start(cx, codec.policy_mut(), &lane);
             }
 
@@ -232,6 +232,7 @@ impl Worker {
                 }
             }
             Inbox::Unanswered { peer, text } => lanes.report_unreachable(cx, &peer, &text),
+            Inbox::PeerOutdated { peer, text } => cx.control.peer_outdated(&peer.0, &text),
             Inbox::Pong { token, rtt_ns, text } => {
                 // The ping may have started probes, for whose results its client will wait.
                 self.path_reports.iter_mut().for_each(|reports| reports.send(cx));

@@ -103,7 +103,7 @@ impl FileIo {
         cx.tracer.start_read(request.buffer);
         let span = request.data();
         let offset = request.file_offset();
-        let local = file.content().filter(|_| file.medium == Medium::Local);
+        let local = if file.medium == Medium::Local { file.content() } else { None };
         let method = local
             .map_or(ReadMethod::Blocking, |content| content.read_method(cx.proactor.bytes(span), offset));
         let handle = self.ring_handle(&mut cx.proactor, id, method);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{
     BaselineObject, Baselines, Command, CurrentFile, Event, JobFinished, JobProgress, LaneChange,
-    PathDecision, PathStats, Pong, RingReset, SnapshotEnd,
+    PathDecision, PathStats, PeerOutdated, Pong, RingReset, SnapshotEnd,
 };
 use dwcp_abi::shm::{Consumer, Producer, PushError, RECORD_BYTES_MAX};
 use dwcp_abi::shm::{TraceBuffer, TracesWriter, WorkerCounter as Counter, WorkerStats, WorkerStatsWriter};
@@ -202,6 +202,10 @@ impl ControlChannel {
         let change = LaneChange { peer, up: false, lanes, encrypted, lifetime_ms, text };
         let is_sent = self.try_send(&Event::Lane(change));
         self.record_lane_event(is_sent);
+    }
+
+    pub(super) fn peer_outdated(&mut self, peer: &[u8], text: &str) {
+        self.try_send(&Event::PeerOutdated(PeerOutdated { peer, text: text.as_bytes() }));
     }
 
     pub(super) const fn needs_lane_resync(&self) -> bool {

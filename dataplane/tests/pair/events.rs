@@ -128,9 +128,11 @@ impl Node {
             Event::Progress(progress) => ObservedEvent::Progress(*progress),
             Event::Lane(lane) if lane.up => ObservedEvent::Lanes(lane.lanes),
             Event::Lane(lane) => ObservedEvent::Lane(String::from_utf8_lossy(lane.text).into_owned()),
-            Event::Path(_) | Event::Decision(_) | Event::PathReport(_) | Event::CurrentFile(_) => {
-                ObservedEvent::Path
-            }
+            Event::Path(_)
+            | Event::Decision(_)
+            | Event::PathReport(_)
+            | Event::PeerOutdated(_)
+            | Event::CurrentFile(_) => ObservedEvent::Path,
             Event::CodecTrial(_) | Event::SelectorCounts(_) => ObservedEvent::Selector,
             Event::Incoming(_) | Event::IncomingEnded(_) | Event::Urgency(_) | Event::Grant(_) => {
                 ObservedEvent::Incoming

@@ -43,17 +43,11 @@ impl LaneSink for Sink {
 
 impl HostilePeer {
     pub(crate) fn new() -> Self {
-        Self::lacking(0)
-    }
-
-    /// A peer whose version does not have these feature bits.
-    pub(crate) fn lacking(features: u64) -> Self {
         let identity = Identity::generate().unwrap();
         let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
         let (sender, lanes) = unbounded();
         let instance = u64::from_le_bytes(*identity.fingerprint().0.first_chunk().unwrap());
-        let mut config = ConnectorConfig::new(vec![any_port], instance, CHUNK_BYTES);
-        config.features &= !features;
+        let config = ConnectorConfig::new(vec![any_port], instance, CHUNK_BYTES);
         let connector = Connector::open(config, &identity, Box::new(Sink(sender))).unwrap();
         Self { identity, connector, lanes }
     }

@@ -5,16 +5,13 @@ use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::Outcome;
-use dwcp_abi::wire::hello::FEATURE_SAFEGUARDS;
 use dwcp_abi::wire::{FilterAction, FilterRule, JobChanges, Safeguards, TreeOptions, changed_names};
-use dwcp_dataplane::connector::Payload;
 use dwcp_outcome::{CauseKind, Notes};
 use dwcp_testkit::Need;
 
 use crate::pair::data::{assert_same, files, tree};
 use crate::pair::events::End;
-use crate::pair::hostile_peer::HostilePeer;
-use crate::pair::node::{CLEAR, Named, Node, Shape, pair};
+use crate::pair::node::{CLEAR, Shape, pair};
 
 fn exclude(pattern: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0; 3 + pattern.len()];
@@ -119,24 +116,6 @@ fn an_export_decides_over_owners() {
         assert_eq!((end.changes.len(), found(&other).mode() & 0o7777), (0, 0o4755));
     } else {
         assert!(!end.changes.is_empty());
-    }
-}
-
-#[test]
-fn safeguards_are_refused_for_a_peer_without_the_feature_bit() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut sender = Node::start(directory.path(), CLEAR, "");
-    let old = HostilePeer::lacking(FEATURE_SAFEGUARDS);
-    old.know(&sender, Payload::PlaintextIfBoth);
-    let address = old.address();
-    sender.know(&[Named { name: "peer", ..old.named(&address) }]);
-    sender.filters = vec![0; 10];
-    Safeguards { max_delete: 3, backup_dir: b"" }.encode(&mut sender.filters).unwrap();
-    sender.tree = TreeOptions::DELETE.with(TreeOptions::SAFEGUARDS, true);
-    // The peer never responds to a job. For the second job, the lanes are already established.
-    for job in [1, 2] {
-        sender.send(job, &[&sender.export()], "data");
-        sender.end_of(job).assert_outcome(Outcome::Failed, &["--max-delete", "upgrade the peer"]);
     }
 }
 

@@ -147,8 +147,7 @@ impl Site {
     fn start_sender(&self, provider: Arc<dyn Provider>) -> Embedded {
         let temporary = Temporary::default();
         temporary.providers.insert(SOURCE.as_bytes(), provider);
-        let settings =
-            EmbeddedSettings { temporary, listener: None, answers_pings: false, scale: Scale::Small };
+        let settings = EmbeddedSettings { temporary, listener: None, scale: Scale::Small };
         let sender = Embedded::start(settings, &self.identity, self.directory.path()).unwrap();
         let peer = Peer {
             name: "peer".into(),

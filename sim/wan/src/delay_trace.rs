@@ -33,7 +33,7 @@ impl DelayTrace {
     /// # Errors
     /// Fails if the trace has no duration.
     pub fn new(step_ns: u64, delays_ns: Vec<u64>) -> Result<Self, DelayTraceError> {
-        let step_ns = NonZeroU64::new(step_ns).filter(|_| !delays_ns.is_empty());
+        let step_ns = if delays_ns.is_empty() { None } else { NonZeroU64::new(step_ns) };
         step_ns.map(|step_ns| Self { step_ns, delays_ns }).ok_or(DelayTraceError::Empty)
     }
 

@@ -13,7 +13,9 @@ pub(super) fn stats(link: &Link, counted: &Counted<Vec<Sample>>) -> Stats {
     let (bytes, seconds) = samples.last().copied().unwrap_or_default();
     let mut stats = stat("share", bytes as f64 / seconds / bytes_per_s).and("s", seconds);
     let early = samples.iter().find(|(_, at_s)| *at_s >= SETTLED.as_secs_f64());
-    if let Some((early_bytes, early_s)) = early.filter(|_| samples.len() > 1) {
+    if samples.len() > 1
+        && let Some((early_bytes, early_s)) = early
+    {
         let share = (bytes - early_bytes) as f64 / (seconds - early_s) / bytes_per_s;
         let rtt_s = (2 * link.delay_ms + link.jitter_ms) as f64 / 1e3;
         stats = stats

@@ -120,7 +120,7 @@ impl Trial<'_> {
             let follow =
                 |(number, job)| scope.spawn(move || self.follow(job, &format!("job{number}"), start));
             let threads: Vec<_> = self.set.jobs.iter().enumerate().map(follow).collect();
-            let bulk = bulk.filter(|_| self.set.end == End::Finished);
+            let bulk = if self.set.end == End::Finished { bulk } else { None };
             let bulk =
                 scope.spawn(move || bulk.map_or(Ok(()), |(source, id)| self.await_bulk(source, id, start)));
             let bottleneck =

@@ -20,8 +20,6 @@ pub(super) struct Comparison {
     pub(super) unread: Vec<String>,
     /// An image of this size equals the start of a larger device.
     pub(super) equal_prefix_bytes: Option<u64>,
-    /// An older node has read the source, possibly from its cache.
-    pub(super) is_dry_run: bool,
 }
 
 impl Comparison {
@@ -43,21 +41,6 @@ impl Comparison {
             items.extend(extraneous.map(|item| ReportItem { action: ItemAction::Deleted, ..item }));
         }
         Ok(Self::new(items, &source, &destination))
-    }
-
-    /// The result of a dry run. That run does not notice what it cannot read in the destination, but the listing does.
-    pub(super) fn of_dry_run(mut dry_run: Listing<'_>, destination: Listing<'_>) -> Self {
-        let mut items = std::mem::take(&mut dry_run.report.items);
-        items.retain(|item| item.action != ItemAction::Updated);
-        let operand = destination.operand;
-        for item in items.iter_mut().filter(|item| item.changes.contains(&ItemChange::New)) {
-            // A dry run also calls an entry new if it replaces one of another type.
-            let counterpart = operand.path().as_path().join(item.path.as_path());
-            if !operand.is_directory() || counterpart.symlink_metadata().is_ok() {
-                item.changes.push(ItemChange::Content);
-            }
-        }
-        Self { is_dry_run: true, ..Self::new(items, &dry_run, &destination) }
     }
 
     /// The result for a named file that has no counterpart.

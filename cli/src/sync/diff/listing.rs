@@ -1,17 +1,12 @@
 //! Runs the job that reads one operand, and pages through its report.
-use std::os::unix::ffi::OsStringExt as _;
 
-use dwcp_api::{
-    CauseKind, DetailedReport, PathText, ReportContent, SafeguardedRequest, SyncExtraFlag, SyncFlag,
-    Transfer, TransferState,
-};
+use dwcp_api::{DetailedReport, ReportContent, SafeguardedRequest, SyncExtraFlag, Transfer, TransferState};
 use dwcp_rsync::{Ended, Failure};
 
-use super::operand::{Operand, Shape};
+use super::operand::Operand;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::sync::follow::{Following, many_sources, report};
-use crate::sync::route::Route;
 
 /// A job that has reached the end of its operand. Some entries may have failed.
 pub(super) struct Listing<'a> {
@@ -33,38 +28,10 @@ impl<'a> Listing<'a> {
         Self::run(operand, &digest_request(operand, prefix_bytes)?, Following::default()).await
     }
 
-    /// As [`Self::with_digests`], and shows the progress. Returns `None` if a node is too old for that.
-    pub(super) async fn of_source(
-        operand: &'a Operand,
-        prefix_bytes: Option<u64>,
-    ) -> Result<Option<Self>, CliError> {
-        match Self::run(operand, &digest_request(operand, prefix_bytes)?, with_progress()).await {
-            Err(error) if error.cause.as_ref().is_some_and(|cause| cause.kind == CauseKind::NeedsUpgrade) => {
-                Ok(None)
-            }
-            // An older configured node cannot parse the flag.
-            Err(error) if error.code == Code::Usage && matches!(operand.route, Route::Configured(_)) => {
-                Ok(None)
-            }
-            listing => listing.map(Some),
-        }
-    }
-
-    /// Lists the changes that a mirror with `--checksum` would make, which nodes up to 0.5.0 can do.
-    pub(super) async fn of_dry_run(source: &'a Operand, destination: &Operand) -> Result<Self, CliError> {
-        let mut request = source.listing()?;
-        let target = destination.path().as_path().canonicalize().ok();
-        let target = target.and_then(|target| PathText::new(target.into_os_string().into_vec()).ok());
-        request.destination = target.unwrap_or_else(|| destination.path().clone());
-        request.options.checksum = true;
-        request.options.delete = source.is_directory();
-        request.sync.flags.remove(&SyncFlag::List);
-        request.sync.flags.insert(SyncFlag::Itemize);
-        request
-            .sync
-            .extra_flags
-            .extend((destination.shape == Shape::Volume).then_some(SyncExtraFlag::WriteDevices));
-        Self::run(source, &request, with_progress()).await
+    /// As [`Self::with_digests`], and shows the progress.
+    pub(super) async fn of_source(operand: &'a Operand, prefix_bytes: Option<u64>) -> Result<Self, CliError> {
+        let following = Following { shows_progress: output::stderr_is_terminal(), ..Following::default() };
+        Self::run(operand, &digest_request(operand, prefix_bytes)?, following).await
     }
 
     async fn run(
@@ -116,7 +83,9 @@ impl<'a> Listing<'a> {
     }
 
     fn incomplete(&self) -> CliError {
-        let error = self.transfer.error.as_deref().filter(|_| self.transfer.state != TransferState::Partial);
+        // The error of a partial job names an entry, and not the reason why its list is incomplete.
+        let error =
+            if self.transfer.state == TransferState::Partial { None } else { self.transfer.error.as_deref() };
         let message =
             format!("cannot compare {}: {}", self.operand.shown, plain(error.unwrap_or(INCOMPLETE)));
         CliError::new(Code::Partial, message).with_cause(self.transfer.cause.as_ref())
@@ -128,10 +97,6 @@ fn digest_request(operand: &Operand, prefix_bytes: Option<u64>) -> Result<Safegu
     request.sync.extra_flags.insert(SyncExtraFlag::ListDigests);
     request.sync.digest_bytes = prefix_bytes;
     Ok(request)
-}
-
-fn with_progress() -> Following<'static> {
-    Following { shows_progress: output::stderr_is_terminal(), ..Following::default() }
 }
 
 fn is_complete(report: &DetailedReport) -> bool {

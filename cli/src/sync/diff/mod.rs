@@ -44,12 +44,10 @@ async fn run(
     let local = async { Ok(Listing::with_digests(destination, prefix_bytes).await) };
     let (of_source, of_destination) = tokio::try_join!(Listing::of_source(source, prefix_bytes), local)?;
     let of_destination = of_destination?;
-    let Some(of_source) = of_source else {
-        let dry_run = Listing::of_dry_run(source, destination).await?;
-        return print(context, Comparison::of_dry_run(dry_run, of_destination), source, destination);
-    };
     let mut comparison = Comparison::of(of_source, of_destination).await?;
-    if let Some(bytes) = prefix_bytes.filter(|_| comparison.is_equal()) {
+    if let Some(bytes) = prefix_bytes
+        && comparison.is_equal()
+    {
         comparison.equal_prefix_bytes = Some(bytes);
         // A truncated image of a volume also matches its start, so only the user can accept the rest.
         if !allows_larger_device {
@@ -99,12 +97,7 @@ fn print(
     } else {
         output::result(&comparison.report.items.iter().map(line).collect::<String>())?;
     }
-    if comparison.is_dry_run {
-        context.note(&format!(
-            "dwcp: warning: {} may have been read from a cache, because a node runs 0.5.0 or older; upgrade it",
-            source.shown
-        ));
-    } else if comparison.is_equal() && comparison.equal_prefix_bytes.is_none() {
+    if comparison.is_equal() && comparison.equal_prefix_bytes.is_none() {
         context.note("no differences");
     }
     if !comparison.unread.is_empty() {

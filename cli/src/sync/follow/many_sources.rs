@@ -1,5 +1,5 @@
 //! Shortens a long list of sources: neighbouring sources of one directory become that directory with a list of names.
-//! That form needs fewer pins, and nodes up to 0.5.0 accept it. A list that stays long travels in the job's lists.
+//! That form needs fewer pins. A list that stays long travels in the job's lists.
 use dwcp_abi::wire::JOB_SOURCES_MAX;
 use dwcp_api::{Direction, PathText, SOURCES_MAX, SafeguardedRequest};
 use dwcp_rsync::Ended;

@@ -6,7 +6,7 @@ pub(super) mod report;
 use std::time::Duration;
 
 use dwcp_api::client::{Client, TransferEvent};
-use dwcp_api::{CauseKind, SafeguardedRequest, TransferId, TransferState};
+use dwcp_api::{SafeguardedRequest, TransferId, TransferState};
 use dwcp_rsync::{Ended, Printer};
 use tokio::time::Instant;
 
@@ -60,11 +60,6 @@ pub(super) async fn run(
                     return report::with_report(*transfer, request, route.report(id)).await;
                 }
                 Some(Ok(Some(TransferEvent::Progress(transfer)))) => {
-                    // The node would wait for space that only this transfer's own deletions can free.
-                    if let Some(cause) = transfer.cause.as_ref().filter(|cause| cause.kind == CauseKind::CannotMakeRoom) {
-                        let message = plain(transfer.error.as_deref().unwrap_or_default());
-                        break CliError::new(Code::FileIo, message).with_cause(Some(cause));
-                    }
                     let is_moving = matches!(transfer.state, TransferState::Running | TransferState::Finishing);
                     waiting_since = (!is_moving).then(|| waiting_since.unwrap_or_else(Instant::now));
                     if transfer.state == TransferState::Interrupted && transfer.error != reason {
@@ -95,7 +90,7 @@ pub(super) async fn run(
             }
             _ = ticks.tick() => {
                 display.tick();
-                if let Some(printer) = following.printer.filter(|_| started.elapsed() > TICK / 2)
+                if started.elapsed() > TICK / 2 && let Some(printer) = following.printer
                     && let Some(transfer) = latest.as_deref()
                     && !live::waits_for_end(printer, transfer, started.elapsed())
                     && let Err(failure) = tail.print(route, transfer, printer, &display).await

@@ -3,9 +3,8 @@
 use std::collections::HashSet;
 
 use dwcp_api::{
-    Cause, DetailedReport, PathText, SafeguardedRequest, SyncFlag, Transfer, TransferFailure, TransferState,
+    DetailedReport, PathText, SafeguardedRequest, SyncFlag, Transfer, TransferFailure, TransferState,
 };
-use dwcp_outcome::released;
 use dwcp_rsync::Ended;
 
 use crate::exit::CliError;
@@ -16,7 +15,6 @@ pub(crate) async fn with_report(
     request: &SafeguardedRequest,
     report: impl Future<Output = Result<DetailedReport, CliError>>,
 ) -> Result<Ended, CliError> {
-    complete_transfer(&mut transfer);
     // A report with digests has every entry of a tree, so `dwcp diff` reads it page by page.
     if !request.sync.has(SyncFlag::Report) || request.sync.has_extra(dwcp_api::SyncExtraFlag::ListDigests) {
         return Ok(Ended { transfer, report: None });
@@ -26,7 +24,6 @@ pub(crate) async fn with_report(
         report => report.ok(),
     };
     if let Some(report) = &mut report {
-        complete_report(report);
         move_failures(&mut transfer, report);
     }
     let report = report.filter(|report| report.summary.is_some() || !report.items.is_empty());
@@ -46,31 +43,4 @@ pub(crate) fn move_failures(transfer: &mut Transfer, report: &mut DetailedReport
     let listed = transfer.failures.drain(..).zip(transfer.failure_causes.drain(..));
     let others: Vec<_> = listed.filter(|(entry, _)| !named.contains(key(entry))).collect();
     (transfer.failures, transfer.failure_causes) = reported.into_iter().chain(others).unzip();
-}
-
-fn complete_transfer(transfer: &mut Transfer) {
-    if transfer.cause.is_none() {
-        transfer.cause = transfer.error.as_deref().map(|error| Cause::from(&released::transfer_error(error)));
-    }
-    if transfer.failure_causes.len() != transfer.failures.len() {
-        transfer.failure_causes = transfer.failures.iter().map(of_entry).collect();
-    }
-    if transfer.note_causes.len() != transfer.notes.len() {
-        transfer.note_causes = transfer.notes.iter().map(|note| Cause::from(&released::note(note))).collect();
-    }
-}
-
-fn complete_report(report: &mut DetailedReport) {
-    if report.failure_causes.len() != report.failures.len() {
-        report.failure_causes = report.failures.iter().map(|failure| of_entry(&failure.entry)).collect();
-    }
-}
-
-fn of_entry(entry: &TransferFailure) -> Cause {
-    let mut cause = Cause::from(&released::failure(&entry.error));
-    if entry.left_out {
-        cause.kind = released::omission_kind(&entry.error);
-    }
-    cause.path = entry.path.clone().or(cause.path);
-    cause
 }

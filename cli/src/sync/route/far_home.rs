@@ -18,8 +18,10 @@ pub(super) async fn start(context: &Context, login: &Login, access: &Access) -> 
         )
         .await
         {
-            // Release 0.3.0 refuses the argument, and so does a sudoers rule that lists the arguments.
-            Err(error) if error.code == Code::NoFarNode => check_own_home(context, login).await?,
+            // A sudoers rule that lists the arguments refuses this one.
+            Err(error) if error.code == Code::NoFarNode && !error.needs_upgrade() => {
+                check_own_home(context, login).await?
+            }
             started => return started,
         }
     }
@@ -42,5 +44,5 @@ async fn check_own_home(context: &Context, login: &Login) -> Result<(), CliError
         return Ok(());
     }
     Err(CliError::usage("the far end may take ~ for another account's home, so nothing was transferred")
-        .with_hint("write an absolute path or ~USER, or upgrade dwcp there"))
+        .with_hint("write an absolute path or ~USER, or allow the argument --home in the sudoers rule"))
 }

@@ -60,7 +60,7 @@ pub(super) fn check_destination(
 ) -> Result<(), CliError> {
     let problem = match matches {
         [only] if only == chosen => return Ok(()),
-        // An entry also has the pattern as its literal name, or the far end is of version 0.2.0.
+        // An entry also has the pattern as its literal name.
         [only] => format!("matches '{}', but the far end takes it literally", shown(only.as_bytes())),
         _ => format!("matches {} paths", matches.len()),
     };

@@ -1,4 +1,6 @@
 //! Tries the commands that may start the far end, and limits the time of each login.
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use dwcp_rsync::SshPlan;
@@ -47,8 +49,25 @@ async fn try_programs(context: &Context, ssh: &SshPlan, access: &Access) -> Resu
     let programs = ssh.commands(installed.as_deref(), install::CACHED.as_ref());
     login.has_other_programs = programs.len() > 1;
     for program in programs {
+        let is_installed_copy = installed.as_deref().is_some_and(|path| runs(&program, path))
+            || runs(&program, install::CACHED.as_ref());
         login.program = Some(program);
-        let error = match within_timeout(context, &login, far_home::start(context, &login, access)).await {
+        let mut result = log_in(context, &login, access).await;
+        // All clients of an account share the copy, so it is replaced only if this client cannot use it.
+        if is_installed_copy
+            && let Err(outdated) = &mut result
+            && outdated.needs_upgrade()
+        {
+            match install::run(context, &login).await {
+                Ok(path) => {
+                    record.write(context, &path);
+                    result = log_in(context, &login, access).await;
+                }
+                // Another program or the installed rsync may still take over.
+                Err(error) => outdated.message = format!("{}; {}", outdated.message, error.message),
+            }
+        }
+        let error = match result {
             // The login has worked, and no node has answered. Shells and forced commands differ in how they report that.
             Err(error) if matches!(error.code, Code::NoFarProgram | Code::NoFarNode) => error,
             started => return started,
@@ -66,6 +85,15 @@ async fn try_programs(context: &Context, ssh: &SshPlan, access: &Access) -> Resu
         }
     }
     Err(failure.unwrap_or_else(|| CliError::general("there is no program to run at the far end")))
+}
+
+async fn log_in(context: &Context, login: &Login, access: &Access) -> Result<Pair, CliError> {
+    within_timeout(context, login, far_home::start(context, login, access)).await
+}
+
+/// Whether a remote command names a program, possibly after a wrapper such as sudo.
+fn runs(command: &OsStr, program: &OsStr) -> bool {
+    command.as_bytes().windows(program.len()).any(|part| part == program.as_bytes())
 }
 
 /// Applies `--timeout` to a step that ends when the far end has answered.

@@ -28,10 +28,8 @@ pub(super) async fn open(
         Direction::Fetch => start_pull(context, &mut job, sources, &destination).await?,
         Direction::Send => start_push(context, &mut job, sources, &destination).await?,
     };
-    if pair.has_feature(dwcp_abi::wire::hello::FEATURE_SYNC_3) {
-        job.resolved.add_newer_defaults(direction);
-    }
-    if pair.has_feature(dwcp_abi::wire::hello::FEATURE_SYNC_5) {
+    job.resolved.add_temporary_defaults(direction);
+    if pair.has_feature(dwcp_abi::wire::hello::FEATURE_CHANGING_FILES) {
         job.resolved.allow_changing_new_files();
     }
     let request = job.resolved.request(direction, pair.peer().to_owned(), sources, destination)?;
@@ -93,7 +91,7 @@ async fn start_push(
             if is_in_home(directory) { directory.as_path().into() } else { base.join(directory.as_path()) };
         access.write.push(path.into());
     }
-    // A far end of any version lists the matches of a path that it is asked to read.
+    // The far end lists the matches of a path that it is asked to read.
     let is_pattern = is_remote && has_wildcard(destination);
     access.read.extend(is_pattern.then(|| base.into()));
     let named_count = access.write.len();

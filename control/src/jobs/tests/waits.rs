@@ -42,6 +42,29 @@ fn a_job_whose_peer_was_removed_is_postponed() {
 }
 
 #[test]
+fn a_job_waits_for_days_until_its_peer_is_upgraded() {
+    let mut bench = Fixture::attached();
+    let id = bench.create_job();
+    let peer = bench.stored[&id].request.peer.clone();
+    bench.elapsed_ns = 5;
+    for attempt in 1..=600 {
+        bench.jobs.handle_peer_outdated(&peer, "upgrade it", bench.now);
+        bench.finish(id, attempt, Outcome::Interrupted);
+        assert!(is_postponed(&bench, id));
+        assert_eq!(bench.stored[&id].causes[0].kind, CauseKind::NeedsUpgrade);
+        bench.commands();
+        if attempt < 600 {
+            bench.advance(300);
+        }
+    }
+    assert_eq!(bench.jobs.breakers.peer_stats(bench.now)[&peer].failures_total, 0);
+    bench.jobs.handle_peer_back(peer.as_bytes(), bench.now);
+    bench.settle();
+    assert_eq!(bench.commands(), ["start 601"]);
+    assert!(!is_postponed(&bench, id));
+}
+
+#[test]
 fn a_blocked_job_keeps_its_cause_during_a_retry_until_it_advances() {
     let causes = |bench: &Fixture| {
         let mut blocked = crate::work::Tally::default();

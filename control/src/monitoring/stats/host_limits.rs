@@ -17,7 +17,7 @@ impl HostLimits {
         let available = std::thread::available_parallelism().map_or(1, usize::from);
         // The standard library applies the present quota, which may be raised later.
         let has_quota = cpu_max(Path::new(CGROUP_MOUNT), &own_cgroups()).is_some();
-        let affinity = sched_getaffinity(Pid::from_raw(0)).ok().filter(|_| has_quota);
+        let affinity = if has_quota { sched_getaffinity(Pid::from_raw(0)).ok() } else { None };
         let count = |set: CpuSet| (0..CpuSet::count()).filter(|cpu| set.is_set(*cpu) == Ok(true)).count();
         Self { cores: affinity.map_or(available, count) }
     }

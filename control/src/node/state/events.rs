@@ -53,6 +53,9 @@ impl NodeState {
                 self.peers.handle_tunnels(stats);
             }
             Event::Lane(change) => self.handle_lane(worker, change, now),
+            Event::PeerOutdated(outdated) => {
+                self.jobs.handle_peer_outdated(&clean(outdated.peer), &clean(outdated.text), now);
+            }
             Event::Path(path) => self.peers.handle_path(path, now),
             Event::Decision(decision) => self.peers.handle_decision(decision),
             Event::Incoming(job) => self.incoming.handle_progress(job, now),

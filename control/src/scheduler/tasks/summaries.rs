@@ -1,10 +1,9 @@
 //! Carries the summaries between the members of a site, as calls with an empty answer. The cluster authenticates a call's
 //! sender, and signs a call that passes through a voter. A lost summary is not repeated, because the next one replaces it.
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dwcp_cluster::{Call, CallError, LocalMember};
+use dwcp_cluster::{Call, LocalMember};
 use dwcp_scheduler::site::Summary;
 use tokio::task::JoinSet;
 
@@ -50,25 +49,16 @@ fn decode(request: &[u8]) -> Option<Summary> {
 async fn send(handle: &SchedulerHandle, member: &Arc<LocalMember>) {
     let mut summaries = handle.scheduler.mailbox.subscribe();
     let mut calls = JoinSet::new();
-    // When each neighbour of an older release last refused a summary.
-    let mut refused_at = BTreeMap::new();
     while summaries.changed().await.is_ok() {
         let request = serde_json::to_vec(&*summaries.borrow_and_update()).unwrap_or_default();
-        let now = handle.node.now().uptime;
-        while let Some(result) = calls.try_join_next() {
-            if let Ok((to, Err(CallError::NoService | CallError::Unsupported))) = result {
-                refused_at.insert(to, now);
-            }
-        }
-        refused_at.retain(|_, at| now < *at + REFUSAL_PAUSE);
+        // A summary that was lost is replaced by the next one.
+        while calls.try_join_next().is_some() {}
         let (roster, mesh, reached) = (member.roster(), handle.node.mesh(), member.reached());
         let replicas = neighbours(&mesh).into_iter().filter_map(|it| roster.by_fingerprint(&it.fingerprint));
         // A call would wait for a connection, and then deliver an outdated summary.
-        for to in
-            replicas.map(|it| it.replica).filter(|to| reached.contains(to) && !refused_at.contains_key(to))
-        {
+        for to in replicas.map(|it| it.replica).filter(|to| reached.contains(to)) {
             let (member, request) = (Arc::clone(member), request.clone());
-            calls.spawn(async move { (to, member.call(to, SERVICE, request, TIMEOUT).await) });
+            calls.spawn(async move { member.call(to, SERVICE, request, TIMEOUT).await });
         }
     }
 }
@@ -77,7 +67,6 @@ const SERVICE: &str = "uplink-summary";
 /// More than twice the size of a summary with the most deadlines.
 const SUMMARY_BYTES_MAX: usize = 12 << 10;
 const TIMEOUT: Duration = Duration::from_secs(2);
-const REFUSAL_PAUSE: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {

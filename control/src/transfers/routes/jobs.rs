@@ -149,10 +149,6 @@ async fn replay(
     first.options.is_restricted = request.options.is_restricted;
     // A relative deadline resolves to a different time in each request, so it is not compared either.
     first.deadline = request.deadline;
-    // With `--delete-before`, commands up to 0.5.0 lower `max_delete` by a number that differs between runs.
-    if first.options.safeguards.max_delete.is_some() && request.options.safeguards.max_delete.is_some() {
-        first.options.safeguards.max_delete = request.options.safeguards.max_delete;
-    }
     if first != *request {
         return Err(conflict("this Idempotency-Key was used for another transfer: use a new one"));
     }

@@ -227,6 +227,7 @@ fn events() {
         Event::Urgency(ipc::IncomingUrgency { serial: 9, urgency: URGENCY }),
         Event::Grant(ipc::LocalGrant { job, grant: RateGrant { bytes_per_s: 7, consent: Consent::Refused } }),
         Event::PathReport(path_report()),
+        Event::PeerOutdated(dwcp_abi::ipc::PeerOutdated { peer: b"paris", text: b"upgrade it" }),
     ];
     let mut rendered = format!("version {IPC_VERSION}\n");
     for event in all {
@@ -251,6 +252,7 @@ fn events() {
             Event::Urgency(_) => "Urgency",
             Event::Grant(_) => "Grant",
             Event::PathReport(_) => "PathReport",
+            Event::PeerOutdated(_) => "PeerOutdated",
         };
         writeln!(rendered, "{name} {}", hex(&event)).unwrap();
     }
@@ -486,7 +488,7 @@ fn tunnel_frames() {
          target at most {TUNNEL_TARGET_MAX}\ntext at most {TUNNEL_TEXT_MAX}\nfeature {}\n",
         hello::FEATURE_TUNNEL
     );
-    writeln!(text, "striping {}\nstripe lane {}", hello::FEATURE_STRIPING, hello::FEATURE_STRIPE_LANE)
+    writeln!(text, "stripe lane {}\nprotocol {:#x}", hello::FEATURE_STRIPE_LANE, hello::PROTOCOL_FEATURES)
         .unwrap();
     for kind in TunnelKind::ALL {
         let mut bytes = [0; 256];
@@ -513,10 +515,6 @@ fn tunnel_frames() {
             TunnelKind::Reset => {
                 let reset = TunnelReset { code: ErrorCode::Cancelled, text: b"why" };
                 tunnel_frame(*kind, 0, connection, 0, &reset, &mut bytes)
-            }
-            TunnelKind::Seek | TunnelKind::Found => {
-                let held = BaselineRef { content: ContentId([0x51; 16]), length: 0x6162_6364_6566_6768 };
-                tunnel_frame(*kind, 0, 0, offset, &held, &mut bytes)
             }
         };
         writeln!(text, "{kind:?} {}", hex::encode(&bytes[..length.unwrap()])).unwrap();

@@ -57,7 +57,7 @@ pub struct IncomingTransfer {
     pub elapsed_seconds: f64,
     /// Why it did not succeed. The peer may have written this text.
     pub error: Option<String>,
-    /// The cause of `error`; absent without an error, and from a node up to 0.4.0.
+    /// The cause of `error`; absent without an error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<crate::Cause>,
 }

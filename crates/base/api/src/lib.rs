@@ -43,7 +43,6 @@
 //! }
 //! ```
 mod access;
-mod aliases;
 mod backup;
 mod baselines;
 mod breaker;
@@ -95,8 +94,6 @@ pub use access::{
     AuditEntry, AuditList, AuditQuery, KeyCreated, KeyList, KeyRequest, KeyStats, Role, TokenIssued,
     TokenKey, TokenKeyList, TokenRequest,
 };
-#[doc(hidden)]
-pub use aliases::*;
 pub use backup::{BackupCheck, PausedWork};
 pub use baselines::{BaselineList, BaselineObject, BaselineQuery};
 pub use breaker::{BreakerReset, BreakerResetQuery, BreakerStats, CircuitBreakers, PeerBreaker};

@@ -1,4 +1,4 @@
-//! The options of rsync that go beyond [`crate::TransferOptions`]. Both nodes must be newer than 0.1.0.
+//! The options of rsync that go beyond [`crate::TransferOptions`].
 use std::collections::BTreeSet;
 use std::ops::Not;
 
@@ -54,7 +54,7 @@ pub struct SyncOptions {
     /// the source are sent, under their relative names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<Vec<PathText>>,
-    /// Further options without a value. Like the following four fields, they need nodes newer than 0.2.0.
+    /// Further options without a value.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub extra_flags: BTreeSet<SyncExtraFlag>,
     /// Filter rules in rsync's syntax, such as `:- .gitignore`, except `merge`, `clear` and `-C`. They follow `rules`.
@@ -81,7 +81,7 @@ pub struct SyncOptions {
 }
 
 /// Marks a send as a batch of a watch. The receiver refuses it if the destination is not the one that earlier batches
-/// used. A peer of version 0.2.0 does not check that.
+/// used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -193,7 +193,7 @@ impl SyncOptions {
         !self.paths.is_empty() || self.long_list.is_some()
     }
 
-    /// Whether an option with a value needs nodes newer than 0.2.0.
+    /// Whether an option with a value needs further records in the job's lists.
     #[must_use]
     pub fn has_extra_values(&self) -> bool {
         !self.rule_texts.is_empty()

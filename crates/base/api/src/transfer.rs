@@ -146,7 +146,7 @@ pub struct Savings {
     pub reused_bytes: u64,
     /// Bytes that the receiver took from the old versions of the files.
     pub delta_bytes: u64,
-    /// The remaining bytes minus those on the wire. With a peer before 0.4.0, this includes the two other kinds.
+    /// The remaining bytes minus those on the wire.
     pub compression_bytes: u64,
 }
 
@@ -168,7 +168,7 @@ pub struct TransferFailure {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Changes {
-    /// Number of new entries. Except in a dry run, a receiver of version 0.1.0 reports only the `deleted` count.
+    /// Number of new entries.
     pub created: u64,
     /// Entries that replace others.
     pub replaced: u64,
@@ -284,12 +284,12 @@ pub struct Transfer {
     pub elapsed_seconds: f64,
     /// Why it failed, was interrupted or is partial, and the fix.
     pub error: Option<String>,
-    /// The cause of `error`; absent without an error, and from a node up to 0.4.0.
+    /// The cause of `error`; absent without an error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<crate::Cause>,
     /// The first 100 entries that failed.
     pub failures: Vec<TransferFailure>,
-    /// The cause of each of `failures`, in the same order; absent from a node up to 0.4.0.
+    /// The cause of each of `failures`, in the same order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failure_causes: Vec<crate::Cause>,
     /// What was or would be changed at the receiver. It is reported after a transfer with `delete` or `dry_run` has
@@ -299,7 +299,7 @@ pub struct Transfer {
     /// Notices that are not failures, such as an option that the receiver could not honour.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// The cause of each of `notes`, in the same order; absent from a node up to 0.4.0.
+    /// The cause of each of `notes`, in the same order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub note_causes: Vec<crate::Cause>,
 }

@@ -18,10 +18,10 @@ pub struct DetailedReport {
     pub schema: SchemaName,
     /// Entries in the order of their arrival. An entry can occur more than once.
     pub items: Vec<ReportItem>,
-    /// Every entry that did not arrive. A receiver of release 0.3.0 or older reports none.
+    /// Every entry that did not arrive.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<ReportFailure>,
-    /// The cause of each of `failures`, in the same order; absent from a node up to 0.4.0.
+    /// The cause of each of `failures`, in the same order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failure_causes: Vec<crate::Cause>,
     /// Further facts about entries.
@@ -30,8 +30,7 @@ pub struct DetailedReport {
     /// The entries of a transfer with the flag `list_digests`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub contents: Vec<ReportContent>,
-    /// Bytes of the transferred files that came from data that the receiver had. Add the values of all pages. A receiver
-    /// of release 0.3.0 or older reports none.
+    /// Bytes of the transferred files that came from data that the receiver had. Add the values of all pages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub matched_bytes: Option<u64>,
     /// The totals; null except on the last page of a complete report.

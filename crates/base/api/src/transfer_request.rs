@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{PathText, STREAM_PATH};
 
-/// Maximum number of sources of a watch, and of a transfer that involves a node up to 0.5.0.
+/// Maximum number of sources of a watch, and of a transfer's command; further ones travel in its lists.
 pub const SOURCES_MAX: usize = 256;
 
 /// Direction of a transfer.

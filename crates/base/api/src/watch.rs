@@ -151,7 +151,9 @@ impl ChangeBatch {
                 .retain(|flag| !matches!(flag, SyncExtraFlag::IgnoreErrors | SyncExtraFlag::Force));
             request.options.delete = false;
             request.safeguards.max_delete = None;
-        } else if let Some(limit) = self.max_delete.filter(|_| request.options.delete) {
+        } else if request.options.delete
+            && let Some(limit) = self.max_delete
+        {
             request.safeguards.max_delete = Some(limit).filter(|limit| *limit != NO_DELETE_LIMIT);
         }
         request
@@ -221,7 +223,7 @@ impl SafeguardedRequest {
         request.sync.modify_window = self.sync.modify_window.filter(|window| *window > 0);
         let selections = self.sources.iter().map(|source| selection(source, &batch.paths));
         let selections =
-            selections.collect::<Option<Vec<_>>>().filter(|_| batch.kind != BatchKind::Everything);
+            if batch.kind != BatchKind::Everything { selections.collect::<Option<Vec<_>>>() } else { None };
         // A path that is too long for a list is left to a full comparison, which reports it.
         let Some(selections) = selections else { return request };
         (request.sources, request.sync.paths) =
@@ -245,7 +247,7 @@ impl SafeguardedRequest {
         self
     }
 
-    /// Makes a batch use the pins of [`crate::watcher::Event::Pinned`]. Nodes up to 0.5.0 refuse such a request.
+    /// Makes a batch use the pins of [`crate::watcher::Event::Pinned`].
     #[must_use]
     pub fn with_watch_pins(mut self, pins: &[u8]) -> Self {
         self.watch_pins = Some(hex::encode(pins));

@@ -5,7 +5,7 @@ use dwcp_abi::shm::RECORD_BYTES_MAX;
 use dwcp_abi::wire::{self, FilterAction, JobChanges, TreeOptions, changed_names};
 use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, SOURCES_MAX, Safeguards};
 
-use crate::passes::owner_flags;
+use crate::passes::OWNER_FLAGS;
 use crate::{JobRequest, Passes};
 
 /// Encodes paths for the IPC and the store, each prefixed with a `u16` length.
@@ -67,7 +67,7 @@ pub fn fits_the_ring(request: &JobRequest) -> bool {
     command_sources(request).len() <= SHORT_BYTES_MAX && start(request, 0, 0, &Passes::default()).is_ok()
 }
 
-/// Whether a job works without sources in its lists, which a peer up to 0.5.0 does not understand.
+/// Whether a job works without sources in its lists.
 pub(crate) fn fits_without_lists(request: &JobRequest) -> bool {
     let fetch_bytes = || command_sources(request).len() + request.options.to_wire(&[]).1.len();
     request.sources.len() <= SOURCES_MAX
@@ -89,7 +89,7 @@ fn command_sources(request: &JobRequest) -> Vec<u8> {
 /// The command exceeds the size limit.
 pub fn start(request: &JobRequest, job: u64, attempt: u32, passes: &Passes) -> Result<Vec<u8>, CodecError> {
     let mut options = request.options.clone();
-    let moved = options.sync.take_tree_options(owner_flags(request, attempt)).unwrap_or_default();
+    let moved = options.sync.take_tree_options(OWNER_FLAGS).unwrap_or_default();
     // A fetch runs no hook.
     let is_intermediate = moved.has(TreeOptions::INTERMEDIATE) && request.direction == Direction::Send;
     let (tree, filters) = options.to_wire(&[]);

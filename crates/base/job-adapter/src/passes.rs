@@ -12,7 +12,6 @@
 //! mistake it for the whole job, and continues with a copying pass.
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::{SyncFlag, TreeOptions};
-use dwcp_api::Direction;
 use dwcp_outcome::{Cause, CauseKind};
 
 use crate::JobRequest;
@@ -101,7 +100,7 @@ impl Passes {
                 self.current = Pass::Free;
                 return Some(PassEnd::Copying);
             }
-            // An older peer has run an ordinary attempt in place of this pass.
+            // Even freeing space needs some, so the job can only wait for it.
             (Outcome::NoSpace, _) if self.current == Pass::Free => {
                 self.rounds_left = 0;
                 self.current = Pass::Copy;
@@ -116,18 +115,8 @@ impl Passes {
     }
 }
 
-/// The flags that only choose the passes, and that the peer therefore does not get in this attempt.
-pub(crate) fn owner_flags(request: &JobRequest, attempt: u32) -> &'static [SyncFlag] {
-    let moves = request.options.sync.flags().has(SyncFlag::RemoveSourceFiles);
-    let deletes = request.options.tree.has(TreeOptions::DELETE);
-    if moves && deletes && attempt > 1 && request.direction == Direction::Send {
-        // An older receiver deletes in every attempt, and would delete the files that an earlier one has moved. It does
-        // not know the flag of `--delete-before`, so it refuses the attempt.
-        &[SyncFlag::FreeWhenFull]
-    } else {
-        &[SyncFlag::FreeWhenFull, SyncFlag::DeleteBefore]
-    }
-}
+/// The flags that only choose the passes, and that the peer therefore does not get.
+pub(crate) const OWNER_FLAGS: &[SyncFlag] = &[SyncFlag::FreeWhenFull, SyncFlag::DeleteBefore];
 
 /// Enough to move a disk's whole content through 0.01 % of its space.
 const MOVE_ROUNDS_MAX: u32 = 10_000;
@@ -149,7 +138,7 @@ mod tests {
         let sync = SyncRecord::encode(&sync, &[]).unwrap().0;
         JobRequest {
             deadline: None,
-            direction: Direction::Send,
+            direction: dwcp_api::Direction::Send,
             peer: "far".to_owned(),
             sources: Vec::new(),
             destination: PathText::new("/data").unwrap(),
@@ -197,12 +186,5 @@ mod tests {
         let mut passes = Passes::new(&request(true), 1);
         assert_eq!(passes.options(), TreeOptions::FREES_WHEN_FULL);
         assert_eq!(end(&mut passes, CauseKind::SpaceFreed), Some(PassEnd::Freeing));
-    }
-
-    #[test]
-    fn an_older_receiver_cannot_run_a_later_attempt_of_a_move_that_deletes() {
-        let is_hidden =
-            |moves, attempt| owner_flags(&request(moves), attempt).contains(&SyncFlag::DeleteBefore);
-        assert!(is_hidden(true, 1) && is_hidden(false, 2) && !is_hidden(true, 2));
     }
 }

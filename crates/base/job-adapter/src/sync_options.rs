@@ -120,7 +120,7 @@ impl SyncRecord {
     }
 }
 
-/// The flags, including those that make a peer of version 0.2.0 refuse a value that it cannot honour.
+/// The flags, including the one that announces further records in the lists.
 fn flags(sync: &SyncOptions) -> wire::SyncFlags {
     let basic = sync.flags.iter().map(|flag| wire::SyncFlag::from(*flag));
     let extra = sync.extra_flags.iter().map(|flag| wire::SyncFlag::from(*flag));

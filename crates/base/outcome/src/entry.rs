@@ -1,6 +1,5 @@
-//! The cause in an [`EntryKind::Failed`] entry, with which a sender reports a failure or a note. A pack can be sent before
-//! the handshake has completed, so the content is always the message, and the types are in fields that older receivers
-//! ignore.
+//! The cause in an [`EntryKind::Failed`] entry, with which a sender reports a failure or a note. The content is the
+//! message, and the types are in fields of the header that such an entry does not need otherwise.
 use alloc::format;
 use alloc::string::{String, ToString as _};
 
@@ -26,7 +25,7 @@ pub fn write(cause: &Cause) -> (EntryHeader, String) {
     (header, message)
 }
 
-/// A header as releases up to 0.4.0 write it.
+/// A header without the types, as a manifest has it.
 #[must_use]
 pub fn untyped(header: EntryHeader) -> EntryHeader {
     if header.kind == EntryKind::Failed { EntryHeader { uid: 0, gid: 0, ..header } } else { header }

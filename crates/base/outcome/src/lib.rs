@@ -1,8 +1,6 @@
 //! Typed outcomes. Every failure, note and wait of a transfer or an order is a [`Cause`], and so is a member's refusal of
 //! a [`call`]. Code decides by its kind, errno, side and path, and never by its message.
-//!
-//! Releases up to 0.4.0 exchange and store only messages, and so does 0.5.0 in calls. The module [`released`] is the one
-//! place that reads them.
+//! The module [`released`] is the one place that reads a message, for stored data that has no typed cause.
 #![no_std]
 
 extern crate alloc;
@@ -19,5 +17,5 @@ pub mod text;
 
 pub use cause::{Cause, Side};
 pub use dwcp_abi::wire::CauseKind;
-pub use notes::{Notes, with_notes, with_text_notes};
+pub use notes::{Notes, with_notes};
 pub use path::{Escaped, shortened};

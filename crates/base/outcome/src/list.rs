@@ -26,7 +26,7 @@ pub fn encode(causes: &[Cause], bytes_max: usize) -> Vec<u8> {
     bytes
 }
 
-/// Decodes an untrusted list, or the text that a release up to 0.4.0 has put in its place. A malformed record ends the list.
+/// Decodes an untrusted list, or the text that a release up to 0.4.0 has stored in its place. A malformed record ends the list.
 #[must_use]
 pub fn decode(bytes: &[u8], origin: Origin) -> Vec<Cause> {
     let [CAUSES_MARK, records @ ..] = bytes else {

@@ -8,7 +8,7 @@ use dwcp_abi::wire::{CauseKind, JobChanges, NOTES_BYTES_MAX};
 
 use crate::cause::{Cause, Side};
 use crate::list;
-use crate::released::{self, Origin};
+use crate::released::Origin;
 
 /// The first distinct notes of each kind. Further ones are counted, so no kind displaces another.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -84,12 +84,6 @@ pub fn with_notes(changes: &[u8], notes: &[u8]) -> Vec<u8> {
         JobChanges::decode(changes).and_then(|changes| JobChanges { notes, ..changes }.encode(&mut encoded));
     encoded.truncate(length.unwrap_or(0));
     encoded
-}
-
-/// Converts the notes of an encoded [`JobChanges`] to the text that releases up to 0.4.0 read.
-#[must_use]
-pub fn with_text_notes(changes: &[u8]) -> Vec<u8> {
-    with_notes(changes, released::write_notes(&Notes::of_changes(changes)).as_bytes())
 }
 
 const EXAMPLES_MAX: usize = 10;

@@ -1,15 +1,13 @@
-//! The adapter for releases up to 0.4.0, which send and store messages instead of causes. It reads their phrases, and
-//! writes the text that they parse. The phrases here are frozen, because they describe released programs.
+//! Reads and writes causes that are only messages. Releases up to 0.4.0 have stored nothing else. Manifests have no typed
+//! causes either, because their digests must not change, and neither has the frame that reports a failed object. The
+//! phrases here are frozen.
 //!
 //! A message has the form `PATH: ACTION: ERROR; FIX`. A path can contain any phrase, but a colon always follows it, so
 //! only the text after the last colon is classified.
-use alloc::format;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{
-    CauseKind, DESTINATION_CHANGED, ErrorCode, FailedEntry, ROOT_CHANGED, WARNINGS_BYTES_MAX,
-};
+use dwcp_abi::wire::{CauseKind, ErrorCode, FailedEntry};
 
 use crate::bounds::{self, CAUSES_MAX};
 use crate::cause::{AT_THE_SENDER, Cause, Side};
@@ -42,12 +40,6 @@ pub fn read(text: &str, origin: Origin) -> Vec<Cause> {
         };
         bounds::add(&mut causes, cause, CAUSES_MAX);
     }
-    // Those releases silently drop a note that does not fit, and add the note about refused owners last.
-    let is_full = origin == Origin::Notes && text.len() + REFUSAL_NOTE_BYTES >= WARNINGS_BYTES_MAX;
-    if is_full && !causes.iter().any(|note| note.kind.loses_owners()) {
-        let reason = "the receiver may have dropped further notes, such as about owners that it could not set; upgrade it";
-        causes.push(Cause::new(CauseKind::NotesIncomplete, reason).at(Side::Receiver));
-    }
     causes
 }
 
@@ -70,23 +62,9 @@ pub fn failure(line: &str) -> Cause {
 }
 
 /// Reads a message whose code is known. The phrases can only refine that code.
-#[must_use]
-pub fn with_code(line: &str, code: ErrorCode) -> Cause {
-    let prefixes =
-        [(ROOT_CHANGED, CauseKind::FileSystemChanged), (DESTINATION_CHANGED, CauseKind::DestinationChanged)];
-    for (prefix, kind) in prefixes {
-        if let Some(rest) = line.strip_prefix(prefix).filter(|_| kind.code() == code) {
-            return Cause::new(kind, clean(rest.as_bytes())).prefixed(prefix);
-        }
-    }
+fn with_code(line: &str, code: ErrorCode) -> Cause {
     let cause = failure(line);
     if cause.kind.general() == code.into() { cause } else { Cause { kind: code.into(), ..cause } }
-}
-
-/// Reads a transfer's `error` in the response of a daemon, which has no code.
-#[must_use]
-pub fn transfer_error(line: &str) -> Cause {
-    if line.starts_with(DESTINATION_CHANGED) { with_code(line, ErrorCode::Forbidden) } else { failure(line) }
 }
 
 /// Reads a note.
@@ -107,36 +85,6 @@ pub fn omission_kind(reason: &str) -> CauseKind {
     by_start(last_clause(reason), &OMISSIONS).unwrap_or(CauseKind::LeftOut)
 }
 
-/// Reads the reason for which a part of an order waits.
-#[must_use]
-pub fn wait_kind(reason: &str) -> CauseKind {
-    let is_ready = reason.starts_with("it is ready, and switches ") && !reason.contains(": ");
-    if is_ready { CauseKind::Ready } else { CauseKind::Unknown }
-}
-
-/// Reads the refusal of a call by a member up to 0.5.0.
-pub(crate) fn refusal_kind(reason: &str) -> CauseKind {
-    if reason == REQUEST_NOT_UNDERSTOOD || reason.ends_with(ORDER_NOT_UNDERSTOOD) {
-        CauseKind::NeedsUpgrade
-    } else if reason.ends_with(MEMBER_DRAINING) {
-        CauseKind::Postponed
-    } else {
-        CauseKind::Unknown
-    }
-}
-
-/// Whether a daemon has refused a request because its version does not know this field.
-#[must_use]
-pub fn is_unknown_field(message: &str, field: &str) -> bool {
-    message.contains(&format!("unknown field `{field}`, expected"))
-}
-
-/// Whether a daemon has refused a request because its version does not know this value of an enum.
-#[must_use]
-pub fn is_unknown_variant(message: &str, variant: &str) -> bool {
-    message.contains(&format!("unknown variant `{variant}`, expected"))
-}
-
 /// Writes failures, one in each line.
 #[must_use]
 pub fn write(causes: &[Cause]) -> String {
@@ -148,24 +96,6 @@ pub fn write(causes: &[Cause]) -> String {
         None => cause.to_string(),
     };
     causes.iter().map(line).collect::<Vec<_>>().join("\n")
-}
-
-/// Writes notes within the size that those releases read.
-pub(crate) fn write_notes(notes: &[Cause]) -> String {
-    let mut notes = bounds::fit(notes, WARNINGS_BYTES_MAX);
-    // Escapes can make the text too long. The exit code of `--super` depends on these notes, so they are never cut off.
-    notes.sort_by_key(|cause| !cause.kind.loses_owners());
-    for cause in &mut notes {
-        // Those releases recognise the note about a changed file by its end, so no count may follow it.
-        cause.count = 1;
-        // They recognise a note about owners by its start, which rewording or shortening may have changed.
-        if cause.kind.loses_owners() && !note(&cause.to_string()).kind.loses_owners() {
-            cause.context = "could not set some owners: ".into();
-        }
-    }
-    let mut text = write(&notes);
-    text.truncate(text.floor_char_boundary(WARNINGS_BYTES_MAX));
-    text
 }
 
 /// The number of the system's error that a message describes, if it is a known one.
@@ -215,16 +145,9 @@ fn by_start(text: &str, phrases: &[(&str, CauseKind)]) -> Option<CauseKind> {
     phrases.iter().find(|(start, _)| text.starts_with(start)).map(|(_, kind)| *kind)
 }
 
-/// The note about a changed file. Release 0.4.0 parses it.
+/// The note about a changed file.
 pub const MIXED_VERSIONS: &str =
     "changed while it was read, so its copy may mix versions; the next run sends it again";
-/// The end of a draining member's refusal to check an order. Releases 0.3.0 to 0.5.0 parse it.
-pub const MEMBER_DRAINING: &str = "is draining or disabled";
-/// The answer to an unknown request about data sets. Releases 0.3.0 to 0.5.0 parse it.
-pub const REQUEST_NOT_UNDERSTOOD: &str = "a member does not understand the request; upgrade it";
-const ORDER_NOT_UNDERSTOOD: &str = "the record is not an order that this version understands";
-/// The length of the note about refused owners with a path of 100 bytes.
-const REFUSAL_NOTE_BYTES: usize = 250;
 
 /// The beginnings of the fixes that follow a colon.
 const FIXES: [&str; 11] = [

@@ -1,6 +1,5 @@
 //! Bounded lists, their encodings, and the phrases of releases up to 0.4.0.
-use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{Entry, ErrorCode, JobChanges, JobSavings, WARNING_NAME, WARNINGS_BYTES_MAX};
+use dwcp_abi::wire::{Entry, ErrorCode, WARNING_NAME};
 use dwcp_outcome::released::{self, Origin};
 use dwcp_outcome::{Cause, CauseKind, Notes, Side, entry, list};
 use nix::errno::Errno;
@@ -25,7 +24,6 @@ fn released_phrases_have_their_kind_whatever_the_file_is_called() {
             let causes = match row[0] {
                 "note" => vec![released::note(&message)],
                 "omitted" => vec![released::failure(&marked('\u{1e}'))],
-                "abort" => vec![released::with_code(&message, CauseKind::from_name(row[1]).code())],
                 _ => vec![released::failure(&message), released::failure(&marked('\u{1f}'))],
             };
             for cause in causes {
@@ -39,8 +37,7 @@ fn released_phrases_have_their_kind_whatever_the_file_is_called() {
 
 #[test]
 fn a_released_error_about_space_yields_the_whole_path() {
-    let cause =
-        released::with_code("a: b: cannot write it: No space left on device; free space", ErrorCode::NoSpace);
+    let cause = released::failure("a: b: cannot write it: No space left on device; free space");
     assert_eq!(*cause.path, *b"a: b");
 }
 
@@ -67,41 +64,6 @@ fn no_kind_of_note_displaces_another() {
     for kind in kinds() {
         assert_eq!(received.iter().filter(|note| note.kind == kind).map(|note| note.count).sum::<u32>(), 500);
     }
-}
-
-#[test]
-fn a_released_sender_gets_the_note_about_owners_first() {
-    let mut notes = Notes::default();
-    for number in 0..50 {
-        notes.push(
-            Cause::new(CauseKind::MixedVersions, released::MIXED_VERSIONS)
-                .with_entry(format!("file-{number}").as_bytes()),
-        );
-    }
-    notes.add(CauseKind::OwnersRefused, "any wording");
-    let changes = JobChanges {
-        created: 1,
-        replaced: 0,
-        bytes: 0,
-        deleted: 0,
-        metadata: 0,
-        names: b"",
-        notes: &notes.to_bytes(),
-        savings: JobSavings::NONE,
-    };
-    let mut bytes = [0; 4096];
-    let length = changes.encode(&mut bytes).unwrap();
-    let converted = dwcp_outcome::with_text_notes(&bytes[..length]);
-    let text = str::from_utf8(JobChanges::decode(&converted).unwrap().notes).unwrap();
-    assert!(text.len() <= WARNINGS_BYTES_MAX && text.starts_with("could not set some owners"), "{text}");
-    assert!(text.lines().skip(1).all(|line| line.ends_with("the next run sends it again")), "{text}");
-}
-
-#[test]
-fn full_notes_of_a_released_receiver_are_marked_as_incomplete() {
-    let text: String =
-        (0..10).map(|number| format!("file-{number}: {}\n", released::MIXED_VERSIONS)).collect();
-    assert_eq!(released::read(&text, Origin::Notes)[10].kind, CauseKind::NotesIncomplete);
 }
 
 #[test]

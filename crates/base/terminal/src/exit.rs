@@ -156,6 +156,11 @@ impl CliError {
         self
     }
 
+    /// Whether a program that the command needs is too old.
+    pub fn needs_upgrade(&self) -> bool {
+        self.cause.as_ref().is_some_and(|cause| cause.kind == dwcp_api::CauseKind::NeedsUpgrade)
+    }
+
     /// Adds the type of the daemon's problem.
     pub fn with_kind(mut self, problem: &Problem) -> Self {
         self.kind = Some(problem.kind.clone());

@@ -73,7 +73,7 @@ pub fn savings(transfer: &Transfer) -> Option<String> {
             (saved.delta_bytes, "deltas"),
             (saved.compression_bytes, "compression"),
         ],
-        // A stream has only its totals, and so has every transfer of an older daemon.
+        // A stream has only its totals, and so has the stored record of an old transfer.
         None if transfer.state == TransferState::Done && !transfer.options.dry_run => {
             let saved_bytes = transfer.counts.bytes_moved.saturating_sub(transfer.counts.bytes_wire);
             vec![(saved_bytes, "deltas or compression")]

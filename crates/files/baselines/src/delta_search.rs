@@ -70,7 +70,7 @@ impl Search {
         let source = self.source.clone();
         let front = source.as_deref().map(|file| FilePrefix { file, length: offset });
         let is_alone = offset == 0 && plain.len() < CHUNK_BYTES as usize;
-        let repeats = self.repeats.as_mut().filter(|_| options.repeats && !is_alone);
+        let repeats = if options.repeats && !is_alone { self.repeats.as_mut() } else { None };
         let mut own =
             front.as_ref().zip(repeats).map(|(before, (repeats, _))| ObjectHistory { before, repeats });
         let found = against.encode_in(

@@ -90,7 +90,9 @@ impl Originals {
     }
 
     fn add_sample(&mut self, index: usize, sample: Option<&Sample>) {
-        if let Some(sample) = sample.filter(|_| self.files[index].windows.is_none()) {
+        if let Some(sample) = sample
+            && self.files[index].windows.is_none()
+        {
             self.files[index].windows = Some(sample.minima().count());
             self.keys.extend(sample.minima().map(|chunk| (chunk, index)));
         }

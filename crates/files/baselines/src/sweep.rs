@@ -205,7 +205,10 @@ impl Source {
             return Found::Nothing;
         }
         // The status of a block device says nothing about its content.
-        let Some(modified) = found.modified().ok().filter(|_| found.is_file()) else {
+        if !found.is_file() {
+            return Found::Unconfirmed;
+        }
+        let Some(modified) = found.modified().ok() else {
             return Found::Unconfirmed;
         };
         // The file was emptied or replaced, and no program is still writing its next version.

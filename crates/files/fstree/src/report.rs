@@ -7,7 +7,7 @@ use dwcp_abi::wire::{
     FileIdentity, REPORT_BYTES_MAX, REPORT_RECORD_BYTES_MAX, RemarkKind, ReportFailure, ReportItem,
     ReportRecord, ReportRemark, ReportSummary,
 };
-use dwcp_outcome::{Cause, Side, list, released};
+use dwcp_outcome::{Cause, Side, list};
 use nix::sys::stat::FileStat;
 
 use crate::spill::Spill;
@@ -22,10 +22,7 @@ pub(crate) struct Report {
     length: u64,
     pub(crate) bytes_max: u64,
     pub(crate) summary: ReportSummary,
-    /// The number of this attempt, if the reader understands failures, matched bytes and remarks.
-    pub(crate) detailed_attempt: Option<u32>,
-    /// The reader is release 0.4.0, which cannot read causes.
-    pub(crate) has_text_failures: bool,
+    pub(crate) attempt: u32,
     pub(crate) matched_bytes: u64,
     /// The current entry gets its name only at the end of the job, so its item waits in `held_items`.
     pub(crate) holds_items: bool,
@@ -40,8 +37,7 @@ impl Default for Report {
             length: 0,
             bytes_max: REPORT_BYTES_MAX,
             summary: ReportSummary::NOTHING,
-            detailed_attempt: None,
-            has_text_failures: false,
+            attempt: 0,
             matched_bytes: 0,
             holds_items: false,
             held_items: Spill::default(),
@@ -90,34 +86,20 @@ impl Report {
         self.length + self.buffer.len() as u64
     }
 
-    pub(crate) fn is_detailed(&self) -> bool {
-        self.detailed_attempt.is_some()
-    }
-
     pub(crate) fn push_failure(&mut self, cause: &Cause) {
-        if let Some(attempt) = self.detailed_attempt.filter(|_| self.file.is_some()) {
-            let causes = [cause.clone().at(Side::Receiver)];
-            let line = if self.has_text_failures {
-                released::write(&causes).into_bytes()
-            } else {
-                list::encode(&causes, LINE_BYTES_MAX)
-            };
-            let line = &line[..line.len().min(LINE_BYTES_MAX)];
-            self.push(&ReportRecord::Failure(ReportFailure { attempt, line }));
+        if self.file.is_some() {
+            let line = &list::encode(&[cause.clone().at(Side::Receiver)], LINE_BYTES_MAX);
+            self.push(&ReportRecord::Failure(ReportFailure { attempt: self.attempt, line }));
         }
     }
 
     pub(crate) fn push_remark(&mut self, kind: RemarkKind, name: &[u8]) {
-        if self.is_detailed() {
-            self.push(&ReportRecord::Remark(ReportRemark { kind, name }));
-        }
+        self.push(&ReportRecord::Remark(ReportRemark { kind, name }));
     }
 
     /// Writes the last records of this attempt, whether or not it has completed the job.
     fn end_attempt(&mut self) {
-        if self.is_detailed() {
-            self.push(&ReportRecord::Matched(self.matched_bytes));
-        }
+        self.push(&ReportRecord::Matched(self.matched_bytes));
         self.flush();
     }
 

@@ -94,7 +94,7 @@ pub(crate) enum Evidence {
 }
 
 impl Evidence {
-    /// Encodes the evidence as the identity of a file that does not exist, which 0.2.0 senders ignore.
+    /// Encodes the evidence as the identity of a file that does not exist.
     pub(crate) fn encode(self, path: &[u8], value: i64) -> FileIdentity {
         FileIdentity { inode: self.key(path), ctime_ns: value }
     }

@@ -151,7 +151,9 @@ impl Window {
             // The width may have grown since the previous slice. This thread takes one item itself.
             let wanted =
                 pool.useful_threads(operation, left()).saturating_sub(invited.load(Ordering::Relaxed));
-            if let Some(loan) = lent.get().filter(|_| wanted > 0) {
+            if wanted > 0
+                && let Some(loan) = lent.get()
+            {
                 invited.fetch_add(wanted, Ordering::Relaxed);
                 pool.submit(operation, (0..wanted).map(|_| Work::Shared(loan.clone())));
             }

@@ -273,7 +273,9 @@ impl Schedule {
 
     fn end_aside(&mut self, now: Duration, batch: &Batch, outcome: BatchOutcome) {
         // A directory may be in the way, which only an ordinary batch can delete.
-        if let Some(large) = self.large.as_mut().filter(|_| self.deletes && outcome == BatchOutcome::Partial)
+        if self.deletes
+            && outcome == BatchOutcome::Partial
+            && let Some(large) = self.large.as_mut()
         {
             let paths =
                 Vec::from_iter(large.take_unchanged().into_iter().map(|path| (path, Change::Contents)));
@@ -348,7 +350,7 @@ impl Schedule {
     fn add_failed(&mut self, now: Duration, path: &[u8], change: Change) {
         // The mark of a directory's deletions covers this path, but does not count as a failure.
         let is_marked = |name: &&[u8]| self.failed.change_of(name) == Some(Change::Removed);
-        let marked = ancestors(path).find(is_marked).filter(|_| change != Change::Removed);
+        let marked = if change != Change::Removed { ancestors(path).find(is_marked) } else { None };
         let (path, change) = marked.map_or((path, change), |directory| (directory, Change::Contents));
         if self.failed.insert(path, change).is_ok() {
             return;
@@ -547,7 +549,7 @@ impl Schedule {
     }
 
     fn burst_ends_at(&self) -> Duration {
-        let oldest = self.removals.front().filter(|_| self.removals.len() == BURST_REMOVALS);
+        let oldest = if self.removals.len() == BURST_REMOVALS { self.removals.front() } else { None };
         oldest.map_or(Duration::ZERO, |oldest| *oldest + BURST_WINDOW)
     }
 

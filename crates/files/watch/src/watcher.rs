@@ -169,7 +169,9 @@ impl Watcher {
         let found =
             writers.and_then(|writers| writers.find(&self.sources, self.checkpoint_s)).map(<[u8]>::to_vec);
         // A file that is found only once belongs to a build that makes progress.
-        if let Some(path) = found.as_ref().filter(|_| found == self.awaited_file) {
+        if found == self.awaited_file
+            && let Some(path) = found.as_ref()
+        {
             let text =
                 format!("the next release waits, because a program has {} open for writing", Escaped(path));
             send(&mut self.client, &WatchEvent::Warning(shortened(&text)))?;
@@ -283,7 +285,7 @@ impl Watcher {
     fn run_batch(&mut self, batch: Batch, mut open_sources: Vec<std::fs::File>) -> io::Result<()> {
         let began_s = unix_s();
         let removals = batch.paths.iter().filter(|(_, change)| *change == Change::Removed).count();
-        let limit = self.limit.as_mut().filter(|_| batch.deletes);
+        let limit = if batch.deletes { self.limit.as_mut() } else { None };
         let max_delete = limit.map_or(NO_DELETE_LIMIT, |limit| limit.begin(began_s, removals));
         self.announce(&batch, max_delete)?;
         let release_at = self.now() + HOLD_MAX;
@@ -306,7 +308,9 @@ impl Watcher {
             }
         };
         drop(open_sources);
-        if let Some(limit) = self.limit.as_mut().filter(|_| batch.deletes) {
+        if batch.deletes
+            && let Some(limit) = self.limit.as_mut()
+        {
             limit.end(unix_s(), answer);
             if let Some(warning) = limit.take_warning() {
                 send(&mut self.client, &WatchEvent::Warning(shortened(&warning)))?;

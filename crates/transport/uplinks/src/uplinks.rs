@@ -169,7 +169,10 @@ impl<'a> Uplinks<'a> {
             Ok(_) | Err(_) => {}
         }
         // Only IPv4 lets a bound socket send without a route, and filters the replies by their reverse path.
-        let Some(interface) = flow.interface.filter(|_| attempted.remote.is_ipv4()) else { return Ok(()) };
+        if !attempted.remote.is_ipv4() {
+            return Ok(());
+        }
+        let Some(interface) = flow.interface else { return Ok(()) };
         let lacks_route = table_entry(flow).is_err_and(|error| is_unroutable(&error));
         if lacks_route && !self.interfaces.is_point_to_point(interface) {
             return Err(RouteError::NoRoute(attempted));

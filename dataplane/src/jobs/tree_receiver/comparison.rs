@@ -6,33 +6,22 @@ use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{BaselineHint, EntryExtension, ErrorCode, extension_records};
 use dwcp_baselines::{BaselineParts, COMPARED_BYTES_MIN, FileBaseline, SegmentCopier};
-use dwcp_engine::{ComparedSegment, FileId, PeerId, SegmentRange, SegmentTag, TargetState};
+use dwcp_engine::{ComparedSegment, FileId, SegmentRange, SegmentTag, TargetState};
 use dwcp_fstree::DigestKind;
 
 use super::Store;
 use crate::runtime_config::Refusal;
-use crate::shared::{SharedState, TreeReply};
+use crate::shared::TreeReply;
 
 /// The comparisons of one job.
+#[derive(Default)]
 pub(super) struct Comparisons {
-    /// The sender's feature bits when the attempt started.
-    accepts_sparse_digests: bool,
-    compares_segments: bool,
     /// Requests in order of arrival. The engine limits their number.
     requests: VecDeque<(SegmentRange, Vec<Option<SegmentTag>>)>,
     copiers: HashMap<u64, SegmentCopier>,
 }
 
 impl Comparisons {
-    pub(super) fn new(node: &SharedState, peer: PeerId) -> Self {
-        Self {
-            accepts_sparse_digests: node.accepts_sparse_digests(peer),
-            compares_segments: node.compares_segments(peer),
-            requests: VecDeque::new(),
-            copiers: HashMap::new(),
-        }
-    }
-
     pub(super) fn push(&mut self, range: SegmentRange, tags: Vec<Option<SegmentTag>>) {
         self.requests.push_back((range, tags));
     }
@@ -55,8 +44,7 @@ impl Comparisons {
 impl Store {
     /// Whether an open object has a sparse digest.
     pub(super) fn is_sparse(&self, object: u64) -> bool {
-        self.comparisons.accepts_sparse_digests
-            && self.receiver.as_ref().is_some_and(|receiver| receiver.offers_sparse_digest(object))
+        self.receiver.as_ref().is_some_and(|receiver| receiver.offers_sparse_digest(object))
     }
 
     pub(super) fn target_state(&self, object: u64, file: FileId) -> TargetState {
@@ -76,7 +64,7 @@ impl Store {
         let lists_content = extension_records(incoming.extra)
             .any(|record| matches!(record, Ok(EntryExtension::Similar(_) | EntryExtension::Part(_))));
         let is_unneeded = is_sparse || incoming.size >= COMPARED_BYTES_MIN && !lists_content;
-        if !self.comparisons.compares_segments || !is_unneeded {
+        if !is_unneeded {
             return None;
         }
         // A sparse file that a write-only peer sent earlier has no content ID to be checked against.
@@ -101,7 +89,7 @@ impl Store {
     ) -> Result<Vec<ComparedSegment>, Refusal> {
         let unexpected =
             || Refusal::new(ErrorCode::Protocol, "the peer asked to compare a file that cannot be compared");
-        let known = self.files.get(&range.object).filter(|_| self.digest_kind == DigestKind::Blake3);
+        let known = if self.digest_kind == DigestKind::Blake3 { self.files.get(&range.object) } else { None };
         let (id, files) = (known.ok_or_else(unexpected)?.0, &self.node.files);
         let file = files.get(id).ok_or_else(unexpected)?;
         let target = file.target().ok_or_else(unexpected)?;

@@ -144,7 +144,10 @@ impl Store {
     /// Waits for the running publication, if any.
     pub(super) fn end_publish(&mut self) {
         let is_publishing = take(&mut self.unflushed.is_publishing);
-        let Some(receiver) = self.receiver.as_mut().filter(|_| is_publishing) else { return };
+        if !is_publishing {
+            return;
+        }
+        let Some(receiver) = self.receiver.as_mut() else { return };
         let published = receiver.end_publish();
         self.unflushed.published.try_iter().for_each(drop);
         match published {
@@ -166,7 +169,10 @@ impl Store {
 
     pub(super) fn commit_objects(&mut self) {
         let objects = take(&mut self.unflushed.objects);
-        let Some(receiver) = self.receiver.as_mut().filter(|_| !objects.is_empty()) else { return };
+        if objects.is_empty() {
+            return;
+        }
+        let Some(receiver) = self.receiver.as_mut() else { return };
         let verified = objects.iter().filter(|(.., verified)| verified.is_ok());
         let verified: Vec<u64> = verified.map(|(object, ..)| *object).collect();
         receiver.flush_objects(&verified);

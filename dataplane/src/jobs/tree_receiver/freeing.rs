@@ -10,9 +10,12 @@ impl Store {
     pub(super) fn finish_freeing(&mut self, receiver: Receiver) -> Cause {
         let removes_sources = receiver.freeing() == Some(Freeing::RemoveSources);
         let end = receiver.finish_freeing().unwrap_or_else(Cause::from);
-        let Some(report) = self.report.take().filter(|_| end.kind == CauseKind::SpaceFreed) else {
+        let Some(report) = self.report.take() else {
             return end;
         };
+        if end.kind != CauseKind::SpaceFreed {
+            return end;
+        }
         match self.watch.idle(|| report.deliver_so_far()) {
             Err(why) if removes_sources => {
                 Cause::new(CauseKind::NothingFreed, format!("no room is made: {why}"))

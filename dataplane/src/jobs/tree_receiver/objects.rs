@@ -56,12 +56,14 @@ impl Store {
             return None;
         }
         // In the first attempt, these ranges come from an earlier command, whose partial file serves as a baseline.
-        if let Some(receiver) = self.receiver.as_mut().filter(|_| self.attempt == 1) {
+        if self.attempt == 1
+            && let Some(receiver) = self.receiver.as_mut()
+        {
             receiver.report_matched(partly.held.iter().map(|(start, end)| end.saturating_sub(*start)).sum());
         }
         // A file with a resume map is known to support held ranges.
         let is_new = partly.held.is_empty() && partly.partial.is_some();
-        if let Some(sources) = self.node.config().local_sources().filter(|_| is_new) {
+        if is_new && let Some(sources) = self.node.config().local_sources() {
             partly.held.extend(sources.share_blocks(object, size, &partly.file));
         }
         let replaced = partly.old_version.take();
@@ -100,7 +102,8 @@ impl Store {
         partly: OpenPartial,
         baseline_file: Option<FileBaseline>,
     ) -> OpenedObject {
-        if let Some(partial) = partly.partial.as_ref().filter(|_| partly.is_persistent)
+        if partly.is_persistent
+            && let Some(partial) = partly.partial.as_ref()
             && let Err(error) = self.node.flusher.add(partial)
         {
             tracing::warn!(%error, "cannot flush a file in the background while it is received");
@@ -187,7 +190,7 @@ mod tests {
         let node = SharedState::for_tests(directory);
         let log = FailureLog::new(&node, job, b"in");
         Store {
-            comparisons: super::super::Comparisons::new(&node, job.peer),
+            comparisons: super::super::Comparisons::default(),
             watch: crate::files::stalls::Stalls::default().watch_thread(job),
             node,
             worker: 0,

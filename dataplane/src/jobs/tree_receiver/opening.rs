@@ -6,11 +6,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::SystemTime;
 
-use dwcp_abi::wire::hello::FEATURE_SYNC_5;
-use dwcp_abi::wire::{SyncFlag, TreeOptions};
-use dwcp_fstree::{
-    Capabilities, Freeing, Job, OwnFiles, Plan, Receiver, ReportFormat, Resources, Rights, Root, Transfer,
-};
+use dwcp_abi::wire::SyncFlag;
+use dwcp_abi::wire::hello::FEATURE_CHANGING_FILES;
+use dwcp_fstree::{Capabilities, Freeing, Job, OwnFiles, Plan, Receiver, Resources, Rights, Root, Transfer};
 use dwcp_sys::roots::JobRoot;
 use dwcp_sys::roots::memory::{Acceptance, Checked};
 
@@ -51,10 +49,6 @@ pub(super) fn open(
     watch.idle(|| tree.sync.exchange_lists(node.streams.state(), job))?;
     tree.request.sync = std::mem::take(&mut tree.sync.spec);
     let moves = tree.request.sync.has(SyncFlag::RemoveSourceFiles);
-    if moves && tree.request.tree.has(TreeOptions::FREES_WHEN_FULL) && !node.has_passes(job.peer) {
-        // An older sender removes its files only at the end of the job.
-        tree.request.tree = tree.request.tree.without(TreeOptions::PASSES);
-    }
     let plan = Plan::resolve(&tree.request, &describe(node, &tree), rights, Capabilities::of_process())?;
 
     let (Destination::Exported(name) | Destination::Local { path: name, .. }) = &tree.destination;
@@ -85,7 +79,7 @@ pub(super) fn open(
         backup_journal: files.journal(),
         rules_journal: Some(files.rules()),
         moves_journal: Some(files.moves()),
-        report_format: report_format(node, &tree),
+        attempt: tree.attempt,
         counts: node.first_seen.changes_path(tag),
         ..Resources::default()
     };
@@ -115,14 +109,13 @@ pub(super) fn open(
     let mut report = report.transpose()?;
     if let Some((report, _)) = &mut report
         && node.config().temporary.is_some()
-        && node.has_sync_4(job.peer)
         && !moves
     {
         report.allow_joining_result();
     }
     let (report, report_file) = report.unzip();
     if let Some((report, mailbox)) = report.as_ref().zip(tree.sync.receipts)
-        && !node.lacks(job.peer, FEATURE_SYNC_5)
+        && !node.lacks(job.peer, FEATURE_CHANGING_FILES)
     {
         receipts::send(job, report.reader(), mailbox);
     }
@@ -154,22 +147,10 @@ fn describe(node: &SharedState, tree: &ReceiveTree) -> Job {
         attempt: tree.attempt,
         fetched: tree.fetched.clone(),
         uses_deltas: tree.uses_deltas,
-        takes_patches: node.first_seen.takes_patches(node.job_tag(tree.job), tree.attempt)
-            && node.accepts_patches(tree.job.peer),
-        has_patient_sender: node.has_sync_4(tree.job.peer),
+        takes_patches: node.first_seen.takes_patches(node.job_tag(tree.job), tree.attempt),
         is_temporary: node.config().temporary.is_some(),
         is_watch: tree.sync.watch.is_some(),
     })
-}
-
-/// An older sender would stop reading the report at the first record that it does not know.
-fn report_format(node: &SharedState, tree: &ReceiveTree) -> ReportFormat {
-    let is_sent = tree.sync.report.is_some();
-    ReportFormat {
-        detailed_attempt: (!is_sent || node.reads_detailed_reports(tree.job.peer)).then_some(tree.attempt),
-        receipts_attempt: node.has_passes(tree.job.peer).then_some(tree.attempt),
-        has_text_failures: is_sent && !node.reads_causes(tree.job.peer),
-    }
 }
 
 /// Lets a temporary node continue the partial files of its earlier runs.

@@ -33,12 +33,12 @@ impl Store {
         };
         let unhashed = |file: &OwnedFd| FileBaseline::unhashed(file.try_clone().ok()?).ok();
         if receiver.compares_only_in_place(object) {
-            let baseline = replaced.filter(|_| node.compares_segments(self.job.peer)).and_then(unhashed);
+            let baseline = replaced.and_then(unhashed);
             return Chosen::Hinted(baseline.map(|baseline| baseline.with_hint(BaselineHint::InPlace)));
         }
         let others = receiver.take_other_files(object);
         // The job may replace any other file, such as a rotated log, and SMB cannot do that while the file is open.
-        let incoming = receiver.incoming_file(object).filter(|_| !is_on_smb);
+        let incoming = if is_on_smb { None } else { receiver.incoming_file(object) };
         let may_have_parts =
             self.files.len() + self.readings.len() < WITH_PARTS_MAX && !receiver.may_move(object);
         let parts = incoming

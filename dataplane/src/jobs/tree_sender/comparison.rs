@@ -16,17 +16,14 @@ impl Scan {
     pub(super) fn try_comparison(&mut self, object: u64, file: FileId, baseline: BaselineRef) -> bool {
         let size = self.sources.get(&object).map_or(0, |source| source.content.size());
         // Matching a signature would read all holes of a sparse file.
-        let is_sparse = self.sparse.contains(&object) && self.node.accepts_sparse_digests(self.job.peer);
+        let is_sparse = self.sparse.contains(&object);
         let is_large = is_sparse || size.min(baseline.length) >= COMPARED_BYTES_MIN;
         let is_aligned = match baseline.hint() {
             Some(BaselineHint::Aligned | BaselineHint::InPlace) => true,
             Some(BaselineHint::Guess(_) | BaselineHint::Original(_)) => size == baseline.length,
             None => false,
         };
-        if (is_large || is_aligned)
-            && self.digest_kind == DigestKind::Blake3
-            && self.node.compares_segments(self.job.peer)
-        {
+        if (is_large || is_aligned) && self.digest_kind == DigestKind::Blake3 {
             let against = Arc::new(PreparedBaseline::comparing(baseline.content));
             self.node.files.set_baseline(file, Arc::clone(&against));
             self.compared.insert(object, against);

@@ -33,7 +33,7 @@ impl Scan {
 
     pub(super) fn find_originals(&mut self) {
         let unmatched = std::mem::take(&mut self.copies.unmatched);
-        if unmatched.is_empty() || !self.copies.is_enabled || !self.node.reuses_files(self.job.peer) {
+        if unmatched.is_empty() || !self.copies.is_enabled {
             return unmatched.into_iter().for_each(|object| self.prepared(object, None));
         }
         let requests = unmatched.into_iter().filter_map(|object| {

@@ -93,7 +93,9 @@ impl Serving {
     /// Must precede passing the request to the core.
     pub(super) fn set_encoding(&mut self, from: Member, frame: &RequestFrame) {
         self.accepts_delta = frame.accepts_delta;
-        if let Some(downstream) = self.of(from).filter(|_| frame.request == Request::Fresh) {
+        if frame.request == Request::Fresh
+            && let Some(downstream) = self.of(from)
+        {
             downstream.fresh_encoding = encoding(frame.accepts_delta);
         }
     }

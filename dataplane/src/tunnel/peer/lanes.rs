@@ -15,13 +15,13 @@ impl Peer {
             self.lanes.iter().filter(|(_, lane)| lane.readable).map(|(id, _)| *id).collect();
         for id in ready {
             let (Some(lane), mux) = (self.lanes.get_mut(&id), &mut self.mux) else { continue };
-            let (compressor, mut context) = (&mut *cx.compressor, self.contexts.get_mut(&id));
+            let (compressor, context) = (&mut *cx.compressor, self.contexts.entry(id).or_default());
             let mut has_received = false;
             let mut has_data = false;
             let taken = lane.receive(|frame| {
                 has_received = true;
                 has_data |= !matches!(frame.header.kind, TunnelKind::Ping | TunnelKind::Pong);
-                let frame = compressor.decode(frame, context.as_deref_mut())?;
+                let frame = compressor.decode(frame, context)?;
                 Ok(mux.handle_frame(id, &frame, cx.time)?)
             });
             lane.has_received |= has_received;
@@ -43,14 +43,10 @@ impl Peer {
             self.lanes.iter().filter(|(_, lane)| lane.writable).map(|(id, _)| *id).collect();
         for id in ids {
             let (Some(lane), mux) = (self.lanes.get_mut(&id), &mut self.mux) else { continue };
-            let (compressor, mut context) = (&mut *cx.compressor, self.contexts.get_mut(&id));
+            let (compressor, context) = (&mut *cx.compressor, self.contexts.entry(id).or_default());
             let sent = lane.send(|bytes, has_backpressure| {
                 let length = mux.poll_frame(id, cx.time, bytes)?;
-                Some(if has_backpressure {
-                    compressor.encode(bytes, length, context.as_deref_mut())
-                } else {
-                    length
-                })
+                Some(if has_backpressure { compressor.encode(bytes, length, context) } else { length })
             });
             match sent {
                 Ok(Progress::Done) => {}

@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use dwcp_abi::codec::Reader;
-use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
 use dwcp_abi::wire::{BlockCodec, BlockHeader, CONTENT_ID_BYTES, DeltaHead, FLAG_OWNER, Stream};
 use dwcp_compression::{DecodeError, Decoder, Limits, SingleBaseline};
 use dwcp_engine::{FileId, JobKey, LaneId, MissingInput, Owner};
@@ -81,7 +80,9 @@ impl Decode {
         );
         let Workspace { decoder, block, plain, .. } = &mut self.workspace;
         self.result = decoder.decode_with(block, plain.len() as u32, &resolver, plain).map(drop);
-        if let Some(baseline) = baseline.as_ref().filter(|_| self.result.is_ok()) {
+        if self.result.is_ok()
+            && let Some(baseline) = baseline.as_ref()
+        {
             baseline.count_matched(matched_bytes(block).unwrap_or(0));
         }
     }
@@ -115,10 +116,10 @@ impl DeltaDecoding {
         self.queue.push(request);
     }
 
-    /// Starts the next decoding, or returns a chunk whose file is stalled and whose sender supports returned chunks.
+    /// Starts the next decoding, or returns a chunk whose file is stalled .
     pub(super) fn advance(&mut self, cx: &mut Context, limits: Limits) -> Option<DecodedChunk> {
         self.queue.abandon_overdue(cx.now);
-        if let Some(request) = self.queue.pop_stalled(|lane| lane.features & FEATURE_DEFERRAL != 0) {
+        if let Some(request) = self.queue.pop_stalled() {
             return Some(self.complete(request, Err(MissingInput::Stalled)));
         }
         let request = self.queue.pop_startable()?;

@@ -130,13 +130,12 @@ impl DeltaEncoding {
         policy: &CodecPolicy,
         limits: Limits,
     ) -> Option<Request<OutgoingChunk>> {
-        if let Some(request) = self.queue.pop_stalled(|_| true) {
+        if let Some(request) = self.queue.pop_stalled() {
             return Some(request);
         }
         let request = self.queue.pop_startable()?;
         let peer = request.lane.peer;
-        let options =
-            policy.delta_options(policy.path(peer), policy.backlog(peer, cx.now), request.lane.features);
+        let options = policy.delta_options(policy.path(peer), policy.backlog(peer, cx.now));
         let Some(mut encode) = self.prepare(&request, options, limits) else { return Some(request) };
         encode.workspace.plain.clear();
         encode.workspace.plain.extend_from_slice(cx.proactor.bytes(request.chunk.data()));

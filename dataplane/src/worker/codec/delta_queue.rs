@@ -49,12 +49,9 @@ impl<T: Copy> DeltaQueue<T> {
         self.waiting.remove(position)
     }
 
-    /// Takes a request that matches `is_selected` and cannot run until a stall is over.
-    pub(super) fn pop_stalled(&mut self, is_selected: impl Fn(&LaneInfo) -> bool) -> Option<Request<T>> {
-        let position = self
-            .waiting
-            .iter()
-            .position(|request| self.is_stalled(request.file) && is_selected(&request.lane))?;
+    /// Takes a request that  cannot run until a stall is over.
+    pub(super) fn pop_stalled(&mut self) -> Option<Request<T>> {
+        let position = self.waiting.iter().position(|request| self.is_stalled(request.file))?;
         self.waiting.remove(position)
     }
 
@@ -117,7 +114,7 @@ mod tests {
                 id: LaneId(lane),
                 peer: dwcp_engine::PeerId(0),
                 features: 0,
-                holder: None,
+                holder: crate::dictionaries::Holder::new(crate::identity::Fingerprint([0; 32]), 0),
                 is_loopback: false,
             };
             queue.push(Request { lane, file: FileId(file), chunk: () });
@@ -128,7 +125,7 @@ mod tests {
         assert_eq!(queue.abandon_overdue(start + 2 * OVERDUE), Some(FileId(1)));
         let other = queue.pop_startable().unwrap();
         queue.started(other, start);
-        assert_eq!(queue.pop_stalled(|lane| lane.id == LaneId(1)).unwrap().lane.id, LaneId(1));
+        assert_eq!(queue.pop_stalled().unwrap().lane.id, LaneId(1));
         assert!(queue.finished(FileId(1)).is_none(), "its result is discarded");
         queue.remove_lane(LaneId(2));
         assert!(queue.finished(FileId(2)).is_none(), "its lane has closed");

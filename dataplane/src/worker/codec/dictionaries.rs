@@ -29,7 +29,10 @@ pub(super) fn compress(
     interval: Duration,
 ) -> Option<Block> {
     let plain = cx.proactor.bytes(pack.bytes);
-    let holder = lane.holder.filter(|_| plain.len() <= PACK_BYTES_MAX)?;
+    if plain.len() > PACK_BYTES_MAX {
+        return None;
+    }
+    let holder = lane.holder;
     if pack.is_retransmission {
         // The pack may be retransmitted because the peer has lost a dictionary.
         cx.node.dictionaries.reset_peer(holder);
@@ -61,7 +64,7 @@ pub(in crate::worker) fn receive_dictionary(
     lane: &LaneInfo,
     payload: Span,
 ) -> Result<(), String> {
-    let Some(holder) = lane.holder else { return Ok(()) };
+    let holder = lane.holder;
     let received =
         DictionaryMessage::decode(cx.proactor.bytes(payload)).map_err(|error| error.to_string())?;
     if received.bytes.is_empty() {
@@ -80,19 +83,19 @@ pub(in crate::worker) fn receive_dictionary(
 /// A peer's dictionaries, looked up only if a block references one.
 pub(super) struct PeerDictionaries {
     node: Arc<SharedState>,
-    holder: Option<Holder>,
+    holder: Holder,
     found: OnceCell<Option<Arc<Dictionary>>>,
 }
 
 impl PeerDictionaries {
-    pub(super) fn new(node: &Arc<SharedState>, holder: Option<Holder>) -> Self {
+    pub(super) fn new(node: &Arc<SharedState>, holder: Holder) -> Self {
         Self { node: Arc::clone(node), holder, found: OnceCell::new() }
     }
 }
 
 impl Resolver for PeerDictionaries {
     fn dictionary(&self, id: ContentId) -> Option<&Dictionary> {
-        let find = || self.node.dictionaries.received_from(self.holder?, id);
+        let find = || self.node.dictionaries.received_from(self.holder, id);
         self.found.get_or_init(find).as_deref()
     }
 }

@@ -57,8 +57,8 @@ pub(super) struct LaneInfo {
     pub(super) peer: PeerId,
     /// The negotiated feature bits.
     pub(super) features: u64,
-    /// The peer process that holds dictionaries; `None` if it does not support them.
-    pub(super) holder: Option<Holder>,
+    /// The peer process that holds dictionaries.
+    pub(super) holder: Holder,
     /// Whether the peer has a loopback address.
     pub(super) is_loopback: bool,
 }

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::{PathClassification, Transport};
 use dwcp_abi::wire::BlockCodec;
-use dwcp_abi::wire::hello::{FEATURE_ARCHIVES, FEATURE_REPEATS};
 use dwcp_compression::selector::{Conditions, Configured};
 use dwcp_compression::{Choice, Encoded, PathEstimate};
 use dwcp_engine::PeerId;
@@ -127,15 +126,14 @@ impl CodecPolicy {
         self.drained_at.get(&peer).map_or(Duration::ZERO, |drained| drained.saturating_duration_since(now))
     }
 
-    /// The delta methods that are allowed for a chunk on a lane with these features.
-    pub(super) fn delta_options(&self, path: PathEstimate, backlog: Duration, features: u64) -> DeltaOptions {
+    /// The delta methods that are allowed for a chunk.
+    pub(super) fn delta_options(&self, path: PathEstimate, backlog: Duration) -> DeltaOptions {
         let level = match self.configured {
             Some(choice) if !self.is_adaptive && choice.codec() == BlockCodec::Zstd => choice.level(),
             _ => path.delta_level(backlog),
         };
-        let allows = |feature| self.has_portfolio && features & feature != 0;
-        let archives = allows(FEATURE_ARCHIVES) && path.unpacking_is_worthwhile(self.unpacked_bytes);
-        DeltaOptions { level, repeats: allows(FEATURE_REPEATS), archives }
+        let archives = self.has_portfolio && path.unpacking_is_worthwhile(self.unpacked_bytes);
+        DeltaOptions { level, repeats: self.has_portfolio, archives }
     }
 
     pub(super) fn record_delta(&mut self, delta: Encoded, plain_length: usize) {
@@ -250,24 +248,23 @@ mod tests {
     }
 
     #[test]
-    fn archives_are_unpacked_below_a_limit_and_for_peers_that_can() {
+    fn archives_are_unpacked_below_a_limit() {
         let limited = |rate| PathEstimate { limit_bytes_per_s: Some(rate), ..SLOW };
-        let options = |policy: &mut CodecPolicy, path, features| {
-            let DeltaOptions { repeats, archives, .. } = policy.delta_options(path, Duration::ZERO, features);
+        let options = |policy: &mut CodecPolicy, path| {
+            let DeltaOptions { repeats, archives, .. } = policy.delta_options(path, Duration::ZERO);
             (repeats, archives)
         };
-        let (auto, all) = (&mut policy(3, true), FEATURE_REPEATS | FEATURE_ARCHIVES);
-        assert_eq!(options(auto, limited(10_000_000), all), (true, true));
-        assert_eq!(options(auto, limited(100_000_000), all), (true, false));
-        assert_eq!([SLOW, UNKNOWN_SHORT, FAST].map(|path| options(auto, path, all).1), [true, true, false]);
+        let auto = &mut policy(3, true);
+        assert_eq!(options(auto, limited(10_000_000)), (true, true));
+        assert_eq!(options(auto, limited(100_000_000)), (true, false));
+        assert_eq!([SLOW, UNKNOWN_SHORT, FAST].map(|path| options(auto, path).1), [true, true, false]);
         auto.unpacked_bytes = usize::MAX;
-        assert_eq!(options(auto, SLOW, all), (true, false), "the path may be app-limited");
-        assert_eq!(options(auto, limited(10_000_000), 0), (false, false), "an older peer");
+        assert_eq!(options(auto, SLOW), (true, false), "the path may be app-limited");
         let anchors = &mut CodecPolicy::new(
             &Transport { delta_portfolio: false, ..RuntimeConfig::default().transport },
             1,
         );
-        assert_eq!(options(anchors, limited(10_000_000), all), (false, false));
+        assert_eq!(options(anchors, limited(10_000_000)), (false, false));
     }
 
     #[test]

@@ -73,11 +73,10 @@ impl AttachmentRoutes {
                 let mailbox = self.open(cx, job, AttachmentKind::EarlyReport);
                 receive_early_report(cx.node.streams.state(), job, mailbox)
             }
-            Side::Receiver if cx.node.accepts_early_reports(job.peer) => {
+            Side::Receiver => {
                 let mailbox = self.open(cx, job, AttachmentKind::EarlyReport);
                 send_early_report(&cx.node, job, tree.has(TreeOptions::DELETE), mailbox)
             }
-            Side::Receiver => Ok(()),
         }
     }
 

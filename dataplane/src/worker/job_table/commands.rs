@@ -1,7 +1,6 @@
 //! Starts and stops jobs at control's command.
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, JobOptions, Outcome, SendJob, strings};
-use dwcp_abi::wire::hello::{FEATURE_PASSES, FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_4};
 use dwcp_abi::wire::{Safeguards, SyncFlag, SyncOptions, TreeOptions, WatchJob};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 use dwcp_outcome::{Cause, CauseKind, list};
@@ -22,13 +21,11 @@ pub(super) struct LocalJob {
     pub(super) destination: Vec<u8>,
     /// The job must not touch the node's own files.
     pub(super) is_restricted: bool,
-    /// The feature bits that the peer needs for the job's options.
-    pub(super) needed_features: u64,
+    /// The job's list of paths needs an optional feature of the peer.
+    pub(super) has_long_list: bool,
     /// The safeguards of a fetch, which the peer does not get.
     pub(super) max_delete: u64,
     pub(super) backup_dir: Vec<u8>,
-    /// The job sends, and expects the peer to delete before the end.
-    pub(super) needs_early_deletion: bool,
     /// The operator stopped the job, so its end is not a failure.
     pub(super) is_stopped: bool,
     /// Its files are compared with the content that they overwrite, however fast the path is.
@@ -48,8 +45,6 @@ struct JobSpec<'a> {
     is_restricted: bool,
     filters: &'a [u8],
     destination: &'a [u8],
-    /// The feature bits that the peer needs because it is the receiver.
-    receiver_features: u64,
 }
 
 impl LocalJob {
@@ -61,13 +56,9 @@ impl LocalJob {
             filters: filters.to_vec(),
             destination: spec.destination.to_vec(),
             is_restricted: spec.is_restricted,
-            needed_features: spec.receiver_features
-                | if spec.tree.has(TreeOptions::SYNC) { FEATURE_SYNC } else { 0 }
-                | if sync.flags.has(SyncFlag::DeleteBefore) { FEATURE_PASSES } else { 0 }
-                | sync.flags.needed_features(),
+            has_long_list: sync.flags.has(SyncFlag::LongList),
             max_delete: safeguards.max_delete,
             backup_dir: safeguards.backup_dir.to_vec(),
-            needs_early_deletion: false,
             is_stopped: false,
             compares_in_place: sync.flags.has(SyncFlag::Inplace) && !sync.flags.has(SyncFlag::WholeFile),
             share: LocalShare::default(),
@@ -80,44 +71,19 @@ impl JobTable {
     pub(in crate::worker) fn send(&mut self, cx: &mut Context, policy: &CodecPolicy, send: &SendJob<'_>) {
         let SendJob { job: id, attempt, peer, sources, filters, destination, options, .. } = *send;
         let JobOptions { tree, is_restricted, .. } = options;
-        let receiver_features = receiver_features(send);
-        let spec = JobSpec {
-            id,
-            attempt,
-            peer,
-            tree,
-            sources,
-            is_restricted,
-            filters,
-            destination,
-            receiver_features,
-        };
+        let spec = JobSpec { id, attempt, peer, tree, sources, is_restricted, filters, destination };
         let Some(job) = self.accept(cx, &spec) else { return };
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
-        let has_passes = tree.has(TreeOptions::ONLY_FREES) || tree.has(TreeOptions::FREES_WHEN_FULL);
-        if let Some(local) = self.local.get_mut(&job) {
-            local.needs_early_deletion = has_passes && tree.has(TreeOptions::DELETE);
-        }
         let tree = with_digest(cx, policy, job.peer, tree, &self.local[&job]);
         cx.input(Input::Send { job, attempt, destination, filters, streams: options.streams, options: tree });
-        self.check_features(cx, job);
+        self.check_long_list(cx, job);
     }
 
     pub(in crate::worker) fn fetch(&mut self, cx: &mut Context, policy: &CodecPolicy, fetch: &FetchJob<'_>) {
         let FetchJob { job: id, attempt, peer, sources, filters, destination, options, .. } = *fetch;
-        // Only the receiver enforces safeguards, so a fetch can use them whatever the peer's version.
+        // Only the receiver enforces safeguards, so the peer of a fetch does not get them.
         let JobOptions { tree, is_restricted, .. } = options;
-        let spec = JobSpec {
-            id,
-            attempt,
-            peer,
-            tree,
-            sources,
-            is_restricted,
-            filters,
-            destination,
-            receiver_features: 0,
-        };
+        let spec = JobSpec { id, attempt, peer, tree, sources, is_restricted, filters, destination };
         let Some(job) = self.accept(cx, &spec) else { return };
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
         let tree =
@@ -127,13 +93,12 @@ impl JobTable {
         if let Err(refusal) = self.attachments.send_lists(cx, job, tree, filters) {
             cx.input(Input::ReceiverOpened { job, result: Err(refusal) });
         }
-        self.check_features(cx, job);
+        self.check_long_list(cx, job);
     }
 
-    fn check_features(&self, cx: &mut Context, job: JobKey) {
-        let has_needs = self.local.get(&job).is_some_and(|local| local.needed_features != 0);
-        if has_needs && cx.job_lanes(job.peer) > 0 {
-            self.refuse_unsupported(cx, job.peer);
+    fn check_long_list(&self, cx: &mut Context, job: JobKey) {
+        if self.local.get(&job).is_some_and(|local| local.has_long_list) && cx.job_lanes(job.peer) > 0 {
+            self.refuse_long_lists(cx, job.peer);
         }
     }
 
@@ -204,16 +169,6 @@ impl JobTable {
         local.is_stopped = true;
         Some(*job)
     }
-}
-
-fn receiver_features(send: &SendJob<'_>) -> u64 {
-    let tree = send.options.tree;
-    // An older receiver writes a device that is the destination itself, but replaces one inside a directory.
-    let is_into_directory = send.destination.ends_with(b"/")
-        || strings(send.sources).count() > 1
-        || strings(send.sources).flatten().any(|source| source.ends_with(b"/"));
-    let volumes = if tree.has(TreeOptions::WRITE_DEVICES) && is_into_directory { FEATURE_SYNC_4 } else { 0 };
-    volumes | if tree.has(TreeOptions::SAFEGUARDS) { FEATURE_SAFEGUARDS } else { 0 }
 }
 
 fn refuse(cx: &mut Context, spec: &JobSpec<'_>, outcome: Outcome, cause: Cause) {

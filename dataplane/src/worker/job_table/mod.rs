@@ -17,10 +17,7 @@ use std::collections::HashMap;
 use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_abi::wire::hello::{
-    FEATURE_LIST_DIGESTS, FEATURE_LISTED_SOURCES, FEATURE_LONG_LISTS, FEATURE_PASSES, FEATURE_SAFEGUARDS,
-    FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4,
-};
+use dwcp_abi::wire::hello::FEATURE_LONG_LISTS;
 use dwcp_engine::{Input, JobKey, Output, PeerId};
 use dwcp_outcome::{Cause, CauseKind, list};
 
@@ -87,9 +84,11 @@ impl JobTable {
         let AttemptEnd { outcome, lanes, counts, elapsed_ns, causes, changes, is_accepted } = end;
         // If all lanes belong to other workers, the peer's own refusal arrives first. It is less specific, so replace
         // its message.
-        let unsupported = self.unsupported(cx, job).filter(|_| outcome == Outcome::Failed);
-        let mut causes = self.with_failures(job, unsupported.map_or(causes, |refusal| vec![refusal]));
-        self.explain_full_disk(cx, job, &mut causes);
+        let causes = match self.long_list_refusal(cx, job) {
+            Some(refusal) if outcome == Outcome::Failed => vec![refusal],
+            _ => causes,
+        };
+        let causes = self.with_failures(job, causes);
         self.attachments.close(job);
         let was_stopped = self.local.remove(&job).is_some_and(|local| local.is_stopped);
         if !(was_stopped && outcome == Outcome::Interrupted) {
@@ -112,11 +111,11 @@ impl JobTable {
         });
     }
 
-    /// Fails the jobs that need options that their peer lacks. A lane to the peer must be up: the feature bits
+    /// Fails the jobs whose list is too long for their peer. A lane to the peer must be up: the feature bits
     /// of a closed lane may date from before an upgrade.
-    pub(super) fn refuse_unsupported(&self, cx: &mut Context, peer: PeerId) {
+    pub(super) fn refuse_long_lists(&self, cx: &mut Context, peer: PeerId) {
         for &job in self.local.keys().filter(|job| job.peer == peer) {
-            if let Some(refusal) = self.unsupported(cx, job) {
+            if let Some(refusal) = self.long_list_refusal(cx, job) {
                 // Only the side that has the job reacts.
                 cx.input(Input::ScannerOpened { job, result: Err(refusal.clone()) });
                 cx.input(Input::ReceiverOpened { job, result: Err(refusal) });
@@ -162,34 +161,12 @@ impl JobTable {
         self.incoming.resend();
     }
 
-    /// The refusal of a job that needs a feature bit which its peer's latest handshake lacked.
-    fn unsupported(&self, cx: &Context, job: JobKey) -> Option<Refusal> {
-        let needed = self.local.get(&job)?.needed_features;
-        let mut refusals = [
-            (FEATURE_SYNC, NO_SYNC),
-            (FEATURE_SYNC_2, NO_SYNC_2),
-            (FEATURE_SYNC_3, NO_SYNC_3),
-            (FEATURE_SYNC_4, NO_SYNC_4),
-            (FEATURE_SAFEGUARDS, NO_SAFEGUARDS),
-            (FEATURE_PASSES, NO_PASSES),
-            (FEATURE_LISTED_SOURCES, NO_LISTED_SOURCES),
-            (FEATURE_LONG_LISTS, NO_LONG_LISTS),
-            (FEATURE_LIST_DIGESTS, NO_LIST_DIGESTS),
-        ]
-        .into_iter();
-        refusals
-            .find(|(feature, _)| needed & feature != 0 && cx.node.lacks(job.peer, *feature))
-            .map(|(_, text)| Refusal::new(CauseKind::NeedsUpgrade, text))
-    }
-
-    /// Marks a lack of space that a newer receiver would have met by deleting early.
-    fn explain_full_disk(&self, cx: &Context, job: JobKey, causes: &mut [Cause]) {
-        if self.local.get(&job).is_some_and(|local| local.needs_early_deletion)
-            && let Some(lack) = causes.iter_mut().find(|cause| cause.kind == CauseKind::NoSpace)
-            && cx.node.lacks(job.peer, FEATURE_PASSES)
-        {
-            *lack = Cause { kind: CauseKind::CannotMakeRoom, ..lack.clone() }.suffixed(CANNOT_MAKE_ROOM);
+    /// The refusal of a job with a long list, if its peer's latest handshake lacked that feature.
+    fn long_list_refusal(&self, cx: &Context, job: JobKey) -> Option<Refusal> {
+        if self.local.get(&job)?.has_long_list && cx.node.lacks(job.peer, FEATURE_LONG_LISTS) {
+            return Some(Refusal::new(CauseKind::NeedsUpgrade, NO_LONG_LISTS));
         }
+        None
     }
 
     /// Appends those failures of the job's scanner that the receiver has not relayed.
@@ -197,11 +174,8 @@ impl JobTable {
         let messages: Vec<String> = causes.iter().map(Cause::to_string).collect();
         for own in self.failures.remove(&job).unwrap_or_default() {
             let relayed = Cause { is_relayed: true, ..own.clone() };
-            let message = relayed.to_string();
-            match messages.iter().position(|known| *known == message) {
-                // An older receiver relays only the message.
-                Some(index) => causes[index] = relayed,
-                None => causes.push(own),
+            if !messages.contains(&relayed.to_string()) {
+                causes.push(own);
             }
         }
         causes
@@ -258,23 +232,5 @@ fn no_thread(error: std::io::Error) -> Refusal {
     )
 }
 
-const CANNOT_MAKE_ROOM: &str = "; the receiver's version of DWCP cannot safely delete before the end: upgrade it to 0.6.0, \
-    or first run the command with --existing --ignore-existing, which only deletes";
-const NO_PASSES: &str = "the peer's version of DWCP cannot safely resume a move that deletes: upgrade the peer, or move \
-    the remaining files without --delete-before";
-const NO_SAFEGUARDS: &str = "the peer's version of DWCP supports neither --max-delete nor --backup-dir, so nothing \
-    was sent: upgrade the peer, or omit these options";
-const NO_SYNC_4: &str = "the peer's version of DWCP does not support --write-devices into a directory, so nothing was \
-    transferred: upgrade the peer, name the device itself as the destination, or use --inplace for regular files";
-const NO_SYNC_3: &str = "the peer's version of DWCP does not support one of these options, so nothing was transferred: \
-    upgrade the peer, or omit the options that need a version after 0.3.0, such as --fake-super and --allow-changing-files";
-const NO_LISTED_SOURCES: &str = "the peer's version of DWCP takes at most 256 sources, of 15 KiB together, so nothing \
-    was transferred: upgrade the peer, or name a common directory and list the paths below it with --files-from";
 const NO_LONG_LISTS: &str = "the peer's version of DWCP takes at most 1,000,000 listed paths, of 32 MiB together, so \
     nothing was transferred: upgrade the peer, or split the list of --files-from over several transfers";
-const NO_LIST_DIGESTS: &str =
-    "the peer's version of DWCP cannot list the digests of its files: upgrade the peer";
-const NO_SYNC_2: &str = "the peer's version of DWCP does not support one of these options, so nothing was transferred: \
-    upgrade the peer, or omit the options that need a version after 0.2.0 (see \"Older peers\" in compatibility.md)";
-const NO_SYNC: &str = "the peer's version of DWCP does not support the options of `dwcp sync`, so nothing was \
-    transferred: upgrade the peer, or use `dwcp send` or `dwcp fetch` without those options";

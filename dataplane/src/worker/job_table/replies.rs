@@ -159,7 +159,7 @@ impl JobTable {
             }
             TreeReply::Finished { job, mut result } => {
                 if let Ok(summary) = &mut result {
-                    count_savings(cx, job, &mut summary.changes);
+                    count_savings(cx, &summary.changes);
                 }
                 self.close_receiver(cx, job, PartialFilePolicy::Keep);
                 self.report_when_closed(cx, job, JobResult::Received(result));
@@ -171,12 +171,9 @@ impl JobTable {
 /// Limit on the failure messages kept per job.
 const FAILURES_LISTED: usize = 20;
 
-/// Counts the savings in a job's changes, and removes them if the peer cannot read them.
-fn count_savings(cx: &mut Context, job: JobKey, changes: &mut Vec<u8>) {
+/// Counts the savings in a job's changes.
+fn count_savings(cx: &mut Context, changes: &[u8]) {
     let savings = JobChanges::decode(changes).map_or(JobSavings::NONE, |changes| changes.savings);
     cx.stats.add(Counter::BytesReused, savings.copied.saturating_add(savings.reused));
     cx.stats.add(Counter::BytesMatched, savings.matched);
-    if savings != JobSavings::NONE && !cx.node.reuses_files(job.peer) {
-        changes.truncate(changes.len() - JobSavings::BYTES);
-    }
 }

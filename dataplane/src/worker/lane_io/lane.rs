@@ -2,7 +2,6 @@
 use std::borrow::Cow;
 use std::time::Instant;
 
-use dwcp_abi::wire::hello::FEATURE_DICTIONARIES;
 use dwcp_abi::wire::{ErrorCode, checksum};
 use dwcp_engine::paths::{LaneDecision, Route};
 use dwcp_engine::{LaneEnd, LaneId, PathId, PeerId};
@@ -155,8 +154,7 @@ impl Lane {
             Direction::Dialled => LaneEnd::Dialled,
             Direction::Accepted => LaneEnd::Accepted,
         };
-        let holder = (ready.features & FEATURE_DICTIONARIES != 0)
-            .then(|| Holder::new(ready.fingerprint, ready.incarnation.number()));
+        let holder = Holder::new(ready.fingerprint, ready.incarnation.number());
         tracing::debug!(
             peer = %String::from_utf8_lossy(&ready.peer.0),
             lane = slot.id.0,

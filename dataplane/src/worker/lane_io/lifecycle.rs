@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::ErrorCode;
-use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
 use dwcp_engine::paths::{Ending, LaneDecision};
 use dwcp_engine::{Input, LaneId};
 
@@ -92,9 +91,6 @@ impl LaneIo {
         }
         let Some(lane) = self.lanes.get_mut(id) else { return };
         cx.input(Input::LaneUp { lane: id, path, instance: lane.incarnation.number(), end: lane.end });
-        if features & FEATURE_DEFERRAL != 0 {
-            cx.input(Input::TakesDeferrals { lane: id });
-        }
         lane.receive_more(cx);
         lane.socket.start_sampling(&cx.proactor);
         let is_encrypted = lane.is_encrypted();
@@ -156,7 +152,9 @@ impl LaneIo {
             if reason.code != ErrorCode::Ok && lane.lease.ending == Ending::Closed {
                 lane.lease.ending = Ending::Lost;
             }
-            if let Some(relay) = lane.relay().filter(|_| reason.code != ErrorCode::Ok) {
+            if reason.code != ErrorCode::Ok
+                && let Some(relay) = lane.relay()
+            {
                 reason.text = format!("{} (through the relay `{relay}`)", reason.text).into();
             }
             let (code, why, rdma) = (reason.code, &*reason.text, lane.socket.is_rdma());

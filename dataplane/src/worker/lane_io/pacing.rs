@@ -159,7 +159,7 @@ impl Pacer {
         report_path_rate(cx, path, &limits, available, measured.rtt_min_ns);
         // A short path has a rate only while it is capped, which slows its lanes as suddenly as a new limit does.
         let is_limit = limits.has_rate_limit() || jobs.bytes_per_s.is_some() || decision.lanes.is_none();
-        let bytes_per_s = jobs.tcp.of(true).filter(|_| is_limit);
+        let bytes_per_s = if is_limit { jobs.tcp.of(true) } else { None };
         cx.input(Input::LaneRate { path, bytes_per_s });
         let estimate = PathEstimate {
             is_long: decision.is_long,
@@ -178,9 +178,7 @@ impl Pacer {
             config.transport.deltas && policy.delta_may_be_worthwhile(peer, cx.node.worker_count());
         cx.input(Input::Deltas { peer, worthwhile });
         if let Some(lanes) = decision.lanes {
-            let window_bytes =
-                if cx.node.accepts_speculative_chunks(peer) { decision.window_bytes } else { 0 };
-            cx.input(Input::PathLanes { path, lanes, window_bytes });
+            cx.input(Input::PathLanes { path, lanes, window_bytes: decision.window_bytes });
         }
         let usage = PathUse {
             role: standing.role,
@@ -200,7 +198,9 @@ impl Pacer {
                 lane.socket.select_congestion(cx, lane.info.id, &decision, lane.share_rounds > 0);
             }
         }
-        if let Some(change) = decision.change.filter(|_| standing.is_fastest) {
+        if standing.is_fastest
+            && let Some(change) = decision.change
+        {
             // Query the kernel, because it may have refused the selected algorithm.
             let congestion =
                 if selects_congestion { congestion_in_use(cx, lanes, path) } else { String::new() };

@@ -74,7 +74,9 @@ fn follow(run: &mut Run, line: &str, listed: &[ReleaseDestination]) {
     run.oracle.report.count("suggested commands");
     run.operators[0].send(&mut run.world, &mut run.oracle, command);
     run.pass(2);
-    if let Some(refusal) = run.operators[0].refusal.take().filter(|_| !run.operators[0].is_busy()) {
+    if let Some(refusal) = run.operators[0].refusal.take()
+        && !run.operators[0].is_busy()
+    {
         let is_outdated = list(run) != listed;
         run.oracle.report.require(&run.world, is_outdated, "a suggested command is refused", (line, refusal));
     }

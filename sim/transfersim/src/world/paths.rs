@@ -89,9 +89,12 @@ impl World {
     }
 
     pub(super) fn dialled(&mut self, node: usize, number: u64) {
-        let Some(&(dial, usage)) = self.nodes[node].dials.get(&number).filter(|_| self.nodes[node].up) else {
+        let Some(&(dial, usage)) = self.nodes[node].dials.get(&number) else {
             return;
         };
+        if !self.nodes[node].up {
+            return;
+        }
         let is_cut = self.is_cut(dial.link);
         if is_cut && self.now < dial.deadline {
             // The kernel repeats the SYN.

@@ -94,10 +94,6 @@ impl World {
                 let engine = &mut self.nodes[node].workers[worker].engine;
                 engine.handle(now, Input::PathRate { path, bytes_per_s, rtt_ns: round_trip });
                 engine.handle(now, up);
-                // On half of the lanes, the peer supports deferred tasks.
-                if lane.0 % 2 == 0 {
-                    engine.handle(now, Input::TakesDeferrals { lane });
-                }
                 if let Some((lanes, window_bytes)) = long {
                     engine.handle(now, Input::PathLanes { path, lanes, window_bytes });
                 } else if lane.0 % 3 == 0

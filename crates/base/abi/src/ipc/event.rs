@@ -46,6 +46,8 @@ messages! {
         Grant(LocalGrant) = 41,
         /// One path to a peer. Worker 0 sends it if the path has changed, and after each snapshot and configuration.
         PathReport(PathReport<'a>) = 42,
+        /// A handshake with a peer has failed because of its version. May be dropped, and recurs with each handshake.
+        PeerOutdated(PeerOutdated<'a>) = 43,
     }
 }
 
@@ -130,6 +132,14 @@ codes! {
 }
 
 records! {
+    /// A peer that speaks another protocol.
+    pub struct PeerOutdated<'a> {
+        /// The peer's name.
+        pub peer: &'a [u8],
+        /// The cause and the fix, in UTF-8.
+        pub text: &'a [u8],
+    }
+
     /// Statistics of a tunnel's listener. Totals count from the start of the dataplane or the creation of the tunnel.
     pub struct TunnelStats<'a> {
         /// The configured `address:port`.

@@ -1,4 +1,4 @@
-//! The payload of a [`super::BlockCodec::Archive`] block. Only for peers with [`super::hello::FEATURE_ARCHIVES`].
+//! The payload of a [`super::BlockCodec::Archive`] block.
 //!
 //! ```text
 //!  0             4               8             12

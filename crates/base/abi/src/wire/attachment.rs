@@ -1,5 +1,5 @@
 //! Attachments: data of a job that is too large for one frame. They are the [lists](super::ListRecord) of the job's
-//! owner and the receiver's [report](super::ReportRecord). Only for peers with [`super::hello::FEATURE_SYNC`].
+//! owner and the receiver's [report](super::ReportRecord).
 //!
 //! Small frames can be lost or reordered, so the job's threads use go-back-N: the node that has an attachment sends up
 //! to [`ATTACHMENT_WINDOW_PARTS`] parts beyond the last acknowledged byte, and repeats them after a timeout.
@@ -22,11 +22,10 @@ codes! {
         Lists = 1,
         /// From the receiver, before `JobDone`, unless [that frame](super::JobDone::report) carries it.
         Report = 2,
-        /// The beginning of the report, from the receiver while the job runs. Only for peers with
-        /// [`super::hello::FEATURE_EARLY_REPORT`]. A part may have any length, and `total` is its end.
+        /// The beginning of the report, from the receiver while the job runs. A part may have any length, and `total` is its end.
         EarlyReport = 3,
         /// The records that the current attempt of a move adds to the report, in parts like those of `EarlyReport`. Only
-        /// for peers with [`super::hello::FEATURE_SYNC_5`].
+        /// for peers with [`super::hello::FEATURE_CHANGING_FILES`].
         Receipts = 4,
     }
 }

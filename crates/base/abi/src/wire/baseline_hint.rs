@@ -12,8 +12,7 @@ pub enum BaselineHint {
     InPlace,
     /// The baseline may be unrelated. The values identify one chunk in each of its sampled windows; 0 means no data.
     Guess([u16; SAMPLED_WINDOWS]),
-    /// The baseline is the committed object of this job with this number. The sender proposes it, if the receiver has
-    /// [`super::hello::FEATURE_REUSE`].
+    /// The baseline is the committed object of this job with this number. The sender proposes it.
     Original(u64),
 }
 

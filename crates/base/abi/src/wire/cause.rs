@@ -1,8 +1,8 @@
 //! The typed form of a failure, a note or a wait. As in QUIC's `CONNECTION_CLOSE` (RFC 9000, section 19.19), the code
 //! decides and the reason is only shown.
 //!
-//! A *list of causes* is the byte [`CAUSES_MARK`] followed by [`CauseRecord`]s. Between the daemons, and towards a peer
-//! with [`super::hello::FEATURE_CAUSES`], it takes the place of a message in text. No such text starts with that byte.
+//! A *list of causes* is the byte [`CAUSES_MARK`] followed by [`CauseRecord`]s. Stored data may have a message in text in
+//! its place, which never starts with that byte.
 use super::ErrorCode;
 use crate::codec::records;
 
@@ -155,7 +155,7 @@ kinds! {
     PartialFiles = 141, "partial_files", Note;
     /// A filter rule may not have had its intended effect.
     FilterRule = 142, "filter_rule", Note;
-    /// A receiver up to 0.4.0 has used up its space for notes.
+    /// The receiver has dropped some notes. Only stored causes have this kind.
     NotesIncomplete = 143, "notes_incomplete", Note;
     /// A site's disk differs from its release.
     ReleaseDiffers = 144, "release_differs", Note;

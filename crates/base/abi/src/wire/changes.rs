@@ -19,7 +19,7 @@ codes! {
 /// Change counts, and the first changed names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JobChanges<'a> {
-    /// New entries. Older nodes fill in `created`, `replaced`, `bytes` and `metadata` only in a dry run.
+    /// New entries.
     pub created: u64,
     /// Entries that replace others.
     pub replaced: u64,
@@ -28,14 +28,12 @@ pub struct JobChanges<'a> {
     /// Deleted entries.
     pub deleted: u64,
     /// Entries of which only the metadata changed. A non-zero count is encoded after the names as a 0 byte and a `u64`.
-    /// An older node stops reading names there and still reads all other fields.
     pub metadata: u64,
     /// A sequence of [`ChangedName`]s, at most [`CHANGED_NAMES_BYTES_MAX`] bytes.
     pub names: &'a [u8],
-    /// A [list of causes](super::CauseRecord) of at most [`NOTES_BYTES_MAX`] bytes. A node without
-    /// [`super::hello::FEATURE_CAUSES`] reads and writes lines of UTF-8, at most [`WARNINGS_BYTES_MAX`] bytes.
+    /// A [list of causes](super::CauseRecord) of at most [`NOTES_BYTES_MAX`] bytes.
     pub notes: &'a [u8],
-    /// It ends the record, and is left out if it is zero. A node without [`super::hello::FEATURE_REUSE`] cannot read it.
+    /// It ends the record, and is left out if it is zero.
     pub savings: JobSavings,
 }
 
@@ -138,9 +136,6 @@ pub const JOB_CHANGES_BYTES_MAX: usize =
 /// Maximum size of the notes as causes. The failures and the names leave this much of a frame and of a ring record.
 pub const NOTES_BYTES_MAX: usize = 3584;
 
-/// Maximum size of the notes as text.
-pub const WARNINGS_BYTES_MAX: usize = 1024;
-
 /// Maximum size of the list of names. The list must fit in one frame, and in one ring record, together with the text
 /// that describes failures.
 pub const CHANGED_NAMES_BYTES_MAX: usize = 8 * 1024 - 64 - NUMBER_BYTES;
@@ -168,7 +163,6 @@ mod tests {
         assert_eq!(changed_names(&[]).count(), 0);
     }
 
-    /// An older version must find its fields unchanged. It reads names up to the first unknown tag.
     #[test]
     fn the_number_of_other_metadata_changes_no_other_field() {
         let mut list = [0; 64];

@@ -1,5 +1,5 @@
 //! Frames that compare a large file with the receiver's old version at equal offsets, first by segments and then by
-//! pages. Only between nodes with [`super::hello::FEATURE_COMPARE`].
+//! pages.
 //!
 //! ```text
 //!  For each segment of a request:           ┌──────────────┬─────────────────┐
@@ -56,7 +56,7 @@ pub const SEGMENT_TAG_BYTES: usize = 6;
 pub const SEGMENT_ENTRY_BYTES: usize = SEGMENT_TAG_BYTES + 2;
 
 impl CompareRequest<'_> {
-    /// A flag in `offset`, for a receiver with [`super::hello::FEATURE_REUSE`]: each entry is followed by the first
+    /// A flag in `offset`: each entry is followed by the first
     /// [`Self::ANCHOR_BYTES`] of its segment, by which the receiver can find the segment at another offset.
     pub const ANCHORED: u64 = 1;
     /// The length of an anchor.

@@ -68,7 +68,7 @@ pub const DELTA_SEGMENT_BYTES_MIN: u32 = 16;
 pub struct DeltaHead {
     /// How the differences are encoded.
     pub kind: DeltaKind,
-    /// A [`PagesHead`] follows. Only for peers with [`super::hello::FEATURE_REPEATS`].
+    /// A [`PagesHead`] follows.
     pub has_pages: bool,
     /// Number of segments.
     pub segments: u32,

@@ -1,5 +1,5 @@
 //! The exchange of trained dictionaries. A node sends a dictionary, the peer confirms it, and only then may packs
-//! reference it. Only for peers with [`super::hello::FEATURE_DICTIONARIES`].
+//! reference it.
 use super::ContentId;
 use crate::codec::records;
 

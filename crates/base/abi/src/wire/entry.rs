@@ -33,7 +33,7 @@ codes! {
         HardLink = 6,
         /// An entry that the sender could not read. The content is the message. From its lowest byte, `uid` has the
         /// `kind`, `general` and `errno` of a [`super::CauseRecord`], and `gid` is the length of the path with which the
-        /// message starts. Releases up to 0.4.0 send zeros there, and ignore both.
+        /// message starts. A manifest has zeros there.
         Failed = 7,
         /// A named pipe, socket or device, as specified by a [`super::Node`] extension record.
         Special = 8,
@@ -41,7 +41,7 @@ codes! {
         StreamEnd = 9,
         /// A regular file that the receiver may already have. Its content follows in another pack if the receiver
         /// requests it ([`super::OfferReply`]). `object` is the offer number, which all offered entries of a pack
-        /// share. Only for peers with [`super::hello::FEATURE_OFFERS`].
+        /// share.
         Offered = 10,
         /// A regular file whose content is a patch ([`super::PatchHead`]) against the receiver's old version. Only for
         /// files whose old version the receiver has described ([`super::OldVersionSignature`]).

@@ -1,4 +1,4 @@
-//! The line `PATH: reason` for an entry that was not transferred, as releases up to 0.4.0 send and store it in a
+//! The line `PATH: reason` for an entry that was not transferred, as releases up to 0.4.0 have stored it in a
 //! job's result. The separator after the colon is a control character, so that parsers can find the
 //! end of the path; control characters in paths are escaped. Readers that do not know the separator show a space, as
 //! for any control character.

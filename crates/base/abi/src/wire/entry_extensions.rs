@@ -31,13 +31,11 @@ messages! {
         /// (`crates/transport/engine/src/digest.rs`). The value is empty, or it is that digest and replaces `Digest`. It follows
         /// all records above, because a node that does not know it stops reading there.
         Sparse(&'a [u8]) = 16,
-        /// The symbolic link or special file is a hard link to the entry with this path. It is the last record, because
-        /// a node without [`super::hello::FEATURE_SYNC_2`] stops reading there.
+        /// The symbolic link or special file is a hard link to the entry with this path. It is the last record.
         FirstName(&'a [u8]) = 17,
         /// The file's access time. Only with [`super::SyncFlag::Atimes`].
         AccessTime(AccessTime) = 18,
-        /// The offered file has the content of the entry with this path, which the job has sent. It comes with `Digest`,
-        /// and only with [`super::hello::FEATURE_REUSE`].
+        /// The offered file has the content of the entry with this path, which the job has sent. It comes with `Digest`.
         CopyOf(&'a [u8]) = 19,
         /// Only for [`super::EntryKind::StreamEnd`]: the exit status of the program that has written the stream. Unless it is
         /// present and 0, the data may be truncated, so the receiver keeps the file that the stream replaces.
@@ -76,7 +74,7 @@ records! {
 
     /// The name of a user or group.
     pub struct OwnerName<'a> {
-        /// Releases up to 0.4.0 ignore a name that exceeds [`OWNER_NAME_BYTES_MAX`].
+        /// The name.
         pub name: &'a [u8],
     }
 
@@ -102,23 +100,20 @@ records! {
 impl Attribute<'_> {
     /// The name of an empty marker attribute that precedes an entry's other attributes. The marker states that the
     /// sender has checked for `security.capability`. Without the marker, the receiver leaves `security.capability`
-    /// unchanged. No real attribute has this name, and older nodes ignore it, as they ignore every name outside
-    /// `user.*` and the ACLs.
+    /// unchanged. No real attribute has this name.
     pub const LISTED_CAPABILITY: &'static [u8] = b"security.";
 
     /// Replaces [`Attribute::LISTED_CAPABILITY`] if the sender has also listed all `trusted.*` attributes.
     pub const LISTED_TRUSTED: &'static [u8] = b"trusted.";
 
-    /// The `mode` of the warning ([`super::WARNING_NAME`]) that the receiver ignored privileged attributes. Older nodes
-    /// show it like any other warning. A node that supports these attributes drops it.
-    pub const IGNORED_WARNING_MODE: u32 = 1;
+    /// The `mode` of a warning ([`super::WARNING_NAME`]) about privileged attributes, which receivers drop.
+    pub const PRIVILEGED_NOTE_MODE: u32 = 1;
 
-    /// As [`Attribute::IGNORED_WARNING_MODE`], for a warning that only nodes without
-    /// [`super::hello::FEATURE_SYNC_4`] show.
-    pub const BEFORE_SYNC_4_WARNING_MODE: u32 = 2;
+    /// As [`Attribute::PRIVILEGED_NOTE_MODE`], for a warning about ACLs or volumes.
+    pub const ACL_NOTE_MODE: u32 = 2;
 
     /// The name of a pseudo-attribute for each user in an entry's ACLs, except for root. Its value is the ID as a
-    /// little-endian `u32`, followed by the user's name at the sender if there is one. Older nodes ignore it.
+    /// little-endian `u32`, followed by the user's name at the sender if there is one.
     pub const ACL_USER: &'static [u8] = b"acl.user";
 
     /// As [`Attribute::ACL_USER`], for a group.

@@ -47,8 +47,8 @@ codes! {
         /// A dictionary that packs will reference (`DictionaryMessage`). Without its bytes, it confirms receipt.
         Dictionary = 21,
         /// Returns a chunk for retransmission, because its target is not open yet, it uses the wrong baseline, or it
-        /// references parts that have not arrived. The payload is its sequence number, 8 bytes little-endian. With
-        /// `FEATURE_DEFERRAL`, a ninth byte with the value 1 may follow. It means that the receiver defers the chunk or
+        /// references parts that have not arrived. The payload is its sequence number, 8 bytes little-endian. A
+        /// ninth byte with the value 1 may follow. It means that the receiver defers the chunk or
         /// pack because the job's storage is stalled.
         TaskReturn = 22,
         /// Replaces `ObjectOpened` from the receiver, and accepts the sender's [`super::EntryExtension::Sparse`]. The
@@ -78,13 +78,12 @@ impl FrameKind {
 /// Set if the frame's sender is the node that assigned the job ID.
 pub const FLAG_OWNER: u8 = 1;
 
-/// Marks a speculative chunk, sent before the receiver confirmed its object's target. Only for peers with
-/// [`super::hello::FEATURE_SPECULATION`]. If a chunk has neither this flag nor a target, it belongs to a finished
+/// Marks a speculative chunk, sent before the receiver confirmed its object's target. If
+/// a chunk has neither this flag nor a target, it belongs to a finished
 /// object.
 pub const FLAG_SPECULATIVE: u8 = 2;
 
-/// Flag of `JobOpen` and `Fetch`: the job has high priority and may use the peer's reserved slots. Sent only to peers
-/// with [`super::hello::FEATURE_URGENT`].
+/// Flag of `JobOpen` and `Fetch`: the job has high priority and may use the peer's reserved slots.
 pub const FLAG_URGENT: u8 = 4;
 
 /// Bytes of a [`FrameHeader`].

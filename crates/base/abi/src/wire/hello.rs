@@ -6,6 +6,8 @@
 //! ```
 //! The dataplane's connector runs it inside TLS, before any frame. A later version may append fields to a message.
 //! Unknown trailing fields are skipped, so that any two versions can agree, or refuse with a clear reason.
+//!
+//! The handshake is the only place that checks the peer's release; see [`speaks_protocol`].
 use super::PathLabel;
 use super::rdma::{QueuePairInfo, RdmaDeclined};
 use crate::codec::{CodecError, Encoded, Reader, Writer, messages, records};
@@ -85,138 +87,47 @@ records! {
 pub const VERSIONS: VersionRange =
     VersionRange { min: *super::VERSIONS.start(), max: *super::VERSIONS.end() };
 
-/// Feature bit: the lane carries tunnel frames ([`super::TunnelFrame`]) instead of job frames. The dialler sets it and
-/// continues only if the reply has it too, because a node that does not support tunnels clears it.
-pub const FEATURE_TUNNEL: u64 = 1;
+/// The feature bits of the protocol. Every node announces all of them, and requires all of them from its peer. A single
+/// one has no meaning here, but release 0.6.0 tests each of them, so none may be dropped or reused.
+pub const PROTOCOL_FEATURES: u64 = 0x3f00_f100_480f_0fb8;
+
+/// The first release that announces [`PROTOCOL_FEATURES`].
+pub const OLDEST_PEER: &str = "0.6.0";
+
+/// Whether a node with these feature bits speaks the protocol. The version number cannot tell, because the releases before
+/// [`OLDEST_PEER`] announce the same one.
+#[must_use]
+pub const fn speaks_protocol(features: u64) -> bool {
+    features & PROTOCOL_FEATURES == PROTOCOL_FEATURES
+}
+
+/// Feature bits: the lane carries tunnel frames ([`super::TunnelFrame`]) instead of job frames. The dialler sets them, and
+/// the acceptor repeats them. As in [`PROTOCOL_FEATURES`], they always appear together.
+pub const FEATURE_TUNNEL: u64 = 1 | 1 << 2 | 1 << 23;
+
+/// Feature bit of a tunnel lane: it is a stripe lane, which carries only the data of bulk connections, pings and pongs.
+pub const FEATURE_STRIPE_LANE: u64 = 1 << 24;
+
+/// Feature bit: the lane carries the frames of [`super::swarm`] instead of job frames.
+pub const FEATURE_SWARM: u64 = 1 << 12;
+
+/// Feature bit: the connection carries the messages of [`super::signalling`] instead of frames.
+pub const FEATURE_SIGNALLING: u64 = 1 << 52;
 
 /// Feature bit: this side has an RDMA device for the lane and wants to use it. After a `Welcome` with this bit, the
 /// dialler sends its [`QueuePairInfo`] and the acceptor replies with its own. An [`RdmaDeclined`] from either side
 /// keeps the lane on TCP.
 pub const FEATURE_RDMA: u64 = 2;
 
-/// Feature bit of a tunnel lane: compressed frames may reference their connection's history by its BLAKE3 digest. The
-/// history is the most recent data that compressed frames have carried for the connection on this lane.
-pub const FEATURE_HISTORY: u64 = 4;
-
-/// Feature bit: packs may offer files, and this side replies with those that it needs ([`super::EntryKind::Offered`],
-/// [`super::OfferReply`]).
-pub const FEATURE_OFFERS: u64 = 8;
-
-/// Feature bit: packs may reference dictionaries that were sent to this side ([`super::DictionaryMessage`]).
-pub const FEATURE_DICTIONARIES: u64 = 16;
-
-/// Feature bit: this side accepts speculative chunks, and returns those that arrive too early
-/// ([`super::FrameKind::TaskReturn`]).
-pub const FEATURE_SPECULATION: u64 = 32;
-
-/// Feature bit of a tunnel lane: this side answers baseline queries ([`super::TunnelKind::Seek`]), and compressed
-/// frames may reference that baseline by its content ID. It requires [`FEATURE_HISTORY`]. Only 0.1.0 announces it.
-pub const FEATURE_SEEK: u64 = 64;
-
-/// Feature bit: this side understands the signatures of old versions in replies to offers
-/// ([`super::OldVersionSignature`]), and accepts small files as patches against them ([`super::EntryKind::Patched`]).
-pub const FEATURE_PATCHES: u64 = 128;
-
-/// Feature bit: this side confirms a stream part only once it is durable, and resumes streams from previous attempts
-/// ([`super::STREAM_CHECKPOINT`]).
-pub const FEATURE_STREAM_RESUME: u64 = 256;
-
-/// Feature bit: deltas may reference pages of their own object ([`super::PagesHead`]). Such a chunk waits for those
-/// pages, and is returned if they do not arrive ([`super::FrameKind::TaskReturn`]).
-pub const FEATURE_REPEATS: u64 = 512;
-
-/// Feature bit: chunks may be deltas between the contents of archives ([`super::ArchiveHead`]).
-pub const FEATURE_ARCHIVES: u64 = 1024;
-
-/// Feature bit: as a receiver, this end honours [`super::Safeguards`].
-pub const FEATURE_SAFEGUARDS: u64 = 1 << 11;
-
-/// Feature bit: the lane carries the frames of [`super::swarm`] instead of job frames. It is negotiated like
-/// [`FEATURE_TUNNEL`].
-pub const FEATURE_SWARM: u64 = 1 << 12;
-
-/// Feature bit: this end accepts [`super::FLAG_URGENT`].
-pub const FEATURE_URGENT: u64 = 1 << 17;
-
-/// Feature bit: this side supports sparse digests and long holes ([`super::EntryExtension::Sparse`]).
-pub const FEATURE_SPARSE: u64 = 1 << 18;
-
-/// Feature bit: this side compares large files by segments and pages ([`super::CompareRequest`]), and accepts a
-/// baseline that has not been hashed, whose content ID is all zeros.
-pub const FEATURE_COMPARE: u64 = 1 << 19;
-
-/// Feature bit: this end takes back any chunk or pack that the receiver defers because its storage is stalled, and
-/// slows the job down until an acknowledgement arrives ([`super::FrameKind::TaskReturn`]).
-pub const FEATURE_DEFERRAL: u64 = 1 << 16;
-
-/// Feature bit of a tunnel lane: this side accepts a connection's data out of order, accepts stripe lanes
-/// ([`FEATURE_STRIPE_LANE`]), and dials them on request ([`super::TunnelKind::Stripes`]).
-pub const FEATURE_STRIPING: u64 = 1 << 23;
-
-/// Feature bit of a tunnel lane: it is a stripe lane, which carries only the data of bulk connections, pings and pongs.
-/// It is negotiated like [`FEATURE_TUNNEL`].
-pub const FEATURE_STRIPE_LANE: u64 = 1 << 24;
-
-/// Feature bit: this end honours [`super::SyncOptions`] and exchanges [attachments](super::AttachmentMessage).
-pub const FEATURE_SYNC: u64 = 1 << 27;
-
-/// Feature bit: as a receiver, this end pins the destination of a [watch](super::WatchJob).
-pub const FEATURE_WATCH: u64 = 1 << 30;
-
-/// Feature bit: this end honours [`super::TreeOptions::PEER_PINNED`].
-pub const FEATURE_PINS: u64 = 1 << 59;
-
-/// Feature bit: this end accepts [`super::Urgency`] and [`super::RateGrant`].
-pub const FEATURE_SCHEDULE: u64 = 1 << 40;
-
-/// Feature bit: this end honours the [`super::SyncFlag`]s from 32 on, and [`super::EntryExtension::FirstName`].
-/// As a receiver, it does not clean a destination that only leads to listed paths, even if it gets its entry.
-pub const FEATURE_SYNC_2: u64 = 1 << 44;
-
-/// Feature bit: as a sender, this end accepts [`super::AttachmentKind::EarlyReport`].
-pub const FEATURE_EARLY_REPORT: u64 = 1 << 45;
-
-/// Feature bit: this end honours the [`super::SyncFlag`]s from 49 on, and reads the records of a report that follow
-/// [`super::ReportRecord::Summary`].
-pub const FEATURE_SYNC_3: u64 = 1 << 46;
-
-/// Feature bit: as a receiver, this end builds a file from an earlier one of the same job
-/// ([`super::BaselineHint::Original`], [`super::EntryExtension::CopyOf`]). As a sender, it reads [`super::JobSavings`].
-pub const FEATURE_REUSE: u64 = 1 << 47;
-
-/// Feature bit: this end honours [`super::TreeOptions::WRITE_DEVICES`], and maps the IDs in ACLs by name
-/// ([`super::Attribute::ACL_USER`]). It also honours [`super::TreeOptions::IN_ORDER`] and
-/// [`super::TreeOptions::MAKE_ROOM`], and sends no speculative chunks in a job with [`super::SyncFlag::Rsync`]. As a
-/// temporary node, it reads [`super::JobDone::report`].
-pub const FEATURE_SYNC_4: u64 = 1 << 56;
-
-/// Feature bit: this end honours [`super::TreeOptions::ONLY_FREES`] and [`super::TreeOptions::FREES_WHEN_FULL`], and reads
-/// [`super::ReportRecord::Arrived`].
-pub const FEATURE_PASSES: u64 = 1 << 57;
-
-/// Feature bit: this end reads a [list of causes](super::CauseRecord) in place of the text of [`super::JobDone`],
-/// [`super::JobAbort`], [`super::JobChanges::notes`] and [`super::ReportFailure`].
-pub const FEATURE_CAUSES: u64 = 1 << 58;
-
-/// Feature bit: the connection carries the messages of [`super::signalling`] instead of frames. It is negotiated like
-/// [`FEATURE_TUNNEL`].
-pub const FEATURE_SIGNALLING: u64 = 1 << 52;
-
-/// Feature bit: this end accepts [`super::ListRecord::Source`].
-pub const FEATURE_LISTED_SOURCES: u64 = 1 << 60;
-
-/// Feature bit: this end accepts [`super::ListRecord::LongList`].
+/// Optional feature bit: this end accepts [`super::ListRecord::LongList`]. A job with such a list is refused otherwise.
 pub const FEATURE_LONG_LISTS: u64 = 1 << 55;
 
-/// Feature bit: this end honours [`super::SyncFlag::ListDigests`].
-pub const FEATURE_LIST_DIGESTS: u64 = 1 << 61;
-
-/// Feature bit: this end accepts a further announcement of an object whose source has changed; see
+/// Optional feature bit: this end accepts a further announcement of an object whose source has changed; see
 /// [`super::ObjectDone::REREAD`]. It also honours [`super::SyncFlag::AllowChangingNewFiles`] and
 /// [`super::TreeOptions::KEEPS_PREFIX`], and reads [`super::AttachmentKind::Receipts`].
-pub const FEATURE_SYNC_5: u64 = 1 << 62;
+pub const FEATURE_CHANGING_FILES: u64 = 1 << 62;
 
-/// [`Refuse`] code: there is no common version.
+/// [`Refuse`] code: there is no common version, or the dialler lacks [`PROTOCOL_FEATURES`].
 pub const REFUSE_VERSION: u16 = 1;
 
 /// [`Refuse`] code: another process uses the dialler's identity, and both are known to be running.
@@ -409,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_follows_the_label_of_release_0_4_0() {
+    fn a_limit_follows_the_label() {
         let path = Some(PathLabel { number: 1, is_standby: false, limit_bytes_per_s: 0x0203 });
         let hello = HandshakeMessage::Hello(Hello { path, ..HELLO });
         let bytes = framed(&hello);

@@ -207,7 +207,7 @@ impl ObjectDone<'_> {
     /// The code with which the sender supersedes an object whose source has changed while it was read. If the receiver
     /// replies with [`ErrorCode::Ok`], it keeps the data, and the sender announces the same path under a new number. That
     /// entry has no records, and only its size and mtime apply. [`JobEnd::objects`] does not count it. Only with
-    /// [`super::hello::FEATURE_SYNC_5`].
+    /// [`super::hello::FEATURE_CHANGING_FILES`].
     pub const REREAD: ErrorCode = ErrorCode::Again;
 }
 
@@ -243,8 +243,8 @@ pub struct JobDone<'a> {
     pub text: &'a [u8],
     /// [`super::JobChanges`], or empty.
     pub changes: &'a [u8],
-    /// A short [report](super::ReportRecord), which then is no attachment. Only temporary nodes with
-    /// [`super::hello::FEATURE_SYNC_4`] exchange it. It is left out if it is empty.
+    /// A short [report](super::ReportRecord), which then is no attachment. Only temporary nodes
+    /// exchange it. It is left out if it is empty.
     pub report: &'a [u8],
 }
 

@@ -69,15 +69,15 @@ pub use block::{
 pub use cause::{CALL_READS_CAUSES, CALL_REFUSAL_MARK, CAUSES_MARK, CauseKind, CauseRecord};
 pub use changes::{
     CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, JobSavings,
-    NOTES_BYTES_MAX, WARNINGS_BYTES_MAX, changed_names,
+    NOTES_BYTES_MAX, changed_names,
 };
 pub use chmod::{InvalidModeChange, ModeChange, granted_set_id_bits, limit_to_readers, mode_changes};
 pub use chunk::{CHUNK_HEAD_BYTES, ChunkHead, Codec, PACK_HEAD_BYTES, PackHead};
 pub use cluster::{
-    CLUSTER_ALPN, CLUSTER_ALPN_FLEET, CLUSTER_ALPN_RESTRICTED, CLUSTER_FRAME_BYTES_MAX,
-    CLUSTER_FRAME_HEADER_BYTES, CLUSTER_REASON_BYTES_MAX, CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted,
-    ClusterCall, ClusterCallStatus, ClusterEnroll, ClusterFrameKind, ClusterInvite, ClusterJoin,
-    ClusterMembershipProof, ClusterReply, MemberInfo, cluster_frame_header, read_cluster_frame_header,
+    CLUSTER_ALPN, CLUSTER_FRAME_BYTES_MAX, CLUSTER_FRAME_HEADER_BYTES, CLUSTER_REASON_BYTES_MAX,
+    CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted, ClusterCall, ClusterCallStatus, ClusterEnroll, ClusterFrameKind,
+    ClusterInvite, ClusterJoin, ClusterMembershipProof, ClusterReply, MemberInfo, cluster_frame_header,
+    read_cluster_frame_header,
 };
 pub use cluster_commands::{
     IdentifiedCommand, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate,
@@ -178,11 +178,10 @@ pub const SLICE_BYTES: u32 = 64 * 1024;
 pub const HOLE_BYTES_MAX: u32 = 1 << 31;
 
 /// The number of a job's packs that may arrive before the receiver has accepted it. If packs overtake [`JobOpen`], the
-/// receiver holds them until the job exists. Nodes without [`hello::FEATURE_SPECULATION`] hold only the first
-/// [`EARLY_PACKS_MIN`].
+/// receiver holds them until the job exists.
 pub const EARLY_PACKS_MAX: u64 = 24;
 
-/// The number of early packs that every version accepts.
+/// The number of early packs that a sender uses on any path.
 pub const EARLY_PACKS_MIN: u64 = 2;
 
 /// Maximum payload of a task: a chunk, its header, and a codec's worst-case expansion.

@@ -39,10 +39,11 @@ impl core::error::Error for InvalidOwnerMapping {}
 /// # Errors
 /// An item is [`InvalidOwnerMapping`] for each invalid pair.
 pub fn owner_mappings(text: &[u8]) -> impl Iterator<Item = Result<OwnerMapping<'_>, InvalidOwnerMapping>> {
-    let pairs = text.split(|byte| *byte == b',').filter(|_| !text.is_empty());
-    pairs
-        .enumerate()
-        .map(|(index, pair)| parse(pair).filter(|_| index < MAPPINGS_MAX).ok_or(InvalidOwnerMapping))
+    // `split` yields one empty pair for an empty text.
+    let pairs = text.split(|byte| *byte == b',').skip(usize::from(text.is_empty()));
+    pairs.enumerate().map(|(index, pair)| {
+        if index < MAPPINGS_MAX { parse(pair).ok_or(InvalidOwnerMapping) } else { Err(InvalidOwnerMapping) }
+    })
 }
 
 fn parse(pair: &[u8]) -> Option<OwnerMapping<'_>> {

@@ -7,7 +7,7 @@ use super::signalling::BIND_BYTES;
 use crate::codec::records;
 
 /// The first bytes of a pairing connection. The dataplane reads them as it reads a bind, so they have a bind's length
-/// and first byte. A release up to 0.5.0 closes the connection.
+/// and first byte.
 pub const PAIRING_PREFACE: [u8; BIND_BYTES] = *b"DWCP pairing, v1\r\n\r\n";
 /// Control's datagram socket in the runtime directory. Each datagram carries one pairing connection.
 pub const PAIRING_SOCKET: &str = "pairing.sock";

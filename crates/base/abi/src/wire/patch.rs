@@ -1,5 +1,4 @@
 //! rsync-style deltas of small files: the receiver's block signatures of its old versions, and the sender's patches.
-//! Only between nodes with [`super::hello::FEATURE_PATCHES`].
 //!
 //! ```text
 //!  After the bits of a reply:   ┌─────────────────┬─────────────────────┬─────────────────────┬───

@@ -2,7 +2,7 @@
 //! changes them.
 use crate::codec::{CodecError, Encoded, Reader, Writer};
 
-/// The last field of `Hello` and `Welcome`. Releases up to 0.3.0 neither send nor read it.
+/// The last field of `Hello` and `Welcome`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PathLabel {
     /// The dialler's number for the path; 0 if it has only one way to reach the acceptor without a relay. The acceptor
@@ -11,7 +11,7 @@ pub struct PathLabel {
     /// 1 = the sender of the message wants the path to carry data only while no other path works.
     pub is_standby: bool,
     /// The most that the sender of the message wants to receive through its uplink. The value 0 means no limit, and is
-    /// not written. Release 0.4.0 neither sends nor reads this field.
+    /// not written.
     pub limit_bytes_per_s: u64,
 }
 

@@ -39,7 +39,7 @@ records! {
         pub slots: u16,
         /// Size of each in bytes.
         pub slot_bytes: u32,
-        /// The queue pair for bulk messages. Versions up to 0.4.0 omit and ignore it.
+        /// The queue pair for bulk messages, if this side has one.
         pub bulk: Option<BulkPair>,
     }
 

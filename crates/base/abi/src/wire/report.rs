@@ -4,7 +4,7 @@
 use crate::codec::{codes, messages, records};
 
 messages! {
-    /// One record of a report. A sender gets those after `Summary` only if it has [`super::hello::FEATURE_SYNC_3`].
+    /// One record of a report.
     pub enum ReportRecord<'a> {
         /// An entry.
         Item(ReportItem<'a>) = 1,
@@ -22,7 +22,7 @@ messages! {
         /// A fact about an entry that its item cannot express.
         Remark(ReportRemark<'a>) = 7,
         /// The receiver has the entry durably, so a move may remove its source even if the job does not succeed. All other
-        /// records about the entry precede this one. Only for a sender with [`super::hello::FEATURE_PASSES`].
+        /// records about the entry precede this one.
         Arrived(ReportArrival<'a>) = 8,
         /// An entry of a job with [`super::SyncFlag::ListDigests`].
         Content(ReportContent<'a>) = 12,

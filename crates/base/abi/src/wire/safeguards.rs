@@ -1,7 +1,7 @@
 //! Options with a value that protect the receiver's existing data: `--max-delete` and `--backup-dir`.
 //!
 //! If a job has [`TreeOptions::SAFEGUARDS`], its `filters` field starts with a [`Safeguards`] record, and the rules of
-//! [`super::filter_rules`] follow. Only peers with [`super::hello::FEATURE_SAFEGUARDS`] understand that.
+//! [`super::filter_rules`] follow.
 //!
 //! ```text
 //!  0            8        10
@@ -46,8 +46,7 @@ impl<'a> Safeguards<'a> {
 }
 
 /// The prefix of the text of a [`super::ErrorCode::Draining`] abort if a source or destination is no longer the
-/// directory that the job pinned. Every version retries after that code. Releases up to 0.4.0 recognise the wait by
-/// this prefix.
+/// directory that the job pinned.
 pub const ROOT_CHANGED: &str = "waits for its original file system: ";
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The frames by which the schedulers of two nodes agree on a job. They need [`super::hello::FEATURE_SCHEDULE`].
+//! The frames by which the schedulers of two nodes agree on a job.
 //!
 //! The owner of a job states its [`Urgency`], and the other node answers with a [`RateGrant`]. Both are repeated while
 //! they apply, and expire otherwise, so a lost frame needs no retransmission.

@@ -8,7 +8,7 @@
 //! Lanes, acknowledgements, digests and retransmission therefore work as for any object. Each part is verified before
 //! it is delivered, and both sides buffer only the parts in flight.
 //!
-//! An interrupted stream can be resumed with peers that have [`super::hello::FEATURE_STREAM_RESUME`]. They confirm a
+//! An interrupted stream can be resumed, because the receiver confirms a
 //! part only when it is durable, and the sender buffers it until then. The first pack of the next attempt lists all
 //! buffered parts, plus one checkpoint object that stands for all confirmed parts:
 //!

@@ -2,8 +2,8 @@
 //! metadata they get.
 //!
 //! If a job has [`TreeOptions::SYNC`], its `filters` field has a [`SyncOptions`] record between the optional
-//! [`super::Safeguards`] and the rules of [`super::filter_rules`]. Only peers with [`super::hello::FEATURE_SYNC`]
-//! understand that. The job's *lists* are a sequence of [`ListRecord`]s. Short lists are part of the record, and
+//! [`super::Safeguards`] and the rules of [`super::filter_rules`]. The job's
+//! *lists* are a sequence of [`ListRecord`]s. Short lists are part of the record, and
 //! longer ones travel as an [attachment](super::AttachmentMessage).
 pub use super::options::SyncFlag;
 use super::{LongListId, TreeOptions};
@@ -45,13 +45,6 @@ impl SyncFlags {
     #[must_use]
     pub fn has_any(self, flags: &[SyncFlag]) -> bool {
         flags.iter().any(|flag| self.has(*flag))
-    }
-
-    /// The feature bits that a peer needs for these flags, besides [`super::hello::FEATURE_SYNC`].
-    #[must_use]
-    pub fn needed_features(self) -> u64 {
-        let flags = SyncFlag::ALL.iter().filter(|flag| self.has(**flag));
-        flags.fold(0, |features, flag| features | flag.needed_feature())
     }
 
     /// These flags, minus `flag`.

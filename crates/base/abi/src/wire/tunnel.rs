@@ -10,7 +10,7 @@
 //! ```
 //! Each direction of a connection is a byte stream with offsets from 0, and its FIN counts as one more byte. If a lane
 //! fails, unacknowledged data is retransmitted on another lane, and the receiver recognizes duplicates by their offset.
-//! With [`super::hello::FEATURE_STRIPING`], data and the FIN may arrive in any order within the window.
+//! Data and the FIN may arrive in any order within the window.
 use super::frame::checksum;
 use super::job::ErrorCode;
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, records};
@@ -34,15 +34,7 @@ codes! {
         Ping = 7,
         /// The reply to a ping, which echoes `offset`. It confirms that all frames before the ping were processed.
         Pong = 8,
-        /// Asks whether the peer has a baseline ([`super::BaselineRef`]) that frames on this lane could be encoded
-        /// against. `offset` is the query number, which must increase. Each query releases the baselines of earlier
-        /// queries. A query for [`super::BaselineRef::NOTHING`] has no other effect.
-        Seek = 9,
-        /// The reply to `Seek`, which echoes `offset`. It holds the baseline ([`super::BaselineRef`]), which stays
-        /// available until the next query, or [`super::BaselineRef::NOTHING`].
-        Found = 10,
-        /// Asks the peer to dial stripe lanes until `offset` of them are open. It requires
-        /// [`super::hello::FEATURE_STRIPING`].
+        /// Asks the peer to dial stripe lanes until `offset` of them are open. The numbers 9 and 10 are not used.
         Stripes = 11,
     }
 }
@@ -244,10 +236,7 @@ mod tests {
     use rand_xoshiro::SplitMix64;
     use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
-    use super::super::{BaselineRef, CONTENT_ID_BYTES, ContentId};
     use super::*;
-
-    const HELD: BaselineRef = BaselineRef { content: ContentId([7; CONTENT_ID_BYTES]), length: 1 << 20 };
 
     fn samples() -> Vec<Vec<u8>> {
         let mut all = Vec::new();
@@ -265,7 +254,6 @@ mod tests {
         let reset = TunnelReset { code: ErrorCode::Forbidden, text: b"see tunnels.allow" };
         keep(tunnel_frame(TunnelKind::Reset, 0, 7, 0, &reset, &mut bytes), &bytes);
         keep(write_tunnel_header(TunnelKind::Ping, 0, 0, 42, 0, &mut bytes), &bytes);
-        keep(tunnel_frame(TunnelKind::Seek, 0, 0, 3, &HELD, &mut bytes), &bytes);
         all
     }
 
@@ -293,7 +281,6 @@ mod tests {
             TunnelReset::decode(payload(5)),
             Ok(TunnelReset { code: ErrorCode::Forbidden, text: b"see tunnels.allow" })
         );
-        assert_eq!(BaselineRef::decode(payload(7)), Ok(HELD));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The record that marks a job as a batch of a watch, so that the receiver can pin the destination for the whole watch.
 //!
 //! It precedes the job's [`super::SyncOptions`]. Its first word has only bit 63 set, which no set of
-//! [`super::SyncFlags`] has. The sender omits the record for a peer without [`super::hello::FEATURE_WATCH`].
+//! [`super::SyncFlags`] has.
 //!
 //! ```text
 //!  0         8         16        17
@@ -9,7 +9,7 @@
 //!  │ 1 << 63 │ key     │ is_full │ SyncOptions …
 //!  └─────────┴─────────┴─────────┴──
 //! ```
-use super::{Safeguards, TreeOptions};
+use super::TreeOptions;
 use crate::codec::{CodecError, Encoded, Reader, Writer};
 
 /// A job's place in a watch.
@@ -33,15 +33,6 @@ impl WatchJob {
         let mut reader = Reader::new(bytes);
         Ok((Some(Self::read(&mut reader)?), reader.rest()))
     }
-
-    /// The position of the record in a job's `filters` field.
-    #[must_use]
-    pub fn position(options: TreeOptions, filters: &[u8]) -> Option<core::ops::Range<usize>> {
-        let (_, after_safeguards) = Safeguards::split(options, filters).ok()?;
-        let (record, _) = Self::split(options, after_safeguards).ok()?;
-        let start = filters.len() - after_safeguards.len();
-        record.map(|_| start..start + WATCH_JOB_BYTES)
-    }
 }
 
 impl<'a> Encoded<'a> for WatchJob {
@@ -58,9 +49,6 @@ impl<'a> Encoded<'a> for WatchJob {
         self.is_full.write(writer)
     }
 }
-
-/// The size of a [`WatchJob`].
-const WATCH_JOB_BYTES: usize = 17;
 
 /// The prefix of the text with which a receiver refuses a watch's job because its destination is not the pinned one.
 pub const DESTINATION_CHANGED: &str = "the destination of the watch has changed: ";

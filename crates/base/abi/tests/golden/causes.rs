@@ -1,12 +1,11 @@
 //! The record of a cause, and the numbers and names of its kinds.
-use dwcp_abi::wire::hello::FEATURE_CAUSES;
 use dwcp_abi::wire::{CauseKind, CauseRecord};
 
 use super::{assert_golden, hex};
 
 #[test]
 fn causes() {
-    let mut text = format!("feature {FEATURE_CAUSES:#x}\n");
+    let mut text = String::new();
     for flags in [CauseRecord::SENDER, CauseRecord::RECEIVER, CauseRecord::ENTRY, CauseRecord::RELAYED] {
         let record = CauseRecord {
             kind: 34,

@@ -19,7 +19,7 @@ impl Client {
         self.store_with_options(&request.clone().into()).await
     }
 
-    /// As [`Client::store`], with options. A daemon of release 0.2.0 refuses a request that has any.
+    /// As [`Client::store`], with options.
     ///
     /// # Errors
     /// As [`Client::store`].
@@ -51,7 +51,7 @@ impl Client {
         self.fetch_dataset_with_options(name, &request.clone().into()).await
     }
 
-    /// As [`Client::fetch_dataset`], with options. A daemon of release 0.2.0 refuses a request that has any.
+    /// As [`Client::fetch_dataset`], with options.
     ///
     /// # Errors
     /// Any [`ClientError`].

@@ -27,7 +27,7 @@ impl Client {
         self.create_safeguarded_order(&request.clone().with_safeguards(Safeguards::default()), key).await
     }
 
-    /// As [`Client::create_order`], with safeguards. A daemon of release 0.2.0 refuses a request that has any.
+    /// As [`Client::create_order`], with safeguards.
     ///
     /// # Errors
     /// As [`Client::create_order`].

@@ -69,8 +69,10 @@ impl Shift {
     fn search(&mut self, wanted: &WantedSegment<'_>, start: &[u8], sample: u16) -> Vec<i64> {
         // Inserted data moves the rest by as many segments as were missed.
         let radius = RADIUS_MAX.min(RADIUS_MIN + 2 * self.misses * u64::from(SEGMENT_BYTES));
-        let Some(credit) = self.credit.checked_sub(2 * radius).filter(|_| self.misses.is_power_of_two())
-        else {
+        if !self.misses.is_power_of_two() {
+            return Vec::new();
+        }
+        let Some(credit) = self.credit.checked_sub(2 * radius) else {
             return Vec::new();
         };
         self.credit = credit;

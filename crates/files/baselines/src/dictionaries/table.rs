@@ -120,7 +120,7 @@ impl Shared {
         let mut table = self.lock();
         let is_full = table.kinds.len() >= KINDS_MAX && !table.kinds.contains_key(&kind);
         let oldest = table.kinds.iter().min_by_key(|(_, found)| found.at).map(|(kind, _)| *kind);
-        if let Some(oldest) = oldest.filter(|_| is_full) {
+        if is_full && let Some(oldest) = oldest {
             table.kinds.remove(&oldest);
         }
         table.kinds.insert(kind, TrainingResult { learned, at, missed: 0 });

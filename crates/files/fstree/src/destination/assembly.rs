@@ -57,7 +57,10 @@ impl SpoolDirectory {
         if self.temp_dir.is_some() {
             return Ok(self.temp_dir.clone());
         }
-        let Some(path) = self.path.as_ref().filter(|_| !destination.writes().random) else { return Ok(None) };
+        if destination.writes().random {
+            return Ok(None);
+        }
+        let Some(path) = self.path.as_ref() else { return Ok(None) };
         if self.opened.is_none() {
             match mkdirat(AT_FDCWD, path, mode(0o700)) {
                 Ok(()) | Err(Errno::EEXIST) => self.opened = Some(self.open(volumes)?),

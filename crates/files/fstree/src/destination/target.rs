@@ -337,7 +337,10 @@ impl Destination {
     /// (seconds and nanoseconds). This applies only to a symlink or to a directory of this user.
     pub(crate) fn claim_since(&mut self, since: (i64, i64)) {
         self.is_replaceable_link |= self.is_link_since(since);
-        let Some(inside) = self.inside.as_ref().filter(|_| self.has_name()) else { return };
+        if !self.has_name() {
+            return;
+        }
+        let Some(inside) = self.inside.as_ref() else { return };
         let Ok(found) = inside.descriptor.try_clone().and_then(|file| File::from(file).metadata()) else {
             return;
         };

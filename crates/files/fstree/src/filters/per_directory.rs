@@ -249,7 +249,7 @@ impl FileParser<'_> {
     fn parse(mut self, merge: &Merge) -> Result<Option<Arc<MergeFile>>, String> {
         let Some(text) = self.read_file(&merge.name)? else { return Ok(merge.nearest.clone()) };
         self.add_lines(&text, merge.modifiers, 0)?;
-        let inherited = merge.nearest.clone().filter(|_| !self.is_cleared);
+        let inherited = if self.is_cleared { None } else { merge.nearest.clone() };
         Ok(Some(Arc::new(MergeFile {
             segments: self.builder.finish()?,
             location: self.location.clone(),

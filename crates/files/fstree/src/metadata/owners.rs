@@ -55,9 +55,9 @@ impl OwnerNames {
         })
     }
 
-    /// The note for a receiver that ignores the names in ACLs.
-    pub(crate) fn note_for_old_receiver(&self) -> Option<&'static str> {
-        self.has_named_acl.then_some(OLD_RECEIVER)
+    /// The note that the manifest of a tree with named ACLs has. Its text must not change.
+    pub(crate) fn manifest_note(&self) -> Option<&'static str> {
+        self.has_named_acl.then_some(MANIFEST_NOTE)
     }
 
     fn name(&mut self, account: Account) -> Option<&[u8]> {
@@ -198,7 +198,7 @@ fn cached<K: Hash + Eq, V>(
 const KNOWN_MAX: usize = 1024;
 /// `LOGIN_NAME_MAX` without its NUL. Names from a directory service often exceed the limit of useradd(8).
 const NAME_BYTES_MAX: usize = 255;
-const OLD_RECEIVER: &str = "ACLs keep the sender's user and group numbers, which may be other accounts at the receiver: \
+const MANIFEST_NOTE: &str = "ACLs keep the sender's user and group numbers, which may be other accounts at the receiver: \
     upgrade the receiver to map them by name, or add --numeric-ids";
 const NO_NAMES: &str = "ACLs keep the sender's user and group numbers, which may be other accounts at the receiver: \
     upgrade the sender to map them by name, or add --numeric-ids";

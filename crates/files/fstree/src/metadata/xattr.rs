@@ -16,7 +16,7 @@ use crate::filters::AttributeFilter;
 use crate::paths::regular::open_node;
 use crate::paths::temp_name::Escaped;
 use dwcp_abi::wire::{
-    ATTRIBUTE_NAME_BYTES_MAX, Attribute, Entry, EntryExtension, EntryKind, ErrorCode, extension_records,
+    ATTRIBUTE_NAME_BYTES_MAX, Attribute, Entry, EntryExtension, ErrorCode, extension_records,
 };
 use dwcp_outcome::{Cause, CauseKind, Notes, Side};
 use dwcp_sys::xattr;
@@ -119,14 +119,8 @@ impl Attributes {
         if !self.kinds.labels && attributes_in(entry.extra).any(|attribute| is_label(attribute.name)) {
             notes.add(CauseKind::XattrsOmitted, LABELS);
         }
-        let has_attributes = matches!(
-            entry.header.kind,
-            EntryKind::InlineFile | EntryKind::Offered | EntryKind::Object | EntryKind::DirectoryFinal
-        );
         let listed = Kinds::listed_in(entry.extra);
-        if has_attributes && !listed.capability {
-            notes.add(CauseKind::XattrsOmitted, OLD_SENDER);
-        } else if listed.capability && !listed.trusted && self.allows_privileged && !self.allows_labels {
+        if listed.capability && !listed.trusted && self.allows_privileged && !self.allows_labels {
             // A job with labels runs with its user's rights. Like rsync, it copies what that user can see.
             notes.add(CauseKind::XattrsOmitted, UNREADABLE);
         }
@@ -442,8 +436,6 @@ const NO_CAPABILITY: &str = "security.capability or trusted.* attributes were le
     needs CAP_SETFCAP for the first and CAP_SYS_ADMIN for the second";
 const UNREADABLE: &str = "any trusted.* attributes were left out: the sending process needs CAP_SYS_ADMIN to \
     read them, and a fetch needs a `privileged` export";
-const OLD_SENDER: &str = "any security.capability or trusted.* attributes were left out: the sender did not list them \
-    (older versions never do)";
 const NAMED_MAX: usize = 10_000;
 const SELINUX: &[u8] = b"security.selinux";
 const LABELS: &str =

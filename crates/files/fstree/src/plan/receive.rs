@@ -58,10 +58,8 @@ pub struct Transfer {
     pub fetched: Option<FetchSources>,
     /// The path is slow enough for deltas, and the configuration allows them.
     pub uses_deltas: bool,
-    /// The sender can send small files as deltas, and none has failed in an earlier attempt.
+    /// No delta of a small file has failed in an earlier attempt.
     pub takes_patches: bool,
-    /// With rsync's options, the sender never sends a chunk before its object is open. Releases up to 0.4.0 may.
-    pub has_patient_sender: bool,
     /// The node ends with the command.
     pub is_temporary: bool,
     /// The job is a batch of a watch.

@@ -35,9 +35,8 @@ pub(super) fn requested(request: &Request, job: &Job) -> Policies {
                 moves_and_copies: baselines && !forbids_moves,
             };
             policies.space = SpacePolicy {
-                // The early chunks of a postponed object would block the lanes.
-                postpones_objects: !needs_every_file(request, transfer.attempt)
-                    || sync.has(Flag::Rsync) && transfer.has_patient_sender,
+                // The early chunks of a postponed object would block the lanes. With rsync's options, there are none.
+                postpones_objects: !needs_every_file(request, transfer.attempt) || sync.has(Flag::Rsync),
                 waits_for_descriptors: true,
                 gives_up_partial_files: transfer.is_temporary,
                 ..SpacePolicy::default()

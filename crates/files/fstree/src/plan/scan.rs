@@ -10,7 +10,8 @@ use super::request::{Request, invalid};
 use crate::filters::{Filters, Side};
 use crate::paths::selection::Selection;
 use crate::policies::{
-    ContentPolicy, Depth, ListedPaths, OnChange, OnMissing, RecordPolicy, ScanPolicies, Sorting, WalkPolicy,
+    ContentPolicy, Depth, Freeing, ListedPaths, OnChange, OnMissing, RecordPolicy, ScanPolicies, Sorting,
+    WalkPolicy,
 };
 use crate::storage::digest::DigestKind;
 use crate::sync_spec::SyncSpec;
@@ -68,7 +69,7 @@ impl ScanPlan {
 pub(super) fn walk(request: &Request) -> WalkPolicy {
     let Request { tree, sync, .. } = request;
     let follows_rsync = sync.has(Flag::Rsync);
-    // This flag is how a batch of a watch has always been marked on the wire.
+    // This flag marks a batch of a watch on the wire.
     let listed_paths = if sync.has(Flag::NoImpliedLinks) { ListedPaths::Changed } else { ListedPaths::Named };
     WalkPolicy {
         depth: match (sync.has(Flag::NoRecursive), sync.has(Flag::Dirs)) {
@@ -128,15 +129,19 @@ fn content(request: &Request, attempt: u32) -> ContentPolicy {
     let Request { tree, sync, .. } = request;
     let is_dry_run = tree.has(TreeOptions::DRY_RUN);
     let writes_volumes = tree.has(TreeOptions::WRITE_DEVICES);
+    let freeing = passes::freeing(request);
+    // A pass that only deletes needs no hashes.
+    let compares_content = matches!(freeing, None | Some(Freeing::RemoveSources));
     ContentPolicy {
         digest_kind: DigestKind::of(*tree),
         only_announces: is_dry_run,
-        attaches_digests: tree.has(TreeOptions::CHECKSUM) || sync.has(Flag::ListDigests),
+        attaches_digests: compares_content
+            && (tree.has(TreeOptions::CHECKSUM) || sync.has(Flag::ListDigests)),
         verified_bytes: sync.digest_bytes().filter(|_| is_dry_run),
         is_skipped_by_time: tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM),
         offers: may_skip_files(request, attempt) && !is_dry_run,
-        // A receiver of 0.4.0 ends an attempt if a copy fails, and no receiver can copy from a volume.
-        offers_copies: attempt <= 1 && !writes_volumes,
+        // No receiver can copy from a volume.
+        offers_copies: !writes_volumes,
         // With rsync's options, such a job has `--ignore-times`, so it probably replaces files and may have to wait for room.
         is_speculative: needs_every_file(request, attempt) && !sync.has(Flag::Rsync),
         uses_deltas: !sync.has(Flag::WholeFile),
@@ -146,7 +151,7 @@ fn content(request: &Request, attempt: u32) -> ContentPolicy {
         makes_holes: sync.has(Flag::Sparse),
         on_change: on_change(sync),
         removes_sources: sync.has(Flag::RemoveSourceFiles) && !is_dry_run,
-        freeing: passes::freeing(request),
+        freeing,
         is_mirrored: tree.has(TreeOptions::DELETE),
         keeps_directory_times: !sync.flags.has_any(&[Flag::NoTimes, Flag::OmitDirTimes]),
         // rsync sends the node, unless the user asks to write in place.

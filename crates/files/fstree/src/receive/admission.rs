@@ -136,8 +136,8 @@ impl Gate {
         if let Some(reason) = skipped {
             return Ok(Admission::SkippedBySender(*reason));
         }
-        if let Some(kept) =
-            cx.tree.directories.kept_links.as_mut().filter(|_| entry.header.kind == EntryKind::Symlink)
+        if entry.header.kind == EntryKind::Symlink
+            && let Some(kept) = cx.tree.directories.kept_links.as_mut()
         {
             kept.note_received(entry.name);
         }
@@ -194,7 +194,10 @@ impl Gate {
         };
         // A mount point inside the destination has its own rule.
         let is_inner_point = self.bare_mount_points.iter().any(|(point, _)| point == path);
-        let Some(directory) = kept.open(path).filter(|_| !is_inner_point) else { return Ok(()) };
+        let Some(directory) = kept.open(path) else { return Ok(()) };
+        if is_inner_point {
+            return Ok(());
+        }
         check.check(directory.as_fd()).map_err(|message| {
             TreeError::Destination(Failure::new(
                 Cause::new(CauseKind::Unconfirmed, message).with_path(path),
@@ -243,7 +246,8 @@ impl Gate {
             // The user has chosen this name.
             return Ok(());
         }
-        let names = self.earlier_names.as_mut().filter(|_| entry.header.kind != EntryKind::Directory);
+        let names =
+            if entry.header.kind != EntryKind::Directory { self.earlier_names.as_mut() } else { None };
         match names.map_or(Ok(false), |names| names.is_taken(cx, entry.name)) {
             Ok(false) => Ok(()),
             Ok(true) => Err(failed(OTHER_SPELLING)),

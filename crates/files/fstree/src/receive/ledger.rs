@@ -52,8 +52,7 @@ impl Ledger {
         ledger.totals.changes.notes = notes;
         ledger.totals.changes.hides_names = plan.hides_destination;
         ledger.totals.changes.records_deletions = plan.report.changes;
-        ledger.report.detailed_attempt = resources.report_format.detailed_attempt;
-        ledger.report.has_text_failures = resources.report_format.has_text_failures;
+        ledger.report.attempt = resources.attempt;
         if plan.report.digests {
             ledger.report.bytes_max = dwcp_abi::wire::CONTENT_REPORT_BYTES_MAX;
         }
@@ -64,8 +63,9 @@ impl Ledger {
         // when the disk is full.
         let removes_early = plan.space.freeing.is_some() || !plan.deletion.only_before;
         let is_move = plan.update.is_only_copy && !plan.is_dry_run();
-        if let Some(attempt) = resources.report_format.receipts_attempt.filter(|_| is_move && removes_early) {
-            ledger.receipts = Receipts::start(attempt, &mut ledger.report, resources.state.as_deref());
+        if is_move && removes_early {
+            ledger.receipts =
+                Receipts::start(resources.attempt, &mut ledger.report, resources.state.as_deref());
         }
         ledger.history = resources.counts.as_deref().map(History::load).unwrap_or_default();
         if plan.space.freeing.is_none() {
@@ -263,7 +263,7 @@ impl Ledger {
     /// For `-ii`: reports an entry that the destination or a basis had already.
     pub(crate) fn report_unchanged(&mut self, entry: &Entry<'_>, action: ItemAction) {
         // The command announces a new destination even if a basis has the same directory.
-        let is_new_root = entry.name.is_empty() && action == ItemAction::Created && self.report.is_detailed();
+        let is_new_root = entry.name.is_empty() && action == ItemAction::Created;
         if is_new_root || self.plan.report.unchanged {
             self.report.push(&ReportRecord::Item(item(action, entry)));
         }

@@ -44,7 +44,7 @@ impl Placer {
         backups: BackupPlan,
         resources: &mut Resources,
     ) -> Result<Self, TreeError> {
-        let superseded_before = resources.superseded_before.filter(|_| cx.plan.deletion.extraneous);
+        let superseded_before = if cx.plan.deletion.extraneous { resources.superseded_before } else { None };
         let mut placer = Self {
             waiting: DeferredRenames::new(cx.plan.naming),
             dir_metadata_list: DirMetadata::new(resources.limits.dir_metadata_memory_max),

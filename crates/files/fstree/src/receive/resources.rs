@@ -45,24 +45,13 @@ pub struct Resources {
     pub temp_dir: Option<Root>,
     /// The report is appended to this file.
     pub report: Option<File>,
-    /// What the report's reader understands.
-    pub report_format: ReportFormat,
+    /// The number of this attempt, for the report's records.
+    pub attempt: u32,
     /// Carries the change counts to the next attempt. `--max-delete` adds a file with [`crate::DELETIONS_EXTENSION`], and a
     /// job with several passes one with [`crate::HISTORY_EXTENSION`].
     pub counts: Option<PathBuf>,
     /// The limits on memory and open files.
     pub limits: ReceiverLimits,
-}
-
-/// The optional records of a report.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct ReportFormat {
-    /// The number of this attempt, if the reader understands failures, matched bytes and remarks.
-    pub detailed_attempt: Option<u32>,
-    /// The number of this attempt, if the reader understands arrivals.
-    pub receipts_attempt: Option<u32>,
-    /// The reader needs failures as text.
-    pub has_text_failures: bool,
 }
 
 /// The limits of a receiver.

@@ -102,7 +102,9 @@ impl Tree {
         if !plan.hides_destination {
             destination.inspect_outside_link();
         }
-        if let Some(since) = resources.placed_since.filter(|_| !plan.is_dry_run()) {
+        if !plan.is_dry_run()
+            && let Some(since) = resources.placed_since
+        {
             destination.claim_since(since);
         }
         if paths.needs_parent && !destination.has_parent() {
@@ -241,7 +243,7 @@ impl Tree {
     }
 
     fn state_of(&self, stat: &FileStat) -> DirectoryBefore {
-        let since = self.plan.quick_check.placed_since.filter(|_| !self.plan.is_dry_run());
+        let since = if self.plan.is_dry_run() { None } else { self.plan.quick_check.placed_since };
         if kind_of(stat) != Some(Type::Directory) {
             DirectoryBefore::Absent(Some(Change::Replaced))
         } else if since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since) {

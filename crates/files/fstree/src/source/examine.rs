@@ -22,7 +22,6 @@ use super::directory::Directory;
 use super::entry::{
     Body, Entry, Examined, Name, Origin, Records, Subject, changed_error, check_path, read_error,
 };
-use super::scanner::SparseDigests;
 use super::similar::SimilarityIndex;
 use super::source_file;
 use crate::error::EntryError;
@@ -46,11 +45,10 @@ pub(super) struct Examiner {
     pub(super) defers_opening: bool,
     /// No source is in an export, whose device nodes must not give a peer access to a disk.
     pub(super) may_read_volumes: bool,
-    /// The receiver replies to offers.
-    pub(super) may_offer: bool,
+    /// See [`super::scanner::Scanner::for_transfer`].
+    pub(super) is_for_transfer: bool,
     /// Small files are offered as copies of those that the job has sent.
     pub(super) finds_duplicates: bool,
-    pub(super) sparse_digests: SparseDigests,
     /// The files sent to this receiver before, for finding similar ones.
     pub(super) sent: Option<Arc<dyn SimilarityIndex>>,
     pub(super) attributes: AttributeReader,
@@ -80,9 +78,8 @@ impl Examiner {
             inline_bytes_max,
             defers_opening: false,
             may_read_volumes: false,
-            may_offer: false,
+            is_for_transfer: false,
             finds_duplicates: false,
-            sparse_digests: SparseDigests::Off,
             sent: None,
             attributes,
             own_files: OwnFiles::default(),
@@ -138,7 +135,7 @@ impl Examiner {
 
     /// Whether a file of this size is offered instead of sent.
     pub(super) fn offers(&self, name: &Name, size: u64) -> bool {
-        self.may_offer && (name.offered_bytes_min..=self.inline_bytes_max).contains(&size)
+        self.is_for_transfer && (name.offered_bytes_min..=self.inline_bytes_max).contains(&size)
     }
 
     /// Whether the job preserves the further names of this file.

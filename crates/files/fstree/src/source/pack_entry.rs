@@ -154,7 +154,7 @@ impl Scanner {
         target: &[u8],
         pack: &mut ScatteredPack,
     ) -> Visited {
-        let has_names = self.links_nodes && self.examiner.is_linked(item.stat);
+        let has_names = self.examiner.is_for_transfer && self.examiner.is_linked(item.stat);
         let first = if has_names { self.seen.first_name(item.stat) } else { None };
         let length = item.list.len();
         if let Some((_, first)) = &first {
@@ -204,7 +204,9 @@ impl Scanner {
 
     /// Records an entry for `--remove-source-files`. A followed link is removed, and its target stays.
     fn note_sent(&self, item: &Item<'_>, sent_as: SentAs) {
-        if let Some(sent) = self.sent_files.as_ref().filter(|_| item.name.offer().is_none()) {
+        if item.name.offer().is_none()
+            && let Some(sent) = self.sent_files.as_ref()
+        {
             sent.push(item.name, item.path, item.stat, sent_as);
         }
     }
@@ -232,23 +234,7 @@ impl Scanner {
     ) -> Visited {
         match payload {
             Payload::Unread(demand) => Visited::Again(*demand),
-            // The receiver's features have changed since the examination.
-            Payload::Offered if !self.examiner.may_offer => Visited::Again(Demand::Complete),
             Payload::Offered => self.offer(item, pack),
-            // The file was read before the handshake showed that the receiver replies to offers.
-            Payload::Inline(file)
-                if file.is_plain
-                    && item.name.offer().is_none()
-                    && self.examiner.offers(item.name, file.length as u64) =>
-            {
-                if self.examiner.plan.content.attaches_digests {
-                    let digest = *blake3::hash(file.content()).as_bytes();
-                    item.list.push(&EntryExtension::Digest(ContentDigest { digest }));
-                }
-                pack.discard(&file.encoded);
-                *payload = Payload::Offered;
-                self.offer(item, pack)
-            }
             Payload::Inline(file) => {
                 if let Some(visited) = self.offer_copy(item, file, pack) {
                     visited
@@ -406,7 +392,9 @@ impl Scanner {
             let closing = EntryHeader { flags, ..header(EntryKind::DirectoryFinal, &entered.stat) };
             self.dir_metadata_list.push(&closing, path, records.list.as_bytes());
         }
-        if let Some(error) = records.error.take().filter(|_| is_sent) {
+        if let Some(error) = records.error.take()
+            && is_sent
+        {
             self.follow_with(path, Subject::Broken(*error));
         }
         if entered.is_top {
@@ -418,7 +406,7 @@ impl Scanner {
     /// Only the first directory whose contents are sent gets an entry.
     fn sends_root(&self, root: &Entered) -> bool {
         let is_named =
-            self.sends_implied_root && self.examiner.plan.walk.sends_named_root && root.is_named_by_dot;
+            self.examiner.is_for_transfer && self.examiner.plan.walk.sends_named_root && root.is_named_by_dot;
         self.root_header.is_none() && (!root.is_implied || is_named)
     }
 }

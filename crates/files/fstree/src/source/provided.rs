@@ -10,7 +10,7 @@ use nix::unistd::{getegid, geteuid};
 
 use super::entry::changed_error;
 use super::pack_entry::{Visited, skip};
-use super::scanner::{Scanner, SparseDigests};
+use super::scanner::Scanner;
 use super::scattered_pack::ScatteredPack;
 use super::similar::SimilarFiles;
 use super::source_file::FoundObject;
@@ -43,7 +43,7 @@ impl Scanner {
         let is_sparse = self.push_content_records(path, content, &mut list)?;
         let is_sent =
             !plan.content.only_announces && !plan.walk.only_shows && plan.content.verified_bytes.is_none();
-        let catalog = self.examiner.sent.as_ref().filter(|_| is_sent);
+        let catalog = if is_sent { self.examiner.sent.as_ref() } else { None };
         let similar = catalog.map_or(SimilarFiles::NOTHING, |catalog| catalog.similar_files(content));
         similar.push_records(&mut list);
         let flags = if self.walk.sources.all.len() == 1 { FLAG_ONLY_ENTRY } else { 0 };
@@ -91,8 +91,7 @@ impl Scanner {
         if allocated < size {
             list.push(&EntryExtension::Allocated(allocated));
         }
-        let is_sparse =
-            self.examiner.sparse_digests != SparseDigests::Off && are_holes_large(size, data_bytes);
+        let is_sparse = self.examiner.is_for_transfer && are_holes_large(size, data_bytes);
         if is_sparse {
             list.push(&EntryExtension::Sparse(&[]));
         }

@@ -39,7 +39,6 @@ use crate::metadata::dir_metadata::DirMetadata;
 use crate::metadata::xattr::AttributeReader;
 use crate::paths::temp_name::split;
 use crate::plan::ScanPlan;
-use crate::policies::Freeing;
 
 /// The limits of a scan.
 #[derive(Debug, Clone, Copy)]
@@ -104,10 +103,6 @@ pub struct Scanner {
     pub(crate) objects: u64,
     /// Sent files that have further names.
     pub(crate) seen: SeenFiles,
-    /// The receiver can link the names of symlinks and special files.
-    pub(crate) links_nodes: bool,
-    /// The receiver deletes nothing in the destination if that only leads to listed paths, even if it gets its entry.
-    pub(crate) sends_implied_root: bool,
     pub(super) offering: OfferState,
     pub(super) duplicates: Duplicates,
     /// The header of the source directory whose contents are sent, once it has been packed.
@@ -128,17 +123,6 @@ pub struct Scanner {
     /// The argument of [`Scanner::protect_bare`]. A message is removed once it is in a pack.
     bare: Vec<(Vec<u8>, Option<String>)>,
     pub(super) dir_metadata_list: DirMetadata,
-}
-
-/// Whether files with large holes are announced with [`dwcp_abi::wire::EntryExtension::Sparse`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SparseDigests {
-    /// They are not.
-    Off,
-    /// They are, but the receiver may ignore the record, so `--checksum` uses the plain digest.
-    Offered,
-    /// The receiver is known to support the record.
-    Supported,
 }
 
 /// The smallest buffer for a pack: twice the longest name and text, plus the largest optional records.
@@ -179,8 +163,6 @@ impl Scanner {
             held: None,
             objects: 0,
             seen: SeenFiles::new(SEEN_FILES_MAX, SEEN_MEMORY_MAX),
-            links_nodes: false,
-            sends_implied_root: false,
             offering: OfferState::new(&policies),
             duplicates: Duplicates::default(),
             root_header: None,
@@ -215,12 +197,6 @@ impl Scanner {
     /// The journal is unreadable, or the sources have lost files without which the job would do something else.
     pub fn resume_move(&mut self, journal: PathBuf, attempt: u32) -> Result<(), Cause> {
         self.sent_files.as_mut().map_or(Ok(()), |sent| sent.resume(journal, attempt))
-    }
-
-    /// Tells the scanner that the receiver honours passes. In a pass that only deletes, it then hashes no file.
-    pub fn rely_on_passes(&mut self) {
-        let content = &mut self.examiner.plan.content;
-        content.attaches_digests &= matches!(content.freeing, None | Some(Freeing::RemoveSources));
     }
 
     /// The files to remove once the receiver has them. The scan continues to add to them.
@@ -285,9 +261,12 @@ impl Scanner {
         self
     }
 
-    /// Sets whether the receiver replies to offers. Until this is enabled, all content is sent immediately.
-    pub fn may_offer(&mut self, answers: bool) {
-        self.examiner.may_offer = answers;
+    /// Prepares the packs for the receiver of a transfer, which replies to offers. They also get the records that a manifest
+    /// lacks: sparse digests, the further names of symbolic links and special files, and an implied source directory.
+    #[must_use]
+    pub fn for_transfer(mut self) -> Self {
+        self.examiner.is_for_transfer = true;
+        self
     }
 
     /// Sets whether a small file is offered as a copy if the job has sent its content.
@@ -301,21 +280,6 @@ impl Scanner {
     pub fn deferring_opens(mut self) -> Self {
         self.examiner.defers_opening = true;
         self
-    }
-
-    /// Sets whether the receiver supports hard links between symbolic links or special files.
-    pub fn may_link_nodes(&mut self, is_supported: bool) {
-        self.links_nodes = is_supported;
-    }
-
-    /// Sets whether the receiver is known to accept the entry of a source directory that only leads to listed paths.
-    pub fn may_send_implied_root(&mut self, is_supported: bool) {
-        self.sends_implied_root = is_supported;
-    }
-
-    /// Sets how files with large holes are announced.
-    pub fn set_sparse_digests(&mut self, sparse_digests: SparseDigests) {
-        self.examiner.sparse_digests = sparse_digests;
     }
 
     /// On a fast network path, small files are sent whole and signatures are ignored, because computing a delta would
@@ -503,21 +467,9 @@ impl Scanner {
             && append(CauseKind::Note, own.as_deref(), 0)
             && append(CauseKind::FilterRule, overruled.as_deref(), 0)
             && append(CauseKind::XattrsOmitted, self.examiner.attributes.note(), 0)
-            && append(
-                CauseKind::XattrsOmitted,
-                self.examiner.attributes.note_for_old_receiver(),
-                Attribute::IGNORED_WARNING_MODE,
-            )
-            && append(
-                CauseKind::Note,
-                self.examiner.owners().note_for_old_receiver(),
-                Attribute::BEFORE_SYNC_4_WARNING_MODE,
-            )
-            && append(
-                CauseKind::Note,
-                self.examiner.volume_note_for_old_receiver(),
-                Attribute::BEFORE_SYNC_4_WARNING_MODE,
-            )
+            // Receivers drop these two notes. They stay because the digests of stored manifests cover them.
+            && append(CauseKind::XattrsOmitted, self.examiner.attributes.manifest_note(), Attribute::PRIVILEGED_NOTE_MODE)
+            && append(CauseKind::Note, self.examiner.owners().manifest_note(), Attribute::ACL_NOTE_MODE)
     }
 
     /// Starts a pack. Every pack starts with the source
@@ -526,7 +478,9 @@ impl Scanner {
     fn begin(&self, bytes_max: usize) -> ScatteredPack {
         assert!(bytes_max >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
         let mut pack = ScatteredPack::new(self.examiner.plan.content.digest_kind, bytes_max);
-        if let Some(root_header) = self.root_header.filter(|_| !self.examiner.plan.content.only_announces) {
+        if !self.examiner.plan.content.only_announces
+            && let Some(root_header) = self.root_header
+        {
             // The pack is empty, so this cannot fail.
             let _appended = pack.append(root_header, b"", &[]);
         }

@@ -347,7 +347,10 @@ impl SentFiles {
         paths: impl IntoIterator<Item = &'a [u8]>,
     ) -> Result<(), String> {
         let mut paths = paths.into_iter().peekable();
-        let Some(file) = self.journal_path.as_ref().filter(|_| paths.peek().is_some()) else { return Ok(()) };
+        if paths.peek().is_none() {
+            return Ok(());
+        }
+        let Some(file) = self.journal_path.as_ref() else { return Ok(()) };
         let recorded = journal.take().map_or_else(|| Journal::open(file), Ok).and_then(|opened| {
             let journal = journal.insert(opened);
             paths.for_each(|path| journal.insert(path));

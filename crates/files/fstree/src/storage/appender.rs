@@ -120,7 +120,9 @@ impl Appender {
     /// Writes the last byte, after all chunks have arrived.
     pub(crate) fn complete(&self) -> Result<(), Errno> {
         let Some(mut state) = self.lock().take() else { return Ok(()) };
-        if let Some(byte) = state.last_byte.filter(|_| state.end + 1 >= state.size) {
+        if state.end + 1 >= state.size
+            && let Some(byte) = state.last_byte
+        {
             sync_shared(&self.file, None)?;
             state.write(&self.file, &[byte], state.size - 1)?;
         }

@@ -9,14 +9,13 @@ use std::time::{Duration, SystemTime};
 
 const TREE: TreeOptions = TreeOptions::SKIP_UNCHANGED.with(TreeOptions::HARD_LINKS, true);
 
-/// Sends a tree to a peer that does or does not reply to offers. Returns the kinds of the file entries.
-fn send(from: &Path, to: &Path, is_answered: bool) -> Vec<EntryKind> {
-    treated(TREE, from, to, is_answered)
+/// Sends a tree. Returns the kinds of the file entries.
+fn send(from: &Path, to: &Path) -> Vec<EntryKind> {
+    treated(TREE, from, to)
 }
 
-fn treated(tree: TreeOptions, from: &Path, to: &Path, is_answered: bool) -> Vec<EntryKind> {
+fn treated(tree: TreeOptions, from: &Path, to: &Path) -> Vec<EntryKind> {
     let mut scanner = offering_scanner(from, tree, Limits::default());
-    scanner.may_offer(is_answered);
     let mut receiver: Receiver = receiver_with(to, Setup::of(tree)).unwrap();
     let (mut kinds, mut space, mut end) = (Vec::new(), vec![0; 512 << 10], false);
     while !end {
@@ -61,12 +60,12 @@ fn only_wanted_files_follow_and_keep_their_other_names() {
     use EntryKind::{HardLink, InlineFile, Offered};
     // Missing files are offered again once all names are known.
     let first = [InlineFile, InlineFile, HardLink, Offered, Offered, Offered, Offered];
-    assert_eq!(send(&from, &to, true), first);
+    assert_eq!(send(&from, &to), first);
     same();
-    assert_eq!(send(&from, &to, true), [HardLink, Offered, Offered]);
+    assert_eq!(send(&from, &to), [HardLink, Offered, Offered]);
     same();
     fs::write(from.join("alone"), [3; 1001]).unwrap();
-    assert_eq!(send(&from, &to, true), [InlineFile, HardLink, Offered, Offered, Offered]);
+    assert_eq!(send(&from, &to), [InlineFile, HardLink, Offered, Offered, Offered]);
     same();
 }
 
@@ -80,13 +79,13 @@ fn new_link_to_an_unchanged_file_sends_no_content() {
     let names: Vec<String> = (0..8).map(|number| format!("name-{number}")).collect();
     fs::write(from.join(&names[0]), [1; 1000]).unwrap();
     names[1..].iter().for_each(|name| fs::hard_link(from.join(&names[0]), from.join(name)).unwrap());
-    send(&from, &to, true);
+    send(&from, &to);
     let arrived = to.join("from");
     // Each name in turn is the only one at the destination, including the one that is read first.
     for left in &names {
         let others = names.iter().filter(|name| *name != left);
         others.for_each(|name| fs::remove_file(arrived.join(name)).unwrap());
-        let kinds = send(&from, &to, true);
+        let kinds = send(&from, &to);
         assert!(!kinds.contains(&EntryKind::InlineFile), "{left}: {kinds:?}");
         assert_eq!(state(&from), state(&arrived));
         assert_eq!(fs::metadata(arrived.join(left)).unwrap().nlink(), 8);
@@ -94,7 +93,7 @@ fn new_link_to_an_unchanged_file_sends_no_content() {
     // A file with different content is not used as a link target.
     names[1..].iter().for_each(|name| fs::remove_file(arrived.join(name)).unwrap());
     fs::write(arrived.join(&names[0]), [2; 999]).unwrap();
-    assert!(send(&from, &to, true).contains(&EntryKind::InlineFile));
+    assert!(send(&from, &to).contains(&EntryKind::InlineFile));
     assert_eq!(state(&from), state(&arrived));
 }
 
@@ -232,21 +231,8 @@ fn contents_are_compared_without_being_sent() {
         date(root, "other", 1_000);
     }
     use EntryKind::{InlineFile, Offered};
-    let compared = || treated(TreeOptions::CHECKSUM, &from, &to, true);
+    let compared = || treated(TreeOptions::CHECKSUM, &from, &to);
     assert_eq!(compared(), [InlineFile, Offered, Offered]);
     assert_eq!(state(&from), state(&arrived));
     assert_eq!(compared(), [Offered, Offered]);
-}
-
-#[test]
-fn a_peer_that_does_not_answer_is_offered_nothing() {
-    let space = tempfile::tempdir().unwrap();
-    let (from, to) = (space.path().join("from"), space.path().join("to"));
-    fs::create_dir(&from).unwrap();
-    fs::create_dir(&to).unwrap();
-    fs::write(from.join("file"), [1; 1000]).unwrap();
-    for _ in 0..2 {
-        assert_eq!(send(&from, &to, false), [EntryKind::InlineFile]);
-        assert_eq!(state(&from), state(&to.join("from")));
-    }
 }

@@ -103,7 +103,7 @@ fn linked_pipes_and_symlinks_stay_linked_unless_a_name_is_unsafe() {
     let tree = TreeOptions::HARD_LINKS.with(TreeOptions::SPECIALS, true);
     for _ in 0..2 {
         let mut scanner = scanner(&space, tree, &spec_with(&[], &[]));
-        scanner.may_link_nodes(true);
+        scanner = scanner.for_transfer();
         let report = deliver(scanner, space.receiver("to", tree, &[SyncFlag::SafeLinks]));
         assert_eq!((report.failures, report.totals.failures), (Vec::new(), Vec::new()));
         assert!(space.path("to/d/up").is_symlink() && !space.path("to/up").is_symlink());
@@ -185,7 +185,7 @@ fn a_path_that_starts_with_a_dot_gives_the_destination_its_mode_but_does_not_cle
     let listed = [ListRecord::Selection(0), ListRecord::Path(ListedPath { source: 0, path: b"./d/f" })];
     let spec = spec_with(&[SyncFlag::Rsync], &listed);
     let mut scanner = scanner(&space, MIRROR, &spec);
-    scanner.may_send_implied_root(true);
+    scanner = scanner.for_transfer();
     let receiver = receiver_with(space.path("to"), Setup::of(MIRROR).sync(&spec)).unwrap();
     deliver(scanner, receiver);
     assert_eq!(space.list("to"), "d d/f other");

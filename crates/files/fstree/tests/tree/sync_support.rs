@@ -91,7 +91,7 @@ impl Space {
                 resources.backup_journal = self.path("journal");
                 File::create(&resources.backup_journal).unwrap();
             }
-            resources.report_format.receipts_attempt = Some(1);
+            resources.attempt = 1;
             resources.report = Some(File::create(self.path("report")).unwrap());
         })
     }
@@ -99,7 +99,7 @@ impl Space {
     /// Runs a job on the contents of `from`, and returns the messages of its failures.
     pub(crate) fn sync(&self, from: &str, to: &str, tree: TreeOptions, flags: &[SyncFlag]) -> Vec<String> {
         let mut scanner = Setup::of(tree).sync(&spec(flags)).scanner(source(self.path(from).join("")));
-        scanner.may_link_nodes(true);
+        scanner = scanner.for_transfer();
         let report = deliver_sending(&mut scanner, self.receiver(to, tree, flags));
         let failures =
             report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text());

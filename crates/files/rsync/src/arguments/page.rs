@@ -2,7 +2,6 @@
 use std::fmt::Write as _;
 
 use dwcp_abi::options::{CHECK, COPY, FETCH_DATASET, Opt, Row, SEND, STORE, SYNC};
-use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3};
 
 use super::compatibility::{IGNORED, REFUSED};
 
@@ -11,8 +10,7 @@ use super::compatibility::{IGNORED, REFUSED};
 fn the_page_of_options_is_current() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/options.md");
     let found = std::fs::read_to_string(path).unwrap();
-    let mut tables =
-        [table("Commands", commands), table("Oldest release", release), unsupported()].into_iter();
+    let mut tables = [table("Commands", commands), unsupported()].into_iter();
     let update = |block: &str| if block.starts_with('|') { tables.next().unwrap() } else { block.to_owned() };
     let page = Vec::from_iter(found.trim_end().split("\n\n").map(update)).join("\n\n") + "\n";
     assert_eq!(tables.next(), None);
@@ -54,16 +52,6 @@ fn commands(row: &Row) -> Option<String> {
         ("fetch @NAME", has(SEND) && row.applies_to(FETCH_DATASET)),
     ];
     Some(Vec::from_iter(commands.iter().filter_map(|(name, takes)| takes.then_some(*name))).join(", "))
-}
-
-fn release(row: &Row) -> Option<String> {
-    match row.sets.iter().map(|option| option.row().feature).max()? {
-        0 => None,
-        FEATURE_SAFEGUARDS | FEATURE_SYNC => Some("0.2.0".into()),
-        FEATURE_SYNC_2 => Some("0.3.0".into()),
-        FEATURE_SYNC_3 => Some("0.4.0".into()),
-        other => panic!("name the release that added the feature {other:#x}"),
-    }
 }
 
 fn unsupported() -> String {

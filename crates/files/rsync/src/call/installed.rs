@@ -29,7 +29,9 @@ pub(super) fn run(line: &Line, reason: Option<&str>) -> CliError {
         Ok(lists) => lists,
         Err(error) => return CliError::general(format!("rsync cannot get the command's lists: {error}")),
     };
-    if let Some(reason) = reason.filter(|_| !line.is_quiet()) {
+    if !line.is_quiet()
+        && let Some(reason) = reason
+    {
         output::error(&format!("dwcp: note: {reason}, so {} runs this command", program.display()));
     }
     let error = command.args(arguments).env(DEPTH, (depth + 1).to_string()).exec();

@@ -68,7 +68,7 @@ impl Call {
         line.understood(self.add_global_options).as_ref().and_then(HandedOver::of).map_or(Ok(()), self.check)
     }
 
-    /// Reports how the command has ended, and returns its exit code. If the far end has no DWCP, the installed rsync may
+    /// Reports how the command has ended, and returns its exit code. If the far end has no usable DWCP, the installed rsync may
     /// replace this process instead.
     pub fn end(&self, ended: Result<Code, CliError>, is_json: bool) -> ExitCode {
         let mut failure = ended.map_or_else(|failure| failure, |code| CliError::new(code, ""));
@@ -76,11 +76,16 @@ impl Call {
             return ExitCode::SUCCESS;
         }
         let line = Line::of(&self.words, self.add_global_options);
-        // These codes arise only before the far end has answered, so nothing has been changed yet.
+        // These codes arise only before a transfer has started, so nothing has been changed yet.
         if matches!(failure.code, Code::NoFarProgram | Code::NoFarNode) && line.allows_fallback() {
             match self.check_local_end(&line) {
                 Ok(()) => {
-                    let obstacle = installed::run(&line, Some("the far end has no DWCP"));
+                    let reason = if failure.needs_upgrade() {
+                        "the far end's DWCP is too old"
+                    } else {
+                        "the far end has no DWCP"
+                    };
+                    let obstacle = installed::run(&line, Some(reason));
                     failure.message = format!("{}, and {}", failure.message, obstacle.message);
                 }
                 Err(refusal) => failure = refusal,

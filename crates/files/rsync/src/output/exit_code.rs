@@ -13,7 +13,6 @@ pub(super) fn of(ended: &Ended) -> Code {
     let has = |kind| causes().any(|cause| cause.kind == kind);
     match (ended.transfer.state, summary) {
         (TransferState::Done, _) => Code::Ok,
-        _ if has(CauseKind::CannotMakeRoom) => Code::FileIo,
         // A move that deletes first counts the limit as an error, so that its sender keeps the sources.
         (_, Some(summary))
             if summary.errors == 1 && !summary.over_max_delete && has(CauseKind::MaxDelete) =>

@@ -133,7 +133,7 @@ impl Printer {
     /// Prints and logs the remaining changes and the totals of a transfer that has ended, and logs its failures.
     pub fn print_report(&self, ended: &mut Ended) -> Result<(), CliError> {
         let transfer = &ended.transfer;
-        let unfit = failures::first_without_space(transfer).filter(|_| mode::is_rsync());
+        let unfit = if mode::is_rsync() { failures::first_without_space(transfer) } else { None };
         if let Some(report) = &mut ended.report {
             // The receiver reports an entry before its rename, which can still fail.
             let failed: HashSet<_> = transfer
@@ -161,7 +161,10 @@ impl Printer {
         let code = exit_code::of(ended);
         self.log(Failure::all_of(&ended.transfer).iter().map(|failure| failure.as_rsync(code)));
         // rsync stops without totals if the disk is full, and Timeshift takes them for a sign of success.
-        let Some(report) = ended.report.as_ref().filter(|_| code != Code::FileIo) else { return Ok(()) };
+        if code == Code::FileIo {
+            return Ok(());
+        }
+        let Some(report) = ended.report.as_ref() else { return Ok(()) };
         let Some(summary) = report.summary else { return Ok(()) };
         if summary.truncated {
             output::error(

@@ -35,7 +35,7 @@ impl Stats<'_> {
             format!("Total file size: {} bytes", size(total_bytes)),
             format!("Total transferred file size: {} bytes", size(transferred_bytes)),
         ];
-        // An older receiver does not count the matched bytes.
+        // A report that was cut short lacks the matched bytes.
         if let Some(matched_bytes) = self.report.matched_bytes {
             let written_bytes = if self.transfer.options.dry_run { 0 } else { transferred_bytes };
             let matched_bytes = matched_bytes.min(written_bytes);

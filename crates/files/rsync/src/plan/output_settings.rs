@@ -26,7 +26,7 @@ pub(super) fn printer(parsed: &ParsedOptions, verbosity: Verbosity, flow: Flow) 
     };
     let format = given(Opt::OutFormat).or(implied.map(Into::into));
     let log_format = Format::parse("log-file-format", &given(Opt::LogFormat).unwrap_or(ITEMIZED.into()))?;
-    // A far end of version 0.2.0 cannot list unchanged entries, and `dwcp sync -vv` must keep working with it.
+    // Only in rsync mode does `-vv` list the unchanged entries.
     let requested = if mode::is_rsync() { info } else { info_levels(parsed, 0)? };
     let notation =
         Notation(parsed.count(Opt::HumanReadable) + usize::from(!parsed.was_negated(Opt::HumanReadable)));

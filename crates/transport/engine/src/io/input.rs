@@ -70,13 +70,11 @@ pub enum Input<'a> {
     /// Dialling a peer failed. Established lanes are not affected.
     DialFailed { peer: PeerId, text: &'a str },
 
-    /// The feature bits of a peer's handshake. Precedes `LaneUp`.
+    /// The feature bits of a peer's handshake, for the optional features. Precedes `LaneUp`.
     PeerFeatures { peer: PeerId, features: u64 },
     /// A lane is established. `instance` identifies the peer's incarnation; later ones have higher numbers. The side
     /// that accepted the lane sends nothing until it has received a frame.
     LaneUp { lane: LaneId, path: PathId, instance: u64, end: LaneEnd },
-    /// The peer on this lane has `FEATURE_DEFERRAL`. It follows `LaneUp`.
-    TakesDeferrals { lane: LaneId },
     /// The lane's TLS key is nearly used up: drain the lane and have the peer close it.
     RetireLane { lane: LaneId },
     /// The peer closed a lane, or its kernel did after the process exited. `LaneClosing` follows.
@@ -209,7 +207,7 @@ pub enum MissingInput {
     Changed,
     /// Other parts of the same object did not arrive in time.
     Parts,
-    /// The baseline's storage is stalled. Only reported for a lane that supports deferrals.
+    /// The baseline's storage is stalled.
     Stalled,
 }
 

@@ -161,7 +161,7 @@ pub struct FailedDials {
     pub usage: Usage,
     /// Their number.
     pub lanes: u16,
-    /// [`PathFault::None`] if the peer was reached, but cannot have such a lane.
+    /// What is wrong with the path.
     pub fault: PathFault,
     /// The cause and the fix.
     pub text: String,
@@ -178,8 +178,8 @@ pub enum PathOutput {
     /// Forget what was measured on a path, because it was removed or has failed.
     Forget { path: PathId },
     /// No path provides a lane. `texts` has the reason of each, and is empty if this node has no way to dial the peer.
-    /// `is_reachable` is set if the peer has answered, and `is_repeated` if the previous result was a failure too.
-    NoLane { peer: PeerId, usage: Usage, texts: Vec<String>, is_reachable: bool, is_repeated: bool },
+    /// `is_repeated` is set if the previous result was a failure too.
+    NoLane { peer: PeerId, usage: Usage, texts: Vec<String>, is_repeated: bool },
     /// Log a change.
     Changed { path: PathId, route: Route, change: Change },
 }

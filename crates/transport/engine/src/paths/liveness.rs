@@ -91,7 +91,7 @@ impl LaneWatch {
     pub fn observe(&mut self, now: Time, counters: LaneCounters) -> Observation {
         let previous = core::mem::replace(&mut self.previous, counters);
         let acked_bytes = counters.acked_bytes.saturating_sub(previous.acked_bytes);
-        let earlier = self.waiting_since.filter(|_| acked_bytes == 0);
+        let earlier = if acked_bytes == 0 { self.waiting_since } else { None };
         self.waiting_since = (counters.unacked_bytes > 0).then(|| earlier.unwrap_or(now));
         Observation {
             acked_bytes,

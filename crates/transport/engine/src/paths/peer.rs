@@ -121,23 +121,16 @@ impl Peer {
         for need in needs {
             if self.set.paths.iter().all(|path| path.of(need.usage).open == 0) {
                 self.no_route.begin(now);
-                self.report_no_lane(need.usage, Vec::new(), PathFault::Unreachable, outputs);
+                self.report_no_lane(need.usage, Vec::new(), outputs);
             }
         }
     }
 
-    fn report_no_lane(&mut self, usage: Usage, texts: Vec<String>, fault: PathFault, outputs: &mut Outputs) {
+    fn report_no_lane(&mut self, usage: Usage, texts: Vec<String>, outputs: &mut Outputs) {
         let is_repeated = self.is_failing;
         // Orders find other partners by themselves, so their failures are not logged.
         self.is_failing |= matches!(usage, Usage::Jobs | Usage::Tunnels);
-        let is_reachable = fault == PathFault::None;
-        outputs.push_back(PathOutput::NoLane {
-            peer: self.set.peer,
-            usage,
-            texts,
-            is_reachable,
-            is_repeated,
-        });
+        outputs.push_back(PathOutput::NoLane { peer: self.set.peer, usage, texts, is_repeated });
     }
 
     pub(super) fn handle_dialled(
@@ -213,13 +206,6 @@ impl Peer {
             lanes.full.begin(now);
             return;
         }
-        // The peer has answered, so another path would not help.
-        if kind == PathFault::None {
-            lanes.full.begin(now);
-            lanes.replace_at = now + SECOND;
-            path.health.record_success(now);
-            return self.report_no_lane(usage, Vec::from([text]), kind, outputs);
-        }
         path.health.is_dial_fault = true;
         let down = fail(path, now, Fault { kind, text });
         outputs.extend(down.filter(|_| has_several));
@@ -229,7 +215,7 @@ impl Peer {
             let faults = self.set.ranked().filter_map(|(_, path)| path.health.fault.as_ref());
             let texts = faults.map(|fault| fault.text.clone()).collect();
             self.set.paths.iter_mut().for_each(|path| path.health.forgive());
-            self.report_no_lane(usage, texts, kind, outputs);
+            self.report_no_lane(usage, texts, outputs);
         }
     }
 

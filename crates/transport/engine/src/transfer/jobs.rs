@@ -14,7 +14,6 @@ use alloc::format;
 use alloc::string::String;
 
 use alloc::vec::Vec;
-use dwcp_abi::wire::hello::FEATURE_URGENT;
 
 use super::peers::PeerTable;
 use crate::io::{AttemptId, JobKey, Owner, PeerId};
@@ -94,10 +93,8 @@ impl JobTable {
     }
 
     /// Whether the frame that opens this job at its peer carries the urgent flag.
-    pub(super) fn announces_urgency(&self, job: JobKey, peers: &PeerTable) -> bool {
-        job.owner == Owner::Local
-            && self.urgent.contains(&job)
-            && peers.get(job.peer).is_some_and(|peer| peer.features & FEATURE_URGENT != 0)
+    pub(super) fn announces_urgency(&self, job: JobKey) -> bool {
+        job.owner == Owner::Local && self.urgent.contains(&job)
     }
 
     /// Records that an attempt has ended and must not restart. `frame` is empty if there is nothing to retransmit.

@@ -106,8 +106,6 @@ impl Engine {
             return true;
         }
         state.resync = true;
-        // The new incarnation may be an older version without speculative sends. Its first lane will show that.
-        state.paths.iter_mut().for_each(|path| path.window = 0);
         for lane in state.lanes.clone() {
             if self.cx.lanes.get_mut(lane).is_some_and(|lane| lane.instance != instance) {
                 self.cx.close_lane(lane, ErrorCode::Ok, "the peer restarted");

@@ -50,12 +50,6 @@ impl LaneTable {
         self.ids().zip(&mut self.slots).filter_map(|(id, lane)| Some((id, lane.as_mut()?)))
     }
 
-    pub(super) fn allow_deferrals(&mut self, lane: LaneId) {
-        if let Some(lane) = self.get_mut(lane) {
-            lane.takes_deferrals = true;
-        }
-    }
-
     /// The peer closed a lane. This is not recorded if we closed the lane first.
     pub(super) fn peer_left(&mut self, lane: LaneId) {
         if let Some(lane) = self.get_mut(lane) {
@@ -165,8 +159,6 @@ pub(super) struct Lane {
     pub(super) instance: u64,
     pub(super) closing: bool,
     pub(super) retirement: Option<Retirement>,
-    /// The peer takes back tasks that this side defers.
-    pub(super) takes_deferrals: bool,
     /// Nothing may be sent before something is received.
     pub(super) silent: bool,
     pub(super) outbox: Vec<u8>,
@@ -222,7 +214,6 @@ impl Lane {
             instance,
             closing: false,
             retirement: None,
-            takes_deferrals: false,
             silent: end == LaneEnd::Accepted,
             outbox: Vec::new(),
             sending: Sending::Nothing,

@@ -81,7 +81,7 @@ impl Engine {
             Input::PeerFeatures { peer, features } => self.set_peer_features(peer, features),
             Input::Cancel { job } if send.contains(job) => send.cancel(cx, job),
             Input::Cancel { job } => receive.cancel(cx, job),
-            // `Again` signals that another attempt follows, so peers of every version keep their partial files.
+            // `Again` signals that another attempt follows, so the peer keeps its partial files.
             Input::Pause { job } => self.stop(job, Cause::new(CauseKind::Paused, "paused by the operator")),
             Input::Share { job, share } if send.contains(job) => send.set_share(cx, job, share),
             Input::Share { job, share } => receive.set_share(cx, job, share),
@@ -103,7 +103,6 @@ impl Engine {
             Input::Deltas { peer, worthwhile } => self.set_deltas(peer, worthwhile),
             Input::DialFailed { peer, text } => self.dial_failed(peer, text),
             Input::LaneUp { lane, path, instance, end } => self.lane_up(lane, path, instance, end),
-            Input::TakesDeferrals { lane } => cx.lanes.allow_deferrals(lane),
             Input::RetireLane { lane } => cx.lanes.retire(lane),
             Input::PeerLeft { lane } => cx.lanes.peer_left(lane),
             Input::LaneClosing { lane } => cx.lanes.mark_closing(lane),

@@ -3,7 +3,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::{ErrorCode, SEGMENT_BYTES, TreeOptions};
-use dwcp_outcome::{Cause, list, released};
+use dwcp_outcome::{Cause, list};
 
 use crate::io::Time;
 
@@ -26,14 +26,9 @@ pub(super) fn outcome_of(code: ErrorCode) -> Outcome {
     }
 }
 
-/// Encodes causes for a job's final frame, in the form that the peer reads.
-pub(super) fn encode_for(peer_reads_causes: bool, causes: &[Cause]) -> Vec<u8> {
-    if peer_reads_causes {
-        return list::encode(causes, CAUSES_BYTES_MAX);
-    }
-    let mut text = released::write(&list::fit(causes, CAUSES_BYTES_MAX)).into_bytes();
-    text.truncate(CAUSES_BYTES_MAX);
-    text
+/// Encodes causes for a job's final frame.
+pub(super) fn encode_causes(causes: &[Cause]) -> Vec<u8> {
+    list::encode(causes, CAUSES_BYTES_MAX)
 }
 
 /// How long a job waits for a silent peer.

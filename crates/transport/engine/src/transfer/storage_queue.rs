@@ -5,8 +5,7 @@
 //! A job whose storage is stalled must not hold up the other jobs, which share its buffers and lanes. A sender
 //! withdraws the job's waiting reads and frees the lanes that wait for reads that have already started. A receiver
 //! keeps reading its lanes and returns the job's tasks unwritten (deferral); the sender then probes with one task at a
-//! time until one is acknowledged. A peer without `FEATURE_DEFERRAL` cannot take tasks back: its lanes wait, and one of
-//! them is closed only if another peer has no buffer.
+//! time until one is acknowledged.
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -115,10 +114,9 @@ impl StorageQueue {
         stalled.map(|state| state.started).sum()
     }
 
-    /// The first waiting operation that belongs to a stalled job, may be withdrawn, and satisfies `is_selected`.
-    pub(super) fn find_stalled(&self, is_selected: impl Fn(TaskId) -> bool) -> Option<TaskId> {
-        let mut stalled = self.waiting.iter().filter(|next| !next.pinned && self.is_stalled(next.job));
-        stalled.find(|next| is_selected(next.task)).map(|next| next.task)
+    /// The first waiting operation that belongs to a stalled job, and may be withdrawn.
+    pub(super) fn find_stalled(&self) -> Option<TaskId> {
+        self.waiting.iter().find(|next| !next.pinned && self.is_stalled(next.job)).map(|next| next.task)
     }
 
     pub(super) fn withdraw(&mut self, task: TaskId) {

@@ -112,7 +112,6 @@ impl Mux {
         self.seen = IdWindow::default();
         self.resets.clear();
         self.closed.clear();
-        // The new incarnation may be a version without striping.
         self.stripes = Stripes::default();
     }
 

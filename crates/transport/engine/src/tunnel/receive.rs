@@ -69,12 +69,8 @@ impl Mux {
             TunnelKind::Fin => self.handle_end(key, header.offset),
             TunnelKind::Ack => self.handle_ack(key, header.offset, TunnelAck::decode(frame.payload)?.credit),
             TunnelKind::Reset => self.handle_reset(key, TunnelReset::decode(frame.payload)?),
-            TunnelKind::Stripes if self.stripes.is_supported => {
+            TunnelKind::Stripes => {
                 self.stripes.peer_request = Some(u16::try_from(header.offset).unwrap_or(u16::MAX));
-            }
-            TunnelKind::Stripes => return Err(Violation::Order("unexpected request for stripe lanes")),
-            TunnelKind::Seek | TunnelKind::Found => {
-                return Err(Violation::Order("unexpected baseline query or reply"));
             }
         }
         Ok(())
@@ -118,11 +114,8 @@ impl Mux {
         let Some(connection) = self.connections.get_mut(&key) else { return self.reply_to_unknown(key) };
         let incoming = &mut connection.incoming;
         let (before, end) = (incoming.buffer.received(), header.offset.saturating_add(payload.len() as u64));
-        if header.offset > before && !self.stripes.is_supported
-            || end > incoming.credit_sent
-            || incoming.final_offset.is_some_and(|last| end > last)
-        {
-            return self.abort(key, "data beyond the window, after the end of the stream, or after a gap");
+        if end > incoming.credit_sent || incoming.final_offset.is_some_and(|last| end > last) {
+            return self.abort(key, "data beyond the window, or after the end of the stream");
         }
         incoming.is_striped |= lane == LaneKind::Stripe;
         incoming.buffer.insert(header.offset, payload);
@@ -171,8 +164,7 @@ impl Mux {
     fn handle_end(&mut self, key: ConnectionKey, offset: u64) {
         let Some(connection) = self.connections.get_mut(&key) else { return self.reply_to_unknown(key) };
         let incoming = &mut connection.incoming;
-        let last = if self.stripes.is_supported { incoming.credit_sent } else { incoming.buffer.received() };
-        if !(incoming.buffer.highest()..=last).contains(&offset)
+        if !(incoming.buffer.highest()..=incoming.credit_sent).contains(&offset)
             || incoming.final_offset.replace(offset).is_some_and(|end| end != offset)
         {
             return self.abort(key, "the end of the stream does not follow its last byte");

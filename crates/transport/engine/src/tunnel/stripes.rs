@@ -19,8 +19,6 @@ use crate::io::{LaneEnd, Time};
 /// The striping state of a multiplexer.
 #[derive(Debug, Default)]
 pub(super) struct Stripes {
-    /// The peer supports striping.
-    pub(super) is_supported: bool,
     setting: Striping,
     /// The number of lanes that take data.
     active: usize,
@@ -93,16 +91,11 @@ impl StripedFrames {
 }
 
 impl Mux {
-    /// Records whether the peer's current incarnation supports striping. Call it after [`Self::handle_lane_up`].
-    pub fn set_striping_support(&mut self, is_supported: bool) {
-        self.stripes.is_supported = is_supported;
-    }
-
     /// Adds an established stripe lane. The arguments are those of [`Self::handle_lane_up`].
     pub fn handle_stripe_up(&mut self, lane: TunnelLane, end: LaneEnd, instance: u64, now: Time) {
         self.check_incarnation(instance, now);
         self.lanes.insert(lane, Lane::new(LaneKind::Stripe, end, now));
-        (self.stripes.is_supported, self.stripes.last_used) = (true, now);
+        self.stripes.last_used = now;
         self.select_stripes();
     }
 
@@ -113,15 +106,15 @@ impl Mux {
         }
     }
 
-    /// Whether the peer supports striping, and a bulk connection has unacknowledged data.
+    /// Whether a bulk connection has unacknowledged data.
     #[must_use]
     pub fn wants_stripes(&self) -> bool {
-        self.stripes.is_supported && self.connections.values().any(Connection::is_bulk)
+        self.connections.values().any(Connection::is_bulk)
     }
 
     /// Asks the peer to dial stripe lanes until `lanes` are open. The request is lost if its lane fails.
     pub fn request_stripes(&mut self, lanes: u16) {
-        self.stripes.request = Some(lanes).filter(|_| self.stripes.is_supported);
+        self.stripes.request = Some(lanes);
     }
 
     /// Takes the number of stripe lanes that the peer last requested. The driver must limit it.

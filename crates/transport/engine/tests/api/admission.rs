@@ -1,5 +1,4 @@
 //! Slots for jobs: the reserve for urgent jobs at both ends, and peers that are unreachable.
-use dwcp_abi::wire::hello::FEATURE_URGENT;
 use dwcp_abi::wire::{FLAG_URGENT, FrameKind, TreeOptions};
 use dwcp_engine::{
     Config, Engine, Input, JobKey, LaneEnd, LaneId, Output, Owner, PathId, PeerId, WorkerMessage,
@@ -79,28 +78,23 @@ fn peer_outage_frees_slots_and_reconnect_spares_the_reserve() {
 
 /// The sender has two workers' worth of slots, so the receiver's limit is the one that applies.
 #[test]
-fn the_receiver_reserves_slots_if_the_sender_can_flag_urgent_jobs() {
-    for (accepts_urgent, admitted) in [(true, 45), (false, 44)] {
-        let (mut sender, mut receiver) = (Engine::new(Config { jobs_max: 128, ..config(4, 0, 1) }), engine());
-        let features = if accepts_urgent { FEATURE_URGENT } else { 0 };
-        sender.handle(1, Input::PeerFeatures { peer: PEER, features });
-        up(&mut sender, 0, 7);
-        up(&mut receiver, 0, 7);
-        assert_eq!(fill(&mut sender, PEER, 0, Priority::Normal), 60);
-        send(&mut sender, PEER, 100, Priority::High).unwrap();
-        for (header, payload) in frames(&mut sender, 0) {
-            let is_flagged = accepts_urgent && header.kind == FrameKind::JobOpen && header.job == 100;
-            assert_eq!(header.flags & FLAG_URGENT != 0, is_flagged, "{header:?}");
-            receiver.handle(1, Input::Frame { lane: LaneId(0), header, payload: &payload });
-        }
-        assert_eq!(receiver.jobs(), admitted);
+fn the_receiver_reserves_slots_for_urgent_jobs() {
+    let (mut sender, mut receiver) = (Engine::new(Config { jobs_max: 128, ..config(4, 0, 1) }), engine());
+    up(&mut sender, 0, 7);
+    up(&mut receiver, 0, 7);
+    assert_eq!(fill(&mut sender, PEER, 0, Priority::Normal), 60);
+    send(&mut sender, PEER, 100, Priority::High).unwrap();
+    for (header, payload) in frames(&mut sender, 0) {
+        let is_flagged = header.kind == FrameKind::JobOpen && header.job == 100;
+        assert_eq!(header.flags & FLAG_URGENT != 0, is_flagged, "{header:?}");
+        receiver.handle(1, Input::Frame { lane: LaneId(0), header, payload: &payload });
     }
+    assert_eq!(receiver.jobs(), 45);
 }
 
 #[test]
 fn a_home_without_lanes_flags_an_urgent_fetch() {
     let mut workers = [0, 1].map(|worker| Engine::new(config(4, worker, 2)));
-    workers[0].handle(1, Input::PeerFeatures { peer: PEER, features: FEATURE_URGENT });
     for output in up(&mut workers[0], 0, 7) {
         if let Output::ToWorker { message, .. } = output {
             workers[1].handle(1, Input::FromWorker { worker: 0, message });

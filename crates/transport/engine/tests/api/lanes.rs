@@ -132,10 +132,6 @@ fn job_survives_a_peer_restart_if_nothing_was_sent() {
     actions.extend(outputs(&mut engine));
     assert!(!actions.iter().any(|output| matches!(output, Output::Ended { .. })), "{actions:?}");
     assert!(actions.iter().any(|output| matches!(output, Output::SendPack { .. })), "{actions:?}");
-    assert!(
-        reads(&actions).is_empty(),
-        "the peer may be an older version without speculative sends: {actions:?}"
-    );
 }
 
 #[test]

@@ -7,8 +7,8 @@ use dwcp_abi::wire::{
 use dwcp_engine::{Engine, FileId, Input, LaneId, MissingInput, Output, PathId, WorkerMessage};
 
 use crate::api::driver::{
-    CHUNK, JOB, PEER, REMOTE_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, inject,
-    outputs, reads, receiving, send_all, send_chunks, sent_kinds, task_header, up,
+    CHUNK, JOB, PEER, REMOTE_JOB, ack, announce, down, engine_of, find_object, frames, inject, outputs,
+    reads, receiving, send_all, send_chunks, sent_kinds, task_header, up,
 };
 
 const OPENED: ObjectOpened =
@@ -116,33 +116,6 @@ fn speculation_starts_once_the_window_is_known() {
         assert!(speculative.iter().all(|chunk| chunk.1 == FLAG_OWNER | FLAG_SPECULATIVE), "{speculative:?}");
         assert_eq!(speculative.iter().map(|chunk| chunk.2).sum::<u64>(), window_bytes);
     }
-}
-
-/// The new incarnation may be an older version. Here the restart is reported by another worker's lane.
-#[test]
-fn peer_restart_disables_speculation() {
-    let mut home = engine_of(1, 2);
-    up(&mut home, 0, 7);
-    home.handle(1, Input::PathLanes { path: PathId::first(PEER), lanes: 1, window_bytes: 2 * CHUNK });
-    down(&mut home, 0);
-    let message = WorkerMessage::Lanes { peer: PEER, instance: 8, lanes: 1, lost: false, has_left: false };
-    home.handle(1, Input::FromWorker { worker: 0, message });
-    begin(&mut home);
-    fill_pack(&mut home, 4, Some(BaselineRef::NOTHING));
-    let mut given = || {
-        home.handle(
-            1,
-            Input::FromWorker { worker: 0, message: WorkerMessage::RequestWork { job: JOB, attempt: 1 } },
-        );
-        outputs(&mut home)
-    };
-    let is_pack =
-        |output: &Output| matches!(output, Output::ToWorker { message: WorkerMessage::Pack { .. }, .. });
-    assert!(given().iter().any(is_pack));
-    assert_eq!(
-        given(),
-        [Output::ToWorker { worker: 0, message: WorkerMessage::NoWork { job: JOB, attempt: 1 } }]
-    );
 }
 
 #[test]

@@ -1,9 +1,7 @@
 //! Storage that stops answering: the stalled job leaves buffers and lanes to the others, and resumes afterwards.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{
-    Ack, CHUNK_BYTES, ChunkHead, Codec, ErrorCode, FrameHeader, FrameKind, PACK_HEAD_BYTES, PackHead,
-};
-use dwcp_engine::{Engine, Input, LaneEnd, LaneId, Output, PathId, PeerId, TaskId};
+use dwcp_abi::wire::{Ack, CHUNK_BYTES, ChunkHead, Codec, FrameHeader, FrameKind, PACK_HEAD_BYTES, PackHead};
+use dwcp_engine::{Engine, Input, LaneId, Output, TaskId};
 
 use crate::api::driver::{
     BUFFERS, CHUNK, JOB, REMOTE_JOB, SECOND, ack, announce, engine_of, engine_with, frames, outputs, reads,
@@ -15,7 +13,6 @@ const LANE: LaneId = LaneId(0);
 #[test]
 fn waiting_and_later_tasks_of_a_stalled_job_are_deferred_and_other_jobs_proceed() {
     let (mut engine, started) = with_all_buffers_taken();
-    engine.handle(1, Input::TakesDeferrals { lane: LANE });
     assert!(tick(&mut engine, 2 * SECOND).is_empty() && deferred(&mut engine).is_empty());
     tick(&mut engine, 4 * SECOND);
     assert_eq!(deferred(&mut engine), [3]);
@@ -27,36 +24,11 @@ fn waiting_and_later_tasks_of_a_stalled_job_are_deferred_and_other_jobs_proceed(
     assert!(pack(&mut engine, REMOTE_JOB.id, 6).is_some(), "the stall is over");
 }
 
-#[test]
-fn a_peer_without_deferrals_loses_a_lane_only_if_another_peer_needs_the_buffer() {
-    let (mut engine, _) = with_all_buffers_taken();
-    assert!(tick(&mut engine, 4 * SECOND).is_empty() && deferred(&mut engine).is_empty());
-    let lane = LaneId(1);
-    engine.handle(
-        1,
-        Input::LaneUp { lane, path: PathId::first(PeerId(9)), instance: 1, end: LaneEnd::Dialled },
-    );
-    let header = task_header(FrameKind::Pack, 0, PACK_HEAD_BYTES as u32);
-    engine.handle(1, Input::TaskHeader { lane, header });
-    let actions = tick(&mut engine, 5 * SECOND);
-    assert!(
-        matches!(
-            actions[..],
-            [
-                Output::Receive { lane: LaneId(1), .. },
-                Output::CloseLane { lane: LANE, code: ErrorCode::Timeout, .. }
-            ]
-        ),
-        "{actions:?}"
-    );
-}
-
 /// The sender will not retransmit a chunk whose duplicate was acknowledged.
 #[test]
 fn a_waiting_chunk_is_kept_once_its_duplicate_is_acknowledged() {
     let mut engine = engine_with(8);
     let first = receiving(&mut engine);
-    engine.handle(1, Input::TakesDeferrals { lane: LANE });
     assert!((2..7).all(|sequence| pack(&mut engine, REMOTE_JOB.id, sequence).is_some()));
     for sequence in [7, 8] {
         let buffer = announce(&mut engine, chunk_header(sequence));

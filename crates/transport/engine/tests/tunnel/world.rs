@@ -191,7 +191,6 @@ impl World {
         self.next_lane += 1;
         self.ends[0].handle_lane_up(lane, LaneEnd::Dialled, 11, self.now);
         self.ends[1].handle_lane_up(lane, LaneEnd::Accepted, 12, self.now);
-        self.ends.iter_mut().for_each(|end| end.set_striping_support(self.scenario.stripes > 0));
         self.lanes
             .insert(lane, Wire { towards: Default::default(), believed: [true, true], is_stripe: false });
     }

@@ -132,7 +132,8 @@ impl<'a> Node<'a> {
         // Only a promise that competes with a neighbour depends on the forecast, which takes long to compute.
         let promised =
             flows.iter().filter(|flow| flow.job.is_promised()).filter_map(|flow| flow.job.due_in_s());
-        if let Some(horizon_s) = promised.reduce(f64::min).filter(|_| self.site.neighbours().next().is_some())
+        if self.site.neighbours().next().is_some()
+            && let Some(horizon_s) = promised.reduce(f64::min)
         {
             self.forecasts.apply(&mut self.queue, now_s, horizon_s);
         }
@@ -154,7 +155,10 @@ impl<'a> Node<'a> {
         for at in 0..self.running.len() {
             let job = self.running[at].pessimistic_job(now_s);
             let is_open = self.running[at].request.promise == Promise::IfFeasible;
-            let Some(due_in_s) = job.due_in_s().filter(|_| is_open) else { continue };
+            if !is_open {
+                continue;
+            }
+            let Some(due_in_s) = job.due_in_s() else { continue };
             let promised = self.running.iter().filter(|other| other.request.promise == Promise::Yes);
             self.queue.jobs.clear();
             self.queue.jobs.extend(promised.map(|other| other.pessimistic_job(now_s)));
@@ -199,7 +203,9 @@ impl<'a> Node<'a> {
         }
         // The forecasts affect only the order of competing jobs, and only through their deadlines.
         let first_due_s = self.queue.jobs.iter().filter_map(Job::due_in_s).reduce(f64::min);
-        if let Some(horizon_s) = first_due_s.filter(|_| self.running.len() > 1) {
+        if self.running.len() > 1
+            && let Some(horizon_s) = first_due_s
+        {
             self.forecasts.apply(&mut self.queue, now_s, horizon_s);
         }
         for (transfer, rate) in self.running.iter_mut().zip(allocate(&self.queue, rule)) {

@@ -116,7 +116,9 @@ impl PathState {
     /// Limits the path's allocation to its rate without caps, because another path has shown that there is no common
     /// bottleneck. This ends before that path's ceiling does, so that this path gets a test of its own.
     pub(super) fn infer_ceiling(&mut self, now_s: f64) {
-        if let Some(rate) = self.open_rate.filter(|_| self.ceiling.is_none()) {
+        if let Some(rate) = self.open_rate
+            && self.ceiling.is_none()
+        {
             self.hold(rate, now_s + INFERRED_SHARE * self.hold_s());
         }
     }

@@ -161,7 +161,10 @@ fn short_of_slack(queue: &Queue, served: &[usize], slack_min_s: f64) -> Vec<usiz
 fn lend_floor(queue: &Queue, rates: &mut [f64]) {
     let served = Selection::new(queue, &Weights::HEURISTIC).served;
     let endangered = short_of_slack(queue, &served, PROBE_SLACK_S);
-    let Some(&first) = served.first().filter(|_| !endangered.is_empty()) else { return };
+    if endangered.is_empty() {
+        return;
+    }
+    let Some(&first) = served.first() else { return };
     let others = || (0..queue.jobs.len()).filter(|job| *job != first);
     let lent: f64 = others().map(|job| rates[job]).sum();
     let job = &queue.jobs[first];
@@ -199,7 +202,9 @@ fn at_rates(configured: &Queue, rates: LinkRates) -> Queue {
         path.link.forecast = Some(Forecast { low: low.min(limit), median: (OPTIMISM * typical).min(limit) });
     }
     for job in &mut queue.jobs {
-        if let Some(due_in_s) = job.due_in_s().filter(|_| is_arriving(job)) {
+        if let Some(due_in_s) = job.due_in_s()
+            && is_arriving(job)
+        {
             job.bytes_left = ARRIVING_SHARE * due_in_s * typical.min(job.limit());
             continue;
         }

@@ -189,7 +189,10 @@ impl Lane {
     /// Starts the next send of a swarm lane. Returns when to try again, if the lane waits for its rate.
     fn send_pieces(&mut self, cx: &mut Context, codec: &mut Codec) -> Result<Option<Instant>, CloseReason> {
         let span = self.outbound_span();
-        let Some(pieces) = self.pieces.as_mut().filter(|_| self.sending.is_none()) else { return Ok(None) };
+        if self.sending.is_some() {
+            return Ok(None);
+        }
+        let Some(pieces) = self.pieces.as_mut() else { return Ok(None) };
         // The swarm thread dials the link again, with new keys.
         if self.keys.as_ref().is_some_and(Keys::need_retirement) {
             return Err(CloseReason::new(ErrorCode::Ok, "the TLS key has reached its usage limit"));

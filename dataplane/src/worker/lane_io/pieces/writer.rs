@@ -78,7 +78,9 @@ impl FrameWriter {
             if ready_bytes >= data_bytes {
                 break;
             }
-            if let Some(piece) = outgoing.item.piece().filter(|_| !outgoing.is_encoded) {
+            if !outgoing.is_encoded
+                && let Some(piece) = outgoing.item.piece()
+            {
                 let before = outgoing.bytes.len();
                 compress(piece, &mut outgoing.bytes);
                 outgoing.is_encoded = true;

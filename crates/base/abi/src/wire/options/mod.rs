@@ -1,12 +1,12 @@
 //! The transfer options. Each is one row of a table, from which come the command line, the flags of the API and of the
-//! wire, the features that a peer needs, the refusals of watches and orders, and `docs/options.md`.
+//! wire, the refusals of watches and orders, and `docs/options.md`.
 //!
 //! ```text
-//! SafeLinks = switch("safe-links"), extra(33, FEATURE_SYNC_2), "Ignore symbolic links that …";
-//! name        spelling and type     wire bit and peer feature  help
+//! SafeLinks = switch("safe-links"), extra(33), "Ignore symbolic links that …";
+//! name        spelling and type     wire bit   help
 //! ```
 //!
-//! `flag(BIT)` and `extra(BIT, FEATURE)` declare a [`SyncFlag`]. In JSON, it is the row's name in snake case, in
+//! `flag(BIT)` and `extra(BIT)` declare a [`SyncFlag`]. In JSON, it is the row's name in snake case, in
 //! `sync.flags` or `sync.extra_flags`. The first list is a released, exhaustive enum, so a new flag is an `extra`.
 //! By default, `sync`, `send`, `fetch` and watches take an option, and orders refuse it. A stream takes none.
 //! The methods of [`Row`] change these defaults.
@@ -48,10 +48,8 @@ pub struct Row {
     pub orders: Orders,
     /// The message, after `--watch`, with which a watch refuses it.
     pub watch_refusal: Option<&'static str>,
-    /// Its wire bit, if it is an option of release 0.1.0.
+    /// Its wire bit, if it is one of the tree options.
     pub tree: TreeOptions,
-    /// The feature bit that the peer needs, or 0.
-    pub feature: u64,
     is_hidden: bool,
 }
 
@@ -97,7 +95,6 @@ pub const fn switch(names: &'static str) -> Row {
         orders: Orders::none("only transfers support it; use `dwcp send`"),
         watch_refusal: None,
         tree: TreeOptions::NONE,
-        feature: 0,
         is_hidden: false,
     }
 }
@@ -155,15 +152,11 @@ impl Row {
     const fn tree(self, tree: TreeOptions) -> Self {
         Self { tree, ..self }
     }
-
-    const fn needs(self, feature: u64) -> Self {
-        Self { feature, ..self }
-    }
 }
 
 /// Expands the table.
 macro_rules! options {
-    ($($name:ident = $row:expr, $(flag($bit:literal),)? $(extra($extra_bit:literal, $feature:ident),)? $help:literal;)*) => {
+    ($($name:ident = $row:expr, $(flag($bit:literal),)? $(extra($extra_bit:literal),)? $help:literal;)*) => {
         /// A transfer option.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Opt {
@@ -182,7 +175,8 @@ macro_rules! options {
             /// The option's description.
             pub fn row(self) -> &'static Row {
                 static ROWS: &[Row] = &[$({
-                    let row = $row.help($help) $(.needs({ assert!($bit < 32); FEATURE_SYNC }))? $(.needs($feature))?;
+                    let row = $row.help($help);
+                    $(assert!($bit < 32);)?
                     if row.sets.is_empty() { row.means(&[$name]) } else { row }
                 },)*];
                 &ROWS[self as usize]
@@ -202,19 +196,6 @@ macro_rules! options {
             }
         }
 
-        impl SyncFlag {
-            /// The feature bit that a peer needs for this flag, besides [`FEATURE_SYNC`].
-            pub const fn needed_feature(self) -> u64 {
-                match self {
-                    Self::Extended => FEATURE_SYNC_2,
-                    Self::ListedSources => crate::wire::hello::FEATURE_LISTED_SOURCES,
-                    Self::LongList => crate::wire::hello::FEATURE_LONG_LISTS,
-                    $($(Self::$name => $feature,)?)*
-                    _ => 0,
-                }
-            }
-        }
-
         /// Passes the two lists of flags to a macro of `dwcp-api`, which declares their JSON types.
         #[macro_export]
         macro_rules! with_api_flags {
@@ -222,7 +203,7 @@ macro_rules! options {
                 $declare! {
                     /// An option without a value. Most have the name and meaning of an rsync option.
                     SyncFlag { $($($name = $bit, $help;)?)* }
-                    /// An option without a value that release 0.2.0 does not have. Most have the name and meaning of an rsync option.
+                    /// A further option without a value. Most have the name and meaning of an rsync option.
                     #[non_exhaustive]
                     SyncExtraFlag { $($($name = $extra_bit, $help;)?)* }
                 }

@@ -2,9 +2,6 @@
 use self::Opt::*;
 use super::{CHECK, COPY, FETCH_DATASET, Orders, Row, SEND, STORE, SYNC, derived, marker, switch, value};
 use crate::wire::TreeOptions as Tree;
-use crate::wire::hello::{
-    FEATURE_LIST_DIGESTS, FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_5,
-};
 
 super::options! {
     // Metadata.
@@ -32,9 +29,9 @@ super::options! {
         "Preserve extended attributes: user.*, and with privilege also security.* and trusted.*";
     RequireSuper = marker("super").of(SYNC), "Fail if the receiver cannot set owners or create devices";
     NoSuper = marker("no-super").of(SYNC).hidden(), "Do not set owners or create devices";
-    FakeSuper = marker("fake-super").needs(FEATURE_SYNC_3),
+    FakeSuper = marker("fake-super"),
         "On this host, keep owners, devices and other privileged metadata in extended attributes, in rsync's format";
-    RemoteOption = value("M remote-option", "OPTION").needs(FEATURE_SYNC_3),
+    RemoteOption = value("M remote-option", "OPTION"),
         "Apply --fake-super, --super or --no-super to the far end";
     NumericIds = switch("numeric-ids").tree(Tree::NUMERIC_IDS).orders(ALWAYS),
         "Map owners and groups by number, not by name";
@@ -42,13 +39,13 @@ super::options! {
         "Without -p: preserve whether a file is executable";
     OmitDirTimes = switch("O omit-dir-times").orders(WRITING), flag(6), "Do not preserve the times of directories";
     OmitLinkTimes = switch("J omit-link-times").orders(WRITING), flag(7), "Do not preserve the times of symbolic links";
-    Chown = value("chown", "USER:GROUP").needs(FEATURE_SYNC).orders(WRITING),
+    Chown = value("chown", "USER:GROUP").orders(WRITING),
         "Give every entry this owner and group at the receiver";
-    Usermap = value("usermap", "MAP").needs(FEATURE_SYNC_2),
+    Usermap = value("usermap", "MAP"),
         "Replace the sender's users, as in 0-99:nobody,ann:admin,*:guest; implies -o";
-    Groupmap = value("groupmap", "MAP").needs(FEATURE_SYNC_2), "Replace the sender's groups in the same way; implies -g";
-    Atimes = switch("U atimes"), extra(43, FEATURE_SYNC_2), "Preserve the access times of regular files";
-    Chmod = value("chmod", "CHANGES").needs(FEATURE_SYNC).orders(WRITING),
+    Groupmap = value("groupmap", "MAP"), "Replace the sender's groups in the same way; implies -g";
+    Atimes = switch("U atimes"), extra(43), "Preserve the access times of regular files";
+    Chmod = value("chmod", "CHANGES").orders(WRITING),
         "Change every entry's permissions, as in D755,F644 or go-w";
 
     // Selection.
@@ -64,32 +61,32 @@ super::options! {
     Filter = value("f filter", "RULE").of(ALL).orders(READING),
         "Add a rule: include (+), exclude (-), protect (P), risk (R), hide (H), show (S), merge (.), dir-merge (:) or \
          clear (!). ':- .gitignore' excludes what each directory's .gitignore lists";
-    FilterFiles = marker("F rsync-filter").of(ALL).needs(FEATURE_SYNC_2),
+    FilterFiles = marker("F rsync-filter").of(ALL),
         "Apply the rules of the file .rsync-filter in each directory; given twice, also exclude those files";
-    CvsExclude = switch("C cvs-exclude").of(ALL).needs(FEATURE_SYNC_2),
+    CvsExclude = switch("C cvs-exclude").of(ALL),
         "Exclude what CVS ignores, such as *.o, .git/ and the patterns in .cvsignore";
-    TrustSender = switch("trust-sender").of(ALL), extra(42, FEATURE_SYNC_2),
+    TrustSender = switch("trust-sender").of(ALL), extra(42),
         "In a pull, let the sender's per-directory rules include what a later rule excludes";
-    FilesFrom = value("files-from", "FILE").needs(FEATURE_SYNC).orders(READING).no_watch(LISTS_PATHS),
+    FilesFrom = value("files-from", "FILE").orders(READING).no_watch(LISTS_PATHS),
         "Transfer the paths that FILE lists, relative to the source; implies -R and -d, and needs -r to descend";
     From0 = switch("0 from0").of(ALL).orders(READING), "Lines in all these files end with NUL";
     IgnoreMissing = switch("ignore-missing-args").orders(READING), flag(20),
         "Skip sources and listed paths that do not exist";
-    Relative = switch("R relative").needs(FEATURE_SYNC).orders(READING).no_watch(LISTS_PATHS),
+    Relative = switch("R relative").orders(READING).no_watch(LISTS_PATHS),
         "Keep the path of each source, or the part of it after /./. With --no-implied-dirs, the parents on that path \
          keep what the receiver has";
     ImpliedDirs = switch("implied-dirs").hidden(), "Undo --no-implied-dirs";
-    MaxSize = value("max-size", "SIZE").of(ALL).needs(FEATURE_SYNC).orders(READING), "Skip larger files, such as 1.5G";
-    MinSize = value("min-size", "SIZE").of(ALL).needs(FEATURE_SYNC).orders(READING), "Skip smaller files";
+    MaxSize = value("max-size", "SIZE").of(ALL).orders(READING), "Skip larger files, such as 1.5G";
+    MinSize = value("min-size", "SIZE").of(ALL).orders(READING), "Skip smaller files";
     OneFileSystem = switch("x one-file-system").of(ALL).tree(Tree::ONE_FILE_SYSTEM).orders(READING),
         "Do not cross file system boundaries; mount points arrive as empty directories";
     PruneEmptyDirs = switch("m prune-empty-dirs").orders(READING), flag(16),
         "Leave out directories that contain no files";
     CopyLinks = switch("L copy-links").of(ALL).orders(READING).no_watch(FOLLOWS_LINKS), flag(13),
         "Transfer what symbolic links refer to";
-    CopyUnsafeLinks = switch("copy-unsafe-links").of(ALL).no_watch(FOLLOWS_LINKS), extra(34, FEATURE_SYNC_2),
+    CopyUnsafeLinks = switch("copy-unsafe-links").of(ALL).no_watch(FOLLOWS_LINKS), extra(34),
         "Transfer what links refer to if they lead out of the tree";
-    SafeLinks = switch("safe-links"), extra(33, FEATURE_SYNC_2), "Ignore symbolic links that lead out of the tree";
+    SafeLinks = switch("safe-links"), extra(33), "Ignore symbolic links that lead out of the tree";
     CopyDirlinks = switch("k copy-dirlinks").orders(READING).no_watch(FOLLOWS_LINKS), flag(14),
         "Transfer the directories that symbolic links refer to";
     KeepDirlinks = switch("K keep-dirlinks").orders(WRITING), flag(15),
@@ -103,7 +100,7 @@ super::options! {
         "Skip files whose content matches at the receiver, regardless of modification time. Both sides read every file";
     IgnoreTimes = switch("I ignore-times").orders(COMPARING), "Transfer files even if their size and time match";
     SizeOnly = switch("size-only").orders(SKIPPING), flag(10), "Skip files whose size matches";
-    ModifyWindow = value("@ modify-window", "SECONDS").needs(FEATURE_SYNC).orders(SKIPPING),
+    ModifyWindow = value("@ modify-window", "SECONDS").orders(SKIPPING),
         "Treat times as equal if they differ by at most this much; -1 compares nanoseconds";
     Update = switch("u update").orders(SKIPPING), flag(9), "Skip files that are newer at the receiver";
     Existing = switch("existing").orders(SKIPPING), flag(12), "Create nothing at the receiver";
@@ -118,34 +115,34 @@ super::options! {
         "Like --delete, but do not delete early to make room on a full disk";
     DeleteBefore = switch("delete-before").means(&[Delete, DeleteBefore])
         .no_orders("receivers build new files from their old ones, and delete at the end; use --delete"),
-        extra(58, FEATURE_SYNC), "Like --delete, but delete before anything is copied";
+        extra(58), "Like --delete, but delete before anything is copied";
     DeleteExcluded = switch("delete-excluded").means(&[Delete, DeleteExcluded]).orders(WRITING), flag(19),
         "Like --delete, and also delete excluded entries";
-    IgnoreErrors = switch("ignore-errors"), extra(35, FEATURE_SYNC_2),
+    IgnoreErrors = switch("ignore-errors"), extra(35),
         "With --delete: delete even if entries have failed";
     Force = switch("force").no_orders("only --delete lets a file replace a non-empty directory there"),
-        extra(36, FEATURE_SYNC_2), "Let a file replace a non-empty directory, even without --delete";
-    MaxDelete = value("max-delete", "N").needs(FEATURE_SAFEGUARDS).orders(WRITING),
+        extra(36), "Let a file replace a non-empty directory, even without --delete";
+    MaxDelete = value("max-delete", "N").orders(WRITING),
         "Delete nothing, and fail, if --delete would delete more than N entries";
     Backup = switch("b backup").orders(WRITING), flag(22),
         "Keep replaced and deleted files under their name plus a suffix";
-    BackupDir = value("backup-dir", "DIR").needs(FEATURE_SAFEGUARDS).orders(WRITING),
+    BackupDir = value("backup-dir", "DIR").orders(WRITING),
         "Keep replaced and deleted entries in DIR at the receiver, under their relative paths. A relative DIR starts \
          at the destination directory; on a peer it must be in the same export";
-    Suffix = value("suffix", "SUFFIX").needs(FEATURE_SYNC).orders(WRITING),
+    Suffix = value("suffix", "SUFFIX").orders(WRITING),
         "Suffix of backups [default: ~, or none with --backup-dir]";
-    LinkDest = value("link-dest", "DIR").needs(FEATURE_SYNC).orders(SKIPPING),
+    LinkDest = value("link-dest", "DIR").orders(SKIPPING),
         "Hard-link files that DIR at the receiver has unchanged. A relative DIR starts at the destination. Repeatable";
-    CompareDest = value("compare-dest", "DIR"), extra(39, FEATURE_SYNC_2), "Like --link-dest, but leave those files out";
-    CopyDest = value("copy-dest", "DIR"), extra(40, FEATURE_SYNC_2),
+    CompareDest = value("compare-dest", "DIR"), extra(39), "Like --link-dest, but leave those files out";
+    CopyDest = value("copy-dest", "DIR"), extra(40),
         "Like --link-dest, but copy those files at the receiver";
-    TempDir = value("T temp-dir", "DIR").needs(FEATURE_SYNC_2),
+    TempDir = value("T temp-dir", "DIR"),
         "Assemble large files in DIR at the receiver. A relative DIR starts at the destination";
-    DelayUpdates = switch("delay-updates"), extra(37, FEATURE_SYNC_2),
+    DelayUpdates = switch("delay-updates"), extra(37),
         "Give files their names only after all of them have arrived";
-    InOrder = switch("in-order"), extra(61, FEATURE_SYNC),
-        "Give files their names in rsync's order, so that a marker follows its data. Peers up to 0.4.0 ignore it";
-    Append = switch("append-verify").means(&[Append, Inplace]).orders(OVERWRITING), extra(38, FEATURE_SYNC_2),
+    InOrder = switch("in-order"), extra(61),
+        "Give files their names in rsync's order, so that a marker follows its data";
+    Append = switch("append-verify").means(&[Append, Inplace]).orders(OVERWRITING), extra(38),
         "Like --inplace, but skip files that are not shorter at the receiver";
     // A request expresses this as `Append` without `Inplace`. The dataplane gets both, and `TreeOptions::KEEPS_PREFIX`.
     AppendOnly = switch("append").means(&[AppendOnly, Append, Inplace]),
@@ -157,11 +154,11 @@ super::options! {
     Inplace = switch("inplace").orders(OVERWRITING), flag(24),
         "Write into existing files or a block device. An interruption leaves them partly written";
     // This flag occurs only in requests and stored jobs. The dataplane gets `TreeOptions::WRITE_DEVICES` instead.
-    WriteDevices = switch("write-devices").means(&[WriteDevices, Inplace]), extra(55, FEATURE_SYNC),
+    WriteDevices = switch("write-devices").means(&[WriteDevices, Inplace]), extra(55),
         "Like --inplace, and write into each block device or link to one. No device is replaced";
-    CopyDevices = switch("copy-devices").of(ALL), extra(54, FEATURE_SYNC_3),
+    CopyDevices = switch("copy-devices").of(ALL), extra(54),
         "Treat the contents of block devices as regular files";
-    AllowChangingFiles = switch("allow-changing-files"), extra(49, FEATURE_SYNC_3),
+    AllowChangingFiles = switch("allow-changing-files"), extra(49),
         "Deliver a file that changes while it is read, with a warning; its copy may mix several versions";
     Sparse = switch("S sparse").orders(READING), flag(17),
         "Turn blocks of zeros into holes; existing holes are always preserved";
@@ -172,8 +169,8 @@ super::options! {
     DryRun = switch("n dry-run").tree(Tree::DRY_RUN).orders(QUOTING).no_watch(PREVIEWS),
         "Show what would be sent, replaced and deleted, but change nothing; -v lists names";
     Itemize = switch("i itemize-changes").orders(REPORTING), flag(27), "Print a line for each change, in rsync's format";
-    Stats = switch("stats").needs(FEATURE_SYNC).orders(REPORTING), "Print the totals";
-    LogFile = value("log-file", "FILE").needs(FEATURE_SYNC).orders(REPORTING),
+    Stats = switch("stats").orders(REPORTING), "Print the totals";
+    LogFile = value("log-file", "FILE").orders(REPORTING),
         "Append the changes, failures and totals to FILE";
     HumanReadable = switch("h human-readable").of(SYNC).orders(ALWAYS), "Print sizes with units";
     Progress = switch("progress").of(SYNC), "Show the progress";
@@ -231,32 +228,32 @@ super::options! {
     List = derived(), flag(28),
         "With `report`, in a dry run: report the source's entries without inspecting the destination";
     ListExports = derived(), flag(29), "With `list`, in a fetch: report the peer's exports";
-    ListDigests = derived(), extra(57, FEATURE_LIST_DIGESTS),
+    ListDigests = derived(), extra(57),
         "With `list`, in a fetch: read every file from its storage, and report `contents` instead of `items`";
     NoImpliedLinks = derived(), flag(30), "A listed path counts as missing if a symbolic link is on the way to it";
-    NoImpliedDirs = derived(), extra(41, FEATURE_SYNC_2),
+    NoImpliedDirs = derived(), extra(41),
         "The directories on the way to a listed path keep their type and metadata, or get the default mode";
-    ChmodSetId = derived(), extra(44, FEATURE_SYNC_2),
+    ChmodSetId = derived(), extra(44),
         "The job needs the set-ID bits that `chmod` gives to files, even if owners are not preserved";
     // This flag occurs only in requests and stored jobs. The dataplane gets `TreeOptions::INTERMEDIATE` instead.
-    Intermediate = derived(), extra(47, FEATURE_SYNC_2),
-        "This send does not complete the data, so the export's hook does not run. A peer before 0.4.0 ignores it";
-    ItemizeUnchanged = derived(), extra(48, FEATURE_SYNC_2), "With `itemize`: also report the entries that do not change";
-    Super = derived(), extra(50, FEATURE_SYNC_3),
+    Intermediate = derived(), extra(47),
+        "This send does not complete the data, so the export's hook does not run";
+    ItemizeUnchanged = derived(), extra(48), "With `itemize`: also report the entries that do not change";
+    Super = derived(), extra(50),
         "The receiver tries to set owners and to create devices even if it lacks the capabilities";
-    FakeSuperSender = derived(), extra(51, FEATURE_SYNC_3),
+    FakeSuperSender = derived(), extra(51),
         "The sender reads privileged metadata from the attributes of rsync's `--fake-super`";
-    FakeSuperReceiver = derived(), extra(52, FEATURE_SYNC_3),
+    FakeSuperReceiver = derived(), extra(52),
         "The receiver stores privileged metadata in those attributes";
-    AllXattrs = derived(), extra(53, FEATURE_SYNC_3),
+    AllXattrs = derived(), extra(53),
         "Extended attributes include all of `security.*`, and those of symbolic links and special files";
-    OmitMountPoints = derived(), extra(60, FEATURE_SYNC_3), "With -x: do not send the mount points themselves";
-    AllowChangingNewFiles = derived(), extra(46, FEATURE_SYNC_5),
+    OmitMountPoints = derived(), extra(60), "With -x: do not send the mount points themselves";
+    AllowChangingNewFiles = derived(), extra(46),
         "A file that changes during every read fails, but is still delivered if the destination has no copy of it";
-    MakeRoom = derived(), extra(62, FEATURE_SYNC),
+    MakeRoom = derived(), extra(62),
         "With `delete` and `ignore_existing`: also empty the directories whose names belong to other types at the \
-         source. Peers up to 0.4.0 ignore it";
-    FreeWhenFull = derived(), extra(59, FEATURE_SYNC),
+         source";
+    FreeWhenFull = derived(), extra(59),
         "If the receiver's disk fills up, a job with `delete` deletes early, and a move removes the sources that have \
          arrived. The job then continues";
 }

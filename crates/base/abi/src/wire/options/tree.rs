@@ -1,7 +1,7 @@
 //! A job's tree options, one bit each. The same word is used in commands to the dataplane, in [`crate::wire::JobOpen`] and
 //! [`crate::wire::FetchRequest`], and in control's store. New options are appended.
 use crate::codec::{CodecError, Encoded, Reader, Writer};
-use crate::wire::hello::{FEATURE_PASSES, FEATURE_PINS, FEATURE_SYNC_3, FEATURE_SYNC_4, FEATURE_SYNC_5};
+use crate::wire::hello::FEATURE_CHANGING_FILES;
 
 /// A set of options.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,41 +47,40 @@ impl TreeOptions {
     pub const SAFEGUARDS: Self = Self(1 << 15);
     /// The job's `filters` field has [`crate::wire::SyncOptions`].
     pub const SYNC: Self = Self(1 << 20);
-    /// The job does not complete the data of its command, so the receiver runs no hook. The sender omits this bit for a
-    /// peer without [`crate::wire::hello::FEATURE_SYNC_3`].
+    /// The job does not complete the data of its command, so the receiver runs no hook.
     pub const INTERMEDIATE: Self = Self(1 << 21);
     /// Write into the block devices at the destination, and replace none. The job also has
-    /// [`crate::wire::SyncFlag::Inplace`]. A peer without [`crate::wire::hello::FEATURE_SYNC_4`] does not get this bit.
+    /// [`crate::wire::SyncFlag::Inplace`].
     pub const WRITE_DEVICES: Self = Self(1 << 22);
-    /// As [`crate::wire::SyncFlag::InOrder`]. Such a peer does not get this bit either.
+    /// As [`crate::wire::SyncFlag::InOrder`].
     pub const IN_ORDER: Self = Self(1 << 23);
-    /// As [`crate::wire::SyncFlag::MakeRoom`], with the same exception.
+    /// As [`crate::wire::SyncFlag::MakeRoom`].
     pub const MAKE_ROOM: Self = Self(1 << 24);
-    const SYNC_4: Self = Self(Self::WRITE_DEVICES.0 | Self::IN_ORDER.0 | Self::MAKE_ROOM.0);
     /// This attempt writes no file. It only frees space, and ends with [`crate::wire::CauseKind::SpaceFreed`] or
     /// [`crate::wire::CauseKind::NothingFreed`]. Without the next bit, it is the first pass of `--delete-before`.
     pub const ONLY_FREES: Self = Self(1 << 25);
     /// If the disk fills up, the job's owner starts an attempt that has both this bit and the previous one.
     pub const FREES_WHEN_FULL: Self = Self(1 << 26);
-    /// The bits that select a pass. A peer without [`FEATURE_PASSES`] does not get them, and runs an ordinary attempt.
+    /// The bits that select a pass.
     pub const PASSES: Self = Self(Self::ONLY_FREES.0 | Self::FREES_WHEN_FULL.0);
 
     /// The job's owner has pinned its roots before this attempt, so it must refuse the attempt if it lacks those pins.
-    /// A peer without [`FEATURE_PINS`] does not get this bit.
     pub const OWNER_PINNED: Self = Self(1 << 27);
     /// As [`Self::OWNER_PINNED`], for the owner's peer.
     pub const PEER_PINNED: Self = Self(1 << 28);
-    const PINNED: Self = Self(Self::OWNER_PINNED.0 | Self::PEER_PINNED.0);
     /// With [`crate::wire::SyncFlag::Append`]: a file fails unless its existing copy is a prefix of it. A peer without
-    /// [`FEATURE_SYNC_5`] does not get this bit.
+    /// [`FEATURE_CHANGING_FILES`] does not get this bit.
     pub const KEEPS_PREFIX: Self = Self(1 << 30);
 
     /// Every bit that has a meaning.
     const KNOWN: u32 = 65535
         | Self::SYNC.0
         | Self::INTERMEDIATE.0
-        | Self::SYNC_4.0
-        | Self::PINNED.0
+        | Self::WRITE_DEVICES.0
+        | Self::IN_ORDER.0
+        | Self::MAKE_ROOM.0
+        | Self::OWNER_PINNED.0
+        | Self::PEER_PINNED.0
         | Self::PASSES.0
         | Self::KEEPS_PREFIX.0;
 
@@ -106,13 +105,7 @@ impl TreeOptions {
     /// These options, minus those that a peer with these features would refuse and can do without.
     #[must_use]
     pub const fn for_peer(self, features: u64) -> Self {
-        let unknown = Self::NONE
-            .with(Self::PINNED, features & FEATURE_PINS == 0)
-            .with(Self::INTERMEDIATE, features & FEATURE_SYNC_3 == 0)
-            .with(Self::PASSES, features & FEATURE_PASSES == 0)
-            .with(Self::SYNC_4, features & FEATURE_SYNC_4 == 0)
-            .with(Self::KEEPS_PREFIX, features & FEATURE_SYNC_5 == 0);
-        self.without(unknown)
+        if features & FEATURE_CHANGING_FILES == 0 { self.without(Self::KEEPS_PREFIX) } else { self }
     }
 
     /// The raw bits, for storage.

@@ -112,9 +112,9 @@ impl AttributeReader {
         self.kinds.any()
     }
 
-    /// The note for an older receiver to show. Such a receiver would otherwise ignore privileged attributes silently.
-    pub(crate) fn note_for_old_receiver(&self) -> Option<&'static str> {
-        self.findings.has_sent_privileged.load(Ordering::Relaxed).then_some(OLD_RECEIVER)
+    /// The note that the manifest of a tree with privileged attributes has. Its text must not change.
+    pub(crate) fn manifest_note(&self) -> Option<&'static str> {
+        self.findings.has_sent_privileged.load(Ordering::Relaxed).then_some(MANIFEST_NOTE)
     }
 
     /// The note about attributes that were not sent.
@@ -182,7 +182,7 @@ impl AttributeReader {
 
 const TOO_LARGE: &str = "its extended attributes are not sent: one is larger than 16 KiB, or they are larger than \
     64 KiB together";
-const OLD_RECEIVER: &str =
+const MANIFEST_NOTE: &str =
     "security.capability or trusted.* attributes were left out: upgrade the receiver to keep them";
 const NO_PROC: &str =
     "the attributes of symbolic links and special files were left out: the sender has no /proc";

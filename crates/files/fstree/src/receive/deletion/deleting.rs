@@ -196,7 +196,7 @@ impl Deletion {
         changes: &mut Changes,
         failures: &mut Failures,
     ) {
-        let boundary = self.boundary.as_ref().filter(|_| delete_mode.is_some());
+        let boundary = if delete_mode.is_some() { self.boundary.as_ref() } else { None };
         let is_root_listed = cx.tree.applies_root_metadata();
         let sent = &cx.sent;
         let protection = &placer.protection;

@@ -72,8 +72,8 @@ impl<'a> LogStore<'a> {
 
     fn note(&mut self, bytes: &[u8], changes: &mut Changes) {
         entries(bytes).for_each(|(kind, path)| changes.note_deleted(path, *kind == 1));
-        if let Some(report) =
-            self.report.as_mut().filter(|_| changes.deletion_records.len() >= RECORDS_BYTES_MAX)
+        if changes.deletion_records.len() >= RECORDS_BYTES_MAX
+            && let Some(report) = self.report.as_mut()
         {
             report.extend(&std::mem::take(&mut changes.deletion_records));
             report.flush();

@@ -45,7 +45,10 @@ impl Protection {
         directories: &mut Directories,
         path: &[u8],
     ) {
-        let Some(root) = destination.opened().filter(|_| self.filters.has_merges()) else { return };
+        let Some(root) = destination.opened() else { return };
+        if !self.filters.has_merges() {
+            return;
+        }
         let mut cache = std::mem::take(&mut self.arriving);
         // A missing directory has no rules, and the deletion reports any other error.
         drop(self.rules_at(root, directories, path, &mut cache));

@@ -49,10 +49,7 @@ impl Receiver {
                 self.decider.decide(&mut self.cx, &mut self.writer, &mut self.deletion, entry, sole)?
             }
             Admission::Warning => {
-                if !matches!(
-                    entry.header.mode,
-                    Attribute::IGNORED_WARNING_MODE | Attribute::BEFORE_SYNC_4_WARNING_MODE
-                ) {
+                if !matches!(entry.header.mode, Attribute::PRIVILEGED_NOTE_MODE | Attribute::ACL_NOTE_MODE) {
                     self.cx.ledger.totals.changes.notes.push(dwcp_outcome::entry::read(entry));
                 }
                 Ok(EntryOutcome::Duplicate)

@@ -209,7 +209,10 @@ impl Receiver {
     }
 
     fn examine(&self, tree: &Directories, admitted: &Admitted<'_>) -> Findings {
-        let Some((last, _)) = admitted.last().filter(|_| self.examines()) else { return Vec::new() };
+        if !self.examines() {
+            return Vec::new();
+        }
+        let Some((last, _)) = admitted.last() else { return Vec::new() };
         let is_destination = std::ptr::eq(tree, &raw const self.cx.tree.directories);
         let mut questions = Vec::with_capacity(admitted.len());
         let mut previous = (&[][..], tree.ahead(b""));

@@ -113,7 +113,7 @@ impl<'a> Store<'a> {
             (is_best || is_on_smb || equal.len() >= limits::descriptors(FILES_PER_KEY)).then_some(())
         });
         let similar = equal.is_empty().then(|| search.find_similar(wanted)).flatten().filter(is_usable);
-        if let Some(open) = equal.first().or(similar.as_ref()).filter(|_| is_on_smb) {
+        if is_on_smb && let Some(open) = equal.first().or(similar.as_ref()) {
             self.reuse.open_on_smb.insert(entry.header.object, Arc::clone(&open.path));
         }
         search.note_use(wanted, equal.first().map(|found| &found.path));

@@ -30,7 +30,7 @@ pub(crate) struct Arrivals {
 impl Arrivals {
     pub(super) fn open(plan: &Policies, resources: &Resources) -> Self {
         let is_needed = plan.update.is_only_copy && !plan.is_dry_run() && !plan.hides_destination;
-        let file = resources.moves_journal.clone().filter(|_| is_needed);
+        let file = if is_needed { resources.moves_journal.clone() } else { None };
         // An unreadable journal counts as an empty one.
         let earlier = file.as_deref().and_then(|file| Journal::open_existing(file).ok()?);
         let mut expected = Spill::default();

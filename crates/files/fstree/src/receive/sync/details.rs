@@ -1,5 +1,4 @@
-//! Adds the details to a report that older senders cannot read: every failure, the bytes that deltas have saved, and
-//! remarks.
+//! Adds details to a report: the bytes that deltas have saved, and remarks.
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{Entry, EntryKind, PatchHead, PatchStep, RemarkKind};
 

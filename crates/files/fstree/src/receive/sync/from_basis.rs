@@ -109,7 +109,9 @@ pub(super) fn write_from_basis(
         return Ok(outcome);
     };
     let is_copied = basis.has_content && !was_open && partial.held.is_empty();
-    if let Some((file, _)) = open_regular(&**parent, basis.entry.leaf()).filter(|_| is_copied) {
+    if let Some((file, _)) = open_regular(&**parent, basis.entry.leaf())
+        && is_copied
+    {
         return Ok(copy_object(cx, writer, entry, basis, &file, &partial.file));
     }
     if cx.plan.reuse.baselines && partial.old_version.is_none() {

@@ -55,7 +55,7 @@ pub(super) fn compare_for_report(
         return Comparison { changes, is_from_basis: false, has_node };
     }
     // As in rsync, a link or special file that replaces another kind of entry is new.
-    let basis = basis.filter(|_| !is_node || existing.is_none());
+    let basis = if !is_node || existing.is_none() { basis } else { None };
     let changes = basis.map_or(ItemChange::New.bit(), |basis| differences(cx, entry, &basis.entry));
     Comparison { changes, is_from_basis: basis.is_some_and(|basis| basis.has_content), has_node: false }
 }
@@ -169,8 +169,8 @@ fn report_item(cx: &mut Context, entry: &Entry<'_>, comparison: &Comparison, is_
     if cx.plan.report.changes {
         let mut item = ReportItem { changes, ..item(action, entry) };
         // A later name of a symbolic link or special file becomes a hard link at the end of the job.
-        if let Some(first) =
-            first_name(entry).filter(|_| action == ItemAction::Created && cx.ledger.report.is_detailed())
+        if action == ItemAction::Created
+            && let Some(first) = first_name(entry)
         {
             item.action = ItemAction::Linked;
             item.target = first;
@@ -183,7 +183,10 @@ fn report_item(cx: &mut Context, entry: &Entry<'_>, comparison: &Comparison, is_
 pub(crate) fn report_root(cx: &mut Context) {
     let is_changed = cx.tree.applies_root_metadata() || cx.tree.destination.opened().is_none();
     let is_reported = is_changed && cx.plan.report.changes && !cx.plan.hides_destination;
-    let Some((header, extra)) = cx.tree.root_entry.clone().filter(|_| is_reported) else { return };
+    if !is_reported {
+        return;
+    }
+    let Some((header, extra)) = cx.tree.root_entry.clone() else { return };
     let header = EntryHeader { kind: EntryKind::DirectoryFinal, ..cx.apparent_header(header, &extra) };
     let entry = Entry { header, name: b"", extra: &extra, content: &[] };
     let existing = cx.tree.existing_directory(b"").map(|existing| cx.apparent(existing));

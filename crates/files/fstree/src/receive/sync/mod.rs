@@ -202,7 +202,8 @@ impl Decider {
         let basis = find_basis(cx, entry);
         // A link to the basis would replace the content that `--append` keeps.
         let may_use_basis = !(must_replace || cx.plan.update.keeps_prefix && existing.is_some());
-        if let Some(basis) = basis.as_ref().filter(|_| may_use_basis)
+        if may_use_basis
+            && let Some(basis) = basis.as_ref()
             && let Some(outcome) = use_identical_basis(cx, writer, entry, sole, basis, existing.as_ref())?
         {
             if cx.plan.update.basis != BasisUse::Omit {
@@ -219,7 +220,7 @@ impl Decider {
             && !comparison.is_unchanged()
             && !cx.plan.is_dry_run()
             && existing.as_ref().is_some_and(|old| cx.shared_inodes.is_claimed_by_other(&old.stat, entry));
-        let kept_node = existing.as_ref().filter(|_| comparison.has_node);
+        let kept_node = if comparison.has_node { existing.as_ref() } else { None };
         let stored = match stored_entry(cx, entry, existing.as_ref()) {
             Ok(stored) => stored,
             Err(entry_error) => return Ok(Err(entry_error)),
@@ -240,7 +241,9 @@ impl Decider {
             writer.write_without_comparison(cx, written, sole)?
         } else if let Some(outcome) = writer.write_in_place(cx, written, overwritable) {
             outcome
-        } else if let Some(basis) = basis.as_ref().filter(|_| existing.is_none()) {
+        } else if existing.is_none()
+            && let Some(basis) = basis.as_ref()
+        {
             write_from_basis(cx, writer, written, sole, basis)?
         } else {
             writer.write_and_count(cx, written, sole)?

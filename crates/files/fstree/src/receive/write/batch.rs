@@ -139,7 +139,10 @@ impl Batch {
             file.is_renamed_link = file.bytes.is_none() && matches!(file.state, State::Named);
         }
         self.flush();
-        let Some(names) = names.filter(|_| self.failure.is_none()) else { return };
+        if self.failure.is_some() {
+            return;
+        }
+        let Some(names) = names else { return };
         // The kernel locks a directory for each rename, so one thread takes all of its entries.
         let mut directories: Vec<Vec<&mut StagedFile>> = Vec::new();
         let mut indexes = HashMap::new();

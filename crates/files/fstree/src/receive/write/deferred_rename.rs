@@ -98,7 +98,7 @@ impl DeferredRenames {
     pub(crate) fn settle(&mut self, path: &[u8], failure: Option<&EntryError>) {
         let is_final =
             failure.is_none_or(|failure| !failure.stops_job && failure.cause.code() != ErrorCode::NoSpace);
-        if let Some(order) = self.order.as_mut().filter(|_| is_final) {
+        if is_final && let Some(order) = self.order.as_mut() {
             order.settle(path);
         }
     }

@@ -141,7 +141,9 @@ impl Writer {
         entry: &Entry<'_>,
         existing: Option<&Existing>,
     ) -> Option<Result<EntryOutcome, EntryError>> {
-        if let Some(old) = existing.filter(|_| entry.header.kind == EntryKind::Patched) {
+        if entry.header.kind == EntryKind::Patched
+            && let Some(old) = existing
+        {
             cx.ledger.totals.changes.savings.matched += copied_bytes(entry.content);
             let content = match patched_content(
                 &cx.plan,
@@ -165,7 +167,7 @@ impl Writer {
         if is_object && self.objects.is_settled(header.object) {
             return None;
         }
-        if let Some(open) = self.in_place.0.get(&header.object).filter(|_| is_object) {
+        if is_object && let Some(open) = self.in_place.0.get(&header.object) {
             return Some(Ok(EntryOutcome::Opened(open.opened())));
         }
         if self.is_open(entry) {
@@ -190,7 +192,7 @@ impl Writer {
         }
         // The entries for the other names of a file must find its new content.
         let may_wait = !is_object && existing.stat.st_nlink == 1;
-        let order = self.placer.waiting.order.as_mut().filter(|_| may_wait);
+        let order = if may_wait { self.placer.waiting.order.as_mut() } else { None };
         if order.is_some_and(|order| self.held_writes.hold(order, entry)) {
             return Some(Ok(EntryOutcome::Stored(header.size)));
         }

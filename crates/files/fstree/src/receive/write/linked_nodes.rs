@@ -20,7 +20,10 @@ use crate::receive::context::Context;
 impl Links {
     /// Stores the link of an entry until the job ends, if it has one.
     pub(crate) fn defer_node_link(&mut self, cx: &Context, entry: &Entry<'_>) -> Result<(), EntryError> {
-        let Some(first) = first_name(entry).filter(|_| !cx.plan.is_dry_run()) else { return Ok(()) };
+        if cx.plan.is_dry_run() {
+            return Ok(());
+        }
+        let Some(first) = first_name(entry) else { return Ok(()) };
         if !cx.plan.metadata.hard_links || check_name(first).is_err() || has_temporary(first) {
             return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected hard link entry"));
         }

@@ -134,7 +134,7 @@ impl Request<'_> {
         let mut map_space = NameBuffer::new();
         let has_separate_map =
             is_mapped && PartialLayout::of(header.size).is_some() && holder.writes().fills_holes;
-        let map_name = temporary.map_name(names, &mut map_space).filter(|_| has_separate_map);
+        let map_name = if has_separate_map { temporary.map_name(names, &mut map_space) } else { None };
         let file_names = FileNames { data: name, map: map_name };
         if is_mapped {
             findings.outdated.extend(take_over(self, file_names, leftovers));

@@ -237,7 +237,9 @@ impl RenameContext<'_> {
         }
         let filters = &self.protection.filters;
         let mut rules = DirectoryRules::default();
-        if let Some(root) = self.root.filter(|_| removable == Removable::Any) {
+        if removable == Removable::Any
+            && let Some(root) = self.root
+        {
             rules =
                 self.protection.rules_at(root, self.directories, split(path).0, &mut RuleCache::default())?;
             if filters.exclude_in(&rules, path, Parent::Kept, || true) {

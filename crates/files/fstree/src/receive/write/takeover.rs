@@ -116,7 +116,8 @@ impl<'a> Candidate<'a> {
             }
             return false;
         }
-        if let Some((from, to)) = map_name_of(self.name).zip(own.map).filter(|_| self.has_separate_map)
+        if let Some((from, to)) = map_name_of(self.name).zip(own.map)
+            && self.has_separate_map
             && let Err(errno) = renameat(holder, &from[..], holder, to)
         {
             tracing::debug!(%errno, "cannot rename the resume map of another run");

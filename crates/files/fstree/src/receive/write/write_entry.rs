@@ -141,7 +141,10 @@ impl Store<'_> {
         // A replacement frees its old version. A new file frees only its source, in a move within the disk.
         let frees_space = if was_missing { self.removes_sources } else { !self.plan.update.overwrites() };
         let frees_at_turn = frees_space && !self.plan.naming.at_end;
-        let Some(order) = self.waiting.order.as_mut().filter(|_| frees_at_turn) else { return false };
+        if !frees_at_turn {
+            return false;
+        }
+        let Some(order) = self.waiting.order.as_mut() else { return false };
         if order.is_idle() {
             self.held_writes.early_bytes = 0;
         }

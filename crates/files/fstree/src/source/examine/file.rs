@@ -17,7 +17,6 @@ use crate::policies::OnChange;
 use crate::source::directory::CountedDescriptor;
 use crate::source::entry::{Body, Demand, Examined, Object, Payload};
 use crate::source::offers::Offer;
-use crate::source::scanner::SparseDigests;
 use crate::storage::clock_tick::await_next_tick;
 use crate::storage::cold_pages::ColdPages;
 use crate::storage::consistency::{Timestamps, compare_with_status};
@@ -132,11 +131,10 @@ impl Examination<'_> {
             // This precedes the hashing, so that a cold file is read from its storage only once.
             content.keep_pages();
         }
-        let is_sparse = examiner.sparse_digests != SparseDigests::Off
-            && allocated(&file, stat).is_some()
-            && has_large_holes(&file, size);
+        let is_sparse =
+            examiner.is_for_transfer && allocated(&file, stat).is_some() && has_large_holes(&file, size);
         let mut sparse_digest = None;
-        if is_hashed && is_sparse && examiner.sparse_digests == SparseDigests::Supported {
+        if is_hashed && is_sparse {
             sparse_digest = self.announced_digest(&file, stat, DigestKind::SparseBlake3)?;
         } else if is_hashed && let Some(digest) = self.announced_digest(&file, stat, DigestKind::Blake3)? {
             // If the digest does not fit next to the other records, the file is sent.

@@ -12,13 +12,6 @@ use crate::source::entry::{Body, Examined, Records};
 use crate::source::source_file;
 use crate::storage::stamp::stat_file;
 
-impl Examiner {
-    /// The note for a receiver that takes `--write-devices` for `--inplace`.
-    pub(in crate::source) fn volume_note_for_old_receiver(&self) -> Option<&'static str> {
-        self.plan.content.writes_volumes.then_some(OLD_RECEIVER)
-    }
-}
-
 impl Examination<'_> {
     /// Whether a block device or a symbolic link stands for a volume's content, and not for itself.
     pub(super) fn is_volume(&self) -> bool {
@@ -73,5 +66,3 @@ impl Examination<'_> {
 
 const IN_EXPORT: &str =
     "a service does not read a block device for a peer; send it from its own host, or use ssh";
-const OLD_RECEIVER: &str = "the receiver's version writes a device only if that is the destination itself, and otherwise \
-    creates a file; upgrade the receiver";

@@ -141,7 +141,9 @@ impl Walk {
             return Err(EntryError::new(ErrorCode::Io, &self.path, &text));
         }
         let stat = fstat(&descriptor).map_err(|errno| self.entry_error(errno))?;
-        if let Some(check) = self.link_check.as_mut().filter(|_| self.followed.is_some()) {
+        if self.followed.is_some()
+            && let Some(check) = self.link_check.as_mut()
+        {
             // The receiver must not take this for an idle mount point, so the kind is a general one.
             check
                 .check(descriptor.as_fd())

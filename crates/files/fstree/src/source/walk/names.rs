@@ -284,7 +284,7 @@ impl DirEntry {
 impl Scope {
     /// The place of a name in this directory among the listed paths.
     pub(super) fn place(&self, path: &[u8]) -> Place {
-        let selection = self.settings.selection.as_ref().filter(|_| !self.listed.is_empty());
+        let selection = if self.listed.is_empty() { None } else { self.settings.selection.as_ref() };
         selection.map(|selection| selection.place(path)).unwrap_or_default()
     }
 

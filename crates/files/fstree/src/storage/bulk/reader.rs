@@ -109,7 +109,9 @@ impl BulkReader {
 
     /// Records a read that the caller has made itself, as [`BulkReader::method`] advised. It does not block.
     pub(crate) fn record(&self, offset: u64, length: usize, started: Instant, now: Instant) {
-        if let Some(Some(direct)) = self.direct.get().filter(|_| self.is_cold(offset)) {
+        if let Some(Some(direct)) = self.direct.get()
+            && self.is_cold(offset)
+        {
             direct.trial.record(length, started, now);
         }
     }

@@ -81,7 +81,7 @@ impl BulkWriter {
         };
         let suited = writes.iter().filter(is_suited);
         let suited_bytes = suited.clone().map(|(_, bytes)| bytes.len()).sum();
-        let direct = self.direct.as_ref().filter(|_| suited_bytes > 0);
+        let direct = if suited_bytes > 0 { self.direct.as_ref() } else { None };
         let is_written = match direct {
             Some(direct) if direct.is_enabled() => self.write_direct(direct, suited.copied())?,
             Some(_) | None => false,

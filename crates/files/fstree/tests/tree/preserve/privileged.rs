@@ -1,5 +1,5 @@
 //! `security.capability` and `trusted.*` arrive if the receiver allows them; otherwise a note says that they did not.
-use crate::support::{Setup, deliver_with_replies, drain, entries, inline, pack, receiver_with, source};
+use crate::support::{Setup, deliver_with_replies, drain, entries, receiver_with, source};
 use dwcp_abi::wire::{Entry, TreeOptions, WARNING_NAME};
 use dwcp_fstree::{Base, Receiver, Scanner, Source};
 use dwcp_sys::xattr;
@@ -117,18 +117,15 @@ fn an_unprivileged_export_does_not_reveal_trusted_attributes_and_none_are_remove
 }
 
 #[test]
-fn older_peers_and_security_labels_get_a_note() {
+fn security_labels_get_a_note() {
     let Some(trees) = Trees::new() else { return };
     set(&trees.from.join("small"), c"security.label", b"x");
     let notes = deliver_with_replies(trees.scanner(TREE), trees.privileged(TREE)).totals.changes.notes;
     assert!(notes.to_string().contains("SELinux") && notes.to_string().lines().count() == 1, "{notes:?}");
-    // An older receiver shows every note that it gets.
+    // The digests of stored manifests cover this note, although the receiver has dropped it.
     let dir_metadata_list = drain(trees.scanner(TREE)).1;
     let is_the_note = |entry: &Entry<'_>| {
         entry.name == WARNING_NAME && entry.content.ends_with(b"upgrade the receiver to keep them")
     };
     assert!(entries(&dir_metadata_list[0]).iter().any(is_the_note));
-    let mut receiver = trees.privileged(TREE);
-    receiver.unpack(&pack(&[inline(b"file", b"x")])).unwrap();
-    assert!(receiver.finish().unwrap().changes.notes.to_string().contains("older versions"));
 }

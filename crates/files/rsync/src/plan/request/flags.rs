@@ -33,8 +33,7 @@ impl ParsedOptions {
             .map_or(Ok(()), |(_, text)| Err(CliError::usage(text)))
     }
 
-    /// Decides the flags that depend on other options. A flag is left out if it would change nothing, so that the command
-    /// still works with an older peer.
+    /// Decides the flags that depend on other options. A flag is left out if it would change nothing.
     pub(super) fn derive_flags(&self, resolved: &mut ResolvedOptions) {
         use Opt::*;
         let has = |option| self.has(option);

@@ -39,7 +39,7 @@ pub struct ResolvedOptions {
     /// Sources keep their paths.
     is_relative: bool,
     pub(super) super_user: SuperUser,
-    /// This field and the next one take effect only through [`Self::add_newer_defaults`].
+    /// This field and the next one take effect only through [`Self::add_temporary_defaults`].
     allows_changing_files: bool,
     omits_mount_points: bool,
     /// This takes effect only through [`Self::allow_changing_new_files`].
@@ -96,8 +96,8 @@ impl ResolvedOptions {
         self.safeguards.backup_dir.iter_mut().chain(&mut self.sync.link_dest).chain(&mut self.sync.temp_dir)
     }
 
-    /// Adds the parts of rsync's behaviour that need a far end newer than 0.3.0. The caller knows that it has one.
-    pub fn add_newer_defaults(&mut self, direction: Direction) {
+    /// Adds the parts of rsync's behaviour that only temporary nodes have by default.
+    pub fn add_temporary_defaults(&mut self, direction: Direction) {
         self.set(Opt::AllowChangingFiles, self.allows_changing_files);
         self.set(Opt::Super, self.super_user.is_required(direction));
         self.set(Opt::AllXattrs, self.options.xattrs);

@@ -63,9 +63,10 @@ impl ParsedOptions {
         let rules = rules::rules(self, reader)?;
         sync.rules = rules.plain;
         sync.rule_texts = rules.texts;
-        // A peer of version 0.1.0 understands only short lists of plain rules.
-        if let Some(filters) =
-            plain_filters(&sync.rules).filter(|_| !self.is_sync && sync.rule_texts.is_empty())
+        // `send` and `fetch` show a short list of plain rules in the documented field `options.filters`.
+        if !self.is_sync
+            && sync.rule_texts.is_empty()
+            && let Some(filters) = plain_filters(&sync.rules)
         {
             options.filters = filters;
             sync.rules.clear();

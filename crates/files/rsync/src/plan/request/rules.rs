@@ -14,7 +14,7 @@ use dwcp_terminal::output::{self, plain};
 use super::lists::ListReader;
 use crate::arguments::ParsedOptions;
 
-/// The rules in order. They start in the form that release 0.2.0 understands, and continue as texts from the first one
+/// The rules in order. They start in the structured form of the API, and continue as texts from the first one
 /// that does not fit that form.
 #[derive(Debug, Default)]
 pub(super) struct Rules {

@@ -4,9 +4,9 @@ use dwcp_abi::wire::{Ack, ErrorCode, FrameHeader, FrameKind};
 
 use super::Context;
 use crate::invariant::Invariant as _;
-use crate::io::{LaneId, TaskId};
+use crate::io::LaneId;
 use crate::transfer::lanes::LaneRef;
-use crate::transfer::task::{Origin, Task};
+use crate::transfer::task::Origin;
 
 impl Context {
     /// Acknowledges a received task. The frame is sent at the next flush.
@@ -55,7 +55,7 @@ impl Context {
         self.send_task_return(lane, &sequence.to_le_bytes());
     }
 
-    /// Returns a task whose storage is stalled. The peer on this lane must support deferrals.
+    /// Returns a task whose storage is stalled.
     pub(crate) fn defer(&mut self, lane: LaneRef, sequence: u64) {
         let mut payload = [DEFERRED; 9];
         payload[..8].copy_from_slice(&sequence.to_le_bytes());
@@ -68,14 +68,6 @@ impl Context {
         let granted = state.granted;
         state.ack.get_or_insert_with(|| Ack::new(granted)).credit = granted;
         self.append_frame(lane.id, FrameKind::TaskReturn, 0, 0, payload);
-    }
-
-    pub(crate) fn can_defer(&self, task: TaskId) -> bool {
-        let Some(Origin { lane: from, .. }) = self.tasks.get(task.0).and_then(Task::origin).asserted() else {
-            return false;
-        };
-        self.lanes.reference(from.id) != Some(from)
-            || self.lanes.get(from.id).is_some_and(|lane| lane.takes_deferrals)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Sends small frames: chooses their lane and queues them in its outbox. `frames` handles the received ones.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::hello::FEATURE_CAUSES;
 use dwcp_abi::wire::{
     CONTROL_PAYLOAD_MAX, ErrorCode, FLAG_OWNER, FLAG_URGENT, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
     JobAbort, JobAccept, checksum,
@@ -11,7 +10,7 @@ use super::Context;
 use super::transmit::OUTBOX_BYTES_FREE;
 use crate::io::{AttemptId, JobKey, LaneId, Owner, PeerId, Time, WorkerMessage};
 use crate::transfer::lanes::{Lane, LaneRef, Sending, TAIL_PINGS};
-use crate::transfer::outcome::encode_for;
+use crate::transfer::outcome::encode_causes;
 use crate::transfer::peers::Path;
 
 impl Context {
@@ -28,13 +27,8 @@ impl Context {
 
     /// Sends `JobAbort` as the attempt's final frame.
     pub(crate) fn send_abort(&mut self, id: AttemptId, cause: &Cause) {
-        let text = &encode_for(self.reads_causes(id.job.peer), core::slice::from_ref(cause));
+        let text = &encode_causes(core::slice::from_ref(cause));
         self.send_final(id, FrameKind::JobAbort, &JobAbort { code: cause.code(), text });
-    }
-
-    /// Whether the peer reads causes in place of messages.
-    pub(crate) fn reads_causes(&self, peer: PeerId) -> bool {
-        self.peers.get(peer).is_some_and(|peer| peer.features & FEATURE_CAUSES != 0)
     }
 
     /// Like `send_frame`, but returns the lane if it belongs to this worker.
@@ -57,8 +51,8 @@ impl Context {
     ) -> Option<T> {
         let AttemptId { job, attempt } = id;
         let mut bytes = [0; FRAME_HEADER_BYTES + CONTROL_PAYLOAD_MAX];
-        let is_urgent = matches!(kind, FrameKind::JobOpen | FrameKind::Fetch)
-            && self.jobs.announces_urgency(job, &self.peers);
+        let is_urgent =
+            matches!(kind, FrameKind::JobOpen | FrameKind::Fetch) && self.jobs.announces_urgency(job);
         let flags = flags_of(job) | if is_urgent { FLAG_URGENT } else { 0 };
         let sequence = u64::from(attempt);
         let Ok(length) = dwcp_abi::wire::frame(kind, flags, job.id, sequence, payload, &mut bytes) else {

@@ -17,7 +17,7 @@ use crate::io::{
 };
 use crate::range::RangeSet;
 use crate::transfer::context::Context;
-use crate::transfer::outcome::{CANCELLED, UNNAMED_FAILURES, encode_for, outcome_of};
+use crate::transfer::outcome::{CANCELLED, UNNAMED_FAILURES, encode_causes, outcome_of};
 
 #[derive(Debug, Default)]
 pub(super) struct ReceiveJob {
@@ -273,11 +273,8 @@ impl ReceiveSide {
             );
         }
         let attempt = receive.attempt;
-        let reads_causes = cx.reads_causes(job.peer);
-        let sent_changes =
-            if reads_causes { changes.clone() } else { dwcp_outcome::with_text_notes(&changes) };
-        let text = &encode_for(reads_causes, &causes);
-        let done = JobDone { failures, text, changes: &sent_changes, report: &report };
+        let text = &encode_causes(&causes);
+        let done = JobDone { failures, text, changes: &changes, report: &report };
         cx.send_final(AttemptId { job, attempt }, FrameKind::JobDone, &done);
         let outcome = if failures == 0 { Outcome::Done } else { Outcome::Partial };
         self.end_with(cx, job, outcome, causes, changes);

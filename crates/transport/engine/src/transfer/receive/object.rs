@@ -252,7 +252,7 @@ impl ReceiveSide {
                     _ => CauseKind::Io,
                 };
                 let reason = String::from_utf8_lossy(&done.text[..done.text.len().min(OBJECT_TEXT_MAX)]);
-                // In every release, this frame has a message instead of a typed cause.
+                // This frame has a message instead of a typed cause.
                 let errno = dwcp_outcome::released::errno_in(&reason);
                 let cause = Cause { errno, ..Cause::new(kind, reason) };
                 self.refuse_object(cx, job, done.object, cause.at(Side::Sender));
@@ -449,7 +449,9 @@ impl ReceiveSide {
             }
         }
         let end = self.jobs.get_mut(&job).and_then(|receive| receive.ends.remove(&object));
-        if let Some(end) = end.filter(|_| matches!(target, TargetState::Open(_) | TargetState::Sparse(_))) {
+        if let Some(end) = end
+            && matches!(target, TargetState::Open(_) | TargetState::Sparse(_))
+        {
             self.object_ended(cx, job, end);
         }
     }

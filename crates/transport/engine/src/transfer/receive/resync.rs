@@ -53,7 +53,7 @@ impl ReceiveSide {
     /// Ends a job whose sending process has exited. A stream's buffered data is lost with it, so the stream cannot be
     /// resumed.
     fn lose_sender(&mut self, cx: &mut Context, job: JobKey, causes: Vec<Cause>) {
-        let receive = self.jobs.get(&job).filter(|_| job.owner == Owner::Remote);
+        let receive = if job.owner == Owner::Remote { self.jobs.get(&job) } else { None };
         let is_stream = receive.is_some_and(|receive| receive.options.has(TreeOptions::STREAM));
         self.close_receiver(cx, job, if is_stream { Outcome::Failed } else { Outcome::Interrupted });
         self.end(cx, job, Outcome::Interrupted, causes);

@@ -96,10 +96,13 @@ impl ReceiveSide {
     /// did.
     pub(super) fn holds_back(&mut self, cx: &mut Context, id: LaneId, header: &FrameHeader) -> bool {
         let is_speculative = header.kind == FrameKind::Chunk && header.flags & FLAG_SPECULATIVE != 0;
-        let Some(job) = cx.lanes.key_of(id, header).filter(|_| is_speculative) else { return false };
+        if !is_speculative {
+            return false;
+        }
+        let Some(job) = cx.lanes.key_of(id, header) else { return false };
         let since = cx.now;
         let is_early = self.is_starting(cx, job);
-        if let Some(lane) = cx.lanes.get_mut(id).filter(|_| is_early) {
+        if is_early && let Some(lane) = cx.lanes.get_mut(id) {
             lane.incoming = Incoming::Early { job, since };
         }
         is_early

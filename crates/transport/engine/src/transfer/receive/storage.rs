@@ -105,7 +105,6 @@ impl ReceiveSide {
     pub(crate) fn shed_stalled_stores(&mut self, cx: &mut Context) {
         self.stores.detect_stalls(cx.now);
         self.defer_stalled_stores(cx);
-        self.evict_stalled_store(cx);
     }
 
     /// Queues a received chunk or pack for storage.
@@ -134,27 +133,10 @@ impl ReceiveSide {
 
     /// Returns the waiting tasks of stalled jobs to their senders. The task of a lost lane is retransmitted anyway.
     fn defer_stalled_stores(&mut self, cx: &mut Context) {
-        while let Some(task) = self.stores.find_stalled(|task| cx.can_defer(task)) {
+        while let Some(task) = self.stores.find_stalled() {
             if let Some(Origin { lane, sequence }) = self.discard_store(cx, task) {
                 cx.defer(lane, sequence);
             }
-        }
-    }
-
-    /// Frees a buffer for a peer that has none. Closing the lane makes the sender retransmit the task.
-    fn evict_stalled_store(&mut self, cx: &mut Context) {
-        if !self.waits_for_buffer(cx) {
-            return;
-        }
-        let Some(task) = self.stores.find_stalled(|_| true) else { return };
-        if let Some(Origin { lane, .. }) = self.discard_store(cx, task)
-            && cx.lanes.resolve(lane).is_some()
-        {
-            cx.close_lane(
-                lane.id,
-                ErrorCode::Timeout,
-                "storage is stalled and another peer needs the buffer",
-            );
         }
     }
 

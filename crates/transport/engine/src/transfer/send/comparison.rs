@@ -11,7 +11,6 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::hello::FEATURE_REUSE;
 use dwcp_abi::wire::{
     BaselineHint, BaselineRef, COMPARED_SEGMENTS_MAX, CompareReply, CompareRequest, ErrorCode,
     FRAME_HEADER_BYTES, FrameKind, SEGMENT_BYTES, SEGMENT_ENTRY_BYTES, SEGMENT_SUMS_BYTES,
@@ -325,17 +324,15 @@ impl Batch {
     fn send(&mut self, cx: &mut Context, id: AttemptId, seed: u64) -> u64 {
         (self.sent, self.may_be_lost) = (cx.now, false);
         let mut entries = Vec::with_capacity(self.hashes.len() * SEGMENT_ENTRY_BYTES);
-        let is_anchored = self.may_shift
-            && cx.peers.get(id.job.peer).is_some_and(|peer| peer.features & FEATURE_REUSE != 0);
         for SegmentHashes { leaf, pages, anchor } in &self.hashes {
             entries.extend(SegmentTag::new(leaf, seed).hash);
             entries.extend((pages[0] as u16).to_le_bytes());
-            if is_anchored {
+            if self.may_shift {
                 entries.extend(anchor);
             }
         }
         let Extent { object, start, .. } = self.extent;
-        let offset = if is_anchored { start | CompareRequest::ANCHORED } else { start };
+        let offset = if self.may_shift { start | CompareRequest::ANCHORED } else { start };
         cx.send_frame(
             id,
             FrameKind::CompareRequest,

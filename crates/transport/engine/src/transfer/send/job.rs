@@ -10,8 +10,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
-use dwcp_abi::wire::hello::FEATURE_WATCH;
-use dwcp_abi::wire::{FetchRequest, FrameKind, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions, WatchJob};
+use dwcp_abi::wire::{FetchRequest, FrameKind, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions};
 use dwcp_outcome::{Cause, CauseKind, Side, list, released};
 
 use super::SendSide;
@@ -169,15 +168,10 @@ impl SendSide {
 
     pub(super) fn send_job_open(&mut self, cx: &mut Context, job: JobKey) {
         let Some(send) = self.jobs.get(&job).asserted() else { return };
-        let SendSpec { destination, mut filters } = send.spec.clone();
+        let SendSpec { destination, filters } = send.spec.clone();
         let attempt = send.attempt;
         let features = cx.peers.get(job.peer).map_or(0, |peer| peer.features);
         let options = send.options.for_peer(features);
-        // An older peer would refuse the record. It pins the destination for each job, as it always does.
-        let pins_watches = features & FEATURE_WATCH != 0;
-        if !pins_watches && let Some(record) = WatchJob::position(options, &filters) {
-            filters.drain(record);
-        }
         let baselines = cx.peers.deltas_are_worthwhile(job.peer);
         // An acknowledged chunk implies that the pack which announced it has arrived.
         let packs = (send.packs_filled - u64::from(send.packs_open)).max(send.counts.bytes_done.min(1));

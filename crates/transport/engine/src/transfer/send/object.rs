@@ -3,7 +3,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use dwcp_abi::wire::hello::FEATURE_SYNC_5;
+use dwcp_abi::wire::hello::FEATURE_CHANGING_FILES;
 use dwcp_abi::wire::{
     BaselineRef, ErrorCode, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, TreeOptions,
 };
@@ -303,7 +303,8 @@ impl SendSide {
         if matches!(state.end, Some(End::Abandoned(_))) {
             return;
         }
-        let is_supported = cx.peers.get(job.peer).is_some_and(|peer| peer.features & FEATURE_SYNC_5 != 0);
+        let is_supported =
+            cx.peers.get(job.peer).is_some_and(|peer| peer.features & FEATURE_CHANGING_FILES != 0);
         // After `ObjectEnd`, the receiver's confirmation could also mean that it has committed the object.
         let may_reread = state.may_reread && is_supported && !matches!(state.end, Some(End::Sent(_)));
         let is_reread = error.code == ErrorCode::Changed && may_reread;
@@ -379,7 +380,7 @@ impl SendSide {
             cx.outputs.push(Output::Reread { job, object: done.object });
             return self.finish_object(cx, job, done.object, None);
         }
-        let end = object.end.filter(|_| !object.sparse);
+        let end = if object.sparse { None } else { object.end };
         if done.code != ErrorCode::Ok && send.options.has(TreeOptions::STREAM) {
             // A stream is useless without one of its parts.
             return self.abort(

@@ -36,7 +36,7 @@ impl SendSide {
         let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         // A peer's fetch may start twice with the same ID, and the packs of the two runs must not be confused.
         let first = send.attempt == 1 && job.owner == Owner::Local;
-        // Whether the peer supports offers is known only after the handshake.
+        // A job that compares files waits for a lane, whose path decides whether its offers ask for deltas.
         let may_offer =
             send.options.has(TreeOptions::SKIP_UNCHANGED) || send.options.has(TreeOptions::CHECKSUM);
         let is_connected = cx.peers.get(job.peer).is_some_and(|peer| peer.total_lanes() > 0);

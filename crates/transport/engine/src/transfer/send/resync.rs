@@ -81,7 +81,6 @@ impl SendSide {
 
     /// Ends the jobs that the peer's previous incarnation knew.
     pub(crate) fn peer_restarted(&mut self, cx: &mut Context, peer: PeerId) {
-        self.cancel_speculation(peer);
         let sends: Vec<JobKey> = (self.jobs.iter())
             .filter(|(job, send)| {
                 // Speculatively sent data is lost with the previous incarnation.

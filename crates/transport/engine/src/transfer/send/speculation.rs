@@ -67,16 +67,6 @@ impl SendSide {
         }
     }
 
-    /// Withdraws the speculative work for a peer that has restarted, until the new incarnation's features are known.
-    pub(super) fn cancel_speculation(&mut self, peer: PeerId) {
-        let to_peer = self.jobs.iter_mut().filter(|(job, send)| job.peer == peer && !send.accepted);
-        for (_, send) in to_peer {
-            send.work.extents.clear();
-            send.speculative_bytes = 0;
-            send.objects.values_mut().for_each(|object| object.speculated_to = 0);
-        }
-    }
-
     /// Sends a small frame of a job. If the job is not accepted yet, the frame is sent on the lane of `JobOpen` or is
     /// dropped. It is repeated when the receiver replies.
     pub(super) fn send_after_open<'a>(

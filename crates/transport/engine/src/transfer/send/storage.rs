@@ -76,7 +76,7 @@ impl SendSide {
             return;
         }
         self.detach_stalled_reads(cx);
-        while let Some(task) = self.reads.find_stalled(|_| true) {
+        while let Some(task) = self.reads.find_stalled() {
             self.reads.withdraw(task);
             match cx.tasks.get(task.0) {
                 Some(Task::Resumed { .. }) => self.return_resumed(cx, task),
