@@ -17,7 +17,7 @@ pub(crate) struct Release {
 }
 
 /// The releases, newest first. Version 0.1.0 is omitted, because it has neither orders nor `dwcp sync`.
-pub(crate) const RELEASES: [Release; 5] = [
+const RELEASES: [Release; 5] = [
     Release { version: "0.6.0", commit: "21d37929" },
     Release { version: "0.5.0", commit: "a234aaf6" },
     Release { version: "0.4.0", commit: "97491d4d" },
@@ -27,6 +27,9 @@ pub(crate) const RELEASES: [Release; 5] = [
 
 /// The release that CI runs beside this build, and the reference of the benchmarks.
 pub(crate) const LAST: Release = RELEASES[0];
+
+/// The newest release whose nodes this build refuses.
+pub(crate) const OUTDATED: Release = RELEASES[1];
 
 /// Finds a release by its version or its tag.
 ///

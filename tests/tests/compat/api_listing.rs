@@ -7,7 +7,8 @@ use std::fs;
 use std::path::Path;
 
 use dwcp_abi::options::Opt;
-use dwcp_api::SyncExtraFlag;
+use dwcp_abi::wire::hello::OLDEST_PEER;
+use dwcp_api::{SyncExtraFlag, SyncFlag};
 
 use crate::compat::releases::{self, Release};
 
@@ -16,7 +17,7 @@ pub(crate) const FIXTURE: &str = "api.txt";
 #[test]
 fn the_items_of_every_release_are_compiled() {
     let index = fs::read_to_string(releases::directory().join(FIXTURE)).unwrap();
-    for release in Release::all() {
+    for release in Release::since(OLDEST_PEER) {
         assert!(index.contains(&include_line(&release)), "release/{FIXTURE} lacks {}", release.version);
     }
 }
@@ -53,8 +54,10 @@ pub struct Request {
 pub(crate) fn record(release: &Release, checkout: &Path) {
     let mut listing = Listing::default();
     listing.add_directory(&checkout.join("crates/base/api/src"));
-    // A macro declares the flags from the table of options. Release 0.2.0 has already pinned the exhaustive `SyncFlag`.
+    // A macro declares the flags from the table of options.
     let flags = Opt::ALL.iter().filter_map(|option| SyncExtraFlag::try_from(*option).ok());
+    let basic = Opt::ALL.iter().filter_map(|option| SyncFlag::try_from(*option).ok());
+    listing.exhaustive_enums.push(format!("SyncFlag {:?}", BTreeSet::from_iter(basic)));
     listing.open_enums.push(format!("SyncExtraFlag {:?}", BTreeSet::from_iter(flags)));
     fs::write(release.fixture(FIXTURE), listing.render()).unwrap();
     let index_path = releases::directory().join(FIXTURE);
@@ -190,7 +193,9 @@ impl Listing {
         let mut pending: Vec<&str> = self.parameter_types.iter().map(String::as_str).collect();
         while let Some(name) = pending.pop() {
             let found = self.structs.iter().find(|item| item.name == name);
-            if let Some(item) = found.filter(|_| names.insert(name)) {
+            if let Some(item) = found
+                && names.insert(name)
+            {
                 pending.extend(item.fields.iter().flat_map(|field| words(field)));
             }
         }

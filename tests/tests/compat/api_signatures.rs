@@ -1,4 +1,4 @@
-//! Uses the public items of `dwcp-api` of every release. If this file stops compiling, so do programs that were written
+//! Uses the public items of `dwcp-api` of the release. If this file stops compiling, so do programs that were written
 //! for a release. [`crate::compat::api_listing`] writes the lists, which call the macros below.
 //!
 //! Do not change a list to make it compile: restore the item, or keep the old name as an alias. Only a struct that

@@ -1,4 +1,4 @@
-//! A program written against `dwcp-api` of release 0.1.0, run against nodes of this build. Do not adapt it to API changes.
+//! A program written against `dwcp-api` of the release, run against nodes of this build. Do not adapt it to API changes.
 use std::io::Cursor;
 
 use dwcp_api::client::{Client, ClientError, Endpoint};

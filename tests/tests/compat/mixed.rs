@@ -1,4 +1,4 @@
-//! Runs the binaries of a release (0.2.0 or later) together with this build. A recording cannot show that members of two
+//! Runs the binaries of the last release together with this build. A recording cannot show that members of two
 //! versions agree, or that the release accepts what this build sends. `cargo xtask test --mixed` runs the tests with
 //! the last release, and CI runs those that `xtask/src/test/last_release.rs` selects. For other programs, run:
 //!
@@ -6,6 +6,7 @@
 //! DWCP_MIXED_WITH=DIR cargo test -p dwcp-tests compat::mixed::
 //! ```
 mod jobs;
+mod rolling;
 mod shops;
 
 use std::fs;
@@ -15,7 +16,7 @@ use std::process::Command;
 use dwcp_testkit::{OutputInTime as _, until};
 
 use crate::compat::builds::Build;
-use crate::compat::node::{Node, dwcp, path, random_bytes, read, sandboxed, write};
+use crate::compat::node::{Node, path, random_bytes, read, sandboxed, write};
 use crate::compat::relay_state::{assert_order_is_relayed, join_dialling_out, wait_until_done};
 use crate::compat::release_state::check_upgrade_during_halt;
 use crate::compat::ssh_startup::sync_through;
@@ -41,18 +42,8 @@ fn a_cluster_works_at_each_step_of_a_rolling_upgrade() {
         replicate(&b, &members, "from-upgraded");
         replicate(&c, &members, "from-released");
         store(&b, &members, "by-upgraded");
-        for command in [
-            "replicate b:shared/from-upgraded --to all --into shared/ --keep",
-            "datasets change by-upgraded --copies 3",
-        ] {
-            if is_0_2(&released) {
-                let output = b.output(command);
-                let error = String::from_utf8_lossy(&output.stderr);
-                assert!(output.status.code() == Some(5) && error.contains("upgrade "), "{command}: {error}");
-            } else {
-                b.run(command);
-            }
-        }
+        b.run("replicate b:shared/from-upgraded --to all --into shared/ --keep");
+        b.run("datasets change by-upgraded --copies 3");
         store(&c, &members, "by-released");
 
         // Now this build signs with the owner key, and the release verifies those signatures.
@@ -64,7 +55,6 @@ fn a_cluster_works_at_each_step_of_a_rolling_upgrade() {
         }
         until("every holder deletes its copies", || members.iter().all(|member| copies_at(member) == 0));
 
-        let c = if is_0_2(&released) { upgrade_last_0_2_member(&a, c) } else { c };
         a.run("cluster demote c");
         until("c follows a voter", || {
             let own = c.try_json("cluster list").map(|list| list["members"][2]["votes"].clone());
@@ -74,24 +64,10 @@ fn a_cluster_works_at_each_step_of_a_rolling_upgrade() {
     });
 }
 
-/// Release 0.2.0 knows no roles, so they wait for the last upgrade.
-fn upgrade_last_0_2_member(a: &Node, c: Node) -> Node {
-    for refused in ["cluster demote b", "cluster token --non-voter"] {
-        let output = a.output(refused);
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && error.contains("upgrade c"), "{refused}: {error}");
-    }
-    let c = upgrade(c);
-    until("every member has announced its version", || !a.run("cluster status").contains("needs an upgrade"));
-    a.run("cluster owner-key create --replace");
-    c
-}
-
 #[test]
 fn a_standing_release_stays_in_force_during_a_rolling_upgrade() {
     let Some(released) = binaries_in(VARIABLE) else { return };
-    let check = if is_0_2(&released) { check_first_release_after_0_2 } else { check_standing_release };
-    sandboxed(|| check(&released));
+    sandboxed(|| check_standing_release(&released));
 }
 
 /// `a` is the author and the source, and `b` and `c` are the sites.
@@ -106,8 +82,7 @@ fn check_standing_release(released: &Path) {
     let large = random_bytes("large", 8 << 20);
     write(&format!("a/{}/large", second.source()), &large);
     // With waves, the upgraded author must accept the report of a canary that is not upgraded.
-    let flags = if is_0_3(released) { "--detach" } else { "--detach --name v2 --canaries c" };
-    let id = a.json(&format!("{} {flags}", second.prepare()))["id"].take();
+    let id = a.json(&format!("{} --detach --name v2 --canaries c", second.prepare()))["id"].take();
     until("a piece has arrived", || a.json(&format!("orders show {id}"))["bytes_done"].as_u64() > Some(0));
     let b = upgrade(b);
     let a = upgrade(a);
@@ -140,40 +115,18 @@ fn check_standing_release(released: &Path) {
 #[test]
 fn no_site_changes_its_tree_if_the_members_are_upgraded_during_a_halt() {
     let Some(released) = binaries_in(VARIABLE) else { return };
-    if is_0_2(&released) || is_0_3(&released) {
-        return println!("skipped: this release has no waves");
-    }
     // The indexes are those of the hub, the canary and the other site.
     for sequence in [[0, 1, 2], [2, 1, 0]] {
-        sandboxed(|| check_upgrade_during_halt(&released, sequence, false, upgrade));
-        if !version(&released).starts_with(b"dwcp 0.4.0") {
-            sandboxed(|| check_upgrade_during_halt(&released, sequence, true, upgrade));
+        for holds in [false, true] {
+            sandboxed(|| check_upgrade_during_halt(&released, sequence, holds, upgrade));
         }
-    }
-}
-
-/// Version 0.2.0 has no standing releases, so the first one is refused until its sites are upgraded.
-fn check_first_release_after_0_2(released: &Path) {
-    let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, released));
-    Node::form_cluster(&[&a, &b, &c]);
-    let build = Build { destination: LIVE, version: "v1" };
-    let command = build.prepare();
-    let a = upgrade(a);
-    let refused = a.output(&command);
-    assert_eq!(refused.status.code(), Some(5), "{refused:?}");
-    let sites = [b, c].map(upgrade);
-    until("every member has announced its version", || !a.run("cluster status").contains("needs an upgrade"));
-    a.run(&command);
-    for site in &sites {
-        build.assert_at(site);
     }
 }
 
 #[test]
 fn relays_work_with_the_release() {
     let Some(released) = binaries_in(VARIABLE) else { return };
-    let check = if is_0_2(&released) { check_relay_to_0_2 } else { check_relay_in_each_role };
-    sandboxed(|| check(&released));
+    sandboxed(|| check_relay_in_each_role(&released));
 }
 
 /// `b` runs this build and `c` the release. Both are non-voters that dial out, and `a` is their voter and their relay.
@@ -197,35 +150,6 @@ fn check_relay_in_each_role(released: &Path) {
     assert_order_is_relayed(&c, &a, &b, "fourth");
 }
 
-/// `c` runs release 0.2.0, which is reached through a relay but has no partners that dial out.
-fn check_relay_to_0_2(released: &Path) {
-    let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, released));
-    Node::form_cluster(&[&a, &b, &c]);
-    let (a, b) = (upgrade(a), upgrade(b));
-    let assert_refused = |node: &Node, command: &str, fix: &str| {
-        let output = node.output(command);
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && error.contains(fix), "{command}: {error}");
-    };
-
-    a.run("config set fleet.relay=1Gbps");
-    // Nothing listens on this port.
-    b.run(&format!("peers add c 127.0.0.3:9 {}", c.identity()));
-    write_tree("c/shared/tree");
-    b.run("copy c:shared/tree b:shared/");
-    assert_same_tree("c/shared/tree", "b/shared/tree");
-
-    b.run("config set fleet.dial_out=true");
-    until("b has withdrawn its address", || b.run("cluster status").contains("dials out"));
-    until("b's mesh has followed", || !b.output("copy b:shared/tree c:shared/ --dry-run").status.success());
-    assert_refused(&b, "copy c:shared/tree b:shared/", "upgrade c");
-    assert_refused(&c, "copy b:shared/tree c:shared/", "upgrade c");
-
-    let d = Node::start('d', &current_binaries());
-    d.run("config set fleet.dial_out=true");
-    assert_refused(&d, &format!("cluster join --token {}", a.run("cluster token").trim()), "upgrade c");
-}
-
 #[test]
 fn sync_pushes_and_pulls_with_the_release_at_either_end() {
     let Some(released) = binaries_in(VARIABLE) else { return };
@@ -247,24 +171,6 @@ fn sync_pushes_and_pulls_with_the_release_at_either_end() {
     });
 }
 
-/// The programs of release 0.2.0 report the version 0.1.0.
-fn is_0_2(binaries: &Path) -> bool {
-    version(binaries).starts_with(b"dwcp 0.1.0")
-}
-
-fn is_0_3(binaries: &Path) -> bool {
-    version(binaries).starts_with(b"dwcp 0.3.0")
-}
-
-fn is_before_0_6(binaries: &Path) -> bool {
-    let version = version(binaries);
-    (1..6).any(|minor| version.starts_with(format!("dwcp 0.{minor}.").as_bytes()))
-}
-
-fn version(binaries: &Path) -> Vec<u8> {
-    dwcp(binaries).arg("--version").output().unwrap().stdout
-}
-
 /// Upgrades a node without waiting for a cluster.
 fn upgrade_alone(node: Node) -> Node {
     let name = node.name;
@@ -276,16 +182,9 @@ fn upgrade_alone(node: Node) -> Node {
 fn roll_back(node: Node, released: &Path) -> Node {
     let name = node.name;
     drop(node);
-    let schema = if !is_before_0_6(released) {
-        "22"
-    } else if version(released).starts_with(b"dwcp 0.5.0") {
-        "21"
-    } else {
-        "20"
-    };
     write("empty.yaml", "");
     let mut control = Command::new(current_binaries().join("dwcp-control"));
-    control.args(["--downgrade", schema, "--config", &path("empty.yaml")]);
+    control.args(["--downgrade", "22", "--config", &path("empty.yaml")]);
     let output = control.args(["--state-dir", &path(&format!("{name}/state"))]).output_in_time();
     assert!(output.status.success(), "{output:?}");
     Node::start(name, released)

@@ -1,5 +1,5 @@
-//! The compatibility promises to every release: programs keep working, its nodes interoperate with this build, and its
-//! stored data opens in full.
+//! The compatibility promises: the programs and nodes of release 0.6.0 work with this build, and the stored data of every
+//! release opens in full.
 //!
 //! Each directory in `release/` was recorded from that release's binaries, and must not be recorded again to make a
 //! test pass. [`record`] adds a release, and [`mixed`] runs a release's binaries together with this build. The tests
@@ -16,6 +16,7 @@ mod interrupted_switch;
 mod invitations;
 mod mixed;
 mod node;
+mod outdated;
 mod peer_addresses;
 mod record;
 mod recording;

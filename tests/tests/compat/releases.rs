@@ -12,10 +12,12 @@ pub(crate) struct Release {
 }
 
 impl Release {
-    pub(crate) fn all() -> Vec<Self> {
+    /// The releases from `first` on.
+    pub(crate) fn since(first: &str) -> Vec<Self> {
         let entries = fs::read_dir(directory()).unwrap().map(Result::unwrap);
         let directories = entries.filter(|entry| entry.path().is_dir());
-        directories.map(|entry| Self { version: entry.file_name().into_string().unwrap() }).collect()
+        let releases = directories.map(|entry| Self { version: entry.file_name().into_string().unwrap() });
+        releases.filter(|release| numbers(&release.version) >= numbers(first)).collect()
     }
 
     pub(crate) fn fixture(&self, name: &str) -> PathBuf {
@@ -27,16 +29,9 @@ impl Release {
     }
 }
 
-/// Runs `check` for every release, each in its own sandbox. A failure names the release as its thread.
-pub(crate) fn check_each(check: impl Fn(&Release) + Sync) {
-    run(&Release::all(), check);
-}
-
-/// Like [`check_each`], but without the releases before `first`, which lack the feature.
+/// Runs `check` for each release from `first` on, in its own sandbox. A failure names the release as its thread.
 pub(crate) fn check_each_since(first: &str, check: impl Fn(&Release) + Sync) {
-    let mut releases = Release::all();
-    releases.retain(|release| numbers(&release.version) >= numbers(first));
-    run(&releases, check);
+    run(&Release::since(first), check);
 }
 
 /// Like [`check_each_since`], for a check that restores a [disk image](crate::compat::disk).

@@ -6,6 +6,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
+use dwcp_abi::wire::hello::OLDEST_PEER;
 use dwcp_testkit::{TIMEOUT, until};
 
 use crate::compat::node::{Node, RELAY, write};
@@ -19,7 +20,7 @@ pub(crate) const FIXTURE: &str = "signalling.txt";
 
 #[test]
 fn this_build_relays_between_released_members() {
-    check_each_image_since("0.3.0", |release| {
+    check_each_image_since(OLDEST_PEER, |release| {
         let recorded = Signals::load(release);
         relay_state::restore(release);
         let _relay = Node::start('a', &current_binaries());
@@ -55,7 +56,7 @@ fn this_build_relays_between_released_members() {
 
 #[test]
 fn this_build_calls_and_is_called_through_a_released_relay() {
-    check_each_image_since("0.3.0", |release| {
+    check_each_image_since(OLDEST_PEER, |release| {
         let recorded = Signals::load(release);
         relay_state::restore(release);
         let listener = TcpListener::bind(PEER_PORT_OF_A).unwrap();
@@ -185,7 +186,7 @@ fn with_ticket_of(message: &[u8], other: &[u8]) -> Vec<u8> {
 const PEER_PORT_OF_A: &str = "127.0.0.1:9000";
 /// The content type of a TLS connection's first record (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: u8 = 22;
-// The positions and values below are those of release 0.3.0. They must not follow `dwcp-abi`.
+// The positions and values below are those of the release. They must not follow `dwcp-abi`.
 const HELLO_SIGNALLING_BYTE: usize = 17;
 const WELCOME_SIGNALLING_BYTE: usize = 15;
 const SIGNALLING_BIT: u8 = 1 << 4;

@@ -9,13 +9,15 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use dwcp_abi::wire::hello::OLDEST_PEER;
 use dwcp_sys::identity::Identity;
-use dwcp_testkit::until;
+use dwcp_testkit::{OutputInTime as _, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::compat::node::{ROOT, dwcp, path, read, write};
+use crate::compat::node::{ROOT, dwcp, exists, path, read, write, write_mock};
+use crate::compat::outdated::FEATURES_OF_0_5;
 use crate::compat::recording::{Recording, Side};
 use crate::compat::releases::{Release, check_each_since};
 use crate::compat::state::assert_contains;
@@ -27,7 +29,7 @@ pub(crate) const ATTACHED_FIXTURE: &str = "ssh-attached.txt";
 
 #[test]
 fn a_released_command_can_start_this_build_as_its_far_end() {
-    check_each_since("0.2.0", |release| {
+    check_each_since(OLDEST_PEER, |release| {
         let recorded = Startup::load(release, FIXTURE);
         let identity = Identity::generate().unwrap();
         let mut far = start_far_end(&recorded);
@@ -58,7 +60,7 @@ fn a_released_command_can_start_this_build_as_its_far_end() {
 
 #[test]
 fn this_build_can_start_a_released_far_end() {
-    check_each_since("0.2.0", |release| {
+    check_each_since(OLDEST_PEER, |release| {
         let recorded = Startup::load(release, FIXTURE);
         let identity = Identity::generate().unwrap();
         let port = &messages(&recorded.from_far)[0]["prepared"]["port"];
@@ -74,11 +76,6 @@ fn this_build_can_start_a_released_far_end() {
         let mut lane = until("the near node dials", || Lane::accept(&identity, &listener).ok());
         let session = Recording::load(release, transfer::FIXTURE);
         assert_eq!(lane.receive().unwrap()[6..9], session.sent_by(Side::Dialler)[0][6..9], "the Hello");
-        // A far end without attached lanes would connect such a lane to its TLS port.
-        if messages(&recorded.from_far)[0]["prepared"]["attached"].is_null() {
-            wait_for_messages("from-near", 1);
-            assert_eq!(only(&read("from-near"), &[OPEN, DATA, CLOSE]), GREETING);
-        }
         assert_eq!(read("arguments"), recorded.arguments.as_bytes());
         let mut expected = messages(&recorded.from_near);
         // A second `echo` follows only the answer to the first.
@@ -100,7 +97,7 @@ fn this_build_can_start_a_released_far_end() {
 
 #[test]
 fn a_released_command_can_push_to_this_build_on_an_attached_lane() {
-    check_each_since("0.3.0", |release| {
+    check_each_since(OLDEST_PEER, |release| {
         let recorded = Startup::load(release, ATTACHED_FIXTURE);
         let mut far = start_far_end(&recorded);
         let input = far.0.stdin.as_mut().unwrap();
@@ -110,6 +107,68 @@ fn a_released_command_can_push_to_this_build_on_an_attached_lane() {
         until("the file arrives", || Path::new(&path("copy/file")).exists());
         assert_eq!(read("copy/file"), b"content");
     });
+}
+
+#[test]
+fn an_outdated_command_is_told_to_upgrade() {
+    check_each_since(OLDEST_PEER, |release| {
+        let recorded = Startup::load(release, ATTACHED_FIXTURE);
+        let mut far = start_far_end(&recorded);
+        far.0.stdin.as_mut().unwrap().write_all(&outdated(&recorded.from_near)).unwrap();
+        let answer = until("the far end answers", || {
+            let written = read("from-far");
+            (written.len() >= GREETING.len()).then(|| messages(&written).pop())?
+        });
+        assert_eq!(answer["failed"]["hint"], "upgrade dwcp on the host that runs this command", "{answer}");
+    });
+}
+
+#[test]
+fn an_outdated_far_end_is_refused_or_replaced_or_left_to_rsync() {
+    check_each_since(OLDEST_PEER, |release| {
+        write("outdated", outdated(&Startup::load(release, ATTACHED_FIXTURE).from_far));
+        let far_end = format!("#!/bin/sh\ncat {ROOT}/outdated; cat > /dev/null\n");
+        write_mock("dwcp", &far_end);
+        let run = |options: &[&str]| {
+            let mut command = push(&current_binaries(), "shift; exec sh -c \"$*\"");
+            command.args(options).env("HOME", ROOT).env("PATH", format!("{ROOT}/mocks:/usr/bin:/bin"));
+            let output = command.output_in_time();
+            (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+        };
+        let (code, errors) = run(&[]);
+        assert!(code != Some(0) && errors.contains("upgrade dwcp on 127.0.0.1"), "{errors}");
+        assert!(!exists("copy") && !exists(".cache/dwcp/dwcp-remote"));
+
+        write_mock("rsync", "#!/bin/sh\ntouch rsync-has-run\n");
+        let (code, errors) = run(&["--rsync-fallback"]);
+        assert!(code == Some(0) && exists("rsync-has-run"), "{errors}");
+
+        // A client has installed the outdated program with `--install-remote`.
+        fs::create_dir_all(path(".cache/dwcp")).unwrap();
+        fs::copy(path("mocks/dwcp"), path(".cache/dwcp/dwcp-remote")).unwrap();
+        for is_replaced in [true, false] {
+            let (code, errors) = run(&[]);
+            assert!(code == Some(0) && errors.contains("installed") == is_replaced, "{errors}");
+            assert_eq!(read("copy/file"), b"content");
+        }
+    });
+}
+
+/// One end's messages, with the feature bits of release 0.5.0 in its offer.
+fn outdated(output: &[u8]) -> Vec<u8> {
+    let mut bytes = GREETING.to_vec();
+    for mut message in messages(output) {
+        for offer in ["/prepare/attached/features", "/prepared/attached/features"] {
+            if let Some(features) = message.pointer_mut(offer) {
+                *features = FEATURES_OF_0_5.into();
+            }
+        }
+        let text = message.to_string();
+        bytes.extend(
+            [MESSAGE, 0, 0, 0, 0].into_iter().chain((text.len() as u32).to_le_bytes()).chain(text.bytes()),
+        );
+    }
+    bytes
 }
 
 pub(crate) fn record(release: &Release, binaries: &Path) {
@@ -243,7 +302,7 @@ fn with_fingerprint(output: &[u8], identity: &Identity) -> Vec<u8> {
     [&output[..start], fingerprint.as_bytes(), &output[start + fingerprint.len()..]].concat()
 }
 
-// The link of release 0.2.0. A frame's header has a kind, a 32-bit connection and a 32-bit length.
+// The link of the release. A frame's header has a kind, a 32-bit connection and a 32-bit length.
 const GREETING: &[u8] = b"\0dwcp-temporary-node\0\x01";
 const HEADER_BYTES: usize = 9;
 const MESSAGE: u8 = 0;

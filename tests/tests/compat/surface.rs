@@ -1,10 +1,11 @@
-//! The commands, flags, configuration keys, routes, JSON fields, metrics and exit codes of every release still exist.
+//! The commands, flags, configuration keys, routes, JSON fields, metrics and exit codes of the release still exist.
 //!
 //! The fixture lists them, one per line. This build may offer more.
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use dwcp_abi::wire::hello::OLDEST_PEER;
 use serde_json::Value;
 
 use crate::compat::current_binaries;
@@ -22,7 +23,7 @@ fn everything_that_a_release_offered_is_still_there() {
         let current = surface(&binaries);
         let is_kept = |line: &str| current.contains(line) || is_hidden_alias(&binaries, line);
         assert!(!is_kept("command send --no-such-flag") && !is_kept("key no.such.key"), "the check can fail");
-        for release in Release::all() {
+        for release in Release::since(OLDEST_PEER) {
             let released = release.read(FIXTURE);
             let lost: Vec<_> = released.lines().filter(|line| !is_kept(line)).collect();
             assert!(

@@ -8,6 +8,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use dwcp_abi::wire::hello::OLDEST_PEER;
 use dwcp_sys::identity::Identity;
 use dwcp_testkit::{TIMEOUT, until};
 
@@ -22,7 +23,7 @@ pub(crate) const FIXTURE: &str = "swarm.txt";
 
 #[test]
 fn this_build_receives_an_order_from_a_released_source() {
-    check_each_image_since("0.2.0", |release| {
+    check_each_image_since(OLDEST_PEER, |release| {
         let recording = Recording::load(release, FIXTURE);
         let requests = recording.sent_by(Side::Dialler);
         let replies = recording.sent_by(Side::Acceptor);
@@ -63,7 +64,7 @@ fn this_build_receives_an_order_from_a_released_source() {
 
 #[test]
 fn a_released_receiver_can_take_an_order_from_this_build() {
-    check_each_image_since("0.2.0", |release| {
+    check_each_image_since(OLDEST_PEER, |release| {
         let recording = Recording::load(release, FIXTURE);
         let requests = recording.sent_by(Side::Dialler);
         let replies = recording.sent_by(Side::Acceptor);
@@ -243,7 +244,7 @@ fn items(frames: &[Vec<u8>]) -> BTreeMap<Vec<u8>, Vec<u8>> {
     items
 }
 
-// The positions and values below are those of release 0.2.0. They must not follow `dwcp-abi`.
+// The positions and values below are those of the release. They must not follow `dwcp-abi`.
 const HELLO_SWARM_BYTE: usize = 12;
 const HELLO_SWARM_BIT: u8 = 1 << 4;
 /// The position of a frame's tag, which follows the 32-bit length.

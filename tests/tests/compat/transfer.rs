@@ -1,4 +1,4 @@
-//! This build interoperates with a node of each release, as the receiver and as the sender of a transfer.
+//! This build interoperates with a node of the release, as the receiver and as the sender of a transfer.
 //!
 //! The fixture is a transfer between two released nodes, recorded by a relay. Each test plays one side of it against a
 //! node of this build.
@@ -8,13 +8,14 @@ use std::path::Path;
 use std::time::Instant;
 
 use dwcp_abi::wire::FrameKind;
+use dwcp_abi::wire::hello::OLDEST_PEER;
 use dwcp_sys::identity::Identity;
 use dwcp_testkit::TIMEOUT;
 
 use crate::compat::current_binaries;
 use crate::compat::node::{Node, RELAY, read, write};
 use crate::compat::recording::{Recording, Side};
-use crate::compat::releases::{Release, check_each};
+use crate::compat::releases::{Release, check_each_since};
 use crate::compat::tls_peer::Lane;
 
 pub(crate) const FIXTURE: &str = "session.txt";
@@ -23,7 +24,7 @@ const FRAME_KINDS: &str = "frame-kinds.txt";
 
 #[test]
 fn a_released_sender_can_send_to_this_build() {
-    check_each(|release| {
+    check_each_since(OLDEST_PEER, |release| {
         let identity = Identity::generate().unwrap();
         let _receiver = start_receiver(&current_binaries(), &identity);
         let mut lane = Lane::connect(&identity, RECEIVER).unwrap();
@@ -39,7 +40,7 @@ fn a_released_sender_can_send_to_this_build() {
 
 #[test]
 fn this_build_can_send_to_a_released_receiver() {
-    check_each(|release| {
+    check_each_since(OLDEST_PEER, |release| {
         let identity = Identity::generate().unwrap();
         let listener = TcpListener::bind(RELAY).unwrap();
         let sender = start_sender(&current_binaries(), &identity);

@@ -3,9 +3,10 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
 use super::{
     cache, priority,
@@ -16,7 +17,7 @@ use super::{
 use crate::{
     build::Variant,
     compiler,
-    released::{LAST, RELEASES},
+    released::{LAST, OUTDATED},
     shell,
 };
 
@@ -60,32 +61,32 @@ impl Programs {
 /// The tests that CI runs with the last release.
 pub(super) fn essential(suites: &[Suite], programs: &Programs) -> Result<Tally> {
     let tests = suites::find(suites, SUITE)?.select(&ESSENTIAL)?;
-    tallied(tests.command().env(VARIABLE, programs.directory()?))
+    without_skips(tests.command().env(VARIABLE, programs.directory()?))
 }
 
 /// All tests with the last release.
 pub(super) fn mixed() -> Result<Tally> {
-    run_all_with(&Programs::prepare().directory()?)
+    without_skips(suites::command(SUITE, "mixed::")?.env(VARIABLE, Programs::prepare().directory()?))
 }
 
-/// All tests with each release before the last one.
-pub(super) fn older() -> Result<Tally> {
-    let mut tally = Tally::default();
-    for release in &RELEASES[1..] {
-        println!("with release {}", release.version);
-        // In these releases, the profile `demo` is the quickest to build.
-        tally.add(run_all_with(&release.programs("demo")?)?);
-    }
+/// The tests of the refusal, with the newest release that gets it.
+pub(super) fn outdated() -> Result<Tally> {
+    // In this release, the profile `demo` is the quickest to build.
+    without_skips(suites::command(SUITE, "outdated::")?.env("DWCP_OUTDATED_WITH", OUTDATED.programs("demo")?))
+}
+
+/// Other steps may skip these tests for lack of the programs, so this step must show that they have run.
+fn without_skips(command: &mut Command) -> Result<Tally> {
+    let tally = tallied(command)?;
+    let has_programs = !tally.skips.iter().any(|skip| skip.reason.starts_with("it needs the programs"));
+    ensure!(has_programs, "a test has not found the programs of its release");
     Ok(tally)
-}
-
-fn run_all_with(programs: &Path) -> Result<Tally> {
-    tallied(suites::command(SUITE, "mixed::")?.env(VARIABLE, programs))
 }
 
 const SUITE: &str = "tests/compat";
 const VARIABLE: &str = "DWCP_MIXED_WITH";
-const ESSENTIAL: [&str; 4] = [
+const ESSENTIAL: [&str; 5] = [
+    "mixed::rolling::",
     "mixed::a_cluster_works_at_each_step_of_a_rolling_upgrade",
     "mixed::shops::",
     "mixed::jobs::",

@@ -249,7 +249,7 @@ fn all(session: &mut Session) {
     campaigns(session, &seeds::exploring());
     alerts(session);
     session.step(MIXED_STEP, last_release::mixed);
-    session.step("older releases beside this build", last_release::older);
+    session.step("an outdated release beside this build", last_release::outdated);
     confined(session);
     callers(session);
     machine(session);

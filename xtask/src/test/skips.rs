@@ -12,12 +12,8 @@ const EXPECTED: &[&str] = &[
     "this kernel has no fq",
     "this machine has no RDMA ports",
     "it wants a system of its own",
-    // A step of its own runs these tests with those programs, and the recorder runs only on request.
+    // `last_release` runs these tests with those programs, and fails if one skips itself. The recorder runs on request.
     "it needs the programs of a release",
-    // Waves came with 0.4.0, and the same tests also run with older releases.
-    "this release has no waves",
-    // The tests of shops also run with older releases.
-    "this release is older than 0.6.0",
     // `test --all` installs these programs and runs their tests.
     "it needs root and the backup programs",
     // The CPU of a CI machine cannot be changed.

@@ -5,10 +5,8 @@ use dwcp_testkit::mount::Mount;
 use dwcp_testkit::until;
 use serde_json::Value;
 
-use super::{
-    VARIABLE, assert_same_tree, is_0_2, is_0_3, is_before_0_6, roll_back, upgrade_alone, write_tree,
-};
-use crate::compat::node::{Node, exists, path, random_bytes, read, sandboxed, write};
+use super::{VARIABLE, assert_same_tree, roll_back, upgrade_alone, write_tree};
+use crate::compat::node::{Node, exists, path, random_bytes, sandboxed, write};
 use crate::compat::{binaries_in, current_binaries};
 
 /// Each node accepts a send and a fetch while its peer is down. The jobs of `a` are older than its upgrade.
@@ -59,7 +57,7 @@ fn queue_jobs(owner: &Node, peer: char, name: &str) -> Vec<Job> {
 }
 
 #[test]
-fn a_released_peer_with_a_full_disk_deletes_early_only_since_0_6() {
+fn a_released_peer_with_a_full_disk_deletes_early() {
     let Some(released) = binaries_in(VARIABLE) else { return };
     sandboxed(|| {
         let [a, _b] = Node::pair(&released);
@@ -67,25 +65,9 @@ fn a_released_peer_with_a_full_disk_deletes_early_only_since_0_6() {
         let disk = path("b/data/disk");
         fs::create_dir(&disk).unwrap();
         Mount::tmpfs(disk.as_str().into(), "size=3M").keep();
-        let old = random_bytes("old", 2 << 20);
-        write("b/data/disk/old", &old);
+        write("b/data/disk/old", random_bytes("old", 2 << 20));
         write_tree("tree");
-        if !is_before_0_6(&released) {
-            a.run("sync -a --delete-before tree/ b:data/disk");
-            return assert_same_tree("tree", "b/data/disk");
-        }
-        for option in ["--delete", "--delete-before"] {
-            let output = a.output(&format!("sync -a {option} tree/ b:data/disk"));
-            let errors = String::from_utf8_lossy(&output.stderr);
-            assert!(
-                output.status.code() == Some(11) && errors.contains("upgrade it"),
-                "{option}: {output:?}"
-            );
-            assert!(read("b/data/disk/old") == old, "{option}");
-        }
-        // The error recommends these two commands.
-        a.run("sync -a --delete --existing --ignore-existing tree/ b:data/disk");
-        a.run("sync -a --delete tree/ b:data/disk");
+        a.run("sync -a --delete-before tree/ b:data/disk");
         assert_same_tree("tree", "b/data/disk");
     });
 }
@@ -108,15 +90,7 @@ fn the_release_finishes_the_accepted_jobs_after_a_rollback() {
         let a = roll_back(a, &released);
         for (option, id) in options.into_iter().zip(ids) {
             a.run(&format!("limit {id} off"));
-            let followed = a.output(&format!("transfers follow {id}"));
-            if !followed.status.success() {
-                // These releases keep all sources unless they understand the whole report, which this build has begun.
-                let has_kept_sources =
-                    String::from_utf8_lossy(&followed.stderr).contains("no source file is removed");
-                assert!(has_kept_sources && (is_0_2(&released) || is_0_3(&released)), "{followed:?}");
-                assert_same_tree(&format!("from{option}"), &format!("b/data/to{option}"));
-                a.run(&format!("sync -a {option} from{option}/ b:data/to{option}"));
-            }
+            a.run(&format!("transfers follow {id}"));
             assert_eq!(
                 exists(&format!("b/data/to{option}/extraneous")),
                 !option.starts_with("--delete"),

@@ -3,7 +3,7 @@ use std::path::Path;
 
 use dwcp_testkit::until;
 
-use super::{VARIABLE, is_before_0_6, roll_back, upgrade};
+use super::{VARIABLE, roll_back, upgrade};
 use crate::compat::builds::Build;
 use crate::compat::node::{Node, random_bytes, read, sandboxed, write};
 use crate::compat::release_state::{enrol, hook_calls, send, wait_until_current};
@@ -58,9 +58,6 @@ fn the_release_takes_over_a_hub_and_its_shop_after_a_rollback() {
 
 fn with_release(check: impl FnOnce(&Path) + Send) {
     let Some(released) = binaries_in(VARIABLE) else { return };
-    if is_before_0_6(&released) {
-        return println!("skipped: this release is older than 0.6.0");
-    }
     sandboxed(|| check(&released));
 }
 
