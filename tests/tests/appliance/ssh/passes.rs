@@ -84,7 +84,11 @@ fn a_move_keeps_the_files_that_decide_about_others() {
 
 #[test]
 fn a_move_within_a_full_disk_finishes_with_any_selection() {
-    for options in ["-a --ignore-existing", "-r", "-ru", "-ac", "-am", "-a --del", "-t --files-from=list"] {
+    // With the limit, the first sources are removed before the disk is full.
+    let slow = "-a --bwlimit=1500";
+    for options in
+        ["-a --ignore-existing", "-r", "-ru", "-ac", "-am", "-a --del", "-t --files-from=list", slow]
+    {
         on_each_route(&format!(
             "fill s/sub; ls s/sub | sed s,^,sub/, > list; cp -a s m/from
             rsync {options} --stats --remove-source-files ${{from}}m/from/ ${{to}}m/to > stats

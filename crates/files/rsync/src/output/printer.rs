@@ -174,7 +174,7 @@ impl Printer {
         let stats = Stats {
             transfer: &ended.transfer,
             report,
-            summary,
+            summary: super::stats::with_moved_files(summary, report),
             flow: self.settings.flow,
             notation: self.settings.notation,
         };

@@ -6,6 +6,15 @@ use super::format::Notation;
 use super::items::Flow;
 use crate::mode;
 
+/// The summary counts what the last attempt has listed. A move no longer lists the sources that an earlier attempt has
+/// transferred and removed, so the totals are at least those of the transferred files.
+pub(super) fn with_moved_files(summary: ReportSummary, report: &DetailedReport) -> ReportSummary {
+    let transferred = report.items.iter().filter(|item| item.action == ItemAction::Transferred);
+    let (files, bytes) =
+        transferred.fold((0, 0_u64), |(files, bytes), item| (files + 1, bytes.saturating_add(item.size)));
+    ReportSummary { files: summary.files.max(files), total_bytes: summary.total_bytes.max(bytes), ..summary }
+}
+
 /// The results of a transfer that has a complete report.
 pub(super) struct Stats<'a> {
     pub(super) transfer: &'a Transfer,
