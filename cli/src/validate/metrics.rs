@@ -15,7 +15,10 @@ impl Metrics {
     pub(super) fn parse(text: &str) -> Self {
         let family = |line: &str| Some(line.strip_prefix("# TYPE ")?.split(' ').next()?.to_owned());
         let sample = |line: &str| {
-            let (series, value) = line.rsplit_once(' ').filter(|_| !line.starts_with('#'))?;
+            if line.starts_with('#') {
+                return None;
+            }
+            let (series, value) = line.rsplit_once(' ')?;
             Some((series.to_owned(), value.parse().ok()?))
         };
         Self {
@@ -36,10 +39,9 @@ impl Metrics {
         self.samples.iter().find_map(|(series, value)| series.starts_with(&prefix).then_some(*value))
     }
 
-    /// The percentage of recent transfers that failed, without those whose request was wrong. Releases up to 0.2.0 do
-    /// not separate the two.
+    /// The percentage of recent transfers that failed, without those whose request was wrong.
     pub(super) fn fault_percent(&self) -> Known<f64> {
-        self.value("dwcp_fault_rate").or_else(|_| self.value("dwcp_error_rate"))
+        self.value("dwcp_fault_rate")
     }
 
     /// The number of families whose names start with `prefix`.

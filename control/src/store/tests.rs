@@ -60,10 +60,12 @@ fn causes_are_stored_and_older_rows_get_them_from_their_text() {
     assert_eq!(stored.causes, record.causes);
     assert_eq!(Notes::of_changes(&stored.changes), notes);
 
-    database.execute("UPDATE jobs SET causes = x'', notes = x''", &[]).unwrap();
+    // A row of release 0.4.0 has its notes as text among the changes.
+    let changes = dwcp_outcome::with_notes(&[0; 36], b"any wording");
+    database.execute("UPDATE jobs SET causes = x'', notes = x'', changes = $1", &[changes.into()]).unwrap();
     let older = jobs::one(&mut database, 1).unwrap().unwrap();
     assert_eq!(older.causes, [cause]);
-    assert!(older.changes.ends_with(b"\x0b\0any wording"));
+    assert_eq!(Notes::of_changes(&older.changes).to_string(), "any wording");
 }
 
 /// A power failure leaves a prefix of the writes on disk, so this truncates the WAL at and within every frame. Every

@@ -3,6 +3,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use dwcp_abi::ipc::PathClassification;
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_testkit::data::random_bytes;
 use dwcp_testkit::{FaultProxy, address};
@@ -32,6 +33,8 @@ impl Fixture {
         let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &proxy.address);
         for node in [&mut sender, &mut receiver] {
             node.enable_deltas();
+            // On a busy machine, the path could otherwise count as long, and its measured capacity would replace `rate`.
+            node.transport.links = PathClassification::Datacenter;
             node.transport.pacing_bytes_per_s = rate;
             (node.transport.initial_streams, node.transport.max_streams) = (lanes, lanes);
         }

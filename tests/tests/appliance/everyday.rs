@@ -16,7 +16,7 @@ fn the_current_file_is_named_in_both_directions_and_status_lists_the_transfer() 
         succeed(&directory, &west, &format!("$DWCP {command} --detach --bwlimit 1M"));
         let transfer =
             west.until(name, || west.transfer().filter(|transfer| transfer["current_file"] == name));
-        assert_eq!(transfer["options"]["bandwidth_limit"], "1Mbps");
+        assert_eq!(transfer["options"]["bandwidth_limit"], "1M");
         let status = succeed(&directory, &west, "$DWCP status || true");
         assert!(status.contains("\n  east  up ") && status.contains(&format!("\n  {id}  ")), "{status}");
         succeed(&directory, &west, &format!("$DWCP limit {id} 500K; $DWCP transfers cancel {id}"));

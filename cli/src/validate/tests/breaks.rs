@@ -104,8 +104,7 @@ breaks! {
         node.targets.p99 = Targets::REQUIRED.p99;
         node.control.state().health_delay = Targets::REQUIRED.p99;
     });
-    P4 failed_transfers(packaged, "0.10 %", |node| node.edit_metrics("error_rate 0\n", "error_rate 0.1\n"));
-    P4 faults(packaged, "0.10 %", |node| node.control.state().metrics += "dwcp_fault_rate 0.1\n");
+    P4 faults(packaged, "0.10 %", |node| node.edit_metrics("dwcp_fault_rate 0\n", "dwcp_fault_rate 0.1\n"));
     P5 slow_health(packaged, "limit: 5.0 ms", |node| {
         node.targets.health_median = Targets::REQUIRED.health_median;
         node.control.state().health_delay = Targets::REQUIRED.health_median;

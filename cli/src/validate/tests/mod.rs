@@ -56,7 +56,7 @@ async fn a_new_standalone_node_passes() {
 async fn grants_and_mistyped_requests_are_not_faults_of_the_node() {
     let node = Node::packaged();
     node.grant_owners("2.8");
-    node.edit_metrics("dwcp_error_rate 0\n", "dwcp_error_rate 50\ndwcp_fault_rate 0\n");
+    node.edit_metrics("dwcp_error_rate 0\n", "dwcp_error_rate 50\n");
     assert_only_skips(&node, &[]).await;
     assert!(!quick_lines(&node).await.contains('✗'));
 }
@@ -194,7 +194,7 @@ async fn each_quick_check_fails_when_its_subject_is_broken() {
         }),
         ("HDE Compression", |node| node.edit_metrics("ratio NaN", "ratio 2")),
         ("Baseline Sync", |node| node.set(paths::HEALTH, "/components/compression", json!("unhealthy"))),
-        ("Error Rate", |node| node.edit_metrics("error_rate 0", "error_rate 5")),
+        ("Error Rate", |node| node.edit_metrics("fault_rate 0", "fault_rate 5")),
         ("Prometheus Metrics", |node| node.edit_metrics("TYPE dwcp_", "TYPE other_")),
     ];
     for (name, damage) in cases {

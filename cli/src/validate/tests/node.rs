@@ -322,7 +322,7 @@ fn state(root: PathBuf) -> State {
     let families = REQUIRED_METRICS.split_whitespace().chain(["dwcp_acp_epoch", "dwcp_itp_deadlines_total"]);
     let mut metrics: String = families.map(|name| format!("# TYPE {name} gauge\n")).collect();
     metrics.extend(ids.map(|id| format!("dwcp_component_health{{component=\"{id}\"}} 1\n")));
-    metrics += "dwcp_error_rate 0\ndwcp_latency_p99_ms 1\ndwcp_v3_rollout_percentage 100\ndwcp_amst_active_streams 32\n\
+    metrics += "dwcp_error_rate 0\ndwcp_fault_rate 0\ndwcp_latency_p99_ms 1\ndwcp_v3_rollout_percentage 100\ndwcp_amst_active_streams 32\n\
                 dwcp_hde_compression_ratio NaN\ndwcp_hde_baselines_synced 0\ndwcp_transport_backlogged 0\n";
     State {
         documents,

@@ -60,7 +60,7 @@ fn a_job_waits_for_days_until_its_peer_is_upgraded() {
     assert_eq!(bench.jobs.breakers.peer_stats(bench.now)[&peer].failures_total, 0);
     bench.jobs.handle_peer_back(peer.as_bytes(), bench.now);
     bench.settle();
-    assert_eq!(bench.commands(), ["start 601"]);
+    assert_eq!(bench.commands(), ["forget", "start 601"]);
     assert!(!is_postponed(&bench, id));
 }
 

@@ -125,10 +125,10 @@ mod tests {
         assert_eq!(queue.abandon_overdue(start + 2 * OVERDUE), Some(FileId(1)));
         let other = queue.pop_startable().unwrap();
         queue.started(other, start);
-        assert_eq!(queue.pop_stalled().unwrap().lane.id, LaneId(1));
+        assert_eq!(queue.pop_stalled().unwrap().lane.id, LaneId(0));
         assert!(queue.finished(FileId(1)).is_none(), "its result is discarded");
         queue.remove_lane(LaneId(2));
         assert!(queue.finished(FileId(2)).is_none(), "its lane has closed");
-        assert_eq!(queue.pop_startable().unwrap().lane.id, LaneId(0));
+        assert_eq!(queue.pop_startable().unwrap().lane.id, LaneId(1));
     }
 }

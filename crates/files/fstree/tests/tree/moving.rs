@@ -97,8 +97,7 @@ const SIZES: [usize; 3] = [9, 3000, 200_000];
 
 /// Runs a move up to the removal of its sources.
 fn deliver_move(space: &Space, receiver: Setup, tree: TreeOptions) -> SentFiles {
-    let mut scanner = Setup::of(tree).sync(&spec(MOVE)).scanner(source(space.path("from/")));
-    scanner = scanner.for_transfer();
+    let mut scanner = Setup::of(tree).sync(&spec(MOVE)).scanner(source(space.path("from/"))).for_transfer();
     assert_eq!(
         deliver_sending(&mut scanner, receiver_with(space.path("to"), receiver).unwrap()).failures,
         []

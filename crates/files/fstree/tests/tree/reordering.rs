@@ -29,8 +29,7 @@ impl<'a> Run<'a> {
         fs::create_dir_all(space.path("to")).unwrap();
         // Each object ends a pack.
         let limits = Limits { objects_per_pack_max: 1, ..Limits::default() };
-        let mut scanner = setup.limited_scanner(source(space.path("from/")), limits);
-        scanner = scanner.for_transfer();
+        let mut scanner = setup.limited_scanner(source(space.path("from/")), limits).for_transfer();
         scanner.may_offer_copies(true);
         let receiver = receiver_with(space.path("to"), setup.deltas()).unwrap();
         Self { space, scanner, receiver, packs: Vec::new(), is_scanned: false, written: Vec::new() }

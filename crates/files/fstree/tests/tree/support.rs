@@ -23,9 +23,7 @@ pub(crate) fn source(path: impl AsRef<Path>) -> Vec<Source> {
 
 /// A scanner that offers files, as for a receiver that replies to offers.
 pub(crate) fn offering_scanner(from: &Path, tree: TreeOptions, limits: Limits) -> Scanner {
-    let mut scanner = Setup::of(tree).limited_scanner(source(from), limits);
-    scanner = scanner.for_transfer();
-    scanner
+    Setup::of(tree).limited_scanner(source(from), limits).for_transfer()
 }
 
 /// A receiver at a local path.

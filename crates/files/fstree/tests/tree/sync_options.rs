@@ -102,8 +102,7 @@ fn linked_pipes_and_symlinks_stay_linked_unless_a_name_is_unsafe() {
     space.run("mkdir -p from/d; cd from; mkfifo p; ln p d/p; ln -s p l; ln -P l d/l; ln -s ../p d/up; ln -P d/up up");
     let tree = TreeOptions::HARD_LINKS.with(TreeOptions::SPECIALS, true);
     for _ in 0..2 {
-        let mut scanner = scanner(&space, tree, &spec_with(&[], &[]));
-        scanner = scanner.for_transfer();
+        let scanner = scanner(&space, tree, &spec_with(&[], &[])).for_transfer();
         let report = deliver(scanner, space.receiver("to", tree, &[SyncFlag::SafeLinks]));
         assert_eq!((report.failures, report.totals.failures), (Vec::new(), Vec::new()));
         assert!(space.path("to/d/up").is_symlink() && !space.path("to/up").is_symlink());
@@ -184,8 +183,7 @@ fn a_path_that_starts_with_a_dot_gives_the_destination_its_mode_but_does_not_cle
     space.run("chmod 750 from");
     let listed = [ListRecord::Selection(0), ListRecord::Path(ListedPath { source: 0, path: b"./d/f" })];
     let spec = spec_with(&[SyncFlag::Rsync], &listed);
-    let mut scanner = scanner(&space, MIRROR, &spec);
-    scanner = scanner.for_transfer();
+    let scanner = scanner(&space, MIRROR, &spec).for_transfer();
     let receiver = receiver_with(space.path("to"), Setup::of(MIRROR).sync(&spec)).unwrap();
     deliver(scanner, receiver);
     assert_eq!(space.list("to"), "d d/f other");

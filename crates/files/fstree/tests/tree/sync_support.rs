@@ -1,5 +1,5 @@
 //! Helpers for tests of rsync's options, and for real FUSE file systems.
-use crate::support::{Setup, deliver_sending, receiver_with, source};
+use crate::support::{Setup, deliver_with_replies, receiver_with, source};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{ListRecord, SyncFlag, SyncOptions, TreeOptions};
 use dwcp_fstree::{Receiver, SyncSpec};
@@ -98,12 +98,12 @@ impl Space {
 
     /// Runs a job on the contents of `from`, and returns the messages of its failures.
     pub(crate) fn sync(&self, from: &str, to: &str, tree: TreeOptions, flags: &[SyncFlag]) -> Vec<String> {
-        let mut scanner = Setup::of(tree).sync(&spec(flags)).scanner(source(self.path(from).join("")));
-        scanner = scanner.for_transfer();
-        let report = deliver_sending(&mut scanner, self.receiver(to, tree, flags));
+        let scanner =
+            Setup::of(tree).sync(&spec(flags)).scanner(source(self.path(from).join(""))).for_transfer();
+        let sent = scanner.sent_files();
+        let report = deliver_with_replies(scanner, self.receiver(to, tree, flags));
         let failures =
             report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text());
-        let sent = scanner.sent_files();
         let removal =
             sent.and_then(|sent| sent.remove(&fs::read(self.path("report")).unwrap(), || Ok(())).err());
         failures.chain(removal).collect()

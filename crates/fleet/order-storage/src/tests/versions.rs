@@ -73,9 +73,8 @@ fn sent_as_packs(world: &World, source: &str, node: &str) -> usize {
         vec![world.tree(source).source],
         ScanPlan::resolve(&request, 1, 1).unwrap(),
         Limits::default(),
-    );
-
-    scanner = scanner.for_transfer();
+    )
+    .for_transfer();
     let root = Root::Export { directory: world.export(node), destination: Vec::new() };
     let job = Job::Transfer(Transfer { uses_deltas: true, takes_patches: true, ..Transfer::default() });
     let plan = Plan::resolve(&request, &job, Rights::Operator, Capabilities::of_process()).unwrap();

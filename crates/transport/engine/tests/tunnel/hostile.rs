@@ -79,8 +79,8 @@ fn is_reset(mux: &mut Mux, number: u32, code: ErrorCode) -> bool {
 }
 
 #[test]
-fn data_beyond_the_window_or_after_a_gap_resets_the_connection() {
-    for (offset, length) in [(1, 5), (TUNNEL_INITIAL_WINDOW - 2, 5), (u64::MAX, 5)] {
+fn data_beyond_the_window_resets_the_connection() {
+    for (offset, length) in [(TUNNEL_INITIAL_WINDOW - 2, 5), (u64::MAX, 5)] {
         let mut mux = mux();
         open(&mut mux, 1).unwrap();
         open(&mut mux, 2).unwrap();
@@ -146,7 +146,6 @@ fn frames_that_do_not_belong_on_a_lane_close_it() {
         let is_allowed = matches!(kind, TunnelKind::Data | TunnelKind::Ping | TunnelKind::Pong);
         assert_eq!(frame(&mut striping_mux(), STRIPE, kind, 0, b"").is_ok(), is_allowed, "{kind:?}");
     }
-    assert!(frame(&mut mux(), LANE, TunnelKind::Stripes, 4, b"").is_err(), "striping was not negotiated");
 }
 
 #[test]

@@ -178,8 +178,8 @@ fn a_pack_has_the_same_digest_in_parts_as_in_one_buffer() {
 fn a_pack_releases_the_memory_of_files_that_it_offers_as_copies() {
     let space = Space::new();
     create(&space.path("from"), 1, 20, 100_000);
-    let mut scanner = Setup::default().limited_scanner(source(space.path("from/")), Limits::default());
-    scanner = scanner.for_transfer();
+    let mut scanner =
+        Setup::default().limited_scanner(source(space.path("from/")), Limits::default()).for_transfer();
     scanner.may_offer_copies(true);
     let (pack, filled) = scanner.next_pack(512 << 10);
     assert!(filled.bytes > 0 && !pack.has_content());
